@@ -361,3 +361,12 @@ func (r runner) finishUpgrade(ctx context.Context) error {
 	}
 	return err
 }
+
+// status prints the cluster's status. With "-o table" it prints all tables, also if all is well.
+func (r runner) status(ctx context.Context) error {
+	text := show.ShortStatus
+	if r.args.format == "table" {
+		text = show.Status
+	}
+	return printAction((*admin.Client).Cluster, text)(r, ctx)
+}

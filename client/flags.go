@@ -103,7 +103,7 @@ var actions = []*action{
 	{name: "check-backup", operand: "FILE", check: checkBackup},
 
 	// Status and settings.
-	{name: "status", run: printAction((*admin.Client).Cluster, show.Status)},
+	{name: "status", run: runner.status},
 	{name: "health", failure: problem.ExitUnavailable, run: runner.health},
 	{name: "explain", run: printAction((*admin.Client).Explain, show.Explain)},
 	{name: "history", run: printAction((*admin.Client).History, show.History)},

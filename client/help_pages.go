@@ -185,9 +185,11 @@ It needs no cluster. FILE may be -, standard input.`,
 			usage: "status", summary: "show whether all is well, or what is wrong",
 			text: `
 It shows nodes, maps and monitors, and whether a failover is possible now.
--monitor may name a node, too.`,
+A healthy cluster with one map gets a few lines. -o table shows all tables, with
+positions, lags and the cluster's id. -monitor may name a node, too.`,
 			examples: `
-  client status`,
+  client status
+  client status -o table`,
 		},
 		{
 			usage: "health", summary: "answer with an exit code whether all is well",

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Status prints the cluster's status.
+// Status prints the cluster's status, with all tables. See also [ShortStatus].
 func Status(w io.Writer, c wire.Cluster) error {
 	source := fmt.Sprintf("led by %s (term %d)", orNone(c.Leader), c.Term)
 	if c.ByNode != "" {

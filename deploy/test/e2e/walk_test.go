@@ -65,7 +65,7 @@ func TestTheWalkWithASpare(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), soon)
 	defer cancel()
 	require.NoError(t, f.WaitWell(ctx))
-	require.Regexp(t, `(?m)^`+victim+` +- +- +spare `, f.client("-status").stdout)
+	require.Regexp(t, `(?m)^`+victim+` +- +- +spare `, f.client("-status", "-o", "table").stdout)
 	f.settled()
 }
 

@@ -1,0 +1,147 @@
+package show
+
+import (
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// The short status should fit into this many lines and columns.
+const (
+	shortLines   = 10
+	shortColumns = 80
+)
+
+// ShortStatus prints a few lines for a healthy cluster with one map. For any other cluster it prints [Status].
+func ShortStatus(w io.Writer, c wire.Cluster) error {
+	v := page.NewView("this monitor", c, page.AllRights())
+	if v.Health != page.Healthy || !isOrdinary(c) {
+		return Status(w, c)
+	}
+	// Scripts read the tables of the map and of several monitors, so each is kept while there is room for it.
+	lines := shortStatusLines(c, v.Summary, true, len(c.Monitors) > 1)
+	if !fits(lines) {
+		lines = shortStatusLines(c, v.Summary, true, false)
+	}
+	if !fits(lines) {
+		lines = shortStatusLines(c, v.Summary, false, false)
+	}
+	_, err := fmt.Fprintln(w, strings.Join(lines, "\n"))
+	return err
+}
+
+// isOrdinary reports whether a healthy cluster has nothing that only the tables of [Status] would show, such as an
+// upgrade, a follower, a chain or a change of the secret.
+func isOrdinary(c wire.Cluster) bool {
+	if len(c.Maps) != 1 || len(c.Monitors) == 0 || c.Leader == "" {
+		return false
+	}
+	if m := c.Maps[0]; m.Hidden || len(m.Leaving) > 0 || !m.Failover.Possible {
+		return false
+	}
+	for _, p := range c.Programs {
+		if p != c.Monitors[0].Program || p.Release == "" || p.Level != c.Level {
+			return false
+		}
+	}
+	for _, n := range c.Nodes {
+		usual := n.State == protocol.StatePrimary || n.State == protocol.StateStandby || n.State == protocol.StateSpare
+		if !usual || n.Describe(n.State) != string(n.State) {
+			return false
+		}
+		for _, replica := range n.Maps {
+			if replica.State != n.State || upstreamNote(c, replica) != "" {
+				return false
+			}
+		}
+	}
+	return linesOf(c, spreadReads, refusedNodes, encryption) == nil
+}
+
+// shortStatusLines returns the lines of the short status, with the map and the monitors as tables or as text.
+func shortStatusLines(c wire.Cluster, headline string, mapTable, monitorTable bool) []string {
+	lines := strings.Split(strings.Replace(headline, ". ", ".\n", 1), "\n")
+	if !fits(lines) {
+		lines = wrap(strings.SplitAfter(headline, ", "))
+	}
+	lines = append(lines, "")
+	if m := c.Maps[0]; mapTable {
+		lines = append(lines, linesOf(c, allMaps)...)
+	} else {
+		lines = append(lines, fmt.Sprintf("epoch %d, in sync: %s", m.Epoch, strings.Join(m.InSync, ", ")))
+	}
+	lines = append(lines, "")
+	if monitorTable {
+		lines = append(lines, linesOf(c, monitors)...)
+	}
+	lines = append(lines, wrap(processList(c, !monitorTable))...)
+	if holders := c.AddressHolders(); holders != "" {
+		lines = append(lines, holders)
+	}
+	if c.KnowsBackups() {
+		lines = append(lines, c.BackupAge(time.Now()))
+	}
+	if len(lines) > shortLines {
+		lines = slices.DeleteFunc(lines, func(line string) bool { return line == "" })
+	}
+	return lines
+}
+
+// longID matches the time and the commit in the version of a build that is no release.
+var longID = regexp.MustCompile(`([0-9a-f]{8})[0-9a-f]{4,}`)
+
+// processList returns the items of a list that names the processes and their version.
+func processList(c wire.Cluster, withMonitors bool) (items []string) {
+	for _, n := range c.Nodes {
+		items = append(items, fmt.Sprintf("%s %s at %s, ", n.State, n.Name, n.Address))
+	}
+	if withMonitors {
+		for _, m := range c.Monitors {
+			kind := "monitor"
+			if m.Leader && len(c.Monitors) > 1 {
+				kind = "leading monitor"
+			}
+			items = append(items, fmt.Sprintf("%s %s at %s, ", kind, m.Name, m.Address))
+		}
+	}
+	return append(items, "version "+longID.ReplaceAllString(c.Monitors[0].Program.Release, "$1"))
+}
+
+// linesOf returns what sections of [Status] print, without blank lines at the ends.
+func linesOf(c wire.Cluster, sections ...func(io.Writer, wire.Cluster) error) []string {
+	var text strings.Builder
+	for _, section := range sections {
+		_ = section(&text, c) // A write to memory does not fail.
+	}
+	if text.Len() == 0 {
+		return nil
+	}
+	return strings.Split(strings.TrimSpace(text.String()), "\n")
+}
+
+// wrap puts as many whole items on each line as fit. Each item but the last ends with a space.
+func wrap(items []string) (lines []string) {
+	for _, item := range items {
+		item = strings.TrimSuffix(oneLine(item), " ")
+		if last := len(lines) - 1; last >= 0 && !isTooWide(lines[last]+" "+item) {
+			lines[last] += " " + item
+		} else {
+			lines = append(lines, item)
+		}
+	}
+	return lines
+}
+
+func fits(lines []string) bool {
+	return len(lines) <= shortLines && !slices.ContainsFunc(lines, isTooWide)
+}
+
+func isTooWide(line string) bool { return utf8.RuneCountInString(line) > shortColumns }

@@ -1,0 +1,104 @@
+package show
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// healthy returns a cluster with encryption, a virtual address and a backup. The names of its nodes begin with prefix.
+// Three monitors share their machines with the nodes.
+func healthy(prefix string, monitorCount int) wire.Cluster {
+	program, secret := protocol.Program{Release: "0.2.0", Level: 1}, &wire.Encryption{Lines: []string{"a1"}}
+	c := wire.Cluster{
+		Cluster: "0123456789abcdef0123456789abcdef", Leader: "m1", Term: 2, Level: 1, LastBackup: time.Now(),
+		Settings: protocol.Settings{WantCopies: 2, MinCopies: 1},
+		Maps: []wire.MapView{{
+			Name: "default", Epoch: 3, Version: 7, Primary: prefix + "1", Serving: true,
+			InSync:   []string{prefix + "1", prefix + "2"},
+			Failover: wire.FailoverView{Possible: true, Candidate: prefix + "2"},
+		}},
+	}
+	for i := range monitorCount {
+		c.Monitors = append(c.Monitors, wire.MonitorView{
+			Name: fmt.Sprint("m", i+1), Address: fmt.Sprintf("10.0.0.%d:8079", 3-i), Leader: i == 0, Reachable: true,
+			Program: program, Encryption: secret,
+		})
+	}
+	for i, state := range []protocol.State{protocol.StatePrimary, protocol.StateStandby} {
+		c.Nodes = append(c.Nodes, wire.NodeView{
+			Name: fmt.Sprint(prefix, i+1), Address: fmt.Sprintf("10.0.0.%d:8080", i+1), State: state,
+			Program: program, Encryption: secret, Maps: []wire.NodeMapView{{Name: "default", State: state}},
+			VirtualAddress: protocol.VirtualAddress{Address: "10.0.0.100", Usable: true},
+		})
+	}
+	c.Nodes[0].VirtualAddress.State = protocol.AddressHeld
+	return c
+}
+
+func shortStatus(t *testing.T, c wire.Cluster) string {
+	t.Helper()
+	var out strings.Builder
+	require.NoError(t, ShortStatus(&out, c))
+	return out.String()
+}
+
+func TestShortStatus(t *testing.T) {
+	c := healthy("app", 1)
+	require.Equal(t, `app1 serves map default.
+If it failed now, app2 would take over, and no acknowledged write would be lost.
+
+MAP      EPOCH  VERSION  PRIMARY  SERVING  IN SYNC     FAILOVER
+default  3      7        app1     yes      app1, app2  possible, to app2
+
+primary app1 at 10.0.0.1:8080, standby app2 at 10.0.0.2:8080,
+monitor m1 at 10.0.0.3:8079, version 0.2.0
+app1 has the virtual address 10.0.0.100
+the last complete backup was made at `+c.LastBackup.UTC().Format(time.RFC3339)+`, 0 min ago
+`, shortStatus(t, c))
+	require.ErrorIs(t, ShortStatus(fullDisk{}, c), errFull)
+}
+
+func TestTheShortStatusFitsTenLines(t *testing.T) {
+	for length := 1; length <= 24; length++ {
+		for _, monitorCount := range []int{1, 3} {
+			c := healthy(strings.Repeat("n", length), monitorCount)
+			const release = "v0.0.0-20260102030405-0123456789ab"
+			for i := range c.Monitors {
+				c.Monitors[i].Program.Release = release
+			}
+			c.Nodes[0].Program.Release, c.Nodes[1].Program.Release = release, release
+			text := shortStatus(t, c)
+			require.LessOrEqual(t, strings.Count(text, "\n"), 10, text)
+			require.NotRegexp(t, `.{81}|[0-9a-f]{9}`, text)
+			require.Contains(t, text, "no acknowledged write would be lost")
+		}
+	}
+}
+
+func TestTheShortStatusHidesNothingUnusual(t *testing.T) {
+	for name, change := range map[string]func(*wire.Cluster){
+		"a problem":     func(c *wire.Cluster) { c.Settings.Paused = true },
+		"no leader":     func(c *wire.Cluster) { c.Leader = "" },
+		"no monitor":    func(c *wire.Cluster) { c.ByNode = "app1" },
+		"two maps":      func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]) },
+		"two versions":  func(c *wire.Cluster) { c.Nodes[1].Program.Release = "0.2.1" },
+		"an upgrade":    func(c *wire.Cluster) { c.Level, c.LevelDelayMS = 0, 1000 },
+		"a new secret":  func(c *wire.Cluster) { c.Nodes[1].Encryption = &wire.Encryption{Lines: []string{"a1", "b2"}} },
+		"plain clients": func(c *wire.Cluster) { c.Nodes[1].Encryption.Plain = []string{"10.0.0.7"} },
+		"spread reads":  func(c *wire.Cluster) { c.Settings.Reads = protocol.ReadsSpread },
+		"a chain":       func(c *wire.Cluster) { c.Nodes[1].Maps[0].Upstream = "app3" },
+		"a follower":    func(c *wire.Cluster) { c.Nodes[1].Follower = true },
+		"catching up":   func(c *wire.Cluster) { c.Nodes[1].Maps[0].State = protocol.StateCatchingUp },
+	} {
+		c := healthy("app", 1)
+		change(&c)
+		require.Contains(t, shortStatus(t, c), "HEARTBEAT", name)
+	}
+}
