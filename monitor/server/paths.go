@@ -217,12 +217,13 @@ type indexEntry struct{ methods, path, summary string }
 func indexEntries() []indexEntry {
 	return []indexEntry{
 		{"GET PATCH", "/v1/state", "the whole map; ?from=primary, standby or a node's name: that replica's copy"},
-		{"GET", "/v1/kv", "a page of keys: ?prefix=&after=&limit="},
+		{"GET DELETE", "/v1/kv", "a page of keys: ?prefix=&after=&limit=; delete all with a prefix: ?prefix=P&yes=P"},
 		{"GET PUT DELETE", "/v1/kv/*", "one key"},
+		{"POST", "/v1/txn", "change several keys if conditions hold: {if, then}"},
 		{"GET", wire.PathWatch, "the keys that begin with ?prefix=, and every change from now on; ?since=REVISION: every change after that"},
 		{"GET", wire.PathMaps, "the status of all maps"},
 		{"GET", wire.PathMaps + "/{name}", "the status of a map"},
-		{"GET PUT PATCH DELETE", wire.PathMaps + "/{map}/*", "state, kv and watch of a map, as /v1/state, /v1/kv and /v1/watch are those of the default map"},
+		{"GET PUT PATCH POST DELETE", wire.PathMaps + "/{map}/*", "state, kv, txn and watch of a map, as /v1/state, /v1/kv, /v1/txn and /v1/watch are those of the default map"},
 		{"GET", wire.PathCluster, "nodes, maps, monitors and settings now"},
 		{"GET", "/v1/history", "the cluster's history"},
 		{"GET", wire.PathEvents, "the primary and all later events, as server-sent events"},

@@ -28,7 +28,7 @@
 //   - Request ids, which the library assigns by itself: [ID], [SessionID], [ParseKey], [CheckIDKey] and [Txn.Hash].
 //   - Backups and restores: [Restore], [ParseRestore], [Step], [Saved], [Stage], [Source], [Details], [Leap],
 //     [MaxRestored] and [EpochAbove].
-//   - Helpers for HTTP bodies and error messages: [ParsePatch], [ParseState], [CheckUTF8] and [Quote].
+//   - Helpers for HTTP bodies and error messages: [ParsePatch], [ParseState], [ParseTxn], [CheckUTF8] and [Quote].
 package kv
 
 import (

@@ -19,7 +19,7 @@ func TestConditionsOnSeveralKeys(t *testing.T) {
 	f := startClusterAtBothSizes(t)
 	doc, err := os.ReadFile(root + "/docs/http.md")
 	require.NoError(t, err)
-	request := regexp.MustCompile(`(?s)curl http://127.0.0.1:8080(/v3/kv/txn) -d '(.*?)'`).FindStringSubmatch(string(doc))
+	request := regexp.MustCompile(`(?s)curl http://127.0.0.1:8080(/v1/txn) -d '(.*?)'`).FindStringSubmatch(string(doc))
 	require.NotNil(t, request)
 	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(f.MonitorURL(), "http://")}, SecretFile: f.SecretFile()})
 	require.NoError(t, err)
@@ -30,14 +30,13 @@ func TestConditionsOnSeveralKeys(t *testing.T) {
 		require.NoError(t, err)
 		return res.Succeeded
 	}
-	move := func() string {
+	move := func() int {
 		t.Helper()
-		status, answer := f.call(soon, http.MethodPost, f.MonitorURL()+request[1], request[2])
-		require.Equal(t, http.StatusOK, status, answer)
-		return answer
+		status, _ := f.call(soon, http.MethodPost, f.MonitorURL()+request[1], request[2])
+		return status
 	}
 
-	require.NotContains(t, move(), "succeeded", "there is no job")
+	require.Equal(t, http.StatusPreconditionFailed, move(), "there is no job")
 	revision, err := c.Put(t.Context(), "waiting/7", []byte("resize"))
 	require.NoError(t, err)
 	require.True(t, holds(understudy.Unchanged("waiting/7", revision)))
@@ -45,7 +44,7 @@ func TestConditionsOnSeveralKeys(t *testing.T) {
 	require.True(t, holds(understudy.Unchanged("running/7", 0)))
 	require.False(t, holds(understudy.HasValue("running/7", nil)))
 
-	require.Regexp(t, `"succeeded": ?true`, move())
+	require.Equal(t, http.StatusNoContent, move())
 	require.True(t, holds(understudy.Absent("waiting/7")))
 	require.False(t, holds(understudy.Present("waiting/7")))
 	require.True(t, holds(understudy.HasValue("running/7", []byte("resize"))))
@@ -54,6 +53,6 @@ func TestConditionsOnSeveralKeys(t *testing.T) {
 	res, err := c.Txn(t.Context(), understudy.If().Then(understudy.PutFor("waiting/7", []byte("resize"), time.Hour)))
 	require.NoError(t, err)
 	require.Equal(t, time.Hour, res.Op(0).Lease.TTL)
-	require.NotContains(t, move(), "succeeded", "the job runs already")
+	require.Equal(t, http.StatusPreconditionFailed, move(), "the job runs already")
 	require.True(t, holds(understudy.Present("waiting/7")))
 }

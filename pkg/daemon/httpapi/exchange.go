@@ -150,11 +150,15 @@ func (e *exchange) write(t *kv.Txn) (*kv.TxnResult, error) {
 	if res.Repeated {
 		h[wire.HeaderRepeated] = trueValue
 	}
-	if !res.Succeeded {
+	switch {
+	case res.Succeeded:
+		return res, nil
+	case len(t.If) > 1 && e.path == PathTxn: // The result does not say which one has failed.
 		return nil, problem.Errorf(problem.PreconditionFailed,
-			"the condition of the request does not hold for key %s: read it again", kv.Quote(t.Then[0].Key))
+			"one of the conditions does not hold, so nothing was changed: read their keys again")
 	}
-	return res, nil
+	return nil, problem.Errorf(problem.PreconditionFailed,
+		"the condition of the request does not hold for key %s: read it again", kv.Quote(t.If[0].Key))
 }
 
 // setReplicaHeaders sets the headers that every answer from a replica has: its node and its revision.

@@ -27,7 +27,7 @@ func TestUnknownPathsAndMethods(t *testing.T) {
 	for _, target := range []string{"/v1", "/v1/kvx", "//v1/state", "/v1/state/"} {
 		refused(t, s.do("GET", target, ""), http.StatusNotFound, problem.NotFound, "there is nothing at "+target)
 	}
-	for target, allow := range map[string]string{"/v1/state": "GET, PATCH", "/v1/kv": "GET", "/v1/kv/a": "GET, PUT, DELETE", "/v1/watch": "GET"} {
+	for target, allow := range map[string]string{"/v1/state": "GET, PATCH", "/v1/kv": "GET, DELETE", "/v1/kv/a": "GET, PUT, DELETE", "/v1/watch": "GET"} {
 		w := s.do("POST", target, "x")
 		refused(t, w, http.StatusMethodNotAllowed, problem.BadRequest, "POST is not allowed for "+target)
 		require.Equal(t, allow, w.Header().Get("Allow"))
@@ -179,6 +179,9 @@ func TestAWriteIsCarriedOutOnce(t *testing.T) {
 		"refused":     {"PUT", "/v1/kv/a", "2", "If-None-Match: *", http.StatusPreconditionFailed},
 		"delete":      {"DELETE", "/v1/kv/a", "", "", http.StatusNoContent},
 		"delete none": {"DELETE", "/v1/kv/none", "", "", http.StatusNotFound},
+		"txn":         {"POST", "/v1/txn", `{"if": [{"key": "a", "value": "1"}], "then": [{"key": "b", "value": "2"}]}`, "", http.StatusNoContent},
+		"txn refused": {"POST", "/v1/txn", `{"if": [{"key": "a", "value": "other"}], "then": [{"key": "b", "value": "2"}]}`, "", http.StatusPreconditionFailed},
+		"prefix":      {"DELETE", "/v1/kv?prefix=a&yes=a", "", "", http.StatusOK},
 		"patch":       {"PATCH", "/v1/state", `{"a": "2", "b": null}`, "", http.StatusOK},
 	} {
 		t.Run(name, func(t *testing.T) {

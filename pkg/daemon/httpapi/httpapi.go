@@ -2,7 +2,8 @@
 // into the operations of package kv, and their results back. Monitors and nodes serve the same API.
 //
 // [API] is the handler. Read httpapi.go first, for the paths. exchange.go then shows how a request is admitted, and
-// what it is charged. key.go, list.go, state.go and watch.go each serve one path.
+// what it is charged. key.go, list.go, state.go and watch.go each serve one path, and txn.go has
+// transactions and the deletion by prefix.
 package httpapi
 
 import (
@@ -20,10 +21,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// These are the paths of the default map: the whole map as one object, and the list of its keys.
+// These are the paths of the default map: the whole map as one object, the list of its keys, and transactions.
 const (
 	PathState = "/v1/state"
 	PathKeys  = "/v1/kv"
+	PathTxn   = "/v1/txn"
 	keyPrefix = PathKeys + "/"
 )
 
@@ -92,13 +94,13 @@ func (a *API) Watches() int64 { return a.watches.Load() }
 
 // Patterns returns the paths of the API, as package chi writes them.
 func Patterns() []string {
-	return []string{PathState, PathKeys, keyPrefix + "*", wire.PathWatch, PathMaps + "/{map}/*"}
+	return []string{PathState, PathKeys, keyPrefix + "*", PathTxn, wire.PathWatch, PathMaps + "/{map}/*"}
 }
 
 // Handles reports whether a path belongs to the API.
 func Handles(path string) bool {
 	return strings.HasPrefix(path, keyPrefix) || path == PathState || path == PathKeys ||
-		path == wire.PathWatch || mapOf(path) != ""
+		path == PathTxn || path == wire.PathWatch || mapOf(path) != ""
 }
 
 // mapOf returns the name of the map in a path below [PathMaps], or "" for any other path.
@@ -129,7 +131,11 @@ var (
 		{http.MethodGet, "state", (*exchange).getState},
 		{http.MethodPatch, "patch", (*exchange).patchState},
 	}
-	listRoutes  = []route{{http.MethodGet, "list", (*exchange).list}}
+	listRoutes = []route{
+		{http.MethodGet, "list", (*exchange).list},
+		{http.MethodDelete, "delete_prefix", (*exchange).deletePrefix},
+	}
+	txnRoutes   = []route{{http.MethodPost, "txn", (*exchange).postTxn}}
 	watchRoutes = []route{{http.MethodGet, "watch", (*exchange).watch}}
 )
 
@@ -142,6 +148,8 @@ func routesOf(path string) []route {
 		return stateRoutes
 	case path == PathKeys:
 		return listRoutes
+	case path == PathTxn:
+		return txnRoutes
 	case path == wire.PathWatch:
 		return watchRoutes
 	}

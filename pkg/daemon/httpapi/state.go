@@ -108,12 +108,7 @@ func (e *exchange) patchState() error {
 	if _, err := parseQuery(e.r); err != nil {
 		return err
 	}
-	if len(e.r.Header[headerIfMatch]) > 0 || len(e.r.Header[headerIfNoneMatch]) > 0 {
-		return problem.Errorf(problem.BadRequest,
-			"a condition is for one key: use PUT or DELETE of %sKEY with %s or %s",
-			keyPrefix, headerIfMatch, headerIfNoneMatch)
-	}
-	id, err := parseWriteID(e.r)
+	id, err := parseWriteOfSeveralKeys(e.r)
 	if err != nil {
 		return err
 	}

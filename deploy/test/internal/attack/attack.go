@@ -149,6 +149,13 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 			return fmt.Errorf("%s: %w", v.name, err)
 		}
 	}
+	if c.Resource == LargeCalls && c.Way.txn != nil {
+		c.Way.message = c.Way.txn
+		v := volley{"transactions that grow", growing, orderly, 0}
+		if err := newFlood(c, s, v, since).run(ctx); err != nil {
+			return fmt.Errorf("%s: %w", v.name, err)
+		}
+	}
 	return nil
 }
 

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-func httpWay() Way { return Way{name: "HTTP", open: openHTTP, message: httpMessage} }
+func httpWay() Way { return Way{name: "HTTP", open: openHTTP, message: httpMessage, txn: httpTxn} }
 
 func httpMessage(k kind, p parameters) message {
 	switch k {
@@ -55,6 +55,14 @@ func httpMessage(k kind, p parameters) message {
 		return httpGet("/v1/watch?prefix=" + manyKeys)
 	}
 	return httpGet("/v1/kv/" + tinyKey)
+}
+
+// httpTxn returns a transaction with many short conditions.
+func httpTxn(_ kind, p parameters) message {
+	const condition = `{"key":"~","exists":false}`
+	conditions := strings.Repeat(condition+",", p.size(growingBytes/len(condition))) + condition
+	body := `{"if":[` + conditions + `],"then":[{"key":"~","delete":true}]}`
+	return message{method: http.MethodPost, path: "/v1/txn", body: []byte(body), writes: true}
 }
 
 func httpGet(path string) message { return message{method: http.MethodGet, path: path} }

@@ -15,6 +15,9 @@ type Way struct {
 	open func(raw net.Conn, password string) (conn, error)
 	// message returns a call of a kind. A protocol without such a call returns the most similar one.
 	message func(k kind, p parameters) message
+	// txn replaces message in one more volley of calls that grow. It is for a protocol whose transactions have a decoder
+	// of their own, and nil for the others.
+	txn func(k kind, p parameters) message
 	// login returns the call that checks a password. It is nil if the protocol has none.
 	login func(password string) message
 

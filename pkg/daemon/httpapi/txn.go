@@ -1,0 +1,94 @@
+package httpapi
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/web"
+)
+
+// postTxn answers POST for [PathTxn]. It makes all changes of the body if all its conditions hold.
+func (e *exchange) postTxn() error {
+	if _, err := parseQuery(e.r); err != nil {
+		return err
+	}
+	id, err := parseWriteOfSeveralKeys(e.r)
+	if err != nil {
+		return err
+	}
+	body, err := web.ReadJSON(e.w, e.r, kv.MaxTxn)
+	if err != nil {
+		return err
+	}
+	t, err := kv.ParseTxn(body)
+	if err != nil {
+		return err
+	}
+	t.Map, t.ID = e.mapID, id
+	if _, err := e.write(t); err != nil {
+		return err
+	}
+	e.sendNoContent()
+	return nil
+}
+
+// deletePrefix answers DELETE for [PathKeys]. It deletes all keys with a prefix in one transaction.
+func (e *exchange) deletePrefix() error {
+	q, err := parseQuery(e.r, "prefix", "yes")
+	if err != nil {
+		return err
+	}
+	op := kv.Op{Kind: kv.OpDelete}
+	if op.Key, op.End, err = prefixRange(q["prefix"]); err != nil {
+		return err
+	}
+	if err := checkConfirmed(q, cmp.Or(mapOf(e.r.URL.Path), protocol.DefaultMapName)); err != nil {
+		return err
+	}
+	id, err := parseWriteOfSeveralKeys(e.r)
+	if err != nil {
+		return err
+	}
+	res, err := e.write(&kv.Txn{Map: e.mapID, ID: id, Then: []kv.Op{op}})
+	if err != nil {
+		return err
+	}
+	if res.Cut { // The write was repeated, and the map had no room to keep the number.
+		e.sendJSON([]byte("{}"))
+		return nil
+	}
+	e.sendJSON(fmt.Appendf(nil, `{"deleted":%d}`, res.Op(0).Count))
+	return nil
+}
+
+// checkConfirmed requires that the parameter "yes" repeats the prefix of a deletion. An empty prefix is confirmed by the
+// name of the map. Otherwise "?prefix=$P&yes=$P" would delete all keys if the variable were not set.
+func checkConfirmed(q map[string]string, mapName string) error {
+	switch prefix, given := q["prefix"]; {
+	case !given:
+		return problem.Errorf(problem.BadRequest,
+			"the request names no keys: delete one at kv/KEY, or all with a prefix by kv?prefix=PREFIX&yes=PREFIX")
+	case prefix == "" && q["yes"] != mapName:
+		return problem.Errorf(problem.BadRequest,
+			"an empty prefix deletes all keys of map %[1]s: confirm that with yes=%[1]s", mapName)
+	case prefix != "" && q["yes"] != prefix:
+		return problem.Errorf(problem.BadRequest,
+			"this deletes all keys that begin with %s: repeat the prefix in the parameter yes", kv.Quote(prefix))
+	}
+	return nil
+}
+
+// parseWriteOfSeveralKeys is [parseWriteID] for a path that names no key. It refuses the headers of a condition, which
+// would have no effect.
+func parseWriteOfSeveralKeys(r *http.Request) (kv.ID, error) {
+	if len(r.Header[headerIfMatch]) > 0 || len(r.Header[headerIfNoneMatch]) > 0 {
+		return kv.ID{}, problem.Errorf(problem.BadRequest,
+			`a condition is for one key: use PUT or DELETE of %sKEY with %s or %s, or "if" in the body of POST %s`,
+			keyPrefix, headerIfMatch, headerIfNoneMatch, PathTxn)
+	}
+	return parseWriteID(r)
+}

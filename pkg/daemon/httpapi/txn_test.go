@@ -1,0 +1,140 @@
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestATransactionChangesAllOrNothing(t *testing.T) {
+	const move = `{"if": [{"key": "waiting", "etag": "\"2\""}, {"key": "running", "exists": false}],
+		"then": [{"key": "waiting", "delete": true}, {"key": "running", "value": "job"}]}`
+	s := newFixture(t, "waiting", "job", "running", "other")
+	refused(t, s.do("POST", "/v1/txn", move), http.StatusPreconditionFailed, problem.PreconditionFailed, "nothing was changed")
+	require.Equal(t, map[string]string{"waiting": "job", "running": "other"}, s.content())
+
+	s.do("DELETE", "/v1/kv/running", "")
+	w := s.do("POST", "/v1/txn", move)
+	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
+	require.Equal(t, map[string]string{"running": "job"}, s.content())
+	require.Equal(t, `"`+w.Header().Get(wire.HeaderRevision)+`"`, s.do("GET", "/v1/kv/running", "").Header().Get("ETag"))
+}
+
+func TestDeletionByPrefix(t *testing.T) {
+	s := newFixture(t, "a", "1", "a/1", "1", "a/2", "1", "a0", "1", "\xff\xff", "1")
+	for query, words := range map[string]string{
+		"":                         "names no keys",
+		"?yes=default":             "names no keys",
+		"?prefix=a/":               "repeat the prefix",
+		"?prefix=a/&yes=a":         "repeat the prefix",
+		"?prefix=a/&yes=default":   "repeat the prefix",
+		"?prefix=&yes=":            "yes=default",
+		"?prefix=a&yes=a&limit=1":  `parameter "limit"`,
+		"?prefix=a&prefix=b&yes=a": "more than once",
+	} {
+		refused(t, s.do("DELETE", "/v1/kv"+query, ""), http.StatusBadRequest, problem.BadRequest, words)
+	}
+	require.Empty(t, s.writes)
+	require.JSONEq(t, `{"deleted":2}`, s.do("DELETE", "/v1/kv?prefix=a/&yes=a/", "").Body.String())
+	require.JSONEq(t, `{"deleted":0}`, s.do("DELETE", "/v1/kv?prefix=a/&yes=a/", "").Body.String())
+	require.JSONEq(t, `{"deleted":1}`, s.do("DELETE", "/v1/kv?prefix=%FF&yes=%FF", "").Body.String())
+	require.Equal(t, map[string]string{"a": "1", "a0": "1"}, s.content())
+	for range 2 {
+		require.JSONEq(t, `{"deleted":2}`, s.do("DELETE", "/v1/kv?prefix=&yes=default", "", "Idempotency-Key: all").Body.String())
+		require.Empty(t, s.content())
+	}
+}
+
+// cutService answers as a map that has kept only the outcome of a repeated write.
+type cutService struct{ kv.Service }
+
+func (cutService) Txn(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+	return &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true, Cut: true}, Repeated: true}, nil
+}
+
+func TestAForgottenNumberOfDeletedKeysIsLeftOut(t *testing.T) {
+	s := newFixture(t)
+	s.api.Service = cutService{}
+	require.JSONEq(t, `{}`, s.do("DELETE", "/v1/kv?prefix=a&yes=a", "").Body.String())
+}
+
+func TestWritesOfSeveralKeysInANamedMap(t *testing.T) {
+	s := newFixture(t)
+	s.api.MapNamed = func(string) (protocol.MapID, error) { return 7, nil }
+	refused(t, s.do("DELETE", "/v1/maps/orders/kv?prefix=&yes=default", ""), http.StatusBadRequest, problem.BadRequest, "yes=orders")
+	for _, r := range [][3]string{
+		{"POST", "/v1/maps/orders/txn", `{"then":[{"key":"a","value":"1"}]}`},
+		{"DELETE", "/v1/maps/orders/kv?prefix=&yes=orders"},
+	} {
+		s.writes = nil
+		refused(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "a condition is for one key")
+		refused(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "it has 1 to 64")
+		s.do(r[0], r[1], r[2])
+		require.Len(t, s.writes, 1)
+		require.EqualValues(t, 7, s.writes[0].Map)
+	}
+}
+
+func TestTheRightToWriteIsCheckedBeforeTheBodyIsRead(t *testing.T) {
+	s := newFixture(t, "a", "1")
+	password, hash := access.NewPassword("eve")
+	s.api.Users = new(access.Users)
+	s.api.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "eve", Can: protocol.MayRead, Passwords: [][]byte{hash}}}})
+	ctx, err := s.api.Users.Login(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), access.Authorization("eve", password))
+	require.NoError(t, err)
+	for method, target := range map[string]string{"POST": "/v1/txn", "DELETE": "/v1/kv?prefix=a&yes=a"} {
+		r := chunked(t, method, target, iotest.ErrReader(errors.New("it was read")))
+		refused(t, s.send(r.WithContext(ctx)), http.StatusForbidden, problem.Forbidden, "eve")
+	}
+	require.Empty(t, s.writes)
+}
+
+func TestATransactionIsChargedBeforeItIsDecoded(t *testing.T) {
+	s := newChargedFixture(t)
+	body := `{"if":[` + strings.Repeat(`{"key":"a","exists":false},`, 10_000) + `not JSON`
+	refused(t, s.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "send or ask for less")
+	require.Zero(t, s.ledger.Used(quota.Bytes))
+}
+
+func TestTheLimitsOfWritesOfSeveralKeys(t *testing.T) {
+	txn := func(condition, change string) [3]string {
+		return [3]string{"POST", "/v1/txn", `{"if":[` + condition + `],"then":[` + change + `]}`}
+	}
+	text := func(n int) string { return `"` + strings.Repeat("x", n) + `"` }
+	const change = `{"key":"a","delete":true}`
+	for _, c := range []struct {
+		limit   int
+		request func(n int) [3]string
+		says    string
+	}{
+		{kv.MaxKey, func(n int) [3]string { return txn("", `{"value":"","key":`+text(n)+`}`) }, "1 to 1024 bytes"},
+		{kv.MaxKey, func(n int) [3]string { return txn(`{"exists":false,"key":`+text(n)+`}`, change) }, "1 to 1024 bytes"},
+		{kv.MaxValue, func(n int) [3]string { return txn("", `{"key":"a","value":`+text(n)+`}`) }, "at most 1572864"},
+		{kv.MaxValue, func(n int) [3]string { return txn(`{"key":"a","value":`+text(n)+`}`, change) }, "at most 1572864"},
+		{kv.MaxTxn, func(n int) [3]string { return txn(strings.Repeat(" ", n-len(txn("", change)[2])), change) }, "over 8388608 bytes"},
+		{kv.MaxKey, func(n int) [3]string {
+			prefix := strings.Repeat("x", n)
+			return [3]string{"DELETE", "/v1/kv?prefix=" + prefix + "&yes=" + prefix}
+		}, "at most 1024"},
+	} {
+		s := newFixture(t)
+		s.err = errors.New("it has reached the map")
+		for n, says := range map[int]string{c.limit - 1: s.err.Error(), c.limit: s.err.Error(), c.limit + 1: c.says} {
+			r := c.request(n)
+			require.Contains(t, s.do(r[0], r[1], r[2]).Body.String(), says)
+		}
+		require.Len(t, s.writes, 2)
+	}
+}

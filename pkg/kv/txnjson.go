@@ -1,0 +1,215 @@
+package kv
+
+import (
+	"encoding/base64"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/problem"
+)
+
+// ParseTxn parses and checks a transaction in the JSON form of the HTTP interface:
+//
+//	{"if": [{"key": "a", "exists": false}], "then": [{"key": "a", "value": "1"}]}
+//
+// It is as strict as [ParsePatch], and also refuses unknown fields and null. Otherwise a misspelt or repeated "if"
+// would make a write without its conditions. The error is a [problem.Error].
+func ParseTxn(text []byte) (*Txn, error) {
+	if err := CheckUTF8(text); err != nil {
+		return nil, err
+	}
+	p := &txnParser{patchParser: patchParser{text: text}}
+	err := p.object([]string{"if", "then"}, func(name string) error {
+		if name == "if" {
+			return p.array(p.condition)
+		}
+		return p.array(p.change)
+	})
+	if err != nil {
+		return nil, err
+	}
+	p.skipSpace()
+	if p.pos < len(text) {
+		return nil, p.expected("nothing more")
+	}
+	if len(p.txn.Then) == 0 {
+		return nil, problem.Errorf(problem.BadRequest,
+			`the transaction changes nothing: give it for example "then": [{"key": "name", "value": "Ada"}]`)
+	}
+	return &p.txn, p.txn.Check()
+}
+
+// txnParser adds each condition and change that it parses to txn.
+type txnParser struct {
+	patchParser
+	txn Txn
+}
+
+// These are the fields of a condition and of a change.
+var (
+	conditionFields = []string{"key", "etag", "exists", "value", "base64"}
+	changeFields    = []string{"key", "value", "base64", "delete", "ttl"}
+)
+
+// condition parses an item of "if".
+func (p *txnParser) condition() error {
+	key, fields, err := p.item(conditionFields)
+	if err != nil {
+		return err
+	}
+	if len(fields) != 1 {
+		return problem.Errorf(problem.BadRequest,
+			"the condition for key %s needs exactly one of etag, exists, value and base64", Quote(key))
+	}
+	c := Cond{Key: key, Target: TargetValue, Is: Equal}
+	switch tag, hasTag := fields["etag"]; {
+	case hasTag:
+		revision, err := ParseRevision(strings.Trim(tag, `"`))
+		if err != nil || revision == 0 {
+			return problem.Errorf(problem.BadRequest,
+				`the etag of key %s is %s: it is a revision such as "1042", with or without the quotes of an ETag`,
+				Quote(key), Quote(tag))
+		}
+		c.Target, c.Numbers = TargetMod, []uint64{uint64(revision)}
+	case fields["exists"] == "true":
+		c = Exists(key)
+	case fields["exists"] == "false":
+		c = Absent(key)
+	default:
+		c.Value, err = valueOf(key, fields)
+	}
+	p.txn.If = append(p.txn.If, c)
+	return err
+}
+
+// change parses an item of "then".
+func (p *txnParser) change() error {
+	key, fields, err := p.item(changeFields)
+	if err != nil {
+		return err
+	}
+	op := Op{Kind: OpPut, Key: key}
+	if ttl, ok := fields["ttl"]; ok {
+		if op.TTL, err = time.ParseDuration(ttl); err != nil || op.TTL == 0 {
+			return problem.Errorf(problem.BadRequest,
+				"the ttl of key %s is %s: it is whole seconds such as 30s or 10m", Quote(key), Quote(ttl))
+		}
+		delete(fields, "ttl")
+	}
+	if fields["delete"] == "false" {
+		delete(fields, "delete")
+	}
+	switch {
+	case len(fields) != 1:
+		return problem.Errorf(problem.BadRequest,
+			`the change of key %s needs exactly one of value, base64 and "delete": true`, Quote(key))
+	case fields["delete"] == "true":
+		op.Kind = OpDelete
+	default:
+		op.Value, err = valueOf(key, fields)
+	}
+	p.txn.Then = append(p.txn.Then, op)
+	return err
+}
+
+// valueOf returns the value of an item that has either the field "value" or "base64".
+func valueOf(key string, fields map[string]string) (string, error) {
+	encoded, isEncoded := fields["base64"]
+	if !isEncoded {
+		return fields["value"], nil
+	}
+	value, err := base64.StdEncoding.DecodeString(encoded)
+	if err != nil {
+		return "", problem.Errorf(problem.BadRequest,
+			`the base64 of key %s is not valid: it has the characters A-Z, a-z, 0-9, + and /, padded with "="`, Quote(key))
+	}
+	return string(value), nil
+}
+
+// item parses a condition or a change. It returns the key, and the other fields as text.
+func (p *txnParser) item(names []string) (key string, fields map[string]string, err error) {
+	fields = map[string]string{}
+	err = p.object(names, func(name string) (err error) {
+		switch {
+		case name == "exists" || name == "delete":
+			fields[name], err = p.boolean()
+		case p.peek() == '"':
+			fields[name], err = p.str()
+		default:
+			err = p.expected("a string")
+		}
+		return err
+	})
+	if err != nil {
+		return "", nil, err
+	}
+	key, err = ParseKeyText(fields["key"])
+	delete(fields, "key")
+	return key, fields, err
+}
+
+// boolean parses true or false, and returns that word.
+func (p *txnParser) boolean() (string, error) {
+	word := strconv.FormatBool(p.peek() == 't')
+	if !p.atWord(word) {
+		return "", p.expected("true or false")
+	}
+	p.pos += len(word)
+	return word, nil
+}
+
+// object parses an object that may have each of the named fields once. value parses the value of a field.
+func (p *txnParser) object(names []string, value func(name string) error) error {
+	seen := make([]bool, len(names))
+	return p.sequence('{', '}', "an object", func() error {
+		begin := p.pos
+		if p.peek() != '"' {
+			return p.expected("the name of a field in double quotes")
+		}
+		name, err := p.str()
+		if err != nil {
+			return err
+		}
+		i := slices.Index(names, name)
+		switch {
+		case i < 0:
+			return invalidPatch("the field %s at byte %d is not known: the fields there are %s",
+				Quote(name), begin, strings.Join(names, ", "))
+		case seen[i]:
+			return invalidPatch("the field %s at byte %d is given twice", Quote(name), begin)
+		}
+		seen[i] = true
+		p.skipSpace()
+		if !p.take(':') {
+			return p.expected("a colon")
+		}
+		p.skipSpace()
+		return value(name)
+	})
+}
+
+func (p *txnParser) array(element func() error) error {
+	return p.sequence('[', ']', "an array", element)
+}
+
+// sequence parses elements between two brackets, separated by commas. what names the whole for an error.
+func (p *txnParser) sequence(begin, end byte, what string, element func() error) error {
+	p.skipSpace()
+	if !p.take(begin) {
+		return p.expected(what)
+	}
+	p.skipSpace()
+	for first := true; !p.take(end); first = false {
+		if !first && !p.take(',') {
+			return p.expected("a comma or " + string(rune(end)))
+		}
+		p.skipSpace()
+		if err := element(); err != nil {
+			return err
+		}
+		p.skipSpace()
+	}
+	return nil
+}

@@ -1,0 +1,94 @@
+package kv
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+)
+
+const txnWithAllFields = ` { "if" : [ {"key":"a","etag":"\"7\""} , {"etag":"8","key":"b"}, {"key":"c","exists":true},
+	{"key":"d","exists":false}, {"key":"e","value":""}, {"key":"base64:_w","base64":"/w=="} ],
+	"then": [{"key":"a","value":"\u00e9","delete":false}, {"key":"b","base64":"AP8=","ttl":"1m"}, {"key":"c","delete":true}] } `
+
+func TestParseTxn(t *testing.T) {
+	got, err := ParseTxn([]byte(txnWithAllFields))
+	require.NoError(t, err)
+	require.Equal(t, &Txn{
+		If: []Cond{
+			{Key: "a", Target: TargetMod, Numbers: []uint64{7}},
+			{Key: "b", Target: TargetMod, Numbers: []uint64{8}},
+			Exists("c"),
+			Absent("d"),
+			{Key: "e", Target: TargetValue},
+			{Key: "\xff", Target: TargetValue, Value: "\xff"},
+		},
+		Then: []Op{
+			{Kind: OpPut, Key: "a", Value: "é"},
+			{Kind: OpPut, Key: "b", Value: "\x00\xff", TTL: time.Minute},
+			{Kind: OpDelete, Key: "c"},
+		},
+	}, got)
+}
+
+func TestParseTxnRefuses(t *testing.T) {
+	const then = `"then":[{"key":"a","value":"1"}]`
+	condition := func(text string) string { return `{"if":[` + text + `],` + then + `}` }
+	change := func(text string) string { return `{"then":[` + text + `]}` }
+	for _, c := range [][2]string{
+		{``, "an object is wanted"},
+		{`{}`, "changes nothing"},
+		{change(``), "changes nothing"},
+		{`{` + then + `}{}`, "nothing more is wanted"},
+		{`{` + then + `,}`, "the name of a field"},
+		{`{` + then, "a comma or }"},
+		{`{"then" []}`, "a colon"},
+		{`{"If":[],` + then + `}`, "the fields there are if, then"},
+		{`{"if":[],"if":[],` + then + `}`, "given twice"},
+		{`{"if":null,` + then + `}`, "an array is wanted"},
+		{condition(`{"key":"a"}`), "exactly one of etag"},
+		{condition(`{"key":"a","exists":true,"value":"1"}`), "exactly one of etag"},
+		{condition(`{"exists":true}`), "the key is empty"},
+		{condition(`{"key":"a","exists":"true"}`), "true or false is wanted"},
+		{condition(`{"key":"a","etag":7}`), "a string is wanted"},
+		{condition(`{"key":"a","etag":""}`), "it is a revision"},
+		{condition(`{"key":"a","etag":"0"}`), "it is a revision"},
+		{condition(`{"key":"a","etag":"W/\"7\""}`), "it is a revision"},
+		{condition(`{"key":"a","base64":"_w"}`), "the base64 of key"},
+		{condition(`{"key":"a","ttl":"1s"}`), "is not known"},
+		{change(`{"key":"a"}`), "exactly one of value"},
+		{change(`{"key":"a","delete":false}`), "exactly one of value"},
+		{change(`{"key":"a","delete":true,"value":""}`), "exactly one of value"},
+		{change(`{"key":"a","value":null}`), "a string is wanted"},
+		{change(`{"key":"a","value":"\ud800"}`), "surrogate"},
+		{change(`{"key":"a","value":"` + "\xff" + `"}`), "not UTF-8"},
+		{change(`{"key":"a","value":"1","ttl":"0s"}`), "whole seconds"},
+		{change(`{"key":"a","value":"1","ttl":"-1s"}`), "whole seconds"},
+		{change(`{"key":"a","value":"1","ttl":""}`), "whole seconds"},
+		{change(`{"key":"a","delete":true,"ttl":"1s"}`), "for keys that are written"},
+		{change(`{"key":"a","delete":true},{"key":"base64:YQ","value":""}`), "written twice"},
+		{change(`{"key":"a","delete":true},`), "an object is wanted"},
+	} {
+		_, err := ParseTxn([]byte(c[0]))
+		require.ErrorContains(t, err, c[1], c[0])
+		require.Equal(t, problem.BadRequest, problem.CodeOf(err), c[0])
+	}
+}
+
+func FuzzParseTxn(f *testing.F) {
+	f.Add([]byte(txnWithAllFields))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		txn, err := ParseTxn(text)
+		if err != nil {
+			require.NotEmpty(t, problem.CodeOf(err))
+			return
+		}
+		var items struct{ If, Then []any }
+		require.NoError(t, json.Unmarshal(text, &items))
+		require.Len(t, txn.If, len(items.If))
+		require.Len(t, txn.Then, len(items.Then))
+	})
+}
