@@ -70,7 +70,7 @@ func TestARingAsksForAHeartbeat(t *testing.T) {
 func TestAccess(t *testing.T) {
 	paths := map[accesstest.Audience][]string{
 		accesstest.Open:     {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
-		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/txn", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data"},
+		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data"},
 		accesstest.Readers:  {"/metrics", "/v1/cluster"},
 		accesstest.Status:   {"/status", "/heartbeat"},
 		accesstest.Admins:   {"/v1/kill", "/v1/freeze", "/v1/backup", "/v1/switchover", "/v1/nodes/{name}/maintenance", "/v1/nodes/{name}/kill", "/v1/nodes/{name}/freeze"},

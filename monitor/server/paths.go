@@ -224,6 +224,7 @@ func indexEntries() []indexEntry {
 		{"GET", wire.PathMaps, "the status of all maps"},
 		{"GET", wire.PathMaps + "/{name}", "the status of a map"},
 		{"GET PUT PATCH POST DELETE", wire.PathMaps + "/{map}/*", "state, kv, txn and watch of a map, as /v1/state, /v1/kv, /v1/txn and /v1/watch are those of the default map"},
+		{"GET", "/v1/openapi.yaml", "the paths for clients, as an OpenAPI file"},
 		{"GET", wire.PathCluster, "nodes, maps, monitors and settings now"},
 		{"GET", "/v1/history", "the cluster's history"},
 		{"GET", wire.PathEvents, "the primary and all later events, as server-sent events"},

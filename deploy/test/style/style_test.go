@@ -61,8 +61,11 @@ func TestEachRule(t *testing.T) {
 // check returns the findings for one file. If source is nil, it reads the file.
 func check(t *testing.T, path string, source any) (findings []string) {
 	positions := token.NewFileSet()
-	file, err := parser.ParseFile(positions, path, source, parser.SkipObjectResolution)
+	file, err := parser.ParseFile(positions, path, source, parser.SkipObjectResolution|parser.ParseComments)
 	require.NoError(t, err)
+	if ast.IsGenerated(file) {
+		return nil
+	}
 	ast.Inspect(file, func(node ast.Node) bool {
 		if finding := findingAt(node); finding != "" {
 			place := strings.TrimPrefix(positions.Position(node.Pos()).String(), root+"/")

@@ -50,6 +50,7 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 	for _, path := range httpapi.Patterns() {
 		r.Handle(path, h.Clients)
 	}
+	r.Get(httpapi.PathOpenAPI, httpapi.ServeOpenAPI)
 	r.Method(http.MethodGet, rpc.Path, h.Calls)
 	r.AddCheck("/health", h.Health.ServeHTTP)
 	r.Method(http.MethodGet, "/metrics", h.Metrics)

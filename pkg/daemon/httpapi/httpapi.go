@@ -3,7 +3,7 @@
 //
 // [API] is the handler. Read httpapi.go first, for the paths. exchange.go then shows how a request is admitted, and
 // what it is charged. key.go, list.go, state.go and watch.go each serve one path, and txn.go has
-// transactions and the deletion by prefix.
+// transactions and the deletion by prefix. openapi.yaml describes the API for generators of clients.
 package httpapi
 
 import (

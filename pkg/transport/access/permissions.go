@@ -82,6 +82,7 @@ var permissions = []permission{
 	{"", pathClock, anyUser, members},
 	{"", "/", anyUser, nil}, // the page is for all users, the text for readers
 	{"GET", "/page", anyUser, nil},
+	{"", "/v1/openapi.yaml", anyUser, nil},
 	{"", "/status", readers, members},
 	{"", pathProbe, readers, members},
 	{"", "/metrics", readers, nil},
