@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/program"
 	"understudy.example/client/role"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/understudy"
 )
 
 // This file connects -lock and -on-role to the cluster and to the process. Packages lock and role have their logic,
@@ -82,31 +83,17 @@ func (r runner) lock(ctx context.Context) error {
 	if err := cmd.Check(); err != nil {
 		return err
 	}
-	view, err := r.monitors.Map(ctx, r.args.mapName)
-	if err != nil {
-		return err
-	}
-	c, err := r.openLibrary()
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	service, end := c.Service(view.Map)
-	defer end()
-
-	host, _ := os.Hostname() // The name only appears in messages, so it may be missing.
 	o := r.args.lockOptions()
-	o.Service = service
-	o.Map = view.Map
-	o.Dropped = c.Dropped
-	o.Holder = fmt.Sprintf("process %d on %s", os.Getpid(), host)
 	o.Start = cmd.Start
 	o.Notify = r.notify
-	code, err := lock.Run(ctx, o)
-	if code != 0 {
-		return &program.ExitError{Code: code}
-	}
-	return err
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		o.Client = c
+		code, err := lock.Run(ctx, o)
+		if code != 0 {
+			return &program.ExitError{Code: code}
+		}
+		return err
+	})
 }
 
 // onRole runs the command at each change of the node's role, until it is interrupted.

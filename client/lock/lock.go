@@ -1,43 +1,35 @@
 // Package lock runs a command while it holds a lock in a map. It implements client -lock.
 //
-// [Run] is the entry point, and [Options] has the options of -lock. Read lock.go first: it states the guarantee and
-// its timing. queue.go waits for the lock. Package program starts and ends the command's processes.
+// [Run] is the entry point, and [Options] has the options of -lock. The lock itself is [understudy.Lock]. Package
+// program starts and ends the command's processes.
 package lock
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"understudy.example/client/program"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/understudy"
 )
 
 // These are the default and the limits of [Options].
 const (
-	DefaultTTL = 15 * time.Second
-	MinTTL     = 5 * time.Second // With less, SIGKILL would not come after SIGTERM.
-	MaxTTL     = time.Hour
-	MaxHold    = 31 * 24 * time.Hour
-	MaxName    = kv.MaxKey - len("/7fffffffffffffff"+holdSuffix) // in bytes; the rest of a key must fit
+	DefaultTTL = understudy.DefaultLockTTL
+	MinTTL     = understudy.MinLockTTL // With less, SIGKILL would not come after SIGTERM.
+	MaxTTL     = understudy.MaxLockTTL
+	MaxHold    = understudy.MaxLockAtLeast
+	MaxName    = understudy.MaxLockName
 )
 
-const (
-	// renewalsPerTTL is the least number of renewals within the time of the lease.
-	renewalsPerTTL = 10
-	// killMargin is how long before the end of the lease the command gets SIGKILL.
-	killMargin = 2 * time.Second
-	// releaseTimeout bounds the release of the lock. If the release fails, the lock ends with its lease.
-	releaseTimeout = 2 * time.Second
-)
+// killMargin is how long before the end of the lease the command gets SIGKILL.
+const killMargin = 2 * time.Second
 
 // Options describes a lock and its command. The first group of fields comes from the command line: see
-// client/flags.go. All fields of the second group are required.
+// client/flags.go. The second group is required, except for Holder.
 type Options struct {
 	// Name is the name of the lock, with 1 to MaxName bytes.
 	Name string
@@ -49,12 +41,10 @@ type Options struct {
 	// wait for that time to pass.
 	Hold time.Duration
 
-	// Service reaches the map. Its requests must wait for a primary during a failover, as those of the library do.
-	Service kv.Service
-	Map     protocol.MapID
-	// Dropped reports whether the map was dropped. The errors of Service do not tell that from an outage.
-	Dropped func(protocol.MapID) bool
-	// Holder is the value of the lock's key. Other contenders print it, to show where the command runs.
+	// Client is the client of the lock's map.
+	Client *understudy.Client
+	// Holder is the value of the lock's key. Other contenders print it, to show where the command runs. If it is
+	// empty, the library names the process and its host.
 	Holder string
 	// Start starts the command.
 	Start program.Start
@@ -84,113 +74,83 @@ func (o Options) Validate() error {
 // # The guarantee
 //
 // The command has ended before the lock passes to the next contender, even if this machine is cut off from the
-// cluster or this process is stopped. It would not do to end the command when a renewal is refused, because a machine
-// that is cut off gets no refusal. So the holder counts time itself.
-//
-// Let t be the moment at which the last successful renewal was sent. The primary received it later, so the lease
-// lasts at least until t + TTL. Nothing counts from the arrival of an answer, which can be late by any time.
+// cluster or this process is stopped. Let t be the moment at which the last successful renewal was sent:
 //
 //	time          default   what happens
-//	t + TTL/10    1.5 s     The next renewal is sent, at most 1.5 s after t.
-//	t + TTL/2     7.5 s     All processes of the command get SIGTERM.
+//	t + TTL/2     7.5 s     The lock's context ends, and all processes of the command get SIGTERM.
 //	t + TTL - 2s  13 s      The keeper of package program sends SIGKILL, without help from this process.
-//	t + TTL       15 s      The lease may end. The primary adds a margin: see section 4 of pkg/kv/DESIGN.md.
+//	t + TTL       15 s      The lease may end.
 //
-// There are two exceptions. If the key is deleted, the next holder starts at once, and this one notices only at its
-// next renewal. And a machine that was frozen as a whole runs on for a moment when it wakes. For these cases the
-// command gets a fencing token, UNDERSTUDY_LOCK_REVISION, which is higher for each holder.
+// [understudy.Lock] explains this, and its exceptions. For those the command gets a fencing token,
+// UNDERSTUDY_LOCK_REVISION, which is higher for each holder.
 func Run(ctx context.Context, o Options) (code int, err error) {
 	if err := o.Validate(); err != nil {
 		return 0, err
 	}
-	c := &contender{Options: o}
-	defer c.release(ctx)
-	err = c.acquire(ctx)
-	if ctx.Err() != nil {
+	l, err := o.acquire(ctx)
+	switch {
+	case err != nil && ctx.Err() != nil:
 		return 0, fmt.Errorf("interrupted while waiting for the lock %s", kv.Quote(o.Name))
+	case err != nil:
+		return 0, fmt.Errorf("the command was not started: %w", err)
 	}
+	defer func() {
+		if err := l.Unlock(); err != nil {
+			o.Notify(err.Error())
+		}
+	}()
+	expiry, _ := l.Expiry()
+	run, err := o.Start(expiry.Add(-killMargin),
+		"UNDERSTUDY_LOCK_KEY="+l.Key(), "UNDERSTUDY_LOCK_REVISION="+l.Revision().String())
 	if err != nil {
 		return 0, err
 	}
-	run, err := o.Start(c.killAt(), "UNDERSTUDY_LOCK_KEY="+c.key, "UNDERSTUDY_LOCK_REVISION="+c.created.String())
-	if err != nil {
-		return 0, err
+	code = supervise(l, run)
+	if l.Context().Err() != nil {
+		// The exit code appears only in the text, because a command that obeys SIGTERM may exit with 0 without having
+		// done its work. And if this process was stopped, the keeper may have killed the command meanwhile.
+		return 0, problem.Errorf(problem.NoPrimary,
+			"the lock %s was lost, and the command has ended with exit code %d: %v",
+			kv.Quote(o.Name), code, errors.Unwrap(context.Cause(l.Context())))
 	}
-	return c.supervise(context.WithoutCancel(ctx), run)
+	return code, nil
 }
 
-// renewInterval returns the time between two renewals. It does not grow with a long lease. A holder notices only at a
-// renewal that its key was deleted, and the next holder is already running by then.
-func (c *contender) renewInterval() time.Duration { return min(c.TTL, DefaultTTL) / renewalsPerTTL }
-
-// terminateAt returns when the command gets SIGTERM, unless the lease is renewed before.
-func (c *contender) terminateAt() time.Time { return c.renewalSent.Add(c.TTL / 2) }
-
-// killAt returns when the command gets SIGKILL, unless the lease is renewed before.
-func (c *contender) killAt() time.Time { return c.renewalSent.Add(c.TTL - killMargin) }
-
-// renewal is the outcome of one attempt to renew the lease.
-type renewal struct {
-	sent time.Time
-	err  error
+// acquire asks the library for the lock that the options describe.
+func (o Options) acquire(ctx context.Context) (*understudy.Lock, error) {
+	options := []understudy.LockOption{understudy.LockTTL(o.TTL)}
+	if o.Holder != "" {
+		options = append(options, understudy.LockHolder(o.Holder))
+	}
+	if o.Hold > 0 {
+		options = append(options, understudy.LockAtLeast(o.Hold))
+	}
+	if o.NoWait {
+		return o.Client.TryLock(ctx, o.Name, options...)
+	}
+	options = append(options, understudy.LockOnWait(func(ahead string) {
+		o.Notify(fmt.Sprintf("waiting for the lock %s: %s", kv.Quote(o.Name), ahead))
+	}))
+	return o.Client.Lock(ctx, o.Name, options...)
 }
 
-// supervise keeps the lock until the command has ended, and returns its exit code. If the lock cannot be kept, it
-// ends the command first and returns an error.
-//
-// This goroutine keeps the time, and is the only one that uses renewalSent. It sends no request to the cluster,
-// because one that hangs would delay SIGTERM. [contender.keepRenewing] sends them, and reports each outcome.
-func (c *contender) supervise(ctx context.Context, run program.Run) (int, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	var renewing sync.WaitGroup
-	defer renewing.Wait()
-	defer cancel()
-	outcomes := make(chan renewal)
-	lastSent := c.renewalSent
-	renewing.Go(func() { c.keepRenewing(ctx, lastSent, outcomes) })
-	lastErr := errors.New("no answer came")
-	for time.Now().Before(c.terminateAt()) {
+// supervise passes each new deadline on to the command's keeper, and ends the command if the lock is lost. It returns
+// the exit code when all processes have ended. If the lock was taken away, its expiry is in the past. The command
+// then gets SIGKILL at once, because the next holder may be running.
+func supervise(l *understudy.Lock, run program.Run) int {
+	for {
+		lost := l.Context().Err() != nil // It is read first, so that the expiry below is the final one.
+		expiry, changed := l.Expiry()
+		run.KillAt(expiry.Add(-killMargin))
+		if lost {
+			run.Terminate()
+			return <-run.Done()
+		}
 		select {
 		case code := <-run.Done():
-			if time.Now().Before(c.terminateAt()) {
-				return code, nil
-			}
-			// This process was stopped past the time for SIGTERM, so the keeper may have killed the command.
-			return 0, c.lostError(code, errors.New("this process did not run for a while"))
-		case <-time.After(time.Until(c.terminateAt())):
-		case r := <-outcomes:
-			switch {
-			case r.err == nil:
-				c.renewalSent = r.sent
-				run.KillAt(c.killAt())
-			case errors.Is(r.err, errGone): // The next holder may be running, so there is no time to clean up.
-				run.KillAt(time.Now())
-				return 0, c.lostError(<-run.Done(), r.err)
-			default:
-				lastErr = r.err
-			}
+			return code
+		case <-changed:
+		case <-l.Context().Done():
 		}
 	}
-	run.Terminate()
-	return 0, c.lostError(<-run.Done(), fmt.Errorf("it was not renewed for %s: %w", c.TTL/2, lastErr))
-}
-
-// keepRenewing renews the lease at each interval, one request at a time, until ctx ends. sent is when the previous
-// renewal was sent.
-func (c *contender) keepRenewing(ctx context.Context, sent time.Time, outcomes chan<- renewal) {
-	for wake.Sleep(ctx, time.Until(sent.Add(c.renewInterval()))) == nil {
-		sent = time.Now()
-		r := renewal{sent, c.renew(ctx)}
-		select {
-		case outcomes <- r:
-		case <-ctx.Done():
-		}
-	}
-}
-
-// lostError returns the error for a lock that was lost while the command ran. The command's exit code appears only in
-// the text, because a command that obeys SIGTERM may exit with 0 without having done its work.
-func (c *contender) lostError(code int, cause error) error {
-	return problem.Errorf(problem.NoPrimary, "the lock %s was lost, and the command has ended with exit code %d: %v",
-		kv.Quote(c.Name), code, cause)
 }

@@ -120,7 +120,9 @@ func (c *Client) Close() {
 	counts := c.unreported.take()
 	monitor := c.views.currentMonitor()
 	wasOpen := c.ctx.Err() == nil
+	c.mu.Lock() // See start.
 	c.cancel()
+	c.mu.Unlock()
 	c.running.Wait()
 	if wasOpen && counts.Failed > 0 && monitor != "" {
 		c.sendReport(context.Background(), closeReportTimeout, monitor, counts)

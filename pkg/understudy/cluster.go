@@ -26,7 +26,7 @@ const (
 //
 // It runs these goroutines, which [Client.Close] ends and waits for: one reads a monitor's events into views,
 // one reports failed and slow requests, one reads the credentials again, and one for each map finds its
-// primary.
+// primary. Each [Lock] has two more, and one for its release.
 type clusterClient struct {
 	options    Options
 	login      *secure.Login
@@ -39,7 +39,7 @@ type clusterClient struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu      sync.Mutex // guards clients
+	mu      sync.Mutex // guards clients, and is held to call cancel
 	clients map[protocol.MapID]*Client
 }
 
@@ -71,6 +71,18 @@ func open(o Options, login *secure.Login) *Client {
 	c.running.Go(func() { c.runReports(c.ctx) })
 	c.running.Go(func() { login.Run(c.ctx) })
 	return defaultMap
+}
+
+// start runs fn in a goroutine that [Client.Close] waits for. It returns false instead if the client is closed. The
+// mutex keeps it from adding a goroutine while Close is already waiting.
+func (c *clusterClient) start(fn func()) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ctx.Err() != nil {
+		return false
+	}
+	c.running.Go(fn)
+	return true
 }
 
 // client returns the client of a map, and creates it at the first call.

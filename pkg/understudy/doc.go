@@ -16,7 +16,8 @@
 //   - read, with [Client.Get], [Client.List], [Client.Scan] and [Client.State];
 //   - write one key, with [Client.Put] and [Client.Delete];
 //   - write several keys atomically, with [Client.Update] and [Client.Txn];
-//   - follow changes, with [Client.Watch].
+//   - follow changes, with [Client.Watch];
+//   - work in one process at a time, with [Client.Lock].
 //
 // Each write that changes a map gives it the next [Revision]. An [Option] makes a write conditional
 // ([IfRevision], [IfAbsent]), lets a key expire ([TTL]), or reads an earlier state ([At]).

@@ -28,21 +28,28 @@ type locker struct {
 }
 
 func (c *cluster) locker(host string, p *programs, o lockrun.Options) *locker {
-	return c.lockerAs(understudy.Options{SecretFile: c.encryption(host).SecretFile}, host, p, o)
+	return c.lockerIn(protocol.DefaultMapName, host, p, o)
 }
 
-func (c *cluster) lockerAs(as understudy.Options, host string, p *programs, o lockrun.Options) *locker {
+func (c *cluster) lockerIn(mapName, host string, p *programs, o lockrun.Options) *locker {
+	return c.lockerAs(understudy.Options{SecretFile: c.encryption(host).SecretFile}, mapName, host, p, o)
+}
+
+func (c *cluster) lockerAs(as understudy.Options, mapName, host string, p *programs, o lockrun.Options) *locker {
 	as.Monitors, as.Dial, as.Hold = c.monitorAddresses(), c.net.Host(host).Dial, 5*time.Second
 	lib, err := understudy.Open(as)
 	require.NoError(c.t, err)
 	l := &locker{said: make(chan string, 2)}
-	o.Name, o.Holder, o.Dropped, o.Start, o.Notify = "job", host, lib.Dropped, p.start, func(notice string) { l.said <- notice }
+	o.Name, o.Holder, o.Start, o.Notify = "job", host, p.start, func(notice string) { l.said <- notice }
 	if o.TTL == 0 {
 		o.TTL = lockrun.DefaultTTL
 	}
 	l.process = run(func(ctx context.Context) (err error) {
 		defer lib.Close()
-		o.Service, _ = lib.Service(o.Map) // it ends with the library
+		o.Client, err = lib.Map(ctx, mapName)
+		if err != nil {
+			return err
+		}
 		l.code, err = lockrun.Run(ctx, o)
 		return err
 	})
@@ -69,15 +76,15 @@ func TestProgramsGetALockInOrder(t *testing.T) {
 			user := c.addUser(wire.UserOrder{Name: name, Can: can, Map: "jobs"})
 			return understudy.Options{User: name, Password: user.password, CAFile: c.caFile()}
 		}
-		o, p, ann := lockrun.Options{Map: jobs.Map, TTL: lockrun.MinTTL}, taking(6*time.Second, 7), login("ann", "write")
-		require.Equal(t, problem.Forbidden, problem.CodeOf(c.lockerAs(login("bob", "read"), "bob", p, o).wait()))
-		first := c.lockerAs(ann, "a", p, o)
+		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, taking(6*time.Second, 7), login("ann", "write")
+		require.Equal(t, problem.Forbidden, problem.CodeOf(c.lockerAs(login("bob", "read"), "jobs", "bob", p, o).wait()))
+		first := c.lockerAs(ann, "jobs", "a", p, o)
 		c.waitRuns(p, 1)
-		second := c.lockerAs(ann, "b", p, o)
+		second := c.lockerAs(ann, "jobs", "b", p, o)
 		require.Contains(t, <-second.said, `"a" is ahead`)
-		leaving := c.lockerAs(ann, "c", p, o)
+		leaving := c.lockerAs(ann, "jobs", "c", p, o)
 		require.Contains(t, <-leaving.said, `"b" is ahead`)
-		third := c.lockerAs(ann, "d", p, o)
+		third := c.lockerAs(ann, "jobs", "d", p, o)
 		require.Contains(t, <-third.said, `"c" is ahead`)
 		require.ErrorContains(t, leaving.end(), "interrupted")
 		require.NoError(t, c.locker("e", taking(0, 0), lockrun.Options{NoWait: true}).wait(), "another map has other locks")
@@ -155,10 +162,10 @@ func TestALockEndsWithItsMap(t *testing.T) {
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		for _, informed := range []bool{true, false} { // by a monitor, or else by a node
 			c.createMap("jobs")
-			o, p := lockrun.Options{Map: c.allMaps()["jobs"].Map}, taking(time.Hour, 0)
-			holder := c.locker("a", p, o)
+			o, p := lockrun.Options{}, taking(time.Hour, 0)
+			holder := c.lockerIn("jobs", "a", p, o)
 			c.waitRuns(p, 1)
-			waiter := c.locker("b", p, o)
+			waiter := c.lockerIn("jobs", "b", p, o)
 			<-waiter.said
 			if !informed {
 				c.net.CutBoth("a", monitorName)
@@ -191,7 +198,7 @@ func TestAContenderThatIsTooSlowToStartMakesRoom(t *testing.T) {
 		defer next.cancel()
 		time.Sleep(12 * time.Second)
 		require.Len(t, p.records(), 2)
-		require.ErrorContains(t, slow.wait(), "the answers take too long for this -ttl")
+		require.ErrorContains(t, slow.wait(), "the answers take too long for a TTL of 5s")
 		require.NoError(t, next.wait())
 	})
 }

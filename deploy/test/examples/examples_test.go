@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -251,7 +252,14 @@ func leader(t *testing.T, f *fixture) func(*testing.T) {
 			before[name] = len(p.lines())
 		}
 		await(t, "a leader checks", func() bool {
-			name = f.list(t, "leaders/")["leaders/"+site.URL]
+			var first understudy.Entry // of the lock's queue
+			for e, err := range f.store.Scan(t.Context(), "leaders/") {
+				require.NoError(t, err)
+				if first.Key == "" || e.Revision < first.Revision {
+					first = e
+				}
+			}
+			name = string(first.Value)
 			return all[name] != nil && len(all[name].lines()) > before[name]
 		})
 		return name
@@ -263,16 +271,20 @@ func leader(t *testing.T, f *fixture) func(*testing.T) {
 			all[name].signal(end)
 			delete(all, name)
 		}
-		holder, results, authors := "", "", map[string]bool{}
+		var queue []understudy.Change
+		results, authors := "", map[string]bool{}
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
 		for event, err := range f.store.Watch(ctx, "", understudy.Since(began)) {
 			require.NoError(t, err)
-			switch change := event.Changes[0]; change.Key {
-			case "leaders/" + site.URL:
-				require.True(t, change.Deleted || holder == "" || holder == string(change.Value), "%s took the key from %s", change.Value, holder)
-				holder = string(change.Value)
-			case "checks/" + site.URL:
+			switch change := event.Changes[0]; {
+			case change.Deleted:
+				queue = slices.DeleteFunc(queue, func(c understudy.Change) bool { return c.Key == change.Key })
+			case strings.HasPrefix(change.Key, "leaders/"):
+				queue = append(queue, change)
+			case change.Key == "checks/"+site.URL:
+				require.NotEmpty(t, queue)
+				holder := string(queue[0].Value)
 				require.Contains(t, string(change.Value), " "+holder+": ")
 				authors[holder], results = true, results+string(change.Value)
 			}

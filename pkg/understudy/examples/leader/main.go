@@ -4,10 +4,10 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"net/http"
+	"net/url"
 	"os"
 	"os/signal"
 	"strings"
@@ -32,46 +32,44 @@ func main() {
 	stopping, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	url, ctx := flag.Arg(0), context.Background()
-	key, ttl := "leaders/"+url, every.Truncate(time.Second)+3*time.Second
-	var held u.Revision // the revision at which this process last wrote the key; 0 if it is not the leader
 	for stopping.Err() == nil {
-		// The time counts from before the request: the answer may come late.
-		term, end := context.WithTimeout(ctx, ttl)
-		// One call elects and renews: a key that does not exist has the revision 0.
-		held, err = c.Put(term, key, []byte(*name), u.IfRevision(held), u.TTL(ttl))
-		if err == nil {
-			err = task(term, c, *name, url, u.Unchanged(key, held))
-		}
-		end()
-		if err != nil && !errors.Is(err, u.ErrPrecondition) {
+		if err := lead(stopping, c, *name, flag.Arg(0), *every); err != nil && stopping.Err() == nil {
 			fmt.Fprintln(os.Stderr, err)
+			time.Sleep(time.Second)
 		}
+	}
+}
+
+// lead waits until this process is the leader, and then does the checks until it is stopped or loses the lock.
+func lead(stopping context.Context, c *u.Client, name, site string, every time.Duration) error {
+	lock, err := c.Lock(stopping, "leaders/"+url.PathEscape(site), u.LockHolder(name), u.LockTTL(5*time.Second))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = lock.Unlock() }() // If this fails, the next leader waits until the lease ends.
+	ctx := lock.Context()                // It ends before another process can become the leader.
+	for {
+		result := fmt.Sprintf("%s %s: %s", time.Now().UTC().Format(time.RFC3339), name, check(ctx, site))
+		// A process that was frozen may notice too late that it no longer leads, so the write has a condition.
+		stored, err := c.Txn(ctx, u.If(lock.Held()).Then(u.Put("checks/"+site, []byte(result))))
+		if err != nil || !stored.Succeeded {
+			return err
+		}
+		fmt.Println(result)
 		select {
 		case <-stopping.Done():
-		case <-time.After(*every):
+			return nil
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(every):
 		}
 	}
-	if held != 0 {
-		_ = c.Delete(ctx, key, u.IfRevision(held)) // If this fails, the next leader waits until the key expires.
-	}
 }
 
-// task is the work of the leader. ctx ends before another process can become the leader. A process that was
-// frozen may notice that too late, so the write has the condition that this process still leads.
-func task(ctx context.Context, c *u.Client, name, url string, leading u.Condition) error {
-	result := fmt.Sprintf("%s %s: %s", time.Now().UTC().Format(time.RFC3339), name, check(ctx, url))
-	stored, err := c.Txn(ctx, u.If(leading).Then(u.Put("checks/"+url, []byte(result))))
-	if err == nil && stored.Succeeded {
-		fmt.Println(result)
-	}
-	return err
-}
-
-func check(ctx context.Context, url string) string {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // This plus the pause is less than the key's TTL.
+func check(ctx context.Context, site string) string {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, site, http.NoBody)
 	if err != nil {
 		return err.Error()
 	}
