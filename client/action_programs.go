@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/signal"
 	"strings"
+	"time"
 
 	"understudy.example/client/lock"
 	"understudy.example/client/program"
@@ -43,6 +44,16 @@ func (a *arguments) lockOptions() lock.Options {
 	o.Name = a.operand
 	o.TTL = a.ttl
 	return o
+}
+
+// setLockWait stores the value of -wait. It refuses 0, which would mean no limit in [lock.Options].
+func (a *arguments) setLockWait(text string) error {
+	wait, err := time.ParseDuration(text)
+	if err != nil || wait <= 0 {
+		return errors.New("use a positive duration such as 30s, or -no-wait")
+	}
+	a.lock.Wait = wait
+	return nil
 }
 
 // parseWatchedNode parses the operand of -on-role: NAME or NAME=host:port.

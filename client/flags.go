@@ -126,7 +126,7 @@ var actions = []*action{
 		timeout: role.DefaultTimeout, check: checkOnRole, run: runner.onRole,
 	},
 	{
-		name: "lock", operand: "NAME", options: "map ttl no-wait hold", runsCommand: true,
+		name: "lock", operand: "NAME", options: "map ttl no-wait wait skip hold", runsCommand: true,
 		ttl: lock.DefaultTTL, check: checkLock, run: runner.lock,
 	},
 
@@ -268,6 +268,8 @@ func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
 
 	// -lock, which also takes -map and -ttl.
 	fs.BoolVar(&a.lock.NoWait, "no-wait", false, "")
+	fs.Func("wait", "`DURATION`", a.setLockWait)
+	fs.BoolVar(&a.lock.Skip, "skip", false, "")
 	fs.DurationVar(&a.lock.Hold, "hold", 0, "")
 	return fs
 }

@@ -279,10 +279,13 @@ node's address.`,
 It returns the exit code of CMD.`,
 			options: `
   -no-wait             exit with 4 if the lock is taken
+  -wait D              exit with 4 if it is still taken after that time
+  -skip                if it is taken, print nothing and exit with 0, as cron
+                       needs; at once, or after -wait
   -hold D              keep the lock taken for at least that long
   -ttl D               how long the lock outlasts a lost machine (default 15s)` + helpMap,
 			examples: `
-  client lock report -no-wait -hold 10m -- ./report.sh`,
+  client lock report -skip -hold 10m -- ./report.sh`,
 		},
 	}},
 	{"nodes and monitors", []helpPage{

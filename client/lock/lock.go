@@ -37,6 +37,10 @@ type Options struct {
 	TTL time.Duration
 	// NoWait makes Run give up if the lock is taken.
 	NoWait bool
+	// Wait makes Run give up if the lock is still taken after this time. 0 means no limit.
+	Wait time.Duration
+	// Skip makes it a success without a message that the lock is taken. Run then waits only if Wait is set.
+	Skip bool
 	// Hold keeps the lock taken for at least this long after the start of the command, in whole seconds. Run does not
 	// wait for that time to pass.
 	Hold time.Duration
@@ -61,6 +65,8 @@ func (o Options) Validate() error {
 		return fmt.Errorf("-ttl %s is not possible: it is whole seconds, from %s to %s", o.TTL, MinTTL, MaxTTL)
 	case o.Hold < 0 || o.Hold > MaxHold || o.Hold%time.Second != 0:
 		return fmt.Errorf("-hold %s is not possible: it is whole seconds, up to %s", o.Hold, MaxHold)
+	case o.NoWait && o.Wait != 0:
+		return errors.New("-no-wait and -wait contradict each other: use one")
 	}
 	return nil
 }
@@ -68,8 +74,9 @@ func (o Options) Validate() error {
 // Run waits for the lock, runs the command, releases the lock, and returns the command's exit code. ctx ends only the
 // wait: a command that has started keeps the lock while it cleans up.
 //
-// The error has the code precondition_failed if the lock is taken and NoWait is set. It has the code no_primary if
-// the lock, or the position in its queue, was lost.
+// The error has the code precondition_failed if the lock is taken and NoWait or Wait is set. It has the code
+// no_primary if the lock, or the position in its queue, was lost. With Skip a taken lock is no error, and the exit code
+// is 0.
 //
 // # The guarantee
 //
@@ -91,6 +98,8 @@ func Run(ctx context.Context, o Options) (code int, err error) {
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return 0, fmt.Errorf("interrupted while waiting for the lock %s", kv.Quote(o.Name))
+	case o.Skip && errors.Is(err, understudy.ErrLocked):
+		return 0, nil
 	case err != nil:
 		return 0, fmt.Errorf("the command was not started: %w", err)
 	}
@@ -125,12 +134,16 @@ func (o Options) acquire(ctx context.Context) (*understudy.Lock, error) {
 	if o.Hold > 0 {
 		options = append(options, understudy.LockAtLeast(o.Hold))
 	}
-	if o.NoWait {
+	if o.Wait != 0 {
+		options = append(options, understudy.LockWait(o.Wait))
+	} else if o.NoWait || o.Skip {
 		return o.Client.TryLock(ctx, o.Name, options...)
 	}
-	options = append(options, understudy.LockOnWait(func(ahead string) {
-		o.Notify(fmt.Sprintf("waiting for the lock %s: %s", kv.Quote(o.Name), ahead))
-	}))
+	if !o.Skip {
+		options = append(options, understudy.LockOnWait(func(ahead string) {
+			o.Notify(fmt.Sprintf("waiting for the lock %s: %s", kv.Quote(o.Name), ahead))
+		}))
+	}
 	return o.Client.Lock(ctx, o.Name, options...)
 }
 

@@ -226,6 +226,37 @@ func TestAHeldLockOutlastsItsProgramAndItsMachine(t *testing.T) {
 	})
 }
 
+// Only a lock that another contender has is a reason to skip the command.
+func TestALockedProgramIsSkippedOrWaitsForATime(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		p := taking(3*time.Second, 7)
+		holder := c.locker("a", p, lockrun.Options{Skip: true})
+		c.waitRuns(p, 1)
+		for _, o := range []lockrun.Options{{Skip: true}, {Skip: true, Wait: time.Second}} {
+			began := time.Now()
+			skipped := c.locker("b", p, o)
+			require.NoError(t, skipped.wait())
+			require.Zero(t, skipped.code)
+			require.Empty(t, skipped.said)
+			require.WithinDuration(t, began.Add(o.Wait), time.Now(), 100*time.Millisecond)
+		}
+		err := c.locker("b", p, lockrun.Options{Wait: time.Second}).wait()
+		require.Equal(t, problem.ExitRefused, problem.CodeOf(err).Meaning().Exit)
+		require.ErrorContains(t, err, `the command was not started: the lock "job" is still taken after 1s: "a" is ahead`)
+		require.Len(t, p.records(), 1)
+
+		next := c.locker("b", p, lockrun.Options{Skip: true, Wait: time.Minute})
+		c.cutOff("c")
+		err = c.locker("c", p, lockrun.Options{Skip: true}).wait()
+		require.Equal(t, problem.ExitUnavailable, problem.CodeOf(err).Meaning().Exit)
+		for _, l := range []*locker{holder, next} {
+			require.NoError(t, l.wait())
+			require.Equal(t, 7, l.code)
+		}
+	})
+}
+
 // Contenders come and go while nodes fail, and while they are cut off themselves.
 func TestLockedProgramsNeverOverlap(t *testing.T) {
 	testsize.FullOnly(t)
