@@ -24,7 +24,7 @@ func (a *arguments) printsSecret() bool {
 	case "backup":
 		return a.operand == "-"
 	case "add-user", "new-password":
-		return a.certDir == ""
+		return a.certDir == "" && a.newLoginFile == ""
 	}
 	return false
 }

@@ -31,6 +31,11 @@ func checkNewUser(args *arguments) error {
 // changeUser carries out -add-user, -remove-user, -new-password and -drop-old-password. Standard output gets only a
 // new password, so that it can be redirected to a password file. All other text goes to standard error.
 func (r runner) changeUser(ctx context.Context) error {
+	file, err := r.prepareLoginFile(ctx)
+	if err != nil {
+		return err
+	}
+	defer file.close()
 	login, undo, err := r.args.createCertificate()
 	if err != nil {
 		return err
@@ -53,6 +58,13 @@ func (r runner) changeUser(ctx context.Context) error {
 	if err != nil {
 		undo()
 		return err
+	}
+	if file != nil {
+		if err := file.finish(changed.Password); err != nil {
+			return err
+		}
+		changed.Password = "" // Only the file gets it.
+		defer r.describeLoginFile(&file.login)
 	}
 	if r.args.json {
 		return show.JSON(r.Stdout, changed)

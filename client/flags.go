@@ -36,6 +36,7 @@ const (
 
 // These environment variables stand in for flags that are not given.
 const (
+	envLogin        = "UNDERSTUDY_LOGIN"
 	envMonitor      = "UNDERSTUDY_MONITOR"
 	envSecretFile   = "UNDERSTUDY_SECRET_FILE"
 	envUser         = "UNDERSTUDY_USER"
@@ -201,6 +202,8 @@ type arguments struct {
 	user         string
 	passwordFile string
 	caFile       string
+	loginFile    string // the file to log in with; it replaces the monitors and the four above
+	newLoginFile string // the file that -add-user or -new-password writes
 
 	// These are options of some actions. The table says of which.
 	mapName        string // empty means the default map; for backups and users, all maps
@@ -240,6 +243,7 @@ func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
 	fs.StringVar(&a.monitorsText, "monitor", "", "`host:port[,...]`")
 	fs.DurationVar(&a.timeout, "timeout", defaultTimeout, "")
 	fs.StringVar(&a.format, "o", "", "`json|table`")
+	fs.StringVar(&a.loginFile, "login", "", "`FILE`")
 	fs.StringVar(&a.secretFile, "secret-file", env(envSecretFile), "`FILE`")
 	fs.StringVar(&a.user, "user", env(envUser), "`NAME`")
 	fs.StringVar(&a.passwordFile, "password-file", env(envPasswordFile), "`FILE`")

@@ -23,9 +23,12 @@ const helpPagePointer = "client help all lists the options of every action, such
 
 // helpGeneralOptions ends "help all". It explains the flags that no row of [actions] names.
 const helpGeneralOptions = `options of every action
+  -login F             the file of add-user: all addresses, the authority, a
+                       name and a password (or UNDERSTUDY_LOGIN). It replaces
+                       the next five options
   -monitor ADDRESSES   host:port[,...] of the monitors (or UNDERSTUDY_MONITOR;
                        default 127.0.0.1:8080)
-  -secret-file F       the cluster's secret, if it uses encryption (or
+  -secret-file F       the cluster's secret, for operators only (or
                        UNDERSTUDY_SECRET_FILE)
   -user N, -password-file F, -ca-file F
                        log in as a user in place of the secret. The last file
@@ -374,9 +377,11 @@ For a user that is there, it changes the right.`,
   -can R               the right: read, write or admin
   -map NAME            for this map only
   -cert DIR            in place of a password, write a certificate for clients
-                       of etcd to N.crt and N.key in DIR`,
+                       of etcd to N.crt and N.key in DIR
+  -login F             in place of printing the password, write all that an
+                       application needs to F`,
 			examples: `
-  client add-user shop -can write > password`,
+  client add-user shop -can write -login shop.login`,
 		},
 		{
 			usage: "users", summary: "list the users",
@@ -393,9 +398,10 @@ For a user that is there, it changes the right.`,
 			text: `
 Both work until -drop-old-password.`,
 			options: `
-  -cert DIR            make a certificate in DIR in place of a password`,
+  -cert DIR            make a certificate in DIR in place of a password
+  -login F             write the login file F, or renew it`,
 			examples: `
-  client new-password shop > password`,
+  client new-password shop -login shop.login`,
 		},
 		{
 			usage: "drop-old-password N", summary: "end the older of two passwords of the user N",

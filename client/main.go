@@ -97,6 +97,9 @@ func (p Process) Run(ctx context.Context) int {
 		p.printError(err)
 		return args.action.exitCode(err)
 	}
+	if file := login.File(); file != nil {
+		args.monitors = args.action.addressesIn(file)
+	}
 
 	// An action such as -watch can outlast a secret or a password, so the login keeps reloading its files.
 	var reloading sync.WaitGroup
@@ -173,6 +176,7 @@ func (a *arguments) newLogin(log zerolog.Logger) (*secure.Login, error) {
 		User:         a.user,
 		PasswordFile: a.passwordFile,
 		CAFile:       a.caFile,
+		LoginFile:    a.loginFile,
 	}
 	return secure.NewLogin(credentials, dialer.TCP().Dial, log)
 }

@@ -62,7 +62,8 @@ func TestMonitorsComeFromTheEnvironmentToo(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{defaultMonitor}, args.monitors)
 
-	_, err = parseArgs([]string{"-status"}, func(string) string { return "nonsense" }, io.Discard)
+	env = func(name string) string { return map[string]string{envMonitor: "nonsense"}[name] }
+	_, err = parseArgs([]string{"-status"}, env, io.Discard)
 	require.ErrorContains(t, err, `UNDERSTUDY_MONITOR: "nonsense" is not of the form host:port`)
 }
 

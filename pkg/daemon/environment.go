@@ -13,7 +13,7 @@ import (
 // othersVariable matches the entries of the environment that have [EnvPrefix], but are for other programs. Those of the
 // client reach a daemon from the operator's shell, and the command of a hook may need them. Kubernetes sets the others
 // if the name of a service begins with understudy.
-var othersVariable = regexp.MustCompile(`^` + EnvPrefix + `_(MONITOR|USER|PASSWORD_FILE|CA_FILE)=` +
+var othersVariable = regexp.MustCompile(`^` + EnvPrefix + `_(LOGIN|MONITOR|USER|PASSWORD_FILE|CA_FILE)=` +
 	`|^\w+(_SERVICE_HOST=|_SERVICE_PORT|_PORT_\d+_|_PORT=tcp://)`)
 
 // warnOfIgnoredVariables logs each entry of environ that has [EnvPrefix] and no effect. fs must have parsed args. It is

@@ -24,6 +24,7 @@ func TestVariablesWithoutEffectGetAWarning(t *testing.T) {
 		{"", "UNDERSTUDY_MONITOR=m1:1", "did you mean UNDERSTUDY_MONITORS?"},
 		{args, "UNDERSTUDY_MONITOR=m1:1", ""},
 		{args, "UNDERSTUDY_PASSWORD_FILE=/p", ""},
+		{args, "UNDERSTUDY_LOGIN=/l", ""},
 		{args, "UNDERSTUDY_PORT=tcp://10.43.0.7:8080", ""},
 		{args, "UNDERSTUDY_M1_SERVICE_HOST=10.43.0.7", ""},
 		{args, "UNDERSTUDY_PORT_8080_TCP_PROTO=tcp", ""},

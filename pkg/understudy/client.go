@@ -23,20 +23,25 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Options configures [Open]. Only Monitors is required.
+// Options configures [Open]. A cluster with encryption needs only LoginFile, and one without only Monitors.
 //
-// A cluster with encryption also needs credentials: either SecretFile, or User with a password. The client
-// reads the secret, password and CA files again when they change, so you can replace them while it runs. While
-// a file is missing, empty or incomplete, the client keeps the contents that it read before.
+// The client reads all files again when they change, so you can replace them while it runs. While a file is
+// missing, empty or incomplete, the client keeps the contents that it read before.
 type Options struct {
-	// Monitors has the addresses of the cluster's monitors, each as host:port. One reachable monitor is enough.
+	// LoginFile is the path of the file that "client -add-user NAME -can RIGHT -login FILE" writes. It has all
+	// addresses, the authority, the name and the password. So Monitors and the other credentials must be empty.
+	LoginFile string
+
+	// Monitors has the addresses of the cluster's monitors and nodes, each as host:port. One that answers is
+	// enough. Name all of them, the monitors first, so that the program starts while any one machine is down.
 	Monitors []string
 
 	// Hold is how long a request waits for its answer, and so the longest outage that causes no error. For a long
 	// answer it applies to each page. Zero means ten seconds.
 	Hold time.Duration
 
-	// SecretFile is the path of the cluster's secret. A client with the secret has all rights.
+	// SecretFile is the path of the cluster's secret, for an operator's tools. It gives full control of the
+	// cluster, so an application gets a LoginFile instead.
 	SecretFile string
 
 	// User is the name under which the client logs in, and PasswordFile is the path of that user's password.
@@ -79,8 +84,11 @@ type Client struct {
 // Open does not wait for the cluster: the client connects in the background. So Open fails only if the options
 // are invalid or a file cannot be read. An unreachable cluster or a wrong password is an error of the requests.
 func Open(o Options) (*Client, error) {
-	if len(o.Monitors) == 0 {
-		return nil, errors.New("a client needs the address of a monitor, for example 127.0.0.1:8080")
+	if o.LoginFile != "" && (len(o.Monitors) > 0 || o.Login != nil) {
+		return nil, errors.New("a login file has the addresses and the credentials: leave Monitors and Login empty")
+	}
+	if o.LoginFile == "" && len(o.Monitors) == 0 {
+		return nil, errors.New("a client needs a LoginFile, or in Monitors the address of a monitor and of each node")
 	}
 	for _, m := range o.Monitors {
 		if host, port, err := net.SplitHostPort(m); err != nil || host == "" || port == "" {
@@ -103,9 +111,13 @@ func Open(o Options) (*Client, error) {
 	}
 	login, err := secure.NewLogin(secure.Credentials{
 		SecretFile: o.SecretFile, User: o.User, Password: o.Password, PasswordFile: o.PasswordFile, CAFile: o.CAFile,
+		LoginFile: o.LoginFile,
 	}, o.Dial, o.Log)
 	if err != nil {
 		return nil, err
+	}
+	if file := login.File(); file != nil {
+		o.Monitors = file.Addresses()
 	}
 	return open(o, login), nil
 }

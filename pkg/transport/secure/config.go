@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"understudy.example/pkg/transport/access"
 )
 
 // protocolPrefix begins the ALPN names with which a member offers its lines. The id of a line follows it.
@@ -160,7 +162,8 @@ type serverCertificates struct {
 
 // get returns the certificate for a handshake. It is the GetCertificate of a [tls.Config].
 func (s *serverCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	if s.operatorCert != nil {
+	// A client with a login file asks for this name, and trusts only the authority.
+	if s.operatorCert != nil && h.ServerName != access.MemberHost {
 		return s.operatorCert, nil
 	}
 	address := hostOf(h.Conn.LocalAddr())
@@ -174,7 +177,7 @@ func (s *serverCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, erro
 	}
 	// Loopback is always included. Through a tunnel or a container's published port, a client that connects to
 	// loopback arrives at another address.
-	hosts := slices.Concat([]string{"localhost", "127.0.0.1", "::1", address}, s.hosts)
+	hosts := slices.Concat([]string{"localhost", "127.0.0.1", "::1", access.MemberHost, address}, s.hosts)
 	slices.Sort(hosts)
 	cert := s.authority.serverCertificate(slices.Compact(hosts), s.key)
 	s.byHost[address] = &cert

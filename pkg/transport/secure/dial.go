@@ -137,6 +137,9 @@ func (s *socket) runSetupStep(ctx context.Context, step func() error) error {
 // explainSetupError replaces the errors of package tls that have a likely cause by ones that tell an operator what to
 // do.
 func explainSetupError(err error) error {
+	if errors.Is(err, errOtherAuthority) {
+		return errOtherAuthority
+	}
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		return errPeerPlain
 	}

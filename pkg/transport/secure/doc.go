@@ -17,6 +17,7 @@
 //	conn.go      an encrypted connection
 //	plain.go     connections without encryption
 //	login.go     the credentials of a client program
+//	loginfile.go the one file that an application needs
 //	source.go    files that are read again when they change
 //	failures.go  errors, and their counters
 package secure

@@ -38,6 +38,7 @@ const (
 
 	errUnknownAuthority Mismatch = "it has another secret than this process, or is another program: copy the secret file from one machine to all others"
 	errNotVerified      Mismatch = "its certificate cannot be verified: name the file with what client -ca prints, and an address that the certificate has (docs/operations.md, Encryption)"
+	errOtherAuthority   Mismatch = "the authority in the login file does not verify it: it is of another cluster, or the secret was replaced. Have the file written again (docs/operations.md, Users)"
 	errPeerPlain        Mismatch = "it does not use encryption, and this process does: give it the same -secret-file"
 )
 

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 
@@ -26,10 +27,15 @@ type Credentials struct {
 	// CAFile has the certificates with which a user verifies the servers, as client -ca prints them. If it is empty,
 	// the system's trusted certificates are used.
 	CAFile string
+	// LoginFile is the path of a [LoginFile], and Login the content of one. Each replaces all other fields.
+	LoginFile string
+	Login     *LoginFile
 }
 
 func (c Credentials) check() error {
 	switch {
+	case c.LoginFile != "" && c != (Credentials{LoginFile: c.LoginFile}):
+		return errors.New("a login file has the authority, the user and the password: give no other credentials")
 	case c.User != "" && c.SecretFile != "":
 		return errors.New("a client has the cluster's secret or is a user: give one of the two")
 	case c.User == "" && c.PasswordFile != "":
@@ -48,10 +54,14 @@ type Login struct {
 	dial Dial // connects without encryption
 	log  zerolog.Logger
 
-	mu       sync.Mutex // guards password and trusted, and serializes keys.reread
-	keys     *Keys      // nil without a secret
-	password fileSource[string]
-	trusted  fileSource[*x509.CertPool]
+	first *LoginFile // the login file as it was at the start; nil if there is none
+
+	mu        sync.Mutex // guards the fields below, and serializes keys.reread
+	keys      *Keys      // nil without a secret
+	password  fileSource[string]
+	trusted   fileSource[*x509.CertPool]
+	file      fileSource[*LoginFile]
+	redirects uint // counts the results of redirect, to take the new addresses in turn
 }
 
 // NewLogin checks the credentials, and reads their files. dial connects without encryption.
@@ -65,7 +75,15 @@ func NewLogin(c Credentials, dial Dial, log zerolog.Logger) (l *Login, err error
 		log:      log,
 		password: constantSource(c.Password),
 		trusted:  constantSource[*x509.CertPool](nil),
+		file:     constantSource(c.Login),
 	}
+	if c.LoginFile != "" {
+		l.file = loginFile(c.LoginFile)
+	}
+	if _, err := l.file.read(); err != nil {
+		return nil, fmt.Errorf("read the login: %w", err)
+	}
+	l.first = l.file.value
 	if c.SecretFile != "" {
 		self := access.Peer{Role: access.RoleClient, Name: "root"}
 		l.keys, err = Open(Options{SecretFile: c.SecretFile, Self: self, Dial: dial, Log: log})
@@ -88,16 +106,39 @@ func NewLogin(c Credentials, dial Dial, log zerolog.Logger) (l *Login, err error
 	return l, nil
 }
 
+// File returns the login file as it was at the start, or nil if there is none. It must not be modified.
+func (l *Login) File() *LoginFile { return l.first }
+
+// Authority returns the certificates with which this client verifies the cluster, in PEM. The result is empty if it
+// uses those of the system, or no encryption.
+func (l *Login) Authority() (text []byte) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case l.first != nil:
+		return l.file.value.Authority
+	case l.keys != nil:
+		for _, a := range l.keys.current.Load().authorities {
+			text = append(text, a.PEM()...)
+		}
+	case len(l.trusted.lastTexts) > 0:
+		for block, rest := pem.Decode(l.trusted.lastTexts[0]); block != nil; block, rest = pem.Decode(rest) {
+			text = append(text, pem.EncodeToMemory(block)...)
+		}
+	}
+	return text
+}
+
 // Run polls the files until ctx ends. So an idle client picks up a new value even if the file is gone at its next use,
 // and closes the connections of a deleted line. Without credentials Run returns at once.
 func (l *Login) Run(ctx context.Context) {
-	if l.user != "" || l.keys != nil {
+	if l.user != "" || l.keys != nil || l.first != nil {
 		poll(ctx, func() { l.read() })
 	}
 }
 
 // read reads the files again, and returns the newest usable values.
-func (l *Login) read() (password string, trusted *x509.CertPool) {
+func (l *Login) read() (password string, trusted *x509.CertPool, file *LoginFile) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.keys != nil {
@@ -109,22 +150,30 @@ func (l *Login) read() (password string, trusted *x509.CertPool) {
 	if l.trusted.reread(l.log) {
 		l.log.Info().Msg("certificates read again")
 	}
-	return l.password.value, l.trusted.value
+	if l.file.reread(l.log) {
+		l.log.Info().Str("user", l.file.value.User).Msg("login file read again")
+	}
+	return l.password.value, l.trusted.value, l.file.value
 }
 
 // Authorization returns the value of the header Authorization for the user. It returns "" if there is no user.
 func (l *Login) Authorization() string {
-	if l.user == "" {
+	if l.user == "" && l.first == nil {
 		return ""
 	}
-	password, _ := l.read()
+	password, _, file := l.read()
+	if file != nil {
+		return access.Authorization(file.User, file.Password)
+	}
 	return access.Authorization(l.user, password)
 }
 
 // Dial connects to a monitor or a node, like [net.Dialer.DialContext].
 func (l *Login) Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	_, trusted := l.read()
+	_, trusted, file := l.read()
 	switch {
+	case file != nil:
+		return l.dialAsUser(ctx, network, l.redirect(address, file), file.tlsConfig())
 	case l.keys != nil:
 		return l.keys.Dial(ctx, network, address)
 	case l.user == "":
@@ -135,13 +184,36 @@ func (l *Login) Dial(ctx context.Context, network, address string) (net.Conn, er
 	if err != nil {
 		return nil, err
 	}
+	config := baseConfig()
+	config.ServerName, config.RootCAs = host, trusted
+	return l.dialAsUser(ctx, network, address, config)
+}
+
+// redirect returns the address to dial. Callers keep the list of addresses that the login file had at the start. If one
+// of these has left the file since, those that were added take its place in turn. So a running program can outlast all
+// machines that it began with. Every process can answer in the place of another one, or refuses the request.
+func (l *Login) redirect(address string, file *LoginFile) string {
+	before, now := l.first.Addresses(), file.Addresses()
+	if !slices.Contains(before, address) || slices.Contains(now, address) {
+		return address
+	}
+	added := slices.DeleteFunc(now, func(a string) bool { return slices.Contains(before, a) })
+	if len(added) == 0 {
+		return address
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.redirects++
+	return added[l.redirects%uint(len(added))]
+}
+
+// dialAsUser opens an encrypted connection on which only the server shows a certificate.
+func (l *Login) dialAsUser(ctx context.Context, network, address string, config *tls.Config) (net.Conn, error) {
 	raw, err := l.dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
 	s := &socket{Conn: raw}
-	config := baseConfig()
-	config.ServerName, config.RootCAs = host, trusted
 	conn := tls.Client(s, config)
 	err = s.runSetupStep(ctx, func() error {
 		return conn.Handshake() //nolint:noctx // runSetupStep bounds it

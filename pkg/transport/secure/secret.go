@@ -108,6 +108,9 @@ var (
 // about itself.
 const memberName = "member.understudy.internal"
 
+// authorityPrefix begins the name in the certificate of an authority. Its id follows.
+const authorityPrefix = "Understudy "
+
 // Authority is the certificate authority of one line of the secret file. It is immutable.
 //
 // Mutual TLS usually needs an authority that issues a certificate for each machine, and an operator who distributes
@@ -152,7 +155,7 @@ func deriveAuthority(secret []byte) *Authority {
 	id := hex.EncodeToString(sum[:8])
 	template := &x509.Certificate{
 		SerialNumber:          big.NewInt(1),
-		Subject:               pkix.Name{CommonName: "Understudy " + id},
+		Subject:               pkix.Name{CommonName: authorityPrefix + id},
 		SubjectKeyId:          sum[:20],
 		IsCA:                  true,
 		BasicConstraintsValid: true,

@@ -1,0 +1,313 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/dialer"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has both meanings of -login. With -add-user and -new-password it names the login file to write. With all
+// other actions it names the one to log in with. The variable UNDERSTUDY_LOGIN only ever has the second meaning.
+
+// chooseLoginFile decides what -login means, and refuses what contradicts a login file. A flag takes precedence over
+// all variables, so -login also works in a shell that has the operator's variables.
+func (a *arguments) chooseLoginFile(flags *flag.FlagSet, env func(string) string) error {
+	given := map[string]bool{}
+	flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
+	name := a.action.name
+	writes := name == "add-user" || name == "new-password"
+	switch {
+	case given["login"] && (a.loginFile == "" || a.loginFile == "-"):
+		return errors.New("-login needs the name of a file, such as shop.login")
+	case given["login"] && a.action.run == nil:
+		return fmt.Errorf("-%s does not log in: leave out -login", name)
+	case given["login"] && a.certDir != "":
+		return errors.New("a login file has a password, and -cert makes a certificate in its place: use one of the two")
+	case a.action.run == nil:
+		return nil
+	case writes:
+		a.newLoginFile, a.loginFile = a.loginFile, ""
+	}
+	origin := "-login"
+	if a.loginFile == "" {
+		origin, a.loginFile = envLogin, env(envLogin)
+	}
+	if a.loginFile == "" {
+		return nil
+	}
+	for _, other := range []struct{ flag, variable string }{
+		{"monitor", envMonitor}, {"secret-file", envSecretFile},
+		{"user", envUser}, {"password-file", envPasswordFile}, {"ca-file", envCAFile},
+	} {
+		const conflict = "the file of %s has the addresses, the authority, the user and the password: use it or %s, not both"
+		if given[other.flag] {
+			return fmt.Errorf(conflict, origin, "-"+other.flag)
+		}
+		if origin == envLogin && env(other.variable) != "" {
+			return fmt.Errorf(conflict, origin, other.variable)
+		}
+	}
+	a.secretFile, a.user, a.passwordFile, a.caFile = "", "", "", ""
+	return nil
+}
+
+// addressesIn returns the addresses of a login file at which the action can be carried out. Orders go only to the
+// monitors. A node refuses most of them, which would end the wait for a monitor that is starting.
+func (a *action) addressesIn(f *secure.LoginFile) []string {
+	switch a.name {
+	case "get", "put", "delete", "list", "update", "get-state", "watch", "lock", "on-role",
+		"backup", "status", "health", "events":
+		return f.Addresses()
+	}
+	return f.Monitors
+}
+
+// loginWriter writes a login file. The cluster shows a password only once, so all that can fail is tried before the
+// user is changed: the whole file is written under a temporary name, with a made-up password.
+type loginWriter struct {
+	login    secure.LoginFile
+	name     string      // of the file, after following symbolic links
+	replaced fs.FileInfo // of the user's earlier login under that name; nil if there is none
+	temp     *os.File    // nil once it must not be removed
+}
+
+// prepareLoginFile returns the writer of the file of -login, or nil if there is none to write. The caller must close
+// it. It changes nothing in the cluster.
+func (r runner) prepareLoginFile(ctx context.Context) (*loginWriter, error) {
+	if r.args.newLoginFile == "" {
+		return nil, nil
+	}
+	status, err := r.monitors.Cluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	w := &loginWriter{login: addressesOf(status), name: r.args.newLoginFile}
+	w.login.User, w.login.Authority = r.args.operand, r.login.Authority()
+	if err := checkAuthority(&w.login, status); err != nil {
+		return nil, err
+	}
+	if err := r.checkEarlierLogin(ctx, w); err != nil {
+		return nil, err
+	}
+	trial := w.login
+	trial.Password, _ = access.NewPassword(trial.User)
+	if _, err := secure.ParseLoginFile(trial.Text()); err != nil {
+		return nil, fmt.Errorf("the login file would not be valid, so no user was changed: %w", err)
+	}
+	if err := w.createTemp(trial.Text()); err != nil {
+		w.close()
+		return nil, fmt.Errorf("%s cannot be written, so no user was changed: %w", w.name, err)
+	}
+	return w, nil
+}
+
+// addressesOf returns a login file with the addresses of a cluster. It leaves out followers, as long as they lead no
+// map: a client could settle on one, and send its requests over the slow link and back.
+func addressesOf(status wire.Cluster) (f secure.LoginFile) {
+	for _, m := range status.Monitors {
+		f.Monitors = append(f.Monitors, m.Address)
+	}
+	for _, n := range status.Nodes {
+		leads := slices.ContainsFunc(status.Maps, func(m wire.MapView) bool { return m.Primary == n.Name })
+		if (n.Removed || n.Follower) && !leads {
+			continue
+		}
+		f.Nodes = append(f.Nodes, n.Address)
+		if _, port, err := net.SplitHostPort(n.Address); err == nil && n.VirtualAddress.Address != "" {
+			f.VirtualAddress = cmp.Or(f.VirtualAddress, net.JoinHostPort(n.VirtualAddress.Address, port))
+		}
+	}
+	return f
+}
+
+// checkAuthority refuses to write a file that would not verify all processes, now or when a new secret is in use.
+func checkAuthority(f *secure.LoginFile, status wire.Cluster) error {
+	if status.Cluster == "" || len(status.Monitors) == 0 {
+		return problem.Errorf(problem.NoLeader, "%s", cmp.Or(status.Unknown, wire.NotKnown))
+	}
+	encrypted := false
+	for name, e := range status.Encryptions {
+		if e == nil {
+			continue
+		}
+		encrypted = true
+		if slices.ContainsFunc(e.Lines, func(id string) bool { return !f.HasLine(id) }) {
+			return fmt.Errorf("the login file needs the authority of each line of the secret that %s has: "+
+				"run this command on its machine, with its -secret-file", name)
+		}
+	}
+	if !encrypted {
+		return fmt.Errorf("this cluster has no encryption, so it needs no login (docs/operations.md, Encryption): "+
+			"give programs the addresses %s", strings.Join(f.Addresses(), ","))
+	}
+	return nil
+}
+
+// checkEarlierLogin looks at what has the file's name now. That is replaced only if it is a working login of the same
+// user in this cluster. Its password goes into w, for -add-user: that makes none for a user who exists.
+func (r runner) checkEarlierLogin(ctx context.Context, w *loginWriter) error {
+	if _, err := os.Lstat(w.name); errors.Is(err, fs.ErrNotExist) {
+		return r.checkGetsPassword(ctx)
+	}
+	refuse := func(why error) error {
+		return fmt.Errorf("%s is not replaced, and no user was changed: %w; name another file, or delete this one",
+			r.args.newLoginFile, why)
+	}
+	name, err := filepath.EvalSymlinks(w.name)
+	if err != nil {
+		return refuse(err)
+	}
+	info, err := os.Stat(name)
+	if err != nil || !info.Mode().IsRegular() {
+		return refuse(cmp.Or(err, errors.New("it is not a regular file")))
+	}
+	earlier, err := secure.ReadLoginFile(name)
+	if err != nil {
+		return refuse(err)
+	}
+	if earlier.User != w.login.User {
+		return refuse(fmt.Errorf("it is the login of %s", earlier.User))
+	}
+	w.name, w.replaced, w.login.Password = name, info, earlier.Password
+	err = r.tryLogin(ctx, &w.login)
+	// A cluster without any user answers that it knows none yet.
+	if code := problem.CodeOf(err); code == problem.Unauthenticated || code == problem.NoPrimary {
+		return refuse(errors.New("its password is not valid in this cluster, and may belong to another one"))
+	}
+	return err
+}
+
+// checkGetsPassword refuses -add-user for a user who exists.
+func (r runner) checkGetsPassword(ctx context.Context) error {
+	if r.args.action.name != "add-user" {
+		return nil
+	}
+	all, err := r.monitors.Users(ctx)
+	if slices.ContainsFunc(all.Users, func(u wire.UserView) bool { return u.Name == r.args.operand }) {
+		return errNoPassword(r.args.operand, r.args.newLoginFile)
+	}
+	return err
+}
+
+func errNoPassword(user, file string) error {
+	return problem.Errorf(problem.StaleVersion, "there is a user %[1]s, and its password cannot be shown again: "+
+		"name its login file, or use client -new-password %[1]s -login %[2]s", user, file)
+}
+
+// tryLogin sends the monitors a request that every user may send.
+func (r runner) tryLogin(ctx context.Context, f *secure.LoginFile) error {
+	login, err := secure.NewLogin(secure.Credentials{Login: f}, dialer.TCP().Dial, zerolog.Nop())
+	if err != nil {
+		return err
+	}
+	monitors := admin.New(admin.Options{
+		Monitors: r.args.monitors, Timeout: r.args.timeout,
+		Dial: login.Dial, Authorization: login.Authorization, Notify: r.notify,
+	})
+	defer monitors.Close()
+	_, err = monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: wire.PathClock})
+	return err
+}
+
+// createTemp writes text to a new private file beside the final one. A file that replaces another keeps its owner and
+// group, or the application could no longer read it.
+func (w *loginWriter) createTemp(text []byte) (err error) {
+	w.temp, err = os.CreateTemp(filepath.Dir(w.name), filepath.Base(w.name)+".*"+disk.TempSuffix)
+	if err != nil {
+		return err
+	}
+	if w.replaced != nil {
+		if owner, ok := w.replaced.Sys().(*syscall.Stat_t); ok {
+			err = w.temp.Chown(int(owner.Uid), int(owner.Gid))
+		}
+		if mode := w.replaced.Mode().Perm(); err == nil && mode&0o007 == 0 {
+			err = w.temp.Chmod(mode)
+		}
+	}
+	return cmp.Or(err, w.fill(text))
+}
+
+// fill writes text over that of an earlier call, which has the same length.
+func (w *loginWriter) fill(text []byte) error {
+	if _, err := w.temp.WriteAt(text, 0); err != nil {
+		return err
+	}
+	return w.temp.Sync()
+}
+
+// finish gives the file its password and its name. An empty password means that the user has kept the earlier one.
+func (w *loginWriter) finish(password string) error {
+	w.login.Password = cmp.Or(password, w.login.Password)
+	if w.login.Password == "" {
+		return errNoPassword(w.login.User, w.name) // Another command has added the user meanwhile.
+	}
+	if err := w.fill(w.login.Text()); err != nil {
+		return fmt.Errorf("%s was changed, but its password could not be stored: use client -new-password: %w",
+			w.login.User, err)
+	}
+	temp := w.temp.Name()
+	err := errors.Join(w.temp.Close(), w.publish(temp))
+	w.temp = nil
+	if err != nil {
+		return fmt.Errorf("%s was changed, and its login is in %s: %w", w.login.User, temp, err)
+	}
+	return disk.OS().SyncDir("write a login file", filepath.Dir(w.name))
+}
+
+// publish gives the temporary file its final name. Unlike a rename, a link fails if another command has taken that
+// name meanwhile. Some file systems have no links.
+func (w *loginWriter) publish(temp string) error {
+	if w.replaced == nil {
+		err := os.Link(temp, w.name)
+		if err == nil {
+			return os.Remove(temp)
+		}
+		if errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	return os.Rename(temp, w.name)
+}
+
+// close removes the temporary file, unless it has the new password. w may be nil.
+func (w *loginWriter) close() {
+	if w != nil && w.temp != nil {
+		// The caller reports why there is no login, which matters more than these errors.
+		_ = w.temp.Close()
+		_ = os.Remove(w.temp.Name())
+	}
+}
+
+// describeLoginFile says what was written, and what the file cannot do.
+func (r runner) describeLoginFile(f *secure.LoginFile) {
+	r.notify(fmt.Sprintf("wrote %s, with the addresses %s", r.args.newLoginFile, strings.Join(f.Addresses(), ", ")))
+	if name := r.args.mapName; name != "" && name != protocol.DefaultMapName {
+		r.notify(fmt.Sprintf("programs name the map themselves: -map %s, or Map in the Go library", name))
+	}
+	if len(f.Nodes) < 2 {
+		r.notify("the cluster has fewer than two nodes: when they have joined, run -add-user with this file again")
+	} else if curl := f.CurlAddresses(); len(curl) == 1 {
+		r.notify("curl will ask only " + curl[0] + ": it takes two addresses only if they are IP addresses with one port")
+	}
+}

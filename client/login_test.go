@@ -1,0 +1,145 @@
+package main
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestWhatLoginMeans(t *testing.T) {
+	for _, c := range []struct{ line, variables, reads, writes, says string }{
+		{line: "get k -login a", variables: "UNDERSTUDY_LOGIN UNDERSTUDY_MONITOR UNDERSTUDY_USER", reads: "a"},
+		{line: "get k", variables: "UNDERSTUDY_LOGIN", reads: "set"},
+		{line: "add-user u -can read", variables: "UNDERSTUDY_LOGIN", reads: "set"},
+		{line: "new-password u -login a", variables: "UNDERSTUDY_LOGIN", reads: "set", writes: "a"},
+		{line: "add-user u -can read -login a -secret-file s", writes: "a"},
+		{line: "ca -secret-file s", variables: "UNDERSTUDY_LOGIN"},
+		{line: "get k -login a -monitor m:1", says: "use it or -monitor"},
+		{line: "get k -secret-file s", variables: "UNDERSTUDY_LOGIN", says: "use it or -secret-file"},
+		{line: "get k", variables: "UNDERSTUDY_LOGIN UNDERSTUDY_CA_FILE", says: "use it or UNDERSTUDY_CA_FILE"},
+		{line: "add-user u -can read -login a -cert .", says: "use one of the two"},
+		{line: "add-user u -can read -login=", says: "needs the name of a file"},
+		{line: "new-secret -login a", says: "leave out -login"},
+	} {
+		args, err := parseArgs(strings.Fields(c.line), func(name string) string {
+			if strings.Contains(c.variables, name) {
+				return "set"
+			}
+			return ""
+		}, io.Discard)
+		if c.says != "" {
+			require.ErrorContains(t, err, c.says, c.line)
+			continue
+		}
+		require.NoError(t, err, c.line)
+		require.Equal(t, []string{c.reads, c.writes, ""}, []string{args.loginFile, args.newLoginFile, args.user}, c.line)
+	}
+}
+
+func TestALoginFileIsWrittenAndRenewed(t *testing.T) {
+	dir := t.TempDir()
+	secret, file := filepath.Join(t.TempDir(), "secret"), filepath.Join(dir, "shop.login")
+	require.NoError(t, os.WriteFile(secret, []byte(secure.NewLine()), 0o600))
+	keys, err := secure.Open(secure.Options{SecretFile: secret, Self: access.Peer{Role: access.RoleMonitor}, Log: zerolog.Nop()})
+	require.NoError(t, err)
+	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	first, _ := access.NewPassword("shop")
+	second, _ := access.NewPassword("shop")
+	foreign, _ := access.NewPassword("shop")
+	f := newFake(t)
+	f.address = ln.Addr().String()
+	f.stream("/v1/events", f.primaryEvent(t))
+	srv := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, password, _ := r.BasicAuth(); password == foreign {
+			web.WriteError(w, problem.Errorf(problem.Unauthenticated, "wrong"))
+			return
+		}
+		f.ServeHTTP(w, r)
+	})}
+	go func() { _ = srv.Serve(keys.Listen(ln, nil)) }()
+	defer srv.Close()
+
+	// The monitor of the status is down, so a data action must turn to the node.
+	status := wire.Cluster{
+		Cluster: "c1", Leader: "m1", Monitors: []wire.MonitorView{{Name: "m1", Address: "127.0.0.1:1", Reachable: true}},
+		Nodes: []wire.NodeView{{Name: "app1", Address: f.address}, {Address: "far:1", Follower: true}, {Address: "old:1", Removed: true}},
+	}
+	refused := func(says string, args ...string) {
+		t.Helper()
+		before := len(f.requests())
+		got := f.run(t, append(args, "-secret-file", secret)...)
+		require.NotZero(t, got.code)
+		require.Contains(t, got.errors, says)
+		require.NotContains(t, strings.Join(f.requests()[before:], "\n"), "POST")
+	}
+	written := func(password string, args ...string) *secure.LoginFile {
+		t.Helper()
+		got := f.run(t, append(args, "-secret-file", secret, "-login", file)...)
+		require.Zero(t, got.code, got.errors)
+		require.NotContains(t, got.out+got.errors, password)
+		login, err := secure.ReadLoginFile(file)
+		require.NoError(t, err)
+		require.Equal(t, password, login.Password)
+		return login
+	}
+	mode := func() os.FileMode {
+		info, err := os.Stat(file)
+		require.NoError(t, err)
+		return info.Mode()
+	}
+	add := []string{"add-user", "shop", "-can", "write"}
+	f.on("GET /v1/users", wire.Users{})
+	f.on("GET /v1/cluster", status)
+	refused("has no encryption", append(add, "-login", file)...)
+	status.Monitors[0].Encryption = &wire.Encryption{Lines: append(keys.Lines(), "newer")}
+	f.on("GET /v1/cluster", status)
+	refused("each line of the secret that m1 has", append(add, "-login", file)...)
+	status.Monitors[0].Encryption = keys.Status()
+	f.on("GET /v1/cluster", status)
+	refused("cannot be written", append(add, "-login", filepath.Join(dir, "none", "shop.login"))...)
+	refused("not a regular file", append(add, "-login", dir)...)
+	refused("is not a login file", append(add, "-login", secret)...)
+	require.NotZero(t, f.run(t, append(add, "-secret-file", secret, "-login", file)...).code, "the order fails")
+	require.NoFileExists(t, file)
+
+	f.on("POST /v1/users", wire.UserChanged{Name: "shop", Password: first})
+	require.Equal(t, []string{"127.0.0.1:1", f.address}, written(first, add...).Addresses())
+	require.Equal(t, os.FileMode(0o600), mode())
+	require.Zero(t, run(t, "", "put", "name=Ada", "-login", file).code)
+	require.Equal(t, result{out: "Ada\n"}, run(t, "", "get", "name", "-login", file))
+
+	f.on("GET /v1/users", wire.Users{Users: []wire.UserView{{UserOrder: wire.UserOrder{Name: "shop"}}}})
+	f.on("POST /v1/users", wire.UserChanged{Name: "shop"})
+	refused("use client -new-password shop -login", append(add, "-login", file+"2")...)
+	refused("it is the login of shop", "new-password", "ann", "-login", file)
+	status.Nodes[0].VirtualAddress.Address = "fd00::100"
+	f.on("GET /v1/cluster", status)
+	require.Equal(t, strings.Replace(f.address, "127.0.0.1", "[fd00::100]", 1), written(first, add...).VirtualAddress)
+
+	require.NoError(t, os.Chmod(file, 0o640))
+	f.on("POST /v1/users/shop/password", wire.UserChanged{Name: "shop", Password: second})
+	login := written(second, "new-password", "shop", "-o", "json")
+	require.Equal(t, os.FileMode(0o640), mode(), "the application's group can still read it")
+
+	login.Password = foreign
+	require.NoError(t, os.WriteFile(file, login.Text(), 0o600))
+	refused("not valid in this cluster", "new-password", "shop", "-login", file)
+	left, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Len(t, left, 1, "no temporary file is left")
+}

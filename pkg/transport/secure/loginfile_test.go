@@ -1,0 +1,123 @@
+package secure
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/access"
+)
+
+func loginFor(t *testing.T, line string, monitors ...string) *LoginFile {
+	t.Helper()
+	authorities, err := parseSecret("secret", []byte(line))
+	require.NoError(t, err)
+	password, _ := access.NewPassword("shop")
+	return &LoginFile{User: "shop", Password: password, Monitors: monitors, Nodes: []string{}, Authority: authorities[0].PEM()}
+}
+
+func TestALoginFileCountsOnceItIsWhole(t *testing.T) {
+	f := loginFor(t, NewLine(), "m1:80", "[fd00::3]:80")
+	f.Nodes, f.VirtualAddress = []string{"10.0.0.1:80"}, "10.0.0.100:80"
+	text := f.Text()
+	got, err := ParseLoginFile(text)
+	require.NoError(t, err)
+	require.Equal(t, f, got)
+	require.True(t, x509.NewCertPool().AppendCertsFromPEM(text), "it is a file of certificates")
+	_, err = ParseLoginFile(bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")))
+	require.NoError(t, err)
+	for n := len(text) - 2; n >= 0; n -= 7 {
+		_, err := ParseLoginFile(text[:n])
+		require.Error(t, err, n)
+	}
+	for extra := -1; extra <= 1; extra++ {
+		_, err := ParseLoginFile(append(f.Text(), strings.Repeat("#", maxFileSize+extra-len(text))...))
+		require.Equal(t, extra > 0, err != nil)
+	}
+	for _, c := range []struct{ old, new, says string }{
+		{"\nnodes=", "\nnode=", "line 8 has an unknown or repeated name"},
+		{"\nnodes=", "\nmonitors=", "line 8 has an unknown or repeated name"},
+		{`password="`, `password=`, "line 6 is not of the form"},
+		{`user="shop"`, `user="ann"`, "no whole password"},
+		{"m1:80", "m1", "is no address"},
+		{"m1:80,[fd00::3]:80", "", "no address of a monitor"},
+		{"-----END CERTIFICATE-----\n", "-----END CERTIFICATE-----\n-----BEGIN", "its authority is not"},
+	} {
+		_, err := ParseLoginFile(bytes.Replace(text, []byte(c.old), []byte(c.new), 1))
+		require.ErrorContains(t, err, c.says)
+		require.NotContains(t, err.Error(), f.Password[5:15])
+	}
+}
+
+func TestCurlGetsTwoAddressesIfItCanTakeThem(t *testing.T) {
+	for want, f := range map[string]LoginFile{
+		`resolve = "understudy.internal:80:10.0.0.100,10.0.0.1"`: {
+			Monitors: []string{"10.0.0.3:80"}, Nodes: []string{"10.0.0.1:80", "[fd00::80]:80"}, VirtualAddress: "10.0.0.100:80",
+		},
+		`resolve = "understudy.internal:81:10.0.0.1,10.0.0.2,[::ffff:10.0.0.2]"`: {
+			Monitors: []string{"10.0.0.3:80"}, Nodes: []string{"app0:81", "10.0.0.1:81", "10.0.0.2:81"},
+		},
+		`resolve = "understudy.internal:80:[fd00::1],[fd00::3]"`: {
+			Monitors: []string{"[fd00::3]:80"}, Nodes: []string{"[fd00::1]:80"},
+		},
+		`connect-to = "understudy.internal:443:app1:80"`: {Monitors: []string{"m1:80"}, Nodes: []string{"app1:80"}},
+	} {
+		require.Contains(t, string(f.Text()), "\n#curl "+want+"\n")
+	}
+}
+
+// The file is first of another cluster, and names a machine that is gone.
+func TestALoginFollowsItsFile(t *testing.T) {
+	play(t, func(f *fixture) {
+		line, name := NewLine(), filepath.Join(f.TempDir(), "shop.login")
+		f.process("new", []string{line}).serves("new")
+		require.NoError(f, os.WriteFile(name, loginFor(f.T, NewLine(), "old:80").Text(), 0o600))
+		l, err := NewLogin(Credentials{LoginFile: name}, f.net.Host("shop").Dial, zerolog.Nop())
+		require.NoError(f, err)
+		_, err = l.Dial(f.Context(), "tcp", "new:80")
+		require.ErrorIs(f, err, errOtherAuthority)
+
+		next := loginFor(f.T, line, "new:80")
+		for _, text := range [][]byte{next.Text(), nil} {
+			require.NoError(f, os.WriteFile(name, text, 0o600))
+			conn, err := l.Dial(f.Context(), "tcp", "old:80")
+			require.NoError(f, err)
+			require.NoError(f, talk(conn))
+			require.NoError(f, conn.Close())
+			require.Equal(f, access.Authorization("shop", next.Password), l.Authorization())
+		}
+		_, err = NewLogin(Credentials{LoginFile: name, CAFile: "ca.pem"}, nil, zerolog.Nop())
+		require.ErrorContains(f, err, "give no other credentials")
+	})
+}
+
+func TestALoginFileWorksBesideAnOperatorsCertificate(t *testing.T) {
+	play(t, func(f *fixture) {
+		line, own := NewLine(), filepath.Join(f.TempDir(), "own.pem")
+		other := deriveAuthority([]byte("operator"))
+		key, err := x509.MarshalECPrivateKey(other.key)
+		require.NoError(f, err)
+		text := append(other.PEM(), pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: key})...)
+		require.NoError(f, os.WriteFile(own, text, 0o600))
+		f.process("a", []string{line}, func(o *Options) { o.CertFile, o.KeyFile = own, own }).serves("a")
+		file := loginFor(f.T, line, "a:80")
+		l, err := NewLogin(Credentials{Login: file}, f.net.Host("shop").Dial, zerolog.Nop())
+		require.NoError(f, err)
+
+		asCurl := &tls.Config{ServerName: access.MemberHost, RootCAs: x509.NewCertPool()}
+		asCurl.RootCAs.AppendCertsFromPEM(file.Text())
+		for _, config := range []*tls.Config{file.tlsConfig(), asCurl} {
+			conn, err := l.dialAsUser(f.Context(), "tcp", "a:80", config)
+			require.NoError(f, err)
+			require.NoError(f, conn.Close())
+		}
+	})
+}
