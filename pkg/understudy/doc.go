@@ -1,7 +1,7 @@
 // Package understudy is the Go client of Understudy, a store of keys and values that stays available when a
 // machine fails.
 //
-//	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}})
+//	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login"})
 //	if err != nil {
 //		return err
 //	}
@@ -9,6 +9,9 @@
 //
 //	revision, err := c.Put(ctx, "name", []byte("Ada"))
 //	entry, err := c.Get(ctx, "name")
+//
+// The command "client -add-user shop -can write -login shop.login" writes that file. For a cluster without
+// encryption, give the addresses of all monitors and nodes in [Options.Monitors] instead.
 //
 // A cluster holds named maps of keys and values. [Open] returns a [Client] for the map "default", and
 // [Client.Map] returns one for another map. A client can:

@@ -14,7 +14,7 @@ import (
 
 // This example writes and reads a key of a cluster in memory. For a real cluster, the options are:
 //
-//	understudy.Options{Monitors: []string{"127.0.0.1:8080"}}
+//	understudy.Options{LoginFile: "shop.login"}
 func Example() {
 	cluster := understudytest.Start(nil)
 	defer cluster.Close()
@@ -44,7 +44,7 @@ func Example() {
 
 // This example increments a counter safely, however many other clients do the same. It needs a cluster.
 func ExampleClient_Put() {
-	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"}})
+	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8081", "127.0.0.1:8082"}})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func ExampleClient_Put() {
 
 // This example sets one key and deletes another, atomically. It needs a cluster.
 func ExampleClient_Update() {
-	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}})
+	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login"})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func ExampleClient_Update() {
 
 // This example keeps a local copy of all keys below "settings/". It needs a cluster.
 func ExampleClient_Watch() {
-	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}})
+	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login"})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func ExampleClient_Watch() {
 // This example repeats a write whose outcome is unknown, for example because the cluster was down for longer
 // than the hold. It needs a cluster.
 func ExampleRetryKey() {
-	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}, Hold: time.Minute})
+	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login", Hold: time.Minute})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -136,7 +136,7 @@ func ExampleRetryKey() {
 // This example reads the client's own write. The primary answers at once, without asking the standbys whether
 // it is still the primary. It needs a cluster.
 func ExampleSession() {
-	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080"}})
+	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login"})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -10,6 +10,8 @@ import itertools
 import json
 import os
 import pathlib
+import re
+import ssl
 import sys
 import time
 import urllib.error
@@ -31,20 +33,25 @@ def events(stream):
         fields = {}
 
 
-def follow(servers, prefix, password_file=None):
+def follow(servers, prefix, login_file=None):
     """Yields all settings, at first and after each write. It never yields half of a write.
 
     The stream goes on through a failover. If its server fails, the next one continues after the last id.
-    With a password it uses TLS. Then the variable SSL_CERT_FILE names the cluster's certificate.
+    A login file takes the place of servers. It is read for each connection: it may have been replaced.
     """
     settings, since = {}, None
-    for server in itertools.cycle(servers):
+    for attempt in itertools.count():
+        server, tls, headers = login_file, None, {}
         query = urllib.parse.urlencode({"prefix": prefix, **({"since": since} if since else {})})
         try:
-            request = urllib.request.Request(f"{'https' if password_file else 'http'}://{server}/v1/watch?{query}")
-            if password_file:  # read each time: it may have been replaced
-                request.add_header("Authorization", "Bearer " + password_file.read_text().strip())
-            with urllib.request.urlopen(request, timeout=SILENCE) as stream:
+            if login_file:
+                login = dict(re.findall(r'^(\w+)="(.*)"$', login_file.read_text(), re.MULTILINE))
+                tls = ssl.create_default_context(cafile=login_file)  # it refuses a file that is cut off
+                servers = re.findall("[^,]+", "{virtual_address},{nodes},{monitors}".format(**login))
+                headers = {"Authorization": "Bearer " + login["password"]}
+            server = servers[attempt % len(servers)]
+            request = urllib.request.Request(f"{'https' if tls else 'http'}://{server}/v1/watch?{query}", None, headers)
+            with urllib.request.urlopen(request, timeout=SILENCE, context=tls) as stream:
                 for revision, name, data in events(stream):
                     if name == b"error":
                         raise ConnectionError(data["detail"])  # the next request tells what to do
@@ -72,10 +79,10 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--servers", default="127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", help="monitors or nodes")
     parser.add_argument("--prefix", default="config/")
-    parser.add_argument("--password-file", type=pathlib.Path, help="of a user, for a cluster with encryption")
+    parser.add_argument("--login", type=pathlib.Path, help="a login file, in place of --servers")
     parser.add_argument("file")
     args = parser.parse_args()
-    for settings in follow(args.servers.split(","), args.prefix, args.password_file):
+    for settings in follow(args.servers.split(","), args.prefix, args.login):
         text = json.dumps(settings, sort_keys=True)
         with open(args.file + ".new", "w", encoding="utf-8") as new:
             print(text, file=new, flush=True)

@@ -19,7 +19,7 @@ import (
 
 func main() {
 	host, _ := os.Hostname() // only for people to read
-	monitors := flag.String("monitors", "127.0.0.1:8080", "addresses of the monitors, separated by commas")
+	monitors := flag.String("monitors", "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", "all monitors and nodes")
 	name := flag.String("name", host, "name of this process")
 	every := flag.Duration("every", 5*time.Second, "pause between two checks")
 	flag.Parse()

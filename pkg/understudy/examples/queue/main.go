@@ -29,7 +29,7 @@ func (l *limitedBuffer) Write(p []byte) (int, error) {
 }
 
 func main() {
-	monitors := flag.String("monitors", "127.0.0.1:8080", "addresses of the monitors, separated by commas")
+	monitors := flag.String("monitors", "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", "all monitors and nodes")
 	limit := flag.Duration("limit", 30*time.Second, "longest time of a job, in whole seconds")
 	flag.Parse()
 	c, err := u.Open(u.Options{Monitors: strings.Split(*monitors, ",")})

@@ -22,7 +22,7 @@ const (
 )
 
 func main() {
-	monitors := flag.String("monitors", "127.0.0.1:8080", "addresses of the monitors, separated by commas")
+	monitors := flag.String("monitors", "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", "all monitors and nodes")
 	listen := flag.String("listen", "127.0.0.1:8000", "address of the shop")
 	flag.Parse()
 	c, err := understudy.Open(understudy.Options{Monitors: strings.Split(*monitors, ",")})
