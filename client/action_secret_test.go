@@ -87,7 +87,7 @@ func TestActionsWithASecret(t *testing.T) {
 	require.NotContains(t, got.errors, "is one running?")
 	got = f.run(t, "-status")
 	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "this port uses encryption: ")
+	require.Contains(t, got.errors, "this port uses encryption: log in as a user, ")
 }
 
 // The shell creates the file of "client -new-secret > secret" for all to read.

@@ -94,7 +94,7 @@ func (u *Users) Login(ctx context.Context, authorization string) (context.Contex
 	name, password := parseAuthorization(authorization)
 	if name == "" {
 		return ctx, problem.Errorf(problem.Unauthenticated,
-			"this process does not know who you are: send the name and password of a user, or use the cluster's secret file")
+			"this process does not know who you are: send the name and password of a user, which client -add-user makes")
 	}
 	t := u.table.Load()
 	if t == nil {

@@ -236,7 +236,9 @@ func (c *Conn) awaitActivation() error {
 func refusePlainRequest(s *socket) {
 	_ = s.SetDeadline(time.Now().Add(plainAnswerTimeout)) // A broken connection fails the write too.
 	body, err := json.Marshal(web.ErrorBodyOf(problem.Errorf(problem.BadRequest,
-		"this port uses encryption: use https:// and the certificate that client -ca prints; monitors, nodes, the command line and the Go library need the secret file")))
+		"this port uses encryption: log in as a user, with the file that client -add-user NAME -can RIGHT -login FILE "+
+			"writes. The command line takes it as -login FILE, and the Go library as LoginFile. Other programs use "+
+			"https:// and the certificate that client -ca prints. Only monitors, nodes and operators use -secret-file")))
 	must(err)
 	_, err = fmt.Fprintf(s, "HTTP/1.1 %d %s\r\nContent-Type: %s\r\nContent-Length: %d\r\n%sConnection: close\r\n\r\n%s",
 		http.StatusBadRequest, http.StatusText(http.StatusBadRequest), web.ErrorType, len(body), web.BrowserFields, body)

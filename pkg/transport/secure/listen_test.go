@@ -158,9 +158,9 @@ func TestWhoIsWrongIsSaidAtBothEnds(t *testing.T) {
 		log := new(logText)
 		f.serves("plain", func(ln net.Listener) net.Listener { return refusing{ListenPlain(ln, zerolog.New(log))} })
 		_, err = a.reaches("plain")
-		require.ErrorContains(f, err, "it does not use encryption, and this process does: give it the same -secret-file")
+		require.ErrorContains(f, err, "it does not use encryption, and this process does: start all monitors and nodes with the same")
 		synctest.Wait()
-		require.Contains(f, log.String(), "the other process uses encryption, and this one does not: give it the same -secret-file")
+		require.Contains(f, log.String(), "the other process uses encryption, and this one does not: start this one with")
 	})
 }
 
