@@ -31,7 +31,7 @@ func checkKey(args *arguments) (err error) {
 // get prints the value's exact bytes and a newline.
 func (r runner) get(ctx context.Context) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
-		e, err := c.Get(ctx, r.args.operand, understudy.At(kv.Revision(r.args.revision)))
+		e, err := c.Get(ctx, r.args.operand, r.atRevision())
 		if err != nil {
 			return err
 		}
@@ -136,10 +136,18 @@ func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 	})
 }
 
+// atRevision returns the library's option for -revision. Without the flag, the option does nothing.
+func (r runner) atRevision() understudy.ReadOption {
+	if r.args.revision == 0 {
+		return nil
+	}
+	return understudy.At(kv.Revision(r.args.revision))
+}
+
 // idempotencyKey returns the library's option for -idempotency-key. Without the flag, the option does nothing.
-func (r runner) idempotencyKey() understudy.Option {
+func (r runner) idempotencyKey() understudy.WriteOption {
 	if r.args.idempotencyKey == "" {
-		return understudy.Option{}
+		return nil
 	}
 	return understudy.IdempotencyKey(r.args.idempotencyKey)
 }
@@ -156,7 +164,7 @@ func (r runner) withRetryHint(err error) error {
 func (r runner) list(ctx context.Context) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
 		out := show.NewList(r.Stdout, r.args.json)
-		for e, err := range c.Scan(ctx, r.args.prefix, understudy.At(kv.Revision(r.args.revision))) {
+		for e, err := range c.Scan(ctx, r.args.prefix, r.atRevision()) {
 			if err == nil {
 				err = out.Add(e.Key, string(e.Value))
 			}

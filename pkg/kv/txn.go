@@ -257,6 +257,10 @@ func (o *Op) check(depth int) error {
 }
 
 func (o *Op) checkTTL() error {
+	if o.TTL <= 0 {
+		return problem.Errorf(problem.BadRequest,
+			"a time of 0s or less is not possible: it is whole seconds, from 1 to %d", MaxTTL/time.Second)
+	}
 	if o.TTL < MinTTL || o.TTL > MaxTTL || o.TTL%time.Second != 0 {
 		return problem.Errorf(problem.BadRequest,
 			"a time of %s is not possible: it is whole seconds, from 1 to %d", o.TTL, MaxTTL/time.Second)

@@ -102,6 +102,9 @@ func Open(o Options) (*Client, error) {
 	if o.Hold < 0 {
 		return nil, fmt.Errorf("a hold of %s leaves no time to ask: give a duration such as 10s", o.Hold)
 	}
+	if err := o.checkUnused(); err != nil {
+		return nil, err
+	}
 	o.Monitors = slices.Clone(o.Monitors)
 	if o.Login != nil {
 		return open(o, o.Login), nil

@@ -133,11 +133,6 @@ func TestWhatCannotBeIsRefusedBeforeItIsSent(t *testing.T) {
 		require.Equal(t, problem.TooLarge, problem.CodeOf(err))
 		_, err = f.Put(t.Context(), "a", nil, IdempotencyKey("us1.x"))
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
-		for _, condition := range []Option{IfAbsent(), IfPresent(), IfRevision(1)} {
-			_, err = f.Update(t.Context(), map[string]*string{"a": nil}, condition)
-			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
-			require.ErrorContains(t, err, "use Txn with the conditions in its If")
-		}
 		applied, _ := f.data.counts()
 		require.Zero(t, applied)
 	})

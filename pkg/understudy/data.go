@@ -22,7 +22,7 @@ type Entry struct {
 func entryOf(e *kv.Entry) Entry { return Entry{e.Key, []byte(e.Value), e.Mod} }
 
 // Get returns the entry of a key, or [ErrNotFound].
-func (c *Client) Get(ctx context.Context, key string, options ...Option) (Entry, error) {
+func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (Entry, error) {
 	res, err := c.read(ctx, &kv.RangeRequest{Key: key}, options)
 	if err != nil {
 		return Entry{}, err
@@ -44,7 +44,7 @@ const maxListLimit = 1000
 // Each page is consistent in itself, but the map may change between two calls. [Client.Scan] reads one
 // revision.
 func (c *Client) List(
-	ctx context.Context, prefix, after string, limit int, options ...Option,
+	ctx context.Context, prefix, after string, limit int, options ...ReadOption,
 ) (entries []Entry, next string, err error) {
 	if limit <= 0 || limit > maxListLimit {
 		limit = maxListLimit
@@ -74,7 +74,7 @@ func (c *Client) List(
 //
 // An error is the last value that Scan yields. Its code is [problem.Compacted] if the loop took so long that
 // the map no longer keeps the revision: see [At].
-func (c *Client) Scan(ctx context.Context, prefix string, options ...Option) iter.Seq2[Entry, error] {
+func (c *Client) Scan(ctx context.Context, prefix string, options ...ReadOption) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		res, err := c.read(ctx, &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix)}, options)
 		if err != nil {
@@ -99,7 +99,7 @@ func (c *Client) Scan(ctx context.Context, prefix string, options ...Option) ite
 
 // State returns all keys and values of the map, at one revision. They must fit into memory: for a large map use
 // [Client.Scan].
-func (c *Client) State(ctx context.Context, options ...Option) (map[string]string, error) {
+func (c *Client) State(ctx context.Context, options ...ReadOption) (map[string]string, error) {
 	entries, err := c.readAll(ctx, kv.RangeRequest{End: kv.NoEnd}, options)
 	state := make(map[string]string, len(entries))
 	for _, e := range entries {
@@ -110,8 +110,16 @@ func (c *Client) State(ctx context.Context, options ...Option) (map[string]strin
 
 // read completes r from the options, sends it, and returns the first page of the answer. The caller must close
 // it.
-func (c *Client) read(ctx context.Context, r *kv.RangeRequest, options []Option) (*kv.RangeResult, error) {
-	o := applyOptions(options)
+func (c *Client) read(ctx context.Context, r *kv.RangeRequest, options []ReadOption) (*kv.RangeResult, error) {
+	o, err := applyOptions(options)
+	if err != nil {
+		return nil, c.annotate(ctx, err)
+	}
+	return c.readWith(ctx, r, o)
+}
+
+// readWith is read for options that are combined already.
+func (c *Client) readWith(ctx context.Context, r *kv.RangeRequest, o callOptions) (*kv.RangeResult, error) {
 	r.Map = c.id
 	r.Level = o.level
 	r.Least = o.revision
@@ -125,7 +133,7 @@ func (c *Client) read(ctx context.Context, r *kv.RangeRequest, options []Option)
 
 // readAll returns all entries of a range, at one revision. If a later page cannot be read, for example because
 // the map no longer keeps that revision, it starts again until the hold is over.
-func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []Option) ([]*kv.Entry, error) {
+func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []ReadOption) ([]*kv.Entry, error) {
 	began := time.Now()
 	for {
 		entries, interrupted, err := c.readAllOnce(ctx, r, options)
@@ -140,7 +148,7 @@ func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []Optio
 
 // readAllOnce is one attempt of readAll. interrupted reports that the error occurred after the first page.
 func (c *Client) readAllOnce(
-	ctx context.Context, r kv.RangeRequest, options []Option,
+	ctx context.Context, r kv.RangeRequest, options []ReadOption,
 ) (all []*kv.Entry, interrupted bool, err error) {
 	res, err := c.read(ctx, &r, options)
 	if err != nil {
@@ -163,8 +171,8 @@ func (c *Client) readAllOnce(
 // Put sets the value of a key, and returns the revision of the write. The caller must not modify value until
 // Put returns. With [IfRevision], [IfAbsent] or [IfPresent] the write is conditional, and with [TTL] the key
 // expires.
-func (c *Client) Put(ctx context.Context, key string, value []byte, options ...Option) (Revision, error) {
-	res, err := c.write(ctx, key, kv.Op{Kind: kv.OpPut, Key: key, Value: string(value)}, options)
+func (c *Client) Put(ctx context.Context, key string, value []byte, options ...PutOption) (Revision, error) {
+	res, err := writeKey(ctx, c, kv.Op{Kind: kv.OpPut, Key: key, Value: string(value)}, options)
 	if err != nil {
 		return 0, err
 	}
@@ -173,8 +181,8 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...O
 
 // Delete removes a key. It returns [ErrNotFound] if the key does not exist, and [ErrPrecondition] if a
 // condition such as [IfRevision] does not hold.
-func (c *Client) Delete(ctx context.Context, key string, options ...Option) error {
-	res, err := c.write(ctx, key, kv.Op{Kind: kv.OpDelete, Key: key}, options)
+func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption) error {
+	res, err := writeKey(ctx, c, kv.Op{Kind: kv.OpDelete, Key: key}, options)
 	if err == nil && res.Op(0).Count == 0 {
 		err = newRequestError(problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key)))
 	}
@@ -182,8 +190,9 @@ func (c *Client) Delete(ctx context.Context, key string, options ...Option) erro
 }
 
 // Update changes several keys atomically. It sets each key of changes to its value, or deletes the key if the
-// value is nil. It returns the revision of the map afterwards. For conditions use [Client.Txn].
-func (c *Client) Update(ctx context.Context, changes map[string]*string, options ...Option) (Revision, error) {
+// value is nil. It returns the revision of the map afterwards. For conditions, and for keys that expire,
+// use [Client.Txn].
+func (c *Client) Update(ctx context.Context, changes map[string]*string, options ...WriteOption) (Revision, error) {
 	t := kv.Txn{}
 	for _, key := range slices.Sorted(maps.Keys(changes)) {
 		if value := changes[key]; value != nil {
@@ -203,47 +212,48 @@ func (c *Client) Update(ctx context.Context, changes map[string]*string, options
 // those in t.Else. [If] builds the usual transactions. A condition that does not hold is not an error, so check
 // the field Succeeded of the result.
 //
-// Txn ignores t.Map and t.ID. The caller must not modify the slices of t until Txn returns. The options
-// [IfRevision], [IfAbsent] and [IfPresent] are an error here, because they name no key.
-func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...Option) (*kv.TxnResult, error) {
-	o := applyOptions(options)
-	if len(o.conditions) > 0 {
-		return nil, newRequestError(problem.Errorf(problem.BadRequest,
-			"IfRevision, IfAbsent and IfPresent are for Put and Delete of one key: "+
-				"for several keys use Txn with the conditions in its If"))
+// Leave t.Map and t.ID empty: the client sets them. The caller must not modify the slices of t until Txn returns.
+func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...WriteOption) (*kv.TxnResult, error) {
+	o, err := applyOptions(options)
+	switch {
+	case err != nil:
+	case t.Map != 0 && t.Map != c.id:
+		err = problem.Errorf(problem.BadRequest, "the transaction names another map: use the client that Map returns")
+	case !t.ID.IsZero():
+		err = problem.Errorf(problem.BadRequest, "the transaction has an ID: use the option IdempotencyKey")
+	case !o.id.IsZero() && !t.Writes() && len(t.If)+len(t.Then)+len(t.Else) > 0:
+		err = problem.Errorf(problem.BadRequest,
+			"the transaction only reads, so its result is not kept: leave out the idempotency key")
+	default:
+		return c.txn(ctx, &t, o)
 	}
-	t.ID = kv.ID{}
-	return c.txn(ctx, &t, o)
+	return nil, c.annotate(ctx, err)
 }
 
-// write executes one operation on a key, under the conditions in the options. A condition that does not hold is
+// writeKey executes one operation on a key, under the conditions in the options. A condition that does not hold is
 // an error.
-func (c *Client) write(ctx context.Context, key string, op kv.Op, options []Option) (*kv.TxnResult, error) {
-	o := applyOptions(options)
+func writeKey[O PutOption](ctx context.Context, c *Client, op kv.Op, options []O) (*kv.TxnResult, error) {
+	o, err := applyOptions(options)
+	if err != nil {
+		return nil, c.annotate(ctx, err)
+	}
 	op.TTL = o.ttl
 	t := &kv.Txn{Then: []kv.Op{op}}
 	for _, condition := range o.conditions {
-		condition.Key = key
+		condition.Key = op.Key
 		t.If = append(t.If, condition)
 	}
 	res, err := c.txn(ctx, t, o)
 	if err == nil && !res.Succeeded {
 		err = newRequestError(problem.Errorf(problem.PreconditionFailed,
-			"the condition does not hold for key %s", kv.Quote(key)))
+			"the condition does not hold for key %s", kv.Quote(op.Key)))
 	}
 	return res, err
 }
 
 // txn sends t to this client's map. Without an idempotency key, the rerouter gives a write its id.
 func (c *Client) txn(ctx context.Context, t *kv.Txn, o callOptions) (*kv.TxnResult, error) {
-	t.Map = c.id
-	if o.idempotencyKey != "" {
-		id, err := kv.ParseKey(o.idempotencyKey)
-		if err != nil {
-			return nil, c.annotate(ctx, err)
-		}
-		t.ID = id
-	}
+	t.Map, t.ID = c.id, o.id
 	res, err := c.service.Txn(ctx, t)
 	if err != nil {
 		return nil, c.annotate(ctx, err)

@@ -22,8 +22,9 @@
 //   - follow changes, with [Client.Watch];
 //   - work in one process at a time, with [Client.Lock].
 //
-// Each write that changes a map gives it the next [Revision]. An [Option] makes a write conditional
-// ([IfRevision], [IfAbsent]), lets a key expire ([TTL]), or reads an earlier state ([At]).
+// Each write that changes a map gives it the next [Revision]. An option makes a write conditional
+// ([IfRevision], [IfAbsent]), lets a key expire ([TTL]), or reads an earlier state ([At]). An option that a
+// call does not use does not compile: see [ReadOption].
 //
 // For the tests of your program, [understudy.example/pkg/understudy/understudytest] has a cluster in memory.
 //

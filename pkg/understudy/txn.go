@@ -42,11 +42,13 @@ func Present(key string) Condition { return kv.Exists(key) }
 func Absent(key string) Condition { return kv.Absent(key) }
 
 // Put returns the change that sets the value of a key, for [Conditions.Then].
-func Put(key string, value []byte) kv.Op { return PutFor(key, value, 0) }
+func Put(key string, value []byte) kv.Op {
+	return kv.Op{Kind: kv.OpPut, Key: key, Value: string(value)}
+}
 
-// PutFor is like [Put], but the key expires after ttl, as with [TTL].
+// PutFor is like [Put], but the key expires after ttl, as with [TTL]. A ttl of 0 makes the transaction fail.
 func PutFor(key string, value []byte, ttl time.Duration) kv.Op {
-	return kv.Op{Kind: kv.OpPut, Key: key, Value: string(value), TTL: ttl}
+	return kv.Op{Kind: kv.OpPut, Key: key, Value: string(value), TTL: requestedTTL(ttl)}
 }
 
 // Delete returns the change that removes a key, for [Conditions.Then]. A missing key is not an error.

@@ -38,14 +38,13 @@ type Event struct {
 	Changes []Change
 }
 
-// Since makes [Client.Watch] skip the snapshot, and begin with the first change after the revision. Use it only
-// with Watch.
-func Since(at Revision) Option {
-	return Option{func(o *callOptions) { o.level, o.revision = levelSince, at }}
+// Since makes [Client.Watch] skip the snapshot, and begin with the first change after the revision.
+func Since(at Revision) WatchOption {
+	return setter{"Since", func(o *callOptions) error {
+		o.revision = at
+		return nil
+	}}
 }
-
-// levelSince is the value of callOptions.level that stands for [Since]. It is not a valid level of a read.
-const levelSince kv.Level = 0xff
 
 // watchIdleTimeout is how long a watch waits for a change before it asks again.
 const watchIdleTimeout = time.Minute
@@ -61,7 +60,7 @@ const watchIdleTimeout = time.Minute
 // cluster has refused the watch. The code is [problem.Compacted] if the map no longer keeps the next changes:
 // the revision of Since is too old, or the caller was too slow or disconnected for too long. Then start a watch
 // without Since.
-func (c *Client) Watch(ctx context.Context, prefix string, options ...Option) iter.Seq2[Event, error] {
+func (c *Client) Watch(ctx context.Context, prefix string, options ...WatchOption) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		err := c.watch(ctx, prefix, options, func(e Event) bool { return yield(e, nil) })
 		if !errors.Is(err, errStopIteration) {
@@ -74,13 +73,16 @@ func (c *Client) Watch(ctx context.Context, prefix string, options ...Option) it
 var errStopIteration = errors.New("the reader has left")
 
 // watch runs a watch until it fails. It always returns an error.
-func (c *Client) watch(ctx context.Context, prefix string, options []Option, yield func(Event) bool) error {
+func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption, yield func(Event) bool) error {
 	w := &kv.WatchRequest{Map: c.id, Key: prefix, End: kv.PrefixEnd(prefix)}
-	o := applyOptions(options)
-	if o.level == levelSince {
+	o, err := applyOptions(options)
+	if err != nil {
+		return c.annotate(ctx, err)
+	}
+	if o.has("Since") {
 		w.After = o.revision
 	} else {
-		at, err := c.yieldSnapshot(ctx, w, options, yield)
+		at, err := c.yieldSnapshot(ctx, w, o, yield)
 		if err != nil {
 			return err
 		}
@@ -88,7 +90,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []Option, yie
 	}
 	events, err := c.rerouter.Watch(ctx, w)
 	// After a snapshot the watch has already started for the caller, so an outage must not end it.
-	for err != nil && o.level != levelSince && c.retryWatch(ctx, c.annotate(ctx, err)) {
+	for err != nil && !o.has("Since") && c.retryWatch(ctx, c.annotate(ctx, err)) {
 		events, err = c.rerouter.Watch(ctx, w)
 	}
 	if err != nil {
@@ -145,10 +147,10 @@ func changeOf(e *kv.Entry) Change {
 // yieldSnapshot yields the present state of the watched keys, and returns its revision. If a page cannot be
 // read, it starts again with a newer state.
 func (c *Client) yieldSnapshot(
-	ctx context.Context, w *kv.WatchRequest, options []Option, yield func(Event) bool,
+	ctx context.Context, w *kv.WatchRequest, o callOptions, yield func(Event) bool,
 ) (Revision, error) {
 	for begun := false; ; begun = true {
-		res, err := c.read(ctx, &kv.RangeRequest{Key: w.Key, End: w.End}, options)
+		res, err := c.readWith(ctx, &kv.RangeRequest{Key: w.Key, End: w.End}, o)
 		if err != nil {
 			if begun && c.retryWatch(ctx, err) {
 				continue

@@ -27,7 +27,7 @@ type replica struct {
 }
 
 // follow applies what a watch yields, until it ends.
-func (f *fixture) follow(ctx context.Context, r *replica, options ...Option) {
+func (f *fixture) follow(ctx context.Context, r *replica, options ...WatchOption) {
 	for e, err := range f.Watch(ctx, "", options...) {
 		r.take(e, err)
 	}
@@ -61,7 +61,7 @@ func (r *replica) look() (state map[string]string, history []string) {
 }
 
 // following runs fn while a watch runs.
-func (f *fixture) following(r *replica, options []Option, fn func()) {
+func (f *fixture) following(r *replica, options []WatchOption, fn func()) {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -174,7 +174,7 @@ func TestAWatchFromARevision(t *testing.T) {
 		at := f.Revision()
 		f.put("b")
 		r := &replica{state: map[string]string{}}
-		f.following(r, []Option{Since(at)}, func() {
+		f.following(r, []WatchOption{Since(at)}, func() {
 			time.Sleep(time.Second)
 			f.put("c")
 			time.Sleep(time.Second)
@@ -287,7 +287,7 @@ func TestWhatEndsAWatchInAnOutage(t *testing.T) {
 func TestAWatchDoesNotBeginInAnOutage(t *testing.T) {
 	play(t, one(), func(t *testing.T, f *fixture) {
 		f.crash("a")
-		for _, option := range []Option{{}, Since(1)} {
+		for _, option := range []WatchOption{nil, Since(1)} {
 			r := &replica{}
 			f.follow(t.Context(), r, option)
 			require.Equal(t, problem.NoPrimary, problem.CodeOf(r.err))

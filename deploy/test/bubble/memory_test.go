@@ -137,7 +137,7 @@ func (s *script) note(result any, err error) {
 // noteCode is for errors whose text has names, times or ids.
 func (s *script) noteCode(_ any, err error) { s.note("code "+problem.CodeOf(err), nil) }
 
-func (s *script) put(key string, options ...understudy.Option) {
+func (s *script) put(key string, options ...understudy.PutOption) {
 	s.note(s.lib.Put(s.t.Context(), key, []byte("of "+key), options...))
 }
 
@@ -150,7 +150,7 @@ func (s *script) txn(t kv.Txn) {
 }
 
 // first notes the first event of a watch.
-func (s *script) first(lib *understudy.Client, options ...understudy.Option) {
+func (s *script) first(lib *understudy.Client, options ...understudy.WatchOption) {
 	for event, err := range lib.Watch(s.t.Context(), "a", options...) {
 		s.note(event, err)
 		return
@@ -169,7 +169,7 @@ func (s *script) data() {
 	s.put("c", understudy.IdempotencyKey("once"))
 	s.note(s.lib.Update(ctx, map[string]*string{"b": nil, "c": new("1"), "d": new("2")}))
 	s.note("deleted", s.lib.Delete(ctx, "b"))
-	for _, o := range []understudy.Option{understudy.At(2), understudy.At(99), understudy.Stale(), understudy.Session(3), understudy.Session(99)} {
+	for _, o := range []understudy.ReadOption{understudy.At(2), understudy.At(99), understudy.Stale(), understudy.Session(3), understudy.Session(99)} {
 		s.note(s.lib.Get(ctx, "a", o))
 	}
 	page, next, err := s.lib.List(ctx, "", "a", 1)

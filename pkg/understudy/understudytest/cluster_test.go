@@ -240,7 +240,7 @@ func TestAWriteBeforeAHangHasAnUnknownOutcome(t *testing.T) {
 func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 	const ttl = 5 * time.Second
 	type step func(*testing.T, *understudy.Client)
-	put := func(options ...understudy.Option) step {
+	put := func(options ...understudy.PutOption) step {
 		return func(t *testing.T, c *understudy.Client) {
 			_, err := c.Put(t.Context(), "k", []byte("other"), options...)
 			require.NoError(t, err)
@@ -287,11 +287,15 @@ func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 					require.ErrorIs(t, c.Delete(t.Context(), "k"), understudy.ErrNotFound) // connects
 					close(cut)
 
+					var id understudy.WriteOption
+					if key != "" {
+						id = understudy.IdempotencyKey(key)
+					}
 					cluster.LoseAnswer()
 					var putting sync.WaitGroup
 					var revision understudy.Revision
 					putting.Go(func() {
-						revision, err = c.Put(t.Context(), "k", nil, understudy.IfAbsent(), understudy.TTL(ttl), understudy.IdempotencyKey(key))
+						revision, err = c.Put(t.Context(), "k", nil, understudy.IfAbsent(), understudy.TTL(ttl), id)
 					})
 					synctest.Wait()
 					cluster.Failover()

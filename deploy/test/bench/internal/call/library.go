@@ -14,8 +14,8 @@ import (
 
 // Store is the part of the Go library that [Library] uses. Many callers share one.
 type Store interface {
-	Get(ctx context.Context, key string, options ...understudy.Option) (understudy.Entry, error)
-	Put(ctx context.Context, key string, value []byte, options ...understudy.Option) (understudy.Revision, error)
+	Get(ctx context.Context, key string, options ...understudy.ReadOption) (understudy.Entry, error)
+	Put(ctx context.Context, key string, value []byte, options ...understudy.PutOption) (understudy.Revision, error)
 }
 
 // Library is a [Caller] that uses the Go library.
@@ -38,13 +38,13 @@ func (l *Library) Call(ctx context.Context, req Request) Answer {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.timeout)
 	defer cancel()
 	if req.Method == http.MethodGet {
-		entry, err := l.store.Get(ctx, req.Key, options(req)...)
+		entry, err := l.store.Get(ctx, req.Key, readOptions(req)...)
 		if err != nil {
 			return failure(err)
 		}
 		return Answer{Status: http.StatusOK, ETag: etag(entry.Revision), Body: entry.Value, Sent: true}
 	}
-	revision, err := l.store.Put(ctx, req.Key, req.Body, options(req)...)
+	revision, err := l.store.Put(ctx, req.Key, req.Body, putOptions(req)...)
 	if err != nil {
 		return failure(err)
 	}
@@ -53,16 +53,20 @@ func (l *Library) Call(ctx context.Context, req Request) Answer {
 
 func etag(r understudy.Revision) string { return `"` + r.String() + `"` }
 
-func options(req Request) (all []understudy.Option) {
+func readOptions(req Request) []understudy.ReadOption {
+	if req.Stale {
+		return []understudy.ReadOption{understudy.Stale()}
+	}
+	return nil
+}
+
+func putOptions(req Request) (all []understudy.PutOption) {
 	if req.Match != "" {
 		at, _ := kv.ParseRevision(strings.Trim(req.Match, `"`)) // 0, which no key has, where it is none
 		all = append(all, understudy.IfRevision(at))
 	}
 	if req.Absent {
 		all = append(all, understudy.IfAbsent())
-	}
-	if req.Stale {
-		all = append(all, understudy.Stale())
 	}
 	if req.ID != "" {
 		all = append(all, understudy.IdempotencyKey(req.ID))

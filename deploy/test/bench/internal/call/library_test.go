@@ -20,18 +20,18 @@ type fakeStore struct {
 	err     error
 }
 
-func (f *fakeStore) note(ctx context.Context, options []understudy.Option) {
-	f.options = len(options)
+func (f *fakeStore) note(ctx context.Context, options int) {
+	f.options = options
 	_, f.bounded = ctx.Deadline()
 }
 
-func (f *fakeStore) Get(ctx context.Context, key string, options ...understudy.Option) (understudy.Entry, error) {
-	f.note(ctx, options)
+func (f *fakeStore) Get(ctx context.Context, key string, options ...understudy.ReadOption) (understudy.Entry, error) {
+	f.note(ctx, len(options))
 	return understudy.Entry{Key: key, Value: []byte("v"), Revision: 11}, f.err
 }
 
-func (f *fakeStore) Put(ctx context.Context, _ string, _ []byte, options ...understudy.Option) (understudy.Revision, error) {
-	f.note(ctx, options)
+func (f *fakeStore) Put(ctx context.Context, _ string, _ []byte, options ...understudy.PutOption) (understudy.Revision, error) {
+	f.note(ctx, len(options))
 	return 12, f.err
 }
 

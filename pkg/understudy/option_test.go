@@ -1,0 +1,96 @@
+package understudy
+
+import (
+	"net"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/secure"
+)
+
+func TestAnOptionCompilesOnlyWhereItIsUsed(t *testing.T) {
+	reads, oneKey := []string{"Get", "List", "Scan", "State", "Watch"}, []string{"Delete", "Put"}
+	for _, tc := range []struct {
+		option any
+		calls  []string
+	}{
+		{Stale, reads}, {Session, reads}, {At, reads}, {Since, []string{"Watch"}},
+		{IfRevision, oneKey}, {IfAbsent, oneKey}, {IfPresent, oneKey}, {TTL, []string{"Put"}},
+		{IdempotencyKey, []string{"Delete", "Put", "Txn", "Update"}},
+	} {
+		var calls []string
+		result := reflect.TypeOf(tc.option).Out(0)
+		for m := range reflect.TypeFor[*Client]().Methods() {
+			if m.Type.IsVariadic() && result.AssignableTo(m.Type.In(m.Type.NumIn()-1).Elem()) {
+				calls = append(calls, m.Name)
+			}
+		}
+		require.Equal(t, tc.calls, calls, "%T", tc.option)
+	}
+}
+
+func TestOptionsWithoutAnEffectAreRefused(t *testing.T) {
+	play(t, one(), func(t *testing.T, f *fixture) {
+		ctx := t.Context()
+		errOf := func(_ any, err error) error { return err }
+		watch := func(options ...WatchOption) error {
+			r := &replica{}
+			f.follow(ctx, r, options...)
+			return r.err
+		}
+		put, forNoTime := If().Then(Put("a", nil)), If().Then(PutFor("a", nil, 0))
+		for _, tc := range []struct {
+			says string
+			err  error
+		}{
+			{"a time of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(0)))},
+			{"a time of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(-time.Second)))},
+			{"a time of 999ms", errOf(f.Put(ctx, "a", nil, TTL(999*time.Millisecond)))},
+			{"a time of 0s or less", errOf(f.Txn(ctx, forNoTime))},
+			{"a time of 0s or less", errOf(f.Txn(ctx, If().Then(kv.Op{Kind: kv.OpTxn, Txn: &forNoTime})))},
+			{"TTL twice", errOf(f.Put(ctx, "a", nil, TTL(time.Second), TTL(time.Hour)))},
+			{"IdempotencyKey twice", f.Delete(ctx, "a", IdempotencyKey("x"), IdempotencyKey("y"))},
+			{"has 0 bytes", errOf(f.Update(ctx, map[string]*string{"a": nil}, IdempotencyKey("")))},
+			{"only reads", errOf(f.Txn(ctx, If(Absent("a")).Then(), IdempotencyKey("x")))},
+			{"has an ID", errOf(f.Txn(ctx, kv.Txn{ID: kv.ID{Key: "x"}, Then: put.Then}))},
+			{"another map", errOf(f.Txn(ctx, kv.Txn{Map: 7, Then: put.Then}))},
+			{"no revision 0", errOf(f.Get(ctx, "a", At(0)))},
+			{"At twice", errOf(f.State(ctx, At(1), At(2)))},
+			{"another least revision", errOf(f.State(ctx, At(1), Session(2)))},
+			{"one of the two", errOf(f.Get(ctx, "a", Session(1), Stale()))},
+			{"reads no snapshot", watch(Since(1), Stale())},
+			{"reads no snapshot", watch(At(1), Since(1))},
+		} {
+			require.ErrorContains(t, tc.err, tc.says)
+			require.Equal(t, problem.BadRequest, problem.CodeOf(tc.err), tc.says)
+		}
+		require.Error(t, errOf(f.Put(ctx, "a", nil, IfRevision())))
+		state, err := f.State(ctx, nil)
+		require.NoError(t, err)
+		require.Empty(t, state)
+		require.NoError(t, errOf(f.Put(ctx, "a", nil, nil, TTL(time.Second))))
+	})
+}
+
+func TestFieldsWithoutAnEffectAreRefused(t *testing.T) {
+	for _, tc := range []struct {
+		says string
+		o    Options
+	}{
+		{"belongs to a user", Options{Password: "p"}},
+		{"belongs to a user", Options{PasswordFile: "p"}},
+		{"only a user", Options{CAFile: "ca"}},
+		{"only a user", Options{CAFile: "ca", SecretFile: "secret"}},
+		{"Login replaces", Options{Login: new(secure.Login), User: "ann"}},
+		{"Login replaces", Options{Login: new(secure.Login), Dial: new(net.Dialer).DialContext}},
+	} {
+		tc.o.Monitors = []string{"m1:8080"}
+		_, err := Open(tc.o)
+		require.ErrorContains(t, err, tc.says)
+	}
+}
