@@ -104,7 +104,7 @@ func TestDataOfAnotherMap(t *testing.T) {
 
 	for _, action := range [][]string{{"-put", "k=v"}, {"-watch"}} {
 		got := f.run(t, append(action, "-map", "users")...)
-		require.Equal(t, problem.ExitFailed, got.code)
+		require.Equal(t, problem.ExitRefused, got.code)
 		require.Contains(t, got.errors, `client: there is no map "users": create it with client -create-map users`)
 	}
 }

@@ -278,7 +278,7 @@ func (c *registryCache) mapNamed(name string) (protocol.MapID, error) {
 // always exists.
 func (c *registryCache) checkMap(id protocol.MapID) error {
 	if a := c.Load(); a != nil && slices.Contains(a.Dropped, id) {
-		return problem.Errorf(problem.NotFound, "the map was dropped")
+		return protocol.MapDropped()
 	}
 	if id != protocol.DefaultMap && c.config(id).Name == "" {
 		return c.unknownMapError()

@@ -79,7 +79,7 @@ func TestWhatANodeSaysOfAMapThatItDoesNotHold(t *testing.T) {
 	require.EqualValues(t, 7, id)
 	require.Equal(t, problem.NotPrimary, problem.CodeOf(localService{n, 7}.Serves(t.Context())))
 	_, err = n.registry.mapNamed("users")
-	require.Equal(t, problem.NotFound, problem.CodeOf(err))
-	requireCode(problem.NotFound, 8, "the map was dropped")
+	require.Equal(t, problem.NoSuchMap, problem.CodeOf(err))
+	requireCode(problem.NoSuchMap, 8, "the map was dropped")
 	requireCode(problem.NoPrimary, 9, unsure)
 }

@@ -67,14 +67,15 @@ type observation struct {
 func (w *watcher) checkNames(ctx context.Context) error {
 	for _, monitor := range w.Monitors {
 		err := w.get(ctx, monitor, wire.PathMaps+"/"+url.PathEscape(w.Map), &wire.MapView{})
-		if w.Map == protocol.DefaultMapName && problem.CodeOf(err) == problem.NotFound {
+		if w.Map == protocol.DefaultMapName && problem.CodeOf(err) == problem.NoSuchMap {
 			err = nil // The default map appears when the first nodes join.
 		}
 		if err == nil && w.Address == "" {
 			err = w.lookUpAddress(ctx, monitor)
 		}
 		code := problem.CodeOf(err)
-		if err == nil || code == problem.NotFound || code == problem.Forbidden || code == problem.Unauthenticated {
+		unknown := code == problem.NoSuchMap || code == problem.NotFound
+		if err == nil || unknown || code == problem.Forbidden || code == problem.Unauthenticated {
 			return err
 		}
 		w.lookupErr = err

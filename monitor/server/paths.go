@@ -149,7 +149,7 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 		err = protocol.MapConfig{Name: name, Hidden: view.Hidden}.CheckVisible()
 	}
 	id := view.Map
-	if problem.CodeOf(err) == problem.NotFound {
+	if code := problem.CodeOf(err); code == problem.NoSuchMap || code == problem.NoLeader {
 		id = protocol.NoMapID
 	}
 	if refusal := a.users.MayRead(r.Context(), id); refusal != nil && (err == nil || id == protocol.NoMapID) {

@@ -281,7 +281,9 @@ func TestAUserSeesOneMap(t *testing.T) {
 	}
 	require.Equal(t, http.StatusOK, get("ann"))
 	require.Equal(t, http.StatusForbidden, get("bob"))
-	c.err = problem.Errorf(problem.NotFound, "there is no such map")
+	c.err = problem.Errorf(problem.NoLeader, "there may be such a map")
+	require.Equal(t, http.StatusForbidden, get("bob"))
+	c.err = problem.Errorf(problem.NoSuchMap, "there is no such map")
 	require.Equal(t, http.StatusForbidden, get("bob"))
 	require.Equal(t, http.StatusNotFound, get("root"))
 }
@@ -292,5 +294,5 @@ func TestWhatOperatorsAsk(t *testing.T) {
 	require.Contains(t, ask(t, api, "GET", wire.PathAdopt, "").Body.String(), `"heard":[{"name":"app1"`)
 	require.Contains(t, ask(t, api, "GET", "/v1/maps/orders", "").Body.String(), `{"map":7,"name":"orders"`)
 	require.Equal(t, "clients GET /v1/maps/orders/kv/k", ask(t, api, "GET", "/v1/maps/orders/kv/k", "").Body.String())
-	requireProblem(t, ask(t, newAPI(&fakeCoordinator{err: protocol.NoMap("users")}), "GET", "/v1/maps/users", ""), 404, problem.NotFound, `there is no map "users": create it with`)
+	requireProblem(t, ask(t, newAPI(&fakeCoordinator{err: protocol.NoMap("users")}), "GET", "/v1/maps/users", ""), 404, problem.NoSuchMap, `there is no map "users": create it with`)
 }

@@ -28,7 +28,6 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/daemon/page"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/disk"
@@ -258,7 +257,7 @@ func (m *monitor) configureReroute(o *reroute.Options) error {
 	id := o.Map
 	name, ok := m.coordinator.MapName(id)
 	if !ok {
-		return problem.Errorf(problem.NotFound, "there is no map %d", id)
+		return m.coordinator.UnknownMapError(id)
 	}
 	o.View = func() (reroute.View, <-chan struct{}) { return m.coordinator.View(id) }
 	o.Log = o.Log.With().Str("map", name).Logger()

@@ -125,7 +125,7 @@ func TestNothingIsKeptOfDroppedMaps(t *testing.T) {
 	m.applySettings(protocol.DefaultSettings())
 	require.Empty(t, m.port.Maps.All())
 	_, err = m.port.Maps.Of(7)
-	require.Equal(t, problem.NotFound, problem.CodeOf(err))
+	require.Equal(t, problem.NoPrimary, problem.CodeOf(err), "the registry does not list it as dropped")
 }
 
 // A node that was removed would else be shown for as long as the monitor runs.

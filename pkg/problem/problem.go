@@ -31,7 +31,8 @@ type Code string
 const (
 	BadRequest      Code = "bad_request"     // the request is not valid
 	TooLarge        Code = "too_large"       // a key, a value, the request or its answer is over a limit
-	NotFound        Code = "not_found"       // there is no such key, map, node or path
+	NotFound        Code = "not_found"       // there is no such key, node, user or path
+	NoSuchMap       Code = "no_such_map"     // the map does not exist, or was dropped
 	NotUpdatable    Code = "not_updatable"   // the map's profile makes the key read-only
 	IDReused        Code = "id_reused"       // the idempotency key was used for another request
 	Unauthenticated Code = "unauthenticated" // the credentials are missing or wrong
@@ -94,6 +95,7 @@ type Meaning struct {
 var meanings = map[Code]Meaning{
 	BadRequest:         {false, ExitFailed, "the request is not valid"},
 	NotFound:           {false, ExitFailed, "there is no such thing"},
+	NoSuchMap:          {false, ExitRefused, "there is no such map"},
 	NotUpdatable:       {false, ExitRefused, "the profile does not allow this key to be updated"},
 	TooLarge:           {false, ExitFailed, "the request is over a limit"},
 	PreconditionFailed: {false, ExitRefused, "the condition does not hold"},

@@ -98,7 +98,7 @@ func (c MapConfig) Upstream(standby UUID) UUID {
 // CheckVisible returns the error for a client that asks for a hidden map, or nil if the map is not hidden.
 func (c MapConfig) CheckVisible() error {
 	if c.Hidden {
-		return problem.Errorf(problem.NotFound,
+		return problem.Errorf(problem.NoSuchMap,
 			"there is no map %q yet: its restore has not ended. If that was interrupted, repeat it", c.Name)
 	}
 	return nil

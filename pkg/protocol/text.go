@@ -60,9 +60,12 @@ func isName(text string) bool {
 
 // NoMap returns the error for a name that no map has.
 func NoMap(name string) *problem.Error {
-	return problem.Errorf(problem.NotFound,
+	return problem.Errorf(problem.NoSuchMap,
 		"there is no map %q: create it with client -create-map %s, or list the maps with client -maps", name, name)
 }
+
+// MapDropped returns the error of a request for a map that was dropped. Package rpc recognizes it by its sentence.
+func MapDropped() *problem.Error { return problem.Errorf(problem.NoSuchMap, "the map was dropped") }
 
 // CheckAddress refuses an address that is not of the form host:port, or that only one machine can use.
 func CheckAddress(address string) error {

@@ -149,7 +149,7 @@ func (c *Client) Close() {
 // answer. A read with the option Session(c.Revision()) sees every write that this client has completed.
 func (c *Client) Revision() Revision { return c.rerouter.NewestRevision() }
 
-// Map returns the client of the map with this name, or [ErrNotFound]. Each call asks a monitor, unless the name
+// Map returns the client of the map with this name, or [ErrNoSuchMap]. Each call asks a monitor, unless the name
 // is "default". Calls for the same map return the same client.
 //
 // The new client needs no Close of its own: closing any client closes them all. If the map is dropped, the
@@ -199,13 +199,4 @@ func (c *Client) mapView(ctx context.Context, monitor, name string) (view wire.M
 func (c *Client) Service(id protocol.MapID) (_ kv.Service, end func()) {
 	ctx, end := context.WithCancel(c.ctx)
 	return c.withCounting(id, c.startRerouter(ctx, id)), end
-}
-
-// Dropped is for Understudy's own programs, and may change in any release.
-//
-// It reports whether a monitor has announced that the map was dropped. Users of [Client.Service] need it,
-// because a dropped map and a map without a primary have the same error code there.
-func (c *Client) Dropped(id protocol.MapID) bool {
-	view, _ := c.views.get(id)
-	return view.Primary.Dropped
 }

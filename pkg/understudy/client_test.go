@@ -410,7 +410,8 @@ func TestAMapIsFoundByItsName(t *testing.T) {
 
 		began := time.Now()
 		_, err = f.Map(t.Context(), "users")
-		require.ErrorIs(t, err, ErrNotFound)
+		require.ErrorIs(t, err, ErrNoSuchMap)
+		require.NotErrorIs(t, err, ErrNotFound)
 		require.ErrorContains(t, err, `there is no map "users"`)
 		require.Less(t, time.Since(began), time.Second)
 		f.crash("m2")
@@ -459,12 +460,13 @@ func TestADroppedMap(t *testing.T) {
 				time.Sleep(10 * time.Millisecond) // until the client has heard of it
 				began := time.Now()
 				_, err = orders.Put(t.Context(), "k", nil)
-				require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
+				require.ErrorIs(t, err, ErrNoSuchMap)
 				require.ErrorContains(t, err, "nothing was applied: the map orders was dropped")
 				_, err = orders.Get(t.Context(), "k")
 				require.ErrorContains(t, err, "the map orders was dropped")
 				for _, err = range orders.Watch(t.Context(), "") {
 					require.ErrorContains(t, err, "the map orders was dropped")
+					require.ErrorIs(t, err, ErrNoSuchMap)
 				}
 				require.Zero(t, time.Since(began))
 				f.put("k")

@@ -44,9 +44,9 @@
 //
 // # Errors
 //
-// Test for the frequent errors with [errors.Is]: [ErrNotFound], [ErrPrecondition] and [ErrOutcomeUnknown]. For
-// the others, [problem.CodeOf] returns a code, and [errors.As] finds the [*problem.Error]. If a call ended
-// because of its context, the error also matches the context's error.
+// Test for the frequent errors with [errors.Is]: [ErrNotFound], [ErrNoSuchMap], [ErrPrecondition] and
+// [ErrOutcomeUnknown]. For the others, [problem.CodeOf] returns a code, and [errors.As] finds the [*problem.Error].
+// If a call ended because of its context, the error also matches the context's error.
 //
 // If a write gives up, its error distinguishes two cases:
 //

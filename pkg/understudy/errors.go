@@ -9,8 +9,10 @@ import (
 
 // The errors of a [Client] wrap these, so test for them with [errors.Is]. One error can match several of them.
 var (
-	// ErrNotFound means that the key or the map does not exist.
-	ErrNotFound = errors.New("there is no such key or map")
+	// ErrNotFound means that the key does not exist.
+	ErrNotFound = errors.New("there is no such key")
+	// ErrNoSuchMap means that the map does not exist, or that the map of this client was dropped.
+	ErrNoSuchMap = errors.New("there is no such map")
 	// ErrPrecondition means that the condition of a Put or Delete did not hold, so nothing was changed.
 	ErrPrecondition = errors.New("the condition does not hold")
 	// ErrOutcomeUnknown means that the write may or may not have been applied. See [RetryKey].
@@ -24,6 +26,7 @@ var (
 // sentinels maps error codes to the exported errors that they match.
 var sentinels = map[problem.Code]error{
 	problem.NotFound:           ErrNotFound,
+	problem.NoSuchMap:          ErrNoSuchMap,
 	problem.PreconditionFailed: ErrPrecondition,
 	problem.OutcomeUnknown:     ErrOutcomeUnknown,
 }

@@ -185,7 +185,11 @@ func (c *contender) awaitFirst(ctx context.Context) error {
 }
 
 func (c *contender) lostPlaceError(cause error) error {
-	return newRequestError(problem.Errorf(problem.NoPrimary,
+	code := problem.NoPrimary
+	if problem.CodeOf(cause) == problem.NoSuchMap {
+		code = problem.NoSuchMap
+	}
+	return newRequestError(problem.Errorf(code,
 		"the place in the queue for the lock %s was lost: %v", kv.Quote(c.name), cause))
 }
 
@@ -279,6 +283,8 @@ func (c *contender) awaitDeletion(ctx context.Context, key string, after kv.Revi
 func (c *contender) renew(ctx context.Context) error {
 	res, err := c.client.service.Lease(ctx, &kv.LeaseRequest{Map: c.client.id, ID: c.lease, Renew: true, Keys: true})
 	switch {
+	case problem.CodeOf(err) == problem.NoSuchMap:
+		return fmt.Errorf("%w: %w", errGone, c.client.annotate(ctx, err))
 	case c.isGone(err):
 		return errGone
 	case err != nil:
@@ -292,7 +298,7 @@ func (c *contender) renew(ctx context.Context) error {
 // isGone reports whether a request has failed because the lease or its whole map no longer exists.
 func (c *contender) isGone(err error) bool {
 	code := problem.CodeOf(err)
-	return code == problem.LeaseNotFound || code == problem.NotFound || (err != nil && c.client.Dropped(c.client.id))
+	return code == problem.LeaseNotFound || code == problem.NoSuchMap
 }
 
 // release takes the contender out of the queue, and waits for that for at most releaseTimeout. After that it goes on

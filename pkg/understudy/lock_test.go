@@ -2,6 +2,7 @@ package understudy_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -196,6 +197,7 @@ func TestTheContextOfALockSaysWhyItHasEnded(t *testing.T) {
 				require.WithinRange(t, time.Now(), renewed.Add(tc.after-100*time.Millisecond), renewed.Add(tc.after))
 				require.ErrorIs(t, context.Cause(lock.Context()), u.ErrLockLost)
 				require.ErrorContains(t, context.Cause(lock.Context()), tc.reason)
+				require.Equal(t, tc.reason == "its map was dropped", errors.Is(context.Cause(lock.Context()), u.ErrNoSuchMap))
 				expiry, _ := lock.Expiry()
 				require.Equal(t, tc.expiry, expiry.Sub(renewed))
 			})

@@ -56,10 +56,11 @@ const watchIdleTimeout = time.Minute
 // continues through failovers and outages of any length. It logs a warning for each hold that passes without a
 // primary.
 //
-// An error is the last value that Watch yields. It means that ctx has ended, the client was closed, or the
-// cluster has refused the watch. The code is [problem.Compacted] if the map no longer keeps the next changes:
-// the revision of Since is too old, or the caller was too slow or disconnected for too long. Then start a watch
-// without Since.
+// An error is the last value that Watch yields. It means that ctx has ended, the client was closed, the map was
+// dropped ([ErrNoSuchMap]), or the cluster has refused the watch.
+//
+// The code is [problem.Compacted] if the map no longer keeps the next changes: the revision of Since is too old, or
+// the caller was too slow or disconnected for too long. Then start a watch without Since.
 func (c *Client) Watch(ctx context.Context, prefix string, options ...WatchOption) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		err := c.watch(ctx, prefix, options, func(e Event) bool { return yield(e, nil) })
@@ -127,7 +128,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 func (c *Client) retryWatch(ctx context.Context, err error) bool {
 	code := problem.CodeOf(err)
 	outage := code == problem.NoPrimary || code == problem.Overloaded
-	view, _ := c.views.get(c.id) // A dropped map also has the code no_primary, but never comes back.
+	view, _ := c.views.get(c.id)
 	if !outage || view.Refused != "" || ctx.Err() != nil || c.ctx.Err() != nil {
 		return false
 	}

@@ -155,9 +155,9 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 			time.Sleep(8 * time.Second) // longer than the lease
 			require.Empty(t, a.state("default"))
 			_, err := a.lib.Map(t.Context(), "locks")
-			require.ErrorIs(t, err, understudy.ErrNotFound)
+			require.ErrorIs(t, err, understudy.ErrNoSuchMap)
 			for _, at := range []string{monitorAddress, address("app1")} {
-				require.Equal(t, problem.NotFound, c.http.send(http.MethodPut, at+"/v1/maps/locks/kv/x", "").code())
+				require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodPut, at+"/v1/maps/locks/kv/x", "").code())
 			}
 		})
 		a.restore(file, backup.Target{})

@@ -223,7 +223,7 @@ func TestLibraryStartsWithTheAddressOfANode(t *testing.T) {
 				require.NoError(t, err, "%s, without the monitor: %v", node, without)
 				require.Equal(t, "1", string(e.Value))
 				_, err = lib.Map(t.Context(), "nope")
-				require.ErrorIs(t, err, understudy.ErrNotFound)
+				require.ErrorIs(t, err, understudy.ErrNoSuchMap)
 				lib.Close()
 			}
 		}

@@ -149,9 +149,7 @@ func TestNoWriteIsAcknowledgedAfterADrop(t *testing.T) {
 		c.dropMap("orders")
 		for _, name := range c.names() {
 			a := c.http.send(http.MethodPut, address(name)+"/v1/maps/orders/kv/k", "v")
-			if a.status != http.StatusNotFound { // the node has heard of the drop while it held the request
-				require.Contains(t, string(a.body), "nothing was applied: the map was dropped")
-			}
+			require.Equal(t, "no_such_map", string(a.code()), "%s", a.body)
 		}
 	})
 }

@@ -30,11 +30,11 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 			{http.MethodPost, "/v1/maps", `{}`, problem.BadRequest, "is no name for a map"},
 			{http.MethodDelete, "/v1/maps/orders", "", problem.BadRequest, "repeat its name"},
 			{http.MethodDelete, "/v1/maps/orders?yes=order", "", problem.BadRequest, "repeat its name"},
-			{http.MethodDelete, "/v1/maps/nope?yes=nope", "", problem.NotFound, "there is no map"},
+			{http.MethodDelete, "/v1/maps/nope?yes=nope", "", problem.NoSuchMap, "there is no map"},
 			{http.MethodDelete, "/v1/maps/default?yes=default", "", problem.Forbidden, "delete its keys instead"},
-			{http.MethodGet, "/v1/maps/nope/kv/k", "", problem.NotFound, "create it with client -create-map nope"},
-			{http.MethodPut, "/v1/maps/nope/kv/k", "v", problem.NotFound, "create it with client -create-map nope"},
-			{http.MethodPost, "/v1/switchover", `{"map":"nope"}`, problem.NotFound, "there is no map"},
+			{http.MethodGet, "/v1/maps/nope/kv/k", "", problem.NoSuchMap, "create it with client -create-map nope"},
+			{http.MethodPut, "/v1/maps/nope/kv/k", "v", problem.NoSuchMap, "create it with client -create-map nope"},
+			{http.MethodPost, "/v1/switchover", `{"map":"nope"}`, problem.NoSuchMap, "there is no map"},
 			{http.MethodDelete, "/v1/nodes/" + before["orders"].Primary, "", problem.StaleVersion, "is the primary of map"},
 		} {
 			a := c.order(o.method, o.path, o.body)

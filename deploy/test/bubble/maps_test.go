@@ -167,7 +167,7 @@ func TestADroppedMapStaysAway(t *testing.T) {
 		require.Empty(t, old.code())
 		c.crash("app2")
 		c.dropMap("orders")
-		require.Equal(t, problem.NotFound, c.http.send(http.MethodGet, c.via+"/v1/maps/orders/kv/secret", "").code())
+		require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodGet, c.via+"/v1/maps/orders/kv/secret", "").code())
 		c.createMap("orders")
 		c.start("app2")
 		c.waitMaps("all copies", whole)
@@ -252,7 +252,7 @@ func TestANewlyStartedNodeDeniesNoMap(t *testing.T) {
 			return string(a.body) == "v"
 		})
 		require.Contains(t, said, problem.NoPrimary)
-		require.NotContains(t, said, problem.NotFound)
+		require.NotContains(t, said, problem.NoSuchMap)
 	})
 }
 

@@ -62,7 +62,7 @@ func TestAMonitorThatStartedAgainShowsNothingUntilItKnowsAll(t *testing.T) {
 	reg.catchUp(32)
 	c.RegistryChanged()
 	_, err = c.MapNamed("orders")
-	require.Equal(t, problem.NotFound, problem.CodeOf(err))
+	require.Equal(t, problem.NoSuchMap, problem.CodeOf(err))
 	require.Eventually(t, func() bool { return c.Cluster().Leader == "m1" }, 5*time.Second, time.Millisecond)
 	late := c.Cluster()
 	require.EqualValues(t, 32, late.Maps[0].Epoch)

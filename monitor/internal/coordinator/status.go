@@ -210,6 +210,15 @@ func (c *Coordinator) MapName(id protocol.MapID) (string, bool) {
 	return cfg.Name, ok
 }
 
+// UnknownMapError returns the error of a request for an id that [Coordinator.MapName] does not know. Unless that map
+// was dropped, this monitor may be behind, so the client must try again.
+func (c *Coordinator) UnknownMapError(id protocol.MapID) error {
+	if slices.Contains(c.opts.Store.State().Dropped, id) {
+		return protocol.MapDropped()
+	}
+	return problem.RetryLater(problem.NoPrimary, "%s does not know this map yet: ask again in a moment", c.opts.Name)
+}
+
 // Nodes returns the names of all registered nodes, sorted.
 func (c *Coordinator) Nodes() []string { return slices.Sorted(maps.Keys(c.opts.Store.State().Nodes)) }
 

@@ -23,7 +23,7 @@ func TestChangesOfThePrimary(t *testing.T) {
 	require.Equal(t, []string{"failover", "app1"}, []string{changed.Kind, changed.To})
 	c.refuses(problem.WouldLoseData, "app3 is not in the in-sync set", "POST", "/v1/switchover", `{"to":"app3"}`)
 	c.refuses(problem.WouldLoseData, "app1 is the primary and not down", "POST", "/v1/failover", `{"to":"app3","force":true,"reason":"r"}`)
-	c.refuses(problem.NotFound, `there is no map "orders"`, "POST", "/v1/failover", `{"map":"orders"}`)
+	c.refuses(problem.NoSuchMap, `there is no map "orders"`, "POST", "/v1/failover", `{"map":"orders"}`)
 }
 
 func TestMaps(t *testing.T) {
@@ -40,7 +40,7 @@ func TestMaps(t *testing.T) {
 	c.refuses(problem.BadRequest, "deletes all its data: repeat its name", "DELETE", "/v1/maps/orders?yes=order", "")
 	require.Equal(t, wire.MapChanged{Name: "orders", Map: created.Map}, answerOf[wire.MapChanged](c, "DELETE", "/v1/maps/orders?yes=orders", ""))
 	require.Len(t, c.reg.Maps, 1)
-	c.refuses(problem.NotFound, `there is no map "orders": create it with`, "DELETE", "/v1/maps/orders?yes=orders", "")
+	c.refuses(problem.NoSuchMap, `there is no map "orders": create it with`, "DELETE", "/v1/maps/orders?yes=orders", "")
 }
 
 func TestTheWaitForTheNodesIsBounded(t *testing.T) {
@@ -115,7 +115,7 @@ func TestUsers(t *testing.T) {
 	answerOf[wire.UserChanged](c, "DELETE", wire.PathUsers+"/ann", "")
 	require.Empty(t, c.reg.Users.List)
 	c.refuses(problem.BadRequest, "maps", "POST", wire.PathUsers, `{"name":"ann","can":"read","maps":"orders"}`)
-	c.refuses(problem.NotFound, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"orders"}`)
+	c.refuses(problem.NoSuchMap, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"orders"}`)
 	history := c.reg.History[len(c.reg.History)-1]
 	require.Contains(t, history.Detail, "root")
 }

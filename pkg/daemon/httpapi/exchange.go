@@ -57,7 +57,7 @@ type exchange struct {
 // Package access has done the login, and package httpd has charged the connection and the call. What remains depends
 // on the map, and the order of the steps matters:
 //
-//  1. Find the map. If it does not exist, keep that error back for now.
+//  1. Find the map. If it does not exist, or only a leading monitor could tell, keep that error back for now.
 //  2. Check that the user may read the map, or write to it. A missing map is checked as [protocol.NoMapID]. So a
 //     user with rights for only some maps gets the same refusal for all others, and cannot learn which exist. The
 //     context of the request ends if the user loses the right later, which also ends a watch.
@@ -71,7 +71,7 @@ type exchange struct {
 func (e *exchange) admitAndServe() error {
 	mapErr := e.resolveMap()
 	if mapErr != nil {
-		if problem.CodeOf(mapErr) != problem.NotFound {
+		if code := problem.CodeOf(mapErr); code != problem.NoSuchMap && code != problem.NoLeader {
 			return mapErr
 		}
 		e.mapID = protocol.NoMapID

@@ -806,7 +806,7 @@ components:
         | 400 | `bad_request`, `future_revision`, `unsupported_version` |
         | 401 | `unauthenticated` |
         | 403 | `forbidden` |
-        | 404 | `not_found`, `key_not_found` |
+        | 404 | `not_found`, `no_such_map`, `key_not_found` |
         | 405 | `bad_request` |
         | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `registry_behind` |
         | 410 | `compacted`, `lease_not_found` |
@@ -832,6 +832,7 @@ components:
         - lease_not_found
         - no_leader
         - no_primary
+        - no_such_map
         - not_found
         - not_primary
         - not_updatable

@@ -165,7 +165,7 @@ func TestMapsAreCreatedAndDropped(t *testing.T) {
 		return f.applies(registry.Command{DropMap: &registry.DropMap{Map: id, Name: name}})
 	}
 	require.Equal(t, problem.Forbidden, problem.CodeOf(drop(protocol.DefaultMap, protocol.DefaultMapName)))
-	require.Equal(t, problem.NotFound, problem.CodeOf(drop(7, "m01")))
+	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(7, "m01")))
 	require.NoError(t, drop(first.Map, "m00"))
 	f.live(time.Second)
 	require.Len(t, f.reg.Maps, 1)
@@ -176,7 +176,7 @@ func TestMapsAreCreatedAndDropped(t *testing.T) {
 	r := f.reg.Maps[again]
 	require.Greater(t, r.Epoch, first.Epoch, "above what clients of the dropped one know")
 	require.Equal(t, r.Epoch, r.OverrideEpoch, "so its revisions are new, too")
-	require.Equal(t, problem.NotFound, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
+	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
 	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaBoot{r.Primary}}})), "an id is never used again")
 }
 

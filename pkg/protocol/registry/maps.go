@@ -167,7 +167,7 @@ func (d DropMap) apply(reg Registry, at time.Time) (Registry, error) {
 	config, ok := reg.Maps[d.Map]
 	switch {
 	case !ok:
-		return reg, problem.Errorf(problem.NotFound, "map %s was dropped already", d.Name)
+		return reg, problem.Errorf(problem.NoSuchMap, "map %s was dropped already", d.Name)
 	case d.Map == protocol.DefaultMap:
 		return reg, problem.Errorf(problem.Forbidden, "the map %s cannot be dropped: delete its keys instead", d.Name)
 	}

@@ -109,7 +109,7 @@ func (c ChangeUser) checkSet(reg Registry, exists bool) error {
 	}
 	if c.Map != nil {
 		if _, ok := reg.Maps[*c.Map]; !ok {
-			return problem.Errorf(problem.NotFound, "there is no map %d: it was dropped", *c.Map)
+			return problem.Errorf(problem.NoSuchMap, "there is no map %d: it was dropped", *c.Map)
 		}
 	}
 	if !exists && len(reg.Users.List) >= MaxUsers {

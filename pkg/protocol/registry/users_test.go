@@ -49,7 +49,7 @@ func TestUsersHaveNamesAndRights(t *testing.T) {
 	}
 	c.Refuses(problem.BadRequest, changeUser(registry.UserSet, "ann", "all", nil, "p"))
 	c.Refuses(problem.BadRequest, changeUser(registry.UserSet, "ann", protocol.MayAdmin, new(protocol.DefaultMap), "p"))
-	c.Refuses(problem.NotFound, changeUser(registry.UserSet, "ann", protocol.MayRead, new(protocol.MapID(9)), "p"))
+	c.Refuses(problem.NoSuchMap, changeUser(registry.UserSet, "ann", protocol.MayRead, new(protocol.MapID(9)), "p"))
 	for i := range registry.MaxUsers {
 		c.Reg, _ = c.Reg.Apply(changeUser(registry.UserSet, fmt.Sprintf("u%d", i), protocol.MayRead, nil, "p"))
 	}

@@ -249,7 +249,7 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 	c.mu.Lock()
 	// The view is read with mu held. The resolver stores a view before it wakes the queue, so this request either sees
 	// a refusal here, or is in the queue when the resolver wakes it.
-	refused := c.View().Refused
+	view := c.View()
 	switch {
 	case c.route.Load() != nil:
 		c.mu.Unlock()
@@ -257,9 +257,9 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 	case c.drainErr != nil:
 		defer c.mu.Unlock()
 		return c.drainErr
-	case refused != "":
+	case view.Refused != "":
 		c.mu.Unlock()
-		return errors.New(refused)
+		return view.refusal()
 	case c.options.Ledger == nil && c.held.Len() >= maxHeld:
 		c.mu.Unlock()
 		return problem.RetryLater(problem.Overloaded, "%d requests wait for a primary", maxHeld)

@@ -2,7 +2,6 @@ package reroute
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -16,9 +15,6 @@ import (
 // newClientTimeout is how long [Maps.CheckDirectRoute] waits for a route. A client that was just made for the question
 // has none yet. Without the wait, the process that asks would turn to the next one.
 const newClientTimeout = 100 * time.Millisecond
-
-// errDropped is the reason given to requests that wait for the primary of a dropped map.
-var errDropped = errors.New("the map was dropped")
 
 // Maps has a [Client] for each map. It makes and runs a client when the map is first used. [Maps.Run] must be running.
 // The methods may be called concurrently.
@@ -106,7 +102,7 @@ func (m *Maps) Retain(exists func(protocol.MapID) bool) {
 	next := maps.Clone(m.All())
 	for id, c := range next {
 		if !exists(id) {
-			c.drain(errDropped)
+			c.drain(protocol.MapDropped())
 			m.stops[id]()
 			delete(m.stops, id)
 			delete(next, id)

@@ -33,7 +33,7 @@ func playMaps(t *testing.T, fn func(t *testing.T, m *mapsFixture)) {
 			defer m.mu.Unlock()
 			s := m.fixtures[id]
 			if s == nil {
-				return nil, problem.Errorf(problem.NotFound, "there is no map %d", id)
+				return nil, problem.Errorf(problem.NoSuchMap, "there is no map %d", id)
 			}
 			m.made++
 			return New(Options{View: s.known, Connect: s.connect, Map: id}), nil
@@ -78,7 +78,7 @@ func TestRequestsGoToTheClientOfTheirMap(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, name, res.Node)
 			_, err = read(&kv.RangeRequest{Map: 8, Key: "k"})
-			requireProblem(t, err, problem.NotFound, "there is no map 8")
+			requireProblem(t, err, problem.NoSuchMap, "there is no map 8")
 		}
 	})
 }
@@ -94,10 +94,10 @@ func TestADroppedMapHasNoClient(t *testing.T) {
 		require.False(t, m.Closed(0), "another map is not concerned")
 		began := time.Now()
 		m.drops(7)
-		requireProblem(t, <-held, problem.NoPrimary, "nothing was applied: the map was dropped")
+		requireProblem(t, <-held, problem.NoSuchMap, "nothing was applied: the map was dropped")
 		require.Zero(t, time.Since(began))
 		require.False(t, m.Closed(7))
-		requireProblem(t, m.put(7, "x"), problem.NotFound, "there is no map 7")
+		requireProblem(t, m.put(7, "x"), problem.NoSuchMap, "there is no map 7")
 		require.NoError(t, m.put(0, "x"))
 	})
 }

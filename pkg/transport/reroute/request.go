@@ -239,7 +239,7 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 	case r.maybeApplied && (code == problem.TooFewCopies || code == problem.DiskFull):
 		// The map does not remember these refusals, so they say nothing about the earlier attempt.
 		return true, nil
-	case r.maybeApplied && (code == problem.NotFound || code == problem.Forbidden || code == problem.Unauthenticated):
+	case r.maybeApplied && (code == problem.NoSuchMap || code == problem.Forbidden || code == problem.Unauthenticated):
 		// The earlier attempt may have been applied before the map was dropped, or before the user lost the right.
 		return false, r.giveUp(failure)
 	}
@@ -289,7 +289,7 @@ func (r *request) changeSession(refusal *problem.Error) (retry bool, final error
 }
 
 // giveUp returns the error of a request that ends without a final answer. cause is what keeps it from going on. The
-// code is outcome_unknown if a write may have been applied, and otherwise no_primary or overloaded.
+// code is outcome_unknown if a write may have been applied, and otherwise no_primary, overloaded or no_such_map.
 func (r *request) giveUp(cause error) error {
 	timedOut := errors.Is(cause, context.DeadlineExceeded)
 	reason := cause
@@ -322,6 +322,9 @@ func (r *request) giveUp(cause error) error {
 	if timedOut {
 		// The time is measured, because the caller's deadline may have come before the end of the hold.
 		prefix += "waited for " + time.Since(r.began).Round(time.Millisecond).String() + ": "
+	}
+	if problem.CodeOf(reason) == problem.NoSuchMap {
+		return problem.Errorf(problem.NoSuchMap, "%s%s", prefix, reason)
 	}
 	return problem.RetryLater(code, "%s%s", prefix, reason)
 }

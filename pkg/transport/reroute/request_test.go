@@ -157,7 +157,7 @@ func TestTheMapWasDropped(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		f.names("a")
 		for code, act := range map[problem.Code]act{
-			problem.NotFound: says(problem.NotFound), problem.OutcomeUnknown: inTurn(answers, loses, says(problem.NotFound)),
+			problem.NoSuchMap: says(problem.NoSuchMap), problem.OutcomeUnknown: inTurn(answers, loses, says(problem.NoSuchMap)),
 			problem.KeyNotFound: inTurn(answers, loses, says(problem.KeyNotFound)), // of a map that is there, and has not applied it
 		} {
 			f.does("a", act)

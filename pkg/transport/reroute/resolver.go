@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/rpc"
 )
@@ -244,6 +245,10 @@ func (r *resolver) handleResult(res probeResult) {
 	}
 	if res.node == r.direct {
 		switch {
+		case problem.CodeOf(res.err) == problem.NoSuchMap:
+			// The view may never show the drop, for example while no monitor answers. No other map gets the same id.
+			r.client.drain(res.err)
+			r.dropTarget()
 		case wasAnswered(res.err):
 			r.unreachableSince = time.Time{}
 		case r.unreachableSince.IsZero():

@@ -1,8 +1,10 @@
 package reroute
 
 import (
+	"errors"
 	"slices"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -50,6 +52,14 @@ func ViewOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, mo
 		v.Primary.Name, v.Primary.Address = nodes[i].Name, nodes[i].Address
 	}
 	return v
+}
+
+// refusal returns the error of a request that must not wait, because Refused is set.
+func (v *View) refusal() error {
+	if v.Primary.Dropped {
+		return problem.Errorf(problem.NoSuchMap, "%s", v.Refused)
+	}
+	return errors.New(v.Refused)
 }
 
 // target returns the primary.

@@ -200,7 +200,7 @@ func (c *Client) call(ctx context.Context, spec *callSpec) error {
 		// may log in with a newer password. So the refusal is not final, and is not wrapped.
 		return c.notSentError(errors.New(refusal.Detail))
 	}
-	return refusal
+	return receivedError(refusal)
 }
 
 // send makes a call on the pool's connections if they have capacity for it, and otherwise on the private ones.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -25,6 +26,7 @@ const maxRetryAfter = 3600
 var statuses = map[problem.Code]int{
 	problem.BadRequest:         http.StatusBadRequest,
 	problem.NotFound:           http.StatusNotFound,
+	problem.NoSuchMap:          http.StatusNotFound,
 	problem.NotUpdatable:       http.StatusUnprocessableEntity,
 	problem.TooLarge:           http.StatusRequestEntityTooLarge,
 	problem.PreconditionFailed: http.StatusPreconditionFailed,
@@ -145,6 +147,9 @@ func ParseError(status int, header http.Header, body []byte) *problem.Error {
 		}
 	}
 	e := &problem.Error{Code: b.Code, Detail: b.Detail, Key: b.Key}
+	if e.Code == problem.NotFound && strings.HasPrefix(e.Detail, "there is no map ") {
+		e.Code = problem.NoSuchMap // Version 0.1.0 lacks this code, and only its sentence shows what is missing.
+	}
 	if s, err := strconv.Atoi(header.Get("Retry-After")); err == nil && s > 0 && s <= maxRetryAfter {
 		e.RetryAfter = time.Duration(s) * time.Second
 	}

@@ -212,8 +212,8 @@ func (c *Cluster) addMap(name string) {
 	c.changed.Send()
 }
 
-// DropMap deletes a map with all its keys. Its requests and watches fail from then on. DropMap returns an error
-// if there is no such map, and for the map "default".
+// DropMap deletes a map with all its keys. Its requests and watches fail with [understudy.ErrNoSuchMap].
+// DropMap returns an error if there is no such map, and for the map "default".
 func (c *Cluster) DropMap(name string) error {
 	id, err := c.removeMap(name)
 	if err == nil {
@@ -235,19 +235,17 @@ func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 		return 0, problem.Errorf(problem.Forbidden, "the map %s cannot be dropped: delete its keys instead", name)
 	}
 	delete(c.maps, m.id)
-	m.End(errDropped())
+	m.End(protocol.MapDropped())
 	c.changed.Send()
 	return m.id, nil
 }
-
-func errDropped() error { return problem.Errorf(problem.NotFound, "the map was dropped") }
 
 // mapByID returns the map with this id. The caller holds mu.
 func (c *Cluster) mapByID(id protocol.MapID) (*namedMap, error) {
 	if m := c.maps[id]; m != nil {
 		return m, nil
 	}
-	return nil, errDropped()
+	return nil, protocol.MapDropped()
 }
 
 // mapByName returns the map with this name. The caller holds mu.
