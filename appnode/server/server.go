@@ -107,6 +107,7 @@ type node struct {
 	registryFiles *registryFiles
 
 	heartbeatCache heartbeatCache
+	refreshes      refreshes
 	// monitorsAnswering counts the monitors that answered the last heartbeat.
 	monitorsAnswering atomic.Int32
 	// monitorsInformed counts the monitors that have answered a heartbeat which said that this node is stopping.
@@ -276,6 +277,7 @@ func (n *node) createPort(metrics *prometheus.Registry) {
 		ConfigureClient: n.configureReroute,
 		LocalReplica:    func(id protocol.MapID) reroute.LocalReplica { return localService{n, id} },
 		MapNamed:        n.mapNamed,
+		RefreshMaps:     n.refreshAssignment,
 		Size:            n.defaultMapSize,
 		Cluster:         n.dir.Cluster,
 	})

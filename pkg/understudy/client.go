@@ -5,22 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
-	"net/url"
 	"slices"
 	"time"
 
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/dialer"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/secure"
-	"understudy.example/pkg/transport/web"
-	"understudy.example/pkg/transport/wire"
 )
 
 // Options configures [Open]. A cluster with encryption needs only LoginFile, and one without only Monitors.
@@ -148,49 +142,6 @@ func (c *Client) Close() {
 // Revision returns the highest revision in the answers that this client has received, or 0 before the first
 // answer. A read with the option Session(c.Revision()) sees every write that this client has completed.
 func (c *Client) Revision() Revision { return c.rerouter.NewestRevision() }
-
-// Map returns the client of the map with this name, or [ErrNoSuchMap]. Each call asks a monitor, unless the name
-// is "default". Calls for the same map return the same client.
-//
-// The new client needs no Close of its own: closing any client closes them all. If the map is dropped, the
-// requests of its client fail, even after another map with that name was created. Call Map again to reach the
-// new one.
-func (c *Client) Map(ctx context.Context, name string) (*Client, error) {
-	if name == protocol.DefaultMapName {
-		return c.client(protocol.DefaultMap), nil
-	}
-	id, err := c.findMap(ctx, name)
-	if err != nil {
-		return nil, c.annotate(ctx, err)
-	}
-	return c.client(id), nil
-}
-
-// findMap asks the monitors in turn for the id of a map, until one answers or the hold is over.
-func (c *Client) findMap(ctx context.Context, name string) (protocol.MapID, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.rerouter.Hold())
-	defer cancel()
-	for i := 0; ; i++ {
-		view, err := c.mapView(ctx, c.options.Monitors[i%len(c.options.Monitors)], name)
-		if err == nil {
-			return view.Map, nil
-		}
-		if e, ok := errors.AsType[*problem.Error](err); ok && !e.Code.Meaning().Retryable {
-			return 0, e
-		}
-		if wake.Sleep(ctx, retryDelay) != nil {
-			return 0, problem.Errorf(problem.NoPrimary, "no monitor has answered where the map %s is: %v", name, err)
-		}
-	}
-}
-
-// mapView asks one monitor for the status of a map.
-func (c *Client) mapView(ctx context.Context, monitor, name string) (view wire.MapView, err error) {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
-	defer cancel()
-	err = web.Call(ctx, c.http, http.MethodGet, monitor, wire.PathMaps+"/"+url.PathEscape(name), nil, &view)
-	return view, err
-}
 
 // Service is for Understudy's own programs, such as the backup, and may change in any release.
 //

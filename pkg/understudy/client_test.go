@@ -415,7 +415,7 @@ func TestAMapIsFoundByItsName(t *testing.T) {
 		require.ErrorContains(t, err, `there is no map "users"`)
 		require.Less(t, time.Since(began), time.Second)
 		f.crash("m2")
-		_, err = f.Map(t.Context(), "orders")
+		_, err = f.Map(t.Context(), "users")
 		require.ErrorIs(t, err, ErrNoMonitor)
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 	})

@@ -65,7 +65,8 @@ func open(o Options, login *secure.Login) *Client {
 	defaultMap := c.client(protocol.DefaultMap)
 	searchDone := func() bool {
 		// Without access to the default map, another monitor would not lead to its primary either.
-		return defaultMap.rerouter.HasRoute() || c.views.accessError(protocol.DefaultMap) != nil
+		found := defaultMap.rerouter.HasRoute() || c.views.accessError(protocol.DefaultMap) != nil
+		return found && !c.views.lacksNamedMap()
 	}
 	c.running.Go(func() { c.views.follow(c.ctx, c.http, searchDone) })
 	c.running.Go(func() { c.runReports(c.ctx) })

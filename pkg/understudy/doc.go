@@ -72,4 +72,7 @@
 // A client learns the primaries from one monitor, and changes to the next monitor after a second of silence. It
 // sends requests directly to the primary, or through a monitor while the primary cannot be reached directly. If
 // no monitor answers, requests to a known primary still succeed, but the client does not learn of the next failover.
+//
+// [Options.Monitors] may also have the addresses of nodes. Then a client starts, and finds its maps, while no monitor
+// runs.
 package understudy

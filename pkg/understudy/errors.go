@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 )
 
 // The errors of a [Client] wrap these, so test for them with [errors.Is]. One error can match several of them.
@@ -69,6 +70,14 @@ func newRequestError(p *problem.Error) *requestError {
 // The rerouter reports no_primary whenever it reached no primary. The client may know the reason: the user has
 // no access, no monitor answers, the client was closed, or ctx has ended.
 func (c *Client) annotate(ctx context.Context, err error) error {
+	if problem.CodeOf(err) == problem.NoSuchMap {
+		c.views.setDropped(c.id)
+	}
+	return c.annotateFor(ctx, c.id, err)
+}
+
+// annotateFor is annotate for a request that concerns the map id.
+func (c *Client) annotateFor(ctx context.Context, id protocol.MapID, err error) error {
 	original, ok := errors.AsType[*problem.Error](err)
 	if !ok {
 		if c.ctx.Err() != nil {
@@ -80,7 +89,7 @@ func (c *Client) annotate(ctx context.Context, err error) error {
 	p := *original // The original belongs to the rerouter, so change only a copy.
 	monitorErr := c.views.monitorError()
 	noMonitor := monitorErr != nil && p.Code == problem.NoPrimary && c.ctx.Err() == nil
-	if denied, ok := errors.AsType[*problem.Error](c.views.accessError(c.id)); ok && p.Code == problem.NoPrimary {
+	if denied, ok := errors.AsType[*problem.Error](c.views.accessError(id)); ok && p.Code == problem.NoPrimary {
 		p = *denied
 		noMonitor = false
 	}

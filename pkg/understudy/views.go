@@ -30,7 +30,8 @@ import (
 //
 //   - The epoch and the version of a map never go back, and a dropped map stays dropped.
 //   - The client stays with the first cluster that named a primary.
-//   - If a monitor's events do not lead to the primary of the default map, the client tries the next monitor.
+//   - If a monitor's events do not lead to the primary of the default map, or lack a map that the client uses, the
+//     client tries the next monitor.
 //
 // An outdated view only delays requests. It cannot cause a stale read or a lost write, because a node that is
 // no longer the primary cannot complete them: see pkg/protocol/DESIGN.md.
@@ -42,9 +43,10 @@ type views struct {
 	mu         sync.Mutex // guards the fields below
 	cluster    string     // the cluster's id; "" until a monitor has named a primary
 	primaries  map[protocol.MapID]wire.PrimaryEvent
-	visible    map[protocol.MapID]bool // the maps in any event so far; monitors hide those that the user may not see
-	monitor    string                  // the address of the monitor whose events arrive; "" if there is none
-	monitorErr error                   // why the last stream of events failed; nil once a valid event arrives
+	visible    map[protocol.MapID]bool   // the maps in any event so far; monitors hide those that the user may not see
+	names      map[string]protocol.MapID // the results of [Client.Map]
+	monitor    string                    // the address of the monitor whose events arrive; "" if there is none
+	monitorErr error                     // why the last stream of events failed; nil once a valid event arrives
 }
 
 func newViews(monitors []string, log zerolog.Logger) *views {
@@ -53,6 +55,7 @@ func newViews(monitors []string, log zerolog.Logger) *views {
 		log:       log,
 		primaries: map[protocol.MapID]wire.PrimaryEvent{},
 		visible:   map[protocol.MapID]bool{},
+		names:     map[string]protocol.MapID{},
 	}
 }
 
@@ -68,6 +71,49 @@ func (v *views) get(id protocol.MapID) (reroute.View, <-chan struct{}) {
 		view.Refused = err.Error()
 	}
 	return view, changed
+}
+
+// idOf returns the map that was last found under a name, unless it is known to be dropped.
+func (v *views) idOf(name string) (protocol.MapID, bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	id, ok := v.names[name]
+	return id, ok && !v.primaries[id].Dropped
+}
+
+func (v *views) setName(name string, id protocol.MapID) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.names[name] = id
+}
+
+func (v *views) forgetName(name string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	delete(v.names, name)
+}
+
+// lacksNamedMap reports whether [Client.Map] has found a map that no event has announced. The events then come from a
+// process that is behind.
+func (v *views) lacksNamedMap() bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, id := range v.names {
+		if !v.visible[id] {
+			return true
+		}
+	}
+	return false
+}
+
+// setDropped records a drop that the answer to a request has shown. The events of a node without a monitor lack it.
+func (v *views) setDropped(id protocol.MapID) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if old := v.primaries[id]; !old.Dropped {
+		v.primaries[id] = wire.PrimaryEvent{Cluster: old.Cluster, Map: id, MapName: old.MapName, Dropped: true}
+		v.changed.Send()
+	}
 }
 
 // accessError returns why this client has no access to a map, or nil.
@@ -114,7 +160,7 @@ const searchTimeout = 500 * time.Millisecond
 var errPrimaryNotFound = errors.New("what it says does not lead to the primary")
 
 // follow reads the events of one monitor after the other until ctx ends. searchDone reports false while the
-// client is still looking for the primary of the default map.
+// client is still looking for a primary.
 func (v *views) follow(ctx context.Context, client *http.Client, searchDone func() bool) {
 	// searchStart is when this monitor's first event arrived, or when the primary was last known. It is zero before
 	// the first event. Keep-alive messages also reach OnEvent, so the timeout needs no timer.

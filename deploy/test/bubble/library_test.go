@@ -223,7 +223,8 @@ func TestLibraryStartsWithTheAddressOfANode(t *testing.T) {
 				require.NoError(t, err, "%s, without the monitor: %v", node, without)
 				require.Equal(t, "1", string(e.Value))
 				_, err = lib.Map(t.Context(), "nope")
-				require.ErrorIs(t, err, understudy.ErrNoSuchMap)
+				require.Error(t, err)
+				require.Equal(t, !without, errors.Is(err, understudy.ErrNoSuchMap), "only a monitor can tell: %v", err)
 				lib.Close()
 			}
 		}

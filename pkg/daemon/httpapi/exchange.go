@@ -70,11 +70,8 @@ type exchange struct {
 // that must release everything too. No lock is held across the steps.
 func (e *exchange) admitAndServe() error {
 	mapErr := e.resolveMap()
-	if mapErr != nil {
-		if code := problem.CodeOf(mapErr); code != problem.NoSuchMap && code != problem.NoLeader {
-			return mapErr
-		}
-		e.mapID = protocol.NoMapID
+	if code := problem.CodeOf(mapErr); mapErr != nil && code != problem.NoSuchMap && code != problem.NoLeader {
+		return mapErr
 	}
 
 	write := e.r.Method != http.MethodGet && e.r.Method != http.MethodHead
@@ -109,10 +106,7 @@ func (e *exchange) resolveMap() error {
 	e.path = "/v1" + e.path[len(PathMaps)+1+len(name):]
 	var err error
 	if name != protocol.DefaultMapName {
-		if e.MapNamed == nil {
-			return protocol.NoMap(name)
-		}
-		e.mapID, err = e.MapNamed(name)
+		e.mapID, err = e.FindMap(e.r.Context(), name)
 	}
 	return err
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/wire"
@@ -44,8 +45,11 @@ type Options struct {
 	Replicas Replicas
 	// MapNamed returns the id of a map. If it is nil, only the default map exists.
 	MapNamed func(name string) (protocol.MapID, error)
-	Users    *access.Users // checks the rights for each request; nil allows everything
-	Name     string        // the name of this process
+	// RefreshMaps returns nil once MapNamed knows all maps that were created before the call. It is nil if MapNamed is
+	// never out of date.
+	RefreshMaps func(context.Context) error
+	Users       *access.Users // checks the rights for each request; nil allows everything
+	Name        string        // the name of this process
 	// LacksPrimary reports whether a map has no primary now. Requests to such a map have an account of their own.
 	// It may be nil.
 	LacksPrimary func(protocol.MapID) bool
@@ -166,4 +170,23 @@ func (m methodError) Error() string {
 		names = append(names, r.method)
 	}
 	return strings.Join(names, ", ")
+}
+
+// FindMap returns the id of a map, or [protocol.NoMapID] with an error. It does not report a map as missing from
+// knowledge that may be out of date. The caller must check the user's right for the id, before it shows the error.
+func (a *API) FindMap(ctx context.Context, name string) (protocol.MapID, error) {
+	if a.MapNamed == nil {
+		return protocol.NoMapID, protocol.NoMap(name)
+	}
+	id, err := a.MapNamed(name)
+	// A user with rights for one map is refused anyway, and could learn from the delay which other maps exist.
+	if problem.CodeOf(err) == problem.NoSuchMap && a.RefreshMaps != nil && a.Users.MayRead(ctx, protocol.NoMapID) == nil {
+		if err = a.RefreshMaps(ctx); err == nil {
+			id, err = a.MapNamed(name)
+		}
+	}
+	if err != nil {
+		return protocol.NoMapID, err
+	}
+	return id, nil
 }

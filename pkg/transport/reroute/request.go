@@ -302,7 +302,7 @@ func (r *request) giveUp(cause error) error {
 	case rt != nil:
 		reason = problem.Errorf(problem.Overloaded, "%s is the primary and did not answer in time", rt.target.Name)
 	default:
-		reason = errors.New("there is no primary now")
+		reason = errors.New("no primary is known to serve")
 	}
 	if r.maybeApplied {
 		return r.outcomeUnknownError("the write may or may not have been applied", reason)

@@ -183,7 +183,7 @@ func TestTheEndOfTheHold(t *testing.T) {
 		code  problem.Code
 		words string
 	}{
-		"a read without a primary":          {read, nil, problem.NoPrimary, "waited for 10s: there is no primary now"},
+		"a read without a primary":          {read, nil, problem.NoPrimary, "waited for 10s: no primary is known to serve"},
 		"a read that hangs":                 {read, hangs, problem.Overloaded, "waited for 10s: a is the primary and did not answer in time"},
 		"a read that is lost":               {read, drops, problem.NoPrimary, "waited for 10s: a did not answer: connection reset"},
 		"a read of an unknown outcome":      {read, says(problem.OutcomeUnknown), problem.NoPrimary, "so it is"},

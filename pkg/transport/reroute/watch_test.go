@@ -200,7 +200,7 @@ func TestAWatchThatFindsNoSource(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		began := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
-		requireProblem(t, err, problem.NoPrimary, "waited for 10s: there is no primary now")
+		requireProblem(t, err, problem.NoPrimary, "waited for 10s: no primary is known to serve")
 		require.Equal(t, DefaultHold, time.Since(began))
 
 		for _, code := range []problem.Code{problem.Compacted, problem.BadRequest} {

@@ -49,7 +49,11 @@ func InventoryOf(reg registry.Registry) Inventory {
 func (i Inventory) Only(name string, mayRead func(protocol.MapID) error) (Inventory, error) {
 	at := slices.IndexFunc(i.Maps, func(m MapSource) bool { return m.Name == name })
 	if at < 0 {
-		return Inventory{}, cmp.Or[error](mayRead(protocol.NoMapID), protocol.NoMap(name))
+		missing := protocol.NoMap(name)
+		if i.ByNode != "" { // Its list may be old.
+			missing = problem.Errorf(problem.NoLeader, "%s reaches no leading monitor, and knows no map %q", i.ByNode, name)
+		}
+		return Inventory{}, cmp.Or[error](mayRead(protocol.NoMapID), missing)
 	}
 	m := i.Maps[at]
 	if err := mayRead(m.Map); err != nil {

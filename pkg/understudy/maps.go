@@ -1,0 +1,84 @@
+package understudy
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// Map returns the client of the map with this name, or [ErrNoSuchMap]. Calls for the same map return the same client.
+//
+// Each call asks a monitor or a node, unless the name is "default". If none answers, Map returns the client that it
+// has returned before. Only a monitor can tell that a map does not exist. Without one, a call for an unknown name
+// fails after the hold, with the code no_primary.
+//
+// The new client needs no Close of its own: closing any client closes them all. If the map is dropped, the
+// requests of its client fail with [ErrNoSuchMap], even after another map with that name was created. Call Map again
+// to reach the new one.
+func (c *Client) Map(ctx context.Context, name string) (*Client, error) {
+	if name == protocol.DefaultMapName {
+		return c.client(protocol.DefaultMap), nil
+	}
+	id, err := c.findMap(ctx, name)
+	if err != nil {
+		return nil, c.annotateFor(ctx, protocol.NoMapID, err)
+	}
+	c.views.setName(name, id)
+	return c.client(id), nil
+}
+
+// findMap asks for the id of a map, until a process answers or the hold is over. It begins with the process whose
+// events arrive. For a map that it has found before it asks no other, so that a call does not wait in an outage.
+func (c *Client) findMap(ctx context.Context, name string) (protocol.MapID, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.rerouter.Hold())
+	defer cancel()
+	var last error
+	address := c.views.currentMonitor()
+	for i := 0; ; i++ {
+		if address != "" {
+			id, err := c.askForMap(ctx, address, name)
+			if err == nil || isFinalForMap(err) {
+				return id, err
+			}
+			if last == nil || ctx.Err() == nil {
+				last = err
+			}
+		}
+		if id, ok := c.views.idOf(name); ok {
+			return id, nil
+		}
+		if last != nil && wake.Sleep(ctx, retryDelay) != nil {
+			return 0, problem.Errorf(problem.NoPrimary, "no monitor has answered where the map %s is: %v", name, last)
+		}
+		address = c.options.Monitors[i%len(c.options.Monitors)]
+	}
+}
+
+// isFinalForMap reports whether asking another process for a map is of no use. A node of version 0.1.0 answers
+// not_found for a name that it does not know, also if it is cut off from the monitors.
+func isFinalForMap(err error) bool {
+	code := problem.CodeOf(err)
+	return code != "" && !code.Meaning().Retryable && code != problem.NotFound
+}
+
+// askForMap asks one process for the id of a map.
+func (c *Client) askForMap(ctx context.Context, address, name string) (protocol.MapID, error) {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
+	var view wire.MapView
+	err := web.Call(ctx, c.http, http.MethodGet, address, wire.PathMaps+"/"+url.PathEscape(name), nil, &view)
+	if known, _ := c.views.get(view.Map); err == nil && known.Primary.Dropped {
+		// That process is behind, so there may be a new map with this name.
+		err = problem.Errorf(problem.NoLeader, "%s only knows a map of this name that was dropped", address)
+	}
+	if problem.CodeOf(err) == problem.NoSuchMap {
+		c.views.forgetName(name)
+	}
+	return view.Map, err
+}

@@ -1,0 +1,39 @@
+package understudy
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestAKnownMapNeedsNoMonitor(t *testing.T) {
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.monitors["m1"].creates(7, "orders")
+		orders, err := f.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		f.net.PowerOff("m1")
+		f.stop["m1"]()
+		for _, longest := range []time.Duration{answerTimeout, 0} { // before and after the silence was noticed
+			began := time.Now()
+			again, err := f.Map(t.Context(), "orders")
+			require.NoError(t, err)
+			require.Same(t, orders, again)
+			require.LessOrEqual(t, time.Since(began), longest)
+			time.Sleep(time.Second)
+		}
+	})
+}
+
+func TestADroppedMapIsNotKnown(t *testing.T) {
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.monitors["m1"].creates(7, "orders")
+		_, err := f.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		f.monitors["m1"].drops()
+		time.Sleep(time.Second)
+		f.crash("m1")
+		_, err = f.Map(t.Context(), "orders")
+		require.ErrorIs(t, err, ErrNoMonitor, "there may be a new one")
+	})
+}
