@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/appnode/server"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/sys/flags"
 	"understudy.example/pkg/sys/spool"
 )
@@ -22,6 +23,7 @@ const programName = "appnode"
 func main() {
 	// A node syncs its disk at each write. With a large slack, other goroutines would wait longer meanwhile.
 	daemon.SetTimerSlack(150 * time.Microsecond)
+	etcdapi.RedirectLog()
 	os.Exit(daemon.Main(os.Args[1:], os.Stderr, programName, parseOptions, server.Run))
 }
 

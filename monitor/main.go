@@ -14,6 +14,7 @@ import (
 
 	"understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/sys/spool"
 )
 
@@ -22,6 +23,7 @@ const programName = "monitor"
 
 func main() {
 	daemon.SetTimerSlack(time.Millisecond) // A monitor rarely waits for its disk: see SetTimerSlack.
+	etcdapi.RedirectLog()
 	os.Exit(daemon.Main(os.Args[1:], os.Stderr, programName, options, server.Run))
 }
 

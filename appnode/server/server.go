@@ -36,6 +36,7 @@ import (
 	"understudy.example/appnode/internal/vip"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
@@ -276,6 +277,7 @@ func (n *node) createPort(metrics *prometheus.Registry) {
 		Waits:           n.waits,
 		ConfigureClient: n.configureReroute,
 		LocalReplica:    func(id protocol.MapID) reroute.LocalReplica { return localService{n, id} },
+		NewEtcd:         etcdapi.ForEndpoint,
 		MapNamed:        n.mapNamed,
 		RefreshMaps:     n.refreshAssignment,
 		Size:            n.defaultMapSize,

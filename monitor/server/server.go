@@ -27,6 +27,7 @@ import (
 	"understudy.example/monitor/internal/orders"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -239,6 +240,7 @@ func (m *monitor) openPort(o Options, metrics *prometheus.Registry) {
 		Metrics:         metrics,
 		Waits:           m.requests.local,
 		ConfigureClient: m.configureReroute,
+		NewEtcd:         etcdapi.ForEndpoint,
 		MapNamed:        m.coordinator.MapNamed,
 		Observe:         m.clientMetrics.observe,
 		Cluster:         func() string { return m.store.State().Cluster },

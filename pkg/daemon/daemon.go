@@ -18,8 +18,6 @@ import (
 	"os/signal"
 	"syscall"
 
-	"google.golang.org/grpc/grpclog"
-
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/spool"
 )
@@ -71,11 +69,10 @@ func catchSignals() (stop func()) {
 	return func() { signal.Stop(caught) }
 }
 
-// redirectLogs sends the output of the standard logger and of gRPC to out. Both would otherwise write to stderr
-// directly, and could block there. stop restores the standard logger.
+// redirectLogs sends the output of the standard logger to out. It would otherwise write to stderr directly,
+// and could block there. stop restores the standard logger.
 func redirectLogs(out *spool.Writer) (stop func()) {
 	previous := stdlog.Writer()
 	stdlog.SetOutput(out)
-	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, out))
 	return func() { stdlog.SetOutput(previous) }
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/understudy"
@@ -31,7 +32,8 @@ func TestMemoryAnswersAsACluster(t *testing.T) {
 		daemons = (&script{t: t, faults: realFaults{c}, lib: lib, http: c.http, address: monitorAddress}).run()
 	})
 	synctest.Test(t, func(t *testing.T) {
-		c := understudytest.NewCluster(t)
+		c := understudytest.StartWithEtcd(nil, etcdapi.ForEndpoint, etcdapi.ConnOf)
+		defer c.Close()
 		client := newClient(c.Options().Dial)
 		defer client.close()
 		memory = (&script{t: t, faults: c, lib: c.Client(), http: client, address: c.Options().Monitors[0]}).run()

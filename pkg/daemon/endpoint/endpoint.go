@@ -16,7 +16,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/daemon/httpapi"
 	"understudy.example/pkg/daemon/httpd"
 	"understudy.example/pkg/daemon/page"
@@ -52,10 +51,24 @@ type Options struct {
 	// Observe is called for each request for the paths of package httpapi, also if it was refused. It may be nil.
 	Observe func(operation string, status int, node string, took time.Duration)
 
-	// These two are for the clients of etcd.
+	// These three are for the clients of etcd. If NewEtcd is nil, the endpoint does not serve them.
+	NewEtcd NewEtcd
 	Size    func() int64  // returns the size of the default map, in bytes
 	Cluster func() string // returns the cluster's id
 }
+
+// Etcd is the API of etcd. The process passes it in, so that programs which test with package understudytest do not
+// have to build gRPC.
+type Etcd interface {
+	httpd.HTTP2
+	// Handler answers the API's requests in JSON, and passes all others to next.
+	Handler(next http.Handler) http.Handler
+	// Run serves gRPC until Shutdown is called.
+	Run(context.Context) error
+}
+
+// NewEtcd returns the API of etcd for an endpoint. service executes its requests.
+type NewEtcd func(e *Endpoint, o Options, service kv.Service) Etcd
 
 // Endpoint is the port of one process. Requests of both client APIs go to Maps, which finds the primary of their
 // map, in this process or in another one. Calls of other processes and of the library arrive through package rpc.
@@ -69,7 +82,7 @@ type Endpoint struct {
 
 	opts  Options
 	stop  context.CancelFunc
-	etcd  *etcdapi.API
+	etcd  Etcd // nil without Options.NewEtcd
 	calls *rpc.Server
 }
 
@@ -113,16 +126,9 @@ func New(o Options) *Endpoint {
 		Observe:      o.Observe,
 		Log:          o.Log,
 	})
-	e.etcd = etcdapi.New(etcdapi.Options{
-		Service: counted,
-		View:    func() *reroute.View { return e.Maps.View(protocol.DefaultMap) },
-		Users:   o.Users,
-		Name:    o.Name,
-		Address: o.Address(),
-		Ledger:  e.Ledger,
-		Cluster: o.Cluster,
-		Size:    o.Size,
-	})
+	if o.NewEtcd != nil {
+		e.etcd = o.NewEtcd(e, o, counted)
+	}
 	e.calls = rpc.NewServer(rpc.Services{
 		Local:  kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return e.opts.LocalReplica(id), nil }),
 		Any:    e.Maps.Forwarder(),
@@ -160,6 +166,11 @@ func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 	// The reroute client must outlive the HTTP server, which finishes pending requests with it.
 	rerouteCtx, stopReroute := context.WithCancel(context.WithoutCancel(g.Context()))
 	g.Go("failover", func(context.Context) error { return e.Maps.Run(rerouteCtx) })
+	var handler http.Handler = e.Router
+	if e.etcd != nil {
+		handler = e.etcd.Handler(handler)
+		g.Go("grpc", e.etcd.Run)
+	}
 	g.Go("http", func(ctx context.Context) error {
 		defer stopReroute()
 		defer context.AfterFunc(ctx, func() {
@@ -168,7 +179,7 @@ func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 			e.stop()
 		})()
 		return httpd.Serve(ctx, ln, httpd.Options{
-			Handler:    e.etcd.Handler(e.Router),
+			Handler:    handler,
 			HTTP2:      e.etcd,
 			Names:      e.opts.HostNames(),
 			Users:      e.opts.Users,
@@ -178,7 +189,6 @@ func (e *Endpoint) Start(g *daemon.Group, ln net.Listener) {
 			Grace:      shutdownGrace,
 		})
 	})
-	g.Go("grpc", e.etcd.Run)
 	g.Go("calls", e.shutDownCalls)
 	g.Go("secret", e.opts.ReloadSecret)
 	g.Go("supervisor", func(ctx context.Context) error {

@@ -30,8 +30,8 @@
 //
 // # Differences from a real cluster
 //
-// There is no disk, replication, encryption or login. A stale read is never outdated, and only the memory of
-// the process limits the size of a map. docs/testing.md in the repository has the details.
+// There is no disk, replication, encryption, login or API of etcd. A stale read is never outdated, and only
+// the memory of the process limits the size of a map. docs/testing.md in the repository has more.
 package understudytest
 
 import (
@@ -77,6 +77,8 @@ type Cluster struct {
 	endpoint    *endpoint.Endpoint // the same client interfaces as in a real monitor or node
 	group       *daemon.Group
 	changed     wake.Signal // sent when a map is created or dropped, and at a failover
+	// grpcConn returns the connection of a call of gRPC. It is nil without the API of etcd.
+	grpcConn func(context.Context) net.Conn
 
 	mu      sync.Mutex // guards the fields below
 	maps    map[protocol.MapID]*namedMap
@@ -86,10 +88,16 @@ type Cluster struct {
 	clients []*understudy.Client // the results of Client, which Close closes
 }
 
-// Start starts an empty cluster, for callers that have no [testing.TB]. It serves the Go library, HTTP and the
-// API of etcd on ln. If ln is nil, it uses a network in memory. The caller must call [Cluster.Close].
-func Start(ln net.Listener) *Cluster {
-	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}}
+// Start starts an empty cluster, for callers that have no [testing.TB]. It serves the Go library and HTTP on
+// ln. If ln is nil, it uses a network in memory. The caller must call [Cluster.Close].
+func Start(ln net.Listener) *Cluster { return StartWithEtcd(ln, nil, nil) }
+
+// StartWithEtcd is for Understudy's own programs, and may change in any release.
+//
+// It is like [Start], and also serves the API of etcd. grpcConn returns the connection of a call of that API. Both
+// functions are arguments, so that this package does not bring gRPC into the build of a program.
+func StartWithEtcd(ln net.Listener, newEtcd endpoint.NewEtcd, grpcConn func(context.Context) net.Conn) *Cluster {
+	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}, grpcConn: grpcConn}
 	c.addMap(protocol.DefaultMapName)
 	if ln == nil {
 		c.network = memnet.New(1)
@@ -105,6 +113,7 @@ func Start(ln net.Listener) *Cluster {
 		ConfigureClient: c.configureRerouter,
 		LocalReplica:    c.replica,
 		MapNamed:        c.mapID,
+		NewEtcd:         newEtcd,
 		Size:            c.defaultMapSize,
 		Cluster:         func() string { return c.id },
 	})
@@ -116,7 +125,7 @@ func Start(ln net.Listener) *Cluster {
 }
 
 // Options returns the options with which [understudy.Open] reaches this cluster. Use them if your program opens
-// its client itself, or to set another Hold. Clients of HTTP and of etcd can connect with their Dial function.
+// its client itself, or to set another Hold. Clients of HTTP can connect with their Dial function.
 func (c *Cluster) Options() understudy.Options {
 	o := understudy.Options{Monitors: []string{c.address}, Dial: new(net.Dialer).DialContext}
 	if c.network != nil {

@@ -13,11 +13,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -197,23 +192,6 @@ func TestFaultsOverHTTP(t *testing.T) {
 		}
 		require.Equal(t, "404  memory", send(http.MethodPost, "/v1/faults/burn", ""))
 	})
-}
-
-func TestAClientOfEtcdLosesAnAnswer(t *testing.T) {
-	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	cluster := understudytest.Start(ln)
-	defer cluster.Close()
-	conn, err := grpc.NewClient(ln.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	require.NoError(t, err)
-	defer conn.Close()
-
-	cluster.LoseAnswer()
-	_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: []byte("name"), Value: []byte("Ada")})
-	require.Equal(t, codes.Unavailable, status.Code(err), err)
-	entry, err := cluster.Client().Get(t.Context(), "name")
-	require.NoError(t, err)
-	require.Equal(t, understudy.Entry{Key: "name", Value: []byte("Ada"), Revision: 2}, entry)
 }
 
 // Also the first write of a client, which takes two attempts.

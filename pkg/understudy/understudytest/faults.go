@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/web"
 )
@@ -73,13 +72,14 @@ func (f *faults) check() error {
 }
 
 // afterWrite triggers the faults that wait for a write. It is called when the write of ctx has been applied,
-// and returns an error if that write must not be answered.
-func (f *faults) afterWrite(ctx context.Context) error {
+// and returns an error if that write must not be answered. The caller holds mu.
+func (c *Cluster) afterWrite(ctx context.Context) error {
+	f := &c.faults
 	if !f.loseAnswer && !f.hangAfterWrite {
 		return nil
 	}
 	if f.loseAnswer {
-		breakConnection(ctx)
+		c.breakConnection(ctx)
 	}
 	f.hanging = f.hangAfterWrite
 	f.loseAnswer, f.hangAfterWrite = false, false
@@ -87,10 +87,10 @@ func (f *faults) afterWrite(ctx context.Context) error {
 }
 
 // breakConnection closes the connection on which the request of ctx has arrived.
-func breakConnection(ctx context.Context) {
+func (c *Cluster) breakConnection(ctx context.Context) {
 	conn := web.ConnOf(ctx)
-	if conn == nil {
-		conn = etcdapi.ConnOf(ctx)
+	if conn == nil && c.grpcConn != nil {
+		conn = c.grpcConn(ctx)
 	}
 	if conn != nil {
 		_ = conn.Close() // The client may have closed it already.

@@ -51,7 +51,7 @@ func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	res, err := m.Txn(ctx, t)
 	if err == nil && t.Writes() {
-		err = r.faults.afterWrite(ctx)
+		err = r.afterWrite(ctx)
 	}
 	if err != nil {
 		return nil, err

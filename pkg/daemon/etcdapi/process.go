@@ -1,0 +1,37 @@
+package etcdapi
+
+import (
+	"io"
+	stdlog "log"
+
+	"google.golang.org/grpc/grpclog"
+
+	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/reroute"
+)
+
+// ForEndpoint returns the API for the port of a process. It is an [endpoint.NewEtcd].
+func ForEndpoint(e *endpoint.Endpoint, o endpoint.Options, service kv.Service) endpoint.Etcd {
+	return New(Options{
+		Service: service,
+		View:    func() *reroute.View { return e.Maps.View(protocol.DefaultMap) },
+		Users:   o.Users,
+		Name:    o.Name,
+		Address: o.Address(),
+		Ledger:  e.Ledger,
+		Cluster: o.Cluster,
+		Size:    o.Size,
+	})
+}
+
+// RedirectLog sends the errors of package grpc to the output of the standard logger, which package daemon keeps from
+// blocking. They would otherwise go to stderr directly. A program calls it once, before it uses gRPC.
+func RedirectLog() { grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, standardLog{})) }
+
+// standardLog writes to the present output of the standard logger.
+type standardLog struct{}
+
+// Write implements [io.Writer].
+func (standardLog) Write(line []byte) (int, error) { return stdlog.Writer().Write(line) }
