@@ -213,6 +213,8 @@ func (s *script) overHTTP() {
 	s.send(http.MethodGet, "/v1/kv?limit=2", "")
 	s.send(http.MethodGet, "/v1/state?from=standby", "")
 	s.send(http.MethodGet, "/health", "")
+	s.send(http.MethodGet, "/livez", "")
+	s.send(http.MethodGet, "/readyz", "")
 	s.send(http.MethodPost, "/v3/lease/grant", `{"ID":7,"TTL":60}`)
 	s.send(http.MethodPost, "/v3/kv/put", `{"key":"ag==","lease":7}`)
 	time.Sleep(1500 * time.Millisecond)
@@ -226,7 +228,7 @@ func (s *script) overHTTP() {
 func (s *script) otherMaps() {
 	ctx := s.t.Context()
 	s.noteCode(s.lib.Map(ctx, "orders"))
-	for _, name := range []string{"orders", "orders", "no name"} {
+	for _, name := range []string{"orders", "orders", "no name", "restore-progress"} {
 		s.note(s.http.send(http.MethodPost, s.address+"/v1/maps", `{"name":"`+name+`"}`).status, nil)
 	}
 	orders, err := s.lib.Map(ctx, "orders")
@@ -282,6 +284,7 @@ func (s *script) withFaults() {
 	s.put("session", understudy.TTL(2*time.Second))
 	s.faults.Hang()
 	s.noteCode(s.lib.Get(within(), "a"))
+	s.noteCode(s.lib.Get(within(), "a", understudy.Stale()))
 	s.noteCode(s.lib.Put(within(), "refused", nil))
 	s.faults.Resume()
 	s.note(s.lib.State(s.t.Context()))

@@ -197,6 +197,9 @@ func (c *Cluster) CreateMap(name string) error {
 	if err := protocol.CheckName("map", name); err != nil {
 		return err
 	}
+	if name == wire.ProgressMap {
+		return wire.ReservedName()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch _, err := c.mapByName(name); {
@@ -284,6 +287,7 @@ func (c *Cluster) configureRerouter(o *reroute.Options) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m, err := c.mapByID(o.Map)
+	o.Local = replica{Cluster: c, id: o.Map, hasCopy: true}
 	o.View = func() (reroute.View, <-chan struct{}) {
 		c.mu.Lock()
 		defer c.mu.Unlock()

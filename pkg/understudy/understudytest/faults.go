@@ -36,6 +36,9 @@ func (c *Cluster) Failover() {
 // Hang leaves the cluster without a primary until [Cluster.Resume]. Meanwhile no write is applied, and no key
 // expires. Requests wait, and fail with the code no_primary when the client's Hold or their context ends.
 // Watches that have started continue after Resume.
+//
+// Stale and session reads over HTTP are answered, as by a standby. Those of the Go library wait, because it asks only
+// the primary.
 func (c *Cluster) Hang() { c.setFaults(func(f *faults) { f.hanging = true }) }
 
 // LoseAnswer makes the cluster apply the next write, and then close its connection without an answer. The Go

@@ -3,6 +3,7 @@ package understudytest
 import (
 	"cmp"
 	"encoding/json"
+	"io"
 	"maps"
 	"net/http"
 	"slices"
@@ -26,6 +27,11 @@ func (c *Cluster) addPaths() {
 	r := c.endpoint.Router
 	r.NotFoundHint = ": a cluster in memory has only the data, the maps, " +
 		"and POST /v1/faults/ with failover, hang, lose-answer, hang-after-write or resume"
+	for path, answer := range map[string]string{"/livez": "alive\n", "/readyz": "ready\n"} {
+		r.AddCheck(path, func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, answer) // An error means that the client has disconnected.
+		})
+	}
 	r.Get(wire.PathEvents, c.serveEvents)
 	r.Get(wire.PathMaps, c.handler(func(http.ResponseWriter, *http.Request) (any, error) { return c.mapViews(), nil }))
 	r.Get(wire.PathMaps+"/{name}", c.handler(func(_ http.ResponseWriter, r *http.Request) (any, error) {

@@ -15,11 +15,15 @@ import (
 type replica struct {
 	*Cluster
 	id protocol.MapID
+	// hasCopy is set for clients of HTTP and of etcd. In a real cluster a standby answers their stale reads while there
+	// is no primary. The Go library asks only the primary.
+	hasCopy bool
 }
 
-func (c *Cluster) replica(id protocol.MapID) reroute.LocalReplica { return replica{c, id} }
+func (c *Cluster) replica(id protocol.MapID) reroute.LocalReplica { return replica{Cluster: c, id: id} }
 
-// servingMapLocked returns the map, or an error if it was dropped or has no primary now. The caller holds mu.
+// servingMapLocked returns the map, and an error if it has no primary now. If the map was dropped, it
+// returns only an error. The caller holds mu.
 func (r replica) servingMapLocked() (*namedMap, error) {
 	m, err := r.mapByID(r.id)
 	if err != nil {
@@ -62,7 +66,8 @@ func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 // Range implements [kv.Service].
 func (r replica) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
 	m, err := r.servingMap()
-	if err != nil {
+	needsPrimary := !r.hasCopy || (q.Level != kv.Stale && q.Level != kv.Session)
+	if m == nil || (err != nil && needsPrimary) {
 		return nil, err
 	}
 	if view, _ := m.State(); q.Level == kv.Session && q.Least > view.Revision() {
