@@ -84,7 +84,7 @@ func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
 func TestFlagsOfBackups(t *testing.T) {
 	for want, args := range map[string][]string{
 		"the file is missing": {"-backup", ""},
-		"belongs to -restore": {"-backup", "f", "-replace"},
+		"-join and -restore":  {"-backup", "f", "-replace"},
 		"needs -reason TEXT":  {"-restore", "f", "-force"},
 		"need -force":         {"-restore", "f", "-primary-is-stopped"},
 		"-from needs -map":    {"-restore", "f", "-from", "a"},

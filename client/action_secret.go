@@ -9,9 +9,10 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
+// checkCA refuses -ca without a secret. It is not in the action's row, because the machine's settings may name one.
 func checkCA(args *arguments) error {
-	if args.secretFile == "" {
-		return missingError("the cluster's secret: write -ca -secret-file FILE")
+	if args.action.name == "ca" && args.secretFile == "" {
+		return errors.New("-ca needs the cluster's secret: write -ca -secret-file FILE")
 	}
 	return nil
 }
@@ -19,7 +20,7 @@ func checkCA(args *arguments) error {
 // printsSecret reports whether the action prints a secret, a password or a backup to standard output.
 func (a *arguments) printsSecret() bool {
 	switch a.action.name {
-	case "new-secret":
+	case "new-secret", "init", "token":
 		return true
 	case "backup":
 		return a.operand == "-"

@@ -11,6 +11,7 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/client/lock"
 	"understudy.example/client/role"
+	"understudy.example/client/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -74,6 +75,14 @@ type action struct {
 
 // actions has a row for each action, in the groups of the help.
 var actions = []*action{
+	// Set-up. The token of -init and -join is no operand: see splitToken.
+	{name: "init", options: "name listen virtual-address", timeout: setup.DefaultTimeout, check: checkSetup},
+	{
+		name: "join", options: "name listen follower replace primary-is-stopped",
+		timeout: setup.DefaultTimeout, check: checkSetup,
+	},
+	{name: "token", timeout: setup.DefaultTimeout, check: checkSetup},
+
 	// Data.
 	{name: "get", operand: "KEY", options: "map revision", check: checkKey, run: runner.get},
 	{name: "put", operand: "KEY=VALUE", options: "map ttl idempotency-key", check: checkPair, run: runner.put},
@@ -149,7 +158,7 @@ var actions = []*action{
 
 	// Encryption.
 	{name: "new-secret"},
-	{name: "ca", check: checkCA},
+	{name: "ca"},
 
 	// Users.
 	{name: "add-user", operand: "NAME", options: "map can cert", check: checkNewUser, run: runner.changeUser},
@@ -191,6 +200,10 @@ type arguments struct {
 	action  *action
 	operand string   // the value of the action's flag
 	command []string // the words after "--", for -lock and -on-role
+
+	token *string         // the argument of -init and -join; nil if there is none
+	setup setup.Options   // their options
+	given map[string]bool // the options on the command line
 
 	// These are options of all actions.
 	monitorsText string   // -monitor as it was typed
@@ -269,6 +282,12 @@ func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
 	fs.StringVar((*string)(&a.right), "can", "", "`read|write|admin`")
 	fs.StringVar(&a.certDir, "cert", "", "`DIR`")
 	fs.DurationVar(&a.freezeDuration, "for", defaultFreezeDuration, "")
+
+	// -init and -join, which also takes -replace and -primary-is-stopped.
+	fs.StringVar(&a.setup.Name, "name", "", "`NAME`")
+	fs.StringVar(&a.setup.Listen, "listen", "", "`IP:PORT`")
+	fs.StringVar(&a.setup.VirtualAddress, "virtual-address", "", "`IP`")
+	fs.BoolVar(&a.setup.Follower, "follower", false, "")
 
 	// -lock, which also takes -map and -ttl.
 	fs.BoolVar(&a.lock.NoWait, "no-wait", false, "")

@@ -4,7 +4,7 @@ package main
 
 // commonActions are the actions that "help" lists, in this order. With the texts around them they fit 24 lines.
 var commonActions = []string{
-	"status", "health", "get", "put", "delete", "list", "update",
+	"init", "join", "token", "status", "health", "get", "put", "delete", "list", "update",
 	"backup", "restore", "add-user", "switchover", "failover", "lock",
 }
 
@@ -27,9 +27,9 @@ const helpGeneralOptions = `options of every action
                        name and a password (or UNDERSTUDY_LOGIN). It replaces
                        the next five options
   -monitor ADDRESSES   host:port[,...] of the monitors (or UNDERSTUDY_MONITOR;
-                       default 127.0.0.1:8080)
+                       default: as in /etc/understudy, else 127.0.0.1:8080)
   -secret-file F       the cluster's secret, for operators only (or
-                       UNDERSTUDY_SECRET_FILE)
+                       UNDERSTUDY_SECRET_FILE; default: as in /etc/understudy)
   -user N, -password-file F, -ca-file F
                        log in as a user in place of the secret. The last file
                        has the output of -ca (or UNDERSTUDY_USER and so on)
@@ -52,6 +52,8 @@ const (
 	helpLoss = `
   -primary-is-stopped  with -force: you made sure that the old primary is off
   -discard N,N         with -force: also lose what these running nodes have`
+	helpListen = `
+  -listen IP:PORT      its address, or one of the two parts (default: chosen)`
 	helpAdopt = helpReason + `
   -force               go on although another node may hold more; those writes
                        are lost`
@@ -59,6 +61,40 @@ const (
 
 // helpGroups has a page for each row of [actions], in the order of "help all".
 var helpGroups = []helpGroup{
+	{"set up a machine, as root", []helpPage{
+		{
+			usage: "init", summary: "make this machine the monitor of a new cluster",
+			text: `
+It prints the line for the two nodes. With a TOKEN, this machine replaces the
+lost monitor of that cluster; - reads the token from standard input.`,
+			options: `
+  -virtual-address IP  a free address that the primary always has
+  -name NAME           the monitor's name (default m1)` + helpListen,
+			examples: `
+  client init -virtual-address 10.0.0.100`,
+		},
+		{
+			usage: "join TOKEN", summary: "make this machine a node, and wait until it is in sync",
+			text: `
+The token holds the cluster's secret. Without TOKEN, or with -, it is read from
+standard input.`,
+			options: `
+  -name NAME           the node's name (default: that of its host)` + helpListen + `
+  -follower            make a copy for which no write waits
+  -replace             take the place of the lost node of that name
+  -primary-is-stopped  with -replace: that node had the last copy in sync, and
+                       you made sure that it stays off`,
+			examples: `
+  ssh small client token | client join`,
+		},
+		{
+			usage: "token", summary: "print the token for join again",
+			text: `
+It holds the cluster's secret: keep it like a password.`,
+			examples: `
+  client token`,
+		},
+	}},
 	{"data", []helpPage{
 		{
 			usage: "get KEY", summary: "print the value of a key",

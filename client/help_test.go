@@ -67,7 +67,8 @@ func TestEachActionHasItsHelp(t *testing.T) {
 		for _, match := range explainedOption.FindAllStringSubmatch(page.options, -1) {
 			explained = append(explained, match[1])
 		}
-		explained = slices.DeleteFunc(explained, func(name string) bool { return name == "file" }) // It is in no row.
+		// These two are in no row: -file chooses the action, and -login is an option of all, with another meaning.
+		explained = slices.DeleteFunc(explained, func(name string) bool { return name == "file" || name == "login" })
 		require.ElementsMatch(t, strings.Fields(act.options), explained, "the options of %s", act.name)
 
 		for example := range strings.SplitSeq(strings.TrimPrefix(page.examples, "\n"), "\n") {

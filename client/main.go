@@ -25,6 +25,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/client/program"
+	"understudy.example/client/setup"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/spool"
 	"understudy.example/pkg/transport/dialer"
@@ -41,7 +42,7 @@ func main() {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := Process{
-		Args: os.Args[1:], Env: os.Getenv,
+		Args: os.Args[1:], Env: os.Getenv, Machine: setup.Local{},
 		Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr,
 	}.Run(ctx)
 	stop()
@@ -55,6 +56,8 @@ type Process struct {
 	Stdin  io.Reader
 	Stdout io.Writer // results
 	Stderr io.Writer // messages and errors
+	// Machine is what -init and -join set up. The other actions read its settings, unless it is nil.
+	Machine setup.Machine
 }
 
 // Run carries out the action of the command line and returns the exit code: 0 done, 1 failed, 2 usage, 3 unavailable,
@@ -70,7 +73,11 @@ func (p Process) Run(ctx context.Context) int {
 		p.printError(err)
 		return problem.ExitUsage
 	}
-	if err := checkBackupOutput(args, p.Stdout); err != nil {
+	if err := args.useMachine(p.Machine, p.Env); err != nil {
+		p.printError(err)
+		return args.action.exitCode(err)
+	}
+	if err := cmp.Or(checkCA(args), checkBackupOutput(args, p.Stdout)); err != nil {
 		p.printError(err)
 		return problem.ExitUsage
 	}
@@ -88,6 +95,13 @@ func (p Process) Run(ctx context.Context) int {
 			p.printError(err)
 			return problem.ExitFailed
 		}
+	}
+	if args.action.setsUp() {
+		err := p.setUp(ctx, args)
+		if err != nil {
+			p.printError(err)
+		}
+		return args.action.exitCode(err)
 	}
 	if args.action.run == nil {
 		return p.runLocal(ctx, args)

@@ -24,6 +24,7 @@ func parseArgs(words []string, env func(string) string, help io.Writer) (*argume
 	fs.SetOutput(help)
 	fs.Usage = func() { fmt.Fprint(help, shortHelp()) }
 	words, args.command = splitCommand(fs, asFlags(fs, words))
+	words, args.token = splitToken(fs, words)
 	if topic, asked := helpTopic(fs, words); asked {
 		return nil, printHelp(help, topic)
 	}
@@ -145,8 +146,10 @@ func (a *arguments) chooseAction(fs *flag.FlagSet) error {
 	var chosen []string
 	given := map[string]bool{}
 	fs.Visit(func(f *flag.Flag) {
-		given[f.Name] = true
 		act := actionNamed(f.Name)
+		if act == nil {
+			given[f.Name] = true
+		}
 		if act == nil || (act.operand == "" && f.Value.String() == "false") {
 			return
 		}
@@ -166,7 +169,7 @@ func (a *arguments) chooseAction(fs *flag.FlagSet) error {
 	case a.action.name != "update" && a.file != "":
 		return fmt.Errorf("-file belongs to -update, and the action is -%s", a.action.name)
 	}
-	a.hasPrefix = given["prefix"]
+	a.given, a.hasPrefix = given, given["prefix"]
 	if !given["ttl"] {
 		a.ttl = a.action.ttl
 	}

@@ -35,7 +35,7 @@ func TestTheReadersMachines(t *testing.T) {
 	r.opens("10.0.0.1").run(t, secret[1])
 	r.copies("secret")
 
-	blocks := block.FindAllStringSubmatch(chapter, -1)
+	blocks := block.FindAllStringSubmatch(chapter, -1)[1:] // The first one needs systemd.
 	require.Len(t, blocks, 2)
 	for line := range strings.Lines(blocks[0][2]) {
 		r.starts(line)

@@ -230,7 +230,7 @@ func TestSecretFilesThatAreRefused(t *testing.T) {
 		{a + "\n" + b + "\n" + a, "F, line 3: this is line 1 again: delete one of them"},
 		{strings.Join(many, "\n"), "F has more than 8 lines: delete old ones"},
 	} {
-		_, err := parseSecret("F", []byte(c.text))
+		_, err := ParseSecret("F", []byte(c.text))
 		require.ErrorContains(t, err, c.says)
 		for line := range strings.SplitSeq(c.text, "\n") {
 			if len(line) > len(linePrefix) {
@@ -239,7 +239,7 @@ func TestSecretFilesThatAreRefused(t *testing.T) {
 		}
 	}
 	for _, text := range []string{a, a + "\n", a + "\r\n" + b + "\r\n", " " + a + " \n"} {
-		all, err := parseSecret("F", []byte(text))
+		all, err := ParseSecret("F", []byte(text))
 		require.NoError(t, err)
 		require.Len(t, all, strings.Count(text, linePrefix))
 	}

@@ -24,11 +24,12 @@ import (
 // answered. The other protocols repeat their requests on the next connection.
 const deletedLineGrace = time.Second
 
-// Options are the settings of [Open]. SecretFile and Self are required.
+// Options are the settings of [Open]. Self is required, and SecretFile or Secret.
 type Options struct {
 	SecretFile string
-	Self       access.Peer // the identity in this process's certificate
-	Dial       Dial        // connects without encryption; nil for a process that only listens
+	Secret     []*Authority // from [ParseSecret], for a secret that no file has yet
+	Self       access.Peer  // the identity in this process's certificate
+	Dial       Dial         // connects without encryption; nil for a process that only listens
 	// Plain also accepts connections without encryption. If a handshake fails for any reason but another secret, it
 	// dials again without encryption. So a running cluster can switch to encryption one process at a time.
 	Plain bool
@@ -76,6 +77,9 @@ func Open(o Options) (*Keys, error) {
 		operatorCert: certificateFiles(o.CertFile, o.KeyFile),
 		failures:     failures{log: o.Log},
 		conns:        map[*Conn]struct{}{},
+	}
+	if o.Secret != nil {
+		k.secret = constantSource(o.Secret)
 	}
 	k.spares.connect = k.connect
 	if _, err := k.secret.read(); err != nil {
@@ -208,7 +212,7 @@ func (k *Keys) Failed(kind Failure) uint64 {
 func secretFile(name string) fileSource[[]*Authority] {
 	return fileSource[[]*Authority]{
 		files: []string{name},
-		parse: func(texts [][]byte) ([]*Authority, error) { return parseSecret(name, texts[0]) },
+		parse: func(texts [][]byte) ([]*Authority, error) { return ParseSecret(name, texts[0]) },
 	}
 }
 

@@ -46,7 +46,7 @@ func TestAPasswordCountsOnceItIsWhole(t *testing.T) {
 }
 
 func TestCertificatesCountOnceTheyAreWhole(t *testing.T) {
-	both, err := parseSecret("secret", []byte(NewLine()+"\n"+NewLine()))
+	both, err := ParseSecret("secret", []byte(NewLine()+"\n"+NewLine()))
 	require.NoError(t, err)
 	first, whole := both[0].PEM(), slices.Concat(both[0].PEM(), both[1].PEM())
 	for n := range len(whole) + 1 {

@@ -56,12 +56,12 @@ func ReadFile(name string) ([]*Authority, error) {
 	if err != nil {
 		return nil, err
 	}
-	return parseSecret(name, text)
+	return ParseSecret(name, text)
 }
 
-// parseSecret returns the authorities of the lines in text. name is the file's name for errors, which never show the
+// ParseSecret returns the authorities of the lines in text. name is the file's name for errors, which never show the
 // secret.
-func parseSecret(name string, text []byte) ([]*Authority, error) {
+func ParseSecret(name string, text []byte) ([]*Authority, error) {
 	var all []*Authority
 	seen := map[string]int{} // line numbers, by the id of their authority
 	for i, line := range strings.Split(string(bytes.TrimSpace(text)), "\n") {

@@ -1,0 +1,222 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"understudy.example/pkg/sys/disk"
+)
+
+// undoTimeout bounds the undoing of all changes. It is longer than a unit may take to stop.
+const undoTimeout = 3 * time.Minute
+
+// changes makes the changes of a machine, and remembers how to undo them. Each leaves the machine in a state from
+// which the command can be repeated.
+type changes struct {
+	machine Machine
+	out     io.Writer
+	files   []func() error // each undoes the change of one file
+	units   []unitState
+}
+
+// unitState is a unit as it was before the first change.
+type unitState struct {
+	name            string
+	enabled, active bool
+	restarted       bool
+}
+
+func (c *changes) path(name string) string { return filepath.Join(c.machine.Root(), name) }
+
+// makeParent creates the directory of a file. The daemons do not run as root, so it must be open to all users,
+// whatever the umask is.
+func (c *changes) makeParent(file string) error {
+	dir := filepath.Dir(file)
+	if _, err := os.Stat(dir); err == nil {
+		return nil
+	}
+	if err := c.makeParent(dir); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	c.files = append(c.files, func() error { return os.Remove(dir) })
+	return os.Chmod(dir, 0o755)
+}
+
+// writeFile creates a file with the given mode, or replaces the content of an existing one.
+func (c *changes) writeFile(name, text string, mode fs.FileMode) error {
+	file := c.path(name)
+	if target, err := filepath.EvalSymlinks(file); err == nil {
+		file = target
+	}
+	if err := c.makeParent(file); err != nil {
+		return err
+	}
+	old, err := os.ReadFile(file)
+	undo := func() error { return replaceFile(file, old, mode) }
+	if errors.Is(err, fs.ErrNotExist) {
+		undo = func() error { return os.RemoveAll(file) }
+	} else if err != nil {
+		return err
+	}
+	c.files = append(c.files, undo)
+	return replaceFile(file, []byte(text), mode)
+}
+
+// replaceFile writes a file atomically and durably. An existing one keeps its mode and its owner.
+func replaceFile(file string, text []byte, mode fs.FileMode) error {
+	owner, group := -1, -1
+	if info, err := os.Stat(file); err == nil {
+		mode = info.Mode().Perm()
+		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
+			owner, group = int(stat.Uid), int(stat.Gid)
+		}
+	}
+	return disk.Replace(disk.OS(), "", file, func(w io.Writer) error {
+		_, err := w.Write(text)
+		return errors.Join(err, os.Chown(file+disk.TempSuffix, owner, group), os.Chmod(file+disk.TempSuffix, mode))
+	})
+}
+
+// set gives variables of a daemon's settings these values, and reports whether any had another one.
+func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
+	var said []string
+	for _, v := range values {
+		if s.get(v.key) != v.value {
+			s = s.with(v)
+			said = append(said, v.key+"="+v.value)
+		}
+	}
+	if len(said) == 0 {
+		return false, nil
+	}
+	// Other users must not read the settings: the URL of a webhook may be a secret.
+	if err := c.writeFile(settingsFile(s.kind), s.text, 0o640); err != nil {
+		return false, err
+	}
+	fmt.Fprintf(c.out, "set in %s: %s\n", settingsFile(s.kind), strings.Join(said, " "))
+	return true, nil
+}
+
+// grantAddressRights lets the node's unit use a virtual address, and reports whether it could not before.
+func (c *changes) grantAddressRights(ctx context.Context) (changed bool, err error) {
+	if !exists(c.machine.Root(), rightsLink) {
+		link := c.path(rightsLink)
+		if err := c.makeParent(link); err != nil {
+			return false, err
+		}
+		if err := os.Symlink(rightsFile, link); err != nil {
+			return false, err
+		}
+		c.files = append(c.files, func() error { return os.Remove(link) })
+		fmt.Fprintf(c.out, "gave the node the rights for the virtual address: %s\n", rightsLink)
+		changed = true
+	}
+	// An earlier run may have been killed between the link and this.
+	return changed, c.systemctl(ctx, "daemon-reload")
+}
+
+// removeDataOnUndo makes undo empty a daemon's data directory, if that is empty now. The directory itself stays,
+// because a disk may be mounted there.
+func (c *changes) removeDataOnUndo(kind string) {
+	dir := c.path(dataDir(kind))
+	before, err := os.ReadDir(dir)
+	isData := func(e fs.DirEntry) bool { return e.Name() != "lost+found" }
+	if (err != nil && !errors.Is(err, fs.ErrNotExist)) || slices.ContainsFunc(before, isData) {
+		return
+	}
+	c.files = append(c.files, func() (err error) {
+		entries, _ := os.ReadDir(dir) // The daemon may not have come so far.
+		for _, e := range entries {
+			if isData(e) {
+				err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+			}
+		}
+		return err
+	})
+}
+
+func (c *changes) systemctl(ctx context.Context, args ...string) error {
+	_, err := c.machine.Run(ctx, "systemctl", args...)
+	return err
+}
+
+func (c *changes) isActive(ctx context.Context, unit string) bool {
+	return hasSystemd(c.machine) && c.systemctl(ctx, "is-active", unit) == nil
+}
+
+// start makes a unit run, now and after each boot. One that is running is restarted only if restart is set.
+func (c *changes) start(ctx context.Context, unit string, restart bool) error {
+	enabled, active := c.systemctl(ctx, "is-enabled", unit) == nil, c.isActive(ctx, unit)
+	if enabled && active && !restart {
+		return nil
+	}
+	if err := ctx.Err(); err != nil {
+		return err // The two answers above are wrong then, and undo would stop a unit that was running.
+	}
+	c.units = append(c.units, unitState{unit, enabled, active, restart})
+	verb, said := "start", "started"
+	if restart && active {
+		verb, said = "restart", "restarted"
+	}
+	if err := c.systemctl(ctx, "enable", unit); err != nil {
+		return err
+	}
+	if err := c.systemctl(ctx, verb, unit); err != nil {
+		log, logErr := c.machine.Run(ctx, "journalctl", "--unit", unit, "--lines", "8", "--output", "cat", "--no-pager")
+		if logErr != nil {
+			return err
+		}
+		return fmt.Errorf("%s does not start. Its log ends with:\n%s", unit, log)
+	}
+	fmt.Fprintf(c.out, "%s %s; it also starts at boot\n", said, unit)
+	return nil
+}
+
+// undo takes all changes back, also after Ctrl-C. It returns cause, which is the reason, with any error of its own.
+// New units stop before their files go, and the others restart when their old files are back.
+func (c *changes) undo(ctx context.Context, cause error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	defer cancel()
+	var err error
+	for _, u := range c.units {
+		if !u.active {
+			err = errors.Join(err, c.systemctl(ctx, "stop", u.name))
+		}
+		if !u.enabled {
+			err = errors.Join(err, c.systemctl(ctx, "disable", u.name))
+		}
+	}
+	if err != nil { // A daemon may still use the files.
+		return fmt.Errorf("%w\nThe changes could not be undone: %w", cause, err)
+	}
+	for _, undo := range slices.Backward(c.files) {
+		err = errors.Join(err, undo())
+	}
+	if hasSystemd(c.machine) {
+		err = errors.Join(err, c.systemctl(ctx, "daemon-reload"))
+	}
+	for _, u := range c.units {
+		if u.active && u.restarted {
+			err = errors.Join(err, c.systemctl(ctx, "restart", u.name))
+		} else if u.active {
+			err = errors.Join(err, c.systemctl(ctx, "start", u.name))
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nNot all changes could be undone: %w", cause, err)
+	}
+	fmt.Fprintln(c.out, "undid these changes: the machine is as it was")
+	return cause
+}

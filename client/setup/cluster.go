@@ -1,0 +1,199 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has the questions to monitors and nodes. They are asked with the secret, before any file has it.
+
+const (
+	// askTimeout bounds one question. A node that reaches no monitor needs up to 2.5 s for its status.
+	askTimeout = 4 * time.Second
+	// orderTimeout bounds an order. An adoption waits until all maps are served.
+	orderTimeout = 30 * time.Second
+	// pollInterval is the pause between two questions while a command waits.
+	pollInterval = 250 * time.Millisecond
+)
+
+// useSecret prepares the connections to the cluster that has this secret.
+func (s *session) useSecret(lines []string) (err error) {
+	s.secret = lines
+	if s.authorities, err = parseSecret(s.state.secretFile, lines); err != nil {
+		return err
+	}
+	if s.dial, err = s.dialAs(access.Peer{Role: access.RoleClient, Name: "root"}); err != nil {
+		return err
+	}
+	s.http = &http.Client{Transport: &http.Transport{DialContext: s.dial}}
+	return nil
+}
+
+// dialAs returns a function that makes encrypted connections with the given identity.
+func (s *session) dialAs(self access.Peer) (secure.Dial, error) {
+	keys, err := secure.Open(secure.Options{Secret: s.authorities, Self: self, Dial: s.machine.Dial, Log: zerolog.Nop()})
+	if err != nil {
+		return nil, err
+	}
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, askTimeout)
+		defer cancel()
+		return keys.Dial(ctx, network, address)
+	}, nil
+}
+
+// get reads the JSON at a path of one process, in one attempt.
+func (s *session) get(ctx context.Context, address, path string, out any) error {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	return web.Call(ctx, s.http, http.MethodGet, address, path, nil, out)
+}
+
+// client returns a client for orders to the given processes. The caller must close it.
+func (s *session) client(addresses ...string) *admin.Client {
+	return admin.New(admin.Options{Monitors: addresses, Timeout: orderTimeout, Dial: s.dial, Notify: func(string) {}})
+}
+
+// answer is the cluster's status as the process at one address gives it, or the reason why it gives none.
+type answer struct {
+	address string
+	status  wire.Cluster
+	err     error
+}
+
+func (a answer) hasLeader() bool { return a.status.Leader != "" }
+
+func (a answer) isMismatch() bool {
+	_, ok := errors.AsType[secure.Mismatch](a.err)
+	return ok
+}
+
+func (s *session) askOne(ctx context.Context, address string) answer {
+	var status wire.Cluster
+	if err := s.get(ctx, address, wire.PathCluster, &status); err != nil {
+		return answer{address: address, err: err}
+	}
+	return answer{address: address, status: status}
+}
+
+// ask asks all addresses at the same time, so that those which are silent share one timeout.
+func (s *session) ask(ctx context.Context, addresses ...string) []answer {
+	addresses = distinct(addresses)
+	answers := make([]answer, len(addresses))
+	var asking sync.WaitGroup
+	for i, address := range addresses {
+		asking.Go(func() { answers[i] = s.askOne(ctx, address) })
+	}
+	asking.Wait()
+	return answers
+}
+
+// status returns the status of the first of these monitors that knows a leader.
+func (s *session) status(ctx context.Context, monitors []string) (wire.Cluster, error) {
+	var err error
+	for _, address := range monitors {
+		a := s.askOne(ctx, address)
+		if a.hasLeader() && a.status.Cluster != "" {
+			return a.status, nil
+		}
+		err = a.explain("the monitor")
+	}
+	return wire.Cluster{}, err
+}
+
+// bestStatus returns the first status that names a leader, or else the first at all. It is zero if there is none.
+func bestStatus(answers []answer) wire.Cluster {
+	i := slices.IndexFunc(answers, answer.hasLeader)
+	if i < 0 {
+		i = slices.IndexFunc(answers, func(a answer) bool { return a.err == nil })
+	}
+	if i < 0 {
+		return wire.Cluster{}
+	}
+	return answers[i].status
+}
+
+// explain returns the error for an answer that has no status of a working monitor. who names the process.
+func (a answer) explain(who string) error {
+	switch {
+	case a.err == nil:
+		return unavailable("%s at %s answers, but is not ready: %s", who, a.address, cmp.Or(a.status.Unknown, wire.NotKnown))
+	case a.isMismatch():
+		return refuse("the token does not fit %s at %s, which has another secret or none, or is another program: "+
+			"get the present token with understudy token, on a machine of the cluster", who, a.address)
+	case errors.Is(a.err, syscall.ECONNREFUSED):
+		return unavailable("%s at %s refuses the connection: start it if it does not run, "+
+			"or open TCP port %s in the firewall of its machine", who, a.address, portOf(a.address))
+	}
+	cause := a.err
+	if op, ok := errors.AsType[*net.OpError](cause); ok {
+		cause = op.Err
+	}
+	if errors.Is(cause, context.DeadlineExceeded) {
+		cause = fmt.Errorf("no answer within %s", askTimeout)
+	}
+	return unavailable("this machine does not reach %s at %s (%v): check that its machine runs, that this address is "+
+		"in a network of both, and that the firewalls allow TCP port %s", who, a.address, cause, portOf(a.address))
+}
+
+// isUsed reports whether a registry has ever chosen a primary. Then it can no longer be rebuilt from other nodes.
+func isUsed(status wire.Cluster) bool {
+	return slices.ContainsFunc(status.Maps, func(m wire.MapView) bool { return m.Epoch > 0 })
+}
+
+// monitorsOf returns the addresses of the monitors in a status.
+func monitorsOf(status wire.Cluster) (all []string) {
+	for _, m := range status.Monitors {
+		all = append(all, m.Address)
+	}
+	return distinct(all)
+}
+
+// nodesOf returns the addresses of the nodes in a status. Those that are reached come first.
+func nodesOf(status wire.Cluster) []string {
+	var reached, others []string
+	for _, n := range status.Nodes {
+		switch {
+		case n.Removed:
+		case isUp(n):
+			reached = append(reached, n.Address)
+		default:
+			others = append(others, n.Address)
+		}
+	}
+	for _, w := range status.Refused {
+		if slices.Contains(status.NodesToAdopt(), w.Name) {
+			reached = append(reached, w.Address)
+		}
+	}
+	return distinct(append(reached, others...))
+}
+
+func isUp(n wire.NodeView) bool { return n.Name != "" && n.State != protocol.StateUnreachable }
+
+// nodeNamed returns the node of that name in a status, or the zero value.
+func nodeNamed(status wire.Cluster, name string) wire.NodeView {
+	for _, n := range status.Nodes {
+		if n.Name == name {
+			return n
+		}
+	}
+	return wire.NodeView{}
+}

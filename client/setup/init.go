@@ -1,0 +1,319 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	// startTimeout bounds the wait until a monitor that was started leads.
+	startTimeout = 30 * time.Second
+	// probeTimeout bounds the test whether a machine has the virtual address. One in the same network answers at once.
+	probeTimeout = time.Second
+	// elsewhere is an address that is reserved for documentation. The route to it is the default route.
+	elsewhere = "192.0.2.1:9"
+)
+
+// initSession is one run of [Init].
+type initSession struct {
+	*session
+	options Options
+	token   Token // of the cluster whose monitor is lost; zero for a new cluster
+
+	planned settings // monitor.env as it will be
+	virtual string
+	running answer // of the machine's monitor before any change
+	lost    survey
+}
+
+// Init makes the machine the monitor of a new cluster, and prints the command for the nodes. With a token that is not
+// zero, the monitor replaces the lost one of that cluster. Init says on out what it does.
+func Init(ctx context.Context, m Machine, o Options, token Token, out io.Writer) error {
+	s, err := begin(m, kindMonitor, out)
+	if err != nil {
+		return err
+	}
+	defer s.end()
+	i := &initSession{session: s, options: o, token: token}
+	if err := i.plan(ctx); err != nil {
+		return err
+	}
+	if err := i.check(ctx); err != nil {
+		return err
+	}
+	status, err := i.start(ctx)
+	if err != nil {
+		return s.changes.undo(ctx, err)
+	}
+	if i.replaces() && status.Cluster == "" {
+		s.say("then repeat this command: it rebuilds the registry")
+		return nil
+	}
+	// From here on nothing is undone. The operator needs the new monitor also to force a refused adoption.
+	if i.replaces() && !isUsed(status) {
+		status, err = i.rebuildRegistry(ctx, status)
+	}
+	i.sayJoin(status)
+	return err
+}
+
+func (i *initSession) replaces() bool { return i.token.Secret != nil }
+
+// isAtNewAddress reports whether the monitor replaces one that had another address.
+func (i *initSession) isAtNewAddress() bool {
+	return i.replaces() && !slices.Contains(i.token.Monitors, i.planned.address())
+}
+
+func (i *initSession) local() string { return localAddress(i.planned.listen()) }
+
+// nodes returns the addresses at which nodes of the lost monitor may answer.
+func (i *initSession) nodes() []string {
+	return append(slices.Clone(i.token.nodeAddresses()), i.state.access().Node)
+}
+
+// plan chooses the secret and the settings.
+func (i *initSession) plan(ctx context.Context) (err error) {
+	if err := checkInit(i.state, i.options, i.replaces()); err != nil {
+		return err
+	}
+	secret := i.state.secret
+	if i.replaces() {
+		secret, err = i.state.chooseSecret(i.token)
+	} else if secret == nil && i.state.hasRegistry && i.state.namedSecretFile() != "" {
+		err = refuse("%s is missing: copy it from a node. %s", i.state.secretFile, leaveCluster)
+	} else if secret == nil {
+		secret = []string{secure.NewLine()}
+	}
+	if err != nil {
+		return err
+	}
+	if err := i.useSecret(secret); err != nil {
+		return err
+	}
+	networks, err := i.machine.Networks()
+	if err != nil {
+		return err
+	}
+	i.virtual = cmp.Or(i.options.VirtualAddress, i.state.node.get(keyVirtual), i.token.VirtualAddress)
+	host, port := func() (string, error) { return i.defaultHost(ctx, networks) }, freePort(i.state.node)
+	for _, old := range i.token.Monitors {
+		if slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr().String() == hostOf(old) }) {
+			host, port = func() (string, error) { return hostOf(old), nil }, portOf(old)
+		}
+	}
+	listen, err := chooseListen(i.options.Listen, i.state.monitor, host, port)
+	if err != nil {
+		return err
+	}
+	i.planned = i.state.monitor.with(setting{keyListen, listen})
+	return checkReachable(i.planned.address(), i.virtual)
+}
+
+// defaultHost returns the address for a monitor without -listen. It names the other addresses, if there are any.
+func (i *initSession) defaultHost(ctx context.Context, networks []netip.Prefix) (string, error) {
+	// Without a route the result is zero, and another rule decides.
+	routed, _ := i.machine.SourceTo(ctx, slices.Concat(i.token.Nodes, i.token.Monitors, []string{elsewhere})[0])
+	host, err := chooseMonitorHost(networks, i.virtual, routed)
+	others := slices.DeleteFunc(slices.Clone(networks), func(n netip.Prefix) bool {
+		return n.Addr() == host || n.Addr().Is4() != host.Is4() || n.Addr() == virtualIP(i.virtual)
+	})
+	if err == nil && len(others) > 0 {
+		i.say("this machine has several addresses, and the monitor gets %s. If the nodes reach it only at one of [%s], "+
+			"repeat the command with -listen IP", host, describeNetworks(others))
+	}
+	return host.String(), err
+}
+
+// check tries the port, and asks the cluster if there is one.
+func (i *initSession) check(ctx context.Context) error {
+	if i.state.hasRegistry {
+		i.running = i.askOne(ctx, localAddress(i.state.monitor.listen()))
+	}
+	if i.replaces() {
+		if err := i.checkLost(ctx); err != nil {
+			return err
+		}
+	}
+	if !i.ownsPort(ctx, i.state.monitor, i.planned.listen()) {
+		ln, err := i.listen(ctx, i.planned.listen())
+		if err != nil {
+			return err
+		}
+		_ = ln.Close() // It has had no connection.
+	}
+	return i.checkVirtual(ctx)
+}
+
+// checkLost refuses to replace a monitor that answers, or one whose nodes do not.
+func (i *initSession) checkLost(ctx context.Context) (err error) {
+	isOwn := func(status wire.Cluster) bool {
+		return i.state.hasRegistry && i.running.err == nil && status.Cluster == i.running.status.Cluster
+	}
+	if i.lost, err = i.survey(ctx, slices.Concat(i.token.Monitors, i.nodes()), isOwn); err != nil {
+		return err
+	}
+	if i.state.hasRegistry || slices.ContainsFunc(i.lost, func(a answer) bool { return a.err == nil }) {
+		return nil
+	}
+	for _, a := range i.lost {
+		if a.isMismatch() {
+			return a.explain("the process")
+		}
+	}
+	for _, a := range i.lost {
+		if slices.Contains(i.token.Nodes, a.address) {
+			return fmt.Errorf("no node of the token answers, and the registry is rebuilt from them: %w. "+
+				"If they are all lost, see Everything in docs/lost.md", a.explain("the node"))
+		}
+	}
+	return nil
+}
+
+// checkVirtual refuses a -virtual-address that a machine has, or that differs from the one in use.
+func (i *initSession) checkVirtual(ctx context.Context) error {
+	wanted := i.options.VirtualAddress
+	if wanted == "" {
+		return nil
+	}
+	used := cmp.Or(chooseVirtual(i.running.status), chooseVirtual(bestStatus(i.lost)), i.token.VirtualAddress)
+	if used != "" && virtualIP(used) != virtualIP(wanted) {
+		return refuse("the cluster has the virtual address %s: to change it, edit %s in %s on all machines",
+			used, keyVirtual, settingsFile(kindNode))
+	}
+	if used != "" || virtualIP(wanted) == virtualIP(i.state.node.get(keyVirtual)) {
+		return nil // A node may have it.
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	conn, err := i.machine.Dial(ctx, "tcp", net.JoinHostPort(virtualIP(wanted).String(), defaultPort))
+	if err == nil {
+		_ = conn.Close() // Nothing was sent.
+	}
+	if err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+		return refuse("a machine answers at %s: the virtual address must be a free one in the network of the nodes",
+			virtualIP(wanted))
+	}
+	return nil
+}
+
+// start writes the files, starts the units, and returns the monitor's status. Without systemd that is zero, unless the
+// operator has started the monitor before.
+func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error) {
+	i.changes.removeDataOnUndo(kindMonitor)
+	values := []setting{{keyListen, i.planned.listen()}}
+	if i.options.Name != "" {
+		values = append(values, setting{keyName, i.options.Name})
+	}
+	changed, err := i.writeSettings(i.state.monitor, values...)
+	if err != nil {
+		return status, err
+	}
+	// The monitor has no such setting. It is kept for the token, and for a node that joins on this machine.
+	if i.options.VirtualAddress != "" || !i.state.isNode() {
+		if _, err := i.changes.set(i.state.node, setting{keyVirtual, i.virtual}); err != nil {
+			return status, err
+		}
+	}
+	isCurrent := !changed && i.state.hasRegistry && i.running.err == nil
+	if !hasSystemd(i.machine) && !isCurrent {
+		i.sayCommand(kindMonitor)
+		i.say("there are no daily backups without systemd: run understudy backup FILE from cron")
+		return status, nil
+	}
+	if hasSystemd(i.machine) {
+		if err := i.changes.start(ctx, unitOf(kindMonitor), !isCurrent); err != nil {
+			return status, err
+		}
+		if err := i.changes.start(ctx, backupTimer, false); err != nil {
+			return status, err
+		}
+	}
+	for deadline := time.Now().Add(startTimeout); ; {
+		status, err = i.status(ctx, []string{i.local()})
+		// A monitor that has a new address announces it a moment after its start.
+		if err == nil && slices.Contains(monitorsOf(status), i.planned.address()) {
+			i.say("the monitor runs at %s", i.planned.address())
+			return status, nil
+		}
+		if time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
+			return status, cmp.Or(ctx.Err(), err, unavailable("the monitors do not list %s", i.planned.address()))
+		}
+	}
+}
+
+// rebuildRegistry rebuilds the registry if the monitor can hear nodes, and returns the status afterwards.
+func (i *initSession) rebuildRegistry(ctx context.Context, status wire.Cluster) (wire.Cluster, error) {
+	isNew := func(other wire.Cluster) bool { return other.Cluster == status.Cluster }
+	now, err := i.survey(ctx, append(i.lost.cutOff(), nodesOf(status)...), isNew)
+	if err != nil {
+		return status, err
+	}
+	if i.isAtNewAddress() && len(now) == 0 {
+		i.say("the token names no node that answers, so the first join on a node rebuilds the registry")
+		return status, nil
+	}
+	err = i.rebuild(ctx, i.local(), now.cutOff(), i.lost.lostSettings())
+	if after, statusErr := i.status(ctx, []string{i.local()}); statusErr == nil {
+		status = after
+	}
+	for _, n := range status.Nodes {
+		if note := clockNote(n); note != "" {
+			i.say("%s", note)
+		}
+	}
+	return status, err
+}
+
+// sayJoin prints the command for the nodes. The last line has it, so that scripts find it.
+func (i *initSession) sayJoin(status wire.Cluster) {
+	next := Token{Secret: i.secret, Nodes: i.token.Nodes, VirtualAddress: i.virtual}.updated(bestStatus(i.lost))
+	next.Monitors = []string{i.planned.address()}
+	line := "understudy join " + next.updated(status).Text()
+	hasMoved := i.isAtNewAddress() || (i.state.hasRegistry && i.planned.address() != i.state.monitor.address())
+	const warning = "The token holds the cluster's secret: keep it like a password. understudy token prints it again."
+	nodes := standbysFirst(status)
+	switch {
+	case hasMoved && len(nodes) > 0:
+		i.say("\n%s\nThe monitor has a new address. Keep an old one off, and run this as root on each node, in this order:",
+			warning)
+		for _, name := range nodes {
+			i.say("# on %s\n%s", name, line)
+		}
+	case hasMoved:
+		i.say("\n%s\nThe monitor has a new address. Keep an old one off, and run this as root on each node, "+
+			"the standby first:\n%s", warning, line)
+	default:
+		i.say("\n%s\nTo add a node, run this as root on its machine:\n%s", warning, line)
+	}
+}
+
+// standbysFirst returns the names of the nodes, with the primaries at the end. That of the default map is the last,
+// so that the virtual address moves only once when they restart in this order.
+func standbysFirst(status wire.Cluster) (names []string) {
+	rank := map[string]int{}
+	for _, m := range status.Maps {
+		rank[m.Primary] = max(rank[m.Primary], 1)
+		if m.Map == protocol.DefaultMap {
+			rank[m.Primary] = 2
+		}
+	}
+	for _, n := range status.Nodes {
+		names = append(names, n.Name)
+	}
+	slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(rank[a], rank[b]), strings.Compare(a, b)) })
+	return names
+}

@@ -1,0 +1,415 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
+)
+
+// findTimeout is how long join asks again for a monitor. One that has just started needs a moment to lead.
+const findTimeout = 3 * time.Second
+
+// joinSession is one run of [Join].
+type joinSession struct {
+	*session
+	facts joinFacts
+	plan  nodePlan
+	lost  survey // only if the node moves to a new monitor
+}
+
+// Join makes the machine a node of the token's cluster, and waits until the node is in sync. If only an operator can
+// bring it in sync, Join says why, and returns nil. On a machine that is a node already, it brings the settings up to
+// date. Join says on out what it does.
+func Join(ctx context.Context, m Machine, o Options, token Token, out io.Writer) error {
+	s, err := begin(m, kindNode, out)
+	if err != nil {
+		return err
+	}
+	defer s.end()
+	j := &joinSession{session: s, facts: joinFacts{state: s.state, options: o, token: token}}
+	if err := j.check(ctx); err != nil {
+		return err
+	}
+	changed, err := j.write(ctx)
+	if err != nil {
+		return s.changes.undo(ctx, err)
+	}
+	if j.plan.moves {
+		if err := j.move(ctx); err != nil {
+			return err
+		}
+	}
+	restart := changed || !j.plan.isRunning(j.facts.status, s.state.identity.UUID)
+	if !hasSystemd(m) && restart {
+		s.sayCommand(kindNode)
+		return nil
+	}
+	if hasSystemd(m) {
+		if err := s.changes.start(ctx, unitOf(kindNode), restart); err != nil {
+			if s.state.identity.Cluster != "" {
+				return s.changes.undo(ctx, err)
+			}
+			return j.withdraw(ctx, err, false)
+		}
+	}
+	return j.await(ctx)
+}
+
+// check finds the cluster, plans the node, and tries the network. It changes nothing.
+func (j *joinSession) check(ctx context.Context) error {
+	if err := j.state.checkEncrypted(); err != nil {
+		return err
+	}
+	secret, err := j.state.chooseSecret(j.facts.token)
+	if err != nil {
+		return err
+	}
+	if err := j.useSecret(secret); err != nil {
+		return err
+	}
+	if err := j.collectFacts(ctx); err != nil {
+		return err
+	}
+	if j.plan, err = j.facts.planNode(); err != nil {
+		return err
+	}
+	if j.plan.moves {
+		isNew := func(other wire.Cluster) bool { return other.Cluster == j.facts.status.Cluster }
+		access := j.state.access()
+		addresses := slices.Concat([]string{access.Node}, access.Monitors, j.facts.token.Nodes)
+		if j.lost, err = j.survey(ctx, addresses, isNew); err != nil {
+			return err
+		}
+	}
+	if err := j.checkOutbound(ctx); err != nil {
+		return err
+	}
+	if !j.ownsPort(ctx, j.state.node, j.plan.listen) {
+		if err := j.checkInbound(ctx); err != nil {
+			return err
+		}
+	}
+	if j.plan.replaces {
+		return j.awaitSilence(ctx)
+	}
+	return nil
+}
+
+func (j *joinSession) collectFacts(ctx context.Context) (err error) {
+	f := &j.facts
+	if f.status, err = j.findCluster(ctx); err != nil {
+		return err
+	}
+	if f.hostname, err = j.machine.Hostname(); err != nil {
+		return fmt.Errorf("read the host name: %w", err)
+	}
+	if f.networks, err = j.machine.Networks(); err != nil {
+		return err
+	}
+	if f.source, err = j.machine.SourceTo(ctx, j.leader()); err != nil {
+		return answer{address: j.leader(), err: err}.explain("the monitor")
+	}
+	return nil
+}
+
+// leader returns the address of the leading monitor.
+func (j *joinSession) leader() string {
+	monitors := j.facts.status.Monitors
+	return monitors[max(0, slices.IndexFunc(monitors, func(m wire.MonitorView) bool { return m.Leader }))].Address
+}
+
+// findCluster returns the status of the cluster. If the token's monitors do not answer, it asks the nodes, because the
+// monitors may have moved since the token was printed.
+func (j *joinSession) findCluster(ctx context.Context) (wire.Cluster, error) {
+	token, access := j.facts.token, j.state.access()
+	isReady := func(c wire.Cluster) bool { return c.Leader != "" && c.Cluster != "" && len(c.Monitors) > 0 }
+	answers := j.ask(ctx, token.Monitors...)
+	for deadline := time.Now().Add(findTimeout); !isReady(bestStatus(answers)) && time.Now().Before(deadline); {
+		if answers[0].isMismatch() || wake.Sleep(ctx, pollInterval) != nil {
+			break
+		}
+		answers = j.ask(ctx, token.Monitors...)
+	}
+	if !isReady(bestStatus(answers)) {
+		answers = append(answers, j.ask(ctx, slices.Concat(token.nodeAddresses(), access.Monitors, []string{access.Node})...)...)
+	}
+	switch status := bestStatus(answers); {
+	case isReady(status):
+		return status, nil
+	case ctx.Err() != nil:
+		return status, ctx.Err()
+	case status.ByNode != "":
+		return status, fmt.Errorf("%w. The node %s reaches no monitor either. If the monitor is lost, "+
+			"first replace it with understudy init TOKEN", answers[0].explain("the monitor"), status.ByNode)
+	}
+	return wire.Cluster{}, answers[0].explain("the monitor")
+}
+
+// checkOutbound refuses if this machine does not reach all monitors and nodes that are running.
+func (j *joinSession) checkOutbound(ctx context.Context) error {
+	var addresses []string
+	who := map[string]string{}
+	for _, m := range j.facts.status.Monitors {
+		if m.Reachable {
+			addresses, who[m.Address] = append(addresses, m.Address), "the monitor "+m.Name
+		}
+	}
+	for _, n := range j.facts.status.Nodes {
+		if isUp(n) && n.Name != j.plan.name && (!n.Follower || !j.plan.follower) {
+			addresses, who[n.Address] = append(addresses, n.Address), "the node "+n.Name
+		}
+	}
+	for _, a := range j.ask(ctx, addresses...) {
+		if a.err != nil {
+			return a.explain(who[a.address])
+		}
+	}
+	return nil
+}
+
+// checkInbound refuses if the node's port is not free, or if the monitor cannot connect to it.
+//
+// That must be known before the start. The monitor registers a node from its heartbeats alone, and the first one
+// becomes the primary, which cannot be taken back. The one order for which a monitor connects to a given address is
+// that to add a monitor there. It is refused in any case, because this function closes the connection at once.
+func (j *joinSession) checkInbound(ctx context.Context) error {
+	ln, err := j.listen(ctx, j.plan.listen)
+	if err != nil {
+		return err
+	}
+	reached := make(chan bool)
+	go func() {
+		accepted := false
+		for {
+			conn, err := ln.Accept()
+			if err != nil {
+				reached <- accepted
+				return
+			}
+			accepted = true
+			_ = conn.Close() // Nothing was sent.
+		}
+	}()
+	c := j.client(j.leader())
+	defer c.Close()
+	order := wire.MonitorOrder{Name: "port-check", Address: j.plan.address}
+	_, err = admin.Order[wire.Monitors](ctx, c, http.MethodPost, wire.PathMonitors, order)
+	_ = ln.Close() // This ends the goroutine.
+	switch {
+	case <-reached:
+		return nil
+	case problem.CodeOf(err) != problem.BadRequest:
+		return fmt.Errorf("ask the monitor to connect to this machine: %w", err)
+	}
+	return refuse("the monitor at %s does not reach this machine at %s: open TCP port %s in this machine's firewall, "+
+		"or give an address that the other machines reach with -listen. This machine has [%s]",
+		j.leader(), j.plan.address, portOf(j.plan.address), describeNetworks(j.facts.networks))
+}
+
+// awaitSilence waits until the node that is replaced has been silent for long enough, and then plans again.
+func (j *joinSession) awaitSilence(ctx context.Context) error {
+	for said := false; ; said = true {
+		var clock wire.Clock
+		if err := j.get(ctx, j.leader(), wire.PathClock, &clock); err != nil {
+			return answer{address: j.leader(), err: err}.explain("the monitor")
+		}
+		status, err := j.status(ctx, []string{j.leader()})
+		if err != nil {
+			return err
+		}
+		left, err := silenceLeft(status, j.plan.name, time.Duration(clock.MS)*time.Millisecond)
+		if err != nil {
+			return err
+		}
+		if left == 0 {
+			j.facts.status = status
+			break
+		}
+		if !said {
+			j.say("waiting %s, until the old %s has been silent for a minute", left.Round(time.Second), j.plan.name)
+		}
+		if err := wake.Sleep(ctx, min(left, time.Second)); err != nil {
+			return fmt.Errorf("nothing is changed: wait for the silence of the old %s: %w", j.plan.name, err)
+		}
+	}
+	// A node that is cut off from the monitor and from the other nodes may still answer clients.
+	var hb wire.Heartbeat
+	old := nodeNamed(j.facts.status, j.plan.name)
+	if j.get(ctx, old.Address, wire.PathProbe, &hb) == nil && hb.UUID == old.UUID {
+		return refuse("the monitor does not reach %s at %s, but this machine does, so it is not replaced: "+
+			"repair its network, or stop it", old.Name, old.Address)
+	}
+	var err error
+	j.plan, err = j.facts.planNode()
+	return err
+}
+
+// write writes the node's files, and reports whether any has changed.
+func (j *joinSession) write(ctx context.Context) (changed bool, err error) {
+	j.changes.removeDataOnUndo(kindNode)
+	changed, err = j.writeSettings(j.state.node, j.plan.settings(j.state.node)...)
+	if err != nil || j.plan.virtual == "" {
+		return changed, err
+	}
+	if !hasSystemd(j.machine) {
+		j.say("for the virtual address, the node needs root, or the rights CAP_NET_ADMIN and CAP_NET_RAW")
+		return changed, nil
+	}
+	granted, err := j.changes.grantAddressRights(ctx)
+	return changed || granted, err
+}
+
+// move has the new monitor rebuild its registry. The node must not restart before that: see rebuild.go. If the
+// adoption is refused, the new settings stay, because the operator needs them to force it.
+func (j *joinSession) move(ctx context.Context) (err error) {
+	if hasSystemd(j.machine) {
+		if err := j.changes.start(ctx, unitOf(kindNode), false); err != nil {
+			return j.changes.undo(ctx, err)
+		}
+	}
+	if err := j.rebuild(ctx, j.leader(), j.lost.cutOff(), j.lost.lostSettings()); err != nil {
+		return fmt.Errorf("%w\nBefore you force it, run systemctl restart understudy-node here, "+
+			"so that this node uses its new settings", err)
+	}
+	j.facts.status, err = j.status(ctx, j.plan.monitors)
+	return err
+}
+
+// await waits until the node is in sync, or has stayed for too long at a stage that time does not end.
+func (j *joinSession) await(ctx context.Context) error {
+	var last progress
+	since, said := time.Now(), false
+	for {
+		now, status := j.look(ctx)
+		if ctx.Err() == nil {
+			if now.stage != last.stage {
+				since = time.Now()
+			}
+			last = now
+		}
+		switch lasted := time.Since(since); {
+		case last.stage == ready, last.stage == blocked && lasted >= settleDelay:
+			if note := clockNote(nodeNamed(status, j.plan.name)); note != "" {
+				j.say("%s", note)
+			}
+			j.say("%s", last.text)
+			return nil
+		case last.stage == faulty && lasted >= settleDelay, last.stage == unregistered && lasted >= registerTimeout:
+			return j.withdraw(ctx, refuse("%s", last.text), true)
+		case last.stage == copying && lasted >= settleDelay/2 && !said:
+			j.say("waiting: %s", last.text)
+			said = true
+		}
+		if err := wake.Sleep(ctx, pollInterval); err != nil {
+			return j.withdraw(ctx, unavailable("stopped waiting (%v): %s", err, last.text), false)
+		}
+	}
+}
+
+// look returns how far the node has come, with the status that shows it.
+func (j *joinSession) look(ctx context.Context) (progress, wire.Cluster) {
+	id, idErr := readIdentity(j.machine.Root())
+	status, err := j.status(ctx, j.plan.monitors)
+	if err := cmp.Or(idErr, err); err != nil {
+		return progress{unregistered, err.Error()}, status
+	}
+	p := j.plan.progress(j.facts.status, status, id)
+	if p.stage != unregistered {
+		return p, status
+	}
+	c := j.client(localAddress(j.plan.listen))
+	defer c.Close()
+	askCtx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	self, _ := c.Readiness(askCtx) // A node that does not answer has given no reason.
+	isRefused := strings.HasPrefix(self.Reason, "the monitors refuse")
+	if isRefused && j.plan.replaces && j.facts.options.PrimaryIsStopped {
+		j.admit(askCtx)
+	}
+	switch {
+	case isRefused && len(j.plan.lost) > 0:
+		return progress{blocked, j.plan.name + " runs, but cannot come in sync: " + explainLost(status, j.plan.lost) +
+			"\nUntil then " + self.Reason}, status
+	case !isRefused && j.state.identity.Cluster != "":
+		return progress{copying, j.plan.name + " is starting"}, status // It may have a long journal to read.
+	}
+	return progress{unregistered, p.text + ": " + cmp.Or(self.Reason, "see journalctl -u understudy-node")}, status
+}
+
+// admit gives the monitor the operator's statement that the replaced node is off. The monitor then registers the new
+// one, and changes no primary. If it refuses, the next look finds the node still refused, with the reason.
+func (j *joinSession) admit(ctx context.Context) {
+	c := j.client(j.plan.monitors...)
+	defer c.Close()
+	_, _ = admin.Order[wire.Moved](ctx, c, http.MethodPost, j.nodePath()+"/moved?primary_is_stopped=true", nil)
+}
+
+func (j *joinSession) nodePath() string { return "/v1/nodes/" + url.PathEscape(j.plan.name) }
+
+// withdraw undoes the changes after a failure, and returns its cause. But a node stays if the cluster may depend on
+// its data. One that is registered is removed from the cluster only if remove is set, and only if it is a new member.
+func (j *joinSession) withdraw(ctx context.Context, cause error, remove bool) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	defer cancel()
+	stays := fmt.Errorf("%w\n%s stays set up, and goes on by itself. To wait for it again, repeat this command",
+		cause, j.plan.name)
+	if j.state.identity.Cluster != "" || !hasSystemd(j.machine) {
+		return stays
+	}
+	own, err := j.registration(ctx)
+	if err != nil || (own.Name != "" && (!remove || j.plan.replaces)) {
+		return stays
+	}
+	if own.Name != "" {
+		if err := j.remove(ctx); err != nil {
+			return stays
+		}
+	}
+	// The node may have been registered, or have become a primary, until it has stopped. So look again afterwards.
+	if err := j.changes.systemctl(ctx, "stop", unitOf(kindNode)); err != nil {
+		return errors.Join(stays, err)
+	}
+	for deadline := time.Now().Add(settleDelay); time.Now().Before(deadline); {
+		if own, err := j.registration(ctx); err == nil && own.Name == "" {
+			return j.changes.undo(ctx, cause)
+		}
+		_ = wake.Sleep(ctx, pollInterval) // The deadline ends the loop.
+	}
+	return errors.Join(stays, j.changes.systemctl(ctx, "start", unitOf(kindNode)))
+}
+
+// registration returns the cluster's entry for the data directory of this machine, or the zero value.
+func (j *joinSession) registration(ctx context.Context) (wire.NodeView, error) {
+	id, err := readIdentity(j.machine.Root())
+	if err != nil {
+		return wire.NodeView{}, err
+	}
+	status, err := j.status(ctx, j.plan.monitors)
+	if own := nodeNamed(status, j.plan.name); own.UUID == id.UUID && err == nil {
+		return own, nil
+	}
+	if id.Cluster == "" {
+		return wire.NodeView{}, nil // No monitor has ever answered the node, so it has no data.
+	}
+	return wire.NodeView{}, err
+}
+
+// remove removes the node from the cluster. The monitor refuses that if a map needs the node.
+func (j *joinSession) remove(ctx context.Context) error {
+	c := j.client(j.plan.monitors...)
+	defer c.Close()
+	_, err := admin.Order[wire.Removed](ctx, c, http.MethodDelete, j.nodePath(), nil)
+	return err
+}

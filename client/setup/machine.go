@@ -1,0 +1,111 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// Machine is the machine that is set up. Tests supply one without systemd and without a real network. Dial may be
+// called concurrently.
+type Machine interface {
+	// Root returns the directory that has etc, run, usr and var.
+	Root() string
+	IsRoot() bool
+	Hostname() (string, error)
+	// Run runs systemctl or journalctl, and returns what it has printed.
+	Run(ctx context.Context, program string, args ...string) (string, error)
+
+	// Networks returns the addresses of the machine that other machines might reach, each with its network.
+	Networks() ([]netip.Prefix, error)
+	// SourceTo returns the machine's own address on the route to host:port. It sends nothing.
+	SourceTo(ctx context.Context, address string) (netip.Addr, error)
+	Listen(ctx context.Context, address string) (net.Listener, error)
+	Dial(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// Local is the machine on which this process runs.
+type Local struct{}
+
+// Root implements [Machine].
+func (Local) Root() string { return "/" }
+
+// IsRoot implements [Machine].
+func (Local) IsRoot() bool { return os.Geteuid() == 0 }
+
+// Hostname implements [Machine].
+func (Local) Hostname() (string, error) { return os.Hostname() }
+
+// Run implements [Machine].
+func (Local) Run(ctx context.Context, program string, args ...string) (string, error) {
+	out, err := exec.CommandContext(ctx, program, args...).CombinedOutput()
+	text := strings.TrimSpace(string(out))
+	if err != nil {
+		return text, fmt.Errorf("%s %s: %w: %s", program, strings.Join(args, " "), err, text)
+	}
+	return text, nil
+}
+
+// Networks implements [Machine].
+func (Local) Networks() ([]netip.Prefix, error) {
+	interfaces, err := net.Interfaces()
+	if err != nil {
+		return nil, fmt.Errorf("list the network interfaces: %w", err)
+	}
+	var all []netip.Prefix
+	for _, iface := range interfaces {
+		addresses, err := iface.Addrs()
+		if err != nil {
+			return nil, fmt.Errorf("list the addresses of %s: %w", iface.Name, err)
+		}
+		for _, a := range addresses {
+			p, err := netip.ParsePrefix(a.String())
+			if err == nil && iface.Flags&net.FlagUp != 0 && p.Addr().IsGlobalUnicast() {
+				all = append(all, p)
+			}
+		}
+	}
+	return all, nil
+}
+
+// SourceTo implements [Machine]. Connecting a UDP socket only makes the kernel choose a route.
+func (l Local) SourceTo(ctx context.Context, address string) (netip.Addr, error) {
+	conn, err := l.Dial(ctx, "udp", address)
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	defer conn.Close()
+	source, err := netip.ParseAddrPort(conn.LocalAddr().String())
+	return source.Addr(), err
+}
+
+// Listen implements [Machine].
+func (Local) Listen(ctx context.Context, address string) (net.Listener, error) {
+	return new(net.ListenConfig).Listen(ctx, "tcp", address)
+}
+
+// Dial implements [Machine].
+func (Local) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, network, address)
+}
+
+// hasSystemd reports whether systemd runs the machine. This is the test that sd_booted(3) makes.
+func hasSystemd(m Machine) bool { return exists(m.Root(), "/run/systemd/system") }
+
+// hasUnit reports whether a unit is installed: by the package, or by hand from its archive.
+func hasUnit(m Machine, unit string) bool {
+	return slices.ContainsFunc([]string{"/usr/lib", "/lib", "/usr/local/lib", "/etc"}, func(dir string) bool {
+		return exists(m.Root(), dir+"/systemd/system/"+unit)
+	})
+}
+
+func exists(root, name string) bool {
+	_, err := os.Lstat(filepath.Join(root, name))
+	return err == nil
+}

@@ -1,0 +1,426 @@
+package setup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has the decisions that precede any change. They use no file, network or clock.
+
+const (
+	defaultPort = "8080"
+	// secondPort is for the second daemon of a machine that has both a monitor and a node.
+	secondPort = "8081"
+	// replaceDelay is how long a node must have been silent before another takes its name.
+	replaceDelay = time.Minute
+	// maxClockSkew is the difference of two clocks from which the commands mention it.
+	maxClockSkew = time.Minute
+)
+
+// Check refuses options that are wrong on any machine.
+func (o Options) Check() error {
+	if o.Name != "" {
+		if err := protocol.CheckName("monitor or node", o.Name); err != nil {
+			return fmt.Errorf("-name: %w", err)
+		}
+	}
+	if o.PrimaryIsStopped && !o.Replace {
+		return errors.New("-primary-is-stopped needs -replace")
+	}
+	if _, _, err := parseListen(o.Listen); err != nil {
+		return err
+	}
+	return checkVirtual(o.VirtualAddress)
+}
+
+// parseListen splits the value of -listen. Both parts may be empty. A host name is refused, because it often stands
+// for a loopback address on its own machine.
+func parseListen(text string) (host, port string, err error) {
+	host, port, err = net.SplitHostPort(text)
+	if err != nil {
+		host, port = text, ""
+	} else if n, err := strconv.ParseUint(port, 10, 16); err != nil || n < 1024 {
+		return "", "", fmt.Errorf("-listen %s: use a port from 1024 to 65535, because the daemons do not run as root", text)
+	}
+	if host == "" {
+		return "", port, nil
+	}
+	ip, err := netip.ParseAddr(host)
+	if err != nil || ip.Zone() != "" {
+		return "", "", fmt.Errorf("-listen %q is not of the form IP, IP:port or :port, for example 10.0.0.1:8080", text)
+	}
+	if !ip.IsGlobalUnicast() {
+		return "", "", fmt.Errorf("-listen %s is no address at which other machines can reach this one: "+
+			"give its address in their network, or leave the option out", text)
+	}
+	return ip.Unmap().String(), port, nil
+}
+
+var interfaceName = regexp.MustCompile(`^[\w.-]{1,15}$`)
+
+// checkVirtual refuses a virtual address that is not of the form IP or IP@INTERFACE. It may be empty.
+func checkVirtual(text string) error {
+	_, name, named := strings.Cut(text, "@")
+	ip := virtualIP(text)
+	if text != "" && (!ip.IsGlobalUnicast() || ip.Zone() != "" || (named && !interfaceName.MatchString(name))) {
+		return fmt.Errorf("%q is no virtual address: give a free address in the network of the nodes, "+
+			"without a port or a prefix length, such as 10.0.0.100 or 10.0.0.100@eth0", text)
+	}
+	return nil
+}
+
+// virtualIP returns the IP address of a virtual address, or the zero value.
+func virtualIP(text string) netip.Addr {
+	host, _, _ := strings.Cut(text, "@")
+	ip, _ := netip.ParseAddr(host)
+	return ip.Unmap()
+}
+
+// chooseVirtual returns the virtual address of a cluster, or "". That which the nodes use wins over the wanted ones,
+// which may be out of date. But only those can name an interface.
+func chooseVirtual(status wire.Cluster, wanted ...string) string {
+	used := ""
+	for _, n := range status.Nodes {
+		if !n.Removed {
+			used = cmp.Or(used, n.VirtualAddress.Address)
+		}
+	}
+	for _, w := range wanted {
+		if w != "" && (used == "" || virtualIP(w) == virtualIP(used)) {
+			return w
+		}
+	}
+	return used
+}
+
+// chooseListen returns the address on which a daemon listens. Each part is that of -listen, or else of the daemon's
+// present settings, or else the default. defaultHost is called only if it is needed.
+func chooseListen(option string, present settings, defaultHost func() (string, error), port string) (string, error) {
+	host, optionPort, err := parseListen(option)
+	if err != nil {
+		return "", err
+	}
+	old := present.get(keyListen)
+	if old != "" && option == "" {
+		return old, nil
+	}
+	if old != "" {
+		host, port = cmp.Or(host, hostOf(old)), portOf(old)
+	} else if host == "" {
+		host, err = defaultHost()
+	}
+	return net.JoinHostPort(host, cmp.Or(optionPort, port)), err
+}
+
+// checkReachable refuses the address of a daemon if no other machine can use it, or if it is the virtual address.
+func checkReachable(address, virtual string) error {
+	host := hostOf(address)
+	ip, err := netip.ParseAddr(host)
+	switch {
+	case host == "" || host == "localhost" || (err == nil && !ip.IsGlobalUnicast()):
+		return refuse("other machines cannot reach this one at %s: give its address in their network, with -listen IP",
+			address)
+	case err == nil && ip == virtualIP(virtual):
+		return refuse("%s cannot be both the virtual address and that of this machine: the virtual one must be free", ip)
+	}
+	return nil
+}
+
+// chooseMonitorHost returns the address of a new monitor, of the machine's networks. routed is the machine's address on
+// the route to the other machines, as far as they are known, and otherwise on its default route. It may be zero.
+func chooseMonitorHost(networks []netip.Prefix, virtual string, routed netip.Addr) (netip.Addr, error) {
+	ip := virtualIP(virtual)
+	networks = slices.DeleteFunc(slices.Clone(networks), func(n netip.Prefix) bool { return n.Addr() == ip })
+	for _, suits := range []func(netip.Prefix) bool{
+		func(n netip.Prefix) bool { return n.Contains(ip) },
+		func(n netip.Prefix) bool { return n.Addr() == routed },
+		func(n netip.Prefix) bool { return n.Addr().Is4() },
+		func(netip.Prefix) bool { return true },
+	} {
+		suitable := slices.DeleteFunc(slices.Clone(networks), func(n netip.Prefix) bool { return !suits(n) })
+		if len(suitable) == 1 {
+			return suitable[0].Addr(), nil
+		}
+	}
+	if len(networks) == 0 {
+		return netip.Addr{}, refuse("this machine has no address that other machines can reach: connect it to their network")
+	}
+	return netip.Addr{}, refuse("this machine has several addresses, %s: "+
+		"give the one that the nodes can reach, with -listen IP", describeNetworks(networks))
+}
+
+// freePort returns the default port of a daemon. other has the settings of the machine's other kind of daemon.
+func freePort(other settings) string {
+	if portOf(other.get(keyListen)) == defaultPort {
+		return secondPort
+	}
+	return defaultPort
+}
+
+// checkInit refuses to make a machine the monitor if its files stand for something else.
+func checkInit(st state, o Options, hasToken bool) error {
+	name := cmp.Or(st.monitor.get(keyName), defaultMonitorName)
+	switch {
+	case st.monitor.get(keyPeers) != "" && (!st.hasRegistry || o.Listen != ""):
+		return refuse("%s has %s: several monitors are set up by hand, see Monitors in docs/operations.md",
+			settingsFile(kindMonitor), keyPeers)
+	case st.hasRegistry && o.Name != "" && o.Name != name:
+		return refuse("this machine has the monitor %s already, which cannot be renamed: leave -name out", name)
+	case !hasToken && !st.hasRegistry && st.isNode():
+		return refuse("this machine is the node %s of a cluster. To replace the lost monitor of that cluster, "+
+			"run: understudy token | understudy init -. %s", st.node.get(keyName), leaveCluster)
+	case hasToken && st.hasRegistry && st.secret == nil:
+		return refuse("%s has the data of a monitor, which may be of another cluster than the token. %s",
+			dataDir(kindMonitor), leaveCluster)
+	}
+	return st.checkEncrypted()
+}
+
+// nodePlan is what join is going to make of the machine.
+type nodePlan struct {
+	name     string
+	listen   string
+	address  string // at which other machines reach the node
+	monitors []string
+	virtual  string
+	follower bool
+
+	// moves means that the node has the data of a cluster whose monitor was lost, and the token's monitor is new.
+	moves bool
+	// replaces means that the node takes the name of another data directory. lost has the maps whose last copy in sync
+	// that directory was.
+	replaces bool
+	lost     []string
+}
+
+// joinFacts is what join knows before it changes anything.
+type joinFacts struct {
+	state    state
+	options  Options
+	token    Token
+	status   wire.Cluster // of a monitor
+	hostname string
+	networks []netip.Prefix
+	source   netip.Addr // the machine's address on the route to the monitor
+}
+
+// planNode decides the settings of a node, or refuses it.
+func (j joinFacts) planNode() (p nodePlan, err error) {
+	st := j.state
+	p.moves = st.identity.Cluster != "" && st.identity.Cluster != j.status.Cluster
+	if p.moves && (isUsed(j.status) || st.secret == nil) {
+		return p, refuse("this machine has joined another cluster: %s has the data of cluster %.8s, "+
+			"and the token's monitor has cluster %.8s. %s", dataDir(kindNode), st.identity.Cluster, j.status.Cluster, leaveCluster)
+	}
+	if p.name, err = j.chooseName(); err != nil {
+		return p, err
+	}
+	old := nodeNamed(j.status, p.name)
+	// A removed node that has stopped is about to be forgotten.
+	p.replaces = old.Name != "" && old.UUID != st.identity.UUID && (!old.Removed || isUp(old))
+	wasFollower, _ := strconv.ParseBool(st.node.get(keyFollower))
+	p.follower = j.options.Follower || wasFollower || (p.replaces && old.Follower)
+	p.monitors = monitorsOf(j.status)
+	if p.replaces {
+		p.lost = lastCopies(j.status, p.name)
+	}
+	if err := j.checkName(p, old); err != nil {
+		return p, err
+	}
+	if err := j.checkCluster(p); err != nil {
+		return p, err
+	}
+	if p.virtual, err = j.chooseVirtual(p.follower); err != nil {
+		return p, err
+	}
+	return j.withAddress(p)
+}
+
+// chooseName returns the name of the node: that of -name, of its settings, or of its host.
+func (j joinFacts) chooseName() (string, error) {
+	present := j.state.node.get(keyName)
+	if j.state.identity.Cluster != "" && present != "" && j.options.Name != "" && j.options.Name != present {
+		return "", refuse("this machine is the node %s already, which cannot be renamed: leave -name out", present)
+	}
+	name := cmp.Or(j.options.Name, present, j.hostname)
+	if err := protocol.CheckName("node", name); err != nil {
+		return "", refuse("a node is named after its host, but %v. Give it another name with -name NAME", err)
+	}
+	return name, nil
+}
+
+// checkName refuses a name that is in use, unless the node may replace its owner old. It does not check for how long
+// that has been silent: see [silenceLeft].
+func (j joinFacts) checkName(p nodePlan, old wire.NodeView) error {
+	for _, w := range j.status.Refused {
+		if w.Name == p.name && w.UUID != j.state.identity.UUID && w.Cluster != "" && !isUsed(j.status) {
+			return refuse("the name %s is in use by the node at %s: choose another with -name NAME", w.Name, w.Address)
+		}
+	}
+	switch {
+	case !p.replaces && j.options.Replace && old.Name == "" && !p.moves:
+		return refuse("the cluster has no node named %s that could be replaced: give the name of the lost one with "+
+			"-name NAME, or leave -replace out. understudy status on another machine lists the nodes", p.name)
+	case !p.replaces:
+		return nil
+	case isUp(old):
+		return refuse("the name %s is in use by the node at %s, which is running: choose another with -name NAME",
+			p.name, old.Address)
+	case !j.options.Replace:
+		return refuse("the name %s is in use by the node at %s, which is down: choose another with -name NAME. "+
+			"If that node is lost for good, and this machine is to replace it, add -replace", p.name, old.Address)
+	case len(p.lost) > 0 && !j.options.PrimaryIsStopped:
+		return refuse("%s at %s has the last copy in sync of %s, and may still answer clients. If it can return, "+
+			"start it: then no write is lost. Otherwise make sure that it stays off, and add -primary-is-stopped",
+			p.name, old.Address, describeMaps(p.lost))
+	}
+	return nil
+}
+
+// checkCluster refuses a node for which the cluster is not ready.
+func (j joinFacts) checkCluster(p nodePlan) error {
+	isNew := !isUsed(j.status) && !p.moves
+	switch {
+	// The first empty node would become the primary of an empty map, and the registry could not be rebuilt any more.
+	case isNew && len(j.token.Nodes) > 0 && len(nodesOf(j.status)) == 0:
+		return refuse("the monitor is new, and does not know the nodes at %s yet: run this command there first. "+
+			"If they are all lost, take the token that understudy token prints on the monitor's machine, "+
+			"and see Everything in docs/lost.md", strings.Join(j.token.Nodes, ", "))
+	case isNew && p.follower:
+		return refuse("the cluster has no primary that a follower could copy: first join a node without -follower")
+	case p.follower && !p.moves:
+		return j.status.Level.Require(protocol.FollowerLevel, "a follower")
+	}
+	return nil
+}
+
+// chooseVirtual returns the virtual address of the node. A follower in another network does without.
+func (j joinFacts) chooseVirtual(follower bool) (string, error) {
+	virtual := chooseVirtual(j.status, j.state.node.get(keyVirtual), j.token.VirtualAddress)
+	isNear := slices.ContainsFunc(j.networks, func(n netip.Prefix) bool { return n.Contains(virtualIP(virtual)) })
+	switch {
+	case virtual == "" || isNear:
+		return virtual, nil
+	case follower:
+		return "", nil
+	case strings.Contains(virtual, "@"):
+		return virtual, nil
+	}
+	return "", refuse("the cluster's virtual address %s is in no network of this machine, which has [%s]: "+
+		"connect it to that network, or add -follower for a copy in another place. If the address is wrong, "+
+		"repeat understudy init with another -virtual-address", virtual, describeNetworks(j.networks))
+}
+
+// withAddress returns the plan with the node's addresses. Clients of the virtual address know one port, so all nodes
+// that can have that address need the same.
+func (j joinFacts) withAddress(p nodePlan) (_ nodePlan, err error) {
+	port, sharedPort := freePort(j.state.monitor), ""
+	for _, n := range j.status.Nodes {
+		if p.virtual != "" && n.VirtualAddress.Address != "" && n.UUID != j.state.identity.UUID && !n.Removed {
+			sharedPort = portOf(n.Address)
+		}
+	}
+	source := func() (string, error) { return j.source.String(), nil }
+	if p.listen, err = chooseListen(j.options.Listen, j.state.node, source, cmp.Or(sharedPort, port)); err != nil {
+		return p, err
+	}
+	p.address = cmp.Or(j.state.node.get(keyAdvertise), p.listen)
+	own := nodeNamed(j.status, p.name)
+	switch {
+	case sharedPort != "" && portOf(p.address) != sharedPort:
+		return p, refuse("with a virtual address all nodes need the same port: use -listen :%s", sharedPort)
+	case own.Name != "" && own.UUID == j.state.identity.UUID && own.Address != p.address:
+		return p, refuse("this machine is the node %s at %s already, and join does not move it to %s: "+
+			"give its present address with -listen, or see Moved, copied and restored data in docs/operations.md",
+			p.name, own.Address, p.address)
+	}
+	return p, checkReachable(p.address, p.virtual)
+}
+
+// settings returns the variables of node.env.
+func (n nodePlan) settings(present settings) []setting {
+	all := []setting{{keyName, n.name}, {keyListen, n.listen}, {keyVirtual, n.virtual}}
+	// Another order of the same monitors is no reason for a restart.
+	if !slices.Equal(slices.Sorted(slices.Values(present.list(keyMonitors))), slices.Sorted(slices.Values(n.monitors))) {
+		all = append(all, setting{keyMonitors, strings.Join(n.monitors, ",")})
+	}
+	if n.follower {
+		all = append(all, setting{keyFollower, "true"})
+	}
+	return all
+}
+
+// isRunning reports whether the node with the data directory u runs as planned.
+func (n nodePlan) isRunning(status wire.Cluster, u protocol.UUID) bool {
+	own := nodeNamed(status, n.name)
+	return isUp(own) && own.UUID == u && own.Follower == n.follower && own.VirtualAddress.Trouble == "" &&
+		virtualIP(own.VirtualAddress.Address) == virtualIP(n.virtual)
+}
+
+// lastCopies returns the maps that have the named node in sync, and no other one that is running.
+func lastCopies(status wire.Cluster, name string) (maps []string) {
+	isOtherUp := func(other string) bool { return other != name && isUp(nodeNamed(status, other)) }
+	for _, m := range status.Maps {
+		if slices.Contains(m.InSync, name) && !slices.ContainsFunc(m.InSync, isOtherUp) {
+			maps = append(maps, m.Name)
+		}
+	}
+	return maps
+}
+
+// silenceLeft returns how much longer the named node must be silent before it may be replaced. It refuses if the node
+// still runs. uptime is how long the monitor of the status has run, because it has not heard what came before.
+func silenceLeft(status wire.Cluster, name string, uptime time.Duration) (time.Duration, error) {
+	old := nodeNamed(status, name)
+	if isUp(old) {
+		return 0, refuse("%s at %s is running again, so it is not replaced", name, old.Address)
+	}
+	silence := uptime
+	if old.HeartbeatAgeMS >= 0 {
+		silence = time.Duration(old.HeartbeatAgeMS) * time.Millisecond
+	}
+	if silence < replaceDelay {
+		return replaceDelay - silence, nil
+	}
+	for _, n := range status.Nodes {
+		if isUp(n) && n.Sees[name] == wire.SeesUp {
+			return 0, refuse("the monitor does not reach %s at %s, but %s does, so it is not replaced: "+
+				"repair its network, or stop it", name, old.Address, n.Name)
+		}
+	}
+	return 0, nil
+}
+
+// maxNamedMaps is how many maps a message names.
+const maxNamedMaps = 5
+
+func describeMaps(names []string) string {
+	if more := len(names) - maxNamedMaps; more > 0 {
+		return fmt.Sprintf("map %s and %d more", strings.Join(names[:maxNamedMaps], ", "), more)
+	}
+	return "map " + strings.Join(names, ", ")
+}
+
+// clockNote returns a sentence if the clock of a node is far from that of the monitor, or "".
+func clockNote(n wire.NodeView) string {
+	skew, direction := time.Duration(n.ClockSkewMS)*time.Millisecond, "ahead of"
+	if skew < 0 {
+		direction = "behind"
+	}
+	if skew.Abs() < maxClockSkew {
+		return ""
+	}
+	return fmt.Sprintf("the clock of %s is %s %s that of the monitor. No write depends on it, but logs and the times of "+
+		"backups do: correct the wrong one with timedatectl set-ntp true", n.Name, skew.Abs().Round(time.Second), direction)
+}

@@ -1,0 +1,119 @@
+package setup
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func networksOf(text string) (all []netip.Prefix) {
+	for word := range strings.FieldsSeq(text) {
+		all = append(all, netip.MustParsePrefix(word))
+	}
+	return all
+}
+
+// withLostNode returns a cluster whose node two is down, and has a copy that is not in sync.
+func withLostNode() wire.Cluster {
+	return wire.Cluster{
+		Cluster: "c1", Level: protocol.FollowerLevel, Monitors: []wire.MonitorView{{Address: "10.0.0.3:8080"}},
+		Maps: []wire.MapView{{Name: "default", Epoch: 1, InSync: []string{"one"}}},
+		Nodes: []wire.NodeView{
+			{Name: "one", UUID: "u1", Address: "10.0.0.1:9000", VirtualAddress: protocol.VirtualAddress{Address: "10.0.0.100"}},
+			{Name: "two", UUID: "u2", Address: "10.0.0.2:9000", State: protocol.StateUnreachable},
+		},
+	}
+}
+
+func TestTheAddressOfANewMonitor(t *testing.T) {
+	for _, tt := range []struct{ networks, virtual, routed, want string }{
+		{"10.0.0.3/24 fd00::3/64", "", "", "10.0.0.3"},
+		{"fd00::3/64", "", "", "fd00::3"},
+		{"172.17.0.1/16 10.0.0.3/24", "", "10.0.0.3", "10.0.0.3"},
+		{"192.168.1.3/24 10.0.0.3/24 10.0.0.100/32", "10.0.0.100", "192.168.1.3", "10.0.0.3"},
+		{"172.17.0.1/16 10.0.0.3/24", "", "", "several addresses, 172.17.0.1, 10.0.0.3"},
+		{"", "", "", "no address that other machines can reach"},
+	} {
+		got, err := chooseMonitorHost(networksOf(tt.networks), tt.virtual, virtualIP(tt.routed))
+		if err != nil {
+			require.ErrorContains(t, err, tt.want)
+			require.Contains(t, tt.want, " ", "an address was expected")
+		} else {
+			require.Equal(t, tt.want, got.String())
+		}
+	}
+}
+
+func TestThePlanOfANode(t *testing.T) {
+	facts := func() joinFacts {
+		return joinFacts{
+			status: withLostNode(), hostname: "new", networks: networksOf("10.0.0.4/24"), source: netip.MustParseAddr("10.0.0.4"),
+		}
+	}
+	plan, err := facts().planNode()
+	require.NoError(t, err)
+	require.Equal(t, nodePlan{
+		name: "new", listen: "10.0.0.4:9000", address: "10.0.0.4:9000", monitors: []string{"10.0.0.3:8080"}, virtual: "10.0.0.100",
+	}, plan)
+
+	far := facts()
+	far.networks, far.hostname, far.options.Replace, far.status.Nodes[1].Follower = nil, "two", true, true
+	plan, err = far.planNode()
+	require.NoError(t, err)
+	require.True(t, plan.follower, "it replaces one")
+	require.Empty(t, plan.virtual)
+
+	for want, change := range map[string]func(*joinFacts){
+		"another name with -name":          func(j *joinFacts) { j.hostname = strings.Repeat("h", 64) },
+		"has joined another cluster":       func(j *joinFacts) { j.state.identity.Cluster = "c2" },
+		"no node named new":                func(j *joinFacts) { j.options.Replace = true },
+		"is in no network of this machine": func(j *joinFacts) { j.networks = networksOf("10.0.1.4/24") },
+		"use -listen :9000":                func(j *joinFacts) { j.options.Listen = ":8080" },
+		"cannot reach this one":            func(j *joinFacts) { j.source = netip.MustParseAddr("127.0.1.1") },
+		"-finish-upgrade":                  func(j *joinFacts) { j.options.Follower, j.status.Level = true, 0 },
+		"cannot be renamed": func(j *joinFacts) {
+			j.state.identity.Cluster, j.state.node.text, j.options.Name = "c1", keyName+"=two", "new"
+		},
+		"does not move it": func(j *joinFacts) { j.state.identity, j.hostname = identity{Cluster: "c1", UUID: "u2"}, "two" },
+		"add -primary-is-stopped": func(j *joinFacts) {
+			j.hostname, j.options.Replace, j.status.Maps[0].InSync = "two", true, []string{"gone", "two"}
+		},
+	} {
+		j := facts()
+		change(&j)
+		_, err := j.planNode()
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestAReplacementNeedsAMinuteOfSilence(t *testing.T) {
+	status := withLostNode()
+	for ageMS, want := range map[int64]time.Duration{-1: 50 * time.Second, 59_999: time.Millisecond, 60_000: 0, 60_001: 0} {
+		status.Nodes[1].HeartbeatAgeMS = ageMS
+		left, err := silenceLeft(status, "two", 10*time.Second)
+		require.NoError(t, err)
+		require.Equal(t, want, left)
+	}
+	status.Nodes[0].Sees, status.Nodes[1].HeartbeatAgeMS = map[string]string{"two": wire.SeesUp}, 60_000
+	_, err := silenceLeft(status, "two", time.Hour)
+	require.ErrorContains(t, err, "but one does")
+	_, err = silenceLeft(status, "one", time.Hour)
+	require.ErrorContains(t, err, "is running again")
+}
+
+func TestAClockThatIsFarOff(t *testing.T) {
+	require.Empty(t, clockNote(wire.NodeView{ClockSkewMS: 59_999}))
+	require.Contains(t, clockNote(wire.NodeView{Name: "one", ClockSkewMS: -60_000}), "the clock of one is 1m0s behind")
+}
+
+func TestALostMapNamesTheBestCopy(t *testing.T) {
+	status := withLostNode()
+	status.Nodes[0].Maps = []wire.NodeMapView{{Name: "default", Position: protocol.Position{Epoch: 1, Seq: 5}}}
+	require.Contains(t, explainLost(status, []string{"default"}), "understudy failover -map default -to one -force")
+}

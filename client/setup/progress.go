@@ -1,0 +1,184 @@
+package setup
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file decides from the cluster's status how far a node has come that join has started.
+
+// stage is how far a node has come.
+type stage uint8
+
+const (
+	unregistered stage = iota // the monitor does not list this start of the node
+	faulty                    // the node cannot do its part, and the fault is of its machine or its network
+	blocked                   // only an operator can bring the node in sync
+	copying
+	ready
+)
+
+const (
+	// settleDelay is how long a node must stay faulty or blocked until join believes it. Every new node passes through
+	// these stages, because the others look for it only once a second.
+	settleDelay = 10 * time.Second
+	// registerTimeout bounds the wait for the registration of a new node.
+	registerTimeout = 30 * time.Second
+)
+
+// progress is a stage, with a sentence for the operator.
+type progress struct {
+	stage stage
+	text  string
+}
+
+// progress returns how far the node with the given identity has come. before is the status from before its start.
+func (n nodePlan) progress(before, now wire.Cluster, id identity) progress {
+	own := nodeNamed(now, n.name)
+	if own.Name == "" || own.UUID != id.UUID || own.Boot.Count != id.Boots {
+		return progress{unregistered, "the monitor has not registered " + n.name}
+	}
+	if why := whyFaulty(now, own); why != "" {
+		return progress{faulty, why}
+	}
+	if why := whyBlocked(now, own); why != "" {
+		return progress{blocked, n.name + " is registered, but cannot come in sync: " + why}
+	}
+	var held, missing []string
+	for _, m := range now.Maps {
+		switch {
+		case own.Follower && hasFollowed(before, own, m), !own.Follower && slices.Contains(m.InSync, n.name):
+			held = append(held, m.Name)
+		case own.Follower, slices.Contains(m.Members, n.name), needsMember(now, m):
+			missing = append(missing, m.Name)
+		}
+	}
+	switch {
+	case len(missing) > 0:
+		return progress{copying, n.name + " is not yet in sync with " + describeMaps(missing)}
+	case own.Follower:
+		return progress{ready, n.name + " is a follower, and has copied " + describeMaps(held)}
+	case len(held) == 0:
+		return progress{ready, fmt.Sprintf("%s is a spare, because each map has its %d copies: it takes the place of a "+
+			"node that is lost. understudy set want-copies=%d gives it a copy now",
+			n.name, now.Settings.WantCopies, now.Settings.WantCopies+1)}
+	}
+	return progress{ready, n.name + " is in sync with " + describeMaps(held) + failoverNote(now)}
+}
+
+// whyFaulty returns why the machine or the network of a node keeps it from doing its part, or "".
+func whyFaulty(status wire.Cluster, own wire.NodeView) string {
+	v := own.VirtualAddress
+	switch {
+	case !isUp(own):
+		return own.Name + " sends no heartbeats: see journalctl -u understudy-node"
+	case v.Address != "" && !v.Usable:
+		return fmt.Sprintf("%s cannot use the virtual address %s: %s", own.Name, v.Address,
+			cmp.Or(v.Trouble, "its check has not ended"))
+	case own.Disk.Full:
+		return own.Name + " has a full disk: make room in " + dataDir(kindNode)
+	}
+	for _, other := range status.Nodes {
+		// Followers and the other nodes do not look for each other.
+		if other.Name != own.Name && isUp(other) && !other.Follower && !own.Follower && other.Sees[own.Name] != wire.SeesUp {
+			return fmt.Sprintf("%s at %s does not reach %s at %s: allow TCP port %s between the nodes in both "+
+				"directions, or give an address that all machines reach with -listen",
+				other.Name, other.Address, own.Name, own.Address, portOf(own.Address))
+		}
+	}
+	return cmp.Or(own.Closed, own.NotFollowing, own.Disk.WhyFailed(own.Name))
+}
+
+// whyBlocked returns why a node cannot come in sync without an operator, and what to do. It returns "" if it can.
+func whyBlocked(status wire.Cluster, own wire.NodeView) string {
+	if own.Maintenance {
+		return "it is in maintenance. End that with: understudy maintenance " + own.Name + "=off"
+	}
+	if names := status.NodesToAdopt(); len(names) > 0 {
+		return "the monitor is new, and does not know the cluster whose data is on " + strings.Join(names, ", ") +
+			". Run understudy join there, or see The monitor in docs/lost.md"
+	}
+	var unserved []string
+	for _, m := range status.Maps {
+		if m.Epoch == 0 {
+			return "map " + m.Name + " has no primary yet: " + m.Failover.Reason
+		}
+		if !m.Serving && !m.Hidden {
+			unserved = append(unserved, m.Name)
+		}
+	}
+	if len(unserved) > 0 {
+		return explainLost(status, unserved)
+	}
+	for _, replica := range own.Maps {
+		if replica.Trouble != "" {
+			return "it fails to copy map " + replica.Name + ", and tries again: " + replica.Trouble
+		}
+	}
+	return ""
+}
+
+// explainLost says what an operator can do about maps without a primary. join gives neither order itself, because
+// both lose acknowledged writes.
+func explainLost(status wire.Cluster, maps []string) string {
+	text := "no primary serves " + describeMaps(maps) + ". understudy explain names the node that is needed. " +
+		"Only if its data is lost for good, and it stays off, go on with what is left. That loses acknowledged writes:"
+	const flags = " -force -reason 'the last copy in sync is lost' -primary-is-stopped"
+	var commands []string
+	for _, name := range maps[:min(len(maps), maxNamedMaps)] {
+		if holder := bestCopy(status, name); holder != "" {
+			commands = append(commands, "understudy failover -map "+name+" -to "+holder+flags)
+		} else {
+			commands = append(commands, "understudy restore BACKUP"+flags)
+		}
+	}
+	return text + "\n  " + strings.Join(distinct(commands), "\n  ") + "\nSee When something is lost (docs/lost.md)."
+}
+
+// bestCopy returns the running node that has the most records of a map, or "" if none has any.
+func bestCopy(status wire.Cluster, mapName string) (node string) {
+	var best protocol.Position
+	for _, n := range status.Nodes {
+		for _, replica := range n.Maps {
+			if isUp(n) && replica.Name == mapName && replica.Position.Seq > 0 && replica.Position.Compare(best) > 0 {
+				node, best = n.Name, replica.Position
+			}
+		}
+	}
+	return node
+}
+
+// hasFollowed reports whether a follower has all that a map had before the follower's start. Under load it never has
+// the newest write.
+func hasFollowed(before wire.Cluster, own wire.NodeView, m wire.MapView) bool {
+	var goal protocol.Seq
+	if i := slices.IndexFunc(before.Maps, func(old wire.MapView) bool { return old.Map == m.Map }); i >= 0 {
+		goal = before.Maps[i].Size.Writes
+	}
+	return slices.ContainsFunc(own.Maps, func(r wire.NodeMapView) bool { return r.Map == m.Map && r.Position.Seq >= goal })
+}
+
+// needsMember reports whether the monitor is about to give a map another member, which may be the new node. It does
+// not wait for a replacement that is more than replaceDelay away.
+func needsMember(status wire.Cluster, m wire.MapView) bool {
+	after := time.Duration(status.Settings.ReplaceAfter)
+	isGone := func(name string) bool {
+		n := nodeNamed(status, name)
+		return !isUp(n) && !n.Maintenance && after > 0 && after <= replaceDelay
+	}
+	return len(m.Members) < status.Settings.WantCopies || slices.ContainsFunc(m.Members, isGone)
+}
+
+// failoverNote continues a sentence if the cluster still lacks its second node.
+func failoverNote(status wire.Cluster) string {
+	if len(status.Nodes) == 1 {
+		return ". A failover needs a second node: run the same command on another machine"
+	}
+	return ""
+}

@@ -1,0 +1,159 @@
+// Package setup makes a machine the monitor or a node of a cluster: [Init] and [Join]. They write the files that an
+// operator would write by hand, and start the package's units. [CurrentToken] and [Find] read those files again.
+//
+// Both commands first check all that can be checked, and change nothing meanwhile. Then they write, start and wait.
+// Each step finds out by itself whether it is needed, so a command can be repeated, also after it was killed. If a
+// step fails, the earlier ones are undone, unless the cluster already depends on them.
+//
+// Read init.go and join.go first. Their decisions are pure functions in plan.go and progress.go. state.go reads the
+// machine's files, and change.go writes them. cluster.go asks the cluster, and rebuild.go replaces a lost registry.
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/transport/secure"
+)
+
+// DefaultTimeout is the default of -timeout for init and join. Most of it is for a node that copies large maps.
+const DefaultTimeout = 10 * time.Minute
+
+// Options are the options of [Init] and [Join]. All may be zero.
+type Options struct {
+	Name   string // of the monitor or the node
+	Listen string // IP, IP:port or :port
+
+	VirtualAddress string // only for Init
+
+	// These are only for Join.
+	Follower         bool
+	Replace          bool // the node takes the name of a lost one
+	PrimaryIsStopped bool // the operator has made sure that the lost node is off
+}
+
+// session is one run of a command on a machine.
+type session struct {
+	machine Machine
+	state   state // as it was before any change
+	out     io.Writer
+	lock    io.Closer
+	changes changes
+
+	// These are set by useSecret.
+	secret      []string
+	authorities []*secure.Authority
+	dial        secure.Dial
+	http        *http.Client
+}
+
+// begin checks that a daemon of this kind can be set up, and reads the machine's state. The caller must call end.
+func begin(m Machine, kind string, out io.Writer) (*session, error) {
+	if !m.IsRoot() {
+		return nil, refuse("only root can set up a machine: repeat the command with sudo")
+	}
+	if hasSystemd(m) && !hasUnit(m, unitOf(kind)) {
+		return nil, refuse("this machine has no unit %s: install the package first, with apt install ./understudy_*.deb",
+			unitOf(kind))
+	}
+	lock, err := disk.OS().Lock("", filepath.Join(m.Root(), lockFile))
+	if errors.Is(err, disk.ErrLocked) {
+		return nil, refuse("another init or join runs on this machine: wait until it has ended")
+	}
+	if err != nil {
+		return nil, err
+	}
+	s := &session{machine: m, out: out, lock: lock, changes: changes{machine: m, out: out}}
+	if s.state, err = readState(m.Root()); err != nil {
+		s.end()
+		return nil, err
+	}
+	return s, nil
+}
+
+// end releases the lock and the connections.
+func (s *session) end() {
+	if s.http != nil {
+		s.http.CloseIdleConnections()
+	}
+	if s.lock != nil {
+		_ = s.lock.Close() // Nothing was written to the file.
+	}
+}
+
+// say prints a line for the operator. A reader that has gone must not interrupt the set-up.
+func (s *session) say(format string, args ...any) { fmt.Fprintf(s.out, format+"\n", args...) }
+
+// refuse returns the error of a check. The client ends with the exit code for a refusal.
+func refuse(format string, args ...any) error {
+	return problem.Errorf(problem.Forbidden, format, args...)
+}
+
+// unavailable returns the error for a process that does not answer.
+func unavailable(format string, args ...any) error {
+	return problem.Errorf(problem.NoLeader, format, args...)
+}
+
+// listen opens the port of a future daemon, to see that the daemon can. The caller must close it.
+func (s *session) listen(ctx context.Context, address string) (net.Listener, error) {
+	ln, err := s.machine.Listen(ctx, address)
+	switch {
+	case errors.Is(err, syscall.EADDRINUSE):
+		return nil, refuse("%s is in use by another program: stop that, or choose another port with -listen :PORT", address)
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		networks, _ := s.machine.Networks() // They only improve the message.
+		return nil, refuse("%s is no address of this machine: give one of [%s] with -listen",
+			hostOf(address), describeNetworks(networks))
+	case err != nil:
+		return nil, fmt.Errorf("listen on %s: %w", address, err)
+	}
+	return ln, nil
+}
+
+// ownsPort reports whether the machine's daemon of this kind is running at the address listen already.
+func (s *session) ownsPort(ctx context.Context, present settings, listen string) bool {
+	if present.get(keyListen) != listen {
+		return false
+	}
+	return s.changes.isActive(ctx, unitOf(present.kind)) || s.askOne(ctx, localAddress(listen)).err == nil
+}
+
+// writeSettings writes the secret, unless it is there, and gives the settings of a daemon these values. It reports
+// whether the settings have changed.
+func (s *session) writeSettings(present settings, values ...setting) (changed bool, err error) {
+	if s.state.secret == nil {
+		if err := s.changes.writeFile(s.state.secretFile, strings.Join(s.secret, "\n")+"\n", 0o600); err != nil {
+			return false, err
+		}
+		s.say("wrote the cluster's secret to %s", s.state.secretFile)
+	}
+	if present.get(keySecretFile) == "" {
+		values = append(values, setting{keySecretFile, s.state.secretFile})
+	}
+	return s.changes.set(present, values...)
+}
+
+// sayCommand says how to start a daemon on a machine without systemd.
+func (s *session) sayCommand(kind string) {
+	s.say("systemd does not run on this machine. Start the %s with this command, or restart it, also at each boot:", kind)
+	s.say("  (set -a; . %s; exec understudy-%s -data %s)", settingsFile(kind), kind, dataDir(kind))
+}
+
+func describeNetworks(networks []netip.Prefix) string {
+	var all []string
+	for _, n := range networks {
+		all = append(all, n.Addr().String())
+	}
+	return strings.Join(all, ", ")
+}

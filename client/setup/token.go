@@ -1,0 +1,160 @@
+package setup
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	// tokenPrefix begins every token, so that people and scanners see that it holds the secret.
+	tokenPrefix = "understudy-secret-token-"
+	// tokenVersion follows the prefix. A new field needs no new version, because a program refuses unknown fields.
+	tokenVersion = "v1-"
+	checksumSize = 4
+	// MaxToken bounds the text of a token, in bytes. One with the most and the longest addresses fits.
+	MaxToken = 32 << 10
+	// maxTokenNodes bounds the nodes in a token. One that answers is enough, because it names the others.
+	maxTokenNodes = 8
+)
+
+// Token is what a machine needs to become a part of a cluster. Its text is the prefix, the version, and in base64 its
+// JSON followed by a checksum.
+type Token struct {
+	Secret   []string `json:"secret"`   // the lines of the secret file
+	Monitors []string `json:"monitors"` // host:port of each
+	// Nodes has host:port of some nodes. Through them the cluster is found if its monitors are lost, or have moved.
+	Nodes          []string `json:"nodes,omitempty"`
+	VirtualAddress string   `json:"virtual_address,omitempty"`
+}
+
+// Text returns the token as one word. It is not named String, so that no message shows the secret by accident.
+func (t Token) Text() string {
+	payload, _ := json.Marshal(t) // Strings can always be encoded.
+	return encodeToken(payload)
+}
+
+func encodeToken(payload []byte) string {
+	sum := sha256.Sum256(payload)
+	return tokenPrefix + tokenVersion + base64.RawURLEncoding.EncodeToString(slices.Concat(payload, sum[:checksumSize]))
+}
+
+// ParseToken reads the text of a token. It ignores white space, which terminals and mail add to long lines. Its errors
+// never show the secret.
+func ParseToken(text string) (Token, error) {
+	const newer = "the token is from a newer version: install that version on this machine, too"
+	if len(text) > MaxToken {
+		return Token{}, fmt.Errorf("this is no token, because it has over %d bytes: understudy token prints one", MaxToken)
+	}
+	rest, ok := strings.CutPrefix(strings.Join(strings.Fields(text), ""), tokenPrefix)
+	if !ok {
+		return Token{}, errors.New("this is no token: one begins with " + tokenPrefix +
+			", and understudy token prints it on any machine of the cluster")
+	}
+	encoded, ok := strings.CutPrefix(rest, tokenVersion)
+	if !ok && len(rest) > len(tokenVersion) && rest[0] == 'v' {
+		return Token{}, errors.New(newer)
+	}
+	both, err := base64.RawURLEncoding.DecodeString(encoded)
+	payload := both[:max(0, len(both)-checksumSize)]
+	if err != nil || encodeToken(payload) != tokenPrefix+rest {
+		return Token{}, errors.New("the token is cut off or damaged: copy all of it again, from understudy token")
+	}
+	var t Token
+	decoder := json.NewDecoder(bytes.NewReader(payload))
+	decoder.DisallowUnknownFields()
+	if decoder.Decode(&t) != nil {
+		return Token{}, errors.New(newer)
+	}
+	return t, t.check()
+}
+
+// check refuses values that are not valid. They are written to files that systemd and shells read.
+func (t Token) check() error {
+	if len(t.Monitors) == 0 || len(t.Monitors) > wire.MaxMonitors || len(t.Nodes) > maxTokenNodes {
+		return fmt.Errorf("a token has 1 to %d monitors, and up to %d nodes", wire.MaxMonitors, maxTokenNodes)
+	}
+	for _, address := range slices.Concat(t.Monitors, t.Nodes) {
+		if err := protocol.CheckAddress(address); err != nil {
+			return fmt.Errorf("an address in the token: %w", err)
+		}
+	}
+	if _, err := parseSecret("the secret in the token", t.Secret); err != nil {
+		return err
+	}
+	return checkVirtual(t.VirtualAddress)
+}
+
+func parseSecret(name string, lines []string) ([]*secure.Authority, error) {
+	return secure.ParseSecret(name, []byte(strings.Join(lines, "\n")))
+}
+
+// nodeAddresses returns the addresses at which a node of the cluster may answer.
+func (t Token) nodeAddresses() []string {
+	if t.VirtualAddress == "" || len(t.Nodes) > 0 {
+		return t.Nodes
+	}
+	return []string{net.JoinHostPort(virtualIP(t.VirtualAddress).String(), defaultPort)}
+}
+
+// updated returns the token with the addresses of a status, as far as that knows them.
+func (t Token) updated(status wire.Cluster) Token {
+	if monitors := monitorsOf(status); len(monitors) > 0 {
+		t.Monitors = monitors
+	}
+	if nodes := nodesOf(status); len(nodes) > 0 {
+		t.Nodes = nodes[:min(len(nodes), maxTokenNodes)]
+	}
+	t.VirtualAddress = chooseVirtual(status, t.VirtualAddress)
+	return t
+}
+
+// CurrentToken returns the token of the cluster that this machine belongs to. It has the present addresses if a
+// monitor or the machine's node answers, and otherwise those of the machine's settings.
+func CurrentToken(ctx context.Context, m Machine) (Token, error) {
+	if !m.IsRoot() {
+		return Token{}, refuse("the token holds the secret, which only root can read: repeat the command with sudo")
+	}
+	st, err := readState(m.Root())
+	if err != nil {
+		return Token{}, err
+	}
+	if !st.isMonitor() && !st.isNode() {
+		return Token{}, refuse("this machine belongs to no cluster: run the command on one that does, " +
+			"or begin a cluster with understudy init")
+	}
+	if err := st.checkEncrypted(); err != nil {
+		return Token{}, err
+	}
+	if st.secret == nil {
+		return Token{}, refuse("%s is missing: run the command on another machine of the cluster", st.secretFile)
+	}
+	s := &session{machine: m, state: st, out: io.Discard}
+	defer s.end()
+	if err := s.useSecret(st.secret); err != nil {
+		return Token{}, err
+	}
+	t := Token{Secret: st.secret, Monitors: st.monitors(st.monitor.address()), VirtualAddress: st.node.get(keyVirtual)}
+	if st.isNode() {
+		t.Nodes = []string{st.node.address()}
+	}
+	access := st.access()
+	answers := s.ask(ctx, access.Node)
+	if !slices.ContainsFunc(answers, answer.hasLeader) {
+		answers = append(answers, s.ask(ctx, access.Monitors...)...)
+	}
+	t = t.updated(bestStatus(answers))
+	return t, t.check()
+}

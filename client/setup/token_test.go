@@ -1,0 +1,58 @@
+package setup
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestATokenIsReadAgain(t *testing.T) {
+	longest := []string{strings.Repeat("h", 253) + ":65535"}
+	token := Token{
+		Monitors: slices.Repeat(longest, wire.MaxMonitors), Nodes: slices.Repeat(longest, maxTokenNodes),
+		VirtualAddress: "fd00::100@eth0",
+	}
+	for range 8 {
+		token.Secret = append(token.Secret, secure.NewLine())
+	}
+	text := token.Text()
+	text = text[:80] + "\r\n" + text[80:]
+	text += strings.Repeat(" ", MaxToken-len(text))
+	got, err := ParseToken(text)
+	require.NoError(t, err)
+	require.Equal(t, token, got)
+	_, err = ParseToken(text + " ")
+	require.ErrorContains(t, err, "over 32768 bytes")
+}
+
+func TestWrongTokens(t *testing.T) {
+	secret := []string{secure.NewLine()}
+	monitors := []string{"10.0.0.3:8080"}
+	good := Token{Secret: secret, Monitors: monitors}.Text()
+	for text, want := range map[string]string{
+		"":                                       "this is no token",
+		secret[0]:                                "this is no token",
+		good + "A":                               "cut off or damaged",
+		strings.Replace(good, "-v1-", "-v2-", 1): "newer version",
+		encodeToken([]byte(`{"bucket":"b"}`)):    "newer version",
+		Token{Secret: secret}.Text():             "1 to 64 monitors",
+		Token{Monitors: monitors}.Text():         "the secret in the token",
+		Token{Secret: secret, Monitors: []string{"a:1\nX=y"}}.Text():                  "is no address",
+		Token{Secret: secret, Monitors: monitors, VirtualAddress: "::2@$(id)"}.Text(): "is no virtual address",
+	} {
+		_, err := ParseToken(text)
+		require.ErrorContains(t, err, want)
+		require.NotContains(t, err.Error(), secret[0])
+	}
+	for i := len(tokenPrefix); i < len(good); i++ {
+		_, err := ParseToken(good[:i])
+		require.ErrorContains(t, err, "cut off or damaged")
+		_, err = ParseToken(good[:i] + string(good[i]^1) + good[i+1:])
+		require.Error(t, err)
+	}
+}
