@@ -269,8 +269,15 @@ func (r runner) setMaintenance(ctx context.Context) error {
 	})
 }
 
-// recordMove carries out -moved: it reports that the data directory of a node is on another machine now.
+// recordMove carries out -moved: it reports that the data directory of a node is on another machine now. With
+// -primary-is-stopped, the node has a new data directory there.
 func (r runner) recordMove(ctx context.Context) error {
+	if r.args.order.PrimaryIsStopped {
+		send := func(c *admin.Client, ctx context.Context) (wire.Moved, error) {
+			return c.AdmitNewcomer(ctx, r.args.operand)
+		}
+		return printAction(send, show.Admitted)(r, ctx)
+	}
 	return sendOrder(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/moved", nil, func(m wire.Moved) string {
 		return fmt.Sprintf("the in-sync copy of %s is now at %s, and no longer at %s", m.Node, m.Address, m.From)
 	})

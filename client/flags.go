@@ -145,7 +145,7 @@ var actions = []*action{
 		name: "maintenance", operand: "NAME=on|off", options: "force",
 		check: checkMaintenance, run: runner.setMaintenance,
 	},
-	{name: "moved", operand: "NAME", check: needsNode, run: runner.recordMove},
+	{name: "moved", operand: "NAME", options: "primary-is-stopped", check: needsNode, run: runner.recordMove},
 	{name: "remove", operand: "NAME", check: needsNode, run: runner.removeNode},
 	{
 		name: "adopt", operand: "NAME", options: "force reason",

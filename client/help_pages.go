@@ -342,6 +342,9 @@ Meanwhile the node's copy is not needed.`,
 			text: `
 The node's current machine counts from then on. First make sure that no other
 machine has that directory.`,
+			options: `
+  -primary-is-stopped  the old N is lost and stays off: admit the empty N that
+                       waits`,
 			examples: `
   client moved app2`,
 		},

@@ -120,7 +120,7 @@ func (r *restore) restoreLost(ctx context.Context) error {
 	return fmt.Errorf("%w. The restore is not finished: repeat the command", err)
 }
 
-// orderOverride orders the override of a lost map. With check, it only asks whether any of the maps would be refused.
+// orderOverride orders the override of a lost map. With check, it overrides none: see [wire.OverrideLost].
 func (r *restore) orderOverride(ctx context.Context, check bool, names ...string) error {
 	order := wire.OverrideLost{
 		Check: check, Reason: r.Force.Reason, PrimaryIsStopped: r.Force.PrimaryIsStopped, Discard: r.Force.Discard,

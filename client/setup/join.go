@@ -353,7 +353,7 @@ func (j *joinSession) look(ctx context.Context) (progress, wire.Cluster) {
 func (j *joinSession) admit(ctx context.Context) {
 	c := j.client(j.plan.monitors...)
 	defer c.Close()
-	_, _ = admin.Order[wire.Moved](ctx, c, http.MethodPost, j.nodePath()+"/moved?primary_is_stopped=true", nil)
+	_, _ = c.AdmitNewcomer(ctx, j.plan.name)
 }
 
 func (j *joinSession) nodePath() string { return "/v1/nodes/" + url.PathEscape(j.plan.name) }

@@ -50,7 +50,7 @@ func (w *world) startMonitor(number int) {
 	w.starts++
 	cfg := failover.DefaultConfig()
 	cfg.Stamp, cfg.StampInterval = strconv.Itoa(w.starts), stampEvery
-	cfg.LevelDelay = simLevelDelay
+	cfg.LevelDelay, cfg.OverrideDelay = simLevelDelay, simNameDelay
 	m := &monitorProcess{
 		w: w, number: number, name: "m" + string(rune('1'+number)), known: w.reg,
 		core:  failover.New(cfg, w.reg, w.now),
@@ -130,6 +130,7 @@ func (m *monitorProcess) carryOut() {
 		case failover.EffectProbe:
 			m.probe(e)
 		case failover.EffectPropose:
+			m.checkDisplaced(e.Command.Register)
 			m.propose(m.asItsVersion(e.Command))
 		case failover.EffectRaiseLevel:
 			m.raiseLevel(e.FeatureLevel)

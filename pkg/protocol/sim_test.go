@@ -128,6 +128,7 @@ func (w *world) play() {
 	w.every(300*time.Millisecond, func() bool {
 		w.confirmMoves()
 		w.startAgain()
+		w.admitNewcomers()
 		return true
 	})
 	w.startHop(w.seed)

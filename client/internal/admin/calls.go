@@ -125,6 +125,13 @@ func (c *Client) Witnesses(ctx context.Context) (wire.Witnesses, error) {
 	return read[wire.Witnesses](ctx, c, wire.PathAdopt)
 }
 
+// AdmitNewcomer states that the old process of a node is stopped for good. The monitors then register the process that
+// waits for its name with another data directory. They refuse if none waits, or if the old process is not down.
+func (c *Client) AdmitNewcomer(ctx context.Context, node string) (wire.Moved, error) {
+	path := "/v1/nodes/" + url.PathEscape(node) + "/moved?primary_is_stopped=true"
+	return Order[wire.Moved](ctx, c, http.MethodPost, path, nil)
+}
+
 // Order sends an order with message as its JSON body, and decodes the answer. A nil message gives no body. The caller
 // must have escaped the path. [Client.Do] describes the errors.
 func Order[T any](ctx context.Context, c *Client, method, path string, message any) (answer T, err error) {

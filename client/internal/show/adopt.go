@@ -35,6 +35,13 @@ func Adopted(w io.Writer, a wire.Adopted) error {
 	return err
 }
 
+// Admitted prints the result of -moved -primary-is-stopped.
+func Admitted(w io.Writer, m wire.Moved) error {
+	_, err := fmt.Fprintf(w, "%s is now the new data directory at %s, and no longer the old one at %s; "+
+		"client -status shows whether a map needs a forced failover or a restore\n", m.Node, m.Address, m.From)
+	return err
+}
+
 // Witnesses prints the last report of every node.
 func Witnesses(w io.Writer, heard []wire.Witness) error {
 	t := newTable(w, "HEARD", "STATE", "MAP", "EPOCH", "VERSION", "POSITION", "SERVING",

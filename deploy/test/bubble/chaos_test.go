@@ -81,6 +81,7 @@ func forSeeds(t *testing.T, first int, try func(t *testing.T, seed uint64, o clu
 			o := all[seed%uint64(len(all))]
 			o.copying = seed%3 == 0
 			o.settings = func(s *protocol.Settings) { s.ReplaceAfter = chaosReplaceAfter }
+			o.monitor = shortNameDelay
 			try(t, seed, o)
 		})
 	}

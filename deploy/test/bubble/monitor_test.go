@@ -170,7 +170,7 @@ func TestWallClockAnHourOff(t *testing.T) {
 // the records before it can be registered.
 func TestEmptyNodeMeetsAStartingMonitor(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	inBubble(t, clusterOptions{nodes: 2, monitor: shortNameDelay}, func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(primary)
 		c.waitInSync(standby)

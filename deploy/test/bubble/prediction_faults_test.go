@@ -148,6 +148,7 @@ func predictedFaults() []predictedFault {
 		quick("priority 0", atPrimary|atStandby, whileDown((*cluster).neverPromote)),
 		quick("failover paused", once, func(c *cluster, _ string) { c.pauseFailover(true) }),
 		quick("order too late", once, (*cluster).pauseTooLate),
+		named("name taken during a freeze", atNodes|atSpare, (*cluster).takeNameDuringFreeze, quickSettleDelay, "another name"),
 	}
 }
 

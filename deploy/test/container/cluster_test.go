@@ -61,7 +61,8 @@ func (c *composed) is(name, path string) bool {
 
 func (c *composed) await(what string, done func() bool) {
 	c.t.Helper()
-	require.Eventually(c.t, done, time.Minute, 100*time.Millisecond, what)
+	// A node that was cut off keeps its name for a minute.
+	require.Eventually(c.t, done, 2*time.Minute, 100*time.Millisecond, what)
 }
 
 // primary waits until all three processes work, and returns the name of the primary.

@@ -63,6 +63,9 @@ func TestAStandbyThatRestartsEmptyIsNeverPromoted(t *testing.T) {
 	f.kill("m1", primary, standby) // the monitor first, so that it promotes nobody meanwhile
 	f.wipe(standby)
 	f.start("m1", standby)
+	f.await("the empty "+standby+" is admitted", func() bool {
+		return f.client("-moved", standby, "-primary-is-stopped").code == 0
+	})
 	f.awaitRefused(primary + " is down")
 	f.staysRefused()
 	require.Zero(t, f.status(standby).Position.Seq)

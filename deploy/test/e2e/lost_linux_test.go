@@ -245,9 +245,12 @@ func (r *recovery) startNodes(names ...string) {
 		r.await("the status shows "+name, func() bool {
 			own, err := r.Heartbeat(r.t.Context(), name)
 			view, _ := r.View(r.t.Context())
-			return err == nil && slices.ContainsFunc(view.Nodes, func(n wire.NodeView) bool {
-				return n.UUID == own.UUID && n.Boot == own.Boot && n.Heartbeats > 0
+			waits := slices.ContainsFunc(view.Refused, func(n wire.Witness) bool {
+				return n.UUID == own.UUID && strings.Contains(n.Why, "last copy in sync")
 			})
+			return err == nil && (waits || slices.ContainsFunc(view.Nodes, func(n wire.NodeView) bool {
+				return n.UUID == own.UUID && n.Boot == own.Boot && n.Heartbeats > 0
+			}))
 		})
 	}
 }

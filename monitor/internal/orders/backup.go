@@ -91,15 +91,15 @@ func overrideLost(ctx context.Context, o *order, msg wire.OverrideLost) (any, er
 			"the order names %d maps: name one, or with check at most %d", len(msg.Maps), protocol.MaxMaps)
 	}
 	change := failover.Order{Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
-	if msg.Check {
-		var refusal error
-		err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
-			refusal = m.CheckOverrideLost(msg.Maps, change, msg.PrimaryIsStopped, now)
-		})
-		return struct{}{}, cmp.Or(err, refusal)
+	// A check admits the newcomers too, because the restore needs a node for its progress map before the first override.
+	err := o.admitNewcomers(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
+		return m.AdmitForRestore(msg.Maps, change, msg.PrimaryIsStopped, now)
+	})
+	if err != nil || msg.Check {
+		return struct{}{}, err
 	}
 	change.Map = msg.Maps[0]
-	_, err := o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
+	_, err = o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
 		return m.OverrideLost(change, msg.PrimaryIsStopped, now)
 	})
 	if err == nil {

@@ -36,6 +36,16 @@ func failOver(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) 
 	case !msg.Force:
 		return o.changePrimary(ctx, msg, (*failover.Monitor).FailOver)
 	}
+	err := o.admitNewcomers(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
+		change, err := o.changeOf(msg)
+		if err != nil {
+			return nil, err
+		}
+		return m.AdmitForOverride(change, msg.PrimaryIsStopped, now)
+	})
+	if err != nil {
+		return nil, err
+	}
 	var loss string
 	override := func(m *failover.Monitor, change failover.Order, now time.Time) (number uint64, err error) {
 		number, loss, err = m.Override(change, msg.PrimaryIsStopped, now)
@@ -46,16 +56,21 @@ func failOver(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) 
 	return changed, err
 }
 
+// changeOf returns the order as the rules take it, or an error if its map is unknown.
+func (o *order) changeOf(msg wire.ChangeOrder) (failover.Order, error) {
+	cfg, err := o.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
+	return failover.Order{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}, err
+}
+
 // changePrimary gives the order to the rules by calling begin, and waits until they have carried it out.
 func (o *order) changePrimary(
 	ctx context.Context, msg wire.ChangeOrder, begin func(*failover.Monitor, failover.Order, time.Time) (uint64, error),
 ) (wire.PrimaryChanged, error) {
 	f, err := o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
-		cfg, err := o.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
+		change, err := o.changeOf(msg)
 		if err != nil {
 			return 0, err
 		}
-		change := failover.Order{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
 		return begin(m, change, now)
 	})
 	if err != nil {

@@ -1,6 +1,7 @@
 package orders
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -60,6 +61,9 @@ func checkMinCopies(reg registry.Registry, node string) error {
 // recordMove records that a node's data directory was moved to the node's current address. The monitor cannot tell
 // a moved directory from a copied one, so an operator must say it (pkg/protocol/DESIGN.md, section 7).
 func recordMove(ctx context.Context, o *order) (any, error) {
+	if o.queryFlag("primary_is_stopped") {
+		return admitNewcomer(ctx, o)
+	}
 	out := wire.Moved{Node: o.name}
 	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		move, err := m.ConfirmMove(o.name, o.operator, now)
@@ -79,6 +83,39 @@ func recordMove(ctx context.Context, o *order) (any, error) {
 		return registry.Command{Move: move}, nil
 	})
 	return out, err
+}
+
+// admitNewcomer registers the process that waits for a node's name with another data directory. The operator has
+// stated that the old process is stopped.
+func admitNewcomer(ctx context.Context, o *order) (any, error) {
+	out := wire.Moved{Node: o.name}
+	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		register, err := m.AdmitNewcomer(o.name, now)
+		if err == nil {
+			out.From, out.Address = o.Store.State().Nodes[o.name].Address, register.Node.Address
+		}
+		return registry.Command{Register: register}, err
+	})
+	return out, err
+}
+
+// admitNewcomers registers the processes that wait for the names of a map's lost nodes, before an override of that map.
+// admit runs as an event of the rules, and returns their registrations or the refusal of the override.
+func (o *order) admitNewcomers(
+	ctx context.Context, admit func(m *failover.Monitor, now time.Time) ([]*registry.Register, error),
+) error {
+	var commands []*registry.Register
+	var refusal error
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { commands, refusal = admit(m, now) })
+	if err != nil || refusal != nil {
+		return cmp.Or(err, refusal)
+	}
+	for _, register := range commands {
+		if _, err := o.apply(ctx, registry.Command{Register: register}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // removeNode removes a node from the cluster. The rules replace it in its maps by a spare, if there is

@@ -156,7 +156,8 @@ var table = []definition{
 	},
 	{
 		"POST", "/v1/nodes/{name}/moved", atLeader, recordMove,
-		"record that a node's data directory was moved to its current address",
+		"record that a node's data directory was moved to its current address; " +
+			"?primary_is_stopped=true: admit a new directory in place of the old one",
 	},
 	{"DELETE", "/v1/nodes/{name}", atLeader, removeNode, "remove a node from the cluster; a spare takes its place"},
 	{"POST", "/v1/nodes/{name}/kill", anywhere, kill, "end a node's process at once, as a crash would"},

@@ -42,6 +42,9 @@ func (f *facts) longerCopies(end protocol.Position, discard []string) (longer []
 		if c := w.claim; c != nil && f.now.Sub(c.heardAt) <= protocol.FollowerSilence {
 			longer = append(longer, c.report)
 		}
+		for _, newcomer := range w.newcomers(f.now) {
+			longer = append(longer, newcomer.report)
+		}
 	}
 	longer = slices.DeleteFunc(longer, func(r protocol.NodeReport) bool {
 		return r.Map(f.id).Position.Compare(end) <= 0 || slices.Contains(discard, r.Name)

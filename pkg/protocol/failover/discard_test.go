@@ -60,18 +60,28 @@ func TestOverridePastANodeThatIsDown(t *testing.T) {
 func TestOverridePastAnUnregisteredProcessThatHasMore(t *testing.T) {
 	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
 	old := *f.nodes["A"]
-	f.returns("A", of("A2", 1))
+	f.returnsEmpty("A", of("A2", 1))
 	f.passes(2 * time.Second)
 	toC := Order{To: "C", Reason: "burnt"}
 	_, _, err := f.m.Override(toC, false, f.now)
 	require.ErrorContains(t, err, "A (a replaced data directory) may still run on another machine")
 
 	old.Boot, old.Address = boot(2), "elsewhere:1"
-	_ = f.m.Heard(old, f.now) // It is refused, at the latest after a probe.
+	require.Error(t, f.m.Heard(old, f.now))
 	f.carryOut()
 	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 runs")
 	f.passes(protocol.FollowerSilence + 10*ms)
 	f.overrides(toC, true)
+}
+
+// The primary's own data directory starts elsewhere, and is not registered yet.
+func TestOverridePastAClaimThatHasMore(t *testing.T) {
+	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
+	moved := *f.nodes["A"]
+	moved.Boot, moved.Address = boot(2), "elsewhere:1"
+	require.NoError(t, f.m.Heard(moved, f.now))
+	refusal := f.refusesOverride(Order{To: "C", Reason: "burnt"}, problem.WouldLoseData)
+	require.Contains(t, refusal, "the unregistered A at elsewhere:1 runs")
 }
 
 func TestOverrideWaitsUntilAFollowerIsHeardOrDown(t *testing.T) {

@@ -121,9 +121,10 @@ func (m *Monitor) WithoutLostMembers(id protocol.MapID, now time.Time) *registry
 }
 
 // restoreTarget returns the node that becomes the primary of a lost map, or nil. It must have no record of the map:
-// a node keeps clients away until the restore only if its copy has no keys.
+// a node keeps clients away until the restore only if its copy has no keys. A stand-in is the last choice, and
+// must be registered before the override: see [Monitor.AdmitForRestore].
 func (f *facts) restoreTarget() *watchedNode {
-	nodes := slices.DeleteFunc(f.availableNodes(), func(w *watchedNode) bool {
+	nodes := slices.DeleteFunc(append(f.availableNodes(), f.standIns()...), func(w *watchedNode) bool {
 		hasRecords := w.report.Map(f.id).Position.Seq > 0
 		return hasRecords || cmp.Or(f.whyNotUsable(w.entry.UUID, w), w.whyLastChoice(f.config)) != ""
 	})
@@ -132,6 +133,7 @@ func (f *facts) restoreTarget() *watchedNode {
 	}
 	penalties := func(w *watchedNode) []int {
 		return []int{
+			oneIf(w.isStandIn()),
 			oneIf(!f.config.IsMember(w.entry.UUID)),
 			-w.entry.Priority,
 			f.m.load[w.entry.UUID].Primaries,

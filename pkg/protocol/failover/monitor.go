@@ -5,6 +5,7 @@
 //
 //   - monitor.go: how an event becomes effects.
 //   - node.go: heartbeats, and which process is registered under a node's name.
+//   - newcomer.go: when another data directory may take a node's name.
 //   - suspicion.go: when a silent node counts as down.
 //   - facts.go: whether the primary of a map must be replaced.
 //   - removal.go: when the removal of a standby waits, because the primary may be at fault.
@@ -56,7 +57,7 @@ type Config struct {
 	// to MaxSwitchoverDelay.
 	SwitchoverDelay, MaxSwitchoverDelay time.Duration
 	// OverrideDelay is how long the old primary must have been silent before an override is accepted without
-	// -primary-is-stopped.
+	// -primary-is-stopped. A node must have been silent for as long before another data directory takes its name.
 	OverrideDelay time.Duration
 	// LeadTransferInterval is the least time between two transfers of the leadership to a monitor that hears the primary.
 	LeadTransferInterval time.Duration

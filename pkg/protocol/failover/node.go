@@ -25,6 +25,7 @@ type watchedNode struct {
 	heardAt       time.Time
 	lastHeartbeat time.Time // like heardAt, but answers to probes do not count
 	disconnected  bool      // its heartbeat connection has closed, and no heartbeat has come since
+	hasExited     bool      // like disconnected, but only if the connection closed before the node was down
 
 	claim         *claim             // another process that reports under this name, or nil
 	proposedEntry registry.NodeEntry // the entry that was last proposed, at proposedAt
@@ -66,7 +67,7 @@ func (m *Monitor) Heard(report protocol.NodeReport, now time.Time) error {
 		if !now.Before(w.cutOffAt()) {
 			m.tickDue = true // The node counted as cut off from this monitor, and no longer does.
 		}
-		w.lastHeartbeat, w.disconnected = now, false
+		w.lastHeartbeat, w.disconnected, w.hasExited = now, false, false
 	}
 	return m.handleReport(report, now)
 }
@@ -235,7 +236,7 @@ func (w *watchedNode) setEntry(entry registry.NodeEntry) {
 	}
 	w.report, w.heardAt, w.silentSince = protocol.NodeReport{}, time.Time{}, time.Time{}
 	w.clearFailure()
-	w.reach = reachChecks{}
+	w.reach, w.hasExited = reachChecks{}, false
 	if c := w.claim; c != nil && w.matches(c.report) {
 		w.report = c.report
 		w.heardAt, w.lastHeartbeat, w.silentSince = c.heardAt, c.heardAt, c.heardAt
@@ -379,7 +380,8 @@ const claimTimeout = time.Second
 //  2. The new process answers at the address that it reports.
 //
 // If the old address is silent, the old process may be alive behind a broken network. A claim with the same data
-// directory then needs an operator: see [Monitor.ConfirmMove], and ../DESIGN.md, section 7.
+// directory then needs an operator: see [Monitor.ConfirmMove], and ../DESIGN.md, section 7. A process with another
+// data directory becomes a claim only after the wait that newcomer.go describes.
 type claim struct {
 	report  protocol.NodeReport
 	heardAt time.Time
@@ -405,6 +407,9 @@ func (w *watchedNode) handleClaim(report protocol.NodeReport, now time.Time) err
 	if w.isRegistered() && w.entry.HasReplaced(report.UUID, report.Boot) {
 		return w.entry.RefuseReplaced(report.Boot)
 	}
+	if err := w.holdNewcomer(report, now); err != nil {
+		return err
+	}
 	if w.claim == nil || !w.claim.matches(report) {
 		w.claim = &claim{}
 	}
@@ -419,20 +424,11 @@ func (w *watchedNode) handleClaim(report protocol.NodeReport, now time.Time) err
 // advanceClaim takes the claim's next step: it refuses it, sends a probe, or proposes its entry.
 func (w *watchedNode) advanceClaim(now time.Time) error {
 	c := w.claim
-	if err := w.m.reg.RefuseRemoved(w.name, c.report.UUID); err != nil {
+	if err := w.checkUsable(c.report); err != nil {
 		return err
-	}
-	if err := c.report.Program.CheckLevel(w.name, w.m.UsedLevel()); err != nil {
-		return err
-	}
-	directory := registry.Register{
-		Node:    registry.NodeEntry{UUID: c.report.UUID},
-		Empty:   c.report.IsEmpty(),
-		Cluster: c.report.Cluster,
-		Journal: c.report.JournalEpoch(),
 	}
 	switch {
-	case !w.m.reg.AcceptsJournals(directory):
+	case !w.acceptsJournals(c.report):
 		err := unknownJournalError(w.name)
 		if c.report.Cluster == "" {
 			return err // It belongs to no cluster, so no adoption needs to know of it.
@@ -441,14 +437,12 @@ func (w *watchedNode) advanceClaim(now time.Time) error {
 	case !w.isRegistered() || c.confirmed:
 		w.proposeEntry(c.report, now)
 	case c.oldGone || (w.down && c.report.UUID != w.entry.UUID):
-		// With another directory, the claim cannot pass for a replica in sync. Then it is enough that the old
-		// process is down.
+		// With another directory, the claim cannot pass for a replica in sync. Then the wait in holdNewcomer is enough.
 		if w.mayProbeClaim(now) {
 			w.probeClaim(now)
 		}
 	case !c.oldAliveAt.IsZero() && now.Sub(c.oldAliveAt) < claimTimeout:
-		return problem.Errorf(problem.DuplicateNode,
-			"another process named %s is running at %s: stop it, or give this one another name", w.name, w.entry.Address)
+		return w.runningError()
 	case w.mayProbeClaim(now):
 		c.probe = w.probe(w.entry.Address)
 		c.probedAt, c.probedNew = now, false
@@ -460,6 +454,27 @@ func (w *watchedNode) advanceClaim(now time.Time) error {
 				"machine has it any more, confirm that with client -moved %s", w.name, w.entry.Address, w.name)
 	}
 	return nil
+}
+
+// checkUsable refuses a process whose data directory was removed, or whose program is too old.
+func (w *watchedNode) checkUsable(report protocol.NodeReport) error {
+	return cmp.Or(w.m.reg.RefuseRemoved(w.name, report.UUID), report.Program.CheckLevel(w.name, w.m.UsedLevel()))
+}
+
+// acceptsJournals reports whether the registry would accept the journals of a process.
+func (w *watchedNode) acceptsJournals(report protocol.NodeReport) bool {
+	return w.m.reg.AcceptsJournals(registry.Register{
+		Node:    registry.NodeEntry{UUID: report.UUID},
+		Empty:   report.IsEmpty(),
+		Cluster: report.Cluster,
+		Journal: report.JournalEpoch(),
+	})
+}
+
+// runningError returns the refusal of a second process under the name of one that runs.
+func (w *watchedNode) runningError() error {
+	return problem.Errorf(problem.DuplicateNode,
+		"another process named %s is running at %s: stop it, or give this one another name", w.name, w.entry.Address)
 }
 
 // mayProbeClaim reports whether the claim's last probe has ended or is overdue.
@@ -479,6 +494,7 @@ func (w *watchedNode) claimProbeDone(outcome ProbeOutcome, answer protocol.NodeR
 	c := w.claim
 	c.probe, c.oldSilent = 0, false
 	switch {
+	case w.whyNameIsKept(c.report, now) != "": // The old directory has returned since the probe was sent.
 	case outcome == ProbeAnswered && c.matches(answer):
 		c.confirmed = true
 		w.proposeEntry(c.report, now)

@@ -43,7 +43,8 @@ func TestNewcomerBesideALivingProcessIsADuplicate(t *testing.T) {
 			if as.UUID != "B" {
 				newcomer.Maps = nil
 			}
-			require.NoError(t, f.m.Heard(newcomer, f.now), "not judged yet")
+			isCopy := as.UUID == "B" // Another directory is refused without a probe.
+			require.Equal(t, isCopy, f.m.Heard(newcomer, f.now) == nil, "not judged yet")
 			f.carryOut() // the old one answers
 			err := f.m.Heard(newcomer, f.now.Add(10*ms))
 			require.Error(t, err)
@@ -54,9 +55,9 @@ func TestNewcomerBesideALivingProcessIsADuplicate(t *testing.T) {
 			require.False(t, f.down("B"))
 			f.probed = nil
 			f.passes(600 * ms)
-			require.NoError(t, f.m.Heard(newcomer, f.now), "it is probed again after a second")
+			require.Equal(t, isCopy, f.m.Heard(newcomer, f.now) == nil, "it is probed again after a second")
 			f.carryOut()
-			require.Len(t, f.probed, 1)
+			require.Len(t, f.probed, oneIf(isCopy))
 		})
 	}
 }
@@ -81,9 +82,9 @@ func TestSilenceProvesNothingForANewcomer(t *testing.T) {
 }
 
 func TestEmptyDirectoryOfADownNodeIsTaken(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := withNameDelay(t, "A")
 	f.silent["B"] = true
-	f.passes(600 * ms)
+	f.passes(nameDelay)
 	require.True(t, f.down("B"))
 	newcomer := protocol.NodeReport{Cluster: "c-1", Name: "B", UUID: "B2", Boot: boot(1), Address: "elsewhere:1", Priority: 50}
 	f.nodes["B"] = &newcomer
@@ -92,7 +93,7 @@ func TestEmptyDirectoryOfADownNodeIsTaken(t *testing.T) {
 	require.Equal(t, "elsewhere:1", f.m.effects[len(f.m.effects)-1].Address, "it answers for itself")
 	f.carryOut()
 	require.Equal(t, protocol.UUID("B2"), f.reg.Nodes["B"].UUID)
-	require.Equal(t, []protocol.UUID{"A", "B"}, f.reg.Maps[0].InSync)
+	require.Equal(t, []protocol.UUID{"A"}, f.reg.Maps[0].InSync)
 }
 
 // B is frozen when a delayed heartbeat arrives from an empty directory that B had
@@ -103,9 +104,9 @@ func TestLateWordOfAnUnregisteredDirectoryLocksNobodyOut(t *testing.T) {
 		"connection refused": func(f *fixture) { f.refusing["B"] = true },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := withNameDelay(t, "A")
 			gone(f)
-			f.passes(600 * ms)
+			f.passes(nameDelay)
 			require.True(t, f.down("B"))
 			late := protocol.NodeReport{Cluster: "c-1", Name: "B", UUID: "B0", Boot: boot(1), Address: "B:1", Priority: 50}
 			require.NoError(t, f.m.Heard(late, f.now))
@@ -162,32 +163,30 @@ func TestStrangerAtTheAddressDoesNotKeepADeadNodeAlive(t *testing.T) {
 // A monitor that did not lead found that a new process could take over the name of a
 // silent node. When the node is heard again, that is outdated.
 func TestAClaimIsAskedAnewOnceTheOldProcessIsHeard(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := withNameDelay(t, "A")
 	f.m.SetLeader(false, f.now)
-	f.silent["A"] = true
-	f.passes(time.Second)
-	require.True(t, f.down("A"))
-	n := protocol.NodeReport{Cluster: f.reg.Cluster, Name: "A", UUID: "A2", Boot: boot(1), Address: "A2:1"}
+	f.silent["B"] = true
+	f.passes(nameDelay)
+	require.True(t, f.down("B"))
+	n := protocol.NodeReport{Cluster: f.reg.Cluster, Name: "B", UUID: "B2", Boot: boot(1), Address: "B2:1"}
 	require.NoError(t, f.m.Heard(n, f.now))
 	asked := f.m.Effects()
 	require.Equal(t, EffectProbe, asked[len(asked)-1].Kind)
-	f.m.ProbeDone("A", asked[len(asked)-1].Probe, ProbeAnswered, n, f.now)
-	delete(f.silent, "A")
+	f.m.ProbeDone("B", asked[len(asked)-1].Probe, ProbeAnswered, n, f.now)
+	delete(f.silent, "B")
 	f.passes(time.Second)
-	require.False(t, f.down("A"))
+	require.False(t, f.down("B"))
 	f.m.SetLeader(true, f.now)
 	f.forget()
-	require.NoError(t, f.m.Heard(n, f.now))
-	f.carryOut()
-	require.Equal(t, []probed{{"A", f.now}}, f.probed, "is the old one there?")
-	require.Empty(t, f.proposed)
 	require.Equal(t, problem.DuplicateNode, problem.CodeOf(f.m.Heard(n, f.now)))
+	f.carryOut()
+	require.Empty(t, f.proposed)
 }
 
 // Two new processes claim a name in turn. The first has died. Its delayed registration
 // must not replace the second one.
 func TestLateRegistrationDoesNotReplaceALivingNode(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Born(t, "A").Reg)
 	f.crashes("B")
 	f.passes(100 * ms)
 	f.forget()

@@ -195,6 +195,11 @@ func (f *facts) checkOverride(o Order, to *watchedNode, stopped bool) error {
 	if why := f.whyOldPrimaryMayAnswer(stopped); why != "" {
 		return problem.Errorf(problem.WouldLoseData, "%s", why)
 	}
+	if to.isStandIn() && !stopped {
+		return problem.Errorf(problem.WouldLoseData,
+			"%s has a new data directory, and the old one may still run on another machine: "+
+				"make sure that it is stopped, and add -primary-is-stopped", to.name)
+	}
 	return nil
 }
 

@@ -48,13 +48,12 @@ func TestRestartedPrimaryIsTheLastChoice(t *testing.T) {
 
 func TestReplacedPrimaryGivesWay(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	f.returns("A", of("A2", 1))
-	f.beats("A")
+	f.isReplaced("A", of("A2", 1))
 	p := f.promotes("B", "primary-replaced")
 	require.Equal(t, []protocol.UUID{"A"}, p.Down, "that directory is gone")
 
 	f = at(t, registrytest.Born(t, "A").Reg)
-	f.returns("A", of("A2", 1))
+	f.returnsEmpty("A", of("A2", 1))
 	f.passes(time.Second)
 	f.refusesBecause("A (a replaced data directory)", "bring the old one back")
 }
@@ -268,7 +267,7 @@ func TestEveryRuleIsReached(t *testing.T) {
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.crashes("A"); f.passes(100 * ms); f.serves("B") })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.silent["A"] = true; f.passes(400 * ms) })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.returns("A", of("A", 2)) })
-	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.returns("A", of("A2", 1)) })
+	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.isReplaced("A", of("A2", 1)) })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.damages("A") })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 60_000 })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["A"].Maps[0].BusyMS = 60_000 })

@@ -75,6 +75,7 @@ func (m *Monitor) ConnClosed(name string, boot protocol.Boot, now time.Time) {
 	if w.heardAt.IsZero() || w.down {
 		return
 	}
+	w.hasExited = true
 	if w.suspicion == nil {
 		w.suspicion = &suspicion{since: now, interval: m.cfg.FastProbeInterval, nextProbe: now, connClosed: true}
 	} else {
@@ -107,8 +108,8 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 	}
 	if outcome == ProbeAnswered {
 		// An answer of the registered boot ends the suspicion here. That of another boot is a claim, and counts as a
-		// failed probe below.
-		if err := m.HeardAnswer(answer, number, now); err != nil {
+		// failed probe below. A newcomer that waits answers each poll, and is logged once among the refused nodes.
+		if err := m.HeardAnswer(answer, number, now); err != nil && !w.isNewcomer(answer) {
 			m.log(LogWarn, name, "probe answered by another process", err.Error())
 		}
 	}

@@ -105,7 +105,8 @@ type Killed struct {
 	Node string `json:"node"`
 }
 
-// Moved answers POST /v1/nodes/{name}/moved at a monitor: the in-sync copy is now at Address.
+// Moved answers POST /v1/nodes/{name}/moved at a monitor: the in-sync copy is now at Address. With
+// ?primary_is_stopped=true, the new data directory at Address has replaced the one at From.
 type Moved struct {
 	Node    string `json:"node"`
 	From    string `json:"from"`
@@ -217,7 +218,8 @@ type RestoreState struct {
 // OverrideLost gives lost maps a primary, so that they can be restored. All their writes are given up.
 type OverrideLost struct {
 	Maps []protocol.MapID `json:"maps"` // exactly one, unless Check is set
-	// Check asks only whether the order would be refused for any of the maps.
+	// Check asks whether the order would be refused for any of the maps, and overrides none. If it would not,
+	// PrimaryIsStopped still admits the empty nodes that wait for the names of lost ones.
 	Check bool `json:"check,omitempty"`
 	// These are the fields of a forced [ChangeOrder].
 	Reason           string   `json:"reason"`

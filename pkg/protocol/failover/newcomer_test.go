@@ -1,0 +1,225 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+// nameDelay replaces the minute of OverrideDelay.
+const nameDelay = 5 * time.Second
+
+// withNameDelay returns a monitor with the nodes A, B and C, of which the given ones are in sync.
+func withNameDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
+	t.Helper()
+	f := at(t, registrytest.Born(t, inSync...).Reg)
+	f.m.cfg.OverrideDelay = nameDelay
+	return f
+}
+
+// newcomerRuns lets time pass while an empty directory reports under a node's name, and answers at its address. It
+// returns the last refusal.
+func (f *fixture) newcomerRuns(name, address string, d time.Duration) (err error) {
+	f.t.Helper()
+	f.elsewhere = &protocol.NodeReport{Name: name, UUID: protocol.UUID(name + "2"), Boot: boot(1), Address: address, Priority: 50}
+	for range d / (100 * ms) {
+		f.passes(100 * ms)
+		err = f.m.Heard(*f.elsewhere, f.now)
+		f.carryOut()
+	}
+	return err
+}
+
+// admits gives the operator's statement that the old process of a node is stopped.
+func (f *fixture) admits(name string) {
+	f.t.Helper()
+	c, err := f.m.AdmitNewcomer(name, f.now)
+	require.NoError(f.t, err)
+	require.NoError(f.t, f.applies(registry.Command{Register: c}))
+	f.carryOut()
+}
+
+// returnsEmpty crashes a node, starts it with another directory, and has an operator admit that.
+func (f *fixture) returnsEmpty(name string, as protocol.ReplicaBoot) {
+	f.t.Helper()
+	f.crashes(name)
+	f.passes(100 * ms)
+	f.returns(name, as)
+	f.beats(name)
+	f.admits(name)
+}
+
+// isReplaced registers another directory for a node before a failover, as a leader of 0.1.0 does.
+func (f *fixture) isReplaced(name string, as protocol.ReplicaBoot) {
+	f.t.Helper()
+	f.returns(name, as)
+	require.NoError(f.t, f.applies(registry.Command{Register: f.m.nodes[name].registration(*f.nodes[name])}))
+	f.carryOut()
+}
+
+func (f *fixture) hasDirectory(name string, u protocol.UUID) {
+	f.t.Helper()
+	require.Equal(f.t, u, f.reg.Nodes[name].UUID)
+}
+
+func TestANewcomerNeverDisplacesTheLastCopyByItself(t *testing.T) {
+	for _, address := range []string{"A:1", "elsewhere:1"} {
+		f := withNameDelay(t, "A")
+		f.crashes("A")
+		require.ErrorContains(t, f.newcomerRuns("A", address, 2*nameDelay), "client -moved A -primary-is-stopped")
+		f.hasDirectory("A", "A")
+		require.Len(t, f.logged("node refused"), 1)
+		require.Empty(t, f.logged("probe answered by another process"))
+		f.admits("A")
+		f.hasDirectory("A", "A2")
+		require.Equal(t, []protocol.UUID{"A"}, f.reg.Maps[0].InSync)
+	}
+}
+
+// Both report in turn, and each probe takes longer than that.
+func TestANewcomerDoesNotKeepTheOldDirectoryFromRestarting(t *testing.T) {
+	f := withNameDelay(t, "A")
+	f.crashes("A")
+	require.Error(t, f.newcomerRuns("A", "elsewhere:1", time.Second))
+	f.returns("A", of("A", 2))
+	require.NoError(t, f.m.Heard(*f.nodes["A"], f.now))
+	require.ErrorContains(t, f.m.Heard(*f.elsewhere, f.now), "another process named A is running")
+	_, err := f.m.AdmitNewcomer("A", f.now)
+	require.ErrorContains(t, err, "is not down")
+	f.carryOut()
+	require.Equal(t, of("A", 2), f.reg.Maps[0].Primary)
+}
+
+func TestHowLongANewcomerWaits(t *testing.T) {
+	freeze := func(f *fixture) { f.silent["B"] = true }
+	crash := func(f *fixture) { f.crashes("B") }
+	for name, c := range map[string]struct {
+		fault   func(f *fixture)
+		address string
+		waits   bool
+	}{
+		"wiped":                    {crash, "B:1", false},
+		"crashed":                  {crash, "elsewhere:1", true},
+		"frozen":                   {freeze, "elsewhere:1", true},
+		"frozen, with one address": {freeze, "B:1", true},
+		"frozen after a reconnection": {func(f *fixture) {
+			f.m.ConnClosed("B", boot(1), f.now)
+			f.beats("B")
+			freeze(f)
+		}, "B:1", true},
+		"frozen, and the connection times out": {func(f *fixture) {
+			freeze(f)
+			f.passes(time.Second)
+			f.m.ConnClosed("B", boot(1), f.now)
+			f.m.nodes["B"].silentSince = f.now
+		}, "B:1", true},
+		"the monitor restarts": {func(f *fixture) {
+			crash(f)
+			f.passes(nameDelay)
+			f.m = New(f.m.cfg, f.reg, f.now)
+			f.m.SetLeader(true, f.now)
+		}, "B:1", true},
+		"the old directory is heard in another boot": {func(f *fixture) {
+			freeze(f)
+			f.passes(nameDelay)
+			restarted := *f.nodes["B"]
+			restarted.Boot = boot(2)
+			require.NoError(f.t, f.m.Heard(restarted, f.now))
+		}, "elsewhere:1", true},
+		"removed": {func(f *fixture) {
+			require.NoError(f.t, f.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+			freeze(f)
+		}, "elsewhere:1", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := withNameDelay(t, "A")
+			c.fault(f)
+			if c.waits {
+				require.ErrorContains(t, f.newcomerRuns("B", c.address, nameDelay-100*ms), "has been silent for 5 s")
+				f.hasDirectory("B", "B")
+				require.NoError(t, f.newcomerRuns("B", c.address, 100*ms))
+			} else {
+				require.NoError(t, f.newcomerRuns("B", c.address, time.Second))
+			}
+			f.hasDirectory("B", "B2")
+		})
+	}
+}
+
+func TestANewcomerWaitsWhileTheOldProcessIsSuspected(t *testing.T) {
+	f := withNameDelay(t, "A")
+	f.m.ConnClosed("B", boot(1), f.now)
+	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "B", UUID: "B2", Boot: boot(1), Address: "B:1"}, f.now))
+}
+
+func TestTheTimeOfASuspendedMonitorDoesNotCountForANewcomer(t *testing.T) {
+	f := withNameDelay(t, "A")
+	f.silent["B"] = true
+	require.Error(t, f.newcomerRuns("B", "elsewhere:1", time.Second))
+	f.now = f.now.Add(time.Hour)
+	f.m.Awake(f.now)
+	require.Error(t, f.newcomerRuns("B", "elsewhere:1", time.Second))
+}
+
+func TestTheOldNodeReturnsWhileANewcomerIsProbed(t *testing.T) {
+	f := withNameDelay(t, "A")
+	f.silent["B"] = true
+	require.Error(t, f.newcomerRuns("B", "elsewhere:1", nameDelay-100*ms))
+	f.passes(100 * ms)
+	require.NoError(t, f.m.Heard(*f.elsewhere, f.now))
+	require.NoError(t, f.m.Heard(*f.nodes["B"], f.now))
+	f.carryOut()
+	f.hasDirectory("B", "B")
+}
+
+func TestANewcomerThatIsInSyncReturnsAtOnce(t *testing.T) {
+	f := withNameDelay(t, "A")
+	old := *f.nodes["A"]
+	old.Boot, old.Maps[0].Serving = boot(2), false
+	f.crashes("A")
+	require.Error(t, f.newcomerRuns("A", "elsewhere:1", time.Second))
+	f.admits("A")
+	f.nodes["A"] = f.elsewhere
+	delete(f.refusing, "A")
+	require.ErrorContains(t, f.m.Heard(old, f.now), "another process named A is running")
+	_, _, err := f.m.Override(Order{To: "A", Reason: "lost"}, true, f.now)
+	require.ErrorContains(t, err, "the unregistered A at A:1 runs")
+
+	f.elsewhere = &old
+	f.crashes("A")
+	f.passes(100 * ms)
+	require.NoError(t, f.m.Heard(old, f.now))
+	f.carryOut()
+	require.Equal(t, of("A", 2), f.reg.Maps[0].Primary)
+}
+
+func TestOrdersThatAdmitANewcomer(t *testing.T) {
+	f := withNameDelay(t, "A")
+	f.nodes["B"].Maps, f.nodes["C"].Maps = nil, nil
+	f.crashes("A")
+	_, err := f.m.AdmitNewcomer("A", f.now)
+	require.ErrorContains(t, err, "start the new node first")
+	require.Error(t, f.newcomerRuns("A", "elsewhere:1", nameDelay+time.Second))
+	admitted := func(commands []*registry.Register, err error) int {
+		require.NoError(t, err)
+		return len(commands)
+	}
+	_, err = f.m.AdmitForOverride(Order{To: "A", Reason: "lost"}, false, f.now)
+	require.ErrorContains(t, err, "add -primary-is-stopped")
+	_, err = f.m.AdmitForOverride(Order{To: "A"}, true, f.now)
+	require.ErrorContains(t, err, "needs a reason")
+	require.Equal(t, 0, admitted(f.m.AdmitForOverride(Order{To: "B", Reason: "lost"}, false, f.now)))
+	require.Equal(t, 1, admitted(f.m.AdmitForOverride(Order{To: "B", Reason: "lost"}, true, f.now)))
+	require.Equal(t, 1, admitted(f.m.AdmitForOverride(Order{To: "A", Reason: "lost"}, true, f.now)))
+	require.Equal(t, 0, admitted(f.m.AdmitForRestore([]protocol.MapID{0, 0}, Order{Reason: "lost"}, false, f.now)))
+	require.Equal(t, 1, admitted(f.m.AdmitForRestore([]protocol.MapID{0, 0}, Order{Reason: "lost"}, true, f.now)))
+
+	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "A", UUID: "A3", Boot: boot(1), Address: "third:1"}, f.now))
+	_, err = f.m.AdmitNewcomer("A", f.now)
+	require.ErrorContains(t, err, "two processes named A")
+}
