@@ -17,10 +17,10 @@ func checkCA(args *arguments) error {
 	return nil
 }
 
-// printsSecret reports whether the action prints a secret, a password or a backup to standard output.
+// printsSecret reports whether the action prints a secret, a password, a token or a backup to standard output.
 func (a *arguments) printsSecret() bool {
 	switch a.action.name {
-	case "new-secret", "init", "token":
+	case "new-secret", "init", "token", "page":
 		return true
 	case "backup":
 		return a.operand == "-"

@@ -115,6 +115,7 @@ var actions = []*action{
 	// Status and settings.
 	{name: "status", run: runner.status},
 	{name: "health", failure: problem.ExitUnavailable, run: runner.health},
+	{name: "page", options: "port", check: checkPage, run: runner.page},
 	{name: "explain", run: printAction((*admin.Client).Explain, show.Explain)},
 	{name: "history", run: printAction((*admin.Client).History, show.History)},
 	{name: "events", run: runner.events},
@@ -235,6 +236,7 @@ type arguments struct {
 	right          protocol.Right   // -can
 	certDir        string           // without it, a user gets a password instead of a certificate
 	freezeDuration time.Duration    // -for
+	port           int              // of -page; 0 means a free one
 }
 
 // newFlagSet defines a flag for each action and each option. Options are stored in a when the set is parsed.
@@ -288,6 +290,9 @@ func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
 	fs.StringVar(&a.setup.Listen, "listen", "", "`IP:PORT`")
 	fs.StringVar(&a.setup.VirtualAddress, "virtual-address", "", "`IP`")
 	fs.BoolVar(&a.setup.Follower, "follower", false, "")
+
+	// -page.
+	fs.IntVar(&a.port, "port", 0, "`N`")
 
 	// -lock, which also takes -map and -ttl.
 	fs.BoolVar(&a.lock.NoWait, "no-wait", false, "")

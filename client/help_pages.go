@@ -240,6 +240,19 @@ to be well.`,
   client health -timeout 2s`,
 		},
 		{
+			usage: "page", summary: "show the cluster in a browser, with your login",
+			text: `
+It prints an address on 127.0.0.1 with a random token, and runs until Ctrl-C.
+The browser needs no certificate and no password. The address acts with your
+login, so do not share it. If a monitor fails, the page goes on at another one,
+or at a node. From another machine, reach the port through ssh -L.`,
+			options: `
+  -port N              listen on this port, and not on a free one`,
+			examples: `
+  client page
+  client page -port 8099`,
+		},
+		{
 			usage: "explain", summary: "show what would happen if the primary failed",
 			text: `
 It shows for each node whether it can be promoted now, and why not.`,

@@ -1,6 +1,6 @@
 import { attribute, el, list, text } from "./dom.js";
 import { drop, edit } from "./edit.js";
-import { get } from "./feed.js";
+import { direct, get } from "./feed.js";
 import { Key } from "./key.js";
 import { oneLine, preview } from "./values.js";
 
@@ -106,7 +106,7 @@ export class Data {
     const map = this.#view.maps.find((m) => m.name === this.#asked.map);
     const role = node === map.primary ? "the primary" : map.in_sync.includes(node) ? "a standby" : "which is not in sync and may lack writes";
     text(part("source"), `The copy of ${node}, ${role}, at revision ${revision}.`);
-    const others = this.#view.nodes.filter((n) => n.name !== node && map.in_sync.includes(n.name));
+    const others = this.#view.nodes.filter((n) => direct && n.name !== node && map.in_sync.includes(n.name));
     list(part("others"), others, (n) => n.name, (n) => {
       const link = el("a", {}, `See ${n.name}'s copy`);
       return { node: link, update: ({ address }) => attribute(link, "href", `${location.protocol}//${address}/#${new URLSearchParams(this.#asked)}`) };

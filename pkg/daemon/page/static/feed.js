@@ -61,7 +61,11 @@ export function follow(take) {
 }
 
 // here returns a URL without the name and password that the page's own URL may have: browsers refuse those.
-const here = (path) => location.origin + path;
+// It keeps the page's own path, which has the token of client -page.
+export const here = (path) => location.origin + location.pathname.replace(/\/$/, "") + path;
+
+// direct is false behind client -page. The browser then has no login for the pages of other processes.
+export const direct = location.pathname === "/";
 
 // get reads JSON. The error of a refusal has the server's sentence and code. answered means that nothing was changed.
 export async function get(path, timeout, options) {

@@ -1,5 +1,6 @@
 import { el, text } from "./dom.js";
 import { edit, remove } from "./edit.js";
+import { here } from "./feed.js";
 import { count, duration, keyPath, oneLine, preview } from "./values.js";
 
 const panel = document.getElementById("key");
@@ -63,7 +64,7 @@ export class Key {
   // link downloads a value. The present one may be older than all revisions that the map keeps.
   #link(value, label) {
     try {
-      const href = location.origin + keyPath(this.#map, this.#name) + (value === this.#shown ? "" : `?revision=${value.revision}`);
+      const href = here(keyPath(this.#map, this.#name)) + (value === this.#shown ? "" : `?revision=${value.revision}`);
       return el("a", { href, download: "value", title: `Download the value of revision ${value.revision}` }, label);
     } catch {
       return el("span", {}, value === this.#shown ? "" : label); // this key has no URL

@@ -1,6 +1,6 @@
 import { Data } from "./data.js";
 import { attribute, el, list, text } from "./dom.js";
-import { follow } from "./feed.js";
+import { direct, follow } from "./feed.js";
 import { History } from "./history.js";
 import { Maps } from "./maps.js";
 import { Meter } from "./meter.js";
@@ -59,7 +59,7 @@ function lost(why, answered) {
     text(byId("health"), `This is how it was at ${heard.toLocaleTimeString("en-GB")}`);
     document.title = "(?) Understudy";
   }
-  const others = [...(view?.monitors ?? []), ...(view?.nodes ?? [])].filter((p) => p.address !== location.host);
+  const others = [...(view?.monitors ?? []), ...(view?.nodes ?? [])].filter((p) => direct && p.address !== location.host);
   const links = others.flatMap((p) => [" ", el("a", { href: `${location.protocol}//${p.address}/` }, p.name)]);
   byId("lost-links").replaceChildren(...(links.length ? ["See the same page at:", ...links] : []));
   byId("lost").hidden = false;
