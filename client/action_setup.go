@@ -138,7 +138,7 @@ func addressesFor(act *action, access setup.Access) []string {
 	switch act.name {
 	case "status", "health":
 		return append([]string{access.Node}, access.Monitors...)
-	case "get", "put", "delete", "list", "update", "get-state", "watch", "backup", "lock", "on-role":
+	case "get", "put", "delete", "list", "update", "get-state", "watch", "backup", "lock", "on-role", "page":
 		return append(access.Monitors, access.Node)
 	}
 	return access.Monitors

@@ -77,7 +77,7 @@ func (a *arguments) chooseLoginFile(flags *flag.FlagSet, env func(string) string
 func (a *action) addressesIn(f *secure.LoginFile) []string {
 	switch a.name {
 	case "get", "put", "delete", "list", "update", "get-state", "watch", "lock", "on-role",
-		"backup", "status", "health", "events":
+		"backup", "status", "health", "events", "page":
 		return f.Addresses()
 	}
 	return f.Monitors
