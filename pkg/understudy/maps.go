@@ -26,6 +26,9 @@ func (c *Client) Map(ctx context.Context, name string) (*Client, error) {
 		return c.client(protocol.DefaultMap), nil
 	}
 	id, err := c.findMap(ctx, name)
+	if c.ctx.Err() != nil {
+		return nil, ErrClosed
+	}
 	if err != nil {
 		return nil, c.annotateFor(ctx, protocol.NoMapID, err)
 	}
@@ -38,6 +41,7 @@ func (c *Client) Map(ctx context.Context, name string) (*Client, error) {
 func (c *Client) findMap(ctx context.Context, name string) (protocol.MapID, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.rerouter.Hold())
 	defer cancel()
+	defer context.AfterFunc(c.ctx, cancel)()
 	var last error
 	address := c.views.currentMonitor()
 	for i := 0; ; i++ {

@@ -37,3 +37,19 @@ func TestADroppedMapIsNotKnown(t *testing.T) {
 		require.ErrorIs(t, err, ErrNoMonitor, "there may be a new one")
 	})
 }
+
+func TestCloseEndsTheSearchForAMap(t *testing.T) {
+	play(t, one(), func(t *testing.T, f *fixture) {
+		f.monitors["m1"].creates(7, "orders")
+		_, err := f.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		f.crash("m1")
+		time.AfterFunc(time.Second, f.Close)
+		began := time.Now()
+		_, err = f.Map(t.Context(), "stock")
+		require.ErrorIs(t, err, ErrClosed)
+		require.Equal(t, time.Second, time.Since(began))
+		_, err = f.Map(t.Context(), "orders")
+		require.ErrorIs(t, err, ErrClosed)
+	})
+}
