@@ -75,3 +75,22 @@ func TestMapsThroughANodeThatIsBehind(t *testing.T) {
 		requireEmpty(lib)
 	})
 }
+
+// The nodes still serve all maps, so the empty monitor must not say that one does not exist.
+func TestMapsBesideAMonitorThatHasLostItsRegistry(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		primary := c.allMaps()["orders"].Primary
+		c.loseRegistry()
+		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").code())
+		lib := c.libraryAt(monitorAddress, address(primary))
+		defer lib.Close()
+		orders, err := lib.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		_, err = orders.Put(t.Context(), "k", nil)
+		require.NoError(t, err)
+	})
+}

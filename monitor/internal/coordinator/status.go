@@ -19,6 +19,16 @@ import (
 // would be wrong if the map was created later.
 const clusterUnknown = "this monitor does not know the cluster yet: ask again in a moment"
 
+// missingMapError returns the error for a name that a current registry lacks. A registry that is not in use may
+// replace one that was lost, while the nodes still serve that map. Clients must then ask a node.
+func missingMapError(reg registry.Registry, name string) error {
+	if !reg.InUse() {
+		return problem.Errorf(problem.NoLeader,
+			"no map has had a primary under this monitor: no nodes have joined yet, or its registry was lost")
+	}
+	return protocol.NoMap(name)
+}
+
 // Cluster returns the cluster's status. While this monitor has not applied all earlier commands, the status names
 // no leader, because other monitors have a newer state.
 func (c *Coordinator) Cluster() wire.Cluster {
@@ -53,12 +63,13 @@ func (c *Coordinator) Cluster() wire.Cluster {
 func (c *Coordinator) MapView(name string) (view wire.MapView, err error) {
 	var refusal error
 	err = c.submitFresh(func(now time.Time) {
-		var cfg protocol.MapConfig
-		cfg, refusal = c.reg.MapNamed(name)
-		if refusal == nil {
+		switch cfg, missing := c.reg.MapNamed(name); {
+		case missing == nil:
 			view = c.status(now).mapView(cfg.Map)
-		} else if c.catchingUp || c.reg.Cluster == "" {
+		case c.catchingUp || c.reg.Cluster == "":
 			refusal = problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
+		default:
+			refusal = missingMapError(c.reg, name)
 		}
 	})
 	if err == nil && refusal != nil {
@@ -193,9 +204,10 @@ func (c *Coordinator) MapNamed(name string) (protocol.MapID, error) {
 	if !c.storeIsCurrent() {
 		return 0, problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
 	}
-	cfg, err := c.opts.Store.State().MapNamed(name) // The store may have caught up since the first attempt.
+	reg := c.opts.Store.State() // The store may have caught up since the first attempt.
+	cfg, err := reg.MapNamed(name)
 	if err != nil {
-		return 0, protocol.NoMap(name)
+		return 0, missingMapError(reg, name)
 	}
 	return cfg.Map, cfg.CheckVisible()
 }
