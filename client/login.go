@@ -83,6 +83,16 @@ func (a *action) addressesIn(f *secure.LoginFile) []string {
 	return f.Monitors
 }
 
+// messageOf returns the text of an action's error. The usual advice for addresses that do not answer does not suit a
+// login file, beside which -monitor is refused.
+func (a *arguments) messageOf(err error) string {
+	if a.loginFile == "" {
+		return err.Error()
+	}
+	return strings.Replace(err.Error(), admin.UnreachableAdvice,
+		"does the cluster run? If its addresses have changed, write "+a.loginFile+" again with client -add-user", 1)
+}
+
 // loginWriter writes a login file. The cluster shows a password only once, so all that can fail is tried before the
 // user is changed: the whole file is written under a temporary name, with a made-up password.
 type loginWriter struct {

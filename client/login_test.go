@@ -143,3 +143,17 @@ func TestALoginFileIsWrittenAndRenewed(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, left, 1, "no temporary file is left")
 }
+
+// The option -monitor is refused beside a login file, and an application's machine must not start a monitor.
+func TestTheAdviceForALoginFileWhoseAddressesDoNotAnswer(t *testing.T) {
+	secret, file := filepath.Join(t.TempDir(), "secret"), filepath.Join(t.TempDir(), "shop.login")
+	require.NoError(t, os.WriteFile(secret, []byte(secure.NewLine()), 0o600))
+	login := secure.LoginFile{User: "shop", Monitors: []string{"127.0.0.1:1"}}
+	login.Password, _ = access.NewPassword(login.User)
+	login.Authority = []byte(run(t, "", "-ca", "-secret-file", secret).out)
+	require.NoError(t, os.WriteFile(file, login.Text(), 0o600))
+	got := run(t, "", "-status", "-login", file, "-timeout", "50ms")
+	require.Equal(t, problem.ExitUnavailable, got.code)
+	require.Contains(t, got.errors, "write "+file+" again")
+	require.NotContains(t, got.errors, "-monitor")
+}

@@ -133,7 +133,7 @@ func (p Process) Run(ctx context.Context) int {
 	err = args.action.run(runner{Process: p, args: args, login: login, monitors: monitors}, ctx)
 	// An error without a text only carries an exit code: the result of -health, or of the command of -lock.
 	if err != nil && err.Error() != "" {
-		p.printError(err)
+		p.notify(args.messageOf(err))
 	}
 	return args.action.exitCode(err)
 }

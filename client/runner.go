@@ -86,8 +86,7 @@ func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) 
 		err = fn(c)
 	}
 	if errors.Is(err, understudy.ErrNoMonitor) {
-		return fmt.Errorf("%w: is one running? start one with go run ./deploy/local, "+
-			"or name another with -monitor", err)
+		return fmt.Errorf("%w: %s", err, admin.UnreachableAdvice)
 	}
 	return err
 }

@@ -116,6 +116,9 @@ type Answer struct {
 	Body   []byte
 }
 
+// UnreachableAdvice ends the message that no monitor has answered.
+const UnreachableAdvice = "is one running? start one with go run ./deploy/local, or name another with -monitor"
+
 // UnreachableError is returned if no monitor answered.
 type UnreachableError struct {
 	Monitors []string
@@ -128,7 +131,7 @@ func (u *UnreachableError) Error() string {
 	if _, ok := errors.AsType[secure.Mismatch](u.Cause); ok {
 		return text
 	}
-	return text + ": is one running? start one with go run ./deploy/local, or name another with -monitor"
+	return text + ": " + UnreachableAdvice
 }
 
 // Unwrap returns the last attempt's error.
