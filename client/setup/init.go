@@ -63,9 +63,12 @@ func Init(ctx context.Context, m Machine, o Options, token Token, out io.Writer)
 		s.say("then repeat this command: it rebuilds the registry")
 		return nil
 	}
-	// From here on nothing is undone. The operator needs the new monitor also to force a refused adoption.
 	if i.replaces() && !isUsed(status) {
 		status, err = i.rebuildRegistry(ctx, status)
+	}
+	// After any other error the new monitor stays. The operator needs it also to force a refused adoption.
+	if hasFoundMonitor(err) {
+		return s.changes.undo(ctx, err)
 	}
 	i.sayJoin(status)
 	return err

@@ -279,7 +279,11 @@ func (j *joinSession) move(ctx context.Context) (err error) {
 			return j.changes.undo(ctx, err)
 		}
 	}
-	if err := j.rebuild(ctx, j.leader(), j.lost.cutOff(), j.lost.lostSettings()); err != nil {
+	err = j.rebuild(ctx, j.leader(), j.lost.cutOff(), j.lost.lostSettings())
+	if hasFoundMonitor(err) {
+		return j.changes.undo(ctx, err)
+	}
+	if err != nil {
 		return fmt.Errorf("%w\nBefore you force it, run systemctl restart understudy-node here, "+
 			"so that this node uses its new settings", err)
 	}

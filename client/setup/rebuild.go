@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,8 +31,10 @@ import (
 // to the new monitor unchanged, as a proxy would. The protocol allows for heartbeats that are late. After the adoption
 // the monitor sends the nodes its assignment, which has its address. The nodes never stop.
 //
-// The invariant is that no other monitor answers the nodes: two registries would each choose primaries. So each
-// adoption follows a survey that has asked all nodes that it could find.
+// The invariant is that no other monitor answers the nodes: two registries would each choose primaries. So a
+// survey first asks all nodes that it can find. Those whose heartbeats are passed on are asked again before each order,
+// because the old monitor may only have been frozen or starting. Two commands on different machines do not exclude each
+// other if their orders come at the same moment.
 
 const (
 	// adoptTimeout is how long a refused adoption is ordered again. The monitor may not have heard all nodes yet.
@@ -53,15 +56,23 @@ func (s *session) survey(ctx context.Context, addresses []string, isNew func(wir
 	}
 	named = slices.DeleteFunc(named, func(address string) bool { return slices.Contains(addresses, address) })
 	answers = append(answers, s.ask(ctx, named...)...)
+	return answers, cmp.Or(checkNoMonitor(answers, isNew), ctx.Err())
+}
+
+// checkNoMonitor refuses if an answer is that of a monitor, unless isNew accepts its status.
+func checkNoMonitor(answers []answer, isNew func(wire.Cluster) bool) error {
 	for _, a := range answers {
 		if a.err == nil && a.status.ByNode == "" && !isNew(a.status) {
-			return nil, refuse("the cluster's monitor is not lost: it has answered through %s, and is at %s. "+
+			return refuse("the cluster's monitor is not lost: it has answered through %s, and is at %s. "+
 				"To make this machine a node of that cluster, use understudy join with the token of understudy token. "+
 				"For one of several monitors, see docs/lost.md", a.address, strings.Join(monitorsOf(a.status), ", "))
 		}
 	}
-	return answers, ctx.Err()
+	return nil
 }
+
+// hasFoundMonitor reports whether a rebuild was refused because the old monitor answers. No node has changed then.
+func hasFoundMonitor(err error) bool { return problem.CodeOf(err) == problem.Forbidden }
 
 // cutOff returns the addresses of the nodes that reach no monitor.
 func (s survey) cutOff() (addresses []string) {
@@ -131,6 +142,11 @@ func describeSettings(now protocol.Settings, lost *protocol.Settings) string {
 
 // adopt orders the adoption, and passes heartbeats on meanwhile.
 func (s *session) adopt(ctx context.Context, monitor string, relayed []string) (wire.Adopted, error) {
+	unused, err := s.status(ctx, []string{monitor})
+	if err != nil {
+		return wire.Adopted{}, err
+	}
+	isNew := func(other wire.Cluster) bool { return other.Cluster == unused.Cluster }
 	var relays sync.WaitGroup
 	defer relays.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -143,6 +159,9 @@ func (s *session) adopt(ctx context.Context, monitor string, relayed []string) (
 	order := wire.AdoptOrder{Reason: "the monitor was replaced"}
 	for deadline := time.Now().Add(adoptTimeout); ; {
 		if err := wake.Sleep(ctx, time.Second); err != nil {
+			return wire.Adopted{}, err
+		}
+		if err := checkNoMonitor(s.ask(ctx, relayed...), isNew); err != nil {
 			return wire.Adopted{}, err
 		}
 		adopted, err := admin.Order[wire.Adopted](ctx, c, http.MethodPost, wire.PathAdopt, order)

@@ -1,0 +1,48 @@
+package bubble
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/setup"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// These tests change the cluster while init or join runs.
+
+func (s *setupMachine) controlNode(verb string) {
+	_, err := s.Run(s.site.t.Context(), "systemctl", verb, "understudy-node.service")
+	require.NoError(s.site.t, err)
+}
+
+// onEnable calls do when a command has passed its checks, and is about to start a unit.
+func (s *setupMachine) onEnable(unit string, do func()) {
+	s.fails = func(command string) error {
+		if command == "enable "+unit {
+			do()
+		}
+		return nil
+	}
+}
+
+// The adoption is refused for nodes that have restarted. The old monitor ends that reason when it answers them.
+func TestSetupRebuildsNoRegistryIfTheMonitorReturns(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, _ := s.three(setup.Options{})
+		token, next := two.token(), s.add("next", "10.0.0.4")
+		s.net.Freeze(small.ip)
+		one.controlNode("stop")
+		two.controlNode("restart")
+		one.controlNode("start")
+		time.Sleep(time.Second)
+		next.onEnable("understudy-backup.timer", func() {
+			time.AfterFunc(8*time.Second, func() { s.net.Unfreeze(small.ip) })
+		})
+		next.refuses(next.init, setup.Options{}, token, "the cluster's monitor is not lost")
+		require.Equal(t, []string{"10.0.0.3:8080"}, one.token().Monitors)
+	})
+}
