@@ -343,8 +343,8 @@ func (j *joinSession) look(ctx context.Context) (progress, wire.Cluster) {
 		j.admit(askCtx)
 	}
 	switch {
-	case isRefused && len(j.plan.lost) > 0:
-		return progress{blocked, j.plan.name + " runs, but cannot come in sync: " + explainLost(status, j.plan.lost) +
+	case isRefused && len(j.plan.inSync) > 0:
+		return progress{blocked, j.plan.name + " runs, but cannot come in sync: " + explainLost(status, j.plan.inSync) +
 			"\nUntil then " + self.Reason}, status
 	case !isRefused && j.state.identity.Cluster != "":
 		return progress{copying, j.plan.name + " is starting"}, status // It may have a long journal to read.

@@ -198,10 +198,10 @@ type nodePlan struct {
 
 	// moves means that the node has the data of a cluster whose monitor was lost, and the token's monitor is new.
 	moves bool
-	// replaces means that the node takes the name of another data directory. lost has the maps whose last copy in sync
-	// that directory was.
+	// replaces means that the node takes the name of another data directory. inSync has the maps that have
+	// that directory in sync.
 	replaces bool
-	lost     []string
+	inSync   []string
 }
 
 // joinFacts is what join knows before it changes anything.
@@ -233,7 +233,7 @@ func (j joinFacts) planNode() (p nodePlan, err error) {
 	p.follower = j.options.Follower || wasFollower || (p.replaces && old.Follower)
 	p.monitors = monitorsOf(j.status)
 	if p.replaces {
-		p.lost = lastCopies(j.status, p.name)
+		p.inSync = mapsInSync(j.status, p.name)
 	}
 	if err := j.checkName(p, old); err != nil {
 		return p, err
@@ -280,10 +280,10 @@ func (j joinFacts) checkName(p nodePlan, old wire.NodeView) error {
 	case !j.options.Replace:
 		return refuse("the name %s is in use by the node at %s, which is down: choose another with -name NAME. "+
 			"If that node is lost for good, and this machine is to replace it, add -replace", p.name, old.Address)
-	case len(p.lost) > 0 && !j.options.PrimaryIsStopped:
-		return refuse("%s at %s has the last copy in sync of %s, and may still answer clients. If it can return, "+
+	case len(p.inSync) > 0 && !j.options.PrimaryIsStopped:
+		return refuse("%s at %s may have the last copy in sync of %s, and still answer clients. If it can return, "+
 			"start it: then no write is lost. Otherwise make sure that it stays off, and add -primary-is-stopped",
-			p.name, old.Address, describeMaps(p.lost))
+			p.name, old.Address, describeMaps(p.inSync))
 	}
 	return nil
 }
@@ -368,11 +368,11 @@ func (n nodePlan) isRunning(status wire.Cluster, u protocol.UUID) bool {
 		virtualIP(own.VirtualAddress.Address) == virtualIP(n.virtual)
 }
 
-// lastCopies returns the maps that have the named node in sync, and no other one that is running.
-func lastCopies(status wire.Cluster, name string) (maps []string) {
-	isOtherUp := func(other string) bool { return other != name && isUp(nodeNamed(status, other)) }
+// mapsInSync returns the maps that have the named node in sync. The monitor passes the name of such a node on only by
+// an order, also if another copy is in sync: see newcomer.go in pkg/protocol/failover.
+func mapsInSync(status wire.Cluster, name string) (maps []string) {
 	for _, m := range status.Maps {
-		if slices.Contains(m.InSync, name) && !slices.ContainsFunc(m.InSync, isOtherUp) {
+		if slices.Contains(m.InSync, name) {
 			maps = append(maps, m.Name)
 		}
 	}

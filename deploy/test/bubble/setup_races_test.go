@@ -1,6 +1,7 @@
 package bubble
 
 import (
+	"net/http"
 	"testing"
 	"time"
 
@@ -8,6 +9,7 @@ import (
 
 	"understudy.example/client/setup"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
 )
 
 // These tests change the cluster while init or join runs.
@@ -44,5 +46,20 @@ func TestSetupRebuildsNoRegistryIfTheMonitorReturns(t *testing.T) {
 		})
 		next.refuses(next.init, setup.Options{}, token, "the cluster's monitor is not lost")
 		require.Equal(t, []string{"10.0.0.3:8080"}, one.token().Monitors)
+	})
+}
+
+func TestSetupReplacesANodeThatStaysInSync(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, _, token := s.three(setup.Options{})
+		require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]bool{"paused": true}, nil))
+		one.powerOff()
+		time.Sleep(2 * time.Second)
+		next := s.add("one", "10.0.0.4")
+		next.refuses(next.join, setup.Options{Replace: true}, token, "add -primary-is-stopped")
+		require.Zero(t, next.starts)
+		next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
 	})
 }
