@@ -342,11 +342,7 @@ func (j *joinSession) look(ctx context.Context) (progress, wire.Cluster) {
 	if isRefused && j.plan.replaces && j.facts.options.PrimaryIsStopped {
 		j.admit(askCtx)
 	}
-	switch {
-	case isRefused && len(j.plan.inSync) > 0:
-		return progress{blocked, j.plan.name + " runs, but cannot come in sync: " + explainLost(status, j.plan.inSync) +
-			"\nUntil then " + self.Reason}, status
-	case !isRefused && j.state.identity.Cluster != "":
+	if !isRefused && j.state.identity.Cluster != "" {
 		return progress{copying, j.plan.name + " is starting"}, status // It may have a long journal to read.
 	}
 	return progress{unregistered, p.text + ": " + cmp.Or(self.Reason, "see journalctl -u understudy-node")}, status

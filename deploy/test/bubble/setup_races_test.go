@@ -63,3 +63,22 @@ func TestSetupReplacesANodeThatStaysInSync(t *testing.T) {
 		next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
 	})
 }
+
+func TestSetupGivesWayToANodeThatReturns(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
+		token := s.tokenIn(small.mustInit(setup.Options{}, setup.Token{}))
+		one.mustJoin(setup.Options{}, token)
+		s.net.Freeze(one.ip)
+		time.Sleep(2 * time.Second)
+		next := s.add("one", "10.0.0.4")
+		next.onEnable("understudy-node.service", func() {
+			s.net.Unfreeze(one.ip)
+			time.Sleep(2 * time.Second)
+		})
+		next.refuses(next.join, setup.Options{Replace: true, PrimaryIsStopped: true}, token, "10.0.0.1:8080")
+		require.True(t, small.status().Maps[0].Serving)
+	})
+}
