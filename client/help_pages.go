@@ -77,7 +77,7 @@ lost monitor of that cluster; - reads the token from standard input.`,
 			usage: "join TOKEN", summary: "make this machine a node, and wait until it is in sync",
 			text: `
 The token holds the cluster's secret. Without TOKEN, or with -, it is read from
-standard input.`,
+standard input. Other users of this machine then cannot see it in ps.`,
 			options: `
   -name NAME           the node's name (default: that of its host)` + helpListen + `
   -follower            make a copy for which no write waits

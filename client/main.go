@@ -156,7 +156,8 @@ func (p Process) runLocal(ctx context.Context, args *arguments) int {
 // notify prints a message on standard error, where it does not mix with the result.
 func (p Process) notify(notice string) { fmt.Fprintln(p.Stderr, "client: "+notice) }
 
-func (p Process) printError(err error) { p.notify(err.Error()) }
+// printError prints an error. Some quote the command line, where a token may stand in the wrong place.
+func (p Process) printError(err error) { p.notify(setup.HideTokens(err.Error())) }
 
 // warningLog returns a log that prints only warnings and errors, in the form of the client's messages.
 func (p Process) warningLog() zerolog.Logger {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -44,6 +45,13 @@ type Token struct {
 func (t Token) Text() string {
 	payload, _ := json.Marshal(t) // Strings can always be encoded.
 	return encodeToken(payload)
+}
+
+var tokenPattern = regexp.MustCompile(tokenPrefix + `[\w-]+`)
+
+// HideTokens returns a message without the secret of any token in it.
+func HideTokens(message string) string {
+	return tokenPattern.ReplaceAllString(message, tokenPrefix+"…")
 }
 
 func encodeToken(payload []byte) string {
