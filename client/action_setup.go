@@ -98,6 +98,11 @@ func (p Process) setUp(ctx context.Context, args *arguments) error {
 	return err
 }
 
+// silentMonitorAdvice says what to do on a machine that is set up, if no monitor answers.
+const silentMonitorAdvice = "see systemctl status understudy-monitor on its machine. " +
+	"Until it runs, there is no failover. understudy status on the machine of a running node shows what is known. " +
+	"If the monitor is lost for good, see understudy help init"
+
 // useMachine takes the addresses and the secret from the settings of this machine, unless a flag or a variable gives
 // them. m may be nil.
 func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
@@ -115,7 +120,7 @@ func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 		return err
 	}
 	if !hasAddresses && len(access.Monitors) > 0 {
-		a.monitors = addressesFor(a.action, access)
+		a.monitors, a.advice = addressesFor(a.action, access), silentMonitorAdvice
 	}
 	// A cluster on loopback that is not the machine's own is a trial, which has no secret or another one.
 	isTrial := func(address string) bool {
@@ -132,12 +137,16 @@ func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 // addressesFor returns the addresses at which an action reaches the machine's cluster. The machine's own node answers
 // also while no monitor does. But it refuses orders for good, so they must not go there while a monitor restarts.
 func addressesFor(act *action, access setup.Access) []string {
-	if access.Node == "" {
+	asksStatus := act.name == "status" || act.name == "health"
+	switch {
+	case asksStatus && access.Node != "":
+		return append([]string{access.Node}, access.Monitors...)
+	case asksStatus && access.Virtual != "":
+		return append(access.Monitors, access.Virtual)
+	case access.Node == "":
 		return access.Monitors
 	}
 	switch act.name {
-	case "status", "health":
-		return append([]string{access.Node}, access.Monitors...)
 	case "get", "put", "delete", "list", "update", "get-state", "watch", "backup", "lock", "on-role", "page":
 		return append(access.Monitors, access.Node)
 	}

@@ -104,3 +104,20 @@ func TestTheMachineSuppliesWhatIsNotGiven(t *testing.T) {
 		require.Equal(t, want, strings.Join(args.monitors, ",")+" "+strings.TrimPrefix(args.secretFile, m.root), line)
 	}
 }
+
+func TestStatusOnTheMachineOfAStoppedMonitor(t *testing.T) {
+	m := machineWith(t, map[string]string{
+		"etc/understudy/monitor.env": "UNDERSTUDY_LISTEN=127.0.0.1:1\n",
+		"etc/understudy/node.env":    "UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100@eth0\n",
+	})
+	noEnv := func(string) string { return "" }
+	args, err := parsed("status")
+	require.NoError(t, err)
+	require.NoError(t, args.useMachine(m, noEnv))
+	require.Equal(t, []string{"127.0.0.1:1", "10.0.0.100:8080"}, args.monitors)
+
+	var errs strings.Builder
+	Process{Args: []string{"explain", "-timeout", "20ms"}, Env: noEnv, Machine: m, Stdout: io.Discard, Stderr: &errs}.Run(t.Context())
+	require.Contains(t, errs.String(), "systemctl status understudy-monitor")
+	require.NotContains(t, errs.String(), "deploy/local")
+}

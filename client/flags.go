@@ -209,6 +209,7 @@ type arguments struct {
 	// These are options of all actions.
 	monitorsText string   // -monitor as it was typed
 	monitors     []string // host:port of each monitor
+	advice       string   // what to do if none answers; empty for the default
 	timeout      time.Duration
 	format       string // -o as it was typed
 	json         bool   // the format is JSON

@@ -89,7 +89,7 @@ func (a *arguments) messageOf(err error) string {
 	if a.loginFile == "" {
 		return err.Error()
 	}
-	return strings.Replace(err.Error(), admin.UnreachableAdvice,
+	return strings.Replace(err.Error(), admin.DefaultAdvice,
 		"does the cluster run? If its addresses have changed, write "+a.loginFile+" again with client -add-user", 1)
 }
 

@@ -128,6 +128,7 @@ func (p Process) Run(ctx context.Context) int {
 		Dial:          login.Dial,
 		Authorization: login.Authorization,
 		Notify:        p.notify,
+		Advice:        args.advice,
 	})
 	defer monitors.Close()
 	err = args.action.run(runner{Process: p, args: args, login: login, monitors: monitors}, ctx)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,7 +87,7 @@ func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) 
 		err = fn(c)
 	}
 	if errors.Is(err, understudy.ErrNoMonitor) {
-		return fmt.Errorf("%w: %s", err, admin.UnreachableAdvice)
+		return fmt.Errorf("%w: %s", err, cmp.Or(r.args.advice, admin.DefaultAdvice))
 	}
 	return err
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -202,7 +201,7 @@ func (i *initSession) checkVirtual(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	conn, err := i.machine.Dial(ctx, "tcp", net.JoinHostPort(virtualIP(wanted).String(), defaultPort))
+	conn, err := i.machine.Dial(ctx, "tcp", atDefaultPort(wanted))
 	if err == nil {
 		_ = conn.Close() // Nothing was sent.
 	}

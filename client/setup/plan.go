@@ -87,6 +87,14 @@ func virtualIP(text string) netip.Addr {
 	return ip.Unmap()
 }
 
+// atDefaultPort returns a virtual address as host:port, or "" if there is none.
+func atDefaultPort(virtual string) string {
+	if ip := virtualIP(virtual); ip.IsValid() {
+		return net.JoinHostPort(ip.String(), defaultPort)
+	}
+	return ""
+}
+
 // chooseVirtual returns the virtual address of a cluster, or "". That which the nodes use wins over the wanted ones,
 // which may be out of date. But only those can name an interface.
 func chooseVirtual(status wire.Cluster, wanted ...string) string {

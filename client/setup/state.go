@@ -168,12 +168,13 @@ func (s state) chooseSecret(t Token) ([]string, error) {
 type Access struct {
 	Monitors   []string
 	Node       string // the address of the machine's own node, if it has one
+	Virtual    string // host:port of the virtual address, if there is one; the port is a guess
 	SecretFile string // empty if the cluster has no secret
 }
 
 // ErrNotRoot means that the machine is set up, but that this user cannot read its settings.
 var ErrNotRoot = errors.New("only root can read the settings of this machine's cluster in /etc/understudy: " +
-	"repeat the command with sudo, or log in as a user of the cluster")
+	"repeat the command with sudo, or give a user's login file with -login FILE")
 
 // Find reads the settings of the machine whose root directory is root.
 func Find(root string) (Access, error) {
@@ -195,6 +196,7 @@ func Find(root string) (Access, error) {
 
 func (s state) access() Access {
 	access := Access{Monitors: s.monitors(localAddress(s.monitor.listen())), SecretFile: s.namedSecretFile()}
+	access.Virtual = atDefaultPort(s.node.get(keyVirtual))
 	if s.isNode() {
 		access.Node = localAddress(s.node.listen())
 	}

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"regexp"
 	"slices"
 	"strings"
@@ -114,7 +113,7 @@ func (t Token) nodeAddresses() []string {
 	if t.VirtualAddress == "" || len(t.Nodes) > 0 {
 		return t.Nodes
 	}
-	return []string{net.JoinHostPort(virtualIP(t.VirtualAddress).String(), defaultPort)}
+	return []string{atDefaultPort(t.VirtualAddress)}
 }
 
 // updated returns the token with the addresses of a status, as far as that knows them.

@@ -7,6 +7,7 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,6 +48,7 @@ type Client struct {
 	monitors       []string
 	timeout        time.Duration
 	notify         func(string)
+	advice         string
 	http           *http.Client
 	maxAnswerBytes int // Tests lower it.
 }
@@ -63,6 +65,8 @@ type Options struct {
 	Authorization func() string
 	// Notify is called at most once for each request, with the reason of its delay. It is required.
 	Notify func(string)
+	// Advice says what to do if no monitor answers. The default is [DefaultAdvice].
+	Advice string
 }
 
 // New returns a client of the monitors. It connects with the first request.
@@ -80,6 +84,7 @@ func New(o Options) *Client {
 		monitors:       o.Monitors,
 		timeout:        o.Timeout,
 		notify:         o.Notify,
+		advice:         o.Advice,
 		http:           &http.Client{Transport: transport},
 		maxAnswerBytes: maxAnswerBytes,
 	}
@@ -116,13 +121,14 @@ type Answer struct {
 	Body   []byte
 }
 
-// UnreachableAdvice ends the message that no monitor has answered.
-const UnreachableAdvice = "is one running? start one with go run ./deploy/local, or name another with -monitor"
+// DefaultAdvice says what to do if no monitor answers, on a machine that is not set up.
+const DefaultAdvice = "is one running? start one with go run ./deploy/local, or name another with -monitor"
 
 // UnreachableError is returned if no monitor answered.
 type UnreachableError struct {
 	Monitors []string
 	Cause    error
+	advice   string
 }
 
 // Error implements error.
@@ -131,7 +137,7 @@ func (u *UnreachableError) Error() string {
 	if _, ok := errors.AsType[secure.Mismatch](u.Cause); ok {
 		return text
 	}
-	return text + ": " + UnreachableAdvice
+	return text + ": " + cmp.Or(u.advice, DefaultAdvice)
 }
 
 // Unwrap returns the last attempt's error.
@@ -198,7 +204,7 @@ func (c *Client) timeoutError(last *retryableError, req Request) error {
 		return problem.Errorf(problem.NoPrimary, "no answer within %s: there is probably no %s; see client -status",
 			c.timeout, req.Awaits)
 	}
-	return &UnreachableError{Monitors: c.monitors, Cause: last.error}
+	return &UnreachableError{Monitors: c.monitors, Cause: last.error, advice: c.advice}
 }
 
 // idleTimeout returns how long an attempt may wait without receiving anything. A read gets only its share of the
