@@ -113,6 +113,9 @@ func whyBlocked(status wire.Cluster, own wire.NodeView) string {
 			unserved = append(unserved, m.Name)
 		}
 	}
+	if len(unserved) > 0 && status.Settings.Paused {
+		return "no primary serves " + describeMaps(unserved) + ", and failovers are paused. End that with: understudy resume"
+	}
 	if len(unserved) > 0 {
 		return explainLost(status, unserved)
 	}

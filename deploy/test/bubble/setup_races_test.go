@@ -60,7 +60,7 @@ func TestSetupReplacesANodeThatStaysInSync(t *testing.T) {
 		next := s.add("one", "10.0.0.4")
 		next.refuses(next.join, setup.Options{Replace: true}, token, "add -primary-is-stopped")
 		require.Zero(t, next.starts)
-		next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
+		require.Contains(t, next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token), "understudy resume")
 	})
 }
 
