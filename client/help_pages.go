@@ -82,7 +82,7 @@ standard input. Other users of this machine then cannot see it in ps.`,
   -name NAME           the node's name (default: that of its host)` + helpListen + `
   -follower            make a copy for which no write waits
   -replace             take the place of the lost node of that name
-  -primary-is-stopped  with -replace: that node had the last copy in sync, and
+  -primary-is-stopped  with -replace: that node still counts as in sync, and
                        you made sure that it stays off`,
 			examples: `
   ssh small client token | client join`,
