@@ -134,8 +134,7 @@ func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 	return nil
 }
 
-// addressesFor returns the addresses at which an action reaches the machine's cluster. The machine's own node answers
-// also while no monitor does. But it refuses orders for good, so they must not go there while a monitor restarts.
+// addressesFor returns the addresses at which an action reaches the machine's cluster.
 func addressesFor(act *action, access setup.Access) []string {
 	asksStatus := act.name == "status" || act.name == "health"
 	switch {
@@ -143,11 +142,7 @@ func addressesFor(act *action, access setup.Access) []string {
 		return append([]string{access.Node}, access.Monitors...)
 	case asksStatus && access.Virtual != "":
 		return append(access.Monitors, access.Virtual)
-	case access.Node == "":
-		return access.Monitors
-	}
-	switch act.name {
-	case "get", "put", "delete", "list", "update", "get-state", "watch", "backup", "lock", "on-role", "page":
+	case act.worksAtNodes() && access.Node != "":
 		return append(access.Monitors, access.Node)
 	}
 	return access.Monitors

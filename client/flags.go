@@ -185,6 +185,15 @@ func actionNamed(flagName string) *action {
 	return nil
 }
 
+// worksAtNodes reports whether a node can answer the action, also while no monitor does. Orders go only to the monitors.
+// A node refuses most of them for good, which would end the wait for a monitor that is starting.
+func (a *action) worksAtNodes() bool {
+	return slices.Contains([]string{
+		"get", "put", "delete", "list", "update", "get-state", "watch", "lock", "on-role",
+		"backup", "status", "health", "events", "page",
+	}, a.name)
+}
+
 // actionsWithOption returns the names of the actions whose rows name the option.
 func actionsWithOption(option string) []string {
 	var names []string

@@ -69,28 +69,8 @@ func (a *arguments) chooseLoginFile(flags *flag.FlagSet, env func(string) string
 		}
 	}
 	a.secretFile, a.user, a.passwordFile, a.caFile = "", "", "", ""
+	a.advice = "does the cluster run? If its addresses have changed, write " + a.loginFile + " again with client -add-user"
 	return nil
-}
-
-// addressesIn returns the addresses of a login file at which the action can be carried out. Orders go only to the
-// monitors. A node refuses most of them, which would end the wait for a monitor that is starting.
-func (a *action) addressesIn(f *secure.LoginFile) []string {
-	switch a.name {
-	case "get", "put", "delete", "list", "update", "get-state", "watch", "lock", "on-role",
-		"backup", "status", "health", "events", "page":
-		return f.Addresses()
-	}
-	return f.Monitors
-}
-
-// messageOf returns the text of an action's error. The usual advice for addresses that do not answer does not suit a
-// login file, beside which -monitor is refused.
-func (a *arguments) messageOf(err error) string {
-	if a.loginFile == "" {
-		return err.Error()
-	}
-	return strings.Replace(err.Error(), admin.DefaultAdvice,
-		"does the cluster run? If its addresses have changed, write "+a.loginFile+" again with client -add-user", 1)
 }
 
 // loginWriter writes a login file. The cluster shows a password only once, so all that can fail is tried before the

@@ -112,7 +112,10 @@ func (p Process) Run(ctx context.Context) int {
 		return args.action.exitCode(err)
 	}
 	if file := login.File(); file != nil {
-		args.monitors = args.action.addressesIn(file)
+		args.monitors = file.Monitors
+		if args.action.worksAtNodes() {
+			args.monitors = file.Addresses()
+		}
 	}
 
 	// An action such as -watch can outlast a secret or a password, so the login keeps reloading its files.
@@ -134,7 +137,7 @@ func (p Process) Run(ctx context.Context) int {
 	err = args.action.run(runner{Process: p, args: args, login: login, monitors: monitors}, ctx)
 	// An error without a text only carries an exit code: the result of -health, or of the command of -lock.
 	if err != nil && err.Error() != "" {
-		p.notify(args.messageOf(err))
+		p.notify(err.Error())
 	}
 	return args.action.exitCode(err)
 }
