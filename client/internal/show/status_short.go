@@ -101,7 +101,11 @@ var longID = regexp.MustCompile(`([0-9a-f]{8})[0-9a-f]{4,}`)
 // processList returns the items of a list that names the processes and their version.
 func processList(c wire.Cluster, withMonitors bool) (items []string) {
 	for _, n := range c.Nodes {
-		items = append(items, fmt.Sprintf("%s %s at %s, ", n.State, n.Name, n.Address))
+		role := string(n.State) + " "
+		if !withMonitors && n.State != protocol.StateSpare { // Two tables leave little room, and the map's has the roles.
+			role = ""
+		}
+		items = append(items, fmt.Sprintf("%s%s at %s, ", role, n.Name, n.Address))
 	}
 	if withMonitors {
 		for _, m := range c.Monitors {

@@ -102,3 +102,17 @@ func TestTheShortStatusHidesNothingUnusual(t *testing.T) {
 		require.Contains(t, shortStatus(t, c), "HEARTBEAT", name)
 	}
 }
+
+// Scripts find the leader of a cluster on one machine in that table.
+func TestTheShortStatusKeepsTheTableOfThreeLocalMonitors(t *testing.T) {
+	c := healthy("app", 3)
+	for i := range c.Monitors {
+		c.Monitors[i].Program.Release = "(devel)"
+	}
+	for i := range c.Nodes {
+		n := &c.Nodes[i]
+		n.Address, n.Program.Release = fmt.Sprint("127.0.0.1:1808", i), "(devel)"
+		n.VirtualAddress = protocol.VirtualAddress{}
+	}
+	require.Regexp(t, `(?ms)^default .* possible, to app2$.*^m1 +yes`, shortStatus(t, c))
+}
