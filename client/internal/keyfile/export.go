@@ -44,6 +44,9 @@ func decodeExport(data []byte, to any) error {
 	if !jsontext.Value(data).IsValid() {
 		return errors.New("the JSON is not valid: it may be cut off, or have several exports. Export it again")
 	}
+	if hasLongList(data) {
+		return errExportTooLarge
+	}
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	decoder.DisallowUnknownFields()
 	err := decoder.Decode(to)
@@ -54,6 +57,23 @@ func decodeExport(data []byte, to any) error {
 		return fmt.Errorf("the JSON has another shape (%w): %w", err, errOtherJSON)
 	}
 	return nil
+}
+
+// maxExportKeys is more than fit into one write, where each key counts 40 bytes more.
+const maxExportKeys = kv.MaxTxn / 40
+
+// hasLongList reports whether valid JSON has a list of more than [maxExportKeys] items. To decode millions of items
+// such as {} would take gigabytes.
+func hasLongList(data []byte) bool {
+	tokens := jsontext.NewDecoder(bytes.NewBuffer(data))
+	for {
+		if _, err := tokens.ReadToken(); err != nil {
+			return false
+		}
+		if kind, length := tokens.StackIndex(tokens.StackDepth()); kind == '[' && length > maxExportKeys {
+			return true
+		}
+	}
 }
 
 // setExported adds a key of an export, which has each key once.

@@ -212,3 +212,13 @@ func TestTheLimitOfAnExport(t *testing.T) {
 	_, err = Parse("f", append([]byte(header), make([]byte, MaxBytes)...))
 	require.ErrorIs(t, err, errExportTooLarge)
 }
+
+func TestALongListIsRefusedBeforeItIsDecoded(t *testing.T) {
+	testsize.FullOnly(t)
+	list := func(items int) string { return "[" + strings.Repeat("{},", items-1) + "{}]" }
+	require.False(t, hasLongList([]byte(list(maxExportKeys))))
+	for _, file := range []string{list(maxExportKeys + 1), header + `,"kvs":` + list(maxExportKeys+1) + "}"} {
+		_, err := Parse("f", []byte(file))
+		require.ErrorIs(t, err, errExportTooLarge)
+	}
+}
