@@ -19,7 +19,7 @@ client help all      lists all actions, and options such as -monitor
 `
 
 // helpPagePointer ends the page of an action.
-const helpPagePointer = "client help all lists the options of every action, such as -monitor and -o json.\n"
+const helpPagePointer = "client help all lists the general options, such as -monitor and -o json.\n"
 
 // helpGeneralOptions ends "help all". It explains the flags that no row of [actions] names.
 const helpGeneralOptions = `options of every action
@@ -319,7 +319,7 @@ It shows for each node whether it can be promoted now, and why not.`,
 			usage: "on-role N -- CMD", summary: "run CMD now and at each change of the role of node N",
 			text: `
 UNDERSTUDY_ROLE is set to primary, standby or none. A run that fails or exceeds
--timeout (1m) is repeated. With N=host:port, the client asks no monitor for the
+-timeout (1m) is repeated. With N=host:port, no monitor is asked for the
 node's address.`,
 			options: helpMap,
 			examples: `

@@ -14,12 +14,13 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// helpFor returns what a command line prints, which must ask for help. It also checks the width.
+// helpFor returns what a command line prints, which must ask for help. It also checks the width, with the
+// program's installed name.
 func helpFor(t *testing.T, line string) string {
 	t.Helper()
 	got := run(t, "", strings.Fields(line)...)
 	require.Equal(t, result{problem.ExitDone, got.out, ""}, got, line)
-	for text := range strings.SplitSeq(got.out, "\n") {
+	for text := range strings.SplitSeq(strings.ReplaceAll(got.out, "client ", "understudy "), "\n") {
 		require.LessOrEqual(t, utf8.RuneCountInString(text), 80, text)
 	}
 	return got.out
