@@ -148,7 +148,7 @@ func checkAuthority(f *secure.LoginFile, status wire.Cluster) error {
 		}
 	}
 	if !encrypted {
-		return fmt.Errorf("this cluster has no encryption, so it needs no login (docs/operations.md, Encryption): "+
+		return fmt.Errorf("this cluster has no encryption, so it needs no login (docs/encryption.md): "+
 			"give programs the addresses %s", strings.Join(f.Addresses(), ","))
 	}
 	return nil

@@ -38,7 +38,7 @@ import (
 // invisible until it has read the whole file.
 //
 // Every later release must read this format. testdata/format1.jsonl is an example, and never changes.
-// docs/operations.md lists the fields, under "The file".
+// "The format of a backup" in docs/reference.md lists the fields.
 const (
 	typeHeader  = "understudy-backup"
 	typeMap     = "map"

@@ -64,7 +64,7 @@ type order struct {
 // So commandPID cannot be reused for another process while it is set. A second goroutine only reads orders from the
 // socket into a channel.
 //
-// docs/operations.md has the user's view, under "A program on one machine at a time".
+// "The command lock" in docs/reference.md has the user's view.
 type keeper struct {
 	commandPID    int           // the command's first process; 0 once it is reaped
 	exitCode      int           // of the first process, once it is reaped

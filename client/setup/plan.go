@@ -181,7 +181,7 @@ func checkInit(st state, o Options, hasToken bool) error {
 	name := cmp.Or(st.monitor.get(keyName), defaultMonitorName)
 	switch {
 	case st.monitor.get(keyPeers) != "" && (!st.hasRegistry || o.Listen != ""):
-		return refuse("%s has %s: several monitors are set up by hand, see Monitors in docs/operations.md",
+		return refuse("%s has %s: several monitors are set up by hand, see docs/monitors.md",
 			settingsFile(kindMonitor), keyPeers)
 	case st.hasRegistry && o.Name != "" && o.Name != name:
 		return refuse("this machine has the monitor %s already, which cannot be renamed: leave -name out", name)
@@ -350,7 +350,7 @@ func (j joinFacts) withAddress(p nodePlan) (_ nodePlan, err error) {
 		return p, refuse("with a virtual address all nodes need the same port: use -listen :%s", sharedPort)
 	case own.Name != "" && own.UUID == j.state.identity.UUID && own.Address != p.address:
 		return p, refuse("this machine is the node %s at %s already, and join does not move it to %s: "+
-			"give its present address with -listen, or see Moved, copied and restored data in docs/operations.md",
+			"give its present address with -listen, or see Moved, copied and restored data in docs/care.md",
 			p.name, own.Address, p.address)
 	}
 	return p, checkReachable(p.address, p.virtual)

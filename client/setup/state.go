@@ -146,7 +146,7 @@ func (s state) checkEncrypted() error {
 	hasRun := (s.isMonitor() && s.hasRegistry) || (s.isNode() && s.identity.Cluster != "")
 	if hasRun && s.namedSecretFile() == "" {
 		return refuse("this machine belongs to a cluster without a secret, and such a cluster has no token: " +
-			"see From insecure to secure in docs/operations.md. " + leaveCluster)
+			"see From insecure to secure in docs/encryption.md. " + leaveCluster)
 	}
 	return nil
 }

@@ -207,11 +207,11 @@ func TestOnlyTheNodeGetsItsSetting(t *testing.T) {
 // The documentation has units for the user's own programs. Each begins with its path.
 func TestTheUnitsOfTheDocumentation(t *testing.T) {
 	needs(t, "systemd-analyze", "systemd")
-	page, err := os.ReadFile("../../docs/operations.md")
-	require.NoError(t, err)
+	pages := run(t, "../../docs", "sh", "-c", "cat *.md")
+	installed := strings.NewReplacer("/usr/bin/understudy", "/bin/true", "/opt/understudy/bin/appnode", "/bin/true")
 	dir, args := t.TempDir(), []string{"verify"}
-	for _, unit := range regexp.MustCompile("# /etc/systemd/system/(\\S+)\n([^`]+)").FindAllStringSubmatch(string(page), -1) {
-		require.NoError(t, tree(dir).write(unit[1], strings.ReplaceAll(unit[2], "/usr/bin/understudy", "/bin/true"), 0o600))
+	for _, unit := range regexp.MustCompile("# /etc/systemd/system/(\\S+)\n([^`]+)").FindAllStringSubmatch(pages, -1) {
+		require.NoError(t, tree(dir).write(unit[1], installed.Replace(unit[2]), 0o600))
 		args = append(args, "./"+unit[1])
 	}
 	require.Contains(t, args, "./mailer.service")

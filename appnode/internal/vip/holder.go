@@ -7,7 +7,7 @@
 //
 // Read decide.go first. It decides when the address is taken and released, without a clock or a network. A [Holder]
 // collects the facts for that from its [Node], and carries the decisions out on a [Machine]. kernel_linux.go has
-// the real Machine. "A virtual address" in docs/operations.md describes what clients see.
+// the real Machine. docs/virtual-address.md describes what clients see.
 package vip
 
 import (

@@ -44,7 +44,7 @@ func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
 	})
 }
 
-// The link is the slowest that docs/operations.md allows.
+// The link is the slowest that docs/follower.md allows.
 func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
 	t.Parallel()
 	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {

@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -18,8 +19,8 @@ import (
 )
 
 var (
-	heading  = regexp.MustCompile(`(?m)^#+ (.+)$`)
 	link     = regexp.MustCompile(`\]\(([^)#\s]*)#?([^)\s]*)\)`)
+	picture  = regexp.MustCompile(` src(?:set)?="([^"#]+)#?([^"]*)"`)
 	unlinked = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // left out of an anchor
 
 	flagHelp  = regexp.MustCompile(`(?m)^  -(\S+).*\n    \t.*?(?: \(default "?([^)"]+)"?\))?$`)
@@ -28,31 +29,19 @@ var (
 	errorCode = regexp.MustCompile("`(\\w+)`")
 )
 
-// TestLinks follows every link from a page of the repository to another one.
+// mentions are the forms in which messages and comments name a page, and one of its headings.
+var mentions = []*regexp.Regexp{
+	regexp.MustCompile(`(?P<page>docs/[\w-]+\.md)#?(?P<heading>[\w-]*)`),
+	regexp.MustCompile(`[Ss]ee (?P<heading>[A-Z][\w ,'-]*) in (?P<page>docs/[\w-]+\.md)`),
+	regexp.MustCompile(`"(?P<heading>[A-Z][\w ,'-]*)" in (?P<page>docs/[\w-]+\.md)`),
+	regexp.MustCompile(`(?P<page>docs/[\w-]+\.md), "?(?P<heading>[A-Z][\w ,'-]*)[")]`),
+}
+
+// TestLinks follows every link from a page of the repository to another one, and to a picture.
 func TestLinks(t *testing.T) {
-	build.DependOnSources(t)
-	anchors := map[string]map[string]bool{} // by page
-	texts := map[string]string{}
-	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case d.IsDir() && path != root && strings.HasPrefix(d.Name(), "."):
-			return filepath.SkipDir
-		case filepath.Ext(path) != ".md":
-			return nil
-		}
-		text, err := os.ReadFile(path)
-		texts[path], anchors[path] = string(text), map[string]bool{"": true}
-		for _, h := range heading.FindAllStringSubmatch(string(text), -1) {
-			anchor := unlinked.ReplaceAllString(strings.ToLower(h[1]), "")
-			anchors[path][strings.ReplaceAll(anchor, " ", "-")] = true
-		}
-		return err
-	})
-	require.NoError(t, err)
-	for page, text := range texts {
-		for _, to := range link.FindAllStringSubmatch(text, -1) {
+	pages := filesOfTheRepository(t, ".md")
+	for page, text := range pages {
+		for _, to := range append(link.FindAllStringSubmatch(text, -1), picture.FindAllStringSubmatch(text, -1)...) {
 			if strings.Contains(to[1], "://") {
 				continue
 			}
@@ -62,9 +51,89 @@ func TestLinks(t *testing.T) {
 			}
 			_, err := os.Stat(target)
 			require.NoError(t, err, "%s links to %s", page, to[0])
-			require.True(t, to[2] == "" || anchors[target][to[2]], "%s links to %s, which has no such heading", page, to[0])
+			require.True(t, hasHeading(pages[target], to[2]), "%s links to %s, which has no such heading", page, to[0])
 		}
 	}
+}
+
+// TestLinksInTheSource follows the names of pages and of their headings in messages and comments.
+func TestLinksInTheSource(t *testing.T) {
+	pages := filesOfTheRepository(t, ".md")
+	for file, text := range filesOfTheRepository(t, ".go", ".js", ".html", ".yaml", ".yml", ".sh", ".service", ".conf") {
+		for line := range strings.Lines(text) {
+			if !strings.Contains(line, "docs/") {
+				continue // The patterns are too slow for all lines.
+			}
+			for _, form := range mentions {
+				for _, found := range form.FindAllStringSubmatch(line, -1) {
+					page, exists := pages[filepath.Join(root, found[form.SubexpIndex("page")])]
+					require.True(t, exists, "%s names %s, which is no page", file, found[0])
+					require.True(t, hasHeading(page, anchorOf(found[form.SubexpIndex("heading")])),
+						"%s names %s, which has no such heading", file, found[0])
+				}
+			}
+		}
+	}
+}
+
+// TestTheIndex checks that docs/README.md lists each page, and that the common tasks need no second page.
+func TestTheIndex(t *testing.T) {
+	pages := filesOfTheRepository(t, ".md")
+	docs := filepath.Join(root, "docs")
+	index := pages[filepath.Join(docs, "README.md")]
+	for page := range pages {
+		if name := filepath.Base(page); filepath.Dir(page) == docs && name != "README.md" {
+			require.Contains(t, index, "]("+name, "the index lacks a page")
+		}
+	}
+	for task, command := range map[string]string{
+		"a lost node":      "understudy join -replace TOKEN",
+		"a lost monitor":   "understudy init TOKEN",
+		"Restore a backup": "understudy restore ",
+		"Upgrade":          "understudy finish-upgrade",
+		"a new password":   "understudy new-password ",
+		"a cron job":       "0 3 * * * understudy lock ",
+	} {
+		row := regexp.MustCompile(`(?m)^\| [^|]*` + task + `[^|]*\| \[.*?` + link.String()).FindStringSubmatch(index)
+		require.NotNil(t, row, "the index has no row for %s", task)
+		require.Contains(t, pages[filepath.Join(docs, row[1])], "\n"+command, task)
+	}
+}
+
+// filesOfTheRepository returns the text of each file with one of the extensions, by its path.
+func filesOfTheRepository(t *testing.T, extensions ...string) map[string]string {
+	t.Helper()
+	build.DependOnSources(t)
+	texts := map[string]string{}
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && path != root && strings.HasPrefix(d.Name(), "."):
+			return filepath.SkipDir
+		case d.IsDir() || !slices.Contains(extensions, filepath.Ext(path)):
+			return nil
+		}
+		text, err := os.ReadFile(path)
+		texts[path] = string(text)
+		return err
+	})
+	require.NoError(t, err)
+	return texts
+}
+
+func anchorOf(title string) string {
+	return strings.ReplaceAll(unlinked.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
+}
+
+// hasHeading reports whether a page has the heading of an anchor. The empty anchor stands for the page itself.
+func hasHeading(page, anchor string) bool {
+	for line := range strings.Lines(page) {
+		if strings.HasPrefix(line, "#") && anchorOf(strings.TrimSpace(strings.TrimLeft(line, "#"))) == anchor {
+			return true
+		}
+	}
+	return anchor == ""
 }
 
 // TestSettingsAreDocumented compares docs/settings.md with what the programs say.

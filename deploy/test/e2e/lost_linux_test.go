@@ -142,13 +142,12 @@ func TestTheTableOfLosses(t *testing.T) {
 	}
 }
 
-// readTableOfLosses returns the first block of code of the page, and the commands of each row.
+// readTableOfLosses returns the block of code above the table, and the commands of each row.
 func readTableOfLosses(t *testing.T) (variables string, rows map[string][]string) {
-	page, err := os.ReadFile(filepath.Join(root, "docs", "lost.md"))
-	require.NoError(t, err)
-	blocks := strings.Split(string(page), "```\n")
-	require.Greater(t, len(blocks), 1)
-	lines := regexp.MustCompile(`(?m)^\|.*`).FindAllString(string(page), -1)
+	_, page, _ := strings.Cut(document(t, "docs/lost.md"), "\n## All losses\n")
+	first := block.FindStringSubmatch(page)
+	require.NotNil(t, first)
+	lines := regexp.MustCompile(`(?m)^\|.*`).FindAllString(page, -1)
 	require.Greater(t, len(lines), 2)
 	row := regexp.MustCompile("^\\| \\[(.+?)\\]\\S+ \\| [^|]+ \\| `([^|]+)` \\| [^|]+ \\|$")
 	rows = map[string][]string{}
@@ -158,7 +157,7 @@ func readTableOfLosses(t *testing.T) (variables string, rows map[string][]string
 		require.NotContains(t, rows, cells[1])
 		rows[cells[1]] = strings.Split(cells[2], "`<br>`")
 	}
-	return blocks[1], rows
+	return first[2], rows
 }
 
 // recovery is the cluster that the page describes, with a user and a daily backup.
@@ -180,12 +179,7 @@ func newRecovery(t *testing.T, scenario lossScenario) *recovery {
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	r := &recovery{fixture: &fixture{t: t, Cluster: c}, dir: t.TempDir()}
-	// Like [fixture.client], the program has a timeout that suits a busy machine. Backups have a long one already.
-	program := fmt.Sprintf(`#!/bin/sh
-case $1 in -check-backup | -restore) ;; *) set -- -timeout %s "$@" ;; esac
-exec '%s' "$@"
-`, soon, binaries.Client)
-	require.NoError(t, os.WriteFile(filepath.Join(r.dir, "understudy"), []byte(program), 0o700))
+	installCommandLine(t, r.dir)
 
 	r.awaitHealth()
 	r.mustRun("-create-map", "orders")
@@ -265,12 +259,11 @@ func (r *recovery) replaceNodes(names ...string) {
 func (r *recovery) paste(text string) {
 	r.t.Helper()
 	text = strings.NewReplacer(
-		"10.0.0.3:8080", r.addressOf("m1"),
 		"10.0.0.6:8080", r.newMonitorAddress(),
-		"/etc/understudy/secret", r.SecretFile(),
 		"/var/lib/understudy/backups", "'"+r.dir+"'",
 	).Replace(text)
-	o := r.run("sh", "-ec", "PATH=$1:$PATH\n"+text, "sh", r.dir)
+	// The variable stands for the settings of the monitor's machine.
+	o := r.run("sh", "-ec", "export PATH=$1:$PATH UNDERSTUDY_MONITOR=$2\n"+text, "sh", r.dir, r.addressOf("m1"))
 	r.t.Logf("%s\n%s%s", text, o.stdout, o.stderr)
 	require.Zero(r.t, o.code)
 }

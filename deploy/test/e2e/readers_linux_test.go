@@ -14,12 +14,12 @@ import (
 	"understudy.example/deploy/test/internal/netns"
 )
 
-// reader is somebody who follows the chapter "Running it for real" of README.md on three
+// reader is somebody who follows the chapter "Without the package" in docs/by-hand.md on three
 // machines. Each has a directory and a network of its own.
 type reader struct {
 	t    *testing.T
 	dir  string
-	here *strings.Replacer // the addresses of README.md → those of the machines
+	here *strings.Replacer // the addresses of the chapter → those of the machines
 	on   map[string]*netns.Host
 }
 
@@ -28,14 +28,14 @@ func TestTheReadersMachines(t *testing.T) {
 	t.Parallel()
 	program(t, "curl")
 	r := newReader(t, "10.0.0.1", "10.0.0.2", "10.0.0.3")
-	_, chapter, found := strings.Cut(readme(t), "\n## Running it for real\n")
+	_, chapter, found := strings.Cut(document(t, "docs/by-hand.md"), "\n## Without the package\n")
 	require.True(t, found)
 	secret := regexp.MustCompile("`(\\(umask .*? > secret\\))`").FindStringSubmatch(chapter)
 	require.NotNil(t, secret)
 	r.opens("10.0.0.1").run(t, secret[1])
 	r.copies("secret")
 
-	blocks := block.FindAllStringSubmatch(chapter, -1)[1:] // The first one needs systemd.
+	blocks := block.FindAllStringSubmatch(chapter, -1)
 	require.Len(t, blocks, 2)
 	for line := range strings.Lines(blocks[0][2]) {
 		r.starts(line)

@@ -23,7 +23,7 @@ import (
 )
 
 // TestCertificateAndPasswordAreReplacedUnderLoad replaces what an operator has given to clients,
-// as docs/operations.md says. No request fails.
+// as docs/access.md and docs/encryption.md say. No request fails.
 func TestCertificateAndPasswordAreReplacedUnderLoad(t *testing.T) {
 	dir := t.TempDir()
 	ca, cert, key := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")

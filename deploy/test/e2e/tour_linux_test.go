@@ -26,9 +26,9 @@ import (
 // root is the directory of the repository.
 const root = "../../.."
 
-// The blocks of README.md:
+// The blocks of the tour, which begins in README.md and goes on in docs/tour.md:
 //   - console: commands, each behind "$ ", and what they print;
-//   - text: what the first terminal, that of the launcher, shows after the commands above, among other lines;
+//   - text: what the first terminal, that of the launcher, shows after the last kill, among other lines;
 //   - go: a file, named in the line above;
 //   - sh: for a reader's own machines.
 var (
@@ -36,7 +36,7 @@ var (
 	fileName = regexp.MustCompile("Save this as `([^`]+)`:\n$")
 )
 
-// TestTheTour runs the commands of README.md as its reader does, and compares what they
+// TestTheTour runs the commands of the tour as its reader does, and compares what they
 // print. See [printed] for what may differ. It assumes no duration, and no order of the launcher's lines.
 func TestTheTour(t *testing.T) {
 	same := strings.NewReplacer()
@@ -62,7 +62,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	t.Helper()
 	needsPorts(t)
 	program(t, "curl")
-	readme := readme(t)
+	readme := document(t, "README.md") + document(t, "docs/tour.md")
 	before := entries(t)
 	user := openShell(t, root, (*exec.Cmd).Start)
 	var first terminalWindow
@@ -93,10 +93,12 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 				}
 				if !killed { // the commands after a kill must work without a standby
 					user.awaitsStandbys(t)
+				}
+				if strings.HasPrefix(command, "client -kill") {
 					first.skip(t)
+					killed = true
 				}
 				user.check(t, here.Replace(command), prints)
-				killed = killed || strings.HasPrefix(command, "client -kill")
 			}
 		}
 	}
@@ -113,10 +115,11 @@ func needsPorts(t *testing.T) {
 	}
 }
 
-func readme(t *testing.T) string {
+// document returns the text of a file of the repository.
+func document(t *testing.T, name string) string {
 	t.Helper()
 	build.DependOnSources(t)
-	text, err := os.ReadFile(filepath.Join(root, "README.md"))
+	text, err := os.ReadFile(filepath.Join(root, name))
 	require.NoError(t, err)
 	return string(text)
 }
@@ -167,7 +170,7 @@ func printed(lines string) string {
 // terminalWindow is where the launcher runs.
 type terminalWindow struct {
 	output string // a file
-	seen   int    // bytes of it that are older than the last kill or other command
+	seen   int    // bytes of it that are older than the last kill
 }
 
 // openTerminal starts the launcher, and presses Ctrl-C at the end of the test.
@@ -289,7 +292,7 @@ func (s shell) check(t *testing.T, command, prints string) {
 			return
 		}
 		waits := command == "client -status" && time.Now().Before(end)
-		require.True(t, waits, "$ %s\nREADME.md says:\n%s\nand it prints:\n%s", command, prints, out)
+		require.True(t, waits, "$ %s\nthe tour says:\n%s\nand it prints:\n%s", command, prints, out)
 	}
 }
 

@@ -72,7 +72,7 @@ var ErrLogRewound = errors.New("this monitor's registry log is older than before
 // changeLock is held for a whole change of the voters or of the feature level, including its network calls. mu is
 // held only briefly, and is taken before the link's mutex.
 //
-// Founding, joining and removing are in membership_change.go. docs/operations.md, "Monitors", has the operator's
+// Founding, joining and removing are in membership_change.go. docs/monitors.md has the operator's
 // side.
 type Membership struct {
 	Options

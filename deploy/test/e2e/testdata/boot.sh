@@ -1,0 +1,32 @@
+# Makes the shell that reads it a machine of TestTheGuides, with the package installed. The shell is the first process
+# of its namespaces. $shared is a directory of all machines, and has the programs.
+set -e # After a failed mount, no step may change the real /etc.
+hostname "$machine"
+mount -t proc proc /proc
+mount -t tmpfs tmpfs /run
+mkdir -p /run/systemd/system /run/etc/understudy /run/etc/systemd/system /run/bin /run/lib /run/home
+if [ -d /etc/alternatives ]; then cp -R /etc/alternatives /run/etc; fi # Debian finds awk there.
+cp "$shared"/bin/* "$repository/deploy/test/e2e/testdata/systemctl" /run/bin
+mount --bind /run/etc /etc
+mount --bind /run/bin /usr/local/bin
+mount --bind /run/lib /var/lib
+cd /run/home
+
+# unit NAME TYPE SETTINGS COMMAND writes a unit.
+unit() {
+  printf 'Type=%s\nEnvironmentFile=/etc/understudy/%s.env\nExecStart=%s\n' "$2" "$3" "$4" >"/etc/systemd/system/$1.service"
+}
+backups=/var/lib/understudy/backups
+unit understudy-monitor notify monitor "'$monitor' -data /var/lib/understudy/monitor -heartbeat-expiry $expiry"
+unit understudy-node notify node "'$node' -data /var/lib/understudy/node"
+unit understudy-backup oneshot monitor "mkdir -p $backups; sh '$repository/deploy/package/backup.sh' $backups"
+touch /etc/systemd/system/understudy-backup.timer
+
+# program NAME COMMAND writes one of the reader's own programs.
+program() { printf '#!/bin/sh\n%s\n' "$2" >"/usr/local/bin/$1" && chmod +x "/usr/local/bin/$1"; }
+
+# wipe makes this a new machine.
+wipe() { systemctl stop understudy-monitor understudy-node && rm -rf /etc/understudy/* /var/lib/understudy /etc/systemd/system/*.d; }
+
+primary() { understudy maps | awk '$1 == "default" { print $2 }'; }
+set +e
