@@ -16,7 +16,7 @@ func newcomerMutants() []mutant.Mutant {
 		mutant.One("only a node that is down loses its name", file, "if w.down && (", "if ("),
 		mutant.One("the same address alone proves nothing", file, "w.hasExited && ", ""),
 		mutant.One("a closed connection alone proves nothing", file, " && report.Address == w.entry.Address", ""),
-		mutant.One("a heartbeat shows that a node has not exited", "failover/node.go", "w.hasExited = now, false, false", "_ = now, false, false"),
+		mutant.One("any report shows that a node has not exited", "failover/suspicion.go", "w.hasExited = nil, false, 0, false", "_ = nil, false, 0, false"),
 		mutant.One("a restart that is not registered ends the silence", file, "return later(since, c.heardAt)", "return since"),
 		mutant.One("a late answer admits no newcomer", "failover/node.go", `w.whyNameIsKept(c.report, now) != ""`, "false"),
 		mutant.One("no order displaces a node that is heard", file, "!w.down || w.isDirectoryHeard(now)", "false"),

@@ -112,6 +112,13 @@ func TestHowLongANewcomerWaits(t *testing.T) {
 			f.beats("B")
 			freeze(f)
 		}, "B:1", true},
+		"frozen after a firewall has closed its connection": {func(f *fixture) {
+			f.mute["B"] = true
+			f.m.ConnClosed("B", boot(1), f.now)
+			f.passes(time.Second)
+			require.NoError(f.t, f.m.HeardAnswer(*f.nodes["B"], f.m.NextProbeNumber(), f.now))
+			freeze(f)
+		}, "B:1", true},
 		"frozen, and the connection times out": {func(f *fixture) {
 			freeze(f)
 			f.passes(time.Second)

@@ -25,7 +25,7 @@ type watchedNode struct {
 	heardAt       time.Time
 	lastHeartbeat time.Time // like heardAt, but answers to probes do not count
 	disconnected  bool      // its heartbeat connection has closed, and no heartbeat has come since
-	hasExited     bool      // like disconnected, but only if the connection closed before the node was down
+	hasExited     bool      // that connection closed before the node was down, and it has answered no probe since
 
 	claim         *claim             // another process that reports under this name, or nil
 	proposedEntry registry.NodeEntry // the entry that was last proposed, at proposedAt
@@ -67,7 +67,7 @@ func (m *Monitor) Heard(report protocol.NodeReport, now time.Time) error {
 		if !now.Before(w.cutOffAt()) {
 			m.tickDue = true // The node counted as cut off from this monitor, and no longer does.
 		}
-		w.lastHeartbeat, w.disconnected, w.hasExited = now, false, false
+		w.lastHeartbeat, w.disconnected = now, false
 	}
 	return m.handleReport(report, now)
 }
@@ -236,7 +236,7 @@ func (w *watchedNode) setEntry(entry registry.NodeEntry) {
 	}
 	w.report, w.heardAt, w.silentSince = protocol.NodeReport{}, time.Time{}, time.Time{}
 	w.clearFailure()
-	w.reach, w.hasExited = reachChecks{}, false
+	w.reach = reachChecks{}
 	if c := w.claim; c != nil && w.matches(c.report) {
 		w.report = c.report
 		w.heardAt, w.lastHeartbeat, w.silentSince = c.heardAt, c.heardAt, c.heardAt

@@ -261,7 +261,7 @@ func (w *watchedNode) declareDown(now time.Time) {
 
 // clearFailure makes the node count as up.
 func (w *watchedNode) clearFailure() {
-	w.suspicion, w.down, w.closedAtProbe = nil, false, 0
+	w.suspicion, w.down, w.closedAtProbe, w.hasExited = nil, false, 0, false
 }
 
 // isStaleAnswer reports whether the registered boot has answered a probe that was sent before its connection closed.
