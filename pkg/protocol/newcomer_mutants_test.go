@@ -22,6 +22,8 @@ func newcomerMutants() []mutant.Mutant {
 		mutant.One("no order displaces a node that is heard", file, "!w.down || w.isDirectoryHeard(now)", "false"),
 		mutant.One("no order chooses between newcomers", file, "len(waiting) > 1", "false"),
 		mutant.One("an override admits newcomers only with the statement", file, "if !stopped {", "if false {"),
+		mutant.One("an override admits newcomers only for replicas in sync", file, "!f.config.IsInSync(w.entry.UUID)", "false"),
+		mutant.One("an override leaves the primaries of other maps", file, "skipped[w.name] = true", "skipped[w.name] = false"),
 		mutant.One("an override to a newcomer needs the statement", "failover/orders.go", "to.isStandIn() && !stopped", "false"),
 		mutant.One("a newcomer can have more", "failover/discard.go", "longer = append(longer, newcomer.report)", "_ = newcomer"),
 	}

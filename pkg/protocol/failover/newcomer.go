@@ -138,10 +138,11 @@ func (w *watchedNode) standIn(now time.Time) (*watchedNode, error) {
 // isStandIn reports whether w is a result of standIn, and not a registered node.
 func (w *watchedNode) isStandIn() bool { return w.m.nodes[w.name] != w }
 
-// standIns returns the stand-ins for the nodes that should have a copy of the map.
+// standIns returns the stand-ins for the map's replicas in sync. An override gives up only those, so its statement says
+// nothing about other nodes.
 func (f *facts) standIns() (nodes []*watchedNode) {
 	for _, w := range f.m.registered {
-		if !w.down || (!f.config.IsInSync(w.entry.UUID) && !f.config.IsMember(w.entry.UUID)) {
+		if !f.config.IsInSync(w.entry.UUID) {
 			continue
 		}
 		if next, err := w.standIn(f.now); err == nil {
@@ -184,7 +185,7 @@ func (m *Monitor) AdmitForOverride(o Order, stopped bool, now time.Time) ([]*reg
 	if err := cmp.Or(f.checkOrder(o), f.checkOverride(o, to, stopped)); err != nil {
 		return nil, err
 	}
-	return m.admissions([]protocol.MapID{o.Map}, stopped, now), nil
+	return m.admissions(map[protocol.MapID]string{o.Map: o.To}, stopped, now), nil
 }
 
 // AdmitForRestore is [Monitor.AdmitForOverride] for the lost maps of a restore. It always returns the refusal of
@@ -195,20 +196,36 @@ func (m *Monitor) AdmitForRestore(
 	if err := m.CheckOverrideLost(ids, o, stopped, now); err != nil {
 		return nil, err
 	}
-	return m.admissions(ids, stopped, now), nil
+	targets := map[protocol.MapID]string{}
+	for _, id := range ids {
+		targets[id] = m.facts(id, now).restoreTarget().name
+	}
+	return m.admissions(targets, stopped, now), nil
 }
 
 // admissions returns the commands that register the stand-ins of some maps, if the operator has stated that the old
-// nodes are stopped.
-func (m *Monitor) admissions(ids []protocol.MapID, stopped bool, now time.Time) (commands []*registry.Register) {
+// nodes are stopped. targets has the next primary of each map.
+//
+// The primary of another map may only be frozen, and the order does not replace it. So it keeps its name, unless its
+// newcomer is to get one of the maps.
+func (m *Monitor) admissions(targets map[protocol.MapID]string, stopped bool, now time.Time) []*registry.Register {
 	if !stopped {
 		return nil
 	}
-	admitted := map[string]bool{}
-	for _, id := range ids {
+	skipped := map[string]bool{}
+	for id, config := range m.reg.Maps {
+		if w := m.byUUID[config.Primary.UUID]; w != nil && targets[id] == "" {
+			skipped[w.name] = true
+		}
+	}
+	for _, name := range targets {
+		delete(skipped, name)
+	}
+	var commands []*registry.Register
+	for _, id := range sortedKeys(targets) {
 		for _, next := range m.facts(id, now).standIns() {
-			if !admitted[next.name] {
-				admitted[next.name] = true
+			if !skipped[next.name] {
+				skipped[next.name] = true
 				commands = append(commands, m.nodes[next.name].registration(next.report))
 			}
 		}

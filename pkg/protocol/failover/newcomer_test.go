@@ -230,3 +230,39 @@ func TestOrdersThatAdmitANewcomer(t *testing.T) {
 	_, err = f.m.AdmitNewcomer("A", f.now)
 	require.ErrorContains(t, err, "two processes named A")
 }
+
+// The operator speaks of one map. B is only frozen, and the empty B is a second machine with that name.
+func TestAnOverrideAdmitsNoNewcomerForANodeThatItDoesNotGiveUp(t *testing.T) {
+	t.Run("it is not in sync", func(t *testing.T) {
+		f := withNameDelay(t, "A")
+		f.crashes("A")
+		f.silent["B"] = true
+		require.Error(t, f.newcomerRuns("B", "elsewhere:1", time.Second))
+		for _, to := range []string{"B", "C"} {
+			commands, _ := f.m.AdmitForOverride(Order{To: to, Reason: "lost"}, true, f.now)
+			require.Empty(t, commands)
+		}
+	})
+	t.Run("it is the primary of another map", func(t *testing.T) {
+		f := withNameDelay(t, "A", "B")
+		require.NoError(t, f.applies(registry.Command{CreateMap: &registry.CreateMap{
+			Map: 7, Name: "orders", Nodes: []protocol.ReplicaBoot{of("B", 1)},
+		}}))
+		f.nodes["C"].Maps = nil
+		f.silent["B"] = true
+		f.passes(time.Second)
+		f.crashes("A")
+		require.Error(t, f.newcomerRuns("B", "elsewhere:1", time.Second))
+		requireAdmitted := func(want int) func([]*registry.Register, error) {
+			return func(commands []*registry.Register, err error) {
+				t.Helper()
+				require.NoError(t, err)
+				require.Len(t, commands, want)
+			}
+		}
+		requireAdmitted(0)(f.m.AdmitForOverride(Order{To: "C", Reason: "lost"}, true, f.now))
+		requireAdmitted(0)(f.m.AdmitForRestore([]protocol.MapID{0}, Order{Reason: "lost"}, true, f.now))
+		requireAdmitted(1)(f.m.AdmitForOverride(Order{To: "B", Reason: "lost"}, true, f.now))
+		requireAdmitted(1)(f.m.AdmitForRestore([]protocol.MapID{0, 7}, Order{Reason: "lost"}, true, f.now))
+	})
+}
