@@ -11,7 +11,7 @@ import (
 func newcomerMutants() []mutant.Mutant {
 	const file = "failover/newcomer.go"
 	return []mutant.Mutant{
-		mutant.One("a directory in sync keeps its name", file, "w.m.reg.Maps[id].IsInSync(w.entry.UUID)", "false"),
+		mutant.One("a directory in sync keeps its name", file, `inSync != ""`, "false"),
 		mutant.One("a silent node keeps its name for a while", file, "now.Sub(w.directorySilentSince()) >= w.m.cfg.OverrideDelay", "true"),
 		mutant.One("only a node that is down loses its name", file, "if w.down && (", "if ("),
 		mutant.One("the same address alone proves nothing", file, "w.hasExited && ", ""),

@@ -36,19 +36,35 @@ func (w *watchedNode) whyNameIsKept(report protocol.NodeReport, now time.Time) s
 	}
 	why := fmt.Sprintf("%s at %s has another data directory than the %[1]s that is registered at %[3]s",
 		w.name, report.Address, w.entry.Address)
-	for _, id := range sortedKeys(w.m.reg.Maps) {
-		if w.m.reg.Maps[id].IsInSync(w.entry.UUID) {
-			return fmt.Sprintf("%s, which may have the last copy in sync of map %s: start the old one again, "+
-				"and give the new one another name. Only if the old one is lost for good and stays off, "+
-				"run client -moved %s -primary-is-stopped. See When something is lost (docs/lost.md)",
-				why, w.m.reg.MapName(id), w.name)
-		}
+	if inSync := w.whyInSync(); inSync != "" {
+		return why + ", which " + inSync
 	}
 	if w.down && (w.mayPassNameAtOnce(report) || now.Sub(w.directorySilentSince()) >= w.m.cfg.OverrideDelay) {
 		return ""
 	}
 	return fmt.Sprintf("%s, which may still run: the new one takes its place when the old one has been silent for %.0f s. "+
 		"If both are to run, give the new one another name", why, w.m.cfg.OverrideDelay.Seconds())
+}
+
+// whyInSync returns the end of the refusal of a newcomer while the registered directory is in an in-sync set, or "".
+func (w *watchedNode) whyInSync() (why string) {
+	isOtherUp := func(u protocol.UUID) bool {
+		other := w.m.byUUID[u]
+		return other != nil && other != w && !other.down
+	}
+	for _, id := range sortedKeys(w.m.reg.Maps) {
+		switch config := w.m.reg.Maps[id]; {
+		case !config.IsInSync(w.entry.UUID):
+		case !slices.ContainsFunc(config.InSync, isOtherUp):
+			return fmt.Sprintf("may have the last copy in sync of map %s: start the old one again, "+
+				"and give the new one another name. Only if the old one is lost for good and stays off, "+
+				"run client -moved %s -primary-is-stopped. See When something is lost (docs/lost.md)", w.m.reg.MapName(id), w.name)
+		case why == "":
+			why = fmt.Sprintf("is still in sync in map %s: the new one waits until that map goes on without the old one. "+
+				"If failover is paused, run client -failover -map %[1]s", w.m.reg.MapName(id))
+		}
+	}
+	return why
 }
 
 // mayPassNameAtOnce reports whether a node that is down, and in no in-sync set, need not be waited for.

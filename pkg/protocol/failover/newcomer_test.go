@@ -266,3 +266,20 @@ func TestAnOverrideAdmitsNoNewcomerForANodeThatItDoesNotGiveUp(t *testing.T) {
 		requireAdmitted(1)(f.m.AdmitForRestore([]protocol.MapID{0, 7}, Order{Reason: "lost"}, true, f.now))
 	})
 }
+
+// While failover is paused, a lost primary stays in sync beside its standby.
+func TestANewcomerWaitsForAFailover(t *testing.T) {
+	f := withNameDelay(t, "A", "B")
+	f.reg.Settings.Paused = true
+	f.m.SetRegistry(f.reg, f.now)
+	f.crashes("A")
+	err := f.newcomerRuns("A", "A:1", time.Second)
+	require.ErrorContains(t, err, "client -failover -map default")
+	require.NotContains(t, err.Error(), "last copy")
+	_, err = f.m.FailOver(Order{}, f.now)
+	require.NoError(t, err)
+	f.carryOut()
+	f.leads(f.reg.Maps[0])
+	require.NoError(t, f.newcomerRuns("A", "A:1", time.Second))
+	f.hasDirectory("A", "A2")
+}
