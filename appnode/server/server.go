@@ -279,7 +279,7 @@ func (n *node) createPort(metrics *prometheus.Registry) {
 		LocalReplica:    func(id protocol.MapID) reroute.LocalReplica { return localService{n, id} },
 		NewEtcd:         etcdapi.ForEndpoint,
 		MapNamed:        n.mapNamed,
-		RefreshMaps:     n.refreshAssignment,
+		RefreshMap:      func(ctx context.Context, _ string) error { return n.refreshAssignment(ctx) },
 		Size:            n.defaultMapSize,
 		Cluster:         n.dir.Cluster,
 	})

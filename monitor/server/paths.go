@@ -51,6 +51,8 @@ type apiCoordinator interface {
 type apiMembership interface {
 	// AtLeader runs next at the leading monitor.
 	AtLeader(next http.Handler) http.Handler
+	// RefreshMap returns nil once this monitor has the same map under a name as the leader, or both have none.
+	RefreshMap(ctx context.Context, name string) error
 	// Self describes this monitor. Meet does too, in answer to another monitor's description.
 	Self() wire.MonitorSelf
 	Meet(who wire.MonitorSelf) wire.MonitorSelf
@@ -144,9 +146,11 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	view, err := a.coordinator.MapView(name)
-	if err == nil {
-		err = protocol.MapConfig{Name: name, Hidden: view.Hidden}.CheckVisible()
+	view, err := a.visibleMap(name)
+	if problem.CodeOf(err) == problem.NoSuchMap && a.users.MayRead(r.Context(), protocol.NoMapID) == nil {
+		if err = a.membership.RefreshMap(r.Context(), name); err == nil {
+			view, err = a.visibleMap(name)
+		}
 	}
 	id := view.Map
 	if code := problem.CodeOf(err); code == problem.NoSuchMap || code == problem.NoLeader {
@@ -156,6 +160,15 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 		return nil, refusal
 	}
 	return view, err
+}
+
+// visibleMap returns the status of a map, unless it is hidden during a restore.
+func (a *api) visibleMap(name string) (wire.MapView, error) {
+	view, err := a.coordinator.MapView(name)
+	if err != nil {
+		return view, err
+	}
+	return view, protocol.MapConfig{Name: name, Hidden: view.Hidden}.CheckVisible()
 }
 
 // view answers with what the browser page shows. The leader has the best view, so the request is forwarded to it.

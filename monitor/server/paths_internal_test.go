@@ -35,6 +35,8 @@ func (f *fakeMembership) AtLeader(next http.Handler) http.Handler {
 	})
 }
 
+func (f *fakeMembership) RefreshMap(context.Context, string) error { return nil }
+
 func (f *fakeMembership) Self() wire.MonitorSelf { return wire.MonitorSelf{V: wire.Format, Name: "m1"} }
 
 func (f *fakeMembership) Meet(who wire.MonitorSelf) wire.MonitorSelf {

@@ -242,6 +242,7 @@ func (m *monitor) openPort(o Options, metrics *prometheus.Registry) {
 		ConfigureClient: m.configureReroute,
 		NewEtcd:         etcdapi.ForEndpoint,
 		MapNamed:        m.coordinator.MapNamed,
+		RefreshMap:      m.membership.RefreshMap,
 		Observe:         m.clientMetrics.observe,
 		Cluster:         func() string { return m.store.State().Cluster },
 		Size: func() int64 {

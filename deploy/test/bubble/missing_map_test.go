@@ -94,3 +94,25 @@ func TestMapsBesideAMonitorThatHasLostItsRegistry(t *testing.T) {
 		require.NoError(t, err)
 	})
 }
+
+func TestAMonitorThatIsBehindDoesNotDenyANewMap(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 1, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		leader, behind := c.leader(), c.followers()[0]
+		paths := []string{"/v1/maps/users", "/v1/maps/users/kv/k"}
+		requireCode := func(want problem.Code, path string) {
+			t.Helper()
+			require.Equal(t, want, c.http.send(http.MethodGet, monitorAt(behind)+path, "").code(), path)
+		}
+		for _, path := range paths {
+			requireCode(problem.NoSuchMap, path)
+		}
+		c.net.CutBoth(leader, behind)
+		c.http.send(http.MethodPost, monitorAt(leader)+"/v1/maps", `{"name":"users"}`)
+		require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, monitorAt(leader)+paths[0], "").status)
+		for _, path := range paths {
+			requireCode(problem.NoLeader, path)
+		}
+	})
+}

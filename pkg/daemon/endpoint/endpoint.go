@@ -46,8 +46,8 @@ type Options struct {
 	LocalReplica func(protocol.MapID) reroute.LocalReplica
 	// MapNamed returns the id of a map.
 	MapNamed func(name string) (protocol.MapID, error)
-	// RefreshMaps is [httpapi.Options.RefreshMaps]. It may be nil.
-	RefreshMaps func(context.Context) error
+	// RefreshMap is [httpapi.Options.RefreshMap]. It may be nil.
+	RefreshMap func(ctx context.Context, name string) error
 	// Observe is called for each request for the paths of package httpapi, also if it was refused. It may be nil.
 	Observe func(operation string, status int, node string, took time.Duration)
 
@@ -119,7 +119,7 @@ func New(o Options) *Endpoint {
 		Service:      counted,
 		Replicas:     e.Maps,
 		MapNamed:     o.MapNamed,
-		RefreshMaps:  o.RefreshMaps,
+		RefreshMap:   o.RefreshMap,
 		Users:        o.Users,
 		Name:         o.Name,
 		LacksPrimary: e.Maps.Closed,

@@ -45,11 +45,11 @@ type Options struct {
 	Replicas Replicas
 	// MapNamed returns the id of a map. If it is nil, only the default map exists.
 	MapNamed func(name string) (protocol.MapID, error)
-	// RefreshMaps returns nil once MapNamed knows all maps that were created before the call. It is nil if MapNamed is
-	// never out of date.
-	RefreshMaps func(context.Context) error
-	Users       *access.Users // checks the rights for each request; nil allows everything
-	Name        string        // the name of this process
+	// RefreshMap returns nil once MapNamed knows what the leading monitor knew of a name at the call. It is nil if
+	// MapNamed is never out of date.
+	RefreshMap func(ctx context.Context, name string) error
+	Users      *access.Users // checks the rights for each request; nil allows everything
+	Name       string        // the name of this process
 	// LacksPrimary reports whether a map has no primary now. Requests to such a map have an account of their own.
 	// It may be nil.
 	LacksPrimary func(protocol.MapID) bool
@@ -180,8 +180,8 @@ func (a *API) FindMap(ctx context.Context, name string) (protocol.MapID, error) 
 	}
 	id, err := a.MapNamed(name)
 	// A user with rights for one map is refused anyway, and could learn from the delay which other maps exist.
-	if problem.CodeOf(err) == problem.NoSuchMap && a.RefreshMaps != nil && a.Users.MayRead(ctx, protocol.NoMapID) == nil {
-		if err = a.RefreshMaps(ctx); err == nil {
+	if problem.CodeOf(err) == problem.NoSuchMap && a.RefreshMap != nil && a.Users.MayRead(ctx, protocol.NoMapID) == nil {
+		if err = a.RefreshMap(ctx, name); err == nil {
 			id, err = a.MapNamed(name)
 		}
 	}

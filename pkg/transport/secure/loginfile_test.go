@@ -18,7 +18,7 @@ import (
 
 func loginFor(t *testing.T, line string, monitors ...string) *LoginFile {
 	t.Helper()
-	authorities, err := parseSecret("secret", []byte(line))
+	authorities, err := ParseSecret("secret", []byte(line))
 	require.NoError(t, err)
 	password, _ := access.NewPassword("shop")
 	return &LoginFile{User: "shop", Password: password, Monitors: monitors, Nodes: []string{}, Authority: authorities[0].PEM()}
