@@ -54,6 +54,10 @@ func TestMapsThroughANodeThatIsBehind(t *testing.T) {
 		c.createMap("orders")
 		c.createMap("users")
 		requireCode(problem.NoLeader, behind)
+		// The node finds the dropped map under this name. It must not say that there is none.
+		c.net.HealBoth(behind, ahead)
+		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, address(behind)+"/v1/maps/orders/kv/k", "").code())
+		c.net.CutBoth(behind, ahead)
 		_, err = old.Get(ctx, "k")
 		require.ErrorIs(t, err, understudy.ErrNoSuchMap)
 		requireEmpty := func(lib *understudy.Client) {

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 	"net/url"
@@ -93,7 +94,26 @@ func (e *exchange) admitAndServe() error {
 			return err
 		}
 	}
-	return e.serve()
+	if err = e.serve(); problem.CodeOf(err) == problem.NoSuchMap {
+		return cmp.Or(e.checkNotReplaced(), err)
+	}
+	return err
+}
+
+// checkNotReplaced is called if the map of the request was dropped. It returns an error if its name may belong to a
+// newer map, which this process did not know yet. The answer no_such_map would then be stale.
+func (e *exchange) checkNotReplaced() error {
+	ctx, name := e.r.Context(), mapOf(e.r.URL.Path)
+	if e.RefreshMap == nil || e.Users.MayRead(ctx, protocol.NoMapID) != nil { // The rights for one map end with it.
+		return nil
+	}
+	if err := e.RefreshMap(ctx, name); err != nil {
+		return err
+	}
+	if _, err := e.MapNamed(name); problem.CodeOf(err) == problem.NoSuchMap {
+		return nil
+	}
+	return problem.RetryLater(problem.NoPrimary, "the map was dropped, and a new one has its name: send the request again")
 }
 
 // resolveMap sets mapID and path from the path of the request.
