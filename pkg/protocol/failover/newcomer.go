@@ -222,8 +222,8 @@ func (m *Monitor) AdmitForRestore(
 // admissions returns the commands that register the stand-ins of some maps, if the operator has stated that the old
 // nodes are stopped. targets has the next primary of each map.
 //
-// The primary of another map may only be frozen, and the order does not replace it. So it keeps its name, unless its
-// newcomer is to get one of the maps.
+// The primary of another map may only be frozen, and the order does not replace it. So it keeps its name, unless it
+// is the old or the next primary of one of these maps.
 func (m *Monitor) admissions(targets map[protocol.MapID]string, stopped bool, now time.Time) []*registry.Register {
 	if !stopped {
 		return nil
@@ -234,8 +234,9 @@ func (m *Monitor) admissions(targets map[protocol.MapID]string, stopped bool, no
 			skipped[w.name] = true
 		}
 	}
-	for _, name := range targets {
+	for id, name := range targets {
 		delete(skipped, name)
+		delete(skipped, m.facts(id, now).primaryName())
 	}
 	var commands []*registry.Register
 	for _, id := range sortedKeys(targets) {

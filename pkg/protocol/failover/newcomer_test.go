@@ -264,6 +264,11 @@ func TestAnOverrideAdmitsNoNewcomerForANodeThatItDoesNotGiveUp(t *testing.T) {
 		requireAdmitted(0)(f.m.AdmitForRestore([]protocol.MapID{0}, Order{Reason: "lost"}, true, f.now))
 		requireAdmitted(1)(f.m.AdmitForOverride(Order{To: "B", Reason: "lost"}, true, f.now))
 		requireAdmitted(1)(f.m.AdmitForRestore([]protocol.MapID{0, 7}, Order{Reason: "lost"}, true, f.now))
+
+		require.NoError(t, f.applies(registry.Command{CreateMap: &registry.CreateMap{
+			Map: 8, Name: "users", Nodes: []protocol.ReplicaBoot{of("B", 1)},
+		}}))
+		requireAdmitted(1)(f.m.AdmitForOverride(Order{Map: 7, To: "C", Reason: "lost"}, true, f.now))
 	})
 }
 
