@@ -141,6 +141,26 @@ func (c *chaos) changeUnderReads() {
 	c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+c.one("/v1/switchover", "/v1/failover"), "{}")
 }
 
+// waitNewcomersKnown waits until no node knows another by a data directory that was wiped. An adoption would miss
+// that directory, and need force.
+func (c *chaos) waitNewcomersKnown() {
+	c.t.Helper()
+	c.eventually("the nodes know each other's data directories", func() bool {
+		known := c.http.cluster()
+		for _, name := range c.names() {
+			hb, err := c.http.heartbeat(name)
+			isOutdated := func(n wire.NodeView) bool {
+				u, knows := hb.Knows[n.Name]
+				return (knows && u != n.UUID) || (n.Name == name && hb.UUID != n.UUID)
+			}
+			if err != nil || slices.ContainsFunc(known.Nodes, isOutdated) {
+				return false
+			}
+		}
+		return true
+	})
+}
+
 // adoptWhoServes rebuilds a lost registry from the nodes. All are there, so that
 // nothing has to be forced.
 func (c *chaos) adoptWhoServes() {

@@ -153,6 +153,7 @@ func (c *chaos) run() {
 		}
 		c.calm()
 		if loss := c.rng.IntN(8); loss < 2 {
+			c.waitNewcomersKnown()
 			[]func(){c.loseRegistry, c.returnToOldRegistry}[loss]()
 			c.adoptWhoServes()
 			c.calm()
