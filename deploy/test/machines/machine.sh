@@ -11,9 +11,17 @@ make_network() {
   ip address add 10.0.0.9/24 dev switch
 }
 
-# make_machine NAME makes a machine without an address, and with none of this machine's services.
+# make_machine NAME makes a machine without an address, and with none of this machine's services. It takes the place
+# of an earlier one of that name, which must be off.
 make_machine() {
   local disk=/run/machines/$1
+  if [ -e "$disk" ]; then
+    ip link delete "$1"
+    ip netns delete "$1"
+    ip neighbour flush dev switch
+    umount "$disk/root"
+    rm -rf "$disk"
+  fi
   mkdir -p "$disk"/{changes,work,root}
   mount -t overlay overlay -o "lowerdir=/,upperdir=$disk/changes,workdir=$disk/work" "$disk/root"
   chroot "$disk/root" bash -c 'rm -rf /{etc,lib}/systemd/{system/*.{wants,requires},system-generators} /{etc,var/lib}/understudy /etc/{machine-id,hostname}
@@ -22,7 +30,7 @@ make_machine() {
     ln -s /lib/systemd/system/systemd-journald.service /etc/systemd/system/sysinit.target.wants/'
   tr -d - </proc/sys/kernel/random/uuid >"$disk/root/etc/machine-id"
   echo "$1" >"$disk/root/etc/hostname"
-  cp "$work"/*.deb "$disk/root/srv/"
+  cp "$packages"/*.deb "$disk/root/srv/"
   ip netns add "$1"
   ip link add "$1" master switch type veth peer name eth0 netns "$1"
   ip -n "$1" link set eth0 up
@@ -71,6 +79,8 @@ power_off() {
   await "$1 is off" test ! -e "/proc/${init[$1]}"
   unset "init[$1]"
 }
+
+power_off_all() { for m in "${!init[@]}"; do power_off "$m"; done; }
 
 # on NAME COMMAND runs a line of shell on a machine, as root, in the directory with the packages.
 on() { nsenter --target "${init[$1]}" --all env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin bash -ec "cd /srv; ${*:2}"; }
