@@ -52,6 +52,7 @@ const (
 	LeaseNotFound      ErrorCode = "lease_not_found"
 	NoLeader           ErrorCode = "no_leader"
 	NoPrimary          ErrorCode = "no_primary"
+	NoSuchMap          ErrorCode = "no_such_map"
 	NotFound           ErrorCode = "not_found"
 	NotPrimary         ErrorCode = "not_primary"
 	NotUpdatable       ErrorCode = "not_updatable"
@@ -101,6 +102,8 @@ func (e ErrorCode) Valid() bool {
 	case NoLeader:
 		return true
 	case NoPrimary:
+		return true
+	case NoSuchMap:
 		return true
 	case NotFound:
 		return true
@@ -203,7 +206,7 @@ type Deletion struct {
 // | 400 | `bad_request`, `future_revision`, `unsupported_version` |
 // | 401 | `unauthenticated` |
 // | 403 | `forbidden` |
-// | 404 | `not_found`, `key_not_found` |
+// | 404 | `not_found`, `no_such_map`, `key_not_found` |
 // | 405 | `bad_request` |
 // | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `registry_behind` |
 // | 410 | `compacted`, `lease_not_found` |
@@ -258,7 +261,7 @@ type Problem struct {
 	// | 400 | `bad_request`, `future_revision`, `unsupported_version` |
 	// | 401 | `unauthenticated` |
 	// | 403 | `forbidden` |
-	// | 404 | `not_found`, `key_not_found` |
+	// | 404 | `not_found`, `no_such_map`, `key_not_found` |
 	// | 405 | `bad_request` |
 	// | 409 | `stale_version`, `session_expired`, `lease_exists`, `would_lose_data`, `wrong_cluster`, `duplicate_node`, `registry_behind` |
 	// | 410 | `compacted`, `lease_not_found` |
