@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -15,6 +16,7 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -221,7 +223,13 @@ func (r runner) changePrimary(ctx context.Context) error {
 		}
 		return changed, err
 	}
-	return printAction(send, show.PrimaryChanged)(r, ctx)
+	return printAction(send, func(w io.Writer, changed wire.PrimaryChanged) error {
+		var change page.Change
+		if changed.Kind != "" {
+			_, change = r.awaitWait(ctx, changed.Map, changed.Epoch)
+		}
+		return show.PrimaryChanged(w, changed, change)
+	})(r, ctx)
 }
 
 // pauseOrResume turns automatic failover off for -pause, and on for -resume.

@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -91,7 +93,7 @@ func TestEvents(t *testing.T) {
 	lines, code := f.interrupted(t, 3, "-events")
 	require.Equal(t, problem.ExitDone, code)
 	require.Regexp(t, `^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}Z  primary is app1 at `+f.address+`, epoch 3$`, lines[0])
-	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4) in 180 ms (suspected 30 ms, serving 180 ms)", lines[1])
+	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4); steps since the last heartbeat: suspected 30 ms, serving 180 ms", lines[1])
 	require.Contains(t, lines[2], "there is no primary")
 
 	lines, code = f.interrupted(t, 2, "-events", "-o", "json")
@@ -150,9 +152,10 @@ func TestEventsOfNobody(t *testing.T) {
 
 func TestOrders(t *testing.T) {
 	f := newFake(t)
-	changed := wire.PrimaryChanged{Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
+	changed := wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
 	f.on("POST /v1/switchover", changed)
-	f.on("POST /v1/failover", wire.PrimaryChanged{Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
+	f.measured(page.Change{Wait: "clients waited at most 14 ms", WaitedMS: 14})
+	f.on("POST /v1/failover", wire.PrimaryChanged{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
 	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
 	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, Needed: "app1 holds the only copy"})
 	settings := protocol.DefaultSettings()
@@ -170,13 +173,13 @@ func TestOrders(t *testing.T) {
 	}{
 		{[]string{"-add-monitor", "m4=127.0.0.1:8110"}, `POST /v1/monitors {"name":"m4","address":"127.0.0.1:8110"}`, "the monitors are m1, m4\n"},
 		{[]string{"-remove-monitor", "m2"}, `DELETE /v1/monitors/m2`, "the monitors are m1, m4\n"},
-		{[]string{"-switchover"}, `POST /v1/switchover {}`, "app2 took over from app1 in epoch 4 (switchover) in 12 ms (sealed 2 ms, serving 12 ms)\n"},
-		{[]string{"-switchover", "-to", "app2"}, `POST /v1/switchover {"to":"app2"}`, "app2 took over from app1 in epoch 4 (switchover) in 12 ms (sealed 2 ms, serving 12 ms)\n"},
-		{[]string{"-switchover", "-map", "orders"}, `POST /v1/switchover {"map":"orders"}`, "app2 took over from app1 in epoch 4 (switchover) in 12 ms (sealed 2 ms, serving 12 ms)\n"},
+		{[]string{"-switchover"}, `POST /v1/switchover {}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
+		{[]string{"-switchover", "-to", "app2"}, `POST /v1/switchover {"to":"app2"}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
+		{[]string{"-switchover", "-map", "orders"}, `POST /v1/switchover {"map":"orders"}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
 		{
 			[]string{"-failover", "-to", "app2", "-force", "-reason", "app1 burnt", "-primary-is-stopped", "-discard", "far,app3"},
 			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"primary_is_stopped":true,"discard":["far","app3"]}`,
-			"app2 took over from app1 in epoch 4 (override)\nlost: at least 2 records\n",
+			"app2 took over from app1 in epoch 4 (override): clients waited at most 14 ms\nlost: at least 2 records\n",
 		},
 		{[]string{"-maintenance", "app2=on"}, `PUT /v1/nodes/app2/maintenance {"on":true}`, "app2 is in maintenance, and its copy is not needed, until -maintenance app2=off\n"},
 		{[]string{"-maintenance", "app2=on", "-force"}, `PUT /v1/nodes/app2/maintenance?force=true {"on":true}`, "app2 is in maintenance, and its copy is not needed, until -maintenance app2=off\n"},
@@ -194,7 +197,8 @@ func TestOrders(t *testing.T) {
 		r := f.run(t, c.args...)
 		require.Zero(t, r.code, r.errors)
 		require.Equal(t, c.out, r.out)
-		seen := f.requests()
+		// After a change of the primary, the client also reads how long clients waited.
+		seen := slices.DeleteFunc(f.requests(), func(request string) bool { return strings.HasPrefix(request, "GET ") })
 		require.Equal(t, c.sent, seen[len(seen)-1])
 	}
 }

@@ -11,22 +11,15 @@ import (
 	"time"
 
 	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
 
 // This file has the actions with which operators try out a failover: -kill, -kill-primary and -freeze.
 
-const (
-	takeoverPollInterval = 20 * time.Millisecond
-	historyPollInterval  = 100 * time.Millisecond
-	// historyTimeout bounds the wait for a takeover to appear in the history. The monitor adds it after the
-	// first answer of the new primary, or after a second.
-	historyTimeout = 5 * time.Second
-)
+const takeoverPollInterval = 20 * time.Millisecond
 
 var errNoMap = errors.New("there is no map yet: no node has joined")
 
@@ -71,27 +64,8 @@ func (r runner) killPrimary(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	duration := r.takeoverDuration(ctx, after)
-	_, err = fmt.Fprintf(r.Stdout, "%s took over in epoch %d%s\n", after.Primary, after.Epoch, duration)
-	return err
-}
-
-// takeoverDuration returns a text such as " after 12 ms", or "" if the takeover does not appear in the history. It
-// does not measure the time itself, because that would differ from the time in the logs and on the page.
-func (r runner) takeoverDuration(ctx context.Context, m wire.MapView) string {
-	ctx, cancel := context.WithTimeout(ctx, min(historyTimeout, r.args.timeout))
-	defer cancel()
-	for {
-		history, _ := r.monitors.History(ctx) // An error only costs the duration: the takeover has happened.
-		for _, e := range slices.Backward(history.Events) {
-			if e.Map == m.Map && e.Epoch == m.Epoch && e.TimelineMS != nil {
-				return fmt.Sprintf(" after %d ms", registry.DurationMS(e.TimelineMS))
-			}
-		}
-		if wake.Sleep(ctx, historyPollInterval) != nil {
-			return ""
-		}
-	}
+	report, change := r.awaitWait(ctx, name, after.Epoch)
+	return show.Takeover(r.Stdout, before.Primary, after, report, change)
 }
 
 // awaitTakeover polls until the map has a serving primary in a later epoch, or the timeout ends. If the monitor

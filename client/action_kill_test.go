@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
@@ -36,19 +37,35 @@ func (f *fakeMonitor) killed(before, after wire.MapView) {
 	}
 }
 
-func TestKillPrimary(t *testing.T) {
-	f := newFake(t)
-	f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+// measured makes the fake report a change of the default map to epoch 4. The first view has not measured it yet.
+func (f *fakeMonitor) measured(change page.Change) {
 	f.on("GET /v1/history", wire.History{Events: []registry.HistoryEvent{
-		{Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
-		{Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_answer": 120}},
-		{Epoch: 4, Map: 1, TimelineMS: map[string]float64{"serving": 22}},
-		{Epoch: 4},
+		{ID: 1, Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
+		{ID: 2, Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_answer": 120}},
+		{ID: 3, Epoch: 4, Map: 1, MapName: "orders", TimelineMS: map[string]float64{"serving": 22}},
+		{ID: 4, Epoch: 4},
 	}})
-	got := f.run(t, "-kill-primary")
-	require.Equal(t, problem.ExitDone, got.code, got.errors)
-	require.Equal(t, "killed app1\napp2 took over in epoch 4 after 97 ms\n", got.out)
-	require.Empty(t, got.errors)
+	change.FirstReport, change.LastReport = 2, 2
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answers["GET "+page.PathView] = func(w http.ResponseWriter, _ *http.Request) {
+		f.on("GET "+page.PathView, page.View{Changes: []page.Change{change}})
+		_ = json.NewEncoder(w).Encode(page.View{Changes: []page.Change{{FirstReport: 2, LastReport: 2, Measuring: true}}})
+	}
+}
+
+func TestKillPrimary(t *testing.T) {
+	const served = "; it served 97 ms after the last heartbeat of app1"
+	for end, change := range map[string]page.Change{
+		": clients waited at most 26 ms":   {Wait: "clients waited at most 26 ms", WaitedMS: 26},
+		": no client was waiting" + served: {Wait: "no client was waiting"},
+		served:                             {},
+	} {
+		f := newFake(t)
+		f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+		f.measured(change)
+		require.Equal(t, result{problem.ExitDone, "killed app1\napp2 took over in epoch 4 (failover)" + end + "\n", ""}, f.run(t, "-kill-primary"))
+	}
 }
 
 func TestKillPrimaryNamesNoDurationThatTheHistoryLacks(t *testing.T) {
@@ -57,7 +74,7 @@ func TestKillPrimaryNamesNoDurationThatTheHistoryLacks(t *testing.T) {
 	f.on("GET /v1/history", wire.History{})
 	got := f.run(t, "-kill-primary", "-timeout", "1s")
 	require.Equal(t, problem.ExitDone, got.code, got.errors)
-	require.Equal(t, "killed app1\napp2 took over in epoch 4\n", got.out)
+	require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.out)
 }
 
 func TestKillPrimaryWaitsUntilTheNextServes(t *testing.T) {

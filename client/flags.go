@@ -117,7 +117,7 @@ var actions = []*action{
 	{name: "health", failure: problem.ExitUnavailable, run: runner.health},
 	{name: "page", options: "port", check: checkPage, run: runner.page},
 	{name: "explain", run: printAction((*admin.Client).Explain, show.Explain)},
-	{name: "history", run: printAction((*admin.Client).History, show.History)},
+	{name: "history", run: runner.history},
 	{name: "events", run: runner.events},
 	{name: "settings", run: printAction((*admin.Client).Settings, show.Settings)},
 	{name: "set", operand: "NAME=VALUE[,...]", options: "force", check: checkSettings, run: runner.changeSettings},

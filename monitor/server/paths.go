@@ -183,6 +183,7 @@ func (a *api) view(w http.ResponseWriter, r *http.Request) {
 	v := page.NewView(a.Process.Name, status, may)
 	if may.All { // The tally covers the requests to all maps.
 		v.Hour = a.requests.summary()
+		v.Changes = a.requests.changes.Update(a.coordinator.History(), a.requests)
 	}
 	a.Answer(w, r, http.StatusOK, v)
 }

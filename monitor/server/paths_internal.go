@@ -75,6 +75,7 @@ func (a *api) meet(w http.ResponseWriter, r *http.Request) (any, error) {
 	}
 	self := a.membership.Meet(who)
 	self.Waits, self.Reports = a.requests.local.Read(), a.requests.reports.Read()
+	self.LibraryWaits = a.requests.library.Read()
 	return self, nil
 }
 

@@ -5,10 +5,18 @@ import (
 	"context"
 	"time"
 
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	// libraryReportDelay is how long the Go library takes at most to report a slow request, with some time to spare.
+	libraryReportDelay = 1250 * time.Millisecond
+	// monitorReportDelay is the interval at which monitors exchange what they have counted.
+	monitorReportDelay = 2 * time.Second
 )
 
 // requestTally counts the whole cluster's client requests of the last hour, for the page. Each monitor keeps its
@@ -18,11 +26,21 @@ type requestTally struct {
 	local   *tally.Counter            // the failed and slow requests at this monitor
 	reports tally.Reports             // what the Go library has reported to this monitor
 	others  func() []wire.MonitorSelf // returns what the other monitors have counted
+
+	// library has the slow requests that the Go library of any user has reported to this monitor, and libraryHour
+	// those of all monitors. They count only for the wait in a change of the primary.
+	library     *tally.Counter
+	libraryHour *tally.Hour
+	changes     page.Changes
 }
 
 func newRequestTally(others func() []wire.MonitorSelf) *requestTally {
-	r := &requestTally{hour: tally.NewHour(), local: tally.NewCounter(), others: others}
+	r := &requestTally{
+		hour: tally.NewHour(), local: tally.NewCounter(), others: others,
+		libraryHour: tally.NewHour(), library: tally.NewCounter(),
+	}
 	r.hour.AddReport("", 0, r.local.Read()) // The first report of a process only sets its baseline.
+	r.libraryHour.AddReport("", 0, r.library.Read())
 	return r
 }
 
@@ -38,6 +56,7 @@ func (r *requestTally) addHeartbeat(hb *wire.Heartbeat) {
 // requests fail anyway.
 func (r *requestTally) addLibraryReport(user string, w wire.Waited) {
 	r.reports.Add(user, w)
+	r.library.Add(0, time.Duration(w.LongestUS)*time.Microsecond)
 	if user == protocol.RootUser {
 		r.local.Add(w.Failed, time.Duration(w.LongestUS)*time.Microsecond)
 	}
@@ -46,15 +65,37 @@ func (r *requestTally) addLibraryReport(user string, w wire.Waited) {
 // gather adds the failed and slow requests of all monitors.
 func (r *requestTally) gather() {
 	r.hour.AddReport("", 0, r.local.Read())
+	r.libraryHour.AddReport("", 0, r.library.Read())
 	for _, other := range r.others() {
 		r.hour.AddReport("monitor "+other.Name, 0, other.Waits)
+		r.libraryHour.AddReport(other.Name, 0, other.LibraryWaits)
 	}
 }
 
-// run calls gather once a second, until ctx ends.
-func (r *requestTally) run(ctx context.Context) error {
+// During implements [page.Requests]. No process can verify what the Go library reports. So such a request counts at
+// most with the time between from and to, whatever a user claims.
+func (r *requestTally) During(from, to time.Time) (tally.Count, bool) {
+	r.gather()
+	count, known := r.hour.During(from, to)
+	reported, _ := r.libraryHour.During(from, to)
+	count.LongestUS = max(count.LongestUS, min(reported.LongestUS, tally.Microseconds(to.Sub(from))))
+	return count, known
+}
+
+// ReportDelay implements [page.Requests].
+func (r *requestTally) ReportDelay() time.Duration {
+	if len(r.others()) > 0 {
+		return libraryReportDelay + monitorReportDelay
+	}
+	return libraryReportDelay
+}
+
+// run calls gather once a second, until ctx ends. It also measures the changes of a primary, because their requests
+// are forgotten after an hour.
+func (r *requestTally) run(ctx context.Context, history func() wire.History) error {
 	for wake.Sleep(ctx, wake.Until(time.Second)) == nil {
 		r.gather()
+		r.changes.Update(history(), r)
 	}
 	return nil
 }

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -39,4 +41,39 @@ func TestTheAnswersOfAnOlderNodeCount(t *testing.T) {
 		r.addHeartbeat(&hb)
 	}
 	require.EqualValues(t, 15, r.summary().Requests)
+}
+
+// The library waits for a primary by itself, so the wait in a failover needs the reports of all users at all monitors.
+func TestTheWaitInAFailoverHasTheReportsOfEveryUser(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		other := newRequestTally(nil)
+		r := newRequestTally(func() []wire.MonitorSelf {
+			return []wire.MonitorSelf{{Name: "m2", LibraryWaits: other.library.Read()}}
+		})
+		r.gather()
+		_, known := r.During(time.Now().Add(-time.Millisecond), time.Now())
+		require.False(t, known, "the monitor did not run then")
+		r.addLibraryReport("shop", wire.Waited{LongestUS: 900e3}) // This is long before the failover.
+		r.gather()
+		time.Sleep(3 * time.Second)
+
+		began := time.Now()
+		time.Sleep(time.Second)
+		longest := func() uint32 {
+			count, known := r.During(began, time.Now())
+			require.True(t, known)
+			require.Zero(t, count.Failed)
+			return count.LongestUS
+		}
+		require.Zero(t, longest())
+		other.addLibraryReport("shop", wire.Waited{LongestUS: 74e3})
+		require.EqualValues(t, 74e3, longest())
+		r.addLibraryReport("liar", wire.Waited{Failed: 9, LongestUS: 60e6})
+		require.EqualValues(t, 1e6, longest())
+		require.Zero(t, r.summary().Count)
+
+		time.Sleep(time.Hour)
+		_, known = r.During(began, began.Add(time.Second))
+		require.False(t, known)
+	})
 }

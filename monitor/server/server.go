@@ -97,7 +97,7 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	g.Go("coordinator", m.coordinator.Run)
 	m.port.Start(g, ln)
 	g.Go("membership", m.membership.Run)
-	g.Go("requests", m.requests.run)
+	g.Go("requests", func(ctx context.Context) error { return m.requests.run(ctx, m.coordinator.History) })
 	g.Go("names", func(ctx context.Context) error { return m.resolveNames(ctx, o.Network.Learn) })
 	g.Go("health", func(ctx context.Context) error { return m.logHealth(ctx, o.Name, log) })
 	g.Go("hook", m.newHook(o, outside, log).Run)

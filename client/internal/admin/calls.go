@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"strings"
 
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -113,6 +114,11 @@ func (c *Client) Users(ctx context.Context) (wire.Users, error) {
 // History reads the cluster's history.
 func (c *Client) History(ctx context.Context) (wire.History, error) {
 	return read[wire.History](ctx, c, "/v1/history")
+}
+
+// PageView reads what the page shows. Only that has the time that clients waited in each change of a primary.
+func (c *Client) PageView(ctx context.Context) (page.View, error) {
+	return read[page.View](ctx, c, page.PathView)
 }
 
 // Explain reads which nodes could take over, and why others could not.

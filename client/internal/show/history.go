@@ -10,37 +10,50 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )
 
-// History prints the cluster's history, oldest event first.
-func History(w io.Writer, h wire.History) error {
+// History prints the cluster's history, oldest event first. v has the waits of clients, and may be zero.
+func History(w io.Writer, h wire.History, v page.View) error {
 	t := newTable(w, "TIME", "KIND", "MAP", "EPOCH", "NODE", "DETAIL")
 	for _, e := range h.Events {
 		epoch := ""
 		if e.Epoch > 0 {
 			epoch = num(e.Epoch)
 		}
-		t.row(timestamp(e.At), e.Kind, e.MapName, epoch, e.Node, e.Detail+timeline(e))
+		detail := e.Detail
+		if e.TimelineMS != nil {
+			detail += waitClause(v.ChangeOf(e.ID)) + timeline(e)
+		}
+		t.row(timestamp(e.At), e.Kind, e.MapName, epoch, e.Node, detail)
 	}
 	return t.flush()
+}
+
+// waitClause returns a text such as ": clients waited at most 26 ms", or "" if the wait is not known.
+func waitClause(c page.Change) string {
+	if c.Wait == "" {
+		return ""
+	}
+	return ": " + c.Wait
 }
 
 // timeline returns the steps of a change of the primary, and how many requests waited for it. It is empty for other
 // events.
 func timeline(e registry.HistoryEvent) string {
-	text := steps(e.TimelineMS)
+	text := steps(e.Kind, e.TimelineMS)
 	if e.Held > 0 {
 		text += fmt.Sprintf(", %d requests held", e.Held)
 	}
 	return text
 }
 
-// steps returns the duration of a change of the primary, followed by its steps in the order of their times. ms has
-// the time of each step in milliseconds.
-func steps(ms map[string]float64) string {
+// steps returns the steps of a change of the primary, in the order of their times. ms has the time of each step in
+// milliseconds.
+func steps(kind string, ms map[string]float64) string {
 	if len(ms) == 0 {
 		return ""
 	}
@@ -50,7 +63,11 @@ func steps(ms map[string]float64) string {
 	for i, name := range names {
 		names[i] = fmt.Sprintf("%s %.0f ms", name, math.Round(ms[name]))
 	}
-	return fmt.Sprintf(" in %d ms (%s)", registry.DurationMS(ms), strings.Join(names, ", "))
+	start := "the last heartbeat"
+	if kind == registry.KindSwitchover {
+		start = "the order"
+	}
+	return "; steps since " + start + ": " + strings.Join(names, ", ")
 }
 
 // HistoryLine prints one event of the history.
@@ -84,15 +101,26 @@ func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 	return err
 }
 
+// Takeover prints which node took over a map from one that was killed. If no wait of clients is known, it says how
+// long the map may have had no primary. report and change may be zero.
+func Takeover(w io.Writer, killed string, m wire.MapView, report registry.HistoryEvent, change page.Change) error {
+	text := fmt.Sprintf("%s took over in epoch %d (%s)%s", m.Primary, m.Epoch, registry.KindFailover, waitClause(change))
+	if change.WaitedMS == 0 && report.TimelineMS != nil {
+		text += fmt.Sprintf("; it served %d ms after the last heartbeat of %s", registry.DurationMS(report.TimelineMS), killed)
+	}
+	_, err := fmt.Fprintln(w, text)
+	return err
+}
+
 // PrimaryChanged prints the result of a switchover or failover. An empty Kind means that the node was the primary
 // already.
-func PrimaryChanged(w io.Writer, c wire.PrimaryChanged) error {
+func PrimaryChanged(w io.Writer, c wire.PrimaryChanged, change page.Change) error {
 	if c.Kind == "" {
 		_, err := fmt.Fprintf(w, "%s is the primary already\n", c.To)
 		return err
 	}
 	_, err := fmt.Fprintf(w, "%s took over from %s in epoch %d (%s)%s\n",
-		c.To, c.From, c.Epoch, c.Kind, steps(c.TimelineMS))
+		c.To, c.From, c.Epoch, c.Kind, waitClause(change))
 	if err == nil && c.Loss != "" {
 		_, err = fmt.Fprintln(w, "lost: "+c.Loss)
 	}

@@ -12,7 +12,6 @@ import (
 
 	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
-	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -39,16 +38,15 @@ func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 	return view, err
 }
 
-// RequestSummary returns the counts of the last hour's requests, as the browser page shows them. It returns nil if
-// no monitor answers.
-func (c *Cluster) RequestSummary(ctx context.Context) *tally.Summary {
+// PageView returns what the browser page shows. It returns the zero value if no monitor answers.
+func (c *Cluster) PageView(ctx context.Context) page.View {
 	for _, monitor := range c.MonitorURLs() {
 		var view page.View
 		if c.get(ctx, monitor+page.PathView, &view) == nil {
-			return view.Hour
+			return view
 		}
 	}
-	return nil
+	return page.View{}
 }
 
 // Heartbeat probes the named node, and returns the state that it reports.

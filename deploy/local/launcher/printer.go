@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/wire"
@@ -31,7 +31,7 @@ const (
 // printer prints what happens in the cluster. It has three sources:
 //   - Events come from the log of the leading monitor (monitorLine) and from the launcher's own log (Write).
 //   - States, such as which node is the primary, come from polling the monitors (follow).
-//   - The counts of requests come from the same polling (printRequests).
+//   - The counts of requests, and the waits of clients, come from the same polling (printRequests, printWaits).
 //
 // Its methods may be called concurrently.
 type printer struct {
@@ -42,15 +42,15 @@ type printer struct {
 	pending     []*pendingLine // oldest first
 	requestsAt  time.Time      // when to print the counts of requests; zero if they are not scheduled
 	failed      uint64         // the number of failed requests at the last poll
+	lastChange  uint64         // the id of the newest change of a primary whose wait was printed
 }
 
 // pendingLine is an event of one or several maps that waits for the end of its mergeWindow.
 type pendingLine struct {
-	queued    time.Time // when the first of its events arrived
-	at        time.Time // according to the log
-	text      string
-	maps      []string
-	longestMS float64 // the longest change of the primary among the maps; 0 for other events
+	queued time.Time // when the first of its events arrived
+	at     time.Time // according to the log
+	text   string
+	maps   []string
 }
 
 // event is a line of a JSON log.
@@ -62,7 +62,7 @@ type event struct {
 	Retry                    string  // such as 1/3
 	Detail                   string  // for people
 	From, To                 string  // of a completed change of the primary
-	ServingMS                float64 `json:"serving_ms"` // its duration
+	ServingMS                float64 `json:"serving_ms"` // is only set for such a change
 }
 
 // Write processes a line of the launcher's own log.
@@ -102,9 +102,9 @@ func (p *printer) enqueue(e event) {
 	text := e.Message
 	switch {
 	case e.ServingMS > 0 && e.To == e.From: // its process restarted
-		text += ": " + e.To + " is the primary again after"
+		text += ": " + e.To + " is the primary again"
 	case e.ServingMS > 0:
-		text += ": " + e.To + " took over from " + e.From + " in"
+		text += ": " + e.To + " took over from " + e.From
 	case e.Subject != "":
 		text = strings.TrimSpace(e.Subject + ": " + text + " " + e.Retry)
 	default:
@@ -123,7 +123,6 @@ func (p *printer) enqueue(e event) {
 	if name := cmp.Or(e.Map, protocol.DefaultMapName); !slices.Contains(l.maps, name) {
 		l.maps = append(l.maps, name)
 	}
-	l.longestMS = max(l.longestMS, e.ServingMS)
 	var err error
 	if l.at, err = time.Parse(time.RFC3339Nano, e.Time); err != nil {
 		l.at = time.Now()
@@ -138,9 +137,6 @@ func (p *printer) flush() {
 		l := p.pending[0]
 		p.pending = p.pending[1:]
 		text := l.text
-		if l.longestMS > 0 {
-			text += fmt.Sprintf(" %.0f ms", math.Round(l.longestMS)) // rounded like registry.DurationMS
-		}
 		if len(l.maps) > 1 || l.maps[0] != protocol.DefaultMapName {
 			text = mapsPrefix(l.maps) + text
 		}
@@ -218,7 +214,9 @@ func (p *printer) follow(ctx context.Context, c *cluster.Cluster) {
 			printed = current
 		}
 		previous = current
-		p.printRequests(c.RequestSummary(ctx))
+		shown := c.PageView(ctx)
+		p.printWaits(shown.Changes)
+		p.printRequests(shown.Hour)
 		select {
 		case <-ctx.Done():
 			return
@@ -277,6 +275,19 @@ func describeMap(m wire.MapView, copies int) string {
 		return text + "; no failover is possible: " + m.Failover.Reason
 	}
 	return text
+}
+
+// printWaits prints how long clients waited in each change of a primary, once that is measured. changes has the newest
+// first.
+func (p *printer) printWaits(changes []page.Change) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range slices.Backward(changes) {
+		if c.ID > p.lastChange && c.Wait != "" {
+			p.lastChange = c.ID
+			p.print(time.Now(), c.Kind+": "+c.Wait)
+		}
+	}
 }
 
 // requestsDelay is the time between a change of state and the printing of the counts of requests. The monitor needs

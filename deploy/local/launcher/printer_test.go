@@ -48,12 +48,12 @@ func TestTheStoryOfAFailover(t *testing.T) {
 			said, err := exec.CommandContext(ctx, binaries.Client, "-monitor", monitor, "-kill-primary").CombinedOutput()
 			require.NoError(t, err, "%s", said)
 			lost := was + ": heartbeat connection lost, retrying "
-			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + was + ` in \d+ ms\n` +
+			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + was + `\n` +
 				`.* ` + was + `: process started again\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
 			await(`(?s)failover complete.* [\d,]+ requests, 0 failed, longest [\d,]+ ms\n`)
-			took := regexp.MustCompile(` after (\d+ ms)\n`).FindSubmatch(said)
-			require.NotNil(t, took, "%s", said)
-			require.Contains(t, out.String(), " took over from "+was+" in "+string(took[1]), "the client and the log name one duration")
+			waited := regexp.MustCompile(`: clients waited at most [\d,]+ ms\n`).Find(said)
+			require.NotNil(t, waited, "%s", said)
+			await(" failover" + string(waited)) // The client and the launcher name one time.
 			require.NotContains(t, out.String(), "request failed")
 			require.Equal(t, 1, strings.Count(out.String(), "failover complete"), "%s", &out)
 			require.Equal(t, 1, strings.Count(out.String(), lost+"3/3"), "%s", &out)
@@ -134,15 +134,15 @@ func TestOnlyTheLeaderIsTold(t *testing.T) {
 
 func TestEvents(t *testing.T) {
 	for want, lines := range map[string][]string{
-		"failover complete: b took over from a in 83 ms":             {`{"from":"a","to":"b","map":"default","serving_ms":82.6,"message":"failover complete"}`},
-		"map orders: failover complete: b took over from a in 83 ms": {`{"from":"a","to":"b","map":"orders","serving_ms":82.6,"message":"failover complete"}`},
-		"2 maps: failover complete: b took over from a in 83 ms": {
+		"failover complete: b took over from a":             {`{"from":"a","to":"b","map":"default","serving_ms":82.6,"message":"failover complete"}`},
+		"map orders: failover complete: b took over from a": {`{"from":"a","to":"b","map":"orders","serving_ms":82.6,"message":"failover complete"}`},
+		"2 maps: failover complete: b took over from a": {
 			`{"from":"a","to":"b","map":"default","serving_ms":82.6,"message":"failover complete"}`, `{"from":"a","to":"b","map":"orders","serving_ms":20,"message":"failover complete"}`,
 		},
-		"failover complete: a is the primary again after 83 ms": {`{"from":"a","to":"a","serving_ms":82.6,"message":"failover complete"}`},
-		"a: node is back (after 2s)":                            {`{"subject":"a","detail":"after 2s","message":"node is back"}`},
-		"a: retrying 1/3":                                       {`{"subject":"a","retry":"1/3","message":"retrying"}`},
-		"2 maps: a: primary down":                               {`{"subject":"a","message":"primary down"}`, `{"subject":"a","map":"orders","message":"primary down"}`},
+		"failover complete: a is the primary again": {`{"from":"a","to":"a","serving_ms":82.6,"message":"failover complete"}`},
+		"a: node is back (after 2s)":                {`{"subject":"a","detail":"after 2s","message":"node is back"}`},
+		"a: retrying 1/3":                           {`{"subject":"a","retry":"1/3","message":"retrying"}`},
+		"2 maps: a: primary down":                   {`{"subject":"a","message":"primary down"}`, `{"subject":"a","map":"orders","message":"primary down"}`},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var out buffer

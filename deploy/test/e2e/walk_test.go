@@ -31,7 +31,8 @@ func TestTheWalk(t *testing.T) {
 	lines := len(f.logged("m1"))
 	killed := f.client("-kill-primary")
 	require.Zero(t, killed.code, killed.stderr)
-	require.Regexp(t, `^killed app1\napp2 took over in epoch \d+ after \d+ ms\n$`, killed.stdout)
+	require.Regexp(t, `^killed app1\napp2 took over in epoch \d+ \(failover\): `+
+		`(clients waited at most [\d,]+ ms|no client was waiting; it served \d+ ms after the last heartbeat of app1)\n$`, killed.stdout)
 	require.Equal(t, want, f.parse(f.client("-update", "-file", file)))
 	f.tellsTheFailover(lines)
 
@@ -95,10 +96,15 @@ func (f *fixture) tenMore() {
 	f.t.Helper()
 	f.write()
 	for range 10 {
-		f.roles()
-		killed := f.client("-kill-primary")
+		// -kill-primary would keep the load running for another second, until the wait of clients is measured.
+		primary, _ := f.roles()
+		epoch := f.awaitView().Epoch
+		killed := f.client("-kill", primary)
 		require.Zero(f.t, killed.code, killed.stderr)
-		require.Contains(f.t, killed.stdout, " took over in epoch ")
+		f.await("a node takes over", func() bool {
+			m := f.mapView()
+			return m.Epoch > epoch && m.Serving
+		})
 		f.moreAcknowledged(20)
 		f.awaitInSync(f.Nodes()...)
 		f.moreAcknowledged(20)

@@ -126,5 +126,6 @@ func (f *fixture) order(args ...string) {
 func (f *fixture) switchOver(string) {
 	f.t.Helper()
 	f.roles() // the order is refused while no standby can take over
-	f.order("-switchover")
+	// The text would come a second later, with the wait of clients.
+	f.order("-switchover", "-o", "json")
 }

@@ -46,6 +46,8 @@ type View struct {
 	MayOrder   bool      `json:"may_order"` // the user may give orders
 	// Hour has the requests to all maps. It is nil if By is a node, or the user may not read all maps.
 	Hour *tally.Summary `json:"hour,omitempty"`
+	// Changes are the last changes of a primary, the newest first. There are none without an Hour.
+	Changes []Change `json:"changes,omitempty"`
 }
 
 // Map is the row of one map on the page.

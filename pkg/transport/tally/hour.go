@@ -97,6 +97,25 @@ func (h *Hour) forgetSilent(now int64) {
 	}
 }
 
+// During returns the requests that ended between two times, and some from the seconds beside them: the seconds of two
+// processes begin at different moments. known is false if the hour does not go back to from.
+func (h *Hour) During(from, to time.Time) (count Count, known bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	// The times are taken relative to the present, because the wall clock may have been set since the hour began.
+	age := time.Since(h.began)
+	first, last := age-time.Since(from), age-time.Since(to)
+	if first < max(0, age-time.Hour) {
+		return Count{}, false
+	}
+	for second := max(0, int64(first/time.Second)-1); second <= int64(min(last, age)/time.Second); second++ {
+		if b := &h.buckets[second%hourSeconds]; b.second == second {
+			count.add(b.Count)
+		}
+	}
+	return count, true
+}
+
 // Summary is an [Hour] in the form in which it is displayed.
 type Summary struct {
 	// Count is the total of all steps.
@@ -113,6 +132,8 @@ type Summary struct {
 	StepSeconds int64 `json:"step_seconds"`
 	// Now is the time on the monitor's clock, which also dates the events of the cluster's history.
 	Now time.Time `json:"now"`
+	// End is when the last step will end, on that clock.
+	End time.Time `json:"end"`
 }
 
 // Summary returns the requests of the last hour.
@@ -123,6 +144,7 @@ func (h *Hour) Summary() Summary {
 	s := Summary{Now: time.Now(), Seconds: min(now+1, hourSeconds), StepSeconds: stepSeconds(now)}
 	// Steps begin at multiples of their length, so that a step which has ended no longer changes.
 	lastStep := now / s.StepSeconds
+	s.End = s.Now.Add(time.Duration((lastStep+1)*s.StepSeconds)*time.Second - time.Since(h.began))
 	firstStep := max(0, lastStep-maxSteps+1)
 	s.Steps = make([]Count, lastStep-firstStep+1)
 	for i := range h.buckets {
@@ -171,6 +193,21 @@ func (c Count) Text() string {
 	return fmt.Sprintf("%s %s, %s failed, longest %s ms",
 		withCommas(c.Requests), noun, withCommas(c.Failed), withCommas(milliseconds(c.LongestUS)))
 }
+
+// WaitText returns a clause such as "clients waited at most 74 ms", for the requests around a change of the primary.
+func (c Count) WaitText() string {
+	text := "clients waited at most " + withCommas(milliseconds(c.LongestUS)) + " ms"
+	switch c.Failed {
+	case 0:
+		return text
+	case 1:
+		return text + ", and 1 request failed"
+	}
+	return text + ", and " + withCommas(c.Failed) + " requests failed"
+}
+
+// LongestMS returns the duration of the longest request in milliseconds, rounded up.
+func (c Count) LongestMS() int64 { return int64(milliseconds(c.LongestUS)) }
 
 // milliseconds converts microseconds, and rounds up.
 func milliseconds(us uint32) uint64 { return (uint64(us) + 999) / 1000 }

@@ -181,7 +181,7 @@ func examples() map[string]any {
 			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
 			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
 			Program: program, Held: LogProgress{Term: 4, Entry: 210}, Known: map[string]LogProgress{"m1-00ff": {Term: 4, Entry: 211}},
-			StalledMS: 1200, FastDisk: true, Reaches: []string{"m1", "m3"},
+			StalledMS: 1200, FastDisk: true, Reaches: []string{"m1", "m3"}, LibraryWaits: waits,
 			Reports: []UserReport{{User: "shop", Waited: Waited{Failed: 2, LongestUS: 74000}}},
 		},
 		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},

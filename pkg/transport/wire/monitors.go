@@ -50,6 +50,8 @@ type MonitorSelf struct {
 	Reports    []UserReport     `json:"reports,omitempty"` // that this monitor has received in the last hour
 	Encryption *Encryption      `json:"encryption,omitempty"`
 	Program    protocol.Program `json:"program,omitzero"`
+	// LibraryWaits has the slow requests that the Go library of any user has reported to this monitor.
+	LibraryWaits Waits `json:"library_waits,omitzero"`
 
 	// StalledMS is how long a write to this monitor's log has waited, in milliseconds. It is 0 below one second.
 	StalledMS int64 `json:"stalled_ms,omitzero"`

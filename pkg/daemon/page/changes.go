@@ -1,0 +1,218 @@
+package page
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	// maxChanges is how many changes of a primary a monitor keeps.
+	maxChanges = 50
+	// sameChangeWindow is the longest time between two promotions that count as one change. A node that fails was the
+	// primary of many maps.
+	sameChangeWindow = 2 * time.Second
+	// reportTimeout is how long a promotion may stay without its report. The report never comes if the new primary
+	// fails before it serves.
+	reportTimeout = 15 * time.Second
+	// shortestWait is the least that a wait is given as. The Go library does not report shorter requests.
+	shortestWait = 10 * time.Millisecond
+)
+
+// Change is one failover or switchover, of all maps that lost the same primary at the same time.
+type Change struct {
+	ID   uint64    `json:"id"`   // of its first promotion in the history
+	At   time.Time `json:"at"`   // of that promotion
+	Kind string    `json:"kind"` // failover, switchover or override; "" until that is known
+	From string    `json:"from"` // "" until that is known
+	To   []string  `json:"to"`   // the nodes that took over
+	Maps int       `json:"maps"`
+	Map  string    `json:"map"` // the name of the first one
+	// Loss says what an override has lost. It is "" for the other kinds, which promote only a copy in sync.
+	Loss string `json:"loss,omitempty"`
+	// FirstReport and LastReport are the ids of the events that have its timelines. They are 0 if there is none yet.
+	FirstReport uint64 `json:"first_report"`
+	LastReport  uint64 `json:"last_report"`
+	// Measuring is true while processes may still report how long their clients waited.
+	Measuring bool `json:"measuring"`
+	// Wait is a clause such as "clients waited at most 26 ms", and WaitedMS its number. Every output prints this one
+	// clause. Wait is "" if it is not known. WaitedMS is 0 then, and if no client was waiting.
+	Wait     string `json:"wait"`
+	WaitedMS int64  `json:"waited_ms"`
+}
+
+// ChangeOf returns the change whose timeline is in the history's event with this id. It returns the zero value if
+// there is none.
+func (v *View) ChangeOf(report uint64) Change {
+	for _, c := range v.Changes {
+		if c.FirstReport <= report && report <= c.LastReport {
+			return c
+		}
+	}
+	return Change{}
+}
+
+// Requests is what a monitor has counted of the requests of clients.
+type Requests interface {
+	// During returns the requests that ended between two times. known is false if they were not counted then.
+	During(from, to time.Time) (count tally.Count, known bool)
+	// ReportDelay is how long it takes at most until a request that has ended is counted.
+	ReportDelay() time.Duration
+}
+
+// Changes finds the changes of a primary in the history, and measures how long clients waited in each.
+//
+// The history has two events for each map: the promotion, and up to a second later a report with the timeline. The
+// timeline does not say how long clients waited. It begins at the last heartbeat, when the primary still served.
+// And requests wait in other processes, or inside the Go library, which report their longest request later.
+//
+// So the wait is the longest request that ended around the change, once all those reports are due. That is an upper
+// bound: the request may have been slow for another reason. It is measured once and then kept, so that the page, the
+// client and the launcher show the same number.
+//
+// The zero value is ready for use. Its methods may be called concurrently.
+type Changes struct {
+	mu      sync.Mutex // guards the fields below
+	cluster string
+	lastID  uint64           // the newest event that was read
+	all     []*trackedChange // the newest first
+}
+
+// trackedChange is a [Change] with what is needed to complete it.
+type trackedChange struct {
+	Change
+	promotions    map[protocol.MapID]promotion
+	promotedAt    time.Time // the time of the last promotion
+	unreported    int       // promotions that have no report yet
+	began, served time.Time // the earliest start and the latest end of the timelines
+}
+
+type promotion struct {
+	epoch protocol.Epoch
+	at    time.Time
+}
+
+// Update reads the new events of a history, and returns all changes, the newest first.
+func (c *Changes) Update(h wire.History, requests Requests) []Change {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if h.Cluster != c.cluster { // Another registry counts its events anew.
+		c.cluster, c.lastID, c.all = h.Cluster, 0, nil
+	}
+	for _, e := range h.Events {
+		if e.ID <= c.lastID {
+			continue
+		}
+		c.lastID = e.ID
+		switch {
+		case e.TimelineMS != nil:
+			c.addReport(e)
+		case e.Kind == "promoted" || e.Kind == registry.KindOverride:
+			c.addPromotion(e)
+		}
+	}
+	var all []Change
+	for _, t := range c.all {
+		t.measure(requests)
+		all = append(all, t.Change)
+	}
+	return all
+}
+
+// addPromotion adds a promotion to the change that it belongs to, or begins a change. Each override is a change of its
+// own, because each has its own loss. mu must be held.
+func (c *Changes) addPromotion(e registry.HistoryEvent) {
+	from := wordAfter(e.Detail, " took over from ")
+	i := slices.IndexFunc(c.all, func(t *trackedChange) bool {
+		_, again := t.promotions[e.Map]
+		return t.From == from && t.Loss == "" && !again && e.At.Sub(t.promotedAt) < sameChangeWindow
+	})
+	if i < 0 || e.Kind == registry.KindOverride {
+		change := Change{ID: e.ID, At: e.At, From: from, Map: cmp.Or(e.MapName, protocol.DefaultMapName)}
+		if e.Kind == registry.KindOverride {
+			change.Kind, change.From, change.Loss = e.Kind, "", overrideLoss(e.Detail)
+		}
+		begun := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
+		c.all, i = slices.Insert(c.all[:min(len(c.all), maxChanges-1)], 0, begun), 0
+	}
+	t := c.all[i]
+	if !slices.Contains(t.To, e.Node) {
+		t.To = append(slices.Clip(t.To), e.Node) // Earlier results of Update share the array.
+	}
+	t.promotions[e.Map] = promotion{e.Epoch, e.At}
+	t.Maps, t.promotedAt, t.Measuring = len(t.promotions), e.At, true
+	t.unreported++
+}
+
+// addReport adds a timeline to the change that has its promotion. mu must be held.
+func (c *Changes) addReport(e registry.HistoryEvent) {
+	i := slices.IndexFunc(c.all, func(t *trackedChange) bool { return t.promotions[e.Map].epoch == e.Epoch })
+	if i < 0 {
+		return
+	}
+	t := c.all[i]
+	step := func(name string) time.Duration { return time.Duration(e.TimelineMS[name] * float64(time.Millisecond)) }
+	began := t.promotions[e.Map].at.Add(-step("committed"))
+	if t.FirstReport == 0 || began.Before(t.began) {
+		t.began = began
+	}
+	if served := began.Add(step("serving")); served.After(t.served) {
+		t.served = served
+	}
+	t.Kind, t.From = e.Kind, cmp.Or(t.From, wordAfter(e.Detail, " from "))
+	t.FirstReport, t.LastReport, t.Measuring = cmp.Or(t.FirstReport, e.ID), e.ID, true
+	t.unreported--
+}
+
+// measure sets the wait, once the timelines and the reports of all processes are due.
+func (t *trackedChange) measure(requests Requests) {
+	if !t.Measuring || (t.unreported > 0 && time.Since(t.promotedAt) < reportTimeout) {
+		return
+	}
+	due := t.served.Add(requests.ReportDelay())
+	if time.Now().Before(due) {
+		return
+	}
+	t.Measuring = false
+	if t.FirstReport == 0 {
+		return
+	}
+	switch count, known := requests.During(t.began, due); {
+	case !known:
+	case count == tally.Count{}:
+		t.Wait, t.WaitedMS = "no client was waiting", 0
+	default:
+		count.LongestUS = max(count.LongestUS, tally.Microseconds(shortestWait))
+		t.Wait, t.WaitedMS = count.WaitText(), count.LongestMS()
+	}
+}
+
+// wordAfter returns the word that follows the first marker in text, or "". Events name the old primary only in their
+// text, and a new field would need a new level of the registry.
+func wordAfter(text, marker string) string {
+	_, rest, _ := strings.Cut(text, marker)
+	word, _, _ := strings.Cut(rest, " ")
+	return word
+}
+
+// overrideLoss returns a sentence about the loss, from the text of an override. The loss is at its end, after the
+// operator's reason.
+func overrideLoss(detail string) string {
+	var lost uint64
+	end := detail[max(0, strings.LastIndex(detail, ": at least ")):]
+	if _, err := fmt.Sscanf(end, ": at least %d records are lost", &lost); err != nil || lost == 0 {
+		return "Acknowledged writes may have been lost."
+	}
+	if lost == 1 {
+		return "At least 1 write was lost."
+	}
+	return fmt.Sprintf("At least %d writes were lost.", lost)
+}
