@@ -21,14 +21,14 @@ const (
 	height = 1000
 )
 
-// recovered is a JavaScript expression. It is true once the page shows the failover, and the killed node is in sync
-// again.
-const recovered = `!document.getElementById("recent").hidden && document.getElementById("state").dataset.health === "well"`
+// failedOver is a JavaScript expression. It is true while the page shows the killed node, and how long clients waited.
+const failedOver = `document.getElementById("health").textContent.endsWith(" is down") &&
+	document.getElementById("recent-wait").textContent.startsWith("Clients waited")`
 
 // asDescribed is a JavaScript expression. It is true if the page shows what README.md says of the picture.
-const asDescribed = recovered + ` && document.getElementById("line").textContent.includes(" 0 failed")`
+const asDescribed = failedOver + ` && document.getElementById("line").textContent.includes(" 0 failed")`
 
-// captureFailover opens the page, calls killPrimary, and waits until the cluster has recovered. It then writes a
+// captureFailover opens the page, calls killPrimary, and waits until the page shows the failover. It then writes a
 // light and a dark picture to dir. It writes neither unless both were captured.
 func captureFailover(ctx context.Context, chromium, url, dir string, killPrimary func() error) error {
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
@@ -50,7 +50,7 @@ func captureFailover(ctx context.Context, chromium, url, dir string, killPrimary
 		return err
 	}
 	if err := waitFor(ctx, "the failover on the page", func() bool {
-		shown, err := chromedp.Run(ctx, chromedp.Evaluate[bool](recovered))
+		shown, err := chromedp.Run(ctx, chromedp.Evaluate[bool](failedOver))
 		return shown && err == nil
 	}); err != nil {
 		return err
@@ -85,7 +85,9 @@ const redrawDelay = 2200 * time.Millisecond
 // would push the commands of README.md off the first screen.
 func capture(ctx context.Context, scheme string) ([]byte, error) {
 	media := emulation.SetEmulatedMediaParams{
-		Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}},
+		Features: []*emulation.MediaFeature{
+			{Name: "prefers-color-scheme", Value: scheme}, {Name: "prefers-reduced-motion", Value: "reduce"},
+		},
 	}
 	if _, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, media); err != nil {
 		return nil, err
@@ -93,7 +95,7 @@ func capture(ctx context.Context, scheme string) ([]byte, error) {
 	if err := wake.Sleep(ctx, redrawDelay); err != nil {
 		return nil, err
 	}
-	const belowNumbers = `Math.ceil(document.getElementById("numbers").getBoundingClientRect().bottom) + 16`
+	const belowNumbers = `Math.ceil(document.getElementById("numbers").getBoundingClientRect().bottom)`
 	bottom, err := chromedp.Run(ctx, chromedp.Evaluate[int64](belowNumbers))
 	if err != nil {
 		return nil, err
@@ -109,7 +111,7 @@ func capture(ctx context.Context, scheme string) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case !same:
-		return nil, errors.New("a request has failed, or the cluster is not well: try again on an idle machine")
+		return nil, errors.New("a request has failed, or the page has changed: try again on an idle machine")
 	}
 	return shrink(picture)
 }

@@ -53,7 +53,8 @@ func run(ctx context.Context, dir, port string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, totalTimeout)
 	defer cancel()
-	launcher := exec.CommandContext(ctx, filepath.Join(bin, "launcher"), "-port", port)
+	// The killed node stays down, because the pictures show that.
+	launcher := exec.CommandContext(ctx, filepath.Join(bin, "launcher"), "-port", port, "-respawn", totalTimeout.String())
 	launcher.Stdout, launcher.Stderr = os.Stdout, os.Stderr
 	launcher.Cancel = func() error { return launcher.Process.Signal(os.Interrupt) }
 	if err := launcher.Start(); err != nil {

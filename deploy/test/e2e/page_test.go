@@ -1,9 +1,12 @@
 package e2e
 
 import (
+	"context"
+	"fmt"
 	"strings"
 	"testing"
 
+	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/require"
 )
 
@@ -20,15 +23,61 @@ const (
 	goOn = "window.goOn()"
 )
 
+// notePlaces is a script. After each change of the page, it adds to window.moved what has left its place below the
+// drawing. It returns whether the page fits the width of the window.
+const notePlaces = `(() => {
+	const all = [...document.querySelectorAll("#recent, #advice, main > section, figure, canvas, tr, td, #data-panes")];
+	const place = (e) => (({ x, y }) => (x + scrollX).toFixed(1) + " " + (y + scrollY).toFixed(1))(e.getBoundingClientRect());
+	const first = all.map(place);
+	window.moved = new Set();
+	window.observer?.disconnect();
+	window.observer = new MutationObserver(() => all.forEach((e, i) => {
+		if (e.checkVisibility() && place(e) !== first[i]) moved.add((e.id || e.dataset.column || e.tagName) + " from " + first[i] + " to " + place(e));
+	}));
+	observer.observe(document.body, { subtree: true, childList: true, attributes: true, characterData: true });
+	return document.documentElement.scrollWidth <= innerWidth;
+})()`
+
+// watchPlaces gives the window a width in pixels, and then runs [notePlaces].
+func (b *browserTab) watchPlaces(width int64) {
+	b.t.Helper()
+	ctx, cancel := context.WithTimeout(b.ctx, soon)
+	defer cancel()
+	require.NoError(b.t, chromedp.Do(ctx, chromedp.EmulateViewport(width, 900)))
+	// The drawing follows the new width in the next frame.
+	run[bool](b, `requestAnimationFrame(() => requestAnimationFrame(() => { document.body.dataset.width = innerWidth; })), true`)
+	b.await(fmt.Sprintf("body[data-width='%d']", width), "Understudy")
+	require.True(b.t, run[bool](b, notePlaces), "the page is wider than the window")
+}
+
+// awaitFailover waits until the page says which node is down, which serves, and what that has cost.
+func (b *browserTab) awaitFailover(dead, serving string) {
+	b.t.Helper()
+	b.await("#health", dead+" is down")
+	b.await("#boxes .gone", dead)
+	b.await("#boxes [data-role=primary]", serving)
+	b.await("#recent", serving+" took over from "+dead)
+	b.await("#recent", "No acknowledged write was lost.")
+	b.await("#waits .changes", "failover")
+	b.await("#history .change", "failover from "+dead)
+	b.await("#history .change", "until declared down")
+	b.await("#history .change .took", "wait") // Clients waited, or none was waiting.
+}
+
 // The primary is killed by the page, which shows the next one within a second. The clock of a busy
 // machine cannot prove that, so it has two parts. Here, the page waits at most 250 ms after an event.
 // In package bubble, the event and the view are there 300 ms after a crash.
+//
+// Nothing below the drawing moves meanwhile, neither on a wide screen nor, in a second failover, on a phone.
 func TestAKillByThePage(t *testing.T) {
 	f := startClusterAlone(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
 	require.Zero(t, f.client("-put", "a=1").code)
 	b.await("#health", "All is well")
 	b.await(primaryOnPage, "app1")
+	b.await("#data-keys", "a\n1")
+	b.await("#history", "app2")
+	b.watchPlaces(1440)
 	b.click("Kill: app1")
 	b.await("#order-text", "app2 would take over map default, and no acknowledged write would be lost.")
 	run[bool](b, stopPolling)
@@ -38,14 +87,19 @@ func TestAKillByThePage(t *testing.T) {
 	run[bool](b, goOn)
 	b.await("#answer", "killed app1")
 	b.await("#summary", "app2 serves map default, but no failover is possible for it now.")
-	b.await("#changes", "until declared down")
-	b.await("#recent", "Failover: app2 took over map default in")
+	b.awaitFailover("app1", "app2")
 	b.await("#line", " 0 failed, longest ")
 	f.start("app1")
 	b.await("#health", "All is well")
-	// A minute later by the monitor's clock, the failover is no longer on top.
-	run[bool](b, `import("/page/history.js").then(({History: {prototype: p}}) => { const show = p.showRecent; p.showRecent = function (now) { show.call(this, now + 60000); }; }), true`)
-	b.await("body:has(#recent[hidden]) #changes", "until declared down")
+	require.Empty(t, run[[]string](b, "[...window.moved]"))
+
+	b.watchPlaces(390)
+	b.click("Kill the primary")
+	b.click("Kill app2")
+	b.awaitFailover("app2", "app1")
+	f.start("app2")
+	b.await("#health", "All is well")
+	require.Empty(t, run[[]string](b, "[...window.moved]"))
 	require.Empty(t, b.reported())
 	f.settled()
 }
@@ -60,6 +114,7 @@ func TestThePageOfALostMonitor(t *testing.T) {
 	require.Equal(t, f.URL("app1")+"/", run[string](b, "document.querySelector('#lost a').href"))
 	node := openTab(t, f.URL("app1"))
 	node.await("#summary", "No monitor answers app1")
+	node.await("#boxes .monitor", "silent monitor")
 	node.await(primaryOnPage, "app1")
 	f.start("m1")
 	for _, b := range []*browserTab{b, node} {
@@ -87,6 +142,8 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	login(f.URL("app1"), "dan", "write", "-map", "orders")
 	require.Equal(t, 1, run[int](b, "document.querySelectorAll('#maps tbody tr').length"))
 	require.Contains(t, b.text("#maps"), "orders")
+	require.Contains(t, b.text("#boxes"), "serving")
+	require.Empty(t, b.text("#invitation"))
 	require.Empty(t, b.text("#nodes")+b.text("#history")+b.text("#numbers"))
 	require.Zero(t, buttons())
 
@@ -96,7 +153,7 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	b.await("#data-keys", "a\n1")
 
 	login(f.MonitorURL(), "eve", "read")
-	b.await("#history", "joined at")
+	b.await("#history", "user eve has the right")
 	require.Contains(t, b.text("#nodes"), "app2")
 	require.Zero(t, buttons())
 	b.openKey("name")
@@ -113,8 +170,8 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 		if strings.Contains(answer, "Not done: this monitor was suspended") {
 			t.Skipf("the machine has paused, and the page does not repeat an order: %s", answer)
 		}
-		return strings.Contains(answer, "app2 took over map default from app1 in epoch ")
+		return strings.Contains(answer, "app2 took over map default from app1")
 	})
-	b.await("#changes", "switchover from app1 to app2 complete (operator, by ann)")
+	b.await("#history", "switchover from app1 to app2 complete (operator, by ann)")
 	require.Empty(t, b.reported())
 }

@@ -31,6 +31,8 @@ type View struct {
 	Health   Health   `json:"health"`
 	Summary  string   `json:"summary"`
 	Problems []string `json:"problems"`
+	// Cause names the machine at fault, such as "app1 is down". It is "" if all is well, or no machine is at fault.
+	Cause string `json:"cause,omitempty"`
 	// Upgrade says that an upgrade is not finished yet, which is not a problem. It is "" otherwise.
 	Upgrade string `json:"upgrade,omitempty"`
 	// Takeover is how soon a node is promoted after the primary of a map has failed; "" if no map
@@ -66,7 +68,7 @@ type Map struct {
 	problem string // what is wrong, without the name of the map; "" if nothing is
 }
 
-// Node is the row of one node on the page.
+// Node is one node on the page: its box in the drawing, and its row.
 type Node struct {
 	Name        string         `json:"name"`
 	Address     string         `json:"address"`
@@ -81,6 +83,14 @@ type Node struct {
 	LagRecords  int64          `json:"lag_records"` // the largest lag of any of its copies
 	LagMS       int64          `json:"lag_ms"`
 	AllowKill   bool           `json:"allow_kill"`
+	// Role and Doing are the state in plain words, such as "standby" and "catching up". Doing is "" for a node that is
+	// not heard.
+	Role  string `json:"role"`
+	Doing string `json:"doing"`
+	// Sources are the nodes from which it gets writes.
+	Sources []string `json:"sources,omitempty"`
+	// VirtualAddress is the virtual address, while the node has it.
+	VirtualAddress string `json:"virtual_address,omitempty"`
 	// IfFailed says what would happen if the node failed now.
 	IfFailed string `json:"if_failed"`
 	// SilenceMS is how long a follower may be silent and still count as running. It is 0 for other nodes.
@@ -121,6 +131,7 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, MayOrder: may.Order,
 		Maps: []Map{}, Nodes: []Node{}, Monitors: []Monitor{}, Problems: []string{},
 	}
+	byName := map[string]Map{}
 	for _, m := range c.Maps {
 		if !may.Map(m.Map) {
 			continue
@@ -129,14 +140,18 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
 				m.Failover.CrashedMS, m.Failover.SilentMS)
 		}
-		v.Maps = append(v.Maps, newMap(m, c.Settings))
+		byName[m.Name] = newMap(m, c.Settings)
+		v.Maps = append(v.Maps, byName[m.Name])
 	}
 	if len(c.NodesToAdopt()) == 0 || !may.All { // Otherwise the headline says why the maps have no primary.
 		v.Problems = append(v.Problems, mapProblems(v.Maps)...)
 	}
 	if may.All {
 		for _, n := range c.Nodes {
-			v.Nodes = append(v.Nodes, newNode(n, c, v.Maps))
+			node := newNode(n, c, v.Maps)
+			node.describe(n, c, v.Maps)
+			node.Sources = sourcesOf(n, byName)
+			v.Nodes = append(v.Nodes, node)
 		}
 		for _, m := range c.Monitors {
 			v.Monitors = append(v.Monitors, Monitor{m.Name, m.Address, m.Leader, m.Reachable})
@@ -146,6 +161,9 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 		v.Upgrade = sentence(c.OpenUpgrade())
 	}
 	v.Health, v.Summary = v.summary(c, may)
+	if may.All && v.Health != Healthy {
+		v.Cause = v.cause(c)
+	}
 	return v
 }
 
@@ -231,6 +249,7 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	}
 	if address := n.HeldAddress(); address != "" && n.VirtualAddress.Trouble == "" {
 		out.State += ", has " + address
+		out.VirtualAddress = address
 	}
 	if n.VirtualAddress.Trouble != "" && out.Health != Failure {
 		out.State += ", cannot use the virtual address"

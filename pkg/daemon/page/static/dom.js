@@ -11,6 +11,13 @@ export function el(tag, attributes, ...children) {
   return node;
 }
 
+// shape creates an element of a drawing.
+export function shape(tag, attributes) {
+  const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
+  return node;
+}
+
 // text changes a text only if it differs: the browser then has nothing to draw, and a screen reader
 // nothing to say.
 export function text(node, value) {
@@ -39,6 +46,9 @@ export function list(parent, items, key, make) {
   for (const child of before.values()) child.node.remove();
   kept.set(parent, now);
 }
+
+// lines returns a box of a fixed height, for a text that changes.
+export const lines = (...children) => el("div", { class: "lines" }, ...children);
 
 // row returns a table row with a cell for each column. On a phone each cell shows its column's name.
 export function row(table, ...cells) {

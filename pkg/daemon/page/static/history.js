@@ -1,8 +1,9 @@
 import { el, list, text } from "./dom.js";
+import { kindOf } from "./recent.js";
+import { clock } from "./times.js";
 
 const most = 200; // events that are kept
 const few = 10;
-const onTop = 60_000; // ms for which the newest change of a primary is at the top of the page
 const together = 2000; // ms: a node that fails was the primary of several maps
 
 // Steps of a change of the primary, by their names in the history, with their colours.
@@ -15,6 +16,7 @@ const steps = {
 // History shows what has happened, the newest first, and each change of a primary with its steps.
 export class History {
   #events = [];
+  #changes = []; // of the view: they say how long clients waited
   #all = false;
   #more = document.querySelector("#history .more button");
 
@@ -29,26 +31,20 @@ export class History {
 
   clear() { this.#events = []; }
 
-  #changes() { return grouped(this.#events.filter((e) => e.timeline_ms), (e) => e.kind); }
-
-  // showRecent shows the newest change of a primary, if it is recent. now is the time of the monitor,
-  // whose clock may differ from the browser's.
-  showRecent(now) {
-    const recent = this.#changes().slice(0, 1).filter((c) => now - c.at < onTop);
-    document.getElementById("recent").hidden = recent.length === 0;
-    list(document.querySelector("#recent ol"), recent, key, (c) => ({ node: headline(c) }));
+  showWaits(changes) {
+    if (JSON.stringify(changes) === JSON.stringify(this.#changes)) return;
+    this.#changes = changes;
+    this.show();
   }
 
   show() {
-    const changes = this.#changes().slice(0, few);
-    const longest = Math.max(...changes.map((c) => length(slowest(c))));
-    document.getElementById("changes").hidden = changes.length === 0;
-    list(document.querySelector("#changes ol"), changes, key, (c) => ({ node: change(c) }));
-    document.querySelectorAll("#changes .bar").forEach((bar, i) => { bar.style.width = `${(100 * length(slowest(changes[i]))) / longest}%`; });
-
     const lines = grouped(this.#events, (e) => e.kind + e.detail);
+    for (const group of lines) {
+      const [{ id, timeline_ms }] = group.events;
+      if (timeline_ms) group.wait = this.#changes.find((c) => c.first_report <= id && id <= c.last_report)?.wait;
+    }
     document.getElementById("history").hidden = lines.length === 0;
-    list(document.querySelector("#history ol"), this.#all ? lines : lines.slice(0, few), key, (g) => ({ node: line(g) }));
+    list(document.querySelector("#history ol"), this.#all ? lines : lines.slice(0, few), key, (g) => ({ node: g.events[0].timeline_ms ? change(g) : line(g) }));
     this.#more.hidden = lines.length <= few;
     text(this.#more, this.#all ? "Show less of the history" : "Show more of the history");
   }
@@ -70,30 +66,23 @@ function grouped(events, kind) {
   return groups;
 }
 
-// key tells groups apart, and a group from itself with more events.
-const key = (group) => `${group.events[0].id} ${group.events.length}`;
+// key tells groups apart, and a group from itself with more events or with its wait.
+const key = (group) => `${group.events[0].id} ${group.events.length} ${group.wait}`;
 
-// length is the duration that logs and hooks name too. The first answer may come much later, if no client asks.
+// length is the time until the new primary served. The first answer may come much later, if no client asks.
 const length = (event) => event.timeline_ms.serving;
 const slowest = (group) => group.events.reduce((a, b) => (length(b) > length(a) ? b : a));
 
-function headline(group) {
-  const event = slowest(group), { maps } = group;
-  const kind = event.kind[0].toUpperCase() + event.kind.slice(1);
-  const what = maps.length > 1 ? `${maps.length} maps had a new primary within` : `${event.node} took over map ${maps[0]} in`;
-  const start = event.kind === "switchover" ? "the order" : "the last heartbeat";
-  return el("li", {},
-    el("p", {}, el("strong", {}, `${kind}: ${what} ${ms(length(event))}`), el("span", {}, `at ${clock(event)}, counted from ${start}`)),
-    ...timeline(event));
-}
-
+// change shows a change of the primary: first how long clients waited, then its phases.
 function change(group) {
-  const event = slowest(group), { maps } = group;
-  return el("li", {},
-    time(event), el("span", { class: "took" }, `${ms(length(event))} `),
-    maps.length > 1 ? `${maps.length} maps, the slowest: ${event.detail}` : `map ${maps[0]}: ${event.detail}`,
-    event.held ? `; ${event.held} requests waited` : "",
-    ...timeline(event));
+  const event = slowest(group), { maps, wait } = group;
+  const start = event.kind === "switchover" ? "the order" : "the last heartbeat, when the old primary may still have served";
+  return el("li", { class: "change" },
+    time(event), el("span", { class: "took" }, kindOf(event) + (wait ? `: ${wait}` : "")),
+    el("p", {},
+      maps.length > 1 ? `${maps.length} maps, the slowest: ${event.detail}` : `map ${maps[0]}: ${event.detail}`,
+      event.held ? `; ${event.held} requests waited at the monitor` : ""),
+    ...timeline(event), el("p", {}, `The phases begin with ${start}.`));
 }
 
 // timeline returns the bar of a change, and its legend. The rounded phases add up to the duration.
@@ -119,9 +108,7 @@ function line({ events: [e], maps }) {
   return el("li", {}, time(e), where + (e.detail || e.kind));
 }
 
-const clock = (e) => new Date(e.at).toLocaleTimeString("en-GB");
-
 function time(e) {
   const at = new Date(e.at), today = at.toDateString() === new Date().toDateString();
-  return el("time", { datetime: e.at }, today ? clock(e) : `${at.toISOString().slice(0, 10)} ${clock(e)}`);
+  return el("time", { datetime: e.at }, today ? clock(e.at) : `${at.toISOString().slice(0, 10)} ${clock(e.at)}`);
 }

@@ -1,10 +1,12 @@
 import { Data } from "./data.js";
 import { attribute, el, list, text } from "./dom.js";
+import { showDrawing } from "./drawing.js";
 import { direct, follow } from "./feed.js";
 import { History } from "./history.js";
 import { Maps } from "./maps.js";
 import { Meter } from "./meter.js";
 import { showNodes } from "./nodes.js";
+import { showRecent } from "./recent.js";
 import { showRequests } from "./requests.js";
 
 const byId = (id) => document.getElementById(id);
@@ -21,17 +23,20 @@ function show(now) {
   document.body.classList.remove("lost");
   const measured = meter.take(view, performance.now());
 
-  byId("state").hidden = false;
   attribute(byId("state"), "data-health", view.health);
-  text(byId("health"), words[view.health]);
+  text(byId("health"), view.cause ?? words[view.health]);
   text(byId("summary"), view.summary);
+  const count = view.problems.length;
+  text(byId("problems-title"), count === 0 ? "No problems" : count === 1 ? "1 problem" : `${count} problems`);
   list(byId("problems"), view.problems, (p) => p, (p) => ({ node: el("li", {}, p) }));
   text(byId("upgrade"), view.upgrade ?? "");
-  document.title = `${view.health === "well" ? "" : "(!) "}Understudy`;
-  text(byId("source"), `as ${view.by} has heard it, shown by ${location.host}`);
+  document.title = view.health === "well" ? "Understudy" : `(!) ${view.cause ?? "Understudy"}`;
+  text(byId("source"), `as ${view.by} sees it, shown by ${location.host}`);
 
-  history.showRecent(view.hour ? Date.parse(view.hour.now) : Date.now());
-  showRequests(view.hour, meter.total);
+  showDrawing(view, meter);
+  showRecent(view);
+  showRequests(view, meter.total);
+  history.showWaits(view.changes ?? []);
   maps.show(view, meter);
   data.show(view);
   showNodes(view, meter, measured);

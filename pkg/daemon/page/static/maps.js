@@ -1,4 +1,4 @@
-import { attribute, el, list, row, text } from "./dom.js";
+import { attribute, el, lines, list, row, text } from "./dom.js";
 import { switchover } from "./orders.js";
 
 const few = 10; // rows before somebody asks for more
@@ -36,7 +36,7 @@ export class Maps {
     const [name, primary, inSync, next, loss, keys, size, writes] = Array.from({ length: 8 }, () => el("span"));
     let map;
     const order = el("button", { type: "button", click: () => switchover(map) }, "Switch over");
-    const node = row(this.#table, name, primary, inSync, el("div", {}, next, el("br"), el("small", {}, loss)), keys, size, writes, mayOrder ? order : "");
+    const node = row(this.#table, lines(name), lines(primary), lines(inSync), lines(next, el("small", {}, loss)), keys, size, writes, mayOrder ? order : "");
     primary.className = "sign";
     return {
       node,

@@ -1,7 +1,8 @@
 import { chart } from "./chart.js";
-import { attribute, el, list, row, text } from "./dom.js";
+import { attribute, el, lines, list, row, text } from "./dom.js";
 import { isRunningFollower, minute, rate, within } from "./meter.js";
 import { freeze, kill, maintenance } from "./orders.js";
+import { duration } from "./times.js";
 
 const section = document.getElementById("nodes");
 const table = section.querySelector("table");
@@ -13,8 +14,6 @@ export function showNodes(view, meter, measured) {
   if (measured) {
     for (const canvas of table.querySelectorAll("canvas")) chart(canvas, meter.node(canvas.dataset.node).heartbeats, minute, 1);
   }
-  text(document.getElementById("monitors"), view.monitors.length === 0 ? "" : "Monitors: " + view.monitors.map((m) =>
-    m.name + (m.leader ? " (leads)" : "") + (m.reachable ? "" : " (not reached)")).join(", "));
 }
 
 function newRow(mayOrder, meter) {
@@ -27,7 +26,7 @@ function newRow(mayOrder, meter) {
     freeze: el("button", { type: "button", click: () => freeze(node) }, "Freeze"),
     kill: el("button", { type: "button", click: () => kill(node) }, "Kill"),
   };
-  const tr = row(table, name, state, el("div", {}, canvas, el("small", {}, heard)), primaries, copies, el("div", { class: "lag" }, lag, el("small", {}, late)), requests, latency, mayOrder ? el("span", {}, ...Object.values(orders)) : "");
+  const tr = row(table, lines(name), lines(state), el("div", {}, canvas, el("small", {}, heard)), primaries, copies, el("div", {}, lag, el("small", {}, late)), requests, latency, mayOrder ? el("span", {}, ...Object.values(orders)) : "");
   return {
     node: tr,
     update: (n) => {
@@ -35,23 +34,19 @@ function newRow(mayOrder, meter) {
       attribute(tr, "data-health", n.health);
       attribute(canvas, "data-node", n.name);
       text(name, n.name);
-      text(state, n.state);
+      text(state, [n.role, n.doing, n.virtual_address && `has ${n.virtual_address}`].filter(Boolean).join(", "));
       text(primaries, String(n.primaries));
       text(copies, String(n.copies));
       if (isRunningFollower(n)) text(heard, `heard within ${n.silence_ms / 1000} s`);
       else text(heard, n.age_ms < 0 ? "none yet" : n.age_ms < 1000 ? "heard within a second" : `last heard ${duration(n.age_ms)} ago`);
-      text(lag, `${n.lag_records.toLocaleString("en")} ${n.lag_records === 1 ? "record" : "records"}`);
+      text(lag, `${n.lag_records.toLocaleString("en")} ${n.lag_records === 1 ? "write" : "writes"}`);
       text(late, n.lag_ms ? `${n.lag_ms.toLocaleString("en")} ms` : "");
       text(requests, rate(meter.node(n.name)));
       text(latency, within(meter.node(n.name)));
       text(orders.care, n.maintenance ? "End maintenance" : "Maintenance");
-      orders.freeze.hidden = orders.kill.hidden = !n.allow_kill || n.health === "failure";
+      orders.freeze.hidden = orders.kill.hidden = !n.allow_kill;
+      orders.freeze.disabled = orders.kill.disabled = n.health === "failure";
       for (const button of Object.values(orders)) attribute(button, "aria-label", `${button.textContent}: ${n.name}`);
     },
   };
-}
-
-function duration(ms) {
-  const s = Math.floor(ms / 1000);
-  return s < 120 ? `${s} s` : s < 7200 ? `${Math.floor(s / 60)} min` : `${Math.floor(s / 3600)} h`;
 }

@@ -62,7 +62,7 @@ export function switchover(map) {
     choices: others.sort((a, b) => (b === map.next) - (a === map.next)),
     order: async (to) => {
       const done = await send("POST", "/v1/switchover", { map: map.name, to });
-      return `${done.to} took over map ${done.map} from ${done.from} in epoch ${done.epoch}`;
+      return `${done.to} took over map ${done.map} from ${done.from}`;
     },
   });
 }
@@ -72,7 +72,7 @@ export function maintenance(node) {
   ask({
     title: on ? `Begin maintenance of ${node.name}` : `End maintenance of ${node.name}`, button: on ? "Begin" : "End",
     what: on
-      ? `${node.name} hands over the maps of which it is the primary, and leaves all in-sync sets. Then no write waits for it. It stays in the cluster, and no spare replaces it.`
+      ? `${node.name} hands over the maps of which it is the primary, and its copies are no longer kept in sync. Then no write waits for it. It stays in the cluster, and no spare replaces it.`
       : `${node.name} gets the writes that it lacks, and its copies are in sync again.`,
     order: async () => {
       const done = await send("PUT", ofNode(node, "maintenance"), { on });
