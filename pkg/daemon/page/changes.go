@@ -25,18 +25,23 @@ const (
 	reportTimeout = 15 * time.Second
 	// shortestWait is the least that a wait is given as. The Go library does not report shorter requests.
 	shortestWait = 10 * time.Millisecond
+	// possibleLoss is the [Change.Loss] if its size is not known.
+	possibleLoss = "Acknowledged writes may have been lost."
+	// nothingLost ends the text of an adoption that has lost no write.
+	nothingLost = "; nothing acknowledged is lost"
 )
 
-// Change is one failover or switchover, of all maps that lost the same primary at the same time.
+// Change is one failover or switchover, of all maps that lost the same primary at the same time. An adoption
+// that may have lost writes is one too.
 type Change struct {
 	ID   uint64    `json:"id"`   // of its first promotion in the history
 	At   time.Time `json:"at"`   // of that promotion
-	Kind string    `json:"kind"` // failover, switchover or override; "" until that is known
+	Kind string    `json:"kind"` // failover, switchover, override or adopted; "" until that is known
 	From string    `json:"from"` // "" until that is known
 	To   []string  `json:"to"`   // the nodes that took over
 	Maps int       `json:"maps"`
 	Map  string    `json:"map"` // the name of the first one
-	// Loss says what an override has lost. It is "" for the other kinds, which promote only a copy in sync.
+	// Loss says what an override or an adoption has lost. The other kinds promote only a copy in sync.
 	Loss string `json:"loss,omitempty"`
 	// FirstReport and LastReport are the ids of the events that have its timelines. They are 0 if there is none yet.
 	FirstReport uint64 `json:"first_report"`
@@ -117,6 +122,8 @@ func (c *Changes) Update(h wire.History, requests Requests) []Change {
 			c.addReport(e)
 		case e.Kind == "promoted" || e.Kind == registry.KindOverride:
 			c.addPromotion(e)
+		case e.Kind == registry.KindAdopted && !strings.HasSuffix(e.Detail, nothingLost):
+			c.begin(Change{Kind: e.Kind, To: []string{e.Node}, Maps: 1, Loss: possibleLoss}, e) // No report follows.
 		}
 	}
 	var all []Change
@@ -136,12 +143,12 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 		return t.From == from && t.Loss == "" && !again && e.At.Sub(t.promotedAt) < sameChangeWindow
 	})
 	if i < 0 || e.Kind == registry.KindOverride {
-		change := Change{ID: e.ID, At: e.At, From: from, Map: cmp.Or(e.MapName, protocol.DefaultMapName)}
+		change := Change{From: from}
 		if e.Kind == registry.KindOverride {
 			change.Kind, change.From, change.Loss = e.Kind, "", overrideLoss(e.Detail)
 		}
-		begun := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
-		c.all, i = slices.Insert(c.all[:min(len(c.all), maxChanges-1)], 0, begun), 0
+		c.begin(change, e)
+		i = 0
 	}
 	t := c.all[i]
 	if !slices.Contains(t.To, e.Node) {
@@ -150,6 +157,13 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 	t.promotions[e.Map] = promotion{e.Epoch, e.At}
 	t.Maps, t.promotedAt, t.Measuring = len(t.promotions), e.At, true
 	t.unreported++
+}
+
+// begin adds a change as the newest, with e as its first event. mu must be held.
+func (c *Changes) begin(change Change, e registry.HistoryEvent) {
+	change.ID, change.At, change.Map = e.ID, e.At, cmp.Or(e.MapName, protocol.DefaultMapName)
+	begun := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
+	c.all = slices.Insert(c.all[:min(len(c.all), maxChanges-1)], 0, begun)
 }
 
 // addReport adds a timeline to the change that has its promotion. mu must be held.
@@ -209,7 +223,7 @@ func overrideLoss(detail string) string {
 	var lost uint64
 	end := detail[max(0, strings.LastIndex(detail, ": at least ")):]
 	if _, err := fmt.Sscanf(end, ": at least %d records are lost", &lost); err != nil || lost == 0 {
-		return "Acknowledged writes may have been lost."
+		return possibleLoss
 	}
 	if lost == 1 {
 		return "At least 1 write was lost."

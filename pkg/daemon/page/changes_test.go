@@ -120,3 +120,19 @@ func TestOnlyTheLastChangesAreKept(t *testing.T) {
 	f.history = wire.History{Cluster: "another"}
 	require.Empty(t, f.update())
 }
+
+// Otherwise the page would go on showing the failover before the adoption, which has lost nothing.
+func TestAnAdoptionThatMayLoseWritesIsAChange(t *testing.T) {
+	f := new(changesFixture)
+	adopt := func(end string) []Change {
+		f.add(registry.HistoryEvent{Kind: registry.KindAdopted, Epoch: 9, Node: "app2", Detail: "heard: app2" + end})
+		return f.update()
+	}
+	require.Empty(t, adopt("; nothing acknowledged is lost"))
+	changes := adopt("; what may be lost: app1 was not heard")
+	require.Equal(t, []Change{{
+		ID: 2, At: f.history.Events[1].At, Kind: registry.KindAdopted, To: []string{"app2"}, Maps: 1, Map: "default",
+		Loss: "Acknowledged writes may have been lost.",
+	}}, changes)
+	require.Len(t, adopt(", and a text that was cut…"), 2)
+}

@@ -3,7 +3,7 @@ import { duration } from "./times.js";
 
 const byId = (id) => document.getElementById(id);
 const fresh = 60_000; // ms for which a change stands out
-const kinds = { failover: "Failover", switchover: "Switchover", override: "Forced failover" };
+const kinds = { failover: "Failover", switchover: "Switchover", override: "Forced failover", adopted: "Adoption" };
 
 export const kindOf = (change) => kinds[change.kind] ?? "New primary";
 
