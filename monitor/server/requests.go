@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"sync/atomic"
 	"time"
 
 	"understudy.example/pkg/daemon/page"
@@ -32,6 +33,8 @@ type requestTally struct {
 	library     *tally.Counter
 	libraryHour *tally.Hour
 	changes     page.Changes
+	// olderHeard is when a process of version 0.1.0, which reports no waits, was last heard. It is nil if none was.
+	olderHeard atomic.Pointer[time.Time]
 }
 
 func newRequestTally(others func() []wire.MonitorSelf) *requestTally {
@@ -48,8 +51,16 @@ func newRequestTally(others func() []wire.MonitorSelf) *requestTally {
 // answered, so the count of its starts stands in for the id of its run.
 func (r *requestTally) addHeartbeat(hb *wire.Heartbeat) {
 	w := hb.Waits
+	r.noteIfOlder(w)
 	w.Run = cmp.Or(w.Run, int64(hb.Boot.Count))
 	r.hour.AddReport("node "+hb.Name, hb.Requests.Sum(), w)
+}
+
+// noteIfOlder sets olderHeard if w is from a process that reports no waits.
+func (r *requestTally) noteIfOlder(w wire.Waits) {
+	if w.Run == 0 {
+		r.olderHeard.Store(new(time.Now()))
+	}
 }
 
 // addLibraryReport adds a report of the Go library. Only those of root also count for the whole cluster: root can make
@@ -67,6 +78,7 @@ func (r *requestTally) gather() {
 	r.hour.AddReport("", 0, r.local.Read())
 	r.libraryHour.AddReport("", 0, r.library.Read())
 	for _, other := range r.others() {
+		r.noteIfOlder(other.Waits)
 		r.hour.AddReport("monitor "+other.Name, 0, other.Waits)
 		r.libraryHour.AddReport(other.Name, 0, other.LibraryWaits)
 	}
@@ -76,6 +88,9 @@ func (r *requestTally) gather() {
 // most with the time between from and to, whatever a user claims.
 func (r *requestTally) During(from, to time.Time) (tally.Count, bool) {
 	r.gather()
+	if heard := r.olderHeard.Load(); heard != nil && !heard.Before(from) {
+		return tally.Count{}, false
+	}
 	count, known := r.hour.During(from, to)
 	reported, _ := r.libraryHour.During(from, to)
 	count.LongestUS = max(count.LongestUS, min(reported.LongestUS, tally.Microseconds(to.Sub(from))))

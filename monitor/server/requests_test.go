@@ -48,7 +48,7 @@ func TestTheWaitInAFailoverHasTheReportsOfEveryUser(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		other := newRequestTally(nil)
 		r := newRequestTally(func() []wire.MonitorSelf {
-			return []wire.MonitorSelf{{Name: "m2", LibraryWaits: other.library.Read()}}
+			return []wire.MonitorSelf{{Name: "m2", Waits: other.local.Read(), LibraryWaits: other.library.Read()}}
 		})
 		r.gather()
 		_, known := r.During(time.Now().Add(-time.Millisecond), time.Now())
@@ -75,5 +75,25 @@ func TestTheWaitInAFailoverHasTheReportsOfEveryUser(t *testing.T) {
 		time.Sleep(time.Hour)
 		_, known = r.During(began, began.Add(time.Second))
 		require.False(t, known)
+	})
+}
+
+// Version 0.1.0 reports no waits. Its answered requests alone would read as "clients waited at most 10 ms".
+func TestTheWaitIsNotKnownBesideAnOlderProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var others []wire.MonitorSelf
+		r := newRequestTally(func() []wire.MonitorSelf { return others })
+		known := func(hb wire.Heartbeat) bool {
+			time.Sleep(time.Second)
+			began := time.Now()
+			r.addHeartbeat(&hb)
+			_, known := r.During(began, began)
+			return known
+		}
+		newer := wire.Heartbeat{Waits: wire.Waits{Run: 1}}
+		require.False(t, known(wire.Heartbeat{}))
+		require.True(t, known(newer))
+		others = []wire.MonitorSelf{{Name: "m2"}}
+		require.False(t, known(newer))
 	})
 }
