@@ -37,7 +37,7 @@ func (r runner) history(ctx context.Context) error {
 	if slices.ContainsFunc(history.Events, func(e registry.HistoryEvent) bool { return e.TimelineMS != nil }) {
 		ctx, cancel := context.WithTimeout(ctx, historyViewTimeout)
 		defer cancel()
-		view, _ = r.monitors.PageView(ctx)
+		view, _ = r.monitors.Quiet().PageView(ctx)
 	}
 	return show.History(r.Stdout, history, view)
 }
@@ -49,8 +49,9 @@ func (r runner) awaitWait(
 ) (report registry.HistoryEvent, change page.Change) {
 	ctx, cancel := context.WithTimeout(ctx, min(waitTimeout, r.args.timeout))
 	defer cancel()
+	monitors := r.monitors.Quiet() // A notice about retries would read as if the order were sent again.
 	for {
-		history, err := r.monitors.History(ctx)
+		history, err := monitors.History(ctx)
 		if err != nil {
 			return report, page.Change{}
 		}
@@ -64,7 +65,7 @@ func (r runner) awaitWait(
 			}
 		}
 		if report.TimelineMS != nil {
-			view, _ := r.monitors.PageView(ctx)
+			view, _ := monitors.PageView(ctx)
 			change = view.ChangeOf(report.ID)
 			if !change.Measuring {
 				return report, change

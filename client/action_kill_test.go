@@ -111,3 +111,14 @@ func TestKillPrimaryWithoutOne(t *testing.T) {
 	require.Contains(t, leaderless.errors, "no leader")
 	require.NotContains(t, strings.Join(f.requests(), "\n"), "POST")
 }
+
+// The order is done by then. A notice about retries would read as if it were sent again.
+func TestAMonitorThatGoesAwayCostsOnlyTheWait(t *testing.T) {
+	f := newFake(t)
+	f.on("POST /v1/switchover", wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})
+	f.mu.Lock()
+	f.answers["GET /v1/history"] = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	f.mu.Unlock()
+	want := result{problem.ExitDone, "app2 took over from app1 in epoch 4 (switchover)\n", ""}
+	require.Equal(t, want, f.run(t, "-switchover", "-timeout", "1s"))
+}

@@ -90,6 +90,13 @@ func New(o Options) *Client {
 	}
 }
 
+// Quiet returns a client that gives no notice of delays. It shares the connections of c.
+func (c *Client) Quiet() *Client {
+	quiet := *c
+	quiet.notify = func(string) {}
+	return &quiet
+}
+
 // HTTP returns the underlying HTTP client. It logs in, but has no timeout and tries no other monitor.
 func (c *Client) HTTP() *http.Client { return c.http }
 
