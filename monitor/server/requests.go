@@ -35,6 +35,8 @@ type requestTally struct {
 	changes     page.Changes
 	// olderHeard is when a process of version 0.1.0, which reports no waits, was last heard. It is nil if none was.
 	olderHeard atomic.Pointer[time.Time]
+	// heartbeatInterval is the cluster's setting, as a [time.Duration]. Nodes report their waits in their heartbeats.
+	heartbeatInterval atomic.Int64
 }
 
 func newRequestTally(others func() []wire.MonitorSelf) *requestTally {
@@ -99,10 +101,11 @@ func (r *requestTally) During(from, to time.Time) (tally.Count, bool) {
 
 // ReportDelay implements [page.Requests].
 func (r *requestTally) ReportDelay() time.Duration {
+	delay := libraryReportDelay
 	if len(r.others()) > 0 {
-		return libraryReportDelay + monitorReportDelay
+		delay += monitorReportDelay
 	}
-	return libraryReportDelay
+	return max(delay, 2*time.Duration(r.heartbeatInterval.Load())) // A heartbeat may be late.
 }
 
 // run calls gather once a second, until ctx ends. It also measures the changes of a primary, because their requests

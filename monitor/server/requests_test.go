@@ -97,3 +97,11 @@ func TestTheWaitIsNotKnownBesideAnOlderProcess(t *testing.T) {
 		require.False(t, known(newer))
 	})
 }
+
+func TestTheWaitIsNotMeasuredBeforeTheNextHeartbeat(t *testing.T) {
+	r := newRequestTally(func() []wire.MonitorSelf { return nil })
+	r.heartbeatInterval.Store(int64(100 * time.Millisecond))
+	require.Equal(t, libraryReportDelay, r.ReportDelay())
+	r.heartbeatInterval.Store(int64(5 * time.Second))
+	require.Greater(t, r.ReportDelay(), 5*time.Second)
+}

@@ -278,6 +278,7 @@ func (m *monitor) applySettings(s protocol.Settings) {
 	})
 	m.port.Maps.SetHold(time.Duration(s.Hold))
 	m.port.Maps.SetSpread(s.Reads == protocol.ReadsSpread)
+	m.requests.heartbeatInterval.Store(int64(s.HeartbeatInterval))
 }
 
 // newHook returns the hook that reports the coordinator's events.
