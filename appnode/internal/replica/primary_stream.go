@@ -181,8 +181,10 @@ func (s *streams) drop(id replication.ConnID) {
 // serve runs a standby's stream until its connection ends.
 func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // A standby's frames are short.
-	if err != nil {
+	if frame.IsRefusal(err) {
 		s.opts.Log.Warn().Err(err).Msg("stream not opened")
+	}
+	if err != nil {
 		return
 	}
 	defer conn.Close()

@@ -196,8 +196,10 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The other side sends no frames.
-	if err != nil {
+	if frame.IsRefusal(err) {
 		s.opts.Log.Warn().Err(err).Msg("connection of the chain not opened")
+	}
+	if err != nil {
 		return
 	}
 	defer stream.inbox.addRelay()()

@@ -83,8 +83,10 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer s.removeConn(c)
 	socket, in, err := frame.Accept(w, r, Protocol)
-	if err != nil {
+	if frame.IsRefusal(err) {
 		s.log.Warn().Err(err).Msg("connection not opened")
+	}
+	if err != nil {
 		return
 	}
 	c.open(socket, in)
