@@ -57,8 +57,11 @@ func (a *arguments) chooseLoginFile(flags *flag.FlagSet, env func(string) string
 		return nil
 	}
 	for _, other := range []struct{ flag, variable string }{
-		{"monitor", envMonitor}, {"secret-file", envSecretFile},
-		{"user", envUser}, {"password-file", envPasswordFile}, {"ca-file", envCAFile},
+		{"monitor", envMonitor},
+		{"secret-file", envSecretFile},
+		{"user", envUser},
+		{"password-file", envPasswordFile},
+		{"ca-file", envCAFile},
 	} {
 		const conflict = "the file of %s has the addresses, the authority, the user and the password: use it or %s, not both"
 		if given[other.flag] {

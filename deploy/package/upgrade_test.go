@@ -95,8 +95,14 @@ func (u unpacked) upgrades(t *testing.T) {
 			r.edit("secret", "secret")
 			want := r.settings()
 			for i, step := range [][]string{
-				{"--install", present}, {"--install", next}, {"--install", first}, {"--install", present},
-				{"--install", first}, {"--install", next}, {"--remove", "understudy"}, {"--install", present},
+				{"--install", present},
+				{"--install", next},
+				{"--install", first},
+				{"--install", present},
+				{"--install", first},
+				{"--install", next},
+				{"--remove", "understudy"},
+				{"--install", present},
 			} {
 				require.NotContains(t, r.dpkg(step...), "understudy init", "step %d", i)
 				require.Equal(t, want, r.settings(), "step %d", i)

@@ -67,9 +67,9 @@ func TestTheWaitInAFailoverHasTheReportsOfEveryUser(t *testing.T) {
 		}
 		require.Zero(t, longest())
 		other.addLibraryReport("shop", wire.Waited{LongestUS: 74e3})
-		require.EqualValues(t, 74e3, longest())
+		require.EqualValues(t, 74_000, longest())
 		r.addLibraryReport("liar", wire.Waited{Failed: 9, LongestUS: 60e6})
-		require.EqualValues(t, 1e6, longest())
+		require.EqualValues(t, 1_000_000, longest())
 		require.Zero(t, r.summary().Count)
 
 		time.Sleep(time.Hour)

@@ -19,8 +19,14 @@ func TestAnOptionCompilesOnlyWhereItIsUsed(t *testing.T) {
 		option any
 		calls  []string
 	}{
-		{Stale, reads}, {Session, reads}, {At, reads}, {Since, []string{"Watch"}},
-		{IfRevision, oneKey}, {IfAbsent, oneKey}, {IfPresent, oneKey}, {TTL, []string{"Put"}},
+		{Stale, reads},
+		{Session, reads},
+		{At, reads},
+		{Since, []string{"Watch"}},
+		{IfRevision, oneKey},
+		{IfAbsent, oneKey},
+		{IfPresent, oneKey},
+		{TTL, []string{"Put"}},
 		{IdempotencyKey, []string{"Delete", "Put", "Txn", "Update"}},
 	} {
 		var calls []string

@@ -187,8 +187,8 @@ func (s *site) run(machine, command string, waits bool) {
 	typed := strings.ReplaceAll(s.here.Replace(command), "TOKEN", s.token)
 	for end := time.Now().Add(patience); ; time.Sleep(200 * time.Millisecond) {
 		out := s.machines[machine].run(s.t, typed+"\necho exit code $?")
-		if strings.HasSuffix(out, "exit code 0\n") {
-			s.t.Logf("%s# %s\n%s", machine, command, strings.TrimSuffix(out, "exit code 0\n"))
+		if printed, ok := strings.CutSuffix(out, "exit code 0\n"); ok {
+			s.t.Logf("%s# %s\n%s", machine, command, printed)
 			if token := printedToken.FindStringSubmatch(out); token != nil {
 				s.token = token[1]
 			}
