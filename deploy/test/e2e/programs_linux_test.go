@@ -125,7 +125,7 @@ func TestPrometheus(t *testing.T) {
 	here := strings.NewReplacer("/etc/prometheus", dir, "15s", "1s",
 		"127.0.0.1:8080", f.MonitorURL()[len("http://"):], "127.0.0.1:8081", f.URL("app1")[len("http://"):], "127.0.0.1:8082", f.URL("app2")[len("http://"):])
 	text := here.Replace(string(example))
-	for _, command := range regexp.MustCompile(`(?m)^#   client (.* > .*)$`).FindAllStringSubmatch(text, -1) {
+	for _, command := range regexp.MustCompile(`(?m)^#   understudy (.* > .*)$`).FindAllStringSubmatch(text, -1) {
 		o := f.run("sh", "-c", binaries.Client+" -monitor "+f.MonitorURL()[len("http://"):]+" "+command[1])
 		require.Zero(t, o.code, o.stderr)
 	}
