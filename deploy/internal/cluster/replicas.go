@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -23,34 +25,61 @@ func (c *Cluster) inSyncNodes(ctx context.Context) ([]string, error) {
 // comparePositions returns "" if all in-sync copies have the same position and have committed up to it. Otherwise
 // it describes the difference.
 func (c *Cluster) comparePositions(ctx context.Context) (string, error) {
+	_, why, err := c.commonPosition(ctx)
+	return why, err
+}
+
+// commonPosition is comparePositions, and also returns the position if there is no difference.
+func (c *Cluster) commonPosition(ctx context.Context) (common protocol.Position, why string, err error) {
 	nodes, err := c.inSyncNodes(ctx)
 	if err != nil {
-		return "", err
+		return common, "", err
 	}
 	var positions []protocol.Position
 	for _, name := range nodes {
 		hb, err := c.Heartbeat(ctx, name)
 		if err != nil {
-			return "", err
+			return common, "", err
 		}
 		if len(hb.Maps) != 1 {
-			return name + " has no map", nil
+			return common, name + " has no map", nil
 		}
 		replica := hb.Maps[0]
 		if replica.Commit.Seq != replica.Position.Seq {
-			return fmt.Sprintf("%s is at %s and has committed up to %s", name, replica.Position, replica.Commit), nil
+			return common, fmt.Sprintf("%s is at %s and has committed up to %s", name, replica.Position, replica.Commit), nil
 		}
-		positions = append(positions, replica.Position)
+		common = replica.Position
+		positions = append(positions, common)
 	}
 	if len(slices.Compact(slices.Clone(positions))) > 1 {
-		return fmt.Sprintf("their positions are %v", positions), nil
+		return common, fmt.Sprintf("their positions are %v", positions), nil
 	}
-	return "", nil
+	return common, "", nil
 }
 
 // AgreedItems reads every in-sync copy of the default map, and returns their common content. If two copies differ,
 // the error names the first difference.
+//
+// A write can arrive between two reads although all clients have stopped: one whose client gave up still waits at a
+// monitor or node, for up to the setting hold. So a difference counts only if the copies stood still meanwhile, or if
+// it lasts.
 func (c *Cluster) AgreedItems(ctx context.Context) ([]wire.Item, error) {
+	for began := time.Now(); ; {
+		before, why, _ := c.commonPosition(ctx)
+		items, err := c.compareItems(ctx)
+		if err == nil {
+			return items, nil
+		}
+		after, whyAfter, _ := c.commonPosition(ctx)
+		stoodStill := why == "" && whyAfter == "" && before == after
+		if stoodStill || time.Since(began) > time.Minute || wake.Sleep(ctx, pollInterval) != nil {
+			return nil, err
+		}
+	}
+}
+
+// compareItems is one attempt of AgreedItems.
+func (c *Cluster) compareItems(ctx context.Context) ([]wire.Item, error) {
 	nodes, err := c.inSyncNodes(ctx)
 	if err != nil {
 		return nil, err
