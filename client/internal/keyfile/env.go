@@ -35,7 +35,6 @@ var errAmbiguousEnv = errors.New(`write KEY=value, and put a value with #, \ or 
 
 // readEnv reads a file in the format of *.env.
 func readEnv(p *pairs, data []byte) error {
-	var replacedKeys []string
 	text := strings.ReplaceAll(string(data), "\r\n", "\n")
 	for number := 1; text != ""; {
 		line, rest, _ := strings.Cut(text, "\n")
@@ -44,19 +43,15 @@ func readEnv(p *pairs, data []byte) error {
 			continue
 		}
 		key, value, length, err := firstEnvEntry(text)
-		replaced := false
 		if err == nil {
-			replaced, err = p.set(key, value)
+			err = p.set(key, value)
 		}
 		if err != nil {
 			return &lineError{number, err.Error()}
 		}
-		if replaced {
-			replacedKeys = append(replacedKeys, key)
-		}
 		text, number = text[length:], number+strings.Count(text[:length], "\n")
 	}
-	p.note(noteReplaced, replacedKeys)
+	p.note(noteReplaced, p.replaced)
 	return nil
 }
 

@@ -78,8 +78,8 @@ func hasLongList(data []byte) bool {
 
 // setExported adds a key of an export, which has each key once.
 func setExported(p *pairs, key string, value []byte) error {
-	replaced, err := p.set(key, string(value))
-	if replaced {
+	err := p.set(key, string(value))
+	if len(p.replaced) > 0 {
 		return fmt.Errorf("the export has the key %s twice: keep one of the two", kv.Quote(key))
 	}
 	return err

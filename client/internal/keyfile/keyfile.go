@@ -103,20 +103,23 @@ func parseJSON(data, first []byte, tooLarge bool) (Update, error) {
 
 // pairs collects the keys and values of a file, and the notes about it.
 type pairs struct {
-	values map[string]string
-	notes  []string
+	values   map[string]string
+	replaced []string // the keys whose value has replaced another one
+	notes    []string
 }
 
 func newPairs() *pairs { return &pairs{values: map[string]string{}} }
 
-// set checks a key and its value, and adds them. It reports whether it has replaced another value.
-func (p *pairs) set(key, value string) (replaced bool, err error) {
+// set checks a key and its value, and adds them.
+func (p *pairs) set(key, value string) error {
 	if err := kv.CheckKey(key); err != nil {
-		return false, err
+		return err
 	}
-	old, existed := p.values[key]
+	if old, existed := p.values[key]; existed && old != value {
+		p.replaced = append(p.replaced, key)
+	}
 	p.values[key] = value
-	return existed && old != value, checkValue(key, value)
+	return checkValue(key, value)
 }
 
 // noteReplaced is the note about keys that a file has with several values.

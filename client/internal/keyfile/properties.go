@@ -27,21 +27,16 @@ func readProperties(p *pairs, data []byte) error {
 		text = fromLatin1(data)
 		p.notes = append(p.notes, "the file is not UTF-8, so it is read as ISO-8859-1")
 	}
-	var replacedKeys []string
 	for number, line := range joinedLines(text) {
 		key, value, err := parseProperty(line)
-		replaced := false
 		if err == nil {
-			replaced, err = p.set(key, value)
+			err = p.set(key, value)
 		}
 		if err != nil {
 			return &lineError{number, err.Error()}
 		}
-		if replaced {
-			replacedKeys = append(replacedKeys, key)
-		}
 	}
-	p.note(noteReplaced, replacedKeys)
+	p.note(noteReplaced, p.replaced)
 	return nil
 }
 
