@@ -118,7 +118,7 @@ func (r runner) prepareLoginFile(ctx context.Context) (*loginWriter, error) {
 // addressesOf returns a login file with the addresses of a cluster. It leaves out followers, as long as they lead no
 // map: a client could settle on one, and send its requests over the slow link and back.
 func addressesOf(status wire.Cluster) (f secure.LoginFile) {
-	for _, m := range status.Monitors {
+	for _, m := range status.MonitorProcesses() {
 		f.Monitors = append(f.Monitors, m.Address)
 	}
 	for _, n := range status.Nodes {

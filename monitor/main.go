@@ -30,15 +30,18 @@ func main() {
 // options parses the command line and the environment.
 func options(args []string, stderr *spool.Writer) (server.Options, error) {
 	o := server.DefaultOptions()
-	o.Hook.Proxy = http.ProxyFromEnvironment
+	o.Hook.Proxy, o.Bucket.Proxy = http.ProxyFromEnvironment, http.ProxyFromEnvironment
 	s := &o.Settings
 	fs := flag.NewFlagSet(programName, flag.ContinueOnError)
 	fs.Func("peers",
-		"all monitors that create the registry together, including this one, as `NAME=host:port,…` (default: this one alone)",
+		"all monitors that create the registry together, including this one, as `NAME=host:port,…`; "+
+			"beside two, NAME=https://HOST/BUCKET/PREFIX is a bucket with the third vote (default: this one alone)",
 		func(text string) (err error) {
 			o.Peers, err = server.ParsePeers(text)
 			return err
 		})
+	fs.StringVar(&o.Bucket.KeyFile, "bucket-key-file", "",
+		"`file` with the key of the bucket: its id, its secret and optionally a region, each on a line")
 	fs.StringVar(&o.Hook.Command, "hook-command", "",
 		"shell `command` to run when the primary changes, and when no spare can replace a missing member")
 	fs.StringVar(&o.Hook.URL, "webhook", "", "`URL` to call for the same events")

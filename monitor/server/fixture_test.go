@@ -118,3 +118,5 @@ func requireProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code
 	require.Equal(t, status, b.Status)
 	require.Contains(t, b.Detail, words)
 }
+
+func (*fakeMembership) TestBucket(context.Context, string) error { return nil }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -11,11 +12,13 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/monitor/internal/bucket"
 	"understudy.example/monitor/internal/consensus"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -32,6 +35,8 @@ type Options struct {
 	GivenFlags []string
 	// Hook reports changes of the primary, and missing spares, to the outside.
 	Hook Hook
+	// Bucket says how to reach a bucket that votes.
+	Bucket Bucket
 
 	Protocol failover.Config // the constants of the failover rules; only tests change them
 	// BeforeLogWrite is called as a part of each write to the registry's log. Only tests set it, to slow the disk down,
@@ -41,7 +46,7 @@ type Options struct {
 	ProbedFiles disk.FS
 }
 
-// Peer is a monitor with its name and host:port.
+// Peer is a monitor with its name and host:port, or a bucket with its name and URL.
 type Peer = consensus.Peer
 
 // Hook configures the reports of events to other programs. The zero value reports nothing.
@@ -53,7 +58,22 @@ type Hook struct {
 	Proxy func(*http.Request) (*url.URL, error)
 }
 
-// ParsePeers parses a list of the form m1=host:port,m2=host:port.
+// Bucket configures the requests to a bucket. Its URL is in the registry.
+type Bucket struct {
+	KeyFile string // has the key's id, its secret and optionally a region; it is read for each request
+	// Proxy returns the proxy for a request, as in [http.Transport]. It may be nil.
+	Proxy   func(*http.Request) (*url.URL, error)
+	RootCAs *x509.CertPool // only tests set it; nil means those of the system
+}
+
+// newBucketClient returns the client for buckets. dial connects to programs that are no part of the cluster.
+func (o Options) newBucketClient(dial secure.Dial) *bucket.Client {
+	return bucket.New(bucket.Options{
+		KeyFile: o.Bucket.KeyFile, AllowHTTP: o.Encryption.Insecure, Dial: dial, Proxy: o.Bucket.Proxy, RootCAs: o.Bucket.RootCAs,
+	})
+}
+
+// ParsePeers parses a list of the form m1=host:port,m2=host:port. A bucket has a URL in place of host:port.
 func ParsePeers(text string) ([]Peer, error) {
 	var out []Peer
 	for item := range strings.SplitSeq(text, ",") {
@@ -100,7 +120,7 @@ func (o Options) validatePeers() error {
 	}
 	seen := map[string]bool{}
 	for _, p := range o.Peers {
-		switch err := daemon.CheckAddress("-peers", p.Address); {
+		switch err := o.checkPeerAddress(p); {
 		case protocol.CheckName("monitor", p.Name) != nil:
 			return fmt.Errorf("-peers: %w", protocol.CheckName("monitor", p.Name))
 		case err != nil:
@@ -118,6 +138,28 @@ func (o Options) validatePeers() error {
 	}
 	if len(o.Peers) > 0 && !seen[o.Name] {
 		return fmt.Errorf("-peers must list all monitors, and %s is missing: add %s=%s", o.Name, o.Name, o.Address())
+	}
+	return nil
+}
+
+// checkPeerAddress checks the address of a monitor in -peers. For a bucket it also checks what that needs.
+func (o Options) checkPeerAddress(p Peer) error {
+	if !wire.IsBucket(p.Address) {
+		return daemon.CheckAddress("-peers", p.Address)
+	}
+	monitors := slices.DeleteFunc(slices.Clone(o.Peers), func(other Peer) bool { return wire.IsBucket(other.Address) })
+	switch err := wire.CheckBucketURL(p.Address); {
+	case err != nil:
+		return fmt.Errorf("-peers: %w", err)
+	case p.Name == o.Name:
+		return fmt.Errorf("-peers has a bucket under the name of this monitor: give it another, such as vote=%s", p.Address)
+	case len(monitors) != 2 || len(o.Peers) != 3:
+		return fmt.Errorf("-peers must have one bucket beside exactly two monitors, and has %d beside %d",
+			len(o.Peers)-len(monitors), len(monitors))
+	case !strings.HasPrefix(p.Address, "https:") && !o.Encryption.Insecure:
+		return fmt.Errorf("-peers: the URL of bucket %s must begin with https, unless you add -insecure", p.Name)
+	case o.Bucket.KeyFile == "":
+		return fmt.Errorf("-peers has the bucket %s: add -bucket-key-file with its key", p.Name)
 	}
 	return nil
 }

@@ -58,6 +58,8 @@ type apiMembership interface {
 	Meet(who wire.MonitorSelf) wire.MonitorSelf
 	// Join admits a monitor that asks for it. Only the leader can do that.
 	Join(ctx context.Context, who wire.MonitorSelf) error
+	// TestBucket returns an error unless this monitor reaches a bucket, and its store passes the test.
+	TestBucket(ctx context.Context, url string) error
 }
 
 // apiOptions are what [addPaths] needs.
@@ -95,6 +97,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	r.Get(wire.PathEvents, a.events)
 	r.Post(wire.PathWaited, a.reply(a.waited))
 	r.Post(wire.PathMeet, a.reply(a.meet))
+	r.Post(wire.PathTestBucket, a.reply(a.testBucket))
 	r.Method(http.MethodGet, wire.PathRaft, o.Raft)
 	r.Group(func(r chi.Router) {
 		r.Use(a.membership.AtLeader)
@@ -263,6 +266,7 @@ func indexEntries() []indexEntry {
 		{"POST", wire.PathProposal, "for nodes: a proposal to change an in-sync set"},
 		{"POST", wire.PathMeet, "for monitors: exchange descriptions"},
 		{"POST", wire.PathJoin, "for monitors: join the registry"},
+		{"POST", wire.PathTestBucket, "for monitors: test a bucket before it is added"},
 		{"GET", rpc.Path, "for other processes and the Go library: client requests, on an upgraded connection"},
 		{"GET", wire.PathRaft, "for monitors: the registry's stream"},
 	}

@@ -91,6 +91,15 @@ func (a *api) join(w http.ResponseWriter, r *http.Request) (any, error) {
 	return a.membership.Self(), nil
 }
 
+// testBucket tests a bucket that the leader wants to add.
+func (a *api) testBucket(w http.ResponseWriter, r *http.Request) (any, error) {
+	var test wire.BucketTest
+	if err := readMessage(w, r, &test, &test.V); err != nil {
+		return nil, err
+	}
+	return test, a.membership.TestBucket(r.Context(), test.URL)
+}
+
 // readMessage reads the request's body, and decodes it as decodeMessage does.
 func readMessage(w http.ResponseWriter, r *http.Request, message any, v *int) error {
 	data, err := web.ReadJSON(w, r, wire.MaxOrder)

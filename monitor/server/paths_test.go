@@ -207,7 +207,7 @@ func TestAccess(t *testing.T) {
 		},
 		accesstest.Callers:  {"/internal/rpc", "/v1/clock"},
 		accesstest.Members:  {"/internal/proposal"},
-		accesstest.Monitors: {"/internal/raft", "/internal/monitor/meet", "/internal/monitor/join"},
+		accesstest.Monitors: {"/internal/raft", "/internal/monitor/meet", "/internal/monitor/join", wire.PathTestBucket},
 		accesstest.Nodes:    {"/internal/heartbeat"},
 	}
 	accesstest.Check(t, routesOf(t, newAPI(new(fakeCoordinator))), paths)

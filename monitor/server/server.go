@@ -86,7 +86,9 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 	if err != nil {
 		return err
 	}
-	m, err := open(ctx, o)
+	buckets := o.newBucketClient(outside)
+	defer buckets.Close()
+	m, err := open(ctx, o, buckets)
 	if err != nil {
 		return errors.Join(err, ln.Close())
 	}
@@ -142,7 +144,7 @@ type monitor struct {
 }
 
 // open opens the store, and creates and connects the other parts. The caller starts them, and must close m.store.
-func open(ctx context.Context, o Options) (*monitor, error) {
+func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*monitor, error) {
 	log := o.Log
 	metrics, err := o.Metrics("monitor")
 	coordinatorMetrics, coordinatorErr := coordinator.NewMetrics(metrics)
@@ -175,6 +177,7 @@ func open(ctx context.Context, o Options) (*monitor, error) {
 		Settings:      o.Settings,
 		Program:       o.Program,
 		Dial:          o.Network.Dial,
+		Bucket:        buckets,
 		Encryption:    o.EncryptionStatus,
 		DiskErr:       m.disk.Err,
 		HeartbeatAges: func() map[string]int64 { return m.coordinator.HeartbeatAges() },

@@ -56,7 +56,7 @@ func TestTheWatchdogEndsAMonitorWhoseRulesHang(t *testing.T) {
 
 	port, err := o.Network.Listen(t.Context(), o.Listen)
 	require.NoError(t, err)
-	m, err := open(t.Context(), o)
+	m, err := open(t.Context(), o, nil)
 	require.NoError(t, err)
 	g := daemon.NewGroup(t.Context(), o.Log)
 	g.Go("coordinator", m.coordinator.Run)

@@ -10,6 +10,7 @@ type Level uint32
 
 // KnownLevel is the highest level that this program knows. Level 0 has all features of version 0.1.0. Level 1 adds:
 //   - followers;
+//   - a bucket among the monitors;
 //   - heartbeats that carry only changes;
 //   - the registry's record of the last backup;
 //   - records of the lease clock and of first renewals, and the format of a snapshot that has them.

@@ -85,6 +85,8 @@ type fixture struct {
 	net  *memnet.Net
 	dirs map[string]string // by host
 	on   map[string]*process
+
+	bucket *memoryBucket
 }
 
 // process is a running monitor.
@@ -99,6 +101,7 @@ type process struct {
 func withFixture(t *testing.T, fn func(t *testing.T, s *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &fixture{t: t, net: memnet.New(1), dirs: map[string]string{}, on: map[string]*process{}}
+		s.bucket = &memoryBucket{objects: map[string]string{}}
 		defer s.net.Close()
 		defer func() {
 			for host := range s.on {
@@ -136,7 +139,7 @@ func (f *fixture) openWith(host, name string, peers []Peer) *process {
 	o.Name, o.Address, o.Dial = name, host+":80", h.Dial
 	o.Encryption = func() *wire.Encryption { return nil }
 	o.HeartbeatAges = func() map[string]int64 { return map[string]int64{"app1": 20} }
-	o.Peers = peers
+	o.Peers, o.Bucket = peers, f.bucket
 	hangs := new(atomic.Bool)
 	o.BeforeWrite = func() error {
 		for hangs.Load() {
@@ -176,6 +179,11 @@ func (p *process) port(host string) http.Handler {
 		var who wire.MonitorSelf
 		_ = json.NewDecoder(r.Body).Decode(&who)
 		answer(w, p.Meet(who), nil)
+	})
+	mux.HandleFunc("POST "+wire.PathTestBucket, func(w http.ResponseWriter, r *http.Request) {
+		var test wire.BucketTest
+		_ = json.NewDecoder(r.Body).Decode(&test)
+		answer(w, test, p.TestBucket(r.Context(), test.URL))
 	})
 	mux.Handle("POST "+wire.PathJoin, p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var who wire.MonitorSelf

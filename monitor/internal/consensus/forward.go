@@ -80,7 +80,8 @@ func (m *Membership) forward(w http.ResponseWriter, r *http.Request, through str
 			return true
 		case !ok:
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s reaches no leader of the monitors: %s", m.Name,
-				cmp.Or(m.whyMajorityLost(), "wait for an election, or make sure that a majority of the monitors runs and is connected")))
+				cmp.Or(m.whyMajorityLost(), m.whyWaitsForOther(),
+					"wait for an election, or make sure that a majority of the monitors runs and is connected")))
 			return true
 		case through != "":
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s no longer leads: send the request again", m.Name))

@@ -119,6 +119,13 @@ func (l *link) setSilent(silent bool) (changed bool) {
 	return changed
 }
 
+// isOpen reports whether this monitor exchanges messages with the other voters.
+func (l *link) isOpen() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.enabled && !l.silent.Load() && l.ctx.Err() == nil
+}
+
 // setMoved sets the current host:port, by id, of voters that have moved. The map must not be
 // modified afterwards.
 func (l *link) setMoved(moved map[raft.ServerID]string) {

@@ -53,8 +53,8 @@ func (h *host) grant(ctx context.Context) {
 	}
 }
 
-// vote requests a vote at to.
-func vote(from *host, id raft.ServerID, address raft.ServerAddress, term uint64) (raft.RequestVoteResponse, error) {
+// askVote requests a vote at to.
+func askVote(from *host, id raft.ServerID, address raft.ServerAddress, term uint64) (raft.RequestVoteResponse, error) {
 	var out raft.RequestVoteResponse
 	err := from.transport.RequestVote(id, address, &raft.RequestVoteRequest{Term: term}, &out)
 	return out, err
@@ -76,18 +76,18 @@ func TestMessagesGoToTheVoterThatTheyAreMeantFor(t *testing.T) {
 		defer stop()
 		go b.grant(answering)
 		for term := range uint64(100) { // the connection is reused
-			out, err := vote(a, "m2-b", raftAddress("m2-b", "b:80"), term+1)
+			out, err := askVote(a, "m2-b", raftAddress("m2-b", "b:80"), term+1)
 			require.NoError(t, err)
 			require.Equal(t, term+1, out.Term)
 			require.True(t, out.Granted)
 		}
 
-		_, err := vote(a, "m2-old", raftAddress("m2-old", "b:80"), 1)
+		_, err := askVote(a, "m2-old", raftAddress("m2-old", "b:80"), 1)
 		require.Equal(t, problem.WrongCluster, problem.CodeOf(err), "its disk was lost: it is another voter")
 		require.ErrorContains(t, err, "m2-b")
-		_, err = vote(a, "m3", raftAddress("m3", "c:80"), 1)
+		_, err = askVote(a, "m3", raftAddress("m3", "c:80"), 1)
 		require.Equal(t, problem.NoLeader, problem.CodeOf(err), "it has not opened its registry yet")
-		_, err = vote(a, "m2-b", "b:80", 1)
+		_, err = askVote(a, "m2-b", "b:80", 1)
 		require.ErrorContains(t, err, "ID@host:port")
 	})
 }
@@ -105,20 +105,20 @@ func TestWhoTakesNoPart(t *testing.T) {
 		defer stop()
 		go b.grant(answering)
 		address := raftAddress("m2-b", "b:80")
-		_, err := vote(a, "m2-b", address, 1)
+		_, err := askVote(a, "m2-b", address, 1)
 		require.NoError(t, err)
 
 		b.link.setEnabled(false)
-		_, err = vote(a, "m2-b", address, 1)
+		_, err = askVote(a, "m2-b", address, 1)
 		require.Error(t, err)
-		_, err = vote(a, "m2-b", address, 1)
+		_, err = askVote(a, "m2-b", address, 1)
 		require.Equal(t, problem.NoLeader, problem.CodeOf(err))
 		b.link.setEnabled(true)
 		a.link.setEnabled(false)
-		_, err = vote(a, "m2-b", address, 1)
+		_, err = askVote(a, "m2-b", address, 1)
 		require.ErrorIs(t, err, errLinkDisabled)
 		a.link.setEnabled(true)
-		_, err = vote(a, "m2-b", address, 1)
+		_, err = askVote(a, "m2-b", address, 1)
 		require.NoError(t, err)
 	})
 }
@@ -136,10 +136,10 @@ func TestAVoterIsReachedWhereItIs(t *testing.T) {
 		answering, stop := context.WithCancel(t.Context())
 		defer stop()
 		go b.grant(answering)
-		_, err := vote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
+		_, err := askVote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
 		require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 		a.link.setMoved(map[raft.ServerID]string{"m2-b": "b:80"})
-		_, err = vote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
+		_, err = askVote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
 		require.NoError(t, err)
 	})
 }
@@ -223,7 +223,7 @@ func TestSilentVoterIsGivenUp(t *testing.T) {
 		defer b.close()
 		n.CutBoth("a", "b")
 		began := time.Now()
-		_, err := vote(a, "m2-b", raftAddress("m2-b", "b:80"), 1)
+		_, err := askVote(a, "m2-b", raftAddress("m2-b", "b:80"), 1)
 		require.Error(t, err)
 		require.LessOrEqual(t, time.Since(began), rpcTimeout)
 	})

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -67,8 +68,8 @@ var ErrLogRewound = errors.New("this monitor's registry log is older than before
 //   - A new address. A round tries the address in Raft's configuration and that of -peers, and gives the link the
 //     one that works. So monitors that have all moved can elect a leader, which then records the new addresses.
 //
-// Run makes the rounds, and starts two more goroutines, which are in stall.go: writeLog and watchStalls. The other
-// exported methods run in their callers' goroutines, mostly HTTP handlers.
+// Run makes the rounds, and starts the goroutines of stall.go and membership_bucket.go. The other exported methods
+// run in their callers' goroutines, mostly HTTP handlers.
 // changeLock is held for a whole change of the voters or of the feature level, including its network calls. mu is
 // held only briefly, and is taken before the link's mutex.
 //
@@ -84,6 +85,10 @@ type Membership struct {
 
 	roundEnded wake.Bell         // asks writeLog to store the progress of the others
 	testWrites chan chan<- error // asks writeLog for a test write and its result
+
+	testDue      wake.Bell // asks keepTesting for a test of the bucket's store
+	sightChanged wake.Bell // wakes announceSights
+	othersSight  atomic.Pointer[reportedSight]
 
 	mu         sync.Mutex        // guards the fields below
 	lastRound  map[string]answer // by monitor name; replaced, never modified
@@ -113,6 +118,9 @@ func NewMembership(s *Store) *Membership {
 		roundEnded: wake.NewBell(),
 		testWrites: make(chan chan<- error),
 		lastRound:  map[string]answer{},
+
+		testDue:      wake.NewBell(),
+		sightChanged: wake.NewBell(),
 	}
 }
 
@@ -125,6 +133,9 @@ func (m *Membership) Run(ctx context.Context) error {
 	defer cancel()
 	helpers.Go(func() { m.writeLog(ctx) })
 	helpers.Go(func() { m.watchStalls(ctx) })
+	helpers.Go(func() { m.keepBucket(ctx) })
+	helpers.Go(func() { m.keepTesting(ctx) })
+	helpers.Go(func() { m.announceSights(ctx) })
 	lastJoin := time.Time{}
 	for {
 		m.runRound(ctx)
@@ -177,7 +188,7 @@ func (m *Membership) others() []remote {
 	for _, o := range m.Peers {
 		i := slices.IndexFunc(out, func(k remote) bool { return k.name == o.Name })
 		switch {
-		case o.Name == m.Name:
+		case o.Name == m.Name || wire.IsBucket(o.Address):
 		case i >= 0 && out[i].addresses[0] != o.Address:
 			out[i].addresses = append(out[i].addresses, o.Address)
 		case !founded:
@@ -284,6 +295,7 @@ func (m *Membership) meet(ctx context.Context, address string) (wire.MonitorSelf
 	if err == nil {
 		m.checkRewound(self)
 		m.noteDisk(self)
+		m.noteOthersSight(self)
 	}
 	return self, err
 }
@@ -310,6 +322,7 @@ func (m *Membership) answers() map[string]answer {
 func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 	m.checkRewound(who)
 	m.noteDisk(who)
+	m.noteOthersSight(who)
 	if !isStalledLeader(who) {
 		return m.Self()
 	}
@@ -345,15 +358,19 @@ func (m *Membership) introduction() wire.MonitorSelf {
 		Known:      m.Store.seenProgress(),
 		StalledMS:  m.Store.logs.stalledMS(),
 		Encryption: m.Encryption(),
+		Bucket:     m.ownSight(),
 
 		DiskTrouble: wire.DiskTrouble(m.Name, m.DiskErr()),
 	}
 }
 
-// peerNames returns the names in -peers, sorted.
+// peerNames returns the names in -peers, sorted. That of a bucket is followed by its URL, on which all must agree.
 func (m *Membership) peerNames() []string {
 	var out []string
 	for _, o := range m.Peers {
+		if wire.IsBucket(o.Address) {
+			o.Name += "=" + o.Address
+		}
 		out = append(out, o.Name)
 	}
 	slices.Sort(out)
@@ -399,11 +416,14 @@ func (m *Membership) whyMajorityLost() string {
 			lostLog = append(lostLog, o.name)
 		}
 	}
-	if 2*len(lostLog) < voters {
+	const rebuild = "stop all monitors, start them with empty data directories, and rebuild the registry from the nodes with client -adopt"
+	switch b := m.Store.bucket(); {
+	case b != nil && len(lostLog) == voters-1 && b.sight().Reaches() && !b.names(m.Store.id()):
+		return fmt.Sprintf("the bucket's object does not name %s, and no other monitor has a log: %s", m.Name, rebuild)
+	case b != nil || 2*len(lostLog) < voters:
 		return ""
 	}
-	return fmt.Sprintf("%v have lost their logs, and the other monitors are no majority without them: stop all monitors, start them with empty data directories, and rebuild the registry from the nodes with client -adopt",
-		lostLog)
+	return fmt.Sprintf("%v have lost their logs, and the other monitors are no majority without them: %s", lostLog, rebuild)
 }
 
 // IsVoter reports whether this monitor has a vote, as far as it knows. The recorded address does not matter: the
@@ -480,8 +500,8 @@ func (m *Membership) addressOf(o remote) string {
 	return o.addresses[0]
 }
 
-// Views describes all monitors for the status, including this one, sorted by name. leader is the name of the
-// monitor to mark as the leader.
+// Views describes all monitors for the status, including this one and without a bucket, sorted by name. leader is
+// the name of the monitor to mark as the leader.
 func (m *Membership) Views(leader string) []wire.MonitorView {
 	out := []wire.MonitorView{{
 		Name:       m.Name,
@@ -492,12 +512,13 @@ func (m *Membership) Views(leader string) []wire.MonitorView {
 		Program:    m.Program,
 		Encryption: m.Encryption(),
 
-		DiskTrouble: wire.DiskTrouble(m.Name, m.DiskErr()),
+		DiskTrouble:   wire.DiskTrouble(m.Name, m.DiskErr()),
+		BucketTrouble: m.whyNotAlone(m.Name, m.Store.id()),
 	}}
 	heard := m.answers()
 	for _, o := range m.others() {
 		v := wire.MonitorView{Name: o.name, Address: m.addressOf(o), Leader: leader == o.name}
-		v.DiskTrouble = m.diskTroubleOf(o.name)
+		v.DiskTrouble, v.BucketTrouble = m.diskTroubleOf(o.name), m.whyNotAlone(o.name, o.id)
 		if a := heard[o.name]; a.isFrom(o.id) {
 			v.Reachable, v.Program, v.Encryption = true, a.self.Program.Bounded(), a.self.Encryption
 			v.StalledMS = a.self.StalledMS

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -43,12 +44,21 @@ func (m *Membership) tryToFound() bool {
 // founders returns the first voters, or else the reason why this monitor must not found the registry now.
 func (m *Membership) founders() (voters []Member, why string) {
 	names := m.peerNames()
-	heard := m.answers()
+	heard, lowest := m.answers(), m.Name
 	for _, o := range m.Peers {
 		if o.Name == m.Name {
 			voters = append(voters, Member{Name: m.Name, ID: m.Store.id(), Address: m.Options.Address})
 			continue
 		}
+		if wire.IsBucket(o.Address) {
+			b, err := newBucketMember(m.Options, o)
+			if err != nil {
+				return nil, err.Error()
+			}
+			voters = append(voters, b)
+			continue
+		}
+		lowest = min(lowest, o.Name)
 		a, asked := heard[o.Name]
 		switch {
 		case !asked || a.err != nil:
@@ -65,8 +75,8 @@ func (m *Membership) founders() (voters []Member, why string) {
 		}
 		voters = append(voters, Member{Name: o.Name, ID: a.self.ID, Address: o.Address})
 	}
-	if names[0] != m.Name {
-		return nil, "monitor " + names[0] + " creates the registry"
+	if lowest != m.Name {
+		return nil, "monitor " + lowest + " creates the registry"
 	}
 	return voters, ""
 }
@@ -109,9 +119,12 @@ func (m *Membership) Join(ctx context.Context, who wire.MonitorSelf) error {
 	return m.admit(ctx, who)
 }
 
-// Add admits a running monitor on an operator's order. Its name may be new. Only the leader can admit monitors.
+// Add admits a running monitor or a bucket on an operator's order. Its name may be new. Only the leader can do that.
 func (m *Membership) Add(ctx context.Context, o wire.MonitorOrder) error {
-	if err := checkMonitor(o.Name, o.Address); err != nil {
+	if wire.IsBucket(o.Address) {
+		return m.addBucket(ctx, o)
+	}
+	if err := cmp.Or(checkMonitor(o.Name, o.Address), m.checkBesideBucket(o.Name)); err != nil {
 		return err
 	}
 	who, err := m.meet(ctx, o.Address)
@@ -141,7 +154,7 @@ func (m *Membership) admit(ctx context.Context, who wire.MonitorSelf) error {
 		return err
 	}
 	defer unlock()
-	if err := checkMonitorLimit(m.Store.members(), who.Name); err != nil {
+	if err := cmp.Or(checkMonitorLimit(m.Store.members(), who.Name), m.checkBesideBucket(who.Name)); err != nil {
 		return err
 	}
 	current, err := m.meet(ctx, who.Address)
@@ -194,7 +207,7 @@ func (m *Membership) checkAddition(ctx context.Context, who wire.MonitorSelf) er
 	}
 	for began := time.Now(); ; {
 		m.runRound(ctx)
-		wait, err := m.describeVoters().CheckAddition(who.Name, entry)
+		wait, err := m.describeMonitors().CheckAddition(who.Name, entry)
 		if !wait || time.Since(began) >= catchUpTimeout || wake.Sleep(ctx, heartbeatInterval) != nil {
 			return err
 		}
@@ -244,12 +257,15 @@ func (m *Membership) Remove(ctx context.Context, name string) error {
 // checkRemoval refuses to remove an unknown monitor, or one without which no majority of the voters would answer.
 // It runs a round of its own, because the last one may be seconds old.
 func (m *Membership) checkRemoval(ctx context.Context, name string) error {
-	voters := m.Store.members()
-	if !slices.ContainsFunc(voters, func(member Member) bool { return member.Name == name }) {
+	voters, b := m.Store.members(), m.Store.bucket()
+	if !slices.ContainsFunc(voters, func(member Member) bool { return member.Name == name }) && (b == nil || b.Name != name) {
 		return problem.Errorf(problem.NotFound, "no monitor is named %q", name)
 	}
-	rest := slices.DeleteFunc(voters, func(member Member) bool { return member.Name == name || !member.Voter })
 	m.runRound(ctx)
+	if b != nil {
+		return m.checkRemovalBesideBucket(b, name)
+	}
+	rest := slices.DeleteFunc(voters, func(member Member) bool { return member.Name == name || !member.Voter })
 	heard, reachable := m.answers(), 0
 	for _, member := range rest {
 		if member.Name == m.Name || heard[member.Name].isFrom(member.ID) {

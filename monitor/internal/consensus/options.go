@@ -38,7 +38,7 @@ const (
 	retainSnapshots   = 2
 )
 
-// Peer is one item of the flag -peers: a monitor's name and its host:port.
+// Peer is one item of the flag -peers: a monitor's name and its host:port, or a bucket's name and its URL.
 type Peer struct{ Name, Address string }
 
 // Options configure a [Store] and its [Membership].
@@ -52,6 +52,7 @@ type Options struct {
 	Peers   []Peer
 	Address string // host:port under which the others reach this monitor
 	Dial    func(ctx context.Context, network, address string) (net.Conn, error)
+	Bucket  BucketClient // is used only if a bucket votes, or is to be added
 	// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds, by node name.
 	HeartbeatAges func() map[string]int64
 	// Unreached returns [wire.MonitorSelf.Unreached]. It may be nil.

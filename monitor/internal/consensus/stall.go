@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -119,8 +120,26 @@ func (m *Membership) reached() (names []string) {
 	return names
 }
 
-// describeVoters describes the voters by their answers in the last round, and this monitor as it is now.
+// describeVoters is describeMonitors, and also describes a bucket. That counts as a voter with a fast disk, which
+// reaches the monitors that could get its vote.
 func (m *Membership) describeVoters() failover.Voters {
+	voters, b := m.describeMonitors(), m.Store.bucket()
+	if b == nil {
+		return voters
+	}
+	third := failover.Voter{Name: b.Name, Fast: true}
+	for _, member := range m.Store.members() {
+		i := slices.IndexFunc(voters, func(v failover.Voter) bool { return v.Name == member.Name })
+		if i >= 0 && voters[i].WhyCannotWrite() == "" && m.whyNotAlone(member.Name, member.ID) == "" {
+			third.Answers, third.Reaches = true, append(third.Reaches, member.Name)
+			voters[i].Reaches = append(slices.Clone(voters[i].Reaches), b.Name)
+		}
+	}
+	return append(voters, third)
+}
+
+// describeMonitors describes the monitors that vote by their answers in the last round, and this one as it is now.
+func (m *Membership) describeMonitors() failover.Voters {
 	heard := m.answers()
 	var out failover.Voters
 	for _, member := range slices.DeleteFunc(m.Store.members(), func(o Member) bool { return !o.Voter }) {
@@ -139,7 +158,8 @@ func (m *Membership) describeVoters() failover.Voters {
 	return out
 }
 
-// WhyCannotStore returns which disk keeps the registry from changing, or "". leader is the name of the leading monitor.
+// WhyCannotStore returns which disk keeps the registry from changing, or why the bucket does not replace a monitor that
+// is down. Otherwise it returns "". leader is the name of the leading monitor.
 func (m *Membership) WhyCannotStore(leader string) string {
-	return m.describeVoters().WhyCannotStore(leader)
+	return cmp.Or(m.describeVoters().WhyCannotStore(leader), m.whyWaitsForOther())
 }

@@ -5,6 +5,8 @@
 //   - [Membership] keeps this monitor among Raft's voters. It founds the registry with the other monitors, joins it
 //     again after the loss of a disk, and forwards requests to the leader. Read membership.go next.
 //
+// Beside two monitors, a bucket can have the third vote: see bucket.go.
+//
 // A single monitor is a Raft cluster of one voter. In this package, "leader" and "follower" are Raft's roles of a
 // monitor.
 package consensus
@@ -80,7 +82,11 @@ type Store struct {
 	raft      *raft.Raft
 	logs      *logStore
 	link      *link
-	transport *pacedTransport
+	transport *bucketTransport
+
+	bucketMu   sync.Mutex // guards lastBucket
+	lastBucket *bucket    // the last result of the method bucket
+	bucketDue  wake.Bell  // wakes [Membership.keepBucket]
 
 	leading atomic.Bool // the result of IsLeader
 	// The values behind these three pointers are replaced, never modified.
@@ -114,7 +120,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open registry: %w", err)
 	}
-	s := &Store{opts: o, logs: logs, changed: wake.NewBell(), silenceChanged: wake.NewBell()}
+	s := &Store{opts: o, logs: logs, changed: wake.NewBell(), silenceChanged: wake.NewBell(), bucketDue: wake.NewBell()}
 	var before registry.Registry
 	s.fsm = newFSM(o.Program, func(state registry.Registry) {
 		if !isOnlyStamped(before, state) {
@@ -156,7 +162,7 @@ func (s *Store) start() (err error) {
 	conf := raftConfig(s.identity.raftID())
 	conf.Logger = logger
 	s.link = newLink(s.opts, s.identity.raftID(), s.logs.isStalled)
-	s.transport = s.link.newTransport(logger)
+	s.transport = &bucketTransport{pacedTransport: s.link.newTransport(logger), store: s}
 	if len(s.opts.Peers) > 1 {
 		err = undoPartialBootstrap(s.logs)
 	} else {

@@ -23,11 +23,11 @@ const handOverTimeout = time.Second
 // keyProgress is the key in Raft's stable store under which [Store.saveProgress] writes.
 const keyProgress = "Known"
 
-// Member is a monitor in Raft's configuration.
+// Member is a monitor or a bucket in Raft's configuration.
 type Member struct {
 	Name    string
 	ID      string // its Raft id: the name, and the uuid of its log
-	Address string // host:port
+	Address string // host:port, or the URL of a bucket
 	Voter   bool   // false while the monitor is being added
 }
 
@@ -41,8 +41,8 @@ func memberOf(s raft.Server) Member {
 // id returns this monitor's Raft id.
 func (s *Store) id() string { return string(s.identity.raftID()) }
 
-// members returns the monitors in Raft's newest configuration, sorted by id. The list is empty until this monitor
-// has founded or joined a registry.
+// members returns the monitors in Raft's newest configuration, sorted by id, without a bucket. The list is empty until
+// this monitor has founded or joined a registry.
 func (s *Store) members() []Member {
 	f := s.raft.GetConfiguration() // This future does not block.
 	if f.Error() != nil {
@@ -50,7 +50,9 @@ func (s *Store) members() []Member {
 	}
 	var out []Member
 	for _, server := range f.Configuration().Servers {
-		out = append(out, memberOf(server))
+		if !wire.IsBucket(string(server.Address)) {
+			out = append(out, memberOf(server))
+		}
 	}
 	slices.SortFunc(out, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
 	return out
@@ -118,14 +120,26 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 	return s.addHistory(ctx, "monitor-added", fmt.Sprintf("monitor %s is a voter at %s", m.Name, m.Address))
 }
 
-// removeVoter removes every member of a name. Only the leader can call it, and not for itself.
+// addBucket makes a bucket a voter. Only the leader can call it. The event that follows is also the first entry that
+// is acknowledged for the bucket, which a share needs.
+func (s *Store) addBucket(ctx context.Context, b Member) error {
+	err := s.changeMembers(ctx, "make "+b.Name+" a voter", func(timeout time.Duration) raft.Future {
+		return s.raft.AddVoter(raft.ServerID(b.ID), raftAddress(b.ID, b.Address), 0, timeout)
+	})
+	if err != nil {
+		return err
+	}
+	return s.addHistory(ctx, "monitor-added", fmt.Sprintf("bucket %s is a voter at %s", b.Name, b.Address))
+}
+
+// removeVoter removes every member of a name, also a bucket. Only the leader can call it, and not for itself.
 func (s *Store) removeVoter(ctx context.Context, name string) error {
-	for _, m := range s.members() {
-		if m.Name != name {
+	for _, server := range s.raft.GetConfiguration().Configuration().Servers {
+		if monitorName(server.ID) != name {
 			continue
 		}
 		err := s.changeMembers(ctx, "remove "+name, func(timeout time.Duration) raft.Future {
-			return s.raft.RemoveServer(raft.ServerID(m.ID), 0, timeout)
+			return s.raft.RemoveServer(server.ID, 0, timeout)
 		})
 		if err != nil {
 			return err
@@ -202,7 +216,7 @@ func (s *Store) HandOver(ctx context.Context, to string) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
 	defer cancel()
 	err := s.await(ctx, func(time.Duration) raft.Future {
-		if to == "" {
+		if to == "" && len(voters) > 1 { // With one, Raft might choose a bucket instead.
 			return s.raft.LeadershipTransfer()
 		}
 		next := voters[0]

@@ -67,6 +67,8 @@ type Store interface {
 type Membership interface {
 	// Views describes all monitors, including this one.
 	Views(leader string) []wire.MonitorView
+	// BucketView describes the bucket, and reports whether one votes.
+	BucketView() (wire.MonitorView, bool)
 	// Addresses returns the host:port of each monitor in the registry.
 	Addresses() []string
 	// AskHeartbeatAges asks the other monitors for the age of each node's last heartbeat. It calls report for each
@@ -80,6 +82,8 @@ type Membership interface {
 	WhyCannotStore(leader string) string
 	// IsVoter reports whether this monitor counts for the majority, as far as it knows.
 	IsVoter() bool
+	// WhyNotInBucket returns a reason while the bucket answers, and its object does not name this monitor.
+	WhyNotInBucket() string
 }
 
 // Options are the dependencies of a coordinator.

@@ -73,6 +73,10 @@ func (fakeMembership) UnreachedBy(string) map[string]protocol.Boot { return nil 
 
 func (fakeMembership) IsVoter() bool { return true }
 
+func (fakeMembership) WhyNotInBucket() string { return "" }
+
+func (fakeMembership) BucketView() (wire.MonitorView, bool) { return wire.MonitorView{}, false }
+
 func (fakeMembership) WhyWaiting() string { return "" }
 
 func (fakeMembership) WhyCannotStore(string) string { return "" }

@@ -55,6 +55,9 @@ func (c *Coordinator) Cluster() wire.Cluster {
 	protocol.SortMaps(out.Maps, func(m wire.MapView) string { return m.Name })
 	out.Leader, out.Unknown = leader, c.opts.Membership.WhyWaiting()
 	out.Monitors = c.opts.Membership.Views(leader)
+	if bucket, ok := c.opts.Membership.BucketView(); ok {
+		out.Monitors = append(out.Monitors, bucket)
+	}
 	return out
 }
 
@@ -176,6 +179,9 @@ func (c *Coordinator) Ready() error {
 		return errors.New("this monitor has not caught up with the leader yet")
 	case !c.opts.Membership.IsVoter(): // A rolling restart must wait until this monitor counts for the majority.
 		return errors.New("this monitor has no vote yet: the leader is taking it in")
+	}
+	if why := c.opts.Membership.WhyNotInBucket(); why != "" {
+		return errors.New(why)
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/protocol/vote"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew")
@@ -118,7 +119,8 @@ func examples() map[string]any {
 			ByNode: "app1",
 			Level:  1, LevelDelayMS: 604_800_000,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet", LastBackup: sent,
-			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", Program: program, Encryption: encryption}},
+			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk",
+				BucketTrouble: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}},
 			Maps: []MapView{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
@@ -177,6 +179,7 @@ func examples() map[string]any {
 		"freeze": Freeze{Node: "app2", For: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorSelf{
 			DiskTrouble: "monitor m1 has a failed disk", Unreached: map[string]protocol.Boot{"app2": {Count: 3, Nonce: "9a07f334"}},
+			Bucket:     &vote.Sight{Read: true, Failure: "no answer", InSync: []string{"m2-3d4e"}, Test: "no answer", Holds: true},
 			Encryption: encryption,
 			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
 			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
@@ -184,8 +187,10 @@ func examples() map[string]any {
 			StalledMS: 1200, FastDisk: true, Reaches: []string{"m1", "m3"}, LibraryWaits: waits,
 			Reports: []UserReport{{User: "shop", Waited: Waited{Failed: 2, LongestUS: 74000}}},
 		},
+		"bucket_test":   BucketTest{V: Format, URL: "https://s3.example.org/votes/shop"},
 		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},
-		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", Program: program, Encryption: encryption}}},
+		"monitors": Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk",
+			BucketTrouble: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}}},
 		"page": Page{
 			Items: []Item{
 				{Key: "name", Value: &text, ETag: `"1042"`},

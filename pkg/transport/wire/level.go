@@ -31,7 +31,7 @@ func (c Cluster) HighestLevel() protocol.Level {
 // monitors that do not answer, because their programs are not known.
 func (c Cluster) CheckLevelKnown(level protocol.Level) error {
 	var older []string
-	for _, m := range c.Monitors {
+	for _, m := range c.MonitorProcesses() {
 		if m.Reachable && m.Program.Level < level {
 			older = append(older, m.Name)
 		}
@@ -66,7 +66,7 @@ func (c Cluster) OpenUpgrade() string {
 		return ""
 	}
 	var silent []string
-	for _, m := range c.Monitors {
+	for _, m := range c.MonitorProcesses() {
 		if !m.Reachable {
 			silent = append(silent, m.Name)
 		}

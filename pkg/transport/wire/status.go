@@ -50,7 +50,7 @@ type Cluster struct {
 
 // Programs yields the name and the program of each monitor, then of each node.
 func (c Cluster) Programs(yield func(string, protocol.Program) bool) {
-	for _, m := range c.Monitors {
+	for _, m := range c.MonitorProcesses() {
 		if !yield(m.Name, m.Program) {
 			return
 		}
@@ -80,7 +80,7 @@ func (c Cluster) NodesToAdopt() (names []string) {
 // Encryptions yields the name and the encryption of each monitor and node that is reachable and not removed. The
 // encryption of a process without a secret is nil.
 func (c Cluster) Encryptions(yield func(string, *Encryption) bool) {
-	for _, m := range c.Monitors {
+	for _, m := range c.MonitorProcesses() {
 		if m.Reachable && !yield(m.Name, m.Encryption) {
 			return
 		}
@@ -97,7 +97,7 @@ func (c Cluster) Encryptions(yield func(string, *Encryption) bool) {
 func (c Cluster) StrayMonitors() string {
 	var names []string
 	for _, n := range c.Nodes {
-		if n.Monitors > len(c.Monitors) {
+		if n.Monitors > len(c.MonitorProcesses()) {
 			names = append(names, n.Name)
 		}
 	}
@@ -272,6 +272,10 @@ type MonitorView struct {
 	StalledMS int64 `json:"stalled_ms,omitzero"`
 	// DiskTrouble is the monitor's last known [MonitorSelf.DiskTrouble], also if it is not reachable any more.
 	DiskTrouble string `json:"disk_trouble,omitempty"`
+	// BucketTrouble says why this monitor could not go on with the bucket's vote, if the other one failed now.
+	BucketTrouble string `json:"bucket_trouble,omitempty"`
+	// InSync is set only for a bucket, whose Address is a URL. It has the names of the monitors in its object.
+	InSync []string `json:"in_sync,omitempty"`
 
 	Program    protocol.Program `json:"program,omitzero"` // only if it is reachable
 	Encryption *Encryption      `json:"encryption,omitempty"`

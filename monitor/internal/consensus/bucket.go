@@ -1,0 +1,250 @@
+package consensus
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
+)
+
+// errNoBucketVote is the error of a message to the bucket, if its vote does not count for this monitor.
+var errNoBucketVote = errors.New("this monitor does not have the bucket's vote")
+
+// bucket is the voter in Raft's configuration whose address is a URL, with what this monitor knows of it. A bucket
+// that is added again has a new id, and so a new value of this type.
+type bucket struct {
+	Member
+	store   *Store
+	changed wake.Signal // is sent after each result of a step
+
+	mu    sync.Mutex // guards voter; never held during a request or a write to the log
+	voter *vote.Voter
+}
+
+// objectURL returns the URL of the object with this name, in the bucket at an address.
+func objectURL(address, name string) string { return strings.TrimSuffix(address, "/") + "/" + name }
+
+// bucket returns the bucket in Raft's newest configuration, or nil. It also keeps Raft's election timeout in step
+// with that: a slow bucket would never answer within the usual one.
+func (s *Store) bucket() *bucket {
+	s.bucketMu.Lock()
+	defer s.bucketMu.Unlock()
+	var member Member
+	for _, server := range s.raft.GetConfiguration().Configuration().Servers {
+		if wire.IsBucket(string(server.Address)) {
+			member = memberOf(server)
+		}
+	}
+	if (s.lastBucket == nil && member.ID == "") || (s.lastBucket != nil && s.lastBucket.Member == member) {
+		return s.lastBucket
+	}
+	conf := s.raft.ReloadableConfig()
+	s.lastBucket, conf.ElectionTimeout = nil, electionTimeout
+	if member.ID != "" {
+		s.lastBucket, conf.ElectionTimeout = &bucket{Member: member, store: s, voter: vote.NewVoter(s.id())}, vote.Timeout
+	}
+	_ = s.raft.ReloadConfig(conf) // Both timeouts are valid.
+	s.bucketDue.Ring()
+	return s.lastBucket
+}
+
+// decide calls the voter under its mutex, with the time and the state of Raft.
+func (b *bucket) decide(fn func(v *vote.Voter, now time.Time, r vote.Raft)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	fn(b.voter, time.Now(), b.store.raftState())
+}
+
+// raftState describes Raft to the voter. None of these calls waits for Raft's goroutines.
+func (s *Store) raftState() vote.Raft {
+	r := vote.Raft{Term: s.raft.CurrentTerm(), Silence: s.transport.silence()}
+	switch state := s.raft.State(); {
+	case !s.link.isOpen() || s.raft.CurrentTerm() != r.Term: // As a follower, this monitor neither takes nor shares.
+	case state == raft.Leader:
+		r.Role = vote.Leader
+	case state == raft.Candidate:
+		r.Role = vote.Candidate
+	}
+	r.LastEntry, r.Committed = s.raft.LastIndex(), s.raft.CommitIndex()
+	for _, m := range s.members() {
+		if m.Voter {
+			r.Monitors = append(r.Monitors, m.ID)
+		}
+	}
+	return r
+}
+
+// sight returns what this monitor knows of the bucket.
+func (b *bucket) sight() (s vote.Sight) {
+	b.decide(func(v *vote.Voter, _ time.Time, r vote.Raft) { s = v.Sight(r) })
+	return s
+}
+
+// names reports whether the object has a monitor, as far as this one knows.
+func (b *bucket) names(id string) bool { return slices.Contains(b.sight().InSync, id) }
+
+// await asks the voter until it has decided, and returns its answer. It returns false if ctx ends first. Raft
+// announces neither commits nor its role, so it also asks at each heartbeat.
+func (b *bucket) await(ctx context.Context, ask func(*vote.Voter, time.Time, vote.Raft) (yes, decided bool)) bool {
+	for {
+		changed := b.changed.Next()
+		var yes, decided bool
+		b.decide(func(v *vote.Voter, now time.Time, r vote.Raft) { yes, decided = ask(v, now, r) })
+		b.store.bucketDue.Ring()
+		if decided {
+			return yes
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-changed:
+		case <-time.After(heartbeatInterval):
+		}
+	}
+}
+
+// bucketTransport is the transport that Raft uses. It passes messages for monitors on, and answers those for the
+// bucket by itself, as [vote.Voter] decides.
+//
+// It makes no request to the bucket. Raft's goroutines only tell the voter what they wait for, and one goroutine of
+// the membership carries out all steps: see [Membership.keepBucket]. So one take or share runs at a time, and none
+// begins once the monitor stops. A monitor that took the vote just before its end would lock out the one that stays.
+//
+// The bucket answers only while the link is open. So a monitor whose log is not checked yet, or that has fallen
+// silent, has no vote of the bucket either. Each answer has the term of its request: the bucket has none of its own.
+type bucketTransport struct {
+	*pacedTransport
+	store *Store
+	heard atomic.Pointer[time.Time] // when another monitor has last answered
+}
+
+// silence returns the time since another monitor has answered a vote request, a heartbeat or entries.
+func (t *bucketTransport) silence() time.Duration {
+	if heard := t.heard.Load(); heard != nil {
+		return time.Since(*heard)
+	}
+	return vote.AloneAfter
+}
+
+// noteAnswer passes the result of a message to a monitor through, and notes a success.
+func (t *bucketTransport) noteAnswer(err error) error {
+	if err == nil {
+		t.heard.Store(new(time.Now()))
+	}
+	return err
+}
+
+// bucketWith returns the bucket with this id, or nil if it was removed or the link is not open.
+func (t *bucketTransport) bucketWith(id raft.ServerID) *bucket {
+	if !t.store.link.isOpen() { // It opens only after Raft has started, so the store is complete below.
+		return nil
+	}
+	if b := t.store.bucket(); b != nil && b.ID == string(id) {
+		return b
+	}
+	return nil
+}
+
+// RequestPreVote implements [raft.WithPreVote]. The bucket says yes if a read shows that a take could succeed.
+func (t *bucketTransport) RequestPreVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
+	if !wire.IsBucket(string(target)) {
+		return t.pacedTransport.RequestPreVote(id, target, args, resp)
+	}
+	resp.Term = args.Term
+	if b := t.bucketWith(id); b != nil {
+		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskPreVote(now) })
+		resp.Granted = b.await(t.ctx, (*vote.Voter).PreVote)
+	}
+	return nil
+}
+
+// RequestVote implements [raft.Transport]. The bucket says yes after a take.
+func (t *bucketTransport) RequestVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
+	if !wire.IsBucket(string(target)) {
+		return t.noteAnswer(t.pacedTransport.RequestVote(id, target, args, resp))
+	}
+	resp.Term = args.Term
+	if b := t.bucketWith(id); b != nil {
+		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskVote(now, args.Term) })
+		resp.Granted = b.await(t.ctx, func(v *vote.Voter, now time.Time, _ vote.Raft) (granted, decided bool) {
+			return v.Vote(now, args.Term)
+		})
+	}
+	return nil
+}
+
+// AppendEntries implements [raft.Transport]. Entries for the bucket wait for as long as this monitor leads in their
+// term. After errors, Raft would pause for up to ten seconds, also when the bucket is back.
+func (t *bucketTransport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	if !wire.IsBucket(string(target)) {
+		return t.noteAnswer(t.pacedTransport.AppendEntries(id, target, args, resp))
+	}
+	if isHeartbeat(args) {
+		t.awaitTick()
+	}
+	b := t.bucketWith(id)
+	if b == nil {
+		return errNoBucketVote
+	}
+	resp.Term = args.Term
+	resp.Success = b.await(t.ctx, func(v *vote.Voter, now time.Time, r vote.Raft) (yes, decided bool) {
+		switch {
+		case r.Role != vote.Leader || r.Term != args.Term:
+			return false, true
+		case len(args.Entries) == 0:
+			return v.Heartbeat(now, r), true
+		}
+		yes = v.Acknowledge(now, args.Term, args.Entries[len(args.Entries)-1].Index, r)
+		return yes, yes
+	})
+	if !resp.Success {
+		return errNoBucketVote
+	}
+	return nil
+}
+
+// InstallSnapshot implements [raft.Transport]. The bucket acknowledges a snapshot, which has only committed entries.
+func (t *bucketTransport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
+	if !wire.IsBucket(string(target)) {
+		return t.pacedTransport.InstallSnapshot(id, target, args, resp, data)
+	}
+	resp.Term, resp.Success = args.Term, true
+	return nil
+}
+
+// AppendEntriesPipeline implements [raft.Transport]. The bucket has no pipeline.
+func (t *bucketTransport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
+	if !wire.IsBucket(string(target)) {
+		return t.pacedTransport.AppendEntriesPipeline(id, target)
+	}
+	return nil, raft.ErrPipelineReplicationNotSupported
+}
+
+// TimeoutNow implements [raft.Transport]. The leadership cannot be transferred to the bucket.
+func (t *bucketTransport) TimeoutNow(
+	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
+	if !wire.IsBucket(string(target)) {
+		return t.pacedTransport.TimeoutNow(id, target, args, resp)
+	}
+	return errors.New("a bucket cannot lead")
+}

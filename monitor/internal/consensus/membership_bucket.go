@@ -1,0 +1,418 @@
+package consensus
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"reflect"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has the requests to the bucket, what the status says of it, and its addition. bucket.go has its votes.
+
+const (
+	// bucketLevel is the feature level that a bucket needs.
+	bucketLevel protocol.Level = 1
+
+	// testTimeout bounds a test of the store. An order must have time for one, within [web.ForwardTimeout].
+	testTimeout = 8 * time.Second
+	// testInterval is the time between two tests of a store that has passed.
+	testInterval = 24 * time.Hour
+	// After any other result, the pause begins at minTestDelay, and doubles up to maxTestDelay.
+	minTestDelay, maxTestDelay = time.Second, time.Minute
+)
+
+// BucketClient reaches stores with the API of S3. Its methods may be called concurrently, and never repeat a write.
+// Each url is that of an object.
+type BucketClient interface {
+	// Read returns an object and its ETag, which is "" if there is no such object.
+	Read(ctx context.Context, url string) (data []byte, etag string, err error)
+	// Write replaces the object if it has this ETag, or creates it if that is "" and there is none. After an error,
+	// the write may still take effect.
+	Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error)
+	// Test uses an object to find out whether the store applies conditions. flaw says how it breaks them.
+	Test(ctx context.Context, url string) (flaw string, err error)
+}
+
+// keepBucket carries out the steps of the bucket's voter, one at a time, until ctx ends.
+func (m *Membership) keepBucket(ctx context.Context) {
+	for ctx.Err() == nil {
+		var due <-chan time.Time
+		if b := m.Store.bucket(); b != nil {
+			var step vote.Step
+			var nextRead time.Time
+			b.decide(func(v *vote.Voter, now time.Time, r vote.Raft) {
+				step, nextRead = v.Next(now, r, rand.Text), v.NextRead()
+			})
+			if step.Action != vote.Done {
+				m.runSteps(ctx, b, step)
+				continue
+			}
+			due = time.After(time.Until(nextRead))
+		}
+		select {
+		case <-ctx.Done():
+		case <-m.Store.bucketDue:
+		case <-due:
+		}
+	}
+}
+
+// runSteps carries out a take, a share or a read, which begins with step.
+func (m *Membership) runSteps(ctx context.Context, b *bucket, step vote.Step) {
+	bounded, cancel := context.WithTimeout(ctx, vote.Timeout)
+	defer cancel()
+	before := b.sight()
+	for step.Action != vote.Done && step.Action != vote.Refuse {
+		report, err := m.runStep(bounded, b, step)
+		if ctx.Err() != nil {
+			return
+		}
+		if err != nil && step.Action == vote.Write {
+			m.testDue.Ring() // If the key may no longer write, only a test keeps that in the status.
+		}
+		b.decide(func(v *vote.Voter, now time.Time, r vote.Raft) {
+			if err != nil {
+				step = v.Failed(now, err)
+			} else {
+				step = report(v, now, r)
+			}
+		})
+	}
+	m.noteSight(b, before)
+}
+
+// stepResult gives the voter the result of a step, and returns the next one.
+type stepResult func(v *vote.Voter, now time.Time, r vote.Raft) vote.Step
+
+// runStep carries out one step. Its result is valid only if there is no error.
+func (m *Membership) runStep(ctx context.Context, b *bucket, step vote.Step) (stepResult, error) {
+	url := objectURL(b.Address, b.ID)
+	switch step.Action {
+	case vote.WriteLog:
+		// A full disk may still take this small write, and a slow one takes it late.
+		err := cmp.Or(m.Store.TestWrite(), m.DiskErr(), ctx.Err())
+		return func(v *vote.Voter, now time.Time, _ vote.Raft) vote.Step { return v.LogWritten(now) }, err
+	case vote.Read:
+		data, etag, err := m.Bucket.Read(ctx, url)
+		o := decodeObject(data)
+		return func(v *vote.Voter, now time.Time, r vote.Raft) vote.Step { return v.Read(now, o, etag, r) }, err
+	case vote.Meet:
+		answers := map[string]vote.Progress{}
+		for _, o := range m.others() {
+			if a := m.locate(ctx, o); a.isFrom(o.id) {
+				answers[o.id] = vote.Progress{Term: a.self.Held.Term, Entry: a.self.Held.Entry}
+			}
+		}
+		return func(v *vote.Voter, now time.Time, r vote.Raft) vote.Step { return v.Met(now, answers, r, rand.Text) }, nil
+	case vote.Write:
+		data, _ := json.Marshal(step.Object) // It has only strings and a number.
+		isWritten, err := m.Bucket.Write(ctx, url, step.ETag, data)
+		return func(v *vote.Voter, now time.Time, _ vote.Raft) vote.Step { return v.Written(now, isWritten) }, err
+	case vote.Done, vote.Refuse:
+	}
+	return nil, fmt.Errorf("action %d is no step", step.Action)
+}
+
+// decodeObject reads the object. One that no monitor can have written counts as an empty set: it allows no take, and
+// the next share replaces it.
+func decodeObject(data []byte) vote.Object {
+	var o vote.Object
+	isTooLong := func(id string) bool { return len(id) > protocol.MaxAddress }
+	if json.Unmarshal(data, &o) != nil || len(o.InSync) > 2 || slices.ContainsFunc(o.InSync, isTooLong) {
+		return vote.Object{}
+	}
+	return o
+}
+
+// noteSight wakes those who wait for the bucket. If this monitor's sight has changed, it logs how, and has it announced.
+func (m *Membership) noteSight(b *bucket, before vote.Sight) {
+	b.changed.Send()
+	now := b.sight()
+	if reflect.DeepEqual(before, now) {
+		return
+	}
+	m.sightChanged.Ring()
+	switch {
+	case now.Holds && !before.Holds:
+		m.Log.Info().Uint64("term", m.Store.Term()).Msg("this monitor goes on with the bucket's vote")
+	case now.Failure != "" && before.Failure == "":
+		m.Log.Warn().Str("because", now.Failure).Msg("the bucket cannot be reached")
+	case now.Test != "" && before.Test == "":
+		m.Log.Warn().Str("because", now.Test).Msg("the bucket has not passed its test")
+	case !slices.Equal(before.InSync, now.InSync) || (now.Reaches() && !before.Reaches()):
+		m.Log.Info().Strs("in_sync", m.namesOf(now.InSync)).Msg("the bucket answers")
+	}
+	if now.Reaches() && !before.Reaches() && (now.Test != "" || !before.Read) {
+		m.testDue.Ring()
+	}
+}
+
+// announceSights sends each new sight to the other monitor, until ctx ends. So both have a true status at once.
+func (m *Membership) announceSights(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.sightChanged:
+			m.Announce(ctx)
+		}
+	}
+}
+
+// keepTesting tests the store once it answers, and then daily, until ctx ends.
+func (m *Membership) keepTesting(ctx context.Context) {
+	var due <-chan time.Time
+	for delay := minTestDelay; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.testDue:
+		case <-due:
+		}
+		b := m.Store.bucket()
+		if b == nil {
+			due = nil
+			continue
+		}
+		flaw, err := m.testStore(ctx, b.Address)
+		if ctx.Err() != nil {
+			return
+		}
+		before := b.sight()
+		b.decide(func(v *vote.Voter, _ time.Time, _ vote.Raft) { v.Tested(flaw, err) })
+		m.noteSight(b, before)
+		if flaw == "" && err == nil {
+			due, delay = time.After(testInterval), minTestDelay
+		} else {
+			due, delay = time.After(delay), min(2*delay, maxTestDelay)
+		}
+		_ = wake.Sleep(ctx, minTestDelay) // Writes that keep failing must not cause one test after another.
+	}
+}
+
+// testStore tests the store of the bucket at an address, with an object of this monitor.
+func (m *Membership) testStore(ctx context.Context, address string) (flaw string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, testTimeout)
+	defer cancel()
+	return m.Bucket.Test(ctx, objectURL(address, "test-"+m.Store.id()))
+}
+
+// TestBucket returns an error unless this monitor reaches the bucket at an address, and its store passes the test.
+func (m *Membership) TestBucket(ctx context.Context, address string) error {
+	if err := wire.CheckBucketURL(address); err != nil {
+		return err
+	}
+	switch flaw, err := m.testStore(ctx, address); {
+	case err != nil:
+		return problem.Errorf(problem.BadRequest, "monitor %s cannot use the bucket: %v", m.Name, err)
+	case flaw != "":
+		return problem.Errorf(problem.BadRequest, "the bucket has failed the test of monitor %s: %s", m.Name, flaw)
+	}
+	return nil
+}
+
+// addBucket makes a bucket the third voter, after both monitors have tested it. It waits a moment for the first share.
+func (m *Membership) addBucket(ctx context.Context, o wire.MonitorOrder) error {
+	level := m.Store.State().Level
+	err := cmp.Or(protocol.CheckName("monitor", o.Name), wire.CheckBucketURL(o.Address), level.Require(bucketLevel, "a bucket"))
+	if err != nil {
+		return err
+	}
+	unlock, err := m.lockChange(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if b := m.Store.bucket(); b == nil || b.Name != o.Name || b.Address != o.Address {
+		if err := m.checkNewBucket(ctx, o); err != nil {
+			return err
+		}
+		member, err := newBucketMember(m.Options, Peer(o))
+		if err == nil {
+			err = m.Store.addBucket(ctx, member)
+		}
+		if err != nil {
+			return asNoLeader(err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*vote.Timeout)
+	defer cancel()
+	if b := m.Store.bucket(); b != nil {
+		b.await(ctx, func(v *vote.Voter, _ time.Time, r vote.Raft) (_, decided bool) {
+			return true, slices.Equal(v.Sight(r).InSync, r.Monitors)
+		})
+	}
+	return nil
+}
+
+// newBucketMember returns a new voter for a bucket. Its id is random, and is the name of its object. So any number
+// of clusters can share one URL, and an object of an earlier time is never read again.
+func newBucketMember(o Options, p Peer) (Member, error) {
+	uuid, err := randomID(o.Rand)
+	return Member{Name: p.Name, ID: p.Name + "-" + uuid, Address: p.Address, Voter: true}, err
+}
+
+// checkNewBucket refuses a bucket unless there are exactly two monitors, and its store passes the test at both.
+func (m *Membership) checkNewBucket(ctx context.Context, o wire.MonitorOrder) error {
+	members := m.Store.members()
+	switch b := m.Store.bucket(); {
+	case b != nil:
+		return problem.Errorf(problem.BadRequest,
+			"%s is a bucket already, and only one can vote: remove it first with client -remove-monitor %s", b.Name, b.Name)
+	case slices.ContainsFunc(members, func(member Member) bool { return member.Name == o.Name }):
+		return problem.Errorf(problem.DuplicateNode, "a monitor is named %s: give the bucket another name, such as vote", o.Name)
+	case len(members) == 1:
+		return problem.Errorf(problem.BadRequest,
+			"a bucket votes only beside two monitors, and there is one: add a second one first with client -add-monitor")
+	case len(members) > 2:
+		return problem.Errorf(problem.BadRequest,
+			"a bucket votes only beside two monitors, and there are %d: remove the others first with client -remove-monitor",
+			len(members))
+	}
+	if err := m.checkAddition(ctx, wire.MonitorSelf{Name: o.Name}); err != nil {
+		return err
+	}
+	other := make(chan error, 1)
+	go func() {
+		test := wire.BucketTest{V: wire.Format, URL: o.Address}
+		other <- m.call(ctx, http.MethodPost, m.addressOf(m.others()[0]), wire.PathTestBucket, test, new(wire.BucketTest))
+	}()
+	err := m.TestBucket(ctx, o.Address)
+	return cmp.Or(err, <-other)
+}
+
+// checkBesideBucket refuses a monitor that would be the third beside a bucket, or has the bucket's name.
+func (m *Membership) checkBesideBucket(name string) error {
+	b, members := m.Store.bucket(), m.Store.members()
+	switch {
+	case b == nil || slices.ContainsFunc(members, func(member Member) bool { return member.Name == name }):
+	case name == b.Name:
+		return problem.Errorf(problem.DuplicateNode, "the bucket is named %s: give the monitor another name", name)
+	case len(members) >= 2:
+		return problem.Errorf(problem.BadRequest,
+			"a bucket votes only beside two monitors, and %s would be the third: "+
+				"first remove a dead monitor with client -remove-monitor, or the bucket with client -remove-monitor %s", name, b.Name)
+	}
+	return nil
+}
+
+// checkRemovalBesideBucket is checkRemoval while a bucket votes. The voters that stay must all be able to commit.
+func (m *Membership) checkRemovalBesideBucket(b *bucket, name string) error {
+	for _, v := range m.describeMonitors() {
+		switch {
+		case name == b.Name && (!v.Answers || v.WhyCannotWrite() != ""):
+			return problem.Errorf(problem.WouldLoseData,
+				"without the bucket each change needs monitor %s, which does not answer or cannot write: "+
+					"repair it, or remove it first with client -remove-monitor %s", v.Name, v.Name)
+		case name == v.Name && v.Answers:
+			return problem.Errorf(problem.BadRequest,
+				"a bucket votes only beside two monitors, and %s still runs: "+
+					"stop it if you want to replace it, or else remove the bucket first with client -remove-monitor %s", name, b.Name)
+		}
+	}
+	if name != b.Name && !b.sight().Holds {
+		return problem.Errorf(problem.WouldLoseData,
+			"without %s each change needs the bucket, and %s does not have its vote: client -status says why", name, m.Name)
+	}
+	return nil
+}
+
+// ownSight returns what this monitor knows of the bucket, or nil if there is none.
+func (m *Membership) ownSight() *vote.Sight {
+	if b := m.Store.bucket(); b != nil {
+		return new(b.sight())
+	}
+	return nil
+}
+
+// noteOthersSight keeps what the other monitor knows of the bucket.
+func (m *Membership) noteOthersSight(who wire.MonitorSelf) {
+	b := m.Store.bucket()
+	if b == nil || who.Bucket == nil || !slices.ContainsFunc(m.others(), func(o remote) bool { return o.id == who.ID }) {
+		return
+	}
+	b.decide(func(v *vote.Voter, _ time.Time, _ vote.Raft) { v.Compare(*who.Bucket) })
+	m.Store.bucketDue.Ring()
+	m.othersSight.Store(&reportedSight{b, who.ID, *who.Bucket})
+}
+
+// reportedSight is what the monitor with an id has last said of a bucket.
+type reportedSight struct {
+	bucket *bucket
+	id     string
+	sight  vote.Sight
+}
+
+// whyNotAlone returns why a monitor could not go on without the other, or "". It is "" if there is no bucket.
+func (m *Membership) whyNotAlone(name, id string) string {
+	b := m.Store.bucket()
+	if b == nil {
+		return ""
+	}
+	own := b.sight()
+	if name == m.Name {
+		return own.WhyNotAlone(name, id)
+	}
+	var sight vote.Sight
+	if r := m.othersSight.Load(); r != nil && r.bucket == b && r.id == id {
+		sight = r.sight
+	}
+	if own.Holds || own.Reaches() { // This is newer than the report, if the other monitor is down.
+		sight.InSync, sight.Holds = own.InSync, sight.Holds && !own.Holds
+		sight.Read = sight.Read || !slices.Contains(own.InSync, id)
+	}
+	return sight.WhyNotAlone(name, id)
+}
+
+// whyWaitsForOther returns why this monitor can have no leader before the other answers again, or "".
+func (m *Membership) whyWaitsForOther() string {
+	why := m.whyNotAlone(m.Name, m.Store.id())
+	switch others := m.others(); {
+	case why == "" || len(m.reached()) > 0:
+		return ""
+	case len(others) == 0:
+		return why
+	default:
+		return fmt.Sprintf("monitor %s does not answer, and %s", others[0].name, why)
+	}
+}
+
+// WhyNotInBucket returns a reason while the bucket answers, and its object does not name this monitor. A rolling
+// restart must wait for that: the other machine must not stop yet.
+func (m *Membership) WhyNotInBucket() string {
+	if b := m.Store.bucket(); b != nil && b.sight().Failure == "" && !b.names(m.Store.id()) {
+		return m.whyNotAlone(m.Name, m.Store.id())
+	}
+	return ""
+}
+
+// BucketView describes the bucket for the status, and reports whether there is one.
+func (m *Membership) BucketView() (wire.MonitorView, bool) {
+	b := m.Store.bucket()
+	if b == nil {
+		return wire.MonitorView{}, false
+	}
+	sight := b.sight()
+	return wire.MonitorView{Name: b.Name, Address: b.Address, Reachable: sight.Reaches(), InSync: m.namesOf(sight.InSync)}, true
+}
+
+// namesOf returns the names of the present monitors that have one of these ids.
+func (m *Membership) namesOf(ids []string) (names []string) {
+	for _, member := range m.Store.members() {
+		if slices.Contains(ids, member.ID) {
+			names = append(names, member.Name)
+		}
+	}
+	return names
+}
