@@ -523,7 +523,10 @@ func TestAFieldOfALaterVersionIsNoDamage(t *testing.T) {
 }
 
 func TestANewerFormatIsRefusedBeforeAnythingIsWritten(t *testing.T) {
-	for _, name := range []string{"identity.json", "accepted.json", "monitors.json", "users.json", "stamp.json"} {
+	for _, name := range []string{
+		"identity.json", "accepted.json", "monitors.json", "users.json", "stamp.json", "stamp-2.json", "level.json",
+		"virtual-address.json", "memory.json",
+	} {
 		fs := memdisk.New()
 		require.NoError(t, open(t, fs).Close())
 		require.NoError(t, disk.WriteFile(fs, "write", "/node/"+name, []byte(`{"format":2,"uuid":[],"epochs":[]}`)))

@@ -132,7 +132,8 @@ func (d *Dir) SetVirtualAddress(address string) error {
 // older program leaves such a directory as it is. Other errors are left to the code that reads each file.
 func (d *Dir) checkFormats() error {
 	for _, name := range []string{
-		identityName, acceptedName, monitorsName, usersName, stampName, secondStampName, levelName, virtualName,
+		identityName, acceptedName, monitorsName, usersName, stampName, secondStampName, levelName, memoryName,
+		virtualName,
 	} {
 		err := d.readOptional(name, new(fileHeader))
 		if errors.As(err, new(formatError)) {
