@@ -102,9 +102,9 @@ func (n *node) mapView(config protocol.MapConfig, primary wire.Heartbeat) wire.M
 	return m
 }
 
-// primaryHeartbeat returns the heartbeat of a map's primary from the last poll, or zero if that has failed. With many
-// maps a poll has only the default map, so for another one it may have to ask the primary. So does a
-// passive follower, which makes no polls.
+// primaryHeartbeat returns the heartbeat of a map's primary from the last poll, or zero if that has failed. It asks the
+// primary instead if one of the two nodes is a passive follower, because those do not poll each other. With many maps a
+// poll has only the default map, so it then also asks for any other map.
 func (n *node) primaryHeartbeat(config protocol.MapConfig) wire.Heartbeat {
 	u := config.Primary.UUID
 	if u == n.dir.UUID() {

@@ -11,13 +11,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// The link of a follower may be paid by the byte, and ten heartbeats a second cost 30 GB a month. No failover waits
-// for the heartbeats of a passive follower, and the monitors count it as running for [protocol.FollowerSilence].
+// This file says which heartbeats a passive follower leaves out: see [protocol.MapConfig.IsPassive]. Its link may be
+// paid by the byte, and ten heartbeats a second cost 30 GB a month. No failover waits for the heartbeats of a passive
+// follower, and the monitors count it as running for [protocol.FollowerSilence].
 //
-// A longer interval would be the obvious way, but it would delay news. A monitor that does not know the follower's
-// newest position accepts an override that loses those writes. And each place that changes the report would have to
-// wake the loop. So the loop keeps its interval, and leaves a heartbeat out only if that would repeat the last one.
-// A new field of the report counts as news, unless [withoutCounters] clears it.
+// A longer interval would be the obvious way, but it would delay the report of a change. A monitor that does not know
+// the follower's newest position accepts an override that loses those writes. And each place that changes the report
+// would have to wake the loop. So the loop keeps its interval, and leaves a heartbeat out only if that would repeat the
+// last one. A new field of the report counts as news, unless [withoutCounters] clears it.
 //
 // The loop also sends a heartbeat if one was requested, or if the monitor has closed the connection. So a monitor
 // that has restarted hears a follower as soon as any other node.

@@ -45,7 +45,7 @@ const (
 //     a full table refuses new ones, so polls do not show that clients are locked out. Each node has the same few
 //     targets in each round, because failures count only in a row, and new connections are expensive.
 //
-// If one of two nodes is a passive follower, only their streams are used: see peers_follower.go.
+// Between a passive follower and another node, only the stream is used: see peers_follower.go.
 //
 // The goroutine [peerWatcher.Run] makes all requests of a round at the same time, so that a dead node does not
 // delay the others, and waits for them before the next round. The mutex guards the results, and is never held

@@ -9,11 +9,13 @@
 //   - heartbeat.go reports to the monitors, whose addresses are in monitors.go. heartbeat_follower.go says which
 //     heartbeats a follower leaves out.
 //   - proposals.go sends the primaries' requests to change an in-sync set.
-//   - peers.go watches the other nodes. peers_follower.go says what differs if one of two is a follower.
+//   - peers.go watches the other nodes. peers_follower.go says what differs for a passive follower.
 //   - memory.go has the limits for the maps, of this node and of the others.
 //   - disk.go probes the disk, and stores the stamp.
 //   - requests.go connects the requests of clients with the replicas.
 //   - paths.go and paths_status.go have the HTTP paths that a node adds to those of package endpoint.
+//   - cluster.go and backup.go answer for the status and for a backup, also while no monitor does.
+//   - refresh.go gets a new assignment before the node answers that a map does not exist.
 //   - handover.go hands the node's roles over before it stops.
 //   - virtual.go connects the node with package vip.
 package server
@@ -86,8 +88,9 @@ type node struct {
 	diskProbe *disk.Probe
 	port      *endpoint.Endpoint // serves clients, monitors and other nodes
 	client    *http.Client       // for requests to monitors and other nodes
-	// statusClient asks a monitor for the status, always on a new connection. A standby may need one to take over. So
-	// the status of a monitor that accepts none would promise a takeover that cannot end.
+	// statusClient asks a monitor for the status, always on a new connection. A promoted standby may need a new
+	// connection to a monitor before it can serve. Over an old connection, a monitor that accepts no new ones would still
+	// answer, and predict a takeover that could never end.
 	statusClient *http.Client
 
 	copies    *copyManager

@@ -21,6 +21,8 @@ const usersName = "users.json"
 
 const levelName = "level.json"
 
+const memoryName = "memory.json"
+
 const virtualName = "virtual-address.json"
 
 // monitorsFile is the content of monitors.json.
@@ -83,9 +85,6 @@ func (d *Dir) Level() (protocol.Level, error) {
 func (d *Dir) SetLevel(level protocol.Level) error {
 	return d.writeJSON(levelName, &levelFile{Level: level})
 }
-
-// memoryName is the file with the limits of the other nodes.
-const memoryName = "memory.json"
 
 // memoryFile is the content of memory.json.
 type memoryFile struct {

@@ -11,8 +11,9 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// The stamp is the one thing that an idle node writes, once a minute. Replacing a file by a rename costs ext4 several
-// times as much as overwriting it. But a power cut can tear a file that is overwritten.
+// This file stores the newest [protocol.Stamp] that the node has seen. That is the one thing that an idle node writes,
+// once a minute. Replacing a file by a rename costs ext4 several times as much as overwriting it. But a power cut can
+// tear a file that is overwritten.
 //
 // So there are two files, and they take turns. The invariant is that the file with the newest stamp is durable, and is
 // not written. A torn file fails its checksum, and the other one still has the last stamp whose write had ended. Each
@@ -56,14 +57,14 @@ func (d *Dir) OpenStamps() (*StampStore, error) {
 	}
 	s := &StampStore{dir: d, writes: second.Write, next: stampName}
 	switch {
-	case firstErr != nil && second.Write == 0:
+	case firstErr != nil && second.Write == 0: // Neither file is usable.
 		return s, firstErr
-	case firstErr != nil || (first.Write > 0 && second.Write > first.Write):
+	case firstErr != nil || (first.Write > 0 && second.Write > first.Write): // The first file is torn, or older.
 		s.stored = second.Stamp
-	case first.Write == 0:
+	case first.Write == 0: // The first file is missing, or is from 0.1.0.
 		s.stored = first.Stamp
 		return s, nil // The file is missing or has another size, so the next write is a rename.
-	default:
+	default: // The first file is the newer one.
 		s.stored, s.writes, s.next = first.Stamp, first.Write, secondStampName
 	}
 	// The last process may have been killed before its sync. If the disk refuses this one, the next write reports that.
@@ -89,6 +90,7 @@ func (s *StampStore) Stamp() protocol.Stamp { return s.stored }
 func (s *StampStore) Set(stamp protocol.Stamp, level protocol.Level) error {
 	isNew := stamp != s.stored
 	err := s.writeNext(stamp, isNew)
+	// At level 0 the other file gets a new stamp too, once the first write has stored it: 0.1.0 reads only stamp.json.
 	if level == 0 && isNew && stamp == s.stored {
 		return s.writeNext(stamp, isNew)
 	}
@@ -109,7 +111,8 @@ func (s *StampStore) writeNext(stamp protocol.Stamp, mayUseReserve bool) error {
 	} else {
 		err = s.overwrite(s.next, b)
 		if disk.IsFull(err) && mayUseReserve {
-			full, err = err, d.reserve.Do(func() error { return s.overwrite(s.next, b) })
+			full = err
+			err = d.reserve.Do(func() error { return s.overwrite(s.next, b) })
 		}
 	}
 	if err != nil {

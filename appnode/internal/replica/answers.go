@@ -12,14 +12,17 @@ import (
 
 // This file keeps the stored answers of all maps together within the memory of each member.
 //
-// They are counted as the sizes of the maps are: see memory.go. The budget is not divided among the maps, because one
-// busy map among hundreds would get too little. Any map may use what the others leave. For that to be fair, a client's
-// answers in all maps count towards its share, and a map that is not written does not keep expired answers.
+// A map stores the answer to each write that has an id, so that a repeated write is applied only once: see
+// pkg/store/idbudget.go. The answers are counted like the sizes of the maps: see memory.go. The budget is not divided
+// among the maps, because one busy map among hundreds would get too little. Any map may use what the others leave. For
+// that to be fair, a client's answers in all maps count towards its share, and a map that is not written does not keep
+// expired answers.
 
 // expiryInterval is how often a primary drops expired answers, while more than a quarter of the budget is used.
 const expiryInterval = time.Minute
 
-// expireAnswers is the transaction of a write that only drops expired answers. The writer knows it by its address.
+// expireAnswers is the transaction of a write that only drops expired answers. [primaryEpoch.execute] recognizes it by
+// comparing the pointer.
 var expireAnswers = new(kv.Txn)
 
 // answerBudget returns the budget for the stored answers at the member that has the least room for them. A node's

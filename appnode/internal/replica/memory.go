@@ -14,9 +14,10 @@ import (
 
 // This file keeps the maps within the memory of every node that has a copy of them.
 //
-// All replicas of a map have the same keys and the same history. So a small node cannot help itself: if it refused a
-// record or dropped a change, the copies would differ. The primary acts for it. It refuses writes that would not fit
-// at a member, compacts the history that does not fit at any copy, and sends no more at a time than a standby can hold.
+// All replicas of a map have the same keys and the same history. So a node with little memory cannot enforce its own
+// limits: if it refused a record or dropped a change, the copies would differ. The primary enforces them instead. It
+// refuses writes that would not fit at a member, compacts the history that does not fit at any copy, and sends no more
+// at a time than a standby can hold.
 //
 // For that the primary must know the limits of each node, and how much all maps take there. The obvious way is that
 // each node reports its total. But a report is always late. Several maps would fill the same room at once, and a write
@@ -148,13 +149,15 @@ type holder struct {
 func newMemoryAccount(o *Options) *memoryAccount {
 	a := &memoryAccount{opts: o, table: &o.Siblings.memory}
 	a.change(func() {
-		a.holders, a.used = []holder{{&a.table.own, o.Me.UUID, true}}, usage{Replicas: 1}
+		a.holders = []holder{{nodeMemory: &a.table.own, uuid: o.Me.UUID, limitsWrites: true}}
+		a.used = usage{Replicas: 1}
 		a.table.accounts = append(a.table.accounts, a)
 	})
 	return a
 }
 
-// change runs fn with the mutex, and brings the counts of the holders up to date.
+// change runs fn with the table's mutex held. fn may change the usage and the holders: the old usage is first taken out
+// of the old holders' counts, and the new one is then added to those of the new holders.
 func (a *memoryAccount) change(fn func()) {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
@@ -220,7 +223,8 @@ func (a *memoryAccount) room() store.Room {
 		limits, rest := h.limits, h.total().minus(a.used) // A write to this map frees its own deleted keys.
 		deleted := rest.deleted(limits)
 		others := rest.Maps + deleted
-		if !h.limitsWrites || !limits.Binds(cluster) || (room.Refuse != nil && room.Bytes <= limits.Maps-others) {
+		hasLeast := room.Refuse == nil || limits.Maps-others < room.Bytes // of the holders so far
+		if !h.limitsWrites || !limits.Binds(cluster) || !hasLeast {
 			continue
 		}
 		room = store.Room{Bytes: limits.Maps - others, Refuse: func(before, after int64) error {
@@ -239,7 +243,7 @@ func (a *memoryAccount) room() store.Room {
 
 // excessHistory says whether the map must compact a history of this size. That is so if all histories at a holder
 // exceed its limit, and this one has more than an equal share of that limit. It returns the largest excess of such a
-// node, and how much of that is this map's. Both are 0 if the map need not compact.
+// node, and how much of that is this map's. Both are in bytes, and are 0 if the map need not compact.
 //
 // The average size would not do as the share. If one map could not compact, each other one could grow as large.
 func (a *memoryAccount) excessHistory(bytes int64) (ofNode, ofMap int64) {
@@ -314,8 +318,8 @@ func (a *memoryAccount) setReported(u protocol.UUID, report usage) {
 	}
 }
 
-// reportFor returns the usage of the maps here that another node does not have. It also says whether that differs
-// enough from last to be sent. If each change were, a busy map would cause traffic on the streams of all others.
+// reportFor returns the usage of the maps here that another node does not have. due is true if that differs enough from
+// last to be sent. If each change were sent, a busy map would cause traffic on the streams of all others.
 func (a *memoryAccount) reportFor(u protocol.UUID, last *usage) (report usage, due bool) {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()

@@ -28,7 +28,7 @@ type primary struct {
 	// nor the lock. It is cleared before the addition of a standby is proposed, so before that standby can be
 	// promoted.
 	alone     atomic.Bool
-	busySince *timestamp // when the writer began the present batch, or last got on with it; unset between batches
+	busySince *timestamp // when the writer began the present batch, or last made progress; unset between batches
 	// current is nil while this replica is not the primary. The core's lock guards it.
 	current *primaryEpoch
 }

@@ -28,8 +28,8 @@ const (
 	maxExpiredPerBatch = 1000
 )
 
-// leaseClock decides when leases expire. Only the primary has one, in memory. Grants and ends of leases are records
-// of the journal, but of the renewals of a lease only the first one is.
+// leaseClock decides when leases expire. Only the primary has one, in memory. Grants and ends of leases are records of
+// the journal. So is the first renewal of a lease, but no later one.
 //
 // The invariant is that a lease never ends early: it lasts at least its TTL from its grant or its last renewal.
 // Otherwise two clients could hold the same lock. And a time in which the primary could answer no renewal counts for
@@ -418,7 +418,8 @@ func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leas
 	t.mayHoldLock = true
 	c.start(r.ID, t, now)
 	v.left, v.seq = t.ttl, t.grantSeq
-	// A grant that is not published yet may be of an unrenewed lease. The writer will know.
+	// If the grant is not published yet, the view cannot show whether the lease is unrenewed. So a renewal record is
+	// queued, and leaseRecord leaves it out if it is not needed.
 	if t.grantSeq > p.records.publishedSeq(core) || p.published.view.Load().LeaseTime(r.ID).Unrenewed {
 		v.renewal = newLeaseWrite(r.ID)
 		err = e.addToQueue(core, v.renewal)
@@ -507,7 +508,7 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 	// The siblings' total shrinks only when a compaction is published. Until then it must not cause another one.
 	publishedFrom, _ := e.published.view.Load().History()
 	if ofNode, ofMap := e.published.memory.excessHistory(bytes); publishedFrom == from && ofNode > 0 {
-		if ofMap > bytes/4 { // A smaller node has come. The steps follow each other without a pause.
+		if ofMap > bytes/4 { // A node with less memory has joined. Compact in steps, without a pause between them.
 			e.compactTo = max(e.compactTo, e.newest.RevisionToFree(ofMap))
 		}
 		to = max(e.compactTo, e.newest.RevisionToFree(bytes/4))

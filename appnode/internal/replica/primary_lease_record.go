@@ -12,7 +12,8 @@ import (
 )
 
 // This file has the records by which a lease that was never renewed goes on in the next epoch. pkg/store/leaseclock.go
-// says what they mean to a map. Both kinds take the way of all writes, as a write without a transaction.
+// says what they mean to a map. There are clock records and renewal records. The writer handles each as a [write]
+// without a transaction.
 //
 // The writer records the clock before the first grant of a map, once a minute, and before a seal. A clock record that
 // is refused or lost only makes leases end later, so nothing waits for one.
@@ -75,8 +76,8 @@ func (e *primaryEpoch) takeClockRecordForSeal(core *lockedCore) bool {
 	return e.newest.HasUnrenewedLease() && !e.space.full.Load()
 }
 
-// leaseRecord returns the record that w is, or that must come before the transaction of w. Its Kind is 0 if there is
-// none. The writer calls it.
+// leaseRecord returns the record about leases for w. If w has a transaction, that is the map's first clock record,
+// which must precede its first grant. The Kind is 0 if no record is needed. The writer calls it.
 func (e *primaryEpoch) leaseRecord(w *write) journal.Record {
 	if w.renews != 0 {
 		if !e.newest.LeaseTime(w.renews).Unrenewed {

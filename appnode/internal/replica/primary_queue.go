@@ -9,10 +9,10 @@ import (
 
 // writeQueue has the writes that wait for the writer. The zero value is empty. The core's lock guards it.
 //
-// Writes wait in the order of their arrival, as long as one batch can take them all. Otherwise the caller that has cost
-// most in a batch goes to the end, with all its writes. So a write waits for a few batches, and not for the thousands of
-// writes that another caller has sent before it. The writes of one caller keep their order, except for one that has the
-// turn for costly writes: see work.go.
+// Writes wait in the order of their arrival, as long as one batch can take them all. Otherwise, after each batch, the
+// caller whose writes took the most work in it goes to the end, with all its writes. So a write waits for a few
+// batches, and not for the thousands of writes that another caller has sent before it. The writes of one caller keep
+// their order, except for one that has the turn for costly writes: see work.go.
 type writeQueue struct {
 	writes   []*write
 	total    queueLoad

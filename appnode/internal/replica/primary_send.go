@@ -98,7 +98,8 @@ func (s *streams) nextOutgoing(c *standbyConn) outgoing {
 		return outgoing{empty: true}
 	}
 	out := s.gather(core, c)
-	c.sending, out.caughtUp = !out.empty, c.next > core.Last().Seq
+	c.sending = !out.empty
+	out.caughtUp = c.next > core.Last().Seq
 	return out
 }
 
@@ -148,8 +149,9 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	return out
 }
 
-// takesConfirm reports whether a new confirm is sent now. To a passive follower a confirm only shows that the stream
-// works, so most are left out. Records and the commit seq never wait for that.
+// takesConfirm reports whether a new confirm is sent now, and if so starts the interval until the next one. To a
+// passive follower a confirm only shows that the stream works, so most are left out. Records and the commit seq never
+// wait for that.
 func (c *standbyConn) takesConfirm(core *lockedCore) bool {
 	if !core.Primary().MaySkipRounds(c.uuid) {
 		return true

@@ -302,9 +302,9 @@ func (s *streams) needsSnapshot(_ *lockedCore, commonEnd protocol.Seq) bool {
 	return commonEnd < s.unreadableFrom && commonEnd < s.records.applied.Position().Seq
 }
 
-// isTooMuchToReplay reports whether a smaller standby should get a snapshot, although the journal reaches back to
-// commonEnd. The journal may be from before its limit was known. The standby would then build up a history that does not
-// fit, before it gets to the compaction. The snapshot is also less to send.
+// isTooMuchToReplay reports whether a standby with less memory than this node should get a snapshot, although the
+// journal reaches back to commonEnd. The journal may be from before its limit was known. The standby would then build
+// up a history that does not fit, before it gets to the compaction. The snapshot is also less to send.
 //
 // A standby that has just been sent a snapshot gets the journal, or under load it might never get further.
 func (s *streams) isTooMuchToReplay(_ *lockedCore, standby protocol.UUID, commonEnd protocol.Seq) bool {

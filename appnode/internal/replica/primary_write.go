@@ -153,7 +153,7 @@ func senderOf(ctx context.Context, w *write) uint32 {
 	if w.caller.Kind != quota.User && w.txn.ID.Lowest > 0 {
 		client = "the processes of root"
 	}
-	return kv.ID{Key: "any"}.ChosenBy(client).Client
+	return kv.ID{Key: "any"}.ChosenBy(client).Client // ChosenBy hashes the name only for an id that has a key.
 }
 
 // enqueue adds a write to the queue and wakes the writer, or returns why the write is refused.
@@ -430,7 +430,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 				Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: kind, Payload: payload,
 			})
 		}
-		if v.Again {
+		if v.Again { // The record has only dropped expired answers, so the same write is evaluated again.
 			i--
 			continue
 		}

@@ -19,7 +19,7 @@
 //   - standby_stream.go: how a standby receives, stores and acknowledges records.
 //   - standby_chain.go: how standbys pass records on to each other.
 //   - snapshot.go: writing, sending and fetching snapshots, and trimming the journal.
-//   - memory.go: how the primary keeps the maps within the memory of all their nodes.
+//   - memory.go, answers.go: how the primary keeps the maps and their stored answers within the memory of all nodes.
 //   - watch.go, metrics.go, wire.go: watches, measurements, and the frames of a stream.
 //
 // # Goroutines
@@ -82,7 +82,7 @@ const (
 	maxBatchBytes         = 1 << 20  // records that are synced together; a single record can be larger
 	recentBytes           = 8 << 20  // the newest records, kept in memory for the streams
 	windowBytes           = 8 << 20  // records that were sent to one standby and are not acknowledged
-	maxQueuedWrites       = 10_000   // requests of one caller that wait for the writer; twice as many of all
+	maxQueuedWrites       = 10_000   // requests of one caller that wait for the writer; all callers may have twice as many
 	maxQueuedBytes        = 64 << 20 // the size of those requests
 	maxUncommittedBatches = 10_000   // batches that are evaluated and not committed
 	maxUncommittedBytes   = 64 << 20 // the records of those batches
@@ -179,7 +179,8 @@ func New(opts Options) (*Replica, error) {
 		opts: o, core: core, settings: settings, space: space, records: records, published: published,
 		streams: streams, busySince: newTimestamp(),
 	}
-	streams.recent.pool, streams.onHello = &o.Siblings.recent, primary.wakeToCompact
+	streams.recent.pool = &o.Siblings.recent
+	streams.onHello = primary.wakeToCompact
 	records.onCommit, streams.onProgress = primary.answerBatch, primary.afterProgress
 
 	o.Siblings.replicas.Add(1)

@@ -253,8 +253,9 @@ func (s *snapshots) transferOf(req *http.Request) (r *retention, state *store.Vi
 	return r, state, offset, nil
 }
 
-// awaitCompaction waits until the history fits into a smaller standby, whose hello has started the compaction. It gives
-// up long before the standby would, because a primary that cannot write cannot compact.
+// awaitCompaction waits until the history fits into a standby that has less memory than this node. That standby's hello
+// has started the compaction. The wait ends long before the standby would give up, because a primary that cannot write
+// cannot compact.
 func (s *snapshots) awaitCompaction(ctx context.Context, standby protocol.UUID) {
 	if _, smaller := s.published.memory.smallerHistory(standby); !smaller {
 		return

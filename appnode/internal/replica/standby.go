@@ -125,7 +125,7 @@ func (s *standby) follow(ctx context.Context, primary protocol.UUID) {
 }
 
 // redialDelay returns the delay before the next dial. The link of a passive follower may be paid by the byte, and no
-// client waits for it. So if its primary stays away, it dials no more often than it sends heartbeats.
+// client waits for it. So if its primary stays unreachable, it dials no more often than it sends heartbeats.
 func redialDelay(failed int, passive bool) time.Duration {
 	if passive && failed >= quickRedials {
 		return protocol.FollowerInterval
@@ -181,7 +181,8 @@ func (s *standby) followOnce(ctx context.Context, primary protocol.UUID) (lasted
 	}
 	began := time.Now()
 	stream := s.newStream(conn, id, primary)
-	stream.inbox.recent.pool, stream.wantsMemory = &s.opts.Siblings.recent, welcome.Memory.Total > 0
+	stream.inbox.recent.pool = &s.opts.Siblings.recent
+	stream.wantsMemory = welcome.Memory.Total > 0
 	err = s.runStream(ctx, stream, in)
 	return time.Since(began), err
 }

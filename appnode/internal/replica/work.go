@@ -32,8 +32,8 @@ const (
 	// freeReadSteps is what a read may do without a turn. Thousands of reads can be runnable at once, so it is about
 	// what any request costs anyway.
 	freeReadSteps = 512
-	// freeWriteSteps is what a write may do without the turn: about a thousand puts. A map evaluates only one at a
-	// time, and [writeQueue] takes care that callers alternate.
+	// freeWriteSteps is what a write may do without the turn: about a thousand puts. It can be higher than for reads,
+	// because a map evaluates only one write at a time, and [writeQueue] makes the callers alternate.
 	freeWriteSteps = 64_000
 	// batchSteps is the work after which a batch ends. It also bounds what a standby applies while it holds the core's
 	// lock. It takes about 10 ms.
@@ -88,7 +88,7 @@ type writeWork struct {
 
 // Pace implements [store.Pacer].
 func (w *writeWork) Pace() error {
-	w.busySince.setNow() // A writer that gets on is not stalled. A standby would need as long for the same write.
+	w.busySince.setNow() // A writer that makes progress is not stalled. A standby would need as long for the same write.
 	if !w.write.internal && !w.write.hasTurn() {
 		return errNeedsTurn
 	}
@@ -146,7 +146,8 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v s
 	} else {
 		v, buf, err = e.newest.ExecuteMetered(&work.meter, w.txn, next, buf)
 	}
-	w.steps, work.write = w.steps+work.meter.Steps(), nil
+	w.steps += work.meter.Steps()
+	work.write = nil // Otherwise the request would stay in memory until the next one.
 	if w.hasTurn() && !v.Again {
 		w.evaluated <- time.Since(began)
 	}
