@@ -14,8 +14,9 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// The limits of the calls that need no login. Each is charged to its address in the pool of the strangers. They are so
-// small and so few that the connections of strangers cannot fill that pool, and package httpd bounds the connections.
+// The limits of the calls that need no login. Until a user has logged in on a connection, such a call is charged to its
+// address as a [quota.Stranger]. Package httpd bounds the connections of strangers. With these limits, the calls on all
+// of them cannot fill their pool.
 const (
 	// maxLogin bounds the message of such a call, in bytes. A name and a password have less than 200.
 	maxLogin = 1 << 10

@@ -4,6 +4,7 @@ import (
 	"context"
 	"runtime"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"understudy.example/pkg/kv"
@@ -14,8 +15,8 @@ import (
 
 // What the parts of a call cost, in bytes. The goroutines of a call are covered by [quota.Calls].
 const (
-	// copies is how often the bytes of a request are in memory at once: as they have arrived, decoded, and translated.
-	copies = 3
+	// requestCopies is how often the bytes of a request are in memory at once: as received, decoded, and translated.
+	requestCopies = 3
 	// partCost is for a request, and for each message that is nested in it: decoded, translated and answered.
 	partCost = 384
 	// entryCost is for an entry of an answer, without its key and value. jsonEntryCost comes on top in JSON.
@@ -29,15 +30,16 @@ const (
 // call is what the handlers know of a call, whether it has come over gRPC or as JSON. It is in their context.
 //
 // All memory of a call is charged to the account of its caller before it is allocated: the request before it is
-// decoded, the entries of an answer before they are converted, and the encoded answer until it was sent.
+// decoded, the entries of an answer before they are converted, and the encoded answer until it was sent. In this
+// package, to *pay* for memory is to add it to a [quota.Charge].
 //
 // A call waits if the account is full. The obvious way, to wait at each of these steps, ends in a deadlock: many calls
-// fill the account with their first halves, and all wait for their second. So a call takes as much as it can foresee
-// in one step, while it holds next to nothing. A request pays for all its copies at once, and its answer uses the part
-// that is free by then. Entries pay for their encoded form too. See also [kvService.collect] and [watchStream.startOver].
+// fill the account with their first halves, and all wait for their second. So a call takes as much as it can foresee in
+// one step, while it holds almost nothing. A request pays for all its copies at once, and its answer uses the part that
+// is free by then. Entries pay for their encoded form too. See also [kvService.collect] and [watchStream.startOver].
 //
-// Only the goroutine of the handler uses the fields from memory on. A stream with further goroutines gives them charges
-// of their own.
+// Only the goroutine of the handler uses the fields memory, inUse and request. A stream with further goroutines gives
+// them charges of their own.
 type call struct {
 	account  quota.Account
 	json     bool                    // the answers are encoded as JSON
@@ -83,7 +85,7 @@ func awaitBytes(ctx context.Context, c *quota.Charge, bytes int64) error {
 }
 
 // requestCost returns the memory for a request of size bytes that has so many parts: see [countParts].
-func requestCost(size, parts int64) int64 { return copies*size + parts*partCost }
+func requestCost(size, parts int64) int64 { return requestCopies*size + parts*partCost }
 
 // payForRequest waits for the memory of the call's only request. It may be called again when more is known.
 func (c *call) payForRequest(ctx context.Context, size, parts int64) error {
@@ -166,6 +168,31 @@ func (c *call) costOfEntries(entries ...*kv.Entry) (cost int64) {
 	for _, e := range entries {
 		if e != nil {
 			cost += c.costOfEntry(len(e.Key) + len(e.Value))
+		}
+	}
+	return cost
+}
+
+// costOfPage returns the memory for what [keyValues] makes of a page.
+func (c *call) costOfPage(page []*kv.Entry, r *pb.RangeRequest) (cost int64) {
+	for _, e := range page {
+		switch {
+		case !passesFilter(r, e):
+		case needsValues(r):
+			cost += c.costOfEntries(e)
+		default:
+			cost += c.costOfEntry(len(e.Key))
+		}
+	}
+	return cost
+}
+
+// costOfOutcome returns the memory for the entries in the answer to a transaction.
+func (c *call) costOfOutcome(o *kv.Outcome) (cost int64) {
+	for i := range o.Ops {
+		cost += c.costOfEntries(o.Ops[i].Entries...)
+		if nested := o.Ops[i].Txn; nested != nil {
+			cost += c.costOfOutcome(nested)
 		}
 	}
 	return cost

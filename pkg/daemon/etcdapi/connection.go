@@ -12,6 +12,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -37,7 +38,7 @@ const (
 //
 // The invariant: a call is in calls, and is charged, from its header fields until its handler has returned and its
 // stream is closed. A DATA frame reaches the call only after it was charged. An answer is charged until its last frame
-// was written. Three tricks keep that true:
+// was written. Package grpc has no hooks for that, so there are three workarounds:
 //
 //   - Package grpc passes a new call to [API.beginCall] without the id of its stream. But it has no read buffer, and
 //     handles a frame before it reads the next. So in beginCall the latest frame belongs to the new call.
@@ -70,7 +71,7 @@ type connection struct {
 
 	owed    atomic.Uint32 // the stream whose reply Read waits for, or settingsReply, or 0
 	goAways atomic.Int32  // the GOAWAY frames that were written; after the second, new calls get no reply
-	replied chan struct{} // wakes Read when one of these two has changed
+	replied wake.Bell     // wakes Read when one of these two has changed
 
 	mu     sync.Mutex             // guards the fields below, and some of each grpcStream
 	calls  map[uint32]*grpcStream // by the id of the stream
@@ -89,7 +90,7 @@ func (a *API) newConnection(ctx context.Context, conn net.Conn, used func(contex
 		ledger:  a.opts.Ledger,
 		in:      bufio.NewReaderSize(conn, 2*maxFrame),
 		left:    len(http2.ClientPreface),
-		replied: make(chan struct{}, 1),
+		replied: wake.NewBell(),
 		calls:   map[uint32]*grpcStream{},
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -225,22 +226,14 @@ func (c *connection) frameSent(h frameHeader) {
 		c.replySent(settingsReply)
 	case kind == http2.FrameGoAway:
 		c.goAways.Add(1)
-		wake(c.replied)
+		c.replied.Ring()
 	}
 }
 
 // replySent lets Read go on, if it waits for this reply.
 func (c *connection) replySent(reply uint32) {
 	if c.owed.CompareAndSwap(reply, 0) {
-		wake(c.replied)
-	}
-}
-
-// wake signals a channel that has room for one signal, or is nil.
-func wake(signal chan<- struct{}) {
-	select {
-	case signal <- struct{}{}:
-	default:
+		c.replied.Ring()
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/sys/quota"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
 )
@@ -62,7 +63,7 @@ type grpcStream struct {
 	partial   partialMessage // the message after those
 	allSent   bool           // the client has ended its side of the stream
 	refused   bool           // a frame was dropped, so all later ones must be
-	arrived   chan struct{}  // wakes RecvMsg; nil until that has to wait
+	arrived   wake.Bell      // wakes RecvMsg; nil until that has to wait
 	unsent    []unsentAnswer // oldest first
 }
 
@@ -190,7 +191,9 @@ func (s *grpcStream) acceptData(h frameHeader, payload []byte) bool {
 		}
 	}
 	s.allSent = s.allSent || h.has(http2.FlagDataEndStream)
-	wake(s.arrived)
+	if s.arrived != nil {
+		s.arrived.Ring()
+	}
 	return true
 }
 
@@ -318,7 +321,7 @@ func (s *grpcStream) awaitMessage() (announced int64, err error) {
 			return s.partial.size(), nil
 		}
 		if s.arrived == nil {
-			s.arrived = make(chan struct{}, 1)
+			s.arrived = wake.NewBell()
 		}
 		s.conn.mu.Unlock()
 		select {
@@ -425,7 +428,8 @@ func encode(answer proto.Message, size int) (text mem.BufferSlice, err error) {
 		return mem.BufferSlice{mem.SliceBuffer(whole)}, err
 	}
 	rest := list.Kvs
-	for list.Kvs = nil; ; {
+	list.Kvs = nil
+	for {
 		piece, err := proto.Marshal(list) // The first piece has all fields but the entries.
 		clear(list.Kvs)
 		text = append(text, mem.SliceBuffer(piece))

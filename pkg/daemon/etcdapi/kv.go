@@ -18,10 +18,11 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// pageOverhead is for the rest of the answer that has a page, in bytes.
+// pageOverhead is the memory of an answer with a page, besides the entries, in bytes.
 const pageOverhead = 4 << 10
 
-// shortSort is how many entries are sorted without waiting for a turn. Locks sort their queues.
+// shortSort is how many entries are sorted without waiting for a turn. etcd's clients read the queue of a lock with a
+// sort, and must not wait behind long reads.
 const shortSort = 100
 
 // errNoRoom says that a read was made to its end, but the account had no room for its answer.
@@ -75,7 +76,8 @@ func (s kvService) collect(ctx context.Context, r *pb.RangeRequest, bytesLeft *i
 	}
 }
 
-// collectOnce is one attempt of [kvService.collect]. largestPage is about the most memory that a page has taken.
+// collectOnce is one attempt of [kvService.collect]. It adds the cost of the answer to the call's inUse, also if it
+// returns [errNoRoom]. largestPage is about the most memory that a page has taken.
 func (s kvService) collectOnce(
 	ctx context.Context, r *pb.RangeRequest, bytesLeft *int64,
 ) (_ *pb.RangeResponse, largestPage int64, _ error) {
@@ -94,10 +96,11 @@ func (s kvService) collectOnce(
 		c.inUse += cost
 		if c.inPieces { // One piece is in memory twice.
 			needed := max(piece, cost, min(c.inUse-before, kv.PageBytes))
-			c.inUse, piece = c.inUse+needed-piece, needed
+			c.inUse += needed - piece
+			piece = needed
 		}
 		err = c.memory.TryAdd(quota.Bytes, c.inUse-c.memory.Held(quota.Bytes))
-		if problem.CodeOf(err) == problem.Overloaded {
+		if problem.CodeOf(err) == problem.Overloaded { // From here on, the pages are only measured.
 			kvs, noRoom, err = nil, true, nil
 			c.memory.ShrinkTo(quota.Bytes, before)
 		}
@@ -126,20 +129,6 @@ func sizeOfPage(page []*kv.Entry) (size int64) {
 		size += int64(2*len(e.Key)+len(e.Value)) + entryCost
 	}
 	return size + pageOverhead
-}
-
-// costOfPage returns the memory for what [keyValues] makes of a page.
-func (c *call) costOfPage(page []*kv.Entry, r *pb.RangeRequest) (cost int64) {
-	for _, e := range page {
-		switch {
-		case !passesFilter(r, e):
-		case needsValues(r):
-			cost += c.costOfEntries(e)
-		default:
-			cost += c.costOfEntry(len(e.Key))
-		}
-	}
-	return cost
 }
 
 // readPages reads a range, and calls visit with each page. It stops at the first error. The result is closed already:

@@ -140,7 +140,8 @@ func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (
 		return nil, err
 	}
 	defer leave()
-	for c := callOf(ctx); ; {
+	c := callOf(ctx)
+	for {
 		first, at, err := s.oldest(ctx, queueOf(r.Name), 0)
 		switch {
 		case err != nil:

@@ -101,7 +101,8 @@ func (a *API) executeOp(ctx context.Context, op kv.Op) (*kv.OpResult, *pb.Respon
 // execute executes a transaction on the map, and pays for the entries of its answer. One that only reads is executed again
 // if it has had to wait for room. An error is in etcd's form.
 func (a *API) execute(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	for c := callOf(ctx); ; {
+	c := callOf(ctx)
+	for {
 		res, err := a.opts.Service.Txn(ctx, t)
 		switch {
 		case err != nil:
@@ -142,17 +143,6 @@ func (a *API) payForWritten(ctx context.Context, res *kv.TxnResult, cost int64) 
 		return err
 	}
 	return c.payForAnswer(ctx, cost)
-}
-
-// costOfOutcome returns the memory for the entries in the answer to a transaction.
-func (c *call) costOfOutcome(o *kv.Outcome) (cost int64) {
-	for i := range o.Ops {
-		cost += c.costOfEntries(o.Ops[i].Entries...)
-		if nested := o.Ops[i].Txn; nested != nil {
-			cost += c.costOfOutcome(nested)
-		}
-	}
-	return cost
 }
 
 // translateTxn translates a transaction of etcd into a [kv.Txn], or returns etcd's error if it is not valid. past

@@ -219,7 +219,7 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	w := newWatch(r, now)
 	w.ctx, w.cancel = context.WithCancel(s.ctx)
-	w.place, w.memory = s.call.account.Charge(), s.call.account.ForBulk().Charge()
+	w.charge, w.memory = s.call.account.Charge(), s.call.account.ForBulk().Charge()
 	err = s.acquireAndOpen(w)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -280,13 +280,13 @@ func checkWatch(r *pb.WatchCreateRequest) error {
 // acquireAndOpen charges a watch to the account of its client, and opens its source. After a success,
 // [watchStream.run] must follow, which undoes both.
 func (s *watchStream) acquireAndOpen(w *watch) error {
-	err := w.place.TryAdd(quota.Watches, 1)
+	err := w.charge.TryAdd(quota.Watches, 1)
 	if err != nil {
 		return toEtcdError(err)
 	}
 	w.source, err = s.awaitWatcher(w)
 	if err != nil {
-		w.place.Release()
+		w.charge.Release()
 	}
 	return err
 }
@@ -357,7 +357,7 @@ func firstKept(err error, after kv.Revision) kv.Revision {
 type watch struct {
 	// These fields do not change once the goroutine of the watch has started.
 	id       int64
-	place    quota.Charge // the watch itself
+	charge   quota.Charge // holds one of quota.Watches
 	from     kv.Revision  // the first revision whose events are sent; it may be in the future
 	notify   bool         // the client wants progress notifications while there are no events
 	fragment bool         // the client has asked for fragments
@@ -408,7 +408,7 @@ func newWatch(r *pb.WatchCreateRequest, now kv.Revision) *watch {
 
 // run is the goroutine of a watch. It reads events from the source and sends them, until the watch ends.
 func (s *watchStream) run(w *watch) {
-	defer w.place.Release()
+	defer w.charge.Release()
 	defer w.closeSource()
 	defer w.memory.Release()
 	for {
@@ -580,9 +580,10 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	return nil
 }
 
-// makeRoom pays cost for a part of a revision, whose events add size bytes to the buffer. If they would outgrow a message,
-// it returns [errMustFragment]. It also does if the account is full, unless the revision is small and the
-// client has not asked for fragments.
+// makeRoom pays cost for a part of a revision, whose events add size bytes to the buffer. It returns [errMustFragment]
+// if the buffer must be sent first, because the events would outgrow a message or the account is full. An empty buffer
+// is never sent, and a small revision is split only if the client has asked for fragments. In these two cases a full
+// account gives [errMustWait].
 func (s *watchStream) makeRoom(w *watch, part *kv.Event, size int, cost int64) error {
 	pay := func() bool { return w.memory.TryAdd(quota.Bytes, w.needed+cost-w.memory.Held(quota.Bytes)) == nil }
 	total := w.bufferedBytes + size
@@ -591,7 +592,7 @@ func (s *watchStream) makeRoom(w *watch, part *kv.Event, size int, cost int64) e
 		w.request.After, w.request.Passed = part.Revision-1, part.Place
 		return errMustFragment
 	}
-	paid := pay()
+	paid := pay() // If the call above has succeeded, this one adds nothing.
 	w.needed += cost
 	if !paid {
 		return errMustWait
@@ -653,7 +654,11 @@ func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
 // awaitTurn waits until w may begin to send the revision at, or has ended. It returns false if the fragments of another
 // watch take longer than [fragmentsTimeout]. The caller holds mu, and awaitTurn releases it while it waits.
 func (s *watchStream) awaitTurn(w *watch, at kv.Revision) bool {
-	for s.awaitBarrier(w, at); s.fragments != nil && w.ctx.Err() == nil; s.awaitBarrier(w, at) {
+	for {
+		s.awaitBarrier(w, at)
+		if s.fragments == nil || w.ctx.Err() != nil {
+			return true
+		}
 		ctx, cancel := context.WithTimeout(w.ctx, fragmentsTimeout)
 		s.awaitFragments(ctx)
 		cancel()
@@ -661,7 +666,6 @@ func (s *watchStream) awaitTurn(w *watch, at kv.Revision) bool {
 			return false
 		}
 	}
-	return true
 }
 
 // barrier is a pending progress request. Its answer names one revision for the whole stream, and the client resumes

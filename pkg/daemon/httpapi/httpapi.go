@@ -2,8 +2,9 @@
 // into the operations of package kv, and their results back. Monitors and nodes serve the same API.
 //
 // [API] is the handler. Read httpapi.go first, for the paths. exchange.go then shows how a request is admitted, and
-// what it is charged. key.go, list.go, state.go and watch.go each serve one path, and txn.go has
-// transactions and the deletion by prefix. openapi.yaml describes the API for generators of clients.
+// what it is charged. room.go charges the pages of an answer. key.go, list.go, state.go and watch.go each serve one
+// path, and txn.go has transactions and the deletion by prefix. openapi.yaml describes the API for generators of
+// clients.
 package httpapi
 
 import (

@@ -8,7 +8,8 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// pageRoom charges the page that a request is sending, in the place of what it has held before. It implements [kv.Room].
+// pageRoom charges the page that a request is sending, and releases what the request held for the page before. It
+// implements [kv.Room].
 type pageRoom struct {
 	charge *web.RequestCharge
 	extra  int64       // the bytes that the request needs besides the page

@@ -1,10 +1,10 @@
 // Package httpd is the HTTP server of a monitor or node. It accepts, limits and drains connections, and leaves the
 // answers to a handler.
 //
-// Read [Serve] first: it shows the way of a request. connections.go charges each connection to the account of its
-// caller, and makes room for new ones. requests.go does the same for requests, and conn.go bounds what passes through
-// one connection. http2.go passes connections that begin as HTTP/2 to an [HTTP2]. [VirtualConns] drains the connections
-// to an address that moves to another machine.
+// Read [Serve] first: it shows the way of a request. listener.go charges each connection to the account of its caller,
+// and makes room for new ones. requests.go does the same for requests, and connection.go bounds what passes through one
+// connection. http2.go passes connections that begin as HTTP/2 to an [HTTP2]. [VirtualConns] drains the connections to
+// an address that moves to another machine.
 package httpd
 
 import (

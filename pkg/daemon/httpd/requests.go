@@ -126,7 +126,8 @@ func (c *connection) refuse(w http.ResponseWriter, r *http.Request, caller quota
 }
 
 // setAside implements [web.RequestCharge.SetAside]. The second account takes from the same pool by the same rule, so it
-// leaves room for the first. There is one for all maps: with one for each, an outage of many maps would fill the pool.
+// leaves room for the first. A caller has one such account for all maps. With one for each map, an outage of many maps
+// would fill the pool.
 func (c *connection) setAside() error {
 	waiting := c.owner()
 	waiting.Name += " (waiting for a primary)"

@@ -29,8 +29,9 @@ func (a Account) ForConnection() Account {
 	return a
 }
 
-// ForBulk returns the same account for work that comes in great numbers, and can wait or be left out, such as the events
-// of watches. It leaves an eighth of the account free as large requests do, so that the caller's next call has room.
+// ForBulk returns the same account for work that comes in great numbers, and can wait or be left out, such as the
+// events of watches. Like a large request, its charges must leave an eighth of the account free, so that the caller's
+// next call has room.
 func (a Account) ForBulk() Account {
 	a.credit, a.bulk = nil, true
 	return a
@@ -91,8 +92,8 @@ func (c *credit) advance(r Resource) int64 {
 func (c *credit) take(l *Ledger, want claim) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r, more := want.resource, want
-	more.amount += c.advance(r)
+	r, withAdvance := want.resource, want
+	withAdvance.amount += c.advance(r)
 	switch {
 	case want.large: // Only the ledger knows whether it leaves room for small requests.
 		if !l.take(want) {
@@ -100,9 +101,9 @@ func (c *credit) take(l *Ledger, want claim) bool {
 		}
 	case want.amount <= c.spare[r]:
 		c.spare[r] -= want.amount
-	case l.take(more):
-		c.spare[r] += more.amount - want.amount
-	case !l.take(want):
+	case l.take(withAdvance):
+		c.spare[r] += withAdvance.amount - want.amount
+	case !l.take(want): // There was no room for the advance, so the claim is tried alone.
 		return false
 	}
 	c.inUse[r] += want.amount
@@ -145,8 +146,9 @@ func (c *Charge) Account() Account { return c.account }
 // Held returns how much of a resource the charge holds.
 func (c *Charge) Held(r Resource) int64 { return c.held[r] }
 
-// TryAdd adds n of a resource if the account has room now. Otherwise it changes nothing, and returns a [problem.Error]:
-// TooLarge if the charge can never hold so many bytes, and else Overloaded.
+// TryAdd adds n of a resource if the account has room now. It does nothing if n is 0 or less, so a caller can pass what
+// it needs minus what it holds. Without room it changes nothing, and returns a [problem.Error]: TooLarge if the charge
+// can never hold so many bytes, and else Overloaded.
 func (c *Charge) TryAdd(r Resource, n int64) error {
 	if c.tryAdd(r, n) {
 		return nil
@@ -209,8 +211,8 @@ func (c *Charge) Split(r Resource, n int64) Charge {
 	return part
 }
 
-// MoveTo moves all that the charge holds to another account, as when a stranger has logged in. If that has no room, the
-// charge stays where it is, and the error is that of [Charge.TryAdd].
+// MoveTo moves all that the charge holds to another account. If that has no room, the charge stays where it is, and the
+// error is that of [Charge.TryAdd].
 func (c *Charge) MoveTo(a Account) error {
 	moved := a.Charge()
 	for r := range resources {

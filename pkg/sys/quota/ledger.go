@@ -51,7 +51,7 @@ type claim struct {
 	resource Resource
 	amount   int64
 	large    bool // the request would hold more than largeRequest bytes
-	grows    bool // it holds at least that many already, or may: see [Account.Ahead]
+	grows    bool // it holds at least that many already, or is from [Account.Ahead]
 }
 
 // waiter is a claim that waits for room.

@@ -5,7 +5,11 @@
 // connection, a call, the bytes that arrive, what they become when decoded, and the bytes that wait to be sent. If the
 // account is full, the protocol stops reading from that caller, or refuses. Nothing is too small to be charged.
 //
-// Read ledger.go first: it has the rule. [LimitsFor] has the numbers.
+// A caller that has not logged in yet is a [Stranger]. An account has *room* for an amount if it may hold that much
+// more now.
+//
+// Read ledger.go first: it has the rule. [LimitsFor] has the numbers. Two files do not use the ledger: shares.go divides
+// the memory of a process among its uses, and turns.go shares the processors among costly requests.
 package quota
 
 import "syscall"
@@ -39,7 +43,8 @@ const (
 	User                 // a user other than root, through whichever process
 	Address              // root, or any client of a cluster without encryption; named by its address
 	// Relay is a process that forwards the requests of root. It stands for many clients, each of which has its own
-	// account at that process. So it may hold three quarters of what others leave: more than one of them can bring.
+	// account at that process. So it may hold three quarters of what others leave, which is more than any one of its
+	// clients can forward.
 	Relay
 	Member // a monitor or a node on its own behalf: heartbeats, replication, Raft
 )

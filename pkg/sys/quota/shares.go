@@ -13,8 +13,10 @@ const LargeMemory int64 = 4 << 30
 //	Buffers   1/64                                    4        8       16        -        -
 //	Maps      a third of the rest of the heap        28       66      165      885    4,725
 //
-// History counts twice, and the maps three times. A node has two states of a map while it receives a snapshot, while it
-// sends or writes one under load, and during a restore. The third part is for the trees and for garbage.
+// The table is in MiB. For the rest of the heap, the history is subtracted twice, and the buffers five times. The maps
+// get a third of that rest, because they can take three times their size. A node has two states of a map while it
+// receives a snapshot, while it sends or writes one under load, and during a restore. The third part is for the trees
+// and for garbage.
 //
 // A monitor has only requests. Raft's log and snapshots are on its disk, and the limits of the registry bound them.
 type Shares struct {
@@ -35,12 +37,12 @@ type Shares struct {
 	Maps int64
 }
 
-// SharesOf divides the memory that a process may use.
+// SharesOf divides the memory that a process may use, which is given in bytes.
 func SharesOf(memory int64) Shares {
 	const bufferKinds = 5
 	scaled := min(memory, LargeMemory)
 	s := Shares{
-		Heap:     max(memory-memory/16-32<<20, memory/2),
+		Heap:     max(memory-memory/16-(32<<20), memory/2),
 		Requests: LimitsFor(memory, 0).Clients[Bytes],
 		History:  scaled / 16,
 		Answers:  scaled / 32,

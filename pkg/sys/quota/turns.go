@@ -38,7 +38,7 @@ type line struct {
 	used    time.Duration   // since the line last went to the end of the ring
 }
 
-// NewTurns returns n turns.
+// NewTurns returns a Turns that lets n requests work at a time. n must be at least 1.
 func NewTurns(n int) *Turns { return &Turns{free: n, lines: map[Caller]*line{}} }
 
 // Turn is the right of one request to use a processor. Its methods must not be called concurrently.
@@ -98,7 +98,8 @@ func (t *Turn) giveBack() {
 		l.used += time.Since(t.since)
 		if l.used >= timeSlice {
 			all.leaveRing(l)
-			all.ring, l.used = append(all.ring, l), 0
+			all.ring = append(all.ring, l)
+			l.used = 0
 		}
 	}
 	t.since = time.Time{}
@@ -154,7 +155,8 @@ func (t *Turns) lineOf(caller Caller) *line {
 	l := t.lines[caller]
 	if l == nil {
 		l = &line{caller: caller}
-		t.lines[caller], t.ring = l, append(t.ring, l)
+		t.lines[caller] = l
+		t.ring = append(t.ring, l)
 	}
 	return l
 }

@@ -28,19 +28,19 @@ const (
 
 // listener accepts the server's connections, and charges each one to exactly one account of the ledger.
 //
-// Clients and members of the cluster share one port. If clients could use up the open files, heartbeats and
-// replication would fail, and a healthy primary would be replaced. A plain limit on accepted connections does not
-// prevent that, because the caller is unknown until its handshake or its first request is over. So each connection
-// begins as a stranger's, and moves whenever its caller turns out to be another one:
+// Clients and members of the cluster share one port. If clients could use up the open files, heartbeats and replication
+// would fail, and a healthy primary would be replaced. A plain limit on accepted connections does not prevent that,
+// because the caller is unknown until its handshake or its first request is over. So each connection is first charged
+// to its address as a [quota.Stranger], and moves to another account whenever its caller changes:
 //
-//   - After the handshake, to the member or the holder of the secret. Without encryption, to its address, unless
-//     that is nearly full.
+//   - After the handshake, to the member or the holder of the secret. Without encryption, to the account of its
+//     address, unless that is nearly full.
 //   - At each request, to the caller of that request. A request without a valid login is a stranger's.
 //
 // If the new account has no room, another connection of the same pool is closed:
 //
-//   - For a stranger, the oldest one of the address that holds most, whatever it is doing. So a stranger always gets in,
-//     and neither one address nor many keep others from logging in.
+//   - For a stranger, the oldest one of the address that holds most, whatever it is doing. So a new connection is
+//     always accepted, and neither one address nor many keep others from logging in.
 //   - For any other caller, an idle one: of a caller that holds more, or else its own. If there is none, the connection
 //     stays where it is, and its request is refused.
 //
@@ -160,7 +160,8 @@ func (l *listener) tryAssign(c *connection, owner quota.Caller) (victim *connect
 	}
 	l.remove(c)
 	l.arrivals++
-	c.account, c.charge, c.arrival = charge.Account(), charge.Split(quota.Connections, 1), l.arrivals
+	c.account, c.arrival = charge.Account(), l.arrivals
+	c.charge = charge.Split(quota.Connections, 1)
 	l.byOwner[owner] = append(l.byOwner[owner], c)
 	return nil, nil
 }
