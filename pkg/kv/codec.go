@@ -421,8 +421,9 @@ func (d *Decoder) skimOp(kind OpKind, depth int) {
 	switch {
 	case d.err != nil:
 	case kind == OpRange:
-		_, _ = d.limit(), d.Number()
-	case kind != OpTxn:
+		d.limit()
+		d.Number()
+	case kind != OpTxn: // All other kinds write.
 		d.err, d.rest = errWrite, ""
 	case d.admit(1, 0, itemCost):
 		var nested Txn

@@ -21,7 +21,8 @@
 //
 // The rest is exported because Understudy's own programs need it: the servers, the command-line client and the
 // library. Applications should not use it:
-//   - The binary codec: [Decoder], [Meter], [ErrMalformed], and all functions whose names begin with Append.
+//   - The binary codec: [Decoder], [Meter], [ErrMalformed], [TxnWrites], and all functions whose names begin with
+//     Append.
 //   - The interface between the parts of a cluster: [Service], [ByMap] and [Refusing], with [RangeRequest],
 //     [RangeResult], [Read], [Level], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
 //     [Room], [ReadWithin] and [NoLease].
@@ -49,11 +50,11 @@ const Empty Revision = 1
 // String returns the revision in decimal.
 func (r Revision) String() string { return strconv.FormatUint(uint64(r), 10) }
 
-// MarshalText implements [sessionEncoding.TextMarshaler]. JSON has revisions as strings,
+// MarshalText implements [encoding.TextMarshaler]. JSON has revisions as strings,
 // because many programs read JSON numbers as floats and would round them.
 func (r Revision) MarshalText() ([]byte, error) { return strconv.AppendUint(nil, uint64(r), 10), nil }
 
-// UnmarshalText implements [sessionEncoding.TextUnmarshaler].
+// UnmarshalText implements [encoding.TextUnmarshaler].
 func (r *Revision) UnmarshalText(b []byte) (err error) {
 	*r, err = ParseRevision(string(b))
 	return err

@@ -6,7 +6,7 @@ import "context"
 type Room interface {
 	// Charge charges a page if it fits now, and returns 0. Otherwise it returns how many bytes to wait for.
 	Charge(page *RangeResult) (lacking int64)
-	// Await waits until there is room for so many bytes.
+	// Await waits until there is room for so many bytes. Its error ends the read.
 	Await(ctx context.Context, bytes int64) error
 }
 

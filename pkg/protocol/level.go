@@ -16,8 +16,9 @@ type Level uint32
 //   - records of the lease clock and of first renewals, and the format of a snapshot that has them.
 const KnownLevel Level = 1
 
-// Require refuses an order that needs a higher level than l, the level of the cluster. The refusal names the command
-// that raises the level. what is the subject of its sentence, such as "a follower".
+// Require refuses an order that needs a higher level than l, the level of the cluster. The error has the code
+// unsupported_version, and names the command that raises the level. what is the subject of its sentence, such as "a
+// follower".
 func (l Level) Require(needed Level, what string) error {
 	if l >= needed {
 		return nil

@@ -41,8 +41,8 @@ type MapConfig struct {
 	Hidden bool `json:"hidden,omitempty"`
 	// Placed means that an operator has chosen the primary. The balance does not move such a primary.
 	Placed bool `json:"placed,omitempty"`
-	// Relieved is when a running primary was last replaced because it answered no new connections, had a full disk,
-	// or could not use the virtual address. The time is from the clock of the monitor that decided it.
+	// Relieved is when a running primary was last replaced because it answered no new connections, had a full or failed
+	// disk, or could not use the virtual address. The time is from the clock of the monitor that decided it.
 	Relieved time.Time `json:"relieved,omitzero"`
 }
 

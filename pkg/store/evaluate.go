@@ -88,7 +88,9 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 	record := txnRecord{id: t.ID, hash: hash, time: next.Time, sender: next.Sender}
 	err := m.decide(&record, t, meter)
 	if err == nil && t.ID.OfSession() && meter.returned > largeAnswerBytes && meter.returned <= maxAnswerBytes {
-		record.sender = ^record.sender // Large answers have a share of their own. Still larger ones are cut.
+		// Large answers have a share of their own, so they count for a second client: the complement of the sender.
+		// Those above maxAnswerBytes need none, because they are stored without their entries.
+		record.sender = ^record.sender
 		need := outcomeFactor * int64(meter.returned)
 		if refusal := m.checkCapacity(t.ID, record.sender, need, meter); refusal != nil {
 			return Evaluation{Err: refusal, Revision: m.revision}, buf, nil
@@ -252,7 +254,8 @@ func (r *resolver) holds(c *kv.Cond) bool {
 	r.ascend(c.Key, c.End, func(p *packed) bool {
 		e := p.unpack()
 		compared := len(e.Key) + min(len(e.Value), len(c.Value))
-		found, holds = true, r.meter.spend(1+listSteps+sizeSteps(compared)) && c.Holds(&e)
+		found = true
+		holds = r.meter.spend(1+listSteps+sizeSteps(compared)) && c.Holds(&e)
 		return holds
 	})
 	if !found {

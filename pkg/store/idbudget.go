@@ -9,7 +9,8 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// This file has the budget of the stored answers: one in bytes, for sessions and clients' own keys alike.
+// This file bounds the memory of the stored answers in an [idTable]. There is one budget, in bytes, for the answers of
+// sessions and for those of clients' own idempotency keys.
 //
 // An answer must not be dropped early, so the only way to stay within the budget is to refuse new ids. Only the primary
 // does that, before it evaluates a transaction. Other replicas store every answer that a record has, and a repeated id
@@ -17,14 +18,15 @@ import (
 //
 // A client may hold three fifths of what the others leave. So there is room for another one. Two more rules keep
 // ordinary writes going, whose ids are of sessions and confirm earlier answers:
-//   - They have a reserve beyond the budget. Many clients with keys can use up nearly all of it, and a smaller node
-//     can join. Only users and root have such a reserve, and not addresses, so their number is bounded.
+//   - They have a reserve beyond the budget. It is needed because many clients with keys can use up nearly all of the
+//     budget, and because the budget falls when a node with less memory joins. Only users and root have such a reserve,
+//     and not addresses, so their number is bounded.
 //   - Large answers of sessions have a share of their own. The last answers of a session are never confirmed, and a
 //     few large ones would otherwise have all writes of their client refused for ten minutes.
 //
-// The record of a key names its client. That of a session does not, and version 0.1.0 could not read it otherwise. So
-// only the primary that has evaluated such a write knows its client. At any later primary, the answer counts for the
-// unknown client 0. The clients then have new shares, but only of what is left.
+// The record of a key names its client. That of a session does not, because version 0.1.0 could not read a record that
+// did. So only the primary that has evaluated such a write knows its client. At any later primary, the answer counts
+// for the unknown client 0. The clients then have new shares, but only of what is left.
 
 const (
 	// DefaultAnswerBytes is the budget for the stored answers of a map, unless [Map.LimitAnswers] sets another.
@@ -83,7 +85,8 @@ type AnswerBudget struct {
 // Left returns what the other maps leave of the budget. It may be negative.
 func (b AnswerBudget) Left() int64 { return b.Bytes - b.Elsewhere }
 
-// LimitAnswers sets the budget for the stored answers. It should be at least [MinAnswerBytes].
+// LimitAnswers sets the budget for the stored answers. b.Bytes should be at least [MinAnswerBytes]. If it is 0,
+// [DefaultAnswerBytes] applies.
 func (m *Map) LimitAnswers(b AnswerBudget) { m.answers = b }
 
 // AnswerBytes returns what the stored answers count towards their budget.
@@ -94,6 +97,13 @@ func (s *state) AnswerBytesOf(client uint32) int64 { return s.ids.costs.of(clien
 
 // checkCapacity refuses a new id of a client if there is no room for its answer. need is what the answer will count, or
 // 0 if that is little or not known. Only the primary calls it.
+//
+// The client's room is the budget without the answers of all other clients, in this map and in others. The id is
+// accepted if the client's own answers and need stay below three fifths of that room. There are three exceptions for
+// the id of a session:
+//   - If it confirms earlier answers, the room is at least the reserve.
+//   - The answers that it confirms do not count, because its record will drop them.
+//   - If it is the oldest open write of its session, and later ones are answered, the client may have seven eighths.
 func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) error {
 	t := &m.ids
 	s := t.session(id.Session)
@@ -155,11 +165,11 @@ func (t *idTable) hasExpired(now int64, meter *Meter) (found bool) {
 	return found
 }
 
-// ExpireAnswers makes an empty record if any answer has expired, and then says Again. The results are as for
-// [Map.ExecuteMetered], which calls it before it refuses an id.
+// ExpireAnswers applies an empty record if any answer has expired, and then sets [Evaluation.Again]. The results are as
+// for [Map.ExecuteMetered], which calls it before it refuses an id.
 //
-// Answers expire only when a record is applied. If all writes were refused, none ever would. To accept the id instead
-// would let its client take the places of all others.
+// Answers expire only when a record is applied. If all writes were refused, none ever would. Accepting the id instead
+// would let its client take all the room that the expired answers free.
 func (m *Map) ExpireAnswers(meter *Meter, next NextRecord, buf []byte) (Evaluation, []byte, error) {
 	meter.commit()
 	v := Evaluation{Revision: m.revision}

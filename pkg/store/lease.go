@@ -199,11 +199,12 @@ func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 // leaseKeyCost estimates the bytes that a key of a lease takes in an answer, besides its own.
 const leaseKeyCost = 16
 
-// LeaseKeys returns the keys of a lease. It refuses more than [MaxRead] bytes.
+// LeaseKeys returns the keys of a lease. The error has the code too_large if they take more than [MaxRead] bytes.
 func (v MeteredView) LeaseKeys(id kv.LeaseID) (keys []string, err error) {
 	size := 0
 	v.leases.ascendKeys(id, func(key string) bool {
-		keys, size = append(keys, key), size+len(key)+leaseKeyCost
+		keys = append(keys, key)
+		size += len(key) + leaseKeyCost
 		return size <= MaxRead && v.meter.Pace(itemSteps)
 	})
 	if size > MaxRead {
@@ -220,9 +221,11 @@ func (s *state) LeaseCount() int { return s.leases.len() }
 type LeaseTime struct {
 	TTL   time.Duration // the full time
 	Final bool          // the lease cannot be renewed any more
-	// Unrenewed means that the lease can go on in the next epoch. No renewal may be answered from such a state.
+	// Unrenewed means that the lease was granted after the first clock record, and has no renewal record. A primary must
+	// commit that record before it answers a renewal.
 	Unrenewed bool
-	// Counts means that it does go on, as a lease that began when the lease clock was at Start.
+	// Counts means that the lease is unrenewed, and that a clock record has followed its grant. The next epoch then
+	// counts its time from Start on the lease clock. It starts any other lease with its full time.
 	Counts bool
 	Start  time.Duration
 }

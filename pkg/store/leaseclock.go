@@ -113,7 +113,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	}
 	c := &m.clock
 	m.position, c.running, c.elapsed = pos, true, r.Elapsed
-	if len(c.starts) > 2*m.leases.len() { // So each search of the leases is paid for by as many records.
+	if len(c.starts) > 2*m.leases.len() { // So a scan of n leases happens about once in n clock records.
 		m.dropUnusedStarts()
 	}
 	if n := len(c.starts); n == 0 || c.starts[n-1].seq < r.Answered {
@@ -157,7 +157,8 @@ func (m *Map) ApplyRenewal(pos protocol.Position, payload []byte) error {
 	return nil
 }
 
-// grantSeq returns the grantSeq for the leases that the present record grants.
+// grantSeq returns [lease.grantSeq] for the leases that the present record grants: its seq, or 0 before the first clock
+// record.
 func (e *executor) grantSeq() protocol.Seq {
 	if !e.clock.running {
 		return 0

@@ -5,11 +5,12 @@ import "understudy.example/pkg/kv"
 // leaseCost is about the memory of one lease, in bytes: its place in two trees, and its timer at the primary.
 const leaseCost = 256
 
-// Room is what the other maps of its nodes leave for a map. The zero value has no limit.
+// Room is the memory that is left for a map by the other maps on the same nodes. The zero value has no limit.
 type Room struct {
 	// Bytes bounds the map's [state.Footprint]. It may be negative.
 	Bytes int64
-	// Refuse returns the error for a transaction that would raise the footprint from before to after.
+	// Refuse returns the error for a transaction that would raise the footprint from before to after. If it is nil, there
+	// is no limit.
 	Refuse func(before, after int64) error
 }
 

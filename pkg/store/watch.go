@@ -21,11 +21,11 @@ type Events struct {
 //
 // Thousands of watchers may want the same changes, and one revision can have a million. If each watcher unpacked all
 // changes for itself, the memory would grow with both numbers. So changes are unpacked in parts of bounded size, and
-// Watch returns the events of only one part. A part refers to its unpacked
-// form by a weak pointer: watchers share it while any of them holds it, and then it is collected.
+// Watch returns the events of only one part. A part refers to its unpacked form by a weak pointer: watchers share it
+// while any of them holds it, and then it is collected.
 //
 // The pacer is called before the work that it is for, and never under the mutex of a cache. Otherwise a watcher that
-// may work could wait for the mutex of one that may not.
+// the pacer has paused could hold a mutex for which all others wait.
 func (v MeteredView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, err error) {
 	at, err := v.Resume(w, w.After)
 	if err != nil {

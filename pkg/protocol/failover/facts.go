@@ -206,9 +206,9 @@ func (f *facts) isOutcomeAwaited() bool {
 //
 // Three more limits keep a map from moving needlessly:
 //   - This monitor alone never decides that a node is closed, because the fault may be its own. A node must agree.
-//   - A standby that was closed, full or failed itself must have been well for recoveryDelay.
-//   - Such a primary is relieved at most once per reliefInterval. The map's configuration has the time, so
-//     the limit outlasts a change of the leader.
+//   - A standby that was closed itself, or had a full or failed disk, must have been free of that for recoveryDelay.
+//   - For those three faults, a primary is relieved at most once per reliefInterval. The map's configuration has the
+//     time, so the limit outlasts a change of the leader.
 //
 // Relief is as safe as any failover, because the standby is one of the candidates. See ../DESIGN.md, section 11.
 

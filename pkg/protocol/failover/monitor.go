@@ -15,10 +15,12 @@
 //   - virtual.go: what the virtual address means for the default map.
 //   - members.go: which nodes have a copy of a map.
 //   - orders.go: the checks of operators' orders.
+//   - discard.go: which running nodes an override must name, because it gives up their writes.
+//   - lost.go: maps that no replica in sync can take over, and their overrides for a restore.
 //   - oldcopy.go: how an old copy of the registry is marked as one.
 //   - adopt.go: rebuilding a lost registry from the nodes.
 //   - upkeep.go: what the leader does for the registry as a whole.
-//   - voters.go: when a leader whose disk hangs makes way for another monitor, and when a monitor may be added.
+//   - voters.go: when a leader whose disk hangs lets the others elect a new one, and when a monitor may be added.
 //   - level.go: when the feature level rises by itself.
 //   - explain.go: the state that operators see.
 package failover

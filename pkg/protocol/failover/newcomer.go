@@ -88,7 +88,7 @@ func (w *watchedNode) isDirectoryHeard(now time.Time) bool {
 	return !w.heardAt.IsZero() && !w.down && w.suspicion == nil
 }
 
-// directorySilentSince returns since when this monitor has listened for the registered data directory in vain.
+// directorySilentSince returns since when this monitor has had no report from the registered data directory.
 func (w *watchedNode) directorySilentSince() time.Time {
 	since := later(w.silentSince, w.m.startedAt)
 	if c := w.claim; c != nil && c.report.UUID == w.entry.UUID {
@@ -131,8 +131,8 @@ func (w *watchedNode) newcomers(now time.Time) (waiting []refusedNode) {
 	return waiting
 }
 
-// standIn returns the node as it would be with its newcomer registered, so that an order can be checked before it
-// changes anything. The error says why an operator's statement cannot admit a newcomer.
+// standIn returns a stand-in: the node as it would be with its newcomer registered. With it, an order can be checked
+// before it changes anything. The error says why an operator's statement cannot admit a newcomer.
 func (w *watchedNode) standIn(now time.Time) (*watchedNode, error) {
 	waiting := w.newcomers(now)
 	switch {

@@ -58,8 +58,8 @@ type holdChecks struct {
 }
 
 // ReviewChange handles a primary's request for another in-sync set. If it returns no error, the caller proposes the
-// request to the registry. Otherwise the caller refuses it. But until retryUntil, which may be in the past, it first
-// waits for an answered reach check, and then calls ReviewChange again.
+// request to the registry. After an error the caller waits until retryUntil, which may be in the past. If a reach check
+// is answered meanwhile, it calls ReviewChange again. Otherwise it refuses the request with the error.
 func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
 	if m.mark != "" { // The registry refuses only primaries with an unknown stamp. Others may have been replaced, too.
 		return time.Time{}, problem.Errorf(problem.RegistryBehind, "%s", whyMarked)

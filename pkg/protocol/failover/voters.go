@@ -46,8 +46,11 @@ func (v Voter) WhyCannotWrite() string {
 // Voters are all monitors that have a vote. See ../DESIGN.md, "A monitor whose disk hangs".
 type Voters []Voter
 
-// FallsSilent reports whether the leader must stop talking to the other voters, so that they elect another one. That
-// is so if its disk is stalled, and a majority of all voters has fast disks and can vote for one of them.
+// FallsSilent reports whether the leader must close Raft's connections, so that the other voters elect a new one.
+//
+// Raft's leader goes on sending heartbeats while it waits for its disk. So it commits nothing, and also prevents every
+// election. But a slow leader is better than none. So it falls silent only if its disk is stalled and an election can
+// succeed without it: one fast voter, and the fast voters that it reaches in both directions, are a majority of all.
 func (v Voters) FallsSilent(leader string) bool {
 	if !v.named(leader).isStalled() {
 		return false
