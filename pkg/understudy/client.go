@@ -119,6 +119,19 @@ func Open(o Options) (*Client, error) {
 	return open(o, login), nil
 }
 
+// checkUnused refuses the fields that the client would not use.
+func (o Options) checkUnused() error {
+	switch {
+	case o.Login != nil && (o.SecretFile+o.User+o.Password+o.PasswordFile+o.CAFile != "" || o.Dial != nil):
+		return errors.New("the option Login replaces the credentials and Dial: give one or the other")
+	case o.User == "" && o.Password != "":
+		return errors.New("a password belongs to a user: add the user's name")
+	case o.User == "" && o.CAFile != "":
+		return errors.New("only a user verifies the servers with CAFile: add the user's name, or leave it out")
+	}
+	return nil
+}
+
 // Close closes this client and the clients of all other maps that stem from the same [Open]. It returns when
 // their goroutines have ended. It may be called more than once.
 //

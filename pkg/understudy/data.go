@@ -212,7 +212,9 @@ func (c *Client) Update(ctx context.Context, changes map[string]*string, options
 // those in t.Else. [If] builds the usual transactions. A condition that does not hold is not an error, so check
 // the field Succeeded of the result.
 //
-// Leave t.Map and t.ID empty: the client sets them. The caller must not modify the slices of t until Txn returns.
+// Leave t.Map and t.ID empty: the client sets them. An id, the id of another map, or an [IdempotencyKey] for a
+// transaction that only reads fails with the code bad_request. The caller must not modify the slices of t until Txn
+// returns.
 func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...WriteOption) (*kv.TxnResult, error) {
 	o, err := applyOptions(options)
 	switch {

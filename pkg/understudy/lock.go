@@ -70,6 +70,10 @@ type Lock struct {
 // does not answer by then, the client keeps trying in the background. A call also fails if the cluster does not
 // answer its first requests within the hold, or later ones for a whole TTL.
 //
+// The name has 1 to [MaxLockName] bytes. Any other name, or an invalid option, fails with the code bad_request. The
+// error matches that of ctx if ctx has ended, [ErrClosed] if the client was closed, and [ErrLocked] if the time of
+// [LockWait] is over.
+//
 // It is the lock of etcd's clients and of "client -lock": a queue of the keys that begin with the name and a slash.
 // Keep no data there, and no other lock: the contenders for "jobs/1" would also be in the queue of "jobs".
 func (c *Client) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
@@ -172,7 +176,7 @@ func (l *Lock) checkTimeLocked() time.Duration {
 	}
 	reason := l.renewalErr
 	switch {
-	case left < -time.Second: // keepTime would have been here earlier.
+	case left < -time.Second: // In a running process, keepTime would have ended the context earlier.
 		reason = errors.New("this process did not run for a while")
 	case reason == nil:
 		reason = errors.New("no answer came")
@@ -197,7 +201,12 @@ func (l *Lock) keepTime() {
 // keepRenewing renews the lease at each interval, one request at a time, until the context ends.
 func (l *Lock) keepRenewing() {
 	c := l.contender
-	for sent := c.renewalSent; wake.Sleep(l.ctx, time.Until(sent.add(c.renewInterval()))) == nil; {
+	sent := c.renewalSent
+	for {
+		next := sent.add(c.renewInterval())
+		if wake.Sleep(l.ctx, time.Until(next)) != nil {
+			return
+		}
 		sent = c.now()
 		err := c.renew(l.ctx)
 		if errors.Is(err, errGone) {
@@ -227,7 +236,8 @@ type lockContext struct {
 	lock *Lock
 }
 
-// Err looks at the clock itself. When a frozen process wakes, the caller may run before [Lock.keepTime] does.
+// Err implements [context.Context], and checks the time itself. When a frozen process wakes, the caller may run before
+// [Lock.keepTime] does.
 func (l lockContext) Err() error {
 	if l.Context.Err() == nil {
 		l.lock.checkTime()

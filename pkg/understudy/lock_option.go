@@ -69,8 +69,9 @@ func (l *lockOptions) apply(name string, options []LockOption) error {
 	return nil
 }
 
-// LockTTL sets the time of the lock's lease, in whole seconds from 5 s to 1 h. The default is 15 s. The lock outlasts
-// a lost machine by about that long, and its holder outlasts an outage of the cluster of about 40 % of it.
+// LockTTL sets the time of the lock's lease, in whole seconds from 5 s to 1 h. The default is 15 s. If the holder's
+// machine is lost, the lock stays taken for about that long. A holder keeps the lock through an outage of the cluster
+// that lasts up to about 40 % of it.
 func LockTTL(d time.Duration) LockOption {
 	return LockOption{"LockTTL", func(o *lockOptions) error {
 		if d < MinLockTTL || d > MaxLockTTL || d%time.Second != 0 {
@@ -81,9 +82,9 @@ func LockTTL(d time.Duration) LockOption {
 	}}
 }
 
-// LockWait makes [Client.Lock] return [ErrLocked] if the lock is still taken after d. Unlike the deadline of a
-// context, it does not cut a request short. So a free lock is acquired however short d is, and a cluster that does not
-// answer is another error.
+// LockWait makes [Client.Lock] return [ErrLocked] if the lock is still taken after d, which must be above 0. Unlike the
+// deadline of a context, it does not cut a request short. So a free lock is acquired however short d is, and a cluster
+// that does not answer is another error.
 func LockWait(d time.Duration) LockOption {
 	return LockOption{"LockWait", func(o *lockOptions) error {
 		if d <= 0 {

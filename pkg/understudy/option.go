@@ -2,7 +2,6 @@ package understudy
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 	"time"
 
@@ -99,19 +98,6 @@ func applyOptions[O option](options []O) (result callOptions, err error) {
 	return result, err
 }
 
-// checkUnused refuses the fields that the client would not use.
-func (o Options) checkUnused() error {
-	switch {
-	case o.Login != nil && (o.SecretFile+o.User+o.Password+o.PasswordFile+o.CAFile != "" || o.Dial != nil):
-		return errors.New("the option Login replaces the credentials and Dial: give one or the other")
-	case o.User == "" && o.Password != "":
-		return errors.New("a password belongs to a user: add the user's name")
-	case o.User == "" && o.CAFile != "":
-		return errors.New("only a user verifies the servers with CAFile: add the user's name, or leave it out")
-	}
-	return nil
-}
-
 func condition(c kv.Cond) DeleteOption {
 	return setter{set: func(o *callOptions) error {
 		o.conditions = append(o.conditions, c)
@@ -181,9 +167,10 @@ func At(revision Revision) ReadOption {
 	}}
 }
 
-// TTL makes the key of a Put expire after d, unless it is written again before. d must be a whole number of
-// seconds, and at least one. A key never expires early, but may expire somewhat late, and a failover restarts its
-// time. In a transaction use [PutFor].
+// TTL makes the key of a Put expire after d, unless it is written again before. d must be a whole number of seconds,
+// and at least one. A key never expires early, but may expire late. Its time stands still while there is no primary,
+// and a failover can add about two minutes. Until an upgrade from 0.1.0 is finished, and in a few other cases, a
+// failover restarts its time: see section 4 of pkg/kv/DESIGN.md. In a transaction use [PutFor].
 //
 // A Put with TTL and [IfAbsent] acquires a lock: no other such Put succeeds until the key expires or is
 // deleted. Count the time from before the call, not from its return, because your process may be paused in

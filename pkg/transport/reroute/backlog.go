@@ -18,8 +18,8 @@ const minSize = 1 << 10
 //
 // Such a request is sent again after a random delay. That alone is not enough for a program with more concurrent
 // requests than its account allows. Each goroutine that gets an answer takes the room again at once, so a refused
-// request could find the account full at every attempt, until its hold is over. So a request that ends also wakes the
-// oldest of its user that sleeps. The delay remains for room that other clients or processes give back.
+// request could find the account full at every attempt, until its hold is over. So each request that ends also wakes
+// the oldest sleeping request of the same user. The delay remains for room that other clients or processes give back.
 //
 // New requests do not wait behind the backlog: a small one usually has room while large ones have none. Requests about
 // leases go to its front, because a lock is lost if its renewal is late.

@@ -81,14 +81,14 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 		s.position = 0
 	}
 	isStale := func(old *session) bool { return now.Sub(old.lastUsed) > staleAfter }
-	var current *session // in which the write confirms the most answers
+	var current *session // the usable session in which this write confirms the most answers
 	for _, open := range s.open[user] {
 		if !isStale(open) && len(open.answered) < maxSpan && (current == nil || open.toConfirm() > current.toConfirm()) {
 			current = open
 		}
 	}
 	if current == nil {
-		for name := range s.open { // Users can be removed.
+		for name := range s.open { // This covers all users, because a removed one never writes again.
 			s.retire(name, isStale)
 		}
 		current = &session{user: user, birth: s.position, lastUsed: now, lowest: 1}

@@ -89,8 +89,8 @@ func (r *request) renewStaleGrants(ctx context.Context) error {
 // write that has waited for a failover. The answer is then as good as a recent one. A renewal would do harm: a renewed
 // lease starts anew in each epoch, so a key with a long time might never end.
 //
-// It asks only for keys that this request has written within their time. For others the renewal is needed, because
-// only its refusal shows that a forced failover has come between.
+// It asks the primary only if each lease belongs to a key, and the request is too recent for any of them to have
+// expired. Otherwise the renewal is needed, because only its refusal shows that there was a forced failover meanwhile.
 func (r *request) haveJustBegun(ctx context.Context, grants []grant) bool {
 	if slices.ContainsFunc(grants, func(g grant) bool { return g.key == "" || !r.tooRecentToExpire(g.ttl) }) {
 		return false

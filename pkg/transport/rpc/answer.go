@@ -17,11 +17,11 @@ const chargeAhead = 512
 // answer is the answer to a call, at the client. Its text and its decoded form are charged to the caller of the call's
 // context before they are allocated. The protocol through which the request came has charged the request itself.
 //
-// That is why an answer must not always depend on room. The requests that have waited for a failover can fill an
+// If every answer needed room, there could be a deadlock. The requests that have waited for a failover can fill an
 // account, and each gives its room back only when it has its answer. So an answer that is about as small as its request
 // may overdraw the account. It takes the place of the encoded copy of the request, which was sent by then. Any other
-// answer needs room. A long one waits for that before it is fetched. A short one is dropped, because the reader must not
-// wait, and the call is sent again.
+// answer needs room. A long one waits for that before it is fetched. A short one is dropped, because the reader must
+// not wait, and the call is sent again.
 type answer struct {
 	text    string
 	charge  quota.Charge
@@ -57,7 +57,8 @@ func (a *answer) Allocate(bytes int64) error {
 	return a.add(bytes, resultFactor*a.assured)
 }
 
-// add charges more bytes. It cannot fail while the answer stays within assured.
+// add charges more bytes. It cannot fail while the answer has at most assured bytes in all, because it then overdraws
+// the account.
 func (a *answer) add(bytes, assured int64) error {
 	switch lack := a.used + bytes - a.charge.Held(quota.Bytes); {
 	case lack <= 0:

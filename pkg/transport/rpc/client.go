@@ -110,7 +110,8 @@ func (c *Client) Serves(ctx context.Context) error {
 	return err
 }
 
-// noteServes takes the result of [Client.Serves]. A server that keeps refusing may not be the process that is meant.
+// noteServes takes the result of [Client.Serves]. If the server keeps refusing, the connection may lead to the wrong
+// process: see [connSet.recheckAddress].
 func (c *Client) noteServes(err error) {
 	if problem.CodeOf(err) == "" { // The server serves, or has not answered.
 		c.refusedSince.Store(nil)

@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// On a connection, the error for a dropped map keeps the code not_found of version 0.1.0. A caller of that version
-// needs this code to report a write as outcome_unknown if an earlier attempt may have been applied.
+// The error for a dropped map has the code no_such_map, but is sent with not_found, as in version 0.1.0. A caller of
+// that version needs this code to report a write as outcome_unknown if an earlier attempt may have been applied.
 
 // sentError returns the form in which an error is sent.
 func sentError(err *problem.Error) *problem.Error {

@@ -370,7 +370,8 @@ func (s *serverCall) sendFinal(final []byte) {
 	s.conn.out.addLoneAnswer(final, &s.charge)
 }
 
-// sendError ends the call with err. A lack of room is a refusal, unless that would deny a write.
+// sendError ends the call with err. A lack of room is sent as frameNoMemory, which means "not executed". So a call that
+// may have changed the map gets outcome_unknown instead.
 func (s *serverCall) sendError(err error) {
 	if _, noRoom := errors.AsType[noRoomError](err); noRoom && !s.writes {
 		s.sendFinal(reasonFrame(frameNoMemory, s.number, err.Error()))

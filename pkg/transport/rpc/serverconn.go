@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// maxCallers is how many callers a connection remembers. When one more comes, it forgets all. That costs only time.
+// maxCallers bounds [serverConn.callers]. That is only a cache, so it is emptied when it is full.
 const maxCallers = 256
 
 // serverConn is the server's end of a connection. [conn] explains the goroutines, the flow control and the locks.

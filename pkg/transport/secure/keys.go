@@ -97,7 +97,8 @@ func Open(o Options) (*Keys, error) {
 }
 
 // Run applies changes of the files, and maintains the spare connections, until ctx ends. A file that cannot be used is
-// logged, and changes nothing. So is an operator's certificate that has expired, or will soon. Run always returns nil.
+// logged, and changes nothing. Run also logs an operator's certificate that has expired, or will soon. Run always
+// returns nil.
 func (k *Keys) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	if k.opts.Spares {

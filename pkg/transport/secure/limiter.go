@@ -16,9 +16,10 @@ import (
 // does not work: a few clients that send nothing would hold all its slots until their timeout. So a handshake holds a
 // slot only while it computes, and gives it up for each read and write. See [turn].
 //
-// There are slots for half of the processors, and at least one. Each host has that many of its own, and unknown hosts
-// also need one of the shared slots. A handshake takes its host's slot first, so that one host cannot fill the queue of
-// the shared ones. So the hosts take turns, and the host of a member never waits for another host.
+// Let n be half the number of processors, and at least 1. Each host has n slots of its own. The hosts that belong to no
+// member also share n further slots, and their handshakes need one of each kind. A handshake takes its host's slot
+// first, so that one host cannot fill the queue of the shared ones. So the hosts take turns, and the host of a member
+// never waits for another host.
 //
 // A host has further slots for the handshakes that were answered already. In one queue, the end of each handshake would
 // wait for the beginning of all others, and in a large burst all would run out of time together.

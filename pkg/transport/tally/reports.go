@@ -19,8 +19,8 @@ const (
 )
 
 // Reports keeps what the Go library has reported to one monitor in the last hour, for each user. No process can verify
-// such a report, so it must not count in an [Hour]: any user could make the whole cluster look ill. The zero value is
-// ready for use. Its methods may be called concurrently.
+// such a report, so it must not count in an [Hour]: any user could falsify the figures of the whole cluster. The zero
+// value is ready for use. Its methods may be called concurrently.
 type Reports struct {
 	mu    sync.Mutex // guards steps
 	steps [reportSteps]reportStep

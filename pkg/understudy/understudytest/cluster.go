@@ -229,7 +229,7 @@ func (c *Cluster) addMap(name string) {
 func (c *Cluster) DropMap(name string) error {
 	id, err := c.removeMap(name)
 	if err == nil {
-		// mu must not be held here. Keep needs a lock under which the endpoint calls configureRerouter, which takes mu.
+		// mu must not be held here. Retain needs a lock under which the endpoint calls configureRerouter, which takes mu.
 		c.endpoint.Maps.Retain(func(other protocol.MapID) bool { return other != id })
 	}
 	return err
