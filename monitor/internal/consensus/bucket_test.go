@@ -37,7 +37,9 @@ func (m *memoryBucket) change(fn func()) {
 
 // request calls fn half-way through a request.
 func (m *memoryBucket) request(ctx context.Context, fn func()) error {
-	time.Sleep(50 * time.Millisecond)
+	if err := wake.Sleep(ctx, 50*time.Millisecond); err != nil {
+		return err
+	}
 	var isAway bool
 	m.change(func() {
 		isAway = m.isAway
