@@ -26,6 +26,8 @@ type bucket struct {
 	Member
 	store   *Store
 	changed wake.Signal // is sent after each result of a step
+	// hasPassed is true if the store has passed the last test. It is false before the first one.
+	hasPassed atomic.Bool
 
 	mu    sync.Mutex // guards voter; never held during a request or a write to the log
 	voter *vote.Voter

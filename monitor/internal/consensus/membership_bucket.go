@@ -153,7 +153,7 @@ func (m *Membership) noteSight(b *bucket, before vote.Sight) {
 	case !slices.Equal(before.InSync, now.InSync) || (now.Reaches() && !before.Reaches()):
 		m.Log.Info().Strs("in_sync", m.namesOf(now.InSync)).Msg("the bucket answers")
 	}
-	if now.Reaches() && !before.Reaches() && (now.Test != "" || !before.Read) {
+	if now.Reaches() && !before.Reaches() && !b.hasPassed.Load() {
 		m.testDue.Ring()
 	}
 }
@@ -191,8 +191,9 @@ func (m *Membership) keepTesting(ctx context.Context) {
 		}
 		before := b.sight()
 		b.decide(func(v *vote.Voter, _ time.Time, _ vote.Raft) { v.Tested(flaw, err) })
+		b.hasPassed.Store(flaw == "" && err == nil)
 		m.noteSight(b, before)
-		if flaw == "" && err == nil {
+		if b.hasPassed.Load() {
 			due, delay = time.After(testInterval), minTestDelay
 		} else {
 			due, delay = time.After(delay), min(2*delay, maxTestDelay)
