@@ -1,13 +1,59 @@
 package consensus
 
 import (
+	"context"
+	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // This file has rare orders of events beside a bucket.
+
+// faultyPath is the path of one monitor to the store.
+type faultyPath struct {
+	BucketClient
+	readsWait    atomic.Bool
+	replacesFail atomic.Bool // a write fails unless it creates the object
+}
+
+func (p *faultyPath) Read(ctx context.Context, url string) (data []byte, etag string, err error) {
+	for p.readsWait.Load() {
+		if err := wake.Sleep(ctx, 10*time.Millisecond); err != nil {
+			return nil, "", err
+		}
+	}
+	return p.BucketClient.Read(ctx, url)
+}
+
+func (p *faultyPath) Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error) {
+	if etag != "" && p.replacesFail.Load() {
+		return false, errors.New("the store answers 503")
+	}
+	return p.BucketClient.Write(ctx, url, etag, data)
+}
+
+// twoWithPaths is twoAndBucket, and gives each monitor its own path to the store.
+func twoWithPaths(f *fixture) (m1, m2 *process, paths map[string]*faultyPath) {
+	paths = map[string]*faultyPath{}
+	for _, name := range []string{"m1", "m2"} {
+		p := f.openWith(name, name, []Peer{{"m1", "m1:80"}, {"m2", "m2:80"}, {"a-vote", bucketURL}})
+		paths[name] = &faultyPath{BucketClient: f.bucket}
+		p.Bucket = paths[name]
+		f.run(p)
+	}
+	time.Sleep(2*roundInterval + roundInterval/2)
+	require.True(f.t, f.on["m1"].Store.IsLeader())
+	require.Equal(f.t, []string{"m1", "m2"}, f.inObject(f.on["m1"]))
+	return f.on["m1"], f.on["m2"], paths
+}
 
 // happensWithin waits until a condition holds, and reports whether it did in time.
 func happensWithin(limit time.Duration, condition func() bool) bool {
@@ -26,5 +72,38 @@ func TestMonitorsThatStartWithoutTheBucketShareLater(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		f.bucket.change(func() { f.bucket.isAway = false })
 		require.True(t, happensWithin(10*time.Second, func() bool { return len(f.inObject(m1)) == 2 }))
+	})
+}
+
+func TestAnUncommittedRemovalDoesNotWinTheObjectBack(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, m2, paths := twoWithPaths(f)
+		// The checks of a removal have passed, and a share has ended the hold before the entry is written.
+		paths["m1"].readsWait.Store(true)
+		f.net.CutBoth("m1", "m2")
+		m1.Store.raft.RemoveServer(raft.ServerID(m2.Store.id()), 0, 0)
+		require.True(t, happensWithin(5*time.Second, m2.Store.IsLeader))
+		f.requireCommits(m2, 0)
+		paths["m1"].readsWait.Store(false)
+		time.Sleep(6 * time.Second)
+		require.False(t, m1.Store.IsLeader(), "it lacks a committed entry")
+		require.Equal(t, []string{"m2"}, f.inObject(m2))
+	})
+}
+
+func TestTheOnlyMonitorHoldsWhileItReplacesADeletedObject(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, _, paths := twoWithPaths(f)
+		f.powerOff("m2")
+		time.Sleep(time.Second)
+		require.NoError(t, m1.Remove(t.Context(), "m2"))
+		paths["m1"].replacesFail.Store(true)
+		f.bucket.change(func() { clear(f.bucket.objects) })
+		time.Sleep(vote.ReadInterval + time.Second)
+		f.requireCommits(m1, 0)
+		paths["m1"].replacesFail.Store(false)
+		require.True(t, happensWithin(5*time.Second, func() bool { return len(f.inObject(m1)) == 1 }))
 	})
 }

@@ -161,6 +161,11 @@ func (r *Rules) MayShare(answers map[string]Progress, raft Raft) bool {
 	if r.acknowledged.Term != raft.Term {
 		return false // Only an entry of this term shows that a monitor has those of all earlier terms.
 	}
+	if len(raft.Monitors) == 1 {
+		// No answer shows that this monitor still leads. The removal of the other may be uncommitted, and the other
+		// may have taken.
+		return r.Holds(raft.Term)
+	}
 	for _, id := range raft.Monitors {
 		if a := answers[id]; id != r.self && (a.Term != raft.Term || a.Entry < r.acknowledged.Entry) {
 			return false
@@ -174,7 +179,9 @@ func (r *Rules) Met(answers map[string]Progress, raft Raft) Step {
 	if !r.MayShare(answers, raft) {
 		return Step{Action: Refuse}
 	}
-	r.held = 0
+	if len(raft.Monitors) > 1 { // The only monitor goes on holding. If its write failed, it could never take again.
+		r.held = 0
+	}
 	return r.write(Object{InSync: raft.Monitors, Entry: r.acknowledged.Entry})
 }
 
