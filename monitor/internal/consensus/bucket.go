@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -173,6 +174,10 @@ func (t *bucketTransport) RequestPreVote(
 }
 
 // RequestVote implements [raft.Transport]. The bucket says yes after a take.
+//
+// It says no to a candidate that has an entry of the term in which it stands, because that term has a leader. After a
+// transfer of the leadership, Raft lets a candidate accept such entries and go on standing. The leader may then share,
+// and the candidate's take would give the term a second leader.
 func (t *bucketTransport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
@@ -183,10 +188,21 @@ func (t *bucketTransport) RequestVote(
 	if b := t.bucketWith(id); b != nil {
 		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskVote(now, args.Term) })
 		resp.Granted = b.await(t.ctx, func(v *vote.Voter, now time.Time, _ vote.Raft) (granted, decided bool) {
+			if t.store.lastLogTerm() >= args.Term {
+				return false, true
+			}
 			return v.Vote(now, args.Term)
 		})
 	}
 	return nil
+}
+
+// lastLogTerm returns the term of the newest entry, which may be in a snapshot.
+func (s *Store) lastLogTerm() uint64 {
+	stats := s.raft.Stats()
+	inLog, _ := strconv.ParseUint(stats["last_log_term"], 10, 64)
+	inSnapshot, _ := strconv.ParseUint(stats["last_snapshot_term"], 10, 64)
+	return max(inLog, inSnapshot)
 }
 
 // AppendEntries implements [raft.Transport]. Entries for the bucket wait for as long as this monitor leads in their

@@ -107,3 +107,31 @@ func TestTheOnlyMonitorHoldsWhileItReplacesADeletedObject(t *testing.T) {
 		require.True(t, happensWithin(5*time.Second, func() bool { return len(f.inObject(m1)) == 1 }))
 	})
 }
+
+func TestATransferGivesNoTermTwoLeaders(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, m2, paths := twoWithPaths(f)
+		// m1 transfers the leadership and restarts. Both then stand in the next term, and m1 takes first.
+		repair := f.hang("m2")
+		defer repair()
+		id, address := raft.ServerID(m2.Store.id()), m2.Store.transport.LocalAddr()
+		order := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+		require.NoError(t, m1.Store.transport.TimeoutNow(id, address, &order, new(raft.TimeoutNowResponse)))
+		f.powerOff("m1")
+		m1 = f.startBesideBucket("m1")
+		require.True(t, happensWithin(10*time.Second, m1.Store.IsLeader))
+		term := m1.Store.Term()
+		paths["m2"].readsWait.Store(true)
+		repair()
+		require.True(t, happensWithin(time.Second, func() bool { return m2.Store.Term() == term }))
+
+		// m2 receives the entries of m1, and still stands. Its take reads the object after the share.
+		f.net.HealAll()
+		require.True(t, happensWithin(10*time.Second, func() bool { return len(f.inObject(m1)) == 2 }))
+		paths["m2"].readsWait.Store(false)
+		require.False(t, happensWithin(time.Second, func() bool {
+			return m2.Store.raft.State() == raft.Leader && m2.Store.Term() == term
+		}))
+	})
+}
