@@ -12,6 +12,7 @@ import (
 
 	"understudy.example/pkg/protocol/vote"
 	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -133,5 +134,46 @@ func TestATransferGivesNoTermTwoLeaders(t *testing.T) {
 		require.False(t, happensWithin(time.Second, func() bool {
 			return m2.Store.raft.State() == raft.Leader && m2.Store.Term() == term
 		}))
+	})
+}
+
+func TestAStreamOfChangesDoesNotPreventTheShare(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, _ := twoAndBucket(f)
+		f.powerOff("m2")
+		f.requireCommits(m1, 0)
+		f.net.HealAll()
+		m2 := f.startBesideBucket("m2")
+		// Two changes fall between each answer of m2 and its arrival.
+		f.net.SetLink("m2", "m1", memnet.Link{Delay: 60 * time.Millisecond})
+		for n := 1; len(f.inObject(m1)) < 2; n++ {
+			require.Less(t, n, 300, "no share in nine seconds")
+			f.requireCommits(m1, n)
+			time.Sleep(30 * time.Millisecond)
+		}
+		last := m1.Store.State().LastEventID
+		f.powerOff("m1")
+		require.True(t, happensWithin(10*time.Second, m2.Store.IsLeader))
+		require.Equal(t, last, m2.Store.State().LastEventID)
+	})
+}
+
+func TestAMonitorThatCannotCatchUpDelaysAtMostOneChange(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, _ := twoAndBucket(f)
+		defer f.hang("m2")()
+		f.requireCommits(m1, 0)
+		delayed := 0
+		for n := range 20 {
+			began := time.Now()
+			f.requireCommits(m1, n)
+			if time.Since(began) >= vote.AloneAfter {
+				delayed++
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		require.LessOrEqual(t, delayed, 1)
 	})
 }

@@ -98,6 +98,10 @@ type Voter struct {
 	waiting      Progress  // an entry waits for an acknowledgement
 	waitingSince time.Time
 
+	// These two let a share succeed while entries keep coming: see Acknowledge.
+	goal   Progress // what was acknowledged when the leader began to ask the other monitor
+	isNear bool     // the other monitor has reached goal
+
 	supportedAt time.Time // the last heartbeat at which the leader had the other monitor or the bucket's vote
 	isUnsure    bool      // a write has failed, and may still change the object
 	readBegan   time.Time
@@ -145,8 +149,19 @@ func (v *Voter) Vote(now time.Time, term uint64) (granted, decided bool) {
 }
 
 // Acknowledge reports whether the bucket's vote counts for the entries up to one. If not, the caller asks again.
+//
+// A share needs the other monitor to know that the newest acknowledged entry is committed. But it learns of a commit
+// only with the next entry, so while entries keep coming it is always behind. Once it is near, new entries are
+// therefore left to the two monitors, and the entry that the share needs stays the same. That ends with the share, or
+// if an entry waits too long.
 func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
-	if v.rules.Acknowledge(term, entry, raft.Committed) {
+	if v.goal.Term != term || v.isOverdue(now, raft) {
+		v.dropGoal()
+	}
+	if v.isNear && entry <= raft.Committed {
+		return true // The bucket's vote has not counted for it, so both monitors have it.
+	}
+	if !v.isNear && v.rules.Acknowledge(term, entry, raft.Committed) {
 		return true
 	}
 	if p := (Progress{term, entry}); v.waiting != p {
@@ -154,6 +169,22 @@ func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
 	}
 	return false
 }
+
+// isOverdue reports whether an entry has waited too long for the other monitor.
+func (v *Voter) isOverdue(now time.Time, raft Raft) bool {
+	return v.waiting.Term == raft.Term && v.waiting.Entry > raft.Committed && now.Sub(v.waitingSince) >= AloneAfter
+}
+
+// compareWithGoal notes whether the other monitor is near, by its answer. The first answer sets the goal.
+func (v *Voter) compareWithGoal(answers map[string]Progress, raft Raft) {
+	if v.goal.Term != raft.Term {
+		v.goal = v.rules.acknowledged
+	}
+	earlier := Rules{self: v.rules.self, acknowledged: v.goal}
+	v.isNear = earlier.MayShare(answers, raft)
+}
+
+func (v *Voter) dropGoal() { v.goal, v.isNear = Progress{}, false }
 
 // Heartbeat reports whether the bucket answers a heartbeat of this leader. It does while the leader has the other
 // monitor or the bucket's vote, or may still get that vote. Otherwise Raft makes the leader step down.
@@ -190,6 +221,9 @@ func (v *Voter) NextRead() time.Time { return v.readAt }
 
 // Next returns the first step of what is due, or Done. nonce must be new.
 func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
+	if !v.needsShare(now, raft) {
+		v.dropGoal()
+	}
 	switch {
 	case v.needsTake(now, raft) && !now.Before(v.takeAt):
 		v.task = taking
@@ -215,8 +249,7 @@ func (v *Voter) needsTake(now time.Time, raft Raft) bool {
 	case raft.Role == Candidate:
 		return v.election.term == raft.Term && now.Before(v.election.until)
 	}
-	isOverdue := v.waiting.Term == raft.Term && v.waiting.Entry > raft.Committed && now.Sub(v.waitingSince) >= AloneAfter
-	return raft.Role == Leader && (raft.Silence >= AloneAfter || isOverdue)
+	return raft.Role == Leader && (raft.Silence >= AloneAfter || v.isOverdue(now, raft))
 }
 
 // needsShare reports whether the leader should try to write the object with all monitors.
@@ -271,6 +304,7 @@ func (v *Voter) Read(now time.Time, o Object, etag string, raft Raft) Step {
 
 // Met takes the result of Meet: the answers of the other monitors, by id. nonce must be new.
 func (v *Voter) Met(now time.Time, answers map[string]Progress, raft Raft, nonce func() string) Step {
+	v.compareWithGoal(answers, raft)
 	switch {
 	case v.task == sharing:
 		return v.begin(now, v.rules.Met(answers, raft))
