@@ -3,6 +3,7 @@ package consensus
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -175,5 +176,40 @@ func TestAMonitorThatCannotCatchUpDelaysAtMostOneChange(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 		require.LessOrEqual(t, delayed, 1)
+	})
+}
+
+// raiseEntry gives the object an entry that no log has, as if the data directories were older copies.
+func (f *fixture) raiseEntry(p *process) {
+	b := p.Store.bucket()
+	f.bucket.change(func() {
+		url := objectURL(b.Address, b.ID)
+		f.bucket.objects[url] = strings.Replace(f.bucket.objects[url], `"entry":`, `"entry":1000`, 1)
+	})
+}
+
+func TestAnObjectThatIsAheadOfTheLogs(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, m2 := twoAndBucket(f)
+		time.Sleep(vote.ReadInterval + time.Second) // The share that raises the entry is over.
+		f.raiseEntry(m1)
+		time.Sleep(vote.ReadInterval + time.Second)
+		f.powerOff("m1")
+		require.True(t, happensWithin(5*time.Second, m2.Store.IsLeader), "the leader has repaired the object")
+
+		f.raiseEntry(m2)
+		f.end("m2")
+		m2 = f.startBesideBucket("m2")
+		time.Sleep(2 * time.Second)
+		require.False(t, m2.Store.IsLeader())
+		require.Contains(t, m2.WhyCannotStore(""), "the log of monitor m2 is older than the bucket's object")
+		require.NotEmpty(t, m2.WhyNotInBucket())
+
+		f.wipe("m1")
+		f.net.HealAll()
+		f.startBesideBucket("m1")
+		time.Sleep(time.Second)
+		require.Contains(t, m2.whyMajorityLost(), "client -adopt")
 	})
 }

@@ -420,6 +420,8 @@ func (m *Membership) whyMajorityLost() string {
 	switch b := m.Store.bucket(); {
 	case b != nil && len(lostLog) == voters-1 && b.sight().Reaches() && !b.names(m.Store.id()):
 		return fmt.Sprintf("the bucket's object does not name %s, and no other monitor has a log: %s", m.Name, rebuild)
+	case b != nil && len(lostLog) == voters-1 && b.sight().Reaches() && b.sight().LogIsOld:
+		return fmt.Sprintf("the log of %s is older than the bucket's object, and no other monitor has a log: %s", m.Name, rebuild)
 	case b != nil || 2*len(lostLog) < voters:
 		return ""
 	}

@@ -389,10 +389,10 @@ func (m *Membership) whyWaitsForOther() string {
 	}
 }
 
-// WhyNotInBucket returns a reason while the bucket answers, and its object does not name this monitor. A rolling
+// WhyNotInBucket returns a reason while the bucket answers, and its object allows this monitor no take. A rolling
 // restart must wait for that: the other machine must not stop yet.
 func (m *Membership) WhyNotInBucket() string {
-	if b := m.Store.bucket(); b != nil && b.sight().Failure == "" && !b.names(m.Store.id()) {
+	if s := m.ownSight(); s != nil && s.Failure == "" && (!slices.Contains(s.InSync, m.Store.id()) || s.LogIsOld) {
 		return m.whyNotAlone(m.Name, m.Store.id())
 	}
 	return ""

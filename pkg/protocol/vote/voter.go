@@ -35,6 +35,8 @@ type Sight struct {
 	InSync  []string `json:"in_sync,omitempty"` // of the newest object that the monitor has read or written
 	Test    string   `json:"test,omitempty"`    // why the store did not pass the last test
 	Holds   bool     `json:"holds,omitzero"`    // the monitor has the bucket's vote
+	// LogIsOld is true if the monitor's log falls short of the object's entry. It then cannot take.
+	LogIsOld bool `json:"log_is_old,omitzero"`
 }
 
 // MaxTrouble bounds Sight.Failure and Sight.Test, in bytes.
@@ -56,6 +58,8 @@ func (s Sight) WhyNotAlone(name, id string) string {
 		return fmt.Sprintf("the bucket has not passed the test of monitor %s (%s)", name, protocol.Line(s.Test, MaxTrouble))
 	case !slices.Contains(s.InSync, id):
 		return fmt.Sprintf("monitor %s is missing from the bucket's object, so it may lack changes", name)
+	case s.LogIsOld:
+		return fmt.Sprintf("the log of monitor %s is older than the bucket's object, so it lacks changes", name)
 	}
 	return ""
 }
@@ -123,6 +127,7 @@ func NewVoter(self string) *Voter { return &Voter{rules: NewRules(self)} }
 func (v *Voter) Sight(raft Raft) Sight {
 	s := v.sight
 	s.InSync, s.Holds = v.object.InSync, raft.Role == Leader && v.rules.Holds(raft.Term)
+	s.LogIsOld = raft.LastEntry < v.object.Entry
 	return s
 }
 
@@ -261,6 +266,8 @@ func (v *Voter) needsShare(now time.Time, raft Raft) bool {
 		return !slices.Contains(v.object.InSync, v.rules.self)
 	case raft.Silence >= AloneAfter:
 		return false
+	case raft.LastEntry < v.object.Entry: // Both logs are older copies. Neither monitor could take.
+		return true
 	}
 	isBehind := v.object.Entry < v.rules.acknowledged.Entry && now.Sub(v.writtenAt) >= ReadInterval
 	return isBehind || v.isUnsure || !slices.Equal(v.object.InSync, raft.Monitors)

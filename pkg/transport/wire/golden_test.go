@@ -179,7 +179,9 @@ func examples() map[string]any {
 		"freeze": Freeze{Node: "app2", For: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorSelf{
 			DiskTrouble: "monitor m1 has a failed disk", Unreached: map[string]protocol.Boot{"app2": {Count: 3, Nonce: "9a07f334"}},
-			Bucket:     &vote.Sight{Read: true, Failure: "no answer", InSync: []string{"m2-3d4e"}, Test: "no answer", Holds: true},
+			Bucket: &vote.Sight{
+				Read: true, Failure: "no answer", InSync: []string{"m2-3d4e"}, Test: "no answer", Holds: true, LogIsOld: true,
+			},
 			Encryption: encryption,
 			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
 			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
