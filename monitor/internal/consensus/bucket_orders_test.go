@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
 )
 
 // This file has rare orders of events beside a bucket.
@@ -211,5 +212,18 @@ func TestAnObjectThatIsAheadOfTheLogs(t *testing.T) {
 		f.startBesideBucket("m1")
 		time.Sleep(time.Second)
 		require.Contains(t, m2.whyMajorityLost(), "client -adopt")
+	})
+}
+
+func TestABucketIsNotAddedBesideAMonitorWithoutAVote(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1 := f.start("m1", "m1")
+		require.True(t, happensWithin(time.Second, m1.Store.IsLeader))
+		m2 := f.open("m2", "m2", "m1", "m2")
+		require.NoError(t, m1.Store.raft.AddNonvoter(raft.ServerID(m2.Store.id()), m2.Store.transport.LocalAddr(), 0, 0).Error())
+		m1.pretendLevel()
+		err := m1.Add(t.Context(), wire.MonitorOrder{Name: "vote", Address: bucketURL})
+		require.ErrorContains(t, err, "monitor m2 has no vote yet")
+		f.requireCommits(m1, 0)
 	})
 }

@@ -281,6 +281,12 @@ func (m *Membership) checkNewBucket(ctx context.Context, o wire.MonitorOrder) er
 			"a bucket votes only beside two monitors, and there are %d: remove the others first with client -remove-monitor",
 			len(members))
 	}
+	for _, member := range members {
+		if !member.Voter { // Each commit would need the bucket's vote, and no object allows a take yet.
+			return problem.Errorf(problem.StaleVersion,
+				"monitor %s has no vote yet: wait until it has joined, and repeat the order", member.Name)
+		}
+	}
 	if err := m.checkAddition(ctx, wire.MonitorSelf{Name: o.Name}); err != nil {
 		return err
 	}
