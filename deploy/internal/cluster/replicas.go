@@ -61,8 +61,8 @@ func (c *Cluster) commonPosition(ctx context.Context) (common protocol.Position,
 // the error names the first difference.
 //
 // A write can arrive between two reads although all clients have stopped: one whose client gave up still waits at a
-// monitor or node, for up to the setting hold. So a difference counts only if the copies stood still meanwhile, or if
-// it lasts.
+// monitor or node, until that has noticed. So a difference counts only if the copies stood still meanwhile, or if it
+// lasts.
 func (c *Cluster) AgreedItems(ctx context.Context) ([]wire.Item, error) {
 	for began := time.Now(); ; {
 		before, why, _ := c.commonPosition(ctx)

@@ -1,0 +1,59 @@
+package protocol_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+const voteRules, voteVoter = "vote/rules.go", "vote/voter.go"
+
+// TestVoteRulesMutants requires that the exploration loses a committed entry without any one of these rules.
+func TestVoteRulesMutants(t *testing.T) {
+	mutanttest.Run(t, []mutant.Mutant{
+		mutant.One("each write has a nonce", voteRules, "o.Nonce = r.current.nonce", ""),
+		mutant.One("a take needs this monitor in the object", voteRules, "slices.Contains(o.InSync, r.self) && ", ""),
+		mutant.One("a take removes the other monitor", voteRules, "InSync: []string{r.self}, Entry", "InSync: o.InSync, Entry"),
+		mutant.One("a take always writes", voteRules, "	case raft.Term != r.current.takes",
+			"	case len(o.InSync) == 1:\n r.Written()\n return Step{}\n	case raft.Term != r.current.takes"),
+		mutant.One("a take holds only after the answer", voteRules, "	return r.write(Object{InSync: []string{r.self}",
+			"	r.Written()\n	return r.write(Object{InSync: []string{r.self}"),
+		mutant.One("a hold is for one term", voteRules, " && r.held == term", ""),
+		mutant.One("an open entry needs the hold", voteRules, "!r.Holds(term) && entry > committed", "false"),
+		mutant.One("a new object names no monitor", voteRules, "InSync: []string{}}", "InSync: raft.Monitors}"),
+		mutant.One("a share asks after its read", voteRules, "return Step{Action: Meet}",
+			"r.held = 0\n return r.write(Object{InSync: raft.Monitors, Entry: r.acknowledged.Entry})"),
+		mutant.One("a share needs an entry of this term", voteRules, "r.acknowledged.Term != raft.Term", "false"),
+		mutant.One("a share needs the other in this term", voteRules, "a.Term != raft.Term || ", ""),
+		mutant.One("a share needs the other at the newest entry", voteRules, " || a.Entry < r.acknowledged.Entry", ""),
+		mutant.One("a share stops holding before it writes", voteRules, "if len(raft.Monitors) > 1 {", "if false {"),
+	}, mutant.Trial{Package: "./vote", Tests: "EveryOrder", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Limit: time.Hour},
+		func(t *testing.T, r mutant.Result) {
+			require.Regexp(t, "a committed entry|two leaders", r.Output)
+		})
+}
+
+// TestVoterMutants does the same for the rules that the exploration cannot show, because they concern disks, time
+// or a change of the voters.
+func TestVoterMutants(t *testing.T) {
+	mutanttest.Run(t, []mutant.Mutant{
+		mutant.One("a take writes to the log first", voteRules, "return Step{Action: WriteLog}", "return Step{Action: Read}"),
+		mutant.One("a take needs a log that reaches the entry", voteRules, " && raft.LastEntry >= o.Entry", ""),
+		mutant.One("a take ends with its term", voteRules, "raft.Term != r.current.takes || ", ""),
+		mutant.One("a follower does not take", voteRules, " || raft.Role == Follower", ""),
+		mutant.One("a take keeps the entry", voteRules, ", Entry: o.Entry}", "}"),
+		mutant.One("an earlier term lowers nothing", voteRules, "term > a.Term || ", "term != a.Term || "),
+		mutant.One("the only monitor shares only while it holds", voteRules, "return r.Holds(raft.Term)", "return true"),
+		mutant.One("the only monitor goes on holding", voteRules, "if len(raft.Monitors) > 1 {", "if true {"),
+		mutant.One("an older object ends the hold", voteVoter, "v.rules.Saw(o)", ""),
+		mutant.One("a refused write gives no hold", voteVoter, "if !isWritten {", "if false {"),
+		mutant.One("a share needs a store that has passed", voteVoter, "v.verdict != passed || ", ""),
+		mutant.One("a store that has failed gives no vote", voteVoter, "		if v.verdict == failed {", "		if false {"),
+		mutant.One("a take that is not needed any more ends", voteVoter, " && !v.needsTake(now, raft) {", " && false {"),
+		mutant.One("a leader without a vote steps down", voteVoter, "return now.Before(v.supportedAt.Add(leadWhileTaking))", "return true"),
+	}, mutant.Trial{Package: "./vote", Env: []string{"UNDERSTUDY_ALL="}}, nil)
+}
