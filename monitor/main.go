@@ -6,10 +6,13 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"flag"
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"understudy.example/monitor/server"
@@ -42,6 +45,8 @@ func options(args []string, stderr *spool.Writer) (server.Options, error) {
 		})
 	fs.StringVar(&o.Bucket.KeyFile, "bucket-key-file", "",
 		"`file` with the key of the bucket: its id, its secret and optionally a region, each on a line")
+	fs.StringVar(&o.Bucket.TestURL, "test-bucket", "",
+		"run no monitor: test the store of the bucket at this `URL` with -bucket-key-file, and end")
 	fs.StringVar(&o.Hook.Command, "hook-command", "",
 		"shell `command` to run when the primary changes, and when no spare can replace a missing member")
 	fs.StringVar(&o.Hook.URL, "webhook", "", "`URL` to call for the same events")
@@ -68,6 +73,9 @@ func options(args []string, stderr *spool.Writer) (server.Options, error) {
 		return o, err
 	}
 	fs.Visit(func(f *flag.Flag) { o.GivenFlags = append(o.GivenFlags, f.Name) })
+	if slices.Contains(o.GivenFlags, "test-bucket") {
+		return o, checkTestFlags(o)
+	}
 	if *secretFile != "" {
 		text, err := os.ReadFile(*secretFile)
 		if err != nil {
@@ -76,4 +84,20 @@ func options(args []string, stderr *spool.Writer) (server.Options, error) {
 		o.Hook.Secret = bytes.TrimSpace(text)
 	}
 	return o, nil
+}
+
+// checkTestFlags refuses the flags that -test-bucket would ignore. The environment may have any: it is often that of
+// a monitor, as in a container.
+func checkTestFlags(o server.Options) error {
+	if o.Bucket.TestURL == "" {
+		return errors.New("-test-bucket needs a URL: https://HOST/BUCKET/PREFIX")
+	}
+	used := []string{"test-bucket", "bucket-key-file", "insecure", "log-format", "log-level"}
+	for _, name := range o.GivenFlags {
+		variable := daemon.EnvPrefix + "_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+		if !slices.Contains(used, name) && os.Getenv(variable) == "" {
+			return fmt.Errorf("-test-bucket runs no monitor: leave -%s out", name)
+		}
+	}
+	return nil
 }

@@ -64,6 +64,8 @@ type Bucket struct {
 	// Proxy returns the proxy for a request, as in [http.Transport]. It may be nil.
 	Proxy   func(*http.Request) (*url.URL, error)
 	RootCAs *x509.CertPool // only tests set it; nil means those of the system
+	// TestURL, if not "", is the URL of a bucket. [Run] then only tests its store, and runs no monitor.
+	TestURL string
 }
 
 // newBucketClient returns the client for buckets. dial connects to programs that are no part of the cluster.
@@ -99,6 +101,9 @@ func DefaultOptions() Options {
 
 // Validate checks every option, and the relations between them.
 func (o Options) Validate() error {
+	if o.Bucket.TestURL != "" {
+		return o.validateBucketTest()
+	}
 	if err := o.Settings.Validate(); err != nil {
 		return err
 	}

@@ -57,6 +57,9 @@ func Run(ctx context.Context, o Options) error {
 	if err := o.Validate(); err != nil {
 		return err
 	}
+	if o.Bucket.TestURL != "" {
+		return testBucket(ctx, o)
+	}
 	outside := o.Network.Dial // Secure replaces Dial by one that works only within the cluster.
 	o.Advertise, o.Log = o.advertised(), o.Log.With().Str("monitor", o.Name).Logger()
 	if err := o.Secure(access.Peer{Role: access.RoleMonitor, Name: o.Name}); err != nil {

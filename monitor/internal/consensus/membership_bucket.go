@@ -24,8 +24,8 @@ const (
 	// bucketLevel is the feature level that a bucket needs.
 	bucketLevel protocol.Level = 1
 
-	// testTimeout bounds a test of the store. An order must have time for one, within [web.ForwardTimeout].
-	testTimeout = 8 * time.Second
+	// BucketTestTimeout bounds a test of the store. An order must have time for one, within [web.ForwardTimeout].
+	BucketTestTimeout = 8 * time.Second
 	// testInterval is the time between two tests of a store that has passed.
 	testInterval = 24 * time.Hour
 	// After any other result, the pause begins at minTestDelay, and doubles up to maxTestDelay.
@@ -204,7 +204,7 @@ func (m *Membership) keepTesting(ctx context.Context) {
 
 // testStore tests the store of the bucket at an address, with an object of this monitor.
 func (m *Membership) testStore(ctx context.Context, address string) (flaw string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, testTimeout)
+	ctx, cancel := context.WithTimeout(ctx, BucketTestTimeout)
 	defer cancel()
 	return m.Bucket.Test(ctx, objectURL(address, "test-"+m.Store.id()))
 }
