@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
+	"understudy.example/monitor/internal/bucket"
 	"understudy.example/monitor/internal/consensus"
 	"understudy.example/monitor/internal/coordinator"
 	"understudy.example/monitor/internal/hook"
@@ -59,6 +60,11 @@ func Run(ctx context.Context, o Options) error {
 	}
 	if o.Bucket.TestURL != "" {
 		return testBucket(ctx, o)
+	}
+	if o.Bucket.KeyFile != "" { // Otherwise a wrong file could go unnoticed until a bucket is added.
+		if err := bucket.CheckKeyFile(o.Bucket.KeyFile); err != nil {
+			return fmt.Errorf("-bucket-key-file: %w", err)
+		}
 	}
 	outside := o.Network.Dial // Secure replaces Dial by one that works only within the cluster.
 	o.Advertise, o.Log = o.advertised(), o.Log.With().Str("monitor", o.Name).Logger()

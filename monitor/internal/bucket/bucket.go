@@ -1,5 +1,5 @@
 // Package bucket reads and conditionally writes small objects in a store with the API of S3. Read bucket.go first.
-// test.go finds out whether a store keeps the conditions.
+// answer.go explains what went wrong, and test.go finds out whether a store keeps the conditions.
 package bucket
 
 import (
@@ -9,7 +9,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/hex"
-	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
@@ -22,8 +21,12 @@ import (
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 )
 
-// maxAnswer bounds what is read of an answer, in bytes.
-const maxAnswer = 64 << 10
+const (
+	// maxAnswer bounds the head of an answer, and what is read of its body, in bytes.
+	maxAnswer = 64 << 10
+	// connectTimeout bounds a dial, and a handshake. Both go on after their request has ended, for the next one.
+	connectTimeout = 10 * time.Second
+)
 
 // Options configure a [Client].
 type Options struct {
@@ -34,7 +37,12 @@ type Options struct {
 	RootCAs   *x509.CertPool                        // nil means the system's
 }
 
-// Client makes requests to stores. Its methods may be called concurrently, and take the URL of an object.
+// Client makes requests to stores. Its methods may be called concurrently, and take the URL of an object. Each error
+// is one short line that says what to do, and has nothing of the key.
+//
+// A store gets a write at most once. The client uses a transport without an [http.Client], so it follows no redirect.
+// The transport speaks only HTTP/1.1, where it repeats a PUT only if it has not sent a byte of it. A header
+// Idempotency-Key would change that.
 type Client struct {
 	opts      Options
 	transport *http.Transport
@@ -43,109 +51,129 @@ type Client struct {
 // New returns a client. It has no connection yet.
 func New(o Options) *Client {
 	return &Client{opts: o, transport: &http.Transport{
-		DialContext:         o.Dial,
-		Proxy:               o.Proxy,
-		TLSClientConfig:     &tls.Config{RootCAs: o.RootCAs, MinVersion: tls.VersionTLS12},
-		TLSHandshakeTimeout: 10 * time.Second,
-		DisableCompression:  true, // A compressed answer may have another ETag.
-		MaxIdleConnsPerHost: 1,    // Each connection that has broken unnoticed costs a timeout.
+		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+			defer cancel()
+			return o.Dial(ctx, network, address)
+		},
+		Proxy:                  o.Proxy,
+		TLSClientConfig:        &tls.Config{RootCAs: o.RootCAs, MinVersion: tls.VersionTLS12},
+		TLSHandshakeTimeout:    connectTimeout,
+		MaxResponseHeaderBytes: maxAnswer,
+		MaxIdleConnsPerHost:    1, // Each connection that has broken unnoticed costs a timeout.
 	}}
 }
 
-// Close closes the connection that is kept open.
+// Close closes the connection that is kept open, and ends the dials for which no request waits.
 func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
-// Read returns an object and its ETag, which is "" if there is no such object.
+// Read returns an object and its ETag, which is "" if there is no such object. It cuts an object off at 64 KiB.
 func (c *Client) Read(ctx context.Context, url string) (data []byte, etag string, err error) {
-	a, err := c.do(ctx, http.MethodGet, url, http.Header{"Cache-Control": {"no-cache"}}, nil, nil)
+	a, err := c.do(ctx, request{method: http.MethodGet, url: url})
 	switch {
 	case err != nil:
 		return nil, "", err
-	case a.code() == "NoSuchKey":
+	case a.isMissing():
 		return nil, "", nil
-	case a.status != http.StatusOK || a.etag == "":
+	case !a.isSuccess():
 		return nil, "", a.err()
 	}
-	return a.body, a.etag, nil
+	return a.body, a.etag(), nil
 }
 
 // Write replaces the object if it has this ETag, or creates it if that is "" and there is none. It never repeats a
 // request. After an error, the write may still take effect.
 func (c *Client) Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error) {
-	return c.write(ctx, url, etag, data, nil)
-}
-
-// write is Write. If release is not nil, the body is sent only after it is closed.
-func (c *Client) write(ctx context.Context, url, etag string, data []byte, release <-chan struct{}) (bool, error) {
-	condition := http.Header{"If-Match": {etag}}
-	if etag == "" {
-		condition = http.Header{"If-None-Match": {"*"}}
-	}
-	a, err := c.do(ctx, http.MethodPut, url, condition, data, release)
+	a, err := c.do(ctx, request{method: http.MethodPut, url: url, etag: etag, data: data})
 	switch {
 	case err != nil:
 		return false, err
-	case a.status == http.StatusPreconditionFailed, a.status == http.StatusConflict, a.code() == "NoSuchKey":
+	case a.isRefusal():
 		return false, nil
-	case a.status != http.StatusOK:
+	case !a.isSuccess():
 		return false, a.err()
 	}
 	return true, nil
 }
 
-// do signs and sends one request.
-func (c *Client) do(
-	ctx context.Context, method, url string, header http.Header, data []byte, release <-chan struct{},
-) (answer, error) {
-	key, err := ReadKey(c.opts.KeyFile)
+// request is a request for an object.
+type request struct {
+	method, url string
+	etag        string // the condition of a PUT, as in [Client.Write]
+	data        []byte
+	// hold, if not nil, is called after the head is sent. The body is sent when it returns, unless that is an error.
+	hold func() error
+}
+
+// do signs and sends one request. It returns an error only if there is no complete answer.
+func (c *Client) do(ctx context.Context, r request) (answer, error) {
+	key, err := readKey(c.opts.KeyFile)
 	if err != nil {
 		return answer{}, err
 	}
-	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(data))
+	req, err := r.signed(ctx, key)
 	if err != nil {
-		return answer{}, err
+		return answer{}, fmt.Errorf("make the request: %w", err)
 	}
 	if req.URL.Scheme != "https" && !c.opts.AllowHTTP {
 		return answer{}, errors.New("its URL must begin with https, unless the monitor runs with -insecure")
 	}
-	if release != nil {
-		req.Body, req.GetBody = io.NopCloser(heldBody{ctx, release, req.Body}), nil
-	}
-	sum := sha256.Sum256(data)
-	hash := hex.EncodeToString(sum[:])
-	req.Header = header
-	req.Header.Set("X-Amz-Content-Sha256", hash)
-	credentials := aws.Credentials{AccessKeyID: key.ID, SecretAccessKey: key.Secret}
-	if err := v4.NewSigner().SignHTTP(ctx, credentials, req, hash, "s3", key.Region, time.Now()); err != nil {
-		return answer{}, fmt.Errorf("sign the request: %w", err)
-	}
 	res, err := c.transport.RoundTrip(req)
-	if errors.Is(err, context.DeadlineExceeded) {
-		return answer{}, fmt.Errorf("%s does not answer in time", req.URL.Host)
-	}
 	if err != nil {
-		return answer{}, err
+		return answer{}, explainNoAnswer(req.URL.Host, key, err)
 	}
 	defer res.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
-	return answer{res.StatusCode, res.Header.Get("ETag"), body}, err
-}
-
-// answer is a store's answer to a request.
-type answer struct {
-	status int
-	etag   string
-	body   []byte
-}
-
-// code returns the error code of S3 in the answer, or "".
-func (a answer) code() string {
-	var e struct{ Code string }
-	if a.status != http.StatusOK {
-		_ = xml.Unmarshal(a.body, &e) // Any other answer has no code.
+	if err != nil {
+		return answer{}, explainNoAnswer(req.URL.Host, key, err)
 	}
-	return e.Code
+	return newAnswer(req, key, res, body), nil
 }
 
-// err describes an answer that was not expected.
-func (a answer) err() error { return fmt.Errorf("the store answers %d %.100s", a.status, a.code()) }
+// signed returns the request with its signature, which also covers the condition and the body.
+func (r request) signed(ctx context.Context, k key) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, r.method, r.url, bytes.NewReader(r.data))
+	if err != nil {
+		return nil, err
+	}
+	if r.hold != nil {
+		// The transport sends the head before it reads a body of a type that it does not know.
+		req.Body, req.GetBody = io.NopCloser(&heldBody{r.hold, req.Body}), nil
+	}
+	switch {
+	case r.etag != "":
+		req.Header.Set("If-Match", r.etag)
+	case r.method == http.MethodPut:
+		req.Header.Set("If-None-Match", "*")
+	}
+	sum := sha256.Sum256(r.data)
+	hash := hex.EncodeToString(sum[:])
+	req.Header.Set("X-Amz-Content-Sha256", hash)
+	credentials := aws.Credentials{AccessKeyID: k.id, SecretAccessKey: k.secret}
+	if err := v4.NewSigner().SignHTTP(ctx, credentials, req, hash, "s3", k.region, time.Now()); err != nil {
+		return nil, err
+	}
+	// These are not signed, because proxies change them.
+	req.Header.Set("Accept-Encoding", "identity") // A compressed answer may have a weak ETag.
+	if r.method == http.MethodGet {
+		req.Header.Set("Cache-Control", "no-cache")
+	}
+	return req, nil
+}
+
+// heldBody is the body of a request. Its first read calls hold.
+type heldBody struct {
+	hold func() error
+	body io.Reader
+}
+
+// Read implements [io.Reader].
+func (b *heldBody) Read(p []byte) (int, error) {
+	if hold := b.hold; hold != nil {
+		b.hold = nil
+		if err := hold(); err != nil {
+			return 0, err
+		}
+	}
+	return b.body.Read(p)
+}

@@ -1,27 +1,70 @@
 package bucket
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"os"
+	"regexp"
 	"strings"
+
+	"understudy.example/pkg/protocol"
 )
 
-// Key is what signs the requests.
-type Key struct{ ID, Secret, Region string }
+const (
+	// maxKeyFile bounds a key file, in bytes.
+	maxKeyFile = 4096
+	// defaultRegion is signed if the key file has no region. Most stores without regions accept it.
+	defaultRegion = "us-east-1"
+)
 
-// ReadKey reads a key file: the key's id, its secret and optionally a region, each on a line.
-func ReadKey(file string) (Key, error) {
+// keyFile matches an id, a secret and optionally a region. An id has none of the separators of a signature: , / =.
+var keyFile = regexp.MustCompile(`^\s*([!-+\-.0-<>-~]+)\s+([!-~]+)(?:\s+([\w-]{1,32}))?\s*$`)
+
+// key is what signs the requests.
+type key struct{ id, secret, region string }
+
+// CheckKeyFile returns an error unless a file has the key's id, its secret and optionally a region, each on a line.
+func CheckKeyFile(file string) error {
+	_, err := readKey(file)
+	return err
+}
+
+// readKey reads a key file. Its errors quote nothing of the content.
+func readKey(file string) (key, error) {
 	if file == "" {
-		return Key{}, errors.New("it has no key: start it with -bucket-key-file")
+		return key{}, errors.New("it has no key: start it with -bucket-key-file")
 	}
-	data, err := os.ReadFile(file)
+	if info, err := os.Stat(file); err == nil && !info.Mode().IsRegular() { // Opening a pipe could wait for ever.
+		return key{}, fmt.Errorf("the key file %s must be a regular file, because it is read for each request", file)
+	}
+	f, err := os.Open(file)
 	if err != nil {
-		return Key{}, fmt.Errorf("read the key: %w", err)
+		return key{}, fmt.Errorf("read the key file: %w", err)
 	}
-	words := append(strings.Fields(string(data)), "us-east-1")
-	if len(words) < 3 || len(words) > 4 {
-		return Key{}, fmt.Errorf("%s must have the key's id, its secret and optionally a region, each on a line", file)
+	defer f.Close()
+	data, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
+	if err != nil {
+		return key{}, fmt.Errorf("read the key file: %w", err)
 	}
-	return Key{words[0], words[1], words[2]}, nil
+	const form = "the key's id, its secret and optionally a region, each on a line"
+	if len(data) > maxKeyFile {
+		return key{}, fmt.Errorf("%s has more than %d bytes: it must have only %s", file, maxKeyFile, form)
+	}
+	lines := keyFile.FindStringSubmatch(string(data))
+	if lines == nil {
+		return key{}, fmt.Errorf("%s must have %s", file, form)
+	}
+	return key{lines[1], lines[2], cmp.Or(lines[3], defaultRegion)}, nil
+}
+
+// clean makes a text of a store fit for a log: one line of at most limit bytes, without the key. Stores quote the id,
+// and that is the secret if the two lines of the file are swapped.
+func (k key) clean(text string, limit int) string {
+	long, short := k.secret, k.id
+	if len(long) < len(short) { // One may begin with the other.
+		long, short = short, long
+	}
+	return protocol.Line(strings.NewReplacer(long, "(key)", short, "(key)").Replace(text), limit)
 }

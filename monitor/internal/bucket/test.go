@@ -5,87 +5,250 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"io"
+	"net/http"
+	"net/http/httptrace"
+	"sync"
 	"time"
 
 	"understudy.example/pkg/sys/wake"
 )
 
 const (
-	// holdBodyFor is the time between the head and the body of the slow write of a test.
-	holdBodyFor = 600 * time.Millisecond
-	// headStart is the time between that head and the other write.
+	// headStart is the least time between the head of the slow write and the fast write.
 	headStart = 200 * time.Millisecond
+	// lockDelay is the least time for which the body of the slow write then waits for the answer to the fast one.
+	lockDelay = 400 * time.Millisecond
+	// writeInterval is the time between two writes to a store that has asked for fewer. Some allow one a second.
+	writeInterval = 1100 * time.Millisecond
+	// removeTimeout bounds the removal of the object.
+	removeTimeout = writeInterval + time.Second
 )
 
-// errInterrupted means that a write with the right condition was refused.
-var errInterrupted = errors.New("the store has refused a write with the right ETag")
+var (
+	errRefused = errors.New("the store refuses a write with the right ETag: if that happens again, use another store")
+	errStale   = errors.New("the store does not return what was just written: remove any cache in front of it")
+)
 
 // Test uses the object at url to find out whether the store applies conditions atomically. flaw says how it breaks
-// them. After an error, that is not known.
+// them. After an error, that is not known. Test removes the object if the key may, and if ctx leaves time for it.
+//
+// It has connections of its own. So the one that Read and Write keep open stays free, and a take needs no handshake.
 func (c *Client) Test(ctx context.Context, url string) (flaw string, err error) {
-	_, first, err := c.Read(ctx, url)
+	t := test{client: New(c.opts), url: url}
+	defer t.client.Close()
+	err = t.run(ctx)
+	t.remove(ctx)
+	if t.flaw != "" {
+		return t.flaw + ": use another store", nil
+	}
+	return "", err
+}
+
+// test is one test of a store.
+//
+// A flaw stops a monitor from taking the vote, so it needs proof: the store has confirmed a write that it had to
+// refuse. Each write has new content, so an ETag never returns. A pass needs proof too: each write that had to lose
+// was refused. All else is an error, such as a lost answer, or another test that uses the same object.
+type test struct {
+	client *Client
+	url    string
+
+	etag        string        // of the newest write that has succeeded
+	flaw        string        // the last that was found; each step describes a store better than those before it
+	isThrottled bool          // the store has asked for fewer requests
+	wroteAt     time.Time     // when the last write, or a part of it, was sent
+	took        time.Duration // how long the last write outside the race has taken
+}
+
+// run makes the requests. There are few, because a slow store must pass within the time of an order.
+func (t *test) run(ctx context.Context) error {
+	before, err := t.read(ctx) // It also shows whether the key may learn that an object is missing.
 	if err != nil {
-		return "", err
+		return err
 	}
-	old, err := c.replace(ctx, url, first)
+	if isWritten, err := t.write(ctx, before); !isWritten {
+		return cmp.Or(err, errRefused)
+	}
+	isCreated, err := t.write(ctx, "")
+	if isCreated { // The object may just have been deleted, for example by a late request of the test before.
+		isCreated, err = t.write(ctx, "")
+	}
 	if err != nil {
-		return "", err
+		return err
 	}
-	current, err := c.replace(ctx, url, old)
-	if err != nil {
-		return "", err
+	if isCreated {
+		t.flaw = "the store ignores If-None-Match"
 	}
-	switch isWritten, err := c.Write(ctx, url, old, []byte(rand.Text())); {
-	case err != nil:
-		return "", err
-	case isWritten:
-		return "the store ignores If-Match: use another store", nil
+	old := t.etag
+	if err := t.raceUntilDecided(ctx); err != nil {
+		return err
 	}
-	return c.race(ctx, url, current)
+	// A monitor takes its conditions from reads, and this test from the answers to writes. The two must agree.
+	if now, err := t.read(ctx); t.flaw == "" && now != t.etag {
+		return cmp.Or(err, errStale)
+	}
+	isWritten, err := t.write(ctx, old)
+	if isWritten {
+		t.flaw = "the store ignores If-Match"
+	}
+	return err
 }
 
-// replace writes new content, and returns its ETag.
-func (c *Client) replace(ctx context.Context, url, etag string) (string, error) {
-	if isWritten, err := c.Write(ctx, url, etag, []byte(rand.Text())); !isWritten {
-		return "", cmp.Or(err, errInterrupted)
+// read returns the ETag of the object, or "" if there is none. It repeats a request that was throttled.
+func (t *test) read(ctx context.Context) (etag string, err error) {
+	for {
+		a, err := t.client.do(ctx, request{method: http.MethodGet, url: t.url})
+		switch {
+		case err != nil || a.isMissing():
+			return "", err
+		case a.isSuccess():
+			return a.etag(), nil
+		case !a.isThrottled() || wake.Sleep(ctx, writeInterval) != nil:
+			return "", a.err()
+		}
 	}
-	_, etag, err := c.Read(ctx, url)
-	return etag, err
 }
 
-// race sends two writes on one ETag. The second is sent between the head and the body of the first.
-func (c *Client) race(ctx context.Context, url, etag string) (flaw string, err error) {
-	release, ended := make(chan struct{}), make(chan struct{})
-	defer time.AfterFunc(holdBodyFor, func() { close(release) }).Stop()
-	var slowWon bool
-	var slowErr error
-	go func() {
-		defer close(ended)
-		slowWon, slowErr = c.write(ctx, url, etag, []byte(rand.Text()), release)
-	}()
-	_ = wake.Sleep(ctx, headStart) // The write below notices the end of ctx.
-	fastWon, err := c.Write(ctx, url, etag, []byte(rand.Text()))
-	<-ended
-	if slowWon && fastWon {
-		return "the store lets two writes on one ETag both succeed: use another store", nil
+// newWrite returns a write of new content on a condition.
+func (t *test) newWrite(etag string) request {
+	return request{method: http.MethodPut, url: t.url, etag: etag, data: []byte(rand.Text())}
+}
+
+// pace waits until the next write is due. If ctx ends first, that write reports it.
+func (t *test) pace(ctx context.Context) {
+	if t.isThrottled {
+		_ = wake.Sleep(ctx, time.Until(t.wroteAt.Add(writeInterval)))
 	}
-	return "", cmp.Or(err, slowErr)
+	t.wroteAt = time.Now()
 }
 
-// heldBody is the body of a request. It can be read once release is closed.
-type heldBody struct {
-	ctx     context.Context
-	release <-chan struct{}
-	body    io.Reader
+// write makes writes on a condition, until the store has evaluated that.
+func (t *test) write(ctx context.Context, etag string) (isWritten bool, err error) {
+	var busy error
+	for {
+		t.pace(ctx)
+		a, err := t.client.do(ctx, t.newWrite(etag))
+		t.took = time.Since(t.wroteAt)
+		if !a.isSuccess() {
+			t.dropConnection()
+		}
+		switch {
+		case err != nil:
+			return false, cmp.Or(busy, err)
+		case a.isSuccess():
+			t.etag = a.etag()
+			return true, nil
+		case a.isThrottled(), a.status == http.StatusConflict:
+			t.isThrottled, busy = true, a.err()
+		case a.isRefusal():
+			return false, nil
+		default:
+			return false, a.err()
+		}
+	}
 }
 
-// Read implements [io.Reader].
-func (b heldBody) Read(p []byte) (int, error) {
+// dropConnection is called between a write that has not succeeded and the next write. MinIO closes the connection
+// after a refusal, and does not say so in its answer. A read would be repeated on a new one, but a write would fail.
+func (t *test) dropConnection() { t.client.Close() }
+
+// raceUntilDecided repeats the race until its result says something about the store's conditions.
+func (t *test) raceUntilDecided(ctx context.Context) error {
+	var busy error
+	for {
+		slow, fast, err := t.race(ctx)
+		if err != nil {
+			return cmp.Or(busy, err)
+		}
+		winner, loser := slow, fast
+		if fast.isSuccess() {
+			winner, loser = fast, slow
+		}
+		if winner.isSuccess() {
+			t.etag = winner.etag()
+		}
+		switch {
+		case loser.isSuccess():
+			t.flaw = "the store lets two writes on one ETag both succeed"
+			return nil
+		case winner.isSuccess() && loser.isRefusal():
+			return nil
+		case t.isThrottled && slow.isSuccess() && fast.status == http.StatusTooManyRequests:
+			return nil // The writes were far enough apart, so the store allows only one at a time.
+		case loser.isThrottled(), loser.status == http.StatusConflict:
+			t.isThrottled, busy = true, loser.err()
+		case winner.isThrottled(), winner.status == http.StatusConflict:
+			t.isThrottled, busy = true, winner.err()
+		case !loser.isRefusal():
+			return loser.err()
+		case !winner.isRefusal():
+			return winner.err()
+		default:
+			return errRefused
+		}
+		t.dropConnection()
+	}
+}
+
+// race sends two writes on the present ETag. The fast one is sent between the head and the body of the slow one. A
+// store that checks the condition when a head arrives, and not again when it stores the body, confirms both.
+//
+// Each wait begins when the bytes before it are sent. So a slow handshake cannot change the order. The body waits for
+// the answer to the fast write, but not for long: a good store may lock the object when the head arrives, and answers
+// the fast write only after the slow one. The waits grow with the time that the store needs for a write.
+func (t *test) race(ctx context.Context) (slow, fast answer, err error) {
+	var writes sync.WaitGroup
+	ctx, cancel := context.WithCancel(ctx) // A store may answer the slow write without its body, which then still waits.
+	defer cancel()
+	headSent, fastSent, fastEnded, release := wake.NewBell(), wake.NewBell(), wake.NewBell(), wake.NewBell()
+
+	var slowErr, fastErr error
+	held := t.newWrite(t.etag)
+	held.hold = func() error {
+		headSent.Ring()
+		select {
+		case <-release:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	t.pace(ctx)
+	writes.Go(func() {
+		defer headSent.Ring()
+		slow, slowErr = t.client.do(ctx, held)
+	})
+	<-headSent
+	t.wroteAt = time.Now()
+	_ = wake.Sleep(ctx, max(headStart, t.took/2)) // The fast write reports the end of ctx.
+
+	t.pace(ctx)
+	writes.Go(func() {
+		defer fastEnded.Ring()
+		defer fastSent.Ring()
+		trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { fastSent.Ring() }}
+		fast, fastErr = t.client.do(httptrace.WithClientTrace(ctx, trace), t.newWrite(held.etag))
+	})
+	<-fastSent
+	t.wroteAt = time.Now()
 	select {
-	case <-b.release:
-		return b.body.Read(p)
-	case <-b.ctx.Done():
-		return 0, b.ctx.Err()
+	case <-fastEnded:
+	case <-time.After(max(lockDelay, t.took)):
 	}
+
+	t.pace(ctx)
+	release.Ring()
+	writes.Wait()
+	return slow, fast, cmp.Or(slowErr, fastErr)
+}
+
+// remove deletes the object, if the test has written it. The key need not have that right.
+func (t *test) remove(ctx context.Context) {
+	if t.etag == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, removeTimeout)
+	defer cancel()
+	t.pace(ctx)
+	_, _ = t.client.do(ctx, request{method: http.MethodDelete, url: t.url})
 }

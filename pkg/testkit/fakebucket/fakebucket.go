@@ -36,6 +36,10 @@ type Faults struct {
 
 	IgnoresConditions bool // each write succeeds
 	ChecksBeforeBody  bool // the condition of a write is checked before its body is read, and not again
+
+	IgnoresIfNoneMatch bool // a write that may only create an object also replaces one
+	// WriteInterval is the least time between two writes to an object. An earlier one gets 429, whatever its condition.
+	WriteInterval time.Duration
 }
 
 // Store is an [http.Handler]. Its methods may be called concurrently.
@@ -47,10 +51,14 @@ type Store struct {
 	faults        Faults
 	objects       map[string][]byte // by path, such as /votes/prefix/name
 	reads, writes int
+
+	writtenAt map[string]time.Time // by path; only with WriteInterval
 }
 
 // New returns a good store with an empty bucket.
-func New() *Store { return &Store{closed: make(chan struct{}), objects: map[string][]byte{}} }
+func New() *Store {
+	return &Store{closed: make(chan struct{}), objects: map[string][]byte{}, writtenAt: map[string]time.Time{}}
+}
 
 // Close ends all requests that wait.
 func (s *Store) Close() { s.closeOnce.Do(func() { close(s.closed) }) }
@@ -129,7 +137,19 @@ func (s *Store) holdsCondition(r *http.Request) bool {
 	if etag := r.Header.Get("If-Match"); etag != "" {
 		return exists && etag == etagOf(data)
 	}
-	return !exists || r.Header.Get("If-None-Match") == ""
+	return !exists || r.Header.Get("If-None-Match") == "" || s.faults.IgnoresIfNoneMatch
+}
+
+// admitsWrite reports whether WriteInterval allows a write now, and counts it if so. The caller holds s.mu.
+func (s *Store) admitsWrite(path string) bool {
+	if s.faults.WriteInterval == 0 {
+		return true
+	}
+	if time.Since(s.writtenAt[path]) < s.faults.WriteInterval {
+		return false
+	}
+	s.writtenAt[path] = time.Now()
+	return true
 }
 
 // answer is the result of a request.
@@ -153,6 +173,8 @@ func (s *Store) apply(r *http.Request, body []byte, skipsCondition bool) answer 
 		return refusal(http.StatusForbidden, "InvalidAccessKeyId")
 	case !strings.HasPrefix(r.URL.Path, "/"+Bucket+"/"):
 		return refusal(http.StatusNotFound, "NoSuchBucket")
+	case r.Method != http.MethodGet && !s.admitsWrite(r.URL.Path):
+		return refusal(http.StatusTooManyRequests, "TooManyRequests")
 	case r.Method == http.MethodDelete:
 		delete(s.objects, r.URL.Path)
 		return answer{status: http.StatusNoContent}

@@ -1,0 +1,122 @@
+package bucket
+
+import (
+	"context"
+	"crypto/x509"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/vote"
+)
+
+// requireAdvice checks that an error has some words, fits into the status, and has nothing of the key.
+func requireAdvice(t *testing.T, err error, words string) {
+	t.Helper()
+	require.ErrorContains(t, err, words)
+	require.Equal(t, protocol.Line(err.Error(), vote.MaxTrouble), err.Error())
+	require.NotRegexp(t, "FAKEKEY|fakesecret", err.Error())
+}
+
+func TestEachAnswerHasItsAdvice(t *testing.T) {
+	hostile := "FAKEKEY\nfakesecret\u0085" + strings.Repeat("ä", 1000)
+	run(t, "all", func(t *testing.T, f *fixture) {
+		for _, c := range []struct {
+			status             int
+			code, more, header string
+			read, write        string // write is "" if it is the same
+		}{
+			{403, "InvalidAccessKeyId", "", "", "does not know the key's id", ""},
+			{403, "SignatureDoesNotMatch", "", "", "secret is wrong", ""},
+			{403, "AccessDenied", "", "", "s3:GetObject, and s3:ListBucket", "s3:PutObject"},
+			{403, "AccessDenied", "", "Date: Fri, 31 Dec 1999 23:46:00 GMT", "s3:GetObject", "s3:PutObject"},
+			{403, "AccessDenied", "", "Date: Fri, 31 Dec 1999 23:45:00 GMT", "clock differs from the store's by 15m:", ""},
+			{400, "InvalidRequest", "", "Date: Sun, 02 Jan 2000 01:00:00 GMT", "clock differs from the store's by 25h0m:", ""},
+			{403, "RequestTimeTooSkewed", "", "Date: none", "clock differs from the store's: set the clock", ""},
+			{400, "AuthorizationHeaderMalformed", "<Region>eu-west-1</Region>", "", "is in region eu-west-1: write", ""},
+			{400, "AuthorizationHeaderMalformed", "", "", "third line", ""},
+			{301, "PermanentRedirect", "", "X-Amz-Bucket-Region: eu-west-1", "region eu-west-1: use the host", ""},
+			{307, "", "", "Location: /votes/other", "never followed", ""},
+			{404, "NoSuchBucket", "", "", "no such bucket", ""},
+			{404, "", "", "", "does not answer like an S3 store", ""},
+			{403, "", "", "", "does not answer like an S3 store", ""},
+			{200, "", "", "", "without an ETag", ""},
+			{200, "", "", `ETag: W/"1"`, "weak ETag", ""},
+			{501, "NotImplemented", "", "", "(501 NotImplemented)", "no conditional writes"},
+			{429, "", "", "", "fewer requests", ""},
+			{503, "SlowDown", "", "", "fewer requests", ""},
+			{500, "NoSuchKey", "", "", "the store has failed", ""},
+			{400, "Odd", "<Message>Not so.</Message>", "", `it says "Not so." (400 Odd)`, ""},
+			{403, hostile, "<Message>" + hostile + "</Message>", "", `it says "(key) (key) ää`, ""},
+			{301, hostile, "<Region>" + hostile + "</Region>", "", "region (key) (key) ää", ""},
+			{200, "", "", "Long: " + strings.Repeat("a", maxAnswer), "headers exceeded", ""},
+		} {
+			f.handler = func(w http.ResponseWriter, _ *http.Request) {
+				if name, value, ok := strings.Cut(c.header, ": "); ok {
+					w.Header().Set(name, value)
+				}
+				refuse(w, c.status, c.code, c.more)
+			}
+			_, _, err := f.client.Read(t.Context(), plainURL)
+			requireAdvice(t, err, c.read)
+			if c.write == "" {
+				c.write = c.read
+			}
+			_, err = f.client.Write(t.Context(), plainURL, "", []byte("a"))
+			requireAdvice(t, err, c.write)
+		}
+	})
+}
+
+func TestEachFailedConnectionHasItsAdvice(t *testing.T) {
+	run(t, "all", func(t *testing.T, f *fixture) {
+		check := func(o Options, url, words string) {
+			t.Helper()
+			c := New(o)
+			defer c.Close()
+			_, _, err := c.Read(f.bounded(), url)
+			requireAdvice(t, err, words)
+		}
+		check(f.opts, "https://store:80/votes/a", "store:80 does not speak TLS")
+		check(f.opts, "https://store:81/votes/a", "connection refused")
+
+		o := f.opts
+		o.RootCAs = x509.NewCertPool()
+		check(o, tlsURL, "unknown authority")
+
+		o = f.opts
+		o.Dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
+			return f.dial(ctx, network, "store:443")
+		}
+		check(o, "https://other/votes/a", "is for another name")
+		o.Dial = func(context.Context, string, string) (net.Conn, error) {
+			return nil, &net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host"}}
+		}
+		check(o, tlsURL, "the name of store does not resolve")
+		f.useProxy()
+		o.Proxy, f.opts.Proxy = f.opts.Proxy, nil
+		check(o, tlsURL, "the name of the proxy for store does not resolve")
+
+		f.handler = func(w http.ResponseWriter, r *http.Request) {
+			conn, _, _ := http.NewResponseController(w).Hijack()
+			defer conn.Close()
+			_, _ = io.WriteString(conn, "FAKEKEY"+strings.Repeat("x", 1000)+"\r\n\r\n")
+		}
+		check(f.opts, plainURL, "malformed HTTP response")
+		f.handler = func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("ETag", `"1"`)
+			_ = http.NewResponseController(w).Flush()
+			<-r.Context().Done()
+		}
+		check(f.opts, plainURL, "store does not answer in time")
+
+		time.Sleep(25 * time.Hour)
+		check(f.opts, tlsURL, "check this machine's clock")
+	})
+}

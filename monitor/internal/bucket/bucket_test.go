@@ -1,0 +1,105 @@
+package bucket
+
+import (
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/fakebucket"
+)
+
+func TestReadsAndWrites(t *testing.T) {
+	run(t, "a write needs the present ETag", func(t *testing.T, f *fixture) {
+		write := func(etag, data string) bool {
+			isWritten, err := f.client.Write(t.Context(), tlsURL, etag, []byte(data))
+			require.NoError(t, err)
+			return isWritten
+		}
+		read := func(want string) string {
+			data, etag, err := f.client.Read(t.Context(), tlsURL)
+			require.NoError(t, err)
+			require.Equal(t, want, string(data))
+			return etag
+		}
+		require.Empty(t, read(""))
+		require.False(t, write(`"none"`, "a"))
+		require.True(t, write("", "b"))
+		first := read("b")
+		require.False(t, write("", "c"))
+		require.True(t, write(first, "d"))
+		require.False(t, write(first, "e"))
+		require.NotEqual(t, first, read("d"))
+		require.EqualValues(t, 1, f.dials.Load())
+	})
+	run(t, "409 is a refusal", func(t *testing.T, f *fixture) {
+		f.handler = func(w http.ResponseWriter, _ *http.Request) { refuse(w, 409, "ConditionalRequestConflict", "") }
+		isWritten, err := f.client.Write(t.Context(), plainURL, "", []byte("a"))
+		require.NoError(t, err)
+		require.False(t, isWritten)
+	})
+	run(t, "a large object is cut off", func(t *testing.T, f *fixture) {
+		for _, size := range []int{maxAnswer - 1, maxAnswer, maxAnswer + 1} {
+			f.store.SetObjects(map[string][]byte{"/votes/prefix/object": make([]byte, size)})
+			data, _, err := f.client.Read(t.Context(), plainURL)
+			require.NoError(t, err)
+			require.Len(t, data, min(size, maxAnswer))
+		}
+	})
+	run(t, "http needs permission", func(t *testing.T, f *fixture) {
+		f.opts.AllowHTTP = false
+		_, _, err := New(f.opts).Read(t.Context(), plainURL)
+		require.ErrorContains(t, err, "must begin with https")
+		require.Zero(t, f.dials.Load())
+	})
+	run(t, "a dial ends", func(t *testing.T, f *fixture) {
+		f.net.CutBoth("monitor", "store")
+		_, _, err := f.client.Read(t.Context(), plainURL)
+		require.EqualError(t, err, "store does not answer in time")
+	})
+	run(t, "the key file is read for each request", func(t *testing.T, f *fixture) {
+		for n := range len(fakebucket.Key) + 1 { // A request may see any part of a file that is being written.
+			require.NoError(t, os.WriteFile(f.opts.KeyFile, []byte(fakebucket.Key[:n]), 0o600))
+			_, _, err := f.client.Read(t.Context(), plainURL)
+			require.Equal(t, len(strings.Fields(fakebucket.Key[:n])) < 2, err != nil, "%d bytes: %v", n, err)
+		}
+	})
+}
+
+// The transport repeats a read whose kept connection breaks before the answer. It must not do that with a write.
+func TestAWriteIsSentOnce(t *testing.T) {
+	for name, answer := range map[string]http.HandlerFunc{
+		"broken connection": func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"redirect":          func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/votes/other", 307) },
+		"408":               func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(408) },
+		"429":               func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(429) },
+		"503":               func(w http.ResponseWriter, _ *http.Request) { refuse(w, 503, "SlowDown", "") },
+	} {
+		run(t, name, func(t *testing.T, f *fixture) {
+			var writes atomic.Int32
+			f.handler = func(w http.ResponseWriter, r *http.Request) {
+				if r.Method == http.MethodGet {
+					f.store.ServeHTTP(w, r)
+					return
+				}
+				writes.Add(1)
+				_, _ = io.Copy(io.Discard, r.Body)
+				answer(w, r)
+			}
+			_, _, err := f.client.Read(t.Context(), plainURL)
+			require.NoError(t, err)
+			synctest.Wait()
+			_, err = f.client.Write(t.Context(), plainURL, "", []byte("a"))
+			require.Error(t, err)
+			time.Sleep(time.Minute)
+			require.EqualValues(t, 1, writes.Load())
+			require.EqualValues(t, 1, f.dials.Load())
+		})
+	}
+}

@@ -1,0 +1,226 @@
+package bucket
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/fakebucket"
+)
+
+const bothSucceed = "the store lets two writes on one ETag both succeed: use another store"
+
+func (f *fixture) requireFlaw(url, want string) {
+	f.t.Helper()
+	flaw, err := f.client.Test(f.bounded(), url)
+	require.NoError(f.t, err)
+	require.Equal(f.t, want, flaw)
+}
+
+func (f *fixture) requireUndecided(words string) {
+	f.t.Helper()
+	flaw, err := f.client.Test(f.bounded(), plainURL)
+	require.Empty(f.t, flaw)
+	requireAdvice(f.t, err, words)
+}
+
+// interceptWrite passes the nth PUT to h, from 1, and all other requests to the store.
+func (f *fixture) interceptWrite(n int32, h http.HandlerFunc) {
+	var writes atomic.Int32
+	f.handler = func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut && writes.Add(1) == n {
+			h(w, r)
+			return
+		}
+		f.store.ServeHTTP(w, r)
+	}
+}
+
+func TestTheTestTellsGoodStoresFromBad(t *testing.T) {
+	for name, speed := range map[string]struct {
+		delay, interval, dial time.Duration
+	}{
+		"fast":                     {},
+		"slow":                     {delay: 800 * time.Millisecond},
+		"slow handshake":           {dial: 1500 * time.Millisecond},
+		"one write a second":       {interval: time.Second},
+		"slow, one write a second": {delay: 500 * time.Millisecond, interval: time.Second},
+	} {
+		for flaw, faults := range map[string]fakebucket.Faults{
+			"":          {},
+			bothSucceed: {ChecksBeforeBody: true},
+			"the store ignores If-None-Match: use another store": {IgnoresIfNoneMatch: true},
+		} {
+			run(t, name, func(t *testing.T, f *fixture) {
+				faults.Delay, faults.WriteInterval, f.dialDelay = speed.delay, speed.interval, speed.dial
+				f.store.SetFaults(faults)
+				f.requireFlaw(plainURL, flaw)
+			})
+		}
+	}
+	run(t, "no conditions", func(t *testing.T, f *fixture) {
+		f.store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
+		f.requireFlaw(plainURL, "the store ignores If-Match: use another store")
+		require.Empty(t, f.store.Objects())
+	})
+	run(t, "TLS and a proxy pass the head on before the body", func(t *testing.T, f *fixture) {
+		f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: true})
+		f.requireFlaw(tlsURL, bothSucceed)
+		tunnels := f.useProxy()
+		f.requireFlaw(tlsURL, bothSucceed)
+		require.Positive(t, tunnels.Load())
+	})
+}
+
+func TestStoresWithOneWriterAtATimePass(t *testing.T) {
+	for _, status := range []int{0, 409, 429} { // With 0, the second writer waits.
+		run(t, fmt.Sprint(status), func(t *testing.T, f *fixture) {
+			f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: true, Delay: 100 * time.Millisecond})
+			lock := make(chan struct{}, 1)
+			f.handler = func(w http.ResponseWriter, r *http.Request) {
+				if status != 0 && len(lock) > 0 {
+					w.WriteHeader(status)
+					return
+				}
+				lock <- struct{}{}
+				defer func() { <-lock }()
+				f.store.ServeHTTP(w, r)
+			}
+			f.requireFlaw(plainURL, "")
+		})
+	}
+}
+
+func TestAStoreThatClosesAfterARefusalPasses(t *testing.T) {
+	run(t, "as MinIO", func(t *testing.T, f *fixture) {
+		var closed sync.Map // by the client's address
+		f.handler = func(w http.ResponseWriter, r *http.Request) {
+			if _, isClosed := closed.Load(r.RemoteAddr); isClosed {
+				panic(http.ErrAbortHandler)
+			}
+			answer := httptest.NewRecorder()
+			f.store.ServeHTTP(answer, r)
+			if answer.Code == http.StatusPreconditionFailed {
+				closed.Store(r.RemoteAddr, true)
+			}
+			w.Header().Set("ETag", answer.Header().Get("ETag"))
+			w.WriteHeader(answer.Code)
+			_, _ = answer.Body.WriteTo(w)
+		}
+		f.requireFlaw(plainURL, "")
+		require.Empty(t, f.store.Objects())
+	})
+}
+
+// A test makes five writes. Whichever is disturbed, a good store has no flaw, and a bad one does not pass.
+func TestADisturbedWriteGivesNoWrongResult(t *testing.T) {
+	for n := int32(1); n <= 5; n++ {
+		run(t, fmt.Sprint("lost answer ", n), func(t *testing.T, f *fixture) {
+			for _, isBad := range []bool{false, true} {
+				f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: isBad})
+				f.interceptWrite(n, func(_ http.ResponseWriter, r *http.Request) {
+					f.store.ServeHTTP(httptest.NewRecorder(), r)
+					<-r.Context().Done()
+				})
+				if isBad && n == 5 {
+					f.requireFlaw(plainURL, bothSucceed)
+				} else {
+					f.requireUndecided("does not answer in time")
+				}
+			}
+		})
+		run(t, fmt.Sprint("SlowDown ", n), func(t *testing.T, f *fixture) {
+			for _, flaw := range []string{"", bothSucceed} {
+				f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: flaw != ""})
+				f.interceptWrite(n, func(w http.ResponseWriter, _ *http.Request) { refuse(w, 503, "SlowDown", "") })
+				f.requireFlaw(plainURL, flaw)
+			}
+		})
+		run(t, fmt.Sprint("deleted before ", n), func(t *testing.T, f *fixture) {
+			f.interceptWrite(n, func(w http.ResponseWriter, r *http.Request) {
+				f.store.SetObjects(nil)
+				f.store.ServeHTTP(w, r)
+			})
+			flaw, _ := f.client.Test(f.bounded(), plainURL)
+			require.Empty(t, flaw)
+		})
+	}
+}
+
+func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
+	for words, answer := range map[string]func(w http.ResponseWriter){
+		"fewer requests":        func(w http.ResponseWriter) { w.WriteHeader(429) },
+		"no conditional writes": func(w http.ResponseWriter) { refuse(w, 501, "NotImplemented", "") },
+		"with the right ETag":   func(w http.ResponseWriter) { refuse(w, 412, "PreconditionFailed", "") },
+	} {
+		run(t, words, func(t *testing.T, f *fixture) {
+			f.handler = func(w http.ResponseWriter, r *http.Request) {
+				if r.Header.Get("If-Match") == "" {
+					f.store.ServeHTTP(w, r)
+					return
+				}
+				_, _ = io.Copy(io.Discard, r.Body)
+				answer(w)
+			}
+			f.requireUndecided(words)
+		})
+	}
+	run(t, "a cache", func(t *testing.T, f *fixture) {
+		f.handler = func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodGet {
+				refuse(w, 404, "NoSuchKey", "")
+				return
+			}
+			f.store.ServeHTTP(w, r)
+		}
+		f.requireUndecided("does not return what was just written")
+	})
+}
+
+func TestTheTestLeavesAllAsItWas(t *testing.T) {
+	run(t, "its object is removed if the key may", func(t *testing.T, f *fixture) {
+		f.handler = func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodDelete {
+				refuse(w, 403, "AccessDenied", "")
+				return
+			}
+			f.store.ServeHTTP(w, r)
+		}
+		f.requireFlaw(plainURL, "")
+		require.Len(t, f.store.Objects(), 1)
+		f.handler = nil
+		f.store.SetFaults(fakebucket.Faults{WriteInterval: time.Second})
+		f.requireFlaw(plainURL, "")
+		require.Empty(t, f.store.Objects())
+	})
+	run(t, "reads keep their connection", func(t *testing.T, f *fixture) {
+		var from sync.Map
+		f.handler = func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/votes/vote" {
+				from.Store(r.RemoteAddr, true)
+			}
+			f.store.ServeHTTP(w, r)
+		}
+		var tests sync.WaitGroup
+		tests.Go(func() { _, _ = f.client.Test(t.Context(), plainURL) })
+		for range 10 {
+			_, _, err := f.client.Read(t.Context(), "http://store/votes/vote")
+			require.NoError(t, err)
+			time.Sleep(70 * time.Millisecond)
+		}
+		tests.Wait()
+		connections := 0
+		for range from.Range {
+			connections++
+		}
+		require.Equal(t, 1, connections)
+		require.Equal(t, 1, f.net.OpenConnections())
+	})
+}

@@ -1,0 +1,50 @@
+package server
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/fakebucket"
+	"understudy.example/pkg/testkit/memnet"
+)
+
+func TestOnlyTheBucketIsTested(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network, store := memnet.New(1), fakebucket.New()
+		defer network.Close()
+		defer store.Close()
+		ln, err := network.Host("store").Listen(t.Context(), "store:80")
+		require.NoError(t, err)
+		go func() { _ = http.Serve(ln, store) }()
+
+		o := DefaultOptions()
+		o.Network.Dial, o.Bucket.TestURL = network.Host("m1").Dial, "store/votes"
+		require.ErrorContains(t, o.Validate(), "is no URL of a bucket")
+		o.Bucket.TestURL = "http://store/votes/"
+		require.ErrorContains(t, o.Validate(), "unless you add -insecure")
+		o.Encryption.Insecure = true
+		require.ErrorContains(t, o.Validate(), "add -bucket-key-file")
+		o.Bucket.KeyFile = filepath.Join(t.TempDir(), "key")
+		require.ErrorContains(t, Run(t.Context(), o), "read the key file")
+
+		require.NoError(t, os.WriteFile(o.Bucket.KeyFile, []byte(fakebucket.Key), 0o600))
+		require.NoError(t, Run(t.Context(), o))
+		store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
+		require.ErrorContains(t, Run(t.Context(), o), "the bucket has failed the test: the store ignores If-Match")
+		require.Empty(t, store.Objects())
+		store.SetFaults(fakebucket.Faults{Away: true})
+		require.EqualError(t, Run(t.Context(), o), "the bucket cannot be used: store does not answer in time")
+	})
+}
+
+func TestAMonitorDoesNotStartWithABadKeyFile(t *testing.T) {
+	o := DefaultOptions()
+	o.Data, o.Bucket.KeyFile = filepath.Join(t.TempDir(), "data"), t.TempDir()
+	require.ErrorContains(t, Run(t.Context(), o), "-bucket-key-file: the key file")
+	require.NoDirExists(t, o.Data)
+}
