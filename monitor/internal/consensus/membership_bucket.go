@@ -46,7 +46,14 @@ type BucketClient interface {
 
 // keepBucket carries out the steps of the bucket's voter, one at a time, until ctx ends.
 func (m *Membership) keepBucket(ctx context.Context) {
+	var warning string
 	for ctx.Err() == nil {
+		if why := m.whyPeersBucketUnused(); why != warning {
+			warning = why
+			if why != "" {
+				m.Log.Warn().Str("detail", why).Msg("the bucket in -peers has no effect")
+			}
+		}
 		var due <-chan time.Time
 		if b := m.Store.bucket(); b != nil {
 			var step vote.Step
@@ -66,6 +73,22 @@ func (m *Membership) keepBucket(ctx context.Context) {
 		case <-due:
 		}
 	}
+}
+
+// whyPeersBucketUnused returns a reason if -peers has a bucket that the registry does not have, or else "".
+func (m *Membership) whyPeersBucketUnused() string {
+	i := slices.IndexFunc(m.Peers, func(p Peer) bool { return wire.IsBucket(p.Address) })
+	if i < 0 || len(m.Store.members()) == 0 {
+		return ""
+	}
+	switch p, b := m.Peers[i], m.Store.bucket(); {
+	case b == nil:
+		return fmt.Sprintf("the registry has no bucket: correct -peers, or add it with client -add-monitor %s=%s",
+			p.Name, p.Address)
+	case b.Name != p.Name || b.Address != p.Address:
+		return fmt.Sprintf("the registry has %s=%s: correct -peers, or remove that bucket and add the other", b.Name, b.Address)
+	}
+	return ""
 }
 
 // runSteps carries out a take, a share or a read, which begins with step.

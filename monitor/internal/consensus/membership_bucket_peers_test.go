@@ -1,0 +1,27 @@
+package consensus
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+func TestABucketInPeersThatTheRegistryLacksIsNamed(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, _ := twoAndBucket(f)
+		require.Empty(t, m1.whyPeersBucketUnused())
+
+		f.end("m2")
+		m2 := f.openWith("m2", "m2", []Peer{{"m1", "m1:80"}, {"m2", "m2:80"}, {"a-vote", "https://other/votes"}})
+		f.run(m2)
+		require.Contains(t, m2.whyPeersBucketUnused(), "the registry has a-vote="+bucketURL)
+
+		time.Sleep(3 * roundInterval)
+		require.NoError(t, m1.Remove(t.Context(), "a-vote"))
+		require.Contains(t, m1.whyPeersBucketUnused(), "client -add-monitor a-vote="+bucketURL)
+	})
+}
