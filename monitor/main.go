@@ -15,6 +15,9 @@ import (
 	"strings"
 	"time"
 
+	// The image has no root certificates, and a bucket needs them. These count only on a system without any.
+	_ "golang.org/x/crypto/x509roots/fallback"
+
 	"understudy.example/monitor/server"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/etcdapi"
