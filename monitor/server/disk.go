@@ -27,8 +27,9 @@ type probedLog interface {
 	Waited() time.Duration
 }
 
-// diskProbe detects that the registry's disk cannot be written, before a failover needs it. Each write to the log
-// counts for it, so it makes none of its own while the stamps arrive. Err may be called concurrently with Run.
+// diskProbe detects that the registry's disk cannot be written, before a failover needs it. It gets the result of each
+// write to the log, and the leader adds an entry every minute. So it rarely makes a write of its own. Err may be called
+// concurrently with Run.
 type diskProbe struct {
 	*disk.Probe
 	files   disk.FS
@@ -42,7 +43,7 @@ type diskProbe struct {
 	usesReserve bool // the disk is full, and the reserve is enough for a failover; belongs to Run
 }
 
-// newDiskProbe returns a probe that can take the results of writes. The rest needs a call of watch first.
+// newDiskProbe returns a probe for a log that is not open yet. Only NoteWrite may be called before watch.
 func newDiskProbe(files disk.FS, dir string, reserve *disk.Reserve) *diskProbe {
 	d := &diskProbe{files: files, logFile: filepath.Join(dir, consensus.LogFile), reserve: reserve}
 	d.Probe = disk.NewProbe(disk.ProbeOptions{

@@ -220,7 +220,8 @@ func (w *eventWriter) add(name string, v any) error {
 	if err != nil {
 		return fmt.Errorf("encode an event: %w", err)
 	}
-	if err := w.hold(int64(max(cap(w.buf), 2*(len(w.buf)+len(text))) + sentCost*len(w.primaries))); err != nil {
+	bufferBytes := max(cap(w.buf), 2*(len(w.buf)+len(text))) // An append may double the buffer.
+	if err := w.hold(int64(bufferBytes + sentCost*len(w.primaries))); err != nil {
 		return err
 	}
 	w.buf = web.AppendEvent(w.buf, strconv.FormatUint(w.lastID, 10), name, text)

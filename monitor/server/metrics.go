@@ -64,7 +64,7 @@ type requestSeries struct {
 	duration prometheus.Observer
 }
 
-// seriesOf remembers the series, because looking them up by their labels takes a hundredth of a small request.
+// seriesOf returns the series from a cache. A lookup by their labels takes about 1% of the time of a small request.
 func (m *clientMetrics) seriesOf(op string, status int) *requestSeries {
 	type key struct {
 		op     string

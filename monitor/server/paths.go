@@ -51,7 +51,7 @@ type apiCoordinator interface {
 type apiMembership interface {
 	// AtLeader runs next at the leading monitor.
 	AtLeader(next http.Handler) http.Handler
-	// RefreshMap returns nil once this monitor has the same map under a name as the leader, or both have none.
+	// RefreshMap waits until a name stands for the same map here as at the leader, or for none at both.
 	RefreshMap(ctx context.Context, name string) error
 	// Self describes this monitor. Meet does too, in answer to another monitor's description.
 	Self() wire.MonitorSelf

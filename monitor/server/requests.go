@@ -65,8 +65,8 @@ func (r *requestTally) noteIfOlder(w wire.Waits) {
 	}
 }
 
-// addLibraryReport adds a report of the Go library. Only those of root also count for the whole cluster: root can make
-// requests fail anyway.
+// addLibraryReport adds a report of the Go library. Any user can send a false one, so only those of root count in the
+// numbers of the whole cluster. Root could make requests fail anyway.
 func (r *requestTally) addLibraryReport(user string, w wire.Waited) {
 	r.reports.Add(user, w)
 	r.library.Add(0, time.Duration(w.LongestUS)*time.Microsecond)
@@ -86,8 +86,8 @@ func (r *requestTally) gather() {
 	}
 }
 
-// During implements [page.Requests]. No process can verify what the Go library reports. So such a request counts at
-// most with the time between from and to, whatever a user claims.
+// During implements [page.Requests]. No process can verify what the Go library reports, so a reported wait is limited
+// to the time between from and to.
 func (r *requestTally) During(from, to time.Time) (tally.Count, bool) {
 	r.gather()
 	if heard := r.olderHeard.Load(); heard != nil && !heard.Before(from) {

@@ -354,7 +354,8 @@ func (s *logStore) storeTerm() error {
 	return nil
 }
 
-// write runs one write to the file, and counts it as unfinished meanwhile.
+// write runs one write to the file, and counts it as unfinished meanwhile. It first stores unstoredTerm, and does not
+// call do if that fails: see [raftStableStore].
 func (s *logStore) write(do func() error) (err error) {
 	s.mu.Lock()
 	began := time.Now()

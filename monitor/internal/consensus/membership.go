@@ -95,7 +95,7 @@ type Membership struct {
 	lastLogged string            // the reason that logOnce logged last
 	waitReason string            // the result of WhyWaiting
 	rewoundErr error             // set at most once; wraps ErrLogRewound
-	saveWaits  bool              // the last round has left the saving of the progress to the next
+	saveWaits  bool              // the last round has put off saving the progress: see runRound
 	// diskTroubles has what each other monitor last said about its disk, by name: see noteDisk.
 	diskTroubles map[string]string
 }
@@ -241,14 +241,15 @@ func (m *Membership) runRound(ctx context.Context) {
 	defer m.mu.Unlock()
 	m.lastRound = heard
 	m.Store.noteProgress(held)
-	// The monitors learn of a stamp up to half a second apart. A round in between would cost a second write for it.
+	// An idle registry gets one entry a minute, and the monitors learn of its commit up to half a second apart. A round
+	// in between would save the progress, and the next one would save it again. So saving waits for one round then.
 	m.saveWaits = !m.saveWaits && isOneEntryApart(held)
 	if !m.saveWaits {
 		m.roundEnded.Ring()
 	}
 }
 
-// isOneEntryApart reports whether the furthest of the logs is exactly one entry ahead of the last.
+// isOneEntryApart reports whether the furthest of the logs is exactly one entry ahead of the slowest.
 func isOneEntryApart(held map[string]wire.LogProgress) bool {
 	var entries []uint64
 	for _, h := range held {
@@ -317,8 +318,8 @@ func (m *Membership) answers() map[string]answer {
 	return m.lastRound
 }
 
-// Meet is the receiving side of meet: it checks another monitor's description, and returns this one's. For a
-// leader whose disk is stalled, it first tests its own disk.
+// Meet is the receiving side of meet: it checks another monitor's description, and returns this one's. If the other
+// is a leader whose disk is stalled, Meet first tests this monitor's disk, for up to 100 ms: see watchStalls.
 func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 	m.checkRewound(who)
 	m.noteDisk(who)

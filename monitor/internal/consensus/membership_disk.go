@@ -11,10 +11,11 @@ import (
 
 // This file has what the monitors know of each other's disks.
 
-// maxDiskTrouble bounds the sentence of another monitor about its disk, in bytes. It has a name, an advice and an error.
+// maxDiskTrouble bounds another monitor's [wire.DiskTrouble], in bytes. That has a name and advice besides the error.
 const maxDiskTrouble = 2 * protocol.MaxTrouble
 
-// Announce sends this monitor's description to all others now, and not only in the next round.
+// Announce sends this monitor's description to all others now, and not only in the next round. It returns
+// when each has answered or timed out, and ignores errors.
 func (m *Membership) Announce(ctx context.Context) {
 	var sending sync.WaitGroup
 	for _, o := range m.others() {
@@ -23,7 +24,7 @@ func (m *Membership) Announce(ctx context.Context) {
 	sending.Wait()
 }
 
-// noteDisk keeps what another monitor says about its disk, until it says something else. The answers of the last round
+// noteDisk keeps another monitor's report about its disk, until the next one arrives. The answers of the last round
 // are not enough: a monitor with a failed disk cannot start again, and the status must still name the cause.
 // Only the entries of present members are kept, which bounds their number.
 func (m *Membership) noteDisk(who wire.MonitorSelf) {

@@ -16,6 +16,8 @@ import (
 //
 // The registry checks the programs of the nodes, but does not know those of the monitors. So RaiseLevel asks each
 // monitor again, and admits no other until the level is committed. An older monitor would stop at the command.
+//
+// The error has the code [problem.StaleVersion] if a process does not know the level, or a monitor does not answer.
 func (m *Membership) RaiseLevel(ctx context.Context, to protocol.Level) error {
 	unlock, err := m.lockChange(ctx)
 	if err != nil {
@@ -42,22 +44,22 @@ func (m *Membership) RaiseLevel(ctx context.Context, to protocol.Level) error {
 // that do not answer.
 func (m *Membership) checkLevelKnown(ctx context.Context, level protocol.Level) error {
 	all := wire.Cluster{Monitors: []wire.MonitorView{{Name: m.Name, Reachable: true, Program: m.Program}}}
-	var silent []string
+	var unanswered []string
 	for _, o := range m.others() {
 		if a := m.locate(ctx, o); a.isFrom(o.id) {
 			all.Monitors = append(all.Monitors, wire.MonitorView{Name: o.name, Reachable: true, Program: a.self.Program})
 		} else {
-			silent = append(silent, o.name)
+			unanswered = append(unanswered, o.name)
 		}
 	}
 	nodes := m.Store.State().Nodes
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
 		all.Nodes = append(all.Nodes, wire.NodeView{Name: name, Program: nodes[name].Program})
 	}
-	if err := all.CheckLevelKnown(level); err != nil || len(silent) == 0 {
+	if err := all.CheckLevelKnown(level); err != nil || len(unanswered) == 0 {
 		return err
 	}
 	return problem.Errorf(problem.StaleVersion,
 		"the version of %s is not known: start each monitor that does not answer, or remove it with client -remove-monitor",
-		strings.Join(silent, ", "))
+		strings.Join(unanswered, ", "))
 }

@@ -14,15 +14,18 @@ import (
 // refreshTimeout bounds [Membership.RefreshMap]. It is below the second that a client gives to each address.
 const refreshTimeout = 500 * time.Millisecond
 
-// RefreshMap returns nil once this monitor has the same map under a name as the leader, or both have none.
+// RefreshMap waits until a name stands for the same map here as at the leader, or for none at both. It asks the leader
+// with the rights of the user of ctx. After half a second it fails with the code [problem.NoLeader].
 //
-// A monitor must do that before it says that a map does not exist. It learns of a new map later than the leader, and
-// does not notice at once that it is cut off. It asks the leader on behalf of the user of ctx.
+// Call it before answering that a map does not exist. A follower learns of a new map later than the leader, and does
+// not notice at once that it is cut off.
 func (m *Membership) RefreshMap(ctx context.Context, name string) error {
+	if canExist := protocol.CheckName("map", name) == nil; !canExist {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
-	canExist := protocol.CheckName("map", name) == nil
-	for canExist && !m.Store.IsLeader() && !m.agreesWithLeader(ctx, name) {
+	for !m.Store.IsLeader() && !m.agreesWithLeader(ctx, name) {
 		if wake.Sleep(ctx, leaderPollInterval) != nil {
 			return problem.RetryLater(problem.NoLeader,
 				"%s does not know this map, and reaches no leading monitor to ask whether it exists", m.Name)
@@ -31,7 +34,8 @@ func (m *Membership) RefreshMap(ctx context.Context, name string) error {
 	return nil
 }
 
-// agreesWithLeader asks another monitor that leads for a map, and reports whether the store has the same.
+// agreesWithLeader asks the leader for the named map, and reports whether the store has the same. It is false if no
+// other monitor is known to lead.
 func (m *Membership) agreesWithLeader(ctx context.Context, name string) bool {
 	address := m.Store.leaderAddress()
 	if address == "" || m.Store.LeaderName() == m.Name {

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// stallRoundInterval is the time between two rounds of a leader whose disk is stalled, and that must stay.
+	// stallRoundInterval is the time between two rounds of a leader whose disk is stalled, until it falls silent.
 	stallRoundInterval = 500 * time.Millisecond
 	// minSilence is the least time of a silence. It is long enough for the others to elect a leader, also if the
 	// write ends just after the silence has begun.
@@ -21,7 +21,8 @@ const (
 	keyTest = "Test"
 )
 
-// watchStalls makes this monitor fall silent while it leads and its disk hangs, until ctx ends.
+// watchStalls makes this monitor fall silent while it leads and its disk hangs, until ctx ends. A silent monitor has no
+// Raft connections, but still answers HTTP. A disk is stalled while a write has waited for [failover.LogStallTimeout].
 //
 // Raft writes the log in its main goroutine, and sends heartbeats from others. So a leader whose disk hangs commits
 // nothing, and still prevents every election. It cannot transfer the leadership or step down, because both need the
@@ -42,7 +43,7 @@ func (m *Membership) watchStalls(ctx context.Context) {
 		var again <-chan time.Time
 		switch waited := logs.waited(); {
 		case waited < failover.LogStallTimeout && m.Store.isSilentLeader():
-			again = time.After(heartbeatInterval)
+			again = time.After(heartbeatInterval) // The disk writes again, but Raft has not stepped down yet.
 		case waited < failover.LogStallTimeout:
 			m.Store.setSilent(false)
 			if waited > 0 {
@@ -51,8 +52,8 @@ func (m *Membership) watchStalls(ctx context.Context) {
 		case m.Store.LeaderName() == m.Name:
 			m.runRound(ctx)
 			if waited >= failover.LogStallTimeout+stallRoundInterval {
-				// This is a later round, so the others' disks may just have come back. If all use one storage, this
-				// monitor's write ends in a moment, too.
+				// An earlier round has led to no silence, so the others' disks may just have come back. If all use one
+				// storage, this monitor's write ends in a moment too, and no silence is needed.
 				_ = wake.Sleep(ctx, failover.FastLogWrite)
 			}
 			if m.describeVoters().FallsSilent(m.Name) {

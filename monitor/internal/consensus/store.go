@@ -490,7 +490,7 @@ func (s *Store) foundCluster(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("make a cluster id: %w", err)
 	}
-	if s.opts.Program.Level > 0 { // Tests stand in for version 0.1.0 with a lower level.
+	if s.opts.Program.Level > 0 { // Tests use level 0 to act as version 0.1.0, whose ids have no mark.
 		id = wire.BoundedClusterID(id)
 	}
 	_, err = s.Apply(ctx, registry.Command{Found: &registry.Found{Cluster: id, Settings: s.opts.Settings}})
@@ -514,7 +514,8 @@ func randomID(source io.Reader) (string, error) {
 }
 
 // isOnlyStamped reports whether the registry has the next stamp of the same leader, and no new event. No client waits
-// for such a change, and an entry to announce it would double the writes of an idle monitor.
+// for such a change, and an entry to announce it would double the writes of an idle monitor. The leader adds a stamp
+// every minute: see pkg/protocol/DESIGN.md, "An old copy of the registry".
 func isOnlyStamped(before, after registry.Registry) bool {
 	next := before.Stamps.Newest()
 	next.Count++

@@ -189,7 +189,8 @@ func (s *Store) commitEmptyEntry(ctx context.Context) (index uint64, err error) 
 	return s.raft.CommitIndex(), err
 }
 
-// CheckCommits returns an error unless the monitors can commit a change now. Only the leader can call it.
+// CheckCommits returns an error unless the monitors commit an empty entry within [ApplyTimeout]. Only the leader can
+// call it.
 func (s *Store) CheckCommits(ctx context.Context) error {
 	_, err := s.commitEmptyEntry(ctx)
 	return err
@@ -294,7 +295,8 @@ func (s *Store) saveProgress() error {
 	return nil
 }
 
-// TestWrite makes a small write to the log's file, which changes nothing that is ever read.
+// TestWrite makes a small write to the log's file, which changes nothing that is ever read. It blocks for as long as
+// the disk hangs. After [Store.Close] it returns [ErrClosed].
 func (s *Store) TestWrite() error {
 	if !s.addPending() {
 		return ErrClosed

@@ -30,7 +30,7 @@ type caller struct {
 // many maps on a node may be sealed at the same time.
 const maxConnsPerNode = 8
 
-// diskTestSlack is the time for the network in a test of a disk.
+// diskTestSlack is added to [wire.DiskTestTimeout] for the round trip, so that a node's report of a timeout arrives.
 const diskTestSlack = 200 * time.Millisecond
 
 func newCaller(dial func(ctx context.Context, network, address string) (net.Conn, error)) *caller {
@@ -72,8 +72,8 @@ func (c *caller) assign(
 	return callForHeartbeat(ctx, client, http.MethodPost, address, wire.PathAssign, body)
 }
 
-// testDisk has a node write to its disk, and returns what is wrong with that disk. It returns "" if the node gives no
-// result, as one of 0.1.0 does.
+// testDisk asks a node for a test write, and returns what is wrong with its disk, or "". It also returns "" if the node
+// does not answer, or runs 0.1.0 and does not know the request.
 func (c *caller) testDisk(ctx context.Context, address string) string {
 	ctx, cancel := context.WithTimeout(ctx, wire.DiskTestTimeout+diskTestSlack)
 	defer cancel()

@@ -3,9 +3,10 @@
 //
 // Read coordinator.go first: it has [Coordinator], and the step in which every event runs. The other files have:
 //   - events.go: what arrives from nodes and operators.
-//   - review.go: how a primary's request waits for a reach check.
+//   - review.go: how the removal of a standby waits until its primary has answered a new connection.
 //   - effects.go: what the rules ask for, such as probes and commands to the registry.
 //   - push.go: how a new configuration reaches the nodes.
+//   - level.go: how the feature level rises.
 //   - published.go: the state that client requests read without a lock.
 //   - status.go and metrics.go: what operators see.
 package coordinator

@@ -57,7 +57,7 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 			cluster, successor := c.reg.Cluster, c.reg.Nodes[c.reg.NameOf(e.To)].Address
 			c.workers.Go(func() { c.seal(ctx, e, cluster, successor) })
 		case failover.EffectTestDisk:
-			c.workers.Go(func() { c.caller.testDisk(ctx, e.Address) })
+			c.workers.Go(func() { c.caller.testDisk(ctx, e.Address) }) // The node's heartbeats bring the result.
 		case failover.EffectOrderDone:
 			if e.Text != "" {
 				c.opts.Metrics.countAbort()
@@ -68,7 +68,8 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 		case failover.EffectTransferLead:
 			c.workers.Go(func() { c.yield(ctx, e) })
 		case failover.EffectReach:
-			// Failures count once a second. In a large cluster, checkNodes alone would need longer than a hold lasts.
+			// The rules expect one failed check a second, and checkNodes provides it. But in a large cluster it asks each
+			// node less often, so a closed primary would be found only after the hold of its removals has ended.
 			countFailure := len(c.reg.Nodes) > maxChecksPerRound
 			c.workers.Go(func() { c.reach(ctx, e.Node, e.Address, countFailure) })
 		case failover.EffectRaiseLevel:
@@ -135,7 +136,7 @@ func (c *Coordinator) propose(ctx context.Context, e failover.Effect) {
 // cannot succeed.
 func (c *Coordinator) seal(ctx context.Context, e failover.Effect, cluster, successor string) {
 	a := failover.SealAnswer{Map: e.Map, Order: e.Order, Err: c.caller.testDisk(ctx, successor)}
-	awaited := false
+	awaited := false // The switchover ends if the test has failed, and may have ended for another reason meanwhile.
 	c.submitOrDrop(func(now time.Time) {
 		if a.Err != "" {
 			c.rules.SealAnswered(a, now)

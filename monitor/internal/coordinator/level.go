@@ -7,7 +7,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// noteMonitorLevel gives the rules the feature level that the monitors know. The caller holds c.mu.
+// noteMonitorLevel gives the rules the highest feature level that all reachable monitors know, and whether all are
+// reachable. The caller holds c.mu.
 func (c *Coordinator) noteMonitorLevel() {
 	level, allAnswer := protocol.Level(math.MaxUint32), true
 	for _, m := range c.opts.Membership.Views("") {

@@ -8,8 +8,15 @@ import (
 )
 
 // review gives a primary's changes to the rules, and calls done once for each, with its index and its refusal or nil.
-// A change that the rules hold may wait a moment for a reach check, and does not delay the others. done runs in the
-// caller's goroutine, without c.mu.
+// done runs in the caller's goroutine, without c.mu.
+//
+// The rules hold the removal of a standby until the primary has answered a reach check, which is a request on a new
+// connection. Otherwise a primary with a closed port could remove every standby that could replace it. See removal.go
+// in pkg/protocol/failover.
+//
+// The answer usually comes within milliseconds. So a held change waits here, until the time that the rules name, and is
+// reviewed again after each answer. The other changes go to done at once. All changes are of one primary, so all held
+// ones have the same time. Each pass subscribes to reachAnswered before it asks the rules, or it could miss the answer.
 func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSync, done func(i int, refusal error)) {
 	refusals, waiting := make([]error, len(changes)), make([]int, len(changes))
 	for i := range waiting {
@@ -24,7 +31,8 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 				var retryUntil time.Time
 				retryUntil, refusals[i] = c.rules.ReviewChange(changes[i], now)
 				if refusals[i] != nil && retryUntil.After(now) && ctx.Err() == nil {
-					held, wait = append(held, i), retryUntil.Sub(now)
+					held = append(held, i)
+					wait = retryUntil.Sub(now)
 				} else {
 					decided = append(decided, i)
 				}
@@ -50,7 +58,7 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 	}
 }
 
-// reach makes a reach check of a node, and gives an answer to the rules. A failure counts only if countFailure is set.
+// reach makes a reach check of a node, and reports an answer to the rules. With countFailure it reports a failure too.
 func (c *Coordinator) reach(ctx context.Context, name, address string, countFailure bool) {
 	answered := c.opts.Reaches == nil || c.opts.Reaches(ctx, address)
 	if answered || countFailure {

@@ -19,8 +19,8 @@ import (
 // would be wrong if the map was created later.
 const clusterUnknown = "this monitor does not know the cluster yet: ask again in a moment"
 
-// missingMapError returns the error for a name that a current registry lacks. A registry that is not in use may
-// replace one that was lost, while the nodes still serve that map. Clients must then ask a node.
+// missingMapError returns the error for a name that a current registry lacks. A registry that has never had a primary
+// may replace one that was lost, while the nodes still serve that map. Clients must then ask a node.
 func missingMapError(reg registry.Registry, name string) error {
 	if !reg.InUse() {
 		return problem.Errorf(problem.NoLeader,

@@ -35,7 +35,7 @@ func inventory(_ context.Context, o *order) (any, error) {
 			return nil, err
 		}
 	} else if out.Restoring {
-		// The backup would pass for a complete one, and displace the file that is being restored.
+		// The backup would look complete, and a rotation of backups could delete the file that is being restored.
 		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
 	}
 	if o.r.URL.Path != wire.PathBackup {
@@ -173,7 +173,8 @@ func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error)
 		return nil, problem.Errorf(problem.BadRequest,
 			"the order names %d maps: a cluster has at most %d", len(msg.Maps), protocol.MaxMaps)
 	}
-	// The rights come first. If the order fails after them, the next restore still finds these users as orphans.
+	// The rights come first. If the order fails after them, they are for maps that are still hidden. The next restore
+	// then finds these users in [wire.RestoreState.Orphans] again.
 	if err := o.passRights(ctx, msg.Rights); err != nil {
 		return nil, err
 	}
@@ -211,7 +212,8 @@ func (o *order) passRights(ctx context.Context, rights map[string]protocol.MapID
 			continue
 		}
 		i, _ := reg.Users.Find(name)
-		// The command would add a user that is removed at this very moment. No password has this hash.
+		// An existing user keeps its password. If another order removes the user just now, the command adds it again. It
+		// then gets a hash of zeros, with which it cannot log in.
 		change := &registry.ChangeUser{
 			Do: registry.UserSet, Name: name, By: o.operator,
 			Can: reg.Users.List[i].Can, Map: new(rights[name]), Password: make([]byte, sha256.Size),

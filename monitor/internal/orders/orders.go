@@ -7,8 +7,8 @@
 // the nodes have acted on it ([order.await]).
 //
 // An order is carried out at most once, and not after its sender has given up. [Membership.AtLeader] and
-// [endpoint.Router.AddOrders] ensure that, and nothing in this package repeats a command. The exception is a disk that
-// begins to hang during an order: see [definition.checkCommits].
+// [endpoint.Router.AddOrders] ensure that, and nothing in this package repeats an order. There is one exception: if a
+// disk begins to hang during an order, its command may be applied late. See [definition.checkCommits].
 package orders
 
 import (
