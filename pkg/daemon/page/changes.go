@@ -23,7 +23,7 @@ const (
 	// reportTimeout is how long a promotion may stay without its report. The report never comes if the new primary
 	// fails before it serves.
 	reportTimeout = 15 * time.Second
-	// shortestWait is the least that a wait is given as. The Go library does not report shorter requests.
+	// shortestWait is the lowest wait that is ever shown. The Go library does not report shorter requests.
 	shortestWait = 10 * time.Millisecond
 	// possibleLoss is the [Change.Loss] if its size is not known.
 	possibleLoss = "Acknowledged writes may have been lost."

@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file words what the drawing says of each machine, and the headline that names the machine at fault.
+// This file has the labels of each machine in the drawing, and the headline that names the machine at fault.
 
 // These are the values of [Node.Role] for a node that is not heard.
 const (
@@ -29,7 +29,7 @@ func (v *View) cause(c wire.Cluster) string {
 		return "No monitor answers"
 	}
 	var down, silent []string
-	// The node that was heard last comes first, because it is the news.
+	// The node that was heard last comes first, because its failure is the most recent.
 	for _, n := range slices.SortedStableFunc(slices.Values(v.Nodes), func(a, b Node) int {
 		return cmp.Compare(a.AgeMS, b.AgeMS)
 	}) {

@@ -44,8 +44,9 @@ func InventoryOf(reg registry.Registry) Inventory {
 }
 
 // Only returns the part of the inventory that a reader of the named map may see. It has no users, settings or other
-// maps. mayRead checks the right. It is also asked if there is no such map, so that a user of one map cannot find
-// out the names of others.
+// maps. mayRead checks the right, and Only returns its error. It is called for a missing map too, so that a user of one
+// map cannot find out the names of others. Otherwise the error for a missing map has the code [problem.NoSuchMap], or
+// [problem.NoLeader] if a node has made the inventory.
 func (i Inventory) Only(name string, mayRead func(protocol.MapID) error) (Inventory, error) {
 	at := slices.IndexFunc(i.Maps, func(m MapSource) bool { return m.Name == name })
 	if at < 0 {
@@ -66,7 +67,7 @@ func (i Inventory) Only(name string, mayRead func(protocol.MapID) error) (Invent
 	return out, nil
 }
 
-// ReservedName returns the refusal for another map with the name of [ProgressMap].
+// ReservedName returns the error for an attempt to give a map the name [ProgressMap].
 func ReservedName() error {
 	return problem.Errorf(problem.BadRequest, "the name %s is reserved for restores: choose another", ProgressMap)
 }
@@ -103,8 +104,8 @@ func (c Cluster) BackupAge(now time.Time) string {
 	return fmt.Sprintf("the last complete backup was made at %s, %s ago", c.LastBackup.UTC().Format(time.RFC3339), ago)
 }
 
-// BackupProblem returns a sentence if backups have stopped, and otherwise "". A cluster that never had one has no
-// problem: it may be new, or only for trying things out.
+// BackupProblem returns a sentence if the last backup is older than 48 hours, and otherwise "". A cluster that never had
+// one has no problem: it may be new, or only for trying things out.
 func (c Cluster) BackupProblem(now time.Time) string {
 	if c.LastBackup.IsZero() || now.Sub(c.LastBackup) <= maxBackupAge {
 		return ""

@@ -27,8 +27,9 @@ func (c Cluster) HighestLevel() protocol.Level {
 	return highest
 }
 
-// CheckLevelKnown refuses to raise the cluster to a level, and names the processes that do not know it. It ignores
-// monitors that do not answer, because their programs are not known.
+// CheckLevelKnown returns nil if the cluster has a level, or all its processes know that level. Otherwise the error has
+// the code [problem.StaleVersion], and names the older processes. It ignores monitors that do not answer, because their
+// programs are not known.
 func (c Cluster) CheckLevelKnown(level protocol.Level) error {
 	var older []string
 	for _, m := range c.MonitorProcesses() {
@@ -58,8 +59,8 @@ func (c Cluster) FeaturesOff() string {
 	return ""
 }
 
-// OpenUpgrade returns a sentence while no process is known to be older, and the level has not risen yet. Otherwise it
-// returns "". That state is not a problem.
+// OpenUpgrade returns a sentence while the level has not risen yet, although no process is known to be older. That
+// state is not a problem. In all other states it returns "".
 func (c Cluster) OpenUpgrade() string {
 	level := c.HighestLevel()
 	if level == c.Level || c.ByNode != "" || c.FeaturesOff() != "" {

@@ -30,7 +30,8 @@ func (l MemoryLimits) Binds(cluster string) bool {
 // But every node stores the id, and a rebuilt registry gets it back.
 const boundedMark = "00000001"
 
-// BoundedClusterID returns the id for a new cluster. It replaces the last of 32 random hexadecimal digits.
+// BoundedClusterID returns the id for a new cluster, in which the default limit binds: see [MemoryLimits.Binds]. random
+// has 32 hexadecimal digits, of which the last eight are replaced.
 func BoundedClusterID(random string) string {
 	return random[:len(random)-len(boundedMark)] + boundedMark
 }
@@ -38,10 +39,10 @@ func BoundedClusterID(random string) string {
 // Memory is a node's report about its memory.
 type Memory struct {
 	MemoryLimits
-	Used int64 `json:"used,omitempty"` // what counts towards Maps
+	Used int64 `json:"used,omitempty"` // the bytes that count towards Maps
 }
 
-// nearLimit is the part of a node's limit from which its maps count as a problem. The alert in deploy/observability
+// nearLimit is the fraction of a node's limit from which its maps count as a problem. The alert in deploy/observability
 // has the same number.
 const nearLimit = 0.85
 
@@ -60,7 +61,7 @@ func (c Cluster) MemoryProblems() (all []string) {
 		if n.Follower {
 			size = everything
 		}
-		if n.State != protocol.StateUnreachable || size > 0 {
+		if n.State != protocol.StateUnreachable || size > 0 { // The old report of a replaced node does not count.
 			size = max(size, n.Memory.Used)
 		}
 		if n.Removed || n.Memory.Maps == 0 || float64(size) <= nearLimit*float64(n.Memory.Maps) {

@@ -7,6 +7,8 @@
 //	status.go    the status of the cluster, and the sentences that describe it
 //	client.go    the HTTP API for keys, watches and events
 //	backup.go    the inventory for a backup, and the last backup in the status
+//	level.go     the order to finish an upgrade, and the feature level in the status
+//	memory.go    the memory limits of a node, and their problems in the status
 //	requests.go  counts of slow and failed requests
 //
 // Binary messages are defined with their connections: requests in package rpc, the frames of heartbeats in package
