@@ -129,7 +129,8 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 		if exists && earlier.Size() > 0 {
 			name += ".incomplete"
 		}
-		incomplete, err = fmt.Errorf("%w (the rest is in %s)", err, name), nil
+		incomplete = fmt.Errorf("%w (the rest is in %s)", err, name)
+		err = nil
 	}
 	if err == nil {
 		err = f.Sync()
@@ -175,7 +176,7 @@ func (r runner) restore(ctx context.Context) error {
 				return fmt.Errorf("%s: %w (nothing was restored)", r.args.operand, err)
 			}
 			if r.args.order.Force {
-				// No map must be given up that the file lacks. The restore reports any error itself.
+				// A lost map that the file lacks must not be overridden. The restore reports any error itself.
 				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, info.Size())})
 			}
 		}

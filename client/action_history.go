@@ -14,7 +14,7 @@ import (
 )
 
 // This file has -history, and finds out how long clients waited in a change of the primary. The client does not
-// measure that itself, because its number would differ from that on the page. An error only costs the number.
+// measure that itself, because its number would differ from that on the page. After an error the number is left out.
 
 const (
 	waitPollInterval = 100 * time.Millisecond

@@ -9,7 +9,8 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// checkCA refuses -ca without a secret. It is not in the action's row, because the machine's settings may name one.
+// checkCA refuses -ca without a secret. It cannot be the check in the action's row: that runs before the machine's
+// settings are read, which may name the secret.
 func checkCA(args *arguments) error {
 	if args.action.name == "ca" && args.secretFile == "" {
 		return errors.New("-ca needs the cluster's secret: write -ca -secret-file FILE")

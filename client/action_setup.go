@@ -134,7 +134,8 @@ func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 	return nil
 }
 
-// addressesFor returns the addresses at which an action reaches the machine's cluster.
+// addressesFor returns the addresses at which an action reaches the machine's cluster, in the order in which to try
+// them. -status and -health ask the machine's own node first, because -health also reports on the process that answers.
 func addressesFor(act *action, access setup.Access) []string {
 	asksStatus := act.name == "status" || act.name == "health"
 	switch {

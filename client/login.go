@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io/fs"
 	"net"
@@ -32,10 +31,8 @@ import (
 
 // chooseLoginFile decides what -login means, and refuses what contradicts a login file. A flag takes precedence over
 // all variables, so -login also works in a shell that has the operator's variables.
-func (a *arguments) chooseLoginFile(flags *flag.FlagSet, env func(string) string) error {
-	given := map[string]bool{}
-	flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
-	name := a.action.name
+func (a *arguments) chooseLoginFile(env func(string) string) error {
+	given, name := a.given, a.action.name
 	writes := name == "add-user" || name == "new-password"
 	switch {
 	case given["login"] && (a.loginFile == "" || a.loginFile == "-"):
@@ -224,7 +221,7 @@ func (r runner) tryLogin(ctx context.Context, f *secure.LoginFile) error {
 }
 
 // createTemp writes text to a new private file beside the final one. A file that replaces another keeps its owner and
-// group, or the application could no longer read it.
+// group, or the application could no longer read it. It keeps its mode too, unless that gives access to all users.
 func (w *loginWriter) createTemp(text []byte) (err error) {
 	w.temp, err = os.CreateTemp(filepath.Dir(w.name), filepath.Base(w.name)+".*"+disk.TempSuffix)
 	if err != nil {
@@ -238,7 +235,10 @@ func (w *loginWriter) createTemp(text []byte) (err error) {
 			err = w.temp.Chmod(mode)
 		}
 	}
-	return cmp.Or(err, w.fill(text))
+	if err != nil {
+		return err
+	}
+	return w.fill(text)
 }
 
 // fill writes text over that of an earlier call, which has the same length.
@@ -260,9 +260,9 @@ func (w *loginWriter) finish(password string) error {
 			w.login.User, err)
 	}
 	temp := w.temp.Name()
-	err := errors.Join(w.temp.Close(), w.publish(temp))
+	closeErr := w.temp.Close()
 	w.temp = nil
-	if err != nil {
+	if err := errors.Join(closeErr, w.publish(temp)); err != nil {
 		return fmt.Errorf("%s was changed, and its login is in %s: %w", w.login.User, temp, err)
 	}
 	return disk.OS().SyncDir("write a login file", filepath.Dir(w.name))

@@ -83,7 +83,8 @@ func (p Process) Run(ctx context.Context) int {
 	}
 	if args.action.runsCommand {
 		// The command must be started and ended in time, also if the reader of stderr has stopped or ended.
-		broken := make(chan os.Signal, 1) // The channel is never read. The command would inherit signal.Ignore.
+		// SIGPIPE goes to a channel that is never read. signal.Ignore would not do, because the command would inherit it.
+		broken := make(chan os.Signal, 1)
 		signal.Notify(broken, syscall.SIGPIPE)
 		defer signal.Stop(broken)
 		messages := spool.New(p.Stderr)
@@ -106,6 +107,11 @@ func (p Process) Run(ctx context.Context) int {
 	if args.action.run == nil {
 		return p.runLocal(ctx, args)
 	}
+	return p.runAtCluster(ctx, args)
+}
+
+// runAtCluster logs in, and carries out an action that needs the cluster. It returns the exit code.
+func (p Process) runAtCluster(ctx context.Context, args *arguments) int {
 	login, err := args.newLogin(p.warningLog())
 	if err != nil {
 		p.printError(err)

@@ -44,7 +44,7 @@ func parseArgs(words []string, env func(string) string, help io.Writer) (*argume
 	if args.timeout <= 0 {
 		return nil, fmt.Errorf("-timeout %s is not positive: use a duration such as 5s", args.timeout)
 	}
-	if err := args.chooseLoginFile(fs, env); err != nil || args.loginFile != "" {
+	if err := args.chooseLoginFile(env); err != nil || args.loginFile != "" {
 		return args, err
 	}
 	var err error

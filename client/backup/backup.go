@@ -73,8 +73,9 @@ func resultOf(s *protocol.Saved) Result {
 // Each map is saved as it was at one revision, while clients go on writing. The maps are read one after the other, so
 // they are not from the same moment.
 //
-// If one of all maps cannot be read, Save notes that in the output and goes on. It then returns the result together
-// with [ErrIncomplete]. After any other error the output is cut off, and a restore refuses it.
+// With an empty name, Save notes a map that cannot be read in the output, and goes on. If a backup is intact but has
+// such [Gaps], Save returns the result together with [ErrIncomplete]. After any other error the output is cut off, and
+// a restore refuses it.
 func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, error) {
 	inventory, err := c.inventory(ctx, name)
 	if err != nil {
@@ -117,10 +118,11 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 			return Result{}, fmt.Errorf("save map %s: %w", m.Name, err)
 		}
 	}
-	if out.check() == nil {
-		out.record = inventory.Record
+	if err := out.check(); err != nil {
+		return out, err
 	}
-	return out, out.check()
+	out.record = inventory.Record
+	return out, nil
 }
 
 // inventory asks what belongs into a backup of the named map, or of the cluster. It first asks for the whole
@@ -139,8 +141,9 @@ func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory
 	return out.Only(name, func(protocol.MapID) error { return nil })
 }
 
-// Record reports a result of [Cluster.Save] to the monitors, if it is a complete backup of a cluster that records
-// those. Call it only when the output is stored.
+// Record reports a result of [Cluster.Save] to the monitors, so that the status shows the time of the last backup. Call
+// it only when the output is stored. It does nothing for one map, for an incomplete backup, and if the cluster does not
+// record backups.
 func (c Cluster) Record(ctx context.Context, saved Result) error {
 	if saved.record == nil {
 		return nil

@@ -23,7 +23,7 @@ import (
 //
 // Between the override and the swap a map has no keys. The nodes refuse its clients for as long as the progress map
 // exists. The maps are restored one after the other, and each is served before the next begins.
-// [progress] has an entry from before the override, so that a later run does not take the empty map for a survivor.
+// [progress] has an entry from before the override, so that a later run knows that the empty map must be filled.
 
 // Force has the operator's statements for a restore that gives up lost maps. They are those of a forced failover.
 type Force struct {
@@ -68,6 +68,7 @@ func (r *restore) checkForce() error {
 			"-force -reason TEXT: all writes since the backup are then lost", names)
 	case r.Force == nil && resumed:
 		return problem.Errorf(problem.StaleVersion, "a restore of lost maps is not finished: add -force -reason TEXT")
+	// An earlier run that has only created the progress map may have had Force, so its command can be repeated.
 	case r.Force != nil && len(lost) == 0 && !resumed && !r.progress.isEmpty():
 		return problem.Errorf(problem.StaleVersion, "-force is for maps whose copies are all lost, "+
 			"and this restore has none: leave it out, or see client -status")
@@ -78,7 +79,7 @@ func (r *restore) checkForce() error {
 // restoreLost carries out the steps after open, for a restore with Force.
 func (r *restore) restoreLost(ctx context.Context) error {
 	for name, entry := range r.progress.entries {
-		if r.Map == "" && r.wasGivenUp(name) && entry.Revision == 0 {
+		if r.Map == "" && r.wasGivenUp(name) && entry.Revision == 0 { // An earlier run has left the map without keys.
 			r.emptied = append(r.emptied, name)
 		}
 	}
@@ -88,17 +89,7 @@ func (r *restore) restoreLost(ctx context.Context) error {
 	}
 	if err == nil {
 		err = r.forEachPendingMap(ctx, func(name string, m mapLine, all keySource) error {
-			if r.lacks(m.Map) {
-				return skipKeys(m, all)
-			}
-			if _, exists := r.existing[name]; exists && !r.isLost(name) && !r.wasGivenUp(name) && !r.Replace {
-				r.notes = append(r.notes, "map "+name+" is not lost, and stays as it is")
-				return skipKeys(m, all)
-			}
-			if err := r.restoreMap(ctx, name, m, all); unlessMissing(err) != nil {
-				return fmt.Errorf("map %s: %w", name, err)
-			}
-			return nil
+			return r.restoreIfNeeded(ctx, name, m, all)
 		})
 	}
 	if err == nil {
@@ -118,6 +109,21 @@ func (r *restore) restoreLost(ctx context.Context) error {
 			"and repeat the command for the others", err)
 	}
 	return fmt.Errorf("%w. The restore is not finished: repeat the command", err)
+}
+
+// restoreIfNeeded restores a map that is lost, or that the cluster lacks. Others are restored only with Replace.
+func (r *restore) restoreIfNeeded(ctx context.Context, name string, m mapLine, all keySource) error {
+	if r.lacks(m.Map) {
+		return skipKeys(m, all)
+	}
+	if _, exists := r.existing[name]; exists && !r.isLost(name) && !r.wasGivenUp(name) && !r.Replace {
+		r.notes = append(r.notes, "map "+name+" is not lost, and stays as it is")
+		return skipKeys(m, all)
+	}
+	if err := r.restoreMap(ctx, name, m, all); unlessMissing(err) != nil {
+		return fmt.Errorf("map %s: %w", name, err)
+	}
+	return nil
 }
 
 // orderOverride orders the override of a lost map. With check, it overrides none: see [wire.OverrideLost].
@@ -142,7 +148,7 @@ func (r *restore) giveUp(ctx context.Context, name string) error {
 		return err
 	}
 	err := r.orderOverride(ctx, false, name)
-	if problem.CodeOf(err) != problem.WouldLoseData {
+	if problem.CodeOf(err) != problem.WouldLoseData { // After any other error, the override may have happened.
 		r.progress.changed = true
 		r.emptied = append(r.emptied, name)
 	} else if !again {
@@ -152,7 +158,8 @@ func (r *restore) giveUp(ctx context.Context, name string) error {
 	return err
 }
 
-// wasGivenUp reports whether an earlier run has overridden or created a map, or has gone further with it.
+// wasGivenUp reports whether an earlier run has overridden or created a map, or has gone further with it. The entry
+// is written before the override, so it does not prove one. A change in the epoch of the map's last override does.
 func (r *restore) wasGivenUp(name string) bool {
 	entry := r.progress.entries[name]
 	return entry.Forced && entry.Map == r.existing[name] &&

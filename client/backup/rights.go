@@ -12,7 +12,8 @@ import (
 
 // rightsFor returns the users whose right is for a dropped map with the name of one of the stages, each with the id of
 // the restored map. A right names the id of its map, so without this the user would be locked out. It adds a note for
-// each of them, and for each user whose map has no known name.
+// each of them, and for each user whose map has no known name. It removes all these users from r.state.Orphans, so that
+// a later call does not repeat a note.
 func (r *restore) rightsFor(stages ...*stage) map[string]protocol.MapID {
 	rights := map[string]protocol.MapID{}
 	for _, user := range slices.Sorted(maps.Keys(r.state.Orphans)) {

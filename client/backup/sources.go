@@ -18,7 +18,7 @@ const (
 	standbyTimeout = 3 * time.Second
 	// failedPrimaryTimeout bounds the wait for a primary that has failed for an earlier map.
 	failedPrimaryTimeout = time.Second
-	// copyTimeout is how long an unconfirmed copy may take for a page. It is long, because nothing comes after it.
+	// copyTimeout is how long an unconfirmed copy may take for a page. It is long, because no other source is left.
 	copyTimeout = time.Minute
 )
 
@@ -55,6 +55,10 @@ func (s *sources) confirmed(m wire.MapSource) (_ kv.Read, end func()) {
 	}
 	address := m.Standbys[i]
 	atStandby, endStandby := s.connect(address, m.Map, standbyTimeout)
+	end = func() {
+		endStandby()
+		endPrimary()
+	}
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 		if !s.failedStandbys[address] {
 			if page, err := atStandby(ctx, r); err == nil {
@@ -63,7 +67,7 @@ func (s *sources) confirmed(m wire.MapSource) (_ kv.Read, end func()) {
 			s.failedStandbys[address] = true
 		}
 		return atPrimary(ctx, r)
-	}, func() { endStandby(); endPrimary() }
+	}, end
 }
 
 // primary returns a function that reads at the primary of a map, until end is called. Only the wait for the first
@@ -73,7 +77,7 @@ func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 		var timeout time.Duration
 		switch {
-		case r.At != 0:
+		case r.At != 0: // This is a later page.
 		case s.inventory.Restarted:
 			return nil, problem.Errorf(problem.NoPrimary, "%s knows no primary, and its own copy cannot be read",
 				s.inventory.ByNode)

@@ -137,7 +137,7 @@ func (c *changes) removeDataOnUndo(kind string) {
 		return
 	}
 	c.files = append(c.files, func() (err error) {
-		entries, _ := os.ReadDir(dir) // The daemon may not have come so far.
+		entries, _ := os.ReadDir(dir) // The daemon may not have created the directory.
 		for _, e := range entries {
 			if isData(e) {
 				err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))

@@ -388,7 +388,7 @@ func mapsInSync(status wire.Cluster, name string) (maps []string) {
 }
 
 // silenceLeft returns how much longer the named node must be silent before it may be replaced. It refuses if the node
-// still runs. uptime is how long the monitor of the status has run, because it has not heard what came before.
+// still runs. uptime is how long the monitor of the status has run, and stands in if that has had no heartbeat.
 func silenceLeft(status wire.Cluster, name string, uptime time.Duration) (time.Duration, error) {
 	old := nodeNamed(status, name)
 	if isUp(old) {

@@ -25,8 +25,8 @@ const (
 )
 
 const (
-	// settleDelay is how long a node must stay faulty or blocked until join believes it. Every new node passes through
-	// these stages, because the others look for it only once a second.
+	// settleDelay is how long a node must stay faulty or blocked until join reports that. Every new node passes through
+	// these stages, because the others probe it only once a second.
 	settleDelay = 10 * time.Second
 	// registerTimeout bounds the wait for the registration of a new node.
 	registerTimeout = 30 * time.Second
@@ -85,7 +85,7 @@ func whyFaulty(status wire.Cluster, own wire.NodeView) string {
 		return own.Name + " has a full disk: make room in " + dataDir(kindNode)
 	}
 	for _, other := range status.Nodes {
-		// Followers and the other nodes do not look for each other.
+		// Followers and the other nodes do not probe each other.
 		if other.Name != own.Name && isUp(other) && !other.Follower && !own.Follower && other.Sees[own.Name] != wire.SeesUp {
 			return fmt.Sprintf("%s at %s does not reach %s at %s: allow TCP port %s between the nodes in both "+
 				"directions, or give an address that all machines reach with -listen",

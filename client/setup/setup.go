@@ -92,7 +92,7 @@ func (s *session) end() {
 	}
 }
 
-// say prints a line for the operator. A reader that has gone must not interrupt the set-up.
+// say prints a line for the operator. It ignores errors: a closed output must not interrupt the set-up.
 func (s *session) say(format string, args ...any) { fmt.Fprintf(s.out, format+"\n", args...) }
 
 // refuse returns the error of a check. The client ends with the exit code for a refusal.

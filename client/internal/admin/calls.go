@@ -35,7 +35,8 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 	return view, nil
 }
 
-// CheckRead returns nil if a read of the default map succeeds now through one of the addresses. It asks each once.
+// CheckRead returns nil if a read of the default map succeeds now through one of the addresses. It asks each once,
+// and otherwise returns the error of the last.
 func (c *Client) CheckRead(ctx context.Context) (err error) {
 	for i, address := range c.monitors {
 		var answer *Answer
@@ -62,7 +63,8 @@ type Readiness struct {
 	Reason string // why it is not ready, or why the monitors refuse it; empty if neither is so
 }
 
-// Readiness asks the first process that answers whether it is ready. It asks each address once.
+// Readiness asks the first process that answers whether it is ready. It asks each address once, and returns an
+// [UnreachableError] if none answers.
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 	var last error
 	for i := range c.monitors {

@@ -14,7 +14,7 @@ import (
 // The format of *.env has no standard. Shells, Compose, systemd and the dotenv libraries agree on simple lines, and
 // differ on others: A=p#1 is "p" for some and "p#1" for others, and some remove the quotes in A={"b":1}.
 //
-// Package envparse never expands variables, but it silently takes one side in these cases. It also cuts the last byte
+// Package envparse never expands variables, but it silently chooses one meaning here. It also cuts the last byte
 // off A=ö if a comment follows, and reads no value of several lines. So envEntry finds each entry, and accepts only the
 // forms on which the programs agree. The library then reads that entry alone, without its comment.
 var envEntry = regexp.MustCompile(`^[ \t]*(?:export[ \t]+)?([^\s=#]+)[ \t]*=(?:[ \t]*(` +

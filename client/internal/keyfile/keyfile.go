@@ -55,7 +55,8 @@ type Update struct {
 }
 
 // Parse returns the update for a file. The content decides whether it is JSON, and otherwise the name decides the
-// format. One mistake makes the whole file invalid. The caller need not read more than [MaxBytes]+1 bytes.
+// format. One mistake makes the whole file invalid. JSON may have [MaxBytes] bytes, and all other formats 8 MiB. So the
+// caller need not read more than MaxBytes+1 bytes.
 func Parse(name string, data []byte) (Update, error) {
 	size := len(data)
 	data = bytes.TrimPrefix(data, []byte("\ufeff"))

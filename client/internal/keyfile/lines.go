@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 )
 
 var errNotUTF8 = errors.New("it is not UTF-8 text: save the file as UTF-8")
@@ -60,7 +61,8 @@ type lineError struct {
 // Error implements error.
 func (e *lineError) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Reason) }
 
-// SplitPair splits key=value at the first "=" and checks both parts.
+// SplitPair splits key=value at the first "=", and decodes the key as [kv.ParseKeyText] does. It refuses text that is
+// not UTF-8, an invalid key, and a value of more than [kv.MaxValue] bytes.
 func SplitPair(pair string) (key, value string, err error) {
 	if !utf8.ValidString(pair) {
 		return "", "", errNotUTF8
@@ -78,15 +80,5 @@ func SplitPair(pair string) (key, value string, err error) {
 	return key, value, nil
 }
 
-// shorten truncates a text for an error message, without splitting a character.
-func shorten(s string) string {
-	const maxBytes = 40
-	if len(s) <= maxBytes {
-		return s
-	}
-	cut := maxBytes
-	for cut > 0 && !utf8.RuneStart(s[cut]) {
-		cut--
-	}
-	return s[:cut] + "…"
-}
+// shorten returns the first 40 bytes of a text, for an error message.
+func shorten(s string) string { return problem.Head(s, 40) }

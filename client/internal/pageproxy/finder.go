@@ -31,7 +31,7 @@ type rank int
 const (
 	rankNone    rank = iota // It has given no view.
 	rankAlone               // Its view names no leader of the monitors, so it may be old, and orders would fail.
-	rankNode                // It is a node that reaches the leader. It may be the next one to be killed.
+	rankNode                // It is a node that reaches the leader. An order of the page may kill it.
 	rankMonitor             // It is a monitor that reaches the leader, or is the leader.
 )
 

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// maxAttempts is how often a request is tried. The search after the first failure may have begun before it, and
-	// name the same process again. The second search is newer.
+	// maxAttempts is how often a request is tried. Two would not be enough: the search that ends after the first
+	// failure may have begun before it, and may name the same process again.
 	maxAttempts = 3
 	// requestTimeout bounds a request with all its attempts, except a stream of events. The page gives up sooner.
 	requestTimeout = time.Minute

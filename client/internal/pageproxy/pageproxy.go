@@ -52,7 +52,7 @@ type Options struct {
 
 // proxy answers the requests of the browser.
 //
-// It lends the operator's rights to a port that every local program and every web page in a local browser can reach.
+// It offers the operator's rights on a port that every local program and every web page in a local browser can reach.
 // The cluster cannot tell these apart from the command line, so all checks are here:
 //
 //   - Every path begins with a random token, which lasts as long as the process. The page uses relative URLs, so each
@@ -74,7 +74,8 @@ type proxy struct {
 	cluster *http.Client
 }
 
-// Run serves the page until ctx ends, and then returns nil.
+// Run serves the page until ctx ends, and then returns nil. It fails only if [Options.Ready] or the listener does, and
+// goes on while the cluster does not answer.
 func Run(ctx context.Context, o Options) error {
 	defer o.Listener.Close()
 	cluster := &http.Client{Transport: answerFilter{o.Transport}}
