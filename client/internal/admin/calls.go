@@ -74,7 +74,7 @@ func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 		}
 		last = err
 	}
-	return Readiness{}, &UnreachableError{Monitors: c.monitors, Cause: last}
+	return Readiness{}, &UnreachableError{Monitors: c.monitors, Cause: last, advice: c.advice}
 }
 
 // decodeReadiness decodes the answer of /readyz. A node answers with JSON, and a monitor with plain text.

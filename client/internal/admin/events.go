@@ -53,7 +53,7 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 		case web.StatusOf(err) < http.StatusInternalServerError:
 			return err // Every other monitor would refuse the request too.
 		case time.Since(lastReceived) >= c.timeout:
-			return &UnreachableError{Monitors: c.monitors, Cause: rootCause(ctx, err)}
+			return &UnreachableError{Monitors: c.monitors, Cause: rootCause(ctx, err), advice: c.advice}
 		}
 		return nil
 	}
