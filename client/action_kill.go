@@ -109,9 +109,9 @@ func (r runner) currentView(ctx context.Context, before wire.MapView) (wire.MapV
 }
 
 // failoverImpossible reports whether the map is still in its old epoch, and the monitor gives a reason why it cannot
-// fail over.
+// fail over. A failover with a candidate is limited only for the loss of a machine, and just a process was killed.
 func failoverImpossible(now, before wire.MapView) bool {
-	return now.Epoch == before.Epoch && !now.Failover.Possible && now.Failover.Reason != ""
+	return now.Epoch == before.Epoch && now.Failover.Candidate == "" && now.Failover.Reason != ""
 }
 
 // noTakeoverError returns the error for a wait that ended without a takeover. reason is the monitor's, and may be

@@ -61,6 +61,7 @@ func Assess(c wire.Cluster, self Process, readErr error) Report {
 	})
 	expired, running := countExpired(c)
 	addressRisk, addressLost := c.AddressRisk()
+	bucketTroubles := c.BucketTroubles()
 	switch {
 	case slices.ContainsFunc(c.Maps, isUnserved), len(c.Maps) == 0 && readErr != nil:
 		return report(NotServed, v.Summary)
@@ -75,8 +76,10 @@ func Assess(c wire.Cluster, self Process, readErr error) Report {
 		return report(NotServed, addressRisk)
 	case len(c.Maps) == 0 || v.Health == page.Failure:
 		return report(AtRisk, "a read has succeeded, but the status says: "+v.Summary)
-	case slices.ContainsFunc(c.Maps, lacksFailover), addressRisk != "":
+	case slices.ContainsFunc(c.Maps, lacksFailover), addressRisk != "", c.MachineRisk() != "":
 		return report(AtRisk, v.Summary)
+	case len(bucketTroubles) > 0: // A monitor may share a machine with a node, although their addresses do not show it.
+		return report(AtRisk, "the cluster is served, but "+bucketTroubles[0])
 	case expired > 0:
 		return report(AtRisk, fmt.Sprintf("the -tls-cert of %d of %d processes has expired", expired, running))
 	case self.Reason != "":

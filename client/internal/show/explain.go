@@ -51,6 +51,10 @@ func takeover(d wire.IfPrimaryDied) string {
 	if d.Candidate == "" {
 		return "  no node would take over: " + cmp.Or(d.Reason, "no reason given")
 	}
-	return fmt.Sprintf("  %s would be promoted within %d ms after a crash, within %d ms after a hang",
+	text := fmt.Sprintf("  %s would be promoted within %d ms after a crash, within %d ms after a hang",
 		d.Candidate, d.CrashedMS, d.SilentMS)
+	if d.Reason != "" {
+		return "  " + d.Reason + "\n" + text
+	}
+	return text
 }

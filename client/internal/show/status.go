@@ -104,8 +104,11 @@ func spreadReads(w io.Writer, c wire.Cluster) error {
 
 // Failover returns a text that says to which node a failover is possible now, or why it is not.
 func Failover(f wire.FailoverView) string {
-	if f.Possible {
+	switch {
+	case f.Possible:
 		return "possible, to " + orNone(f.Candidate)
+	case f.Candidate != "":
+		return "limited: " + f.Reason
 	}
 	return "not possible: " + cmp.Or(f.Reason, "no reason given")
 }
@@ -142,10 +145,27 @@ func upstreamNote(c wire.Cluster, replica wire.NodeMapView) string {
 }
 
 func monitors(w io.Writer, c wire.Cluster) error {
+	if bucket, ok := c.Bucket(); ok {
+		return monitorsAndBucket(w, c.MonitorProcesses(), bucket)
+	}
 	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "ADDRESS")
 	for _, m := range c.Monitors {
 		t.row(m.Name, yesNo(m.Leader), yesNo(m.Reachable), m.Address)
 	}
+	return t.flush()
+}
+
+// monitorsAndBucket prints the table of the monitors with a row for the bucket, and a column for its object.
+func monitorsAndBucket(w io.Writer, processes []wire.MonitorView, bucket wire.MonitorView) error {
+	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "IN BUCKET", "ADDRESS")
+	for _, m := range processes {
+		isNamed := "not known"
+		if bucket.Reachable {
+			isNamed = yesNo(slices.Contains(bucket.InSync, m.Name))
+		}
+		t.row(m.Name, yesNo(m.Leader), yesNo(m.Reachable), isNamed, m.Address)
+	}
+	t.row(bucket.Name, "", yesNo(bucket.Reachable), "", bucket.Address)
 	return t.flush()
 }
 
@@ -258,7 +278,7 @@ func runningProcesses(c wire.Cluster) (all []processEncryption) {
 		}
 		all = append(all, processEncryption{name, *e})
 	}
-	for _, m := range c.Monitors {
+	for _, m := range c.MonitorProcesses() {
 		if m.Reachable {
 			add(m.Name, m.Encryption)
 		}

@@ -108,12 +108,15 @@ func processList(c wire.Cluster, withMonitors bool) (items []string) {
 		items = append(items, fmt.Sprintf("%s%s at %s, ", role, n.Name, n.Address))
 	}
 	if withMonitors {
-		for _, m := range c.Monitors {
+		for _, m := range c.MonitorProcesses() {
 			kind := "monitor"
 			if m.Leader && len(c.Monitors) > 1 {
 				kind = "leading monitor"
 			}
 			items = append(items, fmt.Sprintf("%s %s at %s, ", kind, m.Name, m.Address))
+		}
+		if b, ok := c.Bucket(); ok {
+			items = append(items, "bucket "+b.Name+" with "+strings.Join(b.InSync, " and ")+" ", "at "+b.Address+", ")
 		}
 	}
 	return append(items, "version "+longID.ReplaceAllString(c.Monitors[0].Program.Release, "$1"))

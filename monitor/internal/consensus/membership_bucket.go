@@ -434,7 +434,12 @@ func (m *Membership) BucketView() (wire.MonitorView, bool) {
 		return wire.MonitorView{}, false
 	}
 	sight := b.sight()
-	return wire.MonitorView{Name: b.Name, Address: b.Address, Reachable: sight.Reaches(), InSync: m.namesOf(sight.InSync)}, true
+	view := wire.MonitorView{Name: b.Name, Address: b.Address, Reachable: sight.Reaches(), InSync: m.namesOf(sight.InSync)}
+	if sight.Holds { // This monitor's own row then shows no trouble, but a restart ends the hold.
+		sight.Holds = false
+		view.BucketTrouble = sight.WhyNotAlone(m.Name, m.Store.id())
+	}
+	return view, true
 }
 
 // namesOf returns the names of the present monitors that have one of these ids.

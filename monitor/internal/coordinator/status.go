@@ -54,11 +54,38 @@ func (c *Coordinator) Cluster() wire.Cluster {
 	})
 	protocol.SortMaps(out.Maps, func(m wire.MapView) string { return m.Name })
 	out.Leader, out.Unknown = leader, c.opts.Membership.WhyWaiting()
-	out.Monitors = c.opts.Membership.Views(leader)
-	if bucket, ok := c.opts.Membership.BucketView(); ok {
-		out.Monitors = append(out.Monitors, bucket)
+	out.Monitors = c.monitorViews(leader)
+	for i := range out.Maps {
+		c.limitFailover(&out.Maps[i], out.Monitors)
 	}
 	return out
+}
+
+// monitorViews describes the monitors, and then the bucket if one votes.
+func (c *Coordinator) monitorViews(leader string) []wire.MonitorView {
+	views := c.opts.Membership.Views(leader)
+	if bucket, ok := c.opts.Membership.BucketView(); ok {
+		return append(views, bucket)
+	}
+	return views
+}
+
+// limitFailover withdraws the promise of a failover, if it does not hold for the loss of the primary's machine.
+func (c *Coordinator) limitFailover(m *wire.MapView, monitors []wire.MonitorView) {
+	if why := c.whyFailoverIsLimited(m.Primary, m.Failover.Candidate, monitors); why != "" {
+		m.Failover.Possible, m.Failover.Reason = false, why
+	}
+}
+
+// whyFailoverIsLimited returns a sentence if candidate would take over from the primary's process, but not after the
+// loss of its machine. The rules cannot know that: they predict what the present monitors would decide.
+func (c *Coordinator) whyFailoverIsLimited(primary, candidate string, monitors []wire.MonitorView) string {
+	why := wire.Cluster{Monitors: monitors}.WhyMachineIsNeeded(c.opts.Store.State().Nodes[primary].Address)
+	if why == "" || candidate == "" {
+		return ""
+	}
+	return fmt.Sprintf("%s would take over if the process of %s failed, but not if its machine did: %s",
+		candidate, primary, why)
 }
 
 // MapView returns the status of the named map. If the map is unknown and this monitor may be out of date, the error
@@ -78,6 +105,7 @@ func (c *Coordinator) MapView(name string) (view wire.MapView, err error) {
 	if err == nil && refusal != nil {
 		err = refusal
 	}
+	c.limitFailover(&view, c.monitorViews(""))
 	return view, err
 }
 
@@ -115,6 +143,11 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.rules.Explain(id, now)))
 		}
 	})
+	monitors := c.monitorViews(leader)
+	for i, m := range out.Maps {
+		died := &out.Maps[i].IfPrimaryDied
+		died.Reason = cmp.Or(died.Reason, c.whyFailoverIsLimited(m.Primary, died.Candidate, monitors))
+	}
 	protocol.SortMaps(out.Maps, func(m wire.Explanation) string { return m.Name })
 	return out, err
 }

@@ -352,7 +352,7 @@ paths:
       summary: Can this process do its work?
       security: []
       responses:
-        "200": {description: "A node is in sync, or a monitor has caught up with a leader."}
+        "200": {description: "A node is in sync, or a monitor has caught up with a leader, and is in the object of a bucket that it reaches."}
         "503": {description: It cannot. A user who may read all maps gets the reason in the body.}
   /primary:
     get:
@@ -772,8 +772,8 @@ components:
       description: What would happen if the primary failed now.
       required: [possible, candidate, reason, loss, crashed_ms, silent_ms]
       properties:
-        possible: {type: boolean}
-        candidate: {type: string, description: The node that would take over.}
+        possible: {type: boolean, description: "Beside a bucket, also if the primary's whole machine failed."}
+        candidate: {type: string, description: "The node that would take over. Without `possible`, only from a process that fails."}
         reason: {type: string}
         loss: {type: string, description: Which writes would be lost.}
         crashed_ms: {type: integer, format: int64, description: The time to a promotion after a crash.}

@@ -61,6 +61,23 @@ func (v *View) cause(c wire.Cluster) string {
 	if c.Settings.Paused {
 		return "Automatic failover is paused"
 	}
+	return v.bucketCause()
+}
+
+// bucketCause returns a headline if a monitor could not get the bucket's vote, and otherwise "".
+func (v *View) bucketCause() string {
+	var lacking []string
+	for _, m := range v.Monitors {
+		if m.LacksBucket {
+			lacking = append(lacking, m.Name)
+		}
+	}
+	switch {
+	case len(lacking) > 0:
+		return machinesPhrase(lacking, "cannot", "cannot") + " use the bucket"
+	case v.Bucket != nil && !v.Bucket.Reachable:
+		return "The bucket cannot be reached"
+	}
 	return ""
 }
 

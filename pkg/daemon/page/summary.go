@@ -3,7 +3,6 @@ package page
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -15,7 +14,7 @@ import (
 // summary returns the health of the cluster, and the headline that explains it. The most urgent case wins. The maps
 // and the problems of v must be complete.
 func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
-	var unserved, refusing, noFailover, tooFewCopies int
+	var unserved, refusing, noFailover, limited, tooFewCopies int
 	for _, m := range v.Maps {
 		switch {
 		case !m.Serving:
@@ -24,11 +23,14 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 			refusing++
 		case m.Next == "":
 			noFailover++
+		case m.Why != "":
+			limited++
 		case m.Health == Warning && !m.hidden:
 			tooFewCopies++
 		}
 	}
 	addressRisk, addressLost := c.AddressRisk()
+	machineRisk := c.MachineRisk()
 	switch all := len(v.Maps); {
 	case c.Cluster == "":
 		return Failure, sentence(cmp.Or(c.Unknown, wire.NotKnown))
@@ -56,6 +58,10 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 			", so it does not know whether a failover is possible. The rest is what it has heard itself."
 	case noFailover > 0 && c.Settings.WantCopies > 1:
 		return Warning, v.servedClause() + ", but no failover is possible for " + v.objectPhrase(noFailover, "any") + " now."
+	case machineRisk != "" && may.All:
+		return Warning, v.servedClause() + ", but " + machineRisk + "."
+	case limited > 0:
+		return Warning, v.servedClause() + ", but requests would wait if the machine of a primary failed."
 	case tooFewCopies > 0:
 		return Warning, v.servedClause() + ", but copies are missing for " + v.objectPhrase(tooFewCopies, "all") + "."
 	case addressRisk != "" && may.All:
@@ -165,7 +171,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		all = append(all, nodeProblem(by, n), copyProblem(n), keptCopyProblem(n, c.Settings), followerProblem(n))
 		all = append(all, n.Disk.WhyFailed(n.Name)) // If the node is down, this is probably the cause.
 	}
-	for _, m := range c.Monitors {
+	for _, m := range c.MonitorProcesses() {
 		if !m.Reachable {
 			all = append(all, notReached(by, m.Name))
 		}
@@ -176,6 +182,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 			all = append(all, m.DiskTrouble)
 		}
 	}
+	all = append(all, c.BucketTroubles()...)
 	for name, e := range c.Encryptions {
 		all = append(all, e.CertificateProblem(name, time.Now()))
 	}
@@ -191,7 +198,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 	all = append(all, c.BackupProblem(time.Now()))
 	all = append(all, c.AddressProblems()...)
 	all = append(all, c.MemoryProblems()...)
-	all = append(all, c.StrayMonitors(), c.FeaturesOff(), sameMachineProblem(c))
+	all = append(all, c.StrayMonitors(), c.FeaturesOff(), cmp.Or(c.LoneMonitorProblem(), c.SameMachineProblem()))
 	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
 }
 
@@ -215,40 +222,6 @@ func nodeProblem(by string, n wire.NodeView) string {
 		return n.Name + " is in maintenance: end that with client -maintenance " + n.Name + "=off"
 	}
 	return ""
-}
-
-// sameMachineProblem warns if the loss of one machine would take both a node and the majority that the monitors need
-// for a failover. It ignores loopback addresses: such a cluster is only for trying things out.
-func sameMachineProblem(c wire.Cluster) string {
-	monitors := map[string][]string{} // names by host
-	for _, m := range c.Monitors {
-		if host := hostOf(m.Address); !isLoopback(host) {
-			monitors[host] = append(monitors[host], m.Name)
-		}
-	}
-	majority := len(c.Monitors)/2 + 1
-	for _, n := range c.Nodes {
-		lost := monitors[hostOf(n.Address)]
-		if n.Removed || len(lost) == 0 || len(c.Monitors)-len(lost) >= majority {
-			continue
-		}
-		return fmt.Sprintf("%s and %s are on the same machine: if it fails, no other node takes over. "+
-			"Run monitors on machines of their own", n.Name, strings.Join(lost, ", "))
-	}
-	return ""
-}
-
-func hostOf(address string) string {
-	host, _, err := net.SplitHostPort(address)
-	if err != nil {
-		return address
-	}
-	return host
-}
-
-func isLoopback(host string) bool {
-	ip := net.ParseIP(host)
-	return host == "localhost" || host == "" || (ip != nil && ip.IsLoopback())
 }
 
 // copyProblem says why a node does not catch up. For several maps it gives only the first reason, because they often
@@ -317,7 +290,7 @@ func notReached(by, name string) string {
 	return name + " is down, or " + by + " does not reach it"
 }
 
-// ifFailed says what would happen to the maps of a node if it failed now.
+// ifFailed says what would happen to the maps of a node if its process failed now.
 func ifFailed(node string, maps []Map) string {
 	var taken, waiting []string
 	next, why, hasCopy := "", "", false

@@ -46,6 +46,8 @@ type View struct {
 	Nodes      []Node    `json:"nodes"`
 	Monitors   []Monitor `json:"monitors"`
 	MayOrder   bool      `json:"may_order"` // the user may give orders
+	// Bucket has the third vote beside the monitors. It is not one of them here, because it serves no page.
+	Bucket *Bucket `json:"bucket,omitempty"`
 	// Hour has the requests to all maps. It is nil if By is a node, or the user may not read all maps.
 	Hour *tally.Summary `json:"hour,omitempty"`
 	// Changes are the last changes of a primary, the newest first. There are none without an Hour.
@@ -60,7 +62,7 @@ type Map struct {
 	Serving bool         `json:"serving"`
 	InSync  []string     `json:"in_sync"`
 	Next    string       `json:"next"` // the node that would take over, or ""
-	Why     string       `json:"why"`  // the reason if Next is ""
+	Why     string       `json:"why"`  // why Next is "", or would not take over after the loss of the machine
 	Loss    string       `json:"loss"` // what a failure of the primary would lose now; "" if unknown
 	Size    wire.MapSize `json:"size"`
 
@@ -91,7 +93,7 @@ type Node struct {
 	Sources []string `json:"sources,omitempty"`
 	// VirtualAddress is the virtual address, while the node has it.
 	VirtualAddress string `json:"virtual_address,omitempty"`
-	// IfFailed says what would happen if the node failed now.
+	// IfFailed says what would happen if the node's process failed now.
 	IfFailed string `json:"if_failed"`
 	// SilenceMS is how long a follower may be silent and still count as running. It is 0 for other nodes.
 	SilenceMS int64 `json:"silence_ms,omitempty"`
@@ -103,6 +105,15 @@ type Monitor struct {
 	Address   string `json:"address"`
 	Leader    bool   `json:"leader"`
 	Reachable bool   `json:"reachable"`
+	// LacksBucket is true if the monitor could not get the bucket's vote.
+	LacksBucket bool `json:"lacks_bucket,omitempty"`
+}
+
+// Bucket is the bucket's box in the drawing.
+type Bucket struct {
+	Name      string   `json:"name"`
+	Reachable bool     `json:"reachable"`
+	InSync    []string `json:"in_sync,omitempty"` // the monitors in its object
 }
 
 // Rights are what the user of the page may do.
@@ -136,7 +147,7 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 		if !may.Map(m.Map) {
 			continue
 		}
-		if m.Failover.Possible {
+		if m.Failover.Candidate != "" {
 			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
 				m.Failover.CrashedMS, m.Failover.SilentMS)
 		}
@@ -153,8 +164,11 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 			node.Sources = sourcesOf(n, byName)
 			v.Nodes = append(v.Nodes, node)
 		}
-		for _, m := range c.Monitors {
-			v.Monitors = append(v.Monitors, Monitor{m.Name, m.Address, m.Leader, m.Reachable})
+		for _, m := range c.MonitorProcesses() {
+			v.Monitors = append(v.Monitors, Monitor{m.Name, m.Address, m.Leader, m.Reachable, m.BucketTrouble != ""})
+		}
+		if b, ok := c.Bucket(); ok {
+			v.Bucket = &Bucket{b.Name, b.Reachable, b.InSync}
 		}
 		v.Problems = append(v.Problems, clusterProblems(by, c)...)
 		v.Backup = sentence(c.BackupAge(time.Now()))
@@ -195,7 +209,7 @@ func newMap(m wire.MapView, s protocol.Settings) Map {
 		out.Health = Failure
 		out.problem = fmt.Sprintf("writes are refused: %s in sync, and min-copies is %d",
 			countOf(len(m.InSync), "copy is", "copies are"), s.MinCopies)
-	case s.WantCopies > 1 && out.Next == "" && out.Loss != "":
+	case s.WantCopies > 1 && out.Next == "" && out.Loss != "", out.Next != "" && out.Why != "":
 		out.Health, out.problem = Warning, out.Why
 	case len(m.InSync) < s.WantCopies:
 		out.Health = Warning

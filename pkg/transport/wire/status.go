@@ -272,7 +272,8 @@ type MonitorView struct {
 	StalledMS int64 `json:"stalled_ms,omitzero"`
 	// DiskTrouble is the monitor's last known [MonitorSelf.DiskTrouble], also if it is not reachable any more.
 	DiskTrouble string `json:"disk_trouble,omitempty"`
-	// BucketTrouble says why this monitor could not go on with the bucket's vote, if the other one failed now.
+	// BucketTrouble says why this monitor could not go on with the bucket's vote, if the other one failed now. For
+	// the bucket, it says why the monitor that has its vote would not get it again after a restart.
 	BucketTrouble string `json:"bucket_trouble,omitempty"`
 	// InSync is set only for a bucket, whose Address is a URL. It has the names of the monitors in its object.
 	InSync []string `json:"in_sync,omitempty"`
@@ -306,6 +307,9 @@ type MapSize struct {
 }
 
 // FailoverView says whether a failover is possible now, and otherwise why not.
+//
+// Beside a bucket, Possible also covers the loss of the primary's machine, with a monitor on it. If only the failure of
+// the primary's process would be survived, Possible is false, and both Candidate and Reason are set.
 type FailoverView struct {
 	Possible  bool   `json:"possible"`
 	Candidate string `json:"candidate"`
@@ -456,7 +460,7 @@ type Explanation struct {
 // IfPrimaryDied says what would happen if the primary failed now.
 type IfPrimaryDied struct {
 	Candidate string `json:"candidate"` // empty: no node could take over
-	Reason    string `json:"reason"`    // why no node could, and how to change that
+	Reason    string `json:"reason"`    // why no node could, or why Candidate could not after the loss of the machine
 	Loss      string `json:"loss"`
 	CrashedMS int64  `json:"crashed_ms"` // time to a promotion after a crash
 	SilentMS  int64  `json:"silent_ms"`  // the same after a hang, a power failure or a broken cable

@@ -13,21 +13,22 @@ let last, victim;
 new ResizeObserver(() => last && showDrawing(...last)).observe(drawing);
 invitation.querySelector("button").addEventListener("click", () => kill(victim));
 
-// showDrawing draws the monitors and nodes, with the heartbeats and the writes between them.
+// showDrawing draws the monitors, the bucket and the nodes, with the heartbeats and the writes between them.
 export function showDrawing(view, meter) {
   last = [view, meter];
   showInvitation(view);
   const nodes = atMost(mostNodes, "nodes", view.nodes.length > 0 ? view.nodes.map(nodeBox) : boxesOfMaps(view.maps));
   const monitors = atMost(mostMonitors, "monitors", view.monitors.map((m) => monitorBox(m, view.monitors.length)));
-  const places = layout(drawing.clientWidth, drawing.clientHeight, monitors.length, Math.max(1, nodes.length));
+  const places = layout(drawing.clientWidth, drawing.clientHeight, monitors.length, Math.max(1, nodes.length), Boolean(view.bucket));
   drawing.classList.toggle("stacked", Boolean(places.stacked));
 
   const boxes = [...monitors.map((m, i) => ({ ...m, ...places.monitors[i] })), ...nodes.map((n, i) => ({ ...n, ...places.nodes[i] }))];
+  if (view.bucket) boxes.push({ ...bucketBox(view.bucket), ...places.bucket });
   if (places.clients && nodes.length > 0) boxes.push({ kind: "clients", name: "Clients", ...places.clients });
   list(byId("boxes"), boxes, (b) => `${b.kind} ${b.name}`, newBox);
   showMarks(view.maps, boxes);
 
-  const wires = [...heartbeats(places, monitors, nodes), ...writes(places, nodes, view, meter)];
+  const wires = [...heartbeats(places, monitors, nodes), ...votes(places, view), ...writes(places, nodes, view, meter)];
   list(byId("wires"), wires, (w) => w.key, newWire);
 }
 
@@ -59,6 +60,10 @@ function boxesOfMaps(maps) {
 function monitorBox(m, count) {
   const role = !m.reachable ? "silent monitor" : m.leader && count > 1 ? "monitor, leads" : "monitor";
   return { kind: "monitor", name: m.name.replace(/^the monitor at /, ""), role, health: m.reachable ? "well" : "failure", gone: !m.reachable };
+}
+
+function bucketBox({ name, reachable, in_sync = ["empty"] }) {
+  return { kind: "bucket", name, role: reachable ? `bucket: ${in_sync.join(", ")}` : "silent bucket", health: reachable ? "well" : "failure", gone: !reachable };
 }
 
 // atMost leaves out the machines that matter least, if there are too many. One box then stands for them.
@@ -129,6 +134,16 @@ function heartbeats(places, monitors, nodes) {
     }),
     { key: "beat label", label: heard ? "heartbeats" : "no heartbeats", ...places.heartbeatLabel },
   ];
+}
+
+// votes returns a line from each monitor to the bucket. It has a cross if the monitor could not get the bucket's vote.
+function votes(places, { bucket, monitors }) {
+  if (!bucket) return [];
+  return monitors.flatMap((m, i) => {
+    const { path, x, y } = places.toBucket(i), usable = m.reachable && !m.lacks_bucket;
+    const line = { key: `vote ${m.name}`, d: path, class: usable ? "vote" : "broken" };
+    return usable ? [line] : [line, { key: `no vote ${m.name}`, d: cross, x, y, class: "cross" }];
+  });
 }
 
 // writes returns the lines to each node from those that send it writes, and from the clients to the primaries.

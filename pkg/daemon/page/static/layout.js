@@ -8,10 +8,16 @@ const narrowest = 104, gap = 10; // pixels, of the box of a node and between two
 const monitorHeight = 46;
 
 // layout returns the boxes of so many monitors and nodes, as {x, y, w, h}, and functions for the paths between them.
-export function layout(width, height, monitors, nodes) {
-  const w = Math.min(monitors > 3 ? 120 : 170, (width - (monitors - 1) * gap) / monitors);
-  const top = across(width, monitors, w, gap, 0, monitorHeight);
-  return { monitors: top, ...(nodes * (narrowest + gap) - gap <= width ? sideBySide : stacked)(width, height, top, nodes) };
+// A bucket stands after the first monitor, with room for a line to each.
+export function layout(width, height, monitors, nodes, hasBucket) {
+  const count = monitors + (hasBucket ? 1 : 0), between = hasBucket ? Math.min(40, width / 22) : gap;
+  const w = Math.min(count > 3 ? 120 : hasBucket ? 150 : 170, (width - (count - 1) * between) / count);
+  const top = across(width, count, w, between, 0, monitorHeight), [bucket] = hasBucket ? top.splice(1, 1) : [];
+  const toBucket = (i) => {
+    const [left, right] = i === 0 ? [top[i].x + top[i].w, bucket.x] : [bucket.x + bucket.w, top[i].x], y = monitorHeight / 2;
+    return { path: through([left, right], y), x: (left + right) / 2, y };
+  };
+  return { monitors: top, bucket, toBucket, ...(nodes * (narrowest + gap) - gap <= width ? sideBySide : stacked)(width, height, top, nodes) };
 }
 
 // across returns the boxes of a row in the middle of the width.
