@@ -328,12 +328,19 @@ func checkNewMonitor(args *arguments) error {
 	return err
 }
 
-// parseNewMonitor parses NAME=host:port.
+// parseNewMonitor parses NAME=host:port, or NAME=URL for a bucket.
 func (a *arguments) parseNewMonitor() (name, address string, err error) {
 	name, address, _ = strings.Cut(a.operand, "=")
+	switch {
+	case wire.IsBucket(a.operand) && (name == "" || wire.IsBucket(name)): // The URL is not quoted: it may have a key in it.
+		return "", "", errors.New("a bucket needs a name: write vote=https://HOST/BUCKET/PREFIX")
+	case wire.IsBucket(address):
+		return name, address, wire.CheckBucketURL(address)
+	}
 	host, port, err := net.SplitHostPort(address)
 	if name == "" || err != nil || host == "" || port == "" {
-		return "", "", fmt.Errorf("%q is not of the form NAME=host:port, for example m4=127.0.0.1:8110", a.operand)
+		return "", "", fmt.Errorf("%q is not of the form NAME=host:port, for example m4=127.0.0.1:8110, "+
+			"or vote=https://HOST/BUCKET/PREFIX for a bucket", a.operand)
 	}
 	return name, address, nil
 }
@@ -351,12 +358,26 @@ func (r runner) removeMonitor(ctx context.Context) error {
 	return sendOrder(ctx, r, http.MethodDelete, r.operandPath(wire.PathMonitors), nil, monitorNames)
 }
 
+// monitorNames names the monitors and the bucket after a change. It says what the bucket still lacks.
 func monitorNames(now wire.Monitors) string {
-	names := make([]string, 0, len(now.Monitors))
-	for _, m := range now.Monitors {
+	c := wire.Cluster{Monitors: now.Monitors}
+	var names []string
+	for _, m := range c.MonitorProcesses() {
 		names = append(names, m.Name)
 	}
-	return "the monitors are " + strings.Join(names, ", ")
+	text := "the monitors are " + strings.Join(names, ", ")
+	bucket, ok := c.Bucket()
+	if !ok {
+		return text
+	}
+	text += ", with the bucket " + bucket.Name + " at " + bucket.Address
+	switch lone := c.LoneMonitorProblem(); {
+	case lone != "":
+		return text + "\n" + lone
+	case len(bucket.InSync) < len(names):
+		return text + "\nits object does not name both monitors yet: stop no machine until client -health ends with 0"
+	}
+	return text
 }
 
 // finishUpgrade raises the cluster's feature level.

@@ -1,11 +1,14 @@
 package main
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/health"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -38,4 +41,44 @@ func TestHealthWithABucket(t *testing.T) {
 func TestALimitedFailoverIsNotImpossibleForAKill(t *testing.T) {
 	m := wire.MapView{Epoch: 3, Failover: wire.FailoverView{Candidate: "app2", Reason: "not if its machine fails"}}
 	require.False(t, failoverImpossible(m, m))
+}
+
+func TestAddAndRemoveABucket(t *testing.T) {
+	const withBucket = ", with the bucket vote at " + bucketURL + "\n"
+	f, all := newFake(t), monitorsWithBucket()
+	f.on("POST /v1/monitors", wire.Monitors{Monitors: all})
+	require.Equal(t, result{problem.ExitDone, "the monitors are m1, m2" + withBucket, ""},
+		f.run(t, "-add-monitor", "vote="+bucketURL))
+	require.Contains(t, f.requests(), `POST /v1/monitors {"name":"vote","address":"`+bucketURL+`"}`)
+
+	f.on("DELETE /v1/monitors/vote", wire.Monitors{Monitors: all[:2]})
+	require.Equal(t, "the monitors are m1, m2\n", f.run(t, "-remove-monitor", "vote").out)
+
+	all[2].InSync = []string{"m1"}
+	require.Contains(t, monitorNames(wire.Monitors{Monitors: all}), withBucket+"its object does not name both monitors yet")
+	require.Contains(t, monitorNames(wire.Monitors{Monitors: slices.Delete(all, 1, 2)}),
+		"the monitors are m1"+withBucket+"the bucket is of no use beside only one monitor: add a second one")
+
+	for _, name := range []string{"add-monitor", "remove-monitor"} {
+		require.Greater(t, actionNamed(name).timeout*9/10, web.ForwardTimeout, name)
+	}
+}
+
+func TestAWrongBucketIsNotSent(t *testing.T) {
+	f := newFake(t)
+	for operand, says := range map[string]string{
+		bucketURL:                            "a bucket needs a name",
+		"=" + bucketURL:                      "a bucket needs a name",
+		bucketURL + "?key=hidden":            "a bucket needs a name",
+		"vote=https://id:hidden@host/votes":  "put the key in a file",
+		"vote=s3://votes/shop":               "write https://HOST/BUCKET/PREFIX",
+		"vote=https://s3.example.org":        "write https://HOST/BUCKET/PREFIX",
+		"vote=s3.example.org/votes/the-shop": "vote=https://HOST/BUCKET/PREFIX for a bucket",
+	} {
+		got := f.run(t, "-add-monitor", operand)
+		require.Equal(t, problem.ExitUsage, got.code, operand)
+		require.Contains(t, got.errors, says, operand)
+		require.NotContains(t, got.errors, "hidden")
+	}
+	require.Empty(t, f.requests())
 }

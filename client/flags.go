@@ -33,6 +33,9 @@ const (
 	// backupTimeout is the default of -timeout for backups and restores. They send thousands of requests, and a
 	// single one that times out ends them.
 	backupTimeout = time.Minute
+	// monitorsTimeout is the default of -timeout for a change of the monitors. With the test of a bucket, one takes up to
+	// 12 s. The order's deadline is a tenth before the timeout.
+	monitorsTimeout = 15 * time.Second
 )
 
 // These environment variables stand in for flags that are not given.
@@ -153,8 +156,8 @@ var actions = []*action{
 		check: needsNode, confirm: confirmAdopt, run: runner.adopt,
 	},
 	{name: "adopt-all", options: "force reason", confirm: confirmAdopt, run: runner.adopt},
-	{name: "add-monitor", operand: "NAME=ADDRESS", check: checkNewMonitor, run: runner.addMonitor},
-	{name: "remove-monitor", operand: "NAME", check: needsMonitor, run: runner.removeMonitor},
+	{name: "add-monitor", operand: "NAME=ADDRESS", timeout: monitorsTimeout, check: checkNewMonitor, run: runner.addMonitor},
+	{name: "remove-monitor", operand: "NAME", timeout: monitorsTimeout, check: needsMonitor, run: runner.removeMonitor},
 	{name: "finish-upgrade", run: runner.finishUpgrade},
 
 	// Encryption.

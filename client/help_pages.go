@@ -386,17 +386,27 @@ Each map gets the node that has all of it as its primary. It needs -reason.`,
   client adopt-all -reason 'monitor replaced'`,
 		},
 		{
-			usage: "add-monitor N=A", summary: "add the monitor N at host:port A",
+			usage: "add-monitor N=A", summary: "add the monitor N at host:port A, or a bucket at a URL",
 			text: `
 Start it before, with -peers that lists the present monitors and itself. All
-monitors must answer, so remove a dead one first.`,
+monitors must answer, so remove a dead one first.
+
+A bucket of an S3-compatible store can have the third vote beside exactly two
+monitors. Both need -bucket-key-file. They test the store first, which takes up
+to 12 s, so -timeout is 15s by default.`,
 			examples: `
-  client add-monitor m2=10.0.0.4:8080`,
+  client add-monitor m2=10.0.0.4:8080
+  client add-monitor vote=https://s3.example.org/votes/shop`,
 		},
 		{
-			usage: "remove-monitor N", summary: "remove the monitor N; then stop it",
+			usage: "remove-monitor N", summary: "remove the monitor N and then stop it, or remove a bucket",
+			text: `
+Beside a bucket, only a monitor that is down can be removed. The bucket itself
+can be removed while all monitors answer. A failover then needs both monitors,
+until you add a third. -timeout is 15s by default.`,
 			examples: `
-  client remove-monitor m2`,
+  client remove-monitor m2
+  client remove-monitor vote`,
 		},
 		{
 			usage: "finish-upgrade", summary: "raise the feature level now, and not after seven days",
