@@ -15,6 +15,8 @@ groups:
         expr: max by (cluster) (understudy_wanted_copies and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_min_copies:leader
         expr: max by (cluster) (understudy_min_copies and on (cluster, instance) understudy_is_leader == 1)
+      - record: cluster:understudy_bucket_trouble:leader
+        expr: max by (cluster) (understudy_bucket_trouble and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_node_state:leader
         expr: max by (cluster, node, state) (understudy_node_state{node!=""} and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_proxy_errors:ratio_rate5m
@@ -54,6 +56,7 @@ groups:
         expr: >-
           cluster:understudy_failover_possible:leader == 0
           unless on (cluster) max by (cluster) (understudy_failover_paused and on (cluster, instance) understudy_is_leader == 1) == 1
+          unless (cluster:understudy_in_sync_replicas:leader > 1 and on (cluster) cluster:understudy_bucket_trouble:leader == 1)
         for: 5m
         labels: {severity: page}
         annotations:
@@ -304,6 +307,14 @@ groups:
           summary: The leading monitor of {{ $labels.cluster }} does not reach {{ $labels.monitor }}.
           description: While a majority is left, failover works. Start it again, or replace it with `understudy -remove-monitor` and then `understudy -add-monitor`.
           runbook: README.md#monitor-unreachable
+      - alert: UnderstudyBucketUnusable
+        expr: cluster:understudy_bucket_trouble:leader == 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: A monitor of {{ $labels.cluster }} could not get the bucket's vote.
+          description: If the other machine fails now, reads and writes wait. The monitor does not reach the bucket, its test of the store has failed, or it is missing from the object. `understudy -status` says which.
+          runbook: README.md#bucket-unusable
       - alert: UnderstudyElectionChurn
         expr: max by (cluster) (changes(understudy_registry_term[15m])) > 3
         labels: {severity: ticket}

@@ -84,6 +84,26 @@ tests:
         expr: ALERTS{alertstate="firing"}
         exp_samples:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverPaused",alertstate="firing",cluster="main",severity="ticket"}'}
+  - name: a monitor cannot use the bucket; later the standby of one map is lost, too
+    interval: 1m
+    input_series:
+      - {series: 'understudy_is_leader{cluster="main",instance="m1"}', values: '1x310'}
+      - {series: 'understudy_is_leader{cluster="main",instance="m2"}', values: '0x310'}
+      - {series: 'understudy_bucket_trouble{cluster="main",instance="m1"}', values: '0x10 1x300'}
+      - {series: 'understudy_bucket_trouble{cluster="main",instance="m2"}', values: '1x310'}
+      - {series: 'understudy_failover_possible{cluster="main",instance="m1",map="default"}', values: '1x10 0x300'}
+      - {series: 'understudy_in_sync_replicas{cluster="main",instance="m1",map="default"}', values: '2x60 1x250'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: ALERTS}
+      - eval_time: 1h
+        expr: ALERTS
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyBucketUnusable",alertstate="firing",cluster="main",severity="page"}'}
+      - eval_time: 2h
+        expr: ALERTS
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyBucketUnusable",alertstate="firing",cluster="main",severity="page"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverImpossible",alertstate="firing",cluster="main",map="default",severity="page"}'}
   - name: certificates end; that of m1 in 14 days and an hour, that of app1 in an hour, and app2 has none
     interval: 1m
     input_series:

@@ -215,7 +215,7 @@ var still = []string{
 	"understudy_disk_full", "understudy_node_maintenance", "understudy_node_closed",
 	"understudy_stream_relayed_bytes_total", "understudy_differing_views", "understudy_spares", "understudy_failover_paused",
 	"understudy_connections_refused_total", "understudy_virtual_address_at_risk",
-	"understudy_last_backup_timestamp_seconds",
+	"understudy_last_backup_timestamp_seconds", "understudy_bucket_trouble",
 	"understudy_proxy_reads_resent_total", "understudy_member_replacements_total",
 }
 

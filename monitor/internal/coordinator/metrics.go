@@ -80,6 +80,7 @@ var statusMetrics = []struct {
 	{"has_leader", "1 while this monitor knows a leader.", nil},
 	{"registry_term", "The registry's Raft term.", nil},
 	{"monitor_reachable", "1 while the monitor answers this one.", []string{"monitor"}},
+	{"bucket_trouble", "1 while a monitor that answers could not get the bucket's vote; 0 without a bucket.", nil},
 	{"failover_paused", "1 while an operator has paused automatic failover.", nil},
 	{"wanted_copies", "The wanted number of members of a map.", nil},
 	{"min_copies", "In-sync replicas that a write needs.", nil},
@@ -136,9 +137,10 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	sc.gauge("is_leader", boolValue(view.Leader == s.c.opts.Name))
 	sc.gauge("has_leader", boolValue(view.Leader != ""))
 	sc.gauge("registry_term", float64(view.Term))
-	for _, m := range view.Monitors {
+	for _, m := range view.MonitorProcesses() {
 		sc.gauge("monitor_reachable", boolValue(m.Reachable), m.Name)
 	}
+	sc.gauge("bucket_trouble", boolValue(len(view.BucketTroubles()) > 0))
 	sc.gauge("failover_paused", boolValue(view.Settings.Paused))
 	sc.gauge("wanted_copies", float64(view.Settings.WantCopies))
 	sc.gauge("min_copies", float64(view.Settings.MinCopies))
