@@ -22,6 +22,8 @@ import (
 type client struct {
 	http     *http.Client
 	monitors []string // addresses
+	// aliases has the addresses that processes advertise, by those at which they listen. It is set before they start.
+	aliases map[string]string
 
 	mu      sync.Mutex
 	hosts   map[string]string // where a name runs, if not on the host of that name
@@ -64,6 +66,11 @@ func (c *client) move(name, host string) {
 func (c *client) at(url string) string {
 	name, rest, _ := strings.Cut(url, ":")
 	return c.host(name) + ":" + rest
+}
+
+// advertised returns the address at which other processes know the one at an address.
+func (c *client) advertised(address string) string {
+	return cmp.Or(c.aliases[c.at(address)], c.at(address))
 }
 
 // answer is what came back, or the error that stands for no answer.
@@ -199,7 +206,7 @@ func (c *client) cluster() wire.Cluster {
 	var out wire.Cluster
 	for _, at := range c.monitors {
 		out = c.clusterAt(at)
-		if len(c.monitors) == 1 || slices.ContainsFunc(out.Monitors, func(m wire.MonitorView) bool { return m.Leader && m.Address == c.at(at) }) {
+		if len(c.monitors) == 1 || slices.ContainsFunc(out.Monitors, func(m wire.MonitorView) bool { return m.Leader && m.Address == c.advertised(at) }) {
 			return out
 		}
 	}

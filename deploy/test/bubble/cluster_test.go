@@ -50,6 +50,7 @@ type cluster struct {
 
 	logDisks map[string]*logDisk // of the monitors' present processes
 	lan      *lan                // nil without a virtual address
+	bucket   *bucketStore        // nil without a bucket
 }
 
 type clusterOptions struct {
@@ -62,6 +63,7 @@ type clusterOptions struct {
 	node     func(name string, o *appnode.Options)
 	network  func(name string, n daemon.Network) daemon.Network
 	secret   bool // connections are encrypted
+	bucket   bool // see twoMachines
 }
 
 // process is one life of a daemon.
@@ -92,6 +94,9 @@ func inBubble(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *clu
 		}
 		c.waitCopies()
 		c.eventually("all nodes are known", func() bool { return len(c.mapView().Spares) == o.nodes-c.copies() })
+		if o.bucket {
+			c.waitBucketWell()
+		}
 		scenario(t, c)
 	})
 }
@@ -115,6 +120,9 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	}
 	// Last in, first out: the logs are printed after a failure, however it ended.
 	t.Cleanup(func() { c.logs.printIfFailed(t) })
+	if o.bucket {
+		c.addBucketStore()
+	}
 	t.Cleanup(c.stop)
 	return c
 }
@@ -202,6 +210,7 @@ func (c *cluster) start(name string) { c.startOn(c.nodes[name], name, c.http.hos
 func (c *cluster) startOn(n *node, name, host string) {
 	o := appnode.DefaultOptions()
 	o.Name, o.Listen, o.Encryption = name, address(host), c.encryption(name)
+	o.Advertise = c.http.aliases[o.Listen]
 	o.Data, o.Files = "/data", n.disk
 	o.Monitors = c.monitorAddresses()
 	o.SegmentBytes, o.SnapshotBytes = segmentBytes, 4*segmentBytes

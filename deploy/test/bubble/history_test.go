@@ -23,19 +23,24 @@ const (
 
 // share writes a shared key through a monitor, or reads one from whomever.
 func (c *cluster) share(via, at, value string, turn int) {
+	c.shareWithin(sharedWait, via, at, value, turn)
+}
+
+// shareWithin is share with another limit. It returns the answer.
+func (c *cluster) shareWithin(limit time.Duration, via, at, value string, turn int) answer {
 	key := fmt.Sprint(sharedPrefix, turn%sharedKeys)
 	if turn%2 == 0 {
 		call := c.ledger.shared.Begin(history.Operation{Kind: history.Write, Key: key, Value: value})
-		a := c.http.sendWithin(sharedWait, http.MethodPut, via+"/v1/kv/"+key, value)
+		a := c.http.sendWithin(limit, http.MethodPut, via+"/v1/kv/"+key, value)
 		if code := a.code(); code == "" {
 			call.Done()
 		} else if code != problem.OutcomeUnknown && code != noAnswer {
 			call.Withdrawn()
 		}
-		return
+		return a
 	}
 	call := c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: key})
-	a := c.http.sendWithin(sharedWait, http.MethodGet, at+"/v1/kv/"+key, "")
+	a := c.http.sendWithin(limit, http.MethodGet, at+"/v1/kv/"+key, "")
 	switch {
 	case a.err != nil:
 	case a.status == http.StatusOK:
@@ -43,6 +48,7 @@ func (c *cluster) share(via, at, value string, turn int) {
 	case a.status == http.StatusNotFound:
 		call.Shown("")
 	}
+	return a
 }
 
 // checkShared checks the history of the shared keys, which ends with a state.

@@ -32,7 +32,7 @@ func monitorAt(name string) string { return name + ":8080" }
 func (c *cluster) monitorAddresses() []string {
 	var all []string
 	for _, name := range c.monitorNames() {
-		all = append(all, c.http.at(monitorAt(name)))
+		all = append(all, c.http.advertised(monitorAt(name)))
 	}
 	return all
 }
@@ -47,13 +47,20 @@ func (c *cluster) startMonitorOf(name string) {
 	}
 	if c.opts.monitors > 1 {
 		for _, peer := range c.monitorNames() {
-			o.Peers = append(o.Peers, monitor.Peer{Name: peer, Address: c.http.at(monitorAt(peer))})
+			o.Peers = append(o.Peers, monitor.Peer{Name: peer, Address: c.http.advertised(monitorAt(peer))})
 		}
 		if !slices.Contains(c.monitorNames(), name) { // one that is to be added
-			o.Peers = append(o.Peers, monitor.Peer{Name: name, Address: c.http.at(monitorAt(name))})
+			o.Peers = append(o.Peers, monitor.Peer{Name: name, Address: c.http.advertised(monitorAt(name))})
 		}
 	}
 	o.Network, o.Log = c.network(name, c.http.host(name)), c.logs.logger()
+	o.Advertise = c.http.aliases[o.Listen]
+	if c.bucket != nil {
+		o.Bucket = monitor.Bucket{KeyFile: c.bucketKeyFile(name), RootCAs: c.bucket.roots}
+	}
+	if c.opts.bucket {
+		o.Peers = append(o.Peers, monitor.Peer{Name: bucketName, Address: bucketURL})
+	}
 	if c.opts.monitor != nil {
 		c.opts.monitor(&o)
 	}

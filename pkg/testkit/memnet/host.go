@@ -1,6 +1,7 @@
 package memnet
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -69,16 +70,16 @@ func (h *Host) Dial(ctx context.Context, network, address string) (net.Conn, err
 }
 
 func (h *Host) dial(ctx context.Context, network, address string) (*conn, error) {
-	name, port, err := net.SplitHostPort(address)
+	n := h.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	name, port, err := net.SplitHostPort(cmp.Or(n.aliases[address], address))
 	if err != nil {
 		return nil, err
 	}
 	if network != "tcp" && network != "tcp4" && network != "tcp6" {
 		return nil, net.UnknownNetworkError(network)
 	}
-	n := h.net
-	n.mu.Lock()
-	defer n.mu.Unlock()
 	for _, way := range []path{{h.name, name}, {name, h.name}} {
 		if err := h.awaitHandshake(ctx, way, name); err != nil {
 			return nil, err
