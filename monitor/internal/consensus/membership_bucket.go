@@ -374,7 +374,10 @@ func (m *Membership) noteOthersSight(who wire.MonitorSelf) {
 	}
 	b.decide(func(v *vote.Voter, _ time.Time, _ vote.Raft) { v.Compare(*who.Bucket) })
 	m.Store.bucketDue.Ring()
-	m.othersSight.Store(&reportedSight{b, who.ID, *who.Bucket})
+	before := m.othersSight.Swap(&reportedSight{b, who.ID, *who.Bucket})
+	if who.Bucket.Test != "" && (before == nil || before.sight.Test == "") {
+		m.testDue.Ring() // Only the leader writes. The other monitor would count on such a store until its daily test.
+	}
 }
 
 // reportedSight is what the monitor with an id has last said of a bucket.
