@@ -194,6 +194,7 @@ type prediction struct {
 	primary   string
 	candidate string   // the node that would take over, or ""
 	standbys  []string // those in sync
+	status    wire.Cluster
 	health    health.Report
 	allWell   bool // the status lists no problem
 	readable  bool // the read of -health has succeeded
@@ -286,7 +287,7 @@ func (c *cluster) predictionAt(at string) prediction {
 	view := page.NewView(at, status, page.AllRights())
 	p := prediction{
 		address: at, health: health.Assess(status, self, readErr), readable: readErr == nil,
-		allWell: view.Health == page.Healthy,
+		allWell: view.Health == page.Healthy, status: status,
 	}
 	if len(view.Maps) > 0 {
 		p.primary, p.candidate = view.Maps[0].Primary, view.Maps[0].Next
