@@ -24,6 +24,7 @@ import (
 type Cluster struct {
 	opts       Options
 	processes  []*process // monitors first
+	bucket     *bucket    // nil without [Options.Bucket]
 	spawner    *spawner
 	secretFile atomic.Pointer[string] // the file with the secret; "" for none
 	http       *http.Client
@@ -37,7 +38,7 @@ type Cluster struct {
 // Start starts all processes of a new cluster, except those in [Options.Later]. It does not wait until they are
 // ready: see [Cluster.WaitReady]. If a port is taken, it fails before it starts a process or creates a file. The
 // caller must call [Cluster.Close].
-func Start(ctx context.Context, opts Options) (*Cluster, error) {
+func Start(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	if err := opts.validate(); err != nil {
 		return nil, err
 	}
@@ -45,6 +46,16 @@ func Start(ctx context.Context, opts Options) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+	b, err := startBucket(ctx, opts)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			b.close()
+		}
+	}()
+	opts.bucketURL = b.url()
 	temporary := opts.Dir == ""
 	if err := opts.prepareDir(); err != nil {
 		return nil, err
@@ -56,6 +67,7 @@ func Start(ctx context.Context, opts Options) (*Cluster, error) {
 	c := &Cluster{
 		opts:      opts,
 		processes: all,
+		bucket:    b,
 		spawner:   newSpawner(),
 		closing:   make(chan struct{}),
 	}
@@ -95,6 +107,7 @@ func (c *Cluster) close() {
 		stopping.Wait()
 	}
 	c.watchers.Wait()
+	c.bucket.close()
 	c.spawner.close()
 	c.http.CloseIdleConnections()
 }

@@ -22,7 +22,11 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 	}
 	for i, address := range monitors {
 		flags := append([]string{"-want-copies", strconv.Itoa(opts.WantCopies), "-allow-kill"}, opts.MonitorFlags...)
-		if len(monitors) > 1 {
+		switch {
+		case opts.bucketURL != "": // Its URL begins with http, which needs -insecure.
+			peers := peersFlag(monitors) + "," + BucketName + "=" + opts.bucketURL
+			flags = append(flags, "-peers", peers, "-bucket-key-file", opts.bucketKeyFile(), "-insecure")
+		case len(monitors) > 1:
 			flags = append(flags, "-peers", peersFlag(monitors))
 		}
 		if opts.OnMonitorLine != nil {

@@ -15,7 +15,7 @@ const maxHeartbeatAge = time.Second
 
 // Diagnose returns the first reason why a cluster is not well, or "" if it is well. view is the status from the
 // leading monitor, and copies is the wanted number of copies. A cluster is well if all of this holds:
-//   - Every monitor is reachable.
+//   - Every monitor is reachable. So is the bucket, if one votes, and each monitor could go on with its vote.
 //   - Every node has a recent heartbeat and a settled role.
 //   - No process sees another one differently than the monitor does.
 //   - Every map has a primary that serves, and exactly the wanted copies in sync.

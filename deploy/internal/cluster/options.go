@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	_ "embed"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -47,6 +48,9 @@ type Options struct {
 	Later []string
 	// Secure encrypts all connections, with a secret in Dir.
 	Secure bool
+	// Bucket gives the third vote to a bucket, in a store that runs in this process. It needs two monitors, and
+	// excludes Secure and Hosts.
+	Bucket bool
 	// MonitorFlags and NodeFlags are added to the command lines.
 	MonitorFlags, NodeFlags []string
 	// Route, if set, lets a test put a proxy between processes. The process named to listens on address, and Route
@@ -61,6 +65,8 @@ type Options struct {
 	// format. Several goroutines call it, and it must not keep line.
 	OnMonitorLine func(monitor string, line []byte)
 	Log           zerolog.Logger // receives the exits and restarts of processes
+
+	bucketURL string // is set by Start; "" without Bucket
 }
 
 // Hosts is a set of machines, one for each process. Its methods may be called concurrently.
@@ -87,12 +93,14 @@ func (o *Options) validate() error {
 		return fmt.Errorf("port %d is out of range: 1 to %d, or 0 for free ones", o.Port, 65535-maxMonitors*monitorPortStep)
 	case o.Respawn < 0:
 		return fmt.Errorf("a node cannot be started again %s after its end: give a positive duration, or 0 for never", o.Respawn)
+	case o.Bucket && (o.Monitors != 2 || o.Secure || o.Hosts != nil):
+		return errors.New("a bucket is possible here only beside two monitors on this machine, without a secret")
 	}
 	return nil
 }
 
-// prepareDir creates the directory, with the sample profile and the secret if they are needed. It makes Dir and
-// Profile absolute, because the processes run in Dir.
+// prepareDir creates the directory, with the sample profile, the secret and the bucket's files if they are needed.
+// It makes Dir and Profile absolute, because the processes run in Dir.
 func (o *Options) prepareDir() (err error) {
 	if o.Profile != "" { // checked first, so that a wrong name leaves no directory behind
 		if o.Profile, err = filepath.Abs(o.Profile); err != nil {
@@ -101,6 +109,9 @@ func (o *Options) prepareDir() (err error) {
 		if _, err := os.Stat(o.Profile); err != nil {
 			return fmt.Errorf("the profile: %w", err)
 		}
+	}
+	if err := o.checkKeptBucket(); err != nil {
+		return err
 	}
 	if o.Dir == "" {
 		o.Dir, err = os.MkdirTemp("", "understudy-")
@@ -116,7 +127,7 @@ func (o *Options) prepareDir() (err error) {
 			return fmt.Errorf("write the sample profile: %w", err)
 		}
 	}
-	return o.makeSecret()
+	return errors.Join(o.makeSecret(), o.writeBucketFiles())
 }
 
 // sampleProfile is the default profile: the keys that describe a person, some of them read-only.

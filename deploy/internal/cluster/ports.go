@@ -57,15 +57,24 @@ func (o *Options) hostAddresses() (monitors, nodes []string) {
 func loopback(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
 func checkFree(ctx context.Context, address string) error {
+	ln, err := listen(ctx, address)
+	if err != nil {
+		return err
+	}
+	return ln.Close()
+}
+
+// listen listens on a loopback address. If the port is taken, its error says what to do.
+func listen(ctx context.Context, address string) (net.Listener, error) {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		_, port, _ := net.SplitHostPort(address) // as loopback joined them
-		return fmt.Errorf("port %s is taken: stop the process that listens there, or use other ports, such as -port 9900", port)
+		return nil, fmt.Errorf("port %s is taken: stop the process that listens there, or use other ports, such as -port 9900", port)
 	case err != nil:
-		return fmt.Errorf("listen on %s: %w", address, err)
+		return nil, fmt.Errorf("listen on %s: %w", address, err)
 	}
-	return ln.Close()
+	return ln, nil
 }
 
 // Free ports are chosen below the range that systems use for outgoing connections. Otherwise a connection could

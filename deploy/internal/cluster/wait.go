@@ -13,9 +13,10 @@ import (
 
 const pollInterval = 20 * time.Millisecond
 
-// WaitReady waits until every map has a primary that serves, and the wanted number of copies in sync. It fails if
-// ctx ends first, or if a process has exited and will not respawn. The error then says what is missing. With
-// [Options.Moved] it also has the monitors accept the nodes at their new addresses, as an operator would.
+// WaitReady waits until every map has a primary that serves, and the wanted number of copies in sync. If a bucket
+// votes, each monitor must also be able to go on without the other. It fails if ctx ends first, or if a process has
+// exited and will not respawn. The error then says what is missing. With [Options.Moved] it also has the monitors
+// accept the nodes at their new addresses, as an operator would.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	for {
 		view, err := c.View(ctx)
@@ -56,6 +57,11 @@ func whyNotReady(view wire.Cluster, copies int) string {
 			return fmt.Sprintf("%s is the primary of map %s, but does not serve yet", m.Primary, m.Name)
 		case len(m.InSync) < copies:
 			return fmt.Sprintf("%d copies of map %s are wanted, and in sync are %s", copies, m.Name, strings.Join(m.InSync, ", "))
+		}
+	}
+	for _, m := range view.MonitorProcesses() {
+		if m.BucketTrouble != "" {
+			return m.BucketTrouble
 		}
 	}
 	return ""

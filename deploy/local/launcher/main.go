@@ -2,7 +2,7 @@
 // programs monitor and appnode in its own directory.
 //
 // main.go starts and stops the cluster, settings.go has the flags, clients.go produces a little load, and
-// printer.go prints what happens.
+// printer.go prints what happens. machines.go adds what -bucket shows.
 package main
 
 import (
@@ -70,6 +70,7 @@ func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout i
 		Respawn:      s.respawn,
 		Profile:      s.profile,
 		Secure:       s.secure,
+		Bucket:       s.bucket,
 	}, stdout)
 }
 

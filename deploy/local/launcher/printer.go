@@ -176,6 +176,9 @@ func (p *printer) printBanner(c *cluster.Cluster, took time.Duration) {
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%d\t%s\n", process.Name, process.Role, url, process.PID, c.LogFile(process.Name))
 	}
+	if url := c.BucketURL(); url != "" {
+		fmt.Fprintf(t, "%s\tbucket\t%s\t-\t-\n", cluster.BucketName, url)
+	}
 	_ = t.Flush() // errors are ignored: the cluster runs on without a terminal
 	fmt.Fprintf(p.w, "\nready after %.1f s; Ctrl-C stops everything\n\n", took.Seconds())
 	client := "go run ./client"
@@ -203,6 +206,7 @@ func (p *printer) follow(ctx context.Context, c *cluster.Cluster) {
 	defer tick.Stop()
 	defer p.printRequests(nil)
 	printed, previous := "", ""
+	var two machines
 	for {
 		view, err := c.View(ctx)
 		if ctx.Err() != nil {
@@ -214,6 +218,10 @@ func (p *printer) follow(ctx context.Context, c *cluster.Cluster) {
 			printed = current
 		}
 		previous = current
+		if c.BucketURL() != "" {
+			p.printNews(two.describeObject(c.BucketObjects()))
+			p.printNews(two.suggestKills(view, c.Processes()))
+		}
 		shown := c.PageView(ctx)
 		p.printWaits(shown.Changes)
 		p.printRequests(shown.Hour)
@@ -234,6 +242,15 @@ func (p *printer) printState(text string) {
 	}
 	fmt.Fprint(p.w, p.suggestions)
 	p.suggestions, p.requestsAt = "", time.Now().Add(requestsDelay)
+}
+
+// printNews prints a text with the time, unless it is empty.
+func (p *printer) printNews(text string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if text != "" {
+		p.print(time.Now(), text)
+	}
 }
 
 // describeCluster describes the primary, and whether another node could take over. Maps in the same state share a

@@ -21,7 +21,7 @@ type settings struct {
 	reads                  string
 	respawn                time.Duration
 	port                   int
-	secure, quiet          bool
+	secure, quiet, bucket  bool
 }
 
 // parseSettings parses and checks the command line. With -help it writes to help, and returns flag.ErrHelp.
@@ -32,6 +32,8 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	fs.IntVar(&s.nodes, "nodes", 2, "nodes to run, `1 to 9`: app1, app2, …")
 	fs.IntVar(&s.copies, "want-copies", 0, "nodes that hold a copy; the others are spares (default: all)")
 	fs.IntVar(&s.monitors, "monitors", 1, "monitors to run, `1 to 5`: m1, m2, …; a majority must run")
+	fs.BoolVar(&s.bucket, "bucket", false,
+		"run two nodes and two monitors as on two machines, and a small store whose bucket has the third vote")
 	maps := fs.String("maps", "", "`names` of further maps to create, for example orders,users")
 	fs.StringVar(&s.topology, "topology", protocol.Star,
 		"replication topology: `star`, from the primary to each standby, or chain, from one standby to the next")
@@ -60,6 +62,11 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 			return s, usageError{fmt.Errorf("-maps: %w", err)}
 		}
 	}
+	if s.bucket {
+		if err := s.useBucket(fs); err != nil {
+			return s, usageError{err}
+		}
+	}
 	switch {
 	case s.monitors < 1 || s.monitors > 5:
 		return s, usageError{fmt.Errorf("-monitors %d is out of range: 1 to 5", s.monitors)}
@@ -77,6 +84,24 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 		return s, usageError{fmt.Errorf("-respawn %s is negative: give a duration such as 3s, or 0 for never", s.respawn)}
 	}
 	return s, nil
+}
+
+// useBucket sets the number of monitors for -bucket, and refuses the flags in fs that contradict it.
+func (s *settings) useBucket(fs *flag.FlagSet) error {
+	isGiven := false
+	fs.Visit(func(f *flag.Flag) { isGiven = isGiven || f.Name == "monitors" })
+	switch {
+	case isGiven && s.monitors != 2:
+		return fmt.Errorf("-bucket votes only beside two monitors: leave out -monitors %d", s.monitors)
+	case s.nodes != 2:
+		return fmt.Errorf("-bucket shows two machines, with one node each: leave out -nodes %d", s.nodes)
+	case s.copies == 1:
+		return errors.New("-bucket shows two machines, with one copy each: leave out -want-copies 1")
+	case s.secure:
+		return errors.New("the store of -bucket has no https, so the monitors must accept plain connections: leave out -secure")
+	}
+	s.monitors = 2
+	return nil
 }
 
 // usageError is an invalid command line.
