@@ -1,0 +1,184 @@
+package e2e
+
+import (
+	"encoding/json"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/deploy/test/internal/netns"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+const minioKeyID, minioSecret = "understudy", "the-secret-of-this-test"
+
+// TestTwoMachinesAndMinIO gives the third vote to a bucket in a real store, which also checks the signatures. Then it
+// loses each machine in turn, under load through the other.
+func TestTwoMachinesAndMinIO(t *testing.T) {
+	testsize.FullOnly(t)
+	if _, err := exec.LookPath("minio"); err != nil { // Unlike other programs, it may be missing in CI.
+		t.Skip("minio is not installed (conda-forge: package minio-server)")
+	}
+	keyFile := filepath.Join(t.TempDir(), "key")
+	useSecret := func(secret string) {
+		require.NoError(t, os.WriteFile(keyFile, []byte(minioKeyID+"\n"+secret+"\n"), 0o600))
+	}
+	useSecret("a-wrong-secret")
+	f := startCluster(t, twoMachinesAndAStore, with([]string{"-insecure", "-bucket-key-file", keyFile}, nil))
+	store := f.startMinIO("votes")
+	f.await("the cluster has the level for a bucket", func() bool {
+		view, err := f.View(t.Context())
+		return err == nil && view.Level >= 1
+	})
+
+	f.refusesBucket(store + "/votes/shop")
+	useSecret(minioSecret)
+	f.refusesBucket(store + "/missing/shop")
+	o := f.client("-add-monitor", "vote="+store+"/votes/shop") // Both monitors test the store first.
+	if o.code != 0 && f.paused() {
+		t.Skipf("the machine is too busy for the test of the store: %s", o.stderr)
+	}
+	require.Zero(t, o.code, o.stderr)
+
+	f.loseMachine("1", "2")
+	f.loseMachine("2", "1")
+	require.Empty(t, f.watch.Violations())
+}
+
+// twoMachinesAndAStore puts m1 and app1 on the host 1, and m2 and app2 on the host 2. It adds the host store. Where
+// there can be no network, all run on this machine.
+func twoMachinesAndAStore(f *fixture, o *cluster.Options) {
+	f.t.Helper()
+	o.Monitors = 2
+	if unwired != nil {
+		return
+	}
+	network, err := netns.New()
+	require.NoError(f.t, err)
+	f.t.Cleanup(func() { require.NoError(f.t, network.Close()) })
+	f.net, f.hosts = network, map[string]*netns.Host{}
+	for _, name := range []string{"1", "2", "store"} {
+		f.hosts[name], err = network.Add(name)
+		require.NoError(f.t, err)
+	}
+	o.Hosts = sharedRack{rack{"m1": f.hosts["1"], "app1": f.hosts["1"], "m2": f.hosts["2"], "app2": f.hosts["2"]}}
+	if !o.Secure {
+		o.NodeFlags = append(o.NodeFlags, "-insecure")
+	}
+}
+
+// sharedRack is a rack in which a monitor has its own port, beside a node.
+type sharedRack struct{ rack }
+
+func (s sharedRack) Address(process string) string {
+	if strings.HasPrefix(process, "m") {
+		return s.rack[process].Address() + ":8079"
+	}
+	return s.rack.Address(process)
+}
+
+// startMinIO starts a store with one bucket, and returns its URL once it answers.
+func (f *fixture) startMinIO(bucket string) string {
+	f.t.Helper()
+	address, begin := freeAddress(f.t), (*exec.Cmd).Start
+	if host := f.hosts["store"]; host != nil {
+		address, begin = host.Address()+":9000", host.Start
+	}
+	home := f.DataDir("minio")
+	require.NoError(f.t, os.MkdirAll(filepath.Join(home, "data", bucket), 0o700)) // Each directory there is a bucket.
+	log, err := os.Create(f.LogFile("minio"))
+	require.NoError(f.t, err)
+	defer log.Close()
+	minio := exec.CommandContext(f.t.Context(), "minio", "server", "--address", address, filepath.Join(home, "data"))
+	minio.Stdout, minio.Stderr = log, log
+	minio.Env = []string{
+		"HOME=" + home, "MINIO_ROOT_USER=" + minioKeyID, "MINIO_ROOT_PASSWORD=" + minioSecret, "MINIO_BROWSER=off",
+		"MINIO_UPDATE=off", "MINIO_CALLHOME_ENABLE=off", // It must not contact the internet.
+	}
+	start(f.t, minio, begin)
+	plain := &http.Client{Timeout: soon, Transport: &http.Transport{DisableKeepAlives: true}}
+	f.awaitSlowly("MinIO is ready", func() bool {
+		res, err := plain.Get("http://" + address + "/minio/health/cluster")
+		return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK
+	})
+	return "http://" + address
+}
+
+// refusesBucket checks that the monitors do not add a bucket, and that the error does not have the key's secret.
+func (f *fixture) refusesBucket(url string) {
+	f.t.Helper()
+	o := f.client("-add-monitor", "vote="+url)
+	require.NotZero(f.t, o.code, o.stdout)
+	if !f.paused() { // After a pause, the order may fail for lack of a leader.
+		require.Contains(f.t, o.stderr, "bucket")
+	}
+	require.NotRegexp(f.t, "a-wrong-secret|"+minioSecret, o.stderr)
+	f.t.Log(o.stderr)
+	for _, monitor := range []string{"m1", "m2"} {
+		require.Len(f.t, f.viewAt(monitor).Monitors, 2)
+	}
+}
+
+// viewAt returns the status that a monitor gives, or the zero value if it does not answer.
+func (f *fixture) viewAt(monitor string) (view wire.Cluster) {
+	f.t.Helper()
+	if status, body := f.call(soon, http.MethodGet, f.URL(monitor)+wire.PathCluster, ""); status == http.StatusOK {
+		require.NoError(f.t, json.Unmarshal([]byte(body), &view))
+	}
+	return view
+}
+
+// loseMachine kills the monitor and the node of a host, and starts them again once the other host has gone on. No
+// request at its node may fail. If there is a network, the links are cut first, so that the loss is silent.
+func (f *fixture) loseMachine(lost, other string) {
+	f.t.Helper()
+	load := f.writersThrough([]string{f.URL("app" + other)}, lost+"/", 1)
+	f.awaitBothMachines()
+	if f.net != nil {
+		f.net.Both(lost, other, severed)
+		f.net.Both(lost, "store", severed)
+	}
+	f.kill("m"+lost, "app"+lost)
+	var view wire.Cluster
+	f.awaitSlowly("the other machine goes on", func() bool {
+		view = f.viewAt("m" + other)
+		return goesOnWithout(f.t, view, "m"+lost, "app"+lost)
+	})
+	require.Equal(f.t, []string{"m" + other}, view.Monitors[2].InSync, "the monitors in the object")
+	load.more(20)
+	if f.net != nil {
+		f.net.Heal()
+	}
+	f.start("m"+lost, "app"+lost)
+	f.awaitBothMachines()
+	load.more(20)
+	f.t.Logf("machine %s lost: the longest time without an acknowledgement at the other was %s", lost, load.verify())
+}
+
+// awaitBothMachines waits until the cluster is well, so that either machine may fail.
+func (f *fixture) awaitBothMachines() {
+	f.t.Helper()
+	f.awaitSlowly("either machine may fail", func() bool {
+		return cluster.Diagnose(f.viewAt("m1"), 2) == "" && cluster.Diagnose(f.viewAt("m2"), 2) == ""
+	})
+}
+
+// awaitSlowly is [fixture.await] for a condition that takes seconds, and whose requests cost much CPU time.
+func (f *fixture) awaitSlowly(what string, holds func() bool) {
+	f.t.Helper()
+	f.await(what, func() bool {
+		if holds() {
+			return true
+		}
+		time.Sleep(100 * time.Millisecond)
+		return false
+	})
+}
