@@ -23,8 +23,9 @@ const heartbeatInterval = 100 * time.Millisecond
 // away, and the voter would never catch up.
 const maxBatchBytes = 256 << 10
 
-// pacedTransport is Raft's network transport with three changes. It sends the heartbeats to all followers at the
+// pacedTransport is Raft's network transport with four changes. It sends the heartbeats to all followers at the
 // same moments, it bounds the size of a message, and its Close waits for heartbeats that are being handled.
+// The fourth is [boundedPipeline].
 type pacedTransport struct {
 	*raft.NetworkTransport
 	ctx context.Context // ends with the link

@@ -1,0 +1,43 @@
+package consensus
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/memnet"
+)
+
+// The test uses a pipeline as Raft does if the follower has a higher term: it reads one refusal, and then only sends.
+func TestASendEndsIfNoAnswerIsReadAnyMore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(1)
+		defer n.Close()
+		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
+		defer a.close()
+		defer b.close()
+		pipeline, err := a.transport.AppendEntriesPipeline("m2-b", raftAddress("m2-b", "b:80"))
+		require.NoError(t, err)
+		defer pipeline.Close()
+		send := func() error {
+			_, err := pipeline.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1}, new(raft.AppendEntriesResponse))
+			return err
+		}
+		refuse := func() {
+			rpc := <-b.transport.Consumer()
+			rpc.Respond(&raft.AppendEntriesResponse{Term: 2}, nil)
+		}
+		require.NoError(t, send())
+		refuse()
+		require.False(t, (<-pipeline.Consumer()).Response().Success)
+		require.NoError(t, send())
+		refuse()
+		began := time.Now()
+		require.ErrorIs(t, send(), raft.ErrPipelineShutdown)
+		require.Equal(t, pipelineTimeout, time.Since(began))
+		refuse() // The last message was written before its send began to wait.
+	})
+}
