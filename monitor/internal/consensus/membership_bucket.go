@@ -167,14 +167,12 @@ func (m *Membership) noteSight(b *bucket, before vote.Sight) {
 	}
 	m.sightChanged.Ring()
 	switch {
-	case now.Holds && !before.Holds:
-		m.Log.Info().Uint64("term", m.Store.Term()).Msg("this monitor goes on with the bucket's vote")
 	case now.Failure != "" && before.Failure == "":
 		m.Log.Warn().Str("because", now.Failure).Msg("the bucket cannot be reached")
 	case now.Test != "" && before.Test == "":
 		m.Log.Warn().Str("because", now.Test).Msg("the bucket has not passed its test")
 	case !slices.Equal(before.InSync, now.InSync) || (now.Reaches() && !before.Reaches()):
-		m.Log.Info().Strs("in_sync", m.namesOf(now.InSync)).Msg("the bucket answers")
+		m.Log.Info().Strs("in_sync", m.namesOf(now.InSync)).Msg("these monitors can get the bucket's vote")
 	}
 	if now.Reaches() && !before.Reaches() && !b.hasPassed.Load() {
 		m.testDue.Ring()
