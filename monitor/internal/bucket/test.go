@@ -69,15 +69,8 @@ func (t *test) run(ctx context.Context) error {
 	if isWritten, err := t.write(ctx, before); !isWritten {
 		return cmp.Or(err, errRefused)
 	}
-	isCreated, err := t.write(ctx, "")
-	if isCreated { // The object may just have been deleted, for example by a late request of the test before.
-		isCreated, err = t.write(ctx, "")
-	}
-	if err != nil {
+	if err := t.expectRefusal(ctx, "", "the store ignores If-None-Match"); err != nil {
 		return err
-	}
-	if isCreated {
-		t.flaw = "the store ignores If-None-Match"
 	}
 	old := t.etag
 	if err := t.raceUntilDecided(ctx); err != nil {
@@ -87,11 +80,19 @@ func (t *test) run(ctx context.Context) error {
 	if now, err := t.read(ctx); t.flaw == "" && now != t.etag {
 		return cmp.Or(err, errStale)
 	}
-	isWritten, err := t.write(ctx, old)
-	if isWritten {
-		t.flaw = "the store ignores If-Match"
+	return t.expectRefusal(ctx, old, "the store ignores If-Match")
+}
+
+// expectRefusal writes on a condition that does not hold, and notes a flaw if the store confirms that twice. Once is no
+// proof: a late request of the test before may just have deleted the object, and some stores then accept any condition.
+func (t *test) expectRefusal(ctx context.Context, etag, flaw string) error {
+	for range 2 {
+		if isWritten, err := t.write(ctx, etag); !isWritten {
+			return err
+		}
 	}
-	return err
+	t.flaw = flaw
+	return nil
 }
 
 // read returns the ETag of the object, or "" if there is none. It repeats a request that was throttled.

@@ -154,6 +154,19 @@ func TestADisturbedWriteGivesNoWrongResult(t *testing.T) {
 	}
 }
 
+// MinIO accepts If-Match for a missing object. A late DELETE of the test before must not make that a flaw.
+func TestADeletedObjectIsNoFlawOfIfMatch(t *testing.T) {
+	run(t, "as MinIO", func(t *testing.T, f *fixture) {
+		f.interceptWrite(5, func(w http.ResponseWriter, r *http.Request) {
+			f.store.SetObjects(nil)
+			f.store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
+			defer f.store.SetFaults(fakebucket.Faults{})
+			f.store.ServeHTTP(w, r)
+		})
+		f.requireFlaw(plainURL, "")
+	})
+}
+
 func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
 	for words, answer := range map[string]func(w http.ResponseWriter){
 		"fewer requests":        func(w http.ResponseWriter) { w.WriteHeader(429) },
