@@ -81,7 +81,7 @@ func ParsePeers(text string) ([]Peer, error) {
 	for item := range strings.SplitSeq(text, ",") {
 		name, address, ok := strings.Cut(strings.TrimSpace(item), "=")
 		if !ok || name == "" || address == "" {
-			return nil, fmt.Errorf("%q is not of the form NAME=host:port", item)
+			return nil, fmt.Errorf("%q is not of the form NAME=host:port, or vote=https://HOST/BUCKET/PREFIX for a bucket", item)
 		}
 		out = append(out, Peer{Name: name, Address: address})
 	}

@@ -33,6 +33,8 @@ func TestPeersAreReadAndChecked(t *testing.T) {
 		_, err := ParsePeers(text)
 		require.ErrorContains(t, err, "NAME=host:port", text)
 	}
+	_, err = ParsePeers("m1=h1:1,m2=h2:1,https://store/votes")
+	require.ErrorContains(t, err, "vote=https://HOST/BUCKET/PREFIX")
 
 	o := DefaultOptions()
 	o.Data = t.TempDir()
