@@ -55,7 +55,8 @@ func TestTheSummaryWithABucket(t *testing.T) {
 			},
 			summary: needs("app1"), cause: "m2 does not answer", why: "monitor m2 does not answer",
 			problems: []string{
-				"m2 is down, or m1 does not reach it", "monitor m1" + unreached + ": it goes on alone only until it restarts",
+				"m2 is down, or m1 does not reach it",
+				"monitor m1" + unreached + ": it goes on alone only until it restarts or stalls",
 			},
 		},
 		"the disk of the standby's monitor hangs": {

@@ -87,7 +87,7 @@ func (c Cluster) BucketTroubles() (all []string) {
 		}
 	}
 	if b, _ := c.Bucket(); b.BucketTrouble != "" {
-		all = append(all, b.BucketTrouble+": it goes on alone only until it restarts")
+		all = append(all, b.BucketTrouble+": it goes on alone only until it restarts or stalls")
 	}
 	return all
 }
