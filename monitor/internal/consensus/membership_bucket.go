@@ -399,7 +399,9 @@ func (m *Membership) whyNotAlone(name, id string) string {
 	if r := m.othersSight.Load(); r != nil && r.bucket == b && r.id == id {
 		sight = r.sight
 	}
-	if own.Holds || own.Reaches() { // This is newer than the report, if the other monitor is down.
+	// The report is old if the other monitor is down, so this monitor's object counts instead. If that lacks the other
+	// monitor, this is the reason even without any report.
+	if own.Holds || own.Reaches() {
 		sight.InSync, sight.Holds = own.InSync, sight.Holds && !own.Holds
 		sight.Read = sight.Read || !slices.Contains(own.InSync, id)
 	}
@@ -436,7 +438,7 @@ func (m *Membership) BucketView() (wire.MonitorView, bool) {
 	}
 	sight := b.sight()
 	view := wire.MonitorView{Name: b.Name, Address: b.Address, Reachable: sight.Reaches(), InSync: m.namesOf(sight.InSync)}
-	if sight.Holds { // This monitor's own row then shows no trouble, but a restart ends the hold.
+	if sight.Holds { // This monitor's own row then shows no trouble, but the hold ends with its term.
 		sight.Holds = false
 		view.BucketTrouble = sight.WhyNotAlone(m.Name, m.Store.id())
 	}

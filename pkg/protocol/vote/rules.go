@@ -74,7 +74,8 @@ type Step struct {
 //   - A take writes it with only this monitor, which then holds the vote for one term. Only while it holds does the
 //     bucket's vote count for an entry that is not committed yet.
 //   - A share writes it with all monitors. Before that, the other has shown that it has every entry for which the
-//     bucket's vote has counted, and this monitor has stopped holding.
+//     bucket's vote has counted, and this monitor has stopped holding. If the other was removed, this monitor shares
+//     only while it holds, and goes on holding.
 //
 // Why it is hard. A write can succeed long after its sender has given up, or has restarted. So a monitor never knows
 // the object from its own requests. It relies only on the condition of each write: of all writes on one ETag, one
@@ -156,7 +157,7 @@ func (r *Rules) Read(o Object, etag string, raft Raft) Step {
 }
 
 // MayShare reports whether the other monitors have every committed entry, by their answers. answers has their terms
-// and their newest committed entries, by id.
+// and their newest committed entries, by id. If there is no other monitor, it reports whether this one holds.
 func (r *Rules) MayShare(answers map[string]Progress, raft Raft) bool {
 	if r.acknowledged.Term != raft.Term {
 		return false // Only an entry of this term shows that a monitor has those of all earlier terms.

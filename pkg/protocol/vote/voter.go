@@ -84,7 +84,7 @@ const (
 )
 
 // Voter answers Raft's messages to the bucket, and decides when this monitor reads, takes and shares. Safety does not
-// depend on these times, but only on [Rules].
+// depend on these times: only [Rules] grant a vote, or acknowledge an entry that is not committed yet.
 //
 // The caller asks Next for a step, carries it out, and reports the result, which gives it the step after that. It
 // calls Next again at NextRead, and after each of Raft's messages. One mutex must guard all calls.
@@ -164,7 +164,7 @@ func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
 		v.dropGoal()
 	}
 	if v.isNear && entry <= raft.Committed {
-		return true // The bucket's vote has not counted for it, so both monitors have it.
+		return true // This answer commits nothing. The rules would note the entry, and the share would wait for it.
 	}
 	if !v.isNear && v.rules.Acknowledge(term, entry, raft.Committed) {
 		return true
@@ -180,7 +180,8 @@ func (v *Voter) isOverdue(now time.Time, raft Raft) bool {
 	return v.waiting.Term == raft.Term && v.waiting.Entry > raft.Committed && now.Sub(v.waitingSince) >= AloneAfter
 }
 
-// compareWithGoal notes whether the other monitor is near, by its answer. The first answer sets the goal.
+// compareWithGoal notes whether the other monitor is near: its answer would allow a share, if nothing had been
+// acknowledged since the goal. The first answer sets the goal.
 func (v *Voter) compareWithGoal(answers map[string]Progress, raft Raft) {
 	if v.goal.Term != raft.Term {
 		v.goal = v.rules.acknowledged
@@ -189,6 +190,7 @@ func (v *Voter) compareWithGoal(answers map[string]Progress, raft Raft) {
 	v.isNear = earlier.MayShare(answers, raft)
 }
 
+// dropGoal ends the wait of new entries for the other monitor.
 func (v *Voter) dropGoal() { v.goal, v.isNear = Progress{}, false }
 
 // Heartbeat reports whether the bucket answers a heartbeat of this leader. It does while the leader has the other
@@ -266,7 +268,7 @@ func (v *Voter) needsShare(now time.Time, raft Raft) bool {
 		return !slices.Contains(v.object.InSync, v.rules.self)
 	case raft.Silence >= AloneAfter:
 		return false
-	case raft.LastEntry < v.object.Entry: // Both logs are older copies. Neither monitor could take.
+	case raft.LastEntry < v.object.Entry: // Both logs are older copies. Neither could take until a share lowers the entry.
 		return true
 	}
 	isBehind := v.object.Entry < v.rules.acknowledged.Entry && now.Sub(v.writtenAt) >= ReadInterval
