@@ -167,10 +167,22 @@ func (t *bucketTransport) RequestPreVote(
 	}
 	resp.Term = args.Term
 	if b := t.bucketWith(id); b != nil {
-		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskPreVote(now) })
-		resp.Granted = b.await(t.ctx, (*vote.Voter).PreVote)
+		resp.Granted = b.preVote(t.ctx)
 	}
 	return nil
+}
+
+// preVote reports whether a take could succeed. If no read succeeds in time, it asks once more. Raft repeats a
+// pre-vote only after up to twice its election timeout, and a bucket that is back must not wait for that.
+func (b *bucket) preVote(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, 2*vote.Timeout) // Each later pre-vote prolongs the voter's own limit.
+	defer cancel()
+	ask := func() bool {
+		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskPreVote(now) })
+		return b.await(ctx, (*vote.Voter).PreVote)
+	}
+	began := time.Now()
+	return ask() || (time.Since(began) >= vote.Timeout && ctx.Err() == nil && ask())
 }
 
 // RequestVote implements [raft.Transport]. The bucket says yes after a take.
