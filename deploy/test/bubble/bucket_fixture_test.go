@@ -18,6 +18,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -136,6 +137,7 @@ func (c *cluster) startMachine(m sharedMachine) {
 	if !c.nodes[m.node].running() {
 		c.start(m.node)
 	}
+	synctest.Wait() // A process that is stopped before it listens returns an error.
 }
 
 // shutDownMachine stops the node and then the monitor, as systemd does. Then the machine is silent.
@@ -250,10 +252,15 @@ type machineLoad struct {
 
 // startLoadAt starts the clients of a machine. They go on while it is off, and then their requests fail.
 func (c *cluster) startLoadAt(m sharedMachine) *machineLoad {
+	return c.startLoadThrough(address(m.node), monitorAt(m.monitor))
+}
+
+// startLoadThrough starts one client for each address.
+func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &machineLoad{load: load{cancel: cancel}}
 	first, interval := c.ledger.total(), paced(c.pace)
-	for _, at := range []string{address(m.node), monitorAt(m.monitor)} {
+	for _, at := range addresses {
 		l.wait.Go(func() {
 			var waited time.Duration
 			for i := 0; ctx.Err() == nil; i++ {

@@ -124,7 +124,7 @@ func (c *chaos) takeMonitorsIn() {
 }
 
 func (c *cluster) monitorOrder(name string) string {
-	return fmt.Sprintf(`{"name":%q,"address":%q}`, name, c.http.at(monitorAt(name)))
+	return fmt.Sprintf(`{"name":%q,"address":%q}`, name, c.http.advertised(monitorAt(name)))
 }
 
 // changeUnderReads changes the primary while every node is read from all the time:

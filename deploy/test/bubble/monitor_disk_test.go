@@ -39,6 +39,8 @@ type logDisk struct {
 	broken     atomic.Bool // writes fail, and checks without a write do not
 	checkFails atomic.Bool // the probe's check fails, also in the next process
 	writes     atomic.Int64
+
+	noRoom atomic.Bool // writes fail as on a full disk whose reserve is used up
 }
 
 // checkedFiles is the real file system, as the probe of a monitor sees it.
@@ -72,6 +74,9 @@ func (d *logDisk) write(ctx context.Context) error {
 	}
 	if d.broken.Load() {
 		return syscall.EIO
+	}
+	if d.noRoom.Load() {
+		return syscall.ENOSPC
 	}
 	return nil
 }

@@ -55,7 +55,7 @@ func (c *cluster) startMonitorOf(name string) {
 	}
 	o.Network, o.Log = c.network(name, c.http.host(name)), c.logs.logger()
 	o.Advertise = c.http.aliases[o.Listen]
-	if c.bucket != nil {
+	if c.bucket != nil && name != "m3" { // A third machine has no key.
 		o.Bucket = monitor.Bucket{KeyFile: c.bucketKeyFile(name), RootCAs: c.bucket.roots}
 	}
 	if c.opts.bucket {

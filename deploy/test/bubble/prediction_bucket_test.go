@@ -101,7 +101,7 @@ func bucketFaults() []bucketFault {
 		}},
 
 		// Machines.
-		{name: "without power", promise: noFailover, named: down, inject: func(c *cluster, p, _ machine) { c.loseMachine(p) }},
+		{name: "without power", promise: noFailover, named: down, inject: func(c *cluster, p, _ machine) { c.loseMachineOf(p) }},
 		{
 			name: "disk hangs", promise: noFailover, named: "disk", stamps: true, settle: stallNoticed, alerts: true,
 			inject: func(c *cluster, p, _ machine) {
@@ -112,7 +112,7 @@ func bucketFaults() []bucketFault {
 		},
 		{name: "link cut", promise: noFailover, named: down, inject: func(c *cluster, _, _ machine) { c.cutMachines() }},
 		{name: "only the outdated machine starts", promise: noFailover, named: missing, inject: func(c *cluster, p, s machine) {
-			c.loseMachine(s)
+			c.loseMachineOf(s)
 			c.powerOffMachine(p)
 			c.startMachine(s)
 		}},
@@ -170,7 +170,7 @@ func bucketFaults() []bucketFault {
 		{
 			name: "a machine is lost, and then the bucket", promise: noFailover, named: "only until it restarts", alerts: true,
 			settle: bucketNoticed, inject: func(c *cluster, p, s machine) {
-				c.loseMachine(p)
+				c.loseMachineOf(p)
 				c.cutBucket(s)
 			},
 		},
@@ -180,7 +180,7 @@ func bucketFaults() []bucketFault {
 		{
 			name: "object deleted while one holds", promise: noFailover, named: missing, alerts: true, settle: bucketNoticed,
 			inject: func(c *cluster, p, _ machine) {
-				c.loseMachine(p)
+				c.loseMachineOf(p)
 				c.bucket.SetObjects(nil)
 			},
 		},
@@ -208,8 +208,8 @@ func bucketFaults() []bucketFault {
 	}
 }
 
-// loseMachine cuts the power of a machine, and waits until the other goes on alone.
-func (c *cluster) loseMachine(m sharedMachine) {
+// loseMachineOf cuts the power of a machine, and waits until the other goes on alone.
+func (c *cluster) loseMachineOf(m sharedMachine) {
 	c.powerOffMachine(m)
 	c.waitInSync(m.other().node)
 }
