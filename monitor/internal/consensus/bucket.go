@@ -167,22 +167,12 @@ func (t *bucketTransport) RequestPreVote(
 	}
 	resp.Term = args.Term
 	if b := t.bucketWith(id); b != nil {
-		resp.Granted = b.preVote(t.ctx)
+		ctx, cancel := context.WithTimeout(t.ctx, vote.PreVoteTimeout) // A later pre-vote prolongs the voter's own limit.
+		defer cancel()
+		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskPreVote(now) })
+		resp.Granted = b.await(ctx, (*vote.Voter).PreVote)
 	}
 	return nil
-}
-
-// preVote reports whether a take could succeed. If no read succeeds in time, it asks once more. Raft repeats a
-// pre-vote only after up to twice its election timeout, and a bucket that is back must not wait for that.
-func (b *bucket) preVote(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, 2*vote.Timeout) // Each later pre-vote prolongs the voter's own limit.
-	defer cancel()
-	ask := func() bool {
-		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskPreVote(now) })
-		return b.await(ctx, (*vote.Voter).PreVote)
-	}
-	began := time.Now()
-	return ask() || (time.Since(began) >= vote.Timeout && ctx.Err() == nil && ask())
 }
 
 // RequestVote implements [raft.Transport]. The bucket says yes after a take.

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol/vote"
@@ -12,13 +13,19 @@ import (
 func TestAPreVoteWaitsForTheBucketUntilTheNextOne(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		_, m2 := twoAndBucket(f)
+		isGranted := func() bool {
+			b, resp := m2.Store.bucket(), new(raft.RequestPreVoteResponse)
+			target := raftAddress(b.ID, b.Address)
+			require.NoError(t, m2.Store.transport.RequestPreVote(raft.ServerID(b.ID), target, new(raft.RequestPreVoteRequest), resp))
+			return resp.Granted
+		}
 		began := time.Now()
-		require.False(t, m2.Store.bucket().preVote(t.Context()), "a follower could not take")
+		require.False(t, isGranted(), "a follower could not take")
 		require.Less(t, time.Since(began), vote.Timeout/2)
 
 		f.bucket.change(func() { f.bucket.isAway = true })
 		began = time.Now()
-		require.False(t, m2.Store.bucket().preVote(t.Context()))
-		require.Equal(t, 2*vote.Timeout, time.Since(began))
+		require.False(t, isGranted())
+		require.Equal(t, vote.PreVoteTimeout, time.Since(began))
 	})
 }

@@ -11,6 +11,9 @@ import (
 const (
 	// Timeout bounds a take, a share and a read. Raft's election timeout must not be shorter while a bucket votes.
 	Timeout = 2 * time.Second
+	// PreVoteTimeout bounds the reads for a pre-vote. Raft repeats one only after up to twice its election timeout, and
+	// a bucket that is back must not wait for that.
+	PreVoteTimeout = 2 * Timeout
 	// AloneAfter is how long the other monitor may be silent, or an entry may wait for it, before the leader takes.
 	AloneAfter = 300 * time.Millisecond
 	// ReadInterval is the time between two reads while all is well. They keep the connection open and the status true.
@@ -132,7 +135,7 @@ func (v *Voter) Sight(raft Raft) Sight {
 }
 
 // AskPreVote begins a pre-vote, which needs a new read.
-func (v *Voter) AskPreVote(now time.Time) { v.preVoteUntil = now.Add(Timeout) }
+func (v *Voter) AskPreVote(now time.Time) { v.preVoteUntil = now.Add(PreVoteTimeout) }
 
 // PreVote returns the answer to the last AskPreVote, once it is decided: whether a take could succeed.
 func (v *Voter) PreVote(now time.Time, raft Raft) (granted, decided bool) {

@@ -216,7 +216,7 @@ func TestAPreVoteOnlyReads(t *testing.T) {
 	require.Equal(t, "read", f.after(retryDelay))
 	require.Equal(t, no, f.preVote())
 	f.AskPreVote(f.now)
-	f.now = f.now.Add(Timeout)
+	f.now = f.now.Add(PreVoteTimeout)
 	require.Equal(t, no, f.preVote())
 }
 
