@@ -6,11 +6,14 @@ section: database
 maintainer: The Understudy Authors <understudy@localhost>
 description: |-
   key/value store that survives the loss of one of two machines
-  A monitor on a small third machine makes the standby the new primary.
-  The package has the programs for all three machines, and the command line.
+  A monitor on a small third machine makes the standby the new primary. Or each
+  machine has a monitor, and an S3-compatible bucket has the third vote.
+  The package has the programs for all machines, and the command line.
 license: MIT
 depends:
   - passwd
+recommends:
+  - ca-certificates # for a bucket, and for a webhook with https
 disable_globbing: true
 contents:
   - {src: TREE/usr, dst: /usr}

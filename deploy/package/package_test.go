@@ -161,7 +161,7 @@ func (u unpacked) settings(t *testing.T) {
 		require.NotRegexp(t, `(?m)^[^#\n]`, text)
 		var there, named []string
 		for _, f := range flagHelp.FindAllStringSubmatch(run(t, "", file, "-help"), -1) {
-			if f[1] != "data" && f[1] != "version" {
+			if f[1] != "data" && f[1] != "version" && f[1] != "test-bucket" {
 				there = append(there, "UNDERSTUDY_"+strings.ToUpper(strings.ReplaceAll(f[1], "-", "_")))
 			}
 		}
@@ -202,6 +202,16 @@ func (u unpacked) units(t *testing.T) {
 func TestOnlyTheNodeGetsItsSetting(t *testing.T) {
 	require.Contains(t, daemonUnit("node"), "\nEnvironment=UNDERSTUDY_HAND_OFF=1m\n")
 	require.NotContains(t, daemonUnit("monitor"), "UNDERSTUDY_")
+}
+
+func TestTheUnitsOfAMonitorBesideANode(t *testing.T) {
+	require.Contains(t, daemonUnit("node"), "\nAfter=understudy-monitor.service\n")
+	require.NotContains(t, daemonUnit("monitor"), "After=understudy")
+	require.Contains(t, daemonUnit("monitor"), "chown --silent understudy /etc/understudy/bucket-key\n")
+	require.NotContains(t, daemonUnit("node"), "bucket")
+	help := "  -bucket-key-file file\n    \tthe key\n  -listen address\n    \tthe address\n"
+	require.Regexp(t, `(?s)second port.*LISTEN=.*mode 600.*BUCKET_KEY_FILE=`, settingsFile("monitor", help))
+	require.NotContains(t, settingsFile("node", help), "second port")
 }
 
 // The documentation has units for the user's own programs. Each begins with its path.

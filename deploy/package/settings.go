@@ -22,6 +22,17 @@ const settingsHead = `# Settings of understudy-KIND. Each stands for a flag: UND
 // alphabetical order.
 var commonSettings = []string{"name", "listen", "monitors", "peers", "secret-file"}
 
+// settingNotes has what -help cannot know of the package, by the kind of daemon and the flag.
+var settingNotes = map[string]string{
+	"monitor hook-command": "It has the limits of the unit: no sudo, no setgid, a read-only disk. " +
+		"See Hooks in docs/settings.md.",
+	"monitor listen": "Beside a node, the monitor needs a second port. init and join take 8081, and the node has 8080.\n" +
+		"# Open both between the machines.",
+	"monitor bucket-key-file": "Use /etc/understudy/bucket-key, with mode 600: the unit gives it to the user understudy.\n" +
+		"# The monitor reads it for each request. To change the key, write into the file: that keeps its owner.\n" +
+		"# If the store is behind a proxy, add a line with HTTPS_PROXY.",
+}
+
 // settingsFile returns the template of /etc/understudy/KIND.env, where kind is "monitor" or "node". It lists the
 // settings with their defaults, all commented out. They are taken from the output of the daemon's -help, so that
 // the file cannot get out of date.
@@ -38,14 +49,14 @@ func settingsFile(kind, help string) string {
 	text.WriteString(strings.ReplaceAll(settingsHead, "KIND", kind))
 	for _, f := range all {
 		name, valueName, usage, value := f[1], f[2], f[3], f[4]
-		if name == "data" || name == "version" {
-			continue // the systemd unit sets the directory, and -version is no setting
+		if name == "data" || name == "version" || name == "test-bucket" {
+			continue // the systemd unit sets the directory, and the other two run no daemon
 		}
 		if valueName == "" {
 			value = "true"
 		}
-		if name == "hook-command" {
-			usage += "\n# It has the limits of the unit: no sudo, no setgid, a read-only disk. See Hooks in docs/settings.md."
+		if note := settingNotes[kind+" "+name]; note != "" {
+			usage += "\n# " + note
 		}
 		variable := "UNDERSTUDY_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 		if _, rest, set := strings.Cut(source("daemon.service"), "\nEnvironment="+variable+"="); set {

@@ -34,16 +34,19 @@ func unit(name string) string {
 	return strings.Replace(source(name), "HARDENING\n", source("hardening.conf"), 1)
 }
 
-// handOffSetting matches the lines of daemon.service that set -hand-off, with their comment.
-var handOffSetting = regexp.MustCompile(`(?m)^#.*\nEnvironment=UNDERSTUDY_HAND_OFF=.*\n`)
+// These match the lines of daemon.service that are for one kind of daemon, each with its comment.
+var (
+	nodeLines    = regexp.MustCompile(`(?m)^#.*\n(Environment=UNDERSTUDY_HAND_OFF=.*|After=understudy-monitor.service)\n`)
+	monitorLines = regexp.MustCompile(`(?m)^#.*\nExecStartPre=.*/bucket-key\n`)
+)
 
 // daemonUnit returns the service file of the "monitor" or the "node".
 func daemonUnit(kind string) string {
 	text := strings.ReplaceAll(unit("daemon.service"), "KIND", kind)
 	if kind == "monitor" {
-		return handOffSetting.ReplaceAllString(text, "") // A monitor has no such flag, and would log a warning.
+		return nodeLines.ReplaceAllString(text, "")
 	}
-	return text
+	return monitorLines.ReplaceAllString(text, "")
 }
 
 // programs maps the name of each installed program to its Go package.
