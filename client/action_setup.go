@@ -47,6 +47,12 @@ func checkSetup(args *arguments) error {
 			return fmt.Errorf("it takes no -%s: the token and this machine's settings say where the cluster is", name)
 		}
 	}
+	switch hasBucket := args.given["bucket"] || args.given["bucket-key-file"]; {
+	case hasBucket && args.action.name != "init":
+		return errors.New("-bucket and -bucket-key-file belong to -init: its token has the bucket's URL and key")
+	case hasBucket && args.setup.BucketURL == "" && args.setup.BucketKeyFile == "":
+		return errors.New("a value is empty: give -bucket https://HOST/BUCKET/PREFIX and -bucket-key-file FILE")
+	}
 	args.setup.Replace, args.setup.PrimaryIsStopped = args.replace, args.order.PrimaryIsStopped
 	return args.setup.Check()
 }
@@ -93,7 +99,7 @@ func (p Process) setUp(ctx context.Context, args *arguments) error {
 	if err != nil {
 		return err
 	}
-	p.notify("the token holds the cluster's secret: keep it like a password")
+	p.notify("the " + token.Warning())
 	_, err = fmt.Fprintln(p.Stdout, token.Text())
 	return err
 }

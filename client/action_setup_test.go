@@ -121,3 +121,21 @@ func TestStatusOnTheMachineOfAStoppedMonitor(t *testing.T) {
 	require.Contains(t, errs.String(), "systemctl status understudy-monitor")
 	require.NotContains(t, errs.String(), "deploy/local")
 }
+
+func TestTheOptionsOfABucket(t *testing.T) {
+	args, err := parsed("init -bucket https://s/b/p -bucket-key-file key")
+	require.NoError(t, err)
+	require.Equal(t, setup.Options{BucketURL: "https://s/b/p", BucketKeyFile: "key"}, args.setup)
+	for line, want := range map[string]string{
+		"init -bucket https://s/b":                         "-bucket needs -bucket-key-file",
+		"init -bucket-key-file key":                        "-bucket-key-file needs -bucket",
+		"init -bucket= -bucket-key-file=":                  "a value is empty",
+		"init -bucket http://s/b -bucket-key-file key":     "must begin with https",
+		"init -bucket s3://b -bucket-key-file key":         "is no URL of a bucket",
+		"init -bucket https://id:k@s/b -bucket-key-file k": "put the key in a file",
+		"join T -bucket https://s/b":                       "belong to -init",
+	} {
+		_, err := parsed(line)
+		require.ErrorContains(t, err, want, line)
+	}
+}

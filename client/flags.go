@@ -79,7 +79,10 @@ type action struct {
 // actions has a row for each action, in the groups of the help.
 var actions = []*action{
 	// Set-up. The token of -init and -join is no operand: see splitToken.
-	{name: "init", options: "name listen virtual-address", timeout: setup.DefaultTimeout, check: checkSetup},
+	{
+		name: "init", options: "name listen virtual-address bucket bucket-key-file",
+		timeout: setup.DefaultTimeout, check: checkSetup,
+	},
 	{
 		name: "join", options: "name listen follower replace primary-is-stopped",
 		timeout: setup.DefaultTimeout, check: checkSetup,
@@ -302,6 +305,8 @@ func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
 	fs.StringVar(&a.setup.Name, "name", "", "`NAME`")
 	fs.StringVar(&a.setup.Listen, "listen", "", "`IP:PORT`")
 	fs.StringVar(&a.setup.VirtualAddress, "virtual-address", "", "`IP`")
+	fs.StringVar(&a.setup.BucketURL, "bucket", "", "`URL`")
+	fs.StringVar(&a.setup.BucketKeyFile, "bucket-key-file", "", "`FILE`")
 	fs.BoolVar(&a.setup.Follower, "follower", false, "")
 
 	// -page.

@@ -66,18 +66,26 @@ var helpGroups = []helpGroup{
 			usage: "init", summary: "make this machine the monitor of a new cluster",
 			text: `
 It prints the line for the two nodes. With a TOKEN, this machine replaces the
-lost monitor of that cluster; - reads the token from standard input.`,
+lost monitor of that cluster; - reads the token from standard input.
+With -bucket, two machines are enough: each gets a node and a monitor. -name
+and -listen are then those of the node, and the monitor has the next port.`,
 			options: `
   -virtual-address IP  a free address that the primary always has
-  -name NAME           the monitor's name (default m1)` + helpListen,
+  -name NAME           the monitor's name (default m1)` + helpListen + `
+  -bucket URL          https://HOST/BUCKET/PREFIX, which gets the third vote
+  -bucket-key-file F   the key's id, its secret and optionally a region, each
+                       on a line`,
 			examples: `
-  client init -virtual-address 10.0.0.100`,
+  client init -virtual-address 10.0.0.100
+  client init -bucket https://s3.example.org/votes/shop -bucket-key-file key`,
 		},
 		{
 			usage: "join TOKEN", summary: "make this machine a node, and wait until it is in sync",
 			text: `
 The token holds the cluster's secret. Without TOKEN, or with -, it is read from
-standard input. Other users of this machine then cannot see it in ps.`,
+standard input. Other users of this machine then cannot see it in ps.
+After init -bucket, the second machine gets a monitor too, and adds the bucket.
+So does a machine that replaces a lost one of the two.`,
 			options: `
   -name NAME           the node's name (default: that of its host)` + helpListen + `
   -follower            make a copy for which no write waits
@@ -90,7 +98,8 @@ standard input. Other users of this machine then cannot see it in ps.`,
 		{
 			usage: "token", summary: "print the token for join again",
 			text: `
-It holds the cluster's secret: keep it like a password.`,
+It holds the cluster's secret: keep it like a password. On a machine whose
+monitor has a bucket, it holds the bucket's key too.`,
 			examples: `
   client token`,
 		},

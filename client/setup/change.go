@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,6 +25,7 @@ const undoTimeout = 3 * time.Minute
 type changes struct {
 	machine Machine
 	out     io.Writer
+	undone  string         // what undo says, if the machine has other changes too
 	files   []func() error // each undoes the change of one file
 	units   []unitState
 }
@@ -130,22 +132,32 @@ func (c *changes) grantAddressRights(ctx context.Context) (changed bool, err err
 // removeDataOnUndo makes undo empty a daemon's data directory, if that is empty now. The directory itself stays,
 // because a disk may be mounted there.
 func (c *changes) removeDataOnUndo(kind string) {
-	dir := c.path(dataDir(kind))
-	before, err := os.ReadDir(dir)
-	isData := func(e fs.DirEntry) bool { return e.Name() != "lost+found" }
+	before, err := os.ReadDir(c.path(dataDir(kind)))
 	if (err != nil && !errors.Is(err, fs.ErrNotExist)) || slices.ContainsFunc(before, isData) {
 		return
 	}
-	c.files = append(c.files, func() (err error) {
-		entries, _ := os.ReadDir(dir) // The daemon may not have created the directory.
-		for _, e := range entries {
-			if isData(e) {
-				err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
-			}
-		}
-		return err
-	})
+	c.files = append(c.files, func() error { return c.removeData(kind) })
 }
+
+// discardOnUndo makes undo stop a daemon for good and empty its data directory, whatever they were before.
+func (c *changes) discardOnUndo(kind string) {
+	c.units = slices.DeleteFunc(c.units, func(u unitState) bool { return u.name == unitOf(kind) })
+	c.units = append(c.units, unitState{name: unitOf(kind)})
+	c.files = append(c.files, func() error { return c.removeData(kind) })
+}
+
+func (c *changes) removeData(kind string) (err error) {
+	dir := c.path(dataDir(kind))
+	entries, _ := os.ReadDir(dir) // The daemon may not have created the directory.
+	for _, e := range entries {
+		if isData(e) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
+
+func isData(e fs.DirEntry) bool { return e.Name() != "lost+found" }
 
 func (c *changes) systemctl(ctx context.Context, args ...string) error {
 	_, err := c.machine.Run(ctx, "systemctl", args...)
@@ -184,6 +196,14 @@ func (c *changes) start(ctx context.Context, unit string, restart bool) error {
 	return nil
 }
 
+// startMonitor is start for the monitor, and for the daily backups, which each monitor's machine makes.
+func (c *changes) startMonitor(ctx context.Context, restart bool) error {
+	if err := c.start(ctx, unitOf(kindMonitor), restart); err != nil {
+		return err
+	}
+	return c.start(ctx, backupTimer, false)
+}
+
 // undo takes all changes back, also after Ctrl-C. It returns cause, which is the reason, with any error of its own.
 // New units stop before their files go, and the others restart when their old files are back.
 func (c *changes) undo(ctx context.Context, cause error) error {
@@ -217,6 +237,6 @@ func (c *changes) undo(ctx context.Context, cause error) error {
 	if err != nil {
 		return fmt.Errorf("%w\nNot all changes could be undone: %w", cause, err)
 	}
-	fmt.Fprintln(c.out, "undid these changes: the machine is as it was")
+	fmt.Fprintln(c.out, cmp.Or(c.undone, "undid these changes: the machine is as it was"))
 	return cause
 }

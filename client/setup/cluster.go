@@ -16,6 +16,7 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/web"
@@ -41,6 +42,9 @@ func (s *session) useSecret(lines []string) (err error) {
 	}
 	if s.dial, err = s.dialAs(access.Peer{Role: access.RoleClient, Name: "root"}); err != nil {
 		return err
+	}
+	if s.http != nil {
+		s.http.CloseIdleConnections()
 	}
 	s.http = &http.Client{Transport: &http.Transport{DialContext: s.dial}}
 	return nil
@@ -91,6 +95,16 @@ func (s *session) askOne(ctx context.Context, address string) answer {
 		return answer{address: address, err: err}
 	}
 	return answer{address: address, status: status}
+}
+
+// awaitAnswer asks a process that may be starting, until it answers or the timeout is over.
+func (s *session) awaitAnswer(ctx context.Context, address string, timeout time.Duration) answer {
+	for deadline := time.Now().Add(timeout); ; {
+		a := s.askOne(ctx, address)
+		if a.err == nil || time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
+			return a
+		}
+	}
 }
 
 // ask asks all addresses at the same time, so that those which are silent share one timeout.
@@ -158,9 +172,9 @@ func isUsed(status wire.Cluster) bool {
 	return slices.ContainsFunc(status.Maps, func(m wire.MapView) bool { return m.Epoch > 0 })
 }
 
-// monitorsOf returns the addresses of the monitors in a status.
+// monitorsOf returns the addresses of the monitors in a status, without a bucket.
 func monitorsOf(status wire.Cluster) (all []string) {
-	for _, m := range status.Monitors {
+	for _, m := range status.MonitorProcesses() {
 		all = append(all, m.Address)
 	}
 	return distinct(all)

@@ -33,6 +33,7 @@ type initSession struct {
 	options Options
 	token   Token // of the cluster whose monitor is lost; zero for a new cluster
 
+	bucket  Bucket   // zero unless the machine is one of two with a bucket
 	planned settings // monitor.env as it will be
 	virtual string
 	running answer // of the machine's monitor before any change
@@ -40,7 +41,8 @@ type initSession struct {
 }
 
 // Init makes the machine the monitor of a new cluster, and prints the command for the nodes. With a token that is not
-// zero, the monitor replaces the lost one of that cluster. Init says on out what it does.
+// zero, the monitor replaces the lost one of that cluster. With a bucket, a new cluster also gets its first node
+// here. Init says on out what it does.
 func Init(ctx context.Context, m Machine, o Options, token Token, out io.Writer) error {
 	s, err := begin(m, kindMonitor, out)
 	if err != nil {
@@ -65,6 +67,9 @@ func Init(ctx context.Context, m Machine, o Options, token Token, out io.Writer)
 	if i.replaces() && !isUsed(status) {
 		status, err = i.rebuildRegistry(ctx, status)
 	}
+	if i.bucket != (Bucket{}) && !i.replaces() {
+		return i.addNode(ctx, status)
+	}
 	// After any other error the new monitor stays. The operator needs it also to force a refused adoption.
 	if hasFoundMonitor(err) {
 		return s.changes.undo(ctx, err)
@@ -80,6 +85,9 @@ func (i *initSession) isAtNewAddress() bool {
 	return i.replaces() && !slices.Contains(i.token.Monitors, i.planned.address())
 }
 
+// beginsAlone reports whether the monitor replaces both that were beside a bucket. It must not wait for the other then.
+func (i *initSession) beginsAlone() bool { return i.replaces() && i.bucket != Bucket{} }
+
 func (i *initSession) local() string { return localAddress(i.planned.listen()) }
 
 // nodes returns the addresses at which nodes of the lost monitor may answer.
@@ -89,7 +97,15 @@ func (i *initSession) nodes() []string {
 
 // plan chooses the secret and the settings.
 func (i *initSession) plan(ctx context.Context) (err error) {
-	if err := checkInit(i.state, i.options, i.replaces()); err != nil {
+	// The machine's own key comes before that of a token, which may be older.
+	i.bucket = cmp.Or(i.state.currentBucket(wire.Cluster{}), i.token.Bucket)
+	if i.options.BucketURL != "" {
+		if i.bucket, err = readBucket(i.options); err != nil {
+			return err
+		}
+	}
+	own, err := i.monitorOptions()
+	if err := cmp.Or(err, checkInit(i.state, own, i.replaces(), i.bucket != Bucket{})); err != nil {
 		return err
 	}
 	secret := i.state.secret
@@ -106,22 +122,49 @@ func (i *initSession) plan(ctx context.Context) (err error) {
 	if err := i.useSecret(secret); err != nil {
 		return err
 	}
+	if i.state.hasRegistry {
+		i.running = i.askOne(ctx, localAddress(i.state.monitor.listen()))
+	}
+	if i.options.BucketURL == "" && !i.replaces() && i.bucket != (Bucket{}) {
+		i.bucket = i.state.currentBucket(i.running.status)
+	}
+	return i.planAddress(ctx, own.Listen)
+}
+
+// monitorOptions returns the name and the address that the options give the monitor. If init starts a node too, they
+// are meant for that.
+func (i *initSession) monitorOptions() (Options, error) {
+	if i.bucket == (Bucket{}) || i.replaces() {
+		return i.options, nil
+	}
+	listen, err := besideNode(i.options.Listen)
+	return Options{Listen: listen}, err
+}
+
+// planAddress chooses the monitor's address. option has the form of -listen.
+func (i *initSession) planAddress(ctx context.Context, option string) error {
 	networks, err := i.machine.Networks()
 	if err != nil {
 		return err
 	}
 	i.virtual = cmp.Or(i.options.VirtualAddress, i.state.node.get(keyVirtual), i.token.VirtualAddress)
 	host, port := func() (string, error) { return i.defaultHost(ctx, networks) }, freePort(i.state.node)
+	if i.bucket != (Bucket{}) && !i.state.isNode() {
+		port = secondPort // Clients use the node's port, also at the virtual address.
+	}
 	for _, old := range i.token.Monitors {
 		if slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr().String() == hostOf(old) }) {
 			host, port = func() (string, error) { return hostOf(old), nil }, portOf(old)
 		}
 	}
-	listen, err := chooseListen(i.options.Listen, i.state.monitor, host, port)
+	listen, err := chooseListen(option, i.state.monitor, host, port)
 	if err != nil {
 		return err
 	}
 	i.planned = i.state.monitor.with(setting{keyListen, listen})
+	if i.beginsAlone() {
+		i.planned = i.planned.with(setting{keyPeers, ""})
+	}
 	return checkReachable(i.planned.address(), i.virtual)
 }
 
@@ -142,8 +185,8 @@ func (i *initSession) defaultHost(ctx context.Context, networks []netip.Prefix) 
 
 // check tries the port, and asks the cluster if there is one.
 func (i *initSession) check(ctx context.Context) error {
-	if i.state.hasRegistry {
-		i.running = i.askOne(ctx, localAddress(i.state.monitor.listen()))
+	if err := i.checkBucket(ctx); err != nil {
+		return err
 	}
 	if i.replaces() {
 		if err := i.checkLost(ctx); err != nil {
@@ -158,6 +201,22 @@ func (i *initSession) check(ctx context.Context) error {
 		_ = ln.Close() // It has had no connection.
 	}
 	return i.checkVirtual(ctx)
+}
+
+// checkBucket refuses a bucket that does not suit the cluster, or whose store fails the test. It tests only the bucket
+// of the options: the rebuild of a registry must also work while the old one is away.
+func (i *initSession) checkBucket(ctx context.Context) (err error) {
+	switch {
+	case i.bucket == Bucket{}:
+	case i.replaces():
+		err = checkBucketRebuild(i.state, i.running)
+	default:
+		err = checkBucketInit(i.state, i.bucket, i.running)
+	}
+	if err != nil || i.options.BucketURL == "" {
+		return err
+	}
+	return i.testBucket(ctx, i.bucket)
 }
 
 // checkLost refuses to replace a monitor that answers, or one whose nodes do not.
@@ -215,12 +274,7 @@ func (i *initSession) checkVirtual(ctx context.Context) error {
 // start writes the files, starts the units, and returns the monitor's status. Without systemd that is zero, unless the
 // operator has started the monitor before.
 func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error) {
-	i.changes.removeDataOnUndo(kindMonitor)
-	values := []setting{{keyListen, i.planned.listen()}}
-	if i.options.Name != "" {
-		values = append(values, setting{keyName, i.options.Name})
-	}
-	changed, err := i.writeSettings(i.state.monitor, values...)
+	changed, err := i.writeMonitor()
 	if err != nil {
 		return status, err
 	}
@@ -237,10 +291,7 @@ func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error
 		return status, nil
 	}
 	if hasSystemd(i.machine) {
-		if err := i.changes.start(ctx, unitOf(kindMonitor), !isCurrent); err != nil {
-			return status, err
-		}
-		if err := i.changes.start(ctx, backupTimer, false); err != nil {
+		if err := i.changes.startMonitor(ctx, !isCurrent); err != nil {
 			return status, err
 		}
 	}
@@ -255,6 +306,54 @@ func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error
 			return status, cmp.Or(ctx.Err(), err, unavailable("the monitors do not list %s", i.planned.address()))
 		}
 	}
+}
+
+// writeMonitor writes the monitor's files, and reports whether it must restart for them.
+func (i *initSession) writeMonitor() (restart bool, err error) {
+	i.changes.removeDataOnUndo(kindMonitor)
+	present := i.state.monitor
+	if i.bucket != (Bucket{}) {
+		if present, restart, err = i.changes.installBucket(i.state, present, i.bucket); err != nil {
+			return false, err
+		}
+		// An earlier run may have been killed before the restart. Only a bucket that votes shows that it was not.
+		_, votes := votingBucket(i.running.status)
+		restart = restart || (i.options.BucketURL != "" && !votes && hasSystemd(i.machine))
+	}
+	values := []setting{{keyListen, i.planned.listen()}, {keyPeers, i.planned.get(keyPeers)}}
+	if own, _ := i.monitorOptions(); own.Name != "" { // The plan has checked the options.
+		values = append(values, setting{keyName, own.Name})
+	}
+	changed, err := i.writeSettings(present, values...)
+	return restart || changed, err
+}
+
+// addNode starts the node beside the monitor, as join does, and prints the command for the second machine. A failure
+// undoes the changes for the monitor too, unless the node stays.
+func (i *initSession) addNode(ctx context.Context, status wire.Cluster) error {
+	if status.Cluster == "" {
+		i.say("then repeat this command: it sets up the node")
+		return nil
+	}
+	st, err := readState(i.machine.Root())
+	if err != nil {
+		return i.changes.undo(ctx, err)
+	}
+	i.state = st
+	token := Token{Secret: i.secret, Monitors: []string{i.planned.address()}, VirtualAddress: i.virtual, Bucket: i.bucket}
+	j := &joinSession{session: i.session, facts: joinFacts{state: st, options: i.options, token: token}}
+	if err := j.check(ctx); err != nil {
+		return i.changes.undo(ctx, err)
+	}
+	j.plan.isByInit = true
+	if err := j.run(ctx); err != nil {
+		return err
+	}
+	if after, err := i.status(ctx, []string{i.local()}); err == nil {
+		status = after
+	}
+	i.sayJoin(status)
+	return nil
 }
 
 // rebuildRegistry rebuilds the registry if the monitor can hear nodes, and returns the status afterwards.
@@ -282,11 +381,12 @@ func (i *initSession) rebuildRegistry(ctx context.Context, status wire.Cluster) 
 
 // sayJoin prints the command for the nodes. The last line has it, so that scripts find it.
 func (i *initSession) sayJoin(status wire.Cluster) {
-	next := Token{Secret: i.secret, Nodes: i.token.Nodes, VirtualAddress: i.virtual}.updated(bestStatus(i.lost))
+	next := Token{Secret: i.secret, Nodes: i.token.Nodes, VirtualAddress: i.virtual, Bucket: i.bucket}
+	next = next.updated(bestStatus(i.lost))
 	next.Monitors = []string{i.planned.address()}
 	line := "understudy join " + next.updated(status).Text()
 	hasMoved := i.isAtNewAddress() || (i.state.hasRegistry && i.planned.address() != i.state.monitor.address())
-	const warning = "The token holds the cluster's secret: keep it like a password. understudy token prints it again."
+	warning := "The " + next.Warning() + ". understudy token prints it again."
 	nodes := standbysFirst(status)
 	switch {
 	case hasMoved && len(nodes) > 0:
@@ -298,6 +398,8 @@ func (i *initSession) sayJoin(status wire.Cluster) {
 	case hasMoved:
 		i.say("\n%s\nThe monitor has a new address. Keep an old one off, and run this as root on each node, "+
 			"the standby first:\n%s", warning, line)
+	case i.bucket != Bucket{} && len(monitorsOf(status)) < 2:
+		i.say("\n%s\nA failover needs a second machine. Run this there as root:\n%s", warning, line)
 	default:
 		i.say("\n%s\nTo add a node, run this as root on its machine:\n%s", warning, line)
 	}

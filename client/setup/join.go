@@ -24,14 +24,16 @@ const findTimeout = 3 * time.Second
 // joinSession is one run of [Join].
 type joinSession struct {
 	*session
-	facts joinFacts
-	plan  nodePlan
-	lost  survey // only if the node moves to a new monitor
+	facts   joinFacts
+	plan    nodePlan
+	monitor monitorPlan
+	lost    survey // only if the node moves to a new monitor
 }
 
 // Join makes the machine a node of the token's cluster, and waits until the node is in sync. If only an operator can
 // bring it in sync, Join says why, and returns nil. On a machine that is a node already, it brings the settings up to
-// date. Join says on out what it does.
+// date. If the token has a bucket, and the cluster lacks its second monitor, the machine gets that too. Join says on
+// out what it does.
 func Join(ctx context.Context, m Machine, o Options, token Token, out io.Writer) error {
 	s, err := begin(m, kindNode, out)
 	if err != nil {
@@ -42,6 +44,12 @@ func Join(ctx context.Context, m Machine, o Options, token Token, out io.Writer)
 	if err := j.check(ctx); err != nil {
 		return err
 	}
+	return j.run(ctx)
+}
+
+// run carries the plans out.
+func (j *joinSession) run(ctx context.Context) error {
+	s, m := j.session, j.machine
 	changed, err := j.write(ctx)
 	if err != nil {
 		return s.changes.undo(ctx, err)
@@ -54,6 +62,9 @@ func Join(ctx context.Context, m Machine, o Options, token Token, out io.Writer)
 	restart := changed || !j.plan.isRunning(j.facts.status, s.state.identity.UUID)
 	if !hasSystemd(m) && restart {
 		s.sayCommand(kindNode)
+		if j.monitor.name != "" {
+			s.say("then repeat this command: it sets up the monitor beside the node")
+		}
 		return nil
 	}
 	if hasSystemd(m) {
@@ -64,7 +75,10 @@ func Join(ctx context.Context, m Machine, o Options, token Token, out io.Writer)
 			return j.withdraw(ctx, err, false)
 		}
 	}
-	return j.await(ctx)
+	if err := j.await(ctx); err != nil {
+		return err
+	}
+	return j.addMonitor(ctx)
 }
 
 // check finds the cluster, plans the node, and tries the network. It changes nothing.
@@ -82,7 +96,7 @@ func (j *joinSession) check(ctx context.Context) error {
 	if err := j.collectFacts(ctx); err != nil {
 		return err
 	}
-	if j.plan, err = j.facts.planNode(); err != nil {
+	if err := j.makePlans(); err != nil {
 		return err
 	}
 	if j.plan.moves {
@@ -97,18 +111,47 @@ func (j *joinSession) check(ctx context.Context) error {
 		return err
 	}
 	if !j.ownsPort(ctx, j.state.node, j.plan.listen) {
-		if err := j.checkInbound(ctx); err != nil {
+		if err := j.checkInbound(ctx, j.plan.listen, j.plan.address); err != nil {
 			return err
 		}
 	}
+	if err := j.checkMonitor(ctx); err != nil {
+		return err
+	}
+	checked := j.monitor
 	if j.plan.replaces {
-		return j.awaitSilence(ctx)
+		if err := j.awaitSilence(ctx); err != nil {
+			return err
+		}
+	}
+	if err := j.awaitLostMonitor(ctx); err != nil || checked.name != "" {
+		return err
+	}
+	if j.monitor.name != "" {
+		return unavailable("the monitors have changed meanwhile, and nothing is changed here: repeat this command")
 	}
 	return nil
 }
 
+// makePlans plans the node and the monitor from the present facts.
+func (j *joinSession) makePlans() (err error) {
+	if j.plan, err = j.facts.planNode(); err != nil {
+		return err
+	}
+	j.monitor, err = j.facts.planMonitor(j.plan)
+	if j.monitor.name != "" && isUsed(j.facts.status) { // An unused registry refuses a node that has a further monitor.
+		j.plan.monitors = []string{j.monitor.other.Address, j.monitor.address}
+	}
+	return err
+}
+
 func (j *joinSession) collectFacts(ctx context.Context) (err error) {
 	f := &j.facts
+	// This comes first: a monitor that joins meanwhile is in the status below. One that a killed run has just started
+	// needs a moment to answer.
+	if j.state.hasRegistry && (f.token.Bucket != Bucket{} || j.state.bucket != Bucket{}) {
+		f.running = j.awaitAnswer(ctx, localAddress(j.state.monitor.listen()), findTimeout)
+	}
 	if f.status, err = j.findCluster(ctx); err != nil {
 		return err
 	}
@@ -125,16 +168,19 @@ func (j *joinSession) collectFacts(ctx context.Context) (err error) {
 }
 
 // leader returns the address of the leading monitor.
-func (j *joinSession) leader() string {
-	monitors := j.facts.status.Monitors
-	return monitors[max(0, slices.IndexFunc(monitors, func(m wire.MonitorView) bool { return m.Leader }))].Address
+func (j *joinSession) leader() string { return leaderOf(j.facts.status).Address }
+
+// leaderOf returns the leading monitor of a status that has monitors.
+func leaderOf(status wire.Cluster) wire.MonitorView {
+	monitors := status.MonitorProcesses()
+	return monitors[max(0, slices.IndexFunc(monitors, func(m wire.MonitorView) bool { return m.Leader }))]
 }
 
 // findCluster returns the status of the cluster. If the token's monitors do not answer, it asks the nodes, because the
 // monitors may have moved since the token was printed.
 func (j *joinSession) findCluster(ctx context.Context) (wire.Cluster, error) {
 	token, access := j.facts.token, j.state.access()
-	isReady := func(c wire.Cluster) bool { return c.Leader != "" && c.Cluster != "" && len(c.Monitors) > 0 }
+	isReady := func(c wire.Cluster) bool { return c.Leader != "" && c.Cluster != "" && len(monitorsOf(c)) > 0 }
 	answers := j.ask(ctx, token.Monitors...)
 	for deadline := time.Now().Add(findTimeout); !isReady(bestStatus(answers)) && time.Now().Before(deadline); {
 		if answers[0].isMismatch() || wake.Sleep(ctx, pollInterval) != nil {
@@ -147,9 +193,12 @@ func (j *joinSession) findCluster(ctx context.Context) (wire.Cluster, error) {
 	}
 	switch status := bestStatus(answers); {
 	case isReady(status):
-		return status, nil
+		return status, checkOneRegistry(answers)
 	case ctx.Err() != nil:
 		return status, ctx.Err()
+	case token.Bucket != Bucket{} && !answers[0].isMismatch():
+		return status, fmt.Errorf("%w. If a machine is lost, take the token of the other one, and %s",
+			answers[0].explain("the monitor"), seeLostMachine)
 	case status.ByNode != "":
 		return status, fmt.Errorf("%w. The node %s reaches no monitor either. If the monitor is lost, "+
 			"first replace it with understudy init TOKEN", answers[0].explain("the monitor"), status.ByNode)
@@ -161,7 +210,7 @@ func (j *joinSession) findCluster(ctx context.Context) (wire.Cluster, error) {
 func (j *joinSession) checkOutbound(ctx context.Context) error {
 	var addresses []string
 	who := map[string]string{}
-	for _, m := range j.facts.status.Monitors {
+	for _, m := range j.facts.status.MonitorProcesses() {
 		if m.Reachable {
 			addresses, who[m.Address] = append(addresses, m.Address), "the monitor "+m.Name
 		}
@@ -179,13 +228,13 @@ func (j *joinSession) checkOutbound(ctx context.Context) error {
 	return nil
 }
 
-// checkInbound refuses if the node's port is not free, or if the monitor cannot connect to it.
+// checkInbound refuses if a daemon's port is not free, or if the monitor cannot connect to it.
 //
 // That must be known before the start. The monitor registers a node from its heartbeats alone, and the first one
 // becomes the primary, which cannot be taken back. The one order for which a monitor connects to a given address is
 // that to add a monitor there. It is refused in any case, because this function closes the connection at once.
-func (j *joinSession) checkInbound(ctx context.Context) error {
-	ln, err := j.listen(ctx, j.plan.listen)
+func (j *joinSession) checkInbound(ctx context.Context, listen, address string) error {
+	ln, err := j.listen(ctx, listen)
 	if err != nil {
 		return err
 	}
@@ -204,7 +253,10 @@ func (j *joinSession) checkInbound(ctx context.Context) error {
 	}()
 	c := j.client(j.leader())
 	defer c.Close()
-	order := wire.MonitorOrder{Name: "port-check", Address: j.plan.address}
+	order := wire.MonitorOrder{Name: "port-check", Address: address}
+	if _, votes := votingBucket(j.facts.status); votes {
+		order.Name = leaderOf(j.facts.status).Name // A new name would be refused before the monitor connects.
+	}
 	_, err = admin.Order[wire.Monitors](ctx, c, http.MethodPost, wire.PathMonitors, order)
 	_ = ln.Close() // This ends the goroutine.
 	switch {
@@ -215,7 +267,7 @@ func (j *joinSession) checkInbound(ctx context.Context) error {
 	}
 	return refuse("the monitor at %s does not reach this machine at %s: open TCP port %s in this machine's firewall, "+
 		"or give an address that the other machines reach with -listen. This machine has [%s]",
-		j.leader(), j.plan.address, portOf(j.plan.address), describeNetworks(j.facts.networks))
+		j.leader(), address, portOf(address), describeNetworks(j.facts.networks))
 }
 
 // awaitSilence waits until the node that is replaced has been silent for long enough, and then plans again.
@@ -251,9 +303,7 @@ func (j *joinSession) awaitSilence(ctx context.Context) error {
 		return refuse("the monitor does not reach %s at %s, but this machine does, so it is not replaced: "+
 			"repair its network, or stop it", old.Name, old.Address)
 	}
-	var err error
-	j.plan, err = j.facts.planNode()
-	return err
+	return j.makePlans()
 }
 
 // write writes the node's files, and reports whether any has changed.

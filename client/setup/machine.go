@@ -19,7 +19,7 @@ type Machine interface {
 	Root() string
 	IsRoot() bool
 	Hostname() (string, error)
-	// Run runs systemctl or journalctl, and returns what it has printed.
+	// Run runs systemctl, journalctl or understudy-monitor, and returns what it has printed.
 	Run(ctx context.Context, program string, args ...string) (string, error)
 
 	// Networks returns the addresses of the machine that other machines might reach, each with its network.

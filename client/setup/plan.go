@@ -41,7 +41,20 @@ func (o Options) Check() error {
 	if _, _, err := parseListen(o.Listen); err != nil {
 		return err
 	}
-	return checkVirtual(o.VirtualAddress)
+	return cmp.Or(checkVirtual(o.VirtualAddress), o.checkBucket())
+}
+
+func (o Options) checkBucket() error {
+	switch {
+	case o.BucketURL == "" && o.BucketKeyFile == "":
+		return nil
+	case o.BucketURL == "":
+		return errors.New("-bucket-key-file needs -bucket https://HOST/BUCKET/PREFIX")
+	case o.BucketKeyFile == "":
+		return errors.New("-bucket needs -bucket-key-file FILE: the key's id, its secret and optionally a region, " +
+			"each on a line")
+	}
+	return checkBucketURL(o.BucketURL)
 }
 
 // parseListen splits the value of -listen. Both parts may be empty. A host name is refused, because it often stands
@@ -176,11 +189,14 @@ func freePort(other settings) string {
 	return defaultPort
 }
 
-// checkInit refuses to make a machine the monitor if its files stand for something else.
-func checkInit(st state, o Options, hasToken bool) error {
+// checkInit refuses to make a machine the monitor if its files stand for something else. o has the name and
+// the address of the monitor.
+func checkInit(st state, o Options, hasToken, hasBucket bool) error {
 	name := cmp.Or(st.monitor.get(keyName), defaultMonitorName)
 	switch {
-	case st.monitor.get(keyPeers) != "" && (!st.hasRegistry || o.Listen != ""):
+	case st.monitor.get(keyPeers) != "" && hasBucket && !hasToken && !st.hasRegistry:
+		return refuse("this machine is one of two with a bucket, and its monitor has no data: " + seeLostMachine)
+	case st.monitor.get(keyPeers) != "" && ((!st.hasRegistry && !hasBucket) || o.Listen != ""):
 		return refuse("%s has %s: several monitors are set up by hand, see docs/monitors.md",
 			settingsFile(kindMonitor), keyPeers)
 	case st.hasRegistry && o.Name != "" && o.Name != name:
@@ -203,6 +219,7 @@ type nodePlan struct {
 	monitors []string
 	virtual  string
 	follower bool
+	isByInit bool // init starts the node, and says what comes next
 
 	// moves means that the node has the data of a cluster whose monitor was lost, and the token's monitor is new.
 	moves bool
@@ -218,6 +235,7 @@ type joinFacts struct {
 	options  Options
 	token    Token
 	status   wire.Cluster // of a monitor
+	running  answer       // of this machine's monitor, if it has data
 	hostname string
 	networks []netip.Prefix
 	source   netip.Addr // the machine's address on the route to the monitor

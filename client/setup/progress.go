@@ -69,7 +69,7 @@ func (n nodePlan) progress(before, now wire.Cluster, id identity) progress {
 			"node that is lost. understudy set want-copies=%d gives it a copy now",
 			n.name, now.Settings.WantCopies, now.Settings.WantCopies+1)}
 	}
-	return progress{ready, n.name + " is in sync with " + describeMaps(held) + failoverNote(now)}
+	return progress{ready, n.name + " is in sync with " + describeMaps(held) + n.failoverNote(now)}
 }
 
 // whyFaulty returns why the machine or the network of a node keeps it from doing its part, or "".
@@ -179,8 +179,8 @@ func needsMember(status wire.Cluster, m wire.MapView) bool {
 }
 
 // failoverNote continues a sentence if the cluster still lacks its second node.
-func failoverNote(status wire.Cluster) string {
-	if len(status.Nodes) == 1 {
+func (n nodePlan) failoverNote(status wire.Cluster) string {
+	if len(status.Nodes) == 1 && !n.isByInit {
 		return ". A failover needs a second node: run the same command on another machine"
 	}
 	return ""

@@ -5,6 +5,8 @@ import (
 	"net"
 	"slices"
 	"strings"
+
+	"understudy.example/pkg/transport/wire"
 )
 
 // These are the variables that the commands read or write.
@@ -17,6 +19,8 @@ const (
 	keyMonitors   = "UNDERSTUDY_MONITORS"
 	keyFollower   = "UNDERSTUDY_FOLLOWER"
 	keyVirtual    = "UNDERSTUDY_VIRTUAL_ADDRESS"
+
+	keyBucketKeyFile = "UNDERSTUDY_BUCKET_KEY_FILE"
 )
 
 // These are the defaults of the daemons' flags.
@@ -110,13 +114,13 @@ func (s settings) address() string {
 	return cmp.Or(s.get(keyAdvertise), own, s.listen())
 }
 
-// peers returns the addresses in a monitor's -peers: its own, and the others.
+// peers returns the addresses in a monitor's -peers: its own, and the others without a bucket.
 func (s settings) peers() (own string, others []string) {
 	for _, peer := range s.list(keyPeers) {
 		name, address, _ := strings.Cut(peer, "=")
 		if name == cmp.Or(s.get(keyName), defaultMonitorName) {
 			own = address
-		} else {
+		} else if !wire.IsBucket(address) {
 			others = append(others, address)
 		}
 	}

@@ -7,6 +7,7 @@
 //
 // Read init.go and join.go first. Their decisions are pure functions in plan.go and progress.go. state.go reads the
 // machine's files, and change.go writes them. cluster.go asks the cluster, and rebuild.go replaces a lost registry.
+// For two machines and a bucket, plan_bucket.go decides, and join_monitor.go adds the second monitor.
 package setup
 
 import (
@@ -35,7 +36,10 @@ type Options struct {
 	Name   string // of the monitor or the node
 	Listen string // IP, IP:port or :port
 
-	VirtualAddress string // only for Init
+	// These are only for Init. With a bucket it starts a node too, and Name and Listen are those of the node.
+	VirtualAddress string
+	BucketURL      string
+	BucketKeyFile  string
 
 	// These are only for Join.
 	Follower         bool

@@ -27,6 +27,11 @@ const (
 	rightsFile        = "/usr/share/understudy/virtual-address.conf"
 	rightsLink        = "/etc/systemd/system/understudy-node.service.d/virtual-address.conf"
 	lockFile          = "/run/understudy-setup.lock"
+
+	defaultBucketKeyFile = "/etc/understudy/bucket-key"
+	testedKeyFile        = "/run/understudy-setup.key"
+	// bucketURLFile keeps the URL for the token. No daemon reads it: the registry has the URL once the bucket votes.
+	bucketURLFile = "/etc/understudy/bucket-url"
 )
 
 func settingsFile(kind string) string { return "/etc/understudy/" + kind + ".env" }
@@ -46,6 +51,7 @@ type state struct {
 	secretFile    string
 	secret        []string // its lines; nil if there is no such file
 	hasRegistry   bool     // a monitor has run here
+	bucket        Bucket   // either part may be missing
 	identity      identity
 	learned       []string // the monitors that the node knew last
 }
@@ -71,8 +77,21 @@ func readState(root string) (state, error) {
 		st.secret = strings.Fields(text)
 	}
 	st.hasRegistry = exists(root, dataDir(kindMonitor)+"/registry.db")
+	if st.bucket, err = readBucketFiles(root, st.monitor.get(keyBucketKeyFile)); err != nil {
+		return st, err
+	}
 	st.identity, err = readIdentity(root)
 	return st, err
+}
+
+// readBucketFiles returns the machine's bucket. keyFile is that of the monitor's settings, or "".
+func readBucketFiles(root, keyFile string) (Bucket, error) {
+	if keyFile == "" {
+		return Bucket{}, nil
+	}
+	url, urlErr := readOptional(root, bucketURLFile)
+	key, keyErr := readOptional(root, keyFile)
+	return Bucket{URL: strings.TrimSpace(url), Key: key}, cmp.Or(urlErr, keyErr)
 }
 
 // readSettings reads the part of the state that says where the cluster is.

@@ -38,6 +38,16 @@ type Token struct {
 	// Nodes has host:port of some nodes. Through them the cluster is found if its monitors are lost, or have moved.
 	Nodes          []string `json:"nodes,omitempty"`
 	VirtualAddress string   `json:"virtual_address,omitempty"`
+	// Bucket makes join add a second monitor and then the bucket, as far as the cluster lacks them.
+	Bucket Bucket `json:"bucket,omitzero"`
+}
+
+// Warning says what in the token is secret.
+func (t Token) Warning() string {
+	if t.Bucket != (Bucket{}) {
+		return "token holds the cluster's secret and the bucket's key: keep it like a password"
+	}
+	return "token holds the cluster's secret: keep it like a password"
 }
 
 // Text returns the token as one word. It is not named String, so that no message shows the secret by accident.
@@ -101,6 +111,11 @@ func (t Token) check() error {
 	if _, err := parseSecret("the secret in the token", t.Secret); err != nil {
 		return err
 	}
+	if t.Bucket != (Bucket{}) {
+		if err := t.Bucket.check("the bucket's key file"); err != nil {
+			return err
+		}
+	}
 	return checkVirtual(t.VirtualAddress)
 }
 
@@ -163,5 +178,6 @@ func CurrentToken(ctx context.Context, m Machine) (Token, error) {
 		answers = append(answers, s.ask(ctx, access.Monitors...)...)
 	}
 	t = t.updated(bestStatus(answers))
+	t.Bucket = st.currentBucket(bestStatus(answers))
 	return t, t.check()
 }

@@ -36,6 +36,7 @@ type site struct {
 	lan     *lan
 	logs    *logBuffer
 	servers []*setupMachine
+	store   *siteStore // nil without a bucket
 }
 
 func onSite(t *testing.T, scenario func(t *testing.T, s *site)) {
@@ -125,7 +126,7 @@ func (s *setupMachine) Dial(ctx context.Context, network, address string) (net.C
 	return s.host.Dial(ctx, network, address)
 }
 
-func (s *setupMachine) Run(_ context.Context, program string, args ...string) (string, error) {
+func (s *setupMachine) Run(ctx context.Context, program string, args ...string) (string, error) {
 	if program == "journalctl" {
 		return "the end of the log", nil
 	}
@@ -133,6 +134,9 @@ func (s *setupMachine) Run(_ context.Context, program string, args ...string) (s
 		if err := s.fails(strings.Join(args, " ")); err != nil {
 			return "", err
 		}
+	}
+	if program == "understudy-monitor" {
+		return s.testBucket(ctx, args[1], args[3])
 	}
 	verb, unit := args[0], args[len(args)-1]
 	if (verb == "is-active" && !s.running[unit].running()) || (verb == "is-enabled" && !s.enabled[unit]) {
@@ -169,6 +173,9 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 		common(&o.Options)
 		if env["PEERS"] != "" {
 			o.Peers, _ = monitor.ParsePeers(env["PEERS"])
+		}
+		if env["BUCKET_KEY_FILE"] != "" {
+			o.Bucket = monitor.Bucket{KeyFile: filepath.Join(s.root, env["BUCKET_KEY_FILE"]), RootCAs: s.site.store.roots}
 		}
 		return func(ctx context.Context) error { return monitor.Run(ctx, o) }
 	case "node":
@@ -275,6 +282,18 @@ func (s *setupMachine) token() setup.Token {
 func (s *setupMachine) call(method, path string, message, out any) error {
 	found, err := setup.Find(s.root)
 	require.NoError(s.site.t, err)
+	return s.callWith(found, method, path, message, out)
+}
+
+// callMonitor sends an order to the first monitor of the machine's settings.
+func (s *setupMachine) callMonitor(method, path string, message any) error {
+	found, err := setup.Find(s.root)
+	require.NoError(s.site.t, err)
+	found.Node = ""
+	return s.callWith(found, method, path, message, nil)
+}
+
+func (s *setupMachine) callWith(found setup.Access, method, path string, message, out any) error {
 	keys, err := secure.Open(secure.Options{SecretFile: found.SecretFile, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: s.Dial})
 	require.NoError(s.site.t, err)
 	c := &http.Client{Transport: &http.Transport{DialContext: keys.Dial, DisableKeepAlives: true}}

@@ -110,33 +110,35 @@ func failOnce(command string) func(string) error {
 	}
 }
 
-// A command that is killed undoes nothing. A panic before each systemctl stands for that.
+// persist kills a command before each program that it runs, until it has come to its end. A command that is killed
+// undoes nothing. A panic stands for that.
+func (s *setupMachine) persist(command func() string) string {
+	for steps, out := 0, ""; ; steps++ {
+		left := steps
+		s.fails = func(string) error {
+			left--
+			if left < 0 {
+				panic("killed")
+			}
+			return nil
+		}
+		func() {
+			defer func() { _ = recover() }()
+			out = command()
+		}()
+		if left >= 0 {
+			return out
+		}
+	}
+}
+
 func TestSetupGoesOnAfterAKill(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	onSite(t, func(t *testing.T, s *site) {
-		persist := func(m *setupMachine, command func() string) string {
-			for steps, out := 0, ""; ; steps++ {
-				left := steps
-				m.fails = func(string) error {
-					left--
-					if left < 0 {
-						panic("killed")
-					}
-					return nil
-				}
-				func() {
-					defer func() { _ = recover() }()
-					out = command()
-				}()
-				if left >= 0 {
-					return out
-				}
-			}
-		}
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
-		token := s.tokenIn(persist(small, func() string { return small.mustInit(setup.Options{VirtualAddress: virtualIP}, setup.Token{}) }))
-		require.Contains(t, persist(one, func() string { return one.mustJoin(setup.Options{}, token) }), "one is in sync")
+		token := s.tokenIn(small.persist(func() string { return small.mustInit(setup.Options{VirtualAddress: virtualIP}, setup.Token{}) }))
+		require.Contains(t, one.persist(func() string { return one.mustJoin(setup.Options{}, token) }), "one is in sync")
 		require.Contains(t, one.snapshot(), rightsLink)
 	})
 }

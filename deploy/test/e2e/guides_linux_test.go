@@ -129,6 +129,7 @@ func newSite(t *testing.T) *site {
 
 	s := &site{t: t, machines: map[string]shell{}}
 	addresses := []string{"10.0.0.100", network.Address(100).String()}
+	addresses = append(addresses, "https://HOST/BUCKET/PREFIX", serveGuideBucket(t, network.Address(1), shared))
 	for i, name := range []string{"app1", "app2", "m1", "fourth"} {
 		host, err := network.Add(name)
 		require.NoError(t, err)
@@ -137,6 +138,7 @@ func newSite(t *testing.T) *site {
 			cmd.Env = []string{
 				"PATH=/usr/local/bin:" + os.Getenv("PATH"), "machine=" + name, "shared=" + shared, "expiry=" + lateExpiry,
 				"repository=" + repository, "monitor=" + binaries.Monitor, "node=" + binaries.Appnode,
+				"SSL_CERT_FILE=" + filepath.Join(shared, "store.pem"),
 			}
 			// When the shell ends, the kernel ends all other processes of its namespace.
 			cmd.SysProcAttr = &syscall.SysProcAttr{

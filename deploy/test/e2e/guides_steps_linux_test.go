@@ -12,7 +12,7 @@ const (
 var untilWell = guideStep{do: "understudy health", waits: true}
 
 // guideSteps has a step for each block of the guides. They share their machines, so the order matters.
-var guideSteps = slices.Concat(stepsNotHere, setUpSteps, dataSteps, programSteps, careSteps, byHandSteps)
+var guideSteps = slices.Concat(stepsNotHere, setUpSteps, dataSteps, programSteps, careSteps, byHandSteps, bucketSteps)
 
 var stepsNotHere = []guideStep{
 	{page: "README.md", has: "go test work", notHere: "TestTheTour, and .ci/run"},
@@ -36,7 +36,7 @@ var setUpSteps = []guideStep{
 	{do: `cp "$shared/shop.login" .`, on: "fourth"},
 	{page: "README.md", has: "curl", on: "fourth"},
 	{do: `[ "$(understudy get name)" = Ada ]`, on: "m1 app1 app2"},
-	{page: "docs/install.md", has: "understudy init", on: "m1, app1 app2, app2"},
+	{page: "docs/install.md", has: "on the small machine", on: "m1, app1 app2, app2"},
 	{page: "docs/status.md", has: "understudy status", on: "app1", waits: true},
 	{page: "docs/upgrade.md", has: "understudy status", on: "app1"},
 	{page: "docs/upgrade.md", has: "finish-upgrade", on: "app1"},

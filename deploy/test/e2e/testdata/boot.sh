@@ -6,6 +6,8 @@ mount -t proc proc /proc
 mount -t tmpfs tmpfs /run
 mkdir -p /run/systemd/system /run/etc/understudy /run/etc/systemd/system /run/bin /run/lib /run/home
 if [ -d /etc/alternatives ]; then cp -R /etc/alternatives /run/etc; fi # Debian finds awk there.
+cp "$shared/hosts" /run/etc
+ln -s "$monitor" /run/bin/understudy-monitor
 cp "$shared"/bin/* "$repository/deploy/test/e2e/testdata/systemctl" /run/bin
 mount --bind /run/etc /etc
 mount --bind /run/bin /usr/local/bin

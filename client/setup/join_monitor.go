@@ -1,0 +1,221 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file is the part of join that puts a monitor beside the node, and gives the bucket the third vote.
+//
+// The problem. A bucket can be added only beside two monitors. Between the two orders the registry has two voters, and
+// needs both. If the second monitor were stopped and emptied then, the first could never be elected again.
+//
+// The invariant. The monitor's data is deleted only after the other monitor has led for a while without listing it.
+// In any doubt the monitor stays, and starts at boot. So a command that is killed leaves two monitors that work, and
+// the next run adds the bucket.
+//
+// Why one look is not enough. An order whose answer was lost may still be carried out, and a monitor with the name of
+// a lost one asks to join by itself. Both need an answer of the monitor, and end within seconds of the last one. So
+// the monitor stops first, and the watch follows.
+//
+// A lost monitor is not removed. The new one has its name, and the leader exchanges the two in an order that is safe
+// at each step.
+
+// checkMonitor tries the port of the planned monitor, if there is one, and has the store tested. It changes nothing.
+func (j *joinSession) checkMonitor(ctx context.Context) error {
+	if j.monitor.name == "" {
+		return nil
+	}
+	if !j.ownsPort(ctx, j.state.monitor, j.monitor.listen) {
+		if err := j.checkInbound(ctx, j.monitor.listen, j.monitor.address); err != nil {
+			return fmt.Errorf("the monitor beside the node needs a port too: %w", err)
+		}
+	}
+	return j.testBucket(ctx, j.monitor.bucket)
+}
+
+// awaitLostMonitor waits until the monitor that is replaced has been silent for long enough. If it returns meanwhile,
+// the machine gets only a node. Otherwise a third join would take the monitor of a machine that reboots.
+func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
+	// The node that is replaced has passed this test already.
+	if j.plan.replaces && nodeBeside(j.facts.status, j.monitor.lost).Name == j.plan.name {
+		return nil
+	}
+	for began, said := time.Now(), false; j.monitor.lost.Name != ""; said = true {
+		left := monitorSilenceLeft(j.facts.status, j.monitor.lost, time.Since(began))
+		if left == 0 {
+			break
+		}
+		if !said {
+			j.say("waiting %s, until monitor %s has been silent for a minute: then this machine takes its place",
+				left.Round(time.Second), j.monitor.lost.Name)
+		}
+		if err := wake.Sleep(ctx, min(left, time.Second)); err != nil {
+			return fmt.Errorf("nothing is changed: wait for the silence of monitor %s: %w", j.monitor.lost.Name, err)
+		}
+		if j.facts.status, err = j.status(ctx, []string{j.monitor.other.Address}); err != nil {
+			return err
+		}
+		if err := j.makePlans(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addMonitor carries the monitor's plan out, and waits until either machine could go on alone.
+func (j *joinSession) addMonitor(ctx context.Context) error {
+	if j.monitor.name == "" {
+		if j.monitor.note != "" {
+			j.say("%s", j.monitor.note)
+		}
+		return nil
+	}
+	// These changes are apart from the node's, because the cluster may need the node and not the monitor.
+	c := &changes{machine: j.machine, out: j.out, undone: "undid the changes for the monitor"}
+	restart, err := j.writeMonitor(c)
+	if err == nil && restart && !hasSystemd(j.machine) {
+		j.sayCommand(kindMonitor)
+		j.say("then repeat this command: it adds the monitor and the bucket")
+		return nil
+	}
+	if err == nil && hasSystemd(j.machine) {
+		err = c.startMonitor(ctx, restart)
+	}
+	if err == nil {
+		err = j.addVoters(ctx)
+	}
+	if err != nil {
+		return j.withdrawMonitor(ctx, c, err)
+	}
+	return j.awaitFailover(ctx)
+}
+
+// writeMonitor writes the monitor's files, and reports whether it must start anew.
+func (j *joinSession) writeMonitor(c *changes) (restart bool, err error) {
+	p := j.monitor
+	present, restart, err := c.installBucket(j.state, j.state.monitor, p.bucket)
+	if err != nil {
+		return false, err
+	}
+	// A monitor that runs needs no restart for its peers. They keep an empty one from beginning a registry of its own.
+	_, err = c.set(present, setting{keyName, p.name}, setting{keyListen, p.listen}, setting{keyPeers, p.peers()},
+		setting{keySecretFile, j.state.secretFile})
+	return restart || !j.state.hasRegistry || j.facts.running.err != nil, err
+}
+
+// addVoters adds the monitor, and then the bucket. Both orders may be repeated.
+func (j *joinSession) addVoters(ctx context.Context) error {
+	p := j.monitor
+	if own := j.awaitAnswer(ctx, localAddress(p.listen), startTimeout); own.err != nil {
+		return cmp.Or(ctx.Err(), own.explain("the new monitor"))
+	}
+	if err := j.addVoter(ctx, p.name, p.address); err != nil {
+		return fmt.Errorf("add monitor %s: %w", p.name, err)
+	}
+	if !p.isListed {
+		j.say("added monitor %s at %s", p.name, p.address)
+	}
+	row, _ := votingBucket(j.facts.status)
+	if err := j.addVoter(ctx, cmp.Or(row.Name, bucketName), p.bucket.URL); err != nil {
+		return fmt.Errorf("add the bucket: %w", err)
+	}
+	return nil
+}
+
+// addVoter orders the addition of a monitor or a bucket. It repeats that while a monitor catches up.
+func (j *joinSession) addVoter(ctx context.Context, name, address string) error {
+	c := j.client(j.monitor.other.Address)
+	defer c.Close()
+	order := wire.MonitorOrder{Name: name, Address: address}
+	for deadline := time.Now().Add(settleDelay); ; {
+		_, err := admin.Order[wire.Monitors](ctx, c, http.MethodPost, wire.PathMonitors, order)
+		if problem.CodeOf(err) != problem.StaleVersion || time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
+			return err
+		}
+	}
+}
+
+// awaitFailover waits until both monitors say that either could go on alone. If only an operator can make a failover
+// of the maps possible, it says why, and returns nil.
+func (j *joinSession) awaitFailover(ctx context.Context) error {
+	for began, why := time.Now(), ""; ; {
+		own, ownErr := j.status(ctx, []string{localAddress(j.monitor.listen)})
+		other, otherErr := j.status(ctx, []string{j.monitor.other.Address})
+		if err := cmp.Or(ownErr, otherErr); err == nil {
+			why = cmp.Or(whyNotAlone(own), whyNotAlone(other))
+		} else if ctx.Err() == nil {
+			why = err.Error()
+		}
+		if why == "" && ctx.Err() == nil {
+			text, isPossible := describeFailover(other)
+			if _, isAgreed := describeFailover(own); (isPossible && isAgreed) || time.Since(began) >= settleDelay {
+				j.say("%s", text)
+				return nil
+			}
+		}
+		if time.Since(began) >= startTimeout || wake.Sleep(ctx, pollInterval) != nil {
+			return j.monitorStays(unavailable("no failover is possible yet: %s", cmp.Or(why, "stopped waiting")))
+		}
+	}
+}
+
+func (j *joinSession) monitorStays(cause error) error {
+	return fmt.Errorf("%w\nMonitor %s and the node stay set up, because the cluster may need them. "+
+		"Keep this machine running, remove the cause, and repeat this command", cause, j.monitor.name)
+}
+
+// withdrawMonitor undoes the changes c after a failure, and then those for the node. It returns the cause. The monitor
+// stays if the cluster may count on it: see the top of this file.
+func (j *joinSession) withdrawMonitor(parent context.Context, c *changes, cause error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(parent), undoTimeout)
+	defer cancel()
+	stays, unit := j.monitorStays(cause), unitOf(kindMonitor)
+	if j.monitor.isListed || !hasSystemd(j.machine) {
+		return stays
+	}
+	isListed, err := j.listsMonitor(ctx)
+	if err == nil && isListed {
+		err = j.removeMonitor(ctx)
+	}
+	if err != nil {
+		return stays
+	}
+	err = c.systemctl(ctx, "stop", unit)
+	for deadline := time.Now().Add(settleDelay); ; {
+		if isListed, askErr := j.listsMonitor(ctx); err != nil || askErr != nil || isListed {
+			return errors.Join(stays, err, c.systemctl(ctx, "start", unit))
+		}
+		if time.Now().After(deadline) {
+			break
+		}
+		_ = wake.Sleep(ctx, pollInterval) // The deadline ends the loop.
+	}
+	// Data of an earlier run goes too. The plan has made sure that it was of no registry.
+	c.discardOnUndo(kindMonitor)
+	return j.withdraw(ctx, c.undo(ctx, cause), parent.Err() == nil)
+}
+
+// listsMonitor reports whether the other monitor, which must know a leader, lists that of this machine.
+func (j *joinSession) listsMonitor(ctx context.Context) (bool, error) {
+	status, err := j.status(ctx, []string{j.monitor.other.Address})
+	return slices.Contains(monitorsOf(status), j.monitor.address), err
+}
+
+// removeMonitor removes this machine's monitor from the cluster. The leader refuses that once the bucket votes.
+func (j *joinSession) removeMonitor(ctx context.Context) error {
+	c := j.client(j.monitor.other.Address)
+	defer c.Close()
+	_, err := admin.Order[wire.Monitors](ctx, c, http.MethodDelete, wire.PathMonitors+"/"+j.monitor.name, nil)
+	return err
+}

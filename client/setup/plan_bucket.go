@@ -1,0 +1,252 @@
+package setup
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has the decisions for two machines and a bucket, where each machine has a monitor beside its node. They use
+// no file, network or clock.
+
+const (
+	// bucketLevel is the feature level that a bucket needs.
+	bucketLevel protocol.Level = 1
+
+	seeLostMachine = "see Two machines and a bucket in docs/lost.md"
+	// emptyMonitor is the advice for the data of a monitor that must not vote again. No command deletes data.
+	emptyMonitor = "run systemctl stop understudy-monitor, move the content of /var/lib/understudy/monitor away, " +
+		"and repeat this command"
+)
+
+// besideNode returns the address of the monitor beside a node, which has the next port. Both have the forms of -listen.
+func besideNode(listen string) (string, error) {
+	port, err := strconv.Atoi(portOf(listen))
+	if err != nil {
+		return listen, nil
+	}
+	if port >= math.MaxUint16 {
+		return "", refuse("the monitor gets the port after that of the node: give the node one below %d", math.MaxUint16)
+	}
+	return net.JoinHostPort(hostOf(listen), strconv.Itoa(port+1)), nil
+}
+
+// checkBucketInit refuses an init with a bucket on a machine that has other plans. running is the answer of the
+// machine's monitor.
+func checkBucketInit(st state, b Bucket, running answer) error {
+	row, votes := votingBucket(running.status)
+	isOnlyMonitor := st.hasRegistry && st.bucket.URL == "" && !st.isNode()
+	switch count := len(monitorsOf(running.status)); {
+	case count > 2:
+		return refuse("a bucket votes only beside two monitors, and this cluster has %d: "+
+			"leave -bucket out, or remove the others first with understudy remove-monitor", count)
+	case votes && row.Address != b.URL:
+		return refuse("the bucket %s votes already: give that URL, or remove it first with understudy remove-monitor %s",
+			row.Address, row.Name)
+	case isOnlyMonitor && running.err != nil:
+		return refuse("this machine has a monitor, which does not answer: start it with systemctl start understudy-monitor")
+	case isOnlyMonitor && len(running.status.Nodes) > 0:
+		return refuse("this machine has the monitor of nodes on other machines, and init -bucket would add a node here: " +
+			"see From a third machine to a bucket in docs/bucket.md")
+	}
+	return nil
+}
+
+// checkBucketRebuild refuses init TOKEN beside a bucket, except on a machine that has a node's data, and no monitor
+// of the old registry.
+func checkBucketRebuild(st state, running answer) error {
+	switch {
+	case st.identity.Cluster == "":
+		return refuse("with a bucket, understudy join replaces a lost machine. " +
+			"Only if the other one has no leading monitor, run init TOKEN there: " + seeLostMachine)
+	case !st.hasRegistry || len(running.status.Monitors) == 1: // The second is the new monitor of an earlier run.
+		return nil
+	case running.hasLeader():
+		return refuse("the registry is not lost, and monitor %s leads: replace a lost machine with understudy join",
+			running.status.Leader)
+	}
+	return refuse("this machine's monitor still has its registry. If the other machine or the bucket can return, " +
+		"that is enough: understudy status says what is missing. Otherwise make sure that the other machine stays off, " +
+		emptyMonitor + ". First " + seeLostMachine)
+}
+
+// checkOneRegistry refuses if a monitor has begun a registry of its own, while a bucket votes in that of another. The
+// first machine's monitor does that after the loss of its directory, unless its settings have peers.
+func checkOneRegistry(answers []answer) error {
+	hasBucket := slices.ContainsFunc(answers, func(a answer) bool {
+		_, votes := votingBucket(a.status)
+		return votes
+	})
+	for _, a := range answers {
+		if hasBucket && a.hasLeader() && len(a.status.Monitors) == 1 {
+			return refuse("the monitor at %s has begun another registry than the one with the bucket: on its machine, %s",
+				a.address, emptyMonitor)
+		}
+	}
+	return nil
+}
+
+// monitorPlan is the monitor that join is going to put beside the node. If there is none, only note may be set.
+type monitorPlan struct {
+	name    string
+	listen  string
+	address string           // at which other machines reach it
+	other   wire.MonitorView // the monitor of the other machine
+	bucket  Bucket
+
+	isListed bool             // the cluster has a monitor at this address already
+	lost     wire.MonitorView // the monitor at another address whose name and place this one takes, if any
+
+	note string // what the operator should know if the machine gets no monitor
+}
+
+func (m monitorPlan) peers() string {
+	return m.other.Name + "=" + m.other.Address + "," + m.name + "=" + m.address
+}
+
+// planMonitor decides whether the machine of a node gets a monitor. It does if the cluster has a bucket or waits for
+// one, and if one of the two places is this machine's, is free, or is that of a lost machine.
+func (j joinFacts) planMonitor(node nodePlan) (p monitorPlan, err error) {
+	_, votes := votingBucket(j.status)
+	others := j.status.MonitorProcesses()
+	if node.follower || (j.token.Bucket == Bucket{} && !votes) {
+		return p, nil
+	}
+	if len(others) > 2 {
+		return p, refuse("the token has a bucket, which votes only beside two monitors, and the cluster has %d: "+
+			"get the present token with understudy token, on a machine of the cluster", len(others))
+	}
+	beside, portErr := besideNode(node.listen)
+	p.listen = cmp.Or(j.state.monitor.get(keyListen), beside)
+	p.address = j.state.monitor.with(setting{keyListen, p.listen}).address()
+	own := slices.IndexFunc(others, func(m wire.MonitorView) bool { return m.Address == p.address })
+	down := slices.IndexFunc(others, func(m wire.MonitorView) bool { return !m.Reachable })
+	switch {
+	case own >= 0:
+		p.name, p.isListed = others[own].Name, true
+		others = slices.Delete(others, own, own+1)
+	case len(others) == 1 && others[0].Name == "m2":
+		p.name = defaultMonitorName
+	case len(others) == 1:
+		p.name = "m2"
+	case down >= 0 && j.mayBeLost(others[down], node.name):
+		p.name, p.lost = others[down].Name, others[down]
+		others = slices.Delete(others, down, down+1)
+	}
+	if len(others) != 1 || !others[0].Reachable {
+		return monitorPlan{note: j.noteWithoutMonitor(p.isListed)}, nil
+	}
+	p.other, p.bucket = others[0], j.token.Bucket
+	// An old token must not bring back a key that was changed since.
+	if b := j.state.currentBucket(j.status); p.isListed && b.URL != "" && (votes || b.URL == p.bucket.URL) {
+		p.bucket = b
+	}
+	if p.listen == "" {
+		return p, portErr
+	}
+	return p, j.checkMonitor(p, node)
+}
+
+// nodeBeside returns the node on the machine of a monitor, or the zero value.
+func nodeBeside(status wire.Cluster, m wire.MonitorView) wire.NodeView {
+	for _, n := range status.Nodes {
+		if hostOf(n.Address) == hostOf(m.Address) && !n.Removed {
+			return n
+		}
+	}
+	return wire.NodeView{}
+}
+
+// mayBeLost reports whether the machine of a monitor that does not answer may be lost. own is the joining node.
+func (j joinFacts) mayBeLost(m wire.MonitorView, own string) bool {
+	n := nodeBeside(j.status, m)
+	return n.Name == own || (!isUp(n) && !n.Maintenance)
+}
+
+// noteWithoutMonitor returns what is wrong with the monitors, for a machine that gets none, or "".
+func (j joinFacts) noteWithoutMonitor(isListed bool) string {
+	for _, m := range j.status.MonitorProcesses() {
+		if !m.Reachable {
+			return fmt.Sprintf("monitor %s at %s does not answer: start it, or %s", m.Name, m.Address, seeLostMachine)
+		}
+	}
+	if j.state.hasRegistry && !isListed {
+		return "this machine's monitor is no longer one of the cluster's: run systemctl disable --now understudy-monitor " +
+			"understudy-backup.timer, and move the content of " + dataDir(kindMonitor) + " away"
+	}
+	return ""
+}
+
+// checkMonitor refuses a monitor that cannot take its place.
+func (j joinFacts) checkMonitor(p monitorPlan, node nodePlan) error {
+	row, votes := votingBucket(j.status)
+	// A rebuilt registry has the id of the lost one. So only the list of monitors shows that data is of this registry.
+	isEmpty := j.running.err == nil && j.running.status.Cluster == ""
+	isOwn := p.isListed && (j.running.err != nil || j.running.status.Cluster == j.status.Cluster)
+	hasName := cmp.Or(j.state.monitor.get(keyName), defaultMonitorName) == p.name
+	switch {
+	case p.bucket == Bucket{}:
+		return refuse("this machine is to get the cluster's second monitor, and the token lacks the bucket's key: "+
+			"get one with understudy token, on the machine of monitor %s at %s", p.other.Name, p.other.Address)
+	case votes && row.Address != p.bucket.URL:
+		return refuse("the token has the bucket %s, and the cluster %s: get the present token with understudy token, "+
+			"on the machine of monitor %s", p.bucket.URL, row.Address, p.other.Name)
+	case j.state.hasRegistry && (!hasName || (!isEmpty && !isOwn)):
+		return refuse("this machine has the data of a monitor that is not one of the cluster's: " + emptyMonitor)
+	case p.listen == node.listen:
+		return refuse("%s gives the monitor %s, which is the node's address: choose another port there",
+			settingsFile(kindMonitor), p.listen)
+	case !votes && isUsed(j.status):
+		return cmp.Or(j.status.Level.Require(bucketLevel, "a bucket"), checkReachable(p.address, node.virtual))
+	}
+	return checkReachable(p.address, node.virtual)
+}
+
+// monitorSilenceLeft returns how much longer a monitor must be silent before its machine counts as lost. The status
+// has the silence only of nodes. watched is for how long the command has seen the monitor down.
+func monitorSilenceLeft(status wire.Cluster, lost wire.MonitorView, watched time.Duration) time.Duration {
+	if n := nodeBeside(status, lost); n.Name != "" {
+		watched = max(watched, time.Duration(min(n.HeartbeatAgeMS, replaceDelay.Milliseconds()))*time.Millisecond)
+	}
+	return max(0, replaceDelay-watched)
+}
+
+// whyNotAlone returns why one of two monitors could not go on with the bucket's vote, or "" if both could.
+func whyNotAlone(status wire.Cluster) string {
+	row, votes := votingBucket(status)
+	monitors := status.MonitorProcesses()
+	if !votes || len(monitors) != 2 {
+		return "the cluster does not have two monitors and a bucket"
+	}
+	for _, m := range monitors {
+		switch {
+		case !m.Reachable:
+			return "monitor " + m.Name + " does not answer"
+		case m.BucketTrouble != "":
+			return m.BucketTrouble
+		case !slices.Contains(row.InSync, m.Name):
+			return "the bucket's object does not name monitor " + m.Name
+		}
+	}
+	return ""
+}
+
+// describeFailover returns the last line of a join whose monitors can both go on alone.
+func describeFailover(status wire.Cluster) (text string, isPossible bool) {
+	row, _ := votingBucket(status)
+	text = "the bucket has the third vote, and its object names " + strings.Join(row.InSync, " and ")
+	for _, m := range status.Maps {
+		if !m.Failover.Possible && !m.Hidden {
+			return text + ". But map " + m.Name + " can have no failover yet: " + m.Failover.Reason, false
+		}
+	}
+	return text + ": if either machine fails, the other goes on", true
+}

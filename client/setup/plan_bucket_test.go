@@ -1,0 +1,165 @@
+package setup
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func someBucket() Bucket { return Bucket{URL: "https://store/votes/shop", Key: "id\nhidden\n"} }
+
+// withBucket returns a cluster of two machines and a bucket that is well.
+func withBucket() wire.Cluster {
+	return wire.Cluster{
+		Cluster: "c1", Leader: "m1", Level: bucketLevel,
+		Maps: []wire.MapView{{Name: "default", Epoch: 1, Failover: wire.FailoverView{Possible: true}}},
+		Monitors: []wire.MonitorView{
+			{Name: "m1", Address: "10.0.0.1:8081", Reachable: true, Leader: true},
+			{Name: "m2", Address: "10.0.0.2:8081", Reachable: true},
+			{Name: "vote", Address: someBucket().URL, Reachable: true, InSync: []string{"m1", "m2"}},
+		},
+		Nodes: []wire.NodeView{{Name: "one", Address: "10.0.0.1:8080"}, {Name: "two", Address: "10.0.0.2:8080"}},
+	}
+}
+
+func TestTheBucketIsNoProcess(t *testing.T) {
+	require.Equal(t, []string{"10.0.0.1:8081", "10.0.0.2:8081"}, Token{}.updated(withBucket()).Monitors)
+	st := state{monitor: settings{kindMonitor, keyListen + "=a:1\n" + keyPeers + "=m1=a:1,m2=b:1,vote=https://s/b\n"}}
+	require.Equal(t, []string{"a:1", "b:1"}, st.access().Monitors)
+}
+
+func TestWhichMachineGetsAMonitor(t *testing.T) {
+	alone := func(j *joinFacts) { j.status.Monitors = j.status.Monitors[:1] }
+	lose := func(j *joinFacts, i int) {
+		j.status.Monitors[i].Reachable, j.status.Nodes[i].State = false, protocol.StateUnreachable
+	}
+	hasRun := func(j *joinFacts, cluster string) {
+		j.state.hasRegistry, j.state.monitor.text, j.running.status.Cluster = true, keyName+"=m2\n", cluster
+	}
+	own := func(j *joinFacts) { j.status.Monitors[1].Address = "10.0.0.4:8081" }
+	const second, first = "m1=10.0.0.1:8081,m2=10.0.0.4:8081", "m2=10.0.0.2:8081,m1=10.0.0.4:8081"
+	for name, tt := range map[string]struct {
+		change        func(j *joinFacts, n *nodePlan)
+		peers, saying string
+	}{
+		"the third":  {change: func(*joinFacts, *nodePlan) {}},
+		"the second": {change: func(j *joinFacts, _ *nodePlan) { alone(j) }, peers: second},
+		"the first":  {change: func(j *joinFacts, n *nodePlan) { alone(j); n.listen = "10.0.0.1:8080" }},
+		"a follower": {change: func(j *joinFacts, n *nodePlan) { alone(j); n.follower = true }},
+		"no bucket":  {change: func(j *joinFacts, _ *nodePlan) { alone(j); j.token.Bucket = Bucket{} }},
+		"again":      {change: func(j *joinFacts, _ *nodePlan) { own(j); hasRun(j, "c1") }, peers: second},
+		"killed":     {change: func(j *joinFacts, _ *nodePlan) { alone(j); hasRun(j, "") }, peers: second},
+		"m1 is lost": {change: func(j *joinFacts, _ *nodePlan) { lose(j, 0) }, peers: first},
+		"m2 is lost": {change: func(j *joinFacts, _ *nodePlan) { lose(j, 1) }, peers: second},
+		"only the monitor is down": {
+			change: func(j *joinFacts, _ *nodePlan) { j.status.Monitors[1].Reachable = false }, saying: "does not answer",
+		},
+		"maintenance": {
+			change: func(j *joinFacts, _ *nodePlan) { lose(j, 1); j.status.Nodes[1].Maintenance = true },
+			saying: "does not answer",
+		},
+		"replaced earlier": {change: func(j *joinFacts, _ *nodePlan) { hasRun(j, "c1") }, saying: "no longer one of"},
+		"old data":         {change: func(j *joinFacts, _ *nodePlan) { alone(j); hasRun(j, "c1") }, saying: emptyMonitor},
+		"unknown data": {
+			change: func(j *joinFacts, _ *nodePlan) { alone(j); hasRun(j, ""); j.running.err = errors.New("down") },
+			saying: emptyMonitor,
+		},
+		"three monitors": {
+			change: func(j *joinFacts, _ *nodePlan) { j.status.Monitors[2].Address = "10.0.0.3:8080" },
+			saying: "only beside two monitors, and the cluster has 3",
+		},
+		"another bucket": {
+			change: func(j *joinFacts, _ *nodePlan) { lose(j, 1); j.token.Bucket.URL += "2" }, saying: "get the present token",
+		},
+		"no key": {
+			change: func(j *joinFacts, _ *nodePlan) { lose(j, 1); j.token.Bucket = Bucket{} }, saying: "lacks the bucket's key",
+		},
+		"level 0": {change: func(j *joinFacts, _ *nodePlan) { alone(j); j.status.Level = 0 }, saying: "-finish-upgrade"},
+		"port 65534": {
+			change: func(j *joinFacts, n *nodePlan) { alone(j); n.listen = "10.0.0.4:65534" },
+			peers:  "m1=10.0.0.1:8081,m2=10.0.0.4:65535",
+		},
+		"port 65535": {
+			change: func(j *joinFacts, n *nodePlan) { alone(j); n.listen = "10.0.0.4:65535" }, saying: "one below 65535",
+		},
+	} {
+		j := joinFacts{status: withBucket(), token: Token{Bucket: someBucket()}, state: state{monitor: settings{kind: kindMonitor}}}
+		node := nodePlan{name: "new", listen: "10.0.0.4:8080"}
+		tt.change(&j, &node)
+		p, err := j.planMonitor(node)
+		switch {
+		case err != nil:
+			require.NotEmpty(t, tt.saying, "%s: %v", name, err)
+			require.ErrorContains(t, err, tt.saying, name)
+		case tt.peers != "":
+			require.Equal(t, tt.peers, p.peers(), name)
+		default:
+			require.Empty(t, p.name, name)
+			require.Contains(t, p.note, tt.saying, name)
+			require.Equal(t, tt.saying == "", p.note == "", name)
+		}
+	}
+}
+
+func TestALostMonitorNeedsAMinuteOfSilence(t *testing.T) {
+	status := withBucket()
+	for ageMS, want := range map[int64]time.Duration{-1: 50 * time.Second, 59_999: time.Millisecond, 60_000: 0, 60_001: 0} {
+		status.Nodes[1].HeartbeatAgeMS = ageMS
+		require.Equal(t, want, monitorSilenceLeft(status, status.Monitors[1], 10*time.Second))
+	}
+	status.Nodes = nil
+	require.Equal(t, time.Minute, monitorSilenceLeft(status, status.Monitors[1], 0))
+}
+
+func TestJoinEndsOnlyIfBothCanGoOnAlone(t *testing.T) {
+	require.Empty(t, whyNotAlone(withBucket()))
+	for want, change := range map[string]func(*wire.Cluster){
+		"two monitors and a bucket": func(c *wire.Cluster) { c.Monitors = c.Monitors[:2] },
+		"m2 does not answer":        func(c *wire.Cluster) { c.Monitors[1].Reachable = false },
+		"some trouble":              func(c *wire.Cluster) { c.Monitors[1].BucketTrouble = "some trouble" },
+		"does not name monitor m2":  func(c *wire.Cluster) { c.Monitors[2].InSync = []string{"m1"} },
+	} {
+		status := withBucket()
+		change(&status)
+		require.Contains(t, whyNotAlone(status), want)
+	}
+}
+
+func TestTheTokenHasTheBucketUntilItIsGivenUp(t *testing.T) {
+	st, status := state{bucket: someBucket(), monitor: settings{kindMonitor, keyListen + "=10.0.0.1:8081"}}, withBucket()
+	require.Equal(t, someBucket(), st.currentBucket(wire.Cluster{}))
+	status.Monitors[2].Address += "2"
+	require.Equal(t, someBucket().URL+"2", st.currentBucket(status).URL)
+	status.Monitors[2].Address = "10.0.0.3:8080"
+	require.Zero(t, st.currentBucket(status))
+	require.ErrorContains(t, checkBucketInit(st, someBucket(), answer{status: status}), "this cluster has 3")
+	status.Monitors = status.Monitors[2:]
+	require.Zero(t, st.currentBucket(status))
+	require.ErrorContains(t, checkBucketInit(state{hasRegistry: true}, someBucket(), answer{status: status}), "would add a node")
+}
+
+func TestKeyFiles(t *testing.T) {
+	o := Options{BucketURL: someBucket().URL, BucketKeyFile: filepath.Join(t.TempDir(), "key")}
+	_, err := readBucket(o)
+	require.ErrorContains(t, err, "read -bucket-key-file")
+	ofSize := func(n int) string { return "id\nhidden" + strings.Repeat("k", n-len("id\nhidden")) }
+	for key, isValid := range map[string]bool{
+		"id\r\nhidden\r\nregion\r\n": true, ofSize(maxBucketKey - 1): true, ofSize(maxBucketKey): true,
+		ofSize(maxBucketKey + 1): false, "": false, "hidden": false, "id hidden region more": false, "id hidden\xff": false,
+	} {
+		require.NoError(t, os.WriteFile(o.BucketKeyFile, []byte(key), 0o600))
+		_, err := readBucket(o)
+		require.Equal(t, isValid, err == nil, key)
+		if err != nil {
+			require.NotContains(t, err.Error(), "hidden")
+		}
+	}
+}
