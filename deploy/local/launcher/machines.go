@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/protocol/vote"
@@ -41,11 +42,13 @@ func (m *machines) suggestKills(view wire.Cluster, processes []cluster.ProcessIn
 	if cluster.Diagnose(view, 2) != "" || slices.ContainsFunc(processes, isDown) {
 		return ""
 	}
-	text := "either machine may fail now; try one of these, from another terminal:"
+	lines := []string{"either machine may fail now; try one of these, from another terminal:"}
 	for i, monitor := range processes[:2] {
 		node := processes[2+i]
-		text += fmt.Sprintf("\n    kill -9 %d %d   # the machine of %s and %s", monitor.PID, node.PID, monitor.Name, node.Name)
+		lines = append(lines,
+			fmt.Sprintf("    kill -9 %d %d   # the machine of %s and %s", monitor.PID, node.PID, monitor.Name, node.Name))
 	}
+	text := strings.Join(lines, "\n")
 	if text == m.kills {
 		return ""
 	}
