@@ -1,10 +1,10 @@
 # The application for ./run, which reads this file inside its namespaces. It runs on none of the machines, and logs in
 # as the user shop. $work/written lists the keys whose writes were acknowledged. Each has its own name as its value.
 
-# log_in makes the login file, and tries it with curl, as in README.md.
+# log_in [MACHINE] makes the login file, and tries it with curl, as in README.md.
 log_in() {
-  succeeds m1 understudy add-user shop -can write -login shop.login
-  on m1 cat shop.login | (umask 077 && tee "$work/ca.pem" >"$work/shop.login")
+  succeeds "${1:-m1}" understudy add-user shop -can write -login shop.login
+  on "${1:-m1}" cat shop.login | (umask 077 && tee "$work/ca.pem" >"$work/shop.login")
   password=$(. "$work/shop.login" && echo "$password")
   sed -n 's/^#curl //p' "$work/shop.login" |
     curl -sS --fail-with-body -K - --cacert "$work/shop.login" -X PUT -d Ada https://understudy.internal/v1/kv/name

@@ -1,0 +1,101 @@
+# The part bucket_cluster of ./run, which reads this file inside its namespaces: two machines, and MinIO at 10.0.0.9.
+
+store=https://10.0.0.9:9000 key_id=understudy key_secret=a-secret-of-the-test
+
+at_store() { curl --noproxy '*' -sS --fail-with-body --cacert "$work/certs/public.crt" "$@"; }
+
+# start_store starts MinIO with the bucket votes. It ends with the namespaces.
+start_store() {
+  mkdir "$work/certs" /run/store
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=store -addext subjectAltName=IP:10.0.0.9 \
+    -keyout "$work/certs/private.key" -out "$work/certs/public.crt" 2>/dev/null
+  MINIO_ROOT_USER=$key_id MINIO_ROOT_PASSWORD=$key_secret MINIO_BROWSER=off MINIO_UPDATE=off HOME=$work \
+    minio server --address 10.0.0.9:9000 --certs-dir "$work/certs" /run/store >"$work/store.console" 2>&1 &
+  disown
+  await "the store has the bucket" at_store --aws-sigv4 aws:amz:us-east-1:s3 --user $key_id:$key_secret \
+    -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' -X PUT $store/votes
+}
+
+# new_bucket_machine NAME NUMBER makes a machine that knows the store's certificate.
+new_bucket_machine() {
+  new_machine "$1" "$2"
+  on "$1" install -D -m 644 /dev/stdin /etc/ssl/certs/store.pem <"$work/certs/public.crt"
+}
+
+either_goes_on='if either machine fails, the other goes on'
+# A monitor is ready once the bucket's object names it.
+is_ready() { request "https://$1:8081/readyz" && request "https://$1:8080/readyz"; }
+await_pair() {
+  local m
+  for m in app1 app2; do
+    await "$m is ready" is_ready "$(ip -n $m -4 -oneline address show eth0 | grep -o '10\.0\.0\.[0-9]\b' | head -1)"
+    await "$m is well" on $m understudy health
+  done
+}
+
+set_up_pair() {
+  local m first="understudy init -bucket $store/votes/shop -bucket-key-file key -virtual-address 10.0.0.100"
+  new_bucket_machine app1 1
+  new_bucket_machine app2 2
+  on app1 "printf '%s\n' $key_id wrong >key"
+  says 'the bucket cannot be used' app1 "! $first"
+  succeeds app1 test ! -e /etc/understudy/secret
+  on app1 "printf '%s\n' $key_id $key_secret >key"
+  says "holds the cluster's secret and the bucket's key" app1 "$first"
+  says "$either_goes_on" app2 "$(tail -1 "$work/last")"
+  for m in app1 app2; do says '^understudy 600$' $m stat -c "'%U %a'" /etc/understudy/bucket-key; done
+}
+
+other_than() { if [ "$1" = app1 ]; then echo app2; else echo app1; fi; }
+
+# make_primary MACHINE
+make_primary() {
+  [ "$(on "$1" understudy maps | awk '$1 == "default" { print $2 }')" = "$1" ] || succeeds "$1" understudy switchover -to "$1"
+  await_pair
+}
+
+# cut_power MACHINE
+cut_power() {
+  power_off "$1"
+  ip -n "$1" address delete 10.0.0.100/32 dev eth0 2>/dev/null || true
+  await "the other machine has the virtual address" has_virtual_address "$(other_than "$1")"
+  power_on "$1"
+  await_pair
+}
+
+# reboot_machine MACHINE stops both units in one transaction, as a shutdown does.
+reboot_machine() {
+  local units='understudy-monitor.service understudy-node.service'
+  printf '[Unit]\nConflicts=%s\nAfter=%s\n' "$units" "$units" | on "$1" 'cat >/run/systemd/system/down.target'
+  succeeds "$1" systemctl start down.target
+  [ "$(on "$1" systemctl show --value --property InactiveEnterTimestampMonotonic understudy-node)" -le \
+    "$(on "$1" systemctl show --value --property ActiveExitTimestampMonotonic understudy-monitor)" ] ||
+    fail "the monitor of $1 has stopped before its node"
+  cut_power "$1"
+}
+
+replace_machine() {
+  power_off app1
+  new_bucket_machine app1 4
+  says "$either_goes_on" app1 understudy join -replace "$(token app2)"
+  await_pair
+}
+
+bucket_cluster() {
+  local m fault
+  step "a store, init -bucket and join"
+  start_store
+  set_up_pair
+  log_in app1
+  for fault in cut_power reboot_machine; do
+    for m in app1 app2; do
+      step "$fault $m, which has the primary"
+      make_primary $m
+      under_load library under_load "at_10.0.0.$(other_than $m | tr -d ap)" $fault $m
+    done
+  done
+  step "a new machine, at a new address: join -replace"
+  under_load at_10.0.0.2 replace_machine
+  step "a power cut of the machine that was left"
+  under_load at_10.0.0.4 cut_power app2
+}
