@@ -76,10 +76,12 @@ func TestReadsAndWrites(t *testing.T) {
 func TestAWriteIsSentOnce(t *testing.T) {
 	for name, answer := range map[string]http.HandlerFunc{
 		"broken connection": func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
-		"redirect":          func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/votes/x", http.StatusTemporaryRedirect) },
-		"408":               func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(408) },
-		"429":               func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(429) },
-		"503":               func(w http.ResponseWriter, _ *http.Request) { refuse(w, 503, "SlowDown", "") },
+		"redirect": func(w http.ResponseWriter, r *http.Request) {
+			http.Redirect(w, r, "/votes/x", http.StatusTemporaryRedirect)
+		},
+		"408": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(408) },
+		"429": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(429) },
+		"503": func(w http.ResponseWriter, _ *http.Request) { refuse(w, 503, "SlowDown", "") },
 	} {
 		run(t, name, func(t *testing.T, f *fixture) {
 			var writes atomic.Int32

@@ -190,7 +190,7 @@ func examples() map[string]any {
 		},
 		"bucket_test":   BucketTest{V: Format, URL: "https://s3.example.org/votes/shop"},
 		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},
-		"monitors": Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", BucketTrouble: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}}},
+		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", BucketTrouble: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}}},
 		"page": Page{
 			Items: []Item{
 				{Key: "name", Value: &text, ETag: `"1042"`},
