@@ -22,6 +22,7 @@ import (
 	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/testkit/largest"
 	"understudy.example/pkg/testkit/memdisk"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -556,6 +557,7 @@ func TestADamagedFormatIsNoLaterVersion(t *testing.T) {
 
 // A file that the next start refuses would end the node for good.
 func TestTheLargestFilesAreReadAgain(t *testing.T) {
+	testsize.FullOnly(t)
 	reg := largest.Registry(t)
 	fs := memdisk.New()
 	d := open(t, fs)

@@ -19,6 +19,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // leaseClockFixture is a lease clock with one round every so often, in a time of its own.
@@ -165,6 +166,7 @@ const late = 500 * time.Millisecond
 
 // Keys without a lock end on time, also while others write all the time.
 func TestKeysEndOnTime(t *testing.T) {
+	testsize.FullOnly(t)
 	for _, delay := range []time.Duration{0, 5 * time.Millisecond, 20 * time.Millisecond} {
 		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			link := memnet.Link{Delay: delay, Jitter: delay / 5}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // fillDisk writes until there is no room.
@@ -266,6 +267,7 @@ func TestFailedSyncOfAStandby(t *testing.T) {
 // was carried out or not: the standby gets in sync by itself, or ends and does so when
 // it is started again.
 func TestOneErrorWhileASnapshotIsInstalled(t *testing.T) {
+	testsize.FullOnly(t)
 	for _, late := range []bool{false, true} {
 		for n, met := 1, true; met; n++ {
 			t.Run(fmt.Sprintf("operation %d, late %v", n, late), func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -236,6 +237,7 @@ func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
 // The only monitor comes back with a copy of its disk that is over a minute old. Since
 // then, the standby was lost, and the primary went on alone. Only the standby returns.
 func TestAnOldCopyOfTheRegistryPromotesNoOldStandby(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()

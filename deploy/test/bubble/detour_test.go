@@ -5,11 +5,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // A monitor that does not reach the nodes answers its clients through another process, and
 // directly again once it can.
 func TestMonitorCutFromAllNodesAnswers(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.plainLinks()

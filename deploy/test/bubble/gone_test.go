@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // takeAway renames the data directory of a running node, which deletes it for the node.
@@ -29,6 +30,7 @@ func (c *cluster) awaitEnd(name string) {
 
 // A node whose directory is gone hands over, and its next start copies everything. No request fails.
 func TestTheDirectoryOfARunningNodeIsRenamed(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	for name, choose := range map[string]func(primary, standby string) string{
 		"primary": func(primary, _ string) string { return primary },

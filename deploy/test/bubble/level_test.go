@@ -112,6 +112,7 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 }
 
 func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 1}
 	inBubble(t, l.options(), func(t *testing.T, c *cluster) {

@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 var (
@@ -59,6 +60,7 @@ func (c *cluster) startAll() {
 }
 
 func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, o := range []clusterOptions{{nodes: 1}, {nodes: 2}, {nodes: 3, copies: 2, secret: true}, {nodes: 2, monitors: 3, secret: true}} {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -49,6 +50,7 @@ func TestTwoDamagedJournalsOfDifferentMaps(t *testing.T) {
 
 // Copies that others have taken over are deleted.
 func TestANodeKeepsOnlyItsOwnCopies(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	o := twoCopiesOnThree()
 	o.settings = func(s *protocol.Settings) { s.ReplaceAfter = chaosReplaceAfter }

@@ -13,6 +13,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // requireFailover kills the primary, and requires that the standby takes over within the
@@ -94,6 +95,7 @@ func TestTheOnlyMonitorMoves(t *testing.T) {
 // The nodes are told of one monitor of three. They learn of the others from it, and know
 // them after a restart without it.
 func TestNodesLearnOfAllMonitors(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	told := func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, node: told}, func(t *testing.T, c *cluster) {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // Moments all over a switchover on slow links.
@@ -122,6 +123,7 @@ func TestTwoOperators(t *testing.T) {
 // first, there is a way on: the standby, if it still counts, or the primary, when
 // it returns.
 func TestMaintenanceWhileThePrimaryDies(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, after := range []time.Duration{0, time.Millisecond, 10 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond, time.Second} {

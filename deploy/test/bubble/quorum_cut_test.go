@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // All monitors are cut off from the nodes: clients that reach the primary are served,
@@ -70,6 +72,7 @@ func TestLeaderCutFromAllNodes(t *testing.T) {
 // Monitors that start again on a running cluster, or wake up, all at once or one by
 // one, declare no node down before they have heard.
 func TestMonitorsStartOrWakeOnARunningCluster(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, away := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {

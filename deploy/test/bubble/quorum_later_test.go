@@ -72,6 +72,7 @@ func TestAVoterUnderAnotherAddressIsReady(t *testing.T) {
 // While others keep a registry, a lowest name with an empty disk that reaches only
 // some of them, or none, begins nothing.
 func TestNoSecondBirth(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, reach := range [][]string{nil, {"m2"}} {
@@ -160,6 +161,7 @@ func TestMonitorThatIsNeededStays(t *testing.T) {
 // Without a majority of the monitors nothing is decided, and everything else goes
 // on: also through the one that is left.
 func TestNoMajority(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
@@ -199,6 +201,7 @@ func TestNoMajority(t *testing.T) {
 // A leader alone with the primary changes nothing; the others, with the standbys,
 // go on within the promise.
 func TestLeaderAloneWithThePrimary(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
@@ -255,6 +258,7 @@ func TestFrozenLeaderWakes(t *testing.T) {
 
 // The leader dies between any two steps of a failover, and the next one finishes it.
 func TestLeaderDiesInFailover(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, after := range []time.Duration{0, 60, 70, 90, 100, 110, 120, 130, 150, 200} {

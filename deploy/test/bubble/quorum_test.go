@@ -32,6 +32,7 @@ func TestMonitorsBeginTogether(t *testing.T) {
 
 // The leader dies under load through another monitor: nobody notices.
 func TestLeaderDies(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		c.plainLinks()

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
@@ -27,6 +28,7 @@ func (c *cluster) counted(at string) tally.Count {
 
 // The page has the figures that a client has measured, whichever way it took. They outlast the primary.
 func TestThePageCountsWhatAClientSees(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, way := range []string{"library", "leader", "follower", "standby"} {

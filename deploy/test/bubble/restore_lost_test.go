@@ -50,6 +50,7 @@ func (a *archivist) restoreNotes(file []byte, to backup.Target) string {
 }
 
 func TestBothDataMachinesAreLost(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.plainLinks()

@@ -13,6 +13,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 func TestTheRestoreOfAClusterCanBeRepeatedAfterItHasReplacedKeys(t *testing.T) {
@@ -53,6 +54,7 @@ func (i interrupted) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) 
 
 // A second restore runs between any two steps of the first one.
 func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()

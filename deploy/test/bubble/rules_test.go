@@ -41,6 +41,7 @@ func TestObservability(t *testing.T) {
 // TestRules runs the unit tests of the rules, and checks that each alert has one, and a
 // chapter in the runbook.
 func TestRules(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	rules, tests, runbook := read(t, "rules.yml"), readRuleTests(t), read(t, "README.md")
 	_, runbook, _ = strings.Cut(runbook, "\n# Runbook\n")

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -51,6 +52,7 @@ func TestNoProcessRevealsOtherMaps(t *testing.T) {
 }
 
 func TestTheReportsOfAUserAreShownApart(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		guest := c.addUser(wire.UserOrder{Name: "guest", Can: "read"})

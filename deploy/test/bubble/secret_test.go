@@ -86,6 +86,7 @@ func TestTheSecretIsReplaced(t *testing.T) {
 // All connections end at once with the old line. Where a handshake takes longer than a probe may, that
 // must not look like the failure of a node.
 func TestTheOldSecretEndsWithoutAFailover(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.link("app1", "app2", memnet.Link{Delay: 8 * time.Millisecond})

@@ -114,6 +114,7 @@ func (c *cluster) events(kind string) int {
 
 // The primary dies for good: a standby takes over, and a spare makes up for it.
 func TestSpareStepsInForTheOldPrimary(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 4, 2, func(t *testing.T, c *cluster) {
 		stop := c.trickle()
@@ -132,6 +133,7 @@ func TestSpareStepsInForTheOldPrimary(t *testing.T) {
 // The monitor does not hear a standby that the primary has in sync: the spare is in
 // sync before that one leaves, and no write waits.
 func TestSpareStepsInBesideOneThatIsNotHeard(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		standby := c.standbys()[0]
@@ -207,6 +209,7 @@ func TestRemovalInTheMiddleOfAFailover(t *testing.T) {
 
 // Each node sees every other one, and tells it; where views differ, it shows.
 func TestNodesSeeEachOther(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
 		c.eventually("all see all", func() bool {

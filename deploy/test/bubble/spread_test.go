@@ -52,6 +52,7 @@ func (c *cluster) even(names ...string) {
 // Reads are spread evenly, from the setting on, until it is taken back, and never
 // to who is not in sync.
 func TestReadsAreSpread(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, three(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
@@ -76,6 +77,7 @@ func TestReadsAreSpread(t *testing.T) {
 // Also where reads are spread no request fails, whatever befalls one node or one
 // link, and none is stale.
 func TestNoSpreadRequestFails(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, test := range []struct {

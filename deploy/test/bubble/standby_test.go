@@ -13,11 +13,13 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // A standby that takes 100 ms for each answer slows writes down for a while,
 // and is then moved out.
 func TestSlowStandbyIsMovedOut(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
@@ -36,6 +38,7 @@ func TestSlowStandbyIsMovedOut(t *testing.T) {
 
 // A standby on a link of 1 KiB/s is moved out as well.
 func TestStarvedStandbyIsMovedOut(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
@@ -49,6 +52,7 @@ func TestStarvedStandbyIsMovedOut(t *testing.T) {
 
 // A standby that comes and goes is kept out for longer each time.
 func TestFlappingStandbyIsKeptOut(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
@@ -175,6 +179,7 @@ func TestFailedSyncAtStandby(t *testing.T) {
 
 // A disk that does not answer for 2 s is as good as dead, if there is another.
 func TestStalledDiskAtPrimary(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()

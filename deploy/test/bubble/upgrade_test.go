@@ -6,11 +6,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // Both machines are upgraded at the same moment. One node stays until the other is back in sync, so
 // no write waits for longer than at a switchover.
 func TestBothNodesAreRestartedAtOnce(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		time.Sleep(time.Minute)

@@ -186,6 +186,7 @@ func (v virtual) moves() time.Duration {
 }
 
 func TestWhatAMoveOfTheAddressWaitsFor(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	withAddress(t, two(), func(t *testing.T, v virtual) {
 		const late = 250 * time.Millisecond // the status follows the heartbeats

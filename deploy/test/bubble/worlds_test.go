@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
 )
 
 // elsewhere is the host that directories and monitors get to in these tests.
@@ -48,6 +50,7 @@ func TestCopiedDirectory(t *testing.T) {
 // The standby is moved to another host with its directory. Later the old host boots
 // again, and its service manager starts the old process. Then the primary dies.
 func TestMovedDirectoryAndOldHostReturns(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		c.plainLinks()
@@ -184,6 +187,7 @@ func TestStandbyReturnsFromABackup(t *testing.T) {
 // Both nodes stop, and the standby returns without one of its files. The primary
 // returns later.
 func TestStandbyReturnsWithoutAFile(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	var names []string

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/internal/build"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -45,6 +46,7 @@ func TestTheTour(t *testing.T) {
 
 // TestTheEncryptedTour does the same with encryption.
 func TestTheEncryptedTour(t *testing.T) {
+	testsize.FullOnly(t)
 	start := strings.NewReplacer("browser: http:", "browser, as a user that client -add-user adds: https:")
 	tour(t, " -secure", start, func(first *terminalWindow, user shell) *strings.Replacer {
 		secret := first.finds(t, `export (UNDERSTUDY_SECRET_FILE=(\S+))`)

@@ -14,6 +14,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/largest"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/heartbeat"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
@@ -21,6 +22,7 @@ import (
 
 // A message that its reader refuses would be refused for as long as the cluster has this state.
 func TestTheLargestMessagesAreRead(t *testing.T) {
+	testsize.FullOnly(t)
 	reg := largest.Registry(t)
 	assignment, beat := assignmentOf(reg), largest.Heartbeat(reg)
 	text, err := json.Marshal(beat)

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/deploy/test/bench/internal/call"
+	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -35,6 +36,7 @@ func options(target Target) Options {
 }
 
 func TestEveryCellIsMeasured(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	var values sync.Map
 	target := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -113,6 +115,7 @@ func TestMedians(t *testing.T) {
 }
 
 func TestErrorsAreCountedAndConnectionsMadeAnew(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	var n atomic.Int64
 	target := serve(t, func(w http.ResponseWriter, _ *http.Request) {
