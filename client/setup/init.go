@@ -162,8 +162,11 @@ func (i *initSession) planAddress(ctx context.Context, option string) error {
 		return err
 	}
 	i.planned = i.state.monitor.with(setting{keyListen, listen})
-	if i.beginsAlone() {
+	if i.beginsAlone() || i.planned.hasUnknownPeer() {
 		i.planned = i.planned.with(setting{keyPeers, ""})
+		if i.state.hasRegistry {
+			i.planned = i.planned.withUnknownPeer()
+		}
 	}
 	return checkReachable(i.planned.address(), i.virtual)
 }
@@ -300,12 +303,22 @@ func (i *initSession) start(ctx context.Context) (status wire.Cluster, err error
 		// A monitor that has a new address announces it a moment after its start.
 		if err == nil && slices.Contains(monitorsOf(status), i.planned.address()) {
 			i.say("the monitor runs at %s", i.planned.address())
-			return status, nil
+			return status, i.forbidFounding()
 		}
 		if time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
 			return status, cmp.Or(ctx.Err(), err, unavailable("the monitors do not list %s", i.planned.address()))
 		}
 	}
+}
+
+// forbidFounding keeps a monitor with a bucket from founding another registry, now that it has one: see [unknownPeer].
+func (i *initSession) forbidFounding() error {
+	st, err := readSettings(i.machine.Root())
+	if err != nil || i.bucket == (Bucket{}) || st.monitor.get(keyPeers) != "" {
+		return err
+	}
+	_, err = i.changes.set(st.monitor, setting{keyPeers, st.monitor.withUnknownPeer().get(keyPeers)})
+	return err
 }
 
 // writeMonitor writes the monitor's files, and reports whether it must restart for them.

@@ -193,7 +193,7 @@ func (j *joinSession) findCluster(ctx context.Context) (wire.Cluster, error) {
 	}
 	switch status := bestStatus(answers); {
 	case isReady(status):
-		return status, checkOneRegistry(answers)
+		return status, nil
 	case ctx.Err() != nil:
 		return status, ctx.Err()
 	case token.Bucket != Bucket{} && !answers[0].isMismatch():

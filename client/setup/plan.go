@@ -193,10 +193,11 @@ func freePort(other settings) string {
 // the address of the monitor.
 func checkInit(st state, o Options, hasToken, hasBucket bool) error {
 	name := cmp.Or(st.monitor.get(keyName), defaultMonitorName)
+	hasPeers := st.monitor.get(keyPeers) != "" && !st.monitor.hasUnknownPeer()
 	switch {
 	case st.monitor.get(keyPeers) != "" && hasBucket && !hasToken && !st.hasRegistry:
 		return refuse("this machine is one of two with a bucket, and its monitor has no data: " + seeLostMachine)
-	case st.monitor.get(keyPeers) != "" && ((!st.hasRegistry && !hasBucket) || o.Listen != ""):
+	case hasPeers && ((!st.hasRegistry && !hasBucket) || o.Listen != ""):
 		return refuse("%s has %s: several monitors are set up by hand, see docs/monitors.md",
 			settingsFile(kindMonitor), keyPeers)
 	case st.hasRegistry && o.Name != "" && o.Name != name:

@@ -78,22 +78,6 @@ func checkBucketRebuild(st state, running answer) error {
 		emptyMonitor + ". First " + seeLostMachine)
 }
 
-// checkOneRegistry refuses if a monitor has begun a registry of its own, while a bucket votes in that of another. The
-// first machine's monitor does that after the loss of its directory, unless its settings have peers.
-func checkOneRegistry(answers []answer) error {
-	hasBucket := slices.ContainsFunc(answers, func(a answer) bool {
-		_, votes := votingBucket(a.status)
-		return votes
-	})
-	for _, a := range answers {
-		if hasBucket && a.hasLeader() && len(a.status.Monitors) == 1 {
-			return refuse("the monitor at %s has begun another registry than the one with the bucket: on its machine, %s",
-				a.address, emptyMonitor)
-		}
-	}
-	return nil
-}
-
 // monitorPlan is the monitor that join is going to put beside the node. If there is none, only note may be set.
 type monitorPlan struct {
 	name    string

@@ -30,6 +30,11 @@ const (
 	defaultNodeListen    = "127.0.0.1:8081"
 )
 
+// unknownPeer stands in -peers for the second machine of a cluster with a bucket, which init cannot know. It never
+// answers. So a monitor that has lost its directory waits until the other one finds it. Without peers it would found a
+// second registry, and an empty node beside it would become a second primary.
+const unknownPeer = "unknown=second-machine.invalid:8081"
+
 // settings is the content of monitor.env or node.env, in the form of systemd's EnvironmentFile.
 type settings struct {
 	kind string // kindMonitor or kindNode
@@ -114,17 +119,24 @@ func (s settings) address() string {
 	return cmp.Or(s.get(keyAdvertise), own, s.listen())
 }
 
-// peers returns the addresses in a monitor's -peers: its own, and the others without a bucket.
+// peers returns the addresses in a monitor's -peers: its own, and the others without a bucket or [unknownPeer].
 func (s settings) peers() (own string, others []string) {
 	for _, peer := range s.list(keyPeers) {
 		name, address, _ := strings.Cut(peer, "=")
 		if name == cmp.Or(s.get(keyName), defaultMonitorName) {
 			own = address
-		} else if !wire.IsBucket(address) {
+		} else if !wire.IsBucket(address) && peer != unknownPeer {
 			others = append(others, address)
 		}
 	}
 	return own, others
+}
+
+func (s settings) hasUnknownPeer() bool { return slices.Contains(s.list(keyPeers), unknownPeer) }
+
+// withUnknownPeer returns a monitor's settings whose only other peer is [unknownPeer].
+func (s settings) withUnknownPeer() settings {
+	return s.with(setting{keyPeers, cmp.Or(s.get(keyName), defaultMonitorName) + "=" + s.address() + "," + unknownPeer})
 }
 
 // localAddress returns the address at which programs of this machine reach a daemon that listens on listen.

@@ -257,21 +257,37 @@ func TestSetupReplacesEitherMachineBesideABucket(t *testing.T) {
 	}
 }
 
+// init has set the first machine up before the address of the second was known. Its settings stay, and its data is lost.
+func TestTheFirstMachineReturnsWithAnEmptyDisk(t *testing.T) {
+	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+		one.pairWith(two, o)
+		two.requireServesAlone(one)
+		again := s.add(one.name, one.ip)
+		for _, name := range []string{"monitor.env", "node.env", "secret", "bucket-key", "bucket-url"} {
+			again.write("etc/understudy/"+name, one.read("etc/understudy/"+name))
+		}
+		s.net.CutBoth(again.ip, two.ip)
+		again.controlMonitor("start")
+		_, err := again.Run(t.Context(), "systemctl", "start", "understudy-node.service")
+		require.NoError(t, err)
+		time.Sleep(5 * time.Second)
+		require.Error(t, again.call(http.MethodPut, "/v1/kv/k", []byte("2"), nil), "a second primary has taken a write")
+
+		s.net.HealAll()
+		require.Eventually(t, func() bool {
+			bucket, _ := two.status().Bucket()
+			return len(bucket.InSync) == 2 && len(two.status().Maps[0].InSync) == 2
+		}, 2*time.Minute, time.Second)
+		again.requireServesAlone(two)
+	})
+}
+
 func TestSetupAfterTheLossOfRegistriesBesideABucket(t *testing.T) {
 	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
 		none := setup.Options{}
 		token := one.pairWith(two, o)
 		_, err := two.init(none, token)
 		require.ErrorContains(t, err, "the registry is not lost")
-
-		// The settings of the first machine have no peers, so its empty monitor begins a registry.
-		one.emptyMonitor()
-		one.controlMonitor("start")
-		time.Sleep(3 * time.Second)
-		_, err = one.join(none, two.token())
-		require.ErrorContains(t, err, "the monitor at 10.0.0.1:8081 has begun another registry")
-		one.emptyMonitor()
-		require.Contains(t, one.mustJoin(none, two.token()), bothGoOn)
 
 		s.store.SetFaults(fakebucket.Faults{Away: true})
 		one.powerOff()
@@ -284,6 +300,7 @@ func TestSetupAfterTheLossOfRegistriesBesideABucket(t *testing.T) {
 		two.emptyMonitor()
 		_, err = two.init(none, two.token())
 		require.ErrorContains(t, err, "understudy adopt-all -force")
+		require.Contains(t, two.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,unknown=")
 		require.NoError(t, two.callMonitor(http.MethodPost, wire.PathAdopt, wire.AdoptOrder{Force: true, Reason: "lost"}))
 		s.store.SetFaults(fakebucket.Faults{})
 		time.Sleep(2 * time.Second)

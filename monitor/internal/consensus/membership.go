@@ -89,6 +89,8 @@ type Membership struct {
 	testDue      wake.Bell // asks keepTesting for a test of the bucket's store
 	sightChanged wake.Bell // wakes announceSights
 	othersSight  atomic.Pointer[reportedSight]
+	// caller is the last monitor beside a bucket that has introduced itself to this one: see askToJoin.
+	caller atomic.Pointer[wire.MonitorSelf]
 
 	mu         sync.Mutex        // guards the fields below
 	lastRound  map[string]answer // by monitor name; replaced, never modified
@@ -324,6 +326,9 @@ func (m *Membership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
 	m.checkRewound(who)
 	m.noteDisk(who)
 	m.noteOthersSight(who)
+	if who.Bucket != nil {
+		m.caller.Store(&who)
+	}
 	if !isStalledLeader(who) {
 		return m.Self()
 	}

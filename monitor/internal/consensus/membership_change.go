@@ -84,11 +84,20 @@ func (m *Membership) founders() (voters []Member, why string) {
 // askToJoin asks the other monitors in turn to make this one a voter, until one succeeds. Each forwards the request
 // to the leader. If all fail, it prefers to log the leader's refusal: errors about a missing leader change with
 // every round.
+//
+// Beside a bucket, -peers may lack the other monitor: the first machine is set up before the second, and either may
+// have been replaced since. So a monitor without a log also asks one that has called it.
 func (m *Membership) askToJoin(ctx context.Context) {
 	heard := m.answers()
-	var why error
+	var helpers []answer
 	for _, o := range m.others() {
-		a := heard[o.name]
+		helpers = append(helpers, heard[o.name])
+	}
+	if c := m.caller.Swap(nil); c != nil && !m.Store.hasRaftState() && heard[c.Name].self.ID != c.ID {
+		helpers = append(helpers, answer{self: *c, address: c.Address})
+	}
+	var why error
+	for _, a := range helpers {
 		if a.err != nil || a.self.Leader == "" { // Without a leader, that monitor cannot help.
 			continue
 		}
@@ -96,7 +105,7 @@ func (m *Membership) askToJoin(ctx context.Context) {
 		err := m.call(ctx, http.MethodPost, a.address, wire.PathJoin, m.introduction(), new(wire.MonitorSelf))
 		cancel()
 		if err == nil {
-			m.Log.Info().Str("through", o.name).Msg("joined the registry")
+			m.Log.Info().Str("through", a.self.Name).Msg("joined the registry")
 			return
 		}
 		if why == nil || problem.CodeOf(err) != problem.NoLeader {
