@@ -232,5 +232,8 @@ func describeFailover(status wire.Cluster) (text string, isPossible bool) {
 			return text + ". But map " + m.Name + " can have no failover yet: " + m.Failover.Reason, false
 		}
 	}
+	if risk := status.MachineRisk(); risk != "" {
+		return text + ". But " + risk + ": understudy status says why", false
+	}
 	return text + ": if either machine fails, the other goes on", true
 }

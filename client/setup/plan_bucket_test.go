@@ -146,6 +146,17 @@ func TestTheTokenHasTheBucketUntilItIsGivenUp(t *testing.T) {
 	require.ErrorContains(t, checkBucketInit(state{hasRegistry: true}, someBucket(), answer{status: status}), "would add a node")
 }
 
+func TestJoinPromisesNoFailoverIfAMachineIsNeeded(t *testing.T) {
+	status := withBucket()
+	status.Maps[0].InSync = []string{"one", "two"}
+	_, isPossible := describeFailover(status)
+	require.True(t, isPossible)
+	status.Monitors[0].DiskTrouble = "the disk of monitor m1 is full"
+	text, isPossible := describeFailover(status)
+	require.False(t, isPossible)
+	require.Contains(t, text, "requests would wait if the machine of two failed")
+}
+
 func TestKeyFiles(t *testing.T) {
 	o := Options{BucketURL: someBucket().URL, BucketKeyFile: filepath.Join(t.TempDir(), "key")}
 	_, err := readBucket(o)
