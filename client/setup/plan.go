@@ -194,10 +194,15 @@ func freePort(other settings) string {
 func checkInit(st state, o Options, hasToken, hasBucket bool) error {
 	name := cmp.Or(st.monitor.get(keyName), defaultMonitorName)
 	hasPeers := st.monitor.get(keyPeers) != "" && !st.monitor.hasUnknownPeer()
+	moves := o.Listen != ""
+	if hasBucket && st.isMonitor() { // join has written the peers, and a rebuild drops them.
+		listen, err := chooseListen(o.Listen, st.monitor, nil, "")
+		moves = !hasToken && (err != nil || listen != st.monitor.listen())
+	}
 	switch {
 	case st.monitor.get(keyPeers) != "" && hasBucket && !hasToken && !st.hasRegistry:
 		return refuse("this machine is one of two with a bucket, and its monitor has no data: " + seeLostMachine)
-	case hasPeers && ((!st.hasRegistry && !hasBucket) || o.Listen != ""):
+	case hasPeers && ((!st.hasRegistry && !hasBucket) || moves):
 		return refuse("%s has %s: several monitors are set up by hand, see docs/monitors.md",
 			settingsFile(kindMonitor), keyPeers)
 	case st.hasRegistry && o.Name != "" && o.Name != name:

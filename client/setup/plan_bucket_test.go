@@ -157,6 +157,18 @@ func TestJoinPromisesNoFailoverIfAMachineIsNeeded(t *testing.T) {
 	require.Contains(t, text, "requests would wait if the machine of two failed")
 }
 
+func TestInitCanBeRepeatedWithTheSameAddress(t *testing.T) {
+	text := keyListen + "=10.0.0.1:9001\n" + keyPeers + "=m1=10.0.0.1:9001,m2=10.0.0.2:8081\n" + keySecretFile + "=s\n"
+	st := state{monitor: settings{kindMonitor, text}, hasRegistry: true}
+	for _, listen := range []string{"10.0.0.1", ":9001", "10.0.0.1:9001"} {
+		require.NoError(t, checkInit(st, Options{Listen: listen}, false, true))
+		require.ErrorContains(t, checkInit(st, Options{Listen: listen}, false, false), "set up by hand")
+	}
+	require.ErrorContains(t, checkInit(st, Options{Listen: ":9002"}, false, true), "set up by hand")
+	st.hasRegistry = false
+	require.NoError(t, checkInit(st, Options{Listen: ":9002"}, true, true), "a rebuild drops the peers")
+}
+
 func TestKeyFiles(t *testing.T) {
 	o := Options{BucketURL: someBucket().URL, BucketKeyFile: filepath.Join(t.TempDir(), "key")}
 	_, err := readBucket(o)
