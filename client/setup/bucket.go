@@ -119,6 +119,12 @@ func (c *changes) installBucket(st state, present settings, b Bucket) (after set
 		}
 		fmt.Fprintf(c.out, "wrote the bucket's key to %s\n", file)
 	}
+	// The operator may have put the key in this very place, with the mode that an editor gives.
+	if st.bucket.Key == "" && file == defaultBucketKeyFile {
+		if err := os.Chmod(c.path(file), 0o600); err != nil {
+			return present, false, err
+		}
+	}
 	if st.bucket.URL != b.URL {
 		if err := c.writeFile(bucketURLFile, b.URL+"\n", 0o640); err != nil {
 			return present, false, err

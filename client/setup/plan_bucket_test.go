@@ -2,6 +2,7 @@ package setup
 
 import (
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -167,6 +168,24 @@ func TestInitCanBeRepeatedWithTheSameAddress(t *testing.T) {
 	require.ErrorContains(t, checkInit(st, Options{Listen: ":9002"}, false, true), "set up by hand")
 	st.hasRegistry = false
 	require.NoError(t, checkInit(st, Options{Listen: ":9002"}, true, true), "a rebuild drops the peers")
+}
+
+// rootedMachine is a machine that has only files.
+type rootedMachine struct {
+	Machine
+	root string
+}
+
+func (r rootedMachine) Root() string { return r.root }
+
+func TestAKeyThatIsInPlaceIsClosedToOtherUsers(t *testing.T) {
+	c := &changes{machine: rootedMachine{root: t.TempDir()}, out: io.Discard}
+	require.NoError(t, c.writeFile(defaultBucketKeyFile, someBucket().Key, 0o644))
+	_, _, err := c.installBucket(state{}, settings{kind: kindMonitor}, someBucket())
+	require.NoError(t, err)
+	info, err := os.Stat(c.path(defaultBucketKeyFile))
+	require.NoError(t, err)
+	require.Equal(t, os.FileMode(0o600), info.Mode())
 }
 
 func TestKeyFiles(t *testing.T) {
