@@ -68,18 +68,10 @@ func readBucket(o Options) (Bucket, error) {
 	return b, b.check(o.BucketKeyFile)
 }
 
-// votingBucket returns the bucket's row of a status, and whether there is one.
-func votingBucket(status wire.Cluster) (row wire.MonitorView, votes bool) {
-	if i := slices.IndexFunc(status.Monitors, wire.MonitorView.IsBucket); i >= 0 {
-		return status.Monitors[i], true
-	}
-	return row, false
-}
-
 // currentBucket returns the machine's bucket, unless a status shows that the cluster has given it up. Until the second
 // machine has joined, only the machine's files know the bucket.
 func (s state) currentBucket(status wire.Cluster) Bucket {
-	row, votes := votingBucket(status)
+	row, votes := status.Bucket()
 	monitors := monitorsOf(status)
 	hasOthers := status.Leader != "" && (len(monitors) > 2 || !slices.Contains(monitors, s.monitor.address()))
 	b := Bucket{URL: cmp.Or(row.Address, s.bucket.URL), Key: s.bucket.Key}

@@ -330,7 +330,7 @@ func (i *initSession) writeMonitor() (restart bool, err error) {
 			return false, err
 		}
 		// An earlier run may have been killed before the restart. Only a bucket that votes shows that it was not.
-		_, votes := votingBucket(i.running.status)
+		_, votes := i.running.status.Bucket()
 		restart = restart || (i.options.BucketURL != "" && !votes && hasSystemd(i.machine))
 	}
 	values := []setting{{keyListen, i.planned.listen()}, {keyPeers, i.planned.get(keyPeers)}}

@@ -254,7 +254,7 @@ func (j *joinSession) checkInbound(ctx context.Context, listen, address string) 
 	c := j.client(j.leader())
 	defer c.Close()
 	order := wire.MonitorOrder{Name: "port-check", Address: address}
-	if _, votes := votingBucket(j.facts.status); votes {
+	if _, votes := j.facts.status.Bucket(); votes {
 		order.Name = leaderOf(j.facts.status).Name // A new name would be refused before the monitor connects.
 	}
 	_, err = admin.Order[wire.Monitors](ctx, c, http.MethodPost, wire.PathMonitors, order)

@@ -126,7 +126,7 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 	if !p.isListed {
 		j.say("added monitor %s at %s", p.name, p.address)
 	}
-	row, _ := votingBucket(j.facts.status)
+	row, _ := j.facts.status.Bucket()
 	if err := j.addVoter(ctx, cmp.Or(row.Name, bucketName), p.bucket.URL); err != nil {
 		return fmt.Errorf("add the bucket: %w", err)
 	}

@@ -42,7 +42,7 @@ func besideNode(listen string) (string, error) {
 // checkBucketInit refuses an init with a bucket on a machine that has other plans. running is the answer of the
 // machine's monitor.
 func checkBucketInit(st state, b Bucket, running answer) error {
-	row, votes := votingBucket(running.status)
+	row, votes := running.status.Bucket()
 	isOnlyMonitor := st.hasRegistry && st.bucket.URL == "" && !st.isNode()
 	switch count := len(monitorsOf(running.status)); {
 	case count > 2:
@@ -99,7 +99,7 @@ func (m monitorPlan) peers() string {
 // planMonitor decides whether the machine of a node gets a monitor. It does if the cluster has a bucket or waits for
 // one, and if one of the two places is this machine's, is free, or is that of a lost machine.
 func (j joinFacts) planMonitor(node nodePlan) (p monitorPlan, err error) {
-	_, votes := votingBucket(j.status)
+	_, votes := j.status.Bucket()
 	others := j.status.MonitorProcesses()
 	if node.follower || (j.token.Bucket == Bucket{} && !votes) {
 		return p, nil
@@ -171,7 +171,7 @@ func (j joinFacts) noteWithoutMonitor(isListed bool) string {
 
 // checkMonitor refuses a monitor that cannot take its place.
 func (j joinFacts) checkMonitor(p monitorPlan, node nodePlan) error {
-	row, votes := votingBucket(j.status)
+	row, votes := j.status.Bucket()
 	// A rebuilt registry has the id of the lost one. So only the list of monitors shows that data is of this registry.
 	isEmpty := j.running.err == nil && j.running.status.Cluster == ""
 	isOwn := p.isListed && (j.running.err != nil || j.running.status.Cluster == j.status.Cluster)
@@ -205,7 +205,7 @@ func monitorSilenceLeft(status wire.Cluster, lost wire.MonitorView, watched time
 
 // whyNotAlone returns why one of two monitors could not go on with the bucket's vote, or "" if both could.
 func whyNotAlone(status wire.Cluster) string {
-	row, votes := votingBucket(status)
+	row, votes := status.Bucket()
 	monitors := status.MonitorProcesses()
 	if !votes || len(monitors) != 2 {
 		return "the cluster does not have two monitors and a bucket"
@@ -225,7 +225,7 @@ func whyNotAlone(status wire.Cluster) string {
 
 // describeFailover returns the last line of a join whose monitors can both go on alone.
 func describeFailover(status wire.Cluster) (text string, isPossible bool) {
-	row, _ := votingBucket(status)
+	row, _ := status.Bucket()
 	text = "the bucket has the third vote, and its object names " + strings.Join(row.InSync, " and ")
 	for _, m := range status.Maps {
 		if !m.Failover.Possible && !m.Hidden {
