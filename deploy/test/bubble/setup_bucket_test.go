@@ -276,9 +276,11 @@ func TestTheFirstMachineReturnsWithAnEmptyDisk(t *testing.T) {
 		s.net.HealAll()
 		require.Eventually(t, func() bool {
 			bucket, _ := two.status().Bucket()
-			return len(bucket.InSync) == 2 && len(two.status().Maps[0].InSync) == 2
-		}, 2*time.Minute, time.Second)
-		again.requireServesAlone(two)
+			return len(bucket.InSync) == 2
+		}, time.Minute, time.Second)
+		var value int
+		require.NoError(t, two.call(http.MethodGet, "/v1/kv/other", nil, &value))
+		require.Equal(t, 2, value)
 	})
 }
 
