@@ -35,6 +35,12 @@ func (m *memoryBucket) change(fn func()) {
 	fn()
 }
 
+// written returns the number of writes that the store has accepted.
+func (m *memoryBucket) written() (n int) {
+	m.change(func() { n = m.writes })
+	return n
+}
+
 // request calls fn half-way through a request.
 func (m *memoryBucket) request(ctx context.Context, fn func()) error {
 	if err := wake.Sleep(ctx, 50*time.Millisecond); err != nil {
@@ -133,7 +139,7 @@ func TestEitherMonitorGoesOnWithTheBucket(t *testing.T) {
 		withFixture(t, func(t *testing.T, f *fixture) {
 			m1, m2 := twoAndBucket(f)
 			require.Equal(t, []string{"", "", "", ""}, append(troubles(m1), troubles(m2)...))
-			lost, rest, writes := names[0], f.on[names[1]], f.bucket.writes
+			lost, rest, writes := names[0], f.on[names[1]], f.bucket.written()
 			f.powerOff(lost)
 			time.Sleep(1500 * time.Millisecond)
 			require.True(t, rest.Store.IsLeader())
@@ -142,7 +148,7 @@ func TestEitherMonitorGoesOnWithTheBucket(t *testing.T) {
 			f.bucket.change(func() { f.bucket.isAway = true })
 			time.Sleep(2 * vote.ReadInterval)
 			f.requireCommits(rest, 0)
-			require.Equal(t, writes+1, f.bucket.writes, "the loss costs one write, and later changes need no bucket")
+			require.Equal(t, writes+1, f.bucket.written(), "the loss costs one write, and later changes need no bucket")
 
 			f.bucket.change(func() { f.bucket.isAway = false })
 			f.net.HealAll()
@@ -233,7 +239,7 @@ func TestAStoreThatFailsTheTestGivesNoVote(t *testing.T) {
 		m1, m2 := f.startBesideBucket("m1"), f.startBesideBucket("m2")
 		time.Sleep(10 * time.Second)
 		f.requireCommits(m1, 0)
-		require.Zero(t, f.bucket.writes)
+		require.Zero(t, f.bucket.written())
 		require.Equal(t, "the bucket has not passed the test of monitor m1 (it lies)", troubles(m2)[0])
 		f.bucket.change(func() { f.bucket.flaw = "" })
 		time.Sleep(maxTestDelay)
