@@ -11,14 +11,14 @@ import (
 func mirrorMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("changes apply only to the list that they were made from", "changes.go", "c.After != m.count", "false"),
-		mutant.One("changes are made from the last list", "changes.go", "\tm.list = next\n", "\tif m.count == 0 {\n\t\tm.list = next\n\t}\n"),
 		mutant.One("a report changes without a new version", "changes.go", "r.Position == o.Position && ", ""),
 	}
 }
 
-// changesMutants lists the rules for changes that need several maps.
+// changesMutants lists the rules for changes that need several maps, or an element that changes back.
 func changesMutants() []mutant.Mutant {
 	return []mutant.Mutant{
+		mutant.One("changes are made from the last list", "changes.go", "\tm.list = next\n", "\tif m.count == 0 {\n\t\tm.list = next\n\t}\n"),
 		mutant.One("changes name the last maps that are gone", "changes.go", "c.Gone = append(c.Gone, P(&before[i]).id())", "_ = i"),
 		mutant.One("changes keep the maps in order", "changes.go", " || !isInOrder[T, P](list)", ""),
 		mutant.One("changes do not go by the version", "changes.go", "c.Primary == o.Primary && ", ""),

@@ -36,6 +36,8 @@ func TestChangesLeadFromEveryListToEveryOther(t *testing.T) {
 		for _, r := range changes.Set {
 			require.NotContains(t, before, r)
 		}
+		third, _ := receiver.Merge(sender.Diff(before))
+		require.Equal(t, before, third, "the list has changed back")
 	}
 }
 

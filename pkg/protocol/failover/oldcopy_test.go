@@ -70,6 +70,17 @@ func TestAnAdoptionEndsTheMarkOfAnOldCopy(t *testing.T) {
 	require.Equal(t, "m2", f.reg.Stamps.Newest().ID)
 }
 
+func TestAnOldCopyCanBeAdoptedBeforeItsMarkIsStored(t *testing.T) {
+	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f.passes(time.Second)
+	f.keep = true
+	f.nodes["A"].Stamp = protocol.Stamp{ID: "m2", Count: 2}
+	f.passes(time.Second)
+	require.Empty(t, f.reg.Stamps.Mark())
+	_, err := f.m.Adopt(AdoptOrder{Reason: "r", Force: true}, f.now)
+	require.NoError(t, err)
+}
+
 // The leader applies its log late, and a node has the newer state from another monitor.
 func TestALateLeaderIsNoOldCopy(t *testing.T) {
 	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
