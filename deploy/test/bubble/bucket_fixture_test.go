@@ -10,6 +10,7 @@ import (
 	"io"
 	"log"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"os"
 	"path"
@@ -26,6 +27,7 @@ import (
 	"understudy.example/pkg/protocol/vote"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -95,6 +97,25 @@ func (c *cluster) addBucketStore() {
 		_ = serving.end()
 	})
 }
+
+// withoutClosingAlerts returns a dial whose connections to a store send no closing alert of TLS.
+//
+// net/http holds a mutex while it writes that alert, and a write of a frozen host waits. Virtual time stands still while
+// another goroutine waits for the mutex, so the host would never be unfrozen. A real process is frozen as a whole.
+func withoutClosingAlerts(dial secure.Dial) secure.Dial {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil || !strings.HasSuffix(address, ":443") {
+			return conn, err
+		}
+		return alertlessConn{conn}, nil
+	}
+}
+
+type alertlessConn struct{ net.Conn }
+
+// SetWriteDeadline makes all later writes fail. Only package tls calls it, just before the closing alert.
+func (a alertlessConn) SetWriteDeadline(time.Time) error { return a.Conn.SetWriteDeadline(time.Now()) }
 
 func (c *cluster) newBucketCertificate() tls.Certificate {
 	public, private, err := ed25519.GenerateKey(nil)

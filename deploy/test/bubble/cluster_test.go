@@ -161,7 +161,7 @@ func (c *cluster) copies() int { return cmp.Or(c.opts.copies, len(c.nodes)) }
 func (c *cluster) network(name, host string) daemon.Network {
 	h := c.net.Host(host)
 	d := dialer.New(h.Lookup, h.Dial)
-	n := daemon.Network{Listen: h.Listen, Dial: d.Dial, Learn: d.Learn, Known: d.Known}
+	n := daemon.Network{Listen: h.Listen, Dial: withoutClosingAlerts(d.Dial), Learn: d.Learn, Known: d.Known}
 	if c.opts.network != nil {
 		return c.opts.network(name, n)
 	}
