@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"errors"
@@ -23,14 +24,15 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// previousCommit is the hash of the newest release.
-//
 //go:embed previous
-var previousCommit string
+var newestRelease string
 
-// buildPrevious returns the programs of the newest release. Only the first call compiles.
+// previousCommit is the hash of the release to upgrade from. That is the newest one, unless the environment names another.
+var previousCommit = cmp.Or(os.Getenv("UNDERSTUDY_PREVIOUS"), strings.TrimSpace(newestRelease))
+
+// buildPrevious returns the programs of the previous release. Only the first call compiles.
 func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
-	dir, err := build.Commit(ctx, strings.TrimSpace(previousCommit), "./monitor", "./appnode", "./client")
+	dir, err := build.Commit(ctx, previousCommit, "./monitor", "./appnode", "./client")
 	return cluster.BinariesIn(dir), err
 }
 
@@ -72,7 +74,7 @@ func TestUpgradeFromThePreviousRelease(t *testing.T) {
 		u := beginUpgrade(t, previous, func(_ *fixture, o *cluster.Options) { o.Secure = true })
 		u.upgradeNodes()
 		u.failOver()
-		u.refusesToFinish("m1") // This monitor does not know the order.
+		u.refusesToFinish("m1")
 		u.upgrade("m1")
 		u.takeBack("m1", "app2", "app1")
 		u.finish()
@@ -88,6 +90,10 @@ type upgrade struct {
 	upgraded []string
 	past     []*loads
 	across   func() // checks the programs that run during the whole upgrade
+
+	// raisesLevel is false while the source has no feature level above that of the previous release. There is nothing to
+	// finish then.
+	raisesLevel bool
 }
 
 func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, *cluster.Options)) *upgrade {
@@ -101,6 +107,9 @@ func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, 
 		require.Equal(t, 204, u.put(soon, u.MonitorURL(), "large", strings.Repeat("x", 16<<10)))
 		return u.hasSnapshot("app1") && u.hasSnapshot("app2")
 	})
+	view, err := u.View(t.Context())
+	require.NoError(t, err)
+	u.raisesLevel = maps.Collect(view.Programs)["m1"].Level < protocol.KnownLevel
 	u.across = u.programsAcross()
 	return u
 }
@@ -155,7 +164,7 @@ func (u *upgrade) upgradeNodes() {
 func (u *upgrade) takeBack(names ...string) {
 	u.t.Helper()
 	u.await("the status says that the upgrade is not finished", func() bool {
-		return strings.Contains(u.client("-status").stdout, "the upgrade can still be taken back")
+		return !u.raisesLevel || strings.Contains(u.client("-status").stdout, "the upgrade can still be taken back")
 	})
 	file := filepath.Join(u.t.TempDir(), "backup")
 	u.succeeds(binaries.Client, "-put", "leased=1", "-ttl", "1h")
@@ -187,6 +196,9 @@ func (u *upgrade) restoresAsMap(client, file string) {
 // refusesToFinish requires that -finish-upgrade is refused, and names a process that runs the previous release.
 func (u *upgrade) refusesToFinish(older string) {
 	u.t.Helper()
+	if !u.raisesLevel {
+		return
+	}
 	o := u.client("-finish-upgrade")
 	require.Equal(u.t, problem.ExitRefused, o.code, o.stderr)
 	require.Regexp(u.t, "run the newer version on .*"+older, o.stderr)
@@ -232,7 +244,7 @@ func (u *upgrade) awaitVersions() {
 		programs := maps.Collect(view.Programs)
 		return !slices.ContainsFunc(u.Processes(), func(p cluster.ProcessInfo) bool {
 			release := programs[p.Name].Release
-			return release == "" || slices.Contains(u.upgraded, p.Name) == (release == strings.TrimSpace(previousCommit))
+			return release == "" || slices.Contains(u.upgraded, p.Name) == (release == previousCommit)
 		})
 	})
 }
@@ -251,7 +263,9 @@ func (u *upgrade) useClients(key string, clients ...string) {
 // finish turns all features on, and checks the requests of all steps.
 func (u *upgrade) finish() {
 	u.t.Helper()
-	require.Contains(u.t, u.succeeds(binaries.Client, "-finish-upgrade"), "the upgrade is finished")
+	if u.raisesLevel {
+		require.Contains(u.t, u.succeeds(binaries.Client, "-finish-upgrade"), "the upgrade is finished")
+	}
 	require.Contains(u.t, u.succeeds(binaries.Client, "-finish-upgrade"), "there is no upgrade to finish")
 	u.await("all features are on", func() bool {
 		view, err := u.View(u.t.Context())

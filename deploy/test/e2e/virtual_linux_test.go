@@ -318,7 +318,7 @@ func (l *lan) withoutRights() string {
 	return file
 }
 
-// The monitor and one node are of the previous release, which knows no virtual address.
+// The monitor and one node are of the previous release, without a virtual address.
 func TestVirtualAddressBesideThePreviousRelease(t *testing.T) {
 	testsize.FullOnly(t)
 	previous, err := buildPrevious(t.Context())
