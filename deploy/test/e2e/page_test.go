@@ -102,6 +102,28 @@ func TestAKillByThePage(t *testing.T) {
 	require.Empty(t, run[[]string](b, "[...window.moved]"))
 	require.Empty(t, b.reported())
 	f.settled()
+	b.requireLossOutlastsASwitchover()
+}
+
+// requireLossOutlastsASwitchover gives the page a view with a forced failover, and a switchover after it. The page must
+// mention the loss for an hour. It is drawn and read in one step, so the real view cannot come between.
+func (b *browserTab) requireLossOutlastsASwitchover() {
+	b.t.Helper()
+	run[bool](b, `import("./page/recent.js").then(({ showRecent }) => {
+		const at = (time) => "2026-01-01T" + time + "Z";
+		const changes = [
+			{ kind: "switchover", from: "app2", to: ["app1"], at: at("00:01:00") },
+			{ kind: "override", from: "app1", to: ["app2"], at: at("00:00:00"), loss: "3 writes were lost." },
+		];
+		window.losses = ["00:59:59", "01:00:00"].map((time) => {
+			showRecent({ maps: [], hour: { now: at(time) }, changes });
+			return document.getElementById("recent-loss").textContent;
+		});
+		document.body.dataset.losses = "";
+	}), true`)
+	b.await("body[data-losses]", "Understudy")
+	want := []string{"An earlier change may have lost writes.", "No acknowledged write was lost."}
+	require.Equal(b.t, want, run[[]string](b, "window.losses"))
 }
 
 // The page of a process that is gone says so. That of a node works without a monitor.
