@@ -181,11 +181,11 @@ func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 
 // checkNodes asks the nodes whether they answer on a new connection. Heartbeats cannot show that, because their
 // connection exists already (pkg/protocol/DESIGN.md, "A primary that is up, and of no use"). If there are more than
-// maxChecksPerRound nodes, the next call continues where this one ends. Only the leader checks. It leaves out
-// passive followers: no rule uses their result, and new connections would be most of their traffic. The caller holds
-// c.mu.
+// maxChecksPerRound nodes, the next call continues where this one ends. Only the leader decides by the results, but
+// every monitor checks, because it needs such connections for the requests of its clients. It leaves out passive
+// followers: no rule uses their result, and new connections would be most of their traffic. The caller holds c.mu.
 func (c *Coordinator) checkNodes(time.Time) {
-	if !c.leading || c.opts.Reaches == nil || len(c.reg.Nodes) == 0 {
+	if c.opts.Reaches == nil || len(c.reg.Nodes) == 0 {
 		return
 	}
 	names := slices.Sorted(maps.Keys(c.reg.Nodes))

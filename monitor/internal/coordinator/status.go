@@ -50,7 +50,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		for _, n := range s.nodes {
 			out.Nodes = append(out.Nodes, s.nodeView(n))
 		}
-		out.Refused = s.refused()
+		out.Refused, out.Unanswered = s.refused(), s.unanswered(c.opts.Name)
 	})
 	protocol.SortMaps(out.Maps, func(m wire.MapView) string { return m.Name })
 	out.Leader, out.Unknown = leader, c.opts.Membership.WhyWaiting()
@@ -336,6 +336,20 @@ func (s status) mapView(id protocol.MapID) wire.MapView {
 		v.Size = wire.MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq}
 	}
 	return v
+}
+
+// unanswered returns [wire.Cluster.Unanswered] for the named monitor.
+func (s status) unanswered(monitor string) string {
+	nodes := slices.DeleteFunc(slices.Clone(s.nodes), func(n failover.NodeState) bool { return !n.Unanswered })
+	if len(nodes) == 0 {
+		return ""
+	}
+	which := nodes[0].Entry.Name + " at " + nodes[0].Entry.Address
+	if len(nodes) > 1 {
+		which = fmt.Sprintf("%d nodes, such as %s", len(nodes), which)
+	}
+	return fmt.Sprintf("monitor %s hears %s, but gets no answer on a new connection within a second: requests through this "+
+		"monitor can fail; check the firewalls, and whether the network is slow or loses large packets", monitor, which)
 }
 
 // spares returns the spares of a map. The list is never nil, so that its JSON is not null.

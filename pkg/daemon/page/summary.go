@@ -182,6 +182,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 			all = append(all, m.DiskTrouble)
 		}
 	}
+	all = append(all, c.Unanswered)
 	all = append(all, c.BucketTroubles()...)
 	for name, e := range c.Encryptions {
 		all = append(all, e.CertificateProblem(name, time.Now()))

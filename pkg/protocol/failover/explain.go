@@ -22,6 +22,9 @@ type NodeState struct {
 	Down          bool
 	Suspected     bool   // the node is being probed, and is not declared down yet
 	Closed        string // a sentence if the node answers no new connections; otherwise empty
+	// Unanswered is true if this monitor hears the node, but its last [protocol.ClosedAfter] reach checks have failed.
+	// The fault may be its own. It is false for a closed node, and for a follower, whose answers may take longer.
+	Unanswered bool
 }
 
 // Nodes returns the registered nodes in the order of their names.
@@ -36,6 +39,7 @@ func (m *Monitor) Nodes() []NodeState {
 			Down:          w.down,
 			Suspected:     w.suspicion != nil,
 			Closed:        w.whyClosed(),
+			Unanswered:    w.isUnanswered(),
 		})
 	}
 	return nodes

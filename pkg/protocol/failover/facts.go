@@ -194,7 +194,7 @@ func (f *facts) isOutcomeAwaited() bool {
 // Relief is the replacement of a primary that is up, but of no use to clients.
 //
 // Heartbeats arrive on a connection that exists already, and need no disk. So they go on while the node is impaired:
-//   - It is closed: it answers no new connections. The leader and the nodes find that out by reach checks, which are
+//   - It is closed: it answers no new connections. Monitors and nodes find that out by reach checks, which are
 //     small requests on new connections.
 //   - It has been busy for StallTimeout with one write to its disk, or with one batch.
 //   - Its disk is full, or has failed.
@@ -311,25 +311,38 @@ type reachChecks struct {
 	failingSince time.Time // when the first of those ended
 }
 
+// after returns the checks with one more. With isExcused, a failure does not count.
+func (r reachChecks) after(answered, isExcused bool, now time.Time) reachChecks {
+	switch {
+	case answered || isExcused:
+		return reachChecks{answered: answered}
+	case r.failures == 0:
+		return reachChecks{failures: 1, failingSince: now}
+	}
+	r.failures = min(r.failures+1, protocol.ClosedAfter)
+	return r
+}
+
 // Reached handles the outcome of a reach check: a request to the named node on a new connection. Any answer counts. A
-// failure does not count while the node sends no heartbeats either: it is then down, not closed.
+// failure does not count while the node sends no heartbeats either: it is then down, not closed. At a monitor that does
+// not lead, the outcome changes only [NodeState.Unanswered].
 func (m *Monitor) Reached(name string, answered bool, now time.Time) {
 	w := m.registeredNode(name)
 	if w == nil {
+		return
+	}
+	isSilent := w.down || w.suspicion != nil || w.heardAt.IsZero()
+	w.shownReach = w.shownReach.after(answered, isSilent, now)
+	if !m.leader {
 		return
 	}
 	if answered {
 		w.holdChecks = holdChecks{answers: w.holdChecks.answers + 1}
 	}
 	before := w.reach
-	switch {
-	case answered || w.down || w.suspicion != nil || w.heardAt.IsZero():
-		w.reach = reachChecks{answered: answered}
-	case before.failures == 0:
-		w.reach = reachChecks{failures: 1, failingSince: now}
+	w.reach = before.after(answered, isSilent, now)
+	if w.reach.failures == 1 {
 		w.testStandbyDisks()
-	default:
-		w.reach.failures = min(before.failures+1, protocol.ClosedAfter)
 	}
 	if w.reach.failures > 0 {
 		w.impairedAt = now
@@ -337,6 +350,13 @@ func (m *Monitor) Reached(name string, answered bool, now time.Time) {
 	if w.reach != before {
 		m.decide(now)
 	}
+}
+
+// isUnanswered returns [NodeState.Unanswered].
+func (w *watchedNode) isUnanswered() bool {
+	// With a long expiry of heartbeats, a dead node fails the checks before it is suspected.
+	isHeard := !w.down && w.heardAt.After(w.shownReach.failingSince)
+	return w.shownReach.failures == protocol.ClosedAfter && isHeard && !w.isFollower() && len(w.closedTo()) == 0
 }
 
 // closedTo returns the names of the nodes that fail to reach w, if this monitor fails too. The node is closed if there

@@ -180,11 +180,8 @@ func (m *Monitor) SetLeader(leader bool, now time.Time) {
 	if leader == m.leader {
 		return
 	}
-	if leader {
-		// Only the leader makes reach checks, so any results are from an earlier leadership.
-		for _, w := range m.nodes {
-			w.reach = reachChecks{}
-		}
+	for _, w := range m.nodes {
+		w.reach = reachChecks{} // Only the leader keeps them up to date.
 	}
 	m.leader = leader
 	m.decide(now)

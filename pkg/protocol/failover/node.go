@@ -47,7 +47,8 @@ type watchedNode struct {
 	spareRequested   bool      // the history already asks for another machine in its place
 	forgetProposedAt time.Time // when the deletion of its entry was last proposed
 
-	reach       reachChecks // of the registered boot
+	reach       reachChecks // of the registered boot, since this monitor began to lead; the rules decide by them
+	shownReach  reachChecks // the same, but also while it does not lead; only the status reads them
 	holdChecks  holdChecks
 	busy        busyWindow
 	stalledAt   time.Time // when it last reported a write that took StallTimeout or longer
@@ -236,7 +237,7 @@ func (w *watchedNode) setEntry(entry registry.NodeEntry) {
 	}
 	w.report, w.heardAt, w.silentSince = protocol.NodeReport{}, time.Time{}, time.Time{}
 	w.clearFailure()
-	w.reach = reachChecks{}
+	w.reach, w.shownReach = reachChecks{}, reachChecks{}
 	if c := w.claim; c != nil && w.matches(c.report) {
 		w.report = c.report
 		w.heardAt, w.lastHeartbeat, w.silentSince = c.heardAt, c.heardAt, c.heardAt

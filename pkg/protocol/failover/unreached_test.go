@@ -27,3 +27,23 @@ func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T
 	f.m.SetUnreachedByLeader(map[string]protocol.Boot{"B": boot(7)})
 	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate, "that was another boot")
 }
+
+func TestAMonitorSaysWhichNodeLeavesItUnanswered(t *testing.T) {
+	for _, leads := range []bool{true, false} {
+		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f.m.SetLeader(leads, f.now)
+		for range protocol.ClosedAfter {
+			require.False(t, f.m.Nodes()[0].Unanswered)
+			f.m.Reached("A", false, f.now)
+		}
+		require.False(t, f.m.Nodes()[0].Unanswered, "it may be dead: it has not been heard since")
+		require.NoError(t, f.m.Heard(*f.nodes["A"], f.now.Add(ms)))
+		nodes := f.m.Nodes()
+		require.True(t, nodes[0].Unanswered)
+		require.Empty(t, nodes[0].Closed, "no node agrees")
+		require.False(t, nodes[1].Unanswered)
+		require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+		f.m.Reached("A", true, f.now)
+		require.False(t, f.m.Nodes()[0].Unanswered)
+	}
+}

@@ -119,7 +119,8 @@ func examples() map[string]any {
 			ByNode: "app1",
 			Level:  1, LevelDelayMS: 604_800_000,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet", LastBackup: sent,
-			Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", BucketTrouble: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}},
+			Unanswered: "monitor m1 hears app1, but gets no answer",
+			Monitors:   []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", BucketTrouble: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}},
 			Maps: []MapView{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},

@@ -37,6 +37,8 @@ type Cluster struct {
 	Monitors []MonitorView `json:"monitors"`
 	Maps     []MapView     `json:"maps"`
 	Nodes    []NodeView    `json:"nodes"`
+	// Unanswered is a sentence if this monitor hears nodes, but cannot connect to them. It leaves out closed nodes.
+	Unanswered string `json:"unanswered,omitempty"`
 	// LastBackup is when the last complete backup ended. It is zero if none is recorded.
 	LastBackup time.Time `json:"last_backup,omitzero"`
 	// Refused are the nodes that send heartbeats but do not belong to the cluster.
