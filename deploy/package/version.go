@@ -13,7 +13,7 @@ import (
 )
 
 // lastRelease is the version of the newest release, for a source that came without tags.
-const lastRelease = "0.1.0"
+const lastRelease = "0.2.0"
 
 // releaseTag matches the tag of a release, such as v0.2.0. The v may be missing.
 var releaseTag = regexp.MustCompile(`(?m)^v?(\d+\.\d+\.\d+)$`)
