@@ -125,7 +125,7 @@ func (r *MapReport) id() MapID { return r.Map }
 // equal compares every field. A change of a field that is missing here would never be sent, so a test checks that.
 func (r *MapReport) equal(o *MapReport) bool {
 	return r.Map == o.Map && r.Name == o.Name && r.Role == o.Role && r.State == o.State &&
-		r.Epoch == o.Epoch && r.Version == o.Version && r.Serving == o.Serving &&
+		r.Epoch == o.Epoch && r.Version == o.Version && r.Serving == o.Serving && r.Unverified == o.Unverified &&
 		r.Position == o.Position && r.Durable == o.Durable && r.Commit == o.Commit &&
 		r.Keys == o.Keys && r.Bytes == o.Bytes && r.Written == o.Written && r.BusyMS == o.BusyMS &&
 		r.Upstream == o.Upstream && r.Trouble == o.Trouble && slices.Equal(r.Peers, o.Peers)

@@ -179,6 +179,9 @@ type MapReport struct {
 	Serving bool     `json:"serving"` // true at a primary whose epoch-start is committed
 	Keys    int      `json:"keys"`
 	Bytes   int64    `json:"bytes"` // the map's memory, as -max-bytes counts it
+	// Unverified is true from the node's start until the replica has been a primary or has caught up with one. Until
+	// then nothing has checked that its disk returned all the records that it had acknowledged. Version 0.2.0 omits it.
+	Unverified bool `json:"unverified,omitempty"`
 	// Written counts the bytes of a primary's journal. Only differences within one boot have a meaning.
 	Written int64 `json:"written,omitempty"`
 	// BusyMS is how long a primary has been at work on one batch. Waits for other processes do not count.

@@ -295,7 +295,7 @@ func (p *process) report() protocol.NodeReport {
 	r := protocol.NodeReport{
 		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.me.UUID, Boot: p.me.Boot, Address: p.n.address,
 		Priority: protocol.DefaultPriority, State: p.core.State(), Stopping: p.stopping,
-		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving()}},
+		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving(), Unverified: p.core.Unverified()}},
 		Knows: p.knows, Stamp: p.dir.stamp,
 
 		VirtualAddress: p.w.virtual[p.n.name],

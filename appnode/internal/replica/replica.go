@@ -433,7 +433,7 @@ func (r *Replica) Status() protocol.MapReport {
 		Map: r.opts.Map, Role: core.Role(), State: core.State(),
 		Epoch: core.Accepted(), Version: core.MapConfig().Version,
 		Position: core.Last(), Durable: core.Durable(), Commit: core.Committed(),
-		Serving: core.Serving() && !core.closed,
+		Serving: core.Serving() && !core.closed, Unverified: core.Unverified(),
 	}
 	if s.Serving {
 		s.Written = r.records.writtenBytes.Load()

@@ -222,12 +222,15 @@ func (s *standby) handleFrame(stream *incomingStream, h frame.Header, payload []
 // learnCommit handles the primary's commit seq, and publishes the records up to it that are on this disk.
 func (s *standby) learnCommit(stream *incomingStream, epoch protocol.Epoch, commit protocol.Seq) error {
 	core := s.core.lock()
-	defer core.unlock()
-	if err := core.LearnCommit(stream.id, epoch, commit); err != nil {
-		return err
-	}
+	wasUnverified := core.Unverified()
+	err := core.LearnCommit(stream.id, epoch, commit)
 	s.records.publish(core)
-	return nil
+	becameVerified := wasUnverified && !core.Unverified()
+	core.unlock()
+	if becameVerified {
+		s.opts.Changed() // Until the monitors know, a promotion of this standby would wait.
+	}
+	return err
 }
 
 // runSyncer is the syncer. Each batch has the records that arrived during the last sync. It returns nil when the
@@ -343,11 +346,9 @@ func (s *standby) accept(core *lockedCore, stream *incomingStream, run receivedR
 // markSynced reports to the state machine that a run is on disk, and publishes what is committed.
 func (s *standby) markSynced(stream *incomingStream, run receivedRun) error {
 	core := s.core.lock()
-	defer core.unlock()
 	core.Synced(run.last, time.Now())
-	err := core.LearnCommit(stream.id, stream.epoch, run.commit)
-	s.records.publish(core)
-	return err
+	core.unlock()
+	return s.learnCommit(stream, stream.epoch, run.commit)
 }
 
 // reportTrouble sends the primary a frame if err means that the disk is full or has failed. The primary then removes

@@ -138,6 +138,9 @@ func (f *facts) prospect() Prospect {
 		p.Candidate = f.candidate.name
 	}
 	p.Loss = f.describeLoss(p.Candidate)
+	if f.cause != "" && len(f.awaitedReplicas()) > 0 {
+		p.Loss = f.describeComparisonRisk()
+	}
 	settings := f.m.reg.Settings
 	retries := time.Duration(settings.Retries)
 	p.Crashed = retries * f.m.cfg.FastProbeInterval
@@ -180,6 +183,8 @@ func (f *facts) whyNoFailover() string {
 	switch why := f.whyCannotDecide(); {
 	case why != "":
 		return why
+	case !f.m.reg.Settings.Paused && f.whyRegistryBehind() == "" && len(f.awaitedReplicas()) > 0:
+		return f.describeComparison()
 	case f.watched.refusal != "" && f.watched.refusal == f.whyNoCandidate:
 		return f.explainNoCandidate()
 	case f.watched.refusal != "":

@@ -11,6 +11,7 @@
 //   - removal.go: when the removal of a standby waits, because the primary may be at fault.
 //   - rules.go: the table that chooses an action by the facts.
 //   - promote.go: which replica takes over, and the report of a failover.
+//   - unverified.go: how a restarted replica is compared with another one before it is promoted.
 //   - switchover.go: planned changes of the primary.
 //   - virtual.go: what the virtual address means for the default map.
 //   - members.go: which nodes have a copy of a map.
@@ -60,6 +61,7 @@ type Config struct {
 	SwitchoverDelay, MaxSwitchoverDelay time.Duration
 	// OverrideDelay is how long the old primary must have been silent before an override is accepted without
 	// -primary-is-stopped. A node must have been silent for as long before another data directory takes its name.
+	// It also bounds how long the promotion of a restarted replica waits for a second replica.
 	OverrideDelay time.Duration
 	// LeadTransferInterval is the least time between two transfers of the leadership to a monitor that hears the primary.
 	LeadTransferInterval time.Duration

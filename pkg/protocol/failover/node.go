@@ -23,6 +23,7 @@ type watchedNode struct {
 	// report is the newest report of the registered boot. It arrived at heardAt, which is zero if none has.
 	report        protocol.NodeReport
 	heardAt       time.Time
+	firstHeardAt  time.Time // when its first report arrived
 	lastHeartbeat time.Time // like heardAt, but answers to probes do not count
 	disconnected  bool      // its heartbeat connection has closed, and no heartbeat has come since
 	hasExited     bool      // that connection closed before the node was down, and it has answered no probe since
@@ -160,7 +161,8 @@ func (w *watchedNode) handleReport(report protocol.NodeReport, now time.Time) {
 
 	// Compare the report with the previous one before it is replaced.
 	hasNews, changedMaps := w.hasNews(report), w.changedMaps(report)
-	w.report, w.heardAt, w.silentSince = report, now, now
+	w.setReport(report, now)
+	w.silentSince = now
 	w.clearFailure()
 	w.spareRequested = false
 	w.noteDisk(now)
@@ -183,6 +185,14 @@ func (w *watchedNode) handleReport(report protocol.NodeReport, now time.Time) {
 	} else if len(changedMaps) > 0 {
 		m.decideMaps(changedMaps, now) // The next tick covers the other maps.
 	}
+}
+
+// setReport stores a report of the registered boot, which arrived at the given time.
+func (w *watchedNode) setReport(report protocol.NodeReport, at time.Time) {
+	if w.heardAt.IsZero() {
+		w.firstHeardAt = at
+	}
+	w.report, w.heardAt = report, at
 }
 
 // hasNews reports whether a report may change the decision for every map, or the displayed state. It ignores
@@ -216,7 +226,7 @@ func (w *watchedNode) changedMaps(report protocol.NodeReport) (ids []protocol.Ma
 		}
 		old := &before[0]
 		if next.Name != old.Name || next.Epoch != old.Epoch || next.Version != old.Version ||
-			next.Serving != old.Serving || next.IsCorrupt() != old.IsCorrupt() {
+			next.Serving != old.Serving || next.Unverified != old.Unverified || next.IsCorrupt() != old.IsCorrupt() {
 			ids = append(ids, next.Map)
 		}
 		before = before[1:]
@@ -239,8 +249,8 @@ func (w *watchedNode) setEntry(entry registry.NodeEntry) {
 	w.clearFailure()
 	w.reach, w.shownReach = reachChecks{}, reachChecks{}
 	if c := w.claim; c != nil && w.matches(c.report) {
-		w.report = c.report
-		w.heardAt, w.lastHeartbeat, w.silentSince = c.heardAt, c.heardAt, c.heardAt
+		w.setReport(c.report, c.heardAt)
+		w.lastHeartbeat, w.silentSince = c.heardAt, c.heardAt
 	}
 	w.claim = nil
 }
@@ -249,7 +259,7 @@ func (w *watchedNode) setEntry(entry registry.NodeEntry) {
 // adoption. Otherwise it would count as silent until its next heartbeat.
 func (w *watchedNode) takeRefusedReport() {
 	if refused, ok := w.m.refused.take(w.entry); ok && w.heardAt.IsZero() && w.matches(refused.report) {
-		w.report, w.heardAt = refused.report, refused.heardAt
+		w.setReport(refused.report, refused.heardAt)
 	}
 }
 
@@ -258,6 +268,7 @@ func (w *watchedNode) addDeadlines(d *deadlines) {
 	expired := w.expiry() + 1 // The expiry must be exceeded.
 	d.addAfter(w.heardAt, expired)
 	d.addAfter(later(w.heardAt, w.m.learningSince), expired)
+	d.addAfter(w.firstHeardAt, w.m.cfg.OverrideDelay)
 	d.addAfter(w.fullSince, w.fullDiskDelay())
 	d.addAfter(w.failedSince, w.fullDiskDelay())
 	d.addAfter(w.impairedAt, w.recoveryDelay())
@@ -358,7 +369,12 @@ func (w *watchedNode) whyWrongCopy(config protocol.MapConfig) string {
 	if config.Addresses[w.entry.UUID] != w.entry.Address {
 		return w.entry.ExplainMisplaced(config)
 	}
-	committed, end := w.entry.Committed[config.Map], w.report.Map(config.Map).Position
+	replica := w.report.Map(config.Map)
+	committed, end := w.entry.Committed[config.Map], replica.Position
+	// A running standby's report lags its journal, so only an unverified replica is held to the newest commit.
+	if watched := w.m.maps[config.Map]; replica.Unverified && watched != nil && watched.committed.Compare(committed) > 0 {
+		committed = watched.committed
+	}
 	// An override may have given up what was committed in earlier epochs.
 	if end.Compare(committed) < 0 && committed.Epoch >= config.OverrideEpoch {
 		return fmt.Sprintf("%s came back with a journal that ends at %s, and everything up to %s was committed before: "+

@@ -31,6 +31,8 @@ const (
 //   - The replica is in the in-sync set. A write is acknowledged only when the whole set has it on disk.
 //   - Its data directory is the one that was added to the set, and not a copy of it: see whyWrongCopy.
 //
+// A restarted replica is also compared with a second one, because its disk may have lost records: see unverified.go.
+//
 // The registry checks the set and the address again when it applies the promotion. If no replica meets both conditions,
 // the map has no primary until one returns, or until an operator orders an override.
 //
@@ -79,8 +81,8 @@ func (f *facts) penalties(w *watchedNode) [7]int {
 		oneIf(w.report.Disk.Full),
 		// Leaving is worse than stopping: the registry accepts a leaving replica only if there is no other.
 		max(2*oneIf(leaving), oneIf(w.report.Stopping)),
-		// The old primary has restarted, whereas a standby has the map in memory.
-		oneIf(w == p),
+		// It has restarted and depends on its disk, whereas a running standby has the map in memory.
+		oneIf(w.report.Map(f.id).Unverified) + 2*oneIf(w == p),
 		// It may have failed together with the primary.
 		oneIf(silentSincePrimaryFailed),
 		// Clients of the virtual address would get no answer. In other maps, and without an address, all are equal.
@@ -95,6 +97,9 @@ func (f *facts) penalties(w *watchedNode) [7]int {
 func (f *facts) whyNotPromotable(u protocol.UUID, w *watchedNode) string {
 	if why := f.whyNotUsable(u, w); why != "" || !f.config.IsInSync(u) {
 		return why
+	}
+	if longer := f.longerJournal(w); longer != nil {
+		return fmt.Sprintf("%s has restarted, and %s has a longer journal", w.name, longer.name)
 	}
 	return w.whyWrongCopy(f.config)
 }

@@ -194,6 +194,13 @@ func Rules() []Rule {
 			condition: func(f *facts) bool { return f.betterLeader() != "" },
 			action:    (*decision).transferLead,
 		},
+		{
+			Name:      "comparison-awaited",
+			When:      "the candidate has restarted, and its journal has not been compared with a second one in sync",
+			Do:        "wait for that replica, for up to a minute",
+			condition: func(f *facts) bool { return f.cause != "" && len(f.awaitedReplicas()) > 0 },
+			action:    (*decision).awaitComparison,
+		},
 		failoverRule(causeDown,
 			"the primary is down and a candidate is ready",
 			"promote it"),

@@ -278,6 +278,10 @@ func TestEveryRuleIsReached(t *testing.T) {
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) { f.nodes["B"].Maps[0].Epoch = 9 })
 	scenario([]protocol.UUID{"A"}, func(f *fixture) { f.crashes("A") })
 	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) {
+		f.silent["A"] = true
+		f.restartsWith("B", protocol.Position{Epoch: 1, Seq: 10})
+	})
+	scenario([]protocol.UUID{"A", "B"}, func(f *fixture) {
 		s := protocol.DefaultSettings()
 		s.Paused = true
 		require.NoError(t, f.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))

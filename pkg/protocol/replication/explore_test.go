@@ -553,7 +553,7 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		of     any
 		fields int
 	}{
-		{Replica{}, 5},
+		{Replica{}, 6}, // verified is only reported
 		{state{}, 12},
 		{Primary{}, 14},
 		{peer{}, 20},

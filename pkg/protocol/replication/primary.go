@@ -69,7 +69,7 @@ type Primary struct {
 // beginPrimary enters the role of the primary, in the epoch of the newest configuration.
 func (r *Replica) beginPrimary(now time.Time) {
 	r.phase = phasePrimary
-	r.deposed = false
+	r.deposed, r.verified = false, true
 	r.primary = &Primary{
 		state:      &r.state,
 		epoch:      r.config.Epoch,

@@ -166,10 +166,11 @@ const (
 type Replica struct {
 	state
 
-	phase   phase
-	deposed bool         // it was the primary in this boot, and no other primary has accepted it since
-	primary *Primary     // nil except in phasePrimary
-	standby standbyState // zero except in phaseStandby
+	phase    phase
+	verified bool         // it has been a primary since it started, or has caught up with one
+	deposed  bool         // it was the primary in this boot, and no other primary has accepted it since
+	primary  *Primary     // nil except in phasePrimary
+	standby  standbyState // zero except in phaseStandby
 }
 
 // state is what a replica keeps from one role to the next. A Replica shares it with its Primary.
@@ -403,6 +404,9 @@ func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.bound
 
 // Serving reports whether this is a primary whose epoch-start is committed.
 func (r *Replica) Serving() bool { return r.primary != nil && r.primary.serving }
+
+// Unverified returns the value for [protocol.MapReport.Unverified].
+func (r *Replica) Unverified() bool { return !r.verified }
 
 // Role returns the present role. It is [protocol.RoleNone] during a change.
 func (r *Replica) Role() protocol.Role {

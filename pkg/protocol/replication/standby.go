@@ -150,6 +150,11 @@ func (r *Replica) LearnCommit(conn ConnID, epoch protocol.Epoch, commit protocol
 	}
 	r.standby.primaryCommit = max(r.standby.primaryCommit, commit)
 	r.raiseStandbyCommit()
+	// A commit of the current epoch covers all earlier epochs. The handshake alone would not do: a standby with a
+	// rolled-back journal is in the in-sync set while it catches up, and the primary can fail in that time.
+	if !r.verified && r.standby.primaryCommit > 0 && r.commit >= r.standby.primaryCommit && r.Committed().Epoch == r.accepted {
+		r.verified = true
+	}
 	return nil
 }
 

@@ -207,3 +207,23 @@ func TestOverrideThatUndoesNothingKnown(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, s.r.Welcomed(1, 2, 3))
 }
+
+func TestUnverified_UntilCaughtUpInCurrentEpoch(t *testing.T) {
+	s := standby(t)
+	_, err := s.r.Dialled(1)
+	require.NoError(t, err)
+	require.NoError(t, s.r.Welcomed(1, 2, 5))
+	require.NoError(t, s.r.LearnCommit(1, 2, 5))
+	require.True(t, s.r.Unverified(), "a new primary's commit seq can be too low until its epoch-start is committed")
+
+	s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now)
+	s.syncs()
+	require.NoError(t, s.r.LearnCommit(1, 2, 7))
+	require.True(t, s.r.Unverified(), "a committed record is missing")
+
+	s.r.Appended(protocol.Position{Epoch: 2, Seq: 7}, s.now)
+	s.syncs()
+	require.NoError(t, s.r.LearnCommit(1, 2, 0))
+	require.False(t, s.r.Unverified())
+	require.False(t, primary(t, "A").r.Unverified())
+}

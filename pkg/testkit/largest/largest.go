@@ -185,7 +185,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		hb.Maps = append(hb.Maps, protocol.MapReport{
 			Map: id, Name: config.Name, Role: protocol.RolePrimary, State: protocol.StatePrimaryAlone,
 			Epoch: math.MaxUint64, Version: math.MaxUint64,
-			Position: at, Durable: math.MaxUint64, Commit: at,
+			Position: at, Durable: math.MaxUint64, Commit: at, Unverified: true,
 			Keys: math.MaxInt, Bytes: math.MaxInt64, Written: math.MaxInt64, BusyMS: math.MaxInt64,
 			Upstream: r.UUID, Trouble: strings.Repeat("\x01", protocol.MaxTrouble), Peers: peers,
 		})

@@ -57,7 +57,7 @@ var (
 	replica    = protocol.MapReport{
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
 		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Trouble: "connection refused",
-		Keys: 210, Bytes: 65_536, Written: 1 << 20, BusyMS: 7,
+		Keys: 210, Bytes: 65_536, Written: 1 << 20, BusyMS: 7, Unverified: true,
 		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InView: true, Durable: 1040, BehindMS: 3}},
 	}
 	witness = Witness{

@@ -1,0 +1,116 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+// restartsWith restarts a node whose journal ends at the given position.
+func (f *fixture) restartsWith(name string, end protocol.Position) {
+	f.returns(name, of(f.nodes[name].UUID, 99))
+	f.nodes[name].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: end, Unverified: true}}
+}
+
+func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
+	seq := func(f *fixture, n protocol.Seq) protocol.Position {
+		return protocol.Position{Epoch: f.reg.Maps[0].Epoch, Seq: n}
+	}
+	allDown := func(t *testing.T) *fixture {
+		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		for name := range f.nodes {
+			f.refusing[name] = true
+		}
+		f.passes(2 * time.Minute)
+		f.forget()
+		return f
+	}
+	t.Run("the longer journal returns later", func(t *testing.T) {
+		f := allDown(t)
+		f.restartsWith("B", seq(f, 9))
+		f.passes(50 * time.Second)
+		require.Empty(t, f.promotions())
+		prospect := f.m.Prospect(0, f.now)
+		require.Equal(t, "comparison-awaited", prospect.Rule)
+		require.Contains(t, prospect.Reason, "waits up to 11s more for A")
+		require.Contains(t, prospect.Loss, "client -failover -map default: that loses acknowledged writes if the disk of B")
+		require.Len(t, f.logged("failover refused"), 1)
+		f.restartsWith("A", seq(f, 10))
+		f.passes(time.Second)
+		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("the other never returns", func(t *testing.T) {
+		f := allDown(t)
+		f.restartsWith("B", seq(f, 9))
+		f.passes(61 * time.Second)
+		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("the only in-sync replica does not wait", func(t *testing.T) {
+		f := at(t, registrytest.Born(t, "A").Reg)
+		f.restartsWith("A", seq(f, 10))
+		f.passes(200 * ms)
+		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("the other journal is reported as corrupt", func(t *testing.T) {
+		f := allDown(t)
+		f.restartsWith("B", seq(f, 10))
+		f.restartsWith("A", protocol.Position{})
+		f.damages("A")
+		f.passes(time.Second)
+		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("the status predicts the wait", func(t *testing.T) {
+		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f.restartsWith("B", seq(f, 10))
+		f.passes(time.Second)
+		require.Contains(t, f.m.Prospect(0, f.now).Reason, "more for A")
+		f.nodes["B"].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: seq(f, 10)}}
+		f.passes(100 * ms)
+		require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+	})
+	t.Run("a running standby ranks above a restarted one", func(t *testing.T) {
+		f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+		f.restartsWith("B", seq(f, 12))
+		f.passes(time.Second)
+		f.crashes("A")
+		f.passes(100 * ms)
+		require.Equal(t, f.nodes["C"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("an operator ends the wait", func(t *testing.T) {
+		f := allDown(t)
+		f.restartsWith("B", seq(f, 9))
+		f.passes(time.Second)
+		f.orders(f.m.FailOver(Order{}, f.now))
+		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("a longer journal with priority 0 does not block forever", func(t *testing.T) {
+		f := allDown(t)
+		f.nodes["B"].Priority = 0
+		f.restartsWith("A", seq(f, 10))
+		f.restartsWith("B", seq(f, 11))
+		f.passes(50 * time.Second)
+		require.Empty(t, f.promotions())
+		f.passes(11 * time.Second)
+		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("a known commit blocks without a time limit", func(t *testing.T) {
+		f := allDown(t)
+		f.nodes["B"].Priority = 0
+		f.restartsWith("A", seq(f, 10))
+		f.passes(time.Second)
+		f.restartsWith("B", seq(f, 11))
+		f.nodes["B"].Maps[0].Commit = seq(f, 11)
+		f.passes(2 * time.Minute)
+		require.Empty(t, f.promotions())
+	})
+	t.Run("an uncommitted tail does not beat a running standby", func(t *testing.T) {
+		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f.restartsWith("A", seq(f, 12))
+		f.passes(200 * ms)
+		require.NotEqual(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
+	})
+}

@@ -1,0 +1,29 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+// unverifiedMutants lists the rules for the promotion of a restarted replica.
+func unverifiedMutants() []mutant.Mutant {
+	const file = "failover/unverified.go"
+	return []mutant.Mutant{
+		mutant.One("a restarted replica is unverified", "replication/replica.go", "return !r.verified", "return false"),
+		mutant.One("a standby is verified only at the primary's commit", "replication/standby.go", "r.commit >= r.standby.primaryCommit && ", ""),
+		mutant.One("a standby is verified only by a commit of its epoch", "replication/standby.go", " && r.Committed().Epoch == r.accepted", ""),
+		mutant.One("a running standby ranks above an unverified one", "failover/promote.go", "oneIf(w.report.Map(f.id).Unverified) + ", ""),
+		mutant.One("an unverified replica needs every reported commit", "failover/node.go", "replica.Unverified && watched != nil", "false && watched != nil"),
+		mutant.One("a longer journal rejects an unverified replica", "failover/promote.go", "longer != nil {", "longer != nil && false {"),
+		mutant.One("only a promotable replica rejects a shorter one", file, `f.whyNotUsable(u, other) == "" && `, "other != nil && "),
+		mutant.One("the promotion waits for a second replica", "failover/rules.go", `f.cause != "" && len(f.awaitedReplicas()) > 0`, "false"),
+		mutant.One("the promotion waits for a replica that is ahead", file, "compared && !behind", "compared || behind"),
+		mutant.One("the wait for a second replica is bounded", file, " || f.comparisonTimeLeft() <= 0", ""),
+	}
+}
+
+func TestUnverifiedMutants(t *testing.T) {
+	mutanttest.Run(t, unverifiedMutants(), mutant.Trial{Package: "./...", Tests: "^TestUnverified_|^TestSimulation_TruncatedJournal"}, nil)
+}
