@@ -118,6 +118,7 @@ func (m *monitorProcess) event(do func()) {
 		m.w.after(m.frozen.Sub(m.w.now), func() { m.event(do) })
 	default:
 		m.noteLevels()
+		m.core.Awake(m.w.now)
 		do()
 		m.carryOut()
 		m.w.check.prospect(m.w, m.core.Prospect(0, m.w.now))
@@ -198,7 +199,7 @@ func (m *monitorProcess) askPeers(node string) {
 	}
 }
 
-// probe requests a node's report, and waits for 100 ms.
+// probe requests a node's report, and waits for it until the probe's timeout.
 func (m *monitorProcess) probe(e failover.Effect) {
 	open := true
 	done := func(outcome failover.ProbeOutcome, r protocol.NodeReport) {
@@ -209,7 +210,7 @@ func (m *monitorProcess) probe(e failover.Effect) {
 			}
 		})
 	}
-	m.w.after(100*time.Millisecond, func() { done(failover.ProbeSilent, protocol.NodeReport{}) })
+	m.w.after(e.Timeout, func() { done(failover.ProbeSilent, protocol.NodeReport{}) })
 	m.w.send(m.name, e.Address, func() {
 		p, silent := m.w.open(e.Address)
 		if silent {

@@ -153,10 +153,12 @@ func (f *fixture) passes(t time.Duration) {
 	f.t.Helper()
 	for range t / (10 * ms) {
 		f.now = f.now.Add(10 * ms)
-		for len(f.sent) > 0 && f.now.Sub(f.sent[0]) >= 100*ms {
-			e := f.probes[0]
-			f.probes, f.sent = f.probes[1:], f.sent[1:]
-			f.m.ProbeDone(e.Node, e.Probe, ProbeSilent, protocol.NodeReport{}, f.now)
+		for i := 0; i < len(f.probes); i++ {
+			if e := f.probes[i]; f.now.Sub(f.sent[i]) >= e.Timeout {
+				f.probes, f.sent = slices.Delete(f.probes, i, i+1), slices.Delete(f.sent, i, i+1)
+				i--
+				f.m.ProbeDone(e.Node, e.Probe, ProbeSilent, protocol.NodeReport{}, f.now)
+			}
 		}
 		if f.now.Sub(wall)%(100*ms) == 0 {
 			for _, name := range sortedKeys(f.nodes) {

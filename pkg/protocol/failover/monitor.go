@@ -150,6 +150,7 @@ type Monitor struct {
 	leadTransferAt time.Time // when the last transfer of the leadership began
 	learningSince  time.Time // see startLearning
 	whyLearning    string    // a sentence for operators
+	listeningSince time.Time // the start or the end of the last total silence, advanced by each suspension
 
 	lastProbe uint64 // the number of the newest probe
 	lastOrder uint64 // the number of the newest plan
@@ -170,6 +171,7 @@ func New(cfg Config, reg registry.Registry, now time.Time) *Monitor {
 		lastTick:  now,
 		lastAwake: now,
 	}
+	m.listeningSince = now
 	m.upkeep = upkeep{m: m, stampedAt: now}
 	m.level = levelWait{m: m}
 	m.startLearning("has just started", 0, now)
@@ -285,6 +287,7 @@ func (m *Monitor) NextTick() time.Time {
 	m.upkeep.addDeadlines(&d)
 	d.addAfter(m.level.raisedAt, m.cfg.ProposalTimeout)
 	d.addAfter(m.learningSince, time.Duration(m.reg.Settings.HeartbeatExpiry))
+	d.addAfter(m.listeningSince, time.Duration(m.reg.Settings.HeartbeatExpiry))
 	d.addAfter(m.firstHeardAt, m.cfg.BirthTimeout)
 	d.addAfter(m.leadTransferAt, leadTransferTimeout)
 	d.addAfter(m.leadTransferAt, m.cfg.LeadTransferInterval)
@@ -337,9 +340,12 @@ func (m *Monitor) decideMaps(ids []protocol.MapID, now time.Time) {
 // standby to be heard could replace a healthy primary whose heartbeat is a few milliseconds behind. No write would be
 // lost, but clients would wait for a needless failover. Within one expiry every running node sends a heartbeat.
 //
-// So silence is counted from learningSince at the earliest. Meanwhile the rule "learning" holds back the rules below
+// So silence is counted from listeningSince at the earliest. Meanwhile the rule "learning" holds back the rules below
 // it, and operators' orders that depend on the nodes' state are refused. A closed connection still begins a
 // suspicion, because it is evidence of its own.
+//
+// A suspension only stops the clock that measures silence, and does not delay the replacement of a failed primary.
+// Otherwise a monitor that stalls more often than once per expiry would never fail over.
 //
 // why completes the sentence "this monitor ...". deafFor is how long the monitor could not hear. That time does not
 // count towards the replacement of a missing member either.
@@ -348,12 +354,20 @@ func (m *Monitor) startLearning(why string, deafFor time.Duration, now time.Time
 	m.whyLearning = "this monitor " + why + ", and waits for the nodes' heartbeats: ask again in a moment"
 	for _, w := range m.nodes {
 		w.silentSince = later(w.silentSince, m.startedAt).Add(deafFor)
+		if w.silentSince.After(now) { // A follower can be heard during a total silence.
+			w.silentSince = now
+		}
 	}
 }
 
 // isLearning reports whether the monitor still waits for heartbeats: see startLearning.
 func (m *Monitor) isLearning(now time.Time) bool {
 	return now.Sub(m.learningSince) < time.Duration(m.reg.Settings.HeartbeatExpiry)
+}
+
+// hasListened reports whether the monitor has been running and able to hear nodes for a whole expiry.
+func (m *Monitor) hasListened(now time.Time) bool {
+	return now.Sub(m.listeningSince) >= time.Duration(m.reg.Settings.HeartbeatExpiry)
 }
 
 // WhyLearning returns a sentence while the monitor decides nothing because it has just started, was suspended, or
@@ -371,13 +385,9 @@ func (m *Monitor) Awake(now time.Time) {
 	if gap := now.Sub(m.lastAwake); gap > m.cfg.SuspensionTimeout {
 		m.log(LogWarn, "", "monitor was suspended, waiting for heartbeats before judging any node", gap.String())
 		m.startLearning("was suspended for "+gap.Round(time.Millisecond).String(), gap, now)
-		for _, w := range m.nodes {
-			if s := w.suspicion; s != nil && s.connClosed {
-				// A pause of this monitor does not explain a closed port. Only the probes begin anew.
-				w.suspicion = &suspicion{since: s.since, interval: s.interval, nextProbe: now, connClosed: true}
-			} else {
-				w.suspicion = nil
-			}
+		m.listeningSince = m.listeningSince.Add(gap)
+		for _, name := range sortedKeys(m.nodes) {
+			m.nodes[name].resumeSuspicion(gap, now)
 		}
 		m.tickDue = true
 	}
@@ -386,18 +396,18 @@ func (m *Monitor) Awake(now time.Time) {
 }
 
 // totalSilence returns for how long no node at all has been heard. It returns 0 if that is less than an expiry, if the
-// monitor is learning already, or if there are fewer than two nodes. Followers do not count: they are on another
-// network.
+// monitor has not listened for that long, or if there are fewer than two nodes. The monitor's suspensions do not count,
+// and neither do asynchronous standbys, which are on another network.
 func (m *Monitor) totalSilence(now time.Time) time.Duration {
 	last, nodes := m.startedAt, 0
 	for _, w := range m.registered {
 		if !w.isFollower() {
-			last = later(last, w.heardAt)
+			last = later(last, later(w.heardAt, w.silentSince))
 			nodes++
 		}
 	}
 	silence := now.Sub(last)
-	if nodes < 2 || m.isLearning(now) || silence < time.Duration(m.reg.Settings.HeartbeatExpiry) {
+	if nodes < 2 || !m.hasListened(now) || silence < time.Duration(m.reg.Settings.HeartbeatExpiry) {
 		return 0
 	}
 	return silence

@@ -149,6 +149,7 @@ func (w *watchedNode) handleReport(report protocol.NodeReport, now time.Time) {
 	if silence := m.totalSilence(now); silence > 0 && !report.Follower {
 		m.log(LogInfo, w.name, "no node was heard for a while, waiting for heartbeats before judging any", "")
 		m.startLearning("heard no node for a while", silence, now)
+		m.listeningSince = now
 		m.tickDue = true
 	}
 	if w.suspicion != nil && w.suspicion.sent > 0 {
@@ -267,7 +268,7 @@ func (w *watchedNode) takeRefusedReport() {
 func (w *watchedNode) addDeadlines(d *deadlines) {
 	expired := w.expiry() + 1 // The expiry must be exceeded.
 	d.addAfter(w.heardAt, expired)
-	d.addAfter(later(w.heardAt, w.m.learningSince), expired)
+	d.addAfter(w.silenceStart(), expired)
 	d.addAfter(w.firstHeardAt, w.m.cfg.OverrideDelay)
 	d.addAfter(w.fullSince, w.fullDiskDelay())
 	d.addAfter(w.failedSince, w.fullDiskDelay())

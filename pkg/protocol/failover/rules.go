@@ -87,10 +87,13 @@ func Rules() []Rule {
 			action:    (*decision).dropFinishedReport,
 		},
 		{
-			Name:      ruleLearning,
-			When:      "the monitor has just started, was suspended, or heard no node",
-			Do:        "wait one expiry: a silent node may still be up",
-			condition: func(f *facts) bool { return f.m.isLearning(f.now) },
+			Name: ruleLearning,
+			When: "the monitor has just started, was suspended, or heard no node",
+			Do:   "wait one expiry, because a silent node may still be up; a suspension alone does not delay a failover",
+			condition: func(f *facts) bool {
+				// After a mere suspension a failed primary is replaced. All else waits for new reports.
+				return f.m.isLearning(f.now) && (f.failureCause() == "" || !f.m.hasListened(f.now))
+			},
 		},
 		{
 			Name: "registry-behind",

@@ -50,9 +50,15 @@ type suspicion struct {
 	connClosed bool          // a connection to the node was refused or closed
 	interval   time.Duration // between two probes
 	nextProbe  time.Time
-	probes     []uint64 // the numbers of the probes that belong to this suspicion
-	sent       int      // how many were sent, without those that got a stale answer
+	inFlight   []pendingProbe
+	sent       int // how many were sent, without those that got a stale answer
 	failed     int
+}
+
+// pendingProbe is a probe of a suspicion that has no outcome yet.
+type pendingProbe struct {
+	number   uint64
+	deadline time.Time
 }
 
 // speedUp shortens the pauses between probes after a connection was refused or closed.
@@ -113,7 +119,9 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 			m.log(LogWarn, name, "probe answered by another process", err.Error())
 		}
 	}
-	if s := w.suspicion; s != nil && slices.Contains(s.probes, number) {
+	isDone := func(p pendingProbe) bool { return p.number == number }
+	if s := w.suspicion; s != nil && slices.ContainsFunc(s.inFlight, isDone) {
+		s.inFlight = slices.DeleteFunc(s.inFlight, isDone)
 		switch {
 		case outcome == ProbeAnswered && w.isStaleAnswer(answer, number):
 			s.sent-- // It proves nothing, so another probe takes its place.
@@ -153,7 +161,7 @@ func (w *watchedNode) tick(now time.Time) {
 	}
 	settings := w.m.reg.Settings
 	if w.suspicion == nil {
-		if w.down || now.Sub(later(w.heardAt, w.m.learningSince)) <= w.expiry() {
+		if w.down || now.Sub(w.silenceStart()) <= w.expiry() {
 			w.poll(now)
 			return
 		}
@@ -166,6 +174,11 @@ func (w *watchedNode) tick(now time.Time) {
 	if s.failed >= settings.Retries {
 		w.declareDown(now)
 	}
+}
+
+// silenceStart returns when the node's silence began, not counting the time in which the monitor could not hear.
+func (w *watchedNode) silenceStart() time.Time {
+	return later(later(w.heardAt, w.silentSince), w.m.listeningSince)
 }
 
 // probeSuspect logs and sends the next probe of the suspicion.
@@ -181,13 +194,27 @@ func (w *watchedNode) probeSuspect(now time.Time) {
 		Kind: EffectLog, Level: w.absenceLevel(LogWarn), Node: w.name, Text: text,
 		Detail: w.describeSilence(now), Retry: s.sent, Retries: w.m.reg.Settings.Retries,
 	})
-	s.probes = append(s.probes, w.probe(w.entry.Address))
+	timeout := w.probeTimeout()
+	s.inFlight = append(s.inFlight, pendingProbe{w.probeWithin(w.entry.Address, timeout), now.Add(timeout)})
 	if s.sent == 1 {
 		w.probeCandidates()
 		w.testStandbyDisks()
 		w.heardByPeer = peerContact{}
 	}
 	w.askPeers()
+}
+
+// resumeSuspicion continues a suspicion after the monitor was suspended for pause. The probes in flight may have timed
+// out because of the pause, so they are resent. They get only their remaining time: with a whole timeout, none would
+// ever fail at a monitor that stalls more often than that.
+func (w *watchedNode) resumeSuspicion(pause time.Duration, now time.Time) {
+	if w.suspicion == nil {
+		return
+	}
+	for i, p := range w.suspicion.inFlight {
+		deadline := later(p.deadline.Add(pause), now.Add(w.m.cfg.FastProbeInterval))
+		w.suspicion.inFlight[i] = pendingProbe{w.probeWithin(w.entry.Address, deadline.Sub(now)), deadline}
+	}
 }
 
 // probeCandidates probes the in-sync standbys of the maps whose primary is on this node. If the node is then declared
@@ -229,9 +256,12 @@ func (w *watchedNode) standbyNodes() (nodes []*watchedNode) {
 }
 
 // probe has the caller send a probe to an address, and returns its number.
-func (w *watchedNode) probe(address string) uint64 {
+func (w *watchedNode) probe(address string) uint64 { return w.probeWithin(address, w.probeTimeout()) }
+
+// probeWithin is probe with an explicit timeout.
+func (w *watchedNode) probeWithin(address string, timeout time.Duration) uint64 {
 	number := w.m.NextProbeNumber()
-	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: number, Timeout: w.probeTimeout()})
+	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: number, Timeout: timeout})
 	return number
 }
 
@@ -250,7 +280,7 @@ func (w *watchedNode) declareDown(now time.Time) {
 		if watched := w.m.watchMap(id); watched.plan == nil { // A plan has a report already.
 			watched.report = &Failover{
 				Map: id, Kind: registry.KindFailover, From: w.name, Cause: causeDown,
-				LastHeard: later(w.heardAt, w.m.learningSince), Suspected: w.suspectedAt, Declared: now,
+				LastHeard: later(w.heardAt, w.m.listeningSince), Suspected: w.suspectedAt, Declared: now,
 			}
 		}
 	}

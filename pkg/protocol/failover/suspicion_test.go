@@ -224,12 +224,11 @@ func TestMonitorThatSleptLearnsAnew(t *testing.T) {
 	f.now = f.now.Add(10 * time.Second)
 	f.m.Tick(f.now)
 	f.carryOut()
-	require.False(t, f.suspects("A"))
+	require.True(t, f.suspects("A"), "the silence before the suspension still counts")
 	require.True(t, f.m.isLearning(f.now))
 	require.Len(t, f.logged("monitor was suspended, waiting for heartbeats before judging any node"), 1)
-	f.probed = nil
-	f.passes(290 * ms)
-	require.Empty(t, f.probed)
+	f.passes(100 * ms)
+	require.False(t, f.down("A"), "the probes in flight are resent")
 	f.silent["A"], f.silent["B"] = false, false
 	f.passes(2 * time.Second)
 	require.Empty(t, f.promotions())

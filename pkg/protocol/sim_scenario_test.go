@@ -54,3 +54,30 @@ func TestSimulation_TruncatedJournalAfterPowerLoss(t *testing.T) {
 		require.Greater(t, w.reg.Maps[0].Epoch, epoch, "seed %d", seed)
 	}
 }
+
+// All monitors stall for 250 ms in every 400 ms. They must keep a healthy primary, and replace one that has failed.
+func TestSimulation_StallingMonitors(t *testing.T) {
+	for seed := range testsize.Choose[uint64](2, 8) {
+		w := newHealthyWorld(t, seed, "a", "b")
+		before := w.reg.Maps[0]
+		w.every(400*time.Millisecond, func() bool {
+			for _, m := range w.monitors {
+				m.frozen = w.now.Add(250 * time.Millisecond)
+			}
+			return true
+		})
+		w.runUntil(w.now.Add(2 * time.Second))
+		require.Equal(t, before.Primary, w.reg.Maps[0].Primary, "seed %d", seed)
+
+		primary := w.running(before.Primary.UUID)
+		if seed%2 == 0 {
+			w.endProcess(primary.n)
+		} else {
+			primary.frozen = w.now.Add(time.Hour)
+		}
+		w.runUntil(w.now.Add(5 * time.Second))
+		require.Empty(t, w.check.broken, "seed %d", seed)
+		require.NotEqual(t, before.Primary, w.reg.Maps[0].Primary, "seed %d", seed)
+		require.True(t, w.running(w.reg.Maps[0].Primary.UUID).core.Serving(), "seed %d", seed)
+	}
+}
