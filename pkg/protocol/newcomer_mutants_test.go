@@ -26,10 +26,13 @@ func newcomerMutants() []mutant.Mutant {
 		mutant.One("an override leaves the primaries of other maps", file, "skipped[w.name] = true", "skipped[w.name] = false"),
 		mutant.One("an override to a newcomer needs the statement", "failover/orders.go", "to.isStandIn() && !stopped", "false"),
 		mutant.One("a newcomer can have more", "failover/discard.go", "longer = append(longer, newcomer.report)", "_ = newcomer"),
+		mutant.One("a node outside all in-sync sets moves unconfirmed", "failover/node.go", " || w.mayMoveUnconfirmed(now):", ":"),
+		mutant.One("an in-sync node does not move unconfirmed", "failover/node.go", `w.down && w.whyInSync() == "" && `, "w.down && "),
+		mutant.One("an unconfirmed move waits a minute", "failover/node.go", " && now.Sub(later(w.silentSince, w.m.startedAt)) >= w.m.cfg.OverrideDelay", ""),
 	}
 }
 
 // TestNewcomerMutants requires that the tests of newcomers find every mutant.
 func TestNewcomerMutants(t *testing.T) {
-	mutanttest.Run(t, newcomerMutants(), mutant.Trial{Package: "./failover", Tests: "Newcomer"}, nil)
+	mutanttest.Run(t, newcomerMutants(), mutant.Trial{Package: "./failover", Tests: "Newcomer|^TestMove_"}, nil)
 }

@@ -81,3 +81,25 @@ func TestSimulation_StallingMonitors(t *testing.T) {
 		require.True(t, w.running(w.reg.Maps[0].Primary.UUID).core.Serving(), "seed %d", seed)
 	}
 }
+
+// A standby is cloned to a new address while the original is partitioned from everything. The clone must be admitted
+// without an operator, and the original must not rejoin when the partition heals.
+func TestSimulation_StandbyMovesFromUnresponsiveAddress(t *testing.T) {
+	for seed := range testsize.Choose[uint64](1, 4) {
+		w := newHealthyWorld(t, seed, "a", "b")
+		original := w.nodes[0]
+		if original.is(w.reg.Maps[0].Primary.UUID) {
+			original = w.nodes[1]
+		}
+		original.process.frozen = w.now.Add(simNameDelay + 3*time.Second)
+		clone := &node{name: original.name, address: w.newAddress(original), dir: w.copyOf(original.dir)}
+		w.strays = append(w.strays, clone)
+		w.startProcess(clone)
+
+		w.runUntil(w.now.Add(simNameDelay - time.Second))
+		require.Equal(t, original.address, w.reg.Nodes[clone.name].Address, "seed %d", seed)
+		w.runUntil(w.now.Add(5 * time.Second))
+		require.Empty(t, w.check.broken, "seed %d", seed)
+		require.Equal(t, clone.address, w.reg.Maps[0].Addresses[clone.dir.uuid], "seed %d", seed)
+	}
+}

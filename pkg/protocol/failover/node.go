@@ -398,8 +398,9 @@ const claimTimeout = time.Second
 //  2. The new process answers at the address that it reports.
 //
 // If the old address is silent, the old process may be alive behind a broken network. A claim with the same data
-// directory then needs an operator: see [Monitor.ConfirmMove], and ../DESIGN.md, section 7. A process with another
-// data directory becomes a claim only after the wait that newcomer.go describes.
+// directory then needs an operator while it is in an in-sync set, and otherwise waits for OverrideDelay: see
+// [Monitor.ConfirmMove], mayMoveUnconfirmed, and ../DESIGN.md, section 7. A process with another data directory becomes
+// a claim only after the wait that newcomer.go describes.
 type claim struct {
 	report  protocol.NodeReport
 	heardAt time.Time
@@ -454,7 +455,7 @@ func (w *watchedNode) advanceClaim(now time.Time) error {
 		return w.m.refuseNode(c.report, err, now)
 	case !w.isRegistered() || c.confirmed:
 		w.proposeEntry(c.report, now)
-	case c.oldGone || (w.down && c.report.UUID != w.entry.UUID):
+	case c.oldGone || (w.down && c.report.UUID != w.entry.UUID) || w.mayMoveUnconfirmed(now):
 		// With another directory, the claim cannot pass for a replica in sync. Then the wait in holdNewcomer is enough.
 		if w.mayProbeClaim(now) {
 			w.probeClaim(now)
@@ -465,6 +466,12 @@ func (w *watchedNode) advanceClaim(now time.Time) error {
 		c.probe = w.probe(w.entry.Address)
 		c.probedAt, c.probedNew = now, false
 	}
+	if c.oldSilent && w.whyInSync() == "" {
+		return problem.Errorf(problem.DuplicateNode,
+			"%s is registered at %s, which does not respond: it is admitted at %s once the old address has been "+
+				"unresponsive for %s; to admit it sooner, make sure that the old process is stopped and run client -moved %[1]s",
+			w.name, w.entry.Address, c.report.Address, w.m.cfg.OverrideDelay)
+	}
 	if c.oldSilent {
 		return problem.Errorf(problem.DuplicateNode,
 			"%s is registered at %s, where connections are neither accepted nor refused, so that its old process "+
@@ -472,6 +479,12 @@ func (w *watchedNode) advanceClaim(now time.Time) error {
 				"machine has it any more, confirm that with client -moved %s", w.name, w.entry.Address, w.name)
 	}
 	return nil
+}
+
+// mayMoveUnconfirmed reports whether the node's data directory may register at another address although the old one is
+// unresponsive. Outside all in-sync sets even a clone can only catch up from a primary, like an empty directory.
+func (w *watchedNode) mayMoveUnconfirmed(now time.Time) bool {
+	return w.down && w.whyInSync() == "" && now.Sub(later(w.silentSince, w.m.startedAt)) >= w.m.cfg.OverrideDelay
 }
 
 // checkUsable refuses a process whose data directory was removed, or whose program is too old.

@@ -1,0 +1,35 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+func TestMove_FromUnresponsiveAddress(t *testing.T) {
+	for name, inSync := range map[string]bool{"out of sync": false, "in sync": true} {
+		t.Run(name, func(t *testing.T) {
+			reg := registrytest.Born(t, "A").Reg
+			if inSync {
+				reg = registrytest.Born(t, "A", "B").Reg
+			}
+			f := at(t, reg)
+			moved := *f.nodes["B"]
+			moved.Boot, moved.Address = boot(2), "elsewhere:1"
+			f.silent["B"], f.elsewhere = true, &moved
+			isRegisteredAfter := func(d time.Duration) bool {
+				for range d / (100 * ms) {
+					_ = f.m.Heard(moved, f.now)
+					f.carryOut()
+					f.passes(100 * ms)
+				}
+				return f.reg.Nodes["B"].Address == moved.Address
+			}
+			require.False(t, isRegisteredAfter(55*time.Second))
+			require.Equal(t, !inSync, isRegisteredAfter(10*time.Second))
+		})
+	}
+}
