@@ -73,8 +73,8 @@ and -listen are then those of the node, and the monitor has the next port.`,
   -virtual-address IP  a free address that the primary always has
   -name NAME           the monitor's name (default m1)` + helpListen + `
   -bucket URL          https://HOST/BUCKET/PREFIX, which gets the third vote
-  -bucket-key-file F   the key's id, its secret and optionally a region, each
-                       on a line`,
+  -bucket-key-file F   the key's id, its secret, and optionally a region and a
+                       session token, each on a line`,
 			examples: `
   client init -virtual-address 10.0.0.100
   client init -bucket https://s3.example.org/votes/shop -bucket-key-file key`,

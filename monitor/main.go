@@ -47,7 +47,8 @@ func options(args []string, stderr *spool.Writer) (server.Options, error) {
 			return err
 		})
 	fs.StringVar(&o.Bucket.KeyFile, "bucket-key-file", "",
-		"`file` with the key of the bucket: its id, its secret and optionally a region, each on a line")
+		"`file` with the key of the bucket: its id, its secret, and optionally a region and a session token, "+
+			"each on a line")
 	fs.StringVar(&o.Bucket.TestURL, "test-bucket", "",
 		"run no monitor: test the store of the bucket at this `URL` with -bucket-key-file, and end")
 	fs.StringVar(&o.Hook.Command, "hook-command", "",

@@ -17,7 +17,7 @@ const (
 	// bucketName is the name under which join adds the bucket to the monitors.
 	bucketName = "vote"
 	// maxBucketKey bounds a key file, in bytes. The token must have room for it.
-	maxBucketKey = 1024
+	maxBucketKey = 8 << 10
 	// monitorProgram is the installed name of the monitor. Only it can sign requests to a store.
 	monitorProgram = "understudy-monitor"
 )
@@ -35,9 +35,9 @@ func (b Bucket) check(keyName string) error {
 	}
 	isOdd := func(r rune) bool { return r < '!' || r > '~' }
 	words := strings.Fields(b.Key)
-	if len(b.Key) > maxBucketKey || len(words) < 2 || len(words) > 3 || strings.ContainsFunc(strings.Join(words, ""), isOdd) {
-		return fmt.Errorf("%s must have the key's id, its secret and optionally a region, each on a line, "+
-			"in at most %d bytes of ASCII", keyName, maxBucketKey)
+	if len(b.Key) > maxBucketKey || len(words) < 2 || len(words) > 4 || strings.ContainsFunc(strings.Join(words, ""), isOdd) {
+		return fmt.Errorf("%s must have the key's id, its secret, and optionally a region and a session token, "+
+			"each on a line, in at most %d bytes of ASCII", keyName, maxBucketKey)
 	}
 	return nil
 }

@@ -51,8 +51,8 @@ func (o Options) checkBucket() error {
 	case o.BucketURL == "":
 		return errors.New("-bucket-key-file needs -bucket https://HOST/BUCKET/PREFIX")
 	case o.BucketKeyFile == "":
-		return errors.New("-bucket needs -bucket-key-file FILE: the key's id, its secret and optionally a region, " +
-			"each on a line")
+		return errors.New("-bucket needs -bucket-key-file FILE: the key's id, its secret, " +
+			"and optionally a region and a session token, each on a line")
 	}
 	return checkBucketURL(o.BucketURL)
 }

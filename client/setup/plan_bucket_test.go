@@ -195,7 +195,8 @@ func TestKeyFiles(t *testing.T) {
 	ofSize := func(n int) string { return "id\nhidden" + strings.Repeat("k", n-len("id\nhidden")) }
 	for key, isValid := range map[string]bool{
 		"id\r\nhidden\r\nregion\r\n": true, ofSize(maxBucketKey - 1): true, ofSize(maxBucketKey): true,
-		ofSize(maxBucketKey + 1): false, "": false, "hidden": false, "id hidden region more": false, "id hidden\xff": false,
+		ofSize(maxBucketKey + 1): false, "": false, "hidden": false, "id hidden region token more": false, "id hidden\xff": false,
+		"id\nhidden\nregion\n" + strings.Repeat("t", 4096): true,
 	} {
 		require.NoError(t, os.WriteFile(o.BucketKeyFile, []byte(key), 0o600))
 		_, err := readBucket(o)

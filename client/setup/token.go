@@ -25,7 +25,7 @@ const (
 	tokenVersion = "v1-"
 	checksumSize = 4
 	// MaxToken bounds the text of a token, in bytes. One with the most and the longest addresses fits.
-	MaxToken = 32 << 10
+	MaxToken = 48 << 10
 	// maxTokenNodes bounds the nodes in a token. One that answers is enough, because it names the others.
 	maxTokenNodes = 8
 )

@@ -28,7 +28,7 @@ func TestATokenIsReadAgain(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, token, got)
 	_, err = ParseToken(text + " ")
-	require.ErrorContains(t, err, "over 32768 bytes")
+	require.ErrorContains(t, err, "over 49152 bytes")
 }
 
 func TestWrongTokens(t *testing.T) {

@@ -60,7 +60,7 @@ type Hook struct {
 
 // Bucket configures the requests to a bucket. Its URL is in the registry.
 type Bucket struct {
-	KeyFile string // has the key's id, its secret and optionally a region; it is read for each request
+	KeyFile string // contains the access key, and is read for each request
 	// Proxy returns the proxy for a request, as in [http.Transport]. It may be nil.
 	Proxy   func(*http.Request) (*url.URL, error)
 	RootCAs *x509.CertPool // only tests set it; nil means those of the system

@@ -46,7 +46,7 @@ func (a answer) etag() string { return a.header.Get("ETag") }
 // isSuccess reports whether the object was read or written. Any web server can answer 200, so that alone is no proof.
 // A weak ETag matches no condition.
 func (a answer) isSuccess() bool {
-	return a.status == http.StatusOK && a.etag() != "" && !strings.HasPrefix(a.etag(), "W/")
+	return a.status == http.StatusOK && strings.Trim(a.etag(), `"`) != "" && !strings.HasPrefix(a.etag(), "W/")
 }
 
 // isMissing reports whether the bucket is there, and the object is not.
@@ -77,7 +77,7 @@ func (a answer) advice() string {
 	region := a.key.clean(cmp.Or(a.fault.Region, a.header.Get("X-Amz-Bucket-Region")), maxWord)
 	isDenied := a.status == http.StatusUnauthorized || a.status == http.StatusForbidden
 	switch code := a.fault.Code; {
-	case a.status == http.StatusOK && a.etag() == "":
+	case a.status == http.StatusOK && strings.Trim(a.etag(), `"`) == "":
 		return a.host + " answers without an ETag, so it is no S3 store: " + urlForm
 	case a.status == http.StatusOK:
 		return "the store answers with a weak ETag, which no condition matches: remove any proxy or cache in front of it"
@@ -88,6 +88,8 @@ func (a answer) advice() string {
 		return a.host + " answers with a redirect, which is never followed: " + urlForm
 	case code == "InvalidAccessKeyId":
 		return "the store does not know the key's id: check the first line of the key file"
+	case code == "ExpiredToken", code == "InvalidToken", code == "InvalidTokenId":
+		return "the session token is missing, invalid or expired: write current credentials to the key file"
 	case code == "RequestTimeTooSkewed", (isDenied || a.status == http.StatusBadRequest) && a.skew() >= maxSkew:
 		return a.clockAdvice()
 	case code == "SignatureDoesNotMatch":

@@ -33,6 +33,7 @@ func TestEachAnswerHasItsAdvice(t *testing.T) {
 			read, write        string // write is "" if it is the same
 		}{
 			{403, "InvalidAccessKeyId", "", "", "does not know the key's id", ""},
+			{400, "ExpiredToken", "", "", "session token is missing, invalid or expired", ""},
 			{403, "SignatureDoesNotMatch", "", "", "secret is wrong", ""},
 			{403, "AccessDenied", "", "", "s3:GetObject, and s3:ListBucket", "s3:PutObject"},
 			{403, "AccessDenied", "", "Date: Fri, 31 Dec 1999 23:46:00 GMT", "s3:GetObject", "s3:PutObject"},

@@ -15,6 +15,8 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -46,6 +48,9 @@ type Options struct {
 type Client struct {
 	opts      Options
 	transport *http.Transport
+	// unquoted is set if If-Match carries the ETag without quotes, which violates HTTP but is the only form that some
+	// versions of Ceph match. Other stores may ignore such a header, so only a successful [Client.Test] changes it.
+	unquoted atomic.Bool
 }
 
 // New returns a client. It has no connection yet.
@@ -111,6 +116,9 @@ func (c *Client) do(ctx context.Context, r request) (answer, error) {
 	if err != nil {
 		return answer{}, err
 	}
+	if c.unquoted.Load() {
+		r.etag = strings.Trim(r.etag, `"`)
+	}
 	req, err := r.signed(ctx, key)
 	if err != nil {
 		return answer{}, fmt.Errorf("make the request: %w", err)
@@ -149,7 +157,7 @@ func (r request) signed(ctx context.Context, k key) (*http.Request, error) {
 	sum := sha256.Sum256(r.data)
 	hash := hex.EncodeToString(sum[:])
 	req.Header.Set("X-Amz-Content-Sha256", hash)
-	credentials := aws.Credentials{AccessKeyID: k.id, SecretAccessKey: k.secret}
+	credentials := aws.Credentials{AccessKeyID: k.id, SecretAccessKey: k.secret, SessionToken: k.token}
 	if err := v4.NewSigner().SignHTTP(ctx, credentials, req, hash, "s3", k.region, time.Now()); err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 
 	"understudy.example/pkg/protocol"
@@ -14,18 +15,20 @@ import (
 
 const (
 	// maxKeyFile bounds a key file, in bytes.
-	maxKeyFile = 4096
+	maxKeyFile = 8 << 10
 	// defaultRegion is signed if the key file has no region. Most stores without regions accept it.
 	defaultRegion = "us-east-1"
 )
 
-// keyFile matches an id, a secret and optionally a region. An id has none of the separators of a signature: , / =.
-var keyFile = regexp.MustCompile(`^\s*([!-+\-.0-<>-~]+)\s+([!-~]+)(?:\s+([\w-]{1,32}))?\s*$`)
+// keyFile matches an id, a secret, and optionally a region and a session token, which differ in length. An id has none
+// of the separators of a signature: , / =.
+var keyFile = regexp.MustCompile(`^\s*([!-+\-.0-<>-~]+)\s+([!-~]+)(?:\s+([\w-]{1,32}))?(?:\s+([!-~]{33,}))?\s*$`)
 
-// key is what signs the requests.
-type key struct{ id, secret, region string }
+// key is what signs the requests. Only temporary credentials have a session token.
+type key struct{ id, secret, region, token string }
 
-// CheckKeyFile returns an error unless a file has the key's id, its secret and optionally a region, each on a line.
+// CheckKeyFile returns an error unless a file contains the key's id, its secret, and optionally a region and a session
+// token, each on a line.
 func CheckKeyFile(file string) error {
 	_, err := readKey(file)
 	return err
@@ -48,7 +51,7 @@ func readKey(file string) (key, error) {
 	if err != nil {
 		return key{}, fmt.Errorf("read the key file: %w", err)
 	}
-	const form = "the key's id, its secret and optionally a region, each on a line"
+	const form = "the key's id, its secret, and optionally a region and a session token, each on a line"
 	if len(data) > maxKeyFile {
 		return key{}, fmt.Errorf("%s has more than %d bytes: it must have only %s", file, maxKeyFile, form)
 	}
@@ -56,15 +59,19 @@ func readKey(file string) (key, error) {
 	if lines == nil {
 		return key{}, fmt.Errorf("%s must have %s", file, form)
 	}
-	return key{lines[1], lines[2], cmp.Or(lines[3], defaultRegion)}, nil
+	return key{lines[1], lines[2], cmp.Or(lines[3], defaultRegion), lines[4]}, nil
 }
 
 // clean makes a text of a store fit for a log: one line of at most limit bytes, without the key. Stores quote the id,
 // and that is the secret if the two lines of the file are swapped.
 func (k key) clean(text string, limit int) string {
-	long, short := k.secret, k.id
-	if len(long) < len(short) { // One may begin with the other.
-		long, short = short, long
+	parts := []string{k.id, k.secret, k.token}
+	slices.SortFunc(parts, func(a, b string) int { return len(b) - len(a) }) // One may begin with another.
+	var pairs []string
+	for _, part := range parts {
+		if part != "" {
+			pairs = append(pairs, part, "(key)")
+		}
 	}
-	return protocol.Line(strings.NewReplacer(long, "(key)", short, "(key)").Replace(text), limit)
+	return protocol.Line(strings.NewReplacer(pairs...).Replace(text), limit)
 }

@@ -33,13 +33,19 @@ var (
 // them. After an error, that is not known. Test removes the object if the key may, and if ctx leaves time for it.
 //
 // It has connections of its own. So the one that Read and Write keep open stays free, and a take needs no handshake.
+//
+// A successful test also selects the form of If-Match for later writes, so a client serves one store at a time.
 func (c *Client) Test(ctx context.Context, url string) (flaw string, err error) {
 	t := test{client: New(c.opts), url: url}
 	defer t.client.Close()
+	t.client.unquoted.Store(c.unquoted.Load())
 	err = t.run(ctx)
 	t.remove(ctx)
 	if t.flaw != "" {
 		return t.flaw + ": use another store", nil
+	}
+	if err == nil {
+		c.unquoted.Store(t.client.unquoted.Load())
 	}
 	return "", err
 }
@@ -66,14 +72,20 @@ func (t *test) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if isWritten, err := t.write(ctx, before); !isWritten {
-		return cmp.Or(err, errRefused)
+	err = t.withEitherQuoting(func() error {
+		if isWritten, err := t.write(ctx, before); !isWritten {
+			return cmp.Or(err, errRefused)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	if err := t.expectRefusal(ctx, "", "the store ignores If-None-Match"); err != nil {
 		return err
 	}
 	old := t.etag
-	if err := t.raceUntilDecided(ctx); err != nil {
+	if err := t.withEitherQuoting(func() error { return t.raceUntilDecided(ctx) }); err != nil {
 		return err
 	}
 	// A monitor takes its conditions from reads, and this test from the answers to writes. The two must agree.
@@ -81,6 +93,17 @@ func (t *test) run(ctx context.Context) error {
 		return cmp.Or(err, errStale)
 	}
 	return t.expectRefusal(ctx, old, "the store ignores If-Match")
+}
+
+// withEitherQuoting runs step. If the store rejects the current ETag, it retries once with the other form of If-Match,
+// which the rest of the test then verifies.
+func (t *test) withEitherQuoting(step func() error) error {
+	if err := step(); !errors.Is(err, errRefused) {
+		return err
+	}
+	t.client.unquoted.Store(!t.client.unquoted.Load())
+	t.dropConnection()
+	return step()
 }
 
 // expectRefusal writes on a condition that does not hold, and notes a flaw if the store confirms that twice. Once is no

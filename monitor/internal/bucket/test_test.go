@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -235,5 +236,55 @@ func TestTheTestLeavesAllAsItWas(t *testing.T) {
 		}
 		require.Equal(t, 1, connections)
 		require.Equal(t, 1, f.net.OpenConnections())
+	})
+}
+
+// requireCompareAndSwap requires that a write with the current ETag succeeds exactly once.
+func (f *fixture) requireCompareAndSwap() {
+	f.t.Helper()
+	f.store.SetObjects(map[string][]byte{"/votes/prefix/object": []byte("old")})
+	_, etag, err := f.client.Read(f.t.Context(), plainURL)
+	require.NoError(f.t, err)
+	for _, want := range []bool{true, false} {
+		isWritten, err := f.client.Write(f.t.Context(), plainURL, etag, []byte("new"))
+		require.NoError(f.t, err)
+		require.Equal(f.t, want, isWritten)
+	}
+}
+
+func TestStoreTest_SelectsETagQuoting(t *testing.T) {
+	for name, objects := range map[string]map[string][]byte{"empty": nil, "leftover object": {"/votes/prefix/object": {1}}} {
+		run(t, name, func(t *testing.T, f *fixture) {
+			for _, unquoted := range []bool{true, true, false} {
+				f.store.SetObjects(objects)
+				f.store.SetFaults(fakebucket.Faults{UnquotedETags: unquoted, Delay: 700 * time.Millisecond})
+				f.requireFlaw(plainURL, "")
+				f.requireCompareAndSwap()
+			}
+		})
+	}
+	run(t, "unquoted and not atomic", func(t *testing.T, f *fixture) {
+		f.store.SetFaults(fakebucket.Faults{UnquotedETags: true, ChecksBeforeBody: true})
+		f.requireFlaw(plainURL, bothSucceed)
+	})
+}
+
+// The store ignores an unquoted If-Match, and rejects the first write of the test for no reason.
+func TestStoreTest_KeepsQuotingAfterFailure(t *testing.T) {
+	run(t, "unquoted is ignored", func(t *testing.T, f *fixture) {
+		var writes atomic.Int32
+		f.handler = func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPut && writes.Add(1) == 1 {
+				refuse(w, 412, "PreconditionFailed", "")
+				return
+			}
+			if !strings.HasPrefix(r.Header.Get("If-Match"), `"`) {
+				r.Header.Del("If-Match")
+			}
+			f.store.ServeHTTP(w, r)
+		}
+		f.requireFlaw(plainURL, "the store ignores If-Match: use another store")
+		f.requireCompareAndSwap()
+		f.requireFlaw(plainURL, "")
 	})
 }

@@ -38,6 +38,7 @@ type Faults struct {
 	ChecksBeforeBody  bool // the condition of a write is checked before its body is read, and not again
 
 	IgnoresIfNoneMatch bool // a write that may only create an object also replaces one
+	UnquotedETags      bool // If-Match matches only an ETag without its quotes, as in some versions of Ceph
 	// WriteInterval is the least time between two writes to an object. An earlier one gets 429, whatever its condition.
 	WriteInterval time.Duration
 }
@@ -135,6 +136,9 @@ func (s *Store) arrive(r *http.Request) (f Faults, isAllowed bool) {
 func (s *Store) holdsCondition(r *http.Request) bool {
 	data, exists := s.objects[r.URL.Path]
 	if etag := r.Header.Get("If-Match"); etag != "" {
+		if s.faults.UnquotedETags {
+			etag = `"` + etag + `"`
+		}
 		return exists && etag == etagOf(data)
 	}
 	return !exists || r.Header.Get("If-None-Match") == "" || s.faults.IgnoresIfNoneMatch
