@@ -37,6 +37,15 @@ func TestVoteRulesMutants(t *testing.T) {
 		})
 }
 
+// TestVoteCopyMutants requires that a copy of the cluster overwrites the original's object without this rule.
+func TestVoteCopyMutants(t *testing.T) {
+	mutanttest.Run(t, []mutant.Mutant{
+		mutant.One("a share never lowers the entry", voteRules, "raft.LastEntry < o.Entry", "false"),
+	}, mutant.Trial{Package: "./vote", Tests: "TestCopy_"}, func(t *testing.T, r mutant.Result) {
+		require.Contains(t, r.Output, "the original's object is overwritten")
+	})
+}
+
 // TestVoterMutants does the same for the rules that the exploration cannot show, because they concern disks, time
 // or a change of the voters.
 func TestVoterMutants(t *testing.T) {
@@ -49,6 +58,7 @@ func TestVoterMutants(t *testing.T) {
 		mutant.One("an earlier term lowers nothing", voteRules, "term > a.Term || ", "term != a.Term || "),
 		mutant.One("the only monitor shares only while it holds", voteRules, "return r.Holds(raft.Term)", "return true"),
 		mutant.One("the only monitor goes on holding", voteRules, "if len(raft.Monitors) > 1 {", "if true {"),
+		mutant.One("a shorter log begins no share", voteVoter, "case raft.LastEntry < v.object.Entry:", "case false:"),
 		mutant.One("an older object ends the hold", voteVoter, "v.rules.Saw(o)", ""),
 		mutant.One("a refused write gives no hold", voteVoter, "if !isWritten {", "if false {"),
 		mutant.One("a share needs a store that has passed", voteVoter, "v.verdict != passed || ", ""),

@@ -196,10 +196,8 @@ func TestAnObjectThatIsAheadOfTheLogs(t *testing.T) {
 		time.Sleep(vote.ReadInterval + time.Second) // The share that raises the entry is over.
 		f.raiseEntry(m1)
 		time.Sleep(vote.ReadInterval + time.Second)
+		require.True(t, m1.ownSight().LogIsOld, "the leader does not lower the entry")
 		f.powerOff("m1")
-		require.True(t, happensWithin(5*time.Second, m2.Store.IsLeader), "the leader has repaired the object")
-
-		f.raiseEntry(m2)
 		f.end("m2")
 		m2 = f.startBesideBucket("m2")
 		time.Sleep(2 * time.Second)
@@ -212,6 +210,37 @@ func TestAnObjectThatIsAheadOfTheLogs(t *testing.T) {
 		f.startBesideBucket("m1")
 		time.Sleep(time.Second)
 		require.Contains(t, m2.whyMajorityLost(), "client -adopt")
+	})
+}
+
+// The operator follows the warning about an object that is ahead of both logs.
+func TestBucket_ReAddingRestoresFailover(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, m2 := twoAndBucket(f)
+		time.Sleep(vote.ReadInterval + time.Second)
+		f.raiseEntry(m1)
+		old := m1.Store.bucket()
+		object := func() string {
+			data, _, err := f.bucket.Read(t.Context(), objectURL(old.Address, old.ID))
+			require.NoError(t, err)
+			return string(data)
+		}
+		before := object()
+		f.requireCommits(m1, 0)
+		time.Sleep(2 * vote.ReadInterval)
+		for _, trouble := range append(troubles(m1), troubles(m2)...) {
+			require.Regexp(t, "-remove-monitor.*-add-monitor", trouble)
+		}
+
+		require.NoError(t, m1.Remove(t.Context(), old.Name))
+		m1.pretendLevel()
+		require.NoError(t, m1.Add(t.Context(), wire.MonitorOrder{Name: old.Name, Address: bucketURL}))
+		time.Sleep(2 * roundInterval)
+		require.Equal(t, []string{"", "", "", ""}, append(troubles(m1), troubles(m2)...))
+		f.powerOff("m1")
+		require.True(t, happensWithin(5*time.Second, m2.Store.IsLeader))
+		require.Equal(t, before, object())
 	})
 }
 

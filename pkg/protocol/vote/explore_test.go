@@ -28,6 +28,10 @@ type bounds struct{ terms, entries, late, deletions uint8 }
 
 const maxEntries, maxLate = 6, 3
 
+// originalEntry is beyond every log of the model. It marks an object that was written by the cluster from which the
+// two monitors were copied.
+const originalEntry = maxEntries + 1
+
 // modelLog has the term of each entry, and 0 after the last.
 type modelLog [maxEntries]uint8
 
@@ -133,6 +137,9 @@ func (w *world) giveUp(m *modelMonitor, b bounds) bool {
 
 // replace changes the object.
 func (w *world) replace(next version) {
+	if w.object.entry == originalEntry {
+		w.violation = "the original's object is overwritten"
+	}
 	if old, gone := w.object, (version{exists: true, isGone: true}); old.hasNonce {
 		for i := range w.monitors {
 			for _, etag := range []*version{&w.monitors[i].read, &w.monitors[i].write.condition} {
@@ -277,7 +284,7 @@ func bucketEvents(b bounds) []event {
 // check returns the invariant that a world breaks, or "".
 func (w *world) check() string {
 	for i, m := range w.monitors {
-		if w.object.inSync[i] && !m.log.has(w.committed) {
+		if w.object.inSync[i] && w.object.entry != originalEntry && !m.log.has(w.committed) {
 			return "the object names " + ids[i] + ", which lacks a committed entry"
 		}
 	}
@@ -289,12 +296,12 @@ func (w *world) check() string {
 
 // explore visits every world within the bounds, breadth first, and returns their number. It fails with the shortest way
 // to a world that breaks an invariant.
-func explore(t *testing.T, b bounds, visit func(*world)) int {
+func explore(t *testing.T, b bounds, visit func(*world), extra ...event) int {
 	type origin struct {
 		parent    int32
 		who, what uint8
 	}
-	events, seed := append(raftEvents(b), bucketEvents(b)...), maphash.MakeSeed()
+	events, seed := slices.Concat(raftEvents(b), bucketEvents(b), extra), maphash.MakeSeed()
 	seen, origins := map[uint64]struct{}{}, []origin{{}}
 	next := new(world)
 	for level, parent := []world{firstWorld()}, int32(0); len(level) > 0; {
@@ -341,5 +348,22 @@ func TestEveryOrderOfEvents(t *testing.T) {
 		wasSharedAgain = wasSharedAgain || (w.object.entry > 1 && w.object.inSync == [2]bool{true, true})
 	})
 	require.True(t, wentOnAlone && wasSharedAgain, "rules that allow nothing are safe, too")
+	t.Logf("%+v: %d states", b, n)
+}
+
+// The monitors are copies, and the original cluster, whose log is longer, writes the object at any moment.
+func TestCopy_NeverOverwritesOriginal(t *testing.T) {
+	originalTakes := event{"sees its original take", func(w *world, m, _ *modelMonitor) bool {
+		if w.object.entry == originalEntry {
+			return false
+		}
+		inSync := [2]bool{m.rules.self == ids[0], m.rules.self == ids[1]}
+		w.replace(version{exists: true, hasNonce: true, inSync: inSync, entry: originalEntry})
+		return true
+	}}
+	var wasTaken bool
+	b := testsize.Choose(bounds{1, 2, 1, 0}, bounds{2, 2, 1, 0})
+	n := explore(t, b, func(w *world) { wasTaken = wasTaken || w.object.entry == originalEntry }, originalTakes)
+	require.True(t, wasTaken)
 	t.Logf("%+v: %d states", b, n)
 }

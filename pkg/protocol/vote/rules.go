@@ -146,6 +146,9 @@ func (r *Rules) Read(o Object, etag string, raft Raft) Step {
 	case r.current.takes == 0 && etag == "":
 		// The monitors are left to the next share. Since this read, an object may have been created, taken and deleted.
 		return r.write(Object{InSync: []string{}})
+	case r.current.takes == 0 && raft.LastEntry < o.Entry:
+		// This cluster may be a copy of one that still uses the object. A write would undo the original's take.
+		return Step{Action: Refuse}
 	case r.current.takes == 0:
 		return Step{Action: Meet}
 	case !r.MayTake(o, raft):

@@ -38,7 +38,7 @@ type Sight struct {
 	InSync  []string `json:"in_sync,omitempty"` // of the newest object that the monitor has read or written
 	Test    string   `json:"test,omitempty"`    // why the store did not pass the last test
 	Holds   bool     `json:"holds,omitzero"`    // the monitor has the bucket's vote
-	// LogIsOld is true if the monitor's log falls short of the object's entry. It then cannot take.
+	// LogIsOld is true if the monitor's log falls short of the object's entry. It then cannot write the object.
 	LogIsOld bool `json:"log_is_old,omitzero"`
 }
 
@@ -62,7 +62,9 @@ func (s Sight) WhyNotAlone(name, id string) string {
 	case !slices.Contains(s.InSync, id):
 		return fmt.Sprintf("monitor %s is missing from the bucket's object, so it may lack changes", name)
 	case s.LogIsOld:
-		return fmt.Sprintf("the log of monitor %s is older than the bucket's object, so it lacks changes", name)
+		return fmt.Sprintf("the log of monitor %s is older than the bucket's object "+
+			"(either a copy of this cluster uses the bucket, or the monitors were restored from a backup: stop any copy, "+
+			"then remove the bucket with client -remove-monitor and add it again with client -add-monitor)", name)
 	}
 	return ""
 }
@@ -267,12 +269,12 @@ func (v *Voter) needsShare(now time.Time, raft Raft) bool {
 	switch {
 	case raft.Role != Leader || v.verdict != passed || !v.sight.Reaches():
 		return false
+	case raft.LastEntry < v.object.Entry: // The rules would reject each attempt, after another read.
+		return false
 	case len(raft.Monitors) == 1: // The other monitor was removed. Only a deleted object needs a share.
 		return !slices.Contains(v.object.InSync, v.rules.self)
 	case raft.Silence >= AloneAfter:
 		return false
-	case raft.LastEntry < v.object.Entry: // Both logs are older copies. Neither could take until a share lowers the entry.
-		return true
 	}
 	isBehind := v.object.Entry < v.rules.acknowledged.Entry && now.Sub(v.writtenAt) >= ReadInterval
 	return isBehind || v.isUnsure || !slices.Equal(v.object.InSync, raft.Monitors)

@@ -344,3 +344,26 @@ func TestTheOnlyMonitorSharesOnlyWhileItHolds(t *testing.T) {
 	require.Equal(t, "read, meet read meet write", f.after(ReadInterval))
 	require.True(t, f.Sight(f.raft).Holds, "it could never take again")
 }
+
+func TestShare_NeverLowersEntry(t *testing.T) {
+	original := Object{InSync: []string{"b"}, Entry: 10, Nonce: "original"}
+	for _, monitors := range [][]string{ids, {"a"}} {
+		f := newFixture(t)
+		f.raft.Monitors, f.object = monitors, original
+		require.Equal(t, "read", f.after(ReadInterval))
+		require.Empty(t, f.after(retryDelay))
+	}
+
+	// The object changes after the share has begun.
+	f := newFixture(t)
+	f.raft.Committed, f.other.Entry = 6, 6
+	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
+	f.at(Read, func() error { f.object.Entry = 10; return nil })
+	require.Equal(t, "meet read refuse", f.after(ReadInterval))
+	require.Regexp(t, "a copy of this cluster.*restored.*-remove-monitor.*-add-monitor", f.why())
+
+	f.raft.LastEntry, f.raft.Committed, f.other.Entry = 11, 11, 11
+	require.True(t, f.Acknowledge(f.now, 2, 11, f.raft))
+	require.Equal(t, "meet read meet write", f.after(retryDelay), "the log has passed the entry")
+	require.Empty(t, f.why())
+}
