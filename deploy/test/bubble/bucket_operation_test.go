@@ -62,7 +62,7 @@ func TestAQuietClusterAsksLittleOfItsBucket(t *testing.T) {
 	withLogs(t, twoMachines(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		c.waitBucketWell()
-		time.Sleep(time.Minute + 3*lastWriteDelay)
+		time.Sleep(90 * time.Second) // The next minute contains one stamp and one probe.
 		reads, writes := c.bucket.Requests()
 		lines, steps := logs.count(""), c.nodes["app1"].mem.Steps()
 		for _, d := range c.logDisks {
@@ -70,9 +70,10 @@ func TestAQuietClusterAsksLittleOfItsBucket(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		readsNow, writesNow := c.bucket.Requests()
-		// The read of a share replaces a periodic one, unless it comes just after that.
-		require.Contains(c.t, []int{12, 13}, readsNow-reads, "reads")
-		require.Equal(c.t, 1, writesNow-writes, "writes")
+		// The read of a share replaces a periodic one, unless it comes just after that. The follower's probe adds a
+		// read and a write.
+		require.Contains(c.t, []int{13, 14}, readsNow-reads, "reads")
+		require.Equal(c.t, 2, writesNow-writes, "writes")
 		require.Equal(c.t, 2, c.nodes["app1"].mem.Steps()-steps, "writes and syncs of a node")
 		for name, d := range c.logDisks {
 			require.EqualValues(c.t, 2, d.writes.Load(), "writes to the log of %s, as with three monitors", name)

@@ -198,6 +198,17 @@ func bucketFaults() []bucketFault {
 			},
 		},
 		{
+			name: "unquoted ETags", promise: fullFailover, settle: settleDelay,
+			inject: func(c *cluster, p, s machine) {
+				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, UnquotedETags: true})
+				for _, m := range []machine{s, p} { // Each monitor tests the store at its start.
+					c.crashMonitorOf(m.monitor)
+					c.startMachine(m)
+				}
+				c.waitBucketWell()
+			},
+		},
+		{
 			name: "conditions ignored", promise: limitedFailover, named: untested, alerts: true, settle: settleDelay,
 			inject: func(c *cluster, _, s machine) {
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, IgnoresConditions: true})

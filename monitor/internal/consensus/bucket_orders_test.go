@@ -25,6 +25,7 @@ type faultyPath struct {
 	BucketClient
 	readsWait    atomic.Bool
 	replacesFail atomic.Bool // a write fails unless it creates the object
+	isReadOnly   atomic.Bool // all writes and tests fail
 }
 
 func (p *faultyPath) Read(ctx context.Context, url string) (data []byte, etag string, err error) {
@@ -37,10 +38,17 @@ func (p *faultyPath) Read(ctx context.Context, url string) (data []byte, etag st
 }
 
 func (p *faultyPath) Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error) {
-	if etag != "" && p.replacesFail.Load() {
+	if p.isReadOnly.Load() || (etag != "" && p.replacesFail.Load()) {
 		return false, errors.New("the store answers 503")
 	}
 	return p.BucketClient.Write(ctx, url, etag, data)
+}
+
+func (p *faultyPath) Test(ctx context.Context, url string) (flaw string, err error) {
+	if p.isReadOnly.Load() {
+		return "", errors.New("access denied")
+	}
+	return p.BucketClient.Test(ctx, url)
 }
 
 // twoWithPaths is twoAndBucket, and gives each monitor its own path to the store.
@@ -177,6 +185,24 @@ func TestAMonitorThatCannotCatchUpDelaysAtMostOneChange(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 		require.LessOrEqual(t, delayed, 1)
+	})
+}
+
+// The follower never writes the object, so only a probe can reveal that its key has become read-only.
+func TestProbe_ReportsReadOnlyAccess(t *testing.T) {
+	testsize.FullOnly(t)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, m2, paths := twoWithPaths(f)
+		time.Sleep(probeInterval) // The first probe succeeds.
+		require.Equal(t, []string{"", ""}, troubles(m1))
+		paths["m2"].isReadOnly.Store(true)
+		time.Sleep(probeInterval)
+		require.Contains(t, troubles(m1)[1], "access denied")
+		require.Contains(t, troubles(m2)[1], "access denied")
+
+		paths["m2"].isReadOnly.Store(false)
+		f.powerOff("m1")
+		require.True(t, happensWithin(5*time.Second, m2.Store.IsLeader), "the warning does not block a take")
 	})
 }
 

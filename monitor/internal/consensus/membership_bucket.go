@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"reflect"
@@ -28,7 +29,10 @@ const (
 	BucketTestTimeout = 8 * time.Second
 	// testInterval is the time between two tests of a store that has passed.
 	testInterval = 24 * time.Hour
-	// After any other result, the pause begins at minTestDelay, and doubles up to maxTestDelay.
+	// probeInterval is the longest time without a write to a store that has passed. It is slightly longer than the
+	// interval of the stamps, because the leader writes the object after each stamp and so needs no probe.
+	probeInterval = 65 * time.Second
+	// After any other result of a test, the pause begins at minTestDelay, and doubles up to maxTestDelay.
 	minTestDelay, maxTestDelay = time.Second, time.Minute
 )
 
@@ -191,16 +195,23 @@ func (m *Membership) announceSights(ctx context.Context) {
 	}
 }
 
-// keepTesting tests the store once it answers, and then daily, until ctx ends.
+// keepTesting tests the store once it answers, and then daily, until ctx ends. In between it probes whether this
+// monitor can still write. A failed probe starts a test, so that a single lost request does not change the status.
 func (m *Membership) keepTesting(ctx context.Context) {
-	var due <-chan time.Time
+	var due, probeDue <-chan time.Time
 	for delay := minTestDelay; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-m.testDue:
 		case <-due:
+		case <-probeDue:
+			if next, err := m.probeStore(ctx); err == nil {
+				probeDue = time.After(next)
+				continue
+			}
 		}
+		probeDue = nil
 		b := m.Store.bucket()
 		if b == nil {
 			due = nil
@@ -215,7 +226,7 @@ func (m *Membership) keepTesting(ctx context.Context) {
 		b.hasPassed.Store(flaw == "" && err == nil)
 		m.noteSight(b, before)
 		if b.hasPassed.Load() {
-			due, delay = time.After(testInterval), minTestDelay
+			due, probeDue, delay = time.After(testInterval), time.After(probeInterval), minTestDelay
 		} else {
 			due, delay = time.After(delay), min(2*delay, maxTestDelay)
 		}
@@ -227,7 +238,35 @@ func (m *Membership) keepTesting(ctx context.Context) {
 func (m *Membership) testStore(ctx context.Context, address string) (flaw string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, BucketTestTimeout)
 	defer cancel()
-	return m.Bucket.Test(ctx, objectURL(address, "test-"+m.Store.id()))
+	return m.Bucket.Test(ctx, m.testObjectURL(address))
+}
+
+func (m *Membership) testObjectURL(address string) string {
+	return objectURL(address, "test-"+m.Store.id())
+}
+
+// probeStore makes the requests of a take on this monitor's test object, unless the monitor has written recently or
+// cannot even read. It returns the time until the next probe. Probing the real object would race with takes.
+func (m *Membership) probeStore(ctx context.Context) (next time.Duration, err error) {
+	b := m.Store.bucket()
+	if b == nil || !b.sight().Reaches() {
+		return probeInterval, nil
+	}
+	b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { next = v.WrittenAt().Add(probeInterval).Sub(now) })
+	if next > 0 {
+		return next, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, vote.Timeout)
+	defer cancel()
+	url := m.testObjectURL(b.Address)
+	_, etag, err := m.Bucket.Read(ctx, url)
+	if err != nil {
+		return 0, err
+	}
+	if isWritten, err := m.Bucket.Write(ctx, url, etag, []byte(rand.Text())); !isWritten {
+		return 0, cmp.Or(err, errors.New("conditional write rejected"))
+	}
+	return probeInterval, nil
 }
 
 // TestBucket returns an error unless this monitor reaches the bucket at an address, and its store passes the test.

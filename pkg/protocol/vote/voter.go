@@ -231,6 +231,9 @@ func (v *Voter) Tested(flaw string, err error) {
 // NextRead returns the time at which Next begins a read, unless something happens before.
 func (v *Voter) NextRead() time.Time { return v.readAt }
 
+// WrittenAt returns the time of this monitor's last successful write of the object, or the zero time.
+func (v *Voter) WrittenAt() time.Time { return v.writtenAt }
+
 // Next returns the first step of what is due, or Done. nonce must be new.
 func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
 	if !v.needsShare(now, raft) {
