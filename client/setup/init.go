@@ -381,6 +381,10 @@ func (i *initSession) rebuildRegistry(ctx context.Context, status wire.Cluster) 
 		return status, nil
 	}
 	err = i.rebuild(ctx, i.local(), now.cutOff(), i.lost.lostSettings())
+	if err == nil && i.bucket != (Bucket{}) {
+		i.say("the old monitor could still use the bucket: keep it off until its data directory has been emptied, " +
+			"and delete the old object PREFIX/vote-ID: " + seeLostMachine)
+	}
 	if after, statusErr := i.status(ctx, []string{i.local()}); statusErr == nil {
 		status = after
 	}

@@ -8,6 +8,12 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
+// fenceOldMonitors is the step that follows a forced rebuild. The new registry can neither perform it nor tell whether
+// there was a bucket, because the object's name was lost with the old registry.
+const fenceOldMonitors = `next, make sure that the old registry cannot return, or two primaries may accept writes:
+- keep each lost machine off until its monitor's data directory has been emptied
+- if the cluster had a bucket, delete its old object PREFIX/vote-ID: see Two machines and a bucket in docs/lost.md`
+
 // Adopted prints the result of -adopt: the nodes' reports, the new primaries, and whether writes may be lost.
 func Adopted(w io.Writer, a wire.Adopted) error {
 	if err := Witnesses(w, a.Heard); err != nil {
@@ -29,7 +35,7 @@ func Adopted(w io.Writer, a wire.Adopted) error {
 	}
 	text := "nothing acknowledged is lost"
 	if a.Loss != "" {
-		text = "acknowledged writes may be lost: " + a.Loss
+		text = "acknowledged writes may be lost: " + a.Loss + "\n" + fenceOldMonitors
 	}
 	_, err := fmt.Fprintln(w, text)
 	return err
