@@ -46,6 +46,8 @@ func options(args []string, stderr *spool.Writer) (server.Options, error) {
 			o.Peers, err = server.ParsePeers(text)
 			return err
 		})
+	fs.StringVar(&o.MovedFrom, "moved-from", "",
+		"previous `host:port` of this monitor; confirms that its data directory was moved, and runs nowhere else")
 	fs.StringVar(&o.Bucket.KeyFile, "bucket-key-file", "",
 		"`file` with the key of the bucket: its id, its secret, and optionally a region and a session token, "+
 			"each on a line")

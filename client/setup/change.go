@@ -111,6 +111,17 @@ func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
 	return true, nil
 }
 
+// writeOnUndo makes undo write these settings, after it has reverted all later changes of their file.
+func (c *changes) writeOnUndo(s settings) {
+	c.files = append(c.files, func() error {
+		file := c.path(settingsFile(s.kind))
+		if target, err := filepath.EvalSymlinks(file); err == nil {
+			file = target
+		}
+		return replaceFile(file, []byte(s.text), 0o640)
+	})
+}
+
 // grantAddressRights lets the node's unit use a virtual address, and reports whether it could not before.
 func (c *changes) grantAddressRights(ctx context.Context) (changed bool, err error) {
 	if !exists(c.machine.Root(), rightsLink) {

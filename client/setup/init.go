@@ -168,7 +168,32 @@ func (i *initSession) planAddress(ctx context.Context, option string) error {
 			i.planned = i.planned.withUnknownPeer()
 		}
 	}
-	return checkReachable(i.planned.address(), i.virtual)
+	if err := checkReachable(i.planned.address(), i.virtual); err != nil {
+		return err
+	}
+	return i.planMove(ctx, networks)
+}
+
+// moves reports whether an existing monitor gets a new address.
+func (i *initSession) moves() bool {
+	return i.state.hasRegistry && i.planned.address() != i.state.monitor.address()
+}
+
+// planMove confirms a new address to the monitor, unless the machine appears to be a clone of one that is running.
+func (i *initSession) planMove(ctx context.Context, networks []netip.Prefix) error {
+	if !i.moves() {
+		return nil
+	}
+	old := i.state.monitor.address()
+	ip, _ := netip.ParseAddr(hostOf(old)) // A host name counts as another machine.
+	if !ip.IsLoopback() && !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr() == ip }) {
+		if a := i.askOne(ctx, old); a.err == nil && a.status.ByNode == "" {
+			return refuse("the monitor is still running at %s, so this machine may be a copy of it. "+
+				"To move the monitor here, stop it there permanently, and repeat this command", old)
+		}
+	}
+	i.planned = i.planned.with(setting{keyMovedFrom, old})
+	return nil
 }
 
 // defaultHost returns the address for a monitor without -listen. It names the other addresses, if there are any.
@@ -325,6 +350,10 @@ func (i *initSession) forbidFounding() error {
 func (i *initSession) writeMonitor() (restart bool, err error) {
 	i.changes.removeDataOnUndo(kindMonitor)
 	present := i.state.monitor
+	if i.moves() {
+		// The monitor may have recorded the new address by the time of a failure, so an undo is a move too.
+		i.changes.writeOnUndo(present.with(setting{keyMovedFrom, i.planned.address()}))
+	}
 	if i.bucket != (Bucket{}) {
 		if present, restart, err = i.changes.installBucket(i.state, present, i.bucket); err != nil {
 			return false, err
@@ -333,7 +362,9 @@ func (i *initSession) writeMonitor() (restart bool, err error) {
 		_, votes := i.running.status.Bucket()
 		restart = restart || (i.options.BucketURL != "" && !votes && hasSystemd(i.machine))
 	}
-	values := []setting{{keyListen, i.planned.listen()}, {keyPeers, i.planned.get(keyPeers)}}
+	values := []setting{
+		{keyListen, i.planned.listen()}, {keyPeers, i.planned.get(keyPeers)}, {keyMovedFrom, i.planned.get(keyMovedFrom)},
+	}
 	if own, _ := i.monitorOptions(); own.Name != "" { // The plan has checked the options.
 		values = append(values, setting{keyName, own.Name})
 	}
@@ -402,7 +433,7 @@ func (i *initSession) sayJoin(status wire.Cluster) {
 	next = next.updated(bestStatus(i.lost))
 	next.Monitors = []string{i.planned.address()}
 	line := "understudy join " + next.updated(status).Text()
-	hasMoved := i.isAtNewAddress() || (i.state.hasRegistry && i.planned.address() != i.state.monitor.address())
+	hasMoved := i.isAtNewAddress() || i.moves()
 	warning := "The " + next.Warning() + ". understudy token prints it again."
 	nodes := standbysFirst(status)
 	switch {

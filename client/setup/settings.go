@@ -16,6 +16,7 @@ const (
 	keyAdvertise  = "UNDERSTUDY_ADVERTISE"
 	keySecretFile = "UNDERSTUDY_SECRET_FILE"
 	keyPeers      = "UNDERSTUDY_PEERS"
+	keyMovedFrom  = "UNDERSTUDY_MOVED_FROM"
 	keyMonitors   = "UNDERSTUDY_MONITORS"
 	keyFollower   = "UNDERSTUDY_FOLLOWER"
 	keyVirtual    = "UNDERSTUDY_VIRTUAL_ADDRESS"

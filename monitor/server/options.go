@@ -28,6 +28,8 @@ type Options struct {
 	// Peers are all monitors that found the registry together, including this one. If it is empty, this monitor founds
 	// the registry alone, and others may be added later.
 	Peers []Peer
+	// MovedFrom is the monitor's previous address. It is required for the first start at another one.
+	MovedFrom string
 	// Settings are those of a new cluster. An existing cluster keeps its own.
 	Settings protocol.Settings
 	// GivenFlags names the flags that the operator has set. A warning is logged for each one whose setting differs
@@ -48,6 +50,9 @@ type Options struct {
 
 // Peer is a monitor with its name and host:port, or a bucket with its name and URL.
 type Peer = consensus.Peer
+
+// MovedError is the error of [Run] if the monitor's address has changed, and [Options.MovedFrom] does not confirm it.
+type MovedError = consensus.MovedError
 
 // Hook configures the reports of events to other programs. The zero value reports nothing.
 type Hook struct {
@@ -112,6 +117,11 @@ func (o Options) Validate() error {
 	}
 	if err := o.validatePeers(); err != nil {
 		return err
+	}
+	if o.MovedFrom != "" {
+		if err := daemon.CheckAddress("-moved-from", o.MovedFrom); err != nil {
+			return err
+		}
 	}
 	o.Advertise = o.advertised()
 	return o.Options.Validate("monitor")

@@ -49,9 +49,10 @@ func TestPeersAreReadAndChecked(t *testing.T) {
 	o.Advertise, o.Listen = "", "127.0.0.1:8080"
 
 	for want, change := range map[string]func(*Options){
-		"m3 is missing":         func(o *Options) { o.Name = "m3" },
-		"-advertise: \"h1\" is": func(o *Options) { o.Advertise, o.Peers = "h1", nil },
-		"use the same address":  func(o *Options) { o.Advertise = "other:1" },
+		"m3 is missing":          func(o *Options) { o.Name = "m3" },
+		"-advertise: \"h1\" is":  func(o *Options) { o.Advertise, o.Peers = "h1", nil },
+		"-moved-from: \"h1\" is": func(o *Options) { o.MovedFrom = "h1" },
+		"use the same address":   func(o *Options) { o.Advertise = "other:1" },
 		"-peers has m1 at h1:8080, but -listen is 127.0.0.1:8090": func(o *Options) { o.Listen = "127.0.0.1:8090" },
 		"-peers has m1 at 127.0.0.2:8080, but -listen is 127.0.0.1:8080": func(o *Options) {
 			o.Peers = []Peer{{Name: "m1", Address: "127.0.0.2:8080"}}

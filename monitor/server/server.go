@@ -178,6 +178,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 	m.store, err = consensus.Open(ctx, consensus.Options{
 		Name:          o.Name,
 		Address:       o.Address(),
+		MovedFrom:     o.MovedFrom,
 		Dir:           o.Data,
 		Reserve:       reserve,
 		BeforeWrite:   o.BeforeLogWrite,

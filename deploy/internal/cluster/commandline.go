@@ -1,7 +1,10 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -39,6 +42,11 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 			}
 			flags = append(flags, "-advertise", advertised)
 		}
+		moveFlags, err := opts.confirmMove(monitorName(i), address)
+		if err != nil {
+			return nil, err
+		}
+		flags = append(flags, moveFlags...)
 		add(monitorName(i), RoleMonitor, address, opts.Binaries.Monitor, flags...)
 		all[i].onLine = opts.OnMonitorLine
 	}
@@ -52,6 +60,30 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 		add(name, RoleNode, address, opts.Binaries.Appnode, slices.Concat(flags, addressFlags, opts.NodeFlags)...)
 	}
 	return all, nil
+}
+
+// confirmMove returns the flag -moved-from if [Options.Moved] is set and the named monitor had another address before.
+// It keeps the last two addresses in a file, because a monitor may be stopped before it has recorded its move.
+func (o *Options) confirmMove(name, address string) ([]string, error) {
+	if !o.Moved {
+		return nil, nil
+	}
+	file := filepath.Join(o.Dir, name+".addresses")
+	text, err := os.ReadFile(file)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read the addresses of %s: %w", name, err)
+	}
+	last, previous, _ := strings.Cut(string(text), " ")
+	if last != address {
+		previous = last
+		if err := os.WriteFile(file, []byte(address+" "+previous), 0o644); err != nil {
+			return nil, fmt.Errorf("write the addresses of %s: %w", name, err)
+		}
+	}
+	if previous == "" {
+		return nil, nil
+	}
+	return []string{"-moved-from", previous}, nil
 }
 
 // peersFlag returns the value of a monitor's flag -peers.

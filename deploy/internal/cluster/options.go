@@ -36,7 +36,7 @@ type Options struct {
 	// It is created only after the options and the ports have been checked. Close does not remove it.
 	Dir string
 	// Moved declares that Dir may have been used with other ports, and that no other process has a copy of its
-	// data. [Cluster.WaitReady] then has the monitors accept the nodes at their new addresses.
+	// data. The monitors then get -moved-from, and [Cluster.WaitReady] has them accept the nodes at their new addresses.
 	Moved bool
 	// Port is the port of the first monitor, from which the other ports are derived; 0 for any free ports.
 	Port int

@@ -52,3 +52,19 @@ func TestRoutes(t *testing.T) {
 	_, err = newProcesses(opts, []string{"m"}, []string{"a"})
 	require.EqualError(t, err, "the way from app1 to m1: no way")
 }
+
+func TestConfirmMove_NamesPreviousAddress(t *testing.T) {
+	o := Options{Dir: t.TempDir(), Moved: true}
+	for _, start := range []struct {
+		address string
+		want    []string
+	}{
+		{"a:1", nil}, {"a:1", nil},
+		{"a:2", []string{"-moved-from", "a:1"}}, {"a:2", []string{"-moved-from", "a:1"}},
+		{"a:1", []string{"-moved-from", "a:2"}},
+	} {
+		flags, err := o.confirmMove("m1", start.address)
+		require.NoError(t, err)
+		require.Equal(t, start.want, flags)
+	}
+}

@@ -61,6 +61,13 @@ func (c *client) move(name, host string) {
 	maps.DeleteFunc(c.pending, func(p *pending, _ bool) bool { return strings.HasPrefix(p.url, name+":") })
 }
 
+// hasMoved reports whether move was ever called for a name.
+func (c *client) hasMoved(name string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.hosts[name] != ""
+}
+
 // at returns a URL or an address with the host that its name runs on. Tests name
 // processes; only this client knows where they are.
 func (c *client) at(url string) string {

@@ -3,6 +3,7 @@ package bubble
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -71,7 +72,12 @@ func (c *cluster) startMonitorOf(name string) {
 	c.logDisks[name], o.ProbedFiles = disk, disk.probedFiles()
 	c.monitors[name] = run(func(ctx context.Context) error {
 		o.BeforeLogWrite = func() error { return disk.write(ctx) }
-		return monitor.Run(ctx, o)
+		err := monitor.Run(ctx, o)
+		if moved, ok := errors.AsType[monitor.MovedError](err); ok && c.http.hasMoved(name) {
+			o.MovedFrom = moved.Recorded // As an operator would. After several moves, any earlier address may be recorded.
+			return monitor.Run(ctx, o)
+		}
+		return err
 	})
 }
 

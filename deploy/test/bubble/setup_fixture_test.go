@@ -171,6 +171,7 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 	case "monitor":
 		o := monitor.DefaultOptions()
 		common(&o.Options)
+		o.MovedFrom = env["MOVED_FROM"]
 		if env["PEERS"] != "" {
 			o.Peers, _ = monitor.ParsePeers(env["PEERS"])
 		}

@@ -2,6 +2,7 @@ package bubble
 
 import (
 	"net/http"
+	"os"
 	"testing"
 	"time"
 
@@ -80,5 +81,41 @@ func TestSetupGivesWayToANodeThatReturns(t *testing.T) {
 		})
 		next.refuses(next.join, setup.Options{Replace: true, PrimaryIsStopped: true}, token, "10.0.0.1:8080")
 		require.True(t, small.status().Maps[0].Serving)
+	})
+}
+
+func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, _, _, _ := s.three(setup.Options{})
+		clone := s.add("clone", "10.0.0.4")
+		require.NoError(t, os.RemoveAll(clone.root))
+		require.NoError(t, os.CopyFS(clone.root, os.DirFS(small.root)))
+		require.NoError(t, os.Chmod(clone.root+"/etc/understudy/secret", 0o600))
+		clone.refuses(clone.init, setup.Options{Listen: clone.ip}, setup.Token{}, "may be a copy")
+		small.powerOff()
+		clone.mustInit(setup.Options{Listen: clone.ip}, setup.Token{})
+		time.Sleep(5 * time.Second)
+		clone.requireWell()
+	})
+}
+
+// init fails after the monitor has recorded its new address. The monitor must still start at the old one.
+func TestInit_UndoesRecordedMove(t *testing.T) {
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		m := s.add("small", "10.0.0.3")
+		m.mustInit(setup.Options{}, setup.Token{})
+		m.enabled["understudy-backup.timer"] = false
+		fail := failOnce("enable understudy-backup.timer")
+		m.fails = func(command string) error {
+			time.Sleep(2 * time.Second)
+			return fail(command)
+		}
+		_, err := m.init(setup.Options{Listen: ":9000"}, setup.Token{})
+		require.ErrorContains(t, err, "it has failed")
+		time.Sleep(2 * time.Second)
+		require.Equal(t, "10.0.0.3:8080", m.status().Monitors[0].Address)
 	})
 }

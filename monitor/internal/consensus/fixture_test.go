@@ -87,6 +87,8 @@ type fixture struct {
 	on   map[string]*process
 
 	bucket *memoryBucket
+
+	movedFrom map[string]string // the previous host of each monitor, by name
 }
 
 // process is a running monitor.
@@ -139,7 +141,7 @@ func (f *fixture) openWith(host, name string, peers []Peer) *process {
 	o.Name, o.Address, o.Dial = name, host+":80", h.Dial
 	o.Encryption = func() *wire.Encryption { return nil }
 	o.HeartbeatAges = func() map[string]int64 { return map[string]int64{"app1": 20} }
-	o.Peers, o.Bucket = peers, f.bucket
+	o.Peers, o.Bucket, o.MovedFrom = peers, f.bucket, f.movedFrom[name]+":80"
 	hangs := new(atomic.Bool)
 	o.BeforeWrite = func() error {
 		for hangs.Load() {

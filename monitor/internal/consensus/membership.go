@@ -67,6 +67,7 @@ var ErrLogRewound = errors.New("this monitor's registry log is older than before
 //     last round.
 //   - A new address. A round tries the address in Raft's configuration and that of -peers, and gives the link the
 //     one that works. So monitors that have all moved can elect a leader, which then records the new addresses.
+//     Each move needs the operator's confirmation: see [Store.checkAddress].
 //
 // Run makes the rounds, and starts the goroutines of stall.go and membership_bucket.go. The other exported methods
 // run in their callers' goroutines, mostly HTTP handlers.

@@ -303,7 +303,7 @@ func TestMonitorsThatHaveMovedFindEachOther(t *testing.T) {
 			s.end(host)
 			disks[name] = s.dirs[host]
 		}
-		s.dirs = disks
+		s.dirs, s.movedFrom = disks, was
 		for _, name := range []string{"m1", "m2", "m3"} {
 			s.start(name, "m1", "m2", "m3")
 		}

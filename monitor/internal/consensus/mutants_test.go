@@ -15,3 +15,12 @@ func TestProbeMutants(t *testing.T) {
 		mutant.One("the probe is repeated", file, "probeDue = time.After(next)", "_ = next"),
 	}, mutant.Trial{Package: ".", Tests: "TestProbe_", Env: []string{"UNDERSTUDY_ALL=1"}}, nil)
 }
+
+// TestAddressMutants requires that a test fails if a clone can start.
+func TestAddressMutants(t *testing.T) {
+	const file = "store_members.go"
+	mutanttest.Run(t, []mutant.Mutant{
+		mutant.One("a move needs a confirmation", file, "m.Address != s.opts.MovedFrom", "false"),
+		mutant.One("a confirmation names the recorded address", file, "m.Address != s.opts.MovedFrom", `s.opts.MovedFrom == ""`),
+	}, mutant.Trial{Package: ".", Tests: "RequiresConfirmedMove"}, nil)
+}

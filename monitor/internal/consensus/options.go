@@ -51,8 +51,10 @@ type Options struct {
 	// directory becomes a registry of one voter at once.
 	Peers   []Peer
 	Address string // host:port under which the others reach this monitor
-	Dial    func(ctx context.Context, network, address string) (net.Conn, error)
-	Bucket  BucketClient // is used only if a bucket votes, or is to be added
+	// MovedFrom confirms that the data directory was moved here from this address, and runs nowhere else.
+	MovedFrom string
+	Dial      func(ctx context.Context, network, address string) (net.Conn, error)
+	Bucket    BucketClient // is used only if a bucket votes, or is to be added
 	// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds, by node name.
 	HeartbeatAges func() map[string]int64
 	// Unreached returns [wire.MonitorSelf.Unreached]. It may be nil.

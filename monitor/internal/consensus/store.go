@@ -110,7 +110,7 @@ type Store struct {
 //
 // Open fails if another process uses the directory, if the directory belongs to another monitor, or if a file is
 // damaged. It never repairs a file by dropping data. If the log or a snapshot that it needs is missing, Open sets
-// the rest aside and continues as a new monitor.
+// the rest aside and continues as a new monitor. It returns a [MovedError] for an unconfirmed change of address.
 func Open(ctx context.Context, o Options) (*Store, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
@@ -175,6 +175,12 @@ func (s *Store) start() (err error) {
 	if err != nil {
 		_ = s.transport.Close()
 		return fmt.Errorf("start raft: %w", err)
+	}
+	// Raft has loaded its configuration, but has sent nothing because the link is still disabled.
+	if err := s.checkAddress(); err != nil {
+		stopped := s.raft.Shutdown()
+		_ = s.transport.Close()
+		return errors.Join(err, stopped.Error())
 	}
 	return nil
 }

@@ -148,6 +148,29 @@ func (s *Store) removeVoter(ctx context.Context, name string) error {
 	return s.addHistory(ctx, "monitor-removed", "monitor "+name+" was removed")
 }
 
+// MovedError reports that Raft's configuration records this monitor at another address, and that [Options.MovedFrom]
+// does not confirm the move.
+type MovedError struct{ Recorded, Current string }
+
+// Error implements error.
+func (e MovedError) Error() string {
+	return fmt.Sprintf("the data directory belongs to the monitor at %[1]s, but this monitor is at %[2]s. "+
+		"If it is a copy, do not start it. If it has moved and the original stays off, add -moved-from %[1]s. "+
+		"If the others still reach it at the recorded address, use -advertise %[1]s", e.Recorded, e.Current)
+}
+
+// checkAddress returns a [MovedError] for an unconfirmed change of address. A clone has the identity of its original,
+// so it would take over the original's vote and nodes. The confirmation is the old address rather than a boolean, so
+// that it expires once the move is recorded, and a later clone that inherits the flag is still rejected.
+func (s *Store) checkAddress() error {
+	for _, m := range s.members() {
+		if m.ID == s.id() && m.Address != s.opts.Address && m.Address != s.opts.MovedFrom {
+			return MovedError{Recorded: m.Address, Current: s.opts.Address}
+		}
+	}
+	return nil
+}
+
 // updateAddress records this monitor's address in Raft's configuration, if it has changed. Only the leader can call
 // it. A follower that has moved asks to join again instead.
 func (s *Store) updateAddress(ctx context.Context) error {

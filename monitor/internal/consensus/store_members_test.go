@@ -14,7 +14,7 @@ import (
 func several(t *testing.T, dir string) *Store {
 	t.Helper()
 	o := testOptions(dir)
-	o.Peers = []Peer{{"m1", "m1:80"}, {"m2", "m2:80"}}
+	o.Address, o.Peers = "m1:80", []Peer{{"m1", "m1:80"}, {"m2", "m2:80"}}
 	r, err := Open(t.Context(), o)
 	require.NoError(t, err)
 	return r
@@ -131,5 +131,34 @@ func TestWhatOthersHeld(t *testing.T) {
 		r := several(t, dir)
 		require.Equal(t, map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 9}}, r.seenProgress())
 		require.NoError(t, r.Close())
+	})
+}
+
+func TestOpen_RequiresConfirmedMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := testOptions(t.TempDir())
+		run := func(address, movedFrom string) {
+			o.Address, o.MovedFrom = address, movedFrom
+			require.NoError(t, openLeading(t, o).Close())
+		}
+		requireRejected := func(address, movedFrom, recorded string) {
+			o.Address, o.MovedFrom = address, movedFrom
+			s, err := Open(t.Context(), o)
+			if err == nil {
+				require.NoError(t, s.Close())
+			}
+			require.ErrorIs(t, err, MovedError{Recorded: recorded, Current: address})
+		}
+		run("a:80", "")
+		requireRejected("b:80", "", "a:80")
+		requireRejected("a:81", "", "a:80")
+		requireRejected("b:80", "c:80", "a:80")
+		run("a:80", "")
+
+		run("b:80", "a:80")
+		requireRejected("c:80", "a:80", "b:80") // A clone has inherited the flag.
+		requireRejected("a:80", "a:80", "b:80")
+		run("b:80", "a:80")
+		run("b:80", "")
 	})
 }
