@@ -159,7 +159,7 @@ func (p *peerWatcher) pollAll(ctx context.Context) {
 // poll fetches the heartbeat of one node, and stores the result. An answer from another data directory at that
 // address counts as a failure.
 func (p *peerWatcher) poll(ctx context.Context, info wire.NodeInfo) {
-	hb, err := p.fetchHeartbeat(ctx, info.Address)
+	hb, err := p.fetchHeartbeat(ctx, info.Address, p.pollTimeout(info.UUID))
 	if err == nil && hb.UUID != info.UUID {
 		err = fmt.Errorf("node %s uses this address", hb.Name)
 	}
@@ -168,14 +168,27 @@ func (p *peerWatcher) poll(ctx context.Context, info wire.NodeInfo) {
 	}
 }
 
+// pollTimeout returns the timeout for the next poll of a node. A failed poll closes its connection, so the next one
+// also needs time to connect. Otherwise a distant node would be reported as down permanently.
+func (p *peerWatcher) pollTimeout(u protocol.UUID) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.states[u].failure != "" {
+		return 2 * peerTimeout
+	}
+	return peerTimeout
+}
+
 // fetchHeartbeat requests the present heartbeat of the node at an address. In a cluster with many maps it has only
 // the default map.
-func (p *peerWatcher) fetchHeartbeat(ctx context.Context, address string) (*wire.Heartbeat, error) {
+func (p *peerWatcher) fetchHeartbeat(
+	ctx context.Context, address string, timeout time.Duration,
+) (*wire.Heartbeat, error) {
 	path := wire.PathProbe
 	if a := p.registry.Load(); a != nil && a.HasManyMaps() {
 		path += "?only=default" // see [peerState.wholeHeartbeat] for the other maps
 	}
-	return p.fetch(ctx, address, path, peerTimeout)
+	return p.fetch(ctx, address, path, timeout)
 }
 
 // recentHeartbeats returns a result of [peerWatcher.fetchAll], and waits for one round at most. Callers share a round
@@ -312,7 +325,7 @@ func (p *peerWatcher) anyHeardSince(then time.Time, among []protocol.UUID) bool 
 
 // bootAt asks the node at an address which boot of which data directory it is.
 func (p *peerWatcher) bootAt(ctx context.Context, address string) (protocol.ReplicaBoot, error) {
-	hb, err := p.fetchHeartbeat(ctx, address)
+	hb, err := p.fetchHeartbeat(ctx, address, peerTimeout)
 	if err != nil {
 		return protocol.ReplicaBoot{}, err
 	}

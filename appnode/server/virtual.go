@@ -85,7 +85,7 @@ func (v vipNode) AskPeers(ctx context.Context) vip.Claim {
 // askPeer returns the claim of one node. A node that does not answer and has left the in-sync set has stopped or
 // failed, so it has no claim.
 func (v vipNode) askPeer(ctx context.Context, address string, inSync bool) vip.Claim {
-	switch hb, err := v.peers.fetchHeartbeat(ctx, address); {
+	switch hb, err := v.peers.fetchHeartbeat(ctx, address, peerTimeout); {
 	case err != nil && inSync:
 		return vip.ClaimUnknown
 	case err != nil, !v.claimsAddress(hb):
