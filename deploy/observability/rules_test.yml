@@ -145,7 +145,7 @@ tests:
       - {series: 'understudy_is_leader{cluster="main",instance="m1"}', values: '1x310'}
       - {series: 'understudy_replication_lag_seconds{cluster="main",instance="m1",map="default",node="app2"}', values: '0x10 20x300'}
       - {series: 'understudy_replication_lag_seconds{cluster="main",instance="m2",map="default",node="app1"}', values: '99x310'}
-      - {series: 'understudy_standby_removals_total{cluster="main",instance="app1",reason="slow"}', values: '0x10 1+1x300'}
+      - {series: 'understudy_standby_removals_total{cluster="main",instance="app1",reason="overdue"}', values: '0x10 1+1x300'}
       - {series: 'understudy_standby_removals_total{cluster="main",instance="app1",reason="maintenance"}', values: '0+1x310'}
       - {series: 'understudy_resyncs_total{cluster="main",instance="app2",result="failed"}', values: '0x10 1+1x300'}
       - {series: 'understudy_monitors{cluster="main",instance="app2"}', values: '3x310'}

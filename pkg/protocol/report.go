@@ -208,4 +208,6 @@ type PeerReport struct {
 	InView    bool  `json:"in_view"`
 	Durable   Seq   `json:"durable"`
 	BehindMS  int64 `json:"behind_ms"` // the age of the oldest record that it has not acknowledged
+	// WriteDelayMS is how much it adds to the latency of writes. It is 0 unless the standby is persistently slow.
+	WriteDelayMS int64 `json:"write_delay_ms,omitempty"`
 }

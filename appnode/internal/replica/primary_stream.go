@@ -387,9 +387,7 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	// The standby may be ahead of what was sent here, with records that came along the chain.
 	c.next = max(c.next, seq+1)
 	c.acked = max(c.acked, seq)
-	bytes := int64(0)
 	for len(c.unacked) > 0 && c.unacked[0].last <= seq {
-		bytes += c.unacked[0].bytes
 		c.unackedBytes -= c.unacked[0].bytes
 		c.unacked = c.unacked[1:]
 	}
@@ -399,7 +397,7 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	s.noteHeard(core, c, now)
 	before := core.Commit()
 	behind := s.recent.bytesAfter(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
-	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Bytes: bytes, Behind: behind}, now)
+	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Behind: behind}, now)
 	s.onProgress(core, before)
 	if c.next <= core.Last().Seq {
 		c.wake.Ring() // The sender may have stopped at windowBytes.

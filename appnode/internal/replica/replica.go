@@ -450,7 +450,7 @@ func (r *Replica) Status() protocol.MapReport {
 	for _, p := range core.Primary().Peers(now) {
 		s.Peers = append(s.Peers, protocol.PeerReport{
 			UUID: p.UUID, Connected: p.Connected, InView: p.InView,
-			Durable: p.Durable, BehindMS: p.Behind.Milliseconds(),
+			Durable: p.Durable, BehindMS: p.Behind.Milliseconds(), WriteDelayMS: p.WriteDelay.Milliseconds(),
 		})
 	}
 	return s

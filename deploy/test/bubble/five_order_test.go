@@ -90,7 +90,7 @@ func TestFiveSlowStandbys(t *testing.T) {
 	runFaultCases(t, five(), faultCase{
 		name: "one is slow", pause: silentStandby, epoch: 1,
 		inject: func(f *fixture) {
-			f.from(f.standbys[0], memnet.Link{Delay: 100 * time.Millisecond})
+			f.from(f.standbys[0], memnet.Link{Delay: 600 * time.Millisecond})
 			f.inSync(2)
 			began := time.Now()
 			f.mustPut("quick", "v")
@@ -100,7 +100,7 @@ func TestFiveSlowStandbys(t *testing.T) {
 		name: "both are slow", pause: silentStandby, epoch: 1,
 		inject: func(f *fixture) {
 			for _, name := range f.standbys {
-				f.from(name, memnet.Link{Delay: 100 * time.Millisecond})
+				f.from(name, memnet.Link{Delay: 600 * time.Millisecond})
 			}
 			f.inSync(1)
 			f.from(f.standbys[0], memnet.Link{})

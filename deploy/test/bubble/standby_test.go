@@ -10,20 +10,60 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/client/health"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// A standby that takes 100 ms for each answer slows writes down for a while,
-// and is then moved out.
+// A standby within the acknowledgement timeout stays in sync, and rejoins under load. The status names it.
+func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, roundTrip := range []time.Duration{60 * time.Millisecond, 300 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				primary, standby := c.roles()
+				c.link(primary, standby, memnet.Link{Delay: roundTrip / 2})
+				time.Sleep(7 * time.Second)
+				c.awaitNoProblem()
+				version := c.mapView().Version
+				l := c.startLoad("load", 2)
+				time.Sleep(8 * time.Second)
+				require.Equal(t, version, c.mapView().Version, "the in-sync set has changed")
+				c.awaitProblem(fmt.Sprintf("standby %s is slow: it adds about %d ms to writes in map default",
+					standby, roundTrip.Milliseconds()))
+				require.Equal(t, health.Well, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
+
+				c.maintain(standby, true)
+				c.waitInSync(primary)
+				require.NotContains(t, strings.Join(c.problems(), "\n"), "is slow")
+				c.maintain(standby, false)
+				c.waitInSync(primary, standby)
+
+				c.awaitProblem("is slow")
+				l.stop()
+				c.pauseFailover(true)
+				c.crash(primary)
+				c.awaitProblem(primary + " is down")
+				require.NotContains(t, strings.Join(c.problems(), "\n"), "is slow", "the report is out of date")
+				c.net.HealAll()
+				c.pauseFailover(false)
+				c.start(primary)
+				c.finish()
+			})
+		})
+	}
+}
+
+// A standby whose responses take longer than the timeout is removed from the in-sync set.
 func TestSlowStandbyIsMovedOut(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		c.net.SetLink(standby, primary, memnet.Link{Delay: 100 * time.Millisecond})
+		c.net.SetLink(standby, primary, memnet.Link{Delay: 600 * time.Millisecond})
 		began := time.Now()
 		pause := c.pause("p", func() { c.waitInSync(primary) })
 		require.Less(t, time.Since(began), 5*time.Second)

@@ -75,7 +75,7 @@ func TestStrangersAchieveNothing(t *testing.T) {
 		require.Empty(t, f.said("m1", 0, "heartbeat expired, retrying"))
 		// Other tests use the same disk and processors, so the standby may be slow for a moment.
 		for _, removal := range f.said(before.Primary, 0, "standby removed from the in-sync set") {
-			require.Equal(t, "it is too slow", removal["reason"], "a node left the in-sync set")
+			require.Equal(t, "its answer is overdue", removal["reason"], "a node left the in-sync set")
 		}
 	}
 	f.awaitInSync("app1", "app2")

@@ -327,15 +327,18 @@ func (s status) mapView(id protocol.MapID) wire.MapView {
 		return v
 	}
 	v.Primary = s.reg.NameOf(cfg.Primary.UUID)
-	i := slices.IndexFunc(s.nodes, func(n failover.NodeState) bool { return n.Entry.UUID == cfg.Primary.UUID })
-	if i >= 0 {
-		v.Serving = serves(cfg, &s.nodes[i])
-	}
+	v.Serving = s.isServed(cfg)
 	if hb := s.heartbeats[v.Primary]; hb != nil {
 		report := hb.message.Map(id)
 		v.Size = wire.MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq}
 	}
 	return v
+}
+
+// isServed reports whether the primary of cfg is known to be serving.
+func (s status) isServed(cfg protocol.MapConfig) bool {
+	i := slices.IndexFunc(s.nodes, func(n failover.NodeState) bool { return n.Entry.UUID == cfg.Primary.UUID })
+	return i >= 0 && serves(cfg, &s.nodes[i])
 }
 
 // unanswered returns [wire.Cluster.Unanswered] for the named monitor.
@@ -438,8 +441,13 @@ func (s status) nodeMapView(n failover.NodeState, report protocol.MapReport) wir
 	primaryReport := primary.message.Map(report.Map)
 	v.LagRecords = max(0, int64(primaryReport.Position.Seq)-int64(report.Position.Seq))
 	for _, p := range primaryReport.Peers {
-		if p.UUID == n.Entry.UUID {
-			v.CopiesBehindMS = p.BehindMS
+		if p.UUID != n.Entry.UUID {
+			continue
+		}
+		v.CopiesBehindMS = p.BehindMS
+		// The last report of a failed primary must not lead an operator to put its successor into maintenance.
+		if p.WriteDelayMS > 0 && s.isServed(cfg) {
+			v.WriteDelayMS = p.WriteDelayMS
 		}
 	}
 	return v

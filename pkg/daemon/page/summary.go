@@ -170,6 +170,7 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 	for _, n := range c.Nodes {
 		all = append(all, nodeProblem(by, n), copyProblem(n), keptCopyProblem(n, c.Settings), followerProblem(n))
 		all = append(all, n.Disk.WhyFailed(n.Name)) // If the node is down, this is probably the cause.
+		all = append(all, slowStandbyProblem(n, c.Settings))
 	}
 	for _, m := range c.MonitorProcesses() {
 		if !m.Reachable {
@@ -259,6 +260,26 @@ func keptCopyProblem(n wire.NodeView, s protocol.Settings) string {
 	}
 	return fmt.Sprintf("%s is a spare, but keeps its copy of %s until the primary confirms %s in sync",
 		n.Name, mapNames(names), countOf(s.WantCopies, "other copy", "other copies"))
+}
+
+// slowStandbyProblem lists the maps whose writes are delayed by the node's replicas.
+func slowStandbyProblem(n wire.NodeView, s protocol.Settings) string {
+	var names []string
+	var delayMS int64
+	for _, m := range n.Maps {
+		if m.WriteDelayMS > 0 {
+			names, delayMS = append(names, m.Name), max(delayMS, m.WriteDelayMS)
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("standby %s is slow: it adds about %d ms to writes in %s. Check its disk and network, "+
+		"or continue without its replicas: client -maintenance %s=on", n.Name, delayMS, mapNames(names), n.Name)
+	if s.MinCopies > 1 {
+		text += fmt.Sprintf(" (writes are rejected while fewer than %d replicas are in sync)", s.MinCopies)
+	}
+	return text
 }
 
 // maxFollowerLagMS is the lag from which a follower counts as a problem, in milliseconds.

@@ -524,7 +524,7 @@ func (s *clusterState) summary() string {
 func stillConfig() Limits {
 	const never = 10000 * time.Hour
 	c := DefaultLimits()
-	c.AckTimeout, c.EnterTimeout, c.SlowThreshold, c.BackoffResetDelay = never, never, never, never
+	c.AckTimeout, c.BackoffResetDelay = never, never
 	c.RequestInterval, c.SuspendThreshold, c.ConfirmInterval = never, never, never
 	c.ReconnectTimeout, c.MinBackoff, c.MaxBackoff = 0, 0, 0
 	c.EnterBytes = 1 << 40

@@ -556,12 +556,11 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		{Replica{}, 6}, // verified is only reported
 		{state{}, 12},
 		{Primary{}, 14},
-		{peer{}, 20},
+		{peer{}, 20}, // writeDelay is only reported
 		{changeRequest{}, 4},
 		{standbyState{}, 4},
 		{rounds{}, 2},
 		{appendTimes{}, 1},
-		{slowness{}, 5},
 		{protocol.MapConfig{}, 16}, // replicas do not read Hidden; Followers stays empty here
 		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here
 		{registry.Registry{}, 17},  // those from Adopted on stay empty here

@@ -104,11 +104,7 @@ func (p *Primary) isCaughtUp(standby *peer) bool {
 
 // expireEntering takes an entering standby out of the view if it needs too long to catch up, so that writes go on.
 func (p *Primary) expireEntering(standby *peer, now time.Time) {
-	timeout := p.limits.EnterTimeout
-	if p.isFollower() {
-		timeout = p.limits.AckTimeout
-	}
-	if now.Sub(standby.enteredAt) >= timeout {
+	if now.Sub(standby.enteredAt) >= p.limits.AckTimeout {
 		standby.entering = false
 		p.backOff(standby, now)
 		p.advanceCommit(now)
@@ -121,10 +117,6 @@ func (p *Primary) isRegistered(standby *peer) bool {
 	return p.registered[standby.uuid].Boot == standby.boot
 }
 
-// isFollower reports whether this primary runs on a follower, as after an override. All its standbys are far away
-// then. It tolerates their slow answers, because it can hand over only to a standby that is in sync.
-func (p *Primary) isFollower() bool { return p.config.IsFollower(p.me.UUID) }
-
 // These are the reasons for a removal from the in-sync set, as the cluster's history shows them. A standby that
 // reports trouble supplies a reason of its own.
 const (
@@ -135,7 +127,6 @@ const (
 	whyOlderCopy     = "it came back with an older copy of its data directory"
 	whyDidNotReturn  = "its connection closed and did not return"
 	whyAnswerOverdue = "its answer is overdue"
-	whyTooSlow       = "it is too slow"
 )
 
 // RemovalLabels maps the reason of a removal to a short name for metrics. It lacks the reasons that standbys
@@ -148,7 +139,6 @@ var RemovalLabels = map[string]string{
 	whyOlderCopy:     "older-copy",
 	whyDidNotReturn:  "disconnected",
 	whyAnswerOverdue: "overdue",
-	whyTooSlow:       "slow",
 }
 
 // IsFault reports whether the reason of a removal is a fault that the primary has found, and not a decision of
@@ -177,8 +167,6 @@ func (p *Primary) removalReason(standby *peer, now time.Time) string {
 		return whyDidNotReturn
 	case p.waitedFor(standby, now) >= p.limits.AckTimeout:
 		return whyAnswerOverdue
-	case standby.slow.sum(now, p.limits.SlowWindow) > p.limits.SlowBudget:
-		return whyTooSlow
 	}
 	return ""
 }
@@ -194,31 +182,6 @@ func (p *Primary) waitedFor(standby *peer, now time.Time) time.Duration {
 		since = standby.awaitedSince
 	}
 	return now.Sub(later(p.resumedAt, since))
-}
-
-// countSlowness adds the present wait to the slowness of a standby in the view. It adds the part beyond
-// SlowThreshold that no earlier call has counted. It runs with every tick, and before an answer ends a wait.
-func (p *Primary) countSlowness(standby *peer, now time.Time) {
-	slow := &standby.slow
-	waited := p.waitedFor(standby, now)
-	wasSuspended := now.Sub(p.lastTick) > p.limits.SuspendThreshold
-	if waited > p.limits.SlowThreshold && p.InView(standby.uuid) && !p.isFollower() && !wasSuspended {
-		since := later(slow.countedUntil, now.Add(p.limits.SlowThreshold-waited))
-		if now.After(since) {
-			slow.add(now, now.Sub(since), p.limits.SlowWindow)
-		}
-	}
-	slow.countedUntil = later(slow.countedUntil, now)
-}
-
-// excuseBulkLoad takes back the slowness of a wait in which the standby has stored bytes at BulkRate or faster.
-// A bulk load keeps any disk busy, and must not cost the map its standbys. It runs for each acknowledgement.
-func (p *Primary) excuseBulkLoad(standby *peer, bytes int64, now time.Time) {
-	waited, sinceAck := p.waitedFor(standby, now), now.Sub(standby.slow.ackedAt)
-	if float64(bytes) >= p.limits.BulkRate*min(waited, sinceAck).Seconds() {
-		standby.slow.subtract(min(waited-p.limits.SlowThreshold, sinceAck))
-	}
-	standby.slow.ackedAt = now
 }
 
 // requestSet requests the wanted in-sync set, unless the registry has it or the same request was just sent. While
@@ -322,7 +285,7 @@ func (p *Primary) standbyRemoved(standby *peer, now time.Time) {
 		standby.backoff = 0
 	}
 	standby.inSyncSince = time.Time{}
-	standby.slow = slowness{}
+	standby.writeDelay = writeDelay{}
 	p.backOff(standby, now)
 	p.log(standby.uuid, "standby is out of the in-sync set")
 }

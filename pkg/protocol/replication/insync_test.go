@@ -125,13 +125,13 @@ func TestOneRequestIsOutstanding(t *testing.T) {
 
 // An entering standby may hold the commit seq back only for a limited time, until its
 // addition is requested.
-func TestEnteringEndsAfter200Milliseconds(t *testing.T) {
+func TestEntering_EndsAfterAckTimeout(t *testing.T) {
 	s := primary(t, "A")
 	s.writes(3)
 	s.connects(1, "B")
 	s.acks(1, 2) // near the end, but below the commit seq
 	s.writes(1)
-	s.passes(190 * ms)
+	s.passes(490 * ms)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
 	s.passes(10 * ms)
@@ -272,75 +272,12 @@ func TestRemoval(t *testing.T) {
 		s.passes(time.Second)
 		s.asksNothing()
 	})
-	t.Run("more than 1 s of waiting in 10 s", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		slow := func() {
-			s.writes(1)
-			s.passes(260 * ms) // 210 of them count: the first 50 are free
-			s.acks(1, s.r.Last().Seq)
-		}
-		for range 4 {
-			slow()
-			s.passes(500 * ms)
-		}
-		s.asksNothing()
-		slow()
-		s.passes(10 * ms)
-		require.Equal(t, "it is too slow", s.asksFor("A").Reason)
-	})
-	t.Run("much waiting, in which it takes 4 MiB a second", func(t *testing.T) {
-		for _, much := range []bool{true, false} {
-			s := primary(t, "A", "B")
-			bytes := int64(1 << 20)
-			if !much {
-				bytes--
-			}
-			for range 100 {
-				s.writes(1)
-				for range 5 {
-					s.passes(50 * ms)
-					s.r.Primary().Confirmed(1, s.r.Accepted(), s.r.Primary().BeginRound(s.now), s.now) // the disk is busy, not the process
-				}
-				s.r.Primary().Acked(1, s.r.Accepted(), Ack{Seq: s.r.Last().Seq, Bytes: bytes}, s.now)
-				s.then()
-				if !much && s.r.Pending() {
-					break
-				}
-			}
-			if much {
-				s.asksNothing()
-				continue
-			}
-			s.passes(10 * ms)
-			require.Equal(t, "it is too slow", s.asksFor("A").Reason)
-		}
-	})
-	t.Run("late answers in confirm rounds, and much taken in between", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		late := func() {
-			n := s.r.Primary().BeginRound(s.now)
-			s.passes(300 * ms)
-			s.r.Primary().Confirmed(1, s.r.Accepted(), n, s.now)
-			s.writes(1)
-			s.passes(40 * ms)
-			s.r.Primary().Acked(1, s.r.Accepted(), Ack{Seq: s.r.Last().Seq, Bytes: 8 << 20}, s.now)
-			s.then()
-		}
-		for range 4 {
-			late()
-		}
-		s.asksNothing()
-		late()
-		s.passes(10 * ms)
-		require.Equal(t, "it is too slow", s.asksFor("A").Reason)
-	})
-	t.Run("1 s of waiting in more than 10 s", func(t *testing.T) {
+	t.Run("steadily slow, but within the timeout", func(t *testing.T) {
 		s := primary(t, "A", "B")
 		for range 20 {
 			s.writes(1)
-			s.passes(250 * ms)
+			s.passes(450 * ms)
 			s.acks(1, s.r.Last().Seq)
-			s.passes(3 * time.Second)
 		}
 		s.asksNothing()
 	})

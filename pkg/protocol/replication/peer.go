@@ -31,7 +31,8 @@ type peer struct {
 	awaitedRound  uint64    // the unanswered round for which the primary measures its wait
 	awaitedSince  time.Time // when that wait began; zero if no answer is missing
 
-	slow         slowness
+	writeDelay writeDelay
+
 	inSyncSince  time.Time     // zero while it is not in the in-sync set
 	keepOutUntil time.Time     // it may not enter the view before this time
 	backoff      time.Duration // how long it was last kept out
@@ -77,57 +78,92 @@ func (a *appendTimes) forget(upTo protocol.Seq) {
 	}
 }
 
-// slownessBuckets is the number of parts into which slowness divides its window.
-const slownessBuckets = 10
+const (
+	// slowWriteDelay is how much a standby must add to writes to be reported as slow.
+	slowWriteDelay = 50 * time.Millisecond
+	// writeDelayInterval is the period over which latencies are averaged.
+	writeDelayInterval = time.Second
+	// slowIntervals is the score at which a standby is reported as slow.
+	slowIntervals = 5
+	// writeDelayExpiry is how long a measurement remains valid without writes.
+	writeDelayExpiry = time.Minute
+)
 
-// slowness adds up the time that the primary has waited for a standby, in a sliding window. It finds a standby
-// that delays many writes, although none of its answers is late enough for a timeout.
-type slowness struct {
-	buckets      [slownessBuckets]time.Duration // a ring
-	newest       int64                          // the number of the newest bucket, counted from origin
-	origin       time.Time                      // the first use; time since then is independent of the wall clock
-	countedUntil time.Time                      // waits before this time are in the buckets already
-	ackedAt      time.Time                      // when the last acknowledgement arrived
+// writeDelay detects an in-sync standby that slows writes down. The result is only reported to operators, because
+// the primary cannot tell a failing disk from distance, and removing the standby would trade a replica for latency.
+//
+// Each interval with writes compares the standby's latency with that of the primary's own disk. The latter counts
+// twice, because on an equally fast standby a record may have to wait for the preceding sync. A slow interval raises
+// a score and a fast one lowers it. The standby is reported from when the score reaches slowIntervals until it is
+// back at zero. In that state the threshold is halved, so neither a single stall nor a latency near the threshold
+// makes the status flap.
+type writeDelay struct {
+	start          time.Time // of the current interval
+	standby, local meanLatency
+	score          int
+	reported       time.Duration // the delay in the latest slow interval, or 0 if the standby is not reported
 }
 
-func (s *slowness) add(now time.Time, d, window time.Duration) {
-	s.slide(now, window)
-	s.buckets[s.newest%slownessBuckets] += d
+// addAck records how long after its append a record was acknowledged.
+func (w *writeDelay) addAck(latency time.Duration, now time.Time) {
+	w.advance(now)
+	w.standby.add(latency)
 }
 
-func (s *slowness) sum(now time.Time, window time.Duration) time.Duration {
-	s.slide(now, window)
-	var total time.Duration
-	for _, bucket := range s.buckets {
-		total += bucket
+// addSync records how long after its append a record was on the primary's disk.
+func (w *writeDelay) addSync(latency time.Duration, now time.Time) {
+	w.advance(now)
+	w.local.add(latency)
+}
+
+// advance scores the current interval and starts the next one, if it is over. A local sync and the corresponding
+// acknowledgement can fall into different intervals, so an interval is extended until it contains both kinds.
+func (w *writeDelay) advance(now time.Time) {
+	age := now.Sub(w.start)
+	if age >= writeDelayExpiry {
+		*w = writeDelay{start: now}
+		return
 	}
-	return total
-}
-
-// subtract takes back up to d of the added time, beginning with the newest.
-func (s *slowness) subtract(d time.Duration) {
-	for age := range int64(slownessBuckets) {
-		if d <= 0 {
-			return
+	if age < writeDelayInterval || w.standby.count == 0 || w.local.count == 0 {
+		return
+	}
+	threshold := slowWriteDelay
+	if w.reported > 0 {
+		threshold /= 2
+	}
+	if standby, local := w.standby.mean(), w.local.mean(); standby > 2*local+threshold {
+		w.score = min(w.score+1, slowIntervals)
+		if w.score == slowIntervals || w.reported > 0 {
+			w.reported = (standby - local).Round(10 * time.Millisecond)
 		}
-		bucket := &s.buckets[(s.newest-age+slownessBuckets)%slownessBuckets]
-		part := min(*bucket, d)
-		*bucket -= part
-		d -= part
+	} else {
+		w.score = max(w.score-1, 0)
+		if w.score == 0 {
+			w.reported = 0
+		}
 	}
+	w.start, w.standby, w.local = now, meanLatency{}, meanLatency{}
 }
 
-// slide moves the window so that it ends at now, and empties the buckets that it has left behind.
-func (s *slowness) slide(now time.Time, window time.Duration) {
-	if s.origin.IsZero() {
-		s.origin = now
+// current returns the delay to report, or 0 if the standby is not known to be slow.
+func (w *writeDelay) current(now time.Time) time.Duration {
+	if now.Sub(w.start) >= writeDelayExpiry {
+		return 0
 	}
-	present := int64(now.Sub(s.origin) / (window / slownessBuckets))
-	for ; s.newest < present; s.newest++ {
-		if present-s.newest > slownessBuckets {
-			s.buckets = [slownessBuckets]time.Duration{}
-			s.newest = present - 1
-		}
-		s.buckets[(s.newest+1)%slownessBuckets] = 0
-	}
+	return w.reported
 }
+
+// meanLatency is a mean in which each latency is weighted by its duration. A plain mean would hide stalls, because
+// few writes complete during a stall and many between two stalls.
+type meanLatency struct {
+	count        int
+	sum, squares float64 // of the latencies in nanoseconds
+}
+
+func (m *meanLatency) add(latency time.Duration) {
+	m.count++
+	m.sum += float64(latency)
+	m.squares += float64(latency) * float64(latency)
+}
+
+func (m *meanLatency) mean() time.Duration { return time.Duration(m.squares / max(m.sum, 1)) }

@@ -133,10 +133,18 @@ func (p *Primary) appended(now time.Time) {
 	p.appends.add(p.last.Seq, now)
 }
 
+// synced records the latency of the primary's own disk. The caller must not have raised the durable seq yet.
+func (p *Primary) synced(now time.Time) {
+	if at, ok := p.appends.oldestAfter(p.durable); ok {
+		for _, standby := range p.peers {
+			standby.writeDelay.addSync(now.Sub(at), now)
+		}
+	}
+}
+
 // Ack is a standby's acknowledgement of records.
 type Ack struct {
 	Seq    protocol.Seq // the standby has all records up to this one on disk
-	Bytes  int64        // the bytes of journal that it has stored since its last acknowledgement
 	Behind int64        // the bytes of journal that it has not acknowledged yet
 }
 
@@ -151,12 +159,14 @@ func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Tim
 		return
 	}
 	assert(ack.Seq <= p.last.Seq, "standby %s acknowledged %d beyond the end %s", standby.uuid, ack.Seq, p.last)
-	p.countSlowness(standby, now)
-	p.excuseBulkLoad(standby, ack.Bytes, now)
+	inSync := p.config.IsInSync(standby.uuid)
+	if at, ok := p.appends.oldestAfter(standby.durable); ok && inSync && ack.Seq > standby.durable {
+		standby.writeDelay.addAck(now.Sub(later(at, p.resumedAt)), now)
+	}
 	standby.durable = max(standby.durable, ack.Seq)
 	standby.behindBytes = ack.Behind
 	p.advanceCommit(now)
-	if !p.config.IsInSync(standby.uuid) {
+	if !inSync {
 		p.reviewInSync(now) // The standby may have caught up.
 	}
 }
@@ -371,7 +381,6 @@ func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64, no
 		return
 	}
 	if standby := p.peerOnConn(conn); standby != nil {
-		p.countSlowness(standby, now)
 		standby.answeredRound = max(standby.answeredRound, number)
 		switch {
 		case standby.answeredRound >= p.newestRound || p.MaySkipRounds(standby.uuid):
@@ -486,7 +495,6 @@ func (p *Primary) isIdle(now time.Time) bool {
 func (p *Primary) tick(now time.Time) {
 	lowest := p.durable
 	for u, standby := range p.peers {
-		p.countSlowness(standby, now)
 		if p.InView(u) {
 			lowest = min(lowest, standby.durable)
 		}
@@ -503,7 +511,7 @@ func (p *Primary) isWaiting() bool {
 	}
 	for u, standby := range p.peers {
 		if p.config.IsInSync(u) {
-			if standby.conn == 0 || standby.trouble != "" || p.waitedFor(standby, p.lastTick) >= p.limits.SlowThreshold {
+			if standby.conn == 0 || standby.trouble != "" || p.waitedFor(standby, p.lastTick) >= p.limits.AckTimeout/2 {
 				return true
 			}
 		} else if standby.entering || (standby.conn != 0 && p.config.MayAdd(u)) {
@@ -520,6 +528,8 @@ type PeerView struct {
 	InView    bool
 	Durable   protocol.Seq  // the highest seq that it has acknowledged
 	Behind    time.Duration // the age of the oldest record that it has not acknowledged
+	// WriteDelay is how much it adds to the latency of writes. It is 0 unless the standby is persistently slow.
+	WriteDelay time.Duration
 }
 
 // Peers returns the standbys in the order of their uuids. It leaves out those that the map no longer needs.
@@ -537,6 +547,7 @@ func (p *Primary) Peers(now time.Time) []PeerView {
 		if at, ok := p.appends.oldestAfter(standby.durable); ok {
 			view.Behind = now.Sub(at)
 		}
+		view.WriteDelay = standby.writeDelay.current(now)
 		views = append(views, view)
 	}
 	return views

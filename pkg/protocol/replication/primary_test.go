@@ -574,24 +574,6 @@ func TestAPrimaryThatTicksAtItsDeadlinesDoesTheSame(t *testing.T) {
 	t.Logf("%d acts, %d of %d ticks", acts, ticks, worlds*int(each/ms))
 }
 
-// A standby can be slow by many short waits, most of which begin and end between two
-// ticks. They must count too.
-func TestWaitsBetweenTwoTicksCount(t *testing.T) {
-	for _, c := range []struct {
-		lag     time.Duration
-		removed bool
-	}{{30 * ms, false}, {50 * ms, false}, {75 * ms, true}, {85 * ms, true}, {120 * ms, true}, {200 * ms, true}} {
-		for seed := range uint64(4) {
-			story, _ := alike(t, seed, 9*time.Second, 400*ms, func(p *scriptedPrimary) {
-				p.in(time.Second, func() { p.peers["B"].lag = c.lag })
-				p.in(6*time.Second, func() { p.peers["B"].lag = 0 })
-			})
-			removed := slices.ContainsFunc(story, func(a action) bool { return a.what == "asks for [A C]: it is too slow" })
-			require.Equal(t, c.removed, removed, "one that takes %s, in world %d", c.lag, seed)
-		}
-	}
-}
-
 // scheduled is an event for both monitors.
 type scheduled struct {
 	at time.Time

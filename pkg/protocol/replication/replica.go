@@ -27,21 +27,13 @@ type ConnID uint64
 // constants in production, and only tests change them.
 type Limits struct {
 	// AckTimeout is how long a standby may take to acknowledge a record or to answer a confirm. Then the primary
-	// requests its removal from the in-sync set.
+	// requests its removal from the in-sync set. A standby that enters the view has the same time to catch up.
 	AckTimeout time.Duration
 	// ReconnectTimeout is how long a standby may take to reconnect before its removal is requested.
 	ReconnectTimeout time.Duration
 
 	// EnterBytes is how close to the end of the journal a standby must be to enter the view.
 	EnterBytes int64
-	// EnterTimeout is how long a standby that has entered the view may take to catch up. Writes wait meanwhile.
-	EnterTimeout time.Duration
-
-	// A standby is removed if the waits for it add up to more than SlowBudget within SlowWindow. Only the part
-	// of a wait beyond SlowThreshold counts.
-	SlowThreshold, SlowBudget, SlowWindow time.Duration
-	// BulkRate is in bytes of journal per second. A wait in which a standby stores at least that does not count.
-	BulkRate float64
 
 	// MinBackoff is how long a removed standby stays out of the view. The time doubles with each removal, up to
 	// MaxBackoff. It begins at MinBackoff again if the standby was in sync for BackoffResetDelay.
@@ -65,11 +57,6 @@ func DefaultLimits() Limits {
 		AckTimeout:        500 * time.Millisecond,
 		ReconnectTimeout:  50 * time.Millisecond,
 		EnterBytes:        1 << 20,
-		EnterTimeout:      200 * time.Millisecond,
-		SlowThreshold:     50 * time.Millisecond,
-		SlowBudget:        time.Second,
-		SlowWindow:        10 * time.Second,
-		BulkRate:          4 << 20,
 		MinBackoff:        time.Second,
 		MaxBackoff:        time.Minute,
 		BackoffResetDelay: 5 * time.Minute,
@@ -318,6 +305,9 @@ func (r *Replica) extendTo(p protocol.Position) {
 // Synced reports that the journal is on disk up to seq. That may raise the commit seq.
 func (r *Replica) Synced(seq protocol.Seq, now time.Time) {
 	assert(seq <= r.last.Seq, "synced %d beyond the end %s", seq, r.last)
+	if r.primary != nil && seq > r.durable {
+		r.primary.synced(now)
+	}
 	r.durable = max(r.durable, seq)
 	if r.primary != nil {
 		r.primary.advanceCommit(now)

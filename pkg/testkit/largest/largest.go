@@ -178,7 +178,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 	var peers []protocol.PeerReport
 	for i := range copies + protocol.MaxFollowers {
 		peers = append(peers, protocol.PeerReport{
-			UUID: replicaBoot(i).UUID, Durable: math.MaxUint64, BehindMS: math.MaxInt64,
+			UUID: replicaBoot(i).UUID, Durable: math.MaxUint64, BehindMS: math.MaxInt64, WriteDelayMS: math.MaxInt64,
 		})
 	}
 	for id, config := range reg.Maps {

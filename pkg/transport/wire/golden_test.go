@@ -58,7 +58,7 @@ var (
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
 		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Trouble: "connection refused",
 		Keys: 210, Bytes: 65_536, Written: 1 << 20, BusyMS: 7, Unverified: true,
-		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InView: true, Durable: 1040, BehindMS: 3}},
+		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InView: true, Durable: 1040, BehindMS: 3, WriteDelayMS: 60}},
 	}
 	witness = Witness{
 		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgoMS: 41, Running: true, Why: "app1 belongs to another cluster",
@@ -134,7 +134,7 @@ func examples() map[string]any {
 				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Follower: true, NotFollowing: "app2 does not follow yet", Closed: "app2 answers no new connections",
 				Maps: []NodeMapView{{
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
-					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, LagBytes: 4200, Upstream: "app1", Trouble: "connection refused",
+					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, WriteDelayMS: 60, LagBytes: 4200, Upstream: "app1", Trouble: "connection refused",
 				}},
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: virtual, ClockSkewMS: -3, Disk: nodeDisk, Sees: map[string]string{"app1": "up"}, Monitors: 3,

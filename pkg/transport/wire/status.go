@@ -396,6 +396,8 @@ type NodeMapView struct {
 	LagRecords     int64             `json:"lag_records"`
 	CopiesBehindMS int64             `json:"copies_behind_ms"`    // age of the oldest record that it lacks
 	LagBytes       int64             `json:"lag_bytes,omitempty"` // approximate size of the records that it lacks
+	// WriteDelayMS is how much an in-sync standby adds to the latency of writes, if it is persistently slow.
+	WriteDelayMS int64 `json:"write_delay_ms,omitempty"`
 	// Upstream is the node from which a standby gets its records.
 	Upstream string `json:"upstream,omitempty"`
 	// Trouble says why a standby has no stream of records.

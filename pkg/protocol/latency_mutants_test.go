@@ -1,0 +1,23 @@
+package protocol_test
+
+import (
+	"testing"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+// latencyMutants lists the rules for standbys that are distant or slow.
+func latencyMutants() []mutant.Mutant {
+	const insync, peer = "replication/insync.go", "replication/peer.go"
+	return []mutant.Mutant{
+		mutant.One("only the timeout removes a slow standby", insync, "p.waitedFor(standby, now) >= p.limits.AckTimeout:", "p.waitedFor(standby, now) >= p.limits.AckTimeout/2:"),
+		mutant.One("a joining standby gets the whole timeout", insync, "now.Sub(standby.enteredAt) >= p.limits.AckTimeout", "now.Sub(standby.enteredAt) >= p.limits.AckTimeout/2"),
+		mutant.One("a standby is compared with the disk of the primary", peer, "standby > 2*local+threshold", "standby > threshold"),
+	}
+}
+
+// TestLatencyMutants expects the unit tests of replication to fail with every mutant.
+func TestLatencyMutants(t *testing.T) {
+	mutanttest.Run(t, latencyMutants(), mutant.Trial{Package: "./replication", Tests: "^Test(Removal|Entering_|WriteDelay_|ReadRounds_)"}, nil)
+}
