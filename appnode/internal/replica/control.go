@@ -166,6 +166,9 @@ func (c *control) run(ctx context.Context) error {
 			return nil
 		case err := <-c.core.fatal:
 			return err
+		case <-c.primary.roundTimer.C:
+			c.primary.handleRoundTimer()
+			continue // Starting a round causes no effects.
 		case <-c.core.wake:
 		case <-timer.C:
 			c.tick(time.Now())

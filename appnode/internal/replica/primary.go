@@ -29,6 +29,9 @@ type primary struct {
 	// promoted.
 	alone     atomic.Bool
 	busySince *timestamp // when the writer began the present batch, or last made progress; unset between batches
+	// roundTimer wakes the control loop when an overlapping round is due. The core's lock guards roundTimerSet.
+	roundTimer    *time.Timer
+	roundTimerSet bool
 	// current is nil while this replica is not the primary. The core's lock guards it.
 	current *primaryEpoch
 }
@@ -47,7 +50,7 @@ type primaryEpoch struct {
 	uncommittedBytes int           // the size of the records in the tail
 	seal             *sealRequest  // the request to seal that is not answered yet, or nil
 	sealLifted       chan struct{} // closed when the present seal ends; nil if there is none
-	// rounds are the confirm rounds that have waiters, in order: the one in flight, and the next one.
+	// rounds are the confirm rounds that have waiters, in order: those in flight, and the next one.
 	rounds          []*confirmRound
 	lastRoundShared bool // the last round had several waiters
 	leaseClock      leaseClock
@@ -268,7 +271,8 @@ func (b *batch) abandon(notApplied error, whyUnknown string) {
 //
 // The invariant is that a request waits for a confirm that is sent after the request arrived. It must not join the
 // round in flight: a standby may have answered that round, and been promoted since. So all requests that arrive
-// during a round share the next one. That also bounds the cost, since any number of reads need one round at a time.
+// during a round share the next one, which bounds the cost. On a slow link, that round starts after a short delay and
+// overlaps the earlier ones.
 //
 // Linearizable reads, requests for leases, and batches without records wait for rounds. The lease clock moves with
 // them.
@@ -336,6 +340,7 @@ func (e *primaryEpoch) enterRound(core *lockedCore) (_ *confirmRound, begun bool
 	}
 	n := core.Primary().JoinRound(now)
 	begun = core.Primary().NewestRound() > before
+	e.scheduleRound(core)
 	if k := len(e.rounds); k > 0 && e.rounds[k-1].number == n {
 		e.rounds[k-1].shared = true
 		return e.rounds[k-1], begun
@@ -345,7 +350,27 @@ func (e *primaryEpoch) enterRound(core *lockedCore) (_ *confirmRound, begun bool
 	return round, begun
 }
 
-// completeRounds ends the rounds that the whole view has answered, and begins the next one if it has waiters. It must
+// scheduleRound sets roundTimer if requests are waiting for a round that has not started. A running timer is never
+// stopped or moved: on a fast link nearly every round starts before it fires, and resetting it each time costs CPU.
+func (p *primary) scheduleRound(core *lockedCore) {
+	if p.roundTimerSet {
+		return
+	}
+	if at, ok := core.Primary().NextRoundAt(); ok {
+		p.roundTimerSet = true
+		p.roundTimer.Reset(time.Until(at))
+	}
+}
+
+// handleRoundTimer starts the next round if it is due.
+func (p *primary) handleRoundTimer() {
+	core := p.core.lock()
+	defer core.unlock()
+	p.roundTimerSet = false
+	p.completeRounds(core)
+}
+
+// completeRounds ends the rounds that the whole view has answered, and begins the next one if it is due. It must
 // be called after each answer, and after each change of the view.
 func (p *primary) completeRounds(core *lockedCore) {
 	before := core.Primary().NewestRound()
@@ -353,6 +378,7 @@ func (p *primary) completeRounds(core *lockedCore) {
 	if core.Primary().NewestRound() > before {
 		p.streams.wakeSenders(core)
 	}
+	p.scheduleRound(core)
 	if e := p.current; e != nil && core.Serving() {
 		for len(e.rounds) > 0 && e.rounds[0].number <= confirmed {
 			e.endRound(core, e.rounds[0])

@@ -60,6 +60,7 @@ type leaseClock struct {
 	elapsed      time.Duration // the clock's value: the sum of all time that has counted
 	countedUntil time.Time     // the real time up to which time is counted or skipped
 	rounds       []leaseRound  // the rounds that may still count, in order
+	confirmed    uint64        // the latest round that was confirmed at the previous tick
 	leases       map[kv.LeaseID]leaseTimer
 	nextExpiry   time.Duration // no lease expires before elapsed has reached it
 	lastEndSeq   protocol.Seq  // the newest record that may have ended a lease; "no such lease" waits for its commit
@@ -142,6 +143,16 @@ func (c *leaseClock) addRound(r leaseRound) {
 	c.rounds = append(c.rounds, r)
 }
 
+// dropStalledRound removes the latest pending round if it follows another unconfirmed one, and no round has been
+// confirmed since the previous tick. The caller adds a later round in its place. Rounds overlap, so each tick of a
+// stall would otherwise add its own, and the whole stall would count when they are all confirmed.
+func (c *leaseClock) dropStalledRound(confirmed uint64) {
+	if n := len(c.rounds); n >= 2 && c.rounds[n-2].number > confirmed && confirmed == c.confirmed {
+		c.rounds = c.rounds[:n-1]
+	}
+	c.confirmed = confirmed
+}
+
 // advance counts the time up to the start of each round that is confirmed, and whose lastSeq is committed. It skips
 // the time of rounds that have timed out.
 func (c *leaseClock) advance(confirmed uint64, commit protocol.Seq, now time.Time) {
@@ -196,6 +207,7 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	if e.writing != nil {
 		written = e.writing.chunk.last
 	}
+	e.leaseClock.dropStalledRound(core.Primary().AnsweredRound())
 	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, written})
 }
 

@@ -195,6 +195,36 @@ func TestKeysEndOnTime(t *testing.T) {
 	}
 }
 
+// Overlapping rounds keep the clock at full speed with a distant standby, but a stall still counts as one step.
+func TestLeaseClock_WithOverlappingRounds(t *testing.T) {
+	inPair(t, func(t *testing.T, f *fixture, a, _ *member) {
+		a.keep("k", time.Hour)
+		counted := func(d time.Duration) time.Duration {
+			elapsed := func() time.Duration {
+				core := a.replica.core.lock()
+				defer core.unlock()
+				return a.replica.primary.current.leaseClock.elapsed
+			}
+			before := elapsed()
+			time.Sleep(d)
+			return elapsed() - before
+		}
+		time.Sleep(time.Second)
+		f.registry.mute("a", true) // The standby cannot be removed.
+		f.net.SetLink("b", "a", memnet.Link{Delay: 900 * time.Millisecond})
+		time.Sleep(850 * time.Millisecond)
+		f.net.SetLink("b", "a", memnet.Link{})
+		require.LessOrEqual(t, counted(time.Second), time.Second+2*maxLeaseStep)
+
+		f.registry.mute("a", false)
+		time.Sleep(time.Second)
+		f.registry.waitInSync("a", "b")
+		f.net.SetLink("b", "a", memnet.Link{Delay: 400 * time.Millisecond})
+		time.Sleep(2 * time.Second)
+		require.InDelta(t, 5*time.Second, counted(5*time.Second), float64(2*maxLeaseStep))
+	})
+}
+
 // A lease has its margin as soon as a lock can hang on it.
 func TestLocksOutliveTheirTime(t *testing.T) {
 	held := func(op kv.Op) *kv.Txn { return &kv.Txn{If: []kv.Cond{kv.Absent("lock")}, Then: []kv.Op{op}} }

@@ -177,7 +177,7 @@ func New(opts Options) (*Replica, error) {
 	streams := &streams{opts: o, core: core, records: records, conns: map[replication.ConnID]*standbyConn{}}
 	primary := &primary{
 		opts: o, core: core, settings: settings, space: space, records: records, published: published,
-		streams: streams, busySince: newTimestamp(),
+		streams: streams, busySince: newTimestamp(), roundTimer: time.NewTimer(0),
 	}
 	streams.recent.pool = &o.Siblings.recent
 	streams.onHello = primary.wakeToCompact

@@ -47,6 +47,42 @@ func TestStandbyReads(t *testing.T) {
 	})
 }
 
+// Concurrent reads take about one round trip at the primary and two at a standby, and still share rounds.
+func TestConcurrentReads_OverlapRounds(t *testing.T) {
+	for _, roundTrip := range []time.Duration{40 * time.Millisecond, 300 * time.Millisecond} {
+		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			a.write("k", "v")
+			f.net.SetLink("a", "b", memnet.Link{Delay: roundTrip / 2})
+			f.net.SetLink("b", "a", memnet.Link{Delay: roundTrip / 2})
+			require.Equal(t, answered{value: "v"}, <-b.reads("k")) // This opens the connection for queries.
+			newestRound := func() uint64 {
+				core := a.replica.core.lock()
+				defer core.unlock()
+				return core.Primary().NewestRound()
+			}
+			for m, trips := range map[*member]time.Duration{a: 1, b: 2} {
+				const reads = 200
+				before := newestRound()
+				took := make(chan time.Duration, reads)
+				for range reads {
+					go func() {
+						start := time.Now()
+						if got, err := m.read("k"); err != nil || got != "v" {
+							t.Errorf("read at %s: %q, %v", m.name, got, err)
+						}
+						took <- time.Since(start)
+					}()
+					time.Sleep(roundTrip / reads)
+				}
+				for range reads {
+					require.InDelta(t, 1.075, float64(<-took)/float64(trips*roundTrip), 0.076, m.name)
+				}
+				require.Less(t, newestRound()-before, uint64(reads/4), m.name)
+			}
+		})
+	}
+}
+
 // A session read waits for the revision that it names, and a stale one not for long.
 func TestSessionReads(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {

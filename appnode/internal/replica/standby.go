@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"runtime"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -248,8 +249,8 @@ func (s *standby) linkTimeout(d time.Duration) time.Duration {
 // commitQuery asks the primary what is committed, for the linearizable reads at a standby.
 //
 // The standby's own commit seq is not enough for such a read: it lags, and its primary may have been replaced. A read
-// must not use a query that was sent before it arrived, either. So one query is in flight at a time, and the reads
-// that arrive meanwhile share the next one. See pkg/protocol/DESIGN.md, section 4.
+// must not use a query that was sent before it arrived, either. So the reads that arrive while a query is in flight
+// share the next one. See pkg/protocol/DESIGN.md, section 4.
 type commitQuery struct {
 	done   chan struct{} // closed after commit or err is set
 	commit kv.Header     // the seq and the revision of the primary's state
@@ -305,22 +306,52 @@ func (s *standby) joinQuery() (*commitQuery, error) {
 	return s.query, nil
 }
 
-// sendQueries sends one query after the other, until ctx ends.
+// sendQueries sends the queries that reads are waiting for, until ctx is done. Queries overlap by the same rule as the
+// primary's rounds: see [replication.Limits.RoundDelay].
 func (s *standby) sendQueries(ctx context.Context, stream *incomingStream) {
 	address, _ := s.opts.Address(stream.primary) // The stream was just dialled at this address.
 	client := rpc.NewClient(rpc.ClientOptions{Dial: s.opts.Dial, Address: address, Map: s.opts.Map, Conns: 1})
 	defer client.Close()
+	var running sync.WaitGroup
+	defer running.Wait()
+	finished := make(chan struct{}, s.opts.Config.MaxRounds)
+	var (
+		inFlight int
+		wanted   bool
+		sentAt   time.Time
+		due      <-chan time.Time // nil unless a timer is running
+	)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-stream.queries:
+			wanted = true
+		case <-finished:
+			inFlight--
+		case <-due:
+			due = nil
+		}
+		delay, ok := s.opts.Config.RoundDelay(inFlight)
+		if !wanted || !ok {
+			continue
+		}
+		if wait := delay - time.Since(sentAt); wait > 0 {
+			if due == nil {
+				due = time.After(wait)
+			}
+			continue
 		}
 		// Let reads that are about to arrive run first, so that they share this query. Without any, this takes no time.
 		runtime.Gosched()
+		wanted = false
 		if q := s.takeQuery(); q != nil {
-			q.commit, q.err = s.fetchCommit(ctx, client, stream.epoch)
-			close(q.done)
+			inFlight, sentAt = inFlight+1, time.Now()
+			running.Go(func() {
+				q.commit, q.err = s.fetchCommit(ctx, client, stream.epoch)
+				close(q.done)
+				finished <- struct{}{}
+			})
 		}
 	}
 }

@@ -29,6 +29,8 @@ type bounds struct {
 	wires int
 	// cuts separates the cutting of a journal from the handshake that requires it.
 	cuts bool
+	// overlaps is how many read-index rounds may start while an earlier one is in flight.
+	overlaps int
 }
 
 const (
@@ -521,13 +523,14 @@ func (s *clusterState) summary() string {
 
 // stillConfig has time limits that never expire, and no pauses. The exploration has no
 // clock. Instead, broken connections and reported trouble are possible at any time.
-func stillConfig() Limits {
+func stillConfig(b *bounds) Limits {
 	const never = 10000 * time.Hour
 	c := DefaultLimits()
 	c.AckTimeout, c.BackoffResetDelay = never, never
 	c.RequestInterval, c.SuspendThreshold, c.ConfirmInterval = never, never, never
 	c.ReconnectTimeout, c.MinBackoff, c.MaxBackoff = 0, 0, 0
 	c.EnterBytes = 1 << 40
+	c.OverlapDelay, c.MaxRounds = 0, 1+b.overlaps
 	return c
 }
 
@@ -540,7 +543,7 @@ func (s *clusterState) starts(i int) {
 	}
 	m.me = protocol.ReplicaBoot{UUID: uuidOf(i, m.lives), Boot: protocol.Boot{Count: count, Nonce: "n"}}
 	m.durable = len(m.journal)
-	m.core = New(stillConfig(), 0, m.me, m.saved())
+	m.core = New(stillConfig(s.b), 0, m.me, m.saved())
 	m.work, m.lead, m.told, m.reading, m.conns, m.cut = nil, 0, 0, nil, 0, nil
 	m.seen = m.core.Commit()
 	if !s.b.fine {

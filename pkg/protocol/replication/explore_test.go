@@ -310,6 +310,7 @@ func scopes() []scope {
 		{"two nodes", bounds{nodes: 2, epochs: 3, writes: 1, crashes: 1, breaks: 1, versions: 4, late: 2, wires: 1}, both},
 		{"two nodes, late", bounds{nodes: 2, epochs: 2, writes: 1, breaks: 2, versions: 4, late: 3, wires: 2}, both},
 		{"two nodes, reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 2, breaks: 1, versions: 4, late: 2, wires: 1}, both},
+		{"two nodes, overlapping reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 3, overlaps: 1, versions: 2, late: 2, wires: 1}, both[1:]},
 		{"two nodes, lost disk", bounds{nodes: 2, epochs: 2, writes: 1, losses: 1, versions: 5, late: 2, wires: 1}, both},
 		{"two nodes, slow cuts", bounds{nodes: 2, epochs: 2, writes: 1, versions: 2, late: 2, wires: 1, cuts: true}, both[1:]},
 		{"three nodes, one behind", bounds{nodes: 3, epochs: 3, versions: 3, late: 1, wires: 1}, []root{{"behind", behindAt}}},
@@ -472,7 +473,7 @@ func (f *fingerprinter) machine(m *machine) {
 		return
 	}
 	f.flag(prim.serving, prim.rounds.nextWanted)
-	f.put(int(prim.epoch), int(prim.epochStart), int(prim.newestRound), int(prim.rounds.inFlight))
+	f.put(int(prim.epoch), int(prim.epochStart), int(prim.newestRound), int(prim.rounds.newest), prim.rounds.inFlight)
 	f.put(int(prim.request.version), f.set(prim.request.set), f.set(slices.Sorted(maps.Keys(prim.request.added))))
 	for life := 1; life <= 2; life++ {
 		for i := range maxNodes {
@@ -559,7 +560,7 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		{peer{}, 20}, // writeDelay is only reported
 		{changeRequest{}, 4},
 		{standbyState{}, 4},
-		{rounds{}, 2},
+		{rounds{}, 3},
 		{appendTimes{}, 1},
 		{protocol.MapConfig{}, 16}, // replicas do not read Hidden; Followers stays empty here
 		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here

@@ -316,44 +316,64 @@ func (p *Primary) disconnect(standby *peer, now time.Time) {
 	standby.awaitedSince = time.Time{}
 }
 
-// rounds has the confirm rounds that reads wait for. Only one of them runs at a time, so the number of confirms
-// does not grow with the number of reads.
+// rounds tracks the read-index rounds that reads wait for.
+//
+// A read cannot use a round that is already in flight, so with one round at a time concurrent reads would take two
+// round trips. A round for each read would cost a message each. Instead, waiting reads share the next round, which
+// starts when no round is in flight or after [Limits.RoundDelay], whichever comes first. On a fast link the former
+// happens first, and rounds do not overlap.
 type rounds struct {
-	inFlight   uint64 // the number of the running round, 0 for none
-	nextWanted bool   // a read waits for the round after it
+	newest     uint64 // the latest round that was started for a read
+	inFlight   int    // how many of the rounds started for reads are not confirmed yet
+	nextWanted bool   // a read is waiting for a round that has not started
 }
 
-// JoinRound returns the number of the confirm round that a read must wait for, and begins that round if none is
-// running. The read can be answered when [Primary.AnsweredRound] reaches the number.
+// JoinRound returns the number of the round that a read must wait for, and starts that round if it is due. Otherwise
+// the caller must call [Primary.EndRound] at [Primary.NextRoundAt]. The read can be served when
+// [Primary.AnsweredRound] reaches the number.
 //
-// A read never joins the running round. A standby may have answered that round, become the primary and
+// A read never joins a round in flight. A standby may have confirmed that round, become the primary and
 // acknowledged a write before the read arrived.
 func (p *Primary) JoinRound(now time.Time) uint64 {
-	if p.rounds.inFlight == 0 {
-		p.rounds.inFlight = p.BeginRound(now)
-		return p.rounds.inFlight
-	}
+	next := p.newestRound + 1
 	p.rounds.nextWanted = true
-	return p.newestRound + 1
+	p.startDueRound(now)
+	return next
 }
 
-// EndRound ends the running round if the whole view has answered it, and begins the next one if a read waits for
-// that. It returns the result of [Primary.AnsweredRound].
+// EndRound retires the rounds that all replicas in [Primary.View] have confirmed, and starts the next one if it is
+// due. It returns the result of [Primary.AnsweredRound].
 func (p *Primary) EndRound(now time.Time) uint64 {
 	if p == nil {
 		return 0
 	}
 	answered := p.AnsweredRound()
-	if p.rounds.inFlight != 0 && answered >= p.rounds.inFlight {
-		p.rounds.inFlight = 0
-		if p.rounds.nextWanted {
-			p.rounds = rounds{inFlight: p.BeginRound(now)}
-			if len(p.View()) == 1 {
-				return p.EndRound(now) // No standby is left whose answer would end the new round.
-			}
-		}
+	unconfirmed := p.rounds.newest - min(answered, p.rounds.newest)
+	p.rounds.inFlight = int(min(uint64(p.rounds.inFlight), unconfirmed))
+	if p.startDueRound(now) && p.Copies() < 2 {
+		return p.EndRound(now) // No standby is left whose response would end the new round.
 	}
 	return answered
+}
+
+// NextRoundAt returns when the round that reads are waiting for is due. It returns false if no read is waiting, or
+// if a round in flight must end first.
+func (p *Primary) NextRoundAt() (time.Time, bool) {
+	if p == nil || !p.rounds.nextWanted {
+		return time.Time{}, false
+	}
+	delay, ok := p.limits.RoundDelay(p.rounds.inFlight)
+	return p.roundBeganAt.Add(delay), ok
+}
+
+// startDueRound starts the round that reads are waiting for if it is due, and reports whether it did.
+func (p *Primary) startDueRound(now time.Time) bool {
+	at, ok := p.NextRoundAt()
+	if !ok || (p.rounds.inFlight > 0 && now.Before(at)) {
+		return false
+	}
+	p.rounds = rounds{newest: p.BeginRound(now), inFlight: p.rounds.inFlight + 1}
+	return true
 }
 
 // BeginRound begins a confirm round and returns its number, which the caller must send to the standbys. The

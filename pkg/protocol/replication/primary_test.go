@@ -186,6 +186,73 @@ func TestConfirmRounds(t *testing.T) {
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(time.Hour)))
 }
 
+func TestReadRounds_OverlapAfterDelay(t *testing.T) {
+	s := primary(t, "A", "B")
+	p := s.r.Primary()
+	require.EqualValues(t, 1, p.JoinRound(s.now))
+	_, ok := p.NextRoundAt()
+	require.False(t, ok, "no read is waiting")
+
+	// On a fast link, the response starts the next round.
+	require.EqualValues(t, 2, p.JoinRound(s.now))
+	require.EqualValues(t, 2, p.JoinRound(s.now.Add(ms)))
+	require.EqualValues(t, 1, p.NewestRound())
+	s.now = s.now.Add(ms)
+	p.Confirmed(1, 1, 1, s.now)
+	require.EqualValues(t, 1, p.EndRound(s.now))
+	require.EqualValues(t, 2, p.NewestRound())
+
+	// On a slow link, the delay does.
+	require.EqualValues(t, 3, p.JoinRound(s.now))
+	at, ok := p.NextRoundAt()
+	require.True(t, ok)
+	require.WithinRange(t, at, s.now.Add(2*ms), s.now.Add(3*ms))
+	require.EqualValues(t, 1, p.EndRound(at))
+	require.EqualValues(t, 3, p.NewestRound())
+	p.Confirmed(1, 1, 2, at)
+	require.EqualValues(t, 2, p.EndRound(at))
+}
+
+func TestReadRounds_AreBounded(t *testing.T) {
+	s := primary(t, "A", "B")
+	p, limit := s.r.Primary(), uint64(DefaultLimits().MaxRounds)
+	for range 2 * limit {
+		s.now = s.now.Add(20 * ms)
+		p.JoinRound(s.now)
+		p.EndRound(s.now)
+	}
+	require.Equal(t, limit, p.NewestRound())
+	_, ok := p.NextRoundAt()
+	require.False(t, ok)
+	p.Confirmed(1, 1, 1, s.now)
+	p.EndRound(s.now)
+	require.Equal(t, limit+1, p.NewestRound())
+
+	last := p.JoinRound(s.now)
+	s.takes(configOf(2, 1, of("A", 1), "A"))
+	require.Equal(t, last, p.EndRound(s.now), "the removal of the standby releases all reads")
+}
+
+// A read arrives every 10 ms, so some round is always unconfirmed.
+func TestReadRounds_TimeOutWhileOverlapping(t *testing.T) {
+	s := primary(t, "A", "B")
+	p := s.r.Primary()
+	sent := make([]uint64, 44) // The standby responds after 450 ms.
+	for i := range 200 {
+		p.JoinRound(s.now)
+		sent = append(sent, p.NewestRound())
+		s.passes(10 * ms)
+		p.Confirmed(1, 1, sent[i], s.now)
+		p.EndRound(s.now)
+	}
+	s.asksNothing()
+	for range 50 {
+		p.JoinRound(s.now)
+		s.passes(10 * ms)
+	}
+	require.Equal(t, whyAnswerOverdue, s.asksFor("A").Reason)
+}
+
 // A leadership ends with the first configuration of a higher epoch. After it, messages
 // of its standbys have no effect.
 func TestNothingOfALeadershipCountsAfterIt(t *testing.T) {

@@ -44,6 +44,9 @@ type Limits struct {
 	RequestInterval time.Duration
 	// ConfirmInterval is the time between two confirm rounds while no read begins one.
 	ConfirmInterval time.Duration
+	// OverlapDelay and MaxRounds limit how read-index rounds overlap. See [Limits.RoundDelay].
+	OverlapDelay time.Duration
+	MaxRounds    int
 	// SuspendThreshold is the gap between two ticks above which the process counts as having been suspended.
 	// Answers may have arrived meanwhile and not been read yet, so that time does not count against a standby.
 	SuspendThreshold time.Duration
@@ -62,9 +65,23 @@ func DefaultLimits() Limits {
 		BackoffResetDelay: 5 * time.Minute,
 		RequestInterval:   100 * time.Millisecond,
 		ConfirmInterval:   90 * time.Millisecond,
+		OverlapDelay:      2 * time.Millisecond,
+		MaxRounds:         64,
 		SuspendThreshold:  200 * time.Millisecond,
 		SealTimeout:       2 * time.Second,
 	}
+}
+
+// RoundDelay returns how long after the latest read-index round the next one may start, while inFlight rounds are
+// unconfirmed. It returns false if one of them must end first.
+//
+// The delay grows with inFlight, so that on a slow link the rounds are spread over the whole round trip. With a fixed
+// delay they would reach MaxRounds early, and later reads would wait for the first response.
+func (l Limits) RoundDelay(inFlight int) (time.Duration, bool) {
+	if inFlight == 0 {
+		return 0, true
+	}
+	return l.OverlapDelay + l.OverlapDelay*time.Duration(inFlight)/8, inFlight < l.MaxRounds
 }
 
 // Saved is what a replica finds on its disk when it starts.
