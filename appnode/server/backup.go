@@ -45,7 +45,7 @@ func (n *node) monitorsInventory(r *http.Request) (out wire.Inventory, err error
 	if n.monitorsAnswering.Load() == 0 || len(monitors) == 0 {
 		return out, problem.Errorf(problem.NoLeader, "%s reaches no monitor", n.opts.Name)
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), allStatusTimeout)
+	ctx, cancel := context.WithTimeout(r.Context(), n.settings().RequestTimeout(allStatusTimeout))
 	defer cancel()
 	err = web.Call(ctx, n.client, http.MethodGet, monitors[0], r.URL.EscapedPath(), nil, &out)
 	return out, err

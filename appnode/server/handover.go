@@ -65,7 +65,7 @@ func (n *node) handOverRoles(ctx context.Context) {
 	needed := !n.mayExit(began)
 	n.stopping.Store(true)
 	n.heartbeatNow()
-	timeout := announceTimeout
+	timeout := n.settings().ProbeTimeout(announceTimeout)
 	if n.opts.Follower {
 		timeout = followerAnnounceTimeout
 	}

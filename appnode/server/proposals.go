@@ -93,7 +93,7 @@ func (n *node) sendProposals(ctx context.Context) error {
 // serves only after a proposal. A monitor that accepts no new connections still gets heartbeats, and predicts a
 // takeover. Without this connection, that takeover would never end.
 func (n *node) keepConnection(ctx context.Context, monitor string) {
-	ctx, cancel := context.WithTimeout(ctx, heartbeatTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.settings().RequestTimeout(heartbeatTimeout))
 	defer cancel()
 	// The answer must be read, or the connection is closed. Its content does not matter, and heartbeats report errors.
 	_ = web.Call(ctx, n.client, http.MethodGet, monitor, "/livez", nil, new(any))
@@ -117,7 +117,7 @@ func (n *node) propose(ctx context.Context, changes []protocol.ChangeInSync) {
 	proposal := wire.Proposal{V: wire.Format, Cluster: n.dir.Cluster(), Change: changes[0], More: changes[1:]}
 	for _, m := range n.monitors.byPreference() {
 		var answer wire.ProposalAnswer
-		attempt, cancel := context.WithTimeout(ctx, proposeTimeout)
+		attempt, cancel := context.WithTimeout(ctx, n.settings().ProbeTimeout(proposeTimeout))
 		err := web.Call(attempt, n.client, http.MethodPost, m, wire.PathProposal, proposal, &answer)
 		cancel()
 		if err == nil {

@@ -19,7 +19,7 @@ const refreshTimeout = 500 * time.Millisecond
 // that heartbeat.
 func (n *node) refreshAssignment(ctx context.Context) error {
 	if n.monitorsAnswering.Load() > 0 {
-		ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
+		ctx, cancel := context.WithTimeout(ctx, n.settings().ProbeTimeout(refreshTimeout))
 		defer cancel()
 		number := n.refreshes.request()
 		n.monitors.heartbeatNow()

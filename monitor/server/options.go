@@ -44,6 +44,8 @@ type Options struct {
 	// BeforeLogWrite is called as a part of each write to the registry's log. Only tests set it, to slow the disk down,
 	// or to make the write fail.
 	BeforeLogWrite func() error
+	// BeforeEvent is called before each event of the failover rules. Only tests set it, to pause the monitor.
+	BeforeEvent func()
 	// ProbedFiles is the file system that the probe of the disk checks. Only tests set it; nil means the real one.
 	ProbedFiles disk.FS
 }

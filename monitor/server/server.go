@@ -213,7 +213,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		Membership: m.membership,
 		Config:     o.Protocol,
 		Dial:       o.Network.Dial,
-		Reaches:    o.Network.Reaches,
+		Reaches:    o.Network.ReachesNode,
 		OnRegistry: func(r registry.Registry) {
 			compared.Do(func() { o.logIgnoredFlags(r.Settings, log) })
 			m.users.Set(r.Users)
@@ -222,6 +222,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		OnHeartbeat: m.requests.addHeartbeat,
 		DiskErr:     m.disk.Err,
 		RaiseLevel:  m.membership.RaiseLevel,
+		BeforeEvent: o.BeforeEvent,
 		Metrics:     coordinatorMetrics,
 		Log:         log.With().Str("component", "coordinator").Logger(),
 	})

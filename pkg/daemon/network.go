@@ -61,7 +61,13 @@ func listenTCP(ctx context.Context, address string) (net.Listener, error) {
 // existing or spare connection would prove too little: it can keep working while a firewall or a full connection table
 // refuses new ones.
 func (n Network) Reaches(ctx context.Context, address string) bool {
-	return n.probe(ctx, address, "/livez", reachTimeout)
+	return n.ReachesNode(ctx, address, protocol.Settings{})
+}
+
+// ReachesNode is [Network.Reaches] for a monitor, which may be far from the nodes. It waits longer if the heartbeat
+// expiry is long.
+func (n Network) ReachesNode(ctx context.Context, address string, settings protocol.Settings) bool {
+	return n.probe(ctx, address, "/livez", settings.RequestTimeout(reachTimeout))
 }
 
 // probe requests path on a new connection, and reports whether any answer arrived within the timeout.

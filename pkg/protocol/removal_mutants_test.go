@@ -12,7 +12,7 @@ func removalMutants() []mutant.Mutant {
 	const file = "failover/removal.go"
 	return []mutant.Mutant{
 		mutant.One("only an answer after the request ends a hold", file, "answers > hold.answers", "answers > 0"),
-		mutant.One("a hold is bounded", file, " || now.Sub(hold.since) >= holdTimeout", ""),
+		mutant.One("a hold is bounded", file, " || now.Sub(hold.since) >= timeout", ""),
 		mutant.One("a hold outlasts lost requests", file, "r.version == change.Version || ", ""),
 		mutant.One("a hold outlasts a version", file, " || now.Sub(r.requestedAt) < holdGap", ""),
 		mutant.One("a hold outlasts a suspicion", file, "(w.suspicion == nil || isRepeat)", "w.suspicion == nil"),

@@ -103,6 +103,23 @@ func (s Settings) Validate() error {
 	return nil
 }
 
+// maxRequestTimeout bounds the timeouts that are derived from the heartbeat expiry. A TLS handshake is abandoned after
+// the same time.
+const maxRequestTimeout = 5 * time.Second
+
+// RequestTimeout returns the timeout of a request between a monitor and a node: the heartbeat expiry, up to 5 s, but at
+// least minimum. The expiry is how operators describe a slow network, so one setting covers all such requests. A
+// request on a new encrypted connection takes four round trips.
+func (s Settings) RequestTimeout(minimum time.Duration) time.Duration {
+	return max(minimum, min(time.Duration(s.HeartbeatExpiry), maxRequestTimeout))
+}
+
+// ProbeTimeout is like [Settings.RequestTimeout], but allows only a third of the expiry. It is for requests whose
+// timeout prolongs a failover.
+func (s Settings) ProbeTimeout(minimum time.Duration) time.Duration {
+	return max(minimum, min(time.Duration(s.HeartbeatExpiry)/3, maxRequestTimeout))
+}
+
 // Setting is one of the settings, as text for display.
 type Setting struct {
 	Name    string `json:"name"` // the monitor's flag; the JSON of Settings has an underscore for each dash

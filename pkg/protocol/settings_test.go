@@ -102,3 +102,18 @@ func TestDuration(t *testing.T) {
 	require.ErrorContains(t, json.Unmarshal([]byte(`"300"`), &d), "300ms or 10s")
 	require.Error(t, json.Unmarshal([]byte(`300`), &d))
 }
+
+func TestSettings_TimeoutsFollowExpiry(t *testing.T) {
+	const minimum = 100 * time.Millisecond
+	for _, c := range []struct{ expiry, request, probe time.Duration }{
+		{30 * time.Millisecond, minimum, minimum},
+		{300 * time.Millisecond, 300 * time.Millisecond, minimum},
+		{3 * time.Second, 3 * time.Second, time.Second},
+		{15 * time.Second, 5 * time.Second, 5 * time.Second},
+		{time.Hour, 5 * time.Second, 5 * time.Second},
+	} {
+		s := Settings{HeartbeatExpiry: Duration(c.expiry)}
+		require.Equal(t, c.request, s.RequestTimeout(minimum), c.expiry)
+		require.Equal(t, c.probe, s.ProbeTimeout(minimum), c.expiry)
+	}
+}

@@ -116,5 +116,5 @@ func (p *proxy) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Re
 		ContentLength: int64(len(body)),
 	}
 	keepOnly(out.Header, requestFields)
-	return web.Forward(p.cluster, w, out.WithContext(ctx), to.address)
+	return web.Forward(p.cluster, w, out.WithContext(ctx), to.address, web.ClockTimeout)
 }

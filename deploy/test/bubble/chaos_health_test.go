@@ -57,6 +57,7 @@ type impairment func(x *healthChaos, nodes []string, lasts time.Duration) (sever
 var impairments = []impairment{
 	(*healthChaos).filter, (*healthChaos).fill, (*healthChaos).slowDown, (*healthChaos).forget, (*healthChaos).loseLargePackets, (*healthChaos).deleteDirectory,
 	(*healthChaos).dropAtPort, (*healthChaos).hangMonitorDisk, (*healthChaos).failMonitorDisk, (*healthChaos).pullCable,
+	(*healthChaos).stallMonitors,
 }
 
 func (h *healthChaos) upTo(d time.Duration) time.Duration {
@@ -89,6 +90,14 @@ func (h *healthChaos) during(what string, nodes []string, lasts time.Duration, t
 	for _, name := range nodes {
 		turn(name, false)
 	}
+}
+
+// stallMonitors throttles all monitors, as an overcommitted host does. That is no reason for a failover.
+func (h *healthChaos) stallMonitors(_ []string, lasts time.Duration) bool {
+	stop := h.throttle(h.monitorNames(), 210*time.Millisecond+h.upTo(2*time.Second), 100*time.Millisecond+h.upTo(time.Second))
+	time.Sleep(lasts)
+	stop()
+	return false
 }
 
 func (h *healthChaos) filter(nodes []string, lasts time.Duration) bool {

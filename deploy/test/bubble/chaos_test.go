@@ -291,6 +291,8 @@ func (c *chaos) harmMonitor() {
 		c.freeze(name)
 		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
 		c.unfreeze(name)
+	case c.rng.IntN(2) == 0:
+		c.stall(name, time.Duration(c.rng.Int64N(int64(time.Second))))
 	default:
 		c.crashMonitorOf(name)
 	}

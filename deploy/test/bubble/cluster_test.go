@@ -49,8 +49,9 @@ type cluster struct {
 	ledger    *ledger
 
 	logDisks map[string]*logDisk // of the monitors' present processes
-	lan      *lan                // nil without a virtual address
-	bucket   *bucketStore        // nil without a bucket
+	stalls   monitorStalls
+	lan      *lan         // nil without a virtual address
+	bucket   *bucketStore // nil without a bucket
 }
 
 type clusterOptions struct {

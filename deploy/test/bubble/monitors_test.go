@@ -65,6 +65,7 @@ func (c *cluster) startMonitorOf(name string) {
 	if c.opts.monitor != nil {
 		c.opts.monitor(&o)
 	}
+	o.BeforeEvent = func() { c.stalls.wait(name) }
 	disk := new(logDisk)
 	if before := c.logDisks[name]; before != nil {
 		disk.checkFails.Store(before.checkFails.Load())

@@ -87,7 +87,7 @@ func (m *Membership) forward(w http.ResponseWriter, r *http.Request, through str
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s no longer leads: send the request again", m.Name))
 			return true
 		}
-		if web.Forward(m.client, w, out, address) == nil {
+		if web.Forward(m.client, w, out, address, web.ClockTimeout) == nil {
 			return true
 		}
 		// No leader has acted on the request, so it can be sent again. When ctx ends, awaitLeader ends the loop.

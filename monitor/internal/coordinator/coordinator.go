@@ -95,9 +95,9 @@ type Options struct {
 	Membership Membership
 	Config     failover.Config
 	Dial       func(ctx context.Context, network, address string) (net.Conn, error)
-	// Reaches reports whether the process at an address answers on a new connection. It gives up within a second. If
-	// it is nil, nodes are not checked in this way.
-	Reaches func(ctx context.Context, address string) bool
+	// Reaches reports whether the process at an address answers on a new connection. It derives its timeout from
+	// the settings. If it is nil, nodes are not checked in this way.
+	Reaches func(ctx context.Context, address string, settings protocol.Settings) bool
 	// DiskErr returns why the store's disk cannot be written, or nil. It must not block.
 	DiskErr func() error
 	// RaiseLevel raises the cluster's feature level, if all monitors still know it.
@@ -108,6 +108,9 @@ type Options struct {
 	// held, so they must not block or submit an event.
 	OnRegistry  func(registry.Registry)
 	OnHeartbeat func(*wire.Heartbeat)
+
+	// BeforeEvent is called before each event, without the mutex. It may block, and may be nil.
+	BeforeEvent func()
 
 	Metrics *Metrics
 	Log     zerolog.Logger
@@ -297,6 +300,9 @@ func (c *Coordinator) submitOrDrop(fn func(now time.Time)) { _ = c.submit(fn) }
 // step takes c.mu, runs one event, and starts the work that the rules decide on. After Run has ended, it does
 // nothing and returns false. [Coordinator] explains the pauses.
 func (c *Coordinator) step(event func(now time.Time)) bool {
+	if c.opts.BeforeEvent != nil {
+		c.opts.BeforeEvent()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.stopped {

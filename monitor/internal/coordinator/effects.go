@@ -148,7 +148,7 @@ func (c *Coordinator) seal(ctx context.Context, e failover.Effect, cluster, succ
 	}
 	var answer wire.SealAnswer
 	order := wire.SealOrder{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}
-	err := c.caller.sendOrder(ctx, sealTimeout, e.Address, wire.PathSeal, order, &answer)
+	err := c.caller.sendOrder(ctx, c.requestTimeout(sealTimeout), e.Address, wire.PathSeal, order, &answer)
 	if err == nil {
 		a.Position, err = answer.Position, wire.CheckFormat(answer.V)
 	}

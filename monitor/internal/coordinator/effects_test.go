@@ -36,7 +36,7 @@ func TestTheQuestionsToNodesAreBounded(t *testing.T) {
 				c := New(Options{
 					Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
 					Dial: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
-					Reaches: func(_ context.Context, address string) bool {
+					Reaches: func(_ context.Context, address string, _ protocol.Settings) bool {
 						mu.Lock()
 						defer mu.Unlock()
 						asked[address]++

@@ -227,5 +227,10 @@ func (c *Coordinator) orderDone(e failover.Effect) {
 // Call sends an order to a node or a monitor, and decodes the answer into out, unless out is nil. The receiver does not
 // carry out an order that it reads after the timeout. Every error is a [problem.Error].
 func (c *Coordinator) Call(ctx context.Context, timeout time.Duration, address, path string, message, out any) error {
-	return c.caller.sendOrder(ctx, timeout, address, path, message, out)
+	return c.caller.sendOrder(ctx, c.requestTimeout(timeout), address, path, message, out)
+}
+
+// requestTimeout returns [protocol.Settings.RequestTimeout] for the current settings. It does not need c.mu.
+func (c *Coordinator) requestTimeout(minimum time.Duration) time.Duration {
+	return c.assignment.Load().Settings.RequestTimeout(minimum)
 }

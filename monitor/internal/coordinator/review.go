@@ -60,7 +60,7 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 
 // reach makes a reach check of a node, and reports an answer to the rules. With countFailure it reports a failure too.
 func (c *Coordinator) reach(ctx context.Context, name, address string, countFailure bool) {
-	answered := c.opts.Reaches == nil || c.opts.Reaches(ctx, address)
+	answered := c.opts.Reaches == nil || c.opts.Reaches(ctx, address, c.assignment.Load().Settings)
 	if answered || countFailure {
 		c.submitOrDrop(func(now time.Time) { c.rules.Reached(name, answered, now) })
 	}

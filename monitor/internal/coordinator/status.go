@@ -351,8 +351,9 @@ func (s status) unanswered(monitor string) string {
 	if len(nodes) > 1 {
 		which = fmt.Sprintf("%d nodes, such as %s", len(nodes), which)
 	}
-	return fmt.Sprintf("monitor %s hears %s, but gets no answer on a new connection within a second: requests through this "+
-		"monitor can fail; check the firewalls, and whether the network is slow or loses large packets", monitor, which)
+	return fmt.Sprintf("monitor %s hears %s, but gets no answer on a new connection within %s: requests through this "+
+		"monitor can fail; check the firewalls and whether the network loses large packets, "+
+		"or raise heartbeat-expiry if it is slow", monitor, which, s.reg.Settings.RequestTimeout(failover.ReachInterval))
 }
 
 // spares returns the spares of a map. The list is never nil, so that its JSON is not null.

@@ -144,7 +144,8 @@ func (f *facts) prospect() Prospect {
 	settings := f.m.reg.Settings
 	retries := time.Duration(settings.Retries)
 	p.Crashed = retries * f.m.cfg.FastProbeInterval
-	p.Silent = time.Duration(settings.HeartbeatExpiry) + retries*time.Duration(settings.RetryInterval) + probeTimeout
+	p.Silent = time.Duration(settings.HeartbeatExpiry) + retries*time.Duration(settings.RetryInterval) +
+		settings.ProbeTimeout(minProbeTimeout)
 	return p
 }
 

@@ -213,8 +213,8 @@ func (f *facts) isOutcomeAwaited() bool {
 // Relief is as safe as any failover, because the standby is one of the candidates. See ../DESIGN.md, section 11.
 
 const (
-	// ReachInterval is the time between two reach checks, and also how long each may take. A node must fail
-	// [protocol.ClosedAfter] of them in a row to count as closed.
+	// ReachInterval is the time between two reach checks, and also how long each may take unless the heartbeat expiry
+	// is longer. A node must fail [protocol.ClosedAfter] of them in a row to count as closed.
 	ReachInterval = time.Second
 	// reliefInterval is the least time between two changes of a map's primary for the causes that wasRelieved lists.
 	// The load moves along with the map, and could otherwise drive it back.
@@ -302,7 +302,15 @@ func (w *watchedNode) fullDiskDelay() time.Duration {
 
 // recoveryDelay returns how long a standby must have been free of these faults. One repair often ends the fault at
 // the primary as well, and the monitor learns that up to two reach checks later.
-func (w *watchedNode) recoveryDelay() time.Duration { return 2*ReachInterval + w.fullDiskDelay() }
+func (w *watchedNode) recoveryDelay() time.Duration {
+	return 2*ReachInterval + w.m.networkSlack() + w.fullDiskDelay()
+}
+
+// networkSlack returns by how much a reach check may exceed ReachInterval because of a long heartbeat expiry. Waits that
+// span a few requests to nodes are extended by it. It is zero with the default settings.
+func (m *Monitor) networkSlack() time.Duration {
+	return m.reg.Settings.RequestTimeout(ReachInterval) - ReachInterval
+}
 
 // reachChecks is what this monitor's reach checks have shown about a node.
 type reachChecks struct {

@@ -510,7 +510,8 @@ func (w *watchedNode) runningError() error {
 
 // mayProbeClaim reports whether the claim's last probe has ended or is overdue.
 func (w *watchedNode) mayProbeClaim(now time.Time) bool {
-	return w.claim.probe == 0 || now.Sub(w.claim.probedAt) >= max(claimTimeout, w.probeTimeout()+probeTimeout)
+	overdue := max(claimTimeout, w.m.reg.Settings.RequestTimeout(w.probeTimeout())+minProbeTimeout)
+	return w.claim.probe == 0 || now.Sub(w.claim.probedAt) >= overdue
 }
 
 // probeClaim probes the address that the claim reports.

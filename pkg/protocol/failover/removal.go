@@ -78,13 +78,14 @@ func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (ret
 		*hold = removalHold{since: now, answers: primary.holdChecks.answers}
 	}
 	hold.epoch, hold.version, hold.requestedAt = change.Epoch, change.Version, now
-	if primary.holdChecks.answers > hold.answers || now.Sub(hold.since) >= holdTimeout {
+	timeout := holdTimeout + m.networkSlack()
+	if primary.holdChecks.answers > hold.answers || now.Sub(hold.since) >= timeout {
 		return time.Time{}, nil
 	}
 	primary.checkForHold(now)
 	return primary.holdChecks.firstAt.Add(answerTimeout), problem.Errorf(problem.NoPrimary,
 		"%s has not answered a new connection at %s, so its standbys stay in sync for up to %s: repeat the request",
-		primary.name, primary.entry.Address, holdTimeout)
+		primary.name, primary.entry.Address, timeout)
 }
 
 // removesHeardStandby reports whether a request removes a standby that is up, and that the monitor has not marked for

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
@@ -89,4 +90,21 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		throttle(f)
 		require.Empty(t, f.promotions())
 	})
+}
+
+// Each probe's timeout is longer than the time for which the monitor runs between two pauses.
+func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
+	reg := registrytest.Born(t, "A", "B").Reg
+	reg.Settings.HeartbeatExpiry = protocol.Duration(3 * time.Second)
+	f := at(t, reg)
+	f.passes(3 * time.Second)
+	f.silent["A"] = true
+	for range 25 {
+		f.stalls(300 * ms)
+		f.passes(300 * ms)
+		if len(f.promotions()) > 0 {
+			require.GreaterOrEqual(t, f.now.Sub(wall), (3+2*4)*time.Second, "the expiry and a probe's timeout, at half speed")
+		}
+	}
+	f.promotes("B", "primary-down")
 }

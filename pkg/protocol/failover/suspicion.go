@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// probeTimeout is how long to wait for the answer to a probe.
-	probeTimeout = 100 * time.Millisecond
+	// minProbeTimeout is how long to wait for the response to a probe, unless the heartbeat expiry allows more.
+	minProbeTimeout = 100 * time.Millisecond
 	// followerProbeTimeout is the same for a follower, which may be far away. An encrypted connection and a request
 	// take four round trips.
 	followerProbeTimeout = 2 * time.Second
@@ -194,7 +194,7 @@ func (w *watchedNode) probeSuspect(now time.Time) {
 		Kind: EffectLog, Level: w.absenceLevel(LogWarn), Node: w.name, Text: text,
 		Detail: w.describeSilence(now), Retry: s.sent, Retries: w.m.reg.Settings.Retries,
 	})
-	timeout := w.probeTimeout()
+	timeout := w.m.reg.Settings.ProbeTimeout(w.probeTimeout())
 	s.inFlight = append(s.inFlight, pendingProbe{w.probeWithin(w.entry.Address, timeout), now.Add(timeout)})
 	if s.sent == 1 {
 		w.probeCandidates()
@@ -255,8 +255,10 @@ func (w *watchedNode) standbyNodes() (nodes []*watchedNode) {
 	return nodes
 }
 
-// probe has the caller send a probe to an address, and returns its number.
-func (w *watchedNode) probe(address string) uint64 { return w.probeWithin(address, w.probeTimeout()) }
+// probe has the caller send a probe to an address, and returns its number. No failover waits for its timeout.
+func (w *watchedNode) probe(address string) uint64 {
+	return w.probeWithin(address, w.m.reg.Settings.RequestTimeout(w.probeTimeout()))
+}
 
 // probeWithin is probe with an explicit timeout.
 func (w *watchedNode) probeWithin(address string, timeout time.Duration) uint64 {
@@ -309,12 +311,12 @@ func (w *watchedNode) expiry() time.Duration {
 	return expiry
 }
 
-// probeTimeout returns how long to wait for the node's answer to a probe.
+// probeTimeout returns the shortest timeout for a probe of the node.
 func (w *watchedNode) probeTimeout() time.Duration {
 	if w.isFollower() || (w.claim != nil && w.claim.report.Follower) {
 		return followerProbeTimeout
 	}
-	return probeTimeout
+	return minProbeTimeout
 }
 
 // absenceLevel returns the level for a log line about the node's absence. It lowers level to LogInfo if the absence is

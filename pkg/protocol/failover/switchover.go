@@ -58,7 +58,7 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	d.m.lastOrder++
 	p.order = d.m.lastOrder
 	p.epoch = f.config.Epoch
-	p.deadline = f.now.Add(d.m.cfg.SwitchoverTimeout)
+	p.deadline = f.now.Add(d.m.cfg.SwitchoverTimeout + d.m.networkSlack())
 	p.to, p.toName = to.boot(), to.name
 	f.watched.plan = &p
 	f.watched.loggedWait, f.watched.refusal = "", ""
@@ -189,7 +189,7 @@ func (f *facts) whyAbortBeforePromotion(late bool) string {
 	case p.sealError != "":
 		return "the primary did not seal: " + p.sealError
 	case late:
-		return "it was not done within " + f.m.cfg.SwitchoverTimeout.String()
+		return "it was not done within " + (f.m.cfg.SwitchoverTimeout + f.m.networkSlack()).String()
 	case to == nil || to.entry.Boot != p.to.Boot:
 		return p.toName + " has been started again meanwhile"
 	case f.whyNotUsable(p.to.UUID, to) != "":

@@ -89,6 +89,6 @@ func TestAForwardedAnswerHasTheBrowserFieldsOnce(t *testing.T) {
 	w := httptest.NewRecorder()
 	SetBrowserFields(w.Header())
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", http.NoBody)
-	require.NoError(t, Forward(other.Client(), w, r, other.Listener.Addr().String()))
+	require.NoError(t, Forward(other.Client(), w, r, other.Listener.Addr().String(), ClockTimeout))
 	require.Equal(t, sameOrigin, w.Header()["Cross-Origin-Resource-Policy"])
 }

@@ -29,8 +29,8 @@ const (
 	// ForwardTimeout bounds the wait for the answer to a forwarded request. It is longer than an
 	// order may take.
 	ForwardTimeout = 12 * time.Second
-	// clockTimeout bounds how long [Forward] waits for the clock of an order's receiver.
-	clockTimeout = time.Second
+	// ClockTimeout is the clockTimeout of [Forward] for a nearby receiver.
+	ClockTimeout = time.Second
 )
 
 // Clock keeps a process from carrying out an order after its sender has given up. An order is a request that changes
@@ -154,12 +154,12 @@ func senderHasClosed(ctx context.Context) bool {
 }
 
 // Forward sends r to the process at address, and copies the answer to w. An order that has passed [Clock.Guard] gets a
-// deadline on the clock of that process.
+// deadline on the clock of that process, which must report its clock within clockTimeout.
 //
 // If Forward returns an error, it has written nothing to w, and the caller may try another process. If the process may
 // have received a request other than GET or HEAD, repeating it is not safe. Forward then answers with outcome_unknown,
 // and returns nil.
-func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, address string) error {
+func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, address string, clockTimeout time.Duration) error {
 	readOnly := r.Method == http.MethodGet || r.Method == http.MethodHead
 	r = r.Clone(r.Context())
 	r.URL.Scheme, r.URL.Host = "http", address

@@ -199,12 +199,12 @@ func TestAnOrderThatNeverLeftIsSentElsewhere(t *testing.T) {
 		return r
 	}
 	w := httptest.NewRecorder()
-	require.NoError(t, Forward(client, w, order(), "first:80"))
+	require.NoError(t, Forward(client, w, order(), "first:80", ClockTimeout))
 	require.Equal(t, "all of it", w.Body.String())
 
 	dead.Store(true)
 	w, again := httptest.NewRecorder(), order()
-	require.ErrorIs(t, Forward(client, w, again, "first:80"), syscall.ECONNREFUSED, w.Body)
-	require.NoError(t, Forward(client, w, again, "second:80"))
+	require.ErrorIs(t, Forward(client, w, again, "first:80", ClockTimeout), syscall.ECONNREFUSED, w.Body)
+	require.NoError(t, Forward(client, w, again, "second:80", ClockTimeout))
 	require.Equal(t, "all of it", w.Body.String())
 }
