@@ -4,7 +4,8 @@ package main
 
 // commonActions are the actions that "help" lists, in this order. With the texts around them they fit 24 lines.
 var commonActions = []string{
-	"init", "join", "token", "status", "health", "get", "put", "delete", "list", "update",
+	"update", "kill-primary", "get-state",
+	"init", "join", "token", "status", "health", "get", "put", "delete", "list",
 	"backup", "restore", "add-user", "switchover", "failover", "lock",
 }
 

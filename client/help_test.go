@@ -30,6 +30,7 @@ func TestTheHelpFitsAScreen(t *testing.T) {
 	text := helpFor(t, "help")
 	require.LessOrEqual(t, strings.Count(text, "\n"), 24)
 	require.Contains(t, text, "client help all")
+	require.Regexp(t, `^[^\n]+\n[^\n]+\n\n  -update -file .*\n  -kill-primary .*\n  -get-state `, text)
 	for _, name := range commonActions {
 		require.NotNil(t, actionNamed(name), name)
 	}
