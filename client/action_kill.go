@@ -14,6 +14,7 @@ import (
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -35,27 +36,12 @@ func (r runner) killNode(ctx context.Context, name string) error {
 	return err
 }
 
-// killPrimary kills the primary of a map, and waits for a new one.
+// killPrimary kills the primary of a map, and waits for a new one. The wait for the standbys and the wait for the
+// takeover each get the full timeout.
 func (r runner) killPrimary(ctx context.Context) error {
-	cluster, err := r.monitors.Cluster(ctx)
+	before, err := r.awaitStandbys(ctx)
 	if err != nil {
 		return err
-	}
-	if cluster.Leader == "" {
-		return problem.Errorf(problem.NoPrimary,
-			"the monitors have no leader, so the primary is not certain: try again in a second")
-	}
-	if len(cluster.Maps) == 0 {
-		return errNoMap
-	}
-	name := cmp.Or(r.args.mapName, protocol.DefaultMapName)
-	i := slices.IndexFunc(cluster.Maps, func(m wire.MapView) bool { return m.Name == name })
-	if i < 0 {
-		return protocol.NoMap(name)
-	}
-	before := cluster.Maps[i]
-	if before.Primary == "" {
-		return problem.Errorf(problem.NoPrimary, "map %s has no primary to kill: %s", name, before.Failover.Reason)
 	}
 	if err := r.killNode(ctx, before.Primary); err != nil {
 		return err
@@ -64,8 +50,76 @@ func (r runner) killPrimary(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	report, change := r.awaitWait(ctx, name, after.Epoch)
+	report, change := r.awaitWait(ctx, before.Name, after.Epoch)
 	return show.Takeover(r.Stdout, before.Primary, after, report, change)
+}
+
+// awaitStandbys polls until the map that -map names lacks no standby, and returns its status. Without this wait, a
+// second -kill-primary would kill the only in-sync replica while the first victim is still restarting.
+func (r runner) awaitStandbys(ctx context.Context) (wire.MapView, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
+	defer cancel()
+	m, lacking, err := r.mapToKill(ctx)
+	if err != nil || !lacking {
+		return m, err
+	}
+	name := m.Name
+	fmt.Fprintf(r.Stderr, "client: waiting up to %s for a standby of map %s to be in sync\n", r.args.timeout, name)
+	for wake.Sleep(ctx, takeoverPollInterval) == nil {
+		// Errors are retried, because the monitors may be electing a leader.
+		m, lacking, err = r.mapToKill(ctx)
+		if err == nil && !lacking {
+			return m, nil
+		}
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return wire.MapView{}, ctx.Err()
+	}
+	return wire.MapView{}, problem.Errorf(problem.TooFewCopies,
+		"a standby of map %s is not in sync after %s, so nothing was killed: see client -status", name, r.args.timeout)
+}
+
+// mapToKill returns the status of the map that -map names, and the result of [lacksStandby]. It fails unless the
+// map's primary is known.
+func (r runner) mapToKill(ctx context.Context) (m wire.MapView, lacking bool, err error) {
+	cluster, err := r.monitors.Cluster(ctx)
+	if err != nil {
+		return m, false, err
+	}
+	if cluster.Leader == "" {
+		return m, false, problem.Errorf(problem.NoPrimary,
+			"the monitors have no leader, so the primary is not certain: try again in a second")
+	}
+	if len(cluster.Maps) == 0 {
+		return m, false, errNoMap
+	}
+	name := cmp.Or(r.args.mapName, protocol.DefaultMapName)
+	i := slices.IndexFunc(cluster.Maps, func(m wire.MapView) bool { return m.Name == name })
+	if i < 0 {
+		return m, false, protocol.NoMap(name)
+	}
+	m = cluster.Maps[i]
+	if m.Primary == "" {
+		return m, false, problem.Errorf(problem.NoPrimary, "map %s has no primary to kill: %s", name, m.Failover.Reason)
+	}
+	return m, lacksStandby(cluster, m), nil
+}
+
+// lacksStandby reports whether a standby that the map should have is not in sync. It is false if the map can have only
+// one replica, and if the failover is limited, which means that it covers a killed process but not a lost machine.
+func lacksStandby(cluster wire.Cluster, m wire.MapView) bool {
+	wanted := min(cluster.Settings.WantCopies, len(m.Members)+len(m.Spares))
+	hasCandidate := m.Failover.Candidate != ""
+	if wanted <= 1 || (hasCandidate && !m.Failover.Possible) {
+		return false
+	}
+	// A standby that has just died or restarted is still in the in-sync set, but is no candidate. While failover is
+	// paused there is never a candidate, so only the state of the node shows this.
+	inSync := slices.DeleteFunc(slices.Clone(m.InSync), func(name string) bool {
+		isDown := func(n wire.NodeView) bool { return n.Name == name && n.State == protocol.StateUnreachable }
+		return slices.Contains(m.Leaving, name) || slices.ContainsFunc(cluster.Nodes, isDown)
+	})
+	return len(inSync) < wanted || (!hasCandidate && !cluster.Settings.Paused)
 }
 
 // awaitTakeover polls until the map has a serving primary in a later epoch, or the timeout ends. If the monitor

@@ -5,11 +5,13 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )
@@ -23,7 +25,7 @@ func TestKill(t *testing.T) {
 }
 
 func cluster(m wire.MapView) wire.Cluster {
-	return wire.Cluster{Leader: "m1", Maps: []wire.MapView{m}}
+	return wire.Cluster{Leader: "m1", Maps: []wire.MapView{m}, Settings: protocol.Settings{WantCopies: 2}}
 }
 
 // killed makes the fake change to the given view when its primary is killed.
@@ -97,6 +99,99 @@ func TestKillPrimaryTellsWhyNobodyTakesOver(t *testing.T) {
 	require.Equal(t, "killed app1\n", got.out)
 	require.Equal(t, "client: no failover is possible now: app1 held the only copy: start it again\n"+
 		"client: no failover within 100ms: app1 held the only copy: start it again\n", got.errors)
+}
+
+// healthyPair returns the status of a map whose standby app2 can take over.
+func healthyPair() wire.MapView {
+	return wire.MapView{
+		Name: "default", Epoch: 3, Primary: "app1", Serving: true,
+		Members: []string{"app1", "app2"}, InSync: []string{"app1", "app2"},
+		Failover: wire.FailoverView{Possible: true, Candidate: "app2"},
+	}
+}
+
+// lonePrimary returns the status of a map whose standby app2 is not in sync.
+func lonePrimary() wire.MapView {
+	m := healthyPair()
+	m.InSync, m.Failover = []string{"app1"}, wire.FailoverView{Reason: "no standby is in sync"}
+	return m
+}
+
+func TestKillPrimary_KillsNothingWithoutStandby(t *testing.T) {
+	f := newFake(t)
+	f.killed(lonePrimary(), lonePrimary())
+	want := "client: waiting up to 200ms for a standby of map default to be in sync\n" +
+		"client: a standby of map default is not in sync after 200ms, so nothing was killed: see client -status\n"
+	require.Equal(t, result{problem.ExitUnavailable, "", want}, f.run(t, "-kill-primary", "-timeout", "200ms"))
+	require.NotContains(t, strings.Join(f.requests(), "\n"), "POST")
+}
+
+// The standby is in sync at the fourth poll, after a poll without a leader. No takeover follows, so the command uses up
+// a second, full timeout.
+func TestKillPrimary_WaitsForStandby(t *testing.T) {
+	const timeout = 500 * time.Millisecond
+	f := newFake(t)
+	f.killed(healthyPair(), healthyPair())
+	statuses := make(chan wire.Cluster, 3)
+	for _, c := range []wire.Cluster{cluster(lonePrimary()), {}, cluster(lonePrimary())} {
+		statuses <- c
+	}
+	f.mu.Lock()
+	f.answers["GET /v1/cluster"] = func(w http.ResponseWriter, _ *http.Request) {
+		status := cluster(healthyPair())
+		select {
+		case status = <-statuses:
+		default:
+		}
+		_ = json.NewEncoder(w).Encode(status)
+	}
+	f.mu.Unlock()
+	began := time.Now()
+	got := f.run(t, "-kill-primary", "-timeout", timeout.String())
+	require.Empty(t, statuses, "the primary was killed too early")
+	require.Equal(t, "killed app1\n", got.out)
+	require.Equal(t, "client: waiting up to 500ms for a standby of map default to be in sync\n"+
+		"client: no failover within 500ms: see client -status\n", got.errors)
+	require.GreaterOrEqual(t, time.Since(began), timeout+2*takeoverPollInterval)
+}
+
+func TestLacksStandby(t *testing.T) {
+	alone, noCandidate := []string{"app1"}, wire.FailoverView{Reason: "any"}
+	for name, tc := range map[string]struct {
+		change func(*wire.Cluster, *wire.MapView)
+		want   bool
+	}{
+		"healthy":     {func(*wire.Cluster, *wire.MapView) {}, false},
+		"out of sync": {func(_ *wire.Cluster, m *wire.MapView) { *m = lonePrimary() }, true},
+		"restarted":   {func(_ *wire.Cluster, m *wire.MapView) { m.Failover = noCandidate }, true},
+		"leaving":     {func(_ *wire.Cluster, m *wire.MapView) { m.Leaving = []string{"app2"} }, true},
+		"limited":     {func(_ *wire.Cluster, m *wire.MapView) { m.Failover.Possible = false }, false},
+		"single node": {func(_ *wire.Cluster, m *wire.MapView) {
+			m.Members, m.InSync, m.Failover = alone, alone, noCandidate
+		}, false},
+		"spare not yet a member": {func(_ *wire.Cluster, m *wire.MapView) {
+			m.Members, m.InSync, m.Spares, m.Failover = alone, alone, []string{"app2"}, noCandidate
+		}, true},
+		"one replica wanted": {func(c *wire.Cluster, m *wire.MapView) {
+			c.Settings.WantCopies = 1
+			m.Members, m.InSync, m.Spares, m.Failover = alone, alone, []string{"app2"}, noCandidate
+		}, false},
+		"third replica out of sync": {func(c *wire.Cluster, m *wire.MapView) {
+			c.Settings.WantCopies, m.Members = 3, append(m.Members, "app3")
+		}, true},
+		"replaced member": {func(_ *wire.Cluster, m *wire.MapView) { m.Members = append(m.Members, "app3") }, false},
+		"paused":          {func(c *wire.Cluster, m *wire.MapView) { c.Settings.Paused, m.Failover = true, noCandidate }, false},
+		"paused, standby down": {func(c *wire.Cluster, m *wire.MapView) {
+			c.Settings.Paused, m.Failover = true, noCandidate
+			c.Nodes = []wire.NodeView{{Name: "app2", State: protocol.StateUnreachable}}
+		}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := cluster(healthyPair())
+			tc.change(&c, &c.Maps[0])
+			require.Equal(t, tc.want, lacksStandby(c, c.Maps[0]))
+		})
+	}
 }
 
 func TestKillPrimaryWithoutOne(t *testing.T) {

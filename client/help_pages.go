@@ -484,6 +484,9 @@ Both work until -drop-old-password.`,
 	{"tests", []helpPage{
 		{
 			usage: "kill-primary", summary: "kill the primary's process, and show which takes over",
+			text: `
+It first waits for the standbys to be in sync, and kills nothing if that takes
+longer than -timeout. The takeover then gets the same time again.`,
 			options: helpMap,
 			examples: `
   client kill-primary`,
