@@ -194,7 +194,7 @@ func (p *printer) printBanner(c *cluster.Cluster, took time.Duration) {
     export UNDERSTUDY_SECRET_FILE=%[2]s
     %[1]s -kill-primary   # or -switchover
     %[1]s -status         # or -history
-    curl --cacert %[3]s %[4]s/readyz
+    curl -m 15 --cacert %[3]s %[4]s/readyz
 `, client, c.SecretFile(), c.CAFile(), strings.Replace(c.MonitorURL(), "http://", "https://", 1))
 	}
 }

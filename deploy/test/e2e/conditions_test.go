@@ -19,7 +19,7 @@ func TestConditionsOnSeveralKeys(t *testing.T) {
 	f := startClusterAtBothSizes(t)
 	doc, err := os.ReadFile(root + "/docs/http.md")
 	require.NoError(t, err)
-	request := regexp.MustCompile(`(?s)curl http://127.0.0.1:8080(/v1/txn) -d '(.*?)'`).FindStringSubmatch(string(doc))
+	request := regexp.MustCompile(`(?s)curl -m 15 http://127.0.0.1:8080(/v1/txn) -d '(.*?)'`).FindStringSubmatch(string(doc))
 	require.NotNil(t, request)
 	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(f.MonitorURL(), "http://")}, SecretFile: f.SecretFile()})
 	require.NoError(t, err)

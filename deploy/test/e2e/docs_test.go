@@ -177,3 +177,30 @@ func TestErrorCodesAreDocumented(t *testing.T) {
 		}
 	}
 }
+
+// A request without a timeout hangs for many minutes if the server's machine loses power, and a write that curl retries
+// without an idempotency key can be applied twice.
+func TestCurlRecipes_AreBoundedAndSafeToRetry(t *testing.T) {
+	build.DependOnSources(t)
+	recipe := regexp.MustCompile(`\bcurl [^\x60\n]*https?://.*`)
+	timeout, write := regexp.MustCompile(` (-m|--max-time) [1-9]`), regexp.MustCompile(` -[XdT] `)
+	guides, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
+	require.NoError(t, err)
+	files := []string{"README.md", "pkg/understudy/examples/README.md", "deploy/local/memory/main.go"}
+	for _, guide := range guides {
+		files = append(files, "docs/"+filepath.Base(guide))
+	}
+	found := 0
+	for _, file := range files {
+		text, err := os.ReadFile(filepath.Join(root, file))
+		require.NoError(t, err)
+		for _, command := range recipe.FindAllString(string(text), -1) {
+			found++
+			require.Regexp(t, timeout, command, file)
+			if write.MatchString(command) && strings.Contains(command, "--retry") {
+				require.Contains(t, command, "Idempotency-Key", file)
+			}
+		}
+	}
+	require.NotZero(t, found)
+}

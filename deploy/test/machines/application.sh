@@ -8,7 +8,7 @@ log_in() {
   password=$(. "$work/shop.login" && echo "$password")
   sed -n 's/^#curl //p' "$work/shop.login" |
     curl -sS --fail-with-body -K - --cacert "$work/shop.login" -X PUT -d Ada https://understudy.internal/v1/kv/name
-  [ "$(curl --noproxy '*' -s --cacert "$work/ca.pem" -o /dev/null -w %{http_code} https://10.0.0.1:8080/v1/kv/name)" = 401 ] ||
+  [ "$(curl --noproxy '*' -s --max-time 20 --cacert "$work/ca.pem" -o /dev/null -w %{http_code} https://10.0.0.1:8080/v1/kv/name)" = 401 ] ||
     fail "a request needs no password"
 }
 

@@ -2,7 +2,7 @@
 
 store=https://10.0.0.9:9000 key_id=understudy key_secret=a-secret-of-the-test
 
-at_store() { curl --noproxy '*' -sS --fail-with-body --cacert "$work/certs/public.crt" "$@"; }
+at_store() { curl --noproxy '*' -sS --fail-with-body --max-time 20 --cacert "$work/certs/public.crt" "$@"; }
 
 # start_store starts MinIO with the bucket votes. It ends with the namespaces.
 start_store() {

@@ -94,6 +94,8 @@ func (f *LoginFile) curlRoute() []string {
 	}
 }
 
+// loginFileForm is the template of a login file. Its max-time exceeds the default request timeout of 10 s, so that curl
+// waits out a failover. It must not enable retries, because curl would also retry writes without an idempotency key.
 const loginFileForm = `# A login to a cluster of Understudy. Keep it private.
 # The Go library takes it as LoginFile, and the command line as -login FILE.
 # It is also TOML, a script for a shell, and a file of certificates. For curl:
@@ -107,6 +109,7 @@ virtual_address="%[6]s"
 #curl %[7]s
 #curl noproxy = "%[1]s"
 #curl connect-timeout = 5
+#curl max-time = 15
 authority="""
 %[8]s"""
 `

@@ -71,6 +71,8 @@ func TestCurlGetsTwoAddressesIfItCanTakeThem(t *testing.T) {
 		`connect-to = "understudy.internal:443:app1:80"`: {Monitors: []string{"m1:80"}, Nodes: []string{"app1:80"}},
 	} {
 		require.Contains(t, string(f.Text()), "\n#curl "+want+"\n")
+		require.Contains(t, string(f.Text()), "\n#curl max-time = 15\n")
+		require.NotContains(t, string(f.Text()), "#curl retry")
 	}
 }
 

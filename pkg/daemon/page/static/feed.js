@@ -25,6 +25,7 @@ export function follow(take) {
     reading = false;
     plan();
     if (!view) return;
+    if (failed) listen(); // An event stream has no timeout, and hangs if its server has lost power.
     failed = 0;
     take.view(view);
   }
