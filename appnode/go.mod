@@ -8,6 +8,7 @@ require (
 	github.com/rs/zerolog v1.35.1
 	github.com/stretchr/testify v1.12.1
 	github.com/vishvananda/netlink v1.3.1
+	go.etcd.io/etcd/pkg/v3 v3.7.4
 	golang.org/x/sys v0.49.0
 	understudy.example/pkg v0.0.0
 )

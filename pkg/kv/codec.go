@@ -498,6 +498,8 @@ func (d *Decoder) Range() *RangeRequest {
 const (
 	watchBefore  = 1
 	watchResumed = 2
+	// The remaining bits hold the progress interval of a poll, in seconds. Version 0.2.0 ignores them, and sends 0.
+	watchIntervalShift = 2
 )
 
 // AppendWatch appends a request for a watch.
@@ -509,10 +511,32 @@ func AppendWatch(b []byte, w *WatchRequest) []byte {
 
 // Watch reads a request for a watch.
 func (d *Decoder) Watch() *WatchRequest {
-	w := &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Number()), Passed: d.limit()}
-	bits := d.Byte()
-	w.Before, w.Resumed = bits&watchBefore != 0, bits&watchResumed != 0
+	w, _ := d.watch()
 	return w
+}
+
+func (d *Decoder) watch() (w *WatchRequest, bits byte) {
+	w = &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Number()), Passed: d.limit()}
+	bits = d.Byte()
+	w.Before, w.Resumed = bits&watchBefore != 0, bits&watchResumed != 0
+	return w, bits
+}
+
+// AppendPoll appends a poll for the events of a watch. interval is how long the server may wait for an event before it
+// reports progress, in whole seconds up to 63. If it is 0, the server responds immediately.
+func AppendPoll(b []byte, w *WatchRequest, interval time.Duration) []byte {
+	b = AppendWatch(b, w)
+	b[len(b)-1] |= byte(interval/time.Second) << watchIntervalShift
+	return append(b, bit(interval > 0, 1))
+}
+
+// Poll reads what [AppendPoll] has written. A waiting poll of version 0.2.0 has an interval of one second.
+func (d *Decoder) Poll() (w *WatchRequest, interval time.Duration) {
+	w, bits := d.watch()
+	if d.Byte() != 1 {
+		return w, 0
+	}
+	return w, time.Duration(max(1, bits>>watchIntervalShift)) * time.Second
 }
 
 // AppendLeaseRequest appends a request for leases.

@@ -48,7 +48,8 @@ func (w *WatchRequest) Take(e *Event) bool {
 // Watcher reads the events of a watch. It is not safe for concurrent use.
 type Watcher interface {
 	// Next waits for the next event. If nothing changes for the duration quiet, it returns an event without
-	// entries. Such an event reports progress: all changes up to its revision have been returned.
+	// entries. Such an event reports progress: all changes up to its revision have been returned. Progress may
+	// also be reported earlier. An idle watcher costs work whenever quiet elapses, so pass the longest acceptable time.
 	Next(ctx context.Context, quiet time.Duration) (Event, error)
 	// Close ends the watch and releases its resources.
 	Close()

@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"sync"
 	"weak"
@@ -204,15 +205,24 @@ func (r *Run) split() []*part {
 	return r.parts
 }
 
-// Keys returns the changed keys of a run in sorted order, for [Touches]. While the caller holds shared, watchers need
-// not unpack the run again. If the run has too many changes to unpack them together, Keys only reports large.
-func (r *Run) Keys() (keys []string, shared *Changes, large bool) {
-	parts := r.split()
-	if len(parts) > 1 {
-		return nil, nil, true
+// ChangedKeys yields inclusive ranges that cover all keys that the run changed after revision at. Each range is a
+// single key, except for a large revision, which is summarized by the bounds of its pieces.
+func (r *Run) ChangedKeys(at kv.Revision) iter.Seq2[string, string] {
+	return func(yield func(first, last string) bool) {
+		for _, p := range r.split() {
+			if p.isPiece {
+				if p.last() > at && !yield(p.minKey, p.maxKey) {
+					return
+				}
+				continue
+			}
+			for _, c := range changesAfter(p.changes, at) {
+				if key := c.after.key(); !yield(key, key) {
+					return
+				}
+			}
+		}
 	}
-	shared = parts[0].unpack()
-	return shared.keys, shared, false
 }
 
 // priorEntries returns the run's cache of that name, and builds it if no watcher holds it.
@@ -309,7 +319,7 @@ type Changes struct {
 
 // eventsFor returns the events after revision at, reduced to what the watch asks for.
 func (c *Changes) eventsFor(w *kv.WatchRequest, at kv.Revision) (events []kv.Event) {
-	if !Touches(c.keys, w.Key, w.End) {
+	if !touches(c.keys, w.Key, w.End) {
 		return nil
 	}
 	for _, e := range c.events {
@@ -346,8 +356,8 @@ func filterEvent(e kv.Event, key, end string) kv.Event {
 	return filtered
 }
 
-// Touches reports whether one of the sorted keys is in the range from key up to end.
-func Touches(keys []string, key, end string) bool {
+// touches reports whether one of the sorted keys is in the range from key up to end.
+func touches(keys []string, key, end string) bool {
 	i, _ := slices.BinarySearch(keys, key)
 	return i < len(keys) && kv.Covers(key, end, keys[i])
 }

@@ -222,7 +222,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	background.Go(func() { r.snapshots.run(ctx, r.reviewMemory) })
 	background.Go(func() { r.records.runLargeApplier(ctx) })
-	background.Go(func() { r.published.notifier.run(ctx) })
+	background.Go(func() { r.published.notifier.run(ctx, r.isDetached) })
 	// The clean-up is not deferred. A panic must end the process at once, and a deferred clean-up could wait for a
 	// lock that the panicking goroutine holds.
 	err := r.control.run(ctx)

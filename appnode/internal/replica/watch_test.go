@@ -6,7 +6,6 @@ import (
 	"runtime"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -432,6 +431,40 @@ func TestWatchOfAQuietKey(t *testing.T) {
 	})
 }
 
+// Idle watchers with a long quiet time must still learn of a revision from which they can resume at another replica,
+// and must not stay at a replica that has lost its primary.
+func TestIdleWatchers_ReportProgressAfterCompaction(t *testing.T) {
+	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		var watches []*watch
+		for range 3 * progressPerSweep {
+			w := b.watch(kv.Empty, "quiet")
+			defer w.Close()
+			require.True(t, w.look(0))
+			watches = append(watches, w)
+		}
+		for range 3 {
+			a.write("other", "v")
+			time.Sleep(20 * time.Millisecond)
+		}
+		now := a.state().Revision()
+		require.NoError(t, (<-a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: now}}})).err)
+		f.sameState(a, b)
+		began := time.Now()
+		for _, w := range watches {
+			require.True(t, w.look(time.Hour))
+			require.Equal(t, now, w.at)
+		}
+		require.LessOrEqual(t, time.Since(began), sweepInterval)
+
+		a.stop()
+		for _, w := range watches {
+			require.False(t, w.look(time.Hour))
+			require.Equal(t, problem.NotPrimary, problem.CodeOf(w.err))
+		}
+		require.LessOrEqual(t, time.Since(began), 3*sweepInterval)
+	})
+}
+
 // Much of the history gets too old at the same time. It is forgotten in steps, so that no write waits for it.
 func TestTheHistoryIsForgottenInSteps(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
@@ -483,131 +516,4 @@ func TestSlowWatchersKeepNoUnreadEvents(t *testing.T) {
 		w.reach(a.state().Revision())
 		require.Len(t, w.seen, changes)
 	})
-}
-
-// notifierFixture is a map whose newest state a notifier sees.
-type notifierFixture struct {
-	*notifier
-	m     *store.Map
-	state atomic.Pointer[store.View]
-}
-
-func newNotifierFixture() *notifierFixture {
-	c := &notifierFixture{m: store.NewMap()}
-	c.state.Store(c.m.View())
-	c.notifier = newNotifier(c.state.Load)
-	return c
-}
-
-func (f *notifierFixture) write(t *testing.T, key string) {
-	pos := protocol.Position{Epoch: 1, Seq: f.m.Position().Seq + 1}
-	_, _, err := f.m.Execute(put(key, "v"), pos, 0, nil)
-	require.NoError(t, err)
-	f.state.Store(f.m.View())
-	f.ring()
-}
-
-// However much is written, the watchers take only a part of the CPU.
-func TestPumpRests(t *testing.T) {
-	for watchers, most := range map[int]int{1: 996, 1000: 167, 10_000: 20} {
-		synctest.Test(t, func(t *testing.T) {
-			n := newNotifierFixture()
-			var all []*waiter
-			for range watchers {
-				w, err := n.join("k", "", kv.Empty)
-				require.NoError(t, err)
-				n.setProgress(w, kv.Empty, true)
-				all = append(all, w)
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			var wait sync.WaitGroup
-			wait.Go(func() { n.run(ctx) })
-			wakes := 0
-			wait.Go(func() {
-				for {
-					select {
-					case <-all[watchers-1].wake:
-						wakes++
-					case <-ctx.Done():
-						return
-					}
-					for _, w := range all {
-						n.setProgress(w, n.state.Load().Revision(), true)
-					}
-				}
-			})
-			for ctx.Err() == nil {
-				n.write(t, "k")
-				time.Sleep(500 * time.Microsecond)
-			}
-			wait.Wait()
-			require.LessOrEqual(t, wakes, most)
-			require.Greater(t, wakes, most/2)
-		})
-	}
-}
-
-// A watcher is woken for its own keys alone, and knows how far it has come without being woken.
-func TestWatchersRestUntilTheirKeysChange(t *testing.T) {
-	n := newNotifierFixture()
-	a, err := n.join("a", "", kv.Empty)
-	require.NoError(t, err)
-	all, err := n.join("", kv.NoEnd, kv.Empty)
-	require.NoError(t, err)
-	rests := func(w *waiter, want bool, at kv.Revision) {
-		t.Helper()
-		seen, rests, err := n.progress(w)
-		require.NoError(t, err)
-		require.Equal(t, want, rests)
-		require.Equal(t, at, seen)
-	}
-	rests(a, false, 1)
-	n.setProgress(a, 1, true)
-	n.setProgress(all, 1, true)
-	n.write(t, "b")
-	rests(a, true, 1)
-	found, _ := n.findAffected()
-	require.Equal(t, []*waiter{all}, found)
-	rests(a, true, 2)
-	rests(all, false, 1)
-
-	n.write(t, "a")
-	found, _ = n.findAffected()
-	require.Equal(t, []*waiter{a}, found, "the other one is looking")
-	rests(a, false, 2)
-	n.setProgress(a, 2, true)
-	rests(a, false, 2) // there is more already
-	n.setProgress(a, 3, true)
-	rests(a, true, 3)
-}
-
-// The changes from the time before the first watcher are not looked at.
-func TestWatchersComeLate(t *testing.T) {
-	n := newNotifierFixture()
-	for range 1000 {
-		n.write(t, "a")
-	}
-	now := n.state.Load().Revision()
-	w, err := n.join("a", "", now)
-	require.NoError(t, err)
-	n.setProgress(w, now, true)
-	n.write(t, "a")
-	found, changes := n.findAffected()
-	require.Equal(t, []*waiter{w}, found)
-	require.Len(t, changes, 1)
-}
-
-func TestTheNotifierRingsOnlyForWatchers(t *testing.T) {
-	n := newNotifierFixture()
-	n.ring()
-	require.Empty(t, n.dirty, "there are no watchers to wake")
-	last, err := n.join("a", "", kv.Empty)
-	require.NoError(t, err)
-	n.ring()
-	require.Len(t, n.dirty, 1)
-	n.close()
-	require.Len(t, last.wake, 1)
-	_, _, err = n.progress(last)
-	require.ErrorIs(t, err, errClosed)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
@@ -22,12 +24,17 @@ import (
 // atAMonitor is [inBubble] for a process that asks another one for the map. The pages that it receives are charged to
 // the same account as the answers that it makes of them.
 func atAMonitor(t *testing.T, f func(*testing.T, *fixture)) {
+	atAMonitorOf(t, func(s kv.Service) kv.Service { return s }, f)
+}
+
+// atAMonitorOf is [atAMonitor] with a primary that serves the map through wrap.
+func atAMonitorOf(t *testing.T, wrap func(kv.Service) kv.Service, f func(*testing.T, *fixture)) {
 	inBubble(t, func(t *testing.T, s *fixture) {
 		n := memnet.New(1)
 		ln, err := n.Host("10.0.0.2").Listen(t.Context(), view().Primary.Address)
 		require.NoError(t, err)
 		serves := func(context.Context, protocol.MapID, bool) error { return nil }
-		calls := rpc.NewServer(rpc.Services{Local: s.data, Any: s.data, Serves: serves}, nil, zerolog.Nop())
+		calls := rpc.NewServer(rpc.Services{Local: wrap(s.data), Any: s.data, Serves: serves}, nil, zerolog.Nop())
 		primary := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 		client := reroute.New(reroute.Options{
 			View: func() (reroute.View, <-chan struct{}) { return *view(), nil },
@@ -85,4 +92,69 @@ func TestWatchesDoNotWaitForEachOthersPages(t *testing.T) {
 			}
 		})
 	}
+}
+
+// lazyService reports progress only when a watcher's quiet time has elapsed, like a replica with many watchers. It
+// counts the calls of Next.
+type lazyService struct {
+	kv.Service
+	waits atomic.Int32
+}
+
+func (l *lazyService) Watch(ctx context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
+	w, err := l.Service.Watch(ctx, r)
+	return lazyWatcher{w, l}, err
+}
+
+type lazyWatcher struct {
+	kv.Watcher
+	service *lazyService
+}
+
+func (w lazyWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+	w.service.waits.Add(1)
+	for deadline := time.Now().Add(quiet); ; {
+		e, err := w.Watcher.Next(ctx, time.Until(deadline))
+		if err != nil || len(e.Entries) > 0 || !time.Now().Before(deadline) {
+			return e, err
+		}
+	}
+}
+
+// While other keys change, a watch through a monitor does no work at the primary. A progress request and a progress
+// notification still report the current revision.
+func TestIdleWatch_ReportsProgressOnDemand(t *testing.T) {
+	primary := new(lazyService)
+	wrap := func(s kv.Service) kv.Service {
+		primary.Service = s
+		return primary
+	}
+	atAMonitorOf(t, wrap, func(t *testing.T, s *fixture) {
+		write := func(seconds int) {
+			for range seconds {
+				_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "other"}}})
+				require.NoError(t, err)
+				time.Sleep(time.Second)
+			}
+		}
+		w := s.watch()
+		w.create(key("a"))
+		require.Equal(t, "0@1 created", w.next())
+		synctest.Wait()
+		before := primary.waits.Load()
+		write(20)
+		require.Equal(t, before, primary.waits.Load())
+
+		began := time.Now()
+		w.progress()
+		require.Equal(t, "-1@21", w.next())
+		require.Less(t, time.Since(began), time.Second)
+
+		r := key("b")
+		r.ProgressNotify = true
+		w.create(r)
+		require.Equal(t, "1@21 created", w.next())
+		write(3)
+		require.Equal(t, "1@24", w.next())
+	})
 }

@@ -24,8 +24,11 @@ import (
 )
 
 const (
-	// pollTimeout is how long a watch waits for an event, before its source reports progress instead.
-	pollTimeout = time.Second
+	// pollTimeout is how long a watch waits for an event, before its source reports progress instead. It is long,
+	// because every idle watch does work at this interval.
+	pollTimeout = time.Minute
+	// minNotifyWait is the shortest wait of a watch whose progress notification is due.
+	minNotifyWait = time.Second
 	// retryDelay is the pause before a watch or a waiting call tries again to reach a primary.
 	retryDelay = time.Second
 	// notifyInterval is the time between two progress notifications of an idle watch that has asked for them.
@@ -760,7 +763,8 @@ func (s *watchStream) awaitBarrier(w *watch, at kv.Revision) {
 }
 
 // nextPoll returns the context and the timeout for the next wait of a watch at its source. The wait is short if a
-// barrier needs the progress of this watch. Otherwise it is long, and a progress request can interrupt it.
+// barrier needs the progress of this watch. Otherwise it lasts until a notification is due, if the client wants any,
+// and a progress request can interrupt it.
 func (s *watchStream) nextPoll(w *watch) (context.Context, time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -769,6 +773,9 @@ func (s *watchStream) nextPoll(w *watch) (context.Context, time.Duration) {
 	}
 	if w.pollCtx.Err() != nil {
 		w.pollCtx, w.interruptPoll = context.WithCancel(w.ctx)
+	}
+	if w.notify {
+		return w.pollCtx, max(notifyInterval-time.Since(w.lastSent), minNotifyWait)
 	}
 	return w.pollCtx, pollTimeout
 }

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// idInterval is how often a watch without events sends the revision that it has reached, if that has grown. A
+	// idInterval is how often, at most, a watch without events sends the revision that it has reached. A
 	// client that connects again resumes from there, and not from an old revision that may be compacted.
 	idInterval = time.Second
 	// commentInterval is how long a stream stays silent before it sends a comment, as a sign of life.
@@ -277,11 +277,7 @@ func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) e
 func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
 	partial := false // true while an event is begun, and waits for more changes
 	for s.err == nil {
-		wait := idInterval
-		if len(s.buf) > 0 && !partial {
-			wait = 0 // Send the buffer now, unless more changes are ready.
-		}
-		e, err := events.next(ctx, wait, s.jsonWriter)
+		e, err := events.next(ctx, s.quietTime(events.request.After, partial), s.jsonWriter)
 		switch {
 		case err != nil && partial:
 			return errReaderGone // An error event cannot be sent within another event.
@@ -296,6 +292,19 @@ func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
 		}
 	}
 	return s.err
+}
+
+// quietTime returns how long to wait for the next change. reached is the revision up to which the changes have been
+// read, and partial reports whether an event is incomplete. An idle stream wakes only for its keepalive, or when its
+// source reports progress earlier.
+func (s *eventStream) quietTime(reached kv.Revision, partial bool) time.Duration {
+	switch {
+	case len(s.buf) > 0 && !partial:
+		return 0 // Send the buffer now, unless more changes are ready.
+	case partial || reached > s.lastID:
+		return idInterval
+	}
+	return max(commentInterval-time.Since(s.lastSent), idInterval)
 }
 
 // writeChanges writes the changes of one transaction, or a part of them. continued says that an earlier part has

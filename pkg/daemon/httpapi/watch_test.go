@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -98,6 +99,7 @@ func (r *reading) event() string {
 type fakeWatcher struct {
 	kv.Service
 	steps []step
+	calls atomic.Int32 // of Next
 }
 
 // step is what the source returns after a while.
@@ -112,6 +114,7 @@ func (f *fakeWatcher) Watch(context.Context, *kv.WatchRequest) (kv.Watcher, erro
 
 // Next implements [kv.Watcher].
 func (f *fakeWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+	f.calls.Add(1)
 	next := step{after: time.Hour}
 	if len(f.steps) > 0 {
 		next = f.steps[0]
@@ -218,6 +221,20 @@ func TestAQuietWatch(t *testing.T) {
 		require.Equal(t, commentInterval+idInterval, time.Since(began))
 		s.set("a", "2")
 		require.Equal(t, `13 batch {"revision":"13","changes":[{"key":"a","value":"2"}]}`, r.event())
+	})
+}
+
+func TestIdleWatch_WakesOnlyForKeepalives(t *testing.T) {
+	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+		source := &fakeWatcher{Service: s.fakeService}
+		s.api.Service = source
+		r := s.open("?since=1")
+		defer r.close()
+		for range 3 {
+			require.Equal(t, ": nothing new", r.event())
+		}
+		synctest.Wait()
+		require.EqualValues(t, 4, source.calls.Load())
 	})
 }
 

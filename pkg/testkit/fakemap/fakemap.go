@@ -314,23 +314,25 @@ func (m *Map) Watch(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
 	}
 	request := *w
 	request.Resumed = true
-	return &watcher{m: m, request: request, seen: seen}, nil
+	return &watcher{m: m, request: request, seen: seen, reported: seen}, nil
 }
 
 // watcher implements [kv.Watcher] by reading the map's history.
 type watcher struct {
-	m       *Map
-	request kv.WatchRequest
-	pending []kv.Event  // fetched, but not returned yet
-	seen    kv.Revision // the history was fetched up to here
-	runs    []*store.Run
+	m        *Map
+	request  kv.WatchRequest
+	pending  []kv.Event  // fetched, but not returned yet
+	seen     kv.Revision // the history was fetched up to here
+	reported kv.Revision // of the last event that was returned
+	runs     []*store.Run
 }
 
 // Close implements [kv.Watcher].
 func (w *watcher) Close() {}
 
-// Next implements [kv.Watcher].
+// Next implements [kv.Watcher]. Like a replica with few watchers, it reports new progress within a second.
 func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+	deadline := time.Now().Add(quiet)
 	timer := time.NewTimer(quiet)
 	defer timer.Stop()
 	for len(w.pending) == 0 {
@@ -347,9 +349,14 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 			}
 			continue
 		}
+		if w.seen > w.reported && time.Until(deadline) > time.Second {
+			deadline = time.Now().Add(time.Second)
+			timer.Reset(time.Second)
+		}
 		select {
 		case <-changed:
 		case <-timer.C:
+			w.reported = w.seen
 			return kv.Event{Revision: w.seen}, nil
 		case <-ctx.Done():
 			return kv.Event{}, ctx.Err()
@@ -358,6 +365,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 	next := w.pending[0]
 	w.pending = w.pending[1:]
 	w.request.Take(&next)
+	w.reported = next.Revision
 	return next, nil
 }
 

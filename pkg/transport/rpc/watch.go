@@ -10,8 +10,8 @@ import (
 const (
 	// watchPollTimeout is how long the server holds a poll while the map does not change.
 	watchPollTimeout = 30 * time.Second
-	// progressInterval is how often the server checks whether the map has a newer revision, although no watched key has
-	// changed. If it has, the poll is answered with that revision.
+	// progressInterval is the shortest interval, and the unit of all intervals, at which a poll asks the server to check
+	// whether the map has a newer revision. If it has, the server responds with that revision.
 	progressInterval = time.Second
 )
 
@@ -24,14 +24,18 @@ const (
 // of its own. See section 5 of pkg/kv/DESIGN.md.
 //
 // A poll runs on a goroutine of its own, because it may last longer than one call of Next.
+//
+// Each progress report costs a call, so a poll asks for progress only as often as the caller of Next needs it.
+// Otherwise every idle watcher of a busy map would make a call each second.
 type watcher struct {
 	client   *Client
-	request  kv.WatchRequest // asks for what follows the buffered events
-	buffered []kv.Event      // received, and not yet returned by Next
-	answer   *answer         // has the charge of the buffered events; may be nil
-	pending  chan pollResult // receives the result of the poll in flight; nil if there is none
-	ctx      context.Context // of the polls; cancelled by Close
-	cancel   context.CancelFunc
+	request  kv.WatchRequest    // asks for what follows the buffered events
+	buffered []kv.Event         // received, and not yet returned by Next
+	answer   *answer            // has the charge of the buffered events; may be nil
+	pending  chan pollResult    // receives the result of the poll in flight; nil if there is none
+	interval time.Duration      // the progress interval of that poll
+	cancel   context.CancelFunc // cancels that poll
+	ctx      context.Context    // the parent of the polls' contexts; never done
 }
 
 // pollResult is the decoded answer to a poll, or its error.
@@ -44,12 +48,12 @@ type pollResult struct {
 // Watch implements [kv.Service]. ctx bounds only the first poll, which the server answers without waiting for changes.
 func (c *Client) Watch(ctx context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 	w := &watcher{client: c, request: *r}
-	res := w.poll(ctx, false)
+	res := w.poll(ctx, 0)
 	if res.err != nil {
 		return nil, res.err
 	}
 	w.accept(&res)
-	w.ctx, w.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	w.ctx = context.WithoutCancel(ctx)
 	return w, nil
 }
 
@@ -70,22 +74,44 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 
 // Close implements [kv.Watcher].
 func (w *watcher) Close() {
-	w.cancel()
-	if w.pending != nil {
-		res := <-w.pending // The cancellation ends the poll at once.
-		res.answer.release()
-	}
+	w.cancelPoll()
 	w.answer.release()
 }
 
-// awaitPoll starts a poll unless one is in flight, and waits for its result, at most for quiet.
-func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
+// cancelPoll cancels the poll in flight, if any, and discards its result. The next poll asks for the same events.
+func (w *watcher) cancelPoll() {
 	if w.pending == nil {
-		w.answer.release() // The poll may need this room.
-		w.answer = nil
-		pending := make(chan pollResult, 1)
-		w.pending = pending
-		go func() { pending <- w.poll(w.ctx, true) }()
+		return
+	}
+	w.cancel()
+	res := <-w.pending // The cancellation ends the poll immediately.
+	res.answer.release()
+	w.pending = nil
+}
+
+// startPoll starts a poll in the background. No other poll may be in flight.
+func (w *watcher) startPoll(interval time.Duration) {
+	w.answer.release() // The poll may need this memory.
+	w.answer = nil
+	ctx, cancel := context.WithCancel(w.ctx)
+	pending := make(chan pollResult, 1)
+	w.pending, w.interval, w.cancel = pending, interval, cancel
+	go func() {
+		defer cancel()
+		pending <- w.poll(ctx, interval)
+	}()
+}
+
+// awaitPoll starts a poll unless a suitable one is in flight, and waits for its result, at most for quiet.
+func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
+	// The interval is shorter than quiet, so that the progress arrives before the timer fires.
+	interval := min(max(quiet.Round(progressInterval)-progressInterval, progressInterval), watchPollTimeout)
+	switch {
+	case w.pending == nil:
+		w.startPoll(interval)
+	case interval < w.interval: // The caller now needs progress sooner than the poll in flight would report it.
+		w.cancelPoll()
+		w.startPoll(0)
 	}
 	timer := time.NewTimer(quiet)
 	defer timer.Stop()
@@ -103,20 +129,14 @@ func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
 	}
 }
 
-// poll requests the next events. With longPoll, the server waits if there are none.
-func (w *watcher) poll(ctx context.Context, longPoll bool) (res pollResult) {
+// poll requests the next events. If there are none and interval is positive, the server waits: see [encodeEvents].
+func (w *watcher) poll(ctx context.Context, interval time.Duration) (res pollResult) {
 	req := w.request
 	spec := callSpec{
-		method:   methodWatch,
-		longPoll: longPoll,
-		size:     len(req.Key) + len(req.End) + 64,
-		appendBody: func(b []byte) []byte {
-			b = kv.AppendWatch(b, &req)
-			if longPoll {
-				return append(b, 1)
-			}
-			return append(b, 0)
-		},
+		method:     methodWatch,
+		longPoll:   interval > 0,
+		size:       len(req.Key) + len(req.End) + 64,
+		appendBody: func(b []byte) []byte { return kv.AppendPoll(b, &req, interval) },
 	}
 	res.events, res.answer, res.err = callAndKeep(ctx, w.client, spec, (*kv.Decoder).Events)
 	return res
@@ -132,22 +152,24 @@ func (w *watcher) accept(res *pollResult) {
 }
 
 // encodeEvents is the server's side of a poll. It opens a watch, encodes at most a page of its events, and closes the
-// watch again. With longPoll, it first waits for a change or a newer revision. grow is [serverCall.grow].
+// watch again. If interval is positive, it first waits for a change, and checks for a newer revision at that interval.
+// grow is [serverCall.grow].
 func encodeEvents(
-	ctx context.Context, grow func([]byte, int) ([]byte, error), s kv.Service, req *kv.WatchRequest, longPoll bool,
+	ctx context.Context, grow func([]byte, int) ([]byte, error), s kv.Service, req *kv.WatchRequest,
+	interval time.Duration,
 ) ([]byte, error) {
 	events, err := s.Watch(ctx, req)
 	if err != nil {
 		return nil, err
 	}
 	defer events.Close()
-	quiet, deadline := time.Duration(0), time.Now()
-	if longPoll {
-		quiet, deadline = progressInterval, deadline.Add(watchPollTimeout)
+	deadline := time.Now()
+	if interval > 0 {
+		deadline = deadline.Add(watchPollTimeout)
 	}
-	event, err := events.Next(ctx, quiet)
+	event, err := events.Next(ctx, interval)
 	for err == nil && len(event.Entries) == 0 && event.Revision <= req.After && time.Now().Before(deadline) {
-		event, err = events.Next(ctx, quiet)
+		event, err = events.Next(ctx, min(interval, time.Until(deadline)))
 	}
 	if err != nil {
 		return nil, err

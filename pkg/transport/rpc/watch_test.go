@@ -110,7 +110,7 @@ func TestWatch(t *testing.T) {
 		require.Equal(t, kv.Event{Revision: 2}, next(100*time.Millisecond), "nothing has come")
 		require.Equal(t, 100*time.Millisecond, time.Since(began))
 		changes.add(kv.Event{Revision: 3}, nil)
-		require.Equal(t, kv.Event{Revision: 3}, next(time.Minute))
+		require.Equal(t, kv.Event{Revision: 3}, next(2*progressInterval))
 		require.LessOrEqual(t, time.Since(began), 2*progressInterval)
 		for at := range kv.Revision(3) {
 			changes.add(putAt(4+at, 1), nil)
@@ -149,6 +149,46 @@ func TestQuietWatchesCostLittle(t *testing.T) {
 		require.LessOrEqual(t, changes.calls.Load(), int32(12))
 		require.Less(t, f.slots[0].conn.framesRead.Load()-heard, uint64(15*watchPollTimeout/time.Second))
 	})
+}
+
+// Other keys change all the time. The watcher makes calls only as often as its caller needs progress, and still gets
+// current progress as soon as the caller asks for it.
+func TestWatch_PollsOnlyForNeededProgress(t *testing.T) {
+	play(t, func(t *testing.T, f *fixture) {
+		changes := f.follow()
+		w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
+		require.NoError(t, err)
+		defer w.Close()
+		const last = 22
+		go func() {
+			for at := kv.Revision(3); at <= last; at++ {
+				time.Sleep(time.Second)
+				changes.add(kv.Event{Revision: at}, nil)
+			}
+		}()
+		_, err = w.Next(limited(t, 25*time.Second), time.Minute)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.EqualValues(t, 2, changes.calls.Load(), "one call opens the watch, and one waits")
+
+		e, err := w.Next(t.Context(), 10*time.Millisecond)
+		require.NoError(t, err)
+		require.Equal(t, kv.Event{Revision: last}, e)
+		synctest.Wait()
+		require.Zero(t, changes.open.Load(), "the replaced poll was canceled")
+	})
+}
+
+// Version 0.2.0 reads a poll as a watch request and one byte, and always reports progress after a second.
+func TestPoll_CompatibleWithPreviousRelease(t *testing.T) {
+	want := &kv.WatchRequest{Key: "a", After: 2, Resumed: true}
+	in := kv.NewDecoder(string(kv.AppendPoll(nil, want, watchPollTimeout)))
+	require.Equal(t, want, in.Watch())
+	require.EqualValues(t, 1, in.Byte())
+	require.NoError(t, in.End())
+
+	got, interval := kv.NewDecoder(string(append(kv.AppendWatch(nil, want), 1))).Poll()
+	require.Equal(t, want, got)
+	require.Equal(t, time.Second, interval)
 }
 
 // The entries before take much more than a deletion itself. Each answer has as many of both as fit.
@@ -217,7 +257,7 @@ func TestEventsThatAreAnsweredTogether(t *testing.T) {
 			changes.add(putAt(3+at, 10_000), nil)
 		}
 		grow := func(b []byte, _ int) ([]byte, error) { return b, nil }
-		b, err := encodeEvents(t.Context(), grow, f.service, &w, false)
+		b, err := encodeEvents(t.Context(), grow, f.service, &w, 0)
 		require.NoError(t, err)
 		require.Greater(t, len(b), kv.PageBytes/2)
 		require.LessOrEqual(t, len(b), kv.PageBytes)

@@ -108,7 +108,7 @@ type watcher struct {
 
 // Next implements [kv.Watcher].
 func (w watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	e, err := w.Watcher.Next(ctx, quiet)
+	e, err := w.Watcher.Next(ctx, min(quiet, time.Second)) // A real replica also checks once a second.
 	if err == nil && len(e.Entries) == 0 {
 		err = w.replica.Serves(ctx)
 	}

@@ -1,0 +1,274 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/pkg/v3/adt"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
+)
+
+// notifierFixture is a map whose newest state a notifier sees.
+type notifierFixture struct {
+	*notifier
+	m     *store.Map
+	state atomic.Pointer[store.View]
+}
+
+func newNotifierFixture() *notifierFixture {
+	c := &notifierFixture{m: store.NewMap()}
+	c.state.Store(c.m.View())
+	c.notifier = newNotifier(c.state.Load)
+	return c
+}
+
+func (f *notifierFixture) write(t *testing.T, key string) { f.execute(t, put(key, "v")) }
+
+func (f *notifierFixture) execute(t *testing.T, txn *kv.Txn) {
+	pos := protocol.Position{Epoch: 1, Seq: f.m.Position().Seq + 1}
+	_, _, err := f.m.Execute(txn, pos, 0, nil)
+	require.NoError(t, err)
+	f.state.Store(f.m.View())
+	f.ring()
+}
+
+// However much is written, the watchers take only a part of the CPU.
+func TestPumpRests(t *testing.T) {
+	for watchers, most := range map[int]int{1: 996, 1000: 167, 10_000: 20} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNotifierFixture()
+			var all []*waiter
+			for range watchers {
+				w, err := n.join("k", "", kv.Empty)
+				require.NoError(t, err)
+				n.setProgress(w, kv.Empty, true)
+				all = append(all, w)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			var wait sync.WaitGroup
+			wait.Go(func() { n.run(ctx, func() bool { return false }) })
+			wakes := 0
+			wait.Go(func() {
+				for {
+					select {
+					case <-all[watchers-1].wake:
+						wakes++
+					case <-ctx.Done():
+						return
+					}
+					for _, w := range all {
+						n.setProgress(w, n.state.Load().Revision(), true)
+					}
+				}
+			})
+			for ctx.Err() == nil {
+				n.write(t, "k")
+				time.Sleep(500 * time.Microsecond)
+			}
+			wait.Wait()
+			require.LessOrEqual(t, wakes, most)
+			require.Greater(t, wakes, most/2)
+		})
+	}
+}
+
+// A watcher is woken for its own keys alone, and knows how far it has come without being woken.
+func TestWatchersRestUntilTheirKeysChange(t *testing.T) {
+	n := newNotifierFixture()
+	a, err := n.join("a", "", kv.Empty)
+	require.NoError(t, err)
+	all, err := n.join("", kv.NoEnd, kv.Empty)
+	require.NoError(t, err)
+	rests := func(w *waiter, want bool, at kv.Revision) {
+		t.Helper()
+		seen, rests, err := n.progress(w)
+		require.NoError(t, err)
+		require.Equal(t, want, rests)
+		require.Equal(t, at, seen)
+	}
+	rests(a, false, 1)
+	n.setProgress(a, 1, true)
+	n.setProgress(all, 1, true)
+	n.write(t, "b")
+	rests(a, true, 1)
+	found := n.findAffected()
+	require.Equal(t, []*waiter{all}, found)
+	rests(a, true, 2)
+	rests(all, false, 1)
+
+	n.write(t, "a")
+	found = n.findAffected()
+	require.Equal(t, []*waiter{a}, found, "the other one is looking")
+	rests(a, false, 2)
+	n.setProgress(a, 2, true)
+	rests(a, false, 2) // there is more already
+	n.setProgress(a, 3, true)
+	rests(a, true, 3)
+}
+
+// The changes from the time before the first watcher are not looked at.
+func TestWatchersComeLate(t *testing.T) {
+	n := newNotifierFixture()
+	for range 1000 {
+		n.write(t, "a")
+	}
+	now := n.state.Load().Revision()
+	w, err := n.join("a", "", now)
+	require.NoError(t, err)
+	n.setProgress(w, now, true)
+	n.write(t, "a")
+	index := n.countLookups()
+	found := n.findAffected()
+	require.Equal(t, []*waiter{w}, found)
+	require.Equal(t, 1, index.lookups)
+}
+
+func TestTheNotifierRingsOnlyForWatchers(t *testing.T) {
+	n := newNotifierFixture()
+	n.ring()
+	require.Empty(t, n.dirty, "there are no watchers to wake")
+	last, err := n.join("a", "", kv.Empty)
+	require.NoError(t, err)
+	n.ring()
+	require.Len(t, n.dirty, 1)
+	n.close()
+	require.Len(t, last.wake, 1)
+	_, _, err = n.progress(last)
+	require.ErrorIs(t, err, errClosed)
+}
+
+// idle adds an idle watcher whose caller knows the current revision.
+func (f *notifierFixture) idle(t *testing.T, key, end string) *waiter {
+	now := f.view().Revision()
+	w, err := f.join(key, end, now)
+	require.NoError(t, err)
+	w.setReported(now)
+	f.setProgress(w, now, true)
+	return w
+}
+
+// countingIndex counts the lookups in an index, and the entries that they find.
+type countingIndex struct {
+	adt.IntervalTree
+	lookups, matches int
+}
+
+func (c *countingIndex) Visit(keys adt.Interval, visit adt.IntervalVisitor) {
+	c.lookups++
+	c.IntervalTree.Visit(keys, func(entry *adt.IntervalValue) bool {
+		c.matches++
+		return visit(entry)
+	})
+}
+
+func (f *notifierFixture) countLookups() *countingIndex {
+	index := &countingIndex{IntervalTree: f.index}
+	f.index = index
+	return index
+}
+
+// A write to a watched key must not wake its watchers again at later writes, although it is still in the history's tail.
+func TestNotifier_WriteCostsOneLookup(t *testing.T) {
+	n := newNotifierFixture()
+	n.write(t, "flag")
+	for i := range 1000 {
+		prefix := fmt.Sprintf("idle/%d/", i)
+		n.idle(t, "flag", "")
+		n.idle(t, prefix, kv.PrefixEnd(prefix))
+	}
+	index := n.countLookups()
+	const writes = 100
+	for range writes {
+		n.write(t, "other")
+		require.Empty(t, n.findAffected())
+	}
+	require.Equal(t, writes, index.lookups)
+	require.Zero(t, index.matches)
+
+	n.write(t, "flag")
+	n.write(t, "flag")
+	n.write(t, "idle/7/a")
+	require.Len(t, n.findAffected(), 1001)
+	require.Equal(t, 2, index.matches)
+}
+
+func TestNotifier_LargeRevisionWakesOnlyItsRange(t *testing.T) {
+	n := newNotifierFixture()
+	for i := range 3000 {
+		n.write(t, fmt.Sprintf("m/%04d", i))
+	}
+	n.idle(t, "a", "")
+	n.idle(t, "z", kv.NoEnd)
+	want := []*waiter{n.idle(t, "m/0000", ""), n.idle(t, "m/2999", "")}
+	txn := deletion("m/")
+	txn.Then[0].End = kv.PrefixEnd("m/")
+	n.execute(t, txn)
+	require.Equal(t, want, n.findAffected())
+}
+
+// Watchers of random ranges join and leave. Each write must wake exactly those whose range covers its key.
+func TestNotifier_IndexMatchesCovers(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	keys := []string{"\x00", "\x00\x00", "a", "a\x00", "aa", "ab", "b", "c", "d", "e", "f", "g", "\xff"}
+	pick := func(more ...string) string { return append(more, keys...)[random.IntN(len(more)+len(keys))] }
+	type watched struct {
+		*waiter
+		key, end string
+	}
+	n := newNotifierFixture()
+	var all []watched
+	for range 1000 {
+		for len(all) < 40 {
+			r := kv.WatchRequest{Key: pick(""), End: pick("", "", "")}
+			if r.Check() == nil {
+				all = append(all, watched{n.idle(t, r.Key, r.End), r.Key, r.End})
+			}
+		}
+		i := random.IntN(len(all))
+		n.leave(all[i].waiter)
+		all = slices.Delete(all, i, i+1)
+		key := pick()
+		n.write(t, key)
+		found := n.findAffected()
+		for _, w := range all {
+			if kv.Covers(w.key, w.end, key) != slices.Contains(found, w.waiter) {
+				t.Fatalf("wrong result for key %q and range %q to %q", key, w.key, w.end)
+			}
+			n.setProgress(w.waiter, n.view().Revision(), true)
+		}
+	}
+	n.close()
+	require.Zero(t, n.index.Len())
+}
+
+func TestNotifier_SweepSelectsWatchers(t *testing.T) {
+	const watchers = 3 * progressPerSweep
+	n := newNotifierFixture()
+	for range watchers {
+		n.idle(t, "quiet", "")
+	}
+	require.Empty(t, n.sweep(false), "nobody is behind")
+	require.Len(t, n.sweep(true), watchers, "the replica is detached")
+
+	for range 3 {
+		n.write(t, "other")
+	}
+	require.Empty(t, n.findAffected())
+	require.Len(t, n.sweep(false), progressPerSweep)
+
+	n.execute(t, &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: n.view().Revision()}}})
+	require.Empty(t, n.findAffected())
+	require.Len(t, n.sweep(false), watchers, "their revisions have left the history")
+}
