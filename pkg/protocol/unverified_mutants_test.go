@@ -14,12 +14,15 @@ func unverifiedMutants() []mutant.Mutant {
 		mutant.One("a restarted replica is unverified", "replication/replica.go", "return !r.verified", "return false"),
 		mutant.One("a standby is verified only at the primary's commit", "replication/standby.go", "r.commit >= r.standby.primaryCommit && ", ""),
 		mutant.One("a standby is verified only by a commit of its epoch", "replication/standby.go", " && r.Committed().Epoch == r.accepted", ""),
-		mutant.One("a running standby ranks above an unverified one", "failover/promote.go", "oneIf(w.report.Map(f.id).Unverified) + ", ""),
-		mutant.One("an unverified replica needs every reported commit", "failover/node.go", "replica.Unverified && watched != nil", "false && watched != nil"),
+		mutant.One("a running standby ranks above an unverified one", "failover/promote.go", "oneIf(w.isUnverified(f.id)) + ", ""),
+		mutant.One("an unverified replica needs every reported commit", "failover/node.go", "w.isUnverified(config.Map) && watched != nil", "false && watched != nil"),
 		mutant.One("a longer journal rejects an unverified replica", "failover/promote.go", "longer != nil {", "longer != nil && false {"),
 		mutant.One("only a promotable replica rejects a shorter one", file, `f.whyNotUsable(u, other) == "" && `, "other != nil && "),
 		mutant.One("the promotion waits for a second replica", "failover/rules.go", `f.cause != "" && len(f.awaitedReplicas()) > 0`, "false"),
 		mutant.One("the promotion waits for a replica that is ahead", file, "compared && !behind", "compared || behind"),
+		mutant.One("a missing replica is unverified", file, " || replica.Position.Seq == 0", ""),
+		mutant.One("only a recent report is a comparison", file, "f.now.Sub(w.heardAt) > w.expiry()", "w.heardAt.IsZero()"),
+		mutant.One("a suspension extends the wait", "failover/monitor.go", "w.firstHeardAt.Add(gap)", "w.firstHeardAt.Add(0)"),
 		mutant.One("the wait for a second replica is bounded", file, " || f.comparisonTimeLeft() <= 0", ""),
 	}
 }

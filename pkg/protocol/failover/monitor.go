@@ -387,7 +387,11 @@ func (m *Monitor) Awake(now time.Time) {
 		m.startLearning("was suspended for "+gap.Round(time.Millisecond).String(), gap, now)
 		m.listeningSince = m.listeningSince.Add(gap)
 		for _, name := range sortedKeys(m.nodes) {
-			m.nodes[name].resumeSuspicion(gap, now)
+			w := m.nodes[name]
+			w.resumeSuspicion(gap, now)
+			if !w.firstHeardAt.IsZero() { // The replica that a promotion waits for may have returned during the pause.
+				w.firstHeardAt = w.firstHeardAt.Add(gap)
+			}
 		}
 		m.tickDue = true
 	}

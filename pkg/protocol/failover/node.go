@@ -23,7 +23,7 @@ type watchedNode struct {
 	// report is the newest report of the registered boot. It arrived at heardAt, which is zero if none has.
 	report        protocol.NodeReport
 	heardAt       time.Time
-	firstHeardAt  time.Time // when its first report arrived
+	firstHeardAt  time.Time // when its first report arrived, advanced by each suspension of the monitor
 	lastHeartbeat time.Time // like heardAt, but answers to probes do not count
 	disconnected  bool      // its heartbeat connection has closed, and no heartbeat has come since
 	hasExited     bool      // that connection closed before the node was down, and it has answered no probe since
@@ -370,10 +370,10 @@ func (w *watchedNode) whyWrongCopy(config protocol.MapConfig) string {
 	if config.Addresses[w.entry.UUID] != w.entry.Address {
 		return w.entry.ExplainMisplaced(config)
 	}
-	replica := w.report.Map(config.Map)
-	committed, end := w.entry.Committed[config.Map], replica.Position
+	committed, end := w.entry.Committed[config.Map], w.report.Map(config.Map).Position
 	// A running standby's report lags its journal, so only an unverified replica is held to the newest commit.
-	if watched := w.m.maps[config.Map]; replica.Unverified && watched != nil && watched.committed.Compare(committed) > 0 {
+	watched := w.m.maps[config.Map]
+	if w.isUnverified(config.Map) && watched != nil && watched.committed.Compare(committed) > 0 {
 		committed = watched.committed
 	}
 	// An override may have given up what was committed in earlier epochs.

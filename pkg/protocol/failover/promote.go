@@ -82,7 +82,7 @@ func (f *facts) penalties(w *watchedNode) [7]int {
 		// Leaving is worse than stopping: the registry accepts a leaving replica only if there is no other.
 		max(2*oneIf(leaving), oneIf(w.report.Stopping)),
 		// It has restarted and depends on its disk, whereas a running standby has the map in memory.
-		oneIf(w.report.Map(f.id).Unverified) + 2*oneIf(w == p),
+		oneIf(w.isUnverified(f.id)) + 2*oneIf(w == p),
 		// It may have failed together with the primary.
 		oneIf(silentSincePrimaryFailed),
 		// Clients of the virtual address would get no answer. In other maps, and without an address, all are equal.

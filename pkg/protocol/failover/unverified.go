@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"understudy.example/pkg/protocol"
 )
 
 // A restarted replica knows only what its disk returns. Recovery cannot distinguish a corrupt last batch from an
@@ -19,13 +21,20 @@ import (
 // One comparison suffices if at most one disk is faulty. The wait is bounded by OverrideDelay, because the other machine
 // may never return. See "Restarted replicas" in ../DESIGN.md.
 
+// isUnverified reports whether the node's replica must be compared before it is promoted. An empty one must, even
+// without the flag: a disk that was rolled back to before the replica's creation reports nothing about the map.
+func (w *watchedNode) isUnverified(id protocol.MapID) bool {
+	replica := w.report.Map(id)
+	return replica.Unverified || replica.Position.Seq == 0
+}
+
 // longerJournal returns a promotable replica whose journal ends after that of w, or nil. It also returns nil if w is
 // verified, because the reported position of a running standby is a heartbeat old.
 //
 // Replicas that cannot be promoted do not count. A standby with priority 0 often has an uncommitted tail after a power
 // loss, and would block the map forever.
 func (f *facts) longerJournal(w *watchedNode) *watchedNode {
-	if !w.report.Map(f.id).Unverified {
+	if !w.isUnverified(f.id) {
 		return nil
 	}
 	for _, u := range f.config.InSync {
@@ -42,12 +51,12 @@ func (f *facts) isAhead(a, b *watchedNode) bool {
 	return a.report.Map(f.id).Position.Compare(b.report.Map(f.id).Position) > 0
 }
 
-// awaitedReplicas returns the names of the in-sync replicas for which the candidate's promotion waits: those that have
-// not reported, and those that are ahead but cannot be promoted. It returns nil if the promotion need not wait. While
+// awaitedReplicas returns the names of the in-sync replicas for which the candidate's promotion waits: those without a
+// recent report, and those that are ahead but cannot be promoted. It returns nil if the promotion need not wait. While
 // the primary is healthy, the result is a prediction that assumes its failure.
 func (f *facts) awaitedReplicas() (names []string) {
 	c := f.candidate
-	if c == nil || !c.report.Map(f.id).Unverified || f.comparisonTimeLeft() <= 0 {
+	if c == nil || !c.isUnverified(f.id) || f.comparisonTimeLeft() <= 0 {
 		return nil
 	}
 	compared, behind := false, false
@@ -56,7 +65,7 @@ func (f *facts) awaitedReplicas() (names []string) {
 		case w == c:
 		case w == nil: // Its data directory was replaced, so that was the faulty disk.
 			compared = true
-		case w.down || w.suspicion != nil || w.heardAt.IsZero() || (w == f.primary && f.cause == ""):
+		case w.down || w.suspicion != nil || f.now.Sub(w.heardAt) > w.expiry() || (w == f.primary && f.cause == ""):
 			names = append(names, w.name)
 		case f.isAhead(w, c):
 			names, behind = append(names, w.name), true

@@ -43,6 +43,37 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		f.passes(time.Second)
 		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
 	})
+	t.Run("a disk from before the map's creation is compared too", func(t *testing.T) {
+		f := allDown(t)
+		f.restartsWith("B", protocol.Position{})
+		f.nodes["B"].Maps = nil
+		f.passes(time.Second)
+		require.Empty(t, f.promotions())
+		f.restartsWith("A", seq(f, 10))
+		f.passes(time.Second)
+		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("a report from before the monitor's pause is no comparison", func(t *testing.T) {
+		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f.silent["B"] = true
+		f.stalls(time.Minute)
+		f.restartsWith("A", seq(f, 15))
+		f.passes(time.Second)
+		require.Empty(t, f.promotions())
+		f.restartsWith("B", seq(f, 20))
+		f.passes(time.Second)
+		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
+	})
+	t.Run("a pause of the monitor does not use up the wait", func(t *testing.T) {
+		f := allDown(t)
+		f.restartsWith("B", seq(f, 9))
+		f.passes(time.Second)
+		f.stalls(time.Minute)
+		f.passes(time.Second)
+		require.Empty(t, f.promotions())
+		f.passes(time.Minute)
+		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
+	})
 	t.Run("the other never returns", func(t *testing.T) {
 		f := allDown(t)
 		f.restartsWith("B", seq(f, 9))
