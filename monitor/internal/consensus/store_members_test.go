@@ -162,3 +162,22 @@ func TestOpen_RequiresConfirmedMove(t *testing.T) {
 		run("b:80", "")
 	})
 }
+
+// The others record m3 at a translated address and cannot reach its own, so a restart looks like a move.
+func TestOpen_RequiresTranslatedAddressToBeAdvertised(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		peers := []string{"m1", "m2", "m3"}
+		f.start("m1", peers...)
+		f.start("m2", peers...)
+		m3 := f.open("m3", "m3", peers...)
+		m3.Address = "inside:80"
+		f.run(m3)
+		require.True(t, happensWithin(3*roundInterval, m3.IsVoter))
+		f.end("m3")
+
+		_, err := Open(t.Context(), m3.Options)
+		require.ErrorIs(t, err, MovedError{Recorded: "m3:80", Current: "inside:80"})
+		require.ErrorContains(t, err, "-advertise and -peers", "the monitor rejects a change of only one of them")
+		require.True(t, f.start("m3", peers...).IsVoter())
+	})
+}
