@@ -42,13 +42,13 @@ func openIdentity(o Options, store *logStore) (identity, error) {
 		return id, fmt.Errorf("read identity: %w", err)
 	}
 	if err := json.Unmarshal(data, &id); err != nil {
-		return id, fmt.Errorf("the identity in %s is damaged: %w", LogFile, err)
+		return id, corruptError{fmt.Errorf("the identity in %s is damaged: %w", LogFile, err)}
 	}
 	switch {
 	case id.Format != format:
 		return id, formatError(LogFile, id.Format)
 	case id.Name == "" || id.UUID == "":
-		return id, fmt.Errorf("the identity in %s is damaged: it must hold a name and a uuid", LogFile)
+		return id, corruptError{fmt.Errorf("the identity in %s is damaged: it must hold a name and a uuid", LogFile)}
 	case id.Name != o.Name:
 		return id, fmt.Errorf("the data directory %s belongs to monitor %q, not to %q: use that name or another directory",
 			o.Dir, id.Name, o.Name)

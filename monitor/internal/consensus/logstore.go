@@ -11,6 +11,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -18,6 +19,7 @@ import (
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/sys/disk"
@@ -74,6 +76,7 @@ func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 		snapshots, err := openSnapshots(o)
 		if err == nil {
 			lost, err = whatIsMissing(store, snapshots)
+			err = classifyLoad(err)
 		}
 		return err
 	})
@@ -101,7 +104,7 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	store := &logStore{reserve: o.Reserve, beforeWrite: o.BeforeWrite, afterWrite: o.AfterWrite, writesChanged: wake.NewBell()}
 	err := catchDamage(func() (err error) {
 		if err := checkFile(path, *options); err != nil {
-			return err
+			return classifyLoad(err)
 		}
 		return o.Reserve.Do(func() error {
 			store.BoltStore, err = raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: options})
@@ -237,13 +240,36 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
+// corruptError means that the stored registry is unusable. Its text includes the remedy. The monitor does not apply
+// that itself, because the only monitor would then discard the only registry.
+type corruptError struct{ cause error }
+
+func (e corruptError) Error() string {
+	return fmt.Sprintf("the registry is corrupt (%v): move the contents of this monitor's data directory away, "+
+		"and start it again. It rejoins if the other monitors have a leader. Otherwise start all nodes, and run: "+
+		"client -adopt-all -reason 'registry corrupt'", e.cause)
+}
+
+func (e corruptError) Unwrap() error { return e.cause }
+
+// classifyLoad wraps an error from reading the stored registry in a corruptError, unless it has another known cause:
+// a lock, a newer version, permissions or a lack of resources.
+func classifyLoad(err error) error {
+	_, isSystem := errors.AsType[syscall.Errno](err)
+	if err == nil || (isSystem && !disk.IsCorrupt(err)) || errors.Is(err, bolterrors.ErrTimeout) ||
+		problem.CodeOf(err) == problem.UnsupportedVersion {
+		return err
+	}
+	return corruptError{err}
+}
+
 // catchDamage runs f, and turns a panic or a memory fault into an error. bbolt maps its file into memory, and
 // reacts to damage in either way.
 func catchDamage(f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("the file is damaged: %v", p)
+			err = corruptError{fmt.Errorf("%v", p)}
 		}
 	}()
 	return f()
@@ -378,10 +404,13 @@ func (s *logStore) write(do func() error) (err error) {
 			return err
 		}
 	}
-	if err := s.reserve.Do(s.storeTerm); err != nil {
-		return err
-	}
-	return s.reserve.Do(do)
+	// Some corruption, such as that of the free list, makes bbolt panic only when it writes.
+	return catchDamage(func() error {
+		if err := s.reserve.Do(s.storeTerm); err != nil {
+			return err
+		}
+		return s.reserve.Do(do)
+	})
 }
 
 // waited returns how long the oldest unfinished write has waited, or 0 if there is none.

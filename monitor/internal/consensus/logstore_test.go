@@ -1,10 +1,13 @@
 package consensus
 
 import (
+	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -117,6 +120,30 @@ func TestOverwrittenLog(t *testing.T) {
 	require.Positive(t, refused)
 }
 
+func TestOpen_CorruptLogNamesRecoveryCommand(t *testing.T) {
+	whole, err := os.ReadFile(filepath.Join(someRegistry(t, 3), LogFile))
+	require.NoError(t, err)
+	pages := whole[2*os.Getpagesize():] // all but the two meta pages
+	for name, content := range map[string][]byte{
+		"no database":  bytes.Repeat([]byte{'x'}, len(whole)),
+		"truncated":    whole[:len(whole)-len(pages)],
+		"zeroed pages": slices.Concat(whole[:len(whole)-len(pages)], make([]byte, len(pages))),
+		"changed text": bytes.ReplaceAll(whole, []byte(`":{"`), []byte(`":{#`)),
+	} {
+		dir := t.TempDir()
+		require.NoError(t, os.WriteFile(filepath.Join(dir, LogFile), content, 0o600))
+		_, err := Open(t.Context(), testOptions(dir))
+		require.ErrorContains(t, err, "client -adopt-all", name)
+	}
+}
+
+func TestClassifyLoad_KeepsOtherCauses(t *testing.T) {
+	for _, err := range []error{nil, syscall.EACCES, syscall.ENOSPC, syscall.EMFILE, formatError("the command", 2)} {
+		require.Equal(t, err, classifyLoad(err))
+	}
+	require.ErrorAs(t, classifyLoad(syscall.EIO), new(corruptError))
+}
+
 // openDamaged opens a damaged directory and reads the log. Either the directory is
 // refused with a reason, or the log has every note.
 func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
@@ -124,6 +151,7 @@ func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
 	store, err := openLog(t.Context(), Options{Dir: dir})
 	if err != nil {
 		require.ErrorContains(t, err, dir, what)
+		require.ErrorContains(t, err, "client -adopt-all", what)
 		return true
 	}
 	defer func() { _ = store.Close() }() // a part that was not read may be damaged

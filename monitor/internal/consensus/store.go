@@ -145,14 +145,14 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 // voter of a new registry here. Several monitors found theirs later, in [Membership.tryToFound].
 func (s *Store) start() (err error) {
 	if err := checkLog(s.logs, s.opts.Program); err != nil {
-		return err
+		return classifyLoad(err)
 	}
 	s.identity, err = openIdentity(s.opts, s.logs)
 	if err != nil {
 		return err
 	}
 	if err := s.loadProgress(); err != nil {
-		return err
+		return classifyLoad(err)
 	}
 	logger := raftLogger(s.opts.Log)
 	snapshots, err := openSnapshots(s.opts)
@@ -170,7 +170,7 @@ func (s *Store) start() (err error) {
 	}
 	if err == nil {
 		s.raft, err = raft.NewRaft(conf, s.fsm, s.logs, raftStableStore{s.logs}, snapshots, s.transport)
-		err = errors.Join(err, s.fsm.err())
+		err = classifyLoad(errors.Join(err, s.fsm.err()))
 	}
 	if err != nil {
 		_ = s.transport.Close()
