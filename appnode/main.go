@@ -57,6 +57,8 @@ func parseOptions(args []string, stderr *spool.Writer) (server.Options, error) {
 			"they can be read and watched for ten minutes, or until this is full (default: follows -memory)")
 	fs.Int64Var(&o.SnapshotBytes, "snapshot-bytes", o.SnapshotBytes,
 		"bytes of journal between two snapshots; more if the map is larger")
+	fs.DurationVar(&o.ScrubInterval, "scrub-interval", o.ScrubInterval,
+		"time between two checks of the data directory for corruption, which is repaired from memory; 0s to disable")
 	if err := o.Parse(fs, "node", args, stderr); err != nil {
 		return o, err
 	}

@@ -165,14 +165,16 @@ func (m *copyManager) open(id protocol.MapID, name string, existing bool) (*mapC
 		OnSync:       o.Replica.Metrics.ObserveSync,
 		Log:          log,
 	})
+	// An unreadable journal is not marked as failed, so the next start retries it unless it was quarantined. A new
+	// journal has no data that could be corrupt: there the same errors mean that the disk has failed.
+	if existing && disk.IsCorrupt(err) {
+		return m.markCorrupt(c, err.Error()), nil
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open map %s: %w", name, err)
 	}
 	if opened.Corrupt != "" {
-		log.Error().Str("reason", opened.Corrupt).
-			Msg("the journal is corrupt, waiting until this replica is removed from the in-sync set")
-		c.Corrupt = opened.Corrupt
-		return c, nil
+		return m.markCorrupt(c, opened.Corrupt), nil
 	}
 	if opened.Torn.File != "" {
 		log.Warn().Str("file", opened.Torn.File).Int64("bytes", opened.Torn.Bytes).Msg("an unfinished batch was set aside")
@@ -186,12 +188,24 @@ func (m *copyManager) open(id protocol.MapID, name string, existing bool) (*mapC
 			r.Profile = o.Profile
 		}
 		c.Replica, err = replica.New(r)
+		if existing && (disk.IsCorrupt(err) || journal.IsCorrupt(err)) {
+			return m.markCorrupt(c, errors.Join(err, j.Close()).Error()), nil
+		}
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open map %s: %w", name, err), j.Close())
 	}
 	c.journal = j
 	return c, nil
+}
+
+// markCorrupt records why the journal of c could not be opened, and returns c.
+func (m *copyManager) markCorrupt(c *mapCopy, reason string) *mapCopy {
+	m.opts.Log.Error().Str("map", c.Name).Str("reason", reason).
+		Msg("the journal is corrupt, waiting until this replica is removed from the in-sync set")
+	m.opts.Replica.Metrics.CountCorruption()
+	c.Corrupt = reason
+	return c
 }
 
 // Close closes the journals of all copies. Run must have returned, or never have been called.

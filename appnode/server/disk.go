@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"net/http"
 
+	"understudy.example/appnode/internal/replica"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -59,6 +61,50 @@ func (n *node) probeDisk(ctx context.Context) error {
 		return n.stopAfterDataLoss(ctx, err)
 	}
 	return nil
+}
+
+// scrubFiles verifies and repairs the small files of the data directory until ctx is done. Each replica scrubs its
+// own journal.
+func (n *node) scrubFiles(ctx context.Context) error {
+	found := func(cause error) {
+		if n.corruptFile.Swap(&cause) == nil {
+			n.log.Error().Err(cause).Msg("file is corrupt, rewriting it from memory")
+			n.copies.opts.Replica.Metrics.CountCorruption()
+		}
+	}
+	soon := min(n.opts.ScrubInterval, replica.FirstScrubDelay)
+	for delay := soon; delay > 0 && wake.Sleep(ctx, delay) == nil; {
+		delay = soon
+		if err := n.dir.Scrub(ctx, found); err == nil {
+			n.corruptFile.Store(nil)
+			delay = n.opts.ScrubInterval
+		} else if ctx.Err() == nil {
+			n.log.Warn().Err(err).Msg("failed to scrub data directory")
+		}
+	}
+	return nil
+}
+
+// repairCause returns the value for [protocol.Disk.Repairing]. If several repairs are in progress, it always picks
+// the same one, so that the report does not flap.
+func (n *node) repairCause() string {
+	var first *mapCopy
+	var cause error
+	for _, c := range *n.copies.byID.Load() {
+		if c.Replica == nil || (first != nil && first.ID < c.ID) {
+			continue
+		}
+		if err := c.Replica.Corruption(); err != nil {
+			first, cause = c, fmt.Errorf("map %s: %w", c.Name, err)
+		}
+	}
+	if err := n.corruptFile.Load(); err != nil {
+		cause = *err
+	}
+	if cause == nil {
+		return ""
+	}
+	return problem.Head(cause.Error(), protocol.MaxTrouble)
 }
 
 // serveTestDisk makes the probe write at once, because the monitor may promote this node.

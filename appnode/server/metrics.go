@@ -21,6 +21,7 @@ var statusMetrics = []struct {
 	{"node_state", "1 for the node's state.", []string{"state"}},
 	{"disk_unsynced_seconds", "Age of the oldest write that the disk has not completed.", nil},
 	{"disk_full", "1 while the disk has no room for records.", nil},
+	{"disk_repairing", "1 while this node is repairing a corrupt file.", nil},
 	{"all_maps_bytes", "Memory that all maps of this node take, as -all-maps-bytes counts it.", nil},
 	{"all_maps_limit_bytes", "The limit of -all-maps-bytes, or its default; absent if there is none.", nil},
 	{"monitors", "Monitors that this node sends heartbeats to.", nil},
@@ -34,6 +35,11 @@ var statusMetrics = []struct {
 	{"view_replicas", "At a primary: replicas that must hold a record before it is acknowledged.", []string{"map"}},
 	{"journal_seq", "The seq of the newest record in the journal.", []string{"map"}},
 	{"commit_seq", "The highest seq known to be committed.", []string{"map"}},
+	{
+		"scrub_completed_timestamp_seconds",
+		"Unix time at which a scrub last found the journal intact; absent until the first one after a start.",
+		[]string{"map"},
+	},
 	{"upstream_connected", "At a standby: 1 while records come from the primary.", []string{"map"}},
 	{"upstream_heard_age_seconds", "At a standby: time since the last message of the primary's stream.", []string{"map"}},
 
@@ -125,6 +131,7 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 	}
 	s.gauge("disk_unsynced_seconds", float64(hb.Disk.OldestUnsyncedMS)/1000)
 	s.gauge("disk_full", boolValue(hb.Disk.Full))
+	s.gauge("disk_repairing", boolValue(hb.Disk.Repairing != ""))
 	s.gauge("all_maps_bytes", float64(hb.Memory.Used))
 	if hb.Memory.Maps > 0 {
 		s.gauge("all_maps_limit_bytes", float64(hb.Memory.Maps))
@@ -159,6 +166,9 @@ func (s scrape) addReplica(name string, role protocol.Role, m replica.Measures) 
 		if l.InView {
 			s.gauge("replication_lag_seconds", l.Age.Seconds(), name, standby)
 		}
+	}
+	if !m.Scrubbed.IsZero() {
+		s.gauge("scrub_completed_timestamp_seconds", float64(m.Scrubbed.Unix()), name)
 	}
 	s.gauge("watchers", float64(m.Watchers), name)
 	s.gauge("state_keys", float64(m.Keys), name)

@@ -39,6 +39,8 @@ type Options struct {
 	SnapshotBytes int64
 	// SegmentBytes is the size of one file of a journal. 0 means 16 MiB.
 	SegmentBytes int64
+	// ScrubInterval is the time between two verifications of the data directory. 0 disables them.
+	ScrubInterval time.Duration
 	// HandOff bounds how long a stopping node hands over its roles. It is at most a minute. With 0 the node stops
 	// without a hand-over.
 	HandOff time.Duration
@@ -69,6 +71,7 @@ func DefaultOptions() Options {
 		AllMapsBytes:  FromMemory,
 		HistoryBytes:  FromMemory,
 		SnapshotBytes: 64 << 20,
+		ScrubInterval: 24 * time.Hour,
 		HandOff:       5 * time.Second,
 		Files:         disk.OS(),
 		Protocol:      replication.DefaultLimits(),
@@ -93,6 +96,8 @@ func (o Options) Validate() error {
 		return fmt.Errorf("history-bytes %d is negative", o.HistoryBytes)
 	case o.SnapshotBytes < 1<<16:
 		return fmt.Errorf("snapshot-bytes %d is too small: at least 65536", o.SnapshotBytes)
+	case o.ScrubInterval != 0 && o.ScrubInterval < time.Second:
+		return fmt.Errorf("scrub-interval %s is too short: at least 1s, or 0s to disable scrubbing", o.ScrubInterval)
 	case o.HandOff < 0 || o.HandOff > time.Minute:
 		return fmt.Errorf("hand-off %s is out of range: 0s (just stop) to 1m", o.HandOff)
 	case o.MaxBytes < 0:

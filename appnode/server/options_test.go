@@ -59,6 +59,7 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		{func(o *Options) { o.HandOff = time.Minute + 1 }, "0s (just stop) to 1m"},
 		{func(o *Options) { o.HandOff = -1 }, "0s (just stop) to 1m"},
 		{func(o *Options) { o.SnapshotBytes = 64 << 10 }, ""},
+		{func(o *Options) { o.ScrubInterval = -time.Hour }, "scrub-interval -1h0m0s is too short: at least 1s, or 0s to disable scrubbing"},
 		{func(o *Options) { o.SnapshotBytes = 64<<10 - 1 }, "snapshot-bytes 65535 is too small: at least 65536"},
 		{func(o *Options) { o.SnapshotBytes = math.MaxInt64 }, ""},
 		{func(o *Options) { o.HistoryBytes = 0 }, ""},

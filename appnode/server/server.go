@@ -11,7 +11,7 @@
 //   - proposals.go sends the primaries' requests to change an in-sync set.
 //   - peers.go watches the other nodes. peers_follower.go says what differs for a passive follower.
 //   - memory.go has the limits for the maps, of this node and of the others.
-//   - disk.go probes the disk, and stores the stamp.
+//   - disk.go probes the disk, stores the stamp, and scrubs the small files.
 //   - requests.go connects the requests of clients with the replicas.
 //   - paths.go and paths_status.go have the HTTP paths that a node adds to those of package endpoint.
 //   - cluster.go and backup.go answer for the status and for a backup, also while no monitor does.
@@ -67,6 +67,7 @@ const dataGoneInterval = 100 * time.Millisecond
 //	memory           node.trackMemoryLimits  learns and stores the limits of the other nodes
 //	members          node.informMembers      sends the registry's state to members that do not follow
 //	disk probe       node.probeDisk          detects a stalled or failed disk, or a deleted data directory
+//	scrubber         node.scrubFiles         verifies and rewrites the small files of the data directory
 //	virtual address  vip.Holder.Run          takes and releases the virtual address, if there is one
 //	end              node.stopAfterHandOver  hands the roles over, and then stops the others
 //
@@ -123,6 +124,8 @@ type node struct {
 	stopping atomic.Bool
 	// dataGone is true once the data directory was found deleted, renamed or replaced.
 	dataGone atomic.Bool
+	// corruptFile is why a small file of the data directory is being repaired, or nil.
+	corruptFile atomic.Pointer[error]
 
 	// viewChanged signals that [node.view] may return something new for a map.
 	viewChanged wake.Signal
@@ -182,6 +185,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	g.Go("memory", func(ctx context.Context) error { return n.trackMemoryLimits(ctx, storedLimits) })
 	g.Go("members", n.informMembers)
 	g.Go("disk probe", n.probeDisk)
+	g.Go("scrubber", n.scrubFiles)
 	if virtual != nil {
 		g.Go("virtual address", func(ctx context.Context) error { return virtual.Run(ctx, vipNode{n}) })
 	}
@@ -251,6 +255,7 @@ func (n *node) open() error {
 			Config:        n.opts.Protocol,
 			MaxBytes:      n.opts.MaxBytes,
 			SnapshotBytes: n.opts.SnapshotBytes,
+			ScrubInterval: n.opts.ScrubInterval,
 			Follower:      n.opts.Follower,
 			Dial:          n.opts.Network.Dial,
 			Address:       n.registry.addressOf,

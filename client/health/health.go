@@ -59,6 +59,9 @@ func Assess(c wire.Cluster, self Process, readErr error) Report {
 		isPrimary := func(m wire.MapView) bool { return m.Primary == n.Name && !m.Hidden }
 		return (n.Disk.Full || n.Disk.Failed != "") && slices.ContainsFunc(c.Maps, isPrimary)
 	})
+	repairing := slices.IndexFunc(c.Nodes, func(n wire.NodeView) bool {
+		return n.Disk.Repairing != "" && n.State != protocol.StateUnreachable
+	})
 	expired, running := countExpired(c)
 	addressRisk, addressLost := c.AddressRisk()
 	bucketTroubles := c.BucketTroubles()
@@ -80,6 +83,9 @@ func Assess(c wire.Cluster, self Process, readErr error) Report {
 		return report(AtRisk, v.Summary)
 	case len(bucketTroubles) > 0: // A monitor may share a machine with a node, although their addresses do not show it.
 		return report(AtRisk, "the cluster is served, but "+bucketTroubles[0])
+	case repairing >= 0:
+		n := c.Nodes[repairing]
+		return report(AtRisk, "the cluster is served, but "+n.Disk.DescribeRepair(n.Name))
 	case expired > 0:
 		return report(AtRisk, fmt.Sprintf("the -tls-cert of %d of %d processes has expired", expired, running))
 	case self.Reason != "":

@@ -151,6 +151,18 @@ type Disk struct {
 	// Failed is the error of the disk probe, in about [MaxTrouble] bytes at most. It is empty once a probe succeeds.
 	// A lack of space or of file descriptors is no failure.
 	Failed string `json:"failed,omitempty"`
+	// Repairing describes corruption that the node is repairing from memory, in about [MaxTrouble] bytes at most.
+	// It is empty once the repair has succeeded. No failover decision depends on it.
+	Repairing string `json:"repairing,omitempty"`
+}
+
+// DescribeRepair returns a status line if the named node is repairing a corrupt file, or "".
+func (d Disk) DescribeRepair(name string) string {
+	if d.Repairing == "" {
+		return ""
+	}
+	return name + " is repairing a corrupt file from memory: do not restart it until the repair completes, " +
+		"and check its disk (" + d.Repairing + ")"
 }
 
 // WhyFailed returns a sentence if the disk of the named node has failed, or "".

@@ -17,9 +17,10 @@
 //	aside/                 damaged and replaced data, kept for the operator
 //
 // Read datadir.go first, for the identity. maps.go has what is stored about each map, stamp.go the stamp, and
-// files.go the other small files and their common format.
+// files.go the other small files and their common format. scrub.go verifies and rewrites them.
 //
-// For package disk, the operation name of every file access is "datadir", except for the reserve and the stamp.
+// For package disk, the operation name of every file access is "datadir", except for the reserve, the stamp and
+// scrubbing.
 package datadir
 
 import (
@@ -89,12 +90,16 @@ type Dir struct {
 	lockInfo fs.FileInfo // describes that file, to notice when the directory is replaced
 	reserve  *disk.Reserve
 	random   io.Reader
-	nonce    string // the random part of this boot
+	nonce    string                   // the random part of this boot
+	scrubbed map[string]*scrubbedFile // by path
 
 	// writeLock is held while identity.json, accepted.json or the files under maps/ change. It is acquired before
 	// mu. It is a channel, because tests stall the disk in virtual time, which does not advance while a goroutine
 	// waits for a mutex.
 	writeLock chan struct{}
+	// unmarked lists the failed maps whose marks must be stored before accepted.json is next written. writeLock
+	// guards it.
+	unmarked []protocol.MapID
 
 	// mu guards the fields below, and is never held during I/O. A change of the first three also needs writeLock,
 	// so its holder may read them without mu.
@@ -126,6 +131,10 @@ func Open(fsys disk.FS, dir string, random io.Reader) (*Dir, error) {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
 	d := &Dir{fs: fsys, dir: dir, lock: lock, random: random, writeLock: make(chan struct{}, 1)}
+	d.scrubbed = map[string]*scrubbedFile{}
+	for _, name := range scrubbedNames {
+		d.scrubbed[filepath.Join(dir, name)] = &scrubbedFile{lock: make(chan struct{}, 1)}
+	}
 	if err := d.load(); err != nil {
 		return nil, errors.Join(fmt.Errorf("data directory %s: %w", dir, err), lock.Close())
 	}
@@ -174,10 +183,12 @@ func (d *Dir) readIdentity() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return d.newIdentity()
 	}
-	if err != nil {
+	if err == nil {
+		err = decode(b, &d.identity)
+	} else if !disk.IsCorrupt(err) {
 		return err
 	}
-	if err := decode(b, &d.identity); err != nil {
+	if err != nil {
 		return fmt.Errorf("%s: %w: restore it, or start the node on an empty directory", identityName, err)
 	}
 	return nil

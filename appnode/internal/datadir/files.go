@@ -128,15 +128,23 @@ func (d *Dir) SetVirtualAddress(address string) error {
 }
 
 // checkFormats returns an error if any small file has a newer format. It runs before any of them is written, so an
-// older program leaves such a directory as it is. Other errors are left to the code that reads each file.
+// older program leaves such a directory as it is. Other errors are left to the code that reads each file. It
+// also records the content of each valid file for [Dir.Scrub].
 func (d *Dir) checkFormats() error {
 	for _, name := range []string{
 		identityName, acceptedName, monitorsName, usersName, stampName, secondStampName, levelName, memoryName,
 		virtualName,
 	} {
-		err := d.readOptional(name, new(fileHeader))
+		path := filepath.Join(d.dir, name)
+		b, err := disk.ReadFile(d.fs, op, path)
+		if err == nil {
+			err = decode(b, new(fileHeader))
+		}
 		if errors.As(err, new(formatError)) {
-			return err
+			return fmt.Errorf("read %s: %w", name, err)
+		}
+		if f := d.scrubbed[path]; f != nil && err == nil {
+			f.content.Store(&b)
 		}
 	}
 	return nil
@@ -170,12 +178,27 @@ func (d *Dir) writeJSON(name string, v jsonFile) error {
 	return nil
 }
 
-// writeFile replaces the file at the path name atomically and durably. It uses the reserve if the disk is full.
+// writeFile calls replaceFile, and records the new content for [Dir.Scrub].
+func (d *Dir) writeFile(name string, b []byte) error {
+	f := d.scrubbed[name]
+	if f == nil {
+		return d.replaceFile(name, b)
+	}
+	f.lock <- struct{}{}
+	defer func() { <-f.lock }()
+	if err := d.replaceFile(name, b); err != nil {
+		return err
+	}
+	f.content.Store(&b)
+	return nil
+}
+
+// replaceFile replaces the file at the path name atomically and durably. It uses the reserve if the disk is full.
 //
 // If the data directory was deleted or replaced, it writes nothing: no start would read the file, and the path may
 // belong to another directory now. It still returns nil. An error would stop a replica whose data is now only in
 // memory, and that may be the last copy. [Dir.CheckPath] reports the condition instead.
-func (d *Dir) writeFile(name string, b []byte) error {
+func (d *Dir) replaceFile(name string, b []byte) error {
 	if disk.CheckPath(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo) != nil {
 		return nil
 	}

@@ -58,7 +58,7 @@ func (d *Dir) loadMaps() error {
 			continue
 		}
 		b, err := disk.ReadFile(d.fs, op, d.mapPath(id, failedSuffix))
-		if err != nil {
+		if err != nil && !disk.IsCorrupt(err) { // The mark is valid without its text.
 			return err
 		}
 		d.failed[id] = cleanReason(string(b))
@@ -72,6 +72,10 @@ func (d *Dir) loadAccepted() error {
 	if errors.Is(err, fs.ErrNotExist) && len(d.identity.Maps) == 0 {
 		return nil
 	}
+	unreadable := disk.IsCorrupt(err)
+	if err != nil && !unreadable && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
 	var file acceptedFile
 	if err == nil {
 		err = decode(b, &file)
@@ -84,15 +88,29 @@ func (d *Dir) loadAccepted() error {
 		// primary. So no replica may be used until it has been set aside.
 		why := fmt.Sprintf("the accepted epochs are not known: %s: %v", acceptedName, err)
 		for id := range d.identity.Maps {
-			if err := d.markFailed(id, why); err != nil {
-				return err
-			}
+			d.failed[id], d.unmarked = why, append(d.unmarked, id)
 		}
-		return nil
+		if unreadable {
+			return nil // The error may be transient, so the next start retries unless the file was replaced.
+		}
+		return d.storeMarks()
 	}
 	if file.Epochs != nil {
 		d.accepted, d.pendingEpochs = file.Epochs, maps.Clone(file.Epochs)
 	}
+	return nil
+}
+
+// storeMarks makes the marks of the maps in d.unmarked durable. The caller holds writeLock.
+func (d *Dir) storeMarks() error {
+	for _, id := range d.unmarked {
+		if why, failed := d.Failed(id); failed {
+			if err := d.markFailed(id, why); err != nil {
+				return err
+			}
+		}
+	}
+	d.unmarked = nil
 	return nil
 }
 
@@ -177,6 +195,9 @@ func (d *Dir) SetAcceptedEpoch(id protocol.MapID, epoch protocol.Epoch) error {
 
 // writeAccepted stores the pending epochs of all maps. An error begins with what. The caller holds writeLock.
 func (d *Dir) writeAccepted(what string) error {
+	if err := d.storeMarks(); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
 	d.mu.Lock()
 	next := maps.Clone(d.pendingEpochs)
 	d.mu.Unlock()
@@ -274,7 +295,7 @@ func (d *Dir) setAside(id protocol.MapID, why string, epoch protocol.Epoch) (asi
 	}
 	if _, err := d.fs.Stat(op, d.MapDir(id)); err == nil {
 		err = d.writeFile(filepath.Join(d.MapDir(id), "reason"), []byte(why+"\n"))
-		if err == nil {
+		if err == nil || disk.IsCorrupt(err) { // A corrupt directory may still be renamed.
 			aside, err = d.moveAside(id)
 		}
 		if err != nil {

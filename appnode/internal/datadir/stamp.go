@@ -106,7 +106,8 @@ func (s *StampStore) writeNext(stamp protocol.Stamp, mayUseReserve bool) error {
 	b = append(b, bytes.Repeat([]byte{' '}, stampBytes-len(b)%stampBytes)...)
 	d, name := s.dir, filepath.Join(s.dir.dir, s.next)
 	var full error
-	if info, statErr := d.fs.Stat(op, name); statErr != nil || info.Size() != int64(len(b)) {
+	// An unreadable file is replaced too, because overwriting a part of a bad block would fail every time.
+	if old, readErr := disk.ReadFile(d.fs, "stamp check", name); readErr != nil || len(old) != len(b) {
 		err = d.writeFile(name, b)
 	} else {
 		err = s.overwrite(s.next, b)
@@ -122,7 +123,7 @@ func (s *StampStore) writeNext(stamp protocol.Stamp, mayUseReserve bool) error {
 	return full
 }
 
-// overwrite writes b at the start of an existing file, and syncs the file. Like [Dir.writeFile], it does nothing if
+// overwrite writes b at the start of an existing file, and syncs the file. Like [Dir.replaceFile], it does nothing if
 // the data directory was replaced.
 func (s *StampStore) overwrite(name string, b []byte) (err error) {
 	d := s.dir

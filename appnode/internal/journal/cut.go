@@ -58,8 +58,8 @@ const asideDir = "aside"
 // aside, which the result describes. It refuses to remove records that a snapshot includes, even one that is still
 // being written.
 //
-// If the disk is too full to begin the cut, the records stay, and the error satisfies disk.IsFull. After any other
-// error the journal may be unusable; see Err.
+// If the disk is too full to begin the cut, the records stay, and the error satisfies disk.IsFull. They also
+// stay if the error satisfies IsCorrupt. After any other error the journal may be unusable; see Err.
 func (j *Journal) Cut(after protocol.Seq) (Aside, error) {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
@@ -82,7 +82,7 @@ func (j *Journal) Cut(after protocol.Seq) (Aside, error) {
 		return Aside{}, fmt.Errorf("set records from %d aside: %w", after+1, err)
 	}
 	decided, err := j.cutAt(after)
-	if !decided && disk.IsFull(err) {
+	if !decided && (disk.IsFull(err) || IsCorrupt(err)) {
 		// Remove the copy: the caller will repeat the cut, which copies the same records again.
 		return Aside{}, errors.Join(err, j.opts.FS.Remove("journal aside", aside.File))
 	}
@@ -99,7 +99,7 @@ func (j *Journal) cutAt(after protocol.Seq) (decided bool, err error) {
 	s := j.segments[i]
 	prefix, err := s.batchPrefixBefore(after + 1)
 	if err != nil {
-		return false, err
+		return false, classifyRead(s.header.fileName(), err)
 	}
 	intent := cutIntent{generation: j.generation, index: s.header.index, offset: prefix.at}
 	if prefix.mark.count > 0 {
@@ -335,10 +335,11 @@ func zeroFrom(f disk.File, at, size int64) error {
 	b := make([]byte, 64<<10)
 	for at < size {
 		b = b[:min(int64(len(b)), size-at)]
-		if _, err := f.ReadAt(b, at); err != nil {
-			return err
+		_, readErr := f.ReadAt(b, at)
+		if readErr != nil && !disk.IsCorrupt(readErr) {
+			return readErr
 		}
-		if !isZero(b) {
+		if readErr != nil || !isZero(b) {
 			clear(b)
 			_, err := f.WriteAt(b, at)
 			if disk.IsFull(err) {

@@ -17,13 +17,14 @@
 //	snapshot.go   how snapshots are written, sent and installed
 //	segment.go    segment files, and their creation in the background
 //	read.go       how records are read while the journal changes
+//	verify.go     how the files of an open journal are scrubbed
 //
 // The layouts in bytes are in record.go, format.go and snapshot_format.go. DESIGN.md lists the guarantees and their
 // tests.
 //
 // Tests inject faults by the operation names of package disk. This package uses "journal segment" (writes of
 // records count as "journal segment write"), "journal sync", "journal prepare", "journal cut", "journal aside",
-// "journal snapshot", "journal install", "journal trim", "journal place" and "journal open".
+// "journal snapshot", "journal install", "journal trim", "journal place", "journal scrub" and "journal open".
 package journal
 
 import (
@@ -146,7 +147,8 @@ type Journal struct {
 	// pausing.
 	snapshotAwaited atomic.Bool
 
-	snapshotLock chan struct{}
+	snapshotLock chan struct{} // guards undeleted
+	undeleted    []string      // the files of trimmed segments that Trim has failed to delete
 
 	writeLock chan struct{} // guards the three fields below
 	preparer  preparer

@@ -13,7 +13,7 @@ import (
 // is used if it is large enough.
 //
 // Beyond the end it returns no bytes and from-1. Before First it returns ErrTrimmed. It returns only durable
-// records, and may run concurrently with all other calls.
+// records, and may run concurrently with all other calls. If they are corrupt, the error satisfies IsCorrupt.
 func (j *Journal) Read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol.Seq, error) {
 	// The file is read without a lock, so that a slow read delays no write. Meanwhile Cut can overwrite the bytes,
 	// and Trim or InstallSnapshot can close the file. Each of them raises j.removals first. So a result, even an
@@ -31,7 +31,7 @@ func (j *Journal) Read(from protocol.Seq, buf []byte, limit int) ([]byte, protoc
 			continue
 		}
 		if err != nil {
-			return nil, 0, fmt.Errorf("read record %d: %w", from, err)
+			return nil, 0, fmt.Errorf("read record %d: %w", from, classifyRead(ext.segment.header.fileName(), err))
 		}
 		return out, last, nil
 	}

@@ -290,6 +290,19 @@ func (p *preparer) awaitNext(last *segment, n int64) error {
 	return p.next.err
 }
 
+// ready returns the prepared segment, or nil if there is none yet. It does not wait.
+func (p *preparer) ready() *segment {
+	if p.next == nil {
+		return nil
+	}
+	select {
+	case <-p.next.done:
+		return p.next.segment
+	default:
+		return nil
+	}
+}
+
 // createSmallNext makes the next segment a small one, for epoch-start records. It is the fallback if the disk has
 // no space for a normal segment.
 func (p *preparer) createSmallNext(last *segment) error {

@@ -117,18 +117,22 @@ func (j *Journal) endSnapshot() {
 
 // Trim removes the oldest segments, as far as all of their records are below keep and included in the snapshot. It
 // never removes a part of a segment, nor the active segment. Writes do not wait while the files are deleted. After
-// an error the journal remains usable, and files that it could not delete stay at least until the next Open.
+// an error the journal remains usable, and the next Trim retries the files that it could not delete.
 func (j *Journal) Trim(keep protocol.Seq) error {
 	j.snapshotLock <- struct{}{}
 	defer func() { <-j.snapshotLock }()
 	old, err := j.detachBelow(keep)
-	if err != nil || len(old) == 0 {
+	if err != nil || len(old)+len(j.undeleted) == 0 {
 		return err
 	}
 	j.opts.Log.Debug().Int("segments", len(old)).Uint64("first", uint64(j.First())).Msg("journal trimmed")
-	if err := j.dir.removeSegments("journal trim", old); err != nil {
+	for _, s := range old {
+		j.undeleted = append(j.undeleted, s.header.fileName())
+	}
+	if err := errors.Join(closeSegments(old), j.dir.removeFiles("journal trim", j.undeleted)); err != nil {
 		return fmt.Errorf("trim below record %d: %w", keep, err)
 	}
+	j.undeleted = nil
 	return nil
 }
 

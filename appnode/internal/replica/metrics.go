@@ -35,6 +35,7 @@ type Metrics struct {
 	removals *prometheus.CounterVec
 	streamed prometheus.Counter
 	relayed  prometheus.Counter
+	corrupt  prometheus.Counter
 
 	// These measure snapshots that are written to this disk.
 	written *prometheus.CounterVec
@@ -65,6 +66,8 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m.removals = m.counters("standby_removals_total",
 		"Standbys that the registry removed from the in-sync set at the request of this primary, by reason.",
 		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), troubleLabel)...)
+	m.corrupt = m.counter("corruptions_total",
+		"Corrupt journals and state files that this node has found on its disk.")
 	m.written = m.counters("snapshots_written_total",
 		"Snapshots of the state written to this node's disk, by result.",
 		"result", resultOK, resultFailed)
@@ -128,6 +131,9 @@ func addCollector[C prometheus.Collector](m *Metrics, c C) C {
 
 // ObserveSync measures one sync of the journal, which took d.
 func (m *Metrics) ObserveSync(d time.Duration) { m.syncs.Observe(d.Seconds()) }
+
+// CountCorruption counts one corrupt journal or state file.
+func (m *Metrics) CountCorruption() { m.corrupt.Inc() }
 
 // observeSnapshotWrite measures a snapshot that was written to this disk, or has failed with err.
 func (m *Metrics) observeSnapshotWrite(began time.Time, err error) {
@@ -214,6 +220,7 @@ type Measures struct {
 	Lags      []Lag         // one for each standby of a primary
 	Connected bool          // this standby has a stream from its primary
 	Heard     time.Duration // the age of the primary's last frame; -1 if there was none
+	Scrubbed  time.Time     // when a scrub last found the journal intact; zero if none has since the start
 
 	Watchers                 int
 	Keys                     int
@@ -239,7 +246,7 @@ func (r *Replica) Measures() Measures {
 	m := Measures{
 		Heard: -1, Connected: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
 		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.opts.MaxBytes,
-		JournalBytes: r.records.writtenBytes.Load(),
+		JournalBytes: r.records.writtenBytes.Load(), Scrubbed: r.scrubber.completed.load(),
 	}
 	m.Sessions, m.RequestKeys = view.RequestIDCounts()
 	m.AnswerBytes, m.AnswerLimit = view.AnswerBytes(), max(store.MinAnswerCost, r.published.memory.answerBudget().Left())

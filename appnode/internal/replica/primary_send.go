@@ -187,6 +187,7 @@ func (s *streams) readJournal(c *standbyConn, from protocol.Seq, buf []byte) ([]
 	limit := min(c.limits.frameBytes, int(s.records.published.memory.window(c.uuid)))
 	buf, last, err := s.opts.Journal.Read(from, buf[:0], limit)
 	if err != nil {
+		s.records.reportCorruption(err)
 		if !errors.Is(err, journal.ErrTrimmed) {
 			core := s.core.lock()
 			s.unreadableFrom = max(s.unreadableFrom, from)

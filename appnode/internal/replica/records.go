@@ -37,6 +37,8 @@ type records struct {
 	published *published
 	// onCommit is called for each committed batch, after its state is published.
 	onCommit func(*lockedCore, *batch)
+	// reportCorruption must be called with the error of each read of the journal. See [scrubber.report].
+	reportCorruption func(error) bool
 
 	writtenBytes      atomic.Int64 // the growth of the journal since the snapshot that was loaded at the start
 	writtenAtSnapshot atomic.Int64 // the value of writtenBytes at the newest snapshot
@@ -319,7 +321,7 @@ func (r *records) dropTailStates(_ *lockedCore) {
 }
 
 // cut moves the records after commonEnd from the journal to a file, because the primary does not have them. If the
-// disk is too full for that file, nothing changes. Any other error ends the replica.
+// disk is too full for that file, or the records are corrupt, nothing changes. Any other error ends the replica.
 func (r *records) cut(commonEnd protocol.Seq) error {
 	core := r.core.lock()
 	last := core.Last()
@@ -331,7 +333,7 @@ func (r *records) cut(commonEnd protocol.Seq) error {
 	aside, err := r.opts.Journal.Cut(commonEnd)
 	full := r.space.markIfFull(err)
 	r.space.smallFileBlocked.Store(full)
-	if full {
+	if full || r.reportCorruption(err) {
 		return err
 	}
 	if err == nil {

@@ -19,14 +19,16 @@
 //   - standby_stream.go: how a standby receives, stores and acknowledges records.
 //   - standby_chain.go: how standbys pass records on to each other.
 //   - snapshot.go: writing, sending and fetching snapshots, and trimming the journal.
+//   - scrub.go: verifying the journal, and repairing it from memory.
 //   - memory.go, answers.go: how the primary keeps the maps and their stored answers within the memory of all nodes.
 //   - watch.go, metrics.go, wire.go: watches, measurements, and the frames of a stream.
 //
 // # Goroutines
 //
-// In every role, [Replica.Run] has four:
+// In every role, [Replica.Run] has five:
 //   - the control loop (control.run) changes the role;
 //   - snapshots.run writes snapshots and trims the journal;
+//   - scrubber.run verifies and repairs the journal;
 //   - records.runLargeApplier applies large transactions without the lock;
 //   - notifier.run wakes watchers.
 //
@@ -121,6 +123,8 @@ type Options struct {
 	// SnapshotBytes is how much the journal grows at least between two snapshots. If the last snapshot is larger, its
 	// size applies.
 	SnapshotBytes int64
+	// ScrubInterval is the time between two verifications of the journal. Zero disables them, but not repairs.
+	ScrubInterval time.Duration
 
 	// Dial connects to another node.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -153,6 +157,7 @@ type Replica struct {
 	primary   *primary
 	standby   *standby
 	snapshots *snapshots
+	scrubber  *scrubber
 	control   *control
 }
 
@@ -205,13 +210,15 @@ func New(opts Options) (*Replica, error) {
 		lastIteration: newTimestamp(), busySince: newTimestamp(),
 	}
 	control.lastIteration.setNow()
+	snapshots := &snapshots{
+		opts: o, space: space, records: records, published: published, streams: streams,
+		writeLock: make(chan struct{}, 1), newestSeq: snapshotSeq, trimBefore: snapshotSeq,
+	}
+	scrubber := &scrubber{opts: o, snapshots: snapshots, found: wake.NewBell(), completed: newTimestamp()}
+	records.reportCorruption = scrubber.report
 	return &Replica{
 		opts: o, core: core, settings: settings, space: space, records: records, published: published,
-		streams: streams, primary: primary, standby: standby, control: control,
-		snapshots: &snapshots{
-			opts: o, space: space, records: records, published: published, streams: streams,
-			newestSeq: snapshotSeq, trimBefore: snapshotSeq,
-		},
+		streams: streams, primary: primary, standby: standby, control: control, snapshots: snapshots, scrubber: scrubber,
 	}, nil
 }
 
@@ -221,6 +228,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	var background sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
 	background.Go(func() { r.snapshots.run(ctx, r.reviewMemory) })
+	background.Go(func() { r.scrubber.run(ctx) })
 	background.Go(func() { r.records.runLargeApplier(ctx) })
 	background.Go(func() { r.published.notifier.run(ctx, r.isDetached) })
 	// The clean-up is not deferred. A panic must end the process at once, and a deferred clean-up could wait for a
@@ -623,7 +631,8 @@ type Siblings struct {
 	replicas atomic.Int64 // how many are open
 	writers  sync.Pool    // of *bufio.Writer
 
-	readTurns, writeTurn *quota.Turns // see work.go
+	readTurns, writeTurn *quota.Turns  // see work.go
+	scrubSlot            chan struct{} // held by the replica that is verifying its journal
 
 	mu         sync.Mutex                  // guards keepalives
 	keepalives map[protocol.UUID]keepalive // for each standby of any map
@@ -638,7 +647,7 @@ type keepalive struct {
 
 // NewSiblings returns the state for the replicas of a node with these limits.
 func NewSiblings(limits wire.MemoryLimits) *Siblings {
-	s := &Siblings{keepalives: map[protocol.UUID]keepalive{}}
+	s := &Siblings{keepalives: map[protocol.UUID]keepalive{}, scrubSlot: make(chan struct{}, 1)}
 	s.readTurns, s.writeTurn = quota.NewTurns(readTurns()), quota.NewTurns(1)
 	s.memory.own.limits, s.memory.others = limits, map[protocol.UUID]*nodeMemory{}
 	s.recent.limit, s.recent.replicas = limits.Buffers, &s.replicas

@@ -58,6 +58,7 @@ type snapshots struct {
 	records   *records
 	published *published
 	streams   *streams
+	writeLock chan struct{} // serializes write, which a repair also calls, so that positions only advance
 
 	// The goroutine of run owns the fields below.
 	newestSeq  protocol.Seq // the seq of the newest snapshot
@@ -129,6 +130,8 @@ func (s *snapshots) writeAndTrim(ctx context.Context) error {
 
 // write writes the published state to the disk as a snapshot, and returns its seq.
 func (s *snapshots) write(ctx context.Context) (protocol.Seq, error) {
+	s.writeLock <- struct{}{}
+	defer func() { <-s.writeLock }()
 	began := time.Now()
 	view := s.published.view.Load()
 	encode := func(w io.Writer) error { return view.EncodeTo(contextWriter{ctx, w}) }

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
@@ -173,10 +174,14 @@ func (s *standby) followOnce(ctx context.Context, primary protocol.UUID) (lasted
 	}
 	s.opts.Siblings.SetLimits(primary, welcome.Memory)
 	// The cut also precedes a snapshot, so that these records are saved to a file before the journal is replaced.
-	if err := s.records.cut(welcome.CommonEnd); err != nil {
+	// Corrupt records cannot be truncated, and a local repair would wait forever for their commit. The snapshot of a
+	// serving primary replaces them safely, because it includes every record that the two journals have in common.
+	err = s.records.cut(welcome.CommonEnd)
+	corrupt := journal.IsCorrupt(err)
+	if err != nil && !corrupt {
 		return 0, err
 	}
-	if welcome.Snapshot {
+	if welcome.Snapshot || corrupt {
 		_ = conn.Close() // The stream has no further use, at the primary either.
 		return 0, s.fetchSnapshot(ctx, primary, welcome)
 	}

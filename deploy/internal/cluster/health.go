@@ -81,6 +81,8 @@ func diagnoseNode(n wire.NodeView, copies int) string {
 		return fmt.Sprintf("%s is %s", n.Name, n.State)
 	case n.Disk.Failed != "":
 		return n.Disk.WhyFailed(n.Name)
+	case n.Disk.Repairing != "":
+		return n.Disk.DescribeRepair(n.Name)
 	case n.NotFollowing != "":
 		return n.NotFollowing
 	case n.Follower && slices.ContainsFunc(n.Maps, func(m wire.NodeMapView) bool { return m.Trouble != "" }):

@@ -125,6 +125,7 @@ func newChaos(c *cluster, seed uint64) *chaos {
 	x.topology = x.http.cluster().Settings.Topology
 	x.opts.node = func(name string, o *appnode.Options) {
 		o.Priority, o.Follower = cmp.Or(x.priorities[name], o.Priority), name == far
+		o.ScrubInterval = scrubInterval
 	}
 	return x
 }

@@ -1,6 +1,7 @@
 package bubble
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
 	"understudy.example/pkg/testkit/memdisk"
 	"understudy.example/pkg/testkit/memnet"
 )
@@ -31,6 +33,8 @@ var worlds = []world{
 	{"moved", (*chaos).moveNode},
 	{"restored", (*chaos).restoreBackup},
 	{"incomplete", (*chaos).loseFile},
+	{"corrupt", (*chaos).corruptRunning},
+	{"corrupt-stopped", (*chaos).corruptStopped},
 	{"port", (*chaos).closePrimaryPort},
 	{"eio", (*chaos).failOnce},
 	{"full", (*chaos).fillOrEmptyDisks},
@@ -180,6 +184,43 @@ func (c *chaos) loseFile() {
 			c.logs.note("lost: " + lost)
 			require.NoError(c.t, mem.Remove("lose", lost))
 		}
+		return mem
+	})
+}
+
+// corruptFile injects a random storage fault into a journal file or the accepted epochs.
+func (c *chaos) corruptFile(mem *memdisk.Disk) {
+	all := append(files(c.t, mem, "/data/maps"), "/data/accepted.json")
+	file, fault := all[c.rng.IntN(len(all))], storageFaults[c.rng.IntN(len(storageFaults))]
+	content, _ := disk.ReadFile(mem, "corrupt", file)
+	older, _ := disk.ReadFile(c.backup, "corrupt", file)
+	used := len(bytes.TrimRight(content, "\x00"))
+	if used > 0 && (older != nil || fault.name != olderCopy.name) {
+		c.logs.note(fault.name + " in " + file)
+		_ = fault.inject(mem, file, c.rng.IntN(used), older) // A running node may have deleted the file.
+	}
+}
+
+// corruptRunning corrupts the victim's disk under load. No other fault is injected until the repair is complete,
+// because the victim could become the last replica and then crash.
+func (c *chaos) corruptRunning() {
+	name := c.victim
+	if name == "" {
+		return
+	}
+	c.restart(name) // It may still run with the default scrub interval.
+	c.mend()
+	c.waitWell()
+	c.logs.note(name + " has a corrupt disk")
+	c.corruptFile(c.nodes[name].mem)
+	time.Sleep(3 * scrubInterval)
+	c.eventually("the repair is complete", func() bool { return len(c.repairsAndFailures()) == 0 })
+}
+
+// corruptStopped has the victim return with a corrupt file, alone or with all other nodes.
+func (c *chaos) corruptStopped() {
+	c.spoil("returns with a corrupt file", func(mem *memdisk.Disk) *memdisk.Disk {
+		c.corruptFile(mem)
 		return mem
 	})
 }

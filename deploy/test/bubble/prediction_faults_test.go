@@ -84,6 +84,8 @@ func predictedFaults() []predictedFault {
 		quick("old copy", atNodes, (*cluster).returnFromBackup),
 		quick("file lost", atNodes, whileDown((*cluster).loseLastFile)),
 		quick("journal damaged", atNodes, whileDown(func(c *cluster, n string) { c.damage(n, protocol.DefaultMap) })),
+		quick("last record corrupt", atNodes, whileDown((*cluster).corruptLastRecord)),
+		named("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing"),
 		quick("directory renamed", atNodes, (*cluster).takeAway),
 		quick("empty disk", atMonitors, whileDown((*cluster).wipeMonitor)),
 		quick("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.lose(name, "registry.db") })),

@@ -171,6 +171,9 @@ func clusterProblems(by string, c wire.Cluster) (all []string) {
 		all = append(all, nodeProblem(by, n), copyProblem(n), keptCopyProblem(n, c.Settings), followerProblem(n))
 		all = append(all, n.Disk.WhyFailed(n.Name)) // If the node is down, this is probably the cause.
 		all = append(all, slowStandbyProblem(n, c.Settings))
+		if n.State != protocol.StateUnreachable {
+			all = append(all, n.Disk.DescribeRepair(n.Name))
+		}
 	}
 	for _, m := range c.MonitorProcesses() {
 		if !m.Reachable {

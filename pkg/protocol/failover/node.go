@@ -206,7 +206,7 @@ func (w *watchedNode) hasNews(report protocol.NodeReport) bool {
 		w.isEntryOutdated(report) ||
 		report.State != old.State || report.Stopping != old.Stopping || report.Disk.Full != old.Disk.Full ||
 		report.Disk.Failed != old.Disk.Failed || isStalled(report) || isStalled(old) ||
-		!slices.Equal(report.Closed, old.Closed) ||
+		!slices.Equal(report.Closed, old.Closed) || report.Disk.Repairing != old.Disk.Repairing ||
 		report.VirtualAddress != old.VirtualAddress ||
 		w.m.reg.Stamps.Knows(report.Stamp) != w.m.reg.Stamps.Knows(old.Stamp)
 }

@@ -160,8 +160,10 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Boot: r.Boot, Address: Address(0),
 			State: protocol.StatePrimaryAlone, Follower: true, Program: program(), Level: program().Level,
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64,
-			Stamp:  protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},
-			Disk:   protocol.Disk{Failed: strings.Repeat("\x01", protocol.MaxTrouble)},
+			Stamp: protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},
+			Disk: protocol.Disk{
+				Failed: strings.Repeat("\x01", protocol.MaxTrouble), Repairing: strings.Repeat("\x01", protocol.MaxTrouble),
+			},
 			SeenMS: map[string]int64{}, Knows: map[string]protocol.UUID{},
 			VirtualAddress: protocol.VirtualAddress{
 				Address: strings.Repeat("ffff:", 7) + "ffff", State: protocol.AddressReleasing,

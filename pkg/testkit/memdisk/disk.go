@@ -97,6 +97,45 @@ func (d *Disk) CopyOnWrite() {
 	d.copyOnWrite = true
 }
 
+// Corrupt replaces the contents of an existing file with the result of change, which may modify its argument. It
+// models a fault of the device: open files see the change, it is durable, and it takes no step.
+func (d *Disk) Corrupt(name string, change func([]byte) []byte) error {
+	return d.changeFile(name, func(n *node) {
+		before := n.usage()
+		n.data = change(n.data)
+		n.synced = slices.Clone(n.data)
+		if n.allocated != nil {
+			n.truncate(int64(len(n.data)))
+		}
+		d.used += n.usage() - before
+	})
+}
+
+// BreakSector makes reads of the sector at an offset of an existing file fail with EIO, until the whole sector is
+// overwritten. The fault outlasts a power loss.
+func (d *Disk) BreakSector(name string, offset int64) error {
+	return d.changeFile(name, func(n *node) {
+		if n.bad == nil {
+			n.bad = map[int]bool{}
+		}
+		n.bad[int(offset/sectorSize)] = true
+	})
+}
+
+func (d *Disk) changeFile(name string, change func(*node)) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, _, n, err := d.find("corrupt", name)
+	if err != nil {
+		return err
+	}
+	if n == nil || n.dir {
+		return pathError("corrupt", name, fs.ErrNotExist)
+	}
+	change(n)
+	return nil
+}
+
 // Used returns the bytes of all files together.
 func (d *Disk) Used() int64 {
 	d.mu.Lock()

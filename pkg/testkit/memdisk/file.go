@@ -3,6 +3,7 @@ package memdisk
 import (
 	"io"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"slices"
 	"syscall"
@@ -42,6 +43,11 @@ func (f *file) readAt(p []byte, at int64) (int, error) {
 	}
 	if at >= int64(len(f.node.data)) {
 		return 0, io.EOF
+	}
+	for sector := range f.node.bad {
+		if start := int64(sector) * sectorSize; start < at+int64(len(p)) && at < start+sectorSize {
+			return 0, pathError("read", f.name, syscall.EIO)
+		}
 	}
 	n := copy(p, f.node.data[at:])
 	if n < len(p) {
@@ -89,6 +95,10 @@ func (f *file) writeAt(p []byte, at int64) (int, error) {
 		return 0, err
 	}
 	copy(f.node.data[at:], p)
+	maps.DeleteFunc(f.node.bad, func(sector int, _ bool) bool {
+		start := int64(sector) * sectorSize
+		return at <= start && start+sectorSize <= at+int64(len(p))
+	})
 	f.node.markDirty(at, at+int64(len(p)))
 	return len(p), noSpace
 }

@@ -20,6 +20,7 @@ type node struct {
 	data   []byte        // a file's contents, as processes see them
 	synced []byte        // the contents that survive a power cut
 	dirty  []sectorRange // the sectors of data that may differ from synced, in any order
+	bad    map[int]bool  // the sectors that cannot be read; see Disk.BreakSector
 
 	// These two are used only with CopyOnWrite.
 	allocated    []bool // for each sector, whether it takes space or is a hole
@@ -39,6 +40,7 @@ func (n *node) copy() *node {
 		return &node{
 			data:         bytes.Clone(n.data),
 			synced:       bytes.Clone(n.data),
+			bad:          maps.Clone(n.bad),
 			allocated:    slices.Clone(n.allocated),
 			numAllocated: n.numAllocated,
 		}

@@ -43,7 +43,7 @@ func (d *Disk) survivingNames(rng *rand.Rand) func(*node) map[string]*node {
 // survivor returns a durable copy of what the power cut leaves of n. d is the new disk, whose usage it counts.
 func (d *Disk) survivor(n *node, names func(*node) map[string]*node, rng *rand.Rand) *node {
 	if !n.dir {
-		c := &node{data: n.survivingData(rng)}
+		c := &node{data: n.survivingData(rng), bad: maps.Clone(n.bad)}
 		c.synced = bytes.Clone(c.data)
 		if d.copyOnWrite {
 			c.allocated, c.numAllocated = n.allocated, n.numAllocated

@@ -53,7 +53,7 @@ var (
 	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
 	waits      = Waits{Run: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies  = Latencies{0, 3, 120, 7, 1}
-	nodeDisk   = protocol.Disk{OldestUnsyncedMS: 12, Full: true, Gone: true, Failed: "read-only file system"}
+	nodeDisk   = protocol.Disk{OldestUnsyncedMS: 12, Full: true, Gone: true, Failed: "read-only file system", Repairing: "map default: the checksum of the snapshot is wrong"}
 	replica    = protocol.MapReport{
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
 		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Trouble: "connection refused",

@@ -1,0 +1,74 @@
+package datadir
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"sync/atomic"
+
+	"understudy.example/pkg/sys/disk"
+)
+
+// scrubbedNames lists the small files that [Dir.Scrub] verifies. The stamps are rewritten every minute anyway.
+var scrubbedNames = []string{identityName, acceptedName, monitorsName, usersName, levelName, memoryName, virtualName}
+
+// scrubbedFile holds the expected content of a small file.
+type scrubbedFile struct {
+	lock    chan struct{}          // held while the file is written; acquired after Dir.writeLock
+	content atomic.Pointer[[]byte] // as read by Open or last written; nil if there is no valid file
+}
+
+// Scrub compares the small files on the device with their content in memory, and rewrites those that are corrupt,
+// outdated or missing. It calls found with the cause before each rewrite, and writes nothing to a healthy disk.
+func (d *Dir) Scrub(ctx context.Context, found func(cause error)) error {
+	if d.CheckPath() != nil {
+		return nil // The node is stopping, and the path may belong to another directory.
+	}
+	var errs []error
+	for _, name := range scrubbedNames {
+		path := filepath.Join(d.dir, name)
+		// The first read takes no lock, so that it cannot delay a failover. It may race with a write.
+		if d.verifyFile(ctx, path) != nil {
+			errs = append(errs, d.repairFile(ctx, path, found))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// repairFile verifies a file again under its lock, and rewrites it if it is corrupt.
+func (d *Dir) repairFile(ctx context.Context, path string, found func(cause error)) error {
+	f := d.scrubbed[path]
+	f.lock <- struct{}{}
+	defer func() { <-f.lock }()
+	err := d.verifyFile(ctx, path)
+	if !errors.Is(err, errChanged) && !errors.Is(err, fs.ErrNotExist) && !disk.IsCorrupt(err) {
+		return err
+	}
+	found(fmt.Errorf("%s: %w", filepath.Base(path), err))
+	if err := d.replaceFile(path, *f.content.Load()); err != nil {
+		return err
+	}
+	return d.verifyFile(ctx, path)
+}
+
+var errChanged = errors.New("content differs from what was written")
+
+func (d *Dir) verifyFile(ctx context.Context, path string) error {
+	want := d.scrubbed[path].content.Load()
+	if want == nil {
+		return nil
+	}
+	r, err := disk.OpenUncached(ctx, d.fs, "datadir scrub", path)
+	if err != nil {
+		return err
+	}
+	got, err := io.ReadAll(io.LimitReader(r, int64(len(*want))+1))
+	if err == nil && !bytes.Equal(got, *want) {
+		err = errChanged
+	}
+	return errors.Join(err, r.Close())
+}

@@ -1,0 +1,146 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"understudy.example/appnode/internal/journal"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/store"
+	"understudy.example/pkg/sys/wake"
+)
+
+const (
+	// FirstScrubDelay bounds the time from a start to the first scrub. Without it, a node that restarts more often
+	// than the interval would never scrub. Recovery is no substitute, because it may read from the page cache.
+	FirstScrubDelay = time.Minute
+	// A failed repair is retried with exponential backoff between these delays.
+	minRepairDelay = time.Second
+	maxRepairDelay = time.Minute
+)
+
+// scrubber verifies the journal periodically, and repairs it from the state in memory, whoever found the corruption.
+//
+// A snapshot alone would repair nothing, because Trim keeps the active segment and Open verifies every segment. So a
+// repair starts a new segment, waits until all earlier records are applied, writes a snapshot, trims, and verifies
+// the result. The replica keeps its role and stays in sync throughout, because its memory may be the last intact copy.
+type scrubber struct {
+	opts      *Options
+	snapshots *snapshots
+	found     wake.Bell // wakes run when corruption is set
+
+	corruption atomic.Pointer[error] // why a repair is in progress; nil if none is
+	completed  *timestamp            // when the journal was last found intact
+}
+
+// report starts a repair if err means that the journal is corrupt, and reports whether it does. It never blocks.
+func (s *scrubber) report(err error) bool {
+	if !journal.IsCorrupt(err) {
+		return false
+	}
+	if s.corruption.CompareAndSwap(nil, &err) {
+		s.opts.Log.Error().Err(err).Msg("journal is corrupt, repairing it from memory")
+		s.opts.Metrics.CountCorruption()
+		s.opts.Changed()
+		s.found.Ring()
+	}
+	return true
+}
+
+// run scrubs and repairs until ctx is done.
+func (s *scrubber) run(ctx context.Context) {
+	var due <-chan time.Time // nil if scrubbing is disabled
+	if s.opts.ScrubInterval > 0 {
+		due = time.After(min(s.opts.ScrubInterval, FirstScrubDelay))
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.found:
+			s.repair(ctx)
+		case <-due:
+			due = time.After(s.opts.ScrubInterval)
+			err := s.verify(ctx)
+			// A data directory that was deleted or replaced is reported elsewhere.
+			if err != nil && ctx.Err() == nil && s.opts.Journal.CheckPath() == nil && !s.report(err) {
+				s.opts.Log.Warn().Err(err).Msg("failed to scrub journal")
+				due = time.After(min(s.opts.ScrubInterval, FirstScrubDelay))
+			}
+		}
+	}
+}
+
+// verify verifies the journal. The replicas of a node do so one at a time, so the rate limit applies to the node.
+func (s *scrubber) verify(ctx context.Context) error {
+	select {
+	case s.opts.Siblings.scrubSlot <- struct{}{}:
+		defer func() { <-s.opts.Siblings.scrubSlot }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := s.opts.Journal.Verify(ctx); err != nil {
+		return err
+	}
+	s.completed.setNow()
+	return nil
+}
+
+// repair rewrites the journal until it is intact or ctx is done.
+func (s *scrubber) repair(ctx context.Context) {
+	var end protocol.Seq
+	rotated := false // Rotating on every attempt would pile up segments while no snapshot can be written.
+	for delay := minRepairDelay; ; delay = min(2*delay, maxRepairDelay) {
+		err := s.opts.Journal.CheckPath() // The path may belong to another data directory by now.
+		if err == nil && !rotated {
+			end, err = s.opts.Journal.Rotate()
+			rotated = err == nil
+		}
+		if err == nil {
+			err = s.replaceUpTo(ctx, end)
+		}
+		if err == nil {
+			rotated = false
+			err = s.verify(ctx)
+		}
+		if err == nil {
+			break
+		}
+		if ctx.Err() == nil {
+			s.snapshots.handleError(err, "failed to repair journal")
+		}
+		if wake.Sleep(ctx, delay) != nil {
+			return
+		}
+	}
+	s.corruption.Store(nil)
+	s.opts.Log.Info().Msg("journal repaired")
+	s.opts.Changed()
+}
+
+// replaceUpTo replaces the snapshot and the segments up to end with a new snapshot. A standby that still needs the
+// trimmed records receives a snapshot instead.
+func (s *scrubber) replaceUpTo(ctx context.Context, end protocol.Seq) error {
+	applied := func(v *store.View) bool {
+		return v.Position().Seq >= min(end, s.opts.Journal.Last().Seq) // The journal may have been truncated since.
+	}
+	if !s.snapshots.published.await(ctx, maxRepairDelay, applied) {
+		return fmt.Errorf("record %d is not committed yet", end)
+	}
+	if s.snapshots.published.view.Load().Position().Seq > 0 { // An empty map has no snapshot.
+		if _, err := s.snapshots.write(ctx); err != nil {
+			return err
+		}
+	}
+	return s.opts.Journal.Trim(end + 1)
+}
+
+// Corruption returns the error that started the repair in progress, or nil if there is none.
+func (r *Replica) Corruption() error {
+	if err := r.scrubber.corruption.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
