@@ -18,7 +18,7 @@ func detectorMutants() []mutant.Mutant {
 		mutant.One("a pause delays everything but a failover", "failover/rules.go", `f.failureCause() == "" || !f.m.hasListened(f.now)`, "!f.m.hasListened(f.now)"),
 		mutant.One("a failover waits after a total silence", "failover/rules.go", ` || !f.m.hasListened(f.now)`, ""),
 		mutant.One("probes in flight are resent after a pause", monitor, "w.resumeSuspicion(gap, now)", ""),
-		mutant.One("a resent probe gets only its remaining time", suspicion, "p.deadline.Add(pause),", "now.Add(w.m.reg.Settings.ProbeTimeout(minProbeTimeout)),"),
+		mutant.One("a resent probe gets only its remaining time", suspicion, "p.deadline.Add(pause),", "later(p.deadline, now.Add(w.m.reg.Settings.ProbeTimeout(minProbeTimeout))),"),
 		mutant.One("a probe's timeout follows the expiry", suspicion, "w.m.reg.Settings.ProbeTimeout(w.probeTimeout())", "w.probeTimeout()"),
 	}
 }

@@ -203,7 +203,7 @@ func (f *facts) whyCannotDecide() string {
 	if f.m.mark != "" {
 		return cmp.Or(f.m.registryStuck, f.whyRegistryBehind())
 	}
-	if f.m.hasListened(f.now) && f.candidate != nil {
+	if f.m.hasListened(f.now) && (f.candidate != nil || f.cause != "") {
 		return f.m.registryStuck // A suspension does not prevent a failover.
 	}
 	return cmp.Or(f.m.registryStuck, f.m.WhyLearning(f.now))

@@ -31,6 +31,20 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		throttle(f)
 		f.promotes("B", "primary-down")
 	})
+	t.Run("pauses longer than the expiry are no total silence", func(t *testing.T) {
+		f := cluster(t)
+		f.stalls(time.Second)
+		f.beats("B")
+		f.crashes("A")
+		f.passes(50 * ms)
+		f.promotes("B", "primary-down")
+	})
+	t.Run("the status explains why a failed primary is not replaced", func(t *testing.T) {
+		f := at(t, registrytest.Born(t, "A").Reg)
+		f.crashes("A")
+		throttle(f)
+		require.Contains(t, f.m.Prospect(0, f.now).Reason, "A is down")
+	})
 	t.Run("a silent primary is replaced", func(t *testing.T) {
 		f := cluster(t)
 		f.silent["A"] = true
@@ -99,12 +113,17 @@ func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
 	f := at(t, reg)
 	f.passes(3 * time.Second)
 	f.silent["A"] = true
+	var longest time.Duration
 	for range 25 {
 		f.stalls(300 * ms)
 		f.passes(300 * ms)
-		if len(f.promotions()) > 0 {
-			require.GreaterOrEqual(t, f.now.Sub(wall), (3+2*4)*time.Second, "the expiry and a probe's timeout, at half speed")
+		if f.down("A") {
+			break
+		}
+		for _, probe := range f.probes {
+			longest = max(longest, probe.Timeout)
 		}
 	}
+	require.Equal(t, time.Second, longest, "a third of the expiry")
 	f.promotes("B", "primary-down")
 }
