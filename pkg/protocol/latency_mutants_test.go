@@ -15,7 +15,8 @@ func latencyMutants() []mutant.Mutant {
 		mutant.One("a joining standby gets the whole timeout", insync, "now.Sub(standby.enteredAt) >= p.limits.AckTimeout", "now.Sub(standby.enteredAt) >= p.limits.AckTimeout/2"),
 		mutant.One("a standby is compared with the disk of the primary", peer, "standby > 2*local+threshold", "standby > threshold"),
 		mutant.One("rounds in flight are bounded", "replication/replica.go", "inFlight < l.MaxRounds", "true"),
-		mutant.One("reads share an overlapping round", "replication/primary.go", "p.rounds.inFlight > 0 && now.Before(at)", "p.rounds.inFlight < 0 && now.Before(at)"),
+		mutant.One("reads share an overlapping round", "replication/primary.go", "!ok || now.Before(at)", "!ok || now.Before(at.Add(-time.Hour))"),
+		mutant.One("rounds do not overlap on a fast link", "replication/primary.go", "p.rounds.fastAt = now", "_ = now"),
 		mutant.One("a later round does not restart the timeout", "replication/primary.go", "standby.conn != 0 && standby.awaitedSince.IsZero() && ", "standby.conn != 0 && "),
 	}
 }

@@ -95,7 +95,7 @@ func simConfig() replication.Limits {
 	c := replication.DefaultLimits()
 	c.MaxBackoff = 4 * time.Second // so that standbys can return before the end of the run
 	c.EnterBytes = 8 * entryBytes
-	c.MaxRounds = 4 // so that reads both overlap and queue
+	c.OverlapDelay, c.MaxRounds = 0, 2 // so that reads both overlap and queue
 	return c
 }
 

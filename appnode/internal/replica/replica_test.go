@@ -55,6 +55,7 @@ func TestConcurrentReads_OverlapRounds(t *testing.T) {
 			f.net.SetLink("a", "b", memnet.Link{Delay: roundTrip / 2})
 			f.net.SetLink("b", "a", memnet.Link{Delay: roundTrip / 2})
 			require.Equal(t, answered{value: "v"}, <-b.reads("k")) // This opens the connection for queries.
+			time.Sleep(time.Second)                                // The link was fast until now.
 			newestRound := func() uint64 {
 				core := a.replica.core.lock()
 				defer core.unlock()

@@ -312,18 +312,19 @@ func (s *standby) joinQuery() (*commitQuery, error) {
 }
 
 // sendQueries sends the queries that reads are waiting for, until ctx is done. Queries overlap by the same rule as the
-// primary's rounds: see [replication.Limits.RoundDelay].
+// primary's rounds: see [replication.Limits.NextRound].
 func (s *standby) sendQueries(ctx context.Context, stream *incomingStream) {
 	address, _ := s.opts.Address(stream.primary) // The stream was just dialled at this address.
 	client := rpc.NewClient(rpc.ClientOptions{Dial: s.opts.Dial, Address: address, Map: s.opts.Map, Conns: 1})
 	defer client.Close()
 	var running sync.WaitGroup
 	defer running.Wait()
-	finished := make(chan struct{}, s.opts.Config.MaxRounds)
+	finished := make(chan time.Duration, s.opts.Config.MaxRounds)
 	var (
 		inFlight int
 		wanted   bool
 		sentAt   time.Time
+		fastAt   time.Time
 		due      <-chan time.Time // nil unless a timer is running
 	)
 	for {
@@ -332,16 +333,19 @@ func (s *standby) sendQueries(ctx context.Context, stream *incomingStream) {
 			return
 		case <-stream.queries:
 			wanted = true
-		case <-finished:
+		case took := <-finished:
 			inFlight--
+			if took < s.opts.Config.OverlapDelay {
+				fastAt = time.Now()
+			}
 		case <-due:
 			due = nil
 		}
-		delay, ok := s.opts.Config.RoundDelay(inFlight)
+		at, ok := s.opts.Config.NextRound(inFlight, sentAt, fastAt)
 		if !wanted || !ok {
 			continue
 		}
-		if wait := delay - time.Since(sentAt); wait > 0 {
+		if wait := time.Until(at); wait > 0 {
 			if due == nil {
 				due = time.After(wait)
 			}
@@ -351,11 +355,13 @@ func (s *standby) sendQueries(ctx context.Context, stream *incomingStream) {
 		runtime.Gosched()
 		wanted = false
 		if q := s.takeQuery(); q != nil {
-			inFlight, sentAt = inFlight+1, time.Now()
+			start := time.Now()
+			inFlight, sentAt = inFlight+1, start
 			running.Go(func() {
 				q.commit, q.err = s.fetchCommit(ctx, client, stream.epoch)
+				took := time.Since(start)
 				close(q.done)
-				finished <- struct{}{}
+				finished <- took
 			})
 		}
 	}

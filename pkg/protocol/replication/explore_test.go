@@ -560,7 +560,7 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		{peer{}, 20}, // writeDelay is only reported
 		{changeRequest{}, 4},
 		{standbyState{}, 4},
-		{rounds{}, 3},
+		{rounds{}, 4}, // fastAt stays zero here
 		{appendTimes{}, 1},
 		{protocol.MapConfig{}, 16}, // replicas do not read Hidden; Followers stays empty here
 		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here

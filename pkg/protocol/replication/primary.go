@@ -320,12 +320,14 @@ func (p *Primary) disconnect(standby *peer, now time.Time) {
 //
 // A read cannot use a round that is already in flight, so with one round at a time concurrent reads would take two
 // round trips. A round for each read would cost a message each. Instead, waiting reads share the next round, which
-// starts when no round is in flight or after [Limits.RoundDelay], whichever comes first. On a fast link the former
+// starts when no round is in flight or at [Limits.NextRound], whichever comes first. On a fast link the former
 // happens first, and rounds do not overlap.
 type rounds struct {
 	newest     uint64 // the latest round that was started for a read
 	inFlight   int    // how many of the rounds started for reads are not confirmed yet
 	nextWanted bool   // a read is waiting for a round that has not started
+
+	fastAt time.Time // when such a round last completed within OverlapDelay
 }
 
 // JoinRound returns the number of the round that a read must wait for, and starts that round if it is due. Otherwise
@@ -348,6 +350,9 @@ func (p *Primary) EndRound(now time.Time) uint64 {
 		return 0
 	}
 	answered := p.AnsweredRound()
+	if p.rounds.inFlight > 0 && answered == p.newestRound && now.Sub(p.roundBeganAt) < p.limits.OverlapDelay {
+		p.rounds.fastAt = now
+	}
 	unconfirmed := p.rounds.newest - min(answered, p.rounds.newest)
 	p.rounds.inFlight = int(min(uint64(p.rounds.inFlight), unconfirmed))
 	if p.startDueRound(now) && p.Copies() < 2 {
@@ -362,17 +367,16 @@ func (p *Primary) NextRoundAt() (time.Time, bool) {
 	if p == nil || !p.rounds.nextWanted {
 		return time.Time{}, false
 	}
-	delay, ok := p.limits.RoundDelay(p.rounds.inFlight)
-	return p.roundBeganAt.Add(delay), ok
+	return p.limits.NextRound(p.rounds.inFlight, p.roundBeganAt, p.rounds.fastAt)
 }
 
 // startDueRound starts the round that reads are waiting for if it is due, and reports whether it did.
 func (p *Primary) startDueRound(now time.Time) bool {
 	at, ok := p.NextRoundAt()
-	if !ok || (p.rounds.inFlight > 0 && now.Before(at)) {
+	if !ok || now.Before(at) {
 		return false
 	}
-	p.rounds = rounds{newest: p.BeginRound(now), inFlight: p.rounds.inFlight + 1}
+	p.rounds = rounds{newest: p.BeginRound(now), inFlight: p.rounds.inFlight + 1, fastAt: p.rounds.fastAt}
 	return true
 }
 

@@ -202,13 +202,20 @@ func TestReadRounds_OverlapAfterDelay(t *testing.T) {
 	require.EqualValues(t, 1, p.EndRound(s.now))
 	require.EqualValues(t, 2, p.NewestRound())
 
-	// On a slow link, the delay does.
-	require.EqualValues(t, 3, p.JoinRound(s.now))
+	// After a fast round, a slow one is attributed to load.
+	require.EqualValues(t, 3, p.JoinRound(s.now.Add(100*ms)))
+	require.EqualValues(t, 2, p.NewestRound())
+	s.now = s.now.Add(fastLinkExpiry)
+	p.EndRound(s.now)
+	require.EqualValues(t, 3, p.NewestRound())
+
+	// On a slow link, the delay starts the next round.
+	require.EqualValues(t, 4, p.JoinRound(s.now))
 	at, ok := p.NextRoundAt()
 	require.True(t, ok)
 	require.WithinRange(t, at, s.now.Add(2*ms), s.now.Add(3*ms))
 	require.EqualValues(t, 1, p.EndRound(at))
-	require.EqualValues(t, 3, p.NewestRound())
+	require.EqualValues(t, 4, p.NewestRound())
 	p.Confirmed(1, 1, 2, at)
 	require.EqualValues(t, 2, p.EndRound(at))
 }

@@ -44,7 +44,7 @@ type Limits struct {
 	RequestInterval time.Duration
 	// ConfirmInterval is the time between two confirm rounds while no read begins one.
 	ConfirmInterval time.Duration
-	// OverlapDelay and MaxRounds limit how read-index rounds overlap. See [Limits.RoundDelay].
+	// OverlapDelay and MaxRounds limit how read-index rounds overlap. See [Limits.NextRound].
 	OverlapDelay time.Duration
 	MaxRounds    int
 	// SuspendThreshold is the gap between two ticks above which the process counts as having been suspended.
@@ -72,16 +72,22 @@ func DefaultLimits() Limits {
 	}
 }
 
-// RoundDelay returns how long after the latest read-index round the next one may start, while inFlight rounds are
-// unconfirmed. It returns false if one of them must end first.
+// fastLinkExpiry is how long a round that took less than OverlapDelay prevents rounds from overlapping.
+const fastLinkExpiry = time.Second
+
+// NextRound returns when the next read-index round may start, while inFlight rounds are unconfirmed. It returns false
+// if one of them must end first. The latest round started at startedAt, and fastAt is when a round last completed
+// within OverlapDelay.
 //
-// The delay grows with inFlight, so that on a slow link the rounds are spread over the whole round trip. With a fixed
-// delay they would reach MaxRounds early, and later reads would wait for the first response.
-func (l Limits) RoundDelay(inFlight int) (time.Duration, bool) {
+// A recent fast round shows that slow ones are waiting for a CPU and not for the link, and more rounds would only add
+// load. The delay grows with inFlight, so that on a slow link the rounds are spread over the whole round trip. With a
+// fixed delay they would reach MaxRounds early, and later reads would wait for the first response.
+func (l Limits) NextRound(inFlight int, startedAt, fastAt time.Time) (time.Time, bool) {
 	if inFlight == 0 {
-		return 0, true
+		return time.Time{}, true
 	}
-	return l.OverlapDelay + l.OverlapDelay*time.Duration(inFlight)/8, inFlight < l.MaxRounds
+	delay := l.OverlapDelay + l.OverlapDelay*time.Duration(inFlight)/8
+	return later(startedAt.Add(delay), fastAt.Add(fastLinkExpiry)), inFlight < l.MaxRounds
 }
 
 // Saved is what a replica finds on its disk when it starts.
