@@ -42,6 +42,9 @@ func OpenUncached(ctx context.Context, fsys FS, op, name string) (io.ReadCloser,
 		return nil, err
 	}
 	size, err := f.Size()
+	if err == nil {
+		err = evictOnBtrfs(f)
+	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}

@@ -10,3 +10,5 @@ const (
 	flagNoAtime = 0
 	errUnclean  = syscall.EIO
 )
+
+func evictOnBtrfs(File) error { return nil }
