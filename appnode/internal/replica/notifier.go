@@ -22,9 +22,9 @@ const (
 	notifyDelayPerWatcher = 5 * time.Microsecond
 	// wakeGroupSize is how many watchers the notifier wakes before it yields to other goroutines.
 	wakeGroupSize = 32
-	// sweepInterval is the time between two calls of [notifier.sweep].
+	// sweepInterval is the time between two periodic calls of [notifier.sweep].
 	sweepInterval = time.Second
-	// progressPerSweep is how many idle watchers a sweep asks to report progress only because the map has advanced.
+	// progressPerSweep is how many idle watchers a periodic sweep wakes only because the map has advanced.
 	progressPerSweep = 64
 )
 
@@ -101,6 +101,7 @@ func (n *notifier) ring() {
 // run wakes watchers until ctx is done. isDetached is [Replica.isDetached].
 func (n *notifier) run(ctx context.Context, isDetached func() bool) {
 	var sweepDue <-chan time.Time // nil while there are no watchers
+	var oldest kv.Revision        // where the history began at the last scan
 	for {
 		if sweepDue == nil && n.watchers.Load() > 0 {
 			sweepDue = time.After(sweepInterval)
@@ -112,9 +113,14 @@ func (n *notifier) run(ctx context.Context, isDetached func() bool) {
 		case <-n.joined:
 			continue
 		case <-sweepDue:
-			found, sweepDue = n.sweep(isDetached()), nil
+			found, sweepDue = n.sweep(isDetached(), progressPerSweep), nil
 		case <-n.dirty:
+			// The history is read first, so that the scan reaches at least the revision at which it begins.
+			from, _ := n.view().History()
 			found = n.findAffected()
+			if from != oldest { // Until a watcher reports progress, its client may be unable to resume.
+				found, oldest = append(found, n.sweep(false, 0)...), from
+			}
 		}
 		for i, w := range found {
 			w.wake.Ring()
@@ -192,10 +198,9 @@ func (n *notifier) advance(now kv.Revision) kv.Revision {
 //   - all of them if the replica is detached, so that they fail and their clients move to another replica;
 //   - those whose reported revision has left the history, because a client that resumed from it could get the error
 //     compacted although it has missed nothing;
-//   - up to progressPerSweep others that are behind, so that a few watchers are always current, at a fixed cost.
-func (n *notifier) sweep(detached bool) (found []*waiter) {
+//   - up to budget others that are behind, so that a few watchers are always current, at a fixed cost.
+func (n *notifier) sweep(detached bool, budget int) (found []*waiter) {
 	from, _ := n.view().History()
-	budget := progressPerSweep
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for w := range n.waiters {

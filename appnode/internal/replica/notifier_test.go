@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/pkg/v3/adt"
 
 	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/store"
 )
@@ -259,16 +260,43 @@ func TestNotifier_SweepSelectsWatchers(t *testing.T) {
 	for range watchers {
 		n.idle(t, "quiet", "")
 	}
-	require.Empty(t, n.sweep(false), "nobody is behind")
-	require.Len(t, n.sweep(true), watchers, "the replica is detached")
+	require.Empty(t, n.sweep(false, progressPerSweep), "nobody is behind")
+	require.Len(t, n.sweep(true, progressPerSweep), watchers, "the replica is detached")
 
 	for range 3 {
 		n.write(t, "other")
 	}
 	require.Empty(t, n.findAffected())
-	require.Len(t, n.sweep(false), progressPerSweep)
+	require.Len(t, n.sweep(false, progressPerSweep), progressPerSweep)
 
 	n.execute(t, &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: n.view().Revision()}}})
 	require.Empty(t, n.findAffected())
-	require.Len(t, n.sweep(false), watchers, "their revisions have left the history")
+	require.Len(t, n.sweep(false, progressPerSweep), watchers, "their revisions have left the history")
+}
+
+// A compaction passes the revision that idle watchers last reported. A client that resumed from there, after a failover
+// or an etcd progress request, would get the error compacted, so the watchers must not wait for the next sweep.
+func TestNotifier_CompactionRefreshesWatchersImmediately(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNotifierFixture()
+		stale := n.idle(t, "quiet", "")
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go n.run(ctx, func() bool { return false })
+		for range 3 {
+			n.write(t, "other")
+		}
+		recent := n.idle(t, "quiet", "")
+		n.write(t, "other")
+		time.Sleep(sweepInterval / 10)
+		require.False(t, stale.progressDue.Load())
+
+		n.execute(t, &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: n.view().Revision()}}})
+		_, err := n.view().Metered(nil).Resume(&kv.WatchRequest{Key: "quiet"}, kv.Revision(stale.reported.Load()))
+		require.Equal(t, problem.Compacted, problem.CodeOf(err))
+		time.Sleep(sweepInterval / 10)
+		require.True(t, stale.progressDue.Load())
+		require.Len(t, stale.wake, 1)
+		require.Empty(t, recent.wake, "its revision is still in the history")
+	})
 }
