@@ -143,11 +143,11 @@ func (c *leaseClock) addRound(r leaseRound) {
 	c.rounds = append(c.rounds, r)
 }
 
-// dropStalledRound removes the latest pending round if it follows another unconfirmed one, and no round has been
-// confirmed since the previous tick. The caller adds a later round in its place. Rounds overlap, so each tick of a
-// stall would otherwise add its own, and the whole stall would count when they are all confirmed.
+// dropStalledRound removes the latest pending round if it is unconfirmed, and no round has been confirmed since the
+// previous tick. The caller adds a later round in its place. Rounds overlap, so each tick of a stall would otherwise
+// add its own, and the whole stall would count when they are all confirmed.
 func (c *leaseClock) dropStalledRound(confirmed uint64) {
-	if n := len(c.rounds); n >= 2 && c.rounds[n-2].number > confirmed && confirmed == c.confirmed {
+	if n := len(c.rounds); n > 0 && c.rounds[n-1].number > confirmed && confirmed == c.confirmed {
 		c.rounds = c.rounds[:n-1]
 	}
 	c.confirmed = confirmed

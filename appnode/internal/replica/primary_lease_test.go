@@ -209,12 +209,13 @@ func TestLeaseClock_WithOverlappingRounds(t *testing.T) {
 			time.Sleep(d)
 			return elapsed() - before
 		}
-		time.Sleep(time.Second)
 		f.registry.mute("a", true) // The standby cannot be removed.
-		f.net.SetLink("b", "a", memnet.Link{Delay: 900 * time.Millisecond})
-		time.Sleep(850 * time.Millisecond)
-		f.net.SetLink("b", "a", memnet.Link{})
-		require.LessOrEqual(t, counted(time.Second), time.Second+2*maxLeaseStep)
+		for _, stall := range []time.Duration{850 * time.Millisecond, 1500 * time.Millisecond} {
+			time.Sleep(time.Second)
+			f.net.Cut("b", "a")
+			time.AfterFunc(stall, func() { f.net.Heal("b", "a") })
+			require.InDelta(t, time.Second+maxLeaseStep, counted(stall+time.Second), float64(leaseTickInterval), stall)
+		}
 
 		f.registry.mute("a", false)
 		time.Sleep(time.Second)
