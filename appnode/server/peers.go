@@ -24,6 +24,9 @@ const (
 	peerInterval = time.Second
 	// peerTimeout bounds the request for a node's heartbeat. A node that takes longer counts as down.
 	peerTimeout = 500 * time.Millisecond
+	// peerReconnectTimeout replaces peerTimeout after a failed poll. It must be shorter than peerInterval, or an
+	// unresponsive node would make every other round be skipped.
+	peerReconnectTimeout = peerInterval - 10*time.Millisecond
 	// fetchAllInterval is the shortest pause between two rounds of [peerWatcher.recentHeartbeats].
 	fetchAllInterval = 100 * time.Millisecond
 	// maxStreamSilence is how long a primary counts as up after the last message of its replication stream. A
@@ -174,7 +177,7 @@ func (p *peerWatcher) pollTimeout(u protocol.UUID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.states[u].failure != "" {
-		return 2 * peerTimeout
+		return peerReconnectTimeout
 	}
 	return peerTimeout
 }

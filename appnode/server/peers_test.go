@@ -132,3 +132,22 @@ func TestRequestsForTheStatusShareTheHeartbeats(t *testing.T) {
 		require.EqualValues(t, 2, requests.Load())
 	})
 }
+
+// A round waits for all of its polls, so one that outlasts the interval would halve the rate for healthy nodes too.
+func TestPeerWatcher_KeepsIntervalWithUnresponsiveNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newTestNode(t)
+		n.registry.Store(&wire.Assignment{Nodes: []wire.NodeInfo{info("app2")}})
+		n.peers.client = &http.Client{Transport: &http.Transport{
+			DialContext: func(context.Context, string, string) (net.Conn, error) {
+				<-t.Context().Done()
+				return nil, errors.New("no route to host")
+			},
+		}}
+		for range 2 { // The second poll follows a failure.
+			start := time.Now()
+			n.peers.pollAll(t.Context())
+			require.WithinRange(t, time.Now(), start.Add(peerTimeout), start.Add(peerInterval-time.Millisecond))
+		}
+	})
+}
