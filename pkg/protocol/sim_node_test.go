@@ -553,7 +553,7 @@ func (p *process) feed() {
 
 func (p *process) confirm(s *stream, n uint64) {
 	if p.core.Accepts(s.sid, s.epoch) == nil {
-		s.put(&s.up, p, s.primary, func() { s.primary.core.Primary().Confirmed(s.pid, s.epoch, n, p.w.now) })
+		s.put(&s.up, p, s.primary, func() { s.primary.core.Primary().Confirmed(s.pid, s.epoch, n) })
 	}
 }
 

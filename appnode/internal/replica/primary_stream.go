@@ -410,9 +410,8 @@ func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number u
 	core := s.core.lock()
 	defer core.unlock()
 	c.answeredConfirm = max(c.answeredConfirm, number)
-	now := time.Now()
-	s.noteHeard(core, c, now)
-	core.Primary().Confirmed(c.id, epoch, number, now)
+	s.noteHeard(core, c, time.Now())
+	core.Primary().Confirmed(c.id, epoch, number)
 	s.onProgress(core, core.Commit())
 }
 

@@ -59,8 +59,10 @@ func TestConfirmMove_NamesPreviousAddress(t *testing.T) {
 		address string
 		want    []string
 	}{
-		{"a:1", nil}, {"a:1", nil},
-		{"a:2", []string{"-moved-from", "a:1"}}, {"a:2", []string{"-moved-from", "a:1"}},
+		{"a:1", nil},
+		{"a:1", nil},
+		{"a:2", []string{"-moved-from", "a:1"}},
+		{"a:2", []string{"-moved-from", "a:1"}},
 		{"a:1", []string{"-moved-from", "a:2"}},
 	} {
 		flags, err := o.confirmMove("m1", start.address)

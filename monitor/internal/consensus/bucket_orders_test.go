@@ -218,14 +218,14 @@ func (f *fixture) raiseEntry(p *process) {
 func TestAnObjectThatIsAheadOfTheLogs(t *testing.T) {
 	testsize.FullOnly(t)
 	withFixture(t, func(t *testing.T, f *fixture) {
-		m1, m2 := twoAndBucket(f)
+		m1, _ := twoAndBucket(f)
 		time.Sleep(vote.ReadInterval + time.Second) // The share that raises the entry is over.
 		f.raiseEntry(m1)
 		time.Sleep(vote.ReadInterval + time.Second)
 		require.True(t, m1.ownSight().LogIsOld, "the leader does not lower the entry")
 		f.powerOff("m1")
 		f.end("m2")
-		m2 = f.startBesideBucket("m2")
+		m2 := f.startBesideBucket("m2")
 		time.Sleep(2 * time.Second)
 		require.False(t, m2.Store.IsLeader())
 		require.Contains(t, m2.WhyCannotStore(""), "the log of monitor m2 is older than the bucket's object")

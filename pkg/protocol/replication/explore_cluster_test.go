@@ -942,7 +942,7 @@ func (s *clusterState) hears(k int, p message) {
 		m.core.Primary().Acked(w.pid, p.epoch, Ack{Seq: p.durable, Behind: int64(m.last().Seq - p.durable)}, wall)
 	}
 	if p.confirm > 0 {
-		m.core.Primary().Confirmed(w.pid, p.epoch, p.confirm, wall)
+		m.core.Primary().Confirmed(w.pid, p.epoch, p.confirm)
 	}
 }
 

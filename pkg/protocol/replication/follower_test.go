@@ -21,7 +21,7 @@ func TestNoConfirmRoundWaitsForAPassiveFollower(t *testing.T) {
 
 	sent := p.BeginRound(f.now)
 	p.BeginRound(f.now)
-	p.Confirmed(connOf("F"), 1, sent, f.now)
+	p.Confirmed(connOf("F"), 1, sent)
 	newest := p.BeginRound(f.now.Add(time.Second))
 	require.Equal(t, newest, p.AnsweredRound())
 	require.True(t, p.isRoundAnswered())

@@ -298,7 +298,7 @@ func TestHoleConfirmLostWithItsConnection(t *testing.T) {
 	s.acks(7, 1)
 	s.passes(490 * ms)
 	s.asksNothing()
-	s.r.Primary().Confirmed(7, 1, n, s.now)
+	s.r.Primary().Confirmed(7, 1, n)
 	s.passes(time.Second)
 	s.asksNothing()
 	require.True(t, s.r.Primary().ConfirmDue(s.now))

@@ -18,7 +18,7 @@ func (f *fixture) answersFor(c ConnID, d time.Duration) {
 	for range d / (10 * ms) {
 		f.passes(10 * ms)
 		f.acks(c, f.r.Last().Seq)
-		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().NewestRound(), f.now)
+		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().NewestRound())
 	}
 }
 
@@ -86,7 +86,7 @@ func TestOneThatStandsStillStaysOut(t *testing.T) {
 	s.passes(2 * time.Second)
 	s.asksNothing()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
-	s.r.Primary().Confirmed(1, 1, s.r.Primary().NewestRound(), s.now)
+	s.r.Primary().Confirmed(1, 1, s.r.Primary().NewestRound())
 	s.passes(10 * ms)
 	s.asksFor("A", "B")
 }
@@ -240,7 +240,7 @@ func TestRemoval(t *testing.T) {
 	t.Run("a confirm that was answered is not awaited", func(t *testing.T) {
 		s := primary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
-		s.r.Primary().Confirmed(1, 1, 1, s.now)
+		s.r.Primary().Confirmed(1, 1, 1)
 		s.passes(2 * time.Second)
 		s.asksNothing()
 	})
@@ -255,7 +255,7 @@ func TestRemoval(t *testing.T) {
 		s := primary(t, "A", "B")
 		s.writes(1)
 		s.r.Primary().BeginRound(s.now)
-		s.r.Primary().Confirmed(1, 1, 1, s.now)
+		s.r.Primary().Confirmed(1, 1, 1)
 		s.removedAfter(500*ms, "its answer is overdue", "A")
 	})
 	t.Run("closed for 50 ms", func(t *testing.T) {

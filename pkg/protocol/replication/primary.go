@@ -400,7 +400,7 @@ func (p *Primary) MaySkipRounds(u protocol.UUID) bool {
 }
 
 // Confirmed handles a standby's answer in a confirm round. It also counts for all earlier rounds.
-func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64, now time.Time) {
+func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64) {
 	if p == nil || epoch != p.epoch {
 		return
 	}

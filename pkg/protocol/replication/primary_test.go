@@ -171,11 +171,11 @@ func TestConfirmRounds(t *testing.T) {
 	require.True(t, s.r.Primary().ConfirmDue(s.now))
 	require.Equal(t, uint64(1), s.r.Primary().BeginRound(s.now))
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)), "the round is not answered")
-	s.r.Primary().Confirmed(1, 2, 1, s.now) // of another epoch
-	s.r.Primary().Confirmed(9, 1, 1, s.now) // of another connection
+	s.r.Primary().Confirmed(1, 2, 1) // of another epoch
+	s.r.Primary().Confirmed(9, 1, 1) // of another connection
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)))
 	require.True(t, s.r.Primary().ConfirmDue(s.now.Add(450*time.Millisecond)), "others want to be heard")
-	s.r.Primary().Confirmed(1, 1, 1, s.now)
+	s.r.Primary().Confirmed(1, 1, 1)
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(89*time.Millisecond)))
 	require.True(t, s.r.Primary().ConfirmDue(s.now.Add(90*time.Millisecond)))
 	require.Equal(t, uint64(2), s.r.Primary().BeginRound(s.now))
@@ -198,7 +198,7 @@ func TestReadRounds_OverlapAfterDelay(t *testing.T) {
 	require.EqualValues(t, 2, p.JoinRound(s.now.Add(ms)))
 	require.EqualValues(t, 1, p.NewestRound())
 	s.now = s.now.Add(ms)
-	p.Confirmed(1, 1, 1, s.now)
+	p.Confirmed(1, 1, 1)
 	require.EqualValues(t, 1, p.EndRound(s.now))
 	require.EqualValues(t, 2, p.NewestRound())
 
@@ -216,7 +216,7 @@ func TestReadRounds_OverlapAfterDelay(t *testing.T) {
 	require.WithinRange(t, at, s.now.Add(2*ms), s.now.Add(3*ms))
 	require.EqualValues(t, 1, p.EndRound(at))
 	require.EqualValues(t, 4, p.NewestRound())
-	p.Confirmed(1, 1, 2, at)
+	p.Confirmed(1, 1, 2)
 	require.EqualValues(t, 2, p.EndRound(at))
 }
 
@@ -231,7 +231,7 @@ func TestReadRounds_AreBounded(t *testing.T) {
 	require.Equal(t, limit, p.NewestRound())
 	_, ok := p.NextRoundAt()
 	require.False(t, ok)
-	p.Confirmed(1, 1, 1, s.now)
+	p.Confirmed(1, 1, 1)
 	p.EndRound(s.now)
 	require.Equal(t, limit+1, p.NewestRound())
 
@@ -249,7 +249,7 @@ func TestReadRounds_TimeOutWhileOverlapping(t *testing.T) {
 		p.JoinRound(s.now)
 		sent = append(sent, p.NewestRound())
 		s.passes(10 * ms)
-		p.Confirmed(1, 1, sent[i], s.now)
+		p.Confirmed(1, 1, sent[i])
 		p.EndRound(s.now)
 	}
 	s.asksNothing()
@@ -269,7 +269,7 @@ func TestNothingOfALeadershipCountsAfterIt(t *testing.T) {
 	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
 	for range 2 {
 		s.r.Primary().Acked(1, 1, Ack{Seq: 2}, s.now)
-		s.r.Primary().Confirmed(1, 1, 1, s.now)
+		s.r.Primary().Confirmed(1, 1, 1)
 		s.r.Primary().Trouble(1, 1, "disk_full", s.now)
 		s.r.Primary().PeerGone(1, s.now)
 		require.Equal(t, problem.NotPrimary, s.r.Primary().Hello(9, Hello{UUID: "B", Epoch: 1}, s.now).Refused)
@@ -564,7 +564,7 @@ func (p *scriptedPrimary) acknowledges(u protocol.UUID) {
 }
 
 func (p *scriptedPrimary) confirm(u protocol.UUID, n uint64) {
-	p.answers(u, func(c ConnID) { p.r.Primary().Confirmed(c, 1, n, p.now) })
+	p.answers(u, func(c ConnID) { p.r.Primary().Confirmed(c, 1, n) })
 }
 
 func (p *scriptedPrimary) confirms(n uint64) {
