@@ -40,6 +40,9 @@ const (
 	keyVoteTerm = "LastVoteTerm"
 )
 
+// newDatabaseTx is the transaction ID of a bbolt file to which nothing has been committed.
+const newDatabaseTx = 1
+
 // lockTimeout bounds the wait for a data directory that another process has locked.
 const lockTimeout = time.Second
 
@@ -150,6 +153,12 @@ func checkFile(path string, options bbolt.Options) (err error) {
 	return db.View(func(tx *bbolt.Tx) error {
 		if tx.Size() > info.Size() {
 			return fmt.Errorf("the file is cut off: it has %d bytes of %d", info.Size(), tx.Size())
+		}
+		// The store's first transaction creates both buckets. It would recreate a lost one, and hide the loss.
+		for _, name := range []string{"logs", "conf"} {
+			if tx.ID() > newDatabaseTx && tx.Bucket([]byte(name)) == nil {
+				return fmt.Errorf("bbolt bucket %q is missing", name)
+			}
 		}
 		return tx.ForEach(func(_ []byte, b *bbolt.Bucket) error {
 			return b.ForEach(func(_, _ []byte) error { return nil })

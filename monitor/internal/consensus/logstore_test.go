@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/bbolt"
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -129,12 +130,25 @@ func TestOpen_CorruptLogNamesRecoveryCommand(t *testing.T) {
 		"truncated":    whole[:len(whole)-len(pages)],
 		"zeroed pages": slices.Concat(whole[:len(whole)-len(pages)], make([]byte, len(pages))),
 		"changed text": bytes.ReplaceAll(whole, []byte(`":{"`), []byte(`":{#`)),
+		"no log":       bytes.ReplaceAll(whole, []byte("logs"), []byte("logr")),
+		"no identity":  bytes.ReplaceAll(whole, []byte("conf"), []byte("cong")),
 	} {
 		dir := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(dir, LogFile), content, 0o600))
 		_, err := Open(t.Context(), testOptions(dir))
 		require.ErrorContains(t, err, "client -adopt-all", name)
 	}
+}
+
+// The first start was interrupted after bbolt had created the file.
+func TestOpenLog_AcceptsEmptyDatabase(t *testing.T) {
+	dir := t.TempDir()
+	db, err := bbolt.Open(filepath.Join(dir, LogFile), 0o600, nil)
+	require.NoError(t, err)
+	require.NoError(t, db.Close())
+	store, err := openLog(t.Context(), Options{Dir: dir})
+	require.NoError(t, err)
+	require.NoError(t, store.Close())
 }
 
 func TestClassifyLoad_KeepsOtherCauses(t *testing.T) {
