@@ -107,6 +107,15 @@ func trims(keep protocol.Seq) step {
 	}
 }
 
+func rotates() step {
+	return step{
+		"rotate",
+		func(j *Journal, _ expected) error { _, err := j.Rotate(); return err },
+		func(e expected) expected { return e },
+		false,
+	}
+}
+
 func installs(epochs ...protocol.Epoch) step {
 	to := expected{epochs: epochs, snapshot: protocol.Seq(len(epochs)), keep: protocol.Seq(len(epochs) + 1)}
 	return step{
@@ -133,7 +142,7 @@ func scenario() []step {
 		writes(1), writes(1, 1, 1), writes(1, 1, 1, 1, 1, 1), writes(1, 1), snapshots(5), trims(6),
 		writes(2, 2, 2, 2, 2, 2, 2), cuts(16), writes(3), cuts(13), writes(4, 4, 4, 4, 4), snapshots(14), trims(100),
 		installs(1, 1, 2, 2, 5, 5, 5, 5, 5), writes(5, 6, 6), snapshots(11), writes(7, 7, 7, 7, 7, 7), cuts(11),
-		installs(1, 1, 1, 8), writes(8, 8), cuts(4), writes(9),
+		installs(1, 1, 1, 8), writes(8, 8), cuts(4), writes(9), rotates(), snapshots(5), trims(6),
 	}
 }
 

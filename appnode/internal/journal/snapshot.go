@@ -129,10 +129,16 @@ func (j *Journal) Trim(keep protocol.Seq) error {
 	for _, s := range old {
 		j.undeleted = append(j.undeleted, s.header.fileName())
 	}
-	if err := errors.Join(closeSegments(old), j.dir.removeFiles("journal trim", j.undeleted)); err != nil {
+	// A file that cannot be deleted must not keep the later ones, or the disk would fill up. Open tolerates the gap.
+	errs := []error{closeSegments(old)}
+	j.undeleted = slices.DeleteFunc(j.undeleted, func(name string) bool {
+		err := j.dir.removeFiles("journal trim", []string{name})
+		errs = append(errs, err)
+		return err == nil
+	})
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("trim below record %d: %w", keep, err)
 	}
-	j.undeleted = nil
 	return nil
 }
 

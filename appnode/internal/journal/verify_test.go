@@ -105,3 +105,20 @@ func TestRotate_LetsTrimDeleteEverySegment(t *testing.T) {
 		require.Equal(t, last, j.Last())
 	})
 }
+
+// A file system may be unable to delete a corrupt file. The disk would fill up if that kept all later segments.
+func TestTrim_ContinuesAfterUndeletableFile(t *testing.T) {
+	withFiles(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty) {
+		for range 3 {
+			write(t, j, 2, 4, 4, 4)
+			require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))
+			fs.Fail("journal trim", 1, syscall.EIO) // The oldest file is always the first one.
+			require.ErrorIs(t, j.Trim(j.Last().Seq), syscall.EIO)
+			synctest.Wait()
+			require.Len(t, files(t, mem), len(j.expectedFiles())+1)
+		}
+		last := j.Last()
+		j, _ = reopen(t, mem.PowerCut(testRand(1)))
+		require.Equal(t, last, j.Last())
+	})
+}
