@@ -218,6 +218,9 @@ var still = []string{
 	"understudy_connections_refused_total", "understudy_virtual_address_at_risk",
 	"understudy_last_backup_timestamp_seconds", "understudy_bucket_trouble",
 	"understudy_proxy_reads_resent_total", "understudy_member_replacements_total",
+
+	// TestRepair_IsReportedUntilItSucceeds checks that these change.
+	"understudy_corruptions_total", "understudy_disk_repairing", "understudy_scrub_completed_timestamp_seconds",
 }
 
 // moves checks that every other metric has had more than one value.
