@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -102,7 +101,7 @@ func (p *pair) runs(long time.Duration) {
 
 // carryOut requires that both have the same effects, and carries them out.
 func (p *pair) carryOut() {
-	often, seldom := slept(p.often.Effects()), slept(p.seldom.Effects())
+	often, seldom := p.often.Effects(), p.seldom.Effects()
 	require.Equal(p.t, brief(often), brief(seldom), "at %s", p.now.Sub(wall))
 	require.Equal(p.t, often, seldom, "at %s", p.now.Sub(wall))
 	p.effects += len(often)
@@ -135,17 +134,6 @@ func (p *pair) carryOut() {
 		case EffectLog, EffectAnswered, EffectOrderDone, EffectTransferLead, EffectRaiseLevel, EffectReach:
 		}
 	}
-}
-
-// slept removes the duration of a suspension from the effects. It counts from the last
-// event, which differs between the two.
-func slept(effects []Effect) []Effect {
-	for i := range effects {
-		if strings.HasPrefix(effects[i].Text, "monitor was suspended") {
-			effects[i].Detail = ""
-		}
-	}
-	return effects
 }
 
 // brief describes effects in words, so that the first difference is easy to see.
@@ -266,6 +254,8 @@ func (p *pair) mishap() {
 		leads := p.rng.IntN(3) > 0
 		p.tell(func(m *Monitor) { m.SetLeader(leads, p.now) })
 	case 12:
+		// A pause is measured from the last event, so both monitors need the same one.
+		p.tell(func(*Monitor) {})
 		p.now = p.now.Add(210*ms + p.upTo(400)) // the process is suspended
 	case 13:
 		if p.rng.IntN(5) == 0 {
