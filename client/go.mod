@@ -3,12 +3,12 @@ module understudy.example/client
 go 1.26.0
 
 require (
-	github.com/go-json-experiment/json v0.0.0-20260213210345-44df1a37e875
+	github.com/go-json-experiment/json v1.27.2
 	github.com/hashicorp/go-envparse v0.1.0
 	github.com/magiconair/properties v1.19.0
 	github.com/rs/zerolog v1.35.1
 	github.com/stretchr/testify v1.12.1
-	golang.org/x/sys v0.49.0
+	golang.org/x/sys v0.51.0
 	understudy.example/pkg v0.0.0
 )
 

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
 // keyIdentity is the key of the monitor's identity in Raft's stable store.
@@ -35,7 +34,7 @@ func monitorName(id raft.ServerID) string {
 func openIdentity(o Options, store *logStore) (identity, error) {
 	var id identity
 	data, err := store.Get([]byte(keyIdentity))
-	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+	if errors.Is(err, errKeyNotFound) {
 		return createIdentity(o, store)
 	}
 	if err != nil {

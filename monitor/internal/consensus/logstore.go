@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 
@@ -49,7 +48,7 @@ const lockTimeout = time.Second
 // logStore is Raft's log and stable store, in one bbolt file. Every write may use the disk reserve. Otherwise no
 // standby could be promoted while the monitors' disks are full.
 type logStore struct {
-	*raftboltdb.BoltStore
+	boltStore
 	reserve       *disk.Reserve
 	beforeWrite   func() error  // may be nil
 	afterWrite    func(error)   // may be nil
@@ -110,7 +109,7 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 			return classifyLoad(err)
 		}
 		return o.Reserve.Do(func() error {
-			store.BoltStore, err = raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: options})
+			store.boltStore, err = openBoltStore(path, options)
 			return err
 		})
 	})
@@ -155,7 +154,7 @@ func checkFile(path string, options bbolt.Options) (err error) {
 			return fmt.Errorf("the file is cut off: it has %d bytes of %d", info.Size(), tx.Size())
 		}
 		// The store's first transaction creates both buckets. It would recreate a lost one, and hide the loss.
-		for _, name := range []string{"logs", "conf"} {
+		for _, name := range []string{logsBucket, confBucket} {
 			if tx.ID() > newDatabaseTx && tx.Bucket([]byte(name)) == nil {
 				return fmt.Errorf("bbolt bucket %q is missing", name)
 			}
@@ -180,7 +179,7 @@ func whatIsMissing(store *logStore, snapshots raft.SnapshotStore) (string, error
 	if err := checkFormat(LogFile, id); err != nil {
 		return "", err // Another version may keep its snapshots elsewhere, so nothing may be set aside.
 	}
-	isNew := errors.Is(err, raftboltdb.ErrKeyNotFound)
+	isNew := errors.Is(err, errKeyNotFound)
 	switch {
 	case err != nil && !isNew:
 		return "", fmt.Errorf("read identity: %w", err)
@@ -327,7 +326,7 @@ func bootstrapAlone(conf *raft.Config, store *logStore, snapshots raft.SnapshotS
 type termlessStore struct{ raft.StableStore }
 
 // GetUint64 implements [raft.StableStore].
-func (termlessStore) GetUint64([]byte) (uint64, error) { return 0, raftboltdb.ErrKeyNotFound }
+func (termlessStore) GetUint64([]byte) (uint64, error) { return 0, errKeyNotFound }
 
 // undoPartialBootstrap resets the term if a crash interrupted [Store.bootstrap] between the term and the log.
 // Otherwise the term would count as Raft state, and the registry could never be founded. The reset is safe: in the
@@ -350,7 +349,7 @@ func undoPartialBootstrap(store *logStore) error {
 // readUint64 returns a number from Raft's stable store, or 0 if the key is missing.
 func readUint64(store *logStore, key string) (uint64, error) {
 	n, err := store.GetUint64([]byte(key))
-	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+	if errors.Is(err, errKeyNotFound) {
 		return 0, nil
 	}
 	return n, err
@@ -382,7 +381,7 @@ func (s *logStore) storeTerm() error {
 	if term == 0 {
 		return nil
 	}
-	if err := s.BoltStore.SetUint64([]byte(keyTerm), term); err != nil {
+	if err := s.set([]byte(keyTerm), bigEndian(term)); err != nil {
 		return fmt.Errorf("store term %d: %w", term, err)
 	}
 	s.unstoredTerm.CompareAndSwap(term, 0)
@@ -453,20 +452,18 @@ func (s *logStore) StoreLogs(entries []*raft.Log) error {
 		time.Sleep(time.Until(s.lastWrite.Add(s.pause())))
 	}
 	defer func() { s.lastWrite = time.Now() }()
-	return s.write(func() error { return s.BoltStore.StoreLogs(entries) })
+	return s.write(func() error { return s.putLogs(entries) })
 }
 
 // DeleteRange implements [raft.LogStore].
 func (s *logStore) DeleteRange(first, last uint64) error {
-	return s.write(func() error { return s.BoltStore.DeleteRange(first, last) })
+	return s.write(func() error { return s.deleteLogs(first, last) })
 }
 
 // Set implements [raft.StableStore].
 func (s *logStore) Set(key, value []byte) error {
-	return s.write(func() error { return s.BoltStore.Set(key, value) })
+	return s.write(func() error { return s.set(key, value) })
 }
 
 // SetUint64 implements [raft.StableStore].
-func (s *logStore) SetUint64(key []byte, value uint64) error {
-	return s.write(func() error { return s.BoltStore.SetUint64(key, value) })
-}
+func (s *logStore) SetUint64(key []byte, value uint64) error { return s.Set(key, bigEndian(value)) }

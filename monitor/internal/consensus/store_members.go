@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
@@ -338,7 +337,7 @@ func (s *Store) loadProgress() error {
 	if err == nil {
 		err = json.Unmarshal(data, &known)
 	}
-	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
+	if err != nil && !errors.Is(err, errKeyNotFound) {
 		return fmt.Errorf("read what others hold: %w", err)
 	}
 	s.seen.Store(&known)
