@@ -3,15 +3,16 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 
-	"understudy.example/client/internal/show"
+	"golang.org/x/term"
+
 	"understudy.example/client/setup"
 )
 
@@ -22,24 +23,9 @@ func (a *action) setsUp() bool { return a.takesToken() || a.name == "token" }
 
 func (a *action) takesToken() bool { return a.name == "init" || a.name == "join" }
 
-// splitToken takes the token of -init or -join out of the command line. It cannot be the value of their flag, because
-// it may be left out, and may follow the options.
-func splitToken(fs *flag.FlagSet, words []string) (rest []string, token *string) {
-	expectToken := false
-	for i := 0; i < len(words); i++ {
-		if expectToken && (words[i] == "-" || !strings.HasPrefix(words[i], "-")) {
-			return slices.Concat(words[:i], words[i+1:]), &words[i]
-		}
-		name, _, hasValue := strings.Cut(strings.TrimLeft(words[i], "-"), "=")
-		if act := actionNamed(name); act != nil && act.takesToken() {
-			expectToken = true
-		}
-		if f := fs.Lookup(name); f != nil && !hasValue && !isBoolFlag(f) {
-			i++
-		}
-	}
-	return words, nil
-}
+// errTokenArgument rejects an argument of -init or -join. It does not quote the argument, which is probably a token.
+var errTokenArgument = errors.New("the token is not accepted as an argument, because other users can read it in ps: " +
+	"run join or init -replace, and give it at the prompt, on standard input or with -token-file FILE")
 
 func checkSetup(args *arguments) error {
 	for _, name := range []string{"monitor", "secret-file", "user", "password-file", "ca-file", "login", "o"} {
@@ -50,6 +36,8 @@ func checkSetup(args *arguments) error {
 	switch hasBucket := args.given["bucket"] || args.given["bucket-key-file"]; {
 	case hasBucket && args.action.name != "init":
 		return errors.New("-bucket and -bucket-key-file belong to -init: its token has the bucket's URL and key")
+	case args.action.name == "init" && args.given["token-file"] && !args.replace:
+		return errors.New("-token-file needs -replace: a new cluster has no token yet")
 	case hasBucket && args.setup.BucketURL == "" && args.setup.BucketKeyFile == "":
 		return errors.New("a value is empty: give -bucket https://HOST/BUCKET/PREFIX and -bucket-key-file FILE")
 	}
@@ -57,38 +45,80 @@ func checkSetup(args *arguments) error {
 	return args.setup.Check()
 }
 
-// readToken returns the token of the command line or of standard input. It is zero for -init without one.
-func (p Process) readToken(args *arguments) (setup.Token, error) {
-	switch {
-	case args.token == nil && args.action.name != "join":
+// readToken returns the token from -token-file, the terminal or standard input. If the input is empty on a machine
+// that already belongs to a cluster, it returns that cluster's token. The token is zero if the action needs none.
+func (p Process) readToken(ctx context.Context, args *arguments) (setup.Token, error) {
+	if args.action.name != "join" && !args.replace {
 		return setup.Token{}, nil
-	case args.token != nil && *args.token != "-":
-		return setup.ParseToken(*args.token)
 	}
-	missing := fmt.Errorf("-%s needs the token, as its argument or through a pipe: "+
-		"understudy token prints it on any machine of the cluster", args.action.name)
-	// A read from a terminal would look like a hang, and Ctrl-C would not end it.
-	if w, ok := p.Stdin.(io.Writer); ok && show.IsTerminal(show.Terminal(w)) {
-		return setup.Token{}, missing
-	}
-	text, err := io.ReadAll(io.LimitReader(p.Stdin, setup.MaxToken+1))
-	if err != nil {
+	access, _ := setup.Find(p.Machine.Root()) // Init and Join report unreadable settings.
+	isOptional := len(access.Monitors) > 0 && !args.given["token-file"]
+	text, err := p.readTokenText(ctx, args, isOptional)
+	switch {
+	case err != nil:
 		return setup.Token{}, fmt.Errorf("read the token: %w", err)
+	case strings.TrimSpace(text) != "":
+		return setup.ParseToken(text)
+	case isOptional:
+		return setup.CurrentToken(ctx, p.Machine)
 	}
-	if len(text) == 0 {
-		return setup.Token{}, missing
+	return setup.Token{}, fmt.Errorf("-%s needs the token, at the prompt, on standard input or with -token-file FILE: "+
+		"understudy token prints it on any machine of the cluster", args.action.name)
+}
+
+// readTokenText reads the input of [Process.readToken]. A blocked read cannot be interrupted, so it is abandoned when
+// ctx is done, and the process must then exit.
+func (p Process) readTokenText(ctx context.Context, args *arguments, isOptional bool) (string, error) {
+	in := p.Stdin
+	if args.given["token-file"] {
+		f, err := os.Open(args.tokenFile)
+		if err != nil {
+			return "", err
+		}
+		defer func() { _ = f.Close() }()
+		in = f
 	}
-	return setup.ParseToken(string(text))
+	read := func() (string, error) {
+		text, err := io.ReadAll(io.LimitReader(in, setup.MaxToken+1))
+		return string(text), err
+	}
+	if f, ok := in.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		// Unlike term.ReadPassword, raw mode turns echo off before the prompt appears, and is undone after a signal.
+		state, err := term.MakeRaw(int(f.Fd()))
+		if err != nil {
+			return "", err
+		}
+		defer func() { _ = term.Restore(int(f.Fd()), state) }()
+		prompt := "Token: "
+		if isOptional {
+			prompt = "Token (optional, this machine has already joined): "
+		}
+		fmt.Fprint(p.Stderr, prompt)
+		read = func() (string, error) { return term.NewTerminal(f, "").ReadPassword("") }
+	}
+	var text string
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		text, err = read()
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return text, err
+	case <-ctx.Done():
+		return "", ctx.Err()
+	}
 }
 
 // setUp carries out -init, -join and -token.
 func (p Process) setUp(ctx context.Context, args *arguments) error {
-	token, err := p.readToken(args)
+	ctx, cancel := context.WithTimeout(ctx, args.timeout)
+	defer cancel()
+	token, err := p.readToken(ctx, args)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, args.timeout)
-	defer cancel()
 	switch args.action.name {
 	case "init":
 		return setup.Init(ctx, p.Machine, args.setup, token, p.Stdout)

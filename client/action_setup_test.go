@@ -33,23 +33,21 @@ func machineWith(t *testing.T, files map[string]string) machineAt {
 	return m
 }
 
-func TestTheTokenMayStandAnywhere(t *testing.T) {
-	for _, line := range []string{"join T -name n -replace", "join -replace -name n T", "-name n -join -replace T"} {
-		args, err := parsed(line)
-		require.NoError(t, err, line)
-		require.Equal(t, "T", *args.token)
-		require.Equal(t, setup.Options{Name: "n", Replace: true}, args.setup)
-	}
+func TestSetup_ChecksOptions(t *testing.T) {
+	args, err := parsed("join -replace -name n")
+	require.NoError(t, err)
+	require.Equal(t, setup.Options{Name: "n", Replace: true}, args.setup)
 	for line, want := range map[string]string{
-		"join T -monitor a:1":                "it takes no -monitor",
-		"join T -primary-is-stopped":         "needs -replace",
-		"join T -virtual-address 10.0.0.100": "-virtual-address belongs to -init",
-		"token T":                            `unexpected argument "T"`,
-		"init -listen 127.0.0.1":             "no address at which other machines can reach",
-		"init -listen 0.0.0.0:8080":          "no address at which other machines can reach",
-		"init -listen :1023":                 "a port from 1024",
-		"init -listen small:8080":            "not of the form IP",
-		"init -virtual-address 10.0.0.9/24":  "is no virtual address",
+		"join -monitor a:1":                 "it takes no -monitor",
+		"join -primary-is-stopped":          "needs -replace",
+		"join -virtual-address 10.0.0.100":  "-virtual-address belongs to -init",
+		"init -token-file f":                "needs -replace",
+		"token T":                           `unexpected argument "T"`,
+		"init -listen 127.0.0.1":            "no address at which other machines can reach",
+		"init -listen 0.0.0.0:8080":         "no address at which other machines can reach",
+		"init -listen :1023":                "a port from 1024",
+		"init -listen small:8080":           "not of the form IP",
+		"init -virtual-address 10.0.0.9/24": "is no virtual address",
 	} {
 		_, err := parsed(line)
 		require.ErrorContains(t, err, want, line)
@@ -65,9 +63,9 @@ func TestSetupNeedsATokenRootAndThePackage(t *testing.T) {
 		want        string
 	}{
 		{"join", "", true, "needs the token"},
-		{"init -", token[:40], true, "cut off or damaged"},
+		{"init -replace", token[:40], true, "cut off or damaged"},
 		{"join", token, false, "with sudo"},
-		{"join -", token, true, "install the package first"},
+		{"join", token, true, "install the package first"},
 		{"token", "", true, "belongs to no cluster"},
 	} {
 		var errs strings.Builder
@@ -133,7 +131,7 @@ func TestTheOptionsOfABucket(t *testing.T) {
 		"init -bucket http://s/b -bucket-key-file key":     "must begin with https",
 		"init -bucket s3://b -bucket-key-file key":         "is no URL of a bucket",
 		"init -bucket https://id:k@s/b -bucket-key-file k": "put the key in a file",
-		"join T -bucket https://s/b":                       "belong to -init",
+		"join -bucket https://s/b":                         "belong to -init",
 	} {
 		_, err := parsed(line)
 		require.ErrorContains(t, err, want, line)

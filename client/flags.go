@@ -78,13 +78,13 @@ type action struct {
 
 // actions has a row for each action, in the groups of the help.
 var actions = []*action{
-	// Set-up. The token of -init and -join is no operand: see splitToken.
+	// Set-up.
 	{
-		name: "init", options: "name listen virtual-address bucket bucket-key-file",
+		name: "init", options: "name listen virtual-address bucket bucket-key-file replace token-file",
 		timeout: setup.DefaultTimeout, check: checkSetup,
 	},
 	{
-		name: "join", options: "name listen follower replace primary-is-stopped",
+		name: "join", options: "name listen follower replace primary-is-stopped token-file",
 		timeout: setup.DefaultTimeout, check: checkSetup,
 	},
 	{name: "token", timeout: setup.DefaultTimeout, check: checkSetup},
@@ -217,9 +217,9 @@ type arguments struct {
 	operand string   // the value of the action's flag
 	command []string // the words after "--", for -lock and -on-role
 
-	token *string         // the argument of -init and -join; nil if there is none
-	setup setup.Options   // their options
-	given map[string]bool // the options on the command line
+	setup     setup.Options   // the options of -init and -join
+	tokenFile string          // their -token-file
+	given     map[string]bool // the options on the command line
 
 	// These are options of all actions.
 	monitorsText string   // -monitor as it was typed
@@ -301,7 +301,8 @@ func (a *arguments) newFlagSet(env func(string) string) *flag.FlagSet {
 	fs.StringVar(&a.certDir, "cert", "", "`DIR`")
 	fs.DurationVar(&a.freezeDuration, "for", defaultFreezeDuration, "")
 
-	// -init and -join, which also takes -replace and -primary-is-stopped.
+	// -init and -join. Both also take -replace, and -join takes -primary-is-stopped.
+	fs.StringVar(&a.tokenFile, "token-file", "", "`FILE`")
 	fs.StringVar(&a.setup.Name, "name", "", "`NAME`")
 	fs.StringVar(&a.setup.Listen, "listen", "", "`IP:PORT`")
 	fs.StringVar(&a.setup.VirtualAddress, "virtual-address", "", "`IP`")

@@ -66,8 +66,7 @@ var helpGroups = []helpGroup{
 		{
 			usage: "init", summary: "make this machine the monitor of a new cluster",
 			text: `
-It prints the line for the two nodes. With a TOKEN, this machine replaces the
-lost monitor of that cluster; - reads the token from standard input.
+It prints the token with which the two nodes join.
 With -bucket, two machines are enough: each gets a node and a monitor. -name
 and -listen are then those of the node, and the monitor has the next port.`,
 			options: `
@@ -75,16 +74,18 @@ and -listen are then those of the node, and the monitor has the next port.`,
   -name NAME           the monitor's name (default m1)` + helpListen + `
   -bucket URL          https://HOST/BUCKET/PREFIX, which gets the third vote
   -bucket-key-file F   the key's id, its secret, and optionally a region and a
-                       session token, each on a line`,
+                       session token, each on a line
+  -replace             replace a lost monitor; reads the token as join does
+  -token-file F        with -replace: read the token from this file`,
 			examples: `
   client init -virtual-address 10.0.0.100
   client init -bucket https://s3.example.org/votes/shop -bucket-key-file key`,
 		},
 		{
-			usage: "join TOKEN", summary: "make this machine a node, and wait until it is in sync",
+			usage: "join", summary: "make this machine a node, and wait until it is in sync",
 			text: `
-The token holds the cluster's secret. Without TOKEN, or with -, it is read from
-standard input. Other users of this machine then cannot see it in ps.
+It reads the cluster's token from a prompt or from standard input. On a machine
+that has already joined, the input may be empty.
 After init -bucket, the second machine gets a monitor too, and adds the bucket.
 So does a machine that replaces a lost one of the two.`,
 			options: `
@@ -92,7 +93,8 @@ So does a machine that replaces a lost one of the two.`,
   -follower            make a copy for which no write waits
   -replace             take the place of the lost node of that name
   -primary-is-stopped  with -replace: that node still counts as in sync, and
-                       you made sure that it stays off`,
+                       you made sure that it stays off
+  -token-file F        read the token from this file`,
 			examples: `
   ssh small client token | client join`,
 		},

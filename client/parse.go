@@ -24,7 +24,6 @@ func parseArgs(words []string, env func(string) string, help io.Writer) (*argume
 	fs.SetOutput(help)
 	fs.Usage = func() { fmt.Fprint(help, shortHelp()) }
 	words, args.command = splitCommand(fs, asFlags(fs, words))
-	words, args.token = splitToken(fs, words)
 	if topic, asked := helpTopic(fs, words); asked {
 		return nil, printHelp(help, topic)
 	}
@@ -59,7 +58,11 @@ func parseArgs(words []string, env func(string) string, help io.Writer) (*argume
 func withUsage(fs *flag.FlagSet, err error) error {
 	mistake, isGeneral := strings.CutSuffix(err.Error(), "write every setting as -name value")
 	fs.Visit(func(f *flag.Flag) {
-		if act := actionNamed(f.Name); act != nil && isGeneral {
+		switch act := actionNamed(f.Name); {
+		case act == nil || !isGeneral || errors.Is(err, errTokenArgument):
+		case act.takesToken():
+			err = errTokenArgument
+		default:
 			err = fmt.Errorf("%swrite %s, or see client help %s", mistake, pageOf(act.name).usage, act.name)
 		}
 	})

@@ -40,7 +40,7 @@ type initSession struct {
 	lost    survey
 }
 
-// Init makes the machine the monitor of a new cluster, and prints the command for the nodes. With a token that is not
+// Init makes the machine the monitor of a new cluster, and prints the token for the nodes. With a token that is not
 // zero, the monitor replaces the lost one of that cluster. With a bucket, a new cluster also gets its first node
 // here. Init says on out what it does.
 func Init(ctx context.Context, m Machine, o Options, token Token, out io.Writer) error {
@@ -372,7 +372,7 @@ func (i *initSession) writeMonitor() (restart bool, err error) {
 	return restart || changed, err
 }
 
-// addNode starts the node beside the monitor, as join does, and prints the command for the second machine. A failure
+// addNode starts the node beside the monitor, as join does, and prints the token for the second machine. A failure
 // undoes the changes for the monitor too, unless the node stays.
 func (i *initSession) addNode(ctx context.Context, status wire.Cluster) error {
 	if status.Cluster == "" {
@@ -427,30 +427,25 @@ func (i *initSession) rebuildRegistry(ctx context.Context, status wire.Cluster) 
 	return status, err
 }
 
-// sayJoin prints the command for the nodes. The last line has it, so that scripts find it.
+// sayJoin prints the instructions for the nodes. The token is alone on the last line, so that scripts find it.
 func (i *initSession) sayJoin(status wire.Cluster) {
 	next := Token{Secret: i.secret, Nodes: i.token.Nodes, VirtualAddress: i.virtual, Bucket: i.bucket}
 	next = next.updated(bestStatus(i.lost))
 	next.Monitors = []string{i.planned.address()}
-	line := "understudy join " + next.updated(status).Text()
 	hasMoved := i.isAtNewAddress() || i.moves()
-	warning := "The " + next.Warning() + ". understudy token prints it again."
 	nodes := standbysFirst(status)
+	const moved = "The monitor has a new address. Keep an old one off, and run understudy join as root on each node, "
+	advice := "To add a node, run understudy join as root on its machine."
 	switch {
 	case hasMoved && len(nodes) > 0:
-		i.say("\n%s\nThe monitor has a new address. Keep an old one off, and run this as root on each node, in this order:",
-			warning)
-		for _, name := range nodes {
-			i.say("# on %s\n%s", name, line)
-		}
+		advice = moved + "in this order: " + strings.Join(nodes, ", ")
 	case hasMoved:
-		i.say("\n%s\nThe monitor has a new address. Keep an old one off, and run this as root on each node, "+
-			"the standby first:\n%s", warning, line)
+		advice = moved + "the standby first."
 	case i.bucket != Bucket{} && len(monitorsOf(status)) < 2:
-		i.say("\n%s\nA failover needs a second machine. Run this there as root:\n%s", warning, line)
-	default:
-		i.say("\n%s\nTo add a node, run this as root on its machine:\n%s", warning, line)
+		advice = "A failover needs a second machine. Run understudy join there as root."
 	}
+	i.say("\nThe %s. understudy token prints it again.\n%s\nPaste this token at the prompt:\n%s",
+		next.Warning(), advice, next.updated(status).Text())
 }
 
 // standbysFirst returns the names of the nodes, with the primaries at the end. That of the default map is the last,

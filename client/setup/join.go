@@ -200,8 +200,8 @@ func (j *joinSession) findCluster(ctx context.Context) (wire.Cluster, error) {
 		return status, fmt.Errorf("%w. If a machine is lost, take the token of the other one, and %s",
 			answers[0].explain("the monitor"), seeLostMachine)
 	case status.ByNode != "":
-		return status, fmt.Errorf("%w. The node %s reaches no monitor either. If the monitor is lost, "+
-			"first replace it with understudy init TOKEN", answers[0].explain("the monitor"), status.ByNode)
+		return status, fmt.Errorf("%w. The node %s reaches no monitor either. If the monitor has moved, use its new token. "+
+			"If it is lost, first replace it with understudy init -replace", answers[0].explain("the monitor"), status.ByNode)
 	}
 	return wire.Cluster{}, answers[0].explain("the monitor")
 }

@@ -209,7 +209,7 @@ func checkInit(st state, o Options, hasToken, hasBucket bool) error {
 		return refuse("this machine has the monitor %s already, which cannot be renamed: leave -name out", name)
 	case !hasToken && !st.hasRegistry && st.isNode():
 		return refuse("this machine is the node %s of a cluster. To replace the lost monitor of that cluster, "+
-			"run: understudy token | understudy init -. %s", st.node.get(keyName), leaveCluster)
+			"run: understudy init -replace. %s", st.node.get(keyName), leaveCluster)
 	case hasToken && st.hasRegistry && st.secret == nil:
 		return refuse("%s has the data of a monitor, which may be of another cluster than the token. %s",
 			dataDir(kindMonitor), leaveCluster)

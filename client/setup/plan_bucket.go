@@ -60,13 +60,13 @@ func checkBucketInit(st state, b Bucket, running answer) error {
 	return nil
 }
 
-// checkBucketRebuild refuses init TOKEN beside a bucket, except on a machine that has a node's data, and no monitor
+// checkBucketRebuild refuses init -replace beside a bucket, except on a machine that has a node's data, and no monitor
 // of the old registry.
 func checkBucketRebuild(st state, running answer) error {
 	switch {
 	case st.identity.Cluster == "":
 		return refuse("with a bucket, understudy join replaces a lost machine. " +
-			"Only if the other one has no leading monitor, run init TOKEN there: " + seeLostMachine)
+			"Only if the other one has no leading monitor, run init -replace there: " + seeLostMachine)
 	case !st.hasRegistry || len(running.status.Monitors) == 1: // The second is the new monitor of an earlier run.
 		return nil
 	case running.hasLeader():

@@ -102,7 +102,7 @@ func whyBlocked(status wire.Cluster, own wire.NodeView) string {
 	}
 	if names := status.NodesToAdopt(); len(names) > 0 {
 		return "the monitor is new, and does not know the cluster whose data is on " + strings.Join(names, ", ") +
-			". Run understudy join there, or see The monitor in docs/lost.md"
+			". Run understudy join there with the new token, or see The monitor in docs/lost.md"
 	}
 	var unserved []string
 	for _, m := range status.Maps {

@@ -42,7 +42,7 @@ var (
 
 // installedAdvice replaces the advice that needs the source.
 var installedAdvice = strings.NewReplacer(
-	"go run ./deploy/local", "understudy-monitor (on a new machine: understudy init, or understudy join TOKEN)",
+	"go run ./deploy/local", "understudy-monitor (on a new machine: understudy init, or understudy join)",
 )
 
 // installedName returns the name under which the program client, monitor or appnode is installed.

@@ -113,7 +113,7 @@ func (u unpacked) upgrades(t *testing.T) {
 	}
 	t.Run("missing files", func(t *testing.T) {
 		r := newDpkgRoot(t)
-		require.Regexp(t, "understudy init.*understudy join TOKEN", r.dpkg("--install", present))
+		require.Regexp(t, "understudy init.*understudy join'", r.dpkg("--install", present))
 		require.Equal(t, templates, r.settings())
 		require.NoError(t, os.Remove(filepath.Join(r.dir, "etc/understudy/node.env")))
 		r.dpkg("--install", present)

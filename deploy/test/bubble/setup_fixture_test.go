@@ -100,8 +100,7 @@ func (s *site) three(o setup.Options) (small, one, two *setupMachine, token setu
 // tokenIn returns the token in the last line of an output.
 func (s *site) tokenIn(out string) setup.Token {
 	s.t.Helper()
-	_, text, _ := strings.Cut(out[strings.LastIndex(strings.TrimSpace(out), "\n"):], "understudy join ")
-	token, err := setup.ParseToken(text)
+	token, err := setup.ParseToken(out[strings.LastIndex(strings.TrimSpace(out), "\n"):])
 	require.NoError(s.t, err, out)
 	return token
 }

@@ -198,7 +198,7 @@ func TestSetupReplacesTheMonitor(t *testing.T) {
 				out := next.mustInit(setup.Options{}, token)
 				require.Equal(t, tt.rebuilds, strings.Contains(out, "no acknowledged write is lost"))
 				if tt.ofANode {
-					require.Regexp(t, `(?s)understudy set min-copies=2\n.*# on two\n.*# on one\n`, out)
+					require.Regexp(t, `(?s)understudy set min-copies=2\n.*in this order: two, one\n`, out)
 				}
 				next.mustInit(setup.Options{}, token)
 				out += two.mustJoin(setup.Options{}, s.tokenIn(out)) + "\n"

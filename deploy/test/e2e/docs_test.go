@@ -87,8 +87,8 @@ func TestTheIndex(t *testing.T) {
 		}
 	}
 	for task, command := range map[string]string{
-		"a lost node":      "understudy join -replace TOKEN",
-		"a lost monitor":   "understudy init TOKEN",
+		"a lost node":      "understudy join -replace",
+		"a lost monitor":   "understudy init -replace",
 		"Restore a backup": "understudy restore ",
 		"Upgrade":          "understudy finish-upgrade",
 		"a new password":   "understudy new-password ",

@@ -50,7 +50,8 @@ var (
 	anyBlock     = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$")
 	fileComment  = regexp.MustCompile(`^# (/\S+)\n`)
 	cronTimes    = regexp.MustCompile(`^(?:[\d*]+ ){5}`)
-	printedToken = regexp.MustCompile(`(?m)^understudy join (\S+)$`)
+	printedToken = regexp.MustCompile(`(?m)^(understudy-secret-token-\S+)$`)
+	readsToken   = regexp.MustCompile(`^understudy (join|init -replace)\b`)
 )
 
 // TestTheGuides runs the blocks of the guides. The short size checks only that each has a step.
@@ -186,7 +187,10 @@ func (s *site) take(step guideStep, text string) {
 // run runs a command on a machine, and requires that it ends with 0.
 func (s *site) run(machine, command string, waits bool) {
 	s.t.Helper()
-	typed := strings.ReplaceAll(s.here.Replace(command), "TOKEN", s.token)
+	typed := s.here.Replace(command)
+	if readsToken.MatchString(typed) {
+		typed = "echo " + s.token + " | " + typed // The reader pastes it at the prompt.
+	}
 	for end := time.Now().Add(patience); ; time.Sleep(200 * time.Millisecond) {
 		out := s.machines[machine].run(s.t, typed+"\necho exit code $?")
 		if printed, ok := strings.CutSuffix(out, "exit code 0\n"); ok {

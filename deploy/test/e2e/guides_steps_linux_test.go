@@ -133,7 +133,7 @@ var careSteps = []guideStep{
 	{do: "understudy get name -monitor 10.0.0.100:8080", waits: true},
 	untilWell,
 	{do: "wipe"},
-	{page: "docs/lost.md", has: "init TOKEN"},
+	{page: "docs/lost.md", has: "init -replace"},
 	untilWell,
 	{page: "docs/follower.md", has: "-follower", on: "fourth"},
 	{do: "understudy get-state far | grep Ada", waits: true},

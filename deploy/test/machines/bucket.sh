@@ -42,7 +42,7 @@ set_up_pair() {
   succeeds app1 test ! -e /etc/understudy/secret
   on app1 "printf '%s\n' $key_id $key_secret >key"
   says "holds the cluster's secret and the bucket's key" app1 "$first"
-  says "$either_goes_on" app2 "$(tail -1 "$work/last")"
+  says "$either_goes_on" app2 understudy join <<<"$(tail -1 "$work/last")"
   for m in app1 app2; do says '^understudy 600$' $m stat -c "'%U %a'" /etc/understudy/bucket-key; done
 }
 
@@ -77,7 +77,7 @@ reboot_machine() {
 replace_machine() {
   power_off app1
   new_bucket_machine app1 4
-  says "$either_goes_on" app1 understudy join -replace "$(token app2)"
+  token app2 | says "$either_goes_on" app1 understudy join -replace
   await_pair
 }
 

@@ -10,10 +10,11 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-const (
-	logsBucket = "logs" // Raft's entries in MessagePack, by big-endian index
-	confBucket = "conf" // Raft's stable store
-)
+// logsBucket contains Raft's entries in MessagePack, keyed by their big-endian index.
+const logsBucket = "logs"
+
+// confBucket contains Raft's stable store.
+const confBucket = "conf"
 
 // errKeyNotFound reports a missing key of the stable store. Raft recognizes it by this exact text.
 var errKeyNotFound = errors.New("not found")

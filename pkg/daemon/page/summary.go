@@ -44,7 +44,7 @@ func (v *View) summary(c wire.Cluster, may Rights) (Health, string) {
 			"client -adopt-all -reason 'monitor replaced'. If not, correct -monitors on those nodes. " +
 			"If nodes are lost too, see When something is lost (docs/lost.md)."
 	case len(c.Nodes) == 0 && may.All:
-		return Failure, "No node has joined yet: add two with client -join TOKEN, or start appnode -monitors ADDRESS."
+		return Failure, "No node has joined yet: add two with client -join, or start appnode -monitors ADDRESS."
 	case slices.ContainsFunc(c.Maps, isProgressMap):
 		return Failure, sentence(wire.RestoreUnfinished)
 	case unserved > 0:

@@ -149,7 +149,7 @@ func TestSummary(t *testing.T) {
 			change: func(c *wire.Cluster) {
 				c.Nodes, c.Maps[0] = nil, wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "the map has no primary yet"}}
 			},
-			summary:  "No node has joined yet: add two with client -join TOKEN, or start appnode -monitors ADDRESS.",
+			summary:  "No node has joined yet: add two with client -join, or start appnode -monitors ADDRESS.",
 			problems: []string{"map default: no primary is known to serve: the map has no primary yet"},
 		},
 		"a new monitor in place of a lost one": {
