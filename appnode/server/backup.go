@@ -34,7 +34,7 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 		})
 	}
 	if err == nil {
-		a.log.Warn().Str("path", r.URL.Path).Str("by", access.Sender(r)).Msg("a backup begins without a monitor")
+		a.users.Audit(r.Context(), access.AuditBackup, r.Method, r.URL.Path).Msg("a backup begins without a monitor")
 	}
 	a.port.AnswerOrFail(w, r, out, err)
 }

@@ -115,7 +115,7 @@ func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
 	if err := http.NewResponseController(w).Flush(); err != nil {
 		a.Process.Log.Debug().Err(err).Msg("client went away")
 	}
-	a.Process.Log.Warn().Str("client", access.Sender(r)).Msg("killed on request")
+	a.Users.Audit(r.Context(), access.AuditAdmin, "kill", a.Process.Name).Msg("killed on request")
 	a.node.Kill()
 }
 

@@ -42,6 +42,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
@@ -148,7 +149,9 @@ func Run(ctx context.Context, o Options) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, dir.Close()) }()
-	o.Log = o.Log.With().Str("node", o.Name).Logger()
+	limited, flushLog := logs.Limit(o.Log.With().Str("node", o.Name).Logger())
+	defer flushLog()
+	o.Log = limited
 	virtual, err := o.openVirtual()
 	if err != nil {
 		return err
@@ -287,6 +290,7 @@ func (n *node) createPort(metrics *prometheus.Registry) {
 		LocalReplica:    func(id protocol.MapID) reroute.LocalReplica { return localService{n, id} },
 		NewEtcd:         etcdapi.ForEndpoint,
 		MapNamed:        n.mapNamed,
+		MapName:         n.registry.mapName,
 		RefreshMap:      func(ctx context.Context, _ string) error { return n.refreshAssignment(ctx) },
 		Size:            n.defaultMapSize,
 		Cluster:         n.dir.Cluster,

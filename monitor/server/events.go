@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -110,7 +111,7 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 		showsMap:     func(id protocol.MapID) bool { return a.users.MayRead(r.Context(), id) == nil },
 	}
 	if err := writer.run(r.Context(), a.coordinator, state, sub); err != nil {
-		a.Process.Log.Debug().Err(err).Str("subscriber", r.RemoteAddr).Msg("subscriber lost")
+		a.Process.Log.Debug().Func(logs.Sampled()).Err(err).Str("subscriber", r.RemoteAddr).Msg("subscriber lost")
 	}
 }
 

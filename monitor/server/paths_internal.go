@@ -27,7 +27,9 @@ func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 		// On an encrypted connection the sender is known, and a node may report only about itself.
 		sender := access.Peer{Encrypted: true, Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
 		if peer.Encrypted && peer != sender {
-			return nil, problem.Errorf(problem.Forbidden, "a heartbeat of %s came from %s", hb.Name, peer.Name)
+			err := problem.Errorf(problem.Forbidden, "a heartbeat of %s came from %s", hb.Name, peer.Name)
+			a.users.AuditDenial(r.Context(), "heartbeat", hb.Name, err)
+			return nil, err
 		}
 		// The message may have only the changes. The receiver has merged them into the connection's whole lists.
 		hb.State, hb.Maps, hb.Dropped = maps.State, maps.Maps, maps.Dropped

@@ -33,6 +33,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
@@ -67,7 +68,9 @@ func Run(ctx context.Context, o Options) error {
 		}
 	}
 	outside := o.Network.Dial // Secure replaces Dial by one that works only within the cluster.
-	o.Advertise, o.Log = o.advertised(), o.Log.With().Str("monitor", o.Name).Logger()
+	limited, flushLog := logs.Limit(o.Log.With().Str("monitor", o.Name).Logger())
+	defer flushLog()
+	o.Advertise, o.Log = o.advertised(), limited
 	if err := o.Secure(access.Peer{Role: access.RoleMonitor, Name: o.Name}); err != nil {
 		return err
 	}
@@ -256,6 +259,7 @@ func (m *monitor) openPort(o Options, metrics *prometheus.Registry) {
 		ConfigureClient: m.configureReroute,
 		NewEtcd:         etcdapi.ForEndpoint,
 		MapNamed:        m.coordinator.MapNamed,
+		MapName:         func(id protocol.MapID) string { return m.store.State().MapName(id) },
 		RefreshMap:      m.membership.RefreshMap,
 		Observe:         m.clientMetrics.observe,
 		Cluster:         func() string { return m.store.State().Cluster },

@@ -18,15 +18,26 @@ import (
 	"os/signal"
 	"syscall"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/spool"
 )
+
+// Settings are the options of a daemon, which embed [Options].
+type Settings interface {
+	Validate() error
+	logger() zerolog.Logger
+}
+
+func (o Options) logger() zerolog.Logger { return o.Log }
 
 // Main runs a daemon, and returns the exit code. It calls options to parse args, which do not include the program's
 // name. It validates the result, and calls run with a context that ends at SIGINT or SIGTERM.
 //
 // Errors and the log go to stderr through a [spool.Writer]. So the daemon keeps running if stderr is slow or closed.
-func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name string,
+func Main[O Settings](args []string, stderr io.Writer, name string,
 	options func(args []string, stderr *spool.Writer) (O, error), run func(context.Context, O) error,
 ) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
@@ -37,8 +48,6 @@ func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name
 	defer stopCatching()
 	out := spool.New(stderr)
 	defer out.Close()
-	restoreLogs := redirectLogs(out)
-	defer restoreLogs()
 
 	o, err := options(args, out)
 	if errors.Is(err, flag.ErrHelp) {
@@ -51,6 +60,8 @@ func Main[O interface{ Validate() error }](args []string, stderr io.Writer, name
 		_, _ = fmt.Fprintf(out, "%s: %v\n", name, err)
 		return problem.ExitUsage
 	}
+	restoreLogs := redirectLogs(o.logger())
+	defer restoreLogs()
 	if err := run(ctx, o); err != nil {
 		_, _ = fmt.Fprintf(out, "%s: %v\n", name, err)
 		return problem.ExitFailed
@@ -69,10 +80,14 @@ func catchSignals() (stop func()) {
 	return func() { signal.Stop(caught) }
 }
 
-// redirectLogs sends the output of the standard logger to out. It would otherwise write to stderr directly,
-// and could block there. stop restores the standard logger.
-func redirectLogs(out *spool.Writer) (stop func()) {
+// redirectLogs sends the output of the standard logger, which net/http and gRPC use, to log. It would otherwise write to
+// stderr directly and without a limit, and could block there. stop restores the standard logger.
+func redirectLogs(log zerolog.Logger) (stop func()) {
 	previous := stdlog.Writer()
-	stdlog.SetOutput(out)
-	return func() { stdlog.SetOutput(previous) }
+	log, flush := logs.Limit(log)
+	stdlog.SetOutput(logs.Writer{Log: log, Message: "library error"})
+	return func() {
+		stdlog.SetOutput(previous)
+		flush()
+	}
 }

@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/problem"
@@ -18,6 +19,8 @@ import (
 type fakeOptions struct{ wrong error }
 
 func (o fakeOptions) Validate() error { return o.wrong }
+
+func (fakeOptions) logger() zerolog.Logger { return zerolog.Nop() }
 
 func TestMainReturnsItsExitCode(t *testing.T) {
 	wrong := errors.New("it is wrong")

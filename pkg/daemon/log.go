@@ -1,10 +1,12 @@
 package daemon
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"regexp"
 	"time"
+	"unicode/utf8"
 
 	"github.com/rs/zerolog"
 
@@ -30,7 +32,7 @@ func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	default:
 		return zerolog.Nop(), fmt.Errorf("log format %q is not known: console or json", format)
 	}
-	log := zerolog.New(idShortener{w}).Level(lvl).Hook(zerolog.HookFunc(addTimestamp))
+	log := zerolog.New(shortener{w}).Level(lvl).Hook(zerolog.HookFunc(addTimestamp))
 	if out != nil {
 		out.OnDropped(func(lines int) {
 			log.Warn().Int("lines", lines).Msg("lines of the log are missing, because it was not read")
@@ -58,23 +60,43 @@ func Console(w io.Writer) io.Writer {
 		Out:             w,
 		NoColor:         true,
 		FormatTimestamp: func(v any) string { return fmt.Sprint(v) },
-		FieldsOrder:     []string{"summary", zerolog.ErrorFieldName, "detail"}, // the fields for people come first
+		// The fields for people come first. "audit" precedes all text of callers, so that a filter can rely on it.
+		FieldsOrder: []string{"audit", "user", "summary", zerolog.ErrorFieldName, "detail"},
 	}
 }
 
 // longID matches the id of a cluster, a data directory or a monitor, unless it is part of a path.
 var longID = regexp.MustCompile(`([^/\w][0-9a-f]{8})[0-9a-f]{24}\b`)
 
-// idShortener cuts the ids in log lines to eight digits. Full ids look like keys, so people and secret scanners would
-// report the log as a leak. The writer does this for all callers, because most ids are inside the texts of errors,
-// including those of the Raft library.
-type idShortener struct{ w io.Writer }
+// maxLogText bounds each text in a log line, in bytes, because many quote what a caller has sent.
+const maxLogText = 1024
+
+// jsonString matches a string in a JSON text.
+var jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
+
+// truncate cuts a JSON string to maxLogText bytes of its encoded form, where a byte may take six.
+func truncate(quoted []byte) []byte {
+	for n := maxLogText - 1; len(quoted) > maxLogText; n-- { // The cut must not split an escape sequence or a character.
+		if cut := append(quoted[:n:n], `…"`...); json.Valid(cut) && utf8.RuneStart(quoted[n]) {
+			return cut
+		}
+	}
+	return quoted
+}
+
+// shortener truncates the texts in log lines, and cuts ids to eight digits. Full ids look like keys, so people and
+// secret scanners would report the log as a leak. The writer does this for all callers, because most ids are inside the
+// texts of errors, including those of the Raft library.
+type shortener struct{ w io.Writer }
 
 // Write implements [io.Writer].
-func (s idShortener) Write(line []byte) (int, error) {
+func (s shortener) Write(line []byte) (int, error) {
 	short := line
-	if mayHaveID(line) {
-		short = longID.ReplaceAll(line, []byte("$1"))
+	if len(line) > maxLogText {
+		short = jsonString.ReplaceAllFunc(line, truncate)
+	}
+	if mayHaveID(short) {
+		short = longID.ReplaceAll(short, []byte("$1"))
 	}
 	_, err := s.w.Write(short)
 	return len(line), err

@@ -7,14 +7,17 @@ import (
 	stdlog "log"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/spool"
 )
 
@@ -94,9 +97,10 @@ func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
 	log, err := NewLogger(o, "console", "info")
 	require.NoError(t, err)
 	r.pause.Lock()
-	line := strings.Repeat("x", spool.MaxPending/100)
+	const line = "a long line"
+	texts := slices.Repeat([]string{strings.Repeat("x", spool.MaxPending/100/20)}, 20)
 	for range 250 {
-		log.Info().Msg(line)
+		log.Info().Strs("texts", texts).Msg(line)
 	}
 	dropped := o.Dropped()
 	require.InDelta(t, 100, dropped, 50, "one write is under way, and as much waits")
@@ -122,11 +126,14 @@ func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
 func TestADaemonDoesNotNeedTheReaderOfItsLog(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_LOG"
 	if os.Getenv(child) != "" {
-		os.Exit(Main(nil, os.Stderr, "role", func([]string, *spool.Writer) (fakeOptions, error) { return fakeOptions{}, nil },
-			func(context.Context, fakeOptions) error {
+		parse := func(_ []string, out *spool.Writer) (unchecked, error) {
+			return unchecked{Options{Log: zerolog.New(out)}}, nil
+		}
+		os.Exit(Main(nil, os.Stderr, "role", parse,
+			func(context.Context, unchecked) error {
 				_, _ = os.Stdin.Read(make([]byte, 1)) // until the reader is gone
 				for range 100 {
-					stdlog.Print(strings.Repeat("x", 4096)) //nolint:forbidigo // as libraries do; more than a pipe holds
+					stdlog.Print(strings.Repeat("x", 40_000)) //nolint:forbidigo // as libraries do; more than a pipe holds
 				}
 				return nil
 			}))
@@ -150,5 +157,44 @@ func TestADaemonDoesNotNeedTheReaderOfItsLog(t *testing.T) {
 			require.NoError(t, begin.Close())
 			require.NoError(t, cmd.Wait())
 		})
+	}
+}
+
+// unchecked are options that are always valid.
+type unchecked struct{ Options }
+
+func (unchecked) Validate() error { return nil }
+
+// gRPC and net/http write their errors to the standard logger.
+func TestMain_SamplesStandardLogger(t *testing.T) {
+	var out strings.Builder
+	parse := func(_ []string, w *spool.Writer) (unchecked, error) {
+		return unchecked{Options{Log: zerolog.New(w)}}, nil
+	}
+	Main(nil, &out, "role", parse, func(context.Context, unchecked) error {
+		for range logs.Burst + 5 {
+			stdlog.Print("bad frame") //nolint:forbidigo // as libraries do
+		}
+		return nil
+	})
+	require.Equal(t, logs.Burst, strings.Count(out.String(), "bad frame"))
+	require.Contains(t, out.String(), `"line":"library error","dropped":5`)
+}
+
+func TestLogger_TruncatesTexts(t *testing.T) {
+	for _, unit := range []string{"x", "\x00", `"`, `\`, "\n", "é", "😀"} {
+		for offset := range 6 {
+			var out bytes.Buffer
+			log, err := NewLogger(&out, "json", "info")
+			require.NoError(t, err)
+			text := strings.Repeat("a", offset) + strings.Repeat(unit, 1100)
+			log.Warn().Str("path", text).Str("after", "kept").Msg("request failed")
+			require.Less(t, out.Len(), maxLogText+150)
+			var line map[string]string
+			require.NoError(t, json.Unmarshal(out.Bytes(), &line))
+			head, cut := strings.CutSuffix(line["path"], "…")
+			require.True(t, cut && strings.HasPrefix(text, head), "%q", line["path"])
+			require.Equal(t, "kept", line["after"])
+		}
 	}
 }

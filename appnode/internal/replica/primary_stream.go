@@ -12,10 +12,13 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/replication"
 	"understudy.example/pkg/store"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/frame"
 	"understudy.example/pkg/transport/wire"
@@ -178,11 +181,16 @@ func (s *streams) drop(id replication.ConnID) {
 	}
 }
 
+// sampled starts a log line that another process can trigger at will. Each map has its own limit.
+func (o *Options) sampled(level zerolog.Level) *zerolog.Event {
+	return o.Log.WithLevel(level).Func(logs.Sampled("map_id", uint64(o.Map)))
+}
+
 // serve runs a standby's stream until its connection ends.
 func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // A standby's frames are short.
 	if frame.IsRefusal(err) {
-		s.opts.Log.Warn().Err(err).Msg("stream not opened")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("stream not opened")
 	}
 	if err != nil {
 		return
@@ -195,7 +203,7 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	}
 	hello, err := s.opts.parseHello(h, payload)
 	if err != nil {
-		s.opts.Log.Warn().Err(err).Str("standby", hello.Name).Msg("standby refused")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", hello.Name).Msg("standby refused")
 		refusal := refuseMessage{V: wire.Format, Code: problem.CodeOf(err), Detail: err.Error()}
 		_, _ = conn.Write(encodeJSON(frameRefuse, 0, refusal))
 		return
@@ -212,13 +220,14 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	if _, err := conn.Write(answer); err != nil {
 		return
 	}
-	s.opts.Log.Info().Str("standby", hello.Name).Uint64("from", uint64(c.next)).Msg("standby connected")
+	s.opts.sampled(zerolog.InfoLevel).Str("standby", hello.Name).Uint64("from", uint64(c.next)).
+		Msg("standby connected")
 	var sender sync.WaitGroup
 	sender.Go(func() { s.runSender(c) })
 	err = s.readFrames(c, in)
 	c.close()
 	sender.Wait()
-	s.opts.Log.Info().Err(err).Str("standby", hello.Name).Msg("standby disconnected")
+	s.opts.sampled(zerolog.InfoLevel).Err(err).Str("standby", hello.Name).Msg("standby disconnected")
 }
 
 // handshake answers a standby's hello. It returns the connection, or nil if the standby is refused, and the frame to
@@ -242,8 +251,8 @@ func (s *streams) handshake(
 	defer cancel()
 	boot, err := s.opts.BootAt(ctx, ask)
 	if err != nil || boot != (protocol.ReplicaBoot{UUID: m.UUID, Boot: m.Boot}) {
-		s.opts.Log.Warn().Err(err).Str("standby", m.Name).Stringer("boot", m.Boot).Str("address", ask).
-			Msg("standby refused: another copy of its data directory is in sync")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Boot).
+			Str("address", ask).Msg("standby refused: another copy of its data directory is in sync")
 		return nil, answer
 	}
 	h.VerifiedAddress = ask
@@ -424,7 +433,8 @@ func (s *streams) noteHeard(core *lockedCore, c *standbyConn, now time.Time) {
 
 // handleTrouble handles a standby's report that its disk is full or has failed.
 func (s *streams) handleTrouble(c *standbyConn, epoch protocol.Epoch, text string) {
-	s.opts.Log.Warn().Str("standby", s.opts.NameOf(c.uuid)).Str("trouble", text).Msg("standby cannot hold records")
+	s.opts.sampled(zerolog.WarnLevel).Str("standby", s.opts.NameOf(c.uuid)).Str("trouble", text).
+		Msg("standby cannot hold records")
 	core := s.core.lock()
 	defer core.unlock()
 	before := core.Commit()

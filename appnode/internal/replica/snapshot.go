@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/appnode/internal/journal"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -231,7 +233,7 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	done(err)
 	if err != nil {
 		// The standby sees a snapshot without its end and asks again.
-		s.opts.Log.Warn().Err(err).Msg("snapshot not sent whole")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("snapshot not sent whole")
 	}
 }
 

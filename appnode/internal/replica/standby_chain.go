@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/wake"
@@ -197,7 +199,7 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	}
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The other side sends no frames.
 	if frame.IsRefusal(err) {
-		s.opts.Log.Warn().Err(err).Msg("connection of the chain not opened")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("connection of the chain not opened")
 	}
 	if err != nil {
 		return
@@ -211,7 +213,8 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	err = s.relayRecords(conn, gone, stream, protocol.Seq(next))
 	_ = conn.Close()
 	<-gone
-	s.opts.Log.Info().Err(err).Str("to", conn.RemoteAddr().String()).Msg("records are passed on no longer")
+	s.opts.sampled(zerolog.InfoLevel).Err(err).Str("to", conn.RemoteAddr().String()).
+		Msg("records are passed on no longer")
 }
 
 // relayRecords sends the records of a stream to another standby, beginning at next. It returns when gone is closed,

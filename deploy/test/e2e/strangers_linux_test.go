@@ -19,6 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/understudy"
 )
 
@@ -29,8 +30,9 @@ const (
 	// normal clients write adds up to writtenMemory a second.
 	strangersMemory = 100 << 20
 	writtenMemory   = 512 << 10
-	// strangersLines is the most lines a minute that a process may log because of them.
-	strangersLines = 10
+	// strangersLines is the most lines a minute that a process may log because of them. It allows for ten
+	// kinds of lines, each with its count of dropped ones.
+	strangersLines = 10 * (logs.Burst + 1)
 )
 
 // TestStrangersAchieveNothing runs a cluster with a secret on three hosts. A fourth host without

@@ -4,29 +4,27 @@ import (
 	"fmt"
 	"io"
 	"regexp"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/sys/logs"
 )
 
 // raftLogger returns a logger for Raft that writes to log. It lowers Raft's info messages to debug, because this
 // package logs the important transitions itself.
 func raftLogger(log zerolog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(&logSink{log, log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute})})
+	l.RegisterSink(&logSink{log})
 	return l
 }
 
 // logSink writes Raft's messages to zerolog. It implements [hclog.SinkAdapter].
-type logSink struct {
-	log     zerolog.Logger
-	sampled zerolog.Logger // writes at most one line a minute
-}
+type logSink struct{ log zerolog.Logger }
 
 // Raft warns of every election, and many times a second of a monitor that is down. Both are normal at each start
 // and stop, so these messages get a lower level. The monitor has its own warnings for a missing leader and for a
-// monitor that stays away. unreachableMessages are still logged once a minute, because they name the network's
+// monitor that stays away. unreachableMessages are still logged as info, because they name the network's
 // error.
 var (
 	unreachableMessages = regexp.MustCompile(`^failed to (heartbeat to|make requestVote RPC)`)
@@ -39,6 +37,9 @@ var (
 // Accept implements [hclog.SinkAdapter].
 func (s *logSink) Accept(_ string, level hclog.Level, msg string, args ...any) {
 	e := s.event(level, msg)
+	if level >= hclog.Warn {
+		e = e.Func(logs.Sampled("raft", msg)) // Raft's messages are constant.
+	}
 	for i := 0; i+1 < len(args); i += 2 {
 		e = e.Interface(fmt.Sprint(args[i]), formatArg(args[i+1]))
 	}
@@ -63,7 +64,7 @@ func (s *logSink) event(level hclog.Level, msg string) *zerolog.Event {
 	if level >= hclog.Warn {
 		switch {
 		case unreachableMessages.MatchString(msg):
-			return s.sampled.Info()
+			return s.log.Info()
 		case routineMessages.MatchString(msg):
 			return s.log.Debug()
 		}

@@ -15,6 +15,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -216,6 +217,9 @@ func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	}
 	if e.Node != "" {
 		line = line.Str("subject", e.Node)
+	}
+	if e.Sampled {
+		line = line.Func(logs.Sampled())
 	}
 	if e.Retries > 0 {
 		line = line.Str("retry", fmt.Sprintf("%d/%d", e.Retry, e.Retries))

@@ -66,6 +66,7 @@ func (o *order) changeOf(msg wire.ChangeOrder) (failover.Order, error) {
 func (o *order) changePrimary(
 	ctx context.Context, msg wire.ChangeOrder, begin func(*failover.Monitor, failover.Order, time.Time) (uint64, error),
 ) (wire.PrimaryChanged, error) {
+	o.params.Map = cmp.Or(msg.Map, protocol.DefaultMapName)
 	f, err := o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
 		change, err := o.changeOf(msg)
 		if err != nil {

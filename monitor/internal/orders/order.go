@@ -1,6 +1,7 @@
 package orders
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/access"
 )
 
 const (
@@ -27,6 +29,43 @@ type order struct {
 	name     string // the node, map, monitor or user that the path names
 	operator string // the sender, for the log and the history
 	detail   string // an action may set it, for the order's log line
+	params   auditParams
+}
+
+// auditParams lists the fields of a request body that the audit log shows. Others may contain credentials.
+type auditParams struct {
+	Name   string `json:"name,omitempty"`
+	Node   string `json:"node,omitempty"`
+	Map    string `json:"map,omitempty"`
+	To     string `json:"to,omitempty"`
+	Can    string `json:"can,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	On     *bool  `json:"on,omitempty"`
+	Force  bool   `json:"force,omitempty"`
+}
+
+// audit logs the request with its outcome. A request that may have changed something is never sampled.
+func (o *order) audit(users *access.Users, err error) {
+	kind, result := access.AuditAdmin, "order carried out"
+	switch code := problem.CodeOf(err); {
+	case code == problem.Forbidden:
+		return // The router logs it as a denial.
+	case err != nil && (code == "" || code == problem.OutcomeUnknown):
+		result = "order may have been carried out"
+	case err != nil:
+		kind, result = access.AuditAdminFailed, "order not carried out"
+	case o.r.Method == http.MethodGet || o.r.Method == http.MethodHead:
+		kind = access.AuditBackup
+	}
+	object := cmp.Or(o.name, o.params.Name, o.params.Node, o.params.Map, "cluster")
+	line := users.Audit(o.r.Context(), kind, o.r.Method+" "+o.r.URL.Path, object).AnErr("reason", err)
+	if o.params != (auditParams{}) {
+		line.Interface("params", o.params)
+	}
+	if o.detail != "" {
+		line.Str("detail", o.detail)
+	}
+	line.Msg(result)
 }
 
 // queryFlag reports whether the query has name=true.

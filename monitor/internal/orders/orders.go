@@ -13,6 +13,7 @@ package orders
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"strings"
@@ -108,6 +109,9 @@ func withMessage[T any](fn func(ctx context.Context, o *order, message T) (any, 
 		if err != nil {
 			return nil, err
 		}
+		if text, err := json.Marshal(message); err == nil {
+			_ = json.Unmarshal(text, &o.params) // A field of another type is left out.
+		}
 		return fn(ctx, o, message)
 	}
 }
@@ -202,8 +206,7 @@ func Route(r *endpoint.Router, o Options) {
 	})
 }
 
-// handler returns the HTTP handler of an order. It logs each request with the operator and the outcome, as a
-// warning, so that the log shows every intervention.
+// handler returns the HTTP handler of an order. It writes each request and its outcome to the audit log.
 func handler(router *endpoint.Router, opts Options, def definition) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var answer any
@@ -215,15 +218,7 @@ func handler(router *endpoint.Router, opts Options, def definition) http.Handler
 		if err == nil {
 			answer, err = def.run(r.Context(), o)
 		}
-		line := router.Process.Log.Warn().Str("order", r.Method+" "+r.URL.Path).Str("by", o.operator)
-		result := "order carried out"
-		if o.detail != "" {
-			line = line.Str("detail", o.detail)
-		}
-		if err != nil {
-			line, result = line.Str("because", err.Error()), "order not carried out"
-		}
-		line.Msg(result)
+		o.audit(router.Users, err)
 		router.AnswerOrFail(w, r, answer, err)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/daemon/httpapi"
 	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/web"
@@ -36,7 +37,8 @@ type Handlers struct {
 type Router struct {
 	*chi.Mux
 	Process      daemon.Options
-	NotFoundHint string // is appended to the error for a path that does not exist
+	Users        *access.Users // writes the audit log; may be nil
+	NotFoundHint string        // is appended to the error for a path that does not exist
 	clients      http.Handler
 	clock        *web.Clock // checks the deadlines of orders
 }
@@ -110,8 +112,10 @@ func (r *Router) AnswerOrFail(w http.ResponseWriter, req *http.Request, v any, e
 // Fail answers with err. An error without a code is a fault of this program, so it is logged too.
 func (r *Router) Fail(w http.ResponseWriter, req *http.Request, err error) {
 	if problem.CodeOf(err) == "" && req.Context().Err() == nil {
-		r.Process.Log.Error().Err(err).Str("method", req.Method).Str("path", req.URL.Path).Msg("request failed")
+		r.Process.Log.Error().Func(logs.Sampled()).Err(err).Str("method", req.Method).Str("path", req.URL.Path).
+			Msg("request failed")
 	}
+	r.Users.AuditDenial(req.Context(), req.Method, req.URL.Path, err)
 	w.Header().Set(wire.HeaderNode, r.Process.Name)
 	web.WriteError(w, err)
 }
@@ -177,7 +181,7 @@ func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 		r.Fail(w, req, err)
 		return
 	}
-	r.Process.Log.Warn().Str("client", access.Sender(req)).Dur("for_ms", time.Duration(o.For)).
+	r.Users.Audit(req.Context(), access.AuditAdmin, "freeze", r.Process.Name).Dur("for_ms", time.Duration(o.For)).
 		Msg("frozen on request")
 	r.Answer(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: o.For})
 }

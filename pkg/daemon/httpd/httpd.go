@@ -19,6 +19,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/web"
@@ -69,7 +70,7 @@ func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 	conns := newListener(ln, opts)
 	srv := newServer(opts)
 	srv.BaseContext = func(net.Listener) context.Context { return requests }
-	srv.ErrorLog = stdlog.New(errorLog{opts.Log}, "", 0)
+	srv.ErrorLog = stdlog.New(logs.Writer{Log: opts.Log, Message: "http connection failed"}, "", 0)
 	ended := make(chan error, 1)
 	go func() { ended <- srv.Serve(conns) }() // It ends when shutdown is called below.
 	select {
@@ -142,17 +143,4 @@ func crashOnPanic(h http.Handler) http.Handler {
 		}()
 		h.ServeHTTP(w, r)
 	})
-}
-
-// errorLog writes net/http's errors to the daemon's log.
-type errorLog struct{ log zerolog.Logger }
-
-// Write implements [io.Writer].
-func (e errorLog) Write(line []byte) (int, error) {
-	n := len(line)
-	for n > 0 && line[n-1] == '\n' {
-		n--
-	}
-	e.log.Warn().Str("error", string(line[:n])).Msg("http connection failed")
-	return len(line), nil
 }

@@ -122,6 +122,7 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 		id = protocol.NoMapID // A user with rights for one map must not learn which others exist.
 	}
 	if err := d.users.MayRead(ctx, id); err != nil {
+		d.users.AuditDenial(ctx, "read", "map "+q.Get("map"), err)
 		return nil, err
 	}
 	if mapErr != nil {

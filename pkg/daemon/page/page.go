@@ -45,6 +45,7 @@ func Index(users *access.Users, text http.HandlerFunc) http.HandlerFunc {
 			return
 		}
 		if err := users.MayReadAll(r.Context()); err != nil {
+			users.AuditDenial(r.Context(), r.Method, r.URL.Path, err)
 			web.WriteError(w, err)
 			return
 		}

@@ -592,7 +592,7 @@ func locationOf(report protocol.NodeReport) string { return string(report.UUID) 
 // refuseNode remembers the report of a refused node, logs the refusal the first time, and returns err.
 func (m *Monitor) refuseNode(report protocol.NodeReport, err error, now time.Time) error {
 	if isNew := m.refused.add(refusedNode{report, now, err.Error()}); isNew {
-		m.log(LogWarn, report.Name, "node refused", err.Error())
+		m.logRejection(report.Name, "node refused", err.Error())
 	}
 	return err
 }

@@ -430,6 +430,11 @@ func (m *Monitor) log(level LogLevel, node, text, detail string) {
 	m.emit(Effect{Kind: EffectLog, Level: level, Node: node, Text: text, Detail: detail})
 }
 
+// logRejection logs a rejected heartbeat. Its sender can repeat it at will, so the line is sampled.
+func (m *Monitor) logRejection(node, text, detail string) {
+	m.emit(Effect{Kind: EffectLog, Level: LogWarn, Node: node, Text: text, Detail: detail, Sampled: true})
+}
+
 // watchNode returns the state of a node name, and creates it if there is none.
 func (m *Monitor) watchNode(name string) *watchedNode {
 	w := m.nodes[name]
@@ -529,6 +534,7 @@ type Effect struct {
 	Timeout time.Duration // how long to wait for the answer to a probe
 	Command registry.Command
 	Level   LogLevel
+	Sampled bool // EffectLog: a caller can trigger the line at will
 	Map     protocol.MapID
 	Text    string
 	Detail  string

@@ -540,7 +540,7 @@ func (w *watchedNode) claimProbeDone(outcome ProbeOutcome, answer protocol.NodeR
 		}
 	case outcome == ProbeAnswered:
 		c.oldAliveAt = now
-		w.m.log(LogWarn, w.name, "second process refused, the registered one is running", c.report.Boot.String())
+		w.m.logRejection(w.name, "second process refused, the registered one is running", c.report.Boot.String())
 	default:
 		c.oldSilent = true
 	}

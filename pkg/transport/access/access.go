@@ -28,6 +28,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net/http"
@@ -83,6 +84,9 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 			defer leave()
 			err = g.Check(r)
 		}
+		if err != nil {
+			g.Users.AuditDenial(ctx, r.Method, r.URL.Path, err)
+		}
 		if g.Admit != nil {
 			if refusal := g.Admit(w, r, callerOfRequest(ctx, r)); refusal != nil {
 				err = refusal
@@ -106,11 +110,16 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 // context has the user, even if that lacks the right, and ends if the user loses the right. Unless there is an error,
 // the caller must call leave when the request is over.
 func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), err error) {
-	p := PeerOf(r.Context())
-	if !p.Encrypted {
-		return r.Context(), func() {}, nil
-	}
 	ctx = r.Context()
+	p := PeerOf(ctx)
+	if p.isMember() || (!p.Encrypted && r.Host == MemberHost) {
+		if client := r.Header.Get(headerClient); client != "" {
+			ctx = withOrigin(ctx, func(o *origin) { o.client = client })
+		}
+	}
+	if !p.Encrypted {
+		return ctx, func() {}, nil
+	}
 	if p.IsUnauthenticated() {
 		ctx, err = g.Users.Login(ctx, authorizationOf(r))
 	}
@@ -123,6 +132,9 @@ func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), e
 		// answer of a health check describes the cluster.
 		switch {
 		case err != nil:
+			if authorizationOf(r) != "" { // The response shows whether the password was right.
+				g.Users.AuditDenial(ctx, r.Method, r.URL.Path, err)
+			}
 			ctx = r.Context()
 		case g.Users.MayReadAll(ctx) != nil:
 			ctx = context.WithValue(r.Context(), oneMapUserKey{}, userOf(ctx))
@@ -287,6 +299,8 @@ func (m memberTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	if user != "" || authorization != "" {
 		r.Header = r.Header.Clone()
+		o := originOf(r.Context())
+		setUnlessEmpty(r.Header, headerClient, cmp.Or(o.client, o.remote))
 		setUnlessEmpty(r.Header, HeaderUser, user)
 		setUnlessEmpty(r.Header, "Authorization", authorization)
 	}

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"net/http"
@@ -50,6 +51,11 @@ type origin struct {
 	user    user
 	address string        // the remote host; empty if the request does not belong to a single client
 	caller  *quota.Caller // nil unless WithCaller has named one
+
+	// These fields are for the audit log.
+	remote  string // the host:port of the connection
+	client  string // the host:port of the client, if a member has forwarded the request
+	claimed string // the existing user for whom a wrong password was sent
 }
 
 type originKey struct{}
@@ -135,10 +141,11 @@ func Sender(r *http.Request) string {
 // WithAddress returns a context with the remote address of a request, for [ClientOf]. A port is ignored. An empty
 // address means that the request does not belong to a single client.
 func WithAddress(ctx context.Context, address string) context.Context {
+	remote := address
 	if host, _, err := net.SplitHostPort(address); err == nil {
 		address = host
 	}
-	return withOrigin(ctx, func(o *origin) { o.address = address })
+	return withOrigin(ctx, func(o *origin) { o.address, o.remote = address, cmp.Or(remote, o.remote) })
 }
 
 // ClientOf returns the key under which the stored answer of a request counts in its map. That is its user, or its

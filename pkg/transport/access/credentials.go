@@ -11,6 +11,9 @@ import (
 // HeaderUser names the user for whom a member sends a request. Only members may set it.
 const HeaderUser = "Understudy-User"
 
+// headerClient has the address of the client for which a member sends a request. It is only used in the audit log.
+const headerClient = "Understudy-Client"
+
 // passwordBytes is the number of random bytes in a password. So many cannot be guessed, neither by trying to log in
 // nor from the hash. That is why there is no slow hash and no lock-out.
 const passwordBytes = 32

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/rs/zerolog"
+
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
@@ -23,6 +25,11 @@ import (
 //
 // Requests of root are neither checked nor registered.
 type Users struct {
+	// Log receives the audit log, and MapName returns the name of a map for it. Both are optional, and must be set
+	// before the first request.
+	Log     zerolog.Logger
+	MapName func(protocol.MapID) string
+
 	table atomic.Pointer[userTable] // nil while there is no list
 
 	mu     sync.Mutex // guards active
@@ -101,8 +108,11 @@ func (u *Users) Login(ctx context.Context, authorization string) (context.Contex
 		return ctx, errNoUsers()
 	}
 	sent := user{name, hashOf(password)}
-	if known := t.byName[name]; known == nil || !hasCredential(known, sent.credential) {
+	switch known := t.byName[name]; {
+	case known == nil: // The name is not logged, because it may be a password in the wrong field.
 		return ctx, errWrongLogin()
+	case !hasCredential(known, sent.credential):
+		return withOrigin(ctx, func(o *origin) { o.claimed = known.Name }), errWrongLogin()
 	}
 	return withUser(ctx, sent), nil
 }

@@ -11,6 +11,7 @@ import (
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/frame"
@@ -84,7 +85,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer s.removeConn(c)
 	socket, in, err := frame.Accept(w, r, Protocol)
 	if frame.IsRefusal(err) {
-		s.log.Warn().Err(err).Msg("connection not opened")
+		s.log.Warn().Func(logs.Sampled()).Err(err).Msg("connection not opened")
 	}
 	if err != nil {
 		return
@@ -98,7 +99,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.cancelAll()
 	c.running.Wait()
 	c.dropAllIncomplete()
-	s.log.Debug().Err(cause).Str("peer", r.RemoteAddr).Msg("connection ended")
+	s.log.Debug().Func(logs.Sampled()).Err(cause).Str("peer", r.RemoteAddr).Msg("connection ended")
 }
 
 // Shutdown refuses new calls, and asks the clients to close their connections once they have their answers. When ctx

@@ -6,9 +6,10 @@ import (
 	"net"
 	"sync"
 	"syscall"
-	"time"
 
 	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/sys/logs"
 )
 
 // Failure is a kind of reason for refusing a connection before its encryption was set up. It is a label of a metric.
@@ -50,45 +51,26 @@ var (
 	errNotAccepted = errors.New("it has not accepted this process")
 )
 
-// logInterval is the minimum time between two log lines for a kind of failure. Any client can cause failures, and must
-// not be able to flood the log.
-const logInterval = time.Minute
-
-// failures counts failures, and logs each kind at most once a minute.
+// failures counts and logs failures.
 type failures struct {
 	log zerolog.Logger
 
-	mu     sync.Mutex // guards byKind and its elements
-	byKind map[Failure]*failureCount
+	mu     sync.Mutex // guards byKind
+	byKind map[Failure]uint64
 }
 
-type failureCount struct {
-	total  uint64
-	logged uint64    // the value of total at the last log line
-	last   time.Time // the time of that line
-}
-
-// add counts a failure, and logs it unless its kind was logged within logInterval.
+// add counts a failure and logs it. Any client can cause failures, so each kind is sampled.
 func (f *failures) add(kind Failure, from net.Addr, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.byKind == nil {
-		f.byKind = map[Failure]*failureCount{}
+		f.byKind = map[Failure]uint64{}
 	}
-	c := f.byKind[kind]
-	if c == nil {
-		c = new(failureCount)
-		f.byKind[kind] = c
-	}
-	c.total++
-	if !c.last.IsZero() && time.Since(c.last) < logInterval {
-		return
-	}
+	f.byKind[kind]++
 	level := zerolog.WarnLevel
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) {
 		level = zerolog.InfoLevel // This is normal when another process stops during a handshake.
 	}
-	f.log.WithLevel(level).Stringer("from", from).Err(err).Uint64("times", c.total-c.logged).
+	f.log.WithLevel(level).Func(logs.Sampled("kind", string(kind))).Stringer("from", from).Err(err).
 		Msg("connection refused before its encryption was set up")
-	c.logged, c.last = c.total, time.Now()
 }

@@ -203,10 +203,7 @@ func (k *Keys) Status() *wire.Encryption {
 func (k *Keys) Failed(kind Failure) uint64 {
 	k.failures.mu.Lock()
 	defer k.failures.mu.Unlock()
-	if c := k.failures.byKind[kind]; c != nil {
-		return c.total
-	}
-	return 0
+	return k.failures.byKind[kind]
 }
 
 // secretFile returns the source of the authorities in a secret file.

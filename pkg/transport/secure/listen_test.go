@@ -183,7 +183,7 @@ func TestARequestWithoutEncryptionIsAnswered(t *testing.T) {
 		f.wait(plainAnswerTimeout)
 		require.Empty(f, met.met())
 		require.EqualValues(f, 2, b.Failed(FailedPlain))
-		require.Equal(f, 1, strings.Count(b.log.String(), "refused"), "once a minute")
+		require.Equal(f, 2, strings.Count(b.log.String(), "refused"))
 	})
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/wire"
 )
@@ -83,8 +84,8 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 			err = problem.Errorf(problem.TooLate, "the sender has closed the connection: the order is not carried out")
 		}
 		if err != nil {
-			c.log.Warn().Err(err).Str("method", r.Method).Str("path", r.URL.Path).Str("by", r.RemoteAddr).
-				Msg("order refused")
+			c.log.Warn().Func(logs.Sampled()).Err(err).Str("method", r.Method).Str("path", r.URL.Path).
+				Str("by", r.RemoteAddr).Msg("order refused")
 			WriteError(w, err)
 			return
 		}

@@ -1,0 +1,133 @@
+package access
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/rs/zerolog"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/logs"
+)
+
+// AuditKind is the value of the field "audit", which all lines of the audit log have.
+type AuditKind string
+
+// The kinds of audit lines. All but the first two are sampled, separately for each user.
+const (
+	AuditAdmin       AuditKind = "admin"
+	auditBulkDelete  AuditKind = "bulk_delete"
+	AuditAdminFailed AuditKind = "admin_failed"
+	AuditBackup      AuditKind = "backup"
+	auditDenied      AuditKind = "denied"
+	auditLoginFailed AuditKind = "login_failed"
+)
+
+// maxAuditObject bounds the object and the reason of an audit line, in bytes.
+const maxAuditObject = 256
+
+// Audit starts a line of the audit log for the request of ctx, which the caller must finish with Msg. A nil u logs
+// nothing.
+func (u *Users) Audit(ctx context.Context, kind AuditKind, action, object string) *zerolog.Event {
+	if u == nil {
+		return nil
+	}
+	o := originOf(ctx)
+	name := cmp.Or(o.claimed, o.user.name)
+	e := u.Log.Warn().Str("audit", string(kind)).Str("user", name).Str("address", cmp.Or(o.client, o.remote)).
+		Str("action", problem.Head(action, maxAuditObject)).Str("object", problem.Head(object, maxAuditObject))
+	if o.client != "" {
+		e.Str("via", o.remote)
+	}
+	if kind != AuditAdmin && kind != auditBulkDelete {
+		e.Func(logs.Sampled("audit", string(kind), "user", name))
+	}
+	return e
+}
+
+// AuditDenial logs a request if err is a failed login or a missing permission, and otherwise does nothing. After a
+// failed login, ctx should be the one that [Users.Login] returned.
+func (u *Users) AuditDenial(ctx context.Context, action, object string, err error) {
+	kind, message := auditDenied, "request denied"
+	if code := problem.CodeOf(err); code == problem.Unauthenticated {
+		kind, message = auditLoginFailed, "login failed"
+	} else if code != problem.Forbidden {
+		return
+	}
+	u.Audit(ctx, kind, action, object).Str("reason", problem.Head(err.Error(), maxAuditObject)).Msg(message)
+}
+
+// AuditMap returns the object of an audit line for a map.
+func (u *Users) AuditMap(id protocol.MapID) string {
+	if u == nil || u.MapName == nil {
+		return "map"
+	}
+	return "map " + u.MapName(id)
+}
+
+// AuditTxn logs a transaction that has deleted a range of keys or replaced all keys by a restore, or may have. res and
+// err are its result. Only the process that the client reached calls it, because only that one knows the address.
+//
+// A transaction gets one line, however many ranges it has. The line names the range with the most deleted keys.
+func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err error) {
+	var found bulkChanges
+	if err == nil {
+		found.add(t, &res.Outcome)
+	} else if code := problem.CodeOf(err); code == "" || code == problem.OutcomeUnknown {
+		found.add(t, nil)
+	}
+	var e *zerolog.Event
+	message := "bulk deletion"
+	switch op := found.largest; {
+	case found.restores:
+		e, message = u.Audit(ctx, AuditAdmin, "restore", u.AuditMap(t.Map)), "keys replaced by a restore"
+	case op == nil:
+		return
+	case op.End == kv.PrefixEnd(op.Key):
+		e = u.Audit(ctx, auditBulkDelete, "delete", u.AuditMap(t.Map)+", prefix "+kv.Quote(op.Key))
+	default:
+		e = u.Audit(ctx, auditBulkDelete, "delete", u.AuditMap(t.Map)+", from "+kv.Quote(op.Key)+" to "+kv.Quote(op.End))
+	}
+	if err != nil {
+		e.Str("outcome", "unknown")
+	} else if !found.restores {
+		e.Int("ranges", found.ranges).Int("deleted", found.keys).Bool("repeated", res.Repeated)
+	}
+	e.Msg(message)
+}
+
+// bulkChanges sums up the operations of a transaction that belong in the audit log.
+type bulkChanges struct {
+	restores     bool
+	ranges, keys int
+	largest      *kv.Op // the range with the most deleted keys
+	largestKeys  int
+}
+
+// add adds the executed branch of t, or both branches if o is nil.
+func (b *bulkChanges) add(t *kv.Txn, o *kv.Outcome) {
+	for branch, ops := range [][]kv.Op{t.Then, t.Else} {
+		if o != nil && o.Succeeded != (branch == 0) {
+			continue
+		}
+		for i := range ops {
+			var res kv.OpResult
+			if o != nil {
+				res = o.Op(i)
+			}
+			switch op := &ops[i]; {
+			case op.Kind == kv.OpTxn && op.Txn != nil:
+				b.add(op.Txn, res.Txn)
+			case op.Kind == kv.OpRestore:
+				b.restores = op.Value != "" && kv.Step(op.Value[0]) == kv.StepSwap
+			case op.Kind == kv.OpDelete && op.End != "":
+				b.ranges, b.keys = b.ranges+1, b.keys+res.Count
+				if b.largest == nil || res.Count > b.largestKeys {
+					b.largest, b.largestKeys = op, res.Count
+				}
+			}
+		}
+	}
+}

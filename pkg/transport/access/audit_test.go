@@ -1,0 +1,50 @@
+package access
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+func TestAuditTxn_LogsExecutedRanges(t *testing.T) {
+	prefix := func(p string) kv.Op { return kv.Op{Kind: kv.OpDelete, Key: p, End: kv.PrefixEnd(p)} }
+	nested := &kv.Txn{
+		Then: []kv.Op{{Kind: kv.OpDelete, Key: "single"}},
+		Else: []kv.Op{prefix("a/"), {Kind: kv.OpTxn, Txn: &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: "b", End: "x"}}}}},
+	}
+	counts := []kv.OpResult{{Count: 1}, {Txn: &kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 7}}}}}
+	restore := func(s kv.Step) *kv.Txn { return &kv.Txn{Then: []kv.Op{(&kv.Restore{Step: s, ID: 1}).Op()}} }
+	for name, c := range map[string]struct {
+		txn     *kv.Txn
+		outcome kv.Outcome
+		err     error
+		want    string
+	}{
+		"other branch": {nested, kv.Outcome{Succeeded: true}, nil, ""},
+		"nested":       {nested, kv.Outcome{Ops: counts}, nil, `from \"b\" to \"x\"","ranges":2,"deleted":8`},
+		"rejected":     {nested, kv.Outcome{}, problem.Errorf(problem.DiskFull, "full"), ""},
+		"canceled":     {nested, kv.Outcome{}, context.Canceled, `prefix \"a/\"","outcome":"unknown"`},
+		"staged":       {restore(kv.StepAdd), kv.Outcome{Succeeded: true}, nil, ""},
+		"swapped":      {restore(kv.StepSwap), kv.Outcome{Succeeded: true}, nil, `"audit":"admin"`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var out strings.Builder
+			u := &Users{Log: zerolog.New(&out)}
+			u.AuditTxn(t.Context(), c.txn, &kv.TxnResult{Outcome: c.outcome}, c.err)
+			require.Contains(t, out.String(), c.want)
+			require.Equal(t, min(1, len(c.want)), strings.Count(out.String(), "\n"))
+		})
+	}
+}
+
+func TestAuditTxn_OrdinaryWriteDoesNotAllocate(t *testing.T) {
+	u, ctx := &Users{Log: zerolog.New(new(strings.Builder))}, t.Context()
+	txn, res := &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}}, &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true}}
+	require.Zero(t, testing.AllocsPerRun(10, func() { u.AuditTxn(ctx, txn, res, nil) }))
+}
