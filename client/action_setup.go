@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/term"
 
@@ -22,6 +24,10 @@ import (
 func (a *action) setsUp() bool { return a.takesToken() || a.name == "token" }
 
 func (a *action) takesToken() bool { return a.name == "init" || a.name == "join" }
+
+// optionalTokenWait is how long a machine that has already joined waits for a token on standard input. Provisioning
+// tools and ssh keep it open without writing.
+const optionalTokenWait = 10 * time.Second
 
 // errTokenArgument rejects an argument of -init or -join. It does not quote the argument, which is probably a token.
 var errTokenArgument = errors.New("the token is not accepted as an argument, because other users can read it in ps: " +
@@ -78,10 +84,16 @@ func (p Process) readTokenText(ctx context.Context, args *arguments, isOptional 
 		defer func() { _ = f.Close() }()
 		in = f
 	}
-	read := func() (string, error) {
-		text, err := io.ReadAll(io.LimitReader(in, setup.MaxToken+1))
-		return string(text), err
+	var text string
+	read := func() error {
+		// A token may be wrapped, and its writer may keep the input open, so the first valid token ends the input.
+		lines := bufio.NewScanner(io.LimitReader(in, setup.MaxToken))
+		for !isToken(text) && lines.Scan() {
+			text += strings.TrimSpace(lines.Text())
+		}
+		return lines.Err()
 	}
+	var idle <-chan time.Time
 	if f, ok := in.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		// Unlike term.ReadPassword, raw mode turns echo off before the prompt appears, and is undone after a signal.
 		state, err := term.MakeRaw(int(f.Fd()))
@@ -89,27 +101,25 @@ func (p Process) readTokenText(ctx context.Context, args *arguments, isOptional 
 			return "", err
 		}
 		defer func() { _ = term.Restore(int(f.Fd()), state) }()
-		prompt := "Token: "
-		if isOptional {
-			prompt = "Token (optional, this machine has already joined): "
-		}
-		fmt.Fprint(p.Stderr, prompt)
-		read = func() (string, error) { return term.NewTerminal(f, "").ReadPassword("") }
+		fmt.Fprint(p.Stderr, "Token (optional if this machine has already joined): ")
+		read = func() (err error) { text, err = term.NewTerminal(f, "").ReadPassword(""); return err }
+	} else if isOptional {
+		idle = time.After(optionalTokenWait)
 	}
-	var text string
 	done := make(chan error, 1)
-	go func() {
-		var err error
-		text, err = read()
-		done <- err
-	}()
+	go func() { done <- read() }()
 	select {
 	case err := <-done:
 		return text, err
+	case <-idle:
+		p.notify("no token on standard input after " + optionalTokenWait.String() + ": using this machine's own")
+		return "", nil
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
 }
+
+func isToken(text string) bool { _, err := setup.ParseToken(text); return err == nil }
 
 // setUp carries out -init, -join and -token.
 func (p Process) setUp(ctx context.Context, args *arguments) error {

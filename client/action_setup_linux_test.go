@@ -47,7 +47,7 @@ func TestReadToken_PromptsWithoutEcho(t *testing.T) {
 			shown := make(chan string, 1)
 			go func() {
 				screen := bufio.NewReader(user)
-				prompt, _ := screen.ReadString(' ')
+				prompt, _ := screen.ReadString(':')
 				_, _ = user.WriteString(tt.typed)
 				rest, _ := screen.ReadString('\n')
 				shown <- prompt + rest
@@ -57,7 +57,7 @@ func TestReadToken_PromptsWithoutEcho(t *testing.T) {
 			require.Equal(t, tt.want, got)
 			_, err = tty.WriteString("\n") // Ctrl-C does not end the line.
 			require.NoError(t, err)
-			require.Regexp(t, `^Token: (\^C)?\s+$`, <-shown)
+			require.Regexp(t, `^Token [a-z ()]+: (\^C)?\s+$`, <-shown)
 			mode, err := unix.IoctlGetTermios(int(tty.Fd()), unix.TCGETS)
 			require.NoError(t, err)
 			require.NotZero(t, mode.Lflag&unix.ECHO, "echo was not restored")

@@ -59,6 +59,7 @@ func (joinedMachine) Dial(context.Context, string, string) (net.Conn, error) {
 func TestReadToken_Sources(t *testing.T) {
 	piped, filed, own := newTestToken(), newTestToken(), newTestToken()
 	own.Nodes = []string{"10.0.0.1:8080"}
+	wrapped := "\r\n" + piped.Text()[:72] + "\r\n" + piped.Text()[72:] + "\r\n"
 	file := filepath.Join(t.TempDir(), "token")
 	require.NoError(t, os.WriteFile(file, []byte(filed.Text()+"\n"), 0o600))
 	empty, joined := machineWith(t, nil), joinedMachine{machineWith(t, map[string]string{
@@ -70,6 +71,7 @@ func TestReadToken_Sources(t *testing.T) {
 		machine     setup.Machine
 		line, stdin string
 		want        setup.Token
+		staysOpen   bool
 		wantErr     string
 	}{
 		"standard input":      {machine: empty, line: "join", stdin: piped.Text(), want: piped},
@@ -82,17 +84,31 @@ func TestReadToken_Sources(t *testing.T) {
 		"joined, new monitor": {machine: joined, line: "init -replace", want: own},
 		"joined, new token":   {machine: joined, line: "join", stdin: piped.Text(), want: piped},
 		"joined, empty file":  {machine: joined, line: "join -token-file /dev/null", wantErr: "needs the token"},
+		"wrapped, CRLF":       {machine: empty, line: "join", stdin: wrapped, want: piped},
+		"open pipe":           {machine: empty, line: "join", stdin: wrapped, staysOpen: true, want: piped},
+		"joined, idle pipe":   {machine: joined, line: "join", staysOpen: true, want: own},
+		"joined, open pipe":   {machine: joined, line: "join", stdin: wrapped, staysOpen: true, want: piped},
 	} {
 		t.Run(name, func(t *testing.T) {
-			args, err := parsed(tt.line)
-			require.NoError(t, err)
-			got, err := Process{Machine: tt.machine, Stdin: strings.NewReader(tt.stdin)}.readToken(t.Context(), args)
-			if tt.wantErr != "" {
-				require.ErrorContains(t, err, tt.wantErr)
-				return
-			}
-			require.NoError(t, err)
-			require.Equal(t, tt.want, got)
+			synctest.Test(t, func(t *testing.T) {
+				args, err := parsed(tt.line)
+				require.NoError(t, err)
+				p := Process{Machine: tt.machine, Stdin: strings.NewReader(tt.stdin), Stderr: io.Discard}
+				if tt.staysOpen {
+					r, w := io.Pipe()
+					defer func() { require.NoError(t, w.Close()) }()
+					p.Stdin = io.MultiReader(p.Stdin, r)
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), args.timeout)
+				defer cancel()
+				got, err := p.readToken(ctx, args)
+				if tt.wantErr != "" {
+					require.ErrorContains(t, err, tt.wantErr)
+					return
+				}
+				require.NoError(t, err)
+				require.Equal(t, tt.want, got)
+			})
 		})
 	}
 }

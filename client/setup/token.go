@@ -72,9 +72,6 @@ func encodeToken(payload []byte) string {
 // never show the secret.
 func ParseToken(text string) (Token, error) {
 	const newer = "the token is from a newer version: install that version on this machine, too"
-	if len(text) > MaxToken {
-		return Token{}, fmt.Errorf("this is no token, because it has over %d bytes: understudy token prints one", MaxToken)
-	}
 	rest, ok := strings.CutPrefix(strings.Join(strings.Fields(text), ""), tokenPrefix)
 	if !ok {
 		return Token{}, errors.New("this is no token: one begins with " + tokenPrefix +

@@ -23,12 +23,10 @@ func TestATokenIsReadAgain(t *testing.T) {
 	}
 	text := token.Text()
 	text = text[:80] + "\r\n" + text[80:]
-	text += strings.Repeat(" ", MaxToken-len(text))
+	require.Less(t, len(text), MaxToken)
 	got, err := ParseToken(text)
 	require.NoError(t, err)
 	require.Equal(t, token, got)
-	_, err = ParseToken(text + " ")
-	require.ErrorContains(t, err, "over 49152 bytes")
 }
 
 func TestWrongTokens(t *testing.T) {
