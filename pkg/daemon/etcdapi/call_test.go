@@ -159,7 +159,7 @@ func TestTheServerOfTheConnectionCanRefuseACall(t *testing.T) {
 	conn, err := grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			here, there := net.Pipe()
-			s.api.ServeConn(ctx, there, func(ctx context.Context) error {
+			s.api.ServeConn(access.WithPeer(ctx, access.Peer{}), there, func(ctx context.Context) error {
 				require.Equal(t, root, access.CallerOf(ctx))
 				return problem.Errorf(problem.Overloaded, "too many connections")
 			})

@@ -107,6 +107,8 @@ func withConnection(ctx context.Context, conn net.Conn) context.Context {
 	c := conn.(*connection)
 	ctx = web.WithConn(ctx, secure.Socket(c.Conn)) // Only the bare socket shows whether the client has closed it.
 	ctx = c.withPeer(web.WithCharge(withVirtual(ctx, c), &c.request))
+	ctx, leave := c.listener.users.WithConnection(ctx, c.abort)
+	context.AfterFunc(c.life, leave)
 	// The cancellation comes last, so that the many calls of Done need not pass through the values.
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, connectionKey{}, c))
 	context.AfterFunc(c.life, cancel)
@@ -235,6 +237,14 @@ func (c *connection) SetWriteDeadline(t time.Time) error {
 	}
 	c.renewedAt.Store(nil)
 	return c.Conn.SetWriteDeadline(t)
+}
+
+// abort closes the socket without blocking. Closing the TLS connection could wait for the peer, so that is left to the
+// goroutine that serves it.
+func (c *connection) abort() {
+	c.setState(stateClosed)
+	_ = c.socket.Close()
+	c.end()
 }
 
 // Close implements [net.Conn].

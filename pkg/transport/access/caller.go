@@ -56,6 +56,8 @@ type origin struct {
 	remote  string // the host:port of the connection
 	client  string // the host:port of the client, if a member has forwarded the request
 	claimed string // the existing user for whom a wrong password was sent
+
+	connection *activeRequest // set by [Users.WithConnection]; may be nil
 }
 
 type originKey struct{}
@@ -75,6 +77,11 @@ func withOrigin(ctx context.Context, change func(*origin)) context.Context {
 	changed := *originOf(ctx)
 	change(&changed)
 	return context.WithValue(ctx, originKey{}, &changed)
+}
+
+// WithSenderOf returns a copy of ctx with the peer, user, address and connection of from.
+func WithSenderOf(ctx, from context.Context) context.Context {
+	return context.WithValue(ctx, originKey{}, originOf(from))
 }
 
 // WithPeer returns a context for the requests of a connection to p. Their user is root if the peer is a client with

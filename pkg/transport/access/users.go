@@ -5,12 +5,17 @@ import (
 	"crypto/subtle"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/rs/zerolog"
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 )
+
+// closeDelay is how long a connection stays open after its credential is removed, so that its canceled requests can
+// send their errors.
+const closeDelay = time.Second
 
 // Users decides what users may do, by the newest list of users that this process has received. The zero value has no
 // list yet. Its methods may be called concurrently.
@@ -32,7 +37,7 @@ type Users struct {
 
 	table atomic.Pointer[userTable] // nil while there is no list
 
-	mu     sync.Mutex // guards active
+	mu     sync.Mutex // guards active, and the user of each element
 	active map[*activeRequest]struct{}
 }
 
@@ -43,7 +48,7 @@ type userTable struct {
 	byKey  map[string]string // names, by the credentials of public keys
 }
 
-// activeRequest is a pending request that a new list of users may cancel.
+// activeRequest is a pending request, or a connection, that a new list of users may cancel.
 type activeRequest struct {
 	user   user
 	needs  requirement
@@ -114,7 +119,7 @@ func (u *Users) Login(ctx context.Context, authorization string) (context.Contex
 	case !hasCredential(known, sent.credential):
 		return withOrigin(ctx, func(o *origin) { o.claimed = known.Name }), errWrongLogin()
 	}
-	return withUser(ctx, sent), nil
+	return u.acceptLogin(ctx, t, sent), nil
 }
 
 // LoginByKey returns a context with the user whose certificate the peer of ctx has shown.
@@ -129,7 +134,64 @@ func (u *Users) LoginByKey(ctx context.Context) (context.Context, error) {
 		return ctx, problem.Errorf(problem.Unauthenticated,
 			"the certificate belongs to no user: client -add-user NAME -cert DIR makes one")
 	}
-	return withUser(ctx, user{name, []byte(key)}), nil
+	return u.acceptLogin(ctx, t, user{name, []byte(key)}), nil
+}
+
+// acceptLogin returns a context with a user that t has verified, and records the login on the connection of ctx.
+func (u *Users) acceptLogin(ctx context.Context, t *userTable, who user) context.Context {
+	if conn := originOf(ctx).connection; conn != nil {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		conn.user = who
+		if u.table.Load() != t { // A concurrent Set may have missed this login.
+			conn.cancel()
+		}
+	}
+	return withUser(ctx, who)
+}
+
+// WithConnection returns the context for the requests of a new connection, whose peer is in ctx. It arranges for
+// closeConn to be called [closeDelay] after the user or credential of the connection's latest login is removed. Every
+// protocol logs in through [Users.Login] or [Users.LoginByKey], so this covers them all, even when they are idle.
+//
+// Only the latest login counts, because a client may switch to a new password on an open connection. Peers with a
+// certificate of the cluster are exempt: a member's connection carries the requests of many users.
+//
+// closeConn must not block or call u. The caller must call leave when the connection is closed. u may be nil.
+func (u *Users) WithConnection(ctx context.Context, closeConn func()) (_ context.Context, leave func()) {
+	if u == nil || !IsUnauthenticated(ctx) {
+		return ctx, noLeave
+	}
+	conn := new(activeRequest)
+	closeIfRevoked := func() {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		if u.table.Load().check(conn.user, conn.needs) != nil {
+			closeConn()
+		}
+	}
+	conn.cancel = func() {
+		if conn.user.name != "" {
+			time.AfterFunc(closeDelay, closeIfRevoked)
+		}
+	}
+	u.register(conn)
+	return withOrigin(ctx, func(o *origin) { o.connection = conn }), func() { u.unregister(conn) }
+}
+
+func (u *Users) register(r *activeRequest) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.active == nil {
+		u.active = map[*activeRequest]struct{}{}
+	}
+	u.active[r] = struct{}{}
+}
+
+func (u *Users) unregister(r *activeRequest) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	delete(u.active, r)
 }
 
 // Enter admits a request that reads a map, or writes to it if write is true. The returned context ends if the user of
@@ -155,16 +217,9 @@ func (u *Users) enter(ctx context.Context, needs requirement) (context.Context, 
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	r := &activeRequest{who, needs, cancel}
-	u.mu.Lock()
-	if u.active == nil {
-		u.active = map[*activeRequest]struct{}{}
-	}
-	u.active[r] = struct{}{}
-	u.mu.Unlock()
+	u.register(r)
 	leave := func() {
-		u.mu.Lock()
-		delete(u.active, r)
-		u.mu.Unlock()
+		u.unregister(r)
 		cancel()
 	}
 	// Check only after registering, so that a list that arrives after this check finds the request.

@@ -4,7 +4,10 @@ import (
 	"context"
 	"net/http"
 	"net/http/httptest"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -153,4 +156,32 @@ func TestPagesLogInToAWebSocketByItsProtocol(t *testing.T) {
 		h.ServeHTTP(w, r)
 		require.Equal(t, status, w.Code, protocols)
 	}
+}
+
+func TestWithConnection_ClosesWhenCertificateIsRemoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		oldKey, newKey := KeyCredential([]byte("old")), KeyCredential([]byte("new"))
+		users := new(Users)
+		set := func(version protocol.Version, keys ...[]byte) {
+			users.Set(protocol.Users{Version: version, List: []protocol.User{{Name: "ann", Passwords: keys}}})
+		}
+		connect := func(key []byte) (closed *atomic.Bool, leave func()) {
+			closed = new(atomic.Bool)
+			ctx := WithPeer(t.Context(), Peer{Encrypted: true, Key: string(key)})
+			ctx, leave = users.WithConnection(ctx, func() { closed.Store(true) })
+			_, err := users.LoginByKey(ctx)
+			require.NoError(t, err)
+			return closed, leave
+		}
+		set(1, oldKey, newKey)
+		oldClosed, leaveOld := connect(oldKey)
+		newClosed, leaveNew := connect(newKey)
+		set(2, newKey)
+		time.Sleep(2 * closeDelay)
+		require.True(t, oldClosed.Load())
+		require.False(t, newClosed.Load())
+		leaveOld()
+		leaveNew()
+		require.Empty(t, users.active)
+	})
 }
