@@ -101,7 +101,7 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 			eve.ask("GET", monitorAddress+"/v1/backup/maps/"+strings.Repeat("x", 12_000), "")
 			boss.ask("DELETE", monitorAddress+"/v1/kv?prefix=many/&yes=many/", "")
 		}
-		time.Sleep(logs.Period)
+		time.Sleep(logs.Period + time.Second)
 		require.Equal(t, 3*logs.Burst, log.count("many/"))
 		require.Less(t, log.count("xxxx"), 2*logs.Burst+1)
 		require.NotEmpty(t, log.matching(regexp.MustCompile(`similar lines dropped audit=admin_failed user=eve dropped=\d+`)))

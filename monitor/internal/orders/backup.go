@@ -136,7 +136,6 @@ func beginRestore(ctx context.Context, o *order, msg wire.BeginRestore) (any, er
 		return nil, problem.Errorf(problem.BadRequest,
 			"a restore cannot begin in epoch %d: the highest is %d", msg.Epoch, highest)
 	}
-	o.detail = protocol.Line(msg.Name, protocol.MaxDetail)
 	if msg.Create {
 		// A hidden map of this name is left over from a restore that was interrupted. It is dropped first.
 		if leftover, _ := o.Store.State().MapNamed(msg.Name); isTemporary(leftover) {

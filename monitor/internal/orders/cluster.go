@@ -26,7 +26,7 @@ func configure(ctx context.Context, o *order) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.detail = protocol.Line(string(patch), protocol.MaxDetail)
+	o.params.Patch = string(patch)
 	old := o.Store.State().Settings
 	next, err := applyPatch(old, patch)
 	if err != nil {

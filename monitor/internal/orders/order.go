@@ -28,7 +28,6 @@ type order struct {
 	r        *http.Request
 	name     string // the node, map, monitor or user that the path names
 	operator string // the sender, for the log and the history
-	detail   string // an action may set it, for the order's log line
 	params   auditParams
 }
 
@@ -42,30 +41,26 @@ type auditParams struct {
 	Reason string `json:"reason,omitempty"`
 	On     *bool  `json:"on,omitempty"`
 	Force  bool   `json:"force,omitempty"`
+	Patch  string `json:"patch,omitempty"` // the body of a change of settings
 }
 
-// audit logs the request with its outcome. A request that may have changed something is never sampled.
-func (o *order) audit(users *access.Users, err error) {
+// audit logs the request with its outcome. A request that may have changed something is never sampled. That includes
+// retryable errors, which are also returned if a commit or a later wait was interrupted.
+func (o *order) audit(err error) {
 	kind, result := access.AuditAdmin, "order carried out"
-	switch code := problem.CodeOf(err); {
+	switch code, reads := problem.CodeOf(err), o.r.Method == http.MethodGet || o.r.Method == http.MethodHead; {
 	case code == problem.Forbidden:
 		return // The router logs it as a denial.
-	case err != nil && (code == "" || code == problem.OutcomeUnknown):
+	case err != nil && !reads && (code == "" || code == problem.OutcomeUnknown || code.Meaning().Retryable):
 		result = "order may have been carried out"
 	case err != nil:
 		kind, result = access.AuditAdminFailed, "order not carried out"
-	case o.r.Method == http.MethodGet || o.r.Method == http.MethodHead:
+	case reads:
 		kind = access.AuditBackup
 	}
 	object := cmp.Or(o.name, o.params.Name, o.params.Node, o.params.Map, "cluster")
-	line := users.Audit(o.r.Context(), kind, o.r.Method+" "+o.r.URL.Path, object).AnErr("reason", err)
-	if o.params != (auditParams{}) {
-		line.Interface("params", o.params)
-	}
-	if o.detail != "" {
-		line.Str("detail", o.detail)
-	}
-	line.Msg(result)
+	o.Users.Audit(o.r.Context(), kind, o.r.Method+" "+o.r.URL.Path, object).AnErr("reason", err).
+		Interface("params", o.params).Msg(result)
 }
 
 // queryFlag reports whether the query has name=true.

@@ -76,7 +76,7 @@ type Options struct {
 	Store       Store
 	Coordinator Coordinator
 	Membership  Membership
-	Users       *access.Users // decides which maps a user may save; nil allows all
+	Users       *access.Users // checks permissions and writes the audit log; may be nil
 }
 
 // definition is a row of the table: the path of an order, and how it is carried out.
@@ -218,7 +218,7 @@ func handler(router *endpoint.Router, opts Options, def definition) http.Handler
 		if err == nil {
 			answer, err = def.run(r.Context(), o)
 		}
-		o.audit(router.Users, err)
+		o.audit(err)
 		router.AnswerOrFail(w, r, answer, err)
 	}
 }

@@ -38,9 +38,8 @@ func Limit(log zerolog.Logger) (_ zerolog.Logger, flush func()) {
 type limiter struct {
 	log zerolog.Logger
 
-	mu    sync.Mutex // guards the fields below
+	mu    sync.Mutex // guards kinds
 	kinds map[string]*kind
-	timer *time.Timer // calls flush; nil while kinds is empty
 }
 
 // kind is the state of one kind of line in the current period.
@@ -61,8 +60,8 @@ func (l *limiter) Run(e *zerolog.Event, level zerolog.Level, message string) {
 	key := fmt.Sprint(level, message, labels)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.timer == nil {
-		l.timer = time.AfterFunc(Period, l.flush)
+	if len(l.kinds) == 0 {
+		time.AfterFunc(Period, l.flush)
 	}
 	k := l.kinds[key]
 	if k == nil {
@@ -79,10 +78,6 @@ func (l *limiter) Run(e *zerolog.Event, level zerolog.Level, message string) {
 func (l *limiter) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.timer != nil {
-		l.timer.Stop()
-		l.timer = nil
-	}
 	for _, k := range l.kinds {
 		if k.dropped > 0 {
 			l.log.WithLevel(k.level).Str("line", k.message).Int("dropped", k.dropped).Fields(k.labels).

@@ -29,10 +29,10 @@ func TestLimit_SamplesEachKindAndCountsDrops(t *testing.T) {
 		require.Contains(t, out.String(), "rejected")
 
 		out.Reset()
-		synctest.Wait()
+		child.Warn().Func(Sampled("user", "eve")).Msg("denied") // The limiter's mutex orders Reset before the timer's write.
 		time.Sleep(Period)
 		synctest.Wait()
-		require.JSONEq(t, `{"level":"warn","line":"denied","dropped":90,"user":"eve","message":"similar lines dropped"}`, out.String())
+		require.JSONEq(t, `{"level":"warn","line":"denied","dropped":91,"user":"eve","message":"similar lines dropped"}`, out.String())
 
 		out.Reset()
 		flood(Burst + 1)

@@ -84,9 +84,7 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 			defer leave()
 			err = g.Check(r)
 		}
-		if err != nil {
-			g.Users.AuditDenial(ctx, r.Method, r.URL.Path, err)
-		}
+		g.Users.AuditDenial(ctx, r.Method, r.URL.Path, err)
 		if g.Admit != nil {
 			if refusal := g.Admit(w, r, callerOfRequest(ctx, r)); refusal != nil {
 				err = refusal
@@ -112,10 +110,8 @@ func (g *Guard) Handler(next http.Handler) http.Handler {
 func (g *Guard) authorize(r *http.Request) (ctx context.Context, leave func(), err error) {
 	ctx = r.Context()
 	p := PeerOf(ctx)
-	if p.isMember() || (!p.Encrypted && r.Host == MemberHost) {
-		if client := r.Header.Get(headerClient); client != "" {
-			ctx = withOrigin(ctx, func(o *origin) { o.client = client })
-		}
+	if (p.isMember() || (!p.Encrypted && r.Host == MemberHost)) && r.Header.Get(headerClient) != "" {
+		ctx = withOrigin(ctx, func(o *origin) { o.client = r.Header.Get(headerClient) })
 	}
 	if !p.Encrypted {
 		return ctx, func() {}, nil

@@ -120,8 +120,8 @@ func (b *bulkChanges) add(t *kv.Txn, o *kv.Outcome) {
 			switch op := &ops[i]; {
 			case op.Kind == kv.OpTxn && op.Txn != nil:
 				b.add(op.Txn, res.Txn)
-			case op.Kind == kv.OpRestore:
-				b.restores = op.Value != "" && kv.Step(op.Value[0]) == kv.StepSwap
+			case op.Kind == kv.OpRestore && op.Value != "" && kv.Step(op.Value[0]) == kv.StepSwap:
+				b.restores = true
 			case op.Kind == kv.OpDelete && op.End != "":
 				b.ranges, b.keys = b.ranges+1, b.keys+res.Count
 				if b.largest == nil || res.Count > b.largestKeys {

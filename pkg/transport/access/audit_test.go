@@ -2,6 +2,8 @@ package access
 
 import (
 	"context"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -26,12 +28,13 @@ func TestAuditTxn_LogsExecutedRanges(t *testing.T) {
 		err     error
 		want    string
 	}{
-		"other branch": {nested, kv.Outcome{Succeeded: true}, nil, ""},
-		"nested":       {nested, kv.Outcome{Ops: counts}, nil, `from \"b\" to \"x\"","ranges":2,"deleted":8`},
-		"rejected":     {nested, kv.Outcome{}, problem.Errorf(problem.DiskFull, "full"), ""},
-		"canceled":     {nested, kv.Outcome{}, context.Canceled, `prefix \"a/\"","outcome":"unknown"`},
-		"staged":       {restore(kv.StepAdd), kv.Outcome{Succeeded: true}, nil, ""},
-		"swapped":      {restore(kv.StepSwap), kv.Outcome{Succeeded: true}, nil, `"audit":"admin"`},
+		"other branch":  {nested, kv.Outcome{Succeeded: true}, nil, ""},
+		"nested":        {nested, kv.Outcome{Ops: counts}, nil, `from \"b\" to \"x\"","ranges":2,"deleted":8`},
+		"rejected":      {nested, kv.Outcome{}, problem.Errorf(problem.DiskFull, "full"), ""},
+		"canceled":      {nested, kv.Outcome{}, context.Canceled, `prefix \"a/\"","outcome":"unknown"`},
+		"staged":        {restore(kv.StepAdd), kv.Outcome{Succeeded: true}, nil, ""},
+		"maybe swapped": {&kv.Txn{Then: restore(kv.StepSwap).Then, Else: restore(kv.StepAbort).Then}, kv.Outcome{}, context.Canceled, `"audit":"admin"`},
+		"swapped":       {restore(kv.StepSwap), kv.Outcome{Succeeded: true}, nil, `"audit":"admin"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder
@@ -47,4 +50,18 @@ func TestAuditTxn_OrdinaryWriteDoesNotAllocate(t *testing.T) {
 	u, ctx := &Users{Log: zerolog.New(new(strings.Builder))}, t.Context()
 	txn, res := &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a"}}}, &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true}}
 	require.Zero(t, testing.AllocsPerRun(10, func() { u.AuditTxn(ctx, txn, res, nil) }))
+}
+
+func TestGuard_TrustsClientAddressOnlyFromMembers(t *testing.T) {
+	for role, trusted := range map[Role]bool{RoleNode: true, RoleClient: false, "": false} {
+		var out strings.Builder
+		g := NewGuard()
+		g.Users.Log = zerolog.New(&out)
+		r := httptest.NewRequestWithContext(WithPeer(t.Context(), Peer{Encrypted: true, Role: role}), "GET", "/internal/raft", nil)
+		r.Host = MemberHost
+		r.Header.Set(headerClient, "elsewhere:1")
+		g.Handler(http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), r)
+		require.Contains(t, out.String(), `"audit"`)
+		require.Equal(t, trusted, strings.Contains(out.String(), "elsewhere"), role)
+	}
 }
