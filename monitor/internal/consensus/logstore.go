@@ -283,26 +283,23 @@ func catchDamage(f func() error) (err error) {
 	return f()
 }
 
-// checkLog reads every entry of the log, to find damage at the start instead of during a
-// failover.
-func checkLog(logs raft.LogStore, program protocol.Program) error {
-	first, err := logs.FirstIndex()
-	if err != nil {
-		return fmt.Errorf("read registry log: %w", err)
-	}
-	last, err := logs.LastIndex()
-	if err != nil {
+// checkLog reads every entry of the log, to find damage at the start instead of during a failover. Entries up to the
+// newest snapshot may be missing: Raft keeps the old entries when it installs the leader's snapshot, leaving a gap.
+func checkLog(logs raft.LogStore, snapshots raft.SnapshotStore, program protocol.Program) error {
+	first, errFirst := logs.FirstIndex()
+	last, errLast := logs.LastIndex()
+	list, errList := snapshots.List()
+	if err := errors.Join(errFirst, errLast, errList); err != nil {
 		return fmt.Errorf("read registry log: %w", err)
 	}
 	for i := first; i <= last && i > 0; i++ {
 		var entry raft.Log
-		if err := logs.GetLog(i, &entry); err != nil {
-			return fmt.Errorf("read log entry %d of the registry: %w", i, err)
+		err := logs.GetLog(i, &entry)
+		if err == nil && entry.Type == raft.LogCommand {
+			_, err = decodeCommand(entry.Data, program)
 		}
-		if entry.Type != raft.LogCommand {
-			continue
-		}
-		if _, err := decodeCommand(entry.Data, program); err != nil {
+		isInSnapshot := errors.Is(err, raft.ErrLogNotFound) && len(list) > 0 && i <= list[0].Index
+		if err != nil && !isInSnapshot {
 			return fmt.Errorf("read log entry %d of the registry: %w", i, err)
 		}
 	}

@@ -169,7 +169,8 @@ func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
 		return true
 	}
 	defer func() { _ = store.Close() }() // a part that was not read may be damaged
-	if err := catchDamage(func() error { return checkLog(store, protocol.Program{}) }); err != nil {
+	snapshots := raft.NewInmemSnapshotStore()
+	if err := catchDamage(func() error { return checkLog(store, snapshots, protocol.Program{}) }); err != nil {
 		return true
 	}
 	m := newFSM(protocol.Program{}, func(registry.Registry) {})
@@ -187,6 +188,37 @@ func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
 	require.NoError(t, m.err(), what)
 	require.Equal(t, upTo(want), notes(*m.state.Load()), what)
 	return false
+}
+
+// A monitor that catches up from the leader's snapshot has a gap between its old entries and that snapshot.
+func TestOpen_AcceptsGapOnlyBeforeSnapshot(t *testing.T) {
+	for name, beyond := range map[string]uint64{"covered": 0, "one entry more": 1} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				o := testOptions(t.TempDir())
+				r := openLeading(t, o)
+				var snapshot uint64
+				for i := range 5 {
+					_, err := r.Apply(t.Context(), note(i))
+					require.NoError(t, err)
+					if i == 2 {
+						require.NoError(t, r.raft.Snapshot().Error())
+						snapshot = r.raft.LastIndex()
+					}
+				}
+				require.NoError(t, r.logs.DeleteRange(2, snapshot+beyond))
+				require.NoError(t, r.Close())
+				if beyond > 0 {
+					_, err := Open(t.Context(), o)
+					require.ErrorIs(t, err, raft.ErrLogNotFound)
+					return
+				}
+				r = openLeading(t, o)
+				defer func() { require.NoError(t, r.Close()) }()
+				require.Equal(t, upTo(5), notes(r.State()))
+			})
+		})
+	}
 }
 
 func TestUnreadableEntryIsFatal(t *testing.T) {

@@ -144,7 +144,11 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 // start checks the log, reads this monitor's identity, and starts Raft. A monitor without peers becomes the only
 // voter of a new registry here. Several monitors found theirs later, in [Membership.tryToFound].
 func (s *Store) start() (err error) {
-	if err := checkLog(s.logs, s.opts.Program); err != nil {
+	snapshots, err := openSnapshots(s.opts)
+	if err != nil {
+		return err
+	}
+	if err := checkLog(s.logs, snapshots, s.opts.Program); err != nil {
 		return classifyLoad(err)
 	}
 	s.identity, err = openIdentity(s.opts, s.logs)
@@ -155,10 +159,6 @@ func (s *Store) start() (err error) {
 		return classifyLoad(err)
 	}
 	logger := raftLogger(s.opts.Log)
-	snapshots, err := openSnapshots(s.opts)
-	if err != nil {
-		return err
-	}
 	conf := raftConfig(s.identity.raftID())
 	conf.Logger = logger
 	s.link = newLink(s.opts, s.identity.raftID(), s.logs.isStalled)
