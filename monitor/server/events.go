@@ -31,8 +31,6 @@ const (
 	eventTimeout = 5 * time.Second
 	// flushSize is the number of buffered bytes at which events are sent, even if more follow.
 	flushSize = 4 << 10
-	// sentCost is the memory for one entry of [eventWriter.primaries], in bytes.
-	sentCost = 40
 )
 
 // subscription holds the parameters of a subscriber.
@@ -106,7 +104,6 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 		lastID:       sub.since,
 		primaries:    map[protocol.MapID]uint64{},
 		seed:         maphash.MakeSeed(),
-		hold:         func(bytes int64) error { return web.ChargeOf(r.Context()).Hold(r.Context(), bytes) },
 		showsHistory: a.users.MayReadAll(r.Context()) == nil,
 		showsMap:     func(id protocol.MapID) bool { return a.users.MayRead(r.Context(), id) == nil },
 	}
@@ -123,7 +120,6 @@ type eventWriter struct {
 	controller   *http.ResponseController
 	showsHistory bool                      // the subscriber may see the history
 	showsMap     func(protocol.MapID) bool // reports whether the subscriber may see a map
-	hold         func(bytes int64) error   // sets the memory that is charged to the subscriber
 	primaries    map[protocol.MapID]uint64 // for each map, a hash of what was last sent; a copy is much larger
 	seed         maphash.Seed              // of those hashes
 	lastID       uint64                    // the id of the newest history event that was sent or skipped
@@ -220,10 +216,6 @@ func (w *eventWriter) add(name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode an event: %w", err)
-	}
-	bufferBytes := max(cap(w.buf), 2*(len(w.buf)+len(text))) // An append may double the buffer.
-	if err := w.hold(int64(bufferBytes + sentCost*len(w.primaries))); err != nil {
-		return err
 	}
 	w.buf = web.AppendEvent(w.buf, strconv.FormatUint(w.lastID, 10), name, text)
 	if len(w.buf) >= flushSize {

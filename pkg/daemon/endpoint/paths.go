@@ -63,17 +63,24 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 	return r
 }
 
+// reportBytes is charged for a report such as the status or the metrics, whose size is unknown until it is built. That
+// bounds how many reports one caller has in memory. Only the largest clusters have larger ones.
+const reportBytes = 1 << 20
+
 // ServeHTTP implements [http.Handler]. Requests of the client API bypass chi. They are by far the most frequent, and
 // routing them would take longer than answering them. Every report is charged here, so a new path cannot forget it.
 func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
-	switch {
-	case httpapi.Handles(req.URL.Path):
+	if httpapi.Handles(req.URL.Path) {
 		r.clients.ServeHTTP(w, req)
-	case access.IsReport(req):
-		web.ServeReport(w, req, r.Mux)
-	default:
-		r.Mux.ServeHTTP(w, req)
+		return
 	}
+	if access.IsReport(req) {
+		if err := web.ChargeOf(req.Context()).Hold(req.Context(), reportBytes); err != nil {
+			web.WriteError(w, err)
+			return
+		}
+	}
+	r.Mux.ServeHTTP(w, req)
 }
 
 // AddCheck adds the path of a health check, for GET and for OPTIONS, which some load balancers send.

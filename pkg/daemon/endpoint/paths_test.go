@@ -1,6 +1,7 @@
 package endpoint
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
 )
@@ -74,6 +76,22 @@ func TestPathsOfEveryProcess(t *testing.T) {
 			require.Equal(t, allow, w.Header().Get("Allow"))
 		}
 	}
+}
+
+func TestRouter_ChargesReports(t *testing.T) {
+	ledger := quota.NewLedger(quota.Limits{Clients: quota.Amounts{quota.Bytes: 3 * reportBytes}}, nil)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // A request that would wait for memory fails immediately.
+	get := func(path string) int {
+		charge := &web.RequestCharge{Charge: ledger.Account(quota.Caller{Kind: quota.User, Name: "ann"}).Charge()}
+		w := httptest.NewRecorder()
+		r := httptest.NewRequestWithContext(web.WithCharge(ctx, charge), http.MethodGet, path, http.NoBody)
+		newRouter(daemon.Options{}).ServeHTTP(w, r)
+		return w.Code
+	}
+	require.Equal(t, http.StatusOK, get("/metrics"))
+	require.Equal(t, http.StatusServiceUnavailable, get("/metrics"), "the first charge was not released")
+	require.Equal(t, http.StatusOK, get("/health"))
 }
 
 func TestFreeze(t *testing.T) {

@@ -52,9 +52,19 @@ func newFixture(t *testing.T) *fixture { return newFixtureFor(t, access.Peer{}, 
 
 // newFixtureFor has a client that is this peer.
 func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
+	return newFixtureWithLedger(t, p, users, ledgerFor(1<<40))
+}
+
+// newSmallFixture returns a fixture whose only client may hold 8 calls and 2 MiB.
+func newSmallFixture(t *testing.T) *fixture {
+	pool := quota.Amounts{quota.Calls: 16, quota.Watches: 100, quota.Bytes: 4 << 20, quota.Receives: 16}
+	return newFixtureWithLedger(t, access.Peer{}, nil, quota.NewLedger(quota.Limits{Clients: pool}, access.CallerOf))
+}
+
+func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledger *quota.Ledger) *fixture {
 	s := &fixture{t: t, data: fakemap.New("app1")}
 	s.api = New(Options{
-		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledgerFor(1 << 40),
+		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledger,
 		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
 	})
 	ended := make(chan error, 1)
@@ -73,7 +83,7 @@ func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
 		defer cancel()
 		s.api.Shutdown(ctx)
 		require.NoError(t, <-ended)
-		for _, r := range []quota.Resource{quota.Calls, quota.Watches, quota.Bytes} {
+		for _, r := range []quota.Resource{quota.Calls, quota.Watches, quota.Bytes, quota.Receives} {
 			s.awaitUsed(r, 0)
 		}
 	})

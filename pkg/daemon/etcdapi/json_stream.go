@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,15 +22,14 @@ import (
 )
 
 // maxStreamMessage bounds a message that a client sends on a JSON stream, in bytes. The two keys of a range take up
-// to 3 KiB of it.
+// to 3 KiB of it. These messages are not charged, because a connection has only one stream.
 const maxStreamMessage = 16 << 10
 
 // transport carries the messages of a [jsonStream]. read may run at the same time as the other methods. No other
 // calls may overlap.
 type transport interface {
-	// read waits for the client's next message. It returns io.EOF if the client has sent all its messages. As the
-	// message arrives, read calls reserve with its size so far.
-	read(reserve func(size int) error) ([]byte, error)
+	// read waits for the client's next message. It returns io.EOF if the client has sent all its messages.
+	read() ([]byte, error)
 	// write sends one message. It fails if the client does not take it within [sendTimeout].
 	write(text []byte) error
 	// finish ends the stream, and makes a pending read return soon. If err is not nil, the client receives it.
@@ -57,7 +55,6 @@ type jsonStream struct {
 	transport
 	call     *call
 	ctx      context.Context
-	input    quota.Charge          // see [payForStream]; only readLoop uses it
 	received chan readResult       // from readLoop to RecvMsg
 	failure  atomic.Pointer[error] // the error of RecvMsg, which may run in another goroutine than the handler
 }
@@ -76,8 +73,7 @@ func (a *API) serveStream(ctx context.Context, m *method, t transport) {
 	}
 	ctx, c := a.newJSONCall(ctx)
 	defer c.memory.Release()
-	s := &jsonStream{transport: t, call: c, input: c.account.Charge(), received: make(chan readResult)}
-	defer s.input.Release()
+	s := &jsonStream{transport: t, call: c, received: make(chan readResult)}
 	s.ctx, c.cancel = context.WithCancelCause(ctx) // A cause that is a gRPC status is sent to the client.
 	c.stream = s
 	var reading sync.WaitGroup
@@ -99,7 +95,7 @@ func (a *API) serveStream(ctx context.Context, m *method, t transport) {
 // readLoop passes the client's messages to RecvMsg, until a read fails or the call ends.
 func (s *jsonStream) readLoop() {
 	for {
-		text, err := s.readAndPay()
+		text, err := s.read()
 		select {
 		case s.received <- readResult{text, err}:
 		case <-s.ctx.Done():
@@ -109,19 +105,6 @@ func (s *jsonStream) readLoop() {
 			return
 		}
 	}
-}
-
-// readAndPay reads the next message, and pays for it and its decoded form. While the account is full, it does not read.
-func (s *jsonStream) readAndPay() ([]byte, error) {
-	text, err := s.read(func(size int) error { return payForStream(s.ctx, &s.input, int64(size), 0) })
-	if err != nil {
-		return nil, err
-	}
-	parts, err := countJSONParts(text)
-	if err != nil {
-		return nil, err
-	}
-	return text, payForStream(s.ctx, &s.input, int64(len(text)), parts)
 }
 
 // Context implements [grpc.ServerStream].
@@ -185,10 +168,8 @@ type httpTransport struct {
 	// Only the goroutine that reads uses these fields.
 	body    io.Reader
 	decoder *json.Decoder // reads the body through [httpTransport.Read]
-	reserve func(size int) error
-	refusal error // of reserve; bytes were dropped for it, so all later reads must fail
-	left    int   // how many more bytes the decoder may read for the current message
-	idle    bool  // the decoder waits between two messages, so reads have no deadline
+	left    int           // how many more bytes the decoder may read for the current message
+	idle    bool          // the decoder waits between two messages, so reads have no deadline
 
 	bodyDone atomic.Bool // the body was read to its end
 	finished atomic.Bool // finish was called, so reads must fail
@@ -202,8 +183,8 @@ func newHTTPTransport(w http.ResponseWriter, r *http.Request) *httpTransport {
 	return t
 }
 
-func (t *httpTransport) read(reserve func(size int) error) ([]byte, error) {
-	t.left, t.reserve = maxStreamMessage, reserve
+func (t *httpTransport) read() ([]byte, error) {
+	t.left = maxStreamMessage
 	t.idle = t.decoder.InputOffset() > 0 // The first message must come at once.
 	t.decoder.More()                     // This waits for the first byte of the message.
 	t.idle = false
@@ -211,7 +192,7 @@ func (t *httpTransport) read(reserve func(size int) error) ([]byte, error) {
 	err := t.decoder.Decode(&text)
 	var syntax *json.SyntaxError
 	switch {
-	case err == nil && len(text) <= maxStreamMessage, errors.Is(err, io.EOF), errors.Is(err, errBusy):
+	case err == nil && len(text) <= maxStreamMessage, errors.Is(err, io.EOF):
 		return text, err
 	case err == nil, errors.Is(err, errTooLong):
 		return nil, invalidArgument("a message of the body is too long: at most %d bytes are possible", maxStreamMessage)
@@ -225,9 +206,6 @@ var errTooLong = errors.New("the message is too long")
 
 // Read implements [io.Reader] for the decoder. It enforces the size of a message, and the deadline for its next bytes.
 func (t *httpTransport) Read(p []byte) (int, error) {
-	if t.refusal != nil {
-		return 0, t.refusal
-	}
 	if t.left == 0 {
 		return 0, errTooLong
 	}
@@ -247,10 +225,6 @@ func (t *httpTransport) Read(p []byte) (int, error) {
 	t.left -= n
 	if errors.Is(err, io.EOF) {
 		t.bodyDone.Store(true)
-	}
-	if err := t.reserve(maxStreamMessage - t.left); err != nil {
-		t.refusal = err
-		return 0, err
 	}
 	return n, err
 }
@@ -335,24 +309,14 @@ func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, m *method) {
 }
 
 // read also answers the client's pings. It writes each pong before it reads on, so pongs do not pile up.
-func (s *socketTransport) read(reserve func(size int) error) (text []byte, err error) {
+func (s *socketTransport) read() ([]byte, error) {
 	s.reads.Add(1)
 	defer s.reads.Add(1)
-	_, message, err := s.conn.Reader(s.ctx)
-	for err == nil {
-		if err := reserve(len(text)); err != nil {
-			return nil, err
-		}
-		text = slices.Grow(text, 256)
-		var n int
-		n, err = message.Read(text[len(text):cap(text)])
-		text = text[:len(text)+n]
-		if err == io.EOF { //nolint:errorlint // A wrapped EOF is the end of the connection, and not of the message.
-			return text, nil
-		}
+	_, text, err := s.conn.Read(s.ctx)
+	if err != nil {
+		s.cancel() // The client has closed the connection, or violated the protocol.
 	}
-	s.cancel() // The client has closed the connection, or violated the protocol.
-	return nil, err
+	return text, err
 }
 
 func (s *socketTransport) write(text []byte) error {

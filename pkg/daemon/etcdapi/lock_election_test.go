@@ -32,14 +32,15 @@ type queues struct {
 
 // queue runs a test in virtual time.
 func queue(t *testing.T, f func(t *testing.T, q *queues)) {
-	inBubble(t, func(t *testing.T, s *fixture) {
-		q := &queues{s, lockpb.NewLockClient(s.conn), electionpb.NewElectionClient(s.conn)}
-		for id := range int64(9) {
-			_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: id + 1, TTL: 60})
-			require.NoError(t, err)
-		}
-		f(t, q)
-	})
+	inBubble(t, func(t *testing.T, s *fixture) { f(t, newQueues(s)) })
+}
+
+func newQueues(s *fixture) *queues {
+	for id := range int64(9) {
+		_, err := s.LeaseGrant(s.t.Context(), &pb.LeaseGrantRequest{ID: id + 1, TTL: 60})
+		require.NoError(s.t, err)
+	}
+	return &queues{s, lockpb.NewLockClient(s.conn), electionpb.NewElectionClient(s.conn)}
 }
 
 // lock begins to wait for the lock "l". The channel gets the key, or the error.
@@ -174,6 +175,25 @@ func TestWaitingCallsAreBounded(t *testing.T) {
 		q.api.stop()
 		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCStopped), <-last)
 		require.Equal(t, 1, q.count("l/"))
+	})
+}
+
+// The connection has seven streams. If waiters took them all, the holder could never send its unlock.
+func TestLock_WaitersLeaveStreamsForUnlock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := newQueues(newSmallFixture(t))
+		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
+		var waiters []<-chan string
+		for lease := range int64(6) {
+			waiters = append(waiters, q.lock(t.Context(), lease+1))
+		}
+		q.waits(waiters...)
+		rejected := q.lock(t.Context(), 7)
+		require.Len(t, rejected, 1)
+		require.Equal(t, status.Convert(errBusy).Message(), <-rejected)
+		q.unlock("l/9")
+		require.Equal(t, "l/1", <-waiters[0])
+		q.waits(q.lock(t.Context(), 7))
 	})
 }
 

@@ -8,19 +8,15 @@ import (
 	"unicode/utf8"
 
 	"understudy.example/pkg/kv"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/web"
 )
 
 const (
 	// chunkSize is about how many bytes of an answer are sent at a time. So the text of an answer takes little memory,
-	// however long it is. largeBuffer is the memory for such a chunk, with the room that append adds.
-	chunkSize   = 32 << 10
-	largeBuffer = 48 << 10
-	// smallChunkSize replaces chunkSize while the caller's account has no room for largeBuffer. The answer is then only
-	// slower. The user of a [jsonWriter] charges smallBuffer for it.
-	smallChunkSize = 1 << 10
-	smallBuffer    = 3 << 10
+	// however long it is. That memory is not charged, because a connection has only one response at a time.
+	chunkSize = 32 << 10
+	// smallBuffer is the capacity with which a writer starts, and to which an idle watch returns.
+	smallBuffer = 1 << 10
 )
 
 // jsonWriter writes a JSON answer of any length in chunks. Package json would need the whole answer in memory.
@@ -34,11 +30,10 @@ type jsonWriter struct {
 	buf       []byte             // text that was not sent yet
 	sendChunk func([]byte) error // if it is not nil, it sends the chunks instead of out
 	err       error              // the first error of sending
-	charge    *quota.Charge      // holds largeBuffer once buf may grow to chunkSize
 }
 
-func newJSONWriter(w http.ResponseWriter, charge *quota.Charge) *jsonWriter {
-	return &jsonWriter{w: w, buf: make([]byte, 0, smallChunkSize), charge: charge}
+func newJSONWriter(w http.ResponseWriter) *jsonWriter {
+	return &jsonWriter{w: w, buf: make([]byte, 0, smallBuffer)}
 }
 
 // raw writes text as it is, without escaping.
@@ -47,31 +42,17 @@ func (j *jsonWriter) raw(text string) {
 	j.flushIfFull()
 }
 
-// flushIfFull sends the buffer if it has reached [chunkSize], or if it may not grow.
+// flushIfFull sends the buffer if it has reached [chunkSize].
 func (j *jsonWriter) flushIfFull() {
-	if len(j.buf) >= smallChunkSize && (len(j.buf) >= chunkSize || !j.mayGrow()) {
+	if len(j.buf) >= chunkSize {
 		j.flush()
 	}
 }
 
-// mayGrow charges the large buffer if necessary, and reports whether it is charged.
-func (j *jsonWriter) mayGrow() bool {
-	return j.charge.Held(quota.Bytes) > 0 || j.charge.TryAdd(quota.Bytes, largeBuffer) == nil
-}
-
-// shrink gives a large buffer back, unless it has text. A watch calls it before it waits for changes.
+// shrink frees a large buffer, unless it has text. A watch calls it before it waits for changes.
 func (j *jsonWriter) shrink() {
-	if len(j.buf) == 0 && j.charge.Held(quota.Bytes) > 0 {
-		j.buf = make([]byte, 0, smallChunkSize)
-		j.charge.Release()
-	}
-}
-
-// giveBack sends the text of a large buffer, and gives the buffer back. It is called before a wait for memory.
-func (j *jsonWriter) giveBack() {
-	if j.charge.Held(quota.Bytes) > 0 {
-		j.flush()
-		j.shrink()
+	if len(j.buf) == 0 && cap(j.buf) > smallBuffer {
+		j.buf = make([]byte, 0, smallBuffer)
 	}
 }
 

@@ -42,7 +42,7 @@ func (e *exchange) getKey() error {
 	if q.Level, q.Least, err = parseFreshness(e.r.Header); err != nil {
 		return err
 	}
-	res, err := e.read(e.r.Context(), e.Service.Range, q, 0)
+	res, err := e.read(e.r.Context(), e.Service.Range, q)
 	if err != nil {
 		return err
 	}

@@ -48,7 +48,7 @@ func (e *exchange) list() error {
 		}
 	}
 	return retryIfCompacted(page.At, func() error {
-		res, err := e.read(e.r.Context(), e.Service.Range, page, smallBuffer)
+		res, err := e.read(e.r.Context(), e.Service.Range, page)
 		if err != nil {
 			return err
 		}
@@ -61,7 +61,7 @@ func (e *exchange) list() error {
 // sendPage writes the entries of res, up to [maxPageBytes]. If more keys follow, "next" names the last key that was
 // sent. The client passes it as the parameter "after" to get the next page.
 func (e *exchange) sendPage(res *kv.RangeResult) error {
-	out := e.beginJSON()
+	out := newJSONWriter(e.w)
 	out.raw(`{"items":[`)
 	last, size, count, cut := "", 0, 0, false
 	for !cut {

@@ -48,7 +48,7 @@ func (e *exchange) getState() error {
 		}
 	}
 	return retryIfCompacted(all.At, func() error {
-		res, err := e.read(e.r.Context(), read, all, smallBuffer)
+		res, err := e.read(e.r.Context(), read, all)
 		if err != nil {
 			return err
 		}
@@ -68,7 +68,7 @@ func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
 		e.sendJSON(cached.text)
 		return nil
 	}
-	out := e.beginJSON()
+	out := newJSONWriter(e.w)
 	out.raw("{")
 	for first := true; ; {
 		entries, err := res.Next(e.r.Context())
@@ -149,7 +149,7 @@ func (e *exchange) patchState() error {
 		e.sendNoContent()
 		return nil
 	}
-	state, err := e.read(e.r.Context(), e.Service.Range, all, smallBuffer)
+	state, err := e.read(e.r.Context(), e.Service.Range, all)
 	if err == nil {
 		err = e.sendState(state, 0)
 	}

@@ -27,10 +27,8 @@ const (
 	chunkTimeout = 10 * time.Second
 	// errorTimeout bounds the sending of the error with which a stream ends.
 	errorTimeout = 100 * time.Millisecond
-	// smallEvent is the size in bytes up to which an event is paid in advance, so that it does not touch the ledger.
-	// watchMemory is what a watch always holds.
-	smallEvent  = 512
-	watchMemory = smallBuffer + smallEvent
+	// smallEvent is the size in bytes up to which an event is not charged, so that it does not touch the ledger.
+	smallEvent = 512
 )
 
 // errReaderGone ends a stream that cannot carry an error event any more.
@@ -48,16 +46,13 @@ func (e *exchange) watch() error {
 	ctx, cancel := context.WithCancel(e.r.Context())
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
-	if err := e.charge.Hold(ctx, watchMemory); err != nil {
-		return err
-	}
 	var state *kv.RangeResult // the snapshot; nil if the watch resumes
 	if !resume {
 		all := &kv.RangeRequest{Map: e.mapID, Key: request.Key, End: request.End}
 		if all.Level, all.Least, err = parseFreshness(e.r.Header); err != nil {
 			return err
 		}
-		if state, err = e.read(ctx, e.Service.Range, all, watchMemory); err != nil {
+		if state, err = e.read(ctx, e.Service.Range, all); err != nil {
 			return err
 		}
 		defer state.Close()
@@ -76,7 +71,7 @@ func (e *exchange) watch() error {
 	if state != nil {
 		err = s.sendSnapshot(ctx, state)
 		state.Close() // Release the snapshot now, because the watch may last long.
-		e.charge.ShrinkTo(quota.Bytes, watchMemory)
+		e.charge.ShrinkTo(quota.Bytes, 0)
 		s.shrink()
 	}
 	if err == nil {
@@ -158,24 +153,14 @@ func (c *changes) next(ctx context.Context, quiet time.Duration, out *jsonWriter
 			continue
 		}
 		c.close()
-		out.giveBack()
-		if err := c.awaitRoom(ctx, needed); err != nil {
+		out.flush() // Earlier events must not wait for this one.
+		// Wait for twice the size, because an event from another process is charged to the same account on arrival.
+		if err := c.memory.Await(ctx, quota.Bytes, 2*needed); err != nil {
 			return kv.Event{}, err
 		}
+		c.memory.ShrinkTo(quota.Bytes, needed)
 		if err := c.open(ctx); err != nil {
 			return kv.Event{}, err
-		}
-	}
-}
-
-// awaitRoom waits for the memory of an event, for as long as ctx lasts. It also waits for as much again, which it does not
-// keep: an event from another process is charged to the same account when it arrives.
-func (c *changes) awaitRoom(ctx context.Context, bytes int64) error {
-	for {
-		err := c.memory.Add(ctx, quota.Bytes, 2*bytes)
-		if problem.CodeOf(err) != problem.Overloaded || ctx.Err() != nil {
-			c.memory.ShrinkTo(quota.Bytes, bytes)
-			return err
 		}
 	}
 }
@@ -202,7 +187,7 @@ func (e *exchange) beginEvents(at kv.Revision) *eventStream {
 	h["Cache-Control"] = noCache
 	h.Set("X-Accel-Buffering", "no") // A proxy must not hold events back.
 	h.Set("Connection", "close")     // The deadline of the last write would stay on the connection.
-	s := &eventStream{jsonWriter: e.beginJSON(), controller: http.NewResponseController(e.w), lastID: at}
+	s := &eventStream{jsonWriter: newJSONWriter(e.w), controller: http.NewResponseController(e.w), lastID: at}
 	s.sendChunk = func(b []byte) error { return s.send(b, chunkTimeout) }
 	s.raw("retry: 100\n\n") // A browser waits so many milliseconds before it connects again.
 	s.flush()

@@ -111,12 +111,6 @@ func (m *Maps) Retain(exists func(protocol.MapID) bool) {
 	m.clients.Store(&next)
 }
 
-// Closed reports whether a map's client has no route to a serving primary. It is false if the map has no client yet.
-func (m *Maps) Closed(id protocol.MapID) bool {
-	c := m.All()[id]
-	return c != nil && !c.HasRoute()
-}
-
 // SetHold is [Client.SetHold] for all present and future clients.
 func (m *Maps) SetHold(hold time.Duration) {
 	m.mu.Lock()

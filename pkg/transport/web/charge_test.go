@@ -50,38 +50,6 @@ func TestValuesAreCounted(t *testing.T) {
 	}
 }
 
-func TestAReportIsChargedBeforeItIsBuilt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l, built := smallLedger(), 0
-		report := func(size int) (*httptest.ResponseRecorder, int64) {
-			r, charge := chargedRequest(t, l, "")
-			defer charge.Release()
-			w, meanwhile := httptest.NewRecorder(), int64(reportBytes)
-			ServeReport(w, r, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				built++
-				meanwhile = charge.Held(quota.Bytes)
-				WriteJSON(w, http.StatusAccepted, make([]byte, size))
-			}))
-			require.EqualValues(t, reportBytes, meanwhile)
-			return w, charge.Held(quota.Bytes)
-		}
-		for _, size := range []int{100, reportBytes + 1} {
-			w, held := report(size)
-			require.Equal(t, []any{http.StatusAccepted, "application/json", size}, []any{w.Code, w.Header().Get("Content-Type"), w.Body.Len()})
-			require.InDelta(t, 1.25*float64(size), held, 0.25*float64(size))
-		}
-		w, _ := report(2 * reportBytes)
-		require.Equal(t, http.StatusRequestEntityTooLarge, w.Code)
-		require.Empty(t, w.Header().Get("Content-Length"))
-
-		_, other := chargedRequest(t, l, "")
-		require.NoError(t, other.Hold(t.Context(), 3<<20))
-		w, _ = report(100)
-		require.Equal(t, http.StatusServiceUnavailable, w.Code)
-		require.Equal(t, 3, built)
-	})
-}
-
 // A browser ignores a policy that is given twice.
 func TestAForwardedAnswerHasTheBrowserFieldsOnce(t *testing.T) {
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SetBrowserFields(w.Header()) }))

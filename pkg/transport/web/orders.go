@@ -19,7 +19,6 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/logs"
-	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -181,11 +180,6 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 				return err
 			}
 		}
-	}
-	buffer := ChargeOf(r.Context()).Account().Charge()
-	defer buffer.Release()
-	if err := buffer.Add(r.Context(), quota.Bytes, copyBufferSize); err != nil {
-		return err
 	}
 	var proxyErr error
 	proxy := httputil.ReverseProxy{
