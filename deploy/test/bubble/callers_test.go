@@ -32,12 +32,12 @@ const (
 	attackerMemory, attackerConnectionMemory = 8 << 20, 48 << 10
 )
 
-// TestOneCallerCannotTakeWhatBelongsToAll runs each cell of the table in package attack against a primary. The cells of
+// TestLimits_ContainOneCaller runs each cell of the table in package attack against a primary. The cells of
 // one way and caller share a cluster, whose start costs more than most of them. Work takes no time here, so
 // TestSmallMachines in package e2e tests that it causes no failover.
 //
 // The test measures the heap of the whole process and lowers its limit of open files, so it must not run in parallel.
-func TestOneCallerCannotTakeWhatBelongsToAll(t *testing.T) {
+func TestLimits_ContainOneCaller(t *testing.T) {
 	groups := slices.Chunk(attack.Table(), len(attack.Resources()))
 	if !testsize.Full() {
 		groups = slices.Chunk(attack.Find("JSON gateway/small calls/stranger", "rpc/large calls/reader"), 1)

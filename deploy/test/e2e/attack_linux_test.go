@@ -19,12 +19,12 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// TestHostileClients runs those cells of the table of attacks that need real processes. In package bubble, work takes no
+// TestFaultyClients runs those cells of the table of attacks that need real processes. In package bubble, work takes no
 // time, no memory is resident, and the watches of one stream cannot wait for each other. It also attacks the monitor,
 // which forwards the calls of all users on the same connections.
 //
 // It must pass on a machine that stalls, so its timeouts are long. Only TestSmallMachines can find a late heartbeat.
-func TestHostileClients(t *testing.T) {
+func TestFaultyClients(t *testing.T) {
 	const memory = 128 << 20
 	flags := []string{"-memory", "128MiB"}
 	f := startClusterAlone(t, encrypted, with(flags, flags))

@@ -18,28 +18,25 @@ import (
 // TestClientLimitsAreDocumented compares the table in docs/guarantees.md with package quota.
 func TestClientLimitsAreDocumented(t *testing.T) {
 	const files = 65536 // as in the package's units
-	var pools []quota.Amounts
-	for _, memory := range []int64{256 << 20, 8 << 30} {
-		limits := quota.LimitsFor(memory, files)
-		pools = append(pools, limits.Strangers, limits.Clients, attack.Share(limits.Clients))
+	var shares []quota.Amounts
+	for _, memory := range []int64{256 << 20, 1 << 30, 8 << 30} {
+		shares = append(shares, attack.Share(quota.LimitsFor(memory, files).Clients))
 	}
 	count := func(n int64) string {
 		return regexp.MustCompile(`(\d)(\d{3})$`).ReplaceAllString(strconv.FormatInt(n, 10), "$1,$2")
 	}
-	mebibytes := func(n int64) string { return count((n+1<<20-1)>>20) + " MiB" }
 	var want strings.Builder
-	row := func(name string, cell func(quota.Amounts) string) {
+	row := func(name string, r quota.Resource, format func(int64) string) {
 		fmt.Fprintf(&want, "| %s |", name)
-		for _, pool := range pools {
-			fmt.Fprintf(&want, " %s |", cell(pool))
+		for _, share := range shares {
+			fmt.Fprintf(&want, " %s |", format(share[r]))
 		}
 		want.WriteString("\n")
 	}
-	for _, r := range []quota.Resource{quota.Connections, quota.Calls, quota.Watches} {
-		row(r.String(), func(pool quota.Amounts) string { return count(pool[r]) })
-	}
-	row("requests and answers", func(pool quota.Amounts) string { return mebibytes(pool[quota.Bytes]) })
-	row("**memory in all**", func(pool quota.Amounts) string { return mebibytes(attack.Memory(pool)) })
+	row("connections", quota.Connections, count)
+	row("requests in progress", quota.Calls, count)
+	row("watches and lock waiters", quota.Watches, count)
+	row("memory for requests and responses", quota.Bytes, func(n int64) string { return count(n>>20) + " MiB" })
 
 	page, err := os.ReadFile(filepath.Join(root, "docs", "guarantees.md"))
 	require.NoError(t, err)

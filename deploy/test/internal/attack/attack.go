@@ -1,5 +1,6 @@
-// Package attack tries to take from a process what belongs to all of its clients. It has a table of attacks: each
-// [Way] into a process, for each [Resource], by each [Caller]. In each [Cell] another user must still be served.
+// Package attack tries to exhaust a process, as an unauthenticated attacker or as a user's faulty client would. It has a
+// table of attacks: each [Way] into a process, for each [Resource], by each [Caller]. In each [Cell] another user must
+// still be served. The users' cells do not aim at uncharged memory: SECURITY.md lists that as not defended.
 //
 // The package knows only addresses, passwords and the limits that docs/guarantees.md states. It works on any dial
 // function, so the same attacks run in virtual time and against real processes. Their tests add what they can see from
@@ -180,7 +181,7 @@ func Share(pool quota.Amounts) quota.Amounts {
 	return pool
 }
 
-// Memory returns the bound that docs/guarantees.md states for callers that hold these amounts, in bytes. Connections,
+// Memory returns how many bytes the attacks may make a process use for callers that hold these amounts. Connections,
 // calls and watches have buffers and goroutines, which the ledger counts by their number and not as bytes.
 func Memory(held quota.Amounts) int64 {
 	const perConnection, perCall = 64 << 10, 16 << 10
