@@ -14,6 +14,8 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 	lockpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // etcdClient logs in as a new user who may write. It knows only one process.
@@ -75,6 +77,9 @@ func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
 	_, err = login(second).Put(t.Context(), "k", "3")
 	require.NoError(t, err)
 	_, err = old.Put(t.Context(), "k", "4")
+	if status.Code(err) == codes.Unavailable { // The connection was closed while the client retried. That happens once.
+		_, err = old.Put(t.Context(), "k", "4")
+	}
 	require.ErrorIs(t, err, rpctypes.ErrInvalidAuthToken)
 }
 
