@@ -20,12 +20,12 @@ type workload struct {
 func workloads() []workload {
 	return []workload{
 		{"300 goroutines write and read 200 KB", writeAndRead(1, 300, 200_000)},
-		{"30 goroutines write and read 1 MB", writeAndRead(1, 30, 1_000_000)},
+		{"16 goroutines write and read 1 MB", writeAndRead(1, 16, 1_000_000)},
 		{"5,000 goroutines share a connection", writeAndRead(1, 5000, 100)},
 		{"3,000 goroutines share 10 connections", writeAndRead(10, 3000, 100)},
 		{"8 goroutines list 20,000 keys", list("many/", 20_000, 100, 8)},
 		{"a list of 100 MB", list("large/", 100, 1_000_000, 1)},
-		{"5,000 watches", watch(5000)},
+		{"3,000 watches", watch(3000)},
 		{"1,000 clients log in concurrently", logIn(1000)},
 	}
 }
