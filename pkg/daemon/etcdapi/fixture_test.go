@@ -122,8 +122,9 @@ func (f *fixture) occupy(a quota.Account, r quota.Resource, free int64) (release
 		_ = c.TryAdd(r, n) // The sum of those that fit is all that is free.
 	}
 	c.ShrinkTo(r, c.Held(r)-free)
-	f.t.Cleanup(c.Release)
-	return c.Release
+	release = sync.OnceFunc(c.Release) // A timer may call it.
+	f.t.Cleanup(release)
+	return release
 }
 
 func (f *fixture) account(c quota.Caller) quota.Account { return f.api.opts.Ledger.Account(c) }
