@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,9 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
 	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/rpc"
 )
@@ -91,5 +94,41 @@ func TestForwardedReadsOfALargeValueDoNotBlockEachOther(t *testing.T) {
 		}
 		all.Wait()
 		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
+// resultCounter counts the transactions that have returned.
+type resultCounter struct {
+	kv.Service
+	returned atomic.Int64
+}
+
+func (c *resultCounter) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	defer c.returned.Add(1)
+	return c.Service.Txn(ctx, t)
+}
+
+// A client does not read the large results of its small writes. Each waiting call holds a copy of the value.
+func TestForwardedWrite_BoundsWaitingResults(t *testing.T) {
+	const writes, valueSize, share = 40, 120 << 10, 1 << 20
+	synctest.Test(t, func(t *testing.T) {
+		pool := quota.Amounts{quota.Calls: 200, quota.Bytes: 2 * share, quota.Receives: 16}
+		s := newFixtureWithLedger(t, access.Peer{}, nil, quota.NewLedger(quota.Limits{Clients: pool}, access.CallerOf))
+		s.api.opts.Name = "monitor"
+		s.fill(1, valueSize)
+		s.forward(share)
+		results := &resultCounter{Service: s.api.opts.Service}
+		s.api.opts.Service = results
+		c := s.client(access.Peer{})
+		c.closeWindows()
+		for i := range writes {
+			c.call(i, pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("k0"), IgnoreValue: true, PrevKv: true})
+			synctest.Wait()
+		}
+		ended := writes - s.used(quota.Calls)
+		waiting := int(results.returned.Load()) - ended
+		require.Positive(t, waiting)
+		require.Less(t, waiting*valueSize, share)
+		require.NoError(t, c.Close())
 	})
 }

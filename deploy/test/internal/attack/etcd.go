@@ -98,7 +98,7 @@ func etcdRequest(k kind, p parameters) proto.Message {
 	}
 	read := &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key)}}
 	txn.Success = append(txn.Success, &pb.RequestOp{Request: read})
-	if p.writer && k != longAnswer { // The result of a write is not charged while it waits for memory.
+	if p.writer && k != longAnswer { // Overwritten values in a write's waiting result are not charged.
 		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(markKey)}}
 		txn.Success = append(txn.Success, &pb.RequestOp{Request: put})
 	}
