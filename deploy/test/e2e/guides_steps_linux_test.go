@@ -59,6 +59,7 @@ var dataSteps = []guideStep{
 	{do: "understudy get name -login shop.login", waits: true},
 	{do: "understudy get name -login shop.login; [ $? = 4 ]", on: "fourth", waits: true},
 	{page: "docs/access.md", has: "understudy users"},
+	{page: "docs/access.md", has: "audit="},
 	{page: "docs/encryption.md", has: "understudy ca", on: "app1"},
 
 	{page: "docs/backups.md", has: "check-backup", on: "app1"},

@@ -27,6 +27,8 @@ touch /etc/systemd/system/understudy-backup.timer
 # program NAME COMMAND writes one of the reader's own programs.
 program() { printf '#!/bin/sh\n%s\n' "$2" >"/usr/local/bin/$1" && chmod +x "/usr/local/bin/$1"; }
 
+program journalctl 'cat /run/*.log' # The stand-in for systemctl writes the logs of all units there.
+
 # wipe makes this a new machine.
 wipe() { systemctl stop understudy-monitor understudy-node && rm -rf /etc/understudy/* /var/lib/understudy /etc/systemd/system/*.d; }
 
