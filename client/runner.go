@@ -16,8 +16,8 @@ import (
 
 const pathNodes = "/v1/nodes"
 
-// runner carries out one action. Each action is one of its methods, in the files action_*.go. This file has what
-// several of them use.
+// runner runs one command. Each command is one of its methods, and this file contains what several of them use. login
+// and monitors are nil if the command's route is [noLogin].
 type runner struct {
 	Process
 	args     *arguments
@@ -29,9 +29,9 @@ type runner struct {
 // of that kind.
 func (r runner) operandPath(root string) string { return root + "/" + url.PathEscape(r.args.operand) }
 
-// printAction returns the function of an action that only reads a value from the monitors and prints it. The value is
+// printResult returns the function of a command that only reads a value from the monitors and prints it. The value is
 // printed by text, or as JSON.
-func printAction[T any](
+func printResult[T any](
 	read func(*admin.Client, context.Context) (T, error),
 	text func(io.Writer, T) error,
 ) func(runner, context.Context) error {
@@ -65,7 +65,7 @@ func (r runner) libraryOptions() understudy.Options {
 	return understudy.Options{Monitors: r.args.monitors, Login: r.login}
 }
 
-// openLibrary returns a client of the Go library whose requests wait for a primary for at most -timeout. The caller
+// openLibrary returns a client of the Go library whose requests wait for a primary for at most --timeout. The caller
 // must close it.
 func (r runner) openLibrary() (*understudy.Client, error) {
 	o := r.libraryOptions()
@@ -73,7 +73,7 @@ func (r runner) openLibrary() (*understudy.Client, error) {
 	return understudy.Open(o)
 }
 
-// withMap calls fn with a client of the map that -map names, or of the default map.
+// withMap calls fn with a client of the map that --map names, or of the default map.
 func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) error {
 	c, err := r.openLibrary()
 	if err != nil {
@@ -92,7 +92,7 @@ func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) 
 	return err
 }
 
-// untilInterrupted returns err, or nil after Ctrl-C. That is the normal end of -watch and -events.
+// untilInterrupted returns err, or nil after Ctrl-C. That is the normal end of watch and cluster events --follow.
 func untilInterrupted(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil

@@ -303,7 +303,7 @@ func (c *registryCache) unknownMapError() error {
 // registryFiles stores the parts of the registry's state that a node needs at its next start, before any monitor
 // answers:
 //
-//   - The monitors' addresses, because those of the flag -monitors may be out of date.
+//   - The monitors' addresses, because those of the flag --monitors may be out of date.
 //   - The users, for logins, and to refill a registry that was rebuilt.
 //   - The feature level, which a rebuilt registry gets again.
 //
@@ -324,7 +324,7 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 	var err error
 	f.monitors, err = dir.Monitors()
 	if err != nil {
-		log.Warn().Err(err).Msg("cannot read the stored monitor addresses, using those of -monitors")
+		log.Warn().Err(err).Msg("cannot read the stored monitor addresses, using those of --monitors")
 	}
 	users, err := dir.Users()
 	if err != nil {

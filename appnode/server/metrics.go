@@ -22,8 +22,8 @@ var statusMetrics = []struct {
 	{"disk_unsynced_seconds", "Age of the oldest write that the disk has not completed.", nil},
 	{"disk_full", "1 while the disk has no room for records.", nil},
 	{"disk_repairing", "1 while this node is repairing a corrupt file.", nil},
-	{"all_maps_bytes", "Memory that all maps of this node take, as -all-maps-bytes counts it.", nil},
-	{"all_maps_limit_bytes", "The limit of -all-maps-bytes, or its default; absent if there is none.", nil},
+	{"all_maps_bytes", "Memory that all maps of this node take, as --all-maps-bytes counts it.", nil},
+	{"all_maps_limit_bytes", "The limit of --all-maps-bytes, or its default; absent if there is none.", nil},
 	{"monitors", "Monitors that this node sends heartbeats to.", nil},
 	{"monitors_answering", "Monitors that answered this node's last heartbeat.", nil},
 	{"peer_up", "1 while this node reaches the peer.", []string{"peer"}},
@@ -59,8 +59,8 @@ var statusMetrics = []struct {
 
 	{"watchers", "Watches of committed changes that are open at this node.", []string{"map"}},
 	{"state_keys", "Keys of the map.", []string{"map"}},
-	{"state_bytes", "Memory that the map takes, as -max-bytes counts it.", []string{"map"}},
-	{"state_limit_bytes", "The limit of -max-bytes; absent if there is none.", []string{"map"}},
+	{"state_bytes", "Memory that the map takes, as --max-bytes counts it.", []string{"map"}},
+	{"state_limit_bytes", "The limit of --max-bytes; absent if there is none.", []string{"map"}},
 	{
 		"remembered_requests",
 		"Sessions and idempotency keys whose answers are kept, so that each request is applied once, and their bytes.",

@@ -21,7 +21,7 @@ const (
 // concurrently.
 //
 // There are two sources of addresses. Those that the registry lists always get heartbeats. Other addresses of the
-// flag -monitors get heartbeats only while no leader answers at a listed one. That is so at the first start, and
+// flag --monitors get heartbeats only while no leader answers at a listed one. That is so at the first start, and
 // when the monitors have moved while this node was away.
 type monitorList struct {
 	fromFlag []string
@@ -41,7 +41,7 @@ type monitorAnswer struct {
 	leads bool
 }
 
-// newMonitorList returns a list with the addresses of the flag -monitors, and those that the registry listed at the
+// newMonitorList returns a list with the addresses of the flag --monitors, and those that the registry listed at the
 // last run.
 func newMonitorList(fromFlag, listed []string) *monitorList {
 	return &monitorList{
@@ -68,7 +68,7 @@ func (m *monitorList) setListed(addresses []string, interval time.Duration) {
 	m.changed.Ring()
 }
 
-// all returns the registry's addresses followed by the other ones of -monitors, and also the registry's alone. The
+// all returns the registry's addresses followed by the other ones of --monitors, and also the registry's alone. The
 // caller may modify only the first slice.
 func (m *monitorList) all() (all, listed []string) {
 	m.mu.Lock()

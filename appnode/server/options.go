@@ -85,9 +85,9 @@ func DefaultOptions() Options {
 func (o Options) Validate() error {
 	switch {
 	case o.Name == "":
-		return errors.New("a node needs a name: -name app1")
+		return errors.New("a node needs a name: --name app1")
 	case len(o.Monitors) == 0:
-		return errors.New("a node needs at least one monitor: -monitors host:port")
+		return errors.New("a node needs at least one monitor: --monitors host:port")
 	case o.Priority < 0 || o.Priority > 100:
 		return fmt.Errorf("priority %d is out of range: 0 (never promoted) to 100", o.Priority)
 	case o.AllMapsBytes < 0 && o.AllMapsBytes != FromMemory:
@@ -109,7 +109,7 @@ func (o Options) Validate() error {
 		}
 	}
 	for _, address := range o.Monitors {
-		if err := daemon.CheckAddress("-monitors", address); err != nil {
+		if err := daemon.CheckAddress("--monitors", address); err != nil {
 			return err
 		}
 	}
@@ -132,13 +132,13 @@ func (o Options) checkVirtual() error {
 	for _, address := range append([]string{o.Listen, o.Address()}, o.Monitors...) {
 		host, _, _ := net.SplitHostPort(address)
 		if ip, _ := netip.ParseAddr(host); ip.Unmap() == a.IP {
-			return fmt.Errorf("-virtual-address %s is also in -listen, -advertise or -monitors: "+
+			return fmt.Errorf("--vip %s is also in --listen, --advertise or --monitors: "+
 				"those need addresses that stay on their machines, so choose a free one", a.IP)
 		}
 	}
 	if o.SecretFile == "" && !o.Insecure {
-		return fmt.Errorf("-virtual-address %s would accept requests from any machine without encryption: "+
-			"add -secret-file, or allow it with -insecure", a.IP)
+		return fmt.Errorf("--vip %s would accept requests from any machine without encryption: "+
+			"add --secret-file, or allow it with --insecure", a.IP)
 	}
 	return nil
 }

@@ -19,9 +19,9 @@ func TestAddressesAreChecked(t *testing.T) {
 	o.Advertise, o.Monitors = "host1:8081", []string{"m1:8080", "m2:8080"}
 	require.NoError(t, o.Validate())
 	o.Monitors = []string{"m1:8080", "m2"}
-	require.ErrorContains(t, o.Validate(), `-monitors: "m2" is not of the form host:port`)
+	require.ErrorContains(t, o.Validate(), `--monitors: "m2" is not of the form host:port`)
 	o.Advertise, o.Monitors = "host1", []string{"m1:8080"}
-	require.ErrorContains(t, o.Validate(), `-advertise: "host1" is not of the form host:port`)
+	require.ErrorContains(t, o.Validate(), `--advertise: "host1" is not of the form host:port`)
 }
 
 // What the journal could not take must not get as far as the birth of a map.
@@ -49,7 +49,7 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		{func(o *Options) { o.Monitors = []string{host + "h:1"} }, "with a host of up to 253 letters"},
 		{func(o *Options) { o.VirtualAddress, o.Insecure = "10.0.0.100", true }, ""},
 		{func(o *Options) { o.VirtualAddress = "10.0.0.100" }, "from any machine without encryption"},
-		{func(o *Options) { o.VirtualAddress, o.Advertise = "fd00::1@eth0", "[fd00::1]:1" }, "is also in -listen, -advertise or -monitors"},
+		{func(o *Options) { o.VirtualAddress, o.Advertise = "fd00::1@eth0", "[fd00::1]:1" }, "is also in --listen, --advertise or --monitors"},
 		{func(o *Options) { o.Priority = 0 }, ""},
 		{func(o *Options) { o.Priority = 100 }, ""},
 		{func(o *Options) { o.Priority = -1 }, "0 (never promoted) to 100"},

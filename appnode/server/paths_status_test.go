@@ -60,7 +60,7 @@ func TestOrdersThatAreNotCarriedOut(t *testing.T) {
 		require.Contains(t, w.Body.String(), problem.TooLate, "its sender has given up")
 	}
 	n.opts.AllowKill = false
-	refused(t, n.do("POST", "/v1/kill", ""), http.StatusForbidden, problem.Forbidden, "app1 cannot be killed or frozen over HTTP: it was started without -allow-kill")
+	refused(t, n.do("POST", "/v1/kill", ""), http.StatusForbidden, problem.Forbidden, "app1 cannot be killed or frozen over HTTP: it was started without --allow-kill")
 	require.Empty(t, n.orders)
 }
 

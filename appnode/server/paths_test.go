@@ -226,5 +226,5 @@ func TestARequestIsNotForwardedInCircles(t *testing.T) {
 	w := httptest.NewRecorder()
 	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, wire.PathEvents, http.NoBody))
 	require.EqualValues(t, 1, requests.Load())
-	require.Contains(t, w.Body.String(), "its -monitors names a node")
+	require.Contains(t, w.Body.String(), "its --monitors names a node")
 }

@@ -131,7 +131,7 @@ func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory
 	err = c.Order(ctx, http.MethodGet, wire.PathBackup, nil, &out)
 	if problem.CodeOf(err) == problem.Forbidden {
 		if name == "" {
-			return out, fmt.Errorf("%w: with the right read, save one map with -map NAME", err)
+			return out, fmt.Errorf("%w: with the right read, save one map with --map NAME", err)
 		}
 		err = c.Order(ctx, http.MethodGet, wire.PathBackupOfMap+"/"+url.PathEscape(name), nil, &out)
 	}

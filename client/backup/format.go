@@ -115,7 +115,7 @@ const maxRevision = kv.MaxRestored / 2
 func (m mapLine) checkRestorable() error {
 	if m.Revision > maxRevision {
 		return fmt.Errorf("map %s has revision %s, and a restore accepts at most %s: use an earlier backup, "+
-			"or restore the other maps with -map NAME", m.Map, m.Revision, maxRevision)
+			"or restore the other maps with --map NAME", m.Map, m.Revision, maxRevision)
 	}
 	return nil
 }

@@ -1,5 +1,5 @@
 // Package program runs a command whose processes must not outlive a deadline or their caller. The client uses it for
-// -lock and -on-role. It works only on Linux.
+// lock and node on-role. It works only on Linux.
 //
 // [Command.Start] starts the command and returns a [Run]. Between the caller and the command stands a keeper, which
 // is a second process of the caller's executable. So the caller's main function must check [IsKeeper] first.

@@ -53,16 +53,16 @@ func checkBucketURL(url string) error {
 	return nil
 }
 
-// readBucket returns the bucket of -bucket and -bucket-key-file. The file may be a pipe.
+// readBucket returns the bucket of --bucket and --bucket-key-file. The file may be a pipe.
 func readBucket(o Options) (Bucket, error) {
 	f, err := os.Open(o.BucketKeyFile)
 	if err != nil {
-		return Bucket{}, fmt.Errorf("read -bucket-key-file: %w", err)
+		return Bucket{}, fmt.Errorf("read --bucket-key-file: %w", err)
 	}
 	defer f.Close()
 	key, err := io.ReadAll(io.LimitReader(f, maxBucketKey+1))
 	if err != nil {
-		return Bucket{}, fmt.Errorf("read -bucket-key-file: %w", err)
+		return Bucket{}, fmt.Errorf("read --bucket-key-file: %w", err)
 	}
 	b := Bucket{URL: o.BucketURL, Key: string(key)}
 	return b, b.check(o.BucketKeyFile)
@@ -89,7 +89,7 @@ func (s *session) testBucket(ctx context.Context, b Bucket) error {
 	if err := os.WriteFile(file, []byte(b.Key), 0o600); err != nil {
 		return err
 	}
-	said, err := s.machine.Run(ctx, monitorProgram, "-test-bucket", b.URL, "-bucket-key-file", file)
+	said, err := s.machine.Run(ctx, monitorProgram, "-test-bucket", b.URL, "--bucket-key-file", file)
 	switch {
 	case err == nil:
 		s.say("the bucket has passed the test from this machine: %s", b.URL)

@@ -24,6 +24,11 @@ const (
 	keyBucketKeyFile = "UNDERSTUDY_BUCKET_KEY_FILE"
 )
 
+// newKeys maps variables to their current names. Both names are read, but only the former ones are written, because
+// 0.2.0 ignores the others: after a downgrade, a node would start without its virtual IP, or as a synchronous standby.
+// Writing both would leave conflicting values as soon as an operator or 0.2.0 changed one.
+var newKeys = map[string]string{keyFollower: "UNDERSTUDY_ASYNC", keyVirtual: "UNDERSTUDY_VIP"}
+
 // These are the defaults of the daemons' flags.
 const (
 	defaultMonitorName   = "m1"
@@ -73,8 +78,16 @@ func valueIn(line, key string) (value string, ok bool) {
 	return value, true
 }
 
-// get returns the value of a variable, or "". Of several lines the last one counts.
+// get returns the value of a variable under either of its names, or "".
 func (s settings) get(key string) string {
+	if newKey, ok := newKeys[key]; ok {
+		return cmp.Or(s.last(newKey), s.last(key))
+	}
+	return s.last(key)
+}
+
+// last returns the value in the last line that sets key, or "".
+func (s settings) last(key string) string {
 	for _, line := range slices.Backward(s.lines()) {
 		if value, ok := valueIn(line, key); ok {
 			return value
@@ -89,10 +102,19 @@ func (s settings) list(key string) []string {
 }
 
 // with returns the settings with one variable set. It replaces the line that counts, or else the package's commented
-// line, which follows its explanation. All other lines stay.
+// line, which follows its explanation. All other lines stay, except that those with the name in [newKeys] are renamed.
 func (s settings) with(v setting) settings {
 	lines, line := s.lines(), v.key+"="+v.value+"\n"
-	for _, key := range []string{v.key, "#" + v.key} {
+	keys := []string{v.key, "#" + v.key}
+	if newKey, ok := newKeys[v.key]; ok {
+		keys = append(keys, "#"+newKey)
+		for i := range lines {
+			if _, ok := valueIn(lines[i], newKey); ok {
+				lines[i] = strings.Replace(lines[i], newKey, v.key, 1)
+			}
+		}
+	}
+	for _, key := range keys {
 		for i := range slices.Backward(lines) {
 			if _, ok := valueIn(lines[i], key); ok {
 				lines[i] = line

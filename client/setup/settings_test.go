@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -21,4 +22,25 @@ func TestASettingChangesOneLine(t *testing.T) {
 		require.Equal(t, "new", got.get("A"))
 	}
 	require.Equal(t, []string{"x:1", "y:2"}, settings{text: "A=1\nA=\"x:1, \\\ny:2\"\r\n#A=3"}.list("A"))
+}
+
+// Version 0.2.0 ignores the new names, so writing one would lose the setting in a downgrade.
+func TestSettings_ReadBothNamesAndWriteTheFormer(t *testing.T) {
+	for key, names := range map[string]*strings.Replacer{
+		keyVirtual:  strings.NewReplacer("OLD", "UNDERSTUDY_VIRTUAL_ADDRESS", "NEW", "UNDERSTUDY_VIP"),
+		keyFollower: strings.NewReplacer("OLD", "UNDERSTUDY_FOLLOWER", "NEW", "UNDERSTUDY_ASYNC"),
+	} {
+		for _, c := range []struct{ before, value, after string }{
+			{"", "", "OLD=b\n"},
+			{"#NEW=\nB=1\n", "", "OLD=b\nB=1\n"},
+			{"#NEW=\nOLD=a\n", "a", "#NEW=\nOLD=b\n"},
+			{"NEW=a\n", "a", "OLD=b\n"},
+			{"OLD=a\nNEW=\n", "a", "OLD=a\nOLD=b\n"},
+			{"NEW=a\nOLD=a\n", "a", "OLD=a\nOLD=b\n"},
+		} {
+			s := settings{text: names.Replace(c.before)}
+			require.Equal(t, c.value, s.get(key), s.text)
+			require.Equal(t, names.Replace(c.after), s.with(setting{key, "b"}).text)
+		}
+	}
 }

@@ -1,7 +1,7 @@
 # Two nodes and a monitor, with encryption. It needs the file secrets/secret: see docs/containers.md.
 # Each process advertises its name, because a new container may get another IP address.
 #
-# Each container has the health check of the image: understudy -health. A test given here would fail with
+# Each container has the health check of the image: understudy health. A test given here would fail with
 # podman-compose 1.0, which runs it in a shell that the image does not have. Do not add depends_on with
 # service_healthy between these three: none is healthy before the others run.
 
@@ -10,7 +10,7 @@ x-process: &process
   environment:
     UNDERSTUDY_SECRET_FILE: /etc/understudy/secret
   restart: always
-  stop_grace_period: 90s # longer than the longest -hand-off
+  stop_grace_period: 90s # longer than the longest --hand-off
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
@@ -20,19 +20,19 @@ services:
   m1:
     <<: *process
     container_name: understudy-m1
-    command: understudy-monitor -name m1 -advertise m1:8080
+    command: understudy-monitor --name m1 --advertise m1:8080
     ports: ["127.0.0.1:8080:8080"]
     volumes: ["m1:/data", "./secrets:/etc/understudy:ro,z"]
   app1:
     <<: *process
     container_name: understudy-app1
-    command: understudy-node -name app1 -advertise app1:8080 -monitors m1:8080
+    command: understudy-node --name app1 --advertise app1:8080 --monitors m1:8080
     ports: ["127.0.0.1:8081:8080"]
     volumes: ["app1:/data", "./secrets:/etc/understudy:ro,z"]
   app2:
     <<: *process
     container_name: understudy-app2
-    command: understudy-node -name app2 -advertise app2:8080 -monitors m1:8080
+    command: understudy-node --name app2 --advertise app2:8080 --monitors m1:8080
     ports: ["127.0.0.1:8082:8080"]
     volumes: ["app2:/data", "./secrets:/etc/understudy:ro,z"]
 

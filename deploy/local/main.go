@@ -6,6 +6,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -37,6 +38,10 @@ func launch() error {
 	dir, err := build.Programs(context.Background(), programs...)
 	if err != nil {
 		return err
+	}
+	// Messages suggest commands as "understudy COMMAND".
+	if err := os.Symlink("client", filepath.Join(dir, "understudy")); err != nil && !errors.Is(err, os.ErrExist) {
+		return fmt.Errorf("link the client: %w", err)
 	}
 	launcher := filepath.Join(dir, filepath.Base(programs[0]))
 	if err := syscall.Exec(launcher, append([]string{launcher}, os.Args[1:]...), os.Environ()); err != nil {

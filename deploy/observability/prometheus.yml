@@ -9,8 +9,8 @@ rule_files:
 
 # If the cluster uses encryption, make a user who may only read:
 #
-#   understudy -add-user prometheus -can read > /etc/prometheus/understudy.password
-#   understudy -ca > /etc/prometheus/understudy-ca.pem
+#   understudy user add prometheus --can read > /etc/prometheus/understudy.password
+#   understudy cluster ca > /etc/prometheus/understudy-ca.pem
 #
 # and add these lines to both jobs:
 #

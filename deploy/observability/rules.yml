@@ -34,7 +34,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Map {{ $labels.map }} of {{ $labels.cluster }} has no primary that serves.
-          description: Reads and writes wait, or are refused. Ask `understudy -explain` whom the monitor waits for; it never guesses where a takeover could lose an acknowledged write.
+          description: Reads and writes wait, or are refused. Ask `understudy failover --dry-run` whom the monitor waits for; it never guesses where a takeover could lose an acknowledged write.
           runbook: README.md#no-primary
       - alert: UnderstudyNoLeader
         expr: count by (cluster) (up{job="understudy-monitors"}) unless on (cluster) sum by (cluster) (understudy_is_leader) > 0
@@ -50,7 +50,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Map {{ $labels.map }} of {{ $labels.cluster }} refuses writes, since only {{ $value }} of its replicas are in sync.
-          description: -min-copies asks for more. Bring a standby back, see `understudy -status`; reads go on.
+          description: --min-copies asks for more. Bring a standby back, see `understudy status`; reads go on.
           runbook: README.md#too-few-copies
       - alert: UnderstudyFailoverImpossible
         expr: >-
@@ -61,7 +61,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Nobody could take over map {{ $labels.map }} of {{ $labels.cluster }}.
-          description: If the primary dies now, the map waits until it returns. `understudy -explain` names for each node why it cannot be promoted and what would end that.
+          description: If the primary dies now, the map waits until it returns. `understudy failover --dry-run` names for each node why it cannot be promoted and what would end that.
           runbook: README.md#failover-impossible
       - alert: UnderstudyRequestsFailing
         expr: cluster:understudy_proxy_errors:ratio_rate5m > 0.01
@@ -77,7 +77,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} has held requests for more than a minute, {{ $value }} just now.
-          description: They wait for a primary that answers and are refused after -hold. Where the map has a primary, this monitor does not reach it; look at its network, and at UnderstudyNoPrimary.
+          description: They wait for a primary that answers and are refused after --hold. Where the map has a primary, this monitor does not reach it; look at its network, and at UnderstudyNoPrimary.
           runbook: README.md#proxy-holding
       - alert: UnderstudyTwoPrimaries
         expr: sum by (cluster, map) (understudy_is_primary) > 1
@@ -96,7 +96,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Only {{ $labels.node }} of {{ $labels.cluster }} holds every acknowledged write.
-          description: If it dies, the map stops until it returns; if its disk dies, the newest writes are lost. Find out what keeps the standbys away with `understudy -status`, and start them.
+          description: If it dies, the map stops until it returns; if its disk dies, the newest writes are lost. Find out what keeps the standbys away with `understudy status`, and start them.
           runbook: README.md#primary-alone
       - alert: UnderstudyCopiesBelowWanted
         expr: cluster:understudy_in_sync_replicas:leader < on (cluster) group_left () cluster:understudy_wanted_copies:leader
@@ -104,7 +104,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Map {{ $labels.map }} of {{ $labels.cluster }} has {{ $value }} copies in sync, fewer than wanted.
-          description: A member is down, catching up, or there is no node to take its place. `understudy -status` shows which; with no spare, start another node.
+          description: A member is down, catching up, or there is no node to take its place. `understudy status` shows which; with no spare, start another node.
           runbook: README.md#copies-below-wanted
       - alert: UnderstudyStandbyOutOfSync
         expr: cluster:understudy_node_state:leader{state="catching-up"} == 1
@@ -130,7 +130,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Standbys of {{ $labels.cluster }} were removed from in-sync sets {{ $value | humanize }} times in an hour, more than four times for each map.
-          description: Each time writes waited for up to half a second, and a copy less counted. `understudy -history` names the standby and the reason, which is a slow disk or an unsteady network in most cases.
+          description: Each time writes waited for up to half a second, and a copy less counted. `understudy cluster events` names the standby and the reason, which is a slow disk or an unsteady network in most cases.
           runbook: README.md#standby-removed-often
       - alert: UnderstudyResyncFailing
         expr: sum by (cluster, instance) (increase(understudy_resyncs_total{result="failed"}[15m])) > 2
@@ -148,7 +148,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Prometheus does not reach {{ $labels.instance }} ({{ $labels.job }}) of {{ $labels.cluster }}.
-          description: The process is down, or Prometheus is cut off from it. `understudy -status` tells how the monitors see it.
+          description: The process is down, or Prometheus is cut off from it. `understudy status` tells how the monitors see it.
           runbook: README.md#target-down
       - alert: UnderstudyNodeUnreachable
         expr: cluster:understudy_node_state:leader{state="unreachable"} == 1
@@ -156,7 +156,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The leading monitor of {{ $labels.cluster }} does not hear {{ $labels.node }}.
-          description: Start it, or mend its way to the monitors. After -replace-after a spare takes its place, if there is one. If it never comes back, take it out with `understudy -remove {{ $labels.node }}`.
+          description: Start it, or mend its way to the monitors. After --replace-after a spare takes its place, if there is one. If it never comes back, take it out with `understudy node remove {{ $labels.node }}`.
           runbook: README.md#node-unreachable
       - alert: UnderstudyNodeCorrupt
         expr: cluster:understudy_node_state:leader{state="corrupt"} == 1
@@ -172,7 +172,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: No monitor answers {{ $labels.instance }} of {{ $labels.cluster }}.
-          description: It goes on in the role that it has, and is held for dead by the monitors. Look at its network, and whether -monitors names the right addresses.
+          description: It goes on in the role that it has, and is held for dead by the monitors. Look at its network, and whether --monitors names the right addresses.
           runbook: README.md#hears-no-monitor
       - alert: UnderstudyViewsDiffer
         expr: max by (cluster) (understudy_differing_views and on (cluster, instance) understudy_is_leader == 1) > 0
@@ -180,7 +180,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Some nodes of {{ $labels.cluster }} see others up or down otherwise than the leading monitor does.
-          description: The network is cut in part. `understudy -status` lists who reaches whom, which shows the broken cable, switch or firewall.
+          description: The network is cut in part. `understudy status` lists who reaches whom, which shows the broken cable, switch or firewall.
           runbook: README.md#views-differ
       - alert: UnderstudyVirtualAddressAtRisk
         expr: max by (cluster) (understudy_virtual_address_at_risk and on (cluster, instance) understudy_is_leader == 1) == 1
@@ -188,7 +188,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Clients of the virtual address of {{ $labels.cluster }} may get no answer, now or after a failover.
-          description: The primary or the standby that would take over cannot use the address, or a standby gets no answer there. `understudy -status` names the node and the cause.
+          description: The primary or the standby that would take over cannot use the address, or a standby gets no answer there. `understudy status` names the node and the cause.
           runbook: README.md#virtual-address-at-risk
       - alert: UnderstudyDiskFull
         expr: understudy_disk_full == 1
@@ -212,7 +212,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: One sync in a hundred takes more than {{ $value | humanizeDuration }} at {{ $labels.instance }} of {{ $labels.cluster }}.
-          description: Every write waits for the slowest disk of the in-sync set. Give the journal a disk of its own, or take the node out with `understudy -maintenance NAME=on`.
+          description: Every write waits for the slowest disk of the in-sync set. Give the journal a disk of its own, or take the node out with `understudy node maintenance NAME on`.
           runbook: README.md#journal-sync-slow
       - alert: UnderstudySnapshotFailing
         expr: sum by (cluster, instance) (increase(understudy_snapshots_written_total{result="failed"}[30m])) > 0
@@ -226,8 +226,8 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: The map of {{ $labels.instance }} of {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of -max-bytes.
-          description: At 100 % writes that add are answered with 507, and nothing else changes. Delete keys, or start the nodes one after the other with more memory and a higher -max-bytes.
+          summary: The map of {{ $labels.instance }} of {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of --max-bytes.
+          description: At 100 % writes that add are answered with 507, and nothing else changes. Delete keys, or start the nodes one after the other with more memory and a higher --max-bytes.
           runbook: README.md#state-near-limit
       - alert: UnderstudyMapsNearLimit
         expr: understudy_all_maps_bytes / understudy_all_maps_limit_bytes > 0.85
@@ -235,7 +235,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The maps of {{ $labels.instance }} of {{ $labels.cluster }} take {{ $value | humanizePercentage }} of what it has memory for.
-          description: At 100 % writes that add are answered with 507. A follower, and a node of an upgraded cluster, may run out of memory instead. Delete keys, give the node more memory, or set its -all-maps-bytes.
+          description: At 100 % writes that add are answered with 507. A follower, and a node of an upgraded cluster, may run out of memory instead. Delete keys, give the node more memory, or set its --all-maps-bytes.
           runbook: README.md#maps-near-limit
       - alert: UnderstudyRequestTableNearlyFull
         expr: understudy_remembered_requests / understudy_remembered_requests_limit > 0.8
@@ -251,7 +251,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} has been in maintenance for four hours."
-          description: It does not count as a copy and is not replaced. When the work on it is done, say `understudy -maintenance {{ $labels.node }}=off`.
+          description: It does not count as a copy and is not replaced. When the work on it is done, say `understudy node maintenance {{ $labels.node }} off`.
           runbook: README.md#maintenance-forgotten
       - alert: UnderstudyBackupOld
         expr: time() - (max by (cluster) (understudy_last_backup_timestamp_seconds) > 0) > 2 * 86400
@@ -277,7 +277,7 @@ groups:
         expr: (understudy_certificate_expiry_timestamp_seconds > time()) - time() <= 14 * 86400
         labels: {severity: ticket}
         annotations:
-          summary: The -tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
+          summary: The --tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
           description: Then every client without the secret refuses this process. Renew the file; the process reads it again by itself.
           runbook: README.md#certificate-expiry
       - alert: UnderstudyCertificateExpired
@@ -285,7 +285,7 @@ groups:
         expr: (last_over_time(understudy_certificate_expiry_timestamp_seconds[1d]) > 0) <= time() and on (cluster, instance) up
         labels: {severity: page}
         annotations:
-          summary: The -tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} has expired.
+          summary: The --tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} has expired.
           description: Every client without the secret refuses this process. Renew the file; the process reads it again by itself.
           runbook: README.md#certificate-expiry
       - alert: UnderstudyVersionsMixed
@@ -305,7 +305,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The leading monitor of {{ $labels.cluster }} does not reach {{ $labels.monitor }}.
-          description: While a majority is left, failover works. Start it again, or replace it with `understudy -remove-monitor` and then `understudy -add-monitor`.
+          description: While a majority is left, failover works. Start it again, or replace it with `understudy monitor remove` and then `understudy monitor add`.
           runbook: README.md#monitor-unreachable
       - alert: UnderstudyBucketUnusable
         expr: cluster:understudy_bucket_trouble:leader == 1
@@ -313,7 +313,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: A monitor of {{ $labels.cluster }} could not get the bucket's vote.
-          description: If the other machine fails now, reads and writes wait. The monitor does not reach the bucket, its test of the store has failed, or it is missing from the object. `understudy -status` says which.
+          description: If the other machine fails now, reads and writes wait. The monitor does not reach the bucket, its test of the store has failed, or it is missing from the object. `understudy status` says which.
           runbook: README.md#bucket-unusable
       - alert: UnderstudyElectionChurn
         expr: max by (cluster) (changes(understudy_registry_term[15m])) > 3
@@ -327,7 +327,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The primary of map {{ $labels.map }} of {{ $labels.cluster }} has changed {{ $value }} times in an hour.
-          description: Each change is a pause for every client. `understudy -history` gives the causes. To find out in peace, `understudy -pause` stops automatic failover; do not forget `understudy -resume`.
+          description: Each change is a pause for every client. `understudy cluster events` gives the causes. To find out in peace, `understudy config set paused=true` stops automatic failover; do not forget `understudy config set paused=false`.
           runbook: README.md#failover-churn
       - alert: UnderstudySwitchoverAborted
         expr: sum by (cluster) (increase(understudy_failovers_total{result="aborted"}[15m])) > 0
@@ -349,7 +349,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Automatic failover of {{ $labels.cluster }} has been paused for an hour.
-          description: If the primary dies now, the map waits for an operator. `understudy -resume` ends the pause.
+          description: If the primary dies now, the map waits for an operator. `understudy config set paused=false` ends the pause.
           runbook: README.md#failover-paused
       - alert: UnderstudyClockSkew
         expr: abs(understudy_clock_skew_seconds) > 5

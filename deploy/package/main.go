@@ -2,7 +2,7 @@
 // SHA256SUMS. The build is reproducible: the same source gives the same bytes.
 //
 // For each architecture it first writes all installed files to a temporary directory (tree.go), and then packs that
-// directory in both formats. The messages of the programs get the installed names (names.go).
+// directory in both formats.
 package main
 
 import (
@@ -14,6 +14,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"time"
@@ -24,7 +25,7 @@ func main() {
 	flag.StringVar(&o.version, "version", "",
 		"build a release with this version (default: the commit's tag, or else the last release with +dev)")
 	flag.StringVar(&o.out, "out", "dist", "`directory` for the packages")
-	arch := flag.String("arch", "amd64,arm64,armhf", "architectures, separated by commas")
+	arch := flag.String("arch", hostArch(), "architectures, separated by commas; a release has amd64,arm64,armhf")
 	flag.Parse()
 	o.arch = strings.Split(*arch, ",")
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -35,6 +36,14 @@ func main() {
 		os.Exit(1)
 	}
 	fmt.Println(strings.Join(files, "\n"))
+}
+
+// hostArch returns Debian's name for the architecture of this machine.
+func hostArch() string {
+	if runtime.GOARCH == "arm" {
+		return "armhf"
+	}
+	return runtime.GOARCH
 }
 
 // options say what is built.

@@ -11,15 +11,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// validateBucketTest checks the options that -test-bucket uses.
+// validateBucketTest checks the options that --test-bucket uses.
 func (o Options) validateBucketTest() error {
 	switch err := wire.CheckBucketURL(o.Bucket.TestURL); {
 	case err != nil:
 		return err
 	case !strings.HasPrefix(o.Bucket.TestURL, "https:") && !o.Encryption.Insecure:
-		return errors.New("the URL of the bucket must begin with https, unless you add -insecure")
+		return errors.New("the URL of the bucket must begin with https, unless you add --insecure")
 	case o.Bucket.KeyFile == "":
-		return errors.New("-test-bucket needs the key of the bucket: add -bucket-key-file")
+		return errors.New("--test-bucket needs the key of the bucket: add --bucket-key-file")
 	}
 	return nil
 }

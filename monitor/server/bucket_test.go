@@ -26,9 +26,9 @@ func TestOnlyTheBucketIsTested(t *testing.T) {
 		o.Network.Dial, o.Bucket.TestURL = network.Host("m1").Dial, "store/votes"
 		require.ErrorContains(t, o.Validate(), "is no URL of a bucket")
 		o.Bucket.TestURL = "http://store/votes/"
-		require.ErrorContains(t, o.Validate(), "unless you add -insecure")
+		require.ErrorContains(t, o.Validate(), "unless you add --insecure")
 		o.Encryption.Insecure = true
-		require.ErrorContains(t, o.Validate(), "add -bucket-key-file")
+		require.ErrorContains(t, o.Validate(), "add --bucket-key-file")
 		o.Bucket.KeyFile = filepath.Join(t.TempDir(), "key")
 		require.ErrorContains(t, Run(t.Context(), o), "read the key file")
 
@@ -45,6 +45,6 @@ func TestOnlyTheBucketIsTested(t *testing.T) {
 func TestAMonitorDoesNotStartWithABadKeyFile(t *testing.T) {
 	o := DefaultOptions()
 	o.Data, o.Bucket.KeyFile = filepath.Join(t.TempDir(), "data"), t.TempDir()
-	require.ErrorContains(t, Run(t.Context(), o), "-bucket-key-file: the key file")
+	require.ErrorContains(t, Run(t.Context(), o), "--bucket-key-file: the key file")
 	require.NoDirExists(t, o.Data)
 }

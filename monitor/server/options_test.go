@@ -21,8 +21,8 @@ func TestAFlagWithoutEffectIsLogged(t *testing.T) {
 	o.GivenFlags = []string{"name", "min-copies", "hold", "want-copies"}
 	o.logIgnoredFlags(cluster, zerolog.New(&text))
 	require.Equal(t, 2, strings.Count(text.String(), "a flag has no effect"))
-	require.Contains(t, text.String(), `"flag":"-min-copies","value":"1","cluster":"2"`)
-	require.Contains(t, text.String(), `"flag":"-hold","value":"10s","cluster":"1s"`)
+	require.Contains(t, text.String(), `"flag":"--min-copies","value":"1","cluster":"2"`)
+	require.Contains(t, text.String(), `"flag":"--hold","value":"10s","cluster":"1s"`)
 }
 
 func TestPeersAreReadAndChecked(t *testing.T) {
@@ -49,12 +49,12 @@ func TestPeersAreReadAndChecked(t *testing.T) {
 	o.Advertise, o.Listen = "", "127.0.0.1:8080"
 
 	for want, change := range map[string]func(*Options){
-		"m3 is missing":          func(o *Options) { o.Name = "m3" },
-		"-advertise: \"h1\" is":  func(o *Options) { o.Advertise, o.Peers = "h1", nil },
-		"-moved-from: \"h1\" is": func(o *Options) { o.MovedFrom = "h1" },
-		"use the same address":   func(o *Options) { o.Advertise = "other:1" },
-		"-peers has m1 at h1:8080, but -listen is 127.0.0.1:8090": func(o *Options) { o.Listen = "127.0.0.1:8090" },
-		"-peers has m1 at 127.0.0.2:8080, but -listen is 127.0.0.1:8080": func(o *Options) {
+		"m3 is missing":           func(o *Options) { o.Name = "m3" },
+		"--advertise: \"h1\" is":  func(o *Options) { o.Advertise, o.Peers = "h1", nil },
+		"--moved-from: \"h1\" is": func(o *Options) { o.MovedFrom = "h1" },
+		"use the same address":    func(o *Options) { o.Advertise = "other:1" },
+		"--peers has m1 at h1:8080, but --listen is 127.0.0.1:8090": func(o *Options) { o.Listen = "127.0.0.1:8090" },
+		"--peers has m1 at 127.0.0.2:8080, but --listen is 127.0.0.1:8080": func(o *Options) {
 			o.Peers = []Peer{{Name: "m1", Address: "127.0.0.2:8080"}}
 		},
 		"is not of the form host:port":     func(o *Options) { o.Peers = []Peer{{Name: "m1", Address: "h1"}} },
@@ -92,7 +92,7 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		{func(o *Options) { o.Peers = []Peer{{Name: "m1", Address: host + "h:8080"}} }, "with a host of up to 253 letters"},
 		{func(o *Options) { o.Peers = peers(2); o.Peers[1].Address = "h2:65536" }, `port "65536" of "h2:65536" is not a number from 1 to 65535`},
 		{func(o *Options) { o.Peers = peers(64) }, ""},
-		{func(o *Options) { o.Peers = peers(65) }, "-peers has 65 monitors: at most 64 are possible"},
+		{func(o *Options) { o.Peers = peers(65) }, "--peers has 65 monitors: at most 64 are possible"},
 	} {
 		o := DefaultOptions()
 		o.Data, o.Encryption.Insecure = t.TempDir(), true
@@ -111,7 +111,7 @@ func TestHooksThatCannotBe(t *testing.T) {
 	} {
 		require.NoError(t, good.validate())
 	}
-	require.ErrorContains(t, Hook{Secret: []byte("s")}.validate(), "belongs to -webhook")
+	require.ErrorContains(t, Hook{Secret: []byte("s")}.validate(), "belongs to --webhook")
 	for _, bad := range []string{"example.org", "ftp://example.org", ":", "https://"} {
 		require.ErrorContains(t, Hook{URL: bad}.validate(), "is not a URL")
 	}

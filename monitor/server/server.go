@@ -64,7 +64,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	if o.Bucket.KeyFile != "" { // Otherwise a wrong file could go unnoticed until a bucket is added.
 		if err := bucket.CheckKeyFile(o.Bucket.KeyFile); err != nil {
-			return fmt.Errorf("-bucket-key-file: %w", err)
+			return fmt.Errorf("--bucket-key-file: %w", err)
 		}
 	}
 	outside := o.Network.Dial // Secure replaces Dial by one that works only within the cluster.
@@ -81,7 +81,7 @@ func Run(ctx context.Context, o Options) error {
 			return err
 		}
 		if len(o.Peers) < 2 {
-			return fmt.Errorf("%w: it can only continue as a new monitor: list all monitors in -peers", err)
+			return fmt.Errorf("%w: it can only continue as a new monitor: list all monitors in --peers", err)
 		}
 		o.Log.Warn().Err(err).Msg("setting the log aside and restarting as a new monitor")
 		if err := consensus.SetAside(o.Data); err != nil {

@@ -10,6 +10,21 @@ import (
 	"understudy.example/pkg/sys/flags"
 )
 
+// parser reads the daemons' flags. Every flag that is renamed after a release needs an entry here, because an unknown
+// variable only causes a warning: an asynchronous standby would join the in-sync set after the upgrade.
+var parser = flags.Parser{EnvPrefix: EnvPrefix, Renamed: map[string]string{
+	"follower":        "async",
+	"virtual-address": "vip",
+}}
+
+// logFormerNames logs the current name of each renamed flag or variable in use. It is not a warning, because init and
+// join write the former names, so that a machine can be downgraded.
+func logFormerNames(log zerolog.Logger, fs *flag.FlagSet, args []string) {
+	for former, current := range parser.FormerNames(fs, args) {
+		log.Info().Str("former", former).Str("current", current).Msg("setting has a new name, and both are accepted")
+	}
+}
+
 // othersVariable matches the entries of the environment that have [EnvPrefix], but are for other programs. Those of the
 // client reach a daemon from the operator's shell, and the command of a hook may need them. Kubernetes sets the others
 // if the name of a service begins with understudy.
@@ -24,12 +39,12 @@ func warnOfIgnoredVariables(log zerolog.Logger, fs *flag.FlagSet, args, environ 
 	fs.Visit(func(f *flag.Flag) { lacksMonitors = lacksMonitors && f.Name != "monitors" })
 	for _, entry := range environ {
 		name, value, _ := strings.Cut(entry, "=")
-		// At a node without -monitors, the client's variable was probably meant for that flag.
+		// At a node without --monitors, the client's variable was probably meant for that flag.
 		mistaken := lacksMonitors && name == EnvPrefix+"_MONITOR"
 		if othersVariable.MatchString(entry) && !mistaken {
 			continue
 		}
-		if why := flags.WhyIgnored(fs, args, EnvPrefix, name, value); why != "" {
+		if why := parser.WhyIgnored(fs, args, name, value); why != "" {
 			log.Warn().Str("variable", name).Str("detail", why).Msg("a variable has no effect")
 		}
 	}

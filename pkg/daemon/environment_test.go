@@ -10,16 +10,17 @@ import (
 )
 
 func TestVariablesWithoutEffectGetAWarning(t *testing.T) {
-	const args = "-follower -data /a -monitors m1:1"
+	const args = "-async -data /a -monitors m1:1"
 	for _, c := range []struct{ args, entry, says string }{
 		{"", "UNDERSTUDY_DATA=/hidden", ""},
 		{args, "UNDERSTUDY_DATA=/a", ""},
 		{args, "UNDERSTUDY_DATA=", ""},
 		{args, "UNDERSTUDY_FOLLOWER=true", ""},
-		{args, "UNDERSTUDY_DATA=/hidden", "the command line has another value for -data"},
-		{args, "UNDERSTUDY_FOLOWER=hidden", "did you mean UNDERSTUDY_FOLLOWER?"},
-		{args, "UNDERSTUDY_follower=true", "did you mean UNDERSTUDY_FOLLOWER?"},
-		{args, "UNDERSTUDY_MIN_COPIES=2", "appnode has no such setting: -help lists all flags"},
+		{args, "UNDERSTUDY_DATA=/hidden", "the command line has another value for --data"},
+		{args, "UNDERSTUDY_FOLLOWER=false", "the command line has another value for --async"},
+		{args, "UNDERSTUDY_ASINC=hidden", "did you mean UNDERSTUDY_ASYNC?"},
+		{args, "UNDERSTUDY_follower=true", "did you mean UNDERSTUDY_ASYNC?"},
+		{args, "UNDERSTUDY_MIN_COPIES=2", "appnode has no such setting: --help lists all flags"},
 		{args, "UNDERSTUDY_PORT=8080", "no such setting"},
 		{"", "UNDERSTUDY_MONITOR=m1:1", "did you mean UNDERSTUDY_MONITORS?"},
 		{args, "UNDERSTUDY_MONITOR=m1:1", ""},
@@ -31,7 +32,7 @@ func TestVariablesWithoutEffectGetAWarning(t *testing.T) {
 		{args, "HOME=/root", ""},
 	} {
 		fs := flag.NewFlagSet("appnode", flag.ContinueOnError)
-		fs.Bool("follower", false, "")
+		fs.Bool("async", false, "")
 		fs.String("data", "", "")
 		fs.String("monitors", "", "")
 		require.NoError(t, fs.Parse(strings.Fields(c.args)))

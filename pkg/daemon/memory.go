@@ -16,7 +16,7 @@ import (
 
 // These are amounts of memory, in bytes.
 const (
-	// minMemory is the least that -memory takes. With less, the largest request alone could end the process.
+	// minMemory is the least that --memory takes. With less, the largest request alone could end the process.
 	minMemory = 128 << 20
 	// assumedMemory applies if the memory is not known, as in a test that runs several daemons in one process.
 	assumedMemory int64 = 16 << 30
@@ -27,7 +27,7 @@ const (
 )
 
 // memoryFlag is the source of a memory that the operator has set.
-const memoryFlag = "-memory"
+const memoryFlag = "--memory"
 
 // UsableMemory returns how many bytes the process may use. [quota.SharesOf] divides them.
 func (o Options) UsableMemory() int64 { return cmp.Or(o.Memory, assumedMemory) }

@@ -47,7 +47,7 @@ func TestTheHeapFollowsTheMemory(t *testing.T) {
 	t.Setenv("GOMEMLIMIT", "")
 	o.LimitHeap()
 	require.EqualValues(t, 208<<20, debug.SetMemoryLimit(-1))
-	require.Contains(t, log.String(), `"memory":"256.0 MiB","from":"-memory","heap":"208.0 MiB","requests":"64.0 MiB"`)
+	require.Contains(t, log.String(), `"memory":"256.0 MiB","from":"--memory","heap":"208.0 MiB","requests":"64.0 MiB"`)
 }
 
 func TestTooLittleMemoryIsRefused(t *testing.T) {

@@ -34,7 +34,7 @@ func registerBuildInfo(reg prometheus.Registerer, role string) error {
 func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 	expiry := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "understudy_certificate_expiry_timestamp_seconds",
-		Help: "When the certificate of -tls-cert expires, or an earlier one of its chain. 0 without that flag.",
+		Help: "When the certificate of --tls-cert expires, or an earlier one of its chain. 0 without that flag.",
 	}, func() float64 { return float64(max(0, keys.Expires().Unix())) })
 	if err := reg.Register(expiry); err != nil {
 		return fmt.Errorf("register understudy_certificate_expiry_timestamp_seconds: %w", err)

@@ -50,7 +50,7 @@ func listenTCP(ctx context.Context, address string) (net.Listener, error) {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fmt.Errorf("address %s is in use: stop the other process or choose another with -listen", address)
+		return nil, fmt.Errorf("address %s is in use: stop the other process or choose another with --listen", address)
 	case err != nil:
 		return nil, fmt.Errorf("listen on %s: %w", address, err)
 	}
@@ -138,14 +138,14 @@ func CheckAddress(name, address string) error {
 }
 
 // checkAdvertise returns an error if other processes could not connect to this one. They use the address of
-// -advertise, or that of -listen if advertise is empty.
+// --advertise, or that of --listen if advertise is empty.
 func checkAdvertise(advertise, listen string) error {
 	if advertise != "" {
-		return CheckAddress("-advertise", advertise)
+		return CheckAddress("--advertise", advertise)
 	}
 	host, port, err := net.SplitHostPort(listen)
 	if err == nil && isWildcard(host) {
-		return fmt.Errorf("-listen %s stands for all addresses of this machine: add -advertise HOST:%s with the one that other machines can reach", listen, port)
+		return fmt.Errorf("--listen %s stands for all addresses of this machine: add --advertise HOST:%s with the one that other machines can reach", listen, port)
 	}
 	return nil
 }
@@ -161,15 +161,15 @@ func isWildcard(host string) bool {
 func CheckListen(address string, allowRemote bool) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
-		return fmt.Errorf("-listen %q is not of the form host:port, for example 127.0.0.1:8080", address)
+		return fmt.Errorf("--listen %q is not of the form host:port, for example 127.0.0.1:8080", address)
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return fmt.Errorf("-listen %q: port %q is not a number from 0 to 65535", address, port)
+		return fmt.Errorf("--listen %q: port %q is not a number from 0 to 65535", address, port)
 	}
 	if allowRemote || isLoopback(host) {
 		return nil
 	}
-	return fmt.Errorf("-listen %s would accept requests from any machine without encryption: add -secret-file, or use a loopback address such as 127.0.0.1:%s, or allow it with -insecure", address, port)
+	return fmt.Errorf("--listen %s would accept requests from any machine without encryption: add --secret-file, or use a loopback address such as 127.0.0.1:%s, or allow it with --insecure", address, port)
 }
 
 // isLoopback reports whether host is a loopback address or localhost. It does not ask the resolver, which may be slow

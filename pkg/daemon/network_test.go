@@ -27,7 +27,7 @@ func TestTCPListenOnATakenPort(t *testing.T) {
 	require.NoError(t, err)
 	defer ln.Close()
 	_, err = TCP().Listen(t.Context(), ln.Addr().String())
-	require.EqualError(t, err, "address "+ln.Addr().String()+" is in use: stop the other process or choose another with -listen")
+	require.EqualError(t, err, "address "+ln.Addr().String()+" is in use: stop the other process or choose another with --listen")
 }
 
 func TestTCPListenOnNoAddress(t *testing.T) {
@@ -40,7 +40,7 @@ func TestCheckListen(t *testing.T) {
 		require.NoError(t, CheckListen(address, false), address)
 	}
 	for _, address := range []string{"0.0.0.0:8080", ":8080", "[::]:8080", "192.168.1.4:8080", "example.org:8080", "localhost.example.org:8080"} {
-		require.ErrorContains(t, CheckListen(address, false), "allow it with -insecure", address)
+		require.ErrorContains(t, CheckListen(address, false), "allow it with --insecure", address)
 		require.NoError(t, CheckListen(address, true), address)
 	}
 	for address, want := range map[string]string{
@@ -57,10 +57,10 @@ func TestCheckListen(t *testing.T) {
 
 func TestCheckAddress(t *testing.T) {
 	for _, address := range []string{"127.0.0.1:8080", "m1:1", "[::1]:65535", "example.org:8080"} {
-		require.NoError(t, CheckAddress("-monitors", address), address)
+		require.NoError(t, CheckAddress("--monitors", address), address)
 	}
 	for address, want := range map[string]string{
-		"":                  `-monitors: "" is not of the form host:port`,
+		"":                  `--monitors: "" is not of the form host:port`,
 		"m1":                "not of the form host:port",
 		":8080":             "not of the form host:port",
 		"m1:":               "is not a number from 1 to 65535",
@@ -71,7 +71,7 @@ func TestCheckAddress(t *testing.T) {
 		"[::]:80":           "use one that other machines can reach",
 		"[fe80::1%eth0]:80": "has a zone",
 	} {
-		require.ErrorContains(t, CheckAddress("-monitors", address), want, address)
+		require.ErrorContains(t, CheckAddress("--monitors", address), want, address)
 	}
 }
 
@@ -79,9 +79,9 @@ func TestCheckAdvertise(t *testing.T) {
 	require.NoError(t, checkAdvertise("", "127.0.0.1:8080"))
 	require.NoError(t, checkAdvertise("10.0.0.1:8080", "0.0.0.0:8080"))
 	for _, listen := range []string{"0.0.0.0:8080", ":8080", "[::]:8080"} {
-		require.ErrorContains(t, checkAdvertise("", listen), "add -advertise HOST:8080 with the one")
+		require.ErrorContains(t, checkAdvertise("", listen), "add --advertise HOST:8080 with the one")
 	}
-	require.ErrorContains(t, checkAdvertise("0.0.0.0:8080", "0.0.0.0:8080"), "-advertise: 0.0.0.0:8080 stands for all addresses")
+	require.ErrorContains(t, checkAdvertise("0.0.0.0:8080", "0.0.0.0:8080"), "--advertise: 0.0.0.0:8080 stands for all addresses")
 }
 
 func TestReaches(t *testing.T) {

@@ -78,7 +78,7 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	fs.StringVar(&o.Name, "name", o.Name, "unique `name` of this "+kind+required)
 	fs.StringVar(&o.Listen, "listen", o.Listen, "`host:port` to listen on")
 	fs.StringVar(&o.Advertise, "advertise", o.Advertise,
-		"`host:port` under which others reach this "+kind+" (default: -listen)")
+		"`host:port` under which others reach this "+kind+" (default: --listen)")
 	hostFlag(fs, &o.Hosts)
 	fs.StringVar(&o.Data, "data", o.Data, "data `directory`; it belongs to this "+kind+" alone (required)")
 	fs.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill,
@@ -90,9 +90,13 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	level := fs.String("log-level", "info", "debug, info, warn or error")
 	usage := fs.Usage
 	fs.Usage = func() {
+		var text strings.Builder
+		fs.SetOutput(&text)
 		usage()
-		// Package flags handles -version itself, so fs does not list it.
-		_, _ = fmt.Fprintln(fs.Output(), "  -version\n    \tprint the version and the source revision")
+		fs.SetOutput(stderr)
+		_, _ = fmt.Fprint(stderr, strings.ReplaceAll(text.String(), "\n  -", "\n  --"))
+		// Package flags handles --version itself, so fs does not list it.
+		_, _ = fmt.Fprintln(stderr, "  --version\n    \tprint the version and the source revision")
 	}
 	if err := ParseFlags(fs, args); err != nil {
 		return err
@@ -105,24 +109,25 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	if o.Log, err = NewLogger(stderr, *format, *level); err != nil {
 		return err
 	}
+	logFormerNames(o.Log, fs, args)
 	warnOfIgnoredVariables(o.Log, fs, args, os.Environ())
 	return nil
 }
 
 // ParseFlags parses a daemon's command line and environment into fs. The variable
-// UNDERSTUDY_HEARTBEAT_EXPIRY sets -heartbeat-expiry, and the command line takes precedence.
-// -help prints the usage and returns [flag.ErrHelp].
+// UNDERSTUDY_HEARTBEAT_EXPIRY sets --heartbeat-expiry, and the command line takes precedence.
+// --help prints the usage and returns [flag.ErrHelp].
 func ParseFlags(fs *flag.FlagSet, args []string) error {
-	return flags.Parse(fs, args, EnvPrefix)
+	return parser.Parse(fs, args)
 }
 
-// hostFlag defines the flag -host, which adds host names of this process to hosts. The
+// hostFlag defines the flag --host, which adds host names of this process to hosts. The
 // machine's own name is always included.
 func hostFlag(fs *flag.FlagSet, hosts *[]string) {
 	if name, err := os.Hostname(); err == nil {
 		*hosts = append(*hosts, name)
 	}
-	fs.Func("host", "further host `name,…` of this process, for example that of a load balancer (always accepted: IP addresses, localhost, this machine's name, and the hosts of -listen and -advertise); may be repeated", func(text string) error {
+	fs.Func("host", "further host `name,…` of this process, for example that of a load balancer (always accepted: IP addresses, localhost, this machine's name, and the hosts of --listen and --advertise); may be repeated", func(text string) error {
 		for name := range strings.SplitSeq(text, ",") {
 			name = strings.TrimSpace(name)
 			if name == "" || strings.ContainsAny(name, ":/*") {
@@ -140,10 +145,10 @@ func (o Options) Validate(kind string) error {
 		return err
 	}
 	if o.Data == "" {
-		return fmt.Errorf("a %s needs a data directory: -data DIR", kind)
+		return fmt.Errorf("a %s needs a data directory: --data DIR", kind)
 	}
 	if isGiven := o.memorySource == "" || o.memorySource == memoryFlag; isGiven && o.Memory != 0 && o.Memory < minMemory {
-		return fmt.Errorf("-memory of %d bytes is too small: at least %dMiB", o.Memory, minMemory>>20)
+		return fmt.Errorf("--memory of %d bytes is too small: at least %dMiB", o.Memory, minMemory>>20)
 	}
 	if err := checkAdvertise(o.Advertise, o.Listen); err != nil {
 		return err

@@ -14,5 +14,5 @@ func TestParseFlagsReadsItsEnvironment(t *testing.T) {
 	expiry := fs.Duration("heartbeat-expiry", time.Second, "")
 	require.NoError(t, ParseFlags(fs, nil))
 	require.Equal(t, 450*time.Millisecond, *expiry)
-	require.ErrorContains(t, ParseFlags(fs, []string{"-heartbeat-expire", "1s"}), "did you mean -heartbeat-expiry?")
+	require.ErrorContains(t, ParseFlags(fs, []string{"-heartbeat-expire", "1s"}), "did you mean --heartbeat-expiry?")
 }

@@ -10,7 +10,7 @@ import (
 // adoptMutants lists the rules for adoptions.
 func adoptMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("an adoption that may lose writes needs -force", "failover/adopt.go", "if len(a.risks) > 0 && !o.Force {", "if false {"),
+		mutant.One("an adoption that may lose writes needs --force", "failover/adopt.go", "if len(a.risks) > 0 && !o.Force {", "if false {"),
 		mutant.One("a longer journal has more records", "failover/adopt.go", "case replica.Position.Compare(chosen.Position) > 0:", "case false:"),
 		mutant.One("a node with a later epoch may have more records", "failover/adopt.go", "case replica.Position.Epoch <= chosen.Position.Epoch && replica.Epoch > chosen.Epoch:", "case false:"),
 		mutant.One("a serving primary must be the named node", "failover/adopt.go", "case replica.Serving:", "case false:"),

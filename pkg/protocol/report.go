@@ -45,7 +45,7 @@ type NodeReport struct {
 	// Knows has the data directories of the other nodes by name, as this node last received them from the
 	// registry. An adoption learns from it which nodes a lost registry had.
 	Knows map[string]UUID `json:"knows,omitempty"`
-	// Monitors is the number of monitors in the node's flag -monitors.
+	// Monitors is the number of monitors in the node's flag --monitors.
 	Monitors int `json:"monitors"`
 	// StrayMonitors counts those of them that do not belong to this registry. The monitor that receives the
 	// report sets it, and only before the node has joined a cluster.
@@ -190,7 +190,7 @@ type MapReport struct {
 	Commit  Position `json:"commit"`
 	Serving bool     `json:"serving"` // true at a primary whose epoch-start is committed
 	Keys    int      `json:"keys"`
-	Bytes   int64    `json:"bytes"` // the map's memory, as -max-bytes counts it
+	Bytes   int64    `json:"bytes"` // the map's memory, as --max-bytes counts it
 	// Unverified is true from the node's start until the replica has been a primary or has caught up with one. Until
 	// then nothing has checked that its disk returned all the records that it had acknowledged. Version 0.2.0 omits it.
 	Unverified bool `json:"unverified,omitempty"`

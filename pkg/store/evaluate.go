@@ -408,7 +408,7 @@ func (m *Map) check(t *kv.Txn, meter *Meter) error {
 	}
 	if added := after.bytes - m.bytes; m.maxBytes > 0 && added > 0 && after.bytes > m.maxBytes {
 		return problem.Errorf(problem.OutOfMemory,
-			"the map takes %d bytes, the request would add %d, and the limit is %d: delete keys or raise -max-bytes",
+			"the map takes %d bytes, the request would add %d, and the limit is %d: delete keys or raise --max-bytes",
 			m.bytes, added, m.maxBytes)
 	}
 	return nil

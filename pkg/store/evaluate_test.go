@@ -144,7 +144,7 @@ func TestLimitBytes(t *testing.T) {
 				return
 			}
 			require.Equal(t, problem.OutOfMemory, problem.CodeOf(v.Err))
-			require.ErrorContains(t, v.Err, "delete keys or raise -max-bytes")
+			require.ErrorContains(t, v.Err, "delete keys or raise --max-bytes")
 			require.Equal(t, before, contents(&m.state))
 		})
 	}

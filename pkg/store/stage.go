@@ -48,7 +48,7 @@ func checkRestore(s *state, r *kv.Restore, limit int64) error {
 			"the map has discarded the keys of this restore: another one has begun, or this one was idle for a day")
 	case r.Step != kv.StepRelease && s.stage != nil && s.stage.Swapped:
 		return problem.Errorf(problem.StaleVersion,
-			"a restore has replaced the keys of the map, and has not saved the former ones yet: repeat it with -replace")
+			"a restore has replaced the keys of the map, and has not saved the former ones yet: repeat it with --replace")
 	}
 	switch r.Step {
 	case kv.StepBegin:
@@ -71,7 +71,7 @@ func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
 			newest)
 	}
 	if !r.Replace && s.hasWrittenKeys() {
-		return problem.Errorf(problem.StaleVersion, "the map has keys: add -replace, which keeps them in another map")
+		return problem.Errorf(problem.StaleVersion, "the map has keys: add --replace, which keeps them in another map")
 	}
 	return nil
 }
@@ -116,7 +116,7 @@ func (s *stage) checkAdd(all []kv.Saved, limit int64) error {
 	switch {
 	case limit > 0 && bytes > limit:
 		return problem.Errorf(problem.OutOfMemory,
-			"the keys take more than the limit of %d bytes for a map: raise -max-bytes of the nodes", limit)
+			"the keys take more than the limit of %d bytes for a map: raise --max-bytes of the nodes", limit)
 	case s.leases.len()+len(granted) > MaxLeases:
 		return problem.Errorf(problem.OutOfMemory,
 			"the keys have more than the %d leases that are possible in a map", MaxLeases)

@@ -130,7 +130,7 @@ func (c *contender) join(ctx context.Context) error {
 // detachHoldKey gives the second key its own lease: see holdSuffix.
 func (c *contender) detachHoldKey(ctx context.Context) error {
 	c.holdKeyDetached = true
-	value := c.holder + ", with -hold " + c.atLeast.String()
+	value := c.holder + ", with --hold " + c.atLeast.String()
 	res, err := c.client.Txn(ctx, If(Present(c.key)).Then(PutFor(c.key+holdSuffix, []byte(value), c.atLeast)))
 	switch {
 	case err != nil:

@@ -224,7 +224,7 @@ type Measures struct {
 
 	Watchers                 int
 	Keys                     int
-	StateBytes, StateLimit   int64 // as -max-bytes counts them; a limit of 0 means none
+	StateBytes, StateLimit   int64 // as --max-bytes counts them; a limit of 0 means none
 	Sessions, RequestKeys    int   // the sessions and idempotency keys whose answers are stored
 	AnswerBytes, AnswerLimit int64 // what those answers count towards their budget, and what other maps leave of it
 	JournalBytes             int64 // the growth of the journal since the snapshot that was loaded at the start

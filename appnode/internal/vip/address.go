@@ -10,7 +10,7 @@ import (
 // maxInterfaceName is the length of the longest name of an interface on Linux, in bytes.
 const maxInterfaceName = 15
 
-// Address is the value of the flag -virtual-address.
+// Address is the value of the flag --vip.
 type Address struct {
 	IP        netip.Addr
 	Interface string // if empty, the interface that is in the network of IP is used
@@ -23,13 +23,13 @@ func Parse(text string) (Address, error) {
 	ip, err := netip.ParseAddr(host)
 	switch {
 	case err != nil || ip.Zone() != "":
-		return Address{}, fmt.Errorf("-virtual-address %q is no IP address: "+
+		return Address{}, fmt.Errorf("--vip %q is no IP address: "+
 			"give one without a port or a prefix length, such as 10.0.0.100, fd00::100 or 10.0.0.100@eth0", text)
 	case !ip.IsGlobalUnicast():
-		return Address{}, fmt.Errorf("-virtual-address %s is a loopback, link-local or group address: "+
+		return Address{}, fmt.Errorf("--vip %s is a loopback, link-local or group address: "+
 			"choose a free one in the network of the nodes", ip)
 	case named && (name == "" || len(name) > maxInterfaceName):
-		return Address{}, fmt.Errorf("-virtual-address %q needs the name of an interface after the @, "+
+		return Address{}, fmt.Errorf("--vip %q needs the name of an interface after the @, "+
 			"of 1 to %d bytes, such as eth0", text, maxInterfaceName)
 	}
 	return Address{ip.Unmap(), name}, nil

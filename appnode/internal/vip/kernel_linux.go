@@ -205,7 +205,7 @@ func (k *kernel) Listen(ctx context.Context, hostPort string) (net.Listener, err
 	config.SetMultipathTCP(false) // a multipath socket does not accept the filter of Admit
 	ln, err := config.Listen(ctx, "tcp", hostPort)
 	if err != nil {
-		return nil, fmt.Errorf("listen for -virtual-address: %w", err)
+		return nil, fmt.Errorf("listen for --vip: %w", err)
 	}
 	k.socket, err = ln.(*net.TCPListener).SyscallConn()
 	if err != nil {

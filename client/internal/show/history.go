@@ -83,7 +83,7 @@ func HistoryLine(w io.Writer, e registry.HistoryEvent) error {
 	return err
 }
 
-// PrimaryLine prints the current primary of a map, for -events. It names the map, unless that is the default map.
+// PrimaryLine prints the current primary of a map, for cluster events. It names the map, unless that is the default map.
 func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 	text := fmt.Sprintf("primary is %s at %s, epoch %d", e.Name, e.Address, e.Epoch)
 	switch {

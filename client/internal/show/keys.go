@@ -70,7 +70,7 @@ func (l *List) writeMember(separator, key, value string) {
 	encode(": ", Value(value))
 }
 
-// keyLine returns a key as one line, in a form that -get and -delete accept. A key with control codes is encoded as
+// keyLine returns a key as one line, in a form that get and delete accept. A key with control codes is encoded as
 // if it were binary.
 func keyLine(key string) string {
 	if text := kv.KeyText(key); oneLine(text) == text {
@@ -106,7 +106,7 @@ func (l *List) flush() error {
 	return err
 }
 
-// ChangeLine prints one line of -watch. For a value that is not UTF-8 it prints only the length, and for a nil value
+// ChangeLine prints one line of watch. For a value that is not UTF-8 it prints only the length, and for a nil value
 // nothing.
 func ChangeLine(w io.Writer, revision, verb, key string, value []byte) error {
 	text := ""

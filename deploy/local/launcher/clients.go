@@ -51,7 +51,7 @@ func startClients(ctx context.Context, c *cluster.Cluster, log zerolog.Logger) (
 //
 // It grants and revokes leases, and writes no keys. A lease is replicated like any other write, but the keys stay
 // as the user left them. Keys in a separate map would not do: that map has its own primary, which client
-// -kill-primary and -switchover could miss.
+// -kill-primary and switchover could miss.
 func runClient(ctx context.Context, db *understudy.Client, name string, log zerolog.Logger) {
 	var held kv.LeaseID
 	for wake.Sleep(ctx, clientInterval) == nil {

@@ -101,7 +101,7 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 	}
 	switch {
 	case err == nil:
-		out.printBanner(c, time.Since(began))
+		out.printBanner(c, filepath.Dir(opts.Binaries.Client), time.Since(began))
 		out.follow(ctx, c)
 		stopClients()
 	case !errors.Is(ctx.Err(), context.Canceled): // not interrupted by the user

@@ -25,7 +25,7 @@ func TestUsageErrors(t *testing.T) {
 	for want, args := range map[string][]string{
 		"name what to measure: load, failover, resync":                   nil,
 		`"speed" is not known: load, failover, resync`:                   {"speed"},
-		"unknown flag -client: did you mean -clients?":                   {"load", "-client", "1"},
+		"unknown flag --client: did you mean --clients?":                 {"load", "-client", "1"},
 		`-o "xml" is not known: table or json`:                           {"load", "-o", "xml"},
 		"-nodes 0 is out of range: 1 to 9":                               {"load", "-nodes", "0"},
 		`-through: "proxy" is not known: direct, monitor, library`:       {"load", "-through", "direct,proxy"},

@@ -73,7 +73,7 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 		return s, fmt.Errorf("%w: -secure is for a cluster that bench starts", errUsage)
 	}
 	if s.monitor != "" && s.reads != "" {
-		return s, fmt.Errorf("%w: -reads is for a cluster that bench starts; use client -set reads=spread for a running one", errUsage)
+		return s, fmt.Errorf("%w: -reads is for a cluster that bench starts; use understudy config set reads=spread for a running one", errUsage)
 	}
 	if s.ways, err = words("through", *through, "direct", "monitor", "library"); err != nil {
 		return s, err

@@ -77,7 +77,7 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 		require.Empty(t, now.Nodes, "an empty registry takes no journals")
 		require.Len(t, now.Refused, 2)
 		require.ElementsMatch(t, c.names(), now.NodesToAdopt())
-		require.NotZero(t, c.logs.count("client -adopt"), "the log says what to do")
+		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log says what to do")
 		c.exports(monitorAddress, `understudy_has_primary{map="default"} 0`) // which raises UnderstudyNoPrimary
 		c.exports(address(primary), `understudy_monitors_answering 0`)       // UnderstudyHearsNoMonitor
 		c.refusesAdoption(standby, problem.WouldLoseData, primary+" is the primary and serves")
@@ -218,7 +218,7 @@ func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
 		c.startMonitor()
 		c.eventually("a refusal", func() bool { return c.logs.count("the registry is older than the nodes") > 0 })
 		require.False(t, c.mapView().Failover.Possible)
-		require.Contains(t, c.mapView().Failover.Reason, "client -adopt")
+		require.Contains(t, c.mapView().Failover.Reason, "understudy cluster recover")
 		var serving string
 		for _, name := range c.names() {
 			if hb, err := c.http.heartbeat(name); err == nil && hb.Maps[0].Serving {

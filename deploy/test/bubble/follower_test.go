@@ -275,7 +275,7 @@ func TestFollowersAreLimited(t *testing.T) {
 		}
 		c.addFollower(far, memnet.Link{})
 		time.Sleep(time.Second)
-		require.Equal(t, []string{"far does not follow: there are 4 followers, and no more are possible. Remove one with client -remove"}, c.problems())
+		require.Equal(t, []string{"far does not follow: there are 4 followers, and no more are possible. Remove one with understudy node remove"}, c.problems())
 		require.Empty(t, c.mapView().Spares)
 
 		c.mustOrder(http.MethodDelete, "/v1/nodes/far0", "")
@@ -298,7 +298,7 @@ func TestAFollowerWaitsForItsFeatureLevel(t *testing.T) {
 		require.Contains(t, c.nodeView(far).NotFollowing, "far does not follow yet: that needs feature level 1")
 		require.Empty(t, c.mapView().Spares)
 		l.install(c, "app2", 1)
-		require.Contains(t, c.nodeView(far).NotFollowing, "run client -finish-upgrade")
+		require.Contains(t, c.nodeView(far).NotFollowing, "run understudy cluster finish-upgrade")
 		require.Empty(t, c.finishUpgrade().code())
 		c.waitFollowing(far)
 	})

@@ -99,7 +99,7 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 				require.Zero(t, c.http.cluster().Level)
 				view := page.NewView("m1", c.http.cluster(), page.AllRights())
 				require.Equal(t, page.Healthy, view.Health, view.Problems)
-				require.Contains(t, view.Upgrade, "until client -finish-upgrade, or for another ")
+				require.Contains(t, view.Upgrade, "until understudy cluster finish-upgrade, or for another ")
 
 				require.JSONEq(t, `{"level":1,"raised":true}`, string(c.finishUpgrade().body))
 				require.JSONEq(t, `{"level":1,"raised":false}`, string(c.finishUpgrade().body))

@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// locker is client -lock on a host of its own.
+// locker is understudy lock on a host of its own.
 type locker struct {
 	*process
 	code int // set before the process has ended
@@ -219,7 +219,7 @@ func TestAHeldLockOutlastsItsProgramAndItsMachine(t *testing.T) {
 			require.NoError(t, first.wait())
 			require.Less(t, time.Since(began), 4*time.Second, "it does not wait for the end of the hold")
 			time.Sleep(time.Until(began.Add(cron.Hold - 200*time.Millisecond)))
-			require.ErrorContains(t, c.locker("b", p, cron).wait(), `"a, with -hold 12s" is ahead`)
+			require.ErrorContains(t, c.locker("b", p, cron).wait(), `"a, with --hold 12s" is ahead`)
 			require.NoError(t, c.locker("b", p, lockrun.Options{}).wait())
 			require.WithinRange(t, p.records()[1].began, began.Add(cron.Hold), began.Add(cron.Hold+3*time.Second))
 		}

@@ -32,8 +32,8 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 			{http.MethodDelete, "/v1/maps/orders?yes=order", "", problem.BadRequest, "repeat its name"},
 			{http.MethodDelete, "/v1/maps/nope?yes=nope", "", problem.NoSuchMap, "there is no map"},
 			{http.MethodDelete, "/v1/maps/default?yes=default", "", problem.Forbidden, "delete its keys instead"},
-			{http.MethodGet, "/v1/maps/nope/kv/k", "", problem.NoSuchMap, "create it with client -create-map nope"},
-			{http.MethodPut, "/v1/maps/nope/kv/k", "v", problem.NoSuchMap, "create it with client -create-map nope"},
+			{http.MethodGet, "/v1/maps/nope/kv/k", "", problem.NoSuchMap, "create it with understudy map create nope"},
+			{http.MethodPut, "/v1/maps/nope/kv/k", "v", problem.NoSuchMap, "create it with understudy map create nope"},
 			{http.MethodPost, "/v1/switchover", `{"map":"nope"}`, problem.NoSuchMap, "there is no map"},
 			{http.MethodDelete, "/v1/nodes/" + before["orders"].Primary, "", problem.StaleVersion, "is the primary of map"},
 		} {

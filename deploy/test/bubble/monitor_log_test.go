@@ -156,7 +156,7 @@ func TestMonitorsWithoutTheirLogsBeginAnew(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		a := c.http.send(http.MethodPost, monitorAt("m3")+"/v1/switchover", "{}")
 		require.Contains(t, string(a.body), "[m1 m2] have lost their logs")
-		require.Contains(t, string(a.body), "client -adopt")
+		require.Contains(t, string(a.body), "understudy cluster recover")
 		for _, m := range c.monitorNames() {
 			c.crashMonitorOf(m)
 			c.lose(m, ".")

@@ -49,7 +49,7 @@ func TestAMonitorIsReplacedWhileAnotherIsDown(t *testing.T) {
 		c.eventually("the new monitor answers", func() bool { return len(c.http.clusterAt(monitorAt(newMonitor)).Monitors) > 0 })
 		a := add()
 		require.Equal(t, problem.StaleVersion, a.code())
-		require.Contains(t, string(a.body), "remove a dead monitor first with client -remove-monitor "+down)
+		require.Contains(t, string(a.body), "remove a dead monitor first with understudy monitor remove "+down)
 		require.Equal(t, problem.WouldLoseData, remove(replaced).code())
 		require.Len(t, c.http.cluster().Monitors, 3)
 

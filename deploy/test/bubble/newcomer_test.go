@@ -74,8 +74,8 @@ func TestAnOperatorAdmitsANewcomerAtLevel0(t *testing.T) {
 			c.powerOff("app1")
 			time.Sleep(time.Second)
 			refusal := c.order(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost"}`)
-			require.Contains(t, string(refusal.body), "add -primary-is-stopped")
-			c.requireNewcomerWaits("client -moved app1 -primary-is-stopped")
+			require.Contains(t, string(refusal.body), "add --confirm-stopped")
+			c.requireNewcomerWaits("understudy node admit app1 --confirm-stopped")
 			if first != "" {
 				c.mustOrder(http.MethodPost, first, "")
 				require.Equal(t, address(elsewhere), c.http.cluster().Nodes[0].Address)

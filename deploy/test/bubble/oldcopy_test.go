@@ -40,7 +40,7 @@ func (c *cluster) copyRegistry() {
 func (c *cluster) awaitOldCopy() {
 	c.t.Helper()
 	c.eventually("the status names the adoption", func() bool {
-		return strings.Contains(c.mapView().Failover.Reason, "client -adopt")
+		return strings.Contains(c.mapView().Failover.Reason, "understudy cluster recover")
 	})
 }
 

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// onRole starts client -on-role on the machine "beside-NODE". Without a user it has the secret, if there is one.
+// onRole starts understudy node on-role on the machine "beside-NODE". Without a user it has the secret, if there is one.
 func (c *cluster) onRole(p *programs, o role.Options, user *login) *process {
 	host := "beside-" + o.Node
 	as := secure.Credentials{SecretFile: c.encryption("beside").SecretFile}
@@ -117,10 +117,10 @@ func TestTheRoleInAnotherMapForUsers(t *testing.T) {
 		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "read", Map: "orders"})
 		bob := c.addUser(wire.UserOrder{Name: "bob", Can: "read"})
 		for want, refused := range map[string]*process{
-			"write -on-role app1=host:port": c.onRole(p, role.Options{Node: "app1", Map: "orders"}, &ann),
-			"the nodes are app1, app2":      c.onRole(p, role.Options{Node: "app3"}, &bob),
-			"other":                         c.onRole(p, role.Options{Node: "app1", Map: "other"}, &bob),
-			"password":                      c.onRole(p, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
+			"app1=host:port":           c.onRole(p, role.Options{Node: "app1", Map: "orders"}, &ann),
+			"the nodes are app1, app2": c.onRole(p, role.Options{Node: "app3"}, &bob),
+			"other":                    c.onRole(p, role.Options{Node: "app1", Map: "other"}, &bob),
+			"password":                 c.onRole(p, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
 		} {
 			<-refused.ended
 			require.ErrorContains(t, refused.err, want)

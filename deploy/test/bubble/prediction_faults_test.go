@@ -29,7 +29,7 @@ type predictedFault struct {
 	inject func(c *cluster, name string) // gets the name of the process; the fault is never undone
 	settle time.Duration                 // 0: settleDelay
 	named  string                        // a text that the problems of a status must have; "": none
-	// unwell is true if -health must not end with 0 at any process.
+	// unwell is true if the health check must not end with 0 at any process.
 	unwell bool
 	// secret gives the cluster a secret, and virtual a virtual address.
 	secret, virtual bool

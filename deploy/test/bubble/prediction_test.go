@@ -37,11 +37,11 @@ const (
 )
 
 // TestPredictions treats the status as a prediction. Each case injects one fault of [predictedFaults] at one kind of
-// process, and lets it settle. Then it takes the status and the result of client -health at every process, kills the
+// process, and lets it settle. Then it takes the status and the result of understudy health at every process, kills the
 // primary, and compares:
 //   - If a status said that a node would take over, that node does.
 //   - If a status listed no problem, clients of that process were served.
-//   - The exit code of -health was right about both.
+//   - The exit code of the health check was right about both.
 //
 // A write can reveal a fault, and so make the status true. So a cluster is either quiet, and no client writes until the
 // takeover, or it is busy. The full size tries each fault once at each kind of process, and takes the variants of that
@@ -197,7 +197,7 @@ type prediction struct {
 	status    wire.Cluster
 	health    health.Report
 	allWell   bool // the status lists no problem
-	readable  bool // the read of -health has succeeded
+	readable  bool // the read of the health check has succeeded
 }
 
 func (p prediction) String() string {
@@ -263,7 +263,7 @@ func (c *cluster) askForPredictions() []prediction {
 	return slices.DeleteFunc(all, func(p prediction) bool { return p.address == "" })
 }
 
-// predictionAt sends the requests of client -health to one process. It returns the zero value if there is no answer.
+// predictionAt sends the requests of understudy health to one process. It returns the zero value if there is no answer.
 func (c *cluster) predictionAt(at string) prediction {
 	get := func(path string) answer { return c.http.sendWithin(5*time.Second, http.MethodGet, at+path, "") }
 	var read, ready answer

@@ -8,7 +8,7 @@ import (
 	"understudy.example/client/program"
 )
 
-// programs stands for the commands of client -lock and -on-role, and records their runs.
+// programs stands for the commands of understudy lock and node on-role, and records their runs.
 type programs struct {
 	// behave returns how long a run takes, and its exit code. Runs ignore SIGTERM.
 	behave func(env map[string]string) (time.Duration, int)

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// forced returns the target of client -restore -force -primary-is-stopped.
+// forced returns the target of understudy backup restore --force --confirm-stopped.
 func forced(discard ...string) backup.Target {
 	return backup.Target{Force: &backup.Force{Reason: "fire", PrimaryIsStopped: true, Discard: discard}}
 }
@@ -67,9 +67,9 @@ func TestBothDataMachinesAreLost(t *testing.T) {
 		c.replaceMachines("app1", "app2")
 
 		for _, to := range []backup.Target{{}, {Replace: true}, replaceDefault} {
-			a.refuses(file, to, "add -force -reason TEXT")
+			a.refuses(file, to, "add --force --reason TEXT")
 		}
-		a.refuses(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add -primary-is-stopped (nothing was restored)")
+		a.refuses(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add --confirm-stopped (nothing was restored)")
 		require.False(t, a.isRestoring())
 		notes := a.restoreNotes(file, forced())
 		require.Contains(t, notes, "map later is not in the backup, and is still lost")
@@ -121,7 +121,7 @@ func TestARestoreOfLostMapsPassesNoFollower(t *testing.T) {
 		c.replaceMachines("app1", "app2")
 		a.refuses(file, forced(), "the follower far runs, and has a copy of map default")
 		c.forceFailover(far)
-		a.refuses(file, forced(), "add -discard far")
+		a.refuses(file, forced(), "add --discard far")
 		require.Contains(t, a.restoreNotes(file, forced(far)), "map default is not lost, and stays as it is")
 		require.Equal(t, "newer", c.read("default", "k"))
 		require.Equal(t, "saved", c.read("orders", "k"))

@@ -56,7 +56,7 @@ func TestRightsFollowTheNameOfARestoredMap(t *testing.T) {
 			return err
 		}
 		c.dropMap("orders")
-		require.Contains(t, restore(one, false)[0], "client -add-user shop")
+		require.Contains(t, restore(one, false)[0], "understudy user add shop")
 		restore(all, true)
 		require.Equal(t, "saved", string(get(shop).body))
 	})

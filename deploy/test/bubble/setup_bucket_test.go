@@ -301,7 +301,7 @@ func TestSetupAfterTheLossOfRegistriesBesideABucket(t *testing.T) {
 
 		two.emptyMonitor()
 		_, err = two.init(none, two.token())
-		require.ErrorContains(t, err, "understudy adopt-all -force")
+		require.ErrorContains(t, err, "understudy cluster recover --force")
 		require.Contains(t, two.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,unknown=")
 		require.NoError(t, two.callMonitor(http.MethodPost, wire.PathAdopt, wire.AdoptOrder{Force: true, Reason: "lost"}))
 		s.store.SetFaults(fakebucket.Faults{})

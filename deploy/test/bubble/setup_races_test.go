@@ -59,9 +59,9 @@ func TestSetupReplacesANodeThatStaysInSync(t *testing.T) {
 		one.powerOff()
 		time.Sleep(2 * time.Second)
 		next := s.add("one", "10.0.0.4")
-		next.refuses(next.join, setup.Options{Replace: true}, token, "add -primary-is-stopped")
+		next.refuses(next.join, setup.Options{Replace: true}, token, "add --confirm-stopped")
 		require.Zero(t, next.starts)
-		require.Contains(t, next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token), "understudy resume")
+		require.Contains(t, next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token), "understudy config set paused=false")
 	})
 }
 

@@ -68,7 +68,7 @@ func TestSetupRefusesAndLeavesNothing(t *testing.T) {
 		require.NoError(t, err)
 		m.refuses(m.join, none, token, "in use by another program")
 		require.NoError(t, ln.Close())
-		m.refuses(m.join, setup.Options{Follower: true}, token, "first join a node without -follower")
+		m.refuses(m.join, setup.Options{Follower: true}, token, "first join a node without --async")
 		m.fails = failOnce("start understudy-node.service")
 		m.refuses(m.join, none, token, "does not start")
 		require.Empty(t, small.status().Nodes)
@@ -153,7 +153,7 @@ func TestSetupReplacesANode(t *testing.T) {
 		lost := time.Now()
 		time.Sleep(2 * time.Second)
 		next := s.add("one", "10.0.0.4")
-		next.refuses(next.join, setup.Options{}, token, "add -replace")
+		next.refuses(next.join, setup.Options{}, token, "add --replace")
 		require.Contains(t, next.mustJoin(setup.Options{Replace: true}, token), "one is in sync")
 		require.GreaterOrEqual(t, time.Since(lost), time.Minute)
 		require.Contains(t, next.snapshot(), rightsLink)
@@ -168,7 +168,7 @@ func TestSetupReplacesANode(t *testing.T) {
 		last.refuses(last.join, setup.Options{Replace: true}, token, "last copy in sync of map default")
 		out := last.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
 		require.Contains(t, out, "two is registered, but cannot come in sync")
-		require.Contains(t, out, "understudy restore BACKUP -force")
+		require.Contains(t, out, "understudy backup restore BACKUP --force")
 		require.False(t, small.status().Maps[0].Serving, "join has given no order that loses writes")
 	})
 }
@@ -198,7 +198,7 @@ func TestSetupReplacesTheMonitor(t *testing.T) {
 				out := next.mustInit(setup.Options{}, token)
 				require.Equal(t, tt.rebuilds, strings.Contains(out, "no acknowledged write is lost"))
 				if tt.ofANode {
-					require.Regexp(t, `(?s)understudy set min-copies=2\n.*in this order: two, one\n`, out)
+					require.Regexp(t, `(?s)understudy config set min-copies=2\n.*in this order: two, one\n`, out)
 				}
 				next.mustInit(setup.Options{}, token)
 				out += two.mustJoin(setup.Options{}, s.tokenIn(out)) + "\n"

@@ -31,7 +31,7 @@ func (l login) ask(method, url, body string) answer {
 	return l.send(method, url, body, "Authorization", access.Authorization(l.name, l.password))
 }
 
-// caFile returns the file with what client -ca prints.
+// caFile returns the file with what understudy cluster ca prints.
 func (c *cluster) caFile() string {
 	c.setSecret("ca", c.secret)
 	authorities, err := secure.ReadFile(c.secretFile("ca"))

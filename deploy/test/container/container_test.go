@@ -57,7 +57,7 @@ func TestContainers(t *testing.T) {
 // the name of the primary here.
 func (c *composed) use() {
 	c.follow("Use it")
-	require.Equal(c.t, "Ada", c.sh("podman exec understudy-app1 understudy -monitor app2:8080 -get name"))
+	require.Equal(c.t, "Ada", c.sh("podman exec understudy-app1 understudy --monitor app2:8080 get name"))
 	client, err := understudy.Open(understudy.Options{
 		Monitors: []string{"127.0.0.1:8080"}, User: "shop", Password: c.sh("cat password"), CAFile: filepath.Join(c.dir, "ca.pem"),
 	})
@@ -124,7 +124,7 @@ func (c *composed) losePrimary() {
 		c.sh("podman volume rm container_" + lost)
 		c.sh("podman-compose up -d " + lost)
 	})
-	c.sh("podman exec " + container("m1") + " understudy -switchover -to " + lost)
+	c.sh("podman exec " + container("m1") + " understudy switchover --to " + lost)
 	c.nothingLost()
 }
 
@@ -155,5 +155,5 @@ func (c *composed) upgrade() {
 		c.awaitHealthy()
 	}
 	// Both images know the same feature level.
-	require.Contains(c.t, c.sh("podman exec understudy-m1 understudy -finish-upgrade"), "no upgrade to finish")
+	require.Contains(c.t, c.sh("podman exec understudy-m1 understudy cluster finish-upgrade"), "no upgrade to finish")
 }

@@ -29,7 +29,7 @@ func TestFaultyClients(t *testing.T) {
 	flags := []string{"-memory", "128MiB"}
 	f := startClusterAlone(t, encrypted, with(flags, flags))
 	for _, setting := range []string{"replace-after=0s", "heartbeat-expiry=5m", "hold=5m"} {
-		f.order("-set", setting)
+		f.order("config", "set", setting)
 	}
 	s := f.attackSetup(memory)
 	view := f.awaitView() // The monitor now decides nothing for one expiry, so the roles stay.
@@ -116,7 +116,7 @@ func cpuTimeOf(t *testing.T, pid int) time.Duration {
 // may be late. That it causes no failover cannot be tested in package bubble, where work takes no time.
 func (f *fixture) expectAttack() {
 	f.t.Helper()
-	f.order("-set", "heartbeat-expiry=2s")
+	f.order("config", "set", "heartbeat-expiry=2s")
 }
 
 // mostResidentOf returns the most memory, in bytes, that a process had since its start.

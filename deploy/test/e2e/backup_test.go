@@ -11,26 +11,26 @@ import (
 func TestTheCommandLineSavesAndRestores(t *testing.T) {
 	f := startCluster(t, encrypted)
 	does := func(args ...string) string {
-		o := f.client(append(args, "-timeout", "1m")...)
+		o := f.client(append(args, "--timeout", "1m")...)
 		require.Zero(t, o.code, o.stderr)
 		return o.stdout
 	}
-	does("-put", "name=saved")
+	does("put", "name", "saved")
 	file := f.file("backup", "")
-	require.Contains(t, does("-backup", file), "saved the settings")
+	require.Contains(t, does("backup", "save", file), "saved the settings")
 	info, err := os.Stat(file)
 	require.NoError(t, err)
 	require.Equal(t, os.FileMode(0o600), info.Mode())
 
-	does("-put", "name=former")
-	require.Contains(t, does("-restore", file, "-replace"), "its former keys are in map default-old-1")
-	require.Equal(t, "saved\n", does("-get", "name"))
-	o := f.run("sh", "-c", `"$@" -backup - | "$@" -restore - -from default-old-1 -map copy`, "sh", binaries.Client, "-timeout", "1m", "-monitor", f.MonitorURL()[len("http://"):])
+	does("put", "name", "former")
+	require.Contains(t, does("backup", "restore", file, "--replace"), "its former keys are in map default-old-1")
+	require.Equal(t, "saved\n", does("get", "name"))
+	o := f.run("sh", "-c", `"$@" backup save - | "$@" backup restore - --from default-old-1 --map copy`, "sh", binaries.Client, "--timeout", "1m", "--monitor", f.MonitorURL()[len("http://"):])
 	require.Zero(t, o.code, o.stderr)
-	require.Equal(t, "former\n", does("-map", "copy", "-get", "name"))
+	require.Equal(t, "former\n", does("--map", "copy", "get", "name"))
 
 	require.NoError(t, os.Truncate(file, info.Size()-1))
-	o = f.client("-restore", file, "-map", "cut")
+	o = f.client("backup", "restore", file, "--map", "cut")
 	require.Equal(t, 1, o.code)
 	require.Contains(t, o.stderr, "cut off")
 }

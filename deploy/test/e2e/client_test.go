@@ -21,10 +21,10 @@ type outcome struct {
 // client runs the client as its user would, but with a timeout that suits a busy machine.
 func (f *fixture) client(args ...string) outcome {
 	f.t.Helper()
-	if !slices.Contains(args, "-timeout") {
-		args = append([]string{"-timeout", soon.String()}, args...)
+	if !slices.Contains(args, "--timeout") {
+		args = append([]string{"--timeout", soon.String()}, args...)
 	}
-	return f.run(binaries.Client, append([]string{"-monitor", f.MonitorURL()[len("http://"):]}, args...)...)
+	return f.run(binaries.Client, append([]string{"--monitor", f.MonitorURL()[len("http://"):]}, args...)...)
 }
 
 func (f *fixture) run(program string, args ...string) outcome {

@@ -34,13 +34,13 @@ func (f *fixture) command(host *netns.Host, line string, args ...string) *comman
 // background starts the client on a host, or with nil on this one. It has the secret, unless it is a user.
 func (f *fixture) background(host *netns.Host, args ...string) *commander {
 	f.t.Helper()
-	args = append([]string{"-monitor", strings.ReplaceAll(strings.Join(f.MonitorURLs(), ","), "http://", ""), "-timeout", soon.String()}, args...)
+	args = append([]string{"--monitor", strings.ReplaceAll(strings.Join(f.MonitorURLs(), ","), "http://", ""), "--timeout", soon.String()}, args...)
 	c := &commander{exec.CommandContext(f.t.Context(), binaries.Client, args...), f, filepath.Join(f.t.TempDir(), "out")}
 	out, err := os.Create(c.out)
 	require.NoError(f.t, err)
 	defer out.Close()
 	c.Stdout, c.Stderr = out, out
-	if !slices.Contains(args, "-user") {
+	if !slices.Contains(args, "--user") {
 		c.Env = append(os.Environ(), "UNDERSTUDY_SECRET_FILE="+f.SecretFile())
 	}
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -106,7 +106,7 @@ func TestAHolderIsEndedBeforeTheNextOneStarts(t *testing.T) {
 		if name == "cut" {
 			host = apart
 		}
-		holders[name] = f.command(host, stubborn(file), "lock", name, "-ttl", "8s").await("running")
+		holders[name] = f.command(host, stubborn(file), "lock", name, "--ttl", "8s").await("running")
 		nexts[name] = f.command(f.hosts["app2"], "flock -n "+file+" true", "lock", name).await("waiting for the lock")
 		require.NoError(t, fault(holders[name].Process.Pid))
 	}
@@ -123,9 +123,9 @@ func TestAHolderIsEndedBeforeTheNextOneStarts(t *testing.T) {
 // A client of etcd waits in the same queue. SIGHUP would not do here: under nohup, all processes ignore it.
 func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
 	f := startCluster(t, with(nil, []string{"-fsync", "none"})) // a release waits only 2 s
-	holder := f.command(nil, `trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "-lock", "job", "-ttl", "1m").await("running")
-	require.Equal(t, 4, f.command(nil, "true", "-lock", "job", "-no-wait").wait())
-	waiter := f.command(nil, "true", "-lock", "job").await("waiting")
+	holder := f.command(nil, `trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "lock", "job", "--ttl", "1m").await("running")
+	require.Equal(t, 4, f.command(nil, "true", "lock", "job", "--wait", "0").wait())
+	waiter := f.command(nil, "true", "lock", "job").await("waiting")
 	require.NoError(t, waiter.Process.Signal(syscall.SIGUSR1))
 	require.Equal(t, 1, waiter.wait())
 
@@ -145,14 +145,14 @@ func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
 	require.Equal(t, 9, holder.wait())
 	require.Regexp(t, `^job/[0-9a-f]+ running\nusr1\n$`, holder.printed())
 	require.Equal(t, 200, <-etcd)
-	f.command(nil, "true", "-lock", "job", "-no-wait").await("a client of etcd")
+	f.command(nil, "true", "lock", "job", "--wait", "0").await("a client of etcd")
 }
 
 func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 	f := startCluster(t, quickExpiry, machines)
 	beside := map[string]*commander{}
 	for _, name := range f.Nodes() {
-		beside[name] = f.command(f.hosts[name], sayRole, "on-role", name)
+		beside[name] = f.command(f.hosts[name], sayRole, "node", "on-role", name)
 	}
 	awaitRoles := func() { // a busy machine may cause further failovers
 		f.await("the commands have run for the primary and for the standby", func() bool {
@@ -173,8 +173,8 @@ func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 	f.net.Heal()
 	awaitRoles()
 	f.roles()
-	f.order("-switchover", "-to", old)
-	require.Equal(t, outcome{stdout: old + " is the primary already\n"}, f.client("-switchover", "-to", old))
+	f.order("switchover", "--to", old)
+	require.Equal(t, outcome{stdout: old + " is the primary already\n"}, f.client("switchover", "--to", old))
 	awaitRoles()
 	require.NoError(t, beside[old].Process.Signal(syscall.SIGTERM))
 	require.Zero(t, beside[old].wait())
@@ -183,8 +183,8 @@ func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 // programsAcross starts a command with a lock, and one that follows a role. The result requires that both
 // have lasted through all that happened in between.
 func (f *fixture) programsAcross() (verify func()) {
-	holder := f.command(nil, "trap 'exit 9' TERM; echo running; sleep 1000 & wait", "-lock", "across", "-ttl", "1m").await("running")
-	follower := f.command(nil, sayRole, "-on-role", "app1").await("ROLE=")
+	holder := f.command(nil, "trap 'exit 9' TERM; echo running; sleep 1000 & wait", "lock", "across", "--ttl", "1m").await("running")
+	follower := f.command(nil, sayRole, "node", "on-role", "app1").await("ROLE=")
 	return func() {
 		f.t.Helper()
 		f.await("the command has the role of app1", func() bool { return follower.role() == string(f.status("app1").Role) })

@@ -64,7 +64,7 @@ func TestAStandbyThatRestartsEmptyIsNeverPromoted(t *testing.T) {
 	f.wipe(standby)
 	f.start("m1", standby)
 	f.await("the empty "+standby+" is admitted", func() bool {
-		return f.client("-moved", standby, "-primary-is-stopped").code == 0
+		return f.client("node", "admit", standby, "--confirm-stopped").code == 0
 	})
 	f.awaitRefused(primary + " is down")
 	f.staysRefused()

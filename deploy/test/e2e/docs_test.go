@@ -23,7 +23,7 @@ var (
 	picture  = regexp.MustCompile(` src(?:set)?="([^"#]+)#?([^"]*)"`)
 	unlinked = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // left out of an anchor
 
-	flagHelp  = regexp.MustCompile(`(?m)^  -(\S+).*\n    \t.*?(?: \(default "?([^)"]+)"?\))?$`)
+	flagHelp  = regexp.MustCompile(`(?m)^  --(\S+).*\n    \t.*?(?: \(default "?([^)"]+)"?\))?$`)
 	flagRow   = regexp.MustCompile("(?m)^\\| `-(\\S+)` \\| (?:`(.+?)` )?\\|")
 	errorRow  = regexp.MustCompile("(?m)^\\| (`.+`) \\| (\\d+) \\|")
 	errorCode = regexp.MustCompile("`(\\w+)`")
@@ -87,11 +87,11 @@ func TestTheIndex(t *testing.T) {
 		}
 	}
 	for task, command := range map[string]string{
-		"a lost node":      "understudy join -replace",
-		"a lost monitor":   "understudy init -replace",
-		"Restore a backup": "understudy restore ",
-		"Upgrade":          "understudy finish-upgrade",
-		"a new password":   "understudy new-password ",
+		"a lost node":      "understudy join --replace",
+		"a lost monitor":   "understudy init --replace",
+		"Restore a backup": "understudy backup restore ",
+		"Upgrade":          "understudy cluster finish-upgrade",
+		"a new password":   "understudy user rotate ",
 		"a cron job":       "0 3 * * * understudy lock ",
 	} {
 		row := regexp.MustCompile(`(?m)^\| [^|]*` + task + `[^|]*\| \[.*?` + link.String()).FindStringSubmatch(index)

@@ -21,11 +21,11 @@ import (
 // etcdClient logs in as a new user who may write. It knows only one process.
 func (f *fixture) etcdClient(url string) *clientv3.Client {
 	f.t.Helper()
-	o := f.client("-ca")
+	o := f.client("cluster", "ca")
 	require.Zero(f.t, o.code, o.stderr)
 	roots := x509.NewCertPool()
 	require.True(f.t, roots.AppendCertsFromPEM([]byte(o.stdout)))
-	o = f.client("-add-user", "ann", "-can", "write")
+	o = f.client("user", "add", "ann", "--can", "write")
 	require.Zero(f.t, o.code, o.stderr)
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{strings.Replace(url, "http://", "https://", 1)}, TLS: &tls.Config{RootCAs: roots},
@@ -39,7 +39,7 @@ func (f *fixture) etcdClient(url string) *clientv3.Client {
 // Kubernetes can log in with a certificate only. It is replaced like a password.
 func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
 	f := startCluster(t, encrypted)
-	o := f.client("-ca")
+	o := f.client("cluster", "ca")
 	roots := x509.NewCertPool()
 	require.True(t, roots.AppendCertsFromPEM([]byte(o.stdout)))
 	login := func(dir string) *clientv3.Client {
@@ -54,25 +54,25 @@ func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
 		return c
 	}
 	first, second := t.TempDir(), t.TempDir()
-	o = f.client("-add-user", "kube", "-can", "write", "-cert", first)
+	o = f.client("user", "add", "kube", "--can", "write", "--cert", first)
 	require.Zero(t, o.code, o.stderr)
 	require.Empty(t, o.stdout, "it has no password")
 	old := login(first)
 	_, err := old.Put(t.Context(), "k", "1")
 	require.NoError(t, err)
 
-	o = f.client("-add-user", "kube", "-can", "write", "-cert", second)
+	o = f.client("user", "add", "kube", "--can", "write", "--cert", second)
 	require.NotZero(t, o.code)
-	require.Contains(t, o.stderr, "use client -new-password kube -cert DIR")
-	o = f.client("-new-password", "kube", "-cert", second)
+	require.Contains(t, o.stderr, "use understudy user rotate kube --cert DIR")
+	o = f.client("user", "rotate", "kube", "--cert", second)
 	require.Zero(t, o.code, o.stderr)
-	o = f.client("-new-password", "kube", "-cert", second)
+	o = f.client("user", "rotate", "kube", "--cert", second)
 	require.Contains(t, o.stderr, "file exists")
 	for _, c := range []*clientv3.Client{old, login(second)} {
 		_, err = c.Put(t.Context(), "k", "2")
 		require.NoError(t, err)
 	}
-	o = f.client("-drop-old-password", "kube")
+	o = f.client("user", "rotate", "--finish", "kube")
 	require.Zero(t, o.code, o.stderr)
 	_, err = login(second).Put(t.Context(), "k", "3")
 	require.NoError(t, err)

@@ -23,7 +23,7 @@ var farLink = netns.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
 // becomeFollower restarts a node as a follower, and waits until it has everything.
 func (f *fixture) becomeFollower(name string) {
 	f.t.Helper()
-	require.NoError(f.t, f.AddFlags(name, "-follower"))
+	require.NoError(f.t, f.AddFlags(name, "-async"))
 	require.NoError(f.t, f.Terminate(name))
 	f.start(name)
 	f.awaitFollowing(name)
@@ -84,7 +84,7 @@ func TestAFollowerFarAway(t *testing.T) {
 	f.await("the follower has the last write", func() bool { return f.has(far, "last") })
 	f.kill(g.Members...)
 	f.awaitRefused("down")
-	f.order("-failover", "-to", far, "-force", "-primary-is-stopped", "-reason", "both are lost")
+	f.order("failover", "--to", far, "--force", "--confirm-stopped", "--reason", "both are lost")
 	status, value := f.call(soon, "GET", f.MonitorURL()+"/v1/kv/last", "")
 	require.Equal(t, 200, status)
 	require.Equal(t, "1", value)

@@ -20,10 +20,10 @@ import (
 var bucketSteps = []guideStep{
 	{do: "wipe", on: "m1 fourth app1 app2"},
 	{do: `printf 'WRONG\nkey\n' >key`, on: "app1"},
-	{do: "understudy init -bucket https://HOST/BUCKET/PREFIX -bucket-key-file key; [ $? = 4 ]", on: "app1"},
+	{do: "understudy init --bucket https://HOST/BUCKET/PREFIX --bucket-key-file key; [ $? = 4 ]", on: "app1"},
 	{do: `[ -z "$(ls /etc/understudy)" ] && cp "$shared/key" key`, on: "app1"},
-	{page: "docs/install.md", has: "understudy init -bucket", on: "app1, app2"},
-	{page: "docs/bucket.md", has: "understudy init -bucket", on: "app1, app2"},
+	{page: "docs/install.md", has: "understudy init --bucket", on: "app1, app2"},
+	{page: "docs/bucket.md", has: "understudy init --bucket", on: "app1, app2"},
 	{do: "understudy health", on: bothNodes, waits: true},
 }
 

@@ -51,7 +51,7 @@ var (
 	fileComment  = regexp.MustCompile(`^# (/\S+)\n`)
 	cronTimes    = regexp.MustCompile(`^(?:[\d*]+ ){5}`)
 	printedToken = regexp.MustCompile(`(?m)^(understudy-secret-token-\S+)$`)
-	readsToken   = regexp.MustCompile(`^understudy (join|init -replace)\b`)
+	readsToken   = regexp.MustCompile(`^understudy (join|init --replace)\b`)
 )
 
 // TestTheGuides runs the blocks of the guides. The short size checks only that each has a step.
@@ -154,11 +154,11 @@ func newSite(t *testing.T) *site {
 }
 
 // installCommandLine writes the program "understudy" to a directory. Like [fixture.client], it has a timeout that suits
-// a busy machine, unless the action has a long one already.
+// a busy machine, unless the command has a long one already.
 func installCommandLine(t *testing.T, dir string) {
 	t.Helper()
 	script := fmt.Sprintf(`#!/bin/sh
-case $1 in init | join | backup | check-backup | restore) ;; *) set -- -timeout %s "$@" ;; esac
+case $1 in init | join | leave | backup) ;; *) set -- --timeout %s "$@" ;; esac
 exec '%s' "$@"
 `, soon, binaries.Client)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "understudy"), []byte(script), 0o700))

@@ -83,20 +83,20 @@ func refused(t *testing.T, o outcome, code int, says string) {
 }
 
 func (f *fixture) wrongCommandLines(t *testing.T) {
-	refused(t, f.client("-updat", "-file", "x"), exitUsage, "unknown flag -updat: did you mean -update?")
-	refused(t, f.client(), exitUsage, "an action is missing")
-	refused(t, f.client("-status", "-history"), exitUsage, "are several actions")
+	refused(t, f.client("-updat", "-file", "x"), exitUsage, "unknown flag: --updat")
+	refused(t, f.client(), exitUsage, "a command is missing")
+	refused(t, f.client("-update", "-kill-primary"), exitUsage, "use only one of")
 	refused(t, f.client("-update"), exitUsage, "-update needs a file of key=value lines")
-	refused(t, f.client("-put", "name"), exitUsage, `"name" has no "=": write key=value`)
-	refused(t, f.client("-put", "=x"), exitUsage, "the key is empty")
+	refused(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
+	refused(t, f.client("put", "", "x"), exitUsage, "the key is empty")
 	refused(t, f.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)
-	refused(t, f.client("-get", "nothing"), exitFailed, `there is no key "nothing"`)
-	refused(t, f.client("-delete", "gender"), exitRefused, `key "gender" cannot be updated`)
-	refused(t, f.client("-kill", "app9"), exitFailed, `no node is named "app9"`)
-	refused(t, f.run(binaries.Client, "-monitor", "127.0.0.1:1", "-timeout", "300ms", "-put", "name=Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
-	refused(t, f.run(binaries.Client, "-monitor", "nowhere", "-status"), exitUsage, `"nowhere" is not of the form host:port`)
-	refused(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag -retrys: did you mean -retries?")
-	refused(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "a node needs a name: -name app1")
+	refused(t, f.client("get", "nothing"), exitFailed, `there is no key "nothing"`)
+	refused(t, f.client("delete", "gender"), exitRefused, `key "gender" cannot be updated`)
+	refused(t, f.client("node", "kill", "app9"), exitFailed, `no node is named "app9"`)
+	refused(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
+	refused(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
+	refused(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
+	refused(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "a node needs a name: --name app1")
 }
 
 func (f *fixture) wrongRequests(t *testing.T, name string) {

@@ -21,7 +21,7 @@ func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
 	f := startCluster(t)
 	ok := func(args ...string) string {
 		t.Helper()
-		o := f.client(append(args, "-timeout", soon.String())...)
+		o := f.client(append(args, "--timeout", soon.String())...)
 		require.Zero(t, o.code, o.stderr)
 		return o.stdout
 	}
@@ -42,27 +42,27 @@ func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
 	}
 	text, err := json.Marshal(keys)
 	require.NoError(t, err)
-	ok("update", "-file", file(string(text)))
-	ok("put", "session=1", "-ttl", "1h")
-	state, before := ok("get-state", "primary"), ok("get", "session", "-o", "json")
+	ok("-update", "-file", file(string(text)))
+	ok("put", "session", "1", "--ttl", "1h")
+	state, before := ok("-get-state", "primary"), ok("get", "session", "-o", "json")
 
-	ok("create-map", "copy")
-	require.Equal(t, sum(state), sum(ok("update", "-map", "copy", "-file", file(state))), "an empty map gets the same keys and values")
-	require.Equal(t, sum(state), sum(ok("update", "-file", file(ok("list", "-o", "json")))), "nothing changes")
+	ok("map", "create", "copy")
+	require.Equal(t, sum(state), sum(ok("-update", "--map", "copy", "-file", file(state))), "an empty map gets the same keys and values")
+	require.Equal(t, sum(state), sum(ok("-update", "-file", file(ok("list", "-o", "json")))), "nothing changes")
 	require.Equal(t, before, ok("get", "session", "-o", "json"), "an unchanged key is not written")
 
 	changed := strings.Replace(state, "Robin Sample", "Ada", 1)
 	refused := f.client("update", "-file", file(strings.Replace(changed, "female", "male", 1)))
 	require.Equal(t, problem.ExitRefused, refused.code)
 	require.Contains(t, refused.stderr, `key "gender" cannot be updated, so nothing was`)
-	refused = f.client("delete", "-prefix", "g", "-yes", "g")
+	refused = f.client("delete", "g", "--prefix", "--yes", "g")
 	require.Contains(t, refused.stderr, `key "gender" cannot be updated, so nothing was`)
-	require.Equal(t, "gender\nguid\n", ok("list", "-prefix", "g"))
+	require.Equal(t, "gender\nguid\n", ok("list", "g"))
 	for range 2 {
-		require.Equal(t, sum(changed), sum(ok("update", "-file", file(changed), "-idempotency-key", "once")), "one key changes")
+		require.Equal(t, sum(changed), sum(ok("-update", "-file", file(changed), "--idempotency-key", "once")), "one key changes")
 	}
 
-	require.Equal(t, 3000, strings.Count(ok("list", "-prefix", "jobs/"), "\n"))
-	require.Contains(t, ok("delete", "-prefix", "jobs/", "-yes", "jobs/"), "keys: 3000, copies: 2")
-	require.Empty(t, ok("list", "-prefix", "jobs/"))
+	require.Equal(t, 3000, strings.Count(ok("list", "jobs/"), "\n"))
+	require.Contains(t, ok("delete", "jobs/", "--prefix", "--yes", "jobs/"), "keys: 3000, copies: 2")
+	require.Empty(t, ok("list", "jobs/"))
 }

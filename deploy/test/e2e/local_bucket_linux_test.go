@@ -25,7 +25,7 @@ func TestTheLauncherWithABucket(t *testing.T) {
 	// The killed machine must stay down: a busy machine may need more than three seconds for the failover.
 	command += " -port 8180 -respawn 0 -dir " + t.TempDir()
 	user := openShell(t, root, (*exec.Cmd).Start)
-	user.run(t, "alias client='"+binaries.Client+" -monitor 127.0.0.1:8190 -timeout "+soon.String()+"'")
+	user.run(t, "alias client='"+binaries.Client+" --monitor 127.0.0.1:8190 --timeout "+soon.String()+"'")
 
 	isWritten := false
 	t.Run("a machine fails", func(t *testing.T) {
@@ -35,7 +35,7 @@ func TestTheLauncherWithABucket(t *testing.T) {
 		user.check(t, launcher.finds(t, `(kill -9 \d+ \d+) +# the machine of m1 and app1`)[1], "")
 		user.awaitsSecondMachine(t)
 		launcher.showsWithAnyID(t, blocks[1][2])
-		user.check(t, "client -put name=Grace", `set "name" at revision 2, copies: 1`+"\n")
+		user.check(t, "client put name Grace", `set "name" at revision 2, copies: 1`+"\n")
 		require.NotContains(t, launcher.text(t), "request failed")
 		isWritten = true
 	})
@@ -45,7 +45,7 @@ func TestTheLauncherWithABucket(t *testing.T) {
 	t.Run("the second start", func(t *testing.T) {
 		launcher := openTerminal(t, command)
 		launcher.showsWithAnyID(t, atStart)
-		user.check(t, "client -get name", "Grace\n")
+		user.check(t, "client get name", "Grace\n")
 	})
 }
 
@@ -61,7 +61,7 @@ func (w *terminalWindow) showsWithAnyID(t *testing.T, lines string) {
 func (s shell) awaitsSecondMachine(t *testing.T) {
 	t.Helper()
 	for end := time.Now().Add(patience); ; time.Sleep(200 * time.Millisecond) {
-		out := s.run(t, "client -status -o json 2>/dev/null")
+		out := s.run(t, "client status -o json 2>/dev/null")
 		var view wire.Cluster
 		if json.Unmarshal([]byte(out), &view) == nil && goesOnWithout(t, view, "m1", "app1") {
 			return

@@ -56,17 +56,17 @@ var lossScenarios = map[string]lossScenario{
 			r.destroy("app1")
 			r.startNodes("app1", "app2")
 		},
-		status: "client -failover -map MAP -to app2 -force",
+		status: "understudy failover --map MAP --to app2 --force",
 	},
 	"both nodes": {
 		cause:    func(r *recovery) { r.replaceNodes("app1", "app2") },
-		status:   "client -restore FILE -force",
+		status:   "understudy backup restore FILE --force",
 		reverted: lossMaps,
 	},
 	"both nodes, but not a follower": {
 		follower: true,
 		cause:    func(r *recovery) { r.replaceNodes("app1", "app2") },
-		status:   "client -failover -map MAP -to far -force",
+		status:   "understudy failover --map MAP --to far --force",
 	},
 	"the monitor": {
 		cause: func(r *recovery) {
@@ -108,11 +108,11 @@ var lossScenarios = map[string]lossScenario{
 		reverted: lossMaps,
 	},
 	"a map, by mistake": {
-		cause:    func(r *recovery) { r.mustRun("-drop-map", "orders", "-yes", "orders") },
+		cause:    func(r *recovery) { r.mustRun("map", "delete", "orders", "--yes", "orders") },
 		reverted: []string{"orders"},
 	},
 	"keys of a map, by mistake": {
-		cause:    func(r *recovery) { r.mustRun("-map", "orders", "-delete", "written") },
+		cause:    func(r *recovery) { r.mustRun("--map", "orders", "delete", "written") },
 		reverted: []string{"orders"},
 	},
 }
@@ -182,16 +182,16 @@ func newRecovery(t *testing.T, scenario lossScenario) *recovery {
 	installCommandLine(t, r.dir)
 
 	r.awaitHealth()
-	r.mustRun("-create-map", "orders")
-	r.password = r.file("password", r.mustRun("-add-user", "shop", "-can", "read", "-map", "orders"))
+	r.mustRun("map", "create", "orders")
+	r.password = r.file("password", r.mustRun("user", "add", "shop", "--can", "read", "--map", "orders"))
 	r.putInAllMaps("before")
-	r.mustRun("-backup", filepath.Join(r.dir, "daily-20260314T001500Z.jsonl"))
+	r.mustRun("backup", "save", filepath.Join(r.dir, "daily-20260314T001500Z.jsonl"))
 	r.putInAllMaps("after")
 	if scenario.follower {
-		require.NoError(t, r.AddFlags("app3", "-name", "far", "-follower"))
+		require.NoError(t, r.AddFlags("app3", "-name", "far", "-async"))
 		r.start("app3")
 		for _, name := range lossMaps {
-			r.awaitOutput(`"after"`, "-map", name, "-get-state", "far")
+			r.awaitOutput(`"after"`, "--map", name, "-get-state", "far")
 		}
 	}
 	r.awaitHealth()
@@ -218,7 +218,7 @@ func (r *recovery) mustRun(args ...string) string {
 func (r *recovery) putInAllMaps(value string) {
 	r.t.Helper()
 	for _, name := range lossMaps {
-		r.mustRun("-map", name, "-put", "written="+value)
+		r.mustRun("--map", name, "put", "written", value)
 	}
 }
 
@@ -283,13 +283,13 @@ func (r *recovery) awaitOutput(text string, args ...string) (printed string) {
 
 func (r *recovery) awaitHealth() {
 	r.t.Helper()
-	r.awaitOutput("well", "-health")
+	r.awaitOutput("well", "health")
 }
 
 // awaitStatus waits until the status has the text. With -v, the log shows the status as an operator would see it.
 func (r *recovery) awaitStatus(text string) {
 	r.t.Helper()
-	r.t.Log(r.awaitOutput(text, "-status"))
+	r.t.Log(r.awaitOutput(text, "status"))
 }
 
 // awaitOnlyCopy waits until the node serves all maps, and no other node is in sync.
@@ -312,12 +312,12 @@ func (r *recovery) checkData(reverted []string) {
 			want = "before"
 		}
 		for _, replica := range []string{"primary", "standby"} {
-			state := r.parse(r.client("-map", name, "-get-state", replica))
+			state := r.parse(r.client("--map", name, "-get-state", replica))
 			require.Equal(r.t, want, state["written"], "map %s at the %s", name, replica)
 		}
 	}
 	r.putInAllMaps("recovered")
 	r.UseSecret("")
-	r.awaitOutput("recovered", "-user", "shop", "-password-file", r.password, "-ca-file", r.CAFile(),
-		"-map", "orders", "-get", "written")
+	r.awaitOutput("recovered", "--user", "shop", "--password-file", r.password, "--ca-file", r.CAFile(),
+		"--map", "orders", "get", "written")
 }

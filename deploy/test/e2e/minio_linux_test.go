@@ -42,7 +42,7 @@ func TestTwoMachinesAndMinIO(t *testing.T) {
 	f.refusesBucket(store + "/votes/shop")
 	useSecret(minioSecret)
 	f.refusesBucket(store + "/missing/shop")
-	o := f.client("-add-monitor", "vote="+store+"/votes/shop") // Both monitors test the store first.
+	o := f.client("monitor", "add", "vote", store+"/votes/shop") // Both monitors test the store first.
 	if o.code != 0 && f.paused() {
 		t.Skipf("the machine is too busy for the test of the store: %s", o.stderr)
 	}
@@ -115,7 +115,7 @@ func (f *fixture) startMinIO(bucket string) string {
 // refusesBucket checks that the monitors do not add a bucket, and that the error does not have the key's secret.
 func (f *fixture) refusesBucket(url string) {
 	f.t.Helper()
-	o := f.client("-add-monitor", "vote="+url)
+	o := f.client("monitor", "add", "vote", url)
 	require.NotZero(f.t, o.code, o.stdout)
 	if !f.paused() { // After a pause, the order may fail for lack of a leader.
 		require.Contains(f.t, o.stderr, "bucket")

@@ -152,9 +152,9 @@ func TestAFrozenMonitorDoesNotKeepTheClient(t *testing.T) {
 	}
 	f.freeze("m1")
 	defer f.thaw("m1")
-	for _, args := range [][]string{{"-put", "k=v"}, {"-get", "k"}, {"-get-state", "standby"}, {"-status"}} {
+	for _, args := range [][]string{{"put", "k", "v"}, {"get", "k"}, {"-get-state", "standby"}, {"status"}} {
 		began := time.Now()
-		o := f.run(binaries.Client, append([]string{"-monitor", strings.Join(all, ",")}, args...)...)
+		o := f.run(binaries.Client, append([]string{"--monitor", strings.Join(all, ",")}, args...)...)
 		require.Zero(t, o.code, o.stderr)
 		t.Logf("%v took %s", args, time.Since(began))
 	}
@@ -170,23 +170,23 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 	f.wipe("m1")
 	f.start("m1")
 	f.await("the status names the nodes, and what to do", func() bool {
-		o := f.client("-status")
+		o := f.client("status")
 		return o.code == 0 && strings.Contains(o.stdout, "app1") && strings.Contains(o.stdout, "app2") &&
-			strings.Contains(o.stdout, "client -adopt")
+			strings.Contains(o.stdout, "understudy cluster recover")
 	})
-	o := f.client("-adopt", "app2", "-reason", "the disk is lost")
+	o := f.client("cluster", "recover", "--to", "app2", "--reason", "the disk is lost")
 	require.Equal(t, 4, o.code)
 	require.Contains(t, o.stderr, "app1 is the primary and serves")
 	require.Contains(t, o.stderr, "POSITION")
-	o = f.client("-adopt", "app9", "-reason", "the disk is lost")
+	o = f.client("cluster", "recover", "--to", "app9", "--reason", "the disk is lost")
 	require.Equal(t, 1, o.code, "there is no such node")
-	o = f.client("-adopt", "app1", "-reason", "the disk is lost")
+	o = f.client("cluster", "recover", "--to", "app1", "--reason", "the disk is lost")
 	require.Zero(t, o.code, o.stderr)
 	require.Contains(t, o.stdout, "nothing acknowledged is lost")
 	f.awaitInSync("app1", "app2")
 	f.moreAcknowledged(50)
 	f.rest()
-	require.Contains(t, f.client("-history").stdout, "the registry was rebuilt from the nodes")
+	require.Contains(t, f.client("cluster", "events").stdout, "the registry was rebuilt from the nodes")
 	f.awaitQuiet()
 	items, err := f.AgreedItems(t.Context())
 	require.NoError(t, err)

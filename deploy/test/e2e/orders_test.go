@@ -148,9 +148,9 @@ func TestOrdersThatAreReadLateAreVoid(t *testing.T) {
 	before := f.mapView()
 	f.freeze("m1")
 	var senders sync.WaitGroup // their timeouts outlast a pause of the machine, or else they might send nothing
-	for _, order := range [][]string{{"-pause"}, {"-maintenance", "app2=on"}, {"-switchover"}, {"-kill", "app2"}} {
+	for _, order := range [][]string{{"config", "set", "paused=true"}, {"node", "maintenance", "app2", "on"}, {"switchover"}, {"node", "kill", "app2"}} {
 		senders.Go(func() {
-			o := f.client(append(order, "-timeout", "3s")...)
+			o := f.client(append(order, "--timeout", "3s")...)
 			require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
 			require.Contains(t, o.stderr, "no monitor answered")
 		})
@@ -186,7 +186,7 @@ func TestAKillThatANodeReadsLateIsVoid(t *testing.T) {
 	f := startCluster(t)
 	_, standby := f.roles()
 	f.freeze(standby)
-	o := f.client("-kill", standby, "-timeout", "1500ms")
+	o := f.client("node", "kill", standby, "--timeout", "1500ms")
 	require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
 	require.Contains(t, o.stderr, "does not answer")
 	f.thaw(standby)

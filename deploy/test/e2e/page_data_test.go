@@ -170,7 +170,7 @@ func (p dataPage) filesAreReadAsByTheClient() {
 		p.await("#answer", "f.txt: "+why)
 	}
 	p.drop([]byte(`{"f": "a=b"}`))
-	p.await("#answer", "client -update")
+	p.await("#answer", "understudy -update")
 	p.drop([]byte("f=1\nemail=a\n"))
 	p.click("Set 2 keys")
 	p.await("#answer", "Not done")

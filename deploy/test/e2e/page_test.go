@@ -72,7 +72,7 @@ func (b *browserTab) awaitFailover(dead, serving string) {
 func TestAKillByThePage(t *testing.T) {
 	f := startClusterAlone(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
-	require.Zero(t, f.client("-put", "a=1").code)
+	require.Zero(t, f.client("put", "a", "1").code)
 	b.await("#health", "All is well")
 	b.await(primaryOnPage, "app1")
 	b.await("#data-keys", "a\n1")
@@ -154,14 +154,14 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	b := openTab(t, "about:blank") // one for all users: each logs in at another process
 	login := func(at, user string, right ...string) {
 		t.Helper()
-		o := f.client(append([]string{"-add-user", user, "-can"}, right...)...)
+		o := f.client(append([]string{"user", "add", user, "--can"}, right...)...)
 		require.Zero(t, o.code, o.stderr)
 		b.show(strings.Replace(at, "http://", "https://"+user+":"+strings.TrimSpace(o.stdout)+"@", 1))
 		b.await("#summary", "no acknowledged write would be lost")
 	}
 	buttons := func() int { return run[int](b, "document.querySelectorAll('td button').length") }
 
-	login(f.URL("app1"), "dan", "write", "-map", "orders")
+	login(f.URL("app1"), "dan", "write", "--map", "orders")
 	require.Equal(t, 1, run[int](b, "document.querySelectorAll('#maps tbody tr').length"))
 	require.Contains(t, b.text("#maps"), "orders")
 	require.Contains(t, b.text("#boxes"), "serving")

@@ -36,6 +36,12 @@ func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
 	return cluster.BinariesIn(dir), err
 }
 
+// build020 is like [buildPrevious], but always returns version 0.2.0.
+func build020(ctx context.Context) (cluster.Binaries, error) {
+	dir, err := build.Commit(ctx, "fd0971e2a4beb57b6e109fb5f2d3d76e807a6a36", "./monitor", "./appnode", "./client")
+	return cluster.BinariesIn(dir), err
+}
+
 // preparePrevious compiles before the tests begin, if their selection needs it. Later there is no
 // network for modules, and the compiler would slow down running clusters.
 func preparePrevious() {
@@ -47,6 +53,9 @@ func preparePrevious() {
 		if needed, _ := regexp.MatchString(selected, test); needed {
 			_, _ = buildPrevious(context.Background()) // the test reports an error
 		}
+	}
+	if needed, _ := regexp.MatchString(selected, "TestDowngrade_KeepsVIPAndAsyncStandby"); needed {
+		_, _ = build020(context.Background()) // the test reports an error
 	}
 }
 
@@ -164,18 +173,18 @@ func (u *upgrade) upgradeNodes() {
 func (u *upgrade) takeBack(names ...string) {
 	u.t.Helper()
 	u.await("the status says that the upgrade is not finished", func() bool {
-		return !u.raisesLevel || strings.Contains(u.client("-status").stdout, "the upgrade can still be taken back")
+		return !u.raisesLevel || strings.Contains(u.client("status").stdout, "the upgrade can still be taken back")
 	})
 	file := filepath.Join(u.t.TempDir(), "backup")
-	u.succeeds(binaries.Client, "-put", "leased=1", "-ttl", "1h")
-	u.succeeds(binaries.Client, "-backup", file)
+	u.succeeds(binaries.Client, "put", "leased", "1", "--ttl", "1h")
+	u.succeeds(binaries.Client, "backup", "save", file)
 	u.restoresAsMap(binaries.Client, file)
 	for _, name := range names {
 		u.install(name, u.previous)
 	}
 	u.upgraded = nil
 	u.awaitVersions()
-	require.Contains(u.t, u.succeeds(u.previous.Client, "-get", "leased"), "1")
+	require.Contains(u.t, u.succeeds(u.previous.Client, "get", "leased"), "1")
 	u.restoresAsMap(u.previous.Client, file)
 	u.failOver()
 	for _, name := range names {
@@ -188,18 +197,18 @@ func (u *upgrade) takeBack(names ...string) {
 // fixture's waits need a cluster with one map.
 func (u *upgrade) restoresAsMap(client, file string) {
 	u.t.Helper()
-	u.succeeds(client, "-restore", file, "-map", "restored", "-from", "default")
-	require.Contains(u.t, u.succeeds(client, "-get", "leased", "-map", "restored"), "1")
-	u.succeeds(client, "-drop-map", "restored", "-yes", "restored")
+	u.succeeds(client, "backup", "restore", file, "--map", "restored", "--from", "default")
+	require.Contains(u.t, u.succeeds(client, "get", "leased", "--map", "restored"), "1")
+	u.succeeds(client, "map", "delete", "restored", "--yes", "restored")
 }
 
-// refusesToFinish requires that -finish-upgrade is refused, and names a process that runs the previous release.
+// refusesToFinish requires that cluster finish-upgrade is refused, and names a process that runs the previous release.
 func (u *upgrade) refusesToFinish(older string) {
 	u.t.Helper()
 	if !u.raisesLevel {
 		return
 	}
-	o := u.client("-finish-upgrade")
+	o := u.client("cluster", "finish-upgrade")
 	require.Equal(u.t, problem.ExitRefused, o.code, o.stderr)
 	require.Regexp(u.t, "run the newer version on .*"+older, o.stderr)
 }
@@ -207,10 +216,27 @@ func (u *upgrade) refusesToFinish(older string) {
 // succeeds runs a command line, and returns its output.
 func (u *upgrade) succeeds(client string, args ...string) string {
 	u.t.Helper()
-	options := []string{"-monitor", strings.TrimPrefix(u.MonitorURL(), "http://"), "-timeout", soon.String()}
+	if client == u.previous.Client {
+		args = previousSpelling(args)
+	}
+	options := []string{"--monitor", strings.TrimPrefix(u.MonitorURL(), "http://"), "--timeout", soon.String()}
 	o := u.run(client, append(options, args...)...)
 	require.Zero(u.t, o.code, "%s %v: %s", client, args, o.stderr)
 	return o.stdout
+}
+
+// previousSpelling translates the commands that these tests use for the clients of 0.1.0 and 0.2.0. Remove it once the
+// previous release has the command tree.
+func previousSpelling(args []string) []string {
+	switch args[0] {
+	case "put":
+		return slices.Concat([]string{"-put", args[1] + "=" + args[2]}, args[3:])
+	case "backup":
+		return slices.Concat([]string{"-restore"}, args[2:])
+	case "map":
+		return slices.Concat([]string{"-drop-map"}, args[2:])
+	}
+	return slices.Concat([]string{"-" + args[0]}, args[1:])
 }
 
 // backAndForth runs the previous release on the files that the present source has written.
@@ -254,9 +280,9 @@ func (u *upgrade) useClients(key string, clients ...string) {
 	u.t.Helper()
 	for i, client := range clients {
 		value := fmt.Sprintf("client%d", i)
-		u.succeeds(client, "-put", key+"="+value)
-		require.Contains(u.t, u.succeeds(client, "-get", key), value)
-		require.Contains(u.t, u.succeeds(client, "-status"), "app2")
+		u.succeeds(client, "put", key, value)
+		require.Contains(u.t, u.succeeds(client, "get", key), value)
+		require.Contains(u.t, u.succeeds(client, "status"), "app2")
 	}
 }
 
@@ -264,9 +290,9 @@ func (u *upgrade) useClients(key string, clients ...string) {
 func (u *upgrade) finish() {
 	u.t.Helper()
 	if u.raisesLevel {
-		require.Contains(u.t, u.succeeds(binaries.Client, "-finish-upgrade"), "the upgrade is finished")
+		require.Contains(u.t, u.succeeds(binaries.Client, "cluster", "finish-upgrade"), "the upgrade is finished")
 	}
-	require.Contains(u.t, u.succeeds(binaries.Client, "-finish-upgrade"), "there is no upgrade to finish")
+	require.Contains(u.t, u.succeeds(binaries.Client, "cluster", "finish-upgrade"), "there is no upgrade to finish")
 	u.await("all features are on", func() bool {
 		view, err := u.View(u.t.Context())
 		return err == nil && view.Level == protocol.KnownLevel

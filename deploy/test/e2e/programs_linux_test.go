@@ -52,7 +52,7 @@ func TestHAProxy(t *testing.T) {
 	config := regexp.MustCompile("(?ms)^```haproxy\n(.*?)^```$").FindStringSubmatch(string(doc))
 	require.NotNil(t, config)
 	dir, address := t.TempDir(), freeAddress(t)
-	ca := f.client("-ca")
+	ca := f.client("cluster", "ca")
 	require.Zero(t, ca.code, ca.stderr)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.pem"), []byte(ca.stdout), 0o600))
 	site := filepath.Join(dir, "site.pem")
@@ -126,7 +126,7 @@ func TestPrometheus(t *testing.T) {
 		"127.0.0.1:8080", f.MonitorURL()[len("http://"):], "127.0.0.1:8081", f.URL("app1")[len("http://"):], "127.0.0.1:8082", f.URL("app2")[len("http://"):])
 	text := here.Replace(string(example))
 	for _, command := range regexp.MustCompile(`(?m)^#   understudy (.* > .*)$`).FindAllStringSubmatch(text, -1) {
-		o := f.run("sh", "-c", binaries.Client+" -monitor "+f.MonitorURL()[len("http://"):]+" "+command[1])
+		o := f.run("sh", "-c", binaries.Client+" --monitor "+f.MonitorURL()[len("http://"):]+" "+command[1])
 		require.Zero(t, o.code, o.stderr)
 	}
 	var lines string

@@ -42,7 +42,7 @@ func TestTheReadersMachines(t *testing.T) {
 	}
 	user := r.opens("10.0.0.2")
 	user.run(t, "alias curl='curl --silent --show-error --fail'")
-	status := regexp.MustCompile("`(bin/client -status)`").FindStringSubmatch(chapter)
+	status := regexp.MustCompile("`(bin/client status)`").FindStringSubmatch(chapter)
 	require.NotNil(t, status)
 	commands := strings.Split(strings.TrimSpace(r.here.Replace(blocks[1][2])), "\n")
 	user.run(t, commands[0])
@@ -56,7 +56,7 @@ func TestTheReadersMachines(t *testing.T) {
 	for _, c := range commands[1:] {
 		require.Equal(t, "0", strings.TrimSpace(user.run(t, c+" 2>error; echo $?")), "%s: %s", c, user.run(t, "cat error"))
 	}
-	require.Equal(t, "Ada", strings.TrimSpace(user.run(t, "bin/client -get name")))
+	require.Equal(t, "Ada", strings.TrimSpace(user.run(t, "bin/client get name")))
 	for _, address := range []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"} {
 		require.Equal(t, []string{"1F90"}, r.ports(address), "only port 8080 is open")
 	}

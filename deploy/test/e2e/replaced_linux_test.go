@@ -34,8 +34,8 @@ func TestCertificateAndPasswordAreReplacedUnderLoad(t *testing.T) {
 	password := f.addUser("shop", "write")
 	file := f.file("password", password)
 	library := f.countingAs(understudy.Options{User: "shop", PasswordFile: file, CAFile: ca})
-	login := []string{"-user", "shop", "-password-file", file, "-ca-file", ca}
-	watch, events := f.background(nil, append(login, "-watch", "-prefix", "marker")...), f.background(nil, append(login, "-events")...)
+	login := []string{"--user", "shop", "--password-file", file, "--ca-file", ca}
+	watch, events := f.background(nil, append(login, "watch", "marker")...), f.background(nil, append(login, "cluster", "events", "--follow")...)
 	stopOld := f.curls("shop:"+password, ca)
 
 	authority.issue(t, 2, cert, key)
@@ -43,22 +43,22 @@ func TestCertificateAndPasswordAreReplacedUnderLoad(t *testing.T) {
 		f.await(p.Name+" shows the new certificate", func() bool { return shownBy(t, p) == 2 })
 	}
 	f.moreRequests(library, 500)
-	require.Zero(t, f.client("-put", "marker=before").code)
+	require.Zero(t, f.client("put", "marker", "before").code)
 	watch.await("before")
 	events.await("app1")
 
-	o := f.client("-new-password", "shop")
+	o := f.client("user", "rotate", "shop")
 	require.Zero(t, o.code, o.stderr)
 	password = strings.TrimSpace(o.stdout)
 	require.NoError(t, os.WriteFile(file, []byte(o.stdout), 0o600))
 	stopNext := f.curls("shop:"+password, ca)
 	stopOld()
-	o = f.client("-drop-old-password", "shop")
+	o = f.client("user", "rotate", "--finish", "shop")
 	require.Zero(t, o.code, o.stderr)
 	f.moreRequests(library, 500)
-	require.Zero(t, f.client("-put", "marker=after").code)
+	require.Zero(t, f.client("put", "marker", "after").code)
 	watch.await("after")
-	require.Zero(t, f.client("-create-map", "after-the-drop").code)
+	require.Zero(t, f.client("map", "create", "after-the-drop").code)
 	events.await("after-the-drop")
 	library.stop()
 	stopNext()

@@ -176,26 +176,26 @@ func TestAClientFromBeforeAnAdoption(t *testing.T) {
 	f.kill("m1")
 	f.wipe("m1")
 	f.start("m1")
-	f.await("the monitor knows the nodes", func() bool { return strings.Contains(f.client("-status").stdout, "client -adopt") })
+	f.await("the monitor knows the nodes", func() bool { return strings.Contains(f.client("status").stdout, "understudy cluster recover") })
 	c, err := understudy.Open(understudy.Options{Monitors: []string{strings.TrimPrefix(f.MonitorURL(), "http://")}, Hold: time.Second, SecretFile: f.SecretFile()})
 	require.NoError(t, err)
 	defer c.Close()
 	_, err = c.Put(t.Context(), "early", []byte("x"))
 	require.Error(t, err)
 	require.NotErrorIs(t, err, understudy.ErrOutcomeUnknown)
-	o := f.client("-adopt", "app1", "-reason", "the disk is lost")
+	o := f.client("cluster", "recover", "--to", "app1", "--reason", "the disk is lost")
 	require.Zero(t, o.code, o.stderr)
 	f.await("the client writes", func() bool { _, err := c.Put(t.Context(), "late", []byte("x")); return err == nil })
 	require.False(t, f.has("app1", "early"))
 }
 
-// While there is no primary nothing is applied, and the client says so, whatever -timeout is.
+// While there is no primary nothing is applied, and the client says so, whatever --timeout is.
 func TestTheTimeoutOfTheClientAndTheHold(t *testing.T) {
 	f := startCluster(t, with([]string{"-hold", "2s"}, nil))
 	f.kill("app1", "app2")
 	f.await("the primary is missed", func() bool { return !f.mapView().Serving })
 	for _, timeout := range []string{"300ms", "1900ms", "2s", "2100ms", "4s"} {
-		o := f.client("-timeout", timeout, "-put", "name=Eve")
+		o := f.client("--timeout", timeout, "put", "name", "Eve")
 		require.Equal(t, exitUnavailable, o.code, "%s: %s", timeout, o.stderr)
 		require.NotContains(t, o.stderr, "may or may not", timeout)
 	}

@@ -49,15 +49,15 @@ func TestAKillWithEncryptionFailsNoRequest(t *testing.T) {
 // addUser returns the password of a new user.
 func (f *fixture) addUser(name, right string) (password string) {
 	f.t.Helper()
-	o := f.client("-add-user", name, "-can", right)
+	o := f.client("user", "add", name, "--can", right)
 	require.Zero(f.t, o.code, o.stderr)
 	return strings.TrimSpace(o.stdout)
 }
 
-// curl verifies each process by what client -ca prints, and is no member.
+// curl verifies each process by what understudy cluster ca prints, and is no member.
 func TestCurlVerifiesTheProcesses(t *testing.T) {
 	f := startCluster(t, encrypted)
-	o := f.client("-ca")
+	o := f.client("cluster", "ca")
 	require.Zero(t, o.code, o.stderr)
 	ca := f.file("ca.pem", o.stdout)
 	password := f.addUser("ann", "read")
@@ -87,8 +87,8 @@ func TestTheSecretIsReplacedUnderLoad(t *testing.T) {
 	require.NoError(t, err)
 	next := secure.NewLine() + "\n"
 	library := f.counting(f.SecretFile())
-	watch, events := f.background(nil, "-watch", "-prefix", "marker"), f.background(nil, "-events").await("app1")
-	require.Zero(t, f.client("-put", "marker=before").code)
+	watch, events := f.background(nil, "watch", "marker"), f.background(nil, "cluster", "events", "--follow").await("app1")
+	require.Zero(t, f.client("put", "marker", "before").code)
 	watch.await("before")
 	programs := f.programsAcross()
 	for _, text := range []string{string(old) + next, next} {
@@ -101,9 +101,9 @@ func TestTheSecretIsReplacedUnderLoad(t *testing.T) {
 	library.stop()
 	f.noneFailed()
 	programs()
-	require.Zero(t, f.client("-put", "marker=after").code)
+	require.Zero(t, f.client("put", "marker", "after").code)
 	watch.await("after")
-	require.Zero(t, f.client("-create-map", "with-the-new-line").code)
+	require.Zero(t, f.client("map", "create", "with-the-new-line").code)
 	events.await("with-the-new-line")
 }
 
@@ -141,14 +141,14 @@ func TestFromInsecureToSecureUnderLoad(t *testing.T) {
 		}
 	}
 	restart("-secret-file", secret, "-insecure")
-	o := f.client("-status")
+	o := f.client("status")
 	require.Contains(t, o.stdout, "without encryption in the last ten minutes: 127.0.0.1 at ", o.stderr)
 	encrypted := f.counting(secret)
 	plain.stop()
 	f.UseSecret(secret)
 	restart("-insecure=false")
 	encrypted.stop()
-	o = f.client("-status")
+	o = f.client("status")
 	require.Zero(t, o.code, o.stderr)
 	require.NotContains(t, o.stdout, "without encryption")
 }

@@ -47,12 +47,12 @@ func TestTheTour(t *testing.T) {
 // TestTheEncryptedTour does the same with encryption.
 func TestTheEncryptedTour(t *testing.T) {
 	testsize.FullOnly(t)
-	start := strings.NewReplacer("browser: http:", "browser, as a user that client -add-user adds: https:")
+	start := strings.NewReplacer("browser: http:", `browser, as a user from "understudy user add": https:`)
 	tour(t, " -secure", start, func(first *terminalWindow, user shell) *strings.Replacer {
 		secret := first.finds(t, `export (UNDERSTUDY_SECRET_FILE=(\S+))`)
 		ca := first.finds(t, `--cacert (\S+)`)
 		user.run(t, "export "+secret[1])
-		password := strings.TrimSpace(user.run(t, "client -add-user curl -can write 2>/dev/null"))
+		password := strings.TrimSpace(user.run(t, "client user add curl --can write 2>/dev/null"))
 		user.run(t, "alias curl='curl --silent --show-error --cacert "+ca[1]+" --oauth2-bearer "+password+"'")
 		return strings.NewReplacer("http://", "https://", "understudy.Options{", fmt.Sprintf("understudy.Options{SecretFile: %q, ", secret[2]))
 	})
@@ -96,7 +96,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 				if !killed { // the commands after a kill must work without a standby
 					user.awaitsStandbys(t)
 				}
-				if strings.HasPrefix(command, "client -kill") {
+				if command == "client -kill-primary" || strings.HasPrefix(command, "client node kill ") {
 					first.skip(t)
 					killed = true
 				}
@@ -293,7 +293,7 @@ func (s shell) check(t *testing.T, command, prints string) {
 		if pattern.MatchString(out) {
 			return
 		}
-		waits := command == "client -status" && time.Now().Before(end)
+		waits := command == "client status" && time.Now().Before(end)
 		require.True(t, waits, "$ %s\nthe tour says:\n%s\nand it prints:\n%s", command, prints, out)
 	}
 }
@@ -305,16 +305,16 @@ var delayed = regexp.MustCompile(`(?m)^client: .*; retrying for up to \w+\n`)
 // short: after each pause of its own, the monitor decides nothing for that long.
 func (s shell) steadies(t *testing.T) {
 	t.Helper()
-	s.check(t, "client -set heartbeat-expiry=600ms >/dev/null", "")
+	s.check(t, "client config set heartbeat-expiry=600ms >/dev/null", "")
 	s.awaitsStandbys(t)
-	s.check(t, "client -switchover -to app1 >/dev/null", "")
+	s.check(t, "client switchover --to app1 >/dev/null", "")
 }
 
 // awaitsStandbys waits until every map could fail over. A reader types slowly enough for that.
 func (s shell) awaitsStandbys(t *testing.T) {
 	t.Helper()
 	for end := time.Now().Add(soon); ; time.Sleep(50 * time.Millisecond) {
-		out := s.run(t, "client -maps -o json")
+		out := s.run(t, "client map list -o json")
 		var all []wire.MapView
 		err := json.Unmarshal([]byte(out), &all)
 		if err == nil && !slices.ContainsFunc(all, func(m wire.MapView) bool { return !m.Serving || !m.Failover.Possible }) {

@@ -74,7 +74,7 @@ func onEthernet(t *testing.T, six bool, change ...func(*fixture, *cluster.Option
 	if l.SecretFile() != "" {
 		l.url, l.password = strings.Replace(l.url, "http", "https", 1), l.addUser("shop", "write")
 		l.tls = &tls.Config{RootCAs: x509.NewCertPool()}
-		require.True(t, l.tls.RootCAs.AppendCertsFromPEM([]byte(l.client("-ca").stdout)))
+		require.True(t, l.tls.RootCAs.AppendCertsFromPEM([]byte(l.client("cluster", "ca").stdout)))
 	}
 	return l
 }
@@ -115,7 +115,7 @@ func (l *lan) awaitStatus(text string) {
 
 func (l *lan) statusSays(text string) bool {
 	view, _ := l.View(l.t.Context()) // first, because it costs less than a process
-	return strings.Contains(view.AddressHolders()+strings.Join(view.AddressProblems(), "\n"), text) && strings.Contains(l.client("-status").stdout, text)
+	return strings.Contains(view.AddressHolders()+strings.Join(view.AddressProblems(), "\n"), text) && strings.Contains(l.client("status").stdout, text)
 }
 
 // write writes at the virtual address, and never repeats that.
@@ -236,9 +236,9 @@ func TestVirtualAddress(t *testing.T) {
 	for name, six := range map[string]bool{"IPv4 with a secret": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
 			l := onEthernet(t, six, func(_ *fixture, o *cluster.Options) { o.Secure = o.Secure || !six })
-			l.restart("app2", "-virtual-address", l.address.String()+"@eth0", "-listen", "0.0.0.0:8080", "-advertise", l.Address("app2"))
+			l.restart("app2", "-vip", l.address.String()+"@eth0", "-listen", "0.0.0.0:8080", "-advertise", l.Address("app2"))
 			l.awaitStatus("app1 would not take the virtual address")
-			l.restart("app1", "-virtual-address", l.address.String())
+			l.restart("app1", "-vip", l.address.String())
 			l.await("the status names the holder", func() bool {
 				return l.statusSays(l.holder() + " has the virtual address " + l.address.String())
 			})
@@ -294,13 +294,13 @@ func TestVirtualAddressesThatCannotBeUsed(t *testing.T) {
 	for name, six := range map[string]bool{"IPv4": false, "IPv6": true} {
 		t.Run(name, func(t *testing.T) {
 			l := onEthernet(t, six)
-			l.restart("app1", "-virtual-address", l.hosts["app2"].Address())
-			l.restart("app2", "-virtual-address", map[bool]string{false: "192.0.2.100", true: "2001:db8::100"}[six])
+			l.restart("app1", "-vip", l.hosts["app2"].Address())
+			l.restart("app2", "-vip", map[bool]string{false: "192.0.2.100", true: "2001:db8::100"}[six])
 			l.awaitStatus("it is in no network of this machine: add @INTERFACE")
 			l.awaitStatus("has it, and is no node of this cluster")
 
 			require.NoError(t, l.Install("app2", cluster.Binaries{Appnode: l.withoutRights()}))
-			l.restart("app2", "-virtual-address", l.address.String())
+			l.restart("app2", "-vip", l.address.String())
 			l.awaitStatus("the node needs CAP_NET_ADMIN and CAP_NET_RAW")
 			require.Equal(t, http.StatusNoContent, l.put(soon, l.URL("app2"), "k", "v"))
 		})
@@ -338,7 +338,7 @@ func TestVirtualAddressBesideThePreviousRelease(t *testing.T) {
 	for _, name := range []string{"app1", "app2"} {
 		lead(name)
 		require.NoError(t, l.Install(name, binaries))
-		l.restart(name, "-virtual-address", l.address.String())
+		l.restart(name, "-vip", l.address.String())
 		lead(name, name)
 	}
 	l.withoutFailure(nil, l.plannedMoves()[0])

@@ -51,7 +51,7 @@ func TestTheWalkWithASpare(t *testing.T) {
 	f := startCluster(t, quickExpiry, three, with([]string{"-replace-after", "1s"}, nil), func(_ *fixture, o *cluster.Options) {
 		o.WantCopies, o.Respawn = 2, 5*time.Second
 	})
-	require.Zero(t, f.client("-put", "name=Grace").code)
+	require.Zero(t, f.client("put", "name", "Grace").code)
 	born := f.mapView()
 	victim := born.InSync[0]
 	if victim == born.Primary {
@@ -59,14 +59,14 @@ func TestTheWalkWithASpare(t *testing.T) {
 	}
 	f.await("the spare is known", func() bool { return len(f.mapView().Spares) == 1 })
 	spare := f.mapView().Spares[0]
-	require.Equal(t, "killed "+victim+"\n", f.client("-kill", victim).stdout)
+	require.Equal(t, "killed "+victim+"\n", f.client("node", "kill", victim).stdout)
 	f.await("the spare is in sync", func() bool { return len(f.mapView().InSync) == 2 && slices.Contains(f.mapView().InSync, spare) })
 	require.Equal(t, "Grace", f.state(spare)["name"])
-	require.Contains(t, f.client("-history").stdout, victim+" has not been heard for 1s: "+spare+" takes its place")
+	require.Contains(t, f.client("cluster", "events").stdout, victim+" has not been heard for 1s: "+spare+" takes its place")
 	ctx, cancel := context.WithTimeout(t.Context(), soon)
 	defer cancel()
 	require.NoError(t, f.WaitWell(ctx))
-	require.Regexp(t, `(?m)^`+victim+` +- +- +spare `, f.client("-status", "-o", "table").stdout)
+	require.Regexp(t, `(?m)^`+victim+` +- +- +spare `, f.client("status", "-o", "table").stdout)
 	f.settled()
 }
 
@@ -99,7 +99,7 @@ func (f *fixture) tenMore() {
 		// -kill-primary would keep the load running for another second, until the wait of clients is measured.
 		primary, _ := f.roles()
 		epoch := f.awaitView().Epoch
-		killed := f.client("-kill", primary)
+		killed := f.client("node", "kill", primary)
 		require.Zero(f.t, killed.code, killed.stderr)
 		f.await("a node takes over", func() bool {
 			m := f.mapView()
@@ -113,5 +113,5 @@ func (f *fixture) tenMore() {
 	f.settled()
 	n := f.ledger.Counts()
 	f.t.Logf("%d writes acknowledged, %d of unknown outcome, longest pause %s", n.Acknowledged, n.Unknown, n.LongestGap.Round(time.Millisecond))
-	require.Positive(f.t, strings.Count(f.client("-history").stdout, "failover"))
+	require.Positive(f.t, strings.Count(f.client("cluster", "events").stdout, "failover"))
 }

@@ -32,13 +32,13 @@ func TestNoRequestFails(t *testing.T) {
 			{"kill", func(f *fixture) { f.replace(func(p string) { f.kill(p) }, func(p string) { f.start(p) }) }},
 			{"freeze", func(f *fixture) { f.replace(f.freeze, f.thaw) }},
 			{"freeze by an operator", func(f *fixture) {
-				f.replace(func(p string) { f.order("-freeze", p, "-for", "10s") }, f.thaw)
+				f.replace(func(p string) { f.order("node", "freeze", p, "--for", "10s") }, f.thaw)
 			}},
 			{"terminate", func(f *fixture) { f.replace(f.terminate, func(p string) { f.start(p) }) }},
 			{"switchover", func(f *fixture) { f.replace(f.switchOver, func(string) {}) }},
 			{"stop of the standby", func(f *fixture) { f.leftOut(f.terminate, func(n string) { f.start(n) }) }},
 			{"maintenance", func(f *fixture) {
-				f.replace(func(p string) { f.order("-maintenance", p+"=on") }, func(p string) { f.order("-maintenance", p+"=off") })
+				f.replace(func(p string) { f.order("node", "maintenance", p, "on") }, func(p string) { f.order("node", "maintenance", p, "off") })
 			}},
 		})
 	})
@@ -127,5 +127,5 @@ func (f *fixture) switchOver(string) {
 	f.t.Helper()
 	f.roles() // the order is refused while no standby can take over
 	// The text would come a second later, with the wait of clients.
-	f.order("-switchover", "-o", "json")
+	f.order("switchover", "-o", "json")
 }

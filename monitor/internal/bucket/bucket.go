@@ -124,7 +124,7 @@ func (c *Client) do(ctx context.Context, r request) (answer, error) {
 		return answer{}, fmt.Errorf("make the request: %w", err)
 	}
 	if req.URL.Scheme != "https" && !c.opts.AllowHTTP {
-		return answer{}, errors.New("its URL must begin with https, unless the monitor runs with -insecure")
+		return answer{}, errors.New("its URL must begin with https, unless the monitor runs with --insecure")
 	}
 	res, err := c.transport.RoundTrip(req)
 	if err != nil {

@@ -37,7 +37,7 @@ func CheckKeyFile(file string) error {
 // readKey reads a key file. Its errors quote nothing of the content.
 func readKey(file string) (key, error) {
 	if file == "" {
-		return key{}, errors.New("it has no key: start it with -bucket-key-file")
+		return key{}, errors.New("it has no key: start it with --bucket-key-file")
 	}
 	if info, err := os.Stat(file); err == nil && !info.Mode().IsRegular() { // Opening a pipe could wait for ever.
 		return key{}, fmt.Errorf("the key file %s must be a regular file, because it is read for each request", file)

@@ -255,7 +255,7 @@ type corruptError struct{ cause error }
 func (e corruptError) Error() string {
 	return fmt.Sprintf("the registry is corrupt (%v): move the contents of this monitor's data directory away, "+
 		"and start it again. It rejoins if the other monitors have a leader. Otherwise start all nodes, and run: "+
-		"client -adopt-all -reason 'registry corrupt'", e.cause)
+		"understudy cluster recover --reason 'registry corrupt'", e.cause)
 }
 
 func (e corruptError) Unwrap() error { return e.cause }

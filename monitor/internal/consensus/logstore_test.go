@@ -136,7 +136,7 @@ func TestOpen_CorruptLogNamesRecoveryCommand(t *testing.T) {
 		dir := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(dir, LogFile), content, 0o600))
 		_, err := Open(t.Context(), testOptions(dir))
-		require.ErrorContains(t, err, "client -adopt-all", name)
+		require.ErrorContains(t, err, "understudy cluster recover", name)
 	}
 }
 
@@ -165,7 +165,7 @@ func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
 	store, err := openLog(t.Context(), Options{Dir: dir})
 	if err != nil {
 		require.ErrorContains(t, err, dir, what)
-		require.ErrorContains(t, err, "client -adopt-all", what)
+		require.ErrorContains(t, err, "understudy cluster recover", what)
 		return true
 	}
 	defer func() { _ = store.Close() }() // a part that was not read may be damaged

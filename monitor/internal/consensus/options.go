@@ -38,7 +38,7 @@ const (
 	retainSnapshots   = 2
 )
 
-// Peer is one item of the flag -peers: a monitor's name and its host:port, or a bucket's name and its URL.
+// Peer is one item of the flag --peers: a monitor's name and its host:port, or a bucket's name and its URL.
 type Peer struct{ Name, Address string }
 
 // Options configure a [Store] and its [Membership].

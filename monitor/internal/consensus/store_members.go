@@ -154,8 +154,8 @@ type MovedError struct{ Recorded, Current string }
 // Error implements error.
 func (e MovedError) Error() string {
 	return fmt.Sprintf("the data directory belongs to the monitor at %[1]s, but this monitor is at %[2]s. "+
-		"If it is a copy, do not start it. If it has moved and the original stays off, add -moved-from %[1]s. "+
-		"If the others still reach it at the recorded address, use that in -advertise and -peers", e.Recorded, e.Current)
+		"If it is a copy, do not start it. If it has moved and the original stays off, add --moved-from %[1]s. "+
+		"If the others still reach it at the recorded address, use that in --advertise and --peers", e.Recorded, e.Current)
 }
 
 // checkAddress returns a [MovedError] for an unconfirmed change of address. A clone has the identity of its original,

@@ -177,7 +177,7 @@ func TestOpen_RequiresTranslatedAddressToBeAdvertised(t *testing.T) {
 
 		_, err := Open(t.Context(), m3.Options)
 		require.ErrorIs(t, err, MovedError{Recorded: "m3:80", Current: "inside:80"})
-		require.ErrorContains(t, err, "-advertise and -peers", "the monitor rejects a change of only one of them")
+		require.ErrorContains(t, err, "--advertise and --peers", "the monitor rejects a change of only one of them")
 		require.True(t, f.start("m3", peers...).IsVoter())
 	})
 }

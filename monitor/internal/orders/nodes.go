@@ -51,7 +51,7 @@ func checkMinCopies(reg registry.Registry, node string) error {
 		}
 		if cfg.IsInSync(n.UUID) && !cfg.IsLeaving(n.UUID) && 0 < others && others < minCopies {
 			return problem.Errorf(problem.BadRequest,
-				"without %s all writes to map %s would be refused: min_copies is %d, and other replicas in sync now: %d. Bring more in sync first, lower min_copies, or repeat it with -force (HTTP: ?force=true)",
+				"without %s all writes to map %s would be refused: min_copies is %d, and other replicas in sync now: %d. Bring more in sync first, lower min_copies, or repeat it with --force (HTTP: ?force=true)",
 				node, cfg.Name, minCopies, others)
 		}
 	}

@@ -130,7 +130,7 @@ func TestProcesses(t *testing.T) {
 	require.Empty(t, c.atLeader, "every monitor does this itself")
 	c.refuses(problem.NotFound, "no node is named", "POST", "/v1/nodes/m2/kill", "")
 	c.refuses(problem.BadRequest, "at most 1m0s", "POST", "/v1/nodes/app1/freeze", `{"for":"2m"}`)
-	c.err = problem.Errorf(problem.Forbidden, "app1 was started without -allow-kill")
+	c.err = problem.Errorf(problem.Forbidden, "app1 was started without --allow-kill")
 	c.refuses(problem.Forbidden, "-allow-kill", "POST", "/v1/nodes/app1/kill", "")
 }
 

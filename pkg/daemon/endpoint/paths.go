@@ -193,11 +193,11 @@ func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 	r.Answer(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: o.For})
 }
 
-// MayKill returns an error unless the process was started with -allow-kill, which lets operators kill or freeze it.
+// MayKill returns an error unless the process was started with --allow-kill, which lets operators kill or freeze it.
 func (r *Router) MayKill() error {
 	if !r.Process.AllowKill {
 		return problem.Errorf(problem.Forbidden,
-			"%s cannot be killed or frozen over HTTP: it was started without -allow-kill", r.Process.Name)
+			"%s cannot be killed or frozen over HTTP: it was started without --allow-kill", r.Process.Name)
 	}
 	return nil
 }

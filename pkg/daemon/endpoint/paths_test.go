@@ -115,7 +115,7 @@ func TestFreeze(t *testing.T) {
 	r.ServeHTTP(w, late)
 	require.Contains(t, w.Body.String(), problem.TooLate, "its sender has given up")
 	o.AllowKill = false
-	refused(t, ask(t, newRouter(o), "POST", "/v1/freeze", `{"for":"5s"}`), 403, problem.Forbidden, "started without -allow-kill")
+	refused(t, ask(t, newRouter(o), "POST", "/v1/freeze", `{"for":"5s"}`), 403, problem.Forbidden, "started without --allow-kill")
 	require.Equal(t, []time.Duration{5 * time.Second}, frozen)
 }
 

@@ -88,6 +88,6 @@ func explainUnimplemented(call string, err error) error {
 		return err
 	}
 	return status.Errorf(codes.Unimplemented,
-		"Understudy does not have etcd's call %s: client -help shows how to manage the cluster and its users",
+		"Understudy does not have etcd's call %s: understudy --help shows how to manage the cluster and its users",
 		problem.Head(call, maxErrorText))
 }

@@ -18,7 +18,7 @@ import (
 func (m *Monitor) checkDiscard(names []string) error {
 	for _, name := range names {
 		if m.nodes[name] == nil {
-			return problem.Errorf(problem.NotFound, "-discard: no node is named %.70q", name)
+			return problem.Errorf(problem.NotFound, "--discard: no node is named %.70q", name)
 		}
 	}
 	for _, w := range m.registered {
@@ -73,5 +73,5 @@ func discardFlag(named []string, reports []protocol.NodeReport) string {
 		names = append(names, report.Name)
 	}
 	slices.Sort(names)
-	return "-discard " + strings.Join(slices.Compact(names), ",")
+	return "--discard " + strings.Join(slices.Compact(names), ",")
 }

@@ -37,9 +37,9 @@ func TestOverridePastARunningNodeThatHasMore(t *testing.T) {
 
 	f := withoutPrimary(t, inEpoch1(8), inEpoch1(7))
 	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "B runs, and has more of map default: "+
-		"its journal ends at 1.8, and that of C at 1.7. Use -to B; or, to lose those writes too, add -discard B")
+		"its journal ends at 1.8, and that of C at 1.7. Use --to B; or, to lose those writes too, add --discard B")
 	toC.Discard = []string{"A"}
-	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "add -discard A,B")
+	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "add --discard A,B")
 	toC.Discard = []string{"B", "X"}
 	require.Contains(t, f.refusesOverride(toC, problem.NotFound), `no node is named "X"`)
 	require.Zero(t, f.reg.Maps[0].OverrideEpoch)

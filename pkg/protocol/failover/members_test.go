@@ -390,7 +390,7 @@ func TestANodeOfMoreMonitorsThanThereAreIsNotTakenIn(t *testing.T) {
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	heard := f.m.Witnesses(f.now)
 	require.Len(t, heard, 1)
-	require.Contains(t, heard[0].Refusal, "start all monitors with the same -peers")
+	require.Contains(t, heard[0].Refusal, "start all monitors with the same --peers")
 	f.nodes["A"].StrayMonitors = 0
 	f.passes(3 * time.Second)
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)

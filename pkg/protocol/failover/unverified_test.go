@@ -37,7 +37,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		prospect := f.m.Prospect(0, f.now)
 		require.Equal(t, "comparison-awaited", prospect.Rule)
 		require.Contains(t, prospect.Reason, "waits up to 11s more for A")
-		require.Contains(t, prospect.Loss, "client -failover -map default: that loses acknowledged writes if the disk of B")
+		require.Contains(t, prospect.Loss, "understudy failover --map default: that loses acknowledged writes if the disk of B")
 		require.Len(t, f.logged("failover refused"), 1)
 		f.restartsWith("A", seq(f, 10))
 		f.passes(time.Second)

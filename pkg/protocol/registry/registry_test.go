@@ -61,7 +61,7 @@ func TestMinCopiesThatCannotBeMet(t *testing.T) {
 	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min_copies
 	s.MinCopies = 3
 	why := c.Refuses(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
-	require.Contains(t, why, "all writes would be refused: replicas in sync now: 2. Bring more in sync first, or repeat it with -force (HTTP: ?force=true)")
+	require.Contains(t, why, "all writes would be refused: replicas in sync now: 2. Bring more in sync first, or repeat it with --force (HTTP: ?force=true)")
 	s.MinCopies = 2
 	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	s.MinCopies = 3

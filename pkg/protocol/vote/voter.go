@@ -64,7 +64,7 @@ func (s Sight) WhyNotAlone(name, id string) string {
 	case s.LogIsOld:
 		return fmt.Sprintf("the log of monitor %s is older than the bucket's object "+
 			"(either a copy of this cluster uses the bucket, or the monitors were restored from a backup: stop any copy, "+
-			"then remove the bucket with client -remove-monitor and add it again with client -add-monitor)", name)
+			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name)
 	}
 	return ""
 }

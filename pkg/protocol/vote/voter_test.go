@@ -360,7 +360,7 @@ func TestShare_NeverLowersEntry(t *testing.T) {
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.at(Read, func() error { f.object.Entry = 10; return nil })
 	require.Equal(t, "meet read refuse", f.after(ReadInterval))
-	require.Regexp(t, "a copy of this cluster.*restored.*-remove-monitor.*-add-monitor", f.why())
+	require.Regexp(t, "a copy of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.why())
 
 	f.raft.LastEntry, f.raft.Committed, f.other.Entry = 11, 11, 11
 	require.True(t, f.Acknowledge(f.now, 2, 11, f.raft))

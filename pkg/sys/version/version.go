@@ -1,4 +1,4 @@
-// Package version reports from which source a program was built, for -version and for the metric
+// Package version reports from which source a program was built, for --version and for the metric
 // understudy_build_info.
 package version
 
@@ -43,7 +43,7 @@ func fromBuildInfo(info *debug.BuildInfo, release string) (version, revision str
 	return version, revision + dirty
 }
 
-// Text returns the line that -version prints.
+// Text returns the line that --version prints.
 func Text() string {
 	version, revision := Info()
 	return fmt.Sprintf("understudy %s, revision %s, %s", version, revision, runtime.Version())

@@ -14,7 +14,7 @@ import (
 func TestARefusalSaysWhatIsAccepted(t *testing.T) {
 	g := NewGuard("m1.example.org:8080", "127.0.0.1:8080", "M1.example.org.", "")
 	for _, c := range []struct{ method, path, host, origin, says string }{
-		{"GET", "/v1/state", "evil.example:8080", "", "evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, or add the name with -host"},
+		{"GET", "/v1/state", "evil.example:8080", "", "evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, or add the name with --host"},
 		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign is for members of the cluster: they send Host: understudy.internal"},
 		{"PUT", "/v1/kv/a", "127.0.0.1:8080", "http://evil.example", "a web page of another site (http://evil.example) must not change anything here: only a page of http://127.0.0.1:8080 may"},
 		{"POST", "/internal/assign", MemberHost, "http://evil.example", "a web page (http://evil.example) is not a member of the cluster"},

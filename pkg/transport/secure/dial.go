@@ -143,10 +143,10 @@ func explainSetupError(err error) error {
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		return errPeerPlain
 	}
-	// Members verify each other at a fixed time, so only the certificate of -tls-cert can be outside of its dates.
+	// Members verify each other at a fixed time, so only the certificate of --tls-cert can be outside of its dates.
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 		return Mismatch("its certificate has expired, or is not valid yet (" + invalid.Detail +
-			"): renew the file of its -tls-cert, or correct the clock of this machine")
+			"): renew the file of its --tls-cert, or correct the clock of this machine")
 	}
 	if _, other := errors.AsType[*tls.CertificateVerificationError](err); other {
 		return errUnknownAuthority

@@ -214,7 +214,7 @@ func secretFile(name string) fileSource[[]*Authority] {
 	}
 }
 
-// operatorCertificate is the content of -tls-cert and -tls-key. It is zero without these flags.
+// operatorCertificate is the content of --tls-cert and --tls-key. It is zero without these flags.
 type operatorCertificate struct {
 	pair *tls.Certificate
 	// expires is the earliest end in the chain, because clients also refuse an expired intermediate certificate.

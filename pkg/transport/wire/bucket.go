@@ -22,7 +22,7 @@ type BucketTest struct {
 // IsBucket reports whether the address of a monitor is meant as the URL of a bucket.
 func IsBucket(address string) bool { return strings.Contains(address, "://") }
 
-// bucketURL matches URLs that need no escapes: not in a signature, nor in -peers, nor in a file of settings.
+// bucketURL matches URLs that need no escapes: not in a signature, nor in --peers, nor in a file of settings.
 var bucketURL = regexp.MustCompile(`^https?://[\w.:\[\]-]+(/[\w-][\w.-]*)+/?$`)
 
 // CheckBucketURL refuses a URL that no bucket can have. A right one has the form https://HOST/BUCKET/PREFIX, and at

@@ -32,5 +32,5 @@ program journalctl 'cat /run/*.log' # The stand-in for systemctl writes the logs
 # wipe makes this a new machine.
 wipe() { systemctl stop understudy-monitor understudy-node && rm -rf /etc/understudy/* /var/lib/understudy /etc/systemd/system/*.d; }
 
-primary() { understudy maps | awk '$1 == "default" { print $2 }'; }
+primary() { understudy map list | awk '$1 == "default" { print $2 }'; }
 set +e

@@ -1,0 +1,266 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"understudy.example/client/backup"
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/transport/rpc"
+)
+
+// checkBackup checks the operand and the flags that the backup commands share.
+func checkBackup(args *arguments) error {
+	if args.operand == "" {
+		return errors.New("the file is missing: name one, or - for standard input or output")
+	}
+	if args.mapName != "" {
+		if err := protocol.CheckName("map", args.mapName); err != nil {
+			return err
+		}
+	}
+	if args.from != "" && args.mapName == "" {
+		return errors.New("--from needs --map with the name that the map gets in the cluster")
+	}
+	return nil
+}
+
+// runBackupOrRestore connects package backup to the cluster, calls fn, and prints the result to w. verb is "saved" or
+// "restored". An incomplete backup has both a result and an error.
+func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Cluster) (backup.Result, error)) error {
+	c, err := r.openLibrary()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	progress := show.NewProgress(r.Stderr)
+	result, err := fn(backup.Cluster{
+		Primary:  c.Service,
+		Progress: progress.Show,
+		Standby:  rpc.ClientOptions{Dial: r.login.Dial, Authorization: r.login.Authorization},
+		Order: func(ctx context.Context, method, path string, message, answer any) error {
+			text, err := admin.Order[json.RawMessage](ctx, r.monitors, method, path, message)
+			if err != nil {
+				return err
+			}
+			return json.Unmarshal(text, answer)
+		},
+	})
+	progress.End()
+	protocol.SortMaps(result.Maps, func(m backup.Map) string { return m.Name })
+	switch {
+	case err != nil && !errors.Is(err, backup.ErrIncomplete):
+		return err
+	case r.args.json:
+		return errors.Join(err, show.JSON(w, result))
+	}
+	return errors.Join(err, show.Backup(w, verb, result))
+}
+
+// backup writes a backup to the file that the operand names, or to standard output.
+func (r runner) backup(ctx context.Context) error {
+	summary := r.Stdout
+	if r.args.operand == "-" {
+		// A terminal changes the line ends and mixes in standard error, so a captured backup could not be restored.
+		if show.IsTerminal(r.Stdout) {
+			return usageError("standard output is a terminal, which would damage the backup: " +
+				"name a file, or redirect the output. With ssh, podman or docker, leave out -t")
+		}
+		summary = r.Stderr // Otherwise it would become a part of the backup.
+	}
+	return r.runBackupOrRestore(summary, "saved", func(c backup.Cluster) (backup.Result, error) {
+		result, err := r.save(ctx, c)
+		if err != nil {
+			return result, err
+		}
+		// The backup is good in any case. If its record fails again and again, the status lists a problem.
+		if err := c.Record(ctx, result); err != nil {
+			r.notify("the backup is complete, but the status may not show it: " + err.Error())
+		}
+		return result, nil
+	})
+}
+
+// save writes the backup. A file is on the disk when save returns.
+func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Result, err error) {
+	if r.args.operand == "-" {
+		return c.Save(ctx, r.Stdout, r.args.mapName)
+	}
+	err = writeAtomically(r.args.operand, func(w io.Writer) error {
+		result, err = c.Save(ctx, w, r.args.mapName)
+		return err
+	})
+	return result, err
+}
+
+// writeAtomically replaces a file by what fill writes. If fill fails, the old file stays as it is. Only the owner can
+// read the new file. The temporary file has a random name, because other users may be able to write to the directory.
+//
+// An incomplete backup is kept, but replaces no earlier one. It gets the name with ".incomplete" in that case.
+func writeAtomically(name string, fill func(io.Writer) error) error {
+	earlier, err := os.Lstat(name)
+	exists := err == nil
+	if exists && !earlier.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file: name one, or use - for standard output", name)
+	}
+	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.tmp")
+	if err != nil {
+		return fmt.Errorf("create the backup: %w", err)
+	}
+	err = fill(f)
+	var incomplete error
+	if errors.Is(err, backup.ErrIncomplete) {
+		if exists && earlier.Size() > 0 {
+			name += ".incomplete"
+		}
+		incomplete = fmt.Errorf("%w (the rest is in %s)", err, name)
+		err = nil
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	err = errors.Join(err, f.Close())
+	if err == nil {
+		err = os.Rename(f.Name(), name)
+	}
+	if err == nil {
+		return errors.Join(incomplete, disk.OS().SyncDir("sync the backup", filepath.Dir(name)))
+	}
+	if disk.IsFull(err) {
+		err = fmt.Errorf("%w: make room, or use another disk", err)
+	}
+	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), os.Remove(f.Name()))
+}
+
+// checkRestore requires a reason for a restore that gives up lost maps.
+func checkRestore(args *arguments) error {
+	switch o := args.order; {
+	case args.given["map"] && args.mapName == "":
+		return errors.New("--map is empty: name a map, or leave it out to restore the whole cluster")
+	case o.Force && o.Reason == "":
+		return errors.New("--force loses all writes since the backup: it needs --reason TEXT, for the history")
+	case !o.Force && (o.Reason != "" || o.PrimaryIsStopped || len(o.Discard) > 0):
+		return errors.New("--reason, --confirm-stopped and --discard need --force")
+	}
+	return checkBackup(args)
+}
+
+// restore reads a backup from the file that the operand names, or from standard input.
+func (r runner) restore(ctx context.Context) error {
+	from := r.Stdin
+	var contents backup.Contents
+	if r.args.operand != "-" {
+		f, err := os.Open(r.args.operand)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		// Verify the file first, so that a damaged one puts no load on the cluster. A pipe cannot be read twice, so
+		// it is verified only during the restore.
+		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+			if err := verifyBackupFile(ctx, f, info.Size()); err != nil {
+				return fmt.Errorf("%s: %w (nothing was restored)", r.args.operand, err)
+			}
+			if r.args.order.Force {
+				// A lost map that the file lacks must not be overridden. The restore reports any error itself.
+				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, info.Size())})
+			}
+		}
+		from = f
+	}
+	return r.runBackupOrRestore(r.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
+		target := backup.Target{Map: r.args.mapName, From: r.args.from, Replace: r.args.replace}
+		if o := r.args.order; o.Force {
+			target.Force = &backup.Force{
+				Reason: o.Reason, PrimaryIsStopped: o.PrimaryIsStopped, Discard: o.Discard, Missing: contents.Missing,
+			}
+		}
+		result, err := c.Restore(ctx, &interruptibleReader{ctx: ctx, from: from}, target)
+		return result, cmp.Or(err, checkRestored(result, target))
+	})
+}
+
+// checkRestored returns an error if the restore of a cluster has left out maps that the backup lacks.
+func checkRestored(result backup.Result, target backup.Target) error {
+	if target.Map != "" || len(result.Missing) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: the rest is restored. Restore each map that it lacks from another file, with --map NAME",
+		backup.ErrIncomplete)
+}
+
+// verifyBackupFile returns an error if a backup is cut off or was changed. It tests the checksums first, which is
+// fast. Only if that fails does it decode the keys, to name the first line that is wrong.
+func verifyBackupFile(ctx context.Context, f io.ReaderAt, size int64) error {
+	fromStart := func() io.Reader { return &interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, size)} }
+	if backup.Intact(fromStart()) {
+		return nil
+	}
+	_, err := backup.Check(fromStart())
+	return err
+}
+
+// verifyBackup reads the whole backup from the file that the operand names, or from standard input, and prints its
+// contents.
+func (r runner) verifyBackup(ctx context.Context) error {
+	from, name := r.Stdin, "standard input"
+	if r.args.operand != "-" {
+		f, err := os.Open(r.args.operand)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		from, name = f, r.args.operand
+	}
+	contents, err := backup.Check(&interruptibleReader{ctx: ctx, from: from})
+	if err != nil {
+		err = fmt.Errorf("%s: %w", name, err)
+	}
+	protocol.SortMaps(contents.Maps, func(m backup.Map) string { return m.Name })
+	switch {
+	case err != nil && !errors.Is(err, backup.ErrIncomplete):
+		return err
+	case r.args.json:
+		return errors.Join(err, show.JSON(r.Stdout, contents))
+	}
+	return errors.Join(err, show.BackupContents(r.Stdout, contents))
+}
+
+// interruptibleReader is a reader whose Read returns when ctx ends, so that Ctrl-C ends a restore from a silent pipe.
+//
+// A read of standard input cannot be cancelled. So each read runs in a goroutine, and an interrupted one is left
+// behind until the process exits. It reads into a buffer of its own, because it must not write to the caller's after
+// Read has returned.
+type interruptibleReader struct {
+	ctx    context.Context
+	from   io.Reader
+	buffer []byte // reused by the next read; nil while a goroutine has it
+}
+
+func (i *interruptibleReader) Read(b []byte) (int, error) {
+	buffer := slices.Grow(i.buffer[:0], len(b))[:len(b)]
+	i.buffer = nil
+	done := make(chan error, 1)
+	go func() {
+		n, err := i.from.Read(buffer)
+		buffer = buffer[:n]
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		i.buffer = buffer
+		return copy(b, buffer), err
+	case <-i.ctx.Done():
+		return 0, errors.New("interrupted")
+	}
+}

@@ -1,0 +1,145 @@
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+)
+
+func TestAFullDiskLeavesTheEarlierBackup(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "backup")
+	require.NoError(t, os.WriteFile(file, []byte("earlier"), 0o600))
+	err := writeAtomically(file, func(w io.Writer) error {
+		_, _ = io.WriteString(w, "half")
+		return syscall.ENOSPC
+	})
+	require.ErrorContains(t, err, "make room")
+	text, err := os.ReadFile(file)
+	require.NoError(t, err)
+	require.Equal(t, "earlier", string(text))
+	left, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Len(t, left, 1)
+	require.ErrorContains(t, writeAtomically(dir, nil), "not a regular file")
+}
+
+func TestAnIncompleteBackupReplacesNoEarlierOne(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "backup")
+	for _, c := range []struct{ text, in string }{{"first", file}, {"second", file + ".incomplete"}} {
+		err := writeAtomically(file, func(w io.Writer) error {
+			_, _ = io.WriteString(w, c.text)
+			return backup.ErrIncomplete
+		})
+		require.ErrorContains(t, err, "the rest is in "+c.in+")")
+		for name, want := range map[string]string{file: "first", c.in: c.text} {
+			text, err := os.ReadFile(name)
+			require.NoError(t, err)
+			require.Equal(t, want, string(text))
+		}
+	}
+}
+
+func TestTheCheckNamesWhatABackupLacks(t *testing.T) {
+	var file []byte
+	for _, line := range []string{
+		`{"type":"understudy-backup","format":1,"maps":["orders"]}`,
+		`{"type":"missing","map":"orders","reason":"no\nprimary"}`,
+	} {
+		file = append(file, line+"\n"...)
+		file = fmt.Appendf(file, `{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256(file))
+	}
+	got := run(t, string(file), "backup", "verify", "-")
+	require.Equal(t, 1, got.code)
+	require.Contains(t, got.out, "\nthe backup lacks map orders: no primary\n")
+	require.Contains(t, got.errors, "the backup is incomplete")
+}
+
+func TestTheRestoreOfAClusterFailsIfTheBackupLacksAMap(t *testing.T) {
+	lacking := backup.Result{Gaps: backup.Gaps{Missing: []backup.Missing{{Map: "orders"}}}}
+	require.ErrorIs(t, checkRestored(lacking, backup.Target{}), backup.ErrIncomplete)
+	require.NoError(t, checkRestored(lacking, backup.Target{Map: "default"}))
+	require.NoError(t, checkRestored(backup.Result{}, backup.Target{}))
+}
+
+func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
+	silent, w := io.Pipe()
+	defer w.Close()
+	ctx, interrupt := context.WithCancel(t.Context())
+	interrupt()
+	_, err := io.ReadAll(&interruptibleReader{ctx: ctx, from: silent})
+	require.ErrorContains(t, err, "interrupted")
+}
+
+func TestFlagsOfBackups(t *testing.T) {
+	for want, args := range map[string][]string{
+		"the file is missing": {"backup", "save", ""},
+		"unknown flag":        {"backup", "save", "f", "--replace"},
+		"needs --reason TEXT": {"backup", "restore", "f", "--force"},
+		"need --force":        {"backup", "restore", "f", "--confirm-stopped"},
+		"--from needs --map":  {"backup", "restore", "f", "--from", "a"},
+		"no name for a map":   {"backup", "restore", "f", "--map", "a/b"},
+		"--map is empty":      {"backup", "restore", "f", "--map", "", "--replace"},
+	} {
+		_, err := parseWords(args, noEnv)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+// deploy/package/backup.sh reads the lines about maps.
+func TestABackupIsCheckedWithoutACluster(t *testing.T) {
+	const file = "backup/testdata/format1.jsonl"
+	want := result{out: `the backup is intact, made at 2026-03-14T15:09:26Z by release 0.1.0
+found map default at revision 9, keys: 3, with a lease: 1
+found map empty at revision 9, keys: 0
+found map orders at revision 9, keys: 1
+found the settings, and users: 1
+`}
+	require.Equal(t, want, run(t, "", "backup", "verify", file))
+	text, err := os.ReadFile(file)
+	require.NoError(t, err)
+	require.Equal(t, want, run(t, string(text), "backup", "verify", "-"))
+	require.JSONEq(t, `{"made":"2026-03-14T15:09:26Z","release":"0.1.0","settings":true,"users":1,"maps":[
+		{"name":"default","keys":3,"revision":"9","leased":1},
+		{"name":"empty","keys":0,"revision":"9"},
+		{"name":"orders","keys":1,"revision":"9"}]}`, run(t, "", "backup", "verify", file, "-o", "json").out)
+
+	cut := run(t, string(text[:len(text)-1]), "backup", "verify", "-")
+	require.Equal(t, 1, cut.code)
+	require.Empty(t, cut.out)
+	require.Contains(t, cut.errors, "standard input: the backup is cut off in line 15")
+}
+
+func TestABackupIsNotWrittenToATerminal(t *testing.T) {
+	f := newFake(t)
+	backUpTo := func(device string) (code int, message string) {
+		out, err := os.OpenFile(device, os.O_RDWR|syscall.O_NOCTTY, 0)
+		if err != nil {
+			t.Skip(err)
+		}
+		defer out.Close()
+		var stderr strings.Builder
+		code = Process{
+			Args: []string{"--monitor", f.address, "backup", "save", "-"}, Env: func(string) string { return "" },
+			Stdout: out, Stderr: &stderr,
+		}.Run(t.Context())
+		return code, stderr.String()
+	}
+	code, message := backUpTo("/dev/ptmx")
+	require.Equal(t, 2, code)
+	require.Contains(t, message, "standard output is a terminal")
+	require.Empty(t, f.requests())
+
+	_, message = backUpTo(os.DevNull)
+	require.Contains(t, message, "the fake has no GET", "another device is not refused")
+}

@@ -1,0 +1,409 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has the commands that manage a cluster: its maps, events, settings, primaries, nodes and monitors.
+
+// rateInterval is the time between the two readings from which map list computes the writes per second.
+const rateInterval = 500 * time.Millisecond
+
+// listMaps prints all maps. The table has their rates of writes, so it takes two readings. JSON needs only one.
+func (r runner) listMaps(ctx context.Context) error {
+	before, err := r.monitors.Maps(ctx)
+	if err != nil {
+		return err
+	}
+	if r.args.json {
+		return show.JSON(r.Stdout, before)
+	}
+	began := time.Now()
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(rateInterval):
+	}
+	now, err := r.monitors.Maps(ctx)
+	if err != nil {
+		return err
+	}
+	return show.Maps(r.Stdout, before, now, time.Since(began))
+}
+
+func checkMapName(args *arguments) error { return protocol.CheckName("map", args.operand) }
+
+func (r runner) createMap(ctx context.Context) error {
+	order := wire.MapOrder{Name: r.args.operand}
+	return sendOrder(ctx, r, http.MethodPost, wire.PathMaps, order, func(created wire.MapChanged) string {
+		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") +
+			", with " + created.Primary + " as primary"
+		if !created.Serving {
+			text += "; it does not serve yet: see understudy map list"
+		}
+		return text
+	})
+}
+
+func checkDeleteMap(args *arguments) error {
+	if err := checkMapName(args); err != nil {
+		return err
+	}
+	if args.yes != args.operand {
+		return fmt.Errorf("this deletes all data of map %s: repeat its name with --yes %s",
+			args.operand, args.operand)
+	}
+	return nil
+}
+
+func (r runner) dropMap(ctx context.Context) error {
+	query := url.Values{"yes": {r.args.operand}}
+	if r.args.order.PrimaryIsStopped {
+		query.Set("primary_is_stopped", "true")
+	}
+	path := r.operandPath(wire.PathMaps) + "?" + query.Encode()
+	return sendOrder(ctx, r, http.MethodDelete, path, nil, func(dropped wire.MapChanged) string {
+		text := "dropped map " + dropped.Name + ", with all its data"
+		if dropped.Unconfirmed != "" {
+			text += "; " + dropped.Unconfirmed + " has not confirmed that yet, and may still answer its clients"
+		}
+		return text
+	})
+}
+
+func checkEvents(args *arguments) error {
+	if args.follow { // Only the monitors have the history.
+		args.command.route = toAny
+	}
+	return nil
+}
+
+func (r runner) eventsOrHistory(ctx context.Context) error {
+	if r.args.follow {
+		return r.events(ctx)
+	}
+	return r.history(ctx)
+}
+
+// events prints the primary of each map, and then new events, until it is interrupted.
+func (r runner) events(ctx context.Context) error {
+	known := map[protocol.MapID]wire.PrimaryEvent{}
+	err := r.monitors.Events(ctx, func(e admin.Event) error {
+		if r.args.json {
+			return show.JSONLine(r.Stdout, e)
+		}
+		if e.History != nil {
+			return show.HistoryLine(r.Stdout, *e.History)
+		}
+		now := *e.Primary
+		now.Version = 0 // The line does not show the version, so a new version alone is no news.
+		if now == known[now.Map] {
+			return nil
+		}
+		known[now.Map] = now
+		return show.PrimaryLine(r.Stdout, time.Now(), now)
+	})
+	return untilInterrupted(ctx, err)
+}
+
+func checkSettings(args *arguments) error {
+	_, err := parseSettings(args.operands)
+	return err
+}
+
+// changeSettings implements config set. The monitors change all settings that the operands name, or none.
+func (r runner) changeSettings(ctx context.Context) error {
+	changes, err := parseSettings(r.args.operands)
+	if err != nil {
+		return err
+	}
+	path := wire.PathConfig
+	if r.args.order.Force {
+		path += "?force=true"
+	}
+	return sendOrder(ctx, r, http.MethodPatch, path, changes, func(now wire.Configured) string {
+		var changed []string
+		for _, s := range now.List() {
+			if _, named := changes[jsonName(s.Name)]; named {
+				changed = append(changed, s.Name+"="+s.Value)
+			}
+		}
+		text := "the settings are now " + strings.Join(changed, " ")
+		if now.Paused {
+			text += "; automatic failover is paused"
+		}
+		if now.Warning != "" {
+			text += "; " + now.Warning
+		}
+		return text
+	})
+}
+
+// parseSettings parses NAME=VALUE pairs. The result has the names and the types that the settings have in JSON.
+func parseSettings(pairs []string) (map[string]any, error) {
+	changes := map[string]any{}
+	for _, pair := range pairs {
+		name, value, ok := strings.Cut(strings.TrimSpace(pair), "=")
+		if !ok || value == "" {
+			return nil, fmt.Errorf("%q is not of the form NAME=VALUE, for example want-copies=3", pair)
+		}
+		all := protocol.DefaultSettings().List()
+		i := slices.IndexFunc(all, func(s protocol.Setting) bool { return jsonName(s.Name) == jsonName(name) })
+		if i < 0 {
+			return nil, fmt.Errorf("there is no setting %q: understudy config list shows all", name)
+		}
+		if _, twice := changes[jsonName(name)]; twice {
+			return nil, fmt.Errorf("%s is given twice", name)
+		}
+		typed, err := parseLike(all[i].Value, value)
+		if err != nil {
+			return nil, fmt.Errorf("%s is %w", name, err)
+		}
+		changes[jsonName(name)] = typed
+	}
+	return changes, nil
+}
+
+// parseLike converts value to the type of example, which is the default of the same setting. The type is a whole
+// number, a boolean or a string. The error continues the sentence "NAME is".
+func parseLike(example, value string) (any, error) {
+	if _, err := strconv.Atoi(example); err == nil {
+		n, err := strconv.Atoi(value)
+		if err != nil {
+			return nil, fmt.Errorf("a whole number, and %q is none", value)
+		}
+		return n, nil
+	}
+	if _, err := strconv.ParseBool(example); err == nil {
+		if value != "true" && value != "false" {
+			return nil, fmt.Errorf("true or false, and not %q", value)
+		}
+		return value == "true", nil
+	}
+	return value, nil // The monitor checks strings, such as durations.
+}
+
+// jsonName returns the name that a setting has in JSON.
+func jsonName(name string) string { return strings.ReplaceAll(name, "-", "_") }
+
+// checkFailover requires a target and a reason for a failover that may lose writes.
+func checkFailover(args *arguments) error {
+	switch o := args.order; {
+	case args.dryRun && (o.Force || o.PrimaryIsStopped || len(o.Discard) > 0 || cmp.Or(o.To, o.Map, o.Reason) != ""):
+		return errors.New("--dry-run reports on all maps and nodes, and takes none of the other flags")
+	case o.Force && (o.To == "" || o.Reason == ""):
+		return errors.New("--force may lose acknowledged writes: " +
+			"it needs --to NAME, and --reason TEXT for the history")
+	case o.PrimaryIsStopped && !o.Force:
+		return errors.New("--confirm-stopped needs --to NAME --force --reason TEXT")
+	case len(o.Discard) > 0 && !o.Force:
+		return errors.New("--discard needs --to NAME --force --reason TEXT")
+	}
+	return nil
+}
+
+// addDiscarded parses a value of --discard: names of nodes, separated by commas.
+func (a *arguments) addDiscarded(text string) error {
+	for name := range strings.SplitSeq(text, ",") {
+		if err := protocol.CheckName("node", name); err != nil {
+			return err
+		}
+		a.order.Discard = append(a.order.Discard, name)
+	}
+	return nil
+}
+
+func (r runner) failover(ctx context.Context) error {
+	if r.args.dryRun {
+		return printResult((*admin.Client).Explain, show.Explain)(r, ctx)
+	}
+	return r.changePrimary(ctx, "failover")
+}
+
+func (r runner) switchover(ctx context.Context) error { return r.changePrimary(ctx, "switchover") }
+
+// changePrimary sends a switchover or a failover. kind is the last element of the request's path.
+func (r runner) changePrimary(ctx context.Context, kind string) error {
+	to := r.args.order.To
+	send := func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
+		changed, err := admin.Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+kind, r.args.order)
+		if kind == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
+			// The monitors refuse a switchover to the current primary. Report it as a success, so that a timer can
+			// repeat "switchover --to NAME" to keep the primary on a preferred node.
+			if m, readErr := c.Map(ctx, r.args.mapName); readErr == nil && m.Primary == to && m.Serving {
+				return wire.PrimaryChanged{Map: m.Name, From: to, To: to, Epoch: m.Epoch}, nil
+			}
+		}
+		return changed, err
+	}
+	return printResult(send, func(w io.Writer, changed wire.PrimaryChanged) error {
+		var change page.Change
+		if changed.Kind != "" {
+			_, change = r.awaitWait(ctx, changed.Map, changed.Epoch)
+		}
+		return show.PrimaryChanged(w, changed, change)
+	})(r, ctx)
+}
+
+func checkMaintenance(args *arguments) error {
+	if state := args.operands[1]; args.operand == "" || (state != "on" && state != "off") {
+		return errors.New("write the node's name, then on or off")
+	}
+	return nil
+}
+
+func (r runner) setMaintenance(ctx context.Context) error {
+	name, on := r.args.operand, r.args.operands[1] == "on"
+	path := pathNodes + "/" + url.PathEscape(name) + "/maintenance"
+	if r.args.order.Force {
+		path += "?force=true"
+	}
+	return sendOrder(ctx, r, http.MethodPut, path, wire.Maintenance{On: on}, func(set wire.Maintenance) string {
+		switch {
+		case set.Needed != "":
+			return set.Node + " is in maintenance, but do not stop it or remove its data yet: " + set.Needed
+		case set.On:
+			return set.Node + " is in maintenance, and its copy is not needed, until understudy node maintenance " + set.Node + " off"
+		}
+		return set.Node + " is back from maintenance"
+	})
+}
+
+// recordMove implements node admit: it reports that the data directory of a node is on another machine now. With
+// --confirm-stopped, the node has a new data directory there.
+func (r runner) recordMove(ctx context.Context) error {
+	if r.args.order.PrimaryIsStopped {
+		send := func(c *admin.Client, ctx context.Context) (wire.Moved, error) {
+			return c.AdmitNewcomer(ctx, r.args.operand)
+		}
+		return printResult(send, show.Admitted)(r, ctx)
+	}
+	return sendOrder(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/moved", nil, func(m wire.Moved) string {
+		return fmt.Sprintf("the in-sync copy of %s is now at %s, and no longer at %s", m.Node, m.Address, m.From)
+	})
+}
+
+func (r runner) removeNode(ctx context.Context) error {
+	return sendOrder(ctx, r, http.MethodDelete, r.operandPath(pathNodes), nil, func(removed wire.Removed) string {
+		return removed.Node + " is removed: " + removed.Why
+	})
+}
+
+func checkRecover(args *arguments) error {
+	switch {
+	case args.order.Reason == "":
+		return errors.New("--reason TEXT is required, for the history")
+	case args.given["to"] && args.operand == "":
+		return errors.New("--to is empty")
+	}
+	return nil
+}
+
+// adopt rebuilds a lost registry from the nodes. It prints what the nodes have reported
+// even if the adoption is refused, because the operator needs that to choose another node.
+func (r runner) adopt(ctx context.Context) error {
+	o := wire.AdoptOrder{Node: r.args.operand, Reason: r.args.order.Reason, Force: r.args.order.Force}
+	adopted, err := admin.Order[wire.Adopted](ctx, r.monitors, http.MethodPost, wire.PathAdopt, o)
+	switch {
+	case problem.CodeOf(err) == problem.WouldLoseData || problem.CodeOf(err) == problem.NotFound:
+		if witnesses, readErr := r.monitors.Witnesses(ctx); readErr == nil {
+			_ = show.Witnesses(r.Stderr, witnesses.Heard) // The refusal is the error to report.
+		}
+		return err
+	case err != nil:
+		return err
+	case r.args.json:
+		return show.JSON(r.Stdout, adopted)
+	}
+	return show.Adopted(r.Stdout, adopted)
+}
+
+func checkNewMonitor(args *arguments) error {
+	name, address := args.operands[0], args.operands[1]
+	switch {
+	case name == "" || wire.IsBucket(name): // The URL is not quoted: it may have a key in it.
+		return errors.New("the name comes first, then the address")
+	case wire.IsBucket(address):
+		return wire.CheckBucketURL(address)
+	}
+	if host, port, err := net.SplitHostPort(address); err != nil || host == "" || port == "" {
+		return fmt.Errorf("%q is neither host:port nor https://HOST/BUCKET/PREFIX", address)
+	}
+	return nil
+}
+
+func (r runner) addMonitor(ctx context.Context) error {
+	order := wire.MonitorOrder{Name: r.args.operands[0], Address: r.args.operands[1]}
+	return sendOrder(ctx, r, http.MethodPost, wire.PathMonitors, order, monitorNames)
+}
+
+func (r runner) removeMonitor(ctx context.Context) error {
+	return sendOrder(ctx, r, http.MethodDelete, r.operandPath(wire.PathMonitors), nil, monitorNames)
+}
+
+// monitorNames names the monitors and the bucket after a change. It says what the bucket still lacks.
+func monitorNames(now wire.Monitors) string {
+	c := wire.Cluster{Monitors: now.Monitors}
+	var names []string
+	for _, m := range c.MonitorProcesses() {
+		names = append(names, m.Name)
+	}
+	text := "the monitors are " + strings.Join(names, ", ")
+	bucket, ok := c.Bucket()
+	if !ok {
+		return text
+	}
+	text += ", with the bucket " + bucket.Name + " at " + bucket.Address
+	switch lone := c.LoneMonitorProblem(); {
+	case lone != "":
+		return text + "\n" + lone
+	case len(bucket.InSync) < len(names):
+		return text + "\nits object does not name both monitors yet: stop no machine until understudy health ends with 0"
+	}
+	return text
+}
+
+// finishUpgrade raises the cluster's feature level.
+func (r runner) finishUpgrade(ctx context.Context) error {
+	err := sendOrder(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeFinished) string {
+		if !f.Raised {
+			return fmt.Sprintf("the cluster has feature level %d already: there is no upgrade to finish", f.Level)
+		}
+		return fmt.Sprintf("the upgrade is finished: the features of level %d are on, and older versions are refused", f.Level)
+	})
+	if problem.CodeOf(err) != problem.NotFound {
+		return err
+	}
+	// A monitor of 0.1.0 does not know the order, so it cannot name the older processes.
+	if status, readErr := r.monitors.Cluster(ctx); readErr == nil {
+		return cmp.Or(status.CheckLevelKnown(protocol.KnownLevel), err)
+	}
+	return err
+}
+
+// status prints the cluster's status. With "-o table" it prints all tables, also if all is well.
+func (r runner) status(ctx context.Context) error {
+	text := show.ShortStatus
+	if r.args.format == "table" {
+		text = show.Status
+	}
+	return printResult((*admin.Client).Cluster, text)(r, ctx)
+}

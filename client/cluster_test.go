@@ -1,0 +1,339 @@
+package main
+
+import (
+	"encoding/json"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestStatusAndHistory(t *testing.T) {
+	f := newFake(t)
+	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
+	f.on("GET /v1/history", wire.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
+	require.Contains(t, f.run(t, "status").out, "cluster c1, led by m1")
+	require.Contains(t, f.run(t, "cluster", "events").out, "cluster c1 founded")
+
+	var c wire.Cluster
+	require.NoError(t, json.Unmarshal([]byte(f.run(t, "status", "-o", "json").out), &c))
+	require.Equal(t, "c1", c.Cluster)
+	var h wire.History
+	require.NoError(t, json.Unmarshal([]byte(f.run(t, "cluster", "events", "-o", "json").out), &h))
+	require.Equal(t, "founded", h.Events[0].Kind)
+}
+
+// Version 0.1.0 gave maps ids of 64 bits.
+func TestLargeIDsArePrintedAsStrings(t *testing.T) {
+	f := newFake(t)
+	sent := []wire.MapView{{Map: 1<<53 - 1, Name: `a\`}, {Map: 1 << 53, Name: `"18446744073709551613`}, {Map: 1<<64 - 2}}
+	f.on("GET /v1/maps", sent)
+	out := f.run(t, "map", "list", "-o", "json").out
+	for _, id := range []string{`9007199254740991`, `"9007199254740992"`, `"18446744073709551614"`} {
+		require.Contains(t, out, `"map": `+id+",")
+	}
+	back, err := admin.Decode[[]wire.MapView](&admin.Answer{Body: []byte(out)})
+	require.NoError(t, err)
+	require.Equal(t, sent, back)
+}
+
+func TestMaps(t *testing.T) {
+	f := newFake(t)
+	f.on("GET /v1/maps", []wire.MapView{{Name: "default", Primary: "app1"}, {Map: ordersID, Name: "orders", Primary: "app2"}})
+	require.Regexp(t, `(?s)^MAP .*\ndefault +app1 .*\norders +app2 `, f.run(t, "map", "list").out)
+	var all []wire.MapView
+	require.NoError(t, json.Unmarshal([]byte(f.run(t, "map", "list", "-o", "json").out), &all))
+	require.Equal(t, "orders", all[1].Name)
+
+	f = newFake(t)
+	f.on("POST /v1/maps", wire.MapChanged{Name: "users", Primary: "app1", Members: []string{"app1", "app2"}, Serving: true})
+	require.Equal(t, result{problem.ExitDone, "created map users on app1, app2, with app1 as primary\n", ""}, f.run(t, "map", "create", "users"))
+	f.on("DELETE /v1/maps/users", wire.MapChanged{Name: "users"})
+	require.Equal(t, result{problem.ExitDone, "dropped map users, with all its data\n", ""}, f.run(t, "map", "delete", "users", "--yes", "users"))
+	require.Equal(t, []string{`POST /v1/maps {"name":"users"}`, "DELETE /v1/maps/users?yes=users"}, f.requests())
+}
+
+func TestEventsOfSeveralMaps(t *testing.T) {
+	f := newFake(t)
+	second := f.ofOrders()
+	second.Version++
+	dropped := wire.PrimaryEvent{Cluster: "c1", Map: ordersID, MapName: "orders", Dropped: true}
+	f.stream("/v1/events", f.primaryEvent(t), event(t, "7", wire.EventPrimary, f.ofOrders()), f.primaryEvent(t),
+		event(t, "7", wire.EventPrimary, second), event(t, "7", wire.EventPrimary, dropped),
+		event(t, "8", wire.EventHistory, registry.HistoryEvent{ID: 8, Kind: "promoted", Map: ordersID, MapName: "orders", Epoch: 4, Detail: "app1 is down"}))
+	lines, code := f.interrupted(t, 4, "cluster", "events", "-f")
+	require.Equal(t, problem.ExitDone, code)
+	require.Contains(t, lines[0], "  primary is app1 at ")
+	require.Contains(t, lines[1], "  map orders: primary is app2 at ")
+	require.Contains(t, lines[2], "  map orders: it was dropped")
+	require.Contains(t, lines[3], "  promoted: app1 is down (map orders, epoch 4)")
+}
+
+var founded = registry.HistoryEvent{
+	ID: 8, At: time.Date(2026, 3, 4, 5, 6, 7, 89e6, time.UTC), Kind: "promoted", Epoch: 4, Detail: "app1 is\ndown",
+	TimelineMS: map[string]float64{"serving": 180.4, "suspected": 30},
+}
+
+func TestEvents(t *testing.T) {
+	f := newFake(t)
+	f.stream("/v1/events", f.primaryEvent(t), event(t, "8", wire.EventHistory, founded), web.AppendComment(nil, "quiet"),
+		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 10, Serving: true}),
+		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{MapName: "default", Epoch: 3}))
+	lines, code := f.interrupted(t, 3, "cluster", "events", "-f")
+	require.Equal(t, problem.ExitDone, code)
+	require.Regexp(t, `^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}Z  primary is app1 at `+f.address+`, epoch 3$`, lines[0])
+	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4); steps since the last heartbeat: suspected 30 ms, serving 180 ms", lines[1])
+	require.Contains(t, lines[2], "there is no primary")
+
+	lines, code = f.interrupted(t, 2, "cluster", "events", "-f", "-o", "json")
+	require.Equal(t, problem.ExitDone, code)
+	require.JSONEq(t, `{"primary":{"cluster":"c1","map":0,"map_name":"default","name":"app1","address":"`+f.address+`","epoch":3,"version":9,"serving":true}}`, lines[0])
+	require.Contains(t, lines[1], `{"history":{"id":8,`)
+}
+
+func TestEventsGoOnWhereTheyWere(t *testing.T) {
+	f := newFake(t)
+	asked := make(chan string, 10)
+	f.answers["GET /v1/events"] = func(w http.ResponseWriter, r *http.Request) {
+		asked <- r.Header.Get(web.HeaderLastEventID)
+		_, _ = w.Write(f.primaryEvent(t)) // which is no news the second time
+		if len(asked) < 2 {
+			_, _ = w.Write(event(t, "8", wire.EventHistory, founded))
+			return
+		}
+		later := founded
+		later.ID, later.Kind = 9, "restarted"
+		_, _ = w.Write(event(t, "9", wire.EventHistory, later))
+		_ = http.NewResponseController(w).Flush()
+		<-r.Context().Done()
+	}
+	lines, code := f.interrupted(t, 3, "cluster", "events", "-f")
+	require.Equal(t, problem.ExitDone, code)
+	require.Contains(t, lines[0], "primary is app1")
+	require.Contains(t, lines[1], "promoted: ")
+	require.Contains(t, lines[2], "restarted: ")
+	require.Empty(t, <-asked)
+	require.Equal(t, "8", <-asked)
+}
+
+func TestEventsOfNobody(t *testing.T) {
+	f := newFake(t)
+	f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
+	got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")
+	require.Equal(t, problem.ExitUnavailable, got.code)
+	require.Contains(t, got.errors, "no monitor answered at "+f.address+": too many subscribers")
+
+	f.on("GET /v1/events", problem.Errorf(problem.Forbidden, "not for you"))
+	got = f.run(t, "cluster", "events", "-f")
+	require.Equal(t, problem.ExitRefused, got.code)
+	require.Contains(t, got.errors, "not for you")
+
+	f.stream("/v1/events", web.AppendEvent(nil, "", wire.EventPrimary, []byte("{")))
+	got = f.run(t, "cluster", "events", "-f")
+	require.Equal(t, problem.ExitFailed, got.code)
+	require.Contains(t, got.errors, "is this a monitor of the same release?")
+
+	f.stream("/v1/events")
+	got = f.run(t, "cluster", "events", "-f", "--timeout", "100ms")
+	require.Equal(t, problem.ExitUnavailable, got.code)
+	require.Contains(t, got.errors, "the monitor stopped responding")
+}
+
+func TestOrders(t *testing.T) {
+	f := newFake(t)
+	changed := wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
+	f.on("POST /v1/switchover", changed)
+	f.measured(page.Change{Wait: "clients waited at most 14 ms", WaitedMS: 14})
+	f.on("POST /v1/failover", wire.PrimaryChanged{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
+	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
+	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, Needed: "app1 holds the only copy"})
+	settings := protocol.DefaultSettings()
+	settings.Paused, settings.WantCopies, settings.Hold = true, 3, protocol.Duration(time.Second)
+	f.on("PATCH /v1/config", wire.Configured{Settings: settings, Warning: "start more nodes"})
+	f.on("POST /v1/nodes/app2/freeze", wire.Freeze{Node: "app2", For: protocol.Duration(2 * time.Second)})
+	f.on("DELETE /v1/nodes/app3", wire.Removed{Node: "app3", Why: "app4 takes its place"})
+	monitors := wire.Monitors{Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m4"}}}
+	f.on("POST /v1/monitors", monitors)
+	f.on("DELETE /v1/monitors/m2", monitors)
+	for _, c := range []struct {
+		args []string
+		sent string
+		out  string
+	}{
+		{[]string{"monitor", "add", "m4", "127.0.0.1:8110"}, `POST /v1/monitors {"name":"m4","address":"127.0.0.1:8110"}`, "the monitors are m1, m4\n"},
+		{[]string{"monitor", "remove", "m2"}, `DELETE /v1/monitors/m2`, "the monitors are m1, m4\n"},
+		{[]string{"switchover"}, `POST /v1/switchover {}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
+		{[]string{"switchover", "--to", "app2"}, `POST /v1/switchover {"to":"app2"}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
+		{[]string{"switchover", "--map", "orders"}, `POST /v1/switchover {"map":"orders"}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
+		{
+			[]string{"failover", "--to", "app2", "--force", "--reason", "app1 burnt", "--confirm-stopped", "--discard", "far,app3"},
+			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"primary_is_stopped":true,"discard":["far","app3"]}`,
+			"app2 took over from app1 in epoch 4 (override): clients waited at most 14 ms\nlost: at least 2 records\n",
+		},
+		{[]string{"node", "maintenance", "app2", "on"}, `PUT /v1/nodes/app2/maintenance {"on":true}`, "app2 is in maintenance, and its copy is not needed, until understudy node maintenance app2 off\n"},
+		{[]string{"node", "maintenance", "app2", "on", "--force"}, `PUT /v1/nodes/app2/maintenance?force=true {"on":true}`, "app2 is in maintenance, and its copy is not needed, until understudy node maintenance app2 off\n"},
+		{[]string{"node", "maintenance", "app1", "on"}, `PUT /v1/nodes/app1/maintenance {"on":true}`, "app1 is in maintenance, but do not stop it or remove its data yet: app1 holds the only copy\n"},
+		{[]string{"node", "remove", "app3"}, "DELETE /v1/nodes/app3", "app3 is removed: app4 takes its place\n"},
+		{[]string{"config", "set", "paused=true"}, `PATCH /v1/config {"paused":true}`, "the settings are now paused=true; automatic failover is paused; start more nodes\n"},
+		{
+			[]string{"config", "set", "want-copies=3", "hold=1s", "paused=true"},
+			`PATCH /v1/config {"hold":"1s","paused":true,"want_copies":3}`,
+			"the settings are now want-copies=3 hold=1s paused=true; automatic failover is paused; start more nodes\n",
+		},
+		{[]string{"config", "set", "min_copies=2", "--force"}, `PATCH /v1/config?force=true {"min_copies":2}`, "the settings are now min-copies=1; automatic failover is paused; start more nodes\n"},
+		{[]string{"node", "freeze", "app2", "--for", "2s"}, `POST /v1/nodes/app2/freeze {"for":"2s"}`, "app2 is frozen for 2s\n"},
+	} {
+		r := f.run(t, c.args...)
+		require.Zero(t, r.code, r.errors)
+		require.Equal(t, c.out, r.out)
+		// After a change of the primary, the client also reads how long clients waited.
+		seen := slices.DeleteFunc(f.requests(), func(request string) bool { return strings.HasPrefix(request, "GET ") })
+		require.Equal(t, c.sent, seen[len(seen)-1])
+	}
+}
+
+func TestSettings(t *testing.T) {
+	f := newFake(t)
+	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings()})
+	r := f.run(t, "config", "list")
+	require.Zero(t, r.code, r.errors)
+	require.Contains(t, r.out, "SETTING             VALUE    MEANING\nwant-copies         2        wanted copies of a map\n")
+	f.on("GET /v1/cluster", wire.Cluster{})
+	require.Contains(t, f.run(t, "config", "list").errors, "does not know the cluster yet")
+	for set, why := range map[string]string{
+		"want-copies": `"want-copies" is not of the form NAME=VALUE`, "hold=": "is not of the form NAME=VALUE", "copies=2": `there is no setting "copies"`,
+		"retries=many": `retries is a whole number, and "many" is none`, "paused=yes": `paused is true or false, and not "yes"`, "hold=1s hold=2s": "hold is given twice",
+	} {
+		r := f.run(t, splitWords("config set "+set)...)
+		require.Equal(t, problem.ExitUsage, r.code)
+		require.Contains(t, r.errors, why)
+	}
+}
+
+func TestARefusedOrder(t *testing.T) {
+	f := newFake(t)
+	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "another change is under way"))
+	r := f.run(t, "switchover")
+	require.Equal(t, problem.ExitRefused, r.code)
+	require.Equal(t, "client: another change is under way\n", r.errors)
+}
+
+func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
+	f := newFake(t)
+	for _, c := range []struct {
+		args []string
+		why  string
+	}{
+		{[]string{"status", "--to", "app2"}, "unknown flag"},
+		{[]string{"switchover", "--force"}, "unknown flag"},
+		{[]string{"failover", "--force", "--to", "app2"}, "--reason TEXT"},
+		{[]string{"switchover", "--reason", strings.Repeat("a", 1001)}, "--reason: the reason has 1001 bytes, and at most 1000 are possible"},
+		{[]string{"switchover", "--reason", "a\nb"}, "one line of text"},
+		{[]string{"failover", "--force", "--reason", "r"}, "--to NAME"},
+		{[]string{"failover", "--confirm-stopped"}, "--force"},
+		{[]string{"failover", "--discard", "far"}, "--discard needs"},
+		{[]string{"failover", "--discard", "far,"}, "no name for a node"},
+		{[]string{"cluster", "recover", "--to", "app1"}, "--reason TEXT"},
+		{[]string{"cluster", "recover", "--to", "", "--reason", "lost"}, "--to is empty"},
+		{[]string{"cluster", "recover"}, "--reason TEXT"},
+		{[]string{"map", "create", "a b"}, `"a b" is no name for a map`},
+		{[]string{"map", "delete", "orders"}, "deletes all data of map orders: repeat its name with --yes orders"},
+		{[]string{"map", "delete", "orders", "--yes", "order"}, "repeat its name with --yes orders"},
+		{[]string{"map", "create", "orders", "--yes", "orders"}, "unknown flag"},
+		{[]string{"status", "--map", "orders"}, "unknown flag"},
+		{[]string{"map", "list", "--map", "orders"}, "unknown flag"},
+		{[]string{"node", "maintenance", "app2"}, "NAME on|off"},
+		{[]string{"monitor", "add", "m4"}, "NAME ADDRESS"},
+		{[]string{"monitor", "add", "m4", "8110"}, "host:port"},
+		{[]string{"node", "freeze", "app2", "--for", "-1s"}, "positive --for"},
+		{[]string{"node", "kill", "app2", "--for", "1s"}, "unknown flag"},
+	} {
+		r := f.run(t, c.args...)
+		require.Equal(t, problem.ExitUsage, r.code, c.args)
+		require.Contains(t, r.errors, c.why)
+	}
+	require.Empty(t, f.requests())
+}
+
+func heardNodes() []wire.Witness {
+	return []wire.Witness{
+		{
+			Name: "app1", UUID: "u1", Address: "127.0.0.1:8081", Cluster: "c-0", State: protocol.StatePrimary, AgoMS: 41, Running: true,
+			Maps: []protocol.MapReport{{Name: "default", Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: true}},
+		},
+		{Name: "app2", UUID: "u2", Address: "127.0.0.1:8082", Cluster: "c-0", State: protocol.StateStandby, AgoMS: 61234},
+	}
+}
+
+const heardTable = `HEARD  STATE    MAP      EPOCH  VERSION  POSITION  SERVING  HEARD BEFORE  CLUSTER  ADDRESS
+app1   primary  default  3      12       3.100     yes      41ms          c-0      127.0.0.1:8081
+app2   gone     -        -      -        -         -        1m1s          c-0      127.0.0.1:8082
+
+`
+
+func TestAdopt(t *testing.T) {
+	f := newFake(t)
+	adopted := wire.Adopted{
+		Node: "app1", Cluster: "c-0", Serving: true, Heard: heardNodes(),
+		Maps: []protocol.MapConfig{{Name: "default", Epoch: 4, Version: 13, Primary: protocol.ReplicaBoot{UUID: "u1"}}},
+	}
+	f.on("POST /v1/adopt", adopted)
+	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
+	require.Zero(t, r.code, r.errors)
+	require.Equal(t, []string{`POST /v1/adopt {"node":"app1","reason":"disk lost"}`}, f.requests())
+	require.Equal(t, heardTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nnothing acknowledged is lost\n", r.out)
+
+	adopted.Loss, adopted.Serving = "app2 was last heard 1m0s ago", false
+	f.on("POST /v1/adopt", adopted)
+	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force")
+	require.Zero(t, r.code, r.errors)
+	require.Contains(t, r.out, "it does not serve yet: see understudy status\nacknowledged writes may be lost: app2 was last heard 1m0s ago\n")
+	require.Regexp(t, "keep each lost machine off .*\n.*delete its old object", r.out)
+	require.Contains(t, f.requests()[1], `"force":true`)
+	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force", "-o", "json")
+	require.Contains(t, r.out, `"loss": "app2 was last heard 1m0s ago"`)
+	require.Zero(t, f.run(t, "cluster", "recover", "--reason", "disk lost").code)
+	require.Equal(t, `POST /v1/adopt {"reason":"disk lost"}`, f.requests()[3])
+}
+
+// What was heard is shown beside the refusal: the operator decides by it.
+func TestARefusedAdoptionShowsWhatWasHeard(t *testing.T) {
+	f := newFake(t)
+	f.on("POST /v1/adopt", problem.Errorf(problem.WouldLoseData, "app2 was last heard 1m0s ago"))
+	f.on("GET /v1/adopt", wire.Witnesses{Heard: heardNodes()})
+	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
+	require.Equal(t, problem.ExitRefused, r.code)
+	require.Empty(t, r.out)
+	require.Equal(t, heardTable+"client: app2 was last heard 1m0s ago\n", r.errors)
+}
+
+func TestStatusShowsWhoIsRefused(t *testing.T) {
+	f := newFake(t)
+	refused := heardNodes()[:1]
+	refused[0].Why = "app1 belongs to another cluster"
+	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Refused: refused})
+	r := f.run(t, "status")
+	require.Contains(t, r.out, "\n- app1 belongs to another cluster\n")
+	require.Contains(t, r.out, "app1   primary  default  3      12       3.100     yes      41ms          c-0")
+}
+
+func TestASwitchoverToThePrimaryIsDone(t *testing.T) {
+	f := newFake(t)
+	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "not now"))
+	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1", Serving: true})
+	require.Equal(t, result{problem.ExitDone, "app1 is the primary already\n", ""}, f.run(t, "switchover", "--to", "app1"))
+	require.Equal(t, problem.ExitRefused, f.run(t, "switchover", "--to", "app2").code)
+	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1"})
+	require.Equal(t, problem.ExitRefused, f.run(t, "switchover", "--to", "app1").code, "it does not serve")
+}

@@ -1,0 +1,181 @@
+package main
+
+import (
+	"io"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/health"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// wellCluster returns a status with two maps. app1 is their primary, app2 their standby, and app3 a spare.
+func wellCluster() wire.Cluster {
+	c := wire.Cluster{
+		Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(),
+		Monitors: []wire.MonitorView{{Name: "m1", Reachable: true}},
+		Nodes: []wire.NodeView{
+			{Name: "app1", State: protocol.StatePrimary},
+			{Name: "app2", State: protocol.StateStandby},
+			{Name: "app3", State: protocol.StateSpare},
+		},
+	}
+	for id, name := range []string{"default", "orders"} {
+		c.Maps = append(c.Maps, wire.MapView{
+			Map: protocol.MapID(id), Name: name, Primary: "app1", Serving: true, InSync: []string{"app1", "app2"},
+			Failover: wire.FailoverView{Possible: true, Candidate: "app2"},
+		})
+	}
+	return c
+}
+
+// failsCheck has a health check answer with status 503.
+func (f *fakeMonitor) failsCheck(path, body string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answers["GET "+path] = func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+		_, _ = io.WriteString(w, body)
+	}
+}
+
+func TestHealth(t *testing.T) {
+	expired := &wire.Encryption{Expires: time.Unix(1, 0)}
+	noRead := func(f *fakeMonitor) { f.failsCheck("/health", `{"health":"false","reason":"no route"}`) }
+	atApp3 := func(f *fakeMonitor) { f.on("GET /readyz", `{"name":"app3"}`) }
+	fullDisk := func(c *wire.Cluster) { c.Nodes[2].Disk.Full = true }
+	noRegistry := func(c *wire.Cluster) { c.Maps, c.Nodes = nil, nil }
+	newMonitor := func(c *wire.Cluster) { // Its default map has never had a primary.
+		c.Maps, c.Nodes = []wire.MapView{{Name: "default"}}, nil
+		c.Refused = []wire.Witness{{Name: "app1", Cluster: "lost", Maps: []protocol.MapReport{{Epoch: 3}}}}
+	}
+	held := protocol.VirtualAddress{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true}
+	usable := protocol.VirtualAddress{Address: "10.0.0.100", Usable: true}
+	unplugged := protocol.VirtualAddress{Address: "10.0.0.100", Trouble: "eth1 has no carrier"}
+	filtered := protocol.VirtualAddress{Address: "10.0.0.100", Usable: true, Unanswered: true}
+	addresses := func(all ...protocol.VirtualAddress) func(*wire.Cluster) {
+		return func(c *wire.Cluster) {
+			for i, v := range all {
+				c.Nodes[i].VirtualAddress = v
+			}
+		}
+	}
+	for name, test := range map[string]struct {
+		status func(*wire.Cluster)
+		checks func(*fakeMonitor)
+		code   int
+		says   string
+	}{
+		"well":                       {nil, nil, 0, "well: All 2 maps are served."},
+		"well at a node":             {nil, atApp3, 0, "well: "},
+		"another node has a problem": {fullDisk, nil, 0, "\n- app3 has a full disk"},
+		"this node has a problem":    {fullDisk, atApp3, 1, "app3 is not well: its state is spare (disk full)"},
+		"this node is not ready": {
+			nil, func(f *fakeMonitor) { f.failsCheck("/readyz", `{"name":"app3","reason":"it copies"}`) },
+			1, "app3 is not well: it copies",
+		},
+		"this monitor is not ready": {
+			nil, func(f *fakeMonitor) { f.failsCheck("/readyz", "not ready: it has no vote yet\n") },
+			1, "the monitor is not well: it has no vote yet\n",
+		},
+		"no failover of one map": {
+			func(c *wire.Cluster) { c.Maps[1].Failover = wire.FailoverView{} }, nil, 1, "no failover is possible for 1",
+		},
+		"no monitor": {
+			func(c *wire.Cluster) {
+				c.ByNode, c.Maps[0].Failover, c.Maps[1].Failover = "app3", wire.FailoverView{}, wire.FailoverView{}
+			}, atApp3, 1, "at risk: No monitor answers app3",
+		},
+		"a restore has just created a map": {
+			func(c *wire.Cluster) { c.Maps[1] = wire.MapView{Map: 1, Name: "orders", Hidden: true} },
+			nil, 1, "a read has succeeded, but",
+		},
+		"a new monitor, at a node": {newMonitor, atApp3, 1, "a read has succeeded, but the status says: This monitor is new"},
+		"a new monitor, at itself": {newMonitor, noRead, 3, "not served: This monitor is new"},
+		"the registry is lost":     {noRegistry, nil, 1, "a read has succeeded, but"},
+		"no node has joined":       {noRegistry, noRead, 3, "not served: There is no map yet"},
+		"the primary is unheard":   {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read has succeeded, but"},
+		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
+		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinCopies = 3 }, nil, 3, "refuse writes"},
+		"reads fail":               {nil, noRead, 3, "has failed: no route"},
+
+		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "not served: app1 cannot use the virtual address"},
+		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual address"},
+		"the standby does not say":      {addresses(held), nil, 1, "app2 would take over without the virtual address"},
+		"the primary does not say":      {addresses(protocol.VirtualAddress{}, usable), nil, 1, "but app1 cannot use the virtual"},
+		"a filter hides the address":    {addresses(held, filtered), nil, 1, "it is not known whether clients reach the virtual"},
+		"a spare lacks the address":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual address"},
+		"this node lacks the address":   {addresses(held, usable, unplugged), atApp3, 1, "spare, cannot use the virtual address"},
+
+		"the primary's disk is full": {
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",
+		},
+		"the primary's disk has failed": {
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Failed = "read-only" }, nil, 3, "its state is primary (disk failed)",
+		},
+		"one certificate expired": {
+			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "1 of 4 processes has expired",
+		},
+		"all certificates expired": {
+			func(c *wire.Cluster) {
+				c.Monitors[0].Encryption = expired
+				for i := range c.Nodes {
+					c.Nodes[i].Encryption = expired
+				}
+			}, nil, 3, "every process has expired",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, c := newFake(t), wellCluster()
+			f.on("GET /health", `{"health":"true"}`)
+			f.on("GET /readyz", "ready")
+			if test.status != nil {
+				test.status(&c)
+			}
+			if test.checks != nil {
+				test.checks(f)
+			}
+			f.on("GET /v1/cluster", c)
+			got := f.run(t, "health", "--timeout", "1m")
+			require.Equal(t, result{test.code, got.out, ""}, got)
+			require.Contains(t, got.out, test.says)
+		})
+	}
+}
+
+// A script takes the exit code 1 for "served".
+func TestNoErrorOfHealthLooksLikeAServedCluster(t *testing.T) {
+	f := newFake(t)
+	f.on("GET /v1/cluster", "another program")
+	require.Equal(t, problem.ExitUnavailable, f.run(t, "health").code)
+	require.Equal(t, problem.ExitUnavailable, f.run(t, "health", "--secret-file", filepath.Join(t.TempDir(), "none")).code)
+	require.Equal(t, problem.ExitFailed, f.run(t, "status").code)
+}
+
+// Each request waits a second for each machine that is off. These waits must not add up to the timeout.
+func TestHealthWithAddressesThatAreSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, c := &fakeMonitor{answers: map[string]http.HandlerFunc{}}, wellCluster()
+		c.Leader, c.Maps[0].Failover, c.Maps[1].Failover = "", wire.FailoverView{}, wire.FailoverView{}
+		f.on("GET /v1/cluster", c)
+		f.on("GET /health", `{"health":"true"}`)
+		f.on("GET /readyz", "ready")
+		var stdout strings.Builder
+		r := runner{
+			Process:  Process{Stdout: &stdout},
+			args:     &arguments{timeout: defaultTimeout},
+			monitors: clientOf(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
+		}
+		err := r.health(t.Context())
+		require.Equal(t, health.AtRisk, commandOf(t, "health").exitCode(err), err)
+		require.Contains(t, stdout.String(), "at risk: All 2 maps are served")
+	})
+}

@@ -1,0 +1,277 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"time"
+	"unicode/utf8"
+
+	"understudy.example/client/internal/keyfile"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// This file has the commands on keys: get, put, delete, list and watch.
+
+// checkKey replaces the operand by the bytes of the key that it stands for.
+func checkKey(args *arguments) (err error) {
+	args.operand, err = kv.ParseKeyText(args.operand)
+	return err
+}
+
+// checkPrefix decodes the operand as a prefix, which may be empty.
+func checkPrefix(args *arguments) (err error) {
+	if args.operand != "" {
+		args.prefix, err = kv.ParseKeyText(args.operand)
+	}
+	return err
+}
+
+// get prints the value's exact bytes and a newline.
+func (r runner) get(ctx context.Context) error {
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		e, err := c.Get(ctx, r.args.operand, r.atRevision())
+		if err != nil {
+			return err
+		}
+		if !r.args.json {
+			_, err = r.Stdout.Write(append(e.Value, '\n'))
+			return err
+		}
+		it := wire.Item{Key: kv.KeyText(e.Key), ETag: `"` + e.Revision.String() + `"`}
+		if utf8.Valid(e.Value) {
+			it.Value = new(string(e.Value))
+		} else {
+			it.Base64 = new(base64.StdEncoding.EncodeToString(e.Value))
+		}
+		return show.JSON(r.Stdout, it)
+	})
+}
+
+func checkPair(args *arguments) error {
+	_, _, err := keyfile.Pair(args.operands[0], args.operands[1])
+	return err
+}
+
+func (r runner) put(ctx context.Context) error {
+	key, value, err := keyfile.Pair(r.args.operands[0], r.args.operands[1])
+	if err != nil {
+		return err
+	}
+	return r.write(ctx, "set", kv.Op{Kind: kv.OpPut, Key: key, Value: value, TTL: r.args.ttl})
+}
+
+// checkDelete requires that --yes repeats the prefix of a deletion by prefix.
+func checkDelete(args *arguments) error {
+	text := args.operand
+	// An empty prefix is confirmed by the name of the map. Otherwise "$P --prefix --yes $P" would delete all keys if a
+	// script had not set P.
+	name := cmp.Or(args.mapName, protocol.DefaultMapName)
+	switch {
+	case !args.hasPrefix && args.yes != "":
+		return errors.New("--yes requires --prefix: one key is deleted without it")
+	case !args.hasPrefix:
+		return checkKey(args)
+	case text == "" && args.yes != name:
+		return fmt.Errorf("an empty prefix deletes all keys of map %[1]s: "+
+			"confirm that with --yes %[1]s", name)
+	case text != "" && args.yes != text:
+		return fmt.Errorf("--prefix deletes all keys that begin with %[1]q: "+
+			"repeat the prefix with --yes %[1]q", text)
+	}
+	return checkPrefix(args)
+}
+
+func (r runner) delete(ctx context.Context) error {
+	if r.args.hasPrefix {
+		return r.deletePrefix(ctx)
+	}
+	return r.write(ctx, "deleted", kv.Op{Kind: kv.OpDelete, Key: r.args.operand})
+}
+
+// deletePrefix deletes all keys with the prefix in one transaction. With several transactions, a read-only key or a
+// failure could leave some of the keys.
+func (r runner) deletePrefix(ctx context.Context) error {
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		op := kv.Op{Kind: kv.OpDelete, Key: r.args.prefix, End: kv.PrefixEnd(r.args.prefix)}
+		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, r.idempotencyKey())
+		if err != nil {
+			return r.withRetryHint(err)
+		}
+		prefix, count := kv.KeyText(op.Key), res.Op(0).Count
+		if r.args.json {
+			return show.JSON(r.Stdout, struct {
+				Prefix   string      `json:"prefix"`
+				Deleted  int         `json:"deleted"`
+				Revision kv.Revision `json:"revision"`
+				Copies   int         `json:"copies"`
+			}{prefix, count, res.Revision, res.Copies})
+		}
+		_, err = fmt.Fprintf(r.Stdout, "deleted the prefix %q at revision %s, keys: %d, copies: %d\n",
+			prefix, res.Revision, count, res.Copies)
+		return err
+	})
+}
+
+// write runs one operation, and prints its revision and the number of copies. verb is "set" or "deleted".
+func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, r.idempotencyKey())
+		switch {
+		case err != nil:
+			return r.withRetryHint(err)
+		case op.Kind == kv.OpDelete && res.Op(0).Count == 0:
+			return problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(op.Key))
+		case r.args.json:
+			return show.JSON(r.Stdout, struct {
+				Key      string      `json:"key"`
+				Revision kv.Revision `json:"revision"`
+				Copies   int         `json:"copies"`
+			}{kv.KeyText(op.Key), res.Revision, res.Copies})
+		}
+		_, err = fmt.Fprintf(r.Stdout, "%s %q at revision %s, copies: %d\n", verb, op.Key, res.Revision, res.Copies)
+		return err
+	})
+}
+
+// atRevision returns the library's option for --revision. Without the flag, the option does nothing.
+func (r runner) atRevision() understudy.ReadOption {
+	if r.args.revision == 0 {
+		return nil
+	}
+	return understudy.At(kv.Revision(r.args.revision))
+}
+
+// idempotencyKey returns the library's option for --idempotency-key. Without the flag, the option does nothing.
+func (r runner) idempotencyKey() understudy.WriteOption {
+	if r.args.idempotencyKey == "" {
+		return nil
+	}
+	return understudy.IdempotencyKey(r.args.idempotencyKey)
+}
+
+// withRetryHint adds to the error of a write with an unknown outcome how the user can repeat that write safely.
+func (r runner) withRetryHint(err error) error {
+	if key := understudy.RetryKey(err); key != "" {
+		return fmt.Errorf("%w: to find out, repeat the command with --idempotency-key %s", err, key)
+	}
+	return err
+}
+
+// list prints the keys with the prefix while they arrive, so that a large map need not fit into memory.
+func (r runner) list(ctx context.Context) error {
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		out := show.NewList(r.Stdout, r.args.json)
+		for e, err := range c.Scan(ctx, r.args.prefix, r.atRevision()) {
+			if err == nil {
+				err = out.Add(e.Key, string(e.Value))
+			}
+			if err != nil {
+				return out.Abort(err)
+			}
+		}
+		return out.End()
+	})
+}
+
+// watch prints all keys, and then every change, until it is interrupted. The timeout applies
+// only to the first answer.
+func (r runner) watch(ctx context.Context) error {
+	o := r.libraryOptions()
+	o.Log = r.warningLog() // Without warnings, an outage would look like a map without changes.
+	c, err := understudy.Open(o)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	watchCtx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	firstAnswer := time.AfterFunc(r.args.timeout, func() {
+		stop(problem.Errorf(problem.NoPrimary, "no answer within %s: see understudy status", r.args.timeout))
+	})
+	defer firstAnswer.Stop()
+	// explain replaces a cancellation by its cause: the timeout, or no error after Ctrl-C.
+	explain := func(err error) error {
+		if errors.Is(err, context.Canceled) {
+			err = context.Cause(watchCtx)
+		}
+		return untilInterrupted(ctx, err)
+	}
+	if r.args.mapName != "" {
+		if c, err = c.Map(watchCtx, r.args.mapName); err != nil {
+			return explain(err)
+		}
+	}
+	begun := false
+	for event, err := range c.Watch(watchCtx, r.args.prefix) {
+		if err != nil {
+			return explain(err)
+		}
+		firstAnswer.Stop()
+		if event.Reset && begun {
+			r.notify("the list of keys was interrupted and starts again")
+		}
+		begun = true
+		if err := r.printWatchEvent(event); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// printWatchEvent prints an event as one line of JSON, or as one line of text for each key.
+func (r runner) printWatchEvent(e understudy.Event) error {
+	eventRevision := ""
+	if e.Revision > 0 {
+		eventRevision = e.Revision.String()
+	}
+	if r.args.json {
+		return show.JSONLine(r.Stdout, watchEvent{e.Snapshot, e.Reset, e.Complete, eventRevision, keyChanges(e)})
+	}
+	for _, c := range e.Changes {
+		verb, revision := "set", eventRevision
+		switch {
+		case e.Snapshot:
+			verb, revision = "is", c.Revision.String()
+		case c.Deleted:
+			verb = "deleted"
+		}
+		if err := show.ChangeLine(r.Stdout, revision, verb, c.Key, c.Value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// watchEvent is the JSON form of an event of watch.
+type watchEvent struct {
+	Snapshot bool             `json:"snapshot,omitempty"`
+	Reset    bool             `json:"reset,omitempty"`
+	Complete bool             `json:"complete,omitempty"`
+	Revision string           `json:"revision,omitempty"`
+	Changes  []wire.KeyChange `json:"changes"`
+}
+
+// keyChanges returns the changes of an event in their JSON form. A value that is not UTF-8 is encoded as base64.
+func keyChanges(e understudy.Event) []wire.KeyChange {
+	out := make([]wire.KeyChange, 0, len(e.Changes))
+	for _, c := range e.Changes {
+		k := wire.KeyChange{Key: kv.KeyText(c.Key), Deleted: c.Deleted}
+		switch {
+		case c.Deleted:
+		case utf8.Valid(c.Value):
+			k.Value = new(string(c.Value))
+		default:
+			k.Base64 = new(base64.StdEncoding.EncodeToString(c.Value))
+		}
+		out = append(out, k)
+	}
+	return out
+}

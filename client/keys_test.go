@@ -1,0 +1,169 @@
+package main
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+func TestOneKey(t *testing.T) {
+	f := newFake(t)
+	missing := result{problem.ExitFailed, "", "client: there is no key \"other\"\n"}
+	require.Equal(t, result{problem.ExitDone, "set \"a/b\" at revision 2, copies: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
+	require.Equal(t, result{problem.ExitDone, "x=y\n", ""}, f.run(t, "get", "a/b"))
+	require.JSONEq(t, `{"key":"a/b","value":"x=y","etag":"\"2\""}`, f.run(t, "get", "a/b", "-o", "json").out)
+	require.JSONEq(t, `{"key":"false","revision":"3","copies":2}`, f.run(t, "put", "false", "", "-o", "json").out)
+	f.write(t, kv.Op{Kind: kv.OpPut, Key: "false", Value: "\xff\x00"})
+	require.Equal(t, result{problem.ExitDone, "\xff\x00\n", ""}, f.run(t, "get", "false"), "a key may be called false")
+	require.JSONEq(t, `{"key":"false","base64":"/wA=","etag":"\"4\""}`, f.run(t, "get", "false", "-o", "json").out)
+	require.Equal(t, result{problem.ExitDone, "deleted \"a/b\" at revision 5, copies: 2\n", ""}, f.run(t, "delete", "a/b"))
+	require.Equal(t, missing, f.run(t, "get", "other"))
+	require.Equal(t, missing, f.run(t, "delete", "other"))
+}
+
+// A write whose outcome is not known names the key to ask again with, and the same subcommand
+// takes it.
+func TestAWriteIsRepeatedWithItsKey(t *testing.T) {
+	f := newFake(t)
+	put := []string{"put", "a", "1", "--idempotency-key", "mine"}
+	require.Contains(t, f.run(t, put...).out, "at revision 2")
+	require.Contains(t, f.run(t, put...).out, "at revision 2")
+	f.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.OutcomeUnknown, "cut") }
+	got := f.run(t, "put", "b", "1", "--timeout", "100ms")
+	require.Equal(t, problem.ExitUnavailable, got.code)
+	require.Regexp(t, `to find out, repeat the command with --idempotency-key us1\.\S+`, got.errors)
+	require.Contains(t, f.run(t, "status", "--idempotency-key", "x").errors, "unknown flag")
+}
+
+func TestWatch(t *testing.T) {
+	for form, want := range map[string][]string{
+		"table": {
+			"2          is      p/a = 1",
+			"4          set     p/a = a b",
+			"4          set     p/b = (1 bytes)",
+			"5          deleted p/a",
+		},
+		"json": {
+			`{"snapshot":true,"reset":true,"complete":true,"revision":"3","changes":[{"key":"p/a","value":"1"}]}`,
+			`{"revision":"4","changes":[{"key":"p/a","value":"a\nb"},{"key":"p/b","base64":"/w=="}]}`,
+			`{"revision":"5","changes":[{"key":"p/a","deleted":true}]}`,
+		},
+	} {
+		t.Run(form, func(t *testing.T) {
+			f := newFake(t)
+			f.write(t, kv.Op{Kind: kv.OpPut, Key: "p/a", Value: "1"})
+			f.write(t, kv.Op{Kind: kv.OpPut, Key: "other", Value: "1"})
+			f.shown = func(lines int) {
+				if lines == 1 {
+					f.write(t, kv.Op{Kind: kv.OpPut, Key: "p/a", Value: "a\nb"}, kv.Op{Kind: kv.OpPut, Key: "p/b", Value: "\xff"})
+					f.write(t, kv.Op{Kind: kv.OpDelete, Key: "p/a"})
+				}
+			}
+			lines, code := f.interrupted(t, len(want), "watch", "p/", "-o", form)
+			require.Equal(t, problem.ExitDone, code)
+			require.Equal(t, want, lines)
+		})
+	}
+}
+
+func TestAWatchThatCannotBegin(t *testing.T) {
+	f := newFake(t)
+	f.stream("/v1/events")
+	got := f.run(t, "watch", "--timeout", "200ms")
+	require.Equal(t, problem.ExitUnavailable, got.code)
+	require.Contains(t, got.errors, "no answer within 200ms")
+
+	got = f.run(t, "watch", strings.Repeat("p", 2000))
+	require.Equal(t, problem.ExitUsage, got.code)
+	require.Contains(t, got.errors, "a key has 1 to 1024 bytes")
+
+	got = f.run(t, "get", "k", "-prefix", "p")
+	require.Equal(t, problem.ExitUsage, got.code)
+	require.Contains(t, got.errors, "unknown flag")
+}
+
+func TestDataOfAnotherMap(t *testing.T) {
+	f := newFake(t)
+	f.write(t, kv.Op{Kind: kv.OpPut, Key: "k", Value: "of default"})
+	require.Equal(t, result{problem.ExitDone, "set \"k\" at revision 2, copies: 2\n", ""}, f.run(t, "--map", "orders", "put", "k", "of orders"))
+	require.Equal(t, "of orders\n", f.run(t, "--map", "orders", "get", "k").out)
+	require.Equal(t, "of default\n", f.run(t, "--map", "default", "get", "k").out)
+	require.Equal(t, "of default\n", f.run(t, "get", "k").out)
+	f.copyAt("/v1/maps/orders", 2, 2, `{"k":"of orders"}`)
+	require.JSONEq(t, `{"k":"of orders"}`, f.run(t, "--map", "orders", "-get-state", "app2").out)
+	lines, code := f.interrupted(t, 1, "--map", "orders", "watch")
+	require.Equal(t, problem.ExitDone, code)
+	require.Equal(t, "2          is      k = of orders", lines[0])
+
+	for _, subcommand := range [][]string{{"put", "k", "v"}, {"watch"}} {
+		got := f.run(t, append(subcommand, "--map", "users")...)
+		require.Equal(t, problem.ExitRefused, got.code)
+		require.Contains(t, got.errors, `client: there is no map "users": create it with understudy map create users`)
+	}
+}
+
+func TestTheSearchForAMapIsInterrupted(t *testing.T) {
+	f := newFake(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	f.answers["GET /v1/maps/orders"] = func(_ http.ResponseWriter, r *http.Request) {
+		cancel()
+		<-r.Context().Done()
+	}
+	var errs strings.Builder
+	code := Process{
+		Args: []string{"--monitor", f.address, "--map", "orders", "get", "k", "--timeout", "1h"}, Env: func(string) string { return "" }, Stdout: io.Discard, Stderr: &errs,
+	}.Run(ctx)
+	require.NotZero(t, code)
+	require.Contains(t, errs.String(), "canceled")
+}
+
+func TestList(t *testing.T) {
+	f := newFake(t)
+	require.Equal(t, result{}, f.run(t, "list"))
+	require.Equal(t, result{out: "{}\n"}, f.run(t, "list", "-o", "json"))
+	f.put(t, "jobs/1", "<a>", "jobs/2\n", "\xff", "jobs0", "", "\xff\xff", "x", "base64:", "y")
+	require.Equal(t, result{out: "base64:YmFzZTY0Og\njobs/1\nbase64:am9icy8yCg\njobs0\nbase64:__8\n"}, f.run(t, "list"))
+	require.Equal(t, "\xff\n", f.run(t, "get", "base64:am9icy8yCg").out)
+	require.Equal(t, "base64:__8\n", f.run(t, "list", "base64:_w").out)
+	require.Equal(t, "jobs/1\n", f.run(t, "list", "--revision", "2").out)
+	require.Empty(t, f.run(t, "list", "--map", "orders").out)
+	require.Equal(t, result{out: "{\n  \"jobs/1\": \"<a>\",\n  \"jobs/2\\n\": {\n    \"base64\": \"/w==\"\n  }\n}\n"}, f.run(t, "list", "jobs/", "-o", "json"))
+}
+
+func TestDeleteByPrefix(t *testing.T) {
+	f := newFake(t)
+	f.put(t, "jobs", "", "jobs/1", "", "jobs/\xff", "", "jobs0", "", "\xff\x00", "", "-prefix", "")
+	require.Equal(t, result{out: "deleted the prefix \"jobs/\" at revision 8, keys: 2, copies: 2\n"}, f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
+	require.Contains(t, f.run(t, "delete", "jobs/", "--prefix", "--yes", "jobs/").out, "keys: 0")
+	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","copies":2}`, f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").out)
+	require.Contains(t, f.run(t, "delete", "--", "-prefix").out, `deleted "-prefix"`)
+	require.Equal(t, "jobs\njobs0\n", f.run(t, "list").out)
+	require.Contains(t, f.run(t, "delete", "--prefix", "", "--yes", "default").out, "keys: 2")
+}
+
+func TestADeletionByPrefixMustBeConfirmed(t *testing.T) {
+	for line, want := range map[string]string{
+		"delete --prefix a":                             `repeat the prefix with --yes "a"`,
+		"delete --prefix a/b --yes a":                   `repeat the prefix with --yes "a/b"`,
+		"delete '' --prefix --yes=":                     "deletes all keys of map default: confirm that with --yes default",
+		"delete '' --prefix --map orders --yes default": "confirm that with --yes orders",
+		"delete --prefix base64: --yes base64:":         "the key is empty",
+		"delete k --prefix a --yes a":                   "usage:",
+		"delete k --yes k":                              "--yes requires --prefix",
+		"delete --prefix":                               "usage:",
+		"get k -prefix a":                               "unknown flag",
+		"list " + strings.Repeat("p", kv.MaxKey+1):      "has 1025 bytes",
+	} {
+		_, err := parseLine(line)
+		require.ErrorContains(t, err, want, line)
+	}
+	_, err := parseLine("list " + strings.Repeat("p", kv.MaxKey))
+	require.NoError(t, err)
+}

@@ -1,0 +1,196 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/transport/wire"
+)
+
+// This file has the commands that test a failover: -kill-primary, node kill and node freeze.
+
+const takeoverPollInterval = 20 * time.Millisecond
+
+var errNoMap = errors.New("there is no map yet: no node has joined")
+
+// kill kills the process of the node that the operand names. It ignores -o json.
+func (r runner) kill(ctx context.Context) error { return r.killNode(ctx, r.args.operand) }
+
+func (r runner) killNode(ctx context.Context, name string) error {
+	path := pathNodes + "/" + url.PathEscape(name) + "/kill"
+	killed, err := admin.Order[wire.Killed](ctx, r.monitors, http.MethodPost, path, nil)
+	if err == nil {
+		_, err = fmt.Fprintln(r.Stdout, "killed "+killed.Node)
+	}
+	return err
+}
+
+// killPrimary kills the primary of a map, and waits for a new one. The wait for the standbys and the wait for the
+// takeover each get the full timeout.
+func (r runner) killPrimary(ctx context.Context) error {
+	before, err := r.awaitStandbys(ctx)
+	if err != nil {
+		return err
+	}
+	if err := r.killNode(ctx, before.Primary); err != nil {
+		return err
+	}
+	after, err := r.awaitTakeover(ctx, before)
+	if err != nil {
+		return err
+	}
+	report, change := r.awaitWait(ctx, before.Name, after.Epoch)
+	return show.Takeover(r.Stdout, before.Primary, after, report, change)
+}
+
+// awaitStandbys polls until the map that --map names lacks no standby, and returns its status. Without this wait, a
+// second -kill-primary would kill the only in-sync replica while the first victim is still restarting.
+func (r runner) awaitStandbys(ctx context.Context) (wire.MapView, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
+	defer cancel()
+	m, lacking, err := r.mapToKill(ctx)
+	if err != nil || !lacking {
+		return m, err
+	}
+	name := m.Name
+	r.notify(fmt.Sprintf("waiting up to %s for a standby of map %s to be in sync", r.args.timeout, name))
+	for wake.Sleep(ctx, takeoverPollInterval) == nil {
+		// Errors are retried, because the monitors may be electing a leader.
+		m, lacking, err = r.mapToKill(ctx)
+		if err == nil && !lacking {
+			return m, nil
+		}
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return wire.MapView{}, ctx.Err()
+	}
+	return wire.MapView{}, problem.Errorf(problem.TooFewCopies,
+		"a standby of map %s is not in sync after %s, so nothing was killed: see understudy status", name, r.args.timeout)
+}
+
+// mapToKill returns the status of the map that --map names, and the result of [lacksStandby]. It fails unless the
+// map's primary is known.
+func (r runner) mapToKill(ctx context.Context) (m wire.MapView, lacking bool, err error) {
+	cluster, err := r.monitors.Cluster(ctx)
+	if err != nil {
+		return m, false, err
+	}
+	if cluster.Leader == "" {
+		return m, false, problem.Errorf(problem.NoPrimary,
+			"the monitors have no leader, so the primary is not certain: try again in a second")
+	}
+	if len(cluster.Maps) == 0 {
+		return m, false, errNoMap
+	}
+	name := cmp.Or(r.args.mapName, protocol.DefaultMapName)
+	i := slices.IndexFunc(cluster.Maps, func(m wire.MapView) bool { return m.Name == name })
+	if i < 0 {
+		return m, false, protocol.NoMap(name)
+	}
+	m = cluster.Maps[i]
+	if m.Primary == "" {
+		return m, false, problem.Errorf(problem.NoPrimary, "map %s has no primary to kill: %s", name, m.Failover.Reason)
+	}
+	return m, lacksStandby(cluster, m), nil
+}
+
+// lacksStandby reports whether a standby that the map should have is not in sync. It is false if the map can have only
+// one replica, and if the failover is limited, which means that it covers a killed process but not a lost machine.
+func lacksStandby(cluster wire.Cluster, m wire.MapView) bool {
+	wanted := min(cluster.Settings.WantCopies, len(m.Members)+len(m.Spares))
+	hasCandidate := m.Failover.Candidate != ""
+	if wanted <= 1 || (hasCandidate && !m.Failover.Possible) {
+		return false
+	}
+	// A standby that has just died or restarted is still in the in-sync set, but is no candidate. While failover is
+	// paused there is never a candidate, so only the state of the node shows this.
+	inSync := slices.DeleteFunc(slices.Clone(m.InSync), func(name string) bool {
+		isDown := func(n wire.NodeView) bool { return n.Name == name && n.State == protocol.StateUnreachable }
+		return slices.Contains(m.Leaving, name) || slices.ContainsFunc(cluster.Nodes, isDown)
+	})
+	return len(inSync) < wanted || (!hasCandidate && !cluster.Settings.Paused)
+}
+
+// awaitTakeover polls until the map has a serving primary in a later epoch, or the timeout ends. If the monitor
+// reports that no failover is possible, it prints the reason and keeps waiting: the killed node may start again. A
+// reason that still holds at the timeout becomes the error.
+func (r runner) awaitTakeover(ctx context.Context, before wire.MapView) (wire.MapView, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
+	defer cancel()
+	reason := ""
+	for {
+		now, err := r.currentView(ctx, before)
+		switch {
+		case err == nil && now.Epoch > before.Epoch && now.Serving:
+			return now, nil
+		case err == nil && failoverImpossible(now, before) && now.Failover.Reason != reason:
+			reason = now.Failover.Reason
+			r.notify("no failover is possible now: " + reason)
+		case err == nil && !failoverImpossible(now, before):
+			reason = ""
+		}
+		select {
+		case <-ctx.Done():
+			return wire.MapView{}, r.noTakeoverError(ctx, reason)
+		case <-time.After(takeoverPollInterval):
+		}
+	}
+}
+
+// currentView reads the current status of the map that before describes.
+func (r runner) currentView(ctx context.Context, before wire.MapView) (wire.MapView, error) {
+	cluster, err := r.monitors.Cluster(ctx)
+	if err != nil {
+		return wire.MapView{}, err
+	}
+	for _, m := range cluster.Maps {
+		if m.Map == before.Map {
+			return m, nil
+		}
+	}
+	return wire.MapView{}, errNoMap
+}
+
+// failoverImpossible reports whether the map is still in its old epoch, and the monitor gives a reason why it cannot
+// fail over. A failover with a candidate is limited only for the loss of a machine, and just a process was killed.
+func failoverImpossible(now, before wire.MapView) bool {
+	return now.Epoch == before.Epoch && now.Failover.Candidate == "" && now.Failover.Reason != ""
+}
+
+// noTakeoverError returns the error for a wait that ended without a takeover. reason is the monitor's, and may be
+// empty.
+func (r runner) noTakeoverError(ctx context.Context, reason string) error {
+	switch {
+	case errors.Is(ctx.Err(), context.Canceled):
+		return ctx.Err()
+	case reason != "":
+		return problem.Errorf(problem.WouldLoseData, "no failover within %s: %s", r.args.timeout, reason)
+	}
+	return problem.Errorf(problem.NoPrimary, "no failover within %s: see understudy status", r.args.timeout)
+}
+
+func checkFreeze(args *arguments) error {
+	if args.operand == "" || args.freezeDuration <= 0 {
+		return errors.New("a name and a positive --for are required")
+	}
+	return nil
+}
+
+// freeze stops the process of a node or a monitor for the duration of --for.
+func (r runner) freeze(ctx context.Context) error {
+	order := wire.Freeze{For: protocol.Duration(r.args.freezeDuration)}
+	return sendOrder(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/freeze", order, func(f wire.Freeze) string {
+		return fmt.Sprintf("%s is frozen for %s", f.Node, time.Duration(f.For))
+	})
+}

@@ -1,0 +1,219 @@
+package main
+
+import (
+	"encoding/json"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestKill(t *testing.T) {
+	f := newFake(t)
+	f.on("POST /v1/nodes/app2/kill", wire.Killed{Node: "app2"})
+	require.Equal(t, result{problem.ExitDone, "killed app2\n", ""}, f.run(t, "node", "kill", "app2"))
+	f.on("POST /v1/nodes/app1/kill", problem.Errorf(problem.Forbidden, "app1 runs without --allow-kill"))
+	require.Equal(t, result{problem.ExitRefused, "", "client: app1 runs without --allow-kill\n"}, f.run(t, "node", "kill", "app1"))
+}
+
+func cluster(m wire.MapView) wire.Cluster {
+	return wire.Cluster{Leader: "m1", Maps: []wire.MapView{m}, Settings: protocol.Settings{WantCopies: 2}}
+}
+
+// killed makes the fake change to the given view when its primary is killed.
+func (f *fakeMonitor) killed(before, after wire.MapView) {
+	f.on("GET /v1/cluster", cluster(before))
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answers["POST /v1/nodes/"+before.Primary+"/kill"] = func(w http.ResponseWriter, _ *http.Request) {
+		f.on("GET /v1/cluster", cluster(after))
+		_ = json.NewEncoder(w).Encode(wire.Killed{Node: before.Primary})
+	}
+}
+
+// measured makes the fake report a change of the default map to epoch 4. The first view has not measured it yet.
+func (f *fakeMonitor) measured(change page.Change) {
+	f.on("GET /v1/history", wire.History{Events: []registry.HistoryEvent{
+		{ID: 1, Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
+		{ID: 2, Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_answer": 120}},
+		{ID: 3, Epoch: 4, Map: 1, MapName: "orders", TimelineMS: map[string]float64{"serving": 22}},
+		{ID: 4, Epoch: 4},
+	}})
+	change.FirstReport, change.LastReport = 2, 2
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answers["GET "+page.PathView] = func(w http.ResponseWriter, _ *http.Request) {
+		f.on("GET "+page.PathView, page.View{Changes: []page.Change{change}})
+		_ = json.NewEncoder(w).Encode(page.View{Changes: []page.Change{{FirstReport: 2, LastReport: 2, Measuring: true}}})
+	}
+}
+
+func TestKillPrimary(t *testing.T) {
+	const served = "; it served 97 ms after the last heartbeat of app1"
+	for end, change := range map[string]page.Change{
+		": clients waited at most 26 ms":   {Wait: "clients waited at most 26 ms", WaitedMS: 26},
+		": no client was waiting" + served: {Wait: "no client was waiting"},
+		served:                             {},
+	} {
+		f := newFake(t)
+		f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+		f.measured(change)
+		require.Equal(t, result{problem.ExitDone, "killed app1\napp2 took over in epoch 4 (failover)" + end + "\n", ""}, f.run(t, "-kill-primary"))
+	}
+}
+
+func TestKillPrimaryNamesNoDurationThatTheHistoryLacks(t *testing.T) {
+	f := newFake(t)
+	f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+	f.on("GET /v1/history", wire.History{})
+	got := f.run(t, "-kill-primary", "--timeout", "1s")
+	require.Equal(t, problem.ExitDone, got.code, got.errors)
+	require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.out)
+}
+
+func TestKillPrimaryWaitsUntilTheNextServes(t *testing.T) {
+	f := newFake(t)
+	f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2"})
+	got := f.run(t, "-kill-primary", "--timeout", "100ms")
+	require.Equal(t, problem.ExitUnavailable, got.code)
+	require.Equal(t, "killed app1\n", got.out)
+	require.Contains(t, got.errors, "no failover within 100ms: see understudy status")
+}
+
+func TestKillPrimaryTellsWhyNobodyTakesOver(t *testing.T) {
+	f := newFake(t)
+	f.killed(
+		wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
+		wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Failover: wire.FailoverView{Reason: "app1 held the only copy: start it again"}},
+	)
+	got := f.run(t, "-kill-primary", "--timeout", "100ms")
+	require.Equal(t, problem.ExitRefused, got.code)
+	require.Equal(t, "killed app1\n", got.out)
+	require.Equal(t, "client: no failover is possible now: app1 held the only copy: start it again\n"+
+		"client: no failover within 100ms: app1 held the only copy: start it again\n", got.errors)
+}
+
+// healthyPair returns the status of a map whose standby app2 can take over.
+func healthyPair() wire.MapView {
+	return wire.MapView{
+		Name: "default", Epoch: 3, Primary: "app1", Serving: true,
+		Members: []string{"app1", "app2"}, InSync: []string{"app1", "app2"},
+		Failover: wire.FailoverView{Possible: true, Candidate: "app2"},
+	}
+}
+
+// lonePrimary returns the status of a map whose standby app2 is not in sync.
+func lonePrimary() wire.MapView {
+	m := healthyPair()
+	m.InSync, m.Failover = []string{"app1"}, wire.FailoverView{Reason: "no standby is in sync"}
+	return m
+}
+
+func TestKillPrimary_KillsNothingWithoutStandby(t *testing.T) {
+	f := newFake(t)
+	f.killed(lonePrimary(), lonePrimary())
+	want := "client: waiting up to 200ms for a standby of map default to be in sync\n" +
+		"client: a standby of map default is not in sync after 200ms, so nothing was killed: see understudy status\n"
+	require.Equal(t, result{problem.ExitUnavailable, "", want}, f.run(t, "-kill-primary", "--timeout", "200ms"))
+	require.NotContains(t, strings.Join(f.requests(), "\n"), "POST")
+}
+
+// The standby is in sync at the fourth poll, after a poll without a leader. No takeover follows, so the command uses up
+// a second, full timeout.
+func TestKillPrimary_WaitsForStandby(t *testing.T) {
+	const timeout = 500 * time.Millisecond
+	f := newFake(t)
+	f.killed(healthyPair(), healthyPair())
+	statuses := make(chan wire.Cluster, 3)
+	for _, c := range []wire.Cluster{cluster(lonePrimary()), {}, cluster(lonePrimary())} {
+		statuses <- c
+	}
+	f.mu.Lock()
+	f.answers["GET /v1/cluster"] = func(w http.ResponseWriter, _ *http.Request) {
+		status := cluster(healthyPair())
+		select {
+		case status = <-statuses:
+		default:
+		}
+		_ = json.NewEncoder(w).Encode(status)
+	}
+	f.mu.Unlock()
+	began := time.Now()
+	got := f.run(t, "-kill-primary", "--timeout", timeout.String())
+	require.Empty(t, statuses, "the primary was killed too early")
+	require.Equal(t, "killed app1\n", got.out)
+	require.Equal(t, "client: waiting up to 500ms for a standby of map default to be in sync\n"+
+		"client: no failover within 500ms: see understudy status\n", got.errors)
+	require.GreaterOrEqual(t, time.Since(began), timeout+2*takeoverPollInterval)
+}
+
+func TestLacksStandby(t *testing.T) {
+	alone, noCandidate := []string{"app1"}, wire.FailoverView{Reason: "any"}
+	for name, tc := range map[string]struct {
+		change func(*wire.Cluster, *wire.MapView)
+		want   bool
+	}{
+		"healthy":     {func(*wire.Cluster, *wire.MapView) {}, false},
+		"out of sync": {func(_ *wire.Cluster, m *wire.MapView) { *m = lonePrimary() }, true},
+		"restarted":   {func(_ *wire.Cluster, m *wire.MapView) { m.Failover = noCandidate }, true},
+		"leaving":     {func(_ *wire.Cluster, m *wire.MapView) { m.Leaving = []string{"app2"} }, true},
+		"limited":     {func(_ *wire.Cluster, m *wire.MapView) { m.Failover.Possible = false }, false},
+		"single node": {func(_ *wire.Cluster, m *wire.MapView) {
+			m.Members, m.InSync, m.Failover = alone, alone, noCandidate
+		}, false},
+		"spare not yet a member": {func(_ *wire.Cluster, m *wire.MapView) {
+			m.Members, m.InSync, m.Spares, m.Failover = alone, alone, []string{"app2"}, noCandidate
+		}, true},
+		"one replica wanted": {func(c *wire.Cluster, m *wire.MapView) {
+			c.Settings.WantCopies = 1
+			m.Members, m.InSync, m.Spares, m.Failover = alone, alone, []string{"app2"}, noCandidate
+		}, false},
+		"third replica out of sync": {func(c *wire.Cluster, m *wire.MapView) {
+			c.Settings.WantCopies, m.Members = 3, append(m.Members, "app3")
+		}, true},
+		"replaced member": {func(_ *wire.Cluster, m *wire.MapView) { m.Members = append(m.Members, "app3") }, false},
+		"paused":          {func(c *wire.Cluster, m *wire.MapView) { c.Settings.Paused, m.Failover = true, noCandidate }, false},
+		"paused, standby down": {func(c *wire.Cluster, m *wire.MapView) {
+			c.Settings.Paused, m.Failover = true, noCandidate
+			c.Nodes = []wire.NodeView{{Name: "app2", State: protocol.StateUnreachable}}
+		}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := cluster(healthyPair())
+			tc.change(&c, &c.Maps[0])
+			require.Equal(t, tc.want, lacksStandby(c, c.Maps[0]))
+		})
+	}
+}
+
+func TestKillPrimaryWithoutOne(t *testing.T) {
+	f := newFake(t)
+	f.on("GET /v1/cluster", wire.Cluster{Leader: "m1"})
+	require.Equal(t, result{problem.ExitFailed, "", "client: " + errNoMap.Error() + "\n"}, f.run(t, "-kill-primary"))
+	f.on("GET /v1/cluster", cluster(wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "no node has joined"}}))
+	require.Equal(t, result{problem.ExitUnavailable, "", "client: map default has no primary to kill: no node has joined\n"}, f.run(t, "-kill-primary"))
+	f.on("GET /v1/cluster", wire.Cluster{Maps: []wire.MapView{{Primary: "app1", Epoch: 3}}})
+	leaderless := f.run(t, "-kill-primary")
+	require.Equal(t, problem.ExitUnavailable, leaderless.code)
+	require.Contains(t, leaderless.errors, "no leader")
+	require.NotContains(t, strings.Join(f.requests(), "\n"), "POST")
+}
+
+// The order is done by then. A notice about retries would read as if it were sent again.
+func TestAMonitorThatGoesAwayCostsOnlyTheWait(t *testing.T) {
+	f := newFake(t)
+	f.on("POST /v1/switchover", wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})
+	f.mu.Lock()
+	f.answers["GET /v1/history"] = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	f.mu.Unlock()
+	want := result{problem.ExitDone, "app2 took over from app1 in epoch 4 (switchover)\n", ""}
+	require.Equal(t, want, f.run(t, "switchover", "--timeout", "1s"))
+}

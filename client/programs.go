@@ -1,0 +1,116 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/signal"
+	"strings"
+
+	"understudy.example/client/lock"
+	"understudy.example/client/program"
+	"understudy.example/client/role"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/understudy"
+)
+
+// This file connects lock and node on-role to the cluster and to the process. Packages lock and role have their logic,
+// and commands.go has their options.
+
+var errNoCommand = errors.New("the command is missing: write it last, after --")
+
+func checkLock(args *arguments) error {
+	if args.lock.Wait < 0 {
+		return errors.New("--wait is negative")
+	}
+	return args.lockOptions().Validate()
+}
+
+func checkOnRole(args *arguments) error {
+	_, _, err := args.parseWatchedNode()
+	return err
+}
+
+// lockOptions returns the part of the lock's options that the command line gives.
+func (a *arguments) lockOptions() lock.Options {
+	o := a.lock
+	o.Name = a.operand
+	o.NoWait = a.given["wait"] && o.Wait == 0
+	return o
+}
+
+// parseWatchedNode parses the operand of node on-role: NAME or NAME=host:port.
+func (a *arguments) parseWatchedNode() (name, address string, err error) {
+	name, address, hasAddress := strings.Cut(a.operand, "=")
+	if err := protocol.CheckName("node", name); err != nil {
+		return "", "", err
+	}
+	if !hasAddress {
+		return name, "", nil
+	}
+	host, port, err := net.SplitHostPort(address)
+	if err != nil || host == "" || port == "" || protocol.CheckAddress(address) != nil {
+		return "", "", fmt.Errorf("%q is not of the form NAME or NAME=host:port, for example app1=10.0.0.1:8080",
+			a.operand)
+	}
+	return name, address, nil
+}
+
+// lock runs the command while it holds the lock that the operand names. If the command fails, the error is a
+// [program.ExitError] with its exit code.
+func (r runner) lock(ctx context.Context) error {
+	// Each of these signals ends the wait for the lock. Once the command runs, they are passed on to it.
+	forwarded := program.ForwardedSignals()
+	signals := make(chan os.Signal, len(forwarded))
+	signal.Notify(signals, forwarded...)
+	defer signal.Stop(signals)
+	ctx, stop := signal.NotifyContext(ctx, forwarded...)
+	defer stop()
+
+	cmd := program.Command{
+		Args:    r.args.program,
+		Stdin:   os.Stdin,
+		Stdout:  os.Stdout,
+		Stderr:  os.Stderr,
+		Signals: signals,
+	}
+	if err := cmd.Check(); err != nil {
+		return err
+	}
+	o := r.args.lockOptions()
+	o.Start = cmd.Start
+	o.Notify = r.notify
+	return r.withMap(ctx, func(c *understudy.Client) error {
+		o.Client = c
+		code, err := lock.Run(ctx, o)
+		if code != 0 {
+			return &program.ExitError{Code: code}
+		}
+		return err
+	})
+}
+
+// onRole runs the command at each change of the node's role, until it is interrupted.
+func (r runner) onRole(ctx context.Context) error {
+	cmd := program.Command{Args: r.args.program, Stdout: os.Stdout, Stderr: os.Stderr, Detach: true}
+	if err := cmd.Check(); err != nil {
+		return err
+	}
+	node, address, err := r.args.parseWatchedNode()
+	if err != nil {
+		return err
+	}
+	return role.Run(ctx, role.Options{
+		Node:     node,
+		Address:  address,
+		Map:      cmp.Or(r.args.mapName, protocol.DefaultMapName),
+		Monitors: r.args.monitors,
+		Timeout:  r.args.timeout,
+		HTTP:     r.monitors.HTTP(),
+		Start:    cmd.Start,
+		Notify:   r.notify,
+	})
+}

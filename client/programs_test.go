@@ -1,0 +1,127 @@
+package main
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/lock"
+	"understudy.example/client/program"
+)
+
+// TestMain lets the test's executable be the keeper of a command.
+func TestMain(m *testing.M) {
+	if program.IsKeeper(os.Args) {
+		os.Exit(program.KeeperMain(os.Args))
+	}
+	m.Run()
+}
+
+func TestTheCommandIsLeftAsItIs(t *testing.T) {
+	for _, line := range []string{"lock x", "lock x", "lock x --wait=0", "node on-role x --map lock", "node on-role x=a:1 --timeout 1m"} {
+		args, err := parseLine(line + " -- status -help -- -lock")
+		require.NoError(t, err, line)
+		require.Equal(t, []string{"status", "-help", "--", "-lock"}, args.program, line)
+	}
+	args, err := parseLine("node on-role x -- true")
+	require.NoError(t, err)
+	require.Equal(t, time.Minute, args.timeout)
+	args, err = parseLine("get lock --")
+	require.NoError(t, err)
+	require.Equal(t, "lock", args.operand)
+}
+
+func TestTheLimitsOfLockAndOnRole(t *testing.T) {
+	name := strings.Repeat("n", lock.MaxName)
+	for line, want := range map[string]string{ // "": it is accepted
+		"lock x":                               "the command is missing",
+		"lock x --":                            "the command is missing",
+		"lock x ./backup.sh -v":                "unknown shorthand flag",
+		"lock -- true":                         "usage:",
+		"lock '' -- true":                      "a lock's name has 1 to 1002",
+		"lock " + name + " -- true":            "",
+		"lock " + name + "n -- true":           "the name has 1003 bytes",
+		"lock x --ttl 0 -- true":               "from 5s to 1h",
+		"lock x --ttl 4s -- true":              "from 5s to 1h",
+		"lock x --ttl 5s -- true":              "",
+		"lock x --ttl 5500ms -- true":          "whole seconds",
+		"lock x --ttl 1h -- true":              "",
+		"lock x --ttl 1h1s -- true":            "from 5s to 1h",
+		"lock x --hold -1s -- true":            "up to 744h",
+		"lock x --hold 1s -- true":             "",
+		"lock x --hold 744h -- true":           "",
+		"lock x --hold 744h1s -- true":         "up to 744h",
+		"lock x --wait 0 -- true":              "",
+		"lock x --wait 30 -- true":             "missing unit",
+		"lock x --wait 1ns --skip -- true":     "",
+		"lock x --wait 0 --skip -- true":       "",
+		"node on-role a --skip -- true":        "unknown flag",
+		"node on-role a/b -- true":             "a/b",
+		"node on-role a=b -- true":             "NAME=host:port",
+		"node on-role a --wait 0 -- true":      "unknown flag",
+		"node on-role a -lock b -- true":       "unknown flag",
+		"status -- true":                       "usage:",
+		"node on-role a=[::1]:8080 -- true -x": "",
+	} {
+		if _, err := parseLine(line); want == "" {
+			require.NoError(t, err, line)
+		} else {
+			require.ErrorContains(t, err, want, line)
+		}
+	}
+}
+
+func TestACommandThatIsNotThereReachesNoCluster(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("commands are run on Linux only")
+	}
+	f := newFake(t)
+	for _, subcommand := range []string{"lock", "node on-role"} {
+		for command, want := range map[string]result{
+			"echo hello": {code: 127, errors: "write -- sh -c 'LINE'"},
+			"./missing":  {code: 127, errors: `there is no file "./missing"`},
+			"./main.go":  {code: 126, errors: "a file that this user may execute"},
+			"/":          {code: 126, errors: "is a directory"},
+		} {
+			got := f.run(t, append(strings.Fields(subcommand), "x", "--", command)...)
+			require.Equal(t, want.code, got.code, got.errors)
+			require.Contains(t, got.errors, want.errors)
+		}
+	}
+	require.Empty(t, f.seen)
+}
+
+// A client that waits for its own messages would run no command at the next failover.
+func TestOnRoleDoesNotWaitForItsMessages(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("commands are run on Linux only")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var checks atomic.Int32
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/primary" {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		} else if checks.Add(1) == 3 { // The first message is printed after the second check.
+			cancel()
+		}
+	}))
+	defer node.Close()
+	unread, stderr := io.Pipe()
+	context.AfterFunc(ctx, func() { _ = unread.Close() })
+	address := node.Listener.Addr().String()
+	Process{
+		Args: []string{"--monitor", address, "node", "on-role", "app1=" + address, "--", "true"},
+		Env:  func(string) string { return "" }, Stdout: io.Discard, Stderr: stderr,
+	}.Run(ctx)
+	require.ErrorIs(t, ctx.Err(), context.Canceled)
+}

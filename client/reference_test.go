@@ -1,0 +1,69 @@
+package main
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/stretchr/testify/require"
+)
+
+var updateReference = flag.Bool("update", false, "rewrite docs/reference/cli.md")
+
+const referenceIntroduction = `# CLI reference
+
+<!-- Generated from client/commands.go by: go test ./client -run Reference -update -->
+
+This page lists every command of ~understudy~, which is named ~client~ when built from source. ~understudy help COMMAND~ and the man pages contain the same text, with examples. ~understudy completion SHELL~ prints the completion script for bash, zsh or fish.
+
+Flags take one dash or two, and may precede or follow operands. Everything after ~--~ is an operand. The exit codes are 0 for success, 1 for failure, 2 for a usage error, 3 if the cluster is unavailable, and 4 if it rejected the request.
+
+## Global flags
+
+Without these flags and their variables, the addresses and the secret come from ~/etc/understudy~, or else the monitor is ~127.0.0.1:8080~. A login file replaces the other connection flags.
+`
+
+// reference renders the command tree as one Markdown page.
+func reference() string {
+	var page strings.Builder
+	root := new(arguments).newRoot("understudy", noEnv)
+	page.WriteString(strings.ReplaceAll(referenceIntroduction, "~", "`"))
+	fmt.Fprintf(&page, "\n```text\n%s```\n", root.PersistentFlags().FlagUsages())
+	describe := func(c *cobra.Command) {
+		if c.HasSubCommands() {
+			return
+		}
+		path, dash := strings.TrimPrefix(c.Parent().CommandPath()+" ", "understudy "), ""
+		if c.Hidden {
+			dash = "-"
+		}
+		text := strings.NewReplacer("\n\n", " ", "\n", " ", "*", `\*`).Replace(c.Long)
+		fmt.Fprintf(&page, "\n### %s\n\n%s\n\n```text\nunderstudy %s\n%s```\n",
+			dash+path+c.Name(), text, dash+path+c.Use, c.LocalFlags().FlagUsages())
+	}
+	for _, group := range append([]*cobra.Group{{Title: "Basic operations"}}, root.Groups()...) {
+		fmt.Fprintf(&page, "\n## %s\n", group.Title)
+		for _, c := range root.Commands() {
+			if c.GroupID == group.ID && c.Name() != "help" {
+				walk(c, describe)
+			}
+		}
+	}
+	return page.String()
+}
+
+func TestReference_IsCurrent(t *testing.T) {
+	// go test discards a cached result only for files whose names begin with the module's directory.
+	module, err := os.Getwd()
+	require.NoError(t, err)
+	name := module + "/../docs/reference/cli.md"
+	if *updateReference {
+		require.NoError(t, os.WriteFile(name, []byte(reference()), 0o600))
+	}
+	text, err := os.ReadFile(name)
+	require.NoError(t, err)
+	require.Equal(t, reference(), string(text), "run: go test ./client -run Reference -update")
+}

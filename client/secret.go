@@ -1,0 +1,58 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"understudy.example/pkg/transport/secure"
+)
+
+// These functions are values of [command.printsSecret].
+
+func always(*arguments) bool { return true }
+
+func printsBackup(a *arguments) bool { return a.operand == "-" }
+
+func printsPassword(a *arguments) bool { return a.certDir == "" && a.newLoginFile == "" && !a.finish }
+
+// makePrivate leaves only the owner's permissions on the file to which standard output is redirected, if there is
+// one. A shell usually creates that file readable by all users of the machine.
+func makePrivate(stdout io.Writer) error {
+	f, ok := stdout.(*os.File)
+	if !ok {
+		return nil
+	}
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() || info.Mode()&0o077 == 0 {
+		return err
+	}
+	if err := f.Chmod(info.Mode().Perm() &^ 0o077); err != nil {
+		return fmt.Errorf("others could read the file for the secret, so none was made: %w", err)
+	}
+	return nil
+}
+
+// newSecret prints a new line for a secret file.
+func (r runner) newSecret(context.Context) error {
+	_, err := fmt.Fprintln(r.Stdout, secure.NewLine())
+	return err
+}
+
+// printCA prints the CA certificate of each line of the secret file.
+func (r runner) printCA(context.Context) error {
+	if err := r.args.useMachine(r.Machine, r.Env); err != nil {
+		return err
+	}
+	if r.args.secretFile == "" {
+		return usageError("the cluster secret is required: add --secret-file FILE")
+	}
+	authorities, err := secure.ReadFile(r.args.secretFile)
+	for _, a := range authorities {
+		_, writeErr := r.Stdout.Write(a.PEM())
+		err = errors.Join(err, writeErr)
+	}
+	return err
+}

@@ -1,0 +1,138 @@
+package main
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/setup"
+	"understudy.example/pkg/transport/secure"
+)
+
+// machineAt is this machine with another root directory.
+type machineAt struct {
+	setup.Local
+	root   string
+	isRoot bool
+}
+
+func (m machineAt) Root() string { return m.root }
+func (m machineAt) IsRoot() bool { return m.isRoot }
+
+func machineWith(t *testing.T, files map[string]string) machineAt {
+	t.Helper()
+	m := machineAt{root: t.TempDir(), isRoot: true}
+	for name, text := range files {
+		require.NoError(t, os.MkdirAll(filepath.Dir(filepath.Join(m.root, name)), 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(m.root, name), []byte(text), 0o600))
+	}
+	return m
+}
+
+func TestSetup_ChecksOptions(t *testing.T) {
+	args, err := parseLine("join --replace --name n")
+	require.NoError(t, err)
+	require.Equal(t, setup.Options{Name: "n", Replace: true}, args.setup)
+	for line, want := range map[string]string{
+		"join --monitor a:1":         "takes no --monitor",
+		"join --vip 10.0.0.100":      "unknown flag: --vip",
+		"init --token-file f":        "needs --replace",
+		"leave T":                    "usage: client leave",
+		"init --listen 127.0.0.1":    "no address at which other machines can reach",
+		"init --listen 0.0.0.0:8080": "no address at which other machines can reach",
+		"init --listen :1023":        "a port from 1024",
+		"init --listen small:8080":   "not of the form IP",
+		"init --vip 10.0.0.9/24":     "is no virtual address",
+	} {
+		_, err := parseLine(line)
+		require.ErrorContains(t, err, want, line)
+	}
+}
+
+func TestSetupNeedsATokenRootAndThePackage(t *testing.T) {
+	token := setup.Token{Secret: []string{secure.NewLine()}, Monitors: []string{"10.0.0.3:8080"}}.Text() + "\n"
+	m := machineWith(t, map[string]string{"run/systemd/system/x": ""})
+	for _, tt := range []struct {
+		line, stdin string
+		isRoot      bool
+		want        string
+	}{
+		{"join", "", true, "needs the token"},
+		{"init --replace", token[:40], true, "cut off or damaged"},
+		{"join", token, false, "with sudo"},
+		{"join", token, true, "install the package first"},
+		{"cluster token", "", true, "belongs to no cluster"},
+	} {
+		var errs strings.Builder
+		m.isRoot = tt.isRoot
+		code := Process{
+			Args: strings.Fields(tt.line), Env: func(string) string { return "" }, Machine: m,
+			Stdin: strings.NewReader(tt.stdin), Stdout: io.Discard, Stderr: &errs,
+		}.Run(t.Context())
+		require.NotZero(t, code)
+		require.Contains(t, errs.String(), tt.want)
+	}
+}
+
+func TestTheMachineSuppliesWhatIsNotGiven(t *testing.T) {
+	m := machineWith(t, map[string]string{
+		"etc/understudy/monitor.env":            "#UNDERSTUDY_LISTEN=127.0.0.1:8080\n",
+		"etc/understudy/node.env":               "UNDERSTUDY_NAME=one\nUNDERSTUDY_LISTEN=:81\nUNDERSTUDY_MONITORS=old:1\nUNDERSTUDY_SECRET_FILE=/s\n",
+		"var/lib/understudy/node/monitors.json": `{"monitors": ["new:1"]}`,
+	})
+	for line, want := range map[string]string{
+		"status":                               "127.0.0.1:81,new:1,old:1 /s",
+		"get k":                                "new:1,old:1,127.0.0.1:81 /s",
+		"config list":                          "new:1,old:1 /s",
+		"cluster ca":                           "new:1,old:1 /s",
+		"config set paused=true --monitor a:1": "a:1 /s",
+		"config set paused=true --monitor 127.0.0.1:8080":    "127.0.0.1:8080 ",
+		"config set paused=true --secret-file=":              "new:1,old:1 ",
+		"config set paused=true --secret-file f":             "new:1,old:1 f",
+		"config set paused=true --user u --password-file pw": "new:1,old:1 ",
+	} {
+		args, err := parseLine(line)
+		require.NoError(t, err)
+		require.NoError(t, args.useMachine(m, func(string) string { return "" }))
+		require.Equal(t, want, strings.Join(args.monitors, ",")+" "+strings.TrimPrefix(args.secretFile, m.root), line)
+	}
+}
+
+func TestStatusOnTheMachineOfAStoppedMonitor(t *testing.T) {
+	m := machineWith(t, map[string]string{
+		"etc/understudy/monitor.env": "UNDERSTUDY_LISTEN=127.0.0.1:1\n",
+		"etc/understudy/node.env":    "UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100@eth0\n",
+	})
+	noEnv := func(string) string { return "" }
+	args, err := parseLine("status")
+	require.NoError(t, err)
+	require.NoError(t, args.useMachine(m, noEnv))
+	require.Equal(t, []string{"127.0.0.1:1", "10.0.0.100:8080"}, args.monitors)
+
+	var errs strings.Builder
+	Process{Args: []string{"failover", "--dry-run", "--timeout", "20ms"}, Env: noEnv, Machine: m, Stdout: io.Discard, Stderr: &errs}.Run(t.Context())
+	require.Contains(t, errs.String(), "systemctl status understudy-monitor")
+	require.NotContains(t, errs.String(), "deploy/local")
+}
+
+func TestTheOptionsOfABucket(t *testing.T) {
+	args, err := parseLine("init --bucket https://s/b/p --bucket-key-file key")
+	require.NoError(t, err)
+	require.Equal(t, setup.Options{BucketURL: "https://s/b/p", BucketKeyFile: "key"}, args.setup)
+	for line, want := range map[string]string{
+		"init --bucket https://s/b":                          "-bucket needs",
+		"init --bucket-key-file key":                         "-bucket-key-file needs",
+		"init --bucket= --bucket-key-file=":                  "a value is empty",
+		"init --bucket http://s/b --bucket-key-file key":     "must begin with https",
+		"init --bucket s3://b --bucket-key-file key":         "is no URL of a bucket",
+		"init --bucket https://id:k@s/b --bucket-key-file k": "put the key in a file",
+		"join --bucket https://s/b":                          "unknown flag: --bucket",
+	} {
+		_, err := parseLine(line)
+		require.ErrorContains(t, err, want, line)
+	}
+}

@@ -1,0 +1,130 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+// compareTimeout bounds the wait for the primary's revision before the copy of a named node is read. It is short,
+// because such a copy is needed most when there is no primary.
+const compareTimeout = 2 * time.Second
+
+// hintNameANode ends the errors of "-get-state standby" with what the user can do instead.
+const hintNameANode = "-get-state NAME shows a node's copy as it is"
+
+// getState prints one replica's copy of a map: that of the primary, of a standby, or of a named node.
+//
+// The cluster's status cannot show whether a copy has every acknowledged write. A monitor's in-sync set may be old,
+// and a standby in sync applies a write only after it was acknowledged. So the client compares revisions. A
+// linearizable read first gives the revision of the map, and the copy must have reached it.
+func (r runner) getState(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
+	defer cancel()
+	var answer *admin.Answer
+	var err error
+	switch r.args.operand {
+	case "primary":
+		answer, err = r.readCopy(ctx, "primary", nil)
+	case "standby":
+		answer, err = r.readStandby(ctx)
+	default:
+		answer, err = r.readNode(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	state, err := admin.Decode[map[string]any](answer)
+	if err != nil {
+		return err
+	}
+	return show.JSON(r.Stdout, state)
+}
+
+// readStandby waits for a standby that has applied every acknowledged write, and reads its copy.
+func (r runner) readStandby(ctx context.Context) (*admin.Answer, error) {
+	newest, err := r.newestRevision(ctx)
+	if problem.CodeOf(err) == problem.NoPrimary {
+		return nil, fmt.Errorf("only the primary knows whether a standby has every acknowledged write: %w; %s",
+			err, hintNameANode)
+	}
+	if err != nil {
+		return nil, err
+	}
+	answer, err := r.readCopy(ctx, "such standby", map[string]string{
+		wire.HeaderConsistency: wire.Session, wire.HeaderRevision: newest.String(),
+	})
+	if problem.CodeOf(err) == problem.NoPrimary {
+		return nil, fmt.Errorf("found no standby with every acknowledged write: %w; %s", err, hintNameANode)
+	}
+	return answer, err
+}
+
+// readNode reads the copy of a node as it is. It warns if the copy is behind, or may be.
+func (r runner) readNode(ctx context.Context) (*admin.Answer, error) {
+	compareCtx, cancel := context.WithTimeout(ctx, min(compareTimeout, r.args.timeout/2))
+	defer cancel()
+	newest, primaryErr := r.newestRevision(compareCtx)
+	header := map[string]string{wire.HeaderConsistency: wire.Stale}
+	if primaryErr == nil {
+		// The node waits a moment for this revision, so that a standby in sync is not reported as behind.
+		header[wire.HeaderRevision] = newest.String()
+	}
+	answer, err := r.readCopy(ctx, "running node "+r.args.operand, header)
+	if err != nil {
+		return nil, err
+	}
+	shown, err := revisionOf(answer)
+	switch {
+	case err != nil:
+		return nil, err
+	case primaryErr != nil:
+		r.notify(fmt.Sprintf("the copy of %s may be behind: it is at revision %s, and no primary has answered",
+			r.args.operand, shown))
+	case shown < newest:
+		r.notify(fmt.Sprintf("the copy of %s is behind: it is at revision %s, and the primary at %s",
+			r.args.operand, shown, newest))
+	}
+	return answer, nil
+}
+
+// newestRevision returns a revision of the map that includes every write acknowledged before the call.
+func (r runner) newestRevision(ctx context.Context) (kv.Revision, error) {
+	req := admin.Request{Method: http.MethodGet, Path: r.dataPath("/kv?limit=1"), Awaits: "primary"}
+	answer, err := r.monitors.Do(ctx, req)
+	if err != nil {
+		return 0, err
+	}
+	return revisionOf(answer)
+}
+
+// readCopy reads the whole map from the replica that the operand names. For awaits, see [admin.Request].
+func (r runner) readCopy(ctx context.Context, awaits string, header map[string]string) (*admin.Answer, error) {
+	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
+	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
+}
+
+// dataPath returns the URL path of the map that --map names, followed by rest.
+func (r runner) dataPath(rest string) string {
+	if r.args.mapName == "" {
+		return "/v1" + rest
+	}
+	return wire.PathMaps + "/" + url.PathEscape(r.args.mapName) + rest
+}
+
+// revisionOf returns the revision of the state that an answer shows.
+func revisionOf(answer *admin.Answer) (kv.Revision, error) {
+	revision, err := kv.ParseRevision(answer.Header.Get(wire.HeaderRevision))
+	if err != nil {
+		return 0, fmt.Errorf("the answer has no revision (is this a monitor?): %w", err)
+	}
+	return revision, nil
+}

@@ -1,0 +1,155 @@
+package main
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// fakeReplicas is a monitor of one map with a primary and one other copy.
+type fakeReplicas struct {
+	primary kv.Revision        // 0: there is none
+	copy    func() kv.Revision // 0: it cannot be reached
+	state   string             // of the copy; "": its revision
+}
+
+func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	at := r.primary
+	if from := req.URL.Query().Get("from"); from != "" && from != "primary" {
+		at = r.copy()
+	} else if at == 0 {
+		<-req.Context().Done()
+		return
+	}
+	least, _ := kv.ParseRevision(req.Header.Get(wire.HeaderRevision))
+	switch {
+	case at == 0:
+		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "no standby can be reached now"))
+	case at < least && req.Header.Get(wire.HeaderConsistency) == wire.Session:
+		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "app1 has not reached revision %s", least))
+	case r.state != "":
+		w.Header().Set(wire.HeaderRevision, at.String())
+		_, _ = io.WriteString(w, r.state)
+	default:
+		w.Header().Set(wire.HeaderRevision, at.String())
+		_, _ = io.WriteString(w, `{"at":"`+at.String()+`"}`)
+	}
+}
+
+// clientOf serves h on a network in memory, so that it works in virtual time, and returns a client of it. The client
+// first tries the addresses in silent, at which nothing answers.
+func clientOf(t *testing.T, h http.Handler, timeout time.Duration, notice func(string), silent ...string) *admin.Client {
+	t.Helper()
+	const address = "m1:8080"
+	network := memnet.New(1)
+	ln, err := network.Host("m1").Listen(t.Context(), address)
+	require.NoError(t, err)
+	srv := &http.Server{Handler: h, ReadHeaderTimeout: time.Second}
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = srv.Serve(ln) })
+	dial := func(ctx context.Context, kind, to string) (net.Conn, error) {
+		if to != address {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		return network.Host("client").Dial(ctx, kind, to)
+	}
+	c := admin.New(admin.Options{Monitors: append(silent, address), Timeout: timeout, Dial: dial, Notify: notice})
+	t.Cleanup(func() {
+		c.Close()
+		_ = srv.Close()
+		serving.Wait()
+		time.Sleep(time.Second) // net/http lingers after an answer that ends its connection
+	})
+	return c
+}
+
+func fixed(at kv.Revision) func() kv.Revision { return func() kv.Revision { return at } }
+
+// copyAt gives the map below a path a primary and another copy, at these revisions.
+func (f *fakeMonitor) copyAt(path string, primary, other kv.Revision, state string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	monitor := fakeReplicas{primary, fixed(other), state}
+	f.answers["GET "+path+"/kv"], f.answers["GET "+path+"/state"] = monitor.ServeHTTP, monitor.ServeHTTP
+}
+
+func TestGetState(t *testing.T) {
+	for _, flag := range []string{"-get-state", "-get_state", "--get-state"} {
+		f := newFake(t)
+		f.copyAt("/v1", 7, 7, `{"b":"2","a":{"base64":"/w=="}}`)
+		got := f.run(t, flag, "standby")
+		require.Equal(t, result{problem.ExitDone, "{\n  \"a\": {\n    \"base64\": \"/w==\"\n  },\n  \"b\": \"2\"\n}\n", ""}, got)
+		require.Equal(t, []string{"GET /v1/kv?limit=1", "GET /v1/state?from=standby"}, f.requests())
+	}
+}
+
+func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
+	const timeout, never = 5 * time.Second, time.Hour
+	for name, c := range map[string]struct {
+		from          string
+		primary, copy kv.Revision
+		catchesUp     time.Duration
+		shows, says   string // shows is "" if the subcommand fails
+	}{
+		"a standby catches up":  {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
+		"a standby returns":     {"standby", 7, 0, 3 * time.Second, "7", "no standby can be reached now; retrying"},
+		"a standby is ahead":    {"standby", 7, 8, never, "8", ""},
+		"a standby stays old":   {"standby", 7, 6, never, "", "every acknowledged write: app1 has not reached revision 7"},
+		"no standby":            {"standby", 7, 0, never, "", "every acknowledged write: no standby can be reached"},
+		"a standby, no primary": {"standby", 0, 6, never, "", "only the primary knows"},
+		"the primary":           {"primary", 7, 6, never, "7", ""},
+		"no primary":            {"primary", 0, 6, never, "", "there is probably no primary"},
+		"a node in sync":        {"app1", 7, 7, never, "7", ""},
+		"a node behind":         {"app1", 7, 6, never, "6", "app1 is behind: it is at revision 6, and the primary at 7"},
+		"a node, no primary":    {"app1", 0, 6, never, "6", "app1 may be behind"},
+	} {
+		for _, mapName := range []string{"", "orders"} {
+			t.Run(name+"/"+mapName, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					began := time.Now()
+					monitor := fakeReplicas{primary: c.primary, copy: func() kv.Revision {
+						if time.Since(began) >= c.catchesUp {
+							return c.primary
+						}
+						return c.copy
+					}}
+					var stdout, stderr strings.Builder
+					a := runner{
+						Process:  Process{Stdout: &stdout, Stderr: &stderr},
+						args:     &arguments{operand: c.from, mapName: mapName, timeout: timeout},
+						monitors: clientOf(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
+					}
+					err := a.getState(t.Context())
+					require.LessOrEqual(t, time.Since(began), timeout)
+					if c.shows == "" {
+						require.ErrorContains(t, err, c.says)
+						require.Equal(t, problem.ExitUnavailable, commandOf(t, "-get-state standby").exitCode(err))
+						require.Empty(t, stdout.String())
+						return
+					}
+					require.NoError(t, err)
+					require.JSONEq(t, `{"at":"`+c.shows+`"}`, stdout.String())
+					require.Contains(t, stderr.String(), c.says)
+					require.Equal(t, c.says == "", stderr.Len() == 0, stderr.String())
+					require.NotContains(t, stderr.String(), "deadline")
+				})
+			})
+		}
+	}
+}

@@ -1,0 +1,54 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net"
+	"net/http"
+	"strconv"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/pageproxy"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/daemon/page"
+)
+
+func checkPage(args *arguments) error {
+	if args.port < 0 || args.port > math.MaxUint16 {
+		return fmt.Errorf("--port %d is no port: use 1 to %d, or leave it out for a free one", args.port, math.MaxUint16)
+	}
+	return nil
+}
+
+// page shows the cluster's page on loopback, until it is interrupted.
+func (r runner) page(ctx context.Context) error {
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:"+strconv.Itoa(r.args.port))
+	if err != nil {
+		return fmt.Errorf("%w: choose another --port, or leave it out for a free one", err)
+	}
+	defer listener.Close()
+	// A wrong address or login is reported here, as by every other command, and not later in the browser.
+	if _, err := r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: page.PathView}); err != nil {
+		return err
+	}
+	return pageproxy.Run(ctx, pageproxy.Options{
+		Listener:  listener,
+		Monitors:  r.args.monitors,
+		Transport: r.monitors.HTTP().Transport,
+		Timeout:   r.args.timeout,
+		Ready:     r.printPageURL,
+		Notify:    r.notify,
+	})
+}
+
+// printPageURL prints the address of the page. It starts no browser, because other users can read the command line of
+// a process, and the token would be in it.
+func (r runner) printPageURL(url string) error {
+	r.notify("open this address in a browser. It acts with your login until Ctrl-C, so do not share it")
+	if r.args.json {
+		return show.JSON(r.Stdout, map[string]string{"url": url})
+	}
+	_, err := fmt.Fprintln(r.Stdout, url)
+	return err
+}

@@ -1,0 +1,168 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+)
+
+func TestUpdate(t *testing.T) {
+	f := newFake(t)
+	file := filepath.Join(t.TempDir(), "changes")
+	require.NoError(t, os.WriteFile(file, []byte("# a person\nname=Ada\ncolor=<red>\n"), 0o600))
+	got := f.run(t, "-update", "-file", file)
+	require.Equal(t, result{problem.ExitDone, "{\n  \"color\": \"<red>\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
+	got = run(t, "id=1\n", "--monitor", f.address, "-update", "-file", "-")
+	require.Equal(t, result{problem.ExitDone, "{\n  \"color\": \"<red>\",\n  \"id\": \"1\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
+}
+
+func TestUpdateSendsNothingOfABadFile(t *testing.T) {
+	dir := t.TempDir()
+	tests := map[string]struct{ file, want string }{
+		"no =":        {"name=Ada\nsurname\n", `line 2: "surname" has no "=": write key=value (nothing was sent)`},
+		"a duplicate": {"a=1\na=2\n", `line 2: the key "a" is already on line 1`},
+		"empty":       {"# nothing\n", "has no key=value lines"},
+	}
+	for name, tt := range tests {
+		t.Run(name, func(t *testing.T) {
+			f := newFake(t)
+			file := filepath.Join(dir, "changes")
+			require.NoError(t, os.WriteFile(file, []byte(tt.file), 0o600))
+			got := f.run(t, "-update", "-file", file)
+			require.Equal(t, problem.ExitFailed, got.code)
+			require.Empty(t, got.out)
+			require.Contains(t, got.errors, tt.want)
+			require.Contains(t, got.errors, file)
+			require.Equal(t, kv.Empty, f.revision(t))
+		})
+	}
+	f := newFake(t)
+	got := f.run(t, "-update", "-file", filepath.Join(dir, "missing"))
+	require.Equal(t, problem.ExitFailed, got.code)
+	require.Contains(t, got.errors, "no such file")
+	require.Equal(t, kv.Empty, f.revision(t))
+}
+
+func TestUpdateFromJSON(t *testing.T) {
+	f := newFake(t)
+	f.put(t, "same", "1", "gone", "2", "other", "3")
+	update := func(file string) result { return run(t, file, "--monitor", f.address, "-update", "-file", "-") }
+	got := update("\ufeff {\n" + `"same": "1", "gone": null, "empty": "", "base64:_w": { "base64" : "/w==" }}`)
+	require.JSONEq(t, `{"same": "1", "other": "3", "empty": "", "base64:_w": {"base64": "/w=="}}`, got.out, got.errors)
+	at := f.revision(t)
+	require.Equal(t, got, update(got.out))
+	require.Equal(t, got, update("{}\n"))
+	for file, want := range map[string]string{
+		`{"a": 1}`:                           `the value of key "a" is a number`,
+		`{"a": "1", "base64:YQ": "2"}`:       `key "a" is given twice`,
+		`{"": "1"}`:                          "the key is empty",
+		`{"a": {"b": "c"}}`:                  `the value of key "a" is an object, but not {"base64"`,
+		`{"a": {"base64": "_w"}}`:            "with bytes in base64",
+		`{"a": {"base64": null}}`:            "with bytes in base64",
+		`{"a": {"base64": "", "b": "/w=="}}`: "with bytes in base64",
+		`{"a": "1",` + "\n":                  "the end stands at byte 11",
+		`{"a": "` + strings.Repeat("v", kv.MaxValue+1) + `"}`: "has 1572865 bytes",
+	} {
+		got := update(file)
+		require.Equal(t, problem.ExitFailed, got.code)
+		require.Contains(t, got.errors, want)
+		require.Contains(t, got.errors, "nothing was sent")
+	}
+	require.Equal(t, at, f.revision(t))
+}
+
+func TestUpdateSaysWhatItLeavesOut(t *testing.T) {
+	f := newFake(t)
+	got := run(t, `[{"key": "a", "flags": 7, "value": "MQ=="}]`, "--monitor", f.address, "-update", "-file", "-")
+	note := "client: Consul's flags are left out, and the values are kept: 1 key, \"a\"\n"
+	require.Equal(t, result{problem.ExitDone, "{\n  \"a\": \"1\"\n}\n", note}, got)
+}
+
+func TestASnapshotOfEtcdIsRecognized(t *testing.T) {
+	f := newFake(t)
+	snapshot := strings.Repeat("\x00", 8) + "\x04" + strings.Repeat("\x00", 7) + "\xed\xda\x0c\xed\x02\x00\x00\x00"
+	for _, subcommand := range []string{"-update -file -", "backup verify -"} {
+		got := run(t, snapshot, strings.Fields("--monitor "+f.address+" "+subcommand)...)
+		require.Equal(t, problem.ExitFailed, got.code)
+		require.Contains(t, got.errors, "a snapshot of etcd")
+		require.Contains(t, got.errors, "etcdctl make-mirror")
+	}
+}
+
+func TestTheLimitOfJSON(t *testing.T) {
+	file := func(last int) string {
+		return fmt.Sprintf(`{"a":"%[1]s","b":"%[1]s","c":"%[2]s"}`, strings.Repeat("v", kv.MaxValue), strings.Repeat("v", last))
+	}
+	most := 4<<20 - 2*kv.MaxValue - 3*(1+80) - 20 // the request itself takes the last 20
+	got, err := readUpdate("-", strings.NewReader(file(most)))
+	require.NoError(t, err)
+	require.NoError(t, got.Txn.Check())
+	_, err = readUpdate("-", strings.NewReader(file(most+1)))
+	require.ErrorContains(t, err, "takes JSON with up to 4 MiB")
+	_, err = readUpdate("-", io.MultiReader(strings.NewReader(`{"`), endless{}))
+	require.ErrorContains(t, err, "takes JSON with up to 4 MiB")
+}
+
+func TestParseRefusesFiles(t *testing.T) {
+	for _, empty := range []string{"", "\n\n", "# nothing\n", "\ufeff"} {
+		_, err := readUpdate("-", strings.NewReader(empty))
+		require.ErrorContains(t, err, "the file has no key=value lines")
+	}
+	_, err := readUpdate("-", io.MultiReader(strings.NewReader("a=1\n"), endless{}))
+	require.ErrorContains(t, err, "the file is larger than 8 MiB")
+}
+
+func TestReadFile(t *testing.T) {
+	dir := t.TempDir()
+	good := filepath.Join(dir, "good")
+	require.NoError(t, os.WriteFile(good, []byte("name=Ada\n"), 0o600))
+	got, err := readUpdate(good, nil)
+	require.NoError(t, err)
+	require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: "name", Value: "Ada"}}, got.Txn.Then)
+
+	for _, key := range []string{"{user}.id", `{"a"}`, `{"id": 1, "of": {"a": "}\""}}.name`, "#\n" + `{"a`} {
+		got, err = readUpdate("-", strings.NewReader(key+"=1"))
+		require.NoError(t, err)
+		require.Equal(t, []kv.Op{{Kind: kv.OpPut, Key: strings.TrimPrefix(key, "#\n"), Value: "1"}}, got.Txn.Then)
+	}
+	for _, broken := range []string{`{"a": "b=c`, `{"a": "}=`, `{"a": "\"}=`, `{"a"="b"}`, `{"a": "b"}` + "\nc=d"} {
+		_, err = readUpdate("-", strings.NewReader(broken))
+		require.ErrorContains(t, err, "the JSON is not valid", broken)
+	}
+
+	_, err = readUpdate("-", failing{})
+	require.EqualError(t, err, "standard input: broken pipe")
+
+	_, err = readUpdate("-", strings.NewReader("id"))
+	require.EqualError(t, err, `standard input: line 1: "id" has no "=": write key=value`)
+	_, err = readUpdate(filepath.Join(dir, "missing"), nil)
+	require.ErrorIs(t, err, os.ErrNotExist)
+	_, err = readUpdate(dir, nil)
+	require.ErrorContains(t, err, "is a directory: name a file of key=value lines")
+}
+
+func TestALargeFileIsRefused(t *testing.T) {
+	large := filepath.Join(t.TempDir(), "large")
+	require.NoError(t, os.WriteFile(large, nil, 0o600))
+	require.NoError(t, os.Truncate(large, 8<<20+1)) // sparse
+	_, err := readUpdate(large, nil)
+	require.ErrorContains(t, err, "the file is larger than 8 MiB")
+	require.ErrorContains(t, err, large)
+}
+
+type endless struct{}
+
+func (endless) Read(b []byte) (int, error) { return len(b), nil }
+
+type failing struct{}
+
+func (failing) Read([]byte) (int, error) { return 0, errors.New("broken pipe") }

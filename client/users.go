@@ -1,0 +1,160 @@
+package main
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"math/big"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/client/internal/show"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
+)
+
+func checkNewUser(args *arguments) error {
+	return protocol.CheckUser(args.operand, args.right, args.mapName != "")
+}
+
+func checkRotation(args *arguments) error {
+	switch {
+	case args.operand == "":
+		return errors.New("the name is empty")
+	case args.finish && (args.given["cert"] || args.given["write-login"]):
+		return errors.New("--finish issues no credentials, so it takes neither --cert nor --write-login")
+	}
+	return nil
+}
+
+func (r runner) addUser(ctx context.Context) error {
+	user := wire.UserOrder{Name: r.args.operand, Can: r.args.right, Map: r.args.mapName}
+	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "has the right "+string(user.Can)+" now",
+		func(login wire.Login) any { return wire.NewUser{UserOrder: user, Login: login} })
+}
+
+func (r runner) removeUser(ctx context.Context) error {
+	return r.changeUser(ctx, http.MethodDelete, r.operandPath(wire.PathUsers), "is removed", nil)
+}
+
+func (r runner) rotatePassword(ctx context.Context) error {
+	path := r.operandPath(wire.PathUsers) + wire.PathPassword
+	if r.args.finish {
+		return r.changeUser(ctx, http.MethodDelete, path, "can log in only in the newer way now", nil)
+	}
+	return r.changeUser(ctx, http.MethodPost, path, "can log in in a second way now",
+		func(login wire.Login) any { return login })
+}
+
+// changeUser sends an admin request for a user and reports outcome. body, which may be nil, builds the request from
+// the new credential. Standard output gets only a new password, so that it can be redirected to a password file.
+func (r runner) changeUser(ctx context.Context, method, path, outcome string, body func(wire.Login) any) error {
+	file, err := r.prepareLoginFile(ctx)
+	if err != nil {
+		return err
+	}
+	defer file.close()
+	login, undo, err := r.args.createCertificate()
+	if err != nil {
+		return err
+	}
+	var message any
+	if body != nil {
+		message = body(login)
+	}
+	changed, err := admin.Order[wire.UserChanged](ctx, r.monitors, method, path, message)
+	if err != nil {
+		undo()
+		return err
+	}
+	if file != nil {
+		if err := file.finish(changed.Password); err != nil {
+			return err
+		}
+		changed.Password = "" // Only the file gets it.
+		defer r.describeLoginFile(&file.login)
+	}
+	if r.args.json {
+		return show.JSON(r.Stdout, changed)
+	}
+	text := changed.Name + " " + outcome
+	if changed.Password != "" {
+		text += "; its password is shown only this time"
+	}
+	r.notify(text)
+	if len(changed.Unconfirmed) > 0 {
+		r.notify(strings.Join(changed.Unconfirmed, ", ") +
+			" did not confirm that yet, and may go on as before until a monitor is reached")
+	}
+	if changed.Password != "" {
+		_, err = fmt.Fprintln(r.Stdout, changed.Password)
+	}
+	return err
+}
+
+// createCertificate makes a key and a certificate for a user, and writes them to the directory of --cert. The private
+// key never leaves this machine: login is derived from the public key. undo removes both files. Without --cert it does
+// nothing and login is empty, so the monitors make a password.
+func (a *arguments) createCertificate() (login wire.Login, undo func(), err error) {
+	if a.certDir == "" {
+		return wire.Login{}, func() {}, nil
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return login, nil, fmt.Errorf("make a key: %w", err)
+	}
+	// The servers verify only the public key. So the certificate is self-signed, and never expires.
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1),
+		Subject:      pkix.Name{CommonName: a.operand},
+		NotBefore:    time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC),
+		NotAfter:     time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
+		KeyUsage:     x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		return login, nil, fmt.Errorf("make a certificate: %w", err)
+	}
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return login, nil, fmt.Errorf("encode the key: %w", err)
+	}
+	public, err := x509.MarshalPKIXPublicKey(key.Public())
+	if err != nil {
+		return login, nil, fmt.Errorf("encode the public key: %w", err)
+	}
+	name := filepath.Join(a.certDir, a.operand)
+	if err := writeNewPEM(name+".key", "PRIVATE KEY", private); err != nil {
+		return login, nil, err
+	}
+	if err := writeNewPEM(name+".crt", "CERTIFICATE", cert); err != nil {
+		return login, nil, errors.Join(err, os.Remove(name+".key"))
+	}
+	undo = func() {
+		// The caller reports the failed order, which matters more than these errors.
+		_ = os.Remove(name + ".key")
+		_ = os.Remove(name + ".crt")
+	}
+	return wire.Login{Key: access.KeyCredential(public)}, undo, nil
+}
+
+// writeNewPEM writes one PEM block to a new file that only its owner can read. It fails if the file exists.
+func writeNewPEM(name, kind string, data []byte) error {
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return fmt.Errorf("--cert names an existing directory, without files of the user: %w", err)
+	}
+	return errors.Join(pem.Encode(f, &pem.Block{Type: kind, Bytes: data}), f.Close())
+}

@@ -1,0 +1,51 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestUsers(t *testing.T) {
+	f := newFake(t)
+	f.on("POST /v1/users", wire.UserChanged{Name: "ann", Password: "ann.secret"})
+	f.on("DELETE /v1/users/ann", wire.UserChanged{Name: "ann", Unconfirmed: []string{"app2"}})
+	f.on("GET /v1/users", wire.Users{Users: []wire.UserView{{UserOrder: wire.UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Passwords: 1}}})
+	got := f.run(t, "user", "add", "ann", "--can", "write", "--map", "orders")
+	require.Zero(t, got.code, got.errors)
+	require.Equal(t, "ann.secret\n", got.out, "it can be written to a file")
+	got = f.run(t, "user", "remove", "ann")
+	require.Empty(t, got.out)
+	require.Contains(t, got.errors, "app2 did not confirm that yet")
+	require.Regexp(t, `(?s)^USER .*\nann +write +orders +1`, f.run(t, "user", "list").out)
+}
+
+func TestALoginIsWholeOrRefused(t *testing.T) {
+	password := filepath.Join(t.TempDir(), "password")
+	require.NoError(t, os.WriteFile(password, []byte("ann.secret\n"), 0o600))
+	for _, c := range []struct {
+		says string
+		args []string
+	}{
+		{`"" is no right`, []string{"user", "add", "ann"}},
+		{"choose another name", []string{"user", "add", "root", "--can", "read"}},
+		{"unknown flag", []string{"user", "list", "--can", "read"}},
+		{"--user needs --password-file", []string{"status", "--user", "ann"}},
+		{"add the user's name", []string{"status", "--password-file", password}},
+		{"use one", []string{"status", "--user", "ann", "--password-file", password, "--secret-file", "secret"}},
+	} {
+		got := run(t, "", c.args...)
+		require.Equal(t, problem.ExitUsage, got.code)
+		require.Contains(t, got.errors, c.says)
+	}
+	got := run(t, "", "status", "--user", "ann", "--password-file", password, "--ca-file", password)
+	require.Equal(t, problem.ExitFailed, got.code)
+	require.Contains(t, got.errors, "has no certificate")
+	require.NotContains(t, got.errors, "secret")
+}
