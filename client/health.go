@@ -29,7 +29,7 @@ func (r runner) health(ctx context.Context) error {
 	if err != nil || selfErr != nil {
 		return cmp.Or(err, selfErr)
 	}
-	report := health.Assess(status, health.Process(self), readErr)
+	report := health.Assess(status, health.Process{Name: self.Name, Reason: self.Reason}, readErr)
 	if r.args.json {
 		err = show.JSON(r.Stdout, report)
 	} else {

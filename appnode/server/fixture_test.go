@@ -48,7 +48,7 @@ type fakeNode struct {
 	orders []string // that were carried out
 	opts   daemon.Options
 
-	refusal string
+	refusal problem.Error
 	copy    kv.Service // of each map
 }
 
@@ -62,7 +62,7 @@ func (n *fakeNode) Peers() []wire.Peer { return n.peers }
 func (n *fakeNode) PrimaryAddress() string { return "10.0.0.2:8081" }
 
 // Refusal implements [statusSource].
-func (n *fakeNode) Refusal() string { return n.refusal }
+func (n *fakeNode) Refusal() problem.Error { return n.refusal }
 
 // Copy implements [statusSource].
 func (n *fakeNode) Copy(protocol.MapID) kv.Service { return n.copy }

@@ -32,8 +32,8 @@ type statusSource interface {
 	// PrimaryAddress returns the host:port of the default map's primary. It returns "" if that is this node, or is
 	// not known.
 	PrimaryAddress() string
-	// Refusal returns why the monitors refuse this node, or "".
-	Refusal() string
+	// Refusal returns why the monitors refuse this node, or the zero value.
+	Refusal() problem.Error
 	// Copy returns this node's copy of a map for reading. Without a copy, each read fails.
 	Copy(id protocol.MapID) kv.Service
 	// Alive returns an error if a replica of the node hangs.
@@ -176,7 +176,7 @@ func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.Handle
 
 // refusal returns a sentence that says why the monitors refuse this node, or "".
 func (a *statusAPI) refusal() string {
-	if why := a.node.Refusal(); why != "" {
+	if why := a.node.Refusal().Detail; why != "" {
 		return "the monitors refuse this node: " + why
 	}
 	return ""
@@ -230,6 +230,8 @@ type readiness struct {
 	Name   string         `json:"name"`
 	State  protocol.State `json:"state"`
 	Reason string         `json:"reason,omitempty"` // why the node is not ready, or why the monitors refuse it
+	// Rejection is the error code with which the monitors reject the node, if they do.
+	Rejection problem.Code `json:"rejection,omitempty"`
 }
 
 // serveReadyz answers 200 if no map waits for this node, so that a rolling restart can go on with the next node. A
@@ -241,7 +243,7 @@ func (a *statusAPI) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	if unready != "" || (refusal != "" && hb.State == protocol.StateSpare) {
 		status = http.StatusServiceUnavailable
 	}
-	a.Answer(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(refusal, unready)})
+	a.Answer(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(refusal, unready), a.node.Refusal().Code})
 }
 
 // whyUnready returns what keeps a node from being ready, or "". Spare copies and those of a follower do not count,
@@ -281,11 +283,11 @@ func (n *node) PrimaryAddress() string {
 }
 
 // Refusal implements [statusSource].
-func (n *node) Refusal() string {
+func (n *node) Refusal() problem.Error {
 	if why := n.refusal.Load(); why != nil {
-		return why.Detail
+		return *why
 	}
-	return ""
+	return problem.Error{}
 }
 
 // Copy implements [statusSource].

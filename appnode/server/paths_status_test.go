@@ -156,12 +156,15 @@ func TestReadyz(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newFakeNode(t)
-			n.status.State, n.status.Maps, n.refusal = c.state, c.maps, c.refusal
+			n.status.State, n.status.Maps = c.state, c.maps
+			if c.refusal != "" {
+				n.refusal = problem.Error{Code: problem.Forbidden, Detail: c.refusal}
+			}
 			w := n.do("GET", "/readyz", "")
 			require.Equal(t, c.status, w.Code)
 			var body readiness
 			require.NoError(t, json.Unmarshal(w.Body.Bytes(), &body))
-			require.Equal(t, readiness{"app1", c.state, c.reason}, body)
+			require.Equal(t, readiness{"app1", c.state, c.reason, n.refusal.Code}, body)
 		})
 	}
 }

@@ -89,7 +89,7 @@ func (s *session) testBucket(ctx context.Context, b Bucket) error {
 	if err := os.WriteFile(file, []byte(b.Key), 0o600); err != nil {
 		return err
 	}
-	said, err := s.machine.Run(ctx, monitorProgram, "-test-bucket", b.URL, "--bucket-key-file", file)
+	said, err := s.machine.Run(ctx, monitorProgram, "-test-bucket", b.URL, "-bucket-key-file", file)
 	switch {
 	case err == nil:
 		s.say("the bucket has passed the test from this machine: %s", b.URL)

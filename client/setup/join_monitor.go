@@ -110,7 +110,7 @@ func (j *joinSession) writeMonitor(c *changes) (restart bool, err error) {
 	}
 	// A monitor that runs needs no restart for its peers. They keep an empty one from beginning a registry of its own.
 	_, err = c.set(present, setting{keyName, p.name}, setting{keyListen, p.listen}, setting{keyPeers, p.peers()},
-		setting{keySecretFile, j.state.secretFile})
+		setting{keyAdvertise, p.advertise}, setting{keySecretFile, j.state.secretFile})
 	return restart || !j.state.hasRegistry || j.facts.running.err != nil, err
 }
 

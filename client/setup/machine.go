@@ -24,6 +24,8 @@ type Machine interface {
 
 	// Networks returns the addresses of the machine that other machines might reach, each with its network.
 	Networks() ([]netip.Prefix, error)
+	// Lifetimes returns the lifetime of each address that is known not to be static.
+	Lifetimes() map[netip.Addr]Lifetime
 	// SourceTo returns the machine's own address on the route to host:port. It sends nothing.
 	SourceTo(ctx context.Context, address string) (netip.Addr, error)
 	Listen(ctx context.Context, address string) (net.Listener, error)

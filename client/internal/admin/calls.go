@@ -61,6 +61,8 @@ func (c *Client) CheckRead(ctx context.Context) (err error) {
 type Readiness struct {
 	Name   string // empty for a monitor
 	Reason string // why it is not ready, or why the monitors refuse it; empty if neither is so
+	// Rejection is the error code with which the monitors reject a node. Nodes of 0.2.0 omit it.
+	Rejection problem.Code
 }
 
 // Readiness asks the first process that answers whether it is ready. It asks each address once, and returns an

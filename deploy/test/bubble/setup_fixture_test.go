@@ -67,6 +67,7 @@ type setupMachine struct {
 	running        map[string]*process // by unit
 	enabled        map[string]bool
 	starts         int
+	lifetime       setup.Lifetime // of ip
 	// fails is called before each systemctl, and may make it fail.
 	fails func(command string) error
 }
@@ -111,6 +112,10 @@ func (s *setupMachine) Hostname() (string, error) { return s.name, nil }
 
 func (s *setupMachine) Networks() ([]netip.Prefix, error) {
 	return []netip.Prefix{netip.MustParsePrefix(s.ip + "/24")}, nil
+}
+
+func (s *setupMachine) Lifetimes() map[netip.Addr]setup.Lifetime {
+	return map[netip.Addr]setup.Lifetime{netip.MustParseAddr(s.ip): s.lifetime}
 }
 
 func (s *setupMachine) SourceTo(context.Context, string) (netip.Addr, error) {
@@ -163,6 +168,7 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 	}
 	common := func(o *daemon.Options) {
 		o.Name, o.Listen, o.SecretFile = cmp.Or(env["NAME"], o.Name), env["LISTEN"], filepath.Join(s.root, env["SECRET_FILE"])
+		o.Advertise = env["ADVERTISE"]
 		o.Data, o.Log = filepath.Join(s.root, "var/lib/understudy", kind), s.site.logs.logger()
 		o.Network = daemon.Network{Listen: s.Listen, Dial: withoutClosingAlerts(s.Dial), Learn: func(string) {}}
 	}

@@ -1,0 +1,71 @@
+package setup
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/internal/admin"
+	"understudy.example/pkg/problem"
+)
+
+func TestPreferStable_StaysInSubnet(t *testing.T) {
+	networks := networksOf("172.17.0.1/16 10.0.0.100/24 10.0.0.50/24 10.0.0.4/24 10.1.0.50/24 fd00::a/64 fd00::b/64")
+	lifetimes := map[netip.Addr]Lifetime{
+		virtualIP("10.0.0.50"): Leased, virtualIP("10.1.0.50"): Leased, virtualIP("fd00::a"): Temporary, virtualIP("fd00::b"): Leased,
+	}
+	for source, want := range map[string]string{"10.0.0.50": "10.0.0.4", "10.1.0.50": "10.1.0.50", "fd00::a": "fd00::b"} {
+		require.Equal(t, want, preferStable(virtualIP(source), networks, lifetimes, "10.0.0.100").String())
+	}
+}
+
+func TestChooseAdvertise_DefaultsToListenPort(t *testing.T) {
+	current := settings{kindNode, keyAdvertise + "=old.example:1\n"}
+	for option, want := range map[string]string{
+		"": "old.example:1", "db.example": "db.example:9000", "db.example:443": "db.example:443",
+		"2001:db8::1": "[2001:db8::1]:9000", "10.0.0.4": "",
+	} {
+		require.NoError(t, Options{Advertise: option}.Check())
+		require.Equal(t, want, chooseAdvertise(option, current, "10.0.0.4:9000"))
+	}
+	for _, option := range []string{":8080", "a b", "a:0", "a:", "a\nUNDERSTUDY_NAME=b", "http://a"} {
+		require.ErrorContains(t, Options{Advertise: option}.Check(), "--advertise", option)
+	}
+}
+
+// movedNode returns the facts of node two, whose machine now has 10.0.0.4 instead of 10.0.0.2.
+func movedNode() joinFacts {
+	j := joinFacts{status: withLostNode(), hostname: "two", networks: networksOf("10.0.0.4/24"), source: virtualIP("10.0.0.4")}
+	j.state.identity, j.state.node = identity{Cluster: "c1", UUID: "u2"}, settings{kindNode, keyListen + "=10.0.0.2:9000\n"}
+	return j
+}
+
+func TestPlanNode_ReplacesLostAddress(t *testing.T) {
+	for _, listen := range []string{"", ":9000", "10.0.0.4"} {
+		j := movedNode()
+		j.options.Listen = listen
+		plan, err := j.planNode()
+		require.NoError(t, err)
+		require.Equal(t, "10.0.0.4:9000", plan.listen)
+		require.True(t, plan.readdresses)
+		require.False(t, plan.confirmed)
+	}
+}
+
+func TestAdmission_BranchesOnRejectionCode(t *testing.T) {
+	j := movedNode()
+	plan, err := j.planNode()
+	require.NoError(t, err)
+	stageAfter := func(code problem.Code) stage {
+		return plan.admission(j.status, admin.Readiness{Name: "two", Rejection: code}, true).stage
+	}
+	for _, code := range []problem.Code{problem.Forbidden, problem.WrongCluster, problem.UnsupportedVersion, problem.RegistryBehind} {
+		require.Equal(t, rejected, stageAfter(code))
+	}
+	require.Equal(t, moving, stageAfter(problem.DuplicateNode))
+	require.Equal(t, moving, stageAfter(""), "a node of 0.2.0 reports no code")
+	require.Equal(t, copying, plan.admission(j.status, admin.Readiness{}, true).stage, "the node is still starting")
+	j.status.Maps[0].InSync = []string{"two"}
+	require.Equal(t, unconfirmed, stageAfter(problem.DuplicateNode))
+}

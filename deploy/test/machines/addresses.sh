@@ -1,0 +1,90 @@
+# The parts changed_addresses and nat of ./run, which reads this file inside its namespaces.
+
+# reboot_at MACHINE ADDRESS/LENGTH [OPTION...] cuts the power, and boots with only this address.
+reboot_at() {
+  [ -z "${init[$1]:-}" ] || power_off "$1"
+  ip -n "$1" address flush dev eth0
+  ip -n "$1" address add "${@:2}" dev eth0
+  power_on "$1"
+}
+
+# After a new lease, a plain join is enough, because the other node has continued alone.
+new_lease() {
+  reboot_at app1 10.0.0.51/24 valid_lft 3600 preferred_lft 3600
+  await "the log of app1 names join" on app1 "journalctl --unit understudy-node | grep 'understudy join'"
+  await "the status names join" on m1 "understudy status | grep 'app1 is down.*understudy join'"
+  says 'app1 is in sync' app1 understudy join </dev/null
+  grep -q '10.0.0.51 was assigned dynamically' "$work/last" || fail "join did not warn: $(cat "$work/last")"
+  await_well
+}
+
+# The lease expires while the node runs, and the machine gets a new one and a static address.
+lose_address() {
+  ip -n app1 address flush dev eth0
+  ip -n app1 address add 10.0.0.61/24 dev eth0 valid_lft 3600 preferred_lft 3600
+  ip -n app1 address add 10.0.0.1/24 dev eth0
+  says 'UNDERSTUDY_LISTEN=10.0.0.1:8080' app1 understudy join --confirm-stopped </dev/null
+  await_well
+}
+
+# renumber NETWORK moves all machines and the virtual IP to NETWORK.0/24.
+renumber() {
+  local line
+  power_off_all
+  reboot_at m1 "$1.3/24"
+  reboot_at app1 "$1.1/24"
+  reboot_at app2 "$1.2/24"
+  succeeds m1 understudy init --listen "$1.3" --vip "$1.100"
+  line=$(tail -1 "$work/last")
+  says 'understudy join --confirm-stopped' app1 '! understudy join' <<<"$line"
+  says 'understudy join --confirm-stopped' m1 'understudy status || true'
+  succeeds app1 understudy join --confirm-stopped <<<"$line"
+  says 'app2 is in sync' app2 understudy join --confirm-stopped <<<"$line"
+  await_well
+  await "the new virtual IP is served" on m1 understudy --monitor "$1.100:8080" get name
+}
+
+changed_addresses() {
+  step "install, init, join and join"
+  set_up
+  log_in
+  step "the primary boots with a new lease: join"
+  under_load at_10.0.0.3 new_lease
+  step "a running node loses its address: join --confirm-stopped"
+  under_load at_10.0.0.3 lose_address
+  step "all machines are renumbered, and back: init --listen, join --confirm-stopped"
+  renumber 10.0.1
+  renumber 10.0.0
+  check_written
+}
+
+# The monitor has only the private address 172.31.0.5. This script is the router that translates 203.0.113.5 to it.
+nat() {
+  local m line
+  step "a monitor behind NAT: init --advertise"
+  sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,switch}.send_redirects=0
+  ip address add 172.31.0.1/24 dev switch
+  nft 'add table ip cloud
+    add chain ip cloud in { type nat hook prerouting priority dstnat; }
+    add chain ip cloud out { type nat hook postrouting priority srcnat; }
+    add rule ip cloud in ip daddr 203.0.113.5 dnat to 172.31.0.5
+    add rule ip cloud out ip saddr 172.31.0.5 ip daddr 10.0.0.0/24 snat to 203.0.113.5'
+  make_machine m1
+  reboot_at m1 172.31.0.5/24
+  ip -n m1 route add default via 172.31.0.1
+  install m1 "$version"
+  says 'with --advertise' m1 '! understudy init --listen 203.0.113.5'
+  says 'the monitor runs at 203.0.113.5:8080' m1 understudy init --advertise 203.0.113.5
+  line=$(tail -1 "$work/last")
+  for m in app1 app2; do
+    new_machine $m ${m#app}
+    ip -n $m route add 203.0.113.5 via 10.0.0.9
+    says "$m is in sync" $m understudy join <<<"$line"
+  done
+  log_in
+  step "a failover through the NAT"
+  under_load at_10.0.0.2 succeeds app1 systemctl kill --signal KILL understudy-node
+  await_well
+  nft delete table ip cloud
+  ip address delete 172.31.0.1/24 dev switch
+}
