@@ -272,10 +272,7 @@ func checkMaintenance(args *arguments) error {
 
 func (r runner) setMaintenance(ctx context.Context) error {
 	name, on := r.args.operand, r.args.operands[1] == "on"
-	path := pathNodes + "/" + url.PathEscape(name) + "/maintenance"
-	if r.args.order.Force {
-		path += "?force=true"
-	}
+	path := pathNodes + "/" + url.PathEscape(name) + "/maintenance" + r.forceQuery()
 	return sendOrder(ctx, r, http.MethodPut, path, wire.Maintenance{On: on}, func(set wire.Maintenance) string {
 		switch {
 		case set.Needed != "":
@@ -301,8 +298,17 @@ func (r runner) recordMove(ctx context.Context) error {
 	})
 }
 
+// forceQuery returns the URL query for --force, or "" without that flag.
+func (r runner) forceQuery() string {
+	if r.args.order.Force {
+		return "?force=true"
+	}
+	return ""
+}
+
 func (r runner) removeNode(ctx context.Context) error {
-	return sendOrder(ctx, r, http.MethodDelete, r.operandPath(pathNodes), nil, func(removed wire.Removed) string {
+	path := r.operandPath(pathNodes) + r.forceQuery()
+	return sendOrder(ctx, r, http.MethodDelete, path, nil, func(removed wire.Removed) string {
 		return removed.Node + " is removed: " + removed.Why
 	})
 }

@@ -185,6 +185,7 @@ func TestOrders(t *testing.T) {
 		{[]string{"node", "maintenance", "app2", "on", "--force"}, `PUT /v1/nodes/app2/maintenance?force=true {"on":true}`, "app2 is in maintenance, and its copy is not needed, until understudy node maintenance app2 off\n"},
 		{[]string{"node", "maintenance", "app1", "on"}, `PUT /v1/nodes/app1/maintenance {"on":true}`, "app1 is in maintenance, but do not stop it or remove its data yet: app1 holds the only copy\n"},
 		{[]string{"node", "remove", "app3"}, "DELETE /v1/nodes/app3", "app3 is removed: app4 takes its place\n"},
+		{[]string{"node", "remove", "app3", "--force"}, "DELETE /v1/nodes/app3?force=true", "app3 is removed: app4 takes its place\n"},
 		{[]string{"config", "set", "paused=true"}, `PATCH /v1/config {"paused":true}`, "the settings are now paused=true; automatic failover is paused; start more nodes\n"},
 		{
 			[]string{"config", "set", "want-copies=3", "hold=1s", "paused=true"},

@@ -38,6 +38,8 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("a removed directory does not come back", "registry/node.go", "if !slices.Contains(r.Removed, u) {", "if len(r.Removed) < MaxRemoved {"),
 		mutant.One("a removed node can return with a new directory", "registry/node.go", "!old.Removed || old.UUID == n.UUID", "true"),
 		mutant.One("without the removed node, another replica in sync must be heard", "failover/orders.go", "return u != entry.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == \"\"", "return u != entry.UUID && w != nil"),
+		mutant.One("the last in-sync standby is not removed", "failover/orders.go", "len(staying) <= need", "len(staying) < need"),
+		mutant.One("a removed node does not count as a standby", "failover/orders.go", "return w.entry.Removed || (!p.isInSync(w)", "return (!p.isInSync(w)"),
 		mutant.One("a spare that was a primary does not show as fenced", "replication/replica.go", "case r.deposed && r.isWanted():", "case r.deposed:"),
 		mutant.One("a member keeps its copy", "replication/release.go", "case s.Config.WantsCopy(s.UUID):", "case false:"),
 		mutant.One("a copy with another configuration is kept", "replication/release.go", "case s.Report.Version != version:", "case false:"),

@@ -41,7 +41,7 @@ func (c *chaos) anyOrder() (method, path, body string) {
 	case 5:
 		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"min_copies":%d}`, 1+c.rng.IntN(2))
 	case 6:
-		return http.MethodDelete, "/v1/nodes/" + c.anyNode(), ""
+		return http.MethodDelete, "/v1/nodes/" + c.anyNode() + "?force=true", ""
 	case 7:
 		return http.MethodGet, c.one("/v1/explain", "/v1/history", "/v1/cluster", "/v1/state?from=standby"), ""
 	}

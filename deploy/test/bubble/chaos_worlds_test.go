@@ -358,7 +358,7 @@ func (c *chaos) endCopies() {
 		c.eventually("the map does without both directories of "+s.of, func() bool {
 			c.order(http.MethodPut, "/v1/nodes/"+s.of+"/maintenance", `{"on":true}`)
 			if c.isNode(s) {
-				c.order(http.MethodDelete, "/v1/nodes/"+s.name, "")
+				c.order(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "")
 			}
 			time.Sleep(time.Second)
 			g := c.mapView()
@@ -369,7 +369,7 @@ func (c *chaos) endCopies() {
 			if !c.isNode(s) {
 				return true
 			}
-			c.order(http.MethodDelete, "/v1/nodes/"+s.name, "") // it may have joined a moment ago
+			c.order(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "") // it may have joined a moment ago
 			return false
 		})
 		c.crash(s.of)

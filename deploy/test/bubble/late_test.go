@@ -21,7 +21,7 @@ func TestOrdersToAMonitorThatHangs(t *testing.T) {
 				{http.MethodPatch, "/v1/config", `{"paused":true}`},
 				{http.MethodPut, "/v1/nodes/" + standby + "/maintenance", `{"on":true}`},
 				{http.MethodPost, "/v1/switchover", `{}`},
-				{http.MethodDelete, "/v1/nodes/" + standby, ""},
+				{http.MethodDelete, "/v1/nodes/" + standby + "?force=true", ""},
 			} {
 				a := c.http.orderAndHang(func() { c.freeze(name) }, order[0], monitorAt(name)+order[1], order[2])
 				require.Equal(t, noAnswer, a.code(), order[1])

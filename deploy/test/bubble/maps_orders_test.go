@@ -35,7 +35,7 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 			{http.MethodGet, "/v1/maps/nope/kv/k", "", problem.NoSuchMap, "create it with understudy map create nope"},
 			{http.MethodPut, "/v1/maps/nope/kv/k", "v", problem.NoSuchMap, "create it with understudy map create nope"},
 			{http.MethodPost, "/v1/switchover", `{"map":"nope"}`, problem.NoSuchMap, "there is no map"},
-			{http.MethodDelete, "/v1/nodes/" + before["orders"].Primary, "", problem.StaleVersion, "is the primary of map"},
+			{http.MethodDelete, "/v1/nodes/" + before["orders"].Primary + "?force=true", "", problem.StaleVersion, "is the primary of map"},
 		} {
 			a := c.order(o.method, o.path, o.body)
 			require.Equal(t, o.code, a.code(), "%s %s: %s", o.method, o.path, a.body)

@@ -225,7 +225,7 @@ func TestTheRemovalOfANodeWithSeveralMaps(t *testing.T) {
 				c.mustOrder(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":"orders","to":%q}`, stays))
 			}
 			leaver := c.standbys()[0]
-			a := c.remove(leaver)
+			a := c.remove(leaver + "?force=true")
 			require.Contains(t, string(a.body), why)
 			c.waitMaps("it holds no copy", func(g wire.MapView) bool { return !slices.Contains(g.Members, leaver) })
 		}

@@ -209,7 +209,7 @@ func (s *scraper) trouble() {
 func (s *scraper) remove(name string) {
 	c := s.c
 	c.crash(name)
-	a := c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name, "")
+	a := c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name+"?force=true", "")
 	require.Empty(c.t, a.code(), "%s", a.body)
 	c.eventually(name+" is forgotten", func() bool {
 		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeView) bool { return n.Name == name })

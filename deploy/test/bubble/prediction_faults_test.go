@@ -150,7 +150,7 @@ func predictedFaults() []predictedFault {
 		row("down while another is replaced", atThree, (*cluster).missReplacement),
 		row("replaced, and another is down", atThree, (*cluster).replaceAndLoseAnother),
 		quick("maintenance", atNodes, func(c *cluster, name string) { c.maintain(name, true) }),
-		quick("removed", atNodes, func(c *cluster, name string) { c.remove(name) }),
+		quick("removed", atNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }),
 		quick("priority 0", atPrimary|atStandby, whileDown((*cluster).neverPromote)),
 		quick("failover paused", once, func(c *cluster, _ string) { c.pauseFailover(true) }),
 		quick("order too late", once, (*cluster).pauseTooLate),

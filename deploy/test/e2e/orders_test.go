@@ -161,7 +161,7 @@ func TestOrdersThatAreReadLateAreVoid(t *testing.T) {
 		"/v1/switchover":             {http.MethodPost, ""},
 		"/v1/nodes/app1/kill":        {http.MethodPost, ""},
 		"/v1/nodes/app2/freeze":      {http.MethodPost, `{"for":"5s"}`},
-		"/v1/nodes/app2":             {http.MethodDelete, ""},
+		"/v1/nodes/app2?force=true":  {http.MethodDelete, ""},
 	} {
 		senders.Go(func() {
 			status, _ := f.call(3*time.Second, order[0], f.MonitorURL()+path, order[1])

@@ -119,8 +119,11 @@ func (o *order) admitNewcomers(
 }
 
 // removeNode removes a node from the cluster. The rules replace it in its maps by a spare, if there is
-// one, and delete its entry after it has stopped.
+// one, and delete its entry after it has stopped. Removing a map's last in-sync standby needs ?force=true.
 func removeNode(ctx context.Context, o *order) (any, error) {
+	// Two concurrent removals could each pass the check by counting on the other's node.
+	o.serial.Lock()
+	defer o.serial.Unlock()
 	var withoutSpare []string // the node's maps in which no spare can replace it
 	member := false
 	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
@@ -133,7 +136,11 @@ func removeNode(ctx context.Context, o *order) (any, error) {
 				}
 			}
 		}
-		return registry.Command{Remove: &registry.Remove{Node: o.name, By: o.operator}}, m.CheckRemove(o.name, now)
+		err := m.CheckRemove(o.name, now)
+		if err == nil && !o.queryFlag("force") {
+			err = m.CheckStandbys(o.name, now)
+		}
+		return registry.Command{Remove: &registry.Remove{Node: o.name, By: o.operator}}, err
 	})
 	if err != nil {
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"sync"
 	"time"
 
 	"understudy.example/pkg/problem"
@@ -29,6 +30,7 @@ type order struct {
 	name     string // the node, map, monitor or user that the path names
 	operator string // the sender, for the log and the history
 	params   auditParams
+	serial   *sync.Mutex // shared by all requests to this path; for actions that must not overlap
 }
 
 // auditParams lists the fields of a request body that the audit log shows. Others may contain credentials.

@@ -272,6 +272,35 @@ func TestMayRemove(t *testing.T) {
 	require.ErrorContains(t, err, "B is the only replica of map default in sync that is well")
 }
 
+func TestRemove_KeepsLastStandby(t *testing.T) {
+	requireRejected := func(f *fixture, name string) {
+		t.Helper()
+		require.Equal(t, problem.WouldLoseData, problem.CodeOf(f.m.CheckStandbys(name, f.now)))
+	}
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	requireRejected(f, "B")
+	require.NoError(t, f.m.CheckStandbys("C", f.now), "not in sync")
+	f.sync("A")
+	require.NoError(t, f.m.CheckStandbys("B", f.now), "the map has no standby to lose")
+
+	f = at(t, registrytest.Born(t, "A", "B", "C").Reg)
+	require.NoError(t, f.m.CheckStandbys("B", f.now))
+	require.NoError(t, f.applies(registry.Command{Remove: &registry.Remove{Node: "C"}}))
+	requireRejected(f, "B") // C is still in sync, but about to leave.
+	require.NoError(t, f.m.CheckStandbys("C", f.now), "a removal can be repeated")
+
+	f = threeAndSpares(t, "A", "B")
+	f.wants(2)
+	f.crashes("E")
+	f.passes(time.Second)
+	require.NoError(t, f.applies(registry.Command{Remove: &registry.Remove{Node: "C"}}))
+	require.NoError(t, f.m.CheckStandbys("B", f.now), "the spare D replaces it first")
+	require.NoError(t, f.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+	requireRejected(f, "D")
+	f.passes(time.Second)
+	requireRejected(f, "D") // It is catching up now.
+}
+
 func TestSpareIsAskedForOnce(t *testing.T) {
 	f := threeAndSpares(t, "A", "B", "C")
 	for _, name := range []string{"D", "E", "B"} {
