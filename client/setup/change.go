@@ -168,7 +168,9 @@ func (c *changes) removeData(kind string) (err error) {
 	return err
 }
 
-func isData(e fs.DirEntry) bool { return e.Name() != "lost+found" }
+func isData(e fs.DirEntry) bool {
+	return e.Name() != "lost+found" && !strings.HasPrefix(e.Name(), archivePrefix)
+}
 
 func (c *changes) systemctl(ctx context.Context, args ...string) error {
 	_, err := c.machine.Run(ctx, "systemctl", args...)

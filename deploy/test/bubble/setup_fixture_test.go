@@ -79,6 +79,7 @@ func (s *site) add(name, ip string) *setupMachine {
 	}
 	for _, file := range []string{
 		"run/systemd/system/x", "usr/lib/systemd/system/understudy-node.service", "usr/lib/systemd/system/understudy-monitor.service",
+		"usr/lib/systemd/system/understudy-backup.timer",
 	} {
 		m.write(file, "")
 	}

@@ -138,6 +138,7 @@ var careSteps = []guideStep{
 	untilWell,
 	{page: "docs/follower.md", has: "--async", on: "fourth"},
 	{do: "understudy -get-state far | grep Ada", waits: true},
+	{page: "docs/care.md", has: "understudy leave", on: "fourth"},
 	{page: "docs/encryption.md", has: "new-secret"},
 }
 
