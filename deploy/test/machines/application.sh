@@ -3,7 +3,7 @@
 
 # log_in [MACHINE] makes the login file, and tries it with curl, as in README.md.
 log_in() {
-  succeeds "${1:-m1}" understudy add-user shop -can write -login shop.login
+  succeeds "${1:-m1}" understudy user add shop --can write --write-login shop.login
   on "${1:-m1}" cat shop.login | (umask 077 && tee "$work/ca.pem" >"$work/shop.login")
   password=$(. "$work/shop.login" && echo "$password")
   sed -n 's/^#curl //p' "$work/shop.login" |
@@ -21,7 +21,7 @@ request() { curl --noproxy '*' -sS --fail-with-body --max-time 20 --cacert "$wor
 write() {
   local key=$1-$EPOCHREALTIME
   case $1 in
-  library) "$work/application/usr/bin/understudy" put "$key" "$key" -login "$work/shop.login" >/dev/null ;;
+  library) "$work/application/usr/bin/understudy" put "$key" "$key" --login "$work/shop.login" >/dev/null ;;
   at_*) request -X PUT -d "$key" "https://${1#at_}:8080/v1/kv/$key" ;;
   repeating) request --max-time 3 --retry 5 --retry-all-errors -X PUT -d "$key" "https://10.0.0.100:8080/v1/kv/$key" ;;
   esac

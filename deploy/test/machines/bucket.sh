@@ -34,7 +34,7 @@ await_pair() {
 }
 
 set_up_pair() {
-  local m first="understudy init -bucket $store/votes/shop -bucket-key-file key -virtual-address 10.0.0.100"
+  local m first="understudy init --bucket $store/votes/shop --bucket-key-file key --vip 10.0.0.100"
   new_bucket_machine app1 1
   new_bucket_machine app2 2
   on app1 "printf '%s\n' $key_id wrong >key"
@@ -50,7 +50,7 @@ other_than() { if [ "$1" = app1 ]; then echo app2; else echo app1; fi; }
 
 # make_primary MACHINE
 make_primary() {
-  [ "$(on "$1" understudy maps | awk '$1 == "default" { print $2 }')" = "$1" ] || succeeds "$1" understudy switchover -to "$1"
+  [ "$(on "$1" understudy map list | awk '$1 == "default" { print $2 }')" = "$1" ] || succeeds "$1" understudy switchover --to "$1"
   await_pair
 }
 
@@ -77,13 +77,13 @@ reboot_machine() {
 replace_machine() {
   power_off app1
   new_bucket_machine app1 4
-  token app2 | says "$either_goes_on" app1 understudy join -replace
+  token app2 | says "$either_goes_on" app1 understudy join --replace
   await_pair
 }
 
 bucket_cluster() {
   local m fault
-  step "a store, init -bucket and join"
+  step "a store, init --bucket and join"
   start_store
   set_up_pair
   log_in app1
@@ -94,7 +94,11 @@ bucket_cluster() {
       under_load library under_load "at_10.0.0.$(other_than $m | tr -d ap)" $fault $m
     done
   done
-  step "a new machine, at a new address: join -replace"
+  step "the machine with the primary leaves, and joins again"
+  make_primary app1
+  under_load library under_load at_10.0.0.100 leave_and_join app1 --force
+  await_pair
+  step "a new machine, at a new address: join --replace"
   under_load at_10.0.0.2 replace_machine
   step "a power cut of the machine that was left"
   under_load at_10.0.0.4 cut_power app2
