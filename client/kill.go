@@ -24,7 +24,7 @@ const takeoverPollInterval = 20 * time.Millisecond
 
 var errNoMap = errors.New("there is no map yet: no node has joined")
 
-// kill kills the process of the node that the operand names. It ignores -o json.
+// kill kills the process of the node that the operand names.
 func (r runner) kill(ctx context.Context) error { return r.killNode(ctx, r.args.operand) }
 
 func (r runner) killNode(ctx context.Context, name string) error {

@@ -90,8 +90,8 @@ func TestUpdateSaysWhatItLeavesOut(t *testing.T) {
 func TestASnapshotOfEtcdIsRecognized(t *testing.T) {
 	f := newFake(t)
 	snapshot := strings.Repeat("\x00", 8) + "\x04" + strings.Repeat("\x00", 7) + "\xed\xda\x0c\xed\x02\x00\x00\x00"
-	for _, subcommand := range []string{"-update -file -", "backup verify -"} {
-		got := run(t, snapshot, strings.Fields("--monitor "+f.address+" "+subcommand)...)
+	for _, subcommand := range []string{"-update -file - --monitor " + f.address, "backup verify -"} {
+		got := run(t, snapshot, strings.Fields(subcommand)...)
 		require.Equal(t, problem.ExitFailed, got.code)
 		require.Contains(t, got.errors, "a snapshot of etcd")
 		require.Contains(t, got.errors, "etcdctl make-mirror")
