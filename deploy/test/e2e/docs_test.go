@@ -24,7 +24,7 @@ var (
 	unlinked = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // left out of an anchor
 
 	flagHelp  = regexp.MustCompile(`(?m)^  --(\S+).*\n    \t.*?(?: \(default "?([^)"]+)"?\))?$`)
-	flagRow   = regexp.MustCompile("(?m)^\\| `-(\\S+)` \\| (?:`(.+?)` )?\\|")
+	flagRow   = regexp.MustCompile("(?m)^\\| `--(\\S+)` \\| (?:`(.+?)` )?\\|")
 	errorRow  = regexp.MustCompile("(?m)^\\| (`.+`) \\| (\\d+) \\|")
 	errorCode = regexp.MustCompile("`(\\w+)`")
 )
