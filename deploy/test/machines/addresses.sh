@@ -61,6 +61,7 @@ changed_addresses() {
 # The monitor has only the private address 172.31.0.5. This script is the router that translates 203.0.113.5 to it.
 nat() {
   local m line
+  command -v nft >/dev/null || fail "nat needs nft: on Debian, install nftables"
   step "a monitor behind NAT: init --advertise"
   sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,switch}.send_redirects=0
   ip address add 172.31.0.1/24 dev switch
