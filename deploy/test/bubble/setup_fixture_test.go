@@ -169,6 +169,9 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 	}
 	common := func(o *daemon.Options) {
 		o.Name, o.Listen, o.SecretFile = cmp.Or(env["NAME"], o.Name), env["LISTEN"], filepath.Join(s.root, env["SECRET_FILE"])
+		if env["SECRET_FILE"] == "" {
+			o.SecretFile, o.Insecure = "", true
+		}
 		o.Advertise = env["ADVERTISE"]
 		o.Data, o.Log = filepath.Join(s.root, "var/lib/understudy", kind), s.site.logs.logger()
 		o.Network = daemon.Network{Listen: s.Listen, Dial: withoutClosingAlerts(s.Dial), Learn: func(string) {}}

@@ -93,6 +93,56 @@ func TestLeave_NeedsNoForceIfStandbyRemains(t *testing.T) {
 	})
 }
 
+func TestLeave_CloneKeepsOriginal(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, token := s.three(setup.Options{})
+		force := setup.Options{Force: true}
+		one.withDiskAt("10.0.0.61").mustLeave(force)
+		edited := two.withDiskAt("10.0.0.62")
+		edited.write("etc/understudy/node.env", strings.ReplaceAll(two.read("etc/understudy/node.env"), two.ip, edited.ip))
+		edited.mustLeave(force)
+		small.withDiskAt("10.0.0.63").mustLeave(force)
+		small.requireWell()
+
+		// While the original is down, a clone looks like a machine that has moved.
+		two.powerOff()
+		time.Sleep(5 * time.Second)
+		moved := two.withDiskAt("10.0.0.64")
+		moved.refuses(moved.leave, force, token, "understudy node remove two")
+		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/two", nil))
+		moved.mustLeave(force)
+	})
+}
+
+func TestLeave_CloneKeepsOriginalMonitor(t *testing.T) {
+	testsize.FullOnly(t)
+	onBucketSite(t, func(t *testing.T, _ *site, one, two *setupMachine, o setup.Options) {
+		one.pairWith(two, o)
+		two.withDiskAt("10.0.0.62").mustLeave(setup.Options{Force: true})
+		require.Len(t, one.status().MonitorProcesses(), 2)
+		two.requireServesAlone(one)
+	})
+}
+
+func TestLeave_WithoutSecret(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
+		small.write("etc/understudy/monitor.env", "UNDERSTUDY_LISTEN=10.0.0.3:8080\n")
+		small.controlMonitor("start")
+		for _, m := range []*setupMachine{one, two} {
+			m.write("etc/understudy/node.env",
+				fmt.Sprintf("UNDERSTUDY_NAME=%s\nUNDERSTUDY_LISTEN=%s:8080\nUNDERSTUDY_MONITORS=10.0.0.3:8080\n", m.name, m.ip))
+			m.controlNode("start")
+			time.Sleep(3 * time.Second)
+		}
+		out, err := one.leave(setup.Options{Force: true}, setup.Token{})
+		require.NoError(t, err)
+		require.Contains(t, out, "two is now the primary")
+	})
+}
+
 func TestLeave_ResumesAfterInterruption(t *testing.T) {
 	testsize.FullOnly(t)
 	onSite(t, func(t *testing.T, s *site) {
