@@ -69,3 +69,19 @@ func TestAdmission_BranchesOnRejectionCode(t *testing.T) {
 	j.status.Maps[0].InSync = []string{"two"}
 	require.Equal(t, unconfirmed, stageAfter(problem.DuplicateNode))
 }
+
+// A provisioning tool may repeat the command that once replaced a lost node, also on a clone of the replacement.
+func TestPlanNode_ReplaceConfirmsNoMove(t *testing.T) {
+	j := movedNode()
+	j.options = Options{Replace: true, PrimaryIsStopped: true}
+	plan, err := j.planNode()
+	require.NoError(t, err)
+	require.False(t, plan.confirmed)
+}
+
+func TestAdmission_ReportsLimitAsLimit(t *testing.T) {
+	full := admin.Readiness{Rejection: problem.Forbidden, Reason: "no more are possible"}
+	require.Contains(t, nodePlan{name: "new"}.admission(withLostNode(), full, false).text, full.Reason)
+	require.Contains(t, nodePlan{name: "two"}.admission(withLostNode(), full, true).text, full.Reason)
+	require.Contains(t, nodePlan{name: "forgotten"}.admission(withLostNode(), full, true).text, "understudy leave")
+}

@@ -133,5 +133,35 @@ func TestInit_AdvertiseMovesMonitor(t *testing.T) {
 		require.Contains(t, small.read("etc/understudy/monitor.env"), "MOVED_FROM=10.0.0.3:8080\n")
 		small.mustInit(setup.Options{}, setup.Token{})
 		require.Equal(t, []string{"db.example:8080"}, small.token().Monitors)
+
+		s.net.Alias("db.example:8080", "10.0.0.3:8080")
+		small.refuses(small.init, setup.Options{Advertise: small.ip}, setup.Token{}, "still running at db.example:8080")
+		small.controlMonitor("stop")
+		small.mustInit(setup.Options{Advertise: small.ip}, setup.Token{})
+		require.Equal(t, []string{"10.0.0.3:8080"}, small.token().Monitors)
+	})
+}
+
+func TestJoin_ChecksNewAdvertise(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, _, two, token := s.three(setup.Options{})
+		two.refuses(two.join, setup.Options{Advertise: "10.0.0.99"}, token, "does not respond at 10.0.0.99:8080")
+		s.net.Alias("two.example:8080", "10.0.0.2:8080")
+		two.mustJoin(setup.Options{Advertise: "two.example"}, token)
+		two.mustJoin(setup.Options{Advertise: two.ip}, token)
+		small.requireWell()
+	})
+}
+
+func TestJoin_RejectsCloneOfPartitionedNode(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, token := s.three(setup.Options{})
+		s.net.CutBoth(two.ip, small.ip)
+		s.net.CutBoth(two.ip, one.ip)
+		time.Sleep(5 * time.Second)
+		clone := two.withDiskAt("10.0.0.62")
+		clone.refuses(clone.join, setup.Options{}, token, "this machine is a clone")
 	})
 }

@@ -264,7 +264,7 @@ func TestSetupWithoutSystemd(t *testing.T) {
 			m.fails = func(string) error { panic("there is no systemctl") }
 		}
 		out := small.mustInit(setup.Options{}, setup.Token{})
-		require.Contains(t, out, "exec understudy-monitor -data /var/lib/understudy/monitor")
+		require.Contains(t, out, "exec understudy-monitor --data /var/lib/understudy/monitor")
 		small.running["monitor"] = run(small.daemon("monitor"))
 		require.Contains(t, one.mustJoin(setup.Options{}, s.tokenIn(out)), ". /etc/understudy/node.env; exec understudy-node")
 	})
