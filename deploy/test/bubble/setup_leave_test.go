@@ -240,3 +240,14 @@ func TestRemoveNode_ConcurrentRemovalsKeepOneStandby(t *testing.T) {
 		}
 	})
 }
+
+// A systemd drop-in can give the node a data directory that leave does not know.
+func TestLeave_RejectsUnknownDataDirectory(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		_, one, _, token := s.three(setup.Options{})
+		dir := filepath.Join(one.Root(), "var/lib/understudy/node")
+		require.NoError(t, os.Rename(dir, dir+"-elsewhere"))
+		one.refuses(one.leave, setup.Options{Force: true}, token, "its data is not in")
+	})
+}
