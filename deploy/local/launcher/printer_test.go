@@ -74,7 +74,7 @@ func TestAKeptDirectoryOnOtherPorts(t *testing.T) {
 			t.Parallel()
 			opts := options(t)
 			opts.Binaries, opts.Moved, opts.Monitors = binaries, true, monitors
-			for _, action := range [][]string{{"-put", "name=Grace"}, {"-get", "name"}} {
+			for _, action := range [][]string{{"put", "name", "Grace"}, {"get", "name"}} {
 				requireAction(t, opts, action)
 			}
 		})
@@ -93,7 +93,7 @@ func requireAction(t *testing.T, opts cluster.Options, action []string) {
 	monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
 	said, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
 	require.NoError(t, err, "%s", said)
-	if action[0] == "-get" {
+	if action[0] == "get" {
 		require.Equal(t, "Grace\n", string(said))
 	}
 	cancel()
