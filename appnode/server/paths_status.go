@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -238,29 +239,29 @@ type readiness struct {
 // node that the monitors refuse is still ready while a map uses it.
 func (a *statusAPI) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	hb := a.node.Status()
-	refusal, unready := a.refusal(), whyUnready(hb)
+	refusal, unready := a.refusal(), checkReady(hb)
 	status := http.StatusOK
-	if unready != "" || (refusal != "" && hb.State == protocol.StateSpare) {
+	if unready != nil || (refusal != "" && hb.State == protocol.StateSpare) {
 		status = http.StatusServiceUnavailable
 	}
-	a.Answer(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(refusal, unready), a.node.Refusal().Code})
+	a.Answer(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(refusal, problem.Text(unready)), a.node.Refusal().Code})
 }
 
-// whyUnready returns what keeps a node from being ready, or "". Spare copies and those of a follower do not count,
-// because no write waits for them.
-func whyUnready(hb wire.Heartbeat) string {
-	if why := hb.Disk.WhyFailed(hb.Name); why != "" {
-		return why
+// checkReady returns an error if a node is not ready. Stray replicas and those of an asynchronous standby do not
+// count, because no write waits for them.
+func checkReady(hb wire.Heartbeat) error {
+	if err := hb.Disk.Check(hb.Name); err != nil {
+		return err
 	}
 	for _, m := range hb.Maps {
 		if !isServing(m) && m.State != protocol.StateSpare && m.State != protocol.StateFollower {
-			return fmt.Sprintf("the copy of map %s is not in sync: its state is %s", m.Name, m.State)
+			return fmt.Errorf("the copy of map %s is not in sync: its state is %s", m.Name, m.State)
 		}
 	}
 	if hb.State == protocol.StateStarting {
-		return "this node has not heard of the cluster yet"
+		return errors.New("this node has not heard of the cluster yet")
 	}
-	return ""
+	return nil
 }
 
 // serveLivez answers 200 unless a replica hangs. A supervisor restarts the process otherwise.

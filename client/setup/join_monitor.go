@@ -149,15 +149,16 @@ func (j *joinSession) addVoter(ctx context.Context, name, address string) error 
 // awaitFailover waits until both monitors say that either could go on alone. If only an operator can make a failover
 // of the maps possible, it says why, and returns nil.
 func (j *joinSession) awaitFailover(ctx context.Context) error {
-	for began, why := time.Now(), ""; ; {
+	var cause error
+	for began := time.Now(); ; {
 		own, ownErr := j.status(ctx, []string{localAddress(j.monitor.listen)})
 		other, otherErr := j.status(ctx, []string{j.monitor.other.Address})
 		if err := cmp.Or(ownErr, otherErr); err == nil {
-			why = cmp.Or(whyNotAlone(own), whyNotAlone(other))
+			cause = cmp.Or(checkEitherAlone(own), checkEitherAlone(other))
 		} else if ctx.Err() == nil {
-			why = err.Error()
+			cause = err
 		}
-		if why == "" && ctx.Err() == nil {
+		if cause == nil && ctx.Err() == nil {
 			text, isPossible := describeFailover(other)
 			if _, isAgreed := describeFailover(own); (isPossible && isAgreed) || time.Since(began) >= settleDelay {
 				j.say("%s", text)
@@ -165,7 +166,7 @@ func (j *joinSession) awaitFailover(ctx context.Context) error {
 			}
 		}
 		if time.Since(began) >= startTimeout || wake.Sleep(ctx, pollInterval) != nil {
-			return j.monitorStays(unavailable("no failover is possible yet: %s", cmp.Or(why, "stopped waiting")))
+			return j.monitorStays(unavailable("no failover is possible yet: %s", cmp.Or(problem.Text(cause), "stopped waiting")))
 		}
 	}
 }

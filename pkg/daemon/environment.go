@@ -44,8 +44,8 @@ func warnOfIgnoredVariables(log zerolog.Logger, fs *flag.FlagSet, args, environ 
 		if othersVariable.MatchString(entry) && !mistaken {
 			continue
 		}
-		if why := parser.WhyIgnored(fs, args, name, value); why != "" {
-			log.Warn().Str("variable", name).Str("detail", why).Msg("a variable has no effect")
+		if err := parser.CheckVariable(fs, args, name, value); err != nil {
+			log.Warn().Str("variable", name).Str("detail", err.Error()).Msg("a variable has no effect")
 		}
 	}
 }

@@ -166,6 +166,14 @@ func RetryLater(code Code, format string, args ...any) *Error {
 // Error returns Detail, without the code.
 func (e *Error) Error() string { return e.Detail }
 
+// Text returns the message of err, or "" if err is nil. It fills the text fields of a status.
+func Text(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
+}
+
 // MaxDetail bounds the Detail of an error that is sent to another process, in bytes. Receivers limit the size of an
 // error, and would lose the code of a larger one.
 const MaxDetail = 8 << 10

@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"fmt"
 	"slices"
 	"sort"
 	"time"
@@ -165,12 +166,12 @@ func (d Disk) DescribeRepair(name string) string {
 		"and check its disk (" + d.Repairing + ")"
 }
 
-// WhyFailed returns a sentence if the disk of the named node has failed, or "".
-func (d Disk) WhyFailed(name string) string {
+// Check returns an error if the disk of the named node has failed.
+func (d Disk) Check(name string) error {
 	if d.Failed == "" {
-		return ""
+		return nil
 	}
-	return name + " has a failed disk: repair or replace it (" + d.Failed + ")"
+	return fmt.Errorf("%s has a failed disk: repair or replace it (%s)", name, d.Failed)
 }
 
 // Unsynced returns OldestUnsyncedMS as a duration.

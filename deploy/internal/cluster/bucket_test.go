@@ -21,7 +21,7 @@ func TestAClusterWithABucketIsWellOnlyIfEachMonitorCouldGoOn(t *testing.T) {
 	require.Equal(t, "vote is not reached", Diagnose(view, 2))
 	view.Monitors[1].BucketTrouble = "m2 cannot reach the bucket"
 	require.Equal(t, "m2 cannot reach the bucket", Diagnose(view, 2))
-	require.Equal(t, "m2 cannot reach the bucket", whyNotReady(view, 2))
+	require.EqualError(t, checkReady(view, 2), "m2 cannot reach the bucket")
 }
 
 func TestABucketNeedsTwoMonitorsWithoutASecret(t *testing.T) {

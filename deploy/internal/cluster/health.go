@@ -21,8 +21,8 @@ const maxHeartbeatAge = time.Second
 //   - Every map has a primary that serves, and exactly the wanted copies in sync.
 //   - If several copies are wanted, a standby of every map could take over.
 func Diagnose(view wire.Cluster, copies int) string {
-	if reason := whyNotReady(view, copies); reason != "" {
-		return reason
+	if err := checkReady(view, copies); err != nil {
+		return err.Error()
 	}
 	for _, m := range view.Monitors {
 		if !m.Reachable {
@@ -80,7 +80,7 @@ func diagnoseNode(n wire.NodeView, copies int) string {
 	case !slices.Contains(healthy, n.State):
 		return fmt.Sprintf("%s is %s", n.Name, n.State)
 	case n.Disk.Failed != "":
-		return n.Disk.WhyFailed(n.Name)
+		return n.Disk.Check(n.Name).Error()
 	case n.Disk.Repairing != "":
 		return n.Disk.DescribeRepair(n.Name)
 	case n.NotFollowing != "":

@@ -20,11 +20,11 @@ const pollInterval = 20 * time.Millisecond
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	for {
 		view, err := c.View(ctx)
-		reason := whyNotReady(view, c.opts.WantCopies)
+		cause := checkReady(view, c.opts.WantCopies)
 		if err != nil {
-			reason = "the monitor does not answer: " + err.Error()
+			cause = fmt.Errorf("the monitor does not answer: %w", err)
 		}
-		if reason == "" {
+		if cause == nil {
 			return nil
 		}
 		if dead := c.describeDeadProcess(); dead != "" {
@@ -35,36 +35,36 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the cluster is not ready: %s (the logs are in %s)", reason, c.opts.Dir)
+			return fmt.Errorf("the cluster is not ready: %w (the logs are in %s)", cause, c.opts.Dir)
 		case <-time.After(pollInterval):
 		}
 	}
 }
 
-// whyNotReady returns the first reason why a cluster is not ready, or "" if it is ready.
-func whyNotReady(view wire.Cluster, copies int) string {
+// checkReady returns an error for the first condition of readiness that a cluster does not meet.
+func checkReady(view wire.Cluster, copies int) error {
 	switch {
 	case view.Leader == "":
-		return "no monitor leads yet" // the rest of the view may be out of date
+		return errors.New("no monitor leads yet") // the rest of the view may be out of date
 	case len(view.Maps) == 0:
-		return "no node has joined yet"
+		return errors.New("no node has joined yet")
 	}
 	for _, m := range view.Maps {
 		switch {
 		case m.Primary == "":
-			return fmt.Sprintf("map %s has no primary: %s", m.Name, m.Failover.Reason)
+			return fmt.Errorf("map %s has no primary: %s", m.Name, m.Failover.Reason)
 		case !m.Serving:
-			return fmt.Sprintf("%s is the primary of map %s, but does not serve yet", m.Primary, m.Name)
+			return fmt.Errorf("%s is the primary of map %s, but does not serve yet", m.Primary, m.Name)
 		case len(m.InSync) < copies:
-			return fmt.Sprintf("%d copies of map %s are wanted, and in sync are %s", copies, m.Name, strings.Join(m.InSync, ", "))
+			return fmt.Errorf("%d copies of map %s are wanted, and in sync are %s", copies, m.Name, strings.Join(m.InSync, ", "))
 		}
 	}
 	for _, m := range view.MonitorProcesses() {
 		if m.BucketTrouble != "" {
-			return m.BucketTrouble
+			return errors.New(m.BucketTrouble)
 		}
 	}
-	return ""
+	return nil
 }
 
 // describeDeadProcess describes a process that has exited and will not respawn. It returns "" if there is none.

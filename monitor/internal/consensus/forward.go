@@ -3,6 +3,7 @@ package consensus
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/http"
 	"time"
 
@@ -75,13 +76,13 @@ func (m *Membership) forward(w http.ResponseWriter, r *http.Request, through str
 		switch {
 		case m.Store.IsLeader():
 			return false
-		case !ok && m.WhyWaiting() != "":
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s", m.WhyWaiting()))
+		case !ok && m.CheckJoined() != nil:
+			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s", problem.Text(m.CheckJoined())))
 			return true
 		case !ok:
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s reaches no leader of the monitors: %s", m.Name,
-				cmp.Or(m.whyMajorityLost(), m.whyWaitsForOther(),
-					"wait for an election, or make sure that a majority of the monitors runs and is connected")))
+			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s reaches no leader of the monitors: %v", m.Name,
+				cmp.Or(m.checkQuorumHasLogs(), m.checkElectable(),
+					errors.New("wait for an election, or make sure that a majority of the monitors runs and is connected"))))
 			return true
 		case through != "":
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s no longer leads: send the request again", m.Name))

@@ -1,8 +1,8 @@
 package consensus
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -131,7 +131,7 @@ func (m *Membership) describeVoters() failover.Voters {
 	third := failover.Voter{Name: b.Name, Fast: true}
 	for _, member := range m.Store.members() {
 		i := slices.IndexFunc(voters, func(v failover.Voter) bool { return v.Name == member.Name })
-		if i >= 0 && voters[i].WhyCannotWrite() == "" && m.whyNotAlone(member.Name, member.ID) == "" {
+		if i >= 0 && voters[i].WhyCannotWrite() == "" && m.checkAlone(member.Name, member.ID) == nil {
 			third.Answers, third.Reaches = true, append(third.Reaches, member.Name)
 			voters[i].Reaches = append(slices.Clone(voters[i].Reaches), b.Name)
 		}
@@ -159,8 +159,11 @@ func (m *Membership) describeMonitors() failover.Voters {
 	return out
 }
 
-// WhyCannotStore returns which disk keeps the registry from changing, or why the bucket does not replace a monitor that
-// is down. Otherwise it returns "". leader is the name of the leading monitor.
-func (m *Membership) WhyCannotStore(leader string) string {
-	return cmp.Or(m.describeVoters().WhyCannotStore(leader), m.whyWaitsForOther())
+// CheckCanStore returns an error if a disk keeps the registry from changing, or if the witness cannot replace a
+// monitor that is down. leader is the name of the leading monitor.
+func (m *Membership) CheckCanStore(leader string) error {
+	if why := m.describeVoters().WhyCannotStore(leader); why != "" {
+		return errors.New(why)
+	}
+	return m.checkElectable()
 }

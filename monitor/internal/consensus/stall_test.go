@@ -44,9 +44,9 @@ func TestALeaderStaysIfAnotherDiskIsUnknown(t *testing.T) {
 		m1.stall(3 * time.Second)
 		time.Sleep(2500 * time.Millisecond)
 		require.True(t, m1.Store.IsLeader())
-		require.Contains(t, m1.WhyCannotStore("m1"), "monitor m1 leads, and its disk has not completed a write for 2s")
+		require.ErrorContains(t, m1.CheckCanStore("m1"), "monitor m1 leads, and its disk has not completed a write for 2s")
 		time.Sleep(time.Second)
-		require.Empty(t, m1.WhyCannotStore("m1"))
+		require.NoError(t, m1.CheckCanStore("m1"))
 	})
 }
 

@@ -77,14 +77,14 @@ type Membership interface {
 	AskHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
 	// UnreachedBy returns the last known [Coordinator.Unreached] of another monitor, if that leads.
 	UnreachedBy(monitor string) map[string]protocol.Boot
-	// WhyWaiting returns why this monitor is in no registry yet, or "" if it is in one.
-	WhyWaiting() string
-	// WhyCannotStore returns which disk of a monitor keeps the registry from changing, or "".
-	WhyCannotStore(leader string) string
+	// CheckJoined returns an error if this monitor is still waiting to join a registry.
+	CheckJoined() error
+	// CheckCanStore returns an error if a monitor's disk or the witness keeps the registry from changing.
+	CheckCanStore(leader string) error
 	// IsVoter reports whether this monitor counts for the majority, as far as it knows.
 	IsVoter() bool
-	// WhyNotInBucket returns a reason while the bucket answers, and its object does not name this monitor.
-	WhyNotInBucket() string
+	// CheckInBucket returns an error while the bucket responds, but its object does not list this monitor.
+	CheckInBucket() error
 }
 
 // Options are the dependencies of a coordinator.

@@ -73,13 +73,13 @@ func (fakeMembership) UnreachedBy(string) map[string]protocol.Boot { return nil 
 
 func (fakeMembership) IsVoter() bool { return true }
 
-func (fakeMembership) WhyNotInBucket() string { return "" }
+func (fakeMembership) CheckInBucket() error { return nil }
 
 func (fakeMembership) BucketView() (wire.MonitorView, bool) { return wire.MonitorView{}, false }
 
-func (fakeMembership) WhyWaiting() string { return "" }
+func (fakeMembership) CheckJoined() error { return nil }
 
-func (fakeMembership) WhyCannotStore(string) string { return "" }
+func (fakeMembership) CheckCanStore(string) error { return nil }
 
 func (fakeMembership) AskHeartbeatAges(context.Context, func(string, map[string]time.Duration)) {}
 

@@ -53,7 +53,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		out.Refused, out.Unanswered = s.refused(), s.unanswered(c.opts.Name)
 	})
 	protocol.SortMaps(out.Maps, func(m wire.MapView) string { return m.Name })
-	out.Leader, out.Unknown = leader, c.opts.Membership.WhyWaiting()
+	out.Leader, out.Unknown = leader, problem.Text(c.opts.Membership.CheckJoined())
 	out.Monitors = c.monitorViews(leader)
 	for i := range out.Maps {
 		c.limitFailover(&out.Maps[i], out.Monitors)
@@ -134,7 +134,7 @@ func witnessesOf(heard []failover.Witness) []wire.Witness {
 // Explain returns for every map which nodes could take over, and what would happen if its
 // primary failed now.
 func (c *Coordinator) Explain() (wire.Explain, error) {
-	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: c.opts.Membership.WhyWaiting()}
+	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: problem.Text(c.opts.Membership.CheckJoined())}
 	leader := c.opts.Store.LeaderName()
 	err := c.submitFresh(func(now time.Time) {
 		c.prepareProspects(leader)
@@ -213,20 +213,17 @@ func (c *Coordinator) Ready() error {
 	case !c.opts.Membership.IsVoter(): // A rolling restart must wait until this monitor counts for the majority.
 		return errors.New("this monitor has no vote yet: the leader is taking it in")
 	}
-	if why := c.opts.Membership.WhyNotInBucket(); why != "" {
-		return errors.New(why)
-	}
-	return nil
+	return c.opts.Membership.CheckInBucket()
 }
 
 // whyStuck returns why the registry cannot change now, or "". leader is the name of the leading monitor, as far as
 // this one knows. The caller holds c.mu.
 func (c *Coordinator) whyStuck(leader string) string {
-	if why := c.opts.Membership.WhyWaiting(); why != "" {
-		return why
+	if err := c.opts.Membership.CheckJoined(); err != nil {
+		return err.Error()
 	}
-	if why := c.opts.Membership.WhyCannotStore(leader); why != "" {
-		return why
+	if err := c.opts.Membership.CheckCanStore(leader); err != nil {
+		return err.Error()
 	}
 	if leader == "" || (leader == c.opts.Name && !c.leading) {
 		return c.opts.Name + " knows no leader: a majority of the monitors must run, reach each other and have room on their disks"

@@ -48,25 +48,25 @@ const MaxTrouble = 400
 // Reaches reports whether the last read has succeeded.
 func (s Sight) Reaches() bool { return s.Read && s.Failure == "" }
 
-// WhyNotAlone returns why the monitor that has this sight could not go on without the other, or "".
-func (s Sight) WhyNotAlone(name, id string) string {
+// CheckAlone returns an error if the monitor that reported s could not continue without the other.
+func (s Sight) CheckAlone(name, id string) error {
 	switch {
 	case s.Holds:
-		return ""
+		return nil
 	case !s.Read:
-		return fmt.Sprintf("monitor %s has not read the bucket yet", name)
+		return fmt.Errorf("monitor %s has not read the bucket yet", name)
 	case s.Failure != "":
-		return fmt.Sprintf("monitor %s cannot reach the bucket (%s)", name, protocol.Line(s.Failure, MaxTrouble))
+		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.Line(s.Failure, MaxTrouble))
 	case s.Test != "":
-		return fmt.Sprintf("the bucket has not passed the test of monitor %s (%s)", name, protocol.Line(s.Test, MaxTrouble))
+		return fmt.Errorf("the bucket has not passed the test of monitor %s (%s)", name, protocol.Line(s.Test, MaxTrouble))
 	case !slices.Contains(s.InSync, id):
-		return fmt.Sprintf("monitor %s is missing from the bucket's object, so it may lack changes", name)
+		return fmt.Errorf("monitor %s is missing from the bucket's object, so it may lack changes", name)
 	case s.LogIsOld:
-		return fmt.Sprintf("the log of monitor %s is older than the bucket's object "+
+		return fmt.Errorf("the log of monitor %s is older than the bucket's object "+
 			"(either a copy of this cluster uses the bucket, or the monitors were restored from a backup: stop any copy, "+
 			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name)
 	}
-	return ""
+	return nil
 }
 
 // task is what a [Voter] does.

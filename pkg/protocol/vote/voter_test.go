@@ -97,7 +97,7 @@ func (f *fixture) at(action Action, fn func() error) {
 
 func fail() error { return errors.New("no answer") }
 
-func (f *fixture) why() string { return f.Sight(f.raft).WhyNotAlone("a", "a") }
+func (f *fixture) checkAlone() error { return f.Sight(f.raft).CheckAlone("a", "a") }
 
 // stand makes the monitor a candidate that asks for the bucket's vote.
 func (f *fixture) stand() {
@@ -130,7 +130,7 @@ func TestALeaderTakesWhenTheOtherIsSilent(t *testing.T) {
 	f.at(Read, fail)
 	require.Equal(t, "read", f.after(time.Hour))
 	require.True(t, f.Heartbeat(f.now, f.raft), "a monitor that holds needs no bucket")
-	require.Empty(t, f.why())
+	require.NoError(t, f.checkAlone())
 }
 
 func TestALeaderTakesForAnEntryThatWaits(t *testing.T) {
@@ -299,10 +299,10 @@ func TestAHolderRepairsAnOlderObject(t *testing.T) {
 func TestAStoreThatBreaksConditionsGivesNoVote(t *testing.T) {
 	f := newFixture(t)
 	f.Tested("", fail())
-	require.Equal(t, "the bucket has not passed the test of monitor a (no answer)", f.why())
+	require.EqualError(t, f.checkAlone(), "the bucket has not passed the test of monitor a (no answer)")
 	f.Tested("it lies", nil)
 	f.Tested("", fail())
-	require.Equal(t, "the bucket has not passed the test of monitor a (it lies)", f.why())
+	require.EqualError(t, f.checkAlone(), "the bucket has not passed the test of monitor a (it lies)")
 	f.stand()
 	require.Equal(t, "refuse", f.run())
 	require.Equal(t, no, f.preVote())
@@ -313,22 +313,22 @@ func TestAStoreThatBreaksConditionsGivesNoVote(t *testing.T) {
 }
 
 func TestWhyAMonitorCannotGoOnAlone(t *testing.T) {
-	require.Equal(t, "monitor a has not read the bucket yet", Sight{}.WhyNotAlone("a", "a"))
+	require.EqualError(t, Sight{}.CheckAlone("a", "a"), "monitor a has not read the bucket yet")
 	f := newFixture(t)
-	require.Empty(t, f.why())
+	require.NoError(t, f.checkAlone())
 	f.raft.Role = Follower
 	f.at(Read, fail)
 	f.after(ReadInterval)
-	require.Equal(t, "monitor a cannot reach the bucket (no answer)", f.why())
+	require.EqualError(t, f.checkAlone(), "monitor a cannot reach the bucket (no answer)")
 	f.at(Read, func() error { f.now = f.now.Add(Timeout / 2); return nil })
 	f.after(recoveryDelay)
-	require.Empty(t, f.why())
+	require.NoError(t, f.checkAlone())
 	f.at(Read, func() error { f.now = f.now.Add(Timeout/2 + 1); return nil })
 	f.after(ReadInterval)
-	require.Contains(t, f.why(), "a read took 1s, and two requests must end within 2s")
+	require.ErrorContains(t, f.checkAlone(), "a read took 1s, and two requests must end within 2s")
 	f.before, f.object.InSync = nil, []string{"b"}
 	f.after(recoveryDelay)
-	require.Equal(t, "monitor a is missing from the bucket's object, so it may lack changes", f.why())
+	require.EqualError(t, f.checkAlone(), "monitor a is missing from the bucket's object, so it may lack changes")
 }
 
 func TestTheOnlyMonitorSharesOnlyWhileItHolds(t *testing.T) {
@@ -360,10 +360,10 @@ func TestShare_NeverLowersEntry(t *testing.T) {
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.at(Read, func() error { f.object.Entry = 10; return nil })
 	require.Equal(t, "meet read refuse", f.after(ReadInterval))
-	require.Regexp(t, "a copy of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.why())
+	require.Regexp(t, "a copy of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkAlone().Error())
 
 	f.raft.LastEntry, f.raft.Committed, f.other.Entry = 11, 11, 11
 	require.True(t, f.Acknowledge(f.now, 2, 11, f.raft))
 	require.Equal(t, "meet read meet write", f.after(retryDelay), "the log has passed the entry")
-	require.Empty(t, f.why())
+	require.NoError(t, f.checkAlone())
 }
