@@ -1,10 +1,13 @@
-# Recording and alerting rules for Prometheus. README.md beside this file says what
+# Recording and alerting rules for Prometheus. docs/troubleshooting.md says what
 # to do about each alert. "page" is for what stops the service, or will with the next
 # failure; "ticket" is for working hours.
 groups:
   - name: understudy-leader
     # What the leading monitor says of the cluster: another one may be a moment behind.
     rules:
+      - record: cluster:understudy_finding:leader
+        # Without the instance label, a change of the leader does not reset an alert.
+        expr: max by (cluster, code, severity) (understudy_finding)
       - record: cluster:understudy_has_primary:leader
         expr: max by (cluster, map) (understudy_has_primary and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_failover_possible:leader
@@ -13,10 +16,6 @@ groups:
         expr: max by (cluster, map) (understudy_in_sync_replicas and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_wanted_copies:leader
         expr: max by (cluster) (understudy_wanted_copies and on (cluster, instance) understudy_is_leader == 1)
-      - record: cluster:understudy_min_copies:leader
-        expr: max by (cluster) (understudy_min_copies and on (cluster, instance) understudy_is_leader == 1)
-      - record: cluster:understudy_bucket_trouble:leader
-        expr: max by (cluster) (understudy_bucket_trouble and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_node_state:leader
         expr: max by (cluster, node, state) (understudy_node_state{node!=""} and on (cluster, instance) understudy_is_leader == 1)
       - record: cluster:understudy_proxy_errors:ratio_rate5m
@@ -26,16 +25,38 @@ groups:
       - record: instance:understudy_journal_sync_duration_seconds:p99_rate5m
         expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(understudy_journal_sync_duration_seconds_bucket[5m])))
 
-  - name: understudy-service
+  - name: understudy-findings
+    # Each code alerts separately. The delays outlast a routine failover or restart.
     rules:
-      - alert: UnderstudyNoPrimary
-        expr: cluster:understudy_has_primary:leader == 0
+      - alert: UnderstudyCritical
+        expr: cluster:understudy_finding:leader{severity="critical"} > 0
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: Map {{ $labels.map }} of {{ $labels.cluster }} has no primary that serves.
-          description: Reads and writes wait, or are refused. Ask `understudy failover --dry-run` whom the monitor waits for; it never guesses where a takeover could lose an acknowledged write.
-          runbook: README.md#no-primary
+          summary: "{{ $labels.cluster }} is failing requests: {{ $labels.code }}."
+          description: Run `understudy status` for the cause and the affected maps, nodes or monitors.
+          runbook: docs/troubleshooting.md#{{ $labels.code | toLower }}
+      - alert: UnderstudyAtRisk
+        # A pause is deliberate, so UnderstudyFailoverPaused allows it more time.
+        expr: cluster:understudy_finding:leader{severity="at-risk", code!="FAILOVER_PAUSED"} > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.cluster }} may not survive the next failure: {{ $labels.code }}."
+          description: Run `understudy status` for the cause and the affected maps, nodes or monitors.
+          runbook: docs/troubleshooting.md#{{ $labels.code | toLower }}
+      - alert: UnderstudyWarning
+        # UnderstudyMaintenanceForgotten and UnderstudyVersionsMixed allow planned work more time.
+        expr: cluster:understudy_finding:leader{severity="warning", code!~"NODE_MAINTENANCE|VERSION_SKEW"} > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.cluster }} needs attention: {{ $labels.code }}."
+          description: Run `understudy status` for the cause and the affected maps, nodes or monitors.
+          runbook: docs/troubleshooting.md#{{ $labels.code | toLower }}
+
+  - name: understudy-service
+    rules:
       - alert: UnderstudyNoLeader
         expr: count by (cluster) (up{job="understudy-monitors"}) unless on (cluster) sum by (cluster) (understudy_is_leader) > 0
         for: 30s
@@ -43,26 +64,7 @@ groups:
         annotations:
           summary: No monitor of {{ $labels.cluster }} leads.
           description: Clients that reach a node directly are still served, but no failover is possible, and the monitors' proxies know only what they knew. Start the monitors that are down; a majority of them must reach each other.
-          runbook: README.md#no-leader
-      - alert: UnderstudyTooFewCopies
-        expr: cluster:understudy_in_sync_replicas:leader < on (cluster) group_left () cluster:understudy_min_copies:leader
-        for: 30s
-        labels: {severity: page}
-        annotations:
-          summary: Map {{ $labels.map }} of {{ $labels.cluster }} refuses writes, since only {{ $value }} of its replicas are in sync.
-          description: --min-copies asks for more. Bring a standby back, see `understudy status`; reads go on.
-          runbook: README.md#too-few-copies
-      - alert: UnderstudyFailoverImpossible
-        expr: >-
-          cluster:understudy_failover_possible:leader == 0
-          unless on (cluster) max by (cluster) (understudy_failover_paused and on (cluster, instance) understudy_is_leader == 1) == 1
-          unless (cluster:understudy_in_sync_replicas:leader > 1 and on (cluster) cluster:understudy_bucket_trouble:leader == 1)
-        for: 5m
-        labels: {severity: page}
-        annotations:
-          summary: Nobody could take over map {{ $labels.map }} of {{ $labels.cluster }}.
-          description: If the primary dies now, the map waits until it returns. `understudy failover --dry-run` names for each node why it cannot be promoted and what would end that.
-          runbook: README.md#failover-impossible
+          runbook: docs/troubleshooting.md#understudynoleader
       - alert: UnderstudyRequestsFailing
         expr: cluster:understudy_proxy_errors:ratio_rate5m > 0.01
         for: 5m
@@ -70,15 +72,15 @@ groups:
         annotations:
           summary: The monitors of {{ $labels.cluster }} answer {{ $value | humanizePercentage }} of the requests with 5xx.
           description: A failover alone fails no request, it makes them wait. The field `code` of the answers tells why, `understudy_proxy_requests_total` for which operations.
-          runbook: README.md#requests-failing
+          runbook: docs/troubleshooting.md#understudyrequestsfailing
       - alert: UnderstudyProxyHolding
         expr: max_over_time(understudy_proxy_held_requests[45s]) > 0
         for: 90s
         labels: {severity: page}
         annotations:
           summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} has held requests for more than a minute, {{ $value }} just now.
-          description: They wait for a primary that answers and are refused after --hold. Where the map has a primary, this monitor does not reach it; look at its network, and at UnderstudyNoPrimary.
-          runbook: README.md#proxy-holding
+          description: They wait for a primary that answers and are refused after --hold. Where the map has a primary, this monitor does not reach it; look at its network, and at `understudy status`.
+          runbook: docs/troubleshooting.md#understudyproxyholding
       - alert: UnderstudyTwoPrimaries
         expr: sum by (cluster, map) (understudy_is_primary) > 1
         for: 30s
@@ -86,34 +88,10 @@ groups:
         annotations:
           summary: "{{ $value }} nodes of {{ $labels.cluster }} hold themselves for the primary of map {{ $labels.map }}."
           description: Nothing is lost by it; the deposed one cannot confirm anything and so answers nothing. It has not heard of its successor, so it reaches neither a monitor nor the others. Mend its network.
-          runbook: README.md#two-primaries
+          runbook: docs/troubleshooting.md#understudytwoprimaries
 
   - name: understudy-copies
     rules:
-      - alert: UnderstudyPrimaryAlone
-        expr: cluster:understudy_node_state:leader{state="primary-alone"} == 1
-        for: 1m
-        labels: {severity: ticket}
-        annotations:
-          summary: Only {{ $labels.node }} of {{ $labels.cluster }} holds every acknowledged write.
-          description: If it dies, the map stops until it returns; if its disk dies, the newest writes are lost. Find out what keeps the standbys away with `understudy status`, and start them.
-          runbook: README.md#primary-alone
-      - alert: UnderstudyCopiesBelowWanted
-        expr: cluster:understudy_in_sync_replicas:leader < on (cluster) group_left () cluster:understudy_wanted_copies:leader
-        for: 5m
-        labels: {severity: ticket}
-        annotations:
-          summary: Map {{ $labels.map }} of {{ $labels.cluster }} has {{ $value }} copies in sync, fewer than wanted.
-          description: A member is down, catching up, or there is no node to take its place. `understudy status` shows which; with no spare, start another node.
-          runbook: README.md#copies-below-wanted
-      - alert: UnderstudyStandbyOutOfSync
-        expr: cluster:understudy_node_state:leader{state="catching-up"} == 1
-        for: 15m
-        labels: {severity: ticket}
-        annotations:
-          summary: "{{ $labels.node }} of {{ $labels.cluster }} has been catching up for 15 minutes."
-          description: Compare its lag with the rate of writes on the dashboard. A lag that grows needs a faster disk or network; resyncs that fail again and again say why in the node's log.
-          runbook: README.md#standby-out-of-sync
       - alert: UnderstudyReplicationLag
         expr: max by (cluster, map, node) (understudy_replication_lag_seconds{node!=""} and on (cluster, instance) understudy_is_leader == 1) > 5
         for: 2m
@@ -121,7 +99,7 @@ groups:
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} is {{ $value | humanizeDuration }} behind."
           description: It is a follower, or out of the in-sync set. Writes do not wait for it, and a forced failover to it would lose them. Look at the disk and the network of that node, and whether it is connected at all.
-          runbook: README.md#replication-lag
+          runbook: docs/troubleshooting.md#understudyreplicationlag
       - alert: UnderstudyStandbyRemovedOften
         # A node that fails is removed once from each of its maps.
         expr: >-
@@ -131,14 +109,14 @@ groups:
         annotations:
           summary: Standbys of {{ $labels.cluster }} were removed from in-sync sets {{ $value | humanize }} times in an hour, more than four times for each map.
           description: Each time writes waited for up to half a second, and a copy less counted. `understudy cluster events` names the standby and the reason, which is a slow disk or an unsteady network in most cases.
-          runbook: README.md#standby-removed-often
+          runbook: docs/troubleshooting.md#understudystandbyremovedoften
       - alert: UnderstudyResyncFailing
         expr: sum by (cluster, instance) (increase(understudy_resyncs_total{result="failed"}[15m])) > 2
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} does not get the primary's snapshot whole."
           description: It tries again by itself, from the beginning. Its log says why each try ended; room on its disk and the network to the primary are the first to look at.
-          runbook: README.md#resync-failing
+          runbook: docs/troubleshooting.md#understudyresyncfailing
 
   - name: understudy-nodes
     rules:
@@ -149,23 +127,7 @@ groups:
         annotations:
           summary: Prometheus does not reach {{ $labels.instance }} ({{ $labels.job }}) of {{ $labels.cluster }}.
           description: The process is down, or Prometheus is cut off from it. `understudy status` tells how the monitors see it.
-          runbook: README.md#target-down
-      - alert: UnderstudyNodeUnreachable
-        expr: cluster:understudy_node_state:leader{state="unreachable"} == 1
-        for: 2m
-        labels: {severity: ticket}
-        annotations:
-          summary: The leading monitor of {{ $labels.cluster }} does not hear {{ $labels.node }}.
-          description: Start it, or mend its way to the monitors. After --replace-after a spare takes its place, if there is one. If it never comes back, take it out with `understudy node remove {{ $labels.node }}`.
-          runbook: README.md#node-unreachable
-      - alert: UnderstudyNodeCorrupt
-        expr: cluster:understudy_node_state:leader{state="corrupt"} == 1
-        for: 1m
-        labels: {severity: ticket}
-        annotations:
-          summary: The journal of {{ $labels.node }} of {{ $labels.cluster }} is damaged.
-          description: It keeps its data until the others do without it, then starts again empty and is filled from the primary. If it stays so, its copy is still needed, so bring the others back first. Then have its disk looked at.
-          runbook: README.md#node-corrupt
+          runbook: docs/troubleshooting.md#understudytargetdown
       - alert: UnderstudyHearsNoMonitor
         expr: understudy_monitors_answering == 0 and understudy_monitors > 0
         for: 1m
@@ -173,23 +135,7 @@ groups:
         annotations:
           summary: No monitor answers {{ $labels.instance }} of {{ $labels.cluster }}.
           description: It goes on in the role that it has, and is held for dead by the monitors. Look at its network, and whether --monitors names the right addresses.
-          runbook: README.md#hears-no-monitor
-      - alert: UnderstudyViewsDiffer
-        expr: max by (cluster) (understudy_differing_views and on (cluster, instance) understudy_is_leader == 1) > 0
-        for: 5m
-        labels: {severity: ticket}
-        annotations:
-          summary: Some nodes of {{ $labels.cluster }} see others up or down otherwise than the leading monitor does.
-          description: The network is cut in part. `understudy status` lists who reaches whom, which shows the broken cable, switch or firewall.
-          runbook: README.md#views-differ
-      - alert: UnderstudyVirtualAddressAtRisk
-        expr: max by (cluster) (understudy_virtual_address_at_risk and on (cluster, instance) understudy_is_leader == 1) == 1
-        for: 1m
-        labels: {severity: page}
-        annotations:
-          summary: Clients of the virtual address of {{ $labels.cluster }} may get no answer, now or after a failover.
-          description: The primary or the standby that would take over cannot use the address, or a standby gets no answer there. `understudy status` names the node and the cause.
-          runbook: README.md#virtual-address-at-risk
+          runbook: docs/troubleshooting.md#understudyhearsnomonitor
       - alert: UnderstudyDiskFull
         expr: understudy_disk_full == 1
         for: 1m
@@ -197,7 +143,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} of {{ $labels.cluster }} is full.
           description: Make room or enlarge it, the node goes on by itself. On a primary writes are refused meanwhile. What lies in aside/ of the data directory is never deleted by Understudy and may be moved elsewhere.
-          runbook: README.md#disk-full
+          runbook: docs/troubleshooting.md#understudydiskfull
       - alert: UnderstudyDiskStalled
         expr: understudy_disk_unsynced_seconds > 2
         for: 30s
@@ -205,7 +151,7 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} of {{ $labels.cluster }} has not answered for {{ $value | humanizeDuration }}.
           description: A standby with such a disk is removed, a primary is replaced, if anybody can take over. Look at the kernel's log and at whoever else uses the disk.
-          runbook: README.md#disk-stalled
+          runbook: docs/troubleshooting.md#understudydiskstalled
       - alert: UnderstudyJournalSyncSlow
         expr: instance:understudy_journal_sync_duration_seconds:p99_rate5m > 0.1
         for: 10m
@@ -213,14 +159,14 @@ groups:
         annotations:
           summary: One sync in a hundred takes more than {{ $value | humanizeDuration }} at {{ $labels.instance }} of {{ $labels.cluster }}.
           description: Every write waits for the slowest disk of the in-sync set. Give the journal a disk of its own, or take the node out with `understudy node maintenance NAME on`.
-          runbook: README.md#journal-sync-slow
+          runbook: docs/troubleshooting.md#understudyjournalsyncslow
       - alert: UnderstudySnapshotFailing
         expr: sum by (cluster, instance) (increase(understudy_snapshots_written_total{result="failed"}[30m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.cluster }} cannot write its snapshot."
           description: Nothing is lost, the journal still holds everything, but it grows until one can be written. The node's log says why; most often the disk has no room for a second copy of the map.
-          runbook: README.md#snapshot-failing
+          runbook: docs/troubleshooting.md#understudysnapshotfailing
       - alert: UnderstudyStateNearLimit
         expr: understudy_state_bytes / understudy_state_limit_bytes > 0.85
         for: 10m
@@ -228,15 +174,7 @@ groups:
         annotations:
           summary: The map of {{ $labels.instance }} of {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of --max-bytes.
           description: At 100 % writes that add are answered with 507, and nothing else changes. Delete keys, or start the nodes one after the other with more memory and a higher --max-bytes.
-          runbook: README.md#state-near-limit
-      - alert: UnderstudyMapsNearLimit
-        expr: understudy_all_maps_bytes / understudy_all_maps_limit_bytes > 0.85
-        for: 10m
-        labels: {severity: ticket}
-        annotations:
-          summary: The maps of {{ $labels.instance }} of {{ $labels.cluster }} take {{ $value | humanizePercentage }} of what it has memory for.
-          description: At 100 % writes that add are answered with 507. A follower, and a node of an upgraded cluster, may run out of memory instead. Delete keys, give the node more memory, or set its --all-maps-bytes.
-          runbook: README.md#maps-near-limit
+          runbook: docs/troubleshooting.md#understudystatenearlimit
       - alert: UnderstudyRequestTableNearlyFull
         expr: understudy_remembered_requests / understudy_remembered_requests_limit > 0.8
         for: 5m
@@ -244,7 +182,7 @@ groups:
         annotations:
           summary: The table of request ids of {{ $labels.instance }} of {{ $labels.cluster }} is {{ $value | humanizePercentage }} full ({{ $labels.kind }}).
           description: When it is full, new sessions replace the oldest ones, and the writes of a client that has used up its share are refused until answers are ten minutes old. Look for a client that opens a session or makes up an Idempotency-Key more often than it needs to.
-          runbook: README.md#request-table-nearly-full
+          runbook: docs/troubleshooting.md#understudyrequesttablenearlyfull
       - alert: UnderstudyMaintenanceForgotten
         expr: max by (cluster, node) (understudy_node_maintenance) == 1
         for: 4h
@@ -252,15 +190,7 @@ groups:
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.cluster }} has been in maintenance for four hours."
           description: It does not count as a copy and is not replaced. When the work on it is done, say `understudy node maintenance {{ $labels.node }} off`.
-          runbook: README.md#maintenance-forgotten
-      - alert: UnderstudyBackupOld
-        expr: time() - (max by (cluster) (understudy_last_backup_timestamp_seconds) > 0) > 2 * 86400
-        for: 10m
-        labels: {severity: ticket}
-        annotations:
-          summary: The last complete backup of {{ $labels.cluster }} is {{ $value | humanizeDuration }} old.
-          description: The job has stopped, fails, or cannot save some map. See `journalctl -u understudy-backup`.
-          runbook: README.md#no-recent-backup
+          runbook: docs/troubleshooting.md#understudymaintenanceforgotten
 
       - alert: UnderstudyBackupMissing
         # A new cluster gets two days for its first backup. Below feature level 1 there is no such series.
@@ -271,7 +201,7 @@ groups:
         annotations:
           summary: No complete backup of {{ $labels.cluster }} is recorded.
           description: Turn on the daily one with `systemctl enable --now understudy-backup.timer`.
-          runbook: README.md#no-recent-backup
+          runbook: docs/troubleshooting.md#understudybackupmissing
 
       - alert: UnderstudyCertificateExpiring
         expr: (understudy_certificate_expiry_timestamp_seconds > time()) - time() <= 14 * 86400
@@ -279,7 +209,7 @@ groups:
         annotations:
           summary: The --tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
           description: Then every client without the secret refuses this process. Renew the file; the process reads it again by itself.
-          runbook: README.md#certificate-expiry
+          runbook: docs/troubleshooting.md#understudycertificateexpiring
       - alert: UnderstudyCertificateExpired
         # Prometheus refuses the certificate too. So the last value counts while the target is down.
         expr: (last_over_time(understudy_certificate_expiry_timestamp_seconds[1d]) > 0) <= time() and on (cluster, instance) up
@@ -287,7 +217,7 @@ groups:
         annotations:
           summary: The --tls-cert of {{ $labels.instance }} of {{ $labels.cluster }} has expired.
           description: Every client without the secret refuses this process. Renew the file; the process reads it again by itself.
-          runbook: README.md#certificate-expiry
+          runbook: docs/troubleshooting.md#understudycertificateexpired
       - alert: UnderstudyVersionsMixed
         expr: count by (cluster) (count by (cluster, version, revision) (understudy_build_info)) > 1
         for: 1h
@@ -295,54 +225,38 @@ groups:
         annotations:
           summary: The processes of {{ $labels.cluster }} run {{ $value }} different builds.
           description: That is meant to last as long as a rolling restart. `understudy_build_info` tells who runs which; upgrade the rest.
-          runbook: README.md#versions-mixed
+          runbook: docs/troubleshooting.md#understudyversionsmixed
 
   - name: understudy-monitors
     rules:
-      - alert: UnderstudyMonitorUnreachable
-        expr: max by (cluster, monitor) (understudy_monitor_reachable and on (cluster, instance) understudy_is_leader == 1) == 0
-        for: 2m
-        labels: {severity: ticket}
-        annotations:
-          summary: The leading monitor of {{ $labels.cluster }} does not reach {{ $labels.monitor }}.
-          description: While a majority is left, failover works. Start it again, or replace it with `understudy monitor remove` and then `understudy monitor add`.
-          runbook: README.md#monitor-unreachable
-      - alert: UnderstudyBucketUnusable
-        expr: cluster:understudy_bucket_trouble:leader == 1
-        for: 5m
-        labels: {severity: page}
-        annotations:
-          summary: A monitor of {{ $labels.cluster }} could not get the bucket's vote.
-          description: If the other machine fails now, reads and writes wait. The monitor does not reach the bucket, its test of the store has failed, or it is missing from the object. `understudy status` says which.
-          runbook: README.md#bucket-unusable
       - alert: UnderstudyElectionChurn
         expr: max by (cluster) (changes(understudy_registry_term[15m])) > 3
         labels: {severity: ticket}
         annotations:
           summary: The monitors of {{ $labels.cluster }} have elected a leader {{ $value }} times in 15 minutes.
           description: While there is none, a failover waits. Slow disks of the monitors, a process that is starved of CPU, or an unsteady network between them is the cause in most cases.
-          runbook: README.md#election-churn
+          runbook: docs/troubleshooting.md#understudyelectionchurn
       - alert: UnderstudyFailoverChurn
         expr: max by (cluster, map) (changes(understudy_epoch[1h])) > 3
         labels: {severity: ticket}
         annotations:
           summary: The primary of map {{ $labels.map }} of {{ $labels.cluster }} has changed {{ $value }} times in an hour.
           description: Each change is a pause for every client. `understudy cluster events` gives the causes. To find out in peace, `understudy config set paused=true` stops automatic failover; do not forget `understudy config set paused=false`.
-          runbook: README.md#failover-churn
+          runbook: docs/troubleshooting.md#understudyfailoverchurn
       - alert: UnderstudySwitchoverAborted
         expr: sum by (cluster) (increase(understudy_failovers_total{result="aborted"}[15m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: A planned change of the primary of {{ $labels.cluster }} was given up.
           description: The old primary goes on. The log of the leading monitor says why; the new one was most often not far enough or not heard.
-          runbook: README.md#switchover-aborted
+          runbook: docs/troubleshooting.md#understudyswitchoveraborted
       - alert: UnderstudyHookFailing
         expr: sum by (cluster, instance, hook) (increase(understudy_hook_events_total{result="failed"}[15m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: The {{ $labels.hook }} of monitor {{ $labels.instance }} of {{ $labels.cluster }} was not told of an event.
           description: Nobody outside knows of a change of the primary, or that there is no spare left. The log of that monitor says why the hook fails.
-          runbook: README.md#hook-failing
+          runbook: docs/troubleshooting.md#understudyhookfailing
       - alert: UnderstudyFailoverPaused
         expr: max by (cluster) (understudy_failover_paused and on (cluster, instance) understudy_is_leader == 1) == 1
         for: 1h
@@ -350,12 +264,4 @@ groups:
         annotations:
           summary: Automatic failover of {{ $labels.cluster }} has been paused for an hour.
           description: If the primary dies now, the map waits for an operator. `understudy config set paused=false` ends the pause.
-          runbook: README.md#failover-paused
-      - alert: UnderstudyClockSkew
-        expr: abs(understudy_clock_skew_seconds) > 5
-        for: 5m
-        labels: {severity: ticket}
-        annotations:
-          summary: The clock of {{ $labels.node }} of {{ $labels.cluster }} is {{ $value | humanizeDuration }} away from that of monitor {{ $labels.instance }}.
-          description: No promise depends on it, but logs and the history are hard to read side by side. Mend the time service of that machine.
-          runbook: README.md#clock-skew
+          runbook: docs/troubleshooting.md#understudyfailoverpaused

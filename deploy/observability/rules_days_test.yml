@@ -3,17 +3,6 @@ rule_files: [rules.yml]
 evaluation_interval: 1h
 
 tests:
-  - name: backups stop
-    interval: 1h
-    input_series:
-      - {series: 'understudy_last_backup_timestamp_seconds{cluster="main",instance="m1"}', values: '0 3600x52'}
-    promql_expr_test:
-      - {eval_time: 49h, expr: 'ALERTS{alertname=~"UnderstudyBackup.*",alertstate="firing"}'}
-      - eval_time: 51h
-        expr: ALERTS{alertname=~"UnderstudyBackup.*"}
-        exp_samples:
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyBackupOld",alertstate="firing",cluster="main",severity="ticket"}'}
-
   - name: backups never begin
     interval: 1h
     input_series:

@@ -5,31 +5,34 @@ rule_files: [rules.yml]
 evaluation_interval: 5m
 
 tests:
+  - name: findings begin, outlast a change of the leader, and resolve
+    interval: 1m
+    input_series:
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="MAP_UNAVAILABLE",severity="critical"}', values: '0x10 1x11 stale'}
+      - {series: 'understudy_finding{cluster="main",instance="m2",code="MAP_UNAVAILABLE",severity="critical"}', values: '_x23 1x30 0x30'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="FAILOVER_UNAVAILABLE",severity="at-risk"}', values: '0x10 1x11 stale'}
+      - {series: 'understudy_finding{cluster="main",instance="m2",code="FAILOVER_UNAVAILABLE",severity="at-risk"}', values: '_x23 1x30 0x30'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="NODE_DOWN",severity="warning"}', values: '0x10 1x11 stale'}
+      - {series: 'understudy_finding{cluster="main",instance="m2",code="NODE_DOWN",severity="warning"}', values: '_x23 1x30 0x30'}
+      - {series: 'understudy_finding{cluster="main",instance="m2",code="UPGRADE_PENDING",severity="info"}', values: '1x90'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: ALERTS}
+      - {eval_time: 15m, expr: 'ALERTS{alertstate="firing"}'} # A single scrape during a failover fires nothing.
+      - eval_time: 25m
+        expr: ALERTS
+        exp_samples:
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyCritical",alertstate="firing",cluster="main",code="MAP_UNAVAILABLE",severity="page"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyAtRisk",alertstate="firing",cluster="main",code="FAILOVER_UNAVAILABLE",severity="page"}'}
+          - {value: 1, labels: 'ALERTS{alertname="UnderstudyWarning",alertstate="firing",cluster="main",code="NODE_DOWN",severity="ticket"}'}
+      - {eval_time: 1h, expr: ALERTS}
   - name: monitors report faults; m1 leads, m2 is behind
     interval: 1m
     input_series:
       - {series: 'understudy_is_leader{cluster="main",instance="m1"}', values: '1x310'}
       - {series: 'understudy_is_leader{cluster="main",instance="m2"}', values: '0x310'}
-      - {series: 'understudy_has_primary{cluster="main",instance="m1",map="default"}', values: '1x10 0x300'}
-      - {series: 'understudy_has_primary{cluster="main",instance="m2",map="default"}', values: '1x310'}
-      - {series: 'understudy_failover_possible{cluster="main",instance="m1",map="default"}', values: '1x10 0x300'}
-      - {series: 'understudy_failover_possible{cluster="main",instance="m2",map="default"}', values: '1x310'}
-      - {series: 'understudy_in_sync_replicas{cluster="main",instance="m1",map="default"}', values: '3x10 1x300'}
-      - {series: 'understudy_in_sync_replicas{cluster="main",instance="m2",map="default"}', values: '3x310'}
-      - {series: 'understudy_min_copies{cluster="main",instance="m1"}', values: '2x310'}
-      - {series: 'understudy_wanted_copies{cluster="main",instance="m1"}', values: '3x310'}
-      - {series: 'understudy_node_state{cluster="main",instance="m1",node="app1",state="primary-alone"}', values: '0x10 1x300'}
-      - {series: 'understudy_node_state{cluster="main",instance="m1",node="app2",state="catching-up"}', values: '0x10 1x300'}
-      - {series: 'understudy_node_state{cluster="main",instance="m1",node="app2",state="corrupt"}', values: '0x10 1x300'}
-      - {series: 'understudy_node_state{cluster="main",instance="m1",node="app3",state="unreachable"}', values: '0x10 1x300'}
-      - {series: 'understudy_node_state{cluster="main",instance="m2",node="app1",state="unreachable"}', values: '1x310'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="NODE_MAINTENANCE",severity="warning"}', values: '0x10 1x300'}
       - {series: 'understudy_node_maintenance{cluster="main",instance="m1",node="app3"}', values: '0x10 1x300'}
-      - {series: 'understudy_differing_views{cluster="main",instance="m1"}', values: '0x10 1x300'}
-      - {series: 'understudy_virtual_address_at_risk{cluster="main",instance="m1"}', values: '0x10 1x300'}
-      - {series: 'understudy_monitor_reachable{cluster="main",instance="m1",monitor="m3"}', values: '1x10 0x300'}
-      - {series: 'understudy_monitor_reachable{cluster="main",instance="m2",monitor="m1"}', values: '0x310'}
       - {series: 'understudy_registry_term{cluster="main",instance="m1"}', values: '1x10 2+1x300'}
-      - {series: 'understudy_clock_skew_seconds{cluster="main",instance="m1",node="app1"}', values: '0x10 -30x300'}
       - {series: 'understudy_epoch{cluster="main",instance="m1",map="default"}', values: '1x10 2+1x300'}
       - {series: 'understudy_failovers_total{cluster="main",instance="m1",reason="planned",result="aborted"}', values: '0x10 1+1x300'}
       - {series: 'understudy_hook_events_total{cluster="main",instance="m1",hook="webhook",result="failed"}', values: '0x10 1+1x300'}
@@ -41,25 +44,13 @@ tests:
       - eval_time: 5h
         expr: ALERTS{alertstate="firing"}
         exp_samples:
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyNoPrimary",alertstate="firing",cluster="main",map="default",severity="page"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyTooFewCopies",alertstate="firing",cluster="main",map="default",severity="page"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverImpossible",alertstate="firing",cluster="main",map="default",severity="page"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyRequestsFailing",alertstate="firing",cluster="main",severity="page"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyProxyHolding",alertstate="firing",cluster="main",instance="m1",severity="page"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyPrimaryAlone",alertstate="firing",cluster="main",node="app1",severity="ticket",state="primary-alone"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyCopiesBelowWanted",alertstate="firing",cluster="main",map="default",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyStandbyOutOfSync",alertstate="firing",cluster="main",node="app2",severity="ticket",state="catching-up"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyNodeUnreachable",alertstate="firing",cluster="main",node="app3",severity="ticket",state="unreachable"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyNodeCorrupt",alertstate="firing",cluster="main",node="app2",severity="ticket",state="corrupt"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyViewsDiffer",alertstate="firing",cluster="main",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyVirtualAddressAtRisk",alertstate="firing",cluster="main",severity="page"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyMaintenanceForgotten",alertstate="firing",cluster="main",node="app3",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyMonitorUnreachable",alertstate="firing",cluster="main",monitor="m3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyElectionChurn",alertstate="firing",cluster="main",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverChurn",alertstate="firing",cluster="main",map="default",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudySwitchoverAborted",alertstate="firing",cluster="main",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyHookFailing",alertstate="firing",cluster="main",hook="webhook",instance="m1",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyClockSkew",alertstate="firing",cluster="main",instance="m1",node="app1",severity="ticket"}'}
   - name: a node with two maps fails twice
     interval: 1m
     input_series:
@@ -76,34 +67,14 @@ tests:
     interval: 1m
     input_series:
       - {series: 'understudy_is_leader{cluster="main",instance="m1"}', values: '1x310'}
+      - {series: 'understudy_finding{cluster="main",instance="m1",code="FAILOVER_PAUSED",severity="at-risk"}', values: '0x10 1x300'}
       - {series: 'understudy_failover_paused{cluster="main",instance="m1"}', values: '0x10 1x300'}
-      - {series: 'understudy_failover_possible{cluster="main",instance="m1",map="default"}', values: '1x10 0x300'}
     promql_expr_test:
       - {eval_time: 10m, expr: ALERTS}
       - eval_time: 2h
         expr: ALERTS{alertstate="firing"}
         exp_samples:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverPaused",alertstate="firing",cluster="main",severity="ticket"}'}
-  - name: a monitor cannot use the bucket; later the standby of one map is lost, too
-    interval: 1m
-    input_series:
-      - {series: 'understudy_is_leader{cluster="main",instance="m1"}', values: '1x310'}
-      - {series: 'understudy_is_leader{cluster="main",instance="m2"}', values: '0x310'}
-      - {series: 'understudy_bucket_trouble{cluster="main",instance="m1"}', values: '0x10 1x300'}
-      - {series: 'understudy_bucket_trouble{cluster="main",instance="m2"}', values: '1x310'}
-      - {series: 'understudy_failover_possible{cluster="main",instance="m1",map="default"}', values: '1x10 0x300'}
-      - {series: 'understudy_in_sync_replicas{cluster="main",instance="m1",map="default"}', values: '2x60 1x250'}
-    promql_expr_test:
-      - {eval_time: 10m, expr: ALERTS}
-      - eval_time: 1h
-        expr: ALERTS
-        exp_samples:
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyBucketUnusable",alertstate="firing",cluster="main",severity="page"}'}
-      - eval_time: 2h
-        expr: ALERTS
-        exp_samples:
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyBucketUnusable",alertstate="firing",cluster="main",severity="page"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyFailoverImpossible",alertstate="firing",cluster="main",map="default",severity="page"}'}
   - name: certificates end; that of m1 in 14 days and an hour, that of app1 in an hour, and app2 has none
     interval: 1m
     input_series:
@@ -158,8 +129,6 @@ tests:
       - {series: 'understudy_snapshots_written_total{cluster="main",instance="app3",result="failed"}', values: '0x10 1+1x300'}
       - {series: 'understudy_state_bytes{cluster="main",instance="app1",map="default"}', values: '10x10 90x300'}
       - {series: 'understudy_state_limit_bytes{cluster="main",instance="app1",map="default"}', values: '100x310'}
-      - {series: 'understudy_all_maps_bytes{cluster="main",instance="app1"}', values: '10x10 90x300'}
-      - {series: 'understudy_all_maps_limit_bytes{cluster="main",instance="app1"}', values: '100x310'}
       - {series: 'understudy_remembered_requests{cluster="main",instance="app1",map="default",kind="session"}', values: '10x10 90x300'}
       - {series: 'understudy_remembered_requests_limit{cluster="main",instance="app1",map="default",kind="session"}', values: '100x310'}
       - {series: 'understudy_build_info{cluster="main",instance="app1",version="(devel)"}', values: '1x310'}
@@ -181,6 +150,5 @@ tests:
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyJournalSyncSlow",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudySnapshotFailing",alertstate="firing",cluster="main",instance="app3",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyStateNearLimit",alertstate="firing",cluster="main",map="default",instance="app1",severity="ticket"}'}
-          - {value: 1, labels: 'ALERTS{alertname="UnderstudyMapsNearLimit",alertstate="firing",cluster="main",instance="app1",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyRequestTableNearlyFull",alertstate="firing",cluster="main",map="default",instance="app1",kind="session",severity="ticket"}'}
           - {value: 1, labels: 'ALERTS{alertname="UnderstudyVersionsMixed",alertstate="firing",cluster="main",severity="ticket"}'}

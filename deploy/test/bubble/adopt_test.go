@@ -78,8 +78,8 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 		require.Len(t, now.Refused, 2)
 		require.ElementsMatch(t, c.names(), now.NodesToAdopt())
 		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log says what to do")
-		c.exports(monitorAddress, `understudy_has_primary{map="default"} 0`) // which raises UnderstudyNoPrimary
-		c.exports(address(primary), `understudy_monitors_answering 0`)       // UnderstudyHearsNoMonitor
+		c.exports(monitorAddress, `understudy_has_primary{map="default"} 0`)
+		c.exports(address(primary), `understudy_monitors_answering 0`) // UnderstudyHearsNoMonitor
 		c.refusesAdoption(standby, problem.WouldLoseData, primary+" is the primary and serves")
 		require.Equal(t, problem.NotFound, c.adopt("app9", true).code())
 

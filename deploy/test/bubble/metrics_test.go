@@ -13,6 +13,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -100,6 +101,13 @@ func (s *scraper) expect(alerts ...string) {
 	}
 }
 
+// expectFindings checks that an alert is pending or firing for each of the codes.
+func (s *scraper) expectFindings(alert string, codes ...diagnose.Code) {
+	for _, code := range codes {
+		s.check(fmt.Sprintf(`absent(ALERTS{alertname=%q,code=%q})`, alert, code))
+	}
+}
+
 // work writes and reads through every monitor in turn until the func that it
 // returns is called.
 func (c *cluster) work() (end func()) {
@@ -161,7 +169,8 @@ func (s *scraper) trouble() {
 	primary, standby := c.roles()
 	c.crash(standby)
 	s.watch(aWhile)
-	s.expect("UnderstudyTargetDown", "UnderstudyNodeUnreachable", "UnderstudyCopiesBelowWanted")
+	s.expect("UnderstudyTargetDown")
+	s.expectFindings("UnderstudyWarning", diagnose.NodeDown, diagnose.MapDegraded)
 	for _, other := range c.names() {
 		if other != primary && other != standby {
 			c.powerOff(other)
@@ -169,17 +178,18 @@ func (s *scraper) trouble() {
 		}
 	}
 	s.watch(aWhile)
-	s.expect("UnderstudyPrimaryAlone", "UnderstudyFailoverImpossible")
+	s.expectFindings("UnderstudyAtRisk", diagnose.FailoverUnavailable)
 	c.crash(primary)
 	s.watch(2 * aWhile)
-	s.expect("UnderstudyNoPrimary", "UnderstudyRequestsFailing", "UnderstudyProxyHolding")
+	s.expectFindings("UnderstudyCritical", diagnose.MapUnavailable)
+	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyHolding")
 	for _, name := range c.names() {
 		c.start(name)
 	}
 	c.waitInSync(c.names()...)
 	c.crashMonitorOf(c.leader())
 	s.watch(aWhile)
-	s.expect("UnderstudyMonitorUnreachable")
+	s.expectFindings("UnderstudyWarning", diagnose.MonitorDown)
 	for _, name := range c.monitorNames() {
 		if c.monitors[name].running() {
 			c.crashMonitorOf(name)

@@ -16,10 +16,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// observability is the directory of the rules, their unit tests, the runbook, the
+// observability is the directory of the rules, their unit tests, the
 // dashboard and the example configuration.
 const observability = "../../observability"
 
@@ -38,17 +39,11 @@ func TestObservability(t *testing.T) {
 	})
 }
 
-// TestRules runs the unit tests of the rules, and checks that each alert has one, and a
-// chapter in the runbook.
+// TestRules runs the unit tests of the rules, and checks that each alert has one.
 func TestRules(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	rules, tests, runbook := read(t, "rules.yml"), readRuleTests(t), read(t, "README.md")
-	_, runbook, _ = strings.Cut(runbook, "\n# Runbook\n")
-	chapters := map[string]bool{} // whether an alert links to it
-	for _, m := range regexp.MustCompile(`(?m)^## (.+)$`).FindAllStringSubmatch(runbook, -1) {
-		chapters[strings.ReplaceAll(strings.ToLower(m[1]), " ", "-")] = false
-	}
+	rules, tests := read(t, "rules.yml"), readRuleTests(t)
 	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
 		alert, rule, _ := strings.Cut(rule, "\n")
 		fires := regexp.MustCompile(`ALERTS\{alertname="` + alert + `".*`).FindString(tests)
@@ -56,13 +51,6 @@ func TestRules(t *testing.T) {
 		for _, m := range regexp.MustCompile(`\$labels\.(\w+)`).FindAllStringSubmatch(rule, -1) {
 			require.Contains(t, fires, m[1]+"=", "the text of %s uses a label that the alert does not have", alert)
 		}
-		link := regexp.MustCompile(`runbook: README\.md#(.+)`).FindStringSubmatch(rule)
-		require.NotNil(t, link, "%s has no link to the runbook", alert)
-		require.Contains(t, chapters, link[1], alert)
-		chapters[link[1]] = true
-	}
-	for chapter, linked := range chapters {
-		require.True(t, linked, "no alert links to the chapter %q of the runbook", chapter)
 	}
 	for _, job := range []string{monitorsJob, nodesJob} {
 		require.Contains(t, read(t, "prometheus.yml"), "job_name: "+job+"\n")
@@ -70,6 +58,33 @@ func TestRules(t *testing.T) {
 	promtool(t, "check", "config", filepath.Join(observability, "prometheus.yml"))
 	promtool(t, "test", "rules", filepath.Join(observability, "rules_test.yml"))
 	promtool(t, "test", "rules", filepath.Join(observability, "rules_days_test.yml"))
+}
+
+// TestRunbook_MatchesCodesAndAlerts checks that the runbook has exactly one entry for each code, in the section of its
+// severity, and one for each alert that does not link to the entry of a code.
+func TestRunbook_MatchesCodesAndAlerts(t *testing.T) {
+	t.Parallel()
+	var want, got []string
+	for _, d := range slices.Concat(diagnose.Codes, diagnose.ClientCodes) {
+		want = append(want, fmt.Sprintf("%s findings: %s", d.Severity, d.Code))
+	}
+	rules := read(t, "rules.yml")
+	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
+		alert, rule, _ := strings.Cut(rule, "\n")
+		anchor := "{{ $labels.code | toLower }}"
+		if !strings.Contains(rule, "understudy_finding") {
+			anchor = strings.ToLower(alert)
+			want = append(want, "other alerts: "+alert)
+		}
+		require.Contains(t, rule, "runbook: docs/troubleshooting.md#"+anchor+"\n", alert)
+	}
+	for _, section := range strings.Split(read(t, "../../docs/troubleshooting.md"), "\n## ")[1:] {
+		title, _, _ := strings.Cut(section, "\n")
+		for _, m := range regexp.MustCompile(`(?m)^### (.+)\n[^#\n]`).FindAllStringSubmatch(section, -1) {
+			got = append(got, strings.ToLower(title)+": "+m[1])
+		}
+	}
+	require.ElementsMatch(t, want, got)
 }
 
 func readRuleTests(t *testing.T) string {
@@ -173,6 +188,9 @@ func realSeries(t *testing.T, recorded map[string][]string) {
 		found := false
 		for series := range recorded {
 			n, all := split(series)
+			if n == "understudy_finding" { // Only the leader exports it, and any monitor may have led.
+				all = append(all, `instance="m1"`, `instance="m2"`)
+			}
 			found = found || (n == name && !slices.ContainsFunc(labels, func(l string) bool { return !slices.Contains(all, l) }))
 		}
 		require.True(t, found, "rules_test.yml uses %s, and no process exports it", m[1])

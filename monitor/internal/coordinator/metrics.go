@@ -2,9 +2,11 @@ package coordinator
 
 import (
 	"errors"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
 	"understudy.example/pkg/transport/wire"
@@ -76,6 +78,7 @@ var statusMetrics = []struct {
 	name, help string
 	labels     []string
 }{
+	{"finding", "Findings with this code. Only the leader exports it.", []string{"code", "severity"}},
 	{"is_leader", "1 while this monitor leads the registry.", nil},
 	{"has_leader", "1 while this monitor knows a leader.", nil},
 	{"registry_term", "The registry's Raft term.", nil},
@@ -135,6 +138,12 @@ func (s scrape) gauge(name string, v float64, labels ...string) {
 func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	sc, view := scrape{s, out}, s.c.Cluster()
 	sc.gauge("is_leader", boolValue(view.Leader == s.c.opts.Name))
+	if view.Leader == s.c.opts.Name {
+		counts := diagnose.Check(view, time.Now()).Counts()
+		for _, d := range diagnose.Codes {
+			sc.gauge("finding", float64(counts[d.Code]), string(d.Code), d.Severity.String())
+		}
+	}
 	sc.gauge("has_leader", boolValue(view.Leader != ""))
 	sc.gauge("registry_term", float64(view.Term))
 	for _, m := range view.MonitorProcesses() {
