@@ -100,9 +100,13 @@ linters:
         # A monitor knows the registry. Otherwise the three do not know each other.
         protocol-failover:
           list-mode: lax
-          files: ["${base-path}/pkg/protocol/failover/*.go", "!$test"]
+          files: ["${base-path}/pkg/protocol/failover/**", "!$test"]
           deny:
             - {pkg: understudy.example/pkg/protocol/replication, desc: "a monitor knows replicas only from reports"}
+        failover-detector:
+          list-mode: strict
+          files: ["${base-path}/pkg/protocol/failover/internal/detector/**", "!$test"]
+          allow: [$gostd]
         protocol-replication:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/replication/*.go", "!$test"]

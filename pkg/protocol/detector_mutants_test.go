@@ -9,20 +9,20 @@ import (
 
 // detectorMutants lists the rules by which failure detection copes with pauses of the monitor.
 func detectorMutants() []mutant.Mutant {
-	const monitor, suspicion = "failover/monitor.go", "failover/suspicion.go"
+	const monitor, detector = "failover/monitor.go", "failover/internal/detector/detector.go"
 	return []mutant.Mutant{
-		mutant.One("a pause does not count as silence", suspicion, "later(later(w.heardAt, w.silentSince), w.m.listeningSince)", "later(w.heardAt, w.m.listeningSince)"),
-		mutant.One("a pause does not restart the silence", monitor, "m.listeningSince = m.listeningSince.Add(gap)", "m.listeningSince = now"),
-		mutant.One("a pause is no total silence", monitor, "later(last, later(w.heardAt, w.silentSince))", "later(last, w.heardAt)"),
-		mutant.One("a pause does not delay a failover", "failover/rules.go", ` && (f.failureCause() == "" || !f.m.hasListened(f.now))`, ""),
-		mutant.One("a pause delays everything but a failover", "failover/rules.go", `f.failureCause() == "" || !f.m.hasListened(f.now)`, "!f.m.hasListened(f.now)"),
-		mutant.One("a failover waits after a total silence", "failover/rules.go", ` || !f.m.hasListened(f.now)`, ""),
-		mutant.One("probes in flight are resent after a pause", monitor, "w.resumeSuspicion(gap, now)", ""),
-		mutant.One("a resent probe gets only its remaining time", suspicion, "p.deadline.Add(pause),", "later(p.deadline, now.Add(w.m.reg.Settings.ProbeTimeout(minProbeTimeout))),"),
-		mutant.One("a probe's timeout follows the expiry", suspicion, "w.m.reg.Settings.ProbeTimeout(w.probeTimeout())", "w.probeTimeout()"),
+		mutant.One("a pause does not count as silence", detector, "later(n.SilentSince, d.listeningSince)", "later(n.HeardAt, d.listeningSince)"),
+		mutant.One("a pause does not restart the silence", detector, "d.listeningSince = d.listeningSince.Add(gap)", "d.listeningSince = now"),
+		mutant.One("a pause is no total silence", detector, "later(last, n.SilentSince)", "later(last, n.HeardAt)"),
+		mutant.One("a pause does not delay a failover", "failover/rules.go", ` && (f.failureCause() == "" || !f.m.detector.HasListened(f.now))`, ""),
+		mutant.One("a pause delays everything but a failover", "failover/rules.go", `f.failureCause() == "" || !f.m.detector.HasListened(f.now)`, "!f.m.detector.HasListened(f.now)"),
+		mutant.One("a failover waits after a total silence", "failover/rules.go", " || !f.m.detector.HasListened(f.now)", ""),
+		mutant.One("probes in flight are resent after a pause", monitor, "m.detector.Resend(w.name, gap, now, w.sendRetry)", "_ = w"),
+		mutant.One("a resent probe gets only its remaining time", detector, "p.deadline.Add(pause),", "later(p.deadline, now.Add(100*time.Millisecond)),"),
+		mutant.One("a probe's timeout follows the expiry", "failover/liveness.go", "w.m.reg.Settings.ProbeTimeout(w.probeTimeout())", "w.probeTimeout()"),
 	}
 }
 
 func TestDetectorMutants(t *testing.T) {
-	mutanttest.Run(t, detectorMutants(), mutant.Trial{Package: "./...", Tests: "^TestSuspension_|^TestSimulation_Stalling"}, nil)
+	mutanttest.Run(t, detectorMutants(), mutant.Trial{Package: "./...", Tests: "^TestDetector_|^TestSuspension_|^TestSimulation_Stalling"}, nil)
 }

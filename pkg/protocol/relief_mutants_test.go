@@ -12,7 +12,7 @@ func reliefMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("one unanswered question proves nothing", "failover/facts.go", "if w.reach.failures < protocol.ClosedAfter {", "if w.reach.failures < 1 {"),
 		mutant.One("another node must get no answer either", "failover/facts.go", " && slices.Contains(other.report.Closed, w.name) {", " {"),
-		mutant.One("old reports do not count", "failover/facts.go", "other.heardAt.After(since)", "true"),
+		mutant.One("old reports do not count", "failover/facts.go", "other.live().HeardAt.After(since)", "true"),
 		mutant.One("a silent node is down, not closed", "failover/facts.go", "case answered || isExcused:", "case answered:"),
 		mutant.One("a closed standby is not promoted", "failover/node.go", "\treturn w.whyClosed()\n", "\treturn \"\"\n"),
 		mutant.One("the standby must answer the monitor", "failover/facts.go", "|| w.reach.failures > 0 ", ""),

@@ -15,8 +15,8 @@ func removalMutants() []mutant.Mutant {
 		mutant.One("a hold is bounded", file, " || now.Sub(hold.since) >= timeout", ""),
 		mutant.One("a hold outlasts lost requests", file, "r.version == change.Version || ", ""),
 		mutant.One("a hold outlasts a version", file, " || now.Sub(r.requestedAt) < holdGap", ""),
-		mutant.One("a hold outlasts a suspicion", file, "(w.suspicion == nil || isRepeat)", "w.suspicion == nil"),
-		mutant.One("no hold follows a crash", file, " && (w.suspicion == nil || isRepeat)", ""),
+		mutant.One("a hold outlasts a suspicion", file, "(!w.isSuspect() || isRepeat)", "!w.isSuspect()"),
+		mutant.One("no hold follows a crash", file, " && (!w.isSuspect() || isRepeat)", ""),
 	}
 }
 

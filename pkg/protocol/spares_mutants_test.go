@@ -11,12 +11,12 @@ import (
 // tests about members must find each of them when it is removed.
 func spareMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a missing member keeps its place for a while", "failover/node.go", "now.Sub(later(w.silentSince, w.m.startedAt)) >= limit", "true"),
-		mutant.One("replace-after 0 is never", "failover/node.go", "return limit > 0 && w.down", "return w.down"),
-		mutant.One("a node in maintenance is expected to return", "failover/node.go", "w.down && !w.entry.Maintenance && now", "w.down && now"),
+		mutant.One("a missing member keeps its place for a while", "failover/node.go", "now.Sub(w.live().SilentSince) >= limit", "true"),
+		mutant.One("replace-after 0 is never", "failover/node.go", "return limit > 0 && w.isDead()", "return w.isDead()"),
+		mutant.One("a node in maintenance is expected to return", "failover/node.go", "w.isDead() && !w.entry.Maintenance && now", "w.isDead() && now"),
 		mutant.One("a spare must be healthy", "failover/members.go", "f.config.IsMember(w.entry.UUID) || w.whyUnhealthyOrFull(f.id, f.now) != \"\"", "f.config.IsMember(w.entry.UUID)"),
 		mutant.One("a spare with priority 0 comes last", "failover/members.go", "cmp.Or(zeroPriorityLast(a, b), f.addressHoldersFirst", "cmp.Or(0, f.addressHoldersFirst"),
-		mutant.One("members change only while the primary serves", "failover/members.go", "\tif !f.isSettled() {", "\tif f.config.Epoch == 0 || f.cause != \"\" || f.primary.suspicion != nil {"),
+		mutant.One("members change only while the primary serves", "failover/members.go", "\tif !f.isSettled() {", "\tif f.config.Epoch == 0 || f.cause != \"\" || f.primary.isSuspect() {"),
 		mutant.One("a needed copy stays until the spare is in sync", "failover/members.go", "ReplaceAfter)), p.isNeeded(w)\n", "ReplaceAfter)), false\n"),
 		mutant.One("the same if the node was removed", "failover/members.go", "&& (p.replacement() != nil || p.hasSurplus())", "&& false"),
 		mutant.One("a missing member makes room for the spare of a removed node", "failover/members.go", "slices.ContainsFunc(p.members, p.isMissingOutOfSync)", "false"),
@@ -34,7 +34,7 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("the remaining member must not be removed too", "registry/node.go", "return other != u && ok && !n.Removed", "return other != u && ok && (true || n.Removed)"),
 		mutant.One("the entry of a node in a map is kept", "registry/node.go", "case reg.IsUsed(n.UUID):", "case false:"),
 		mutant.One("only entries of removed nodes are deleted", "registry/node.go", "case !n.Removed:", "case false:"),
-		mutant.One("the entry of a running node is kept", "failover/upkeep.go", "!w.entry.Removed || !w.down ||", "!w.entry.Removed ||"),
+		mutant.One("the entry of a running node is kept", "failover/upkeep.go", "!w.entry.Removed || !w.isDead() ||", "!w.entry.Removed ||"),
 		mutant.One("a removed directory does not come back", "registry/node.go", "if !slices.Contains(r.Removed, u) {", "if len(r.Removed) < MaxRemoved {"),
 		mutant.One("a removed node can return with a new directory", "registry/node.go", "!old.Removed || old.UUID == n.UUID", "true"),
 		mutant.One("without the removed node, another replica in sync must be heard", "failover/orders.go", "return u != entry.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == \"\"", "return u != entry.UUID && w != nil"),

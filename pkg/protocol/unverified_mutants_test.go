@@ -21,8 +21,8 @@ func unverifiedMutants() []mutant.Mutant {
 		mutant.One("the promotion waits for a second replica", "failover/rules.go", `f.cause != "" && len(f.awaitedReplicas()) > 0`, "false"),
 		mutant.One("the promotion waits for a replica that is ahead", file, "compared && !behind", "compared || behind"),
 		mutant.One("a missing replica is unverified", file, " || replica.Position.Seq == 0", ""),
-		mutant.One("only a recent report is a comparison", file, "f.now.Sub(w.heardAt) > w.expiry()", "w.heardAt.IsZero()"),
-		mutant.One("a suspension extends the wait", "failover/monitor.go", "w.firstHeardAt.Add(gap)", "w.firstHeardAt.Add(0)"),
+		mutant.One("only a recent report is a comparison", file, "f.now.Sub(w.live().HeardAt) > w.expiry()", "w.live().HeardAt.IsZero()"),
+		mutant.One("a suspension extends the wait", "failover/internal/detector/detector.go", "n.FirstHeardAt.Add(gap)", "n.FirstHeardAt.Add(0)"),
 		mutant.One("the wait for a second replica is bounded", file, " || f.comparisonTimeLeft() <= 0", ""),
 	}
 }

@@ -22,7 +22,7 @@ func (m *Monitor) checkDiscard(names []string) error {
 		}
 	}
 	for _, w := range m.registered {
-		if w.heardAt.IsZero() && !w.down && !slices.Contains(names, w.name) {
+		if w.live().HeardAt.IsZero() && !w.isDead() && !slices.Contains(names, w.name) {
 			return problem.Errorf(problem.StaleVersion,
 				"%s has not been heard yet, and may have more writes: try again in a moment", w.name)
 		}
@@ -36,7 +36,7 @@ func (m *Monitor) checkDiscard(names []string) error {
 func (f *facts) longerCopies(end protocol.Position, discard []string) (longer []protocol.NodeReport) {
 	for _, name := range sortedKeys(f.m.nodes) {
 		w := f.m.nodes[name]
-		if w.isRegistered() && !w.down {
+		if w.isRegistered() && !w.isDead() {
 			longer = append(longer, w.report)
 		}
 		if c := w.claim; c != nil && f.now.Sub(c.heardAt) <= protocol.FollowerSilence {

@@ -471,7 +471,7 @@ func TestASuspensionIsLoggedOnceForAllMaps(t *testing.T) {
 	m, now := watching(reg, nodes)
 	for range 10 {
 		now = now.Add(100 * ms)
-		if m.lastAwake.Equal(wall.Add(500 * ms)) {
+		if now.Equal(wall.Add(600 * ms)) {
 			now = now.Add(time.Second)
 		}
 		m.Awake(now)

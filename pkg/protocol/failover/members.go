@@ -83,7 +83,7 @@ func (d *decision) promoteFirst() {
 func (f *facts) availableNodes() []*watchedNode {
 	var nodes []*watchedNode
 	for _, w := range f.m.registered {
-		isUp := !w.heardAt.IsZero() && !w.down
+		isUp := !w.live().HeardAt.IsZero() && !w.isDead()
 		if isUp && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping && !w.isFollower() {
 			nodes = append(nodes, w)
 		}

@@ -45,7 +45,7 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, whyN
 	for _, u := range f.config.InSync {
 		w := f.m.byUUID[u]
 		isExcluded := u == f.config.Primary.UUID && !includePrimary
-		if isExcluded && w != nil && !w.down {
+		if isExcluded && w != nil && !w.isDead() {
 			continue // The reasons name the primary only if it is gone: then its return would help.
 		}
 		if why := f.whyNotPromotable(u, w); why != "" || isExcluded {
@@ -75,7 +75,7 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, whyN
 func (f *facts) penalties(w *watchedNode) [7]int {
 	p := f.primary
 	leaving := f.config.IsLeaving(w.entry.UUID) || w.entry.Maintenance || w.entry.Removed
-	silentSincePrimaryFailed := p != nil && p.down && w.heardAt.Before(p.suspectedAt.Add(-reportSkew))
+	silentSincePrimaryFailed := p != nil && p.isDead() && w.live().HeardAt.Before(p.live().SuspectedAt.Add(-reportSkew))
 	return [...]int{
 		// With a full disk it can answer only reads.
 		oneIf(w.report.Disk.Full),
@@ -164,7 +164,7 @@ func (d *decision) promote(to protocol.ReplicaBoot, down, unfit []protocol.UUID)
 func (f *facts) downAndUnfit() (down, unfit []protocol.UUID) {
 	for _, u := range f.config.InSync {
 		switch w := f.m.byUUID[u]; {
-		case w == nil || w.down || w.report.Map(f.id).IsCorrupt() || (w == f.primary && f.cause == causeDisk):
+		case w == nil || w.isDead() || w.report.Map(f.id).IsCorrupt() || (w == f.primary && f.cause == causeDisk):
 			down = append(down, u)
 		case w.report.Disk.Full || f.whyNotPromotable(u, w) != "":
 			unfit = append(unfit, u)
@@ -186,7 +186,7 @@ func (f *facts) describeCandidateView() string {
 	if !ok {
 		return ""
 	}
-	heardThere := c.heardAt.Add(-time.Duration(agoMS) * time.Millisecond)
+	heardThere := c.live().HeardAt.Add(-time.Duration(agoMS) * time.Millisecond)
 	if f.isClearlyLater(heardThere, heardHere) {
 		return fmt.Sprintf("%s still heard %s %s after this monitor did",
 			c.name, f.primary.name, heardThere.Sub(heardHere).Round(time.Millisecond))

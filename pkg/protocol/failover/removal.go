@@ -94,7 +94,7 @@ func (m *Monitor) removesHeardStandby(change protocol.ChangeInSync, isRepeat boo
 	config := m.reg.Maps[change.Map]
 	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
 		w := m.byUUID[u]
-		isHeard := w != nil && !w.down && (w.suspicion == nil || isRepeat)
+		isHeard := w != nil && !w.isDead() && (!w.isSuspect() || isRepeat)
 		return isHeard && !slices.Contains(change.InSync, u) && !config.IsLeaving(u) && !config.IsDown(u)
 	})
 }

@@ -65,7 +65,7 @@ func (f *facts) awaitedReplicas() (names []string) {
 		case w == c:
 		case w == nil: // Its data directory was replaced, so that was the faulty disk.
 			compared = true
-		case w.down || w.suspicion != nil || f.now.Sub(w.heardAt) > w.expiry() || (w == f.primary && f.cause == ""):
+		case w.isDead() || w.isSuspect() || f.now.Sub(w.live().HeardAt) > w.expiry() || (w == f.primary && f.cause == ""):
 			names = append(names, w.name)
 		case f.isAhead(w, c):
 			names, behind = append(names, w.name), true
@@ -81,7 +81,7 @@ func (f *facts) awaitedReplicas() (names []string) {
 
 // comparisonTimeLeft returns how much longer the promotion of an unverified candidate may wait.
 func (f *facts) comparisonTimeLeft() time.Duration {
-	return f.m.cfg.OverrideDelay - f.now.Sub(f.candidate.firstHeardAt)
+	return f.m.cfg.OverrideDelay - f.now.Sub(f.candidate.live().FirstHeardAt)
 }
 
 // describeComparison returns the status line of a promotion that waits for awaitedReplicas.

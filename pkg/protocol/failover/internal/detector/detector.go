@@ -1,0 +1,395 @@
+// Package detector decides when a node is dead, from heartbeats, their expiry and retries.
+//
+//	         no heartbeat for Expiry,              Retries probes
+//	         or the connection closes              have failed
+//	Alive ------------------------------> Suspect ----------------> Dead
+//
+// A node is declared dead in two steps. The values are the defaults.
+//
+//  1. It becomes suspect when nothing has been received from it for longer than Expiry (300 ms; heartbeats are sent
+//     every 100 ms), or immediately when its heartbeat connection closes. A remote node expires after 10 s.
+//  2. A suspect is sent Retries probes (3), RetryInterval apart (50 ms), or FastRetryInterval apart (5 ms) once a
+//     connection was closed or refused. It is dead when all of them have failed: each was refused, timed out (100 ms;
+//     2 s for a remote node) or reached another process.
+//
+// A heartbeat or a probe response makes the node alive again, from either state. So a crashed process is dead after
+// about 10 ms, and a frozen or partitioned one 500 ms after its last heartbeat: 300 + 2*50 + 100.
+//
+// Silence alone is not proof of failure, because heartbeats share one connection, which can stall or be reset while the
+// node is healthy. A longer expiry would make that rarer but would delay every real failover. Instead, probes use new
+// connections, and their timeouts overlap. A false positive costs an unnecessary failover but never a write, because
+// the next epoch fences the old primary.
+//
+// Silence counts only while the monitor itself can listen:
+//
+//   - After it starts, and when a period in which it received nothing from any local node ends, every node gets a
+//     full Expiry again.
+//   - A pause of its own process (over 200 ms) stops the clock but does not reset it. Otherwise a monitor that stalls
+//     more often than once per Expiry would never detect a failure.
+//
+// Each of these events also starts a grace period of one Expiry, within which every running node sends a heartbeat.
+//
+// The detector knows nodes only by name. The caller verifies that a message comes from the process being watched,
+// supplies the time, and sends the probes. [Detector.Check] makes both transitions. A Detector is not safe for
+// concurrent use.
+package detector
+
+import (
+	"slices"
+	"time"
+)
+
+// deadPollInterval is the time between probes of a dead node.
+const deadPollInterval = time.Second
+
+// Config holds the detector's timing.
+type Config struct {
+	HeartbeatInterval time.Duration // how often nodes send heartbeats
+	Expiry            time.Duration // silence after which a node is suspected
+	RemoteExpiry      time.Duration // lower bound of Expiry for remote nodes
+	Retries           int           // failed probes after which a suspect is dead
+	RetryInterval     time.Duration // time between probes of a suspect
+	FastRetryInterval time.Duration // RetryInterval after a closed or refused connection
+	PauseThreshold    time.Duration // gap between calls to Awake that counts as a pause of this process
+}
+
+// State is the detector's verdict on a node.
+type State uint8
+
+// The states of a node.
+const (
+	Alive State = iota
+	Suspect
+	Dead
+)
+
+// Status is what the detector knows about a node. All times are by the monitor's clock.
+type Status struct {
+	State        State
+	HeardAt      time.Time // last heartbeat or probe response; zero if there was none
+	HeartbeatAt  time.Time // last heartbeat
+	FirstHeardAt time.Time // first HeardAt, advanced by each pause of the monitor
+	SilentSince  time.Time // HeardAt, advanced by the time during which the monitor could not listen
+	SuspectedAt  time.Time // start of the current or most recent suspicion
+	DeadAt       time.Time // when the node was last declared dead
+
+	Disconnected bool // the heartbeat connection has closed, and no heartbeat has arrived since
+	Exited       bool // it closed before the node was declared dead, and nothing has been received since
+	PortClosed   bool // the node is suspect, and a connection to it was closed or refused
+}
+
+// Action is what the caller must do after [Detector.Check].
+type Action struct {
+	Probe   uint64 // if nonzero, send a probe with this ID
+	Attempt int    // from 1 to Retries for the probe of a suspect; 0 for a poll
+	Died    bool   // the node has just been declared dead
+}
+
+// Detector tracks the liveness of a set of nodes.
+type Detector struct {
+	cfg            Config
+	nodes          map[string]*node
+	startedAt      time.Time
+	listeningSince time.Time // startedAt or the end of the last total silence, advanced by each pause
+	graceStart     time.Time
+	awakeAt        time.Time
+	lastProbe      uint64
+}
+
+type node struct {
+	Status
+	remote    bool
+	retry     retry // valid while State is Suspect
+	polledAt  time.Time
+	staleUpTo uint64 // responses to probes up to this ID predate the closing of the connection
+}
+
+// retry is the probing of one suspect.
+type retry struct {
+	interval     time.Duration
+	next         time.Time
+	inFlight     []pendingProbe
+	sent, failed int
+}
+
+type pendingProbe struct {
+	id       uint64
+	deadline time.Time
+}
+
+// New returns a detector that watches no nodes and is in its grace period.
+func New(cfg Config, now time.Time) *Detector {
+	return &Detector{cfg: cfg, nodes: map[string]*node{}, startedAt: now, listeningSince: now, graceStart: now, awakeAt: now}
+}
+
+// Configure changes the timing.
+func (d *Detector) Configure(cfg Config) { d.cfg = cfg }
+
+// Watch starts watching a new process under name. heardAt is its last heartbeat, or zero if there was none.
+func (d *Detector) Watch(name string, heardAt time.Time) {
+	d.nodes[name] = &node{Status: Status{
+		HeardAt: heardAt, HeartbeatAt: heardAt, FirstHeardAt: heardAt, SilentSince: later(heardAt, d.startedAt),
+	}}
+}
+
+// Forget stops watching a node.
+func (d *Detector) Forget(name string) { delete(d.nodes, name) }
+
+// SetRemote marks a watched node as being on a distant network. A remote node expires after RemoteExpiry, and its
+// heartbeats do not show that the local network works.
+func (d *Detector) SetRemote(name string, remote bool) { d.nodes[name].remote = remote }
+
+// Status returns the status of a node, or the zero Status if it is not watched.
+func (d *Detector) Status(name string) Status {
+	if n := d.nodes[name]; n != nil {
+		return n.Status
+	}
+	return Status{}
+}
+
+// Check advances the state of a watched node. The caller calls it at [Detector.NextCheck], and after ConnClosed or
+// ProbeFailed has reported true. timeout is how long the caller waits for the response to a suspect's probe.
+func (d *Detector) Check(name string, timeout time.Duration, now time.Time) (a Action) {
+	n := d.nodes[name]
+	if n.State == Alive && now.Sub(d.silenceStart(n)) > d.Expiry(n.remote) {
+		n.suspect(d.cfg.RetryInterval, now)
+	}
+	if n.State != Suspect {
+		if !now.Before(d.nextPoll(n)) {
+			n.polledAt, a.Probe = now, d.NextProbeID()
+		}
+		return a
+	}
+	r := &n.retry
+	if r.sent < d.cfg.Retries && !now.Before(r.next) {
+		r.sent++
+		a.Probe, a.Attempt = d.NextProbeID(), r.sent
+		r.next, r.inFlight = now.Add(r.interval), append(r.inFlight, pendingProbe{a.Probe, now.Add(timeout)})
+	}
+	if r.failed >= d.cfg.Retries {
+		n.State, n.DeadAt, n.PortClosed, a.Died = Dead, now, false, true
+	}
+	return a
+}
+
+// Heartbeat records a heartbeat from a watched node. If it ends a period in which no local node sent any, a grace
+// period starts and Heartbeat reports true.
+func (d *Detector) Heartbeat(name string, now time.Time) (wasDeaf bool) {
+	n := d.nodes[name]
+	n.HeartbeatAt, n.Disconnected = now, false
+	return d.Responded(name, now)
+}
+
+// Responded is like [Detector.Heartbeat] for a probe response. The caller first checks [Detector.IsStale].
+func (d *Detector) Responded(name string, now time.Time) (wasDeaf bool) {
+	n := d.nodes[name]
+	if silence := d.totalSilence(now); silence > 0 && !n.remote {
+		d.startGrace(silence, now)
+		d.listeningSince, wasDeaf = now, true
+	}
+	if n.HeardAt.IsZero() {
+		n.FirstHeardAt = now
+	}
+	n.State, n.HeardAt, n.SilentSince = Alive, now, now
+	n.Exited, n.PortClosed, n.staleUpTo = false, false, 0
+	return wasDeaf
+}
+
+// ConnClosed records the end of a watched node's heartbeat connection, and reports whether the node is now suspect.
+func (d *Detector) ConnClosed(name string, now time.Time) bool {
+	n := d.nodes[name]
+	n.staleUpTo, n.Disconnected = d.lastProbe, true
+	if n.HeardAt.IsZero() || n.State == Dead {
+		return false
+	}
+	if n.State == Alive {
+		n.suspect(d.cfg.FastRetryInterval, now)
+	}
+	n.Exited = true
+	n.speedUp(d.cfg.FastRetryInterval, now)
+	return true
+}
+
+// NextProbeID returns a new probe ID. Requests that the caller sends on its own need one for [Detector.IsStale].
+func (d *Detector) NextProbeID() uint64 {
+	d.lastProbe++
+	return d.lastProbe
+}
+
+// IsStale reports whether a probe was sent before the node's connection closed. Its response proves nothing: a process
+// can respond, exit, and have the response arrive last.
+func (d *Detector) IsStale(name string, probe uint64) bool {
+	n := d.nodes[name]
+	return n != nil && probe <= n.staleUpTo
+}
+
+// Failure is the way in which a probe failed.
+type Failure uint8
+
+// The failures of a probe.
+const (
+	NoResponse Failure = iota // it timed out, or another process responded
+	Refused                   // nothing listens at the address
+	Stale                     // see [Detector.IsStale]; the probe is repeated and does not count
+)
+
+// ProbeFailed records a failed probe, and reports whether it belongs to a current suspicion.
+func (d *Detector) ProbeFailed(name string, probe uint64, failure Failure, now time.Time) bool {
+	n := d.nodes[name]
+	isDone := func(p pendingProbe) bool { return p.id == probe }
+	if n == nil || n.State != Suspect || !slices.ContainsFunc(n.retry.inFlight, isDone) {
+		return false
+	}
+	n.retry.inFlight = slices.DeleteFunc(n.retry.inFlight, isDone)
+	switch failure {
+	case Stale:
+		n.retry.sent--
+	case Refused:
+		n.speedUp(d.cfg.FastRetryInterval, now)
+		n.retry.failed++
+	case NoResponse:
+		n.retry.failed++
+	}
+	return true
+}
+
+// NextCheck returns the first time after last at which a node expires, a probe is due or the grace period ends. It
+// returns zero if there is none.
+func (d *Detector) NextCheck(last time.Time) (next time.Time) {
+	add := func(t time.Time) {
+		if t.After(last) && (next.IsZero() || t.Before(next)) {
+			next = t
+		}
+	}
+	add(d.graceStart.Add(d.cfg.Expiry))
+	add(d.listeningSince.Add(d.cfg.Expiry))
+	for _, n := range d.nodes {
+		add(n.HeardAt.Add(d.Expiry(n.remote) + 1)) // The expiry must be exceeded.
+		add(d.silenceStart(n).Add(d.Expiry(n.remote) + 1))
+		if n.State != Suspect {
+			add(d.nextPoll(n))
+		} else if n.retry.sent < d.cfg.Retries {
+			add(n.retry.next)
+		}
+	}
+	return next
+}
+
+// Awake records that this process is running, and returns the time since the previous call. The caller calls it before
+// every event. A gap above PauseThreshold is a pause: it does not count as silence, and the caller must call
+// [Detector.Resend] for each node.
+func (d *Detector) Awake(now time.Time) (gap time.Duration, paused bool) {
+	gap, d.awakeAt = now.Sub(d.awakeAt), now
+	if gap <= d.cfg.PauseThreshold {
+		return gap, false
+	}
+	d.startGrace(gap, now)
+	d.listeningSince = d.listeningSince.Add(gap)
+	for _, n := range d.nodes {
+		if !n.FirstHeardAt.IsZero() {
+			n.FirstHeardAt = n.FirstHeardAt.Add(gap)
+		}
+	}
+	return gap, true
+}
+
+// Resend replaces the probes in flight to a suspect, which may have timed out because of a pause, by calling send. They
+// get only their remaining time: with a whole timeout, none would ever fail at a monitor that stalls more often.
+func (d *Detector) Resend(name string, pause time.Duration, now time.Time, send func(id uint64, timeout time.Duration)) {
+	n := d.nodes[name]
+	if n == nil || n.State != Suspect {
+		return
+	}
+	for i, p := range n.retry.inFlight {
+		p = pendingProbe{d.NextProbeID(), later(p.deadline.Add(pause), now.Add(d.cfg.FastRetryInterval))}
+		n.retry.inFlight[i] = p
+		send(p.id, p.deadline.Sub(now))
+	}
+}
+
+// NextAwake returns when an idle caller must call [Detector.Awake] so that it does not appear paused.
+func (d *Detector) NextAwake() time.Time { return d.awakeAt.Add(d.cfg.PauseThreshold * 3 / 5) }
+
+// HasListened reports whether the monitor has been running and able to receive heartbeats for a whole Expiry.
+func (d *Detector) HasListened(now time.Time) bool { return now.Sub(d.listeningSince) >= d.cfg.Expiry }
+
+// InGrace reports whether the grace period is running, during which a healthy node may appear unresponsive.
+func (d *Detector) InGrace(now time.Time) bool { return now.Sub(d.graceStart) < d.cfg.Expiry }
+
+// ListeningSince returns the earliest time from which silence is counted.
+func (d *Detector) ListeningSince() time.Time { return d.listeningSince }
+
+// GraceStart returns the start of the most recent grace period.
+func (d *Detector) GraceStart() time.Time { return d.graceStart }
+
+func (d *Detector) startGrace(deafFor time.Duration, now time.Time) {
+	d.graceStart = now
+	for _, n := range d.nodes {
+		n.SilentSince = n.SilentSince.Add(deafFor)
+		if n.SilentSince.After(now) { // A remote node can send heartbeats during a total silence.
+			n.SilentSince = now
+		}
+	}
+}
+
+// totalSilence returns how long all local nodes have been unresponsive, if that suggests a fault in the monitor's own
+// network. Otherwise it returns 0.
+func (d *Detector) totalSilence(now time.Time) time.Duration {
+	last, local := d.startedAt, 0
+	for _, n := range d.nodes {
+		if !n.remote {
+			last = later(last, n.SilentSince)
+			local++
+		}
+	}
+	if local < 2 || !d.HasListened(now) || now.Sub(last) < d.cfg.Expiry {
+		return 0
+	}
+	return now.Sub(last)
+}
+
+// Expiry returns how long a local or remote node may be unresponsive before it becomes suspect.
+func (d *Detector) Expiry(remote bool) time.Duration {
+	if remote {
+		return max(d.cfg.Expiry, d.cfg.RemoteExpiry)
+	}
+	return d.cfg.Expiry
+}
+
+// silenceStart returns when the node's silence began, excluding the time in which the monitor could not listen.
+func (d *Detector) silenceStart(n *node) time.Time { return later(n.SilentSince, d.listeningSince) }
+
+// nextPoll returns when to probe a node that is not suspect and sends no heartbeats. It may not know this monitor's
+// address yet. A live one is polled at the heartbeat rate, so that its failure is detected just as quickly.
+func (d *Detector) nextPoll(n *node) time.Time {
+	if n.State == Dead {
+		return later(n.polledAt, n.DeadAt).Add(deadPollInterval)
+	}
+	since := later(n.HeartbeatAt, d.startedAt)
+	// A node that only responds to probes is polled during the grace period too. Otherwise a monitor that receives no
+	// heartbeats at all would go from one grace period to the next.
+	if n.HeardAt.Sub(since) <= d.Expiry(n.remote) {
+		since = later(since, d.graceStart)
+	}
+	return later(since.Add(d.Expiry(n.remote)+1), later(n.polledAt, n.HeardAt).Add(d.cfg.HeartbeatInterval))
+}
+
+func (n *node) suspect(interval time.Duration, now time.Time) {
+	n.State, n.SuspectedAt, n.retry = Suspect, now, retry{interval: interval, next: now}
+}
+
+// speedUp shortens the time between probes after a connection was closed or refused.
+func (n *node) speedUp(interval time.Duration, now time.Time) {
+	r := &n.retry
+	n.PortClosed, r.interval = true, min(r.interval, interval)
+	if next := now.Add(r.interval); next.Before(r.next) {
+		r.next = next
+	}
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}

@@ -1,0 +1,96 @@
+package detector
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+const ms = time.Millisecond
+
+var start = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// watching returns a detector that heard node a at start.
+func watching() *Detector {
+	d := New(Config{
+		HeartbeatInterval: 100 * ms, Expiry: 300 * ms, RemoteExpiry: 10 * time.Second, Retries: 3,
+		RetryInterval: 50 * ms, FastRetryInterval: 5 * ms, PauseThreshold: 200 * ms,
+	}, start)
+	d.Watch("a", start)
+	return d
+}
+
+// failProbes fails every probe immediately, and returns how long after start the node is declared dead.
+func failProbes(d *Detector, failure Failure, now time.Time) time.Duration {
+	for {
+		action := d.Check("a", 100*ms, now)
+		if action.Died {
+			return now.Sub(start)
+		}
+		if !d.ProbeFailed("a", action.Probe, failure, now) {
+			now = d.NextCheck(now)
+		}
+	}
+}
+
+func TestDetector_SilentNodeDiesAfterExpiryAndRetries(t *testing.T) {
+	require.Equal(t, 400*ms+1, failProbes(watching(), NoResponse, start))
+}
+
+func TestDetector_ClosedConnectionSkipsExpiry(t *testing.T) {
+	d := watching()
+	require.True(t, d.ConnClosed("a", start))
+	require.Equal(t, 10*ms, failProbes(d, Refused, start))
+}
+
+func TestDetector_ResponseClearsSuspicion(t *testing.T) {
+	d, now := watching(), start.Add(301*ms)
+	require.Equal(t, 1, d.Check("a", 100*ms, now).Attempt)
+	d.Responded("a", now)
+	require.Equal(t, Alive, d.Status("a").State)
+}
+
+func TestDetector_OwnPauseIsNotSilence(t *testing.T) {
+	d, now := watching(), start.Add(time.Hour)
+	_, paused := d.Awake(now)
+	require.True(t, paused)
+	require.Equal(t, time.Hour+400*ms+1, failProbes(d, NoResponse, now))
+}
+
+func TestDetector_RemoteNodeExpiresLater(t *testing.T) {
+	d := watching()
+	d.SetRemote("a", true)
+	require.Equal(t, 10*time.Second+100*ms+1, failProbes(d, NoResponse, start))
+}
+
+func TestDetector_StaleResponseRepeatsProbe(t *testing.T) {
+	d, now := watching(), start.Add(301*ms)
+	probe := d.Check("a", 100*ms, now).Probe
+	require.False(t, d.IsStale("a", probe))
+	d.ConnClosed("a", now)
+	require.True(t, d.IsStale("a", probe))
+	require.True(t, d.ProbeFailed("a", probe, Stale, now))
+	require.Equal(t, 1, d.Check("a", 100*ms, now.Add(5*ms)).Attempt)
+}
+
+func TestDetector_PauseResendsProbeWithRemainingTime(t *testing.T) {
+	d, now := watching(), start.Add(30*ms)
+	d.ConnClosed("a", start)
+	first := d.Check("a", 100*ms, start).Probe
+	d.Awake(now)
+	now = now.Add(time.Second)
+	pause, _ := d.Awake(now)
+	var timeouts []time.Duration
+	d.Resend("a", pause, now, func(_ uint64, timeout time.Duration) { timeouts = append(timeouts, timeout) })
+	require.Equal(t, []time.Duration{70 * ms}, timeouts)
+	require.False(t, d.ProbeFailed("a", first, NoResponse, now))
+}
+
+// If both nodes were unresponsive and one returns, the fault was probably in the monitor's network.
+func TestDetector_TotalSilenceRestartsExpiry(t *testing.T) {
+	d, now := watching(), start.Add(time.Second)
+	d.Watch("b", start)
+	require.True(t, d.Heartbeat("b", now))
+	require.Equal(t, time.Second+400*ms+1, failProbes(d, NoResponse, now))
+}
