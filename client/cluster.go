@@ -389,20 +389,12 @@ func monitorNames(now wire.Monitors) string {
 
 // finishUpgrade raises the cluster's feature level.
 func (r runner) finishUpgrade(ctx context.Context) error {
-	err := sendOrder(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeFinished) string {
+	return sendOrder(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeFinished) string {
 		if !f.Raised {
 			return fmt.Sprintf("the cluster has feature level %d already: there is no upgrade to finish", f.Level)
 		}
 		return fmt.Sprintf("the upgrade is finished: the features of level %d are on, and older versions are refused", f.Level)
 	})
-	if problem.CodeOf(err) != problem.NotFound {
-		return err
-	}
-	// A monitor of 0.1.0 does not know the order, so it cannot name the older processes.
-	if status, readErr := r.monitors.Cluster(ctx); readErr == nil {
-		return cmp.Or(status.CheckLevelKnown(protocol.KnownLevel), err)
-	}
-	return err
 }
 
 // status prints the cluster's status. With "-o table" it prints all tables, also if all is well.

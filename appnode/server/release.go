@@ -35,8 +35,8 @@ import (
 // it is void if the node has been a member meanwhile.
 //
 // The questions have a goroutine of their own, because a question to a dead primary takes long and Run must open
-// replicas meanwhile. They use only requests that release 0.1.0 answers. The rules themselves are those of
-// [replication.Spare]. See "Deleting a copy" in pkg/protocol/DESIGN.md.
+// replicas meanwhile. The rules themselves are those of [replication.Spare].
+// See "Deleting a copy" in pkg/protocol/DESIGN.md.
 
 const (
 	// confirmInterval is the least time between two rounds of questions to the primaries.

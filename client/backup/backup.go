@@ -125,20 +125,17 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 	return out, nil
 }
 
-// inventory asks what belongs into a backup of the named map, or of the cluster. It first asks for the whole
-// inventory in both cases, because monitors of release 0.1.0 have no other.
+// inventory asks what belongs into a backup of the named map, or of the cluster.
 func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory, err error) {
-	err = c.Order(ctx, http.MethodGet, wire.PathBackup, nil, &out)
-	if problem.CodeOf(err) == problem.Forbidden {
-		if name == "" {
-			return out, fmt.Errorf("%w: with the right read, save one map with --map NAME", err)
-		}
-		err = c.Order(ctx, http.MethodGet, wire.PathBackupOfMap+"/"+url.PathEscape(name), nil, &out)
+	path := wire.PathBackup
+	if name != "" {
+		path = wire.PathBackupOfMap + "/" + url.PathEscape(name)
 	}
-	if err != nil || name == "" {
-		return out, err
+	err = c.Order(ctx, http.MethodGet, path, nil, &out)
+	if name == "" && problem.CodeOf(err) == problem.Forbidden {
+		return out, fmt.Errorf("%w: with the right read, save one map with --map NAME", err)
 	}
-	return out.Only(name, func(protocol.MapID) error { return nil })
+	return out, err
 }
 
 // Record reports a result of [Cluster.Save] to the monitors, so that the status shows the time of the last backup. Call

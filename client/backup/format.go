@@ -25,8 +25,7 @@ import (
 //	sum                                                                  /
 //
 // A [missingLine] may stand for a map line, or for the rest of a map's keys. A sum follows it, and then the next map.
-// It is not in the header, because a map can fail after a part of it has gone into a pipe. Release 0.1.0 does not
-// know this line, and refuses such a file as damaged.
+// It is not in the header, because a map can fail after a part of it has gone into a pipe.
 //
 // Every cut and every changed byte is detected. A sum line has the SHA-256 of all bytes before it, earlier sum lines
 // included. The header lists the maps, and each map line counts its keys. So the reader always knows which line must

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Release 0.1.0 gave each line to package json. The same lines must give the same keys and errors.
+// Each line must give the same key or error as with package json.
 func FuzzALineMeansWhatPackageJSONSays(f *testing.F) {
 	for line := range bytes.Lines(golden(f)) {
 		f.Add(string(bytes.TrimSuffix(line, []byte("\n"))))

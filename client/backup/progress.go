@@ -17,7 +17,7 @@ import (
 // transaction. If it ends between two steps, the cluster serves, and looks whole. So the restore first creates the
 // hidden map [wire.ProgressMap], and drops it last. While that map exists, the status says that the restore is not
 // finished, and the monitors refuse backups. A field in the registry would need a feature level, and the restore must
-// also work in a cluster that can still go back to 0.1.0.
+// also work in a cluster whose upgrade is not finished.
 //
 // A later run must not restore a map again, because clients may have written to it since. To note "done" after the swap
 // would leave a gap. So the note comes before the swap, and has the revision that the swap will give the map. The map

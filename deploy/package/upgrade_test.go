@@ -70,7 +70,7 @@ func pack(t *testing.T, dir, version string) string {
 	return file
 }
 
-// upgrades installs the Debian package that is unpacked in u, beside an earlier and a later version. It changes u.
+// upgrades installs the Debian package that is unpacked in u, beside a later version. It changes u.
 func (u unpacked) upgrades(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(u.dir, "usr/bin"))) // Unpacking the programs takes seconds.
 	templates := map[string]string{}
@@ -78,39 +78,30 @@ func (u unpacked) upgrades(t *testing.T) {
 		templates[name] = u.read(t, "usr/share/understudy/"+name)
 	}
 	present := pack(t, u.dir, "1.2.3")
-	// The package of 0.1.0 has the settings as conffiles. Compiling its programs would take minutes.
-	old := tree(t.TempDir())
-	require.NoError(t, old.write("DEBIAN/conffiles", "/etc/understudy/monitor.env\n/etc/understudy/node.env\n", 0o644))
 	for name, text := range templates {
-		require.NoError(t, old.write("etc/understudy/"+name, "#UNDERSTUDY_NAME=\n", 0o640))
 		require.NoError(t, tree(u.dir).write("usr/share/understudy/"+name, text+"#UNDERSTUDY_NEW=\n", 0o644))
 	}
-	first, next := pack(t, string(old), "0.1.0"), pack(t, u.dir, "1.3.0")
+	next := pack(t, u.dir, "1.3.0")
 
-	for name, start := range map[string]string{"from 0.1.0": first, "from this version": present} {
-		t.Run(name, func(t *testing.T) {
-			r := newDpkgRoot(t)
-			r.dpkg("--install", start)
-			r.edit("node.env", "UNDERSTUDY_NAME=app1\n") // monitor.env stays as it was installed.
-			r.edit("secret", "secret")
-			want := r.settings()
-			for i, step := range [][]string{
-				{"--install", present},
-				{"--install", next},
-				{"--install", first},
-				{"--install", present},
-				{"--install", first},
-				{"--install", next},
-				{"--remove", "understudy"},
-				{"--install", present},
-			} {
-				require.NotContains(t, r.dpkg(step...), "understudy init", "step %d", i)
-				require.Equal(t, want, r.settings(), "step %d", i)
-			}
-			r.dpkg("--purge", "understudy")
-			require.Equal(t, map[string]string{"secret": "secret"}, r.settings())
-		})
-	}
+	t.Run("edited files", func(t *testing.T) {
+		r := newDpkgRoot(t)
+		r.dpkg("--install", present)
+		r.edit("node.env", "UNDERSTUDY_NAME=app1\n") // monitor.env stays as it was installed.
+		r.edit("secret", "secret")
+		want := r.settings()
+		for i, step := range [][]string{
+			{"--install", present},
+			{"--install", next},
+			{"--install", present},
+			{"--remove", "understudy"},
+			{"--install", present},
+		} {
+			require.NotContains(t, r.dpkg(step...), "understudy init", "step %d", i)
+			require.Equal(t, want, r.settings(), "step %d", i)
+		}
+		r.dpkg("--purge", "understudy")
+		require.Equal(t, map[string]string{"secret": "secret"}, r.settings())
+	})
 	t.Run("missing files", func(t *testing.T) {
 		r := newDpkgRoot(t)
 		require.Regexp(t, "understudy init.*understudy join'", r.dpkg("--install", present))

@@ -20,7 +20,7 @@ var releaseTag = regexp.MustCompile(`(?m)^v?(\d+\.\d+\.\d+)$`)
 
 // sourceVersion returns the version of the source. That of a release's commit without changes is its tag.
 //
-// Any other source gets a version such as 0.1.0+dev.20261226.202500.g2351351: the release before it, and the time and
+// Any other source gets a version such as 0.2.0+dev.20261226.202500.g2351351: the release before it, and the time and
 // hash of the commit. Changes that are not committed add ".dirty". dpkg sorts such a version above that release, below
 // every later one, and by the time of the commit.
 func (o options) sourceVersion(ctx context.Context) (string, error) {

@@ -31,7 +31,7 @@ type RangeRequest struct {
 
 // Uncounted as [RangeRequest.Node] marks a read that a process makes for itself, which metrics must not count as a
 // client's request. No node has this name, so any replica answers. A separate field would change the format of the
-// request, which version 0.1.0 could not read.
+// request, which older programs could not read.
 const Uncounted = "*"
 
 // Check returns a [problem.Error] if the request is not valid.

@@ -5,9 +5,6 @@ import (
 	"slices"
 )
 
-// ChangesLevel is the feature level from which heartbeats and their answers carry only changes.
-const ChangesLevel Level = 1
-
 // maxListed bounds the list of a [Mirror]. A node may hold more than MaxMaps replicas, because it also has those of
 // maps that were dropped, or that the registry has lost.
 const maxListed = 4 * MaxMaps

@@ -1,7 +1,6 @@
 package protocol
 
-// VirtualAddress is the state of the virtual address at a node that runs with --vip. It is zero at other
-// nodes, and at those of version 0.1.0.
+// VirtualAddress is the state of the virtual address at a node that runs with --vip. It is zero at other nodes.
 type VirtualAddress struct {
 	Address string       `json:"address"` // without a port
 	State   AddressState `json:"state,omitempty"`

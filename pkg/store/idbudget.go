@@ -24,7 +24,7 @@ import (
 //   - Large answers of sessions have a share of their own. The last answers of a session are never confirmed, and a
 //     few large ones would otherwise have all writes of their client refused for ten minutes.
 //
-// The record of a key names its client. That of a session does not, because version 0.1.0 could not read a record that
+// The record of a key names its client. That of a session does not, because older nodes could not read a record that
 // did. So only the primary that has evaluated such a write knows its client. At any later primary, the answer counts
 // for the unknown client 0. The clients then have new shares, but only of what is left.
 

@@ -30,9 +30,6 @@ import (
 // a switchover waits. So a lease has the seq of its grant, and the map has a list of starts, ordered by seq. See
 // section 4 of pkg/kv/DESIGN.md.
 
-// LeaseClockLevel is the feature level that the first clock record of a map needs.
-const LeaseClockLevel protocol.Level = 1
-
 // LeaseClockInterval is the time between two clock records, while a map has an unrenewed lease.
 const LeaseClockInterval = time.Minute
 

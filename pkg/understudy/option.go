@@ -169,8 +169,8 @@ func At(revision Revision) ReadOption {
 
 // TTL makes the key of a Put expire after d, unless it is written again before. d must be a whole number of seconds,
 // and at least one. A key never expires early, but may expire late. Its time stands still while there is no primary,
-// and a failover can add about two minutes. Until an upgrade from 0.1.0 is finished, and in a few other cases, a
-// failover restarts its time: see section 4 of pkg/kv/DESIGN.md. In a transaction use [PutFor].
+// and a failover can add about two minutes. In a few cases a failover restarts its time:
+// see section 4 of pkg/kv/DESIGN.md. In a transaction use [PutFor].
 //
 // A Put with TTL and [IfAbsent] acquires a lock: no other such Put succeeds until the key expires or is
 // deleted. Count the time from before the call, not from its return, because your process may be paused in

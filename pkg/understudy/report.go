@@ -90,8 +90,7 @@ func (c *clusterClient) runReports(ctx context.Context) {
 	}
 }
 
-// sendReport sends counts to a monitor. It does not try again after an error: the requests could be counted
-// twice, and a monitor of version 0.1.0 refuses every report.
+// sendReport sends counts to a monitor. It does not try again after an error: the requests could be counted twice.
 func (c *clusterClient) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.Waited) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -147,6 +147,9 @@ func (d *Dir) load() (err error) {
 	if d.lockInfo, err = d.fs.Stat(op, filepath.Join(d.dir, lockName)); err != nil {
 		return err
 	}
+	if err := d.checkRelease(); err != nil {
+		return err
+	}
 	if err := d.checkFormats(); err != nil {
 		return err
 	}

@@ -81,8 +81,10 @@ func TestStampStore_ReplacesUnreadableFile(t *testing.T) {
 	require.NoError(t, err)
 	stamps, err := d.OpenStamps()
 	require.NoError(t, err)
-	require.NoError(t, stamps.Set(protocol.Stamp{Count: 1}, 0))
+	for range 2 { // Create both files.
+		require.NoError(t, stamps.Set(protocol.Stamp{Count: 1}))
+	}
 	require.NoError(t, mem.BreakSector(filepath.Join("/data", stamps.next), 0))
 	fsys.FailAlways(stampOp+" write", syscall.EIO) // The kernel must read a block to change a part of it.
-	require.NoError(t, stamps.Set(protocol.Stamp{Count: 2}, 1))
+	require.NoError(t, stamps.Set(protocol.Stamp{Count: 2}))
 }

@@ -105,7 +105,7 @@ func (w *lockWorld) write(apply func(*store.Map, protocol.Position) error) *stor
 }
 
 func (w *lockWorld) execute(t *kv.Txn) {
-	if w.newest().NeedsFirstClockRecord(t) && (w.level >= store.LeaseClockLevel || w.without == ruleLevel) {
+	if w.newest().NeedsFirstClockRecord(t) && (w.level >= leaseClockLevel || w.without == ruleLevel) {
 		w.recordClock()
 	}
 	w.write(func(m *store.Map, pos protocol.Position) error {
@@ -283,7 +283,7 @@ func primarysEvents() []lockEvent {
 		}),
 		when("the primary learns of another level", func(w *lockWorld) bool {
 			return spend(&w.left.faults)
-		}, func(w *lockWorld) { w.level = store.LeaseClockLevel - w.level }),
+		}, func(w *lockWorld) { w.level = leaseClockLevel - w.level }),
 		when("her lease runs out, and Bob takes the lock", func(w *lockWorld) bool {
 			return w.allCommitted() && annHas(w.newest())
 		}, func(w *lockWorld) {
@@ -375,7 +375,7 @@ func exploreLock(t *testing.T, bounds lockBounds, without lockRule) (trace strin
 	events := slices.Concat(annsEvents(), primarysEvents(), epochEvents())
 	empty := store.NewMap().View()
 	var queue []*lockWorld
-	for level := range store.LeaseClockLevel + 1 {
+	for level := range leaseClockLevel + 1 {
 		w := &lockWorld{lockFacts: lockFacts{left: bounds, level: level}, t: t, without: without}
 		w.beginEpoch([]*store.View{empty, empty}, nil)
 		queue = append(queue, w)
@@ -443,3 +443,6 @@ func TestALockNeedsEachRule(t *testing.T) {
 		t.Logf("without %q, after %d states: %s", rule, states, trace)
 	}
 }
+
+// leaseClockLevel is the feature level below which a primary of 0.2.0 writes no first clock record.
+const leaseClockLevel protocol.Level = 1

@@ -204,7 +204,7 @@ const (
 	paramStandby   = "standby"             // the standby's uuid; without it, no state is kept
 	paramTransfer  = "transfer"            // after a break: the value of headerTransfer
 	paramOffset    = "offset"              // after a break: how many bytes have arrived
-	headerTransfer = "Understudy-Transfer" // names the transfer; version 0.1.0 does not send it
+	headerTransfer = "Understudy-Transfer" // names the transfer
 )
 
 // snapshotStallTimeout is how long a standby may read nothing of a snapshot, for example because its disk stalls.

@@ -49,11 +49,10 @@ type helloMessage struct {
 // welcomeMessage accepts a hello. The two journals are equal up to CommonEnd. If Snapshot is set, the primary cannot
 // send the records after that, and the standby must fetch a snapshot.
 type welcomeMessage struct {
-	V         int          `json:"v"`
-	CommonEnd protocol.Seq `json:"part"`
-	Snapshot  bool         `json:"snapshot,omitempty"`
-	// Memory also shows that the primary reads frameMemory. Version 0.1.0 does neither.
-	Memory wire.MemoryLimits `json:"memory,omitzero"`
+	V         int               `json:"v"`
+	CommonEnd protocol.Seq      `json:"part"`
+	Snapshot  bool              `json:"snapshot,omitempty"`
+	Memory    wire.MemoryLimits `json:"memory,omitzero"`
 }
 
 // refuseMessage ends a stream. It has the reason, and may have the sender's newest configuration.

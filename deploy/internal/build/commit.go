@@ -70,9 +70,7 @@ func compileCommit(ctx context.Context, root, hash, to string, packages []string
 		return err
 	}
 	defer func() { _ = os.RemoveAll(source) }()
-	// In 0.1.0 the package is pkg/version. The linker ignores a variable that does not exist.
-	ldflags := "-s -w -X understudy.example/pkg/version.release=" + hash +
-		" -X understudy.example/pkg/sys/version.release=" + hash
+	ldflags := "-s -w -X understudy.example/pkg/sys/version.release=" + hash
 	for _, step := range [][]string{
 		{"git", "-C", root, "archive", "-o", filepath.Join(source, "source.tar"), hash},
 		{"tar", "xf", "source.tar"},

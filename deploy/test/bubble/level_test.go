@@ -17,10 +17,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// levels has the feature level that each process claims at its next start.
+// levels has the feature level that each process claims at its next start. No supported version knows only level 0, so
+// such a process reports no program. That keeps the cluster at level 0.
 type levels map[string]protocol.Level
 
 func (l levels) program(name string) protocol.Program {
+	if l[name] == 0 {
+		return protocol.Program{}
+	}
 	return protocol.Program{Release: fmt.Sprintf("0.%d.0", l[name]+1), Level: l[name]}
 }
 
@@ -114,27 +118,49 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 1}
+	l := levels{"m1": 2, "m2": 2, "m3": 2, "app1": 2, "app2": 2}
 	inBubble(t, l.options(), func(t *testing.T, c *cluster) {
 		time.Sleep(levelTime)
-		const says = " runs version 0.1.0, which knows level 0: install the newer version there"
+		const says = " runs version 0.2.0, which knows level 1: install the newer version there"
 		primary, standby := c.roles()
 		c.crash(primary)
-		l.install(c, primary, 0)
+		l.install(c, primary, 1)
 		c.waitInSync(standby)
 		refused := c.http.cluster().Refused
 		require.Len(t, refused, 1)
 		require.Contains(t, refused[0].Why, primary+says)
-		l.install(c, primary, 1)
+		l.install(c, primary, 2)
 
-		l.install(c, "m3", 0)
+		l.install(c, "m3", 1)
 		require.ErrorContains(t, c.monitors["m3"].end(), "this monitor"+says)
 		c.wipeMonitor("m3")
-		l.install(c, "m3", 0)
-		require.Contains(t, c.http.clusterAt(monitorAt("m3")).Unknown, "m3"+says)
 		l.install(c, "m3", 1)
+		require.Contains(t, c.http.clusterAt(monitorAt("m3")).Unknown, "m3"+says)
+		l.install(c, "m3", 2)
 		c.waitReady("m3")
 		c.finish()
+	})
+}
+
+func TestCluster_RejectsNodeOfFirstRelease(t *testing.T) {
+	t.Parallel()
+	l := levels{"m1": 1, "app1": 1, "app2": 0}
+	o := l.options()
+	o.monitors = 1
+	isOld := false
+	o.node = func(name string, o *appnode.Options) {
+		o.Program = l.program(name)
+		if isOld {
+			o.Program.Release = "0.1.0"
+		}
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		isOld = true
+		l.install(c, "app2", 0)
+		status := c.http.cluster()
+		require.Zero(t, status.Level)
+		require.Len(t, status.Refused, 1)
+		require.Contains(t, status.Refused[0].Why, "app2 runs version 0.1.0, which is no longer supported: upgrade it to 0.2.0")
 	})
 }
 

@@ -225,7 +225,7 @@ func (u *upgrade) succeeds(client string, args ...string) string {
 	return o.stdout
 }
 
-// previousSpelling translates the commands that these tests use for the clients of 0.1.0 and 0.2.0. Remove it once the
+// previousSpelling translates the commands that these tests use for the client of 0.2.0. Remove it once the
 // previous release has the command tree.
 func previousSpelling(args []string) []string {
 	switch args[0] {

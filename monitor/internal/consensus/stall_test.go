@@ -35,7 +35,7 @@ func TestALeaderFallsSilentAfterASecond(t *testing.T) {
 	})
 }
 
-// A monitor of 0.1.0 answers, and says nothing about its disk.
+// A monitor may respond without saying anything about its disk.
 func TestALeaderStaysIfAnotherDiskIsUnknown(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		m1, _, m3 := three(s)

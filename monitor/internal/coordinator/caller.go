@@ -73,7 +73,7 @@ func (c *caller) assign(
 }
 
 // testDisk asks a node for a test write, and returns what is wrong with its disk, or "". It also returns "" if the node
-// does not answer, or runs 0.1.0 and does not know the request.
+// does not answer.
 func (c *caller) testDisk(ctx context.Context, address string) string {
 	ctx, cancel := context.WithTimeout(ctx, wire.DiskTestTimeout+diskTestSlack)
 	defer cancel()

@@ -36,11 +36,9 @@ func TestTheLargestMessagesAreRead(t *testing.T) {
 		defer monitor.Close()
 		node := &heartbeat.Sender{Dial: new(net.Dialer).DialContext, Monitor: strings.TrimPrefix(monitor.URL, "http://"), Timeout: time.Minute}
 		defer node.Close()
-		for range 2 { // the second heartbeat has its maps as changes
-			got, err := node.Send(t.Context(), heartbeat.Message{Beat: text, Maps: &beat.NodeReport})
-			require.NoError(t, err)
-			require.Equal(t, assignment, got)
-		}
+		got, err := node.Send(t.Context(), heartbeat.Message{Beat: text, Maps: &beat.NodeReport})
+		require.NoError(t, err)
+		require.Equal(t, assignment, got)
 	})
 
 	t.Run("events", func(t *testing.T) {

@@ -115,7 +115,10 @@ func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 		reportAfter(2)
 		reportAfter(3)
 		require.EqualValues(t, 2, seen())
-		time.Sleep(c.assignment.Load().MinInterval() + maxPause)
+		for deadline := time.Now().Add(c.assignment.Load().MinInterval() + maxPause); seen() == 2 && time.Now().Before(deadline); {
+			time.Sleep(time.Millisecond)
+			synctest.Wait()
+		}
 		require.EqualValues(t, 3, seen(), "without another event")
 		reportAfter(4)
 		require.EqualValues(t, 3, seen())

@@ -90,23 +90,21 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 	const ring, assign = wire.PathRing, wire.PathAssign
 	for name, tc := range map[string]struct {
 		maps   protocol.MapID
-		level  protocol.Level
 		beats  bool
 		status int // of the answer to a ring; 0: none
 		want   []string
 	}{
-		"few maps":      {9, 1, true, http.StatusNoContent, []string{assign}},
-		"level 0":       {10, 0, true, http.StatusNoContent, []string{assign}},
-		"heartbeats":    {10, 1, true, http.StatusNoContent, []string{ring}},
-		"no heartbeats": {10, 1, false, http.StatusNoContent, []string{ring, assign}},
-		"refused":       {10, 1, true, http.StatusNotFound, []string{ring, assign}},
-		"dead":          {10, 1, false, 0, []string{ring}},
+		"few maps":      {9, true, http.StatusNoContent, []string{assign}},
+		"heartbeats":    {10, true, http.StatusNoContent, []string{ring}},
+		"no heartbeats": {10, false, http.StatusNoContent, []string{ring, assign}},
+		"refused":       {10, true, http.StatusNotFound, []string{ring, assign}},
+		"dead":          {10, false, 0, []string{ring}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "b"}, Address: "app1:1"}
 				reg := &fakeStore{state: at(1), leads: true}
-				reg.state.Level, reg.state.Nodes = tc.level, map[string]registry.NodeEntry{"app1": node}
+				reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 				for id := range tc.maps {
 					reg.state.Maps[id] = protocol.MapConfig{Map: id}
 				}

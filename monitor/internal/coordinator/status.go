@@ -455,6 +455,6 @@ func (s status) nodeMapView(n failover.NodeState, report protocol.MapReport) wir
 func (s status) refused() []wire.Witness {
 	return witnessesOf(slices.DeleteFunc(s.rules.Witnesses(s.now), func(w failover.Witness) bool {
 		_, registered := s.reg.NodeOf(w.UUID)
-		return (registered && w.Program.Level >= s.rules.UsedLevel()) || !w.Running
+		return (registered && w.Program.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
 	}))
 }

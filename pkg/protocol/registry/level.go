@@ -43,7 +43,7 @@ func (r Registry) raiseLevel(to protocol.Level, at time.Time) (Registry, error) 
 // newest stamp.
 //
 // The problem: this time must outlast restarts and changes of the leader, so it belongs into the registry. But until
-// the level rises, 0.1.0 must be able to read the registry, and it stops at a field that it does not know. A note in
+// the level rises, older monitors must be able to read the registry, and they stop at an unknown field. A note in
 // the history would be dropped by one failover of many maps. The count of stamps rises at each restart.
 //
 // So the time is stored in [Registry.Committed], under an id that no map has. Every version keeps the highest position

@@ -5,6 +5,7 @@ package largest
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -183,9 +184,9 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			UUID: replicaBoot(i).UUID, Durable: math.MaxUint64, BehindMS: math.MaxInt64, WriteDelayMS: math.MaxInt64,
 		})
 	}
-	for id, config := range reg.Maps {
+	for _, id := range slices.Sorted(maps.Keys(reg.Maps)) {
 		hb.Maps = append(hb.Maps, protocol.MapReport{
-			Map: id, Name: config.Name, Role: protocol.RolePrimary, State: protocol.StatePrimaryAlone,
+			Map: id, Name: reg.Maps[id].Name, Role: protocol.RolePrimary, State: protocol.StatePrimaryAlone,
 			Epoch: math.MaxUint64, Version: math.MaxUint64,
 			Position: at, Durable: math.MaxUint64, Commit: at, Unverified: true,
 			Keys: math.MaxInt, Bytes: math.MaxInt64, Written: math.MaxInt64, BusyMS: math.MaxInt64,

@@ -9,9 +9,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestADroppedMapIsSentAsInTheFirstRelease(t *testing.T) {
-	old := problem.Errorf(problem.NotFound, "the map was dropped")
-	require.Equal(t, errorFrame(1, old), errorFrame(1, protocol.MapDropped()))
-	require.Equal(t, problem.NoSuchMap, receivedError(old).Code)
-	require.Equal(t, problem.NoPrimary, receivedError(problem.Errorf(problem.NotFound, "there is no map 7")).Code)
+func TestReceivedError_RecognizesDroppedMapOfPreviousRelease(t *testing.T) {
+	require.Equal(t, protocol.MapDropped(), receivedError(problem.Errorf(problem.NotFound, "the map was dropped")))
+	require.Equal(t, problem.NotFound, receivedError(problem.Errorf(problem.NotFound, "no such key")).Code)
 }
