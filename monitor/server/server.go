@@ -211,7 +211,6 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 	o.Protocol.Stamp = rand.Text() // See pkg/protocol/DESIGN.md, "An old copy of the registry".
 	m.coordinator = coordinator.New(coordinator.Options{
 		Name:       o.Name,
-		Address:    o.Address(),
 		Store:      m.store,
 		Membership: m.membership,
 		Config:     o.Protocol,

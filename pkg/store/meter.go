@@ -204,8 +204,3 @@ func (v *View) Range(r *kv.RangeRequest) (*kv.RangeResult, error) { return v.Met
 func (v *View) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (Events, error) {
 	return v.Metered(nil).Watch(w, limit, buf)
 }
-
-// Resume is [MeteredView.Resume] without a pacer.
-func (v *View) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
-	return v.Metered(nil).Resume(w, at)
-}

@@ -457,7 +457,7 @@ func (f *fixture) watch() {
 		e.Before = append(e.Before, before)
 	}
 	v := f.m.View()
-	begin, err := v.Resume(w, w.After)
+	begin, err := v.Metered(nil).Resume(w, w.After)
 	if missed || w.After+1 < f.lost || (w.After+1 < f.asked && !w.Resumed) {
 		require.Equal(f, problem.Compacted, problem.CodeOf(err), "from %s, lost %s, history from %s", w.After, f.lost, f.m.history.from)
 		return

@@ -173,9 +173,9 @@ func TestManyWatchesFromBeforeTheHistory(t *testing.T) {
 			write(t, m, put("new", ""))
 			v = m.View()
 		}
-		_, err := v.Resume(&kv.WatchRequest{Key: "quiet", Resumed: true}, at)
+		_, err := v.Metered(nil).Resume(&kv.WatchRequest{Key: "quiet", Resumed: true}, at)
 		require.NoError(t, err)
-		_, err = v.Resume(&kv.WatchRequest{Key: fmt.Sprint("key-7-", i%len(ops)), Resumed: true}, at)
+		_, err = v.Metered(nil).Resume(&kv.WatchRequest{Key: fmt.Sprint("key-7-", i%len(ops)), Resumed: true}, at)
 		require.Equal(t, problem.Compacted, problem.CodeOf(err))
 	}
 	require.Less(t, time.Since(began), 20*time.Second, "a search for each takes minutes")

@@ -9,11 +9,10 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// These are the sizes in bytes of a record's header, of the largest payload, and of the largest encoded record.
+// These are the sizes in bytes of a record's header and of the largest payload.
 const (
 	RecordHeader = 44
 	MaxPayload   = 9 << 20
-	MaxRecord    = RecordHeader + MaxPayload
 )
 
 // recordVersion is the version of a record's layout. It is separate from the files' format, because records also

@@ -23,7 +23,6 @@ import (
 const (
 	snapshotMagic = "UNDERSNP"
 	headSize      = 24
-	trailerSize   = 12
 	chunkSize     = 64 << 10
 	maxMeta       = 16 << 20
 )

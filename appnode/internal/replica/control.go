@@ -137,7 +137,6 @@ type control struct {
 	opts    *Options
 	core    *core
 	space   *diskSpace
-	records *records
 	primary *primary
 	standby *standby
 	streams *streams

@@ -36,14 +36,14 @@ func joined(chunks []chunk) (b []byte) {
 func TestAStandbyTakesTheLargestRecordBeyondTheWindow(t *testing.T) {
 	i, seq := newInbox(0), protocol.Seq(0)
 	for range 2 {
-		for _, size := range []int{windowBytes - 1, journal.MaxRecord} {
+		for _, size := range []int{windowBytes - 1, journal.RecordHeader + journal.MaxPayload} {
 			seq++
 			require.NoError(t, i.put(encodedWith(seq, size-journal.RecordHeader), false))
 		}
 	}
 	for range 3 {
 		seq++
-		if err := i.put(encodedWith(seq, journal.MaxRecord-journal.RecordHeader), false); err != nil {
+		if err := i.put(encodedWith(seq, journal.MaxPayload), false); err != nil {
 			return
 		}
 	}

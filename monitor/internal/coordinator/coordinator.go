@@ -90,7 +90,6 @@ type Membership interface {
 // Options are the dependencies of a coordinator.
 type Options struct {
 	Name       string // this monitor's name
-	Address    string // this monitor's host:port
 	Store      Store
 	Membership Membership
 	Config     failover.Config

@@ -244,3 +244,6 @@ func boot(n uint64) protocol.Boot { return protocol.Boot{Count: n, Nonce: fmt.Sp
 func of(u protocol.UUID, n uint64) protocol.ReplicaBoot {
 	return protocol.ReplicaBoot{UUID: u, Boot: boot(n)}
 }
+
+// Boundaries returns where each epoch begins in the journal.
+func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.boundaries) }

@@ -412,9 +412,6 @@ func (r *Replica) Accepted() protocol.Epoch { return r.accepted }
 // MapConfig returns the newest configuration that the replica has taken.
 func (r *Replica) MapConfig() protocol.MapConfig { return r.config }
 
-// Boundaries returns where each epoch begins in the journal.
-func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.boundaries) }
-
 // Serving reports whether this is a primary whose epoch-start is committed.
 func (r *Replica) Serving() bool { return r.primary != nil && r.primary.serving }
 

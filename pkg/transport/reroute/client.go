@@ -97,8 +97,6 @@ type Options struct {
 // Reopening describes a time without a serving primary, after it has ended.
 type Reopening struct {
 	Target Target    // the primary that serves now
-	Closed time.Time // when the route was closed, or the client was made
-	Opened time.Time // when the primary answered a probe
 	First  time.Time // when the primary answered the first request
 	Held   int       // how many requests were waiting when the route was opened
 }
@@ -126,7 +124,7 @@ type Client struct {
 
 	mu       sync.Mutex // guards the fields below
 	held     list.List  // of chan struct{}, one for each request that waits for a route, in the order of arrival
-	closedAt time.Time  // since when there is no route; zero while there is one
+	closed   bool       // there is no route
 	drainErr error      // if set, requests fail with it instead of waiting for a route
 }
 
@@ -161,7 +159,7 @@ func New(o Options) *Client {
 		c.options.Stopped = errors.New("this process is stopping")
 	}
 	c.SetHold(o.Hold)
-	c.closedAt = time.Now()
+	c.closed = true
 	c.refreshView()
 	return c
 }
@@ -301,13 +299,13 @@ func (c *Client) wakeHeldLocked() {
 func (c *Client) openRoute(rt *route) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.closedAt.IsZero() {
+	if c.closed {
 		// This is stored before requests can see the route, because the first answer reports it.
-		rt.reopening.Store(&Reopening{Target: rt.target, Closed: c.closedAt, Opened: time.Now(), Held: c.held.Len()})
+		rt.reopening.Store(&Reopening{Target: rt.target, Held: c.held.Len()})
 	}
 	c.route.Store(rt)
 	c.wakeHeldLocked()
-	c.closedAt = time.Time{}
+	c.closed = false
 }
 
 // closeRoute closes rt if it is still the route. So a late failure on an old route does not close a new one. rt may be
@@ -319,7 +317,7 @@ func (c *Client) closeRoute(rt *route) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.route.CompareAndSwap(rt, nil) {
-		c.closedAt = time.Now()
+		c.closed = true
 	}
 }
 

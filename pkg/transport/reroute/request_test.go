@@ -37,7 +37,7 @@ func TestARequestIsHeldUntilThePrimaryServes(t *testing.T) {
 		require.NoError(t, <-done)
 		require.Less(t, time.Since(began), 4100*time.Millisecond)
 		require.Zero(t, f.Held())
-		require.Equal(t, []Reopening{{Target: f.target, Closed: began, Opened: time.Now(), First: time.Now(), Held: 1}}, f.opened)
+		require.Equal(t, []Reopening{{Target: f.target, First: time.Now(), Held: 1}}, f.opened)
 		require.Equal(t, 1, f.ledger.count("v"))
 		require.EqualValues(t, 2, f.NewestRevision())
 	})

@@ -53,9 +53,6 @@ func PeerOf(c net.Conn) access.Peer {
 	return access.Peer{}
 }
 
-// IsUnauthenticated reports whether a connection is encrypted, but its client has shown no certificate of the cluster.
-func IsUnauthenticated(c net.Conn) bool { return PeerOf(c).IsUnauthenticated() }
-
 // IsEnding reports whether a connection will soon be closed, because its line of the secret was deleted.
 func IsEnding(c net.Conn) bool {
 	s, ok := c.(*Conn)
