@@ -107,6 +107,15 @@ linters:
           list-mode: strict
           files: ["${base-path}/pkg/protocol/failover/internal/detector/**", "!$test"]
           allow: [$gostd]
+        # The parts of failover import neither it nor each other.
+        failover-parts:
+          list-mode: strict
+          files: ["${base-path}/pkg/protocol/failover/internal/**", "!$test"]
+          allow:
+            - $gostd
+            - understudy.example/pkg/problem
+            - understudy.example/pkg/protocol$
+            - understudy.example/pkg/protocol/registry
         protocol-replication:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/replication/*.go", "!$test"]

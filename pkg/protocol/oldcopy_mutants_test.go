@@ -16,8 +16,8 @@ func oldCopyMutants() []mutant.Mutant {
 		mutant.One("a late leader sets no mark", "failover/oldcopy.go", "return e.Map == f.id && e.Detail == detail", "return true"),
 		mutant.One("a foreign stamp sets no mark", "failover/facts.go", "report.Cluster == f.m.reg.Cluster && !", "!"),
 		mutant.One("an adoption ends the mark", "registry/stamp.go", "until > s.AcceptedUpTo", "until > 0"),
-		mutant.One("the mark allows an adoption", "failover/adopt.go", `if a.reg.Stamps.Mark() != "" {`, "if false {"),
-		mutant.One("the mark counts against a node's knowledge", "failover/adopt.go", ` && a.reg.Stamps.Mark() == ""`, ""),
+		mutant.One("the mark allows an adoption", "failover/internal/rebuild/rebuild.go", `if p.reg.Stamps.Mark() != "" {`, "if false {"),
+		mutant.One("the mark counts against a node's knowledge", "failover/internal/rebuild/rebuild.go", ` && p.reg.Stamps.Mark() == ""`, ""),
 	}
 }
 

@@ -123,7 +123,7 @@ func witnessesOf(heard []failover.Witness) []wire.Witness {
 	for _, h := range heard {
 		w := wire.Witness{
 			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
-			AgoMS: h.Ago.Milliseconds(), Running: h.Running, Why: h.Refusal, Maps: append([]protocol.MapReport{}, h.Maps...),
+			AgoMS: h.Ago.Milliseconds(), Running: h.Running, Why: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
 		}
 		protocol.SortMaps(w.Maps, func(m protocol.MapReport) string { return m.Name })
 		out = append(out, w)

@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
@@ -139,7 +140,7 @@ func TestTheLevelOfARebuiltClusterWaits(t *testing.T) {
 	f := upgraded(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
 	require.Equal(t, testLevelDelay, f.reg.WaitedForLevel())
 	rebuilt := upgraded(t, registrytest.Born(t, "A", "B").Reg)
-	rebuilt.reg.Adopted, rebuilt.reg.Stamps = 1, registry.Stamps{AcceptedUpTo: stampLeap}
+	rebuilt.reg.Adopted, rebuilt.reg.Stamps = 1, registry.Stamps{AcceptedUpTo: rebuild.GenerationLeap}
 	late := &registry.Observe{Committed: f.reg.Committed, Stamp: f.m.cfg.Stamp}
 	f.reg, f.nodes = rebuilt.reg, rebuilt.nodes
 	require.NoError(t, f.applies(registry.Command{Observe: late}))

@@ -419,11 +419,11 @@ func TestANodeOfMoreMonitorsThanThereAreIsNotTakenIn(t *testing.T) {
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	heard := f.m.Witnesses(f.now)
 	require.Len(t, heard, 1)
-	require.Contains(t, heard[0].Refusal, "start all monitors with the same --peers")
+	require.Contains(t, heard[0].Rejection, "start all monitors with the same --peers")
 	f.nodes["A"].StrayMonitors = 0
 	f.passes(3 * time.Second)
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)
-	require.Empty(t, f.m.Witnesses(f.now)[0].Refusal)
+	require.Empty(t, f.m.Witnesses(f.now)[0].Rejection)
 
 	// A registry in use accepts such a node: it cannot form a second cluster.
 	f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B", Boot: boot(1), Address: "B:1", StrayMonitors: 1}

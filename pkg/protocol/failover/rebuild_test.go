@@ -9,6 +9,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover/internal/rebuild"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
@@ -91,7 +92,7 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 	require.Empty(t, c.Loss)
 	require.Equal(t, "c-0", f.reg.Cluster, "the registry is the nodes', and not the nodes the registry's")
 	require.Equal(t, protocol.MapConfig{
-		Name: protocol.DefaultMapName, Version: 13 + adoptLeap, Epoch: 4 + adoptLeap, Primary: of("A", 4), InSync: []protocol.UUID{"A"},
+		Name: protocol.DefaultMapName, Version: 13 + rebuild.Leap, Epoch: 4 + rebuild.Leap, Primary: of("A", 4), InSync: []protocol.UUID{"A"},
 		Addresses: map[protocol.UUID]string{"A": "A:1"}, Members: []protocol.UUID{"A", "B"},
 	}, f.reg.Maps[0])
 	require.Len(t, f.reg.Nodes, 3)
@@ -212,8 +213,8 @@ func TestAnAdoptionThatMayLoseIsRefused(t *testing.T) {
 			require.Equal(t, r.Epoch, r.OverrideEpoch, "the history of others may be given up")
 			require.Equal(t, of("A", 4), r.Primary)
 			require.Equal(t, []protocol.UUID{"A"}, r.InSync)
-			require.Greater(t, r.Epoch, protocol.Epoch(adoptLeap), "no epoch is used twice")
-			require.Greater(t, r.Version, protocol.Version(adoptLeap), "who was not heard takes the record")
+			require.Greater(t, r.Epoch, protocol.Epoch(rebuild.Leap), "no epoch is used twice")
+			require.Greater(t, r.Version, protocol.Version(rebuild.Leap), "who was not heard takes the record")
 			for _, n := range f.nodes {
 				for _, g := range n.Maps {
 					require.Greater(t, r.Epoch, g.Epoch)
@@ -305,8 +306,8 @@ func TestAnOldCopyOfTheRegistryIsRebuilt(t *testing.T) {
 	c := f.adopts(AdoptOrder{Node: "B", Reason: "restored from a backup"})
 	require.Empty(t, c.Loss)
 	r := f.reg.Maps[0]
-	require.Equal(t, protocol.Epoch(6+adoptLeap), r.Epoch)
-	require.Equal(t, protocol.Version(41+adoptLeap), r.Version)
+	require.Equal(t, protocol.Epoch(6+rebuild.Leap), r.Epoch)
+	require.Equal(t, protocol.Version(41+rebuild.Leap), r.Version)
 	require.Equal(t, []protocol.UUID{"B"}, r.InSync)
 	require.Equal(t, []protocol.UUID{"B", "A"}, r.Members, "who is in maintenance is not asked to hold a copy")
 	require.Equal(t, "c-1", f.reg.Cluster)
