@@ -107,15 +107,24 @@ linters:
           list-mode: strict
           files: ["${base-path}/pkg/protocol/failover/internal/detector/**", "!$test"]
           allow: [$gostd]
-        # The parts of failover import neither it nor each other.
+        # The parts of failover import neither it nor each other, except that admission reads the detector's verdicts.
         failover-parts:
           list-mode: strict
-          files: ["${base-path}/pkg/protocol/failover/internal/**", "!$test"]
+          files: ["${base-path}/pkg/protocol/failover/internal/**", "!**/internal/admission/*.go", "!$test"]
           allow:
             - $gostd
             - understudy.example/pkg/problem
             - understudy.example/pkg/protocol$
             - understudy.example/pkg/protocol/registry
+        failover-admission:
+          list-mode: strict
+          files: ["${base-path}/pkg/protocol/failover/internal/admission/**", "!$test"]
+          allow:
+            - $gostd
+            - understudy.example/pkg/problem
+            - understudy.example/pkg/protocol$
+            - understudy.example/pkg/protocol/registry
+            - understudy.example/pkg/protocol/failover/internal/detector
         protocol-replication:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/replication/*.go", "!$test"]

@@ -45,11 +45,11 @@ func adoptMutants() []mutant.Mutant {
 		mutant.One("a registry accepts only journals of its own cluster", "registry/node.go", "c.Cluster == r.Cluster && c.Journal", "c.Journal"),
 		mutant.One("no new map while the registry of an old one may be lost", "failover/members.go", "\tif f.config.Epoch > 0 {", "\tif true {"),
 		mutant.One("the same when the members are already chosen", "failover/members.go", "\tif f.config.Epoch > 0 {", "\tif f.config.Epoch > 0 || len(f.config.Members) > 0 {"),
-		mutant.One("the same if only an empty member of the lost map is there", "failover/rebuild.go", "|| node.report.Epoch() > 0) && now", ") && now"),
-		mutant.One("the same for nodes of this cluster", "failover/members.go", "\tnode, found := f.m.refused.findWithData(f.now)\n\tswitch {", "\tnode, found := f.m.refused.findWithData(f.now)\n\tfound = found && node.Cluster != f.m.reg.Cluster\n\tswitch {"),
-		mutant.One("a node that is gone does not delay the first primary", "failover/rebuild.go", " && now.Sub(node.heardAt) <= runningTimeoutOf(node.report) {", " {"),
-		mutant.One("the number of refused nodes is bounded", "failover/rebuild.go", "for len(r) >= MaxRefused {", "for len(r) >= 99*MaxRefused {"),
-		mutant.One("the newest boot of a refused node counts", "failover/rebuild.go", "if known && node.report.Boot.Count < old.report.Boot.Count {", "if known && node.report.Boot.Count < old.report.Boot.Count && false {"),
+		mutant.One("the same if only an empty member of the lost map is there", "failover/internal/admission/rejected.go", "|| p.Report.Epoch() > 0) &&", ") &&"),
+		mutant.One("the same for nodes of this cluster", "failover/members.go", "\tnode, found := f.m.admission.RejectedWithData(f.now)\n\tswitch {", "\tnode, found := f.m.admission.RejectedWithData(f.now)\n\tfound = found && node.Cluster != f.m.reg.Cluster\n\tswitch {"),
+		mutant.One("a node that is gone does not delay the first primary", "failover/internal/admission/rejected.go", " > 0) && p.isRunning(now) {", " > 0) {"),
+		mutant.One("the number of refused nodes is bounded", "failover/internal/admission/rejected.go", "len(c.rejected) >= MaxRejected", "len(c.rejected) >= 99*MaxRejected"),
+		mutant.One("the newest boot of a refused node counts", "failover/internal/admission/rejected.go", "report.Boot.Count >= c.rejected[i].Report.Boot.Count", "true"),
 		mutant.One("an unknown stamp allows an adoption", "failover/internal/rebuild/rebuild.go", "if !p.reg.Stamps.Knows(n.Stamp) {", "if false {"),
 		mutant.One("a node that knows the others only from an old copy needs force, by its stamp", "failover/internal/rebuild/rebuild.go", "if p.knowsOnlyStaleRegistry(n) {", "if false {"),
 		mutant.One("a primary that serves with an unknown stamp knows the others", "failover/internal/rebuild/rebuild.go", " && !replica.Serving {", " {"),
@@ -58,7 +58,7 @@ func adoptMutants() []mutant.Mutant {
 		mutant.One("a node keeps an unknown stamp", "registry/stamp.go", " && s.Knows(stored) {", " {"),
 		mutant.One("each start has a stamp of its own", "failover/upkeep.go", "m.reg.Stamps.Newest().ID != u.stampID() || ", ""),
 		mutant.One("the stamp of a refused node counts", "failover/facts.go", "if f.hasUnknownStamp(report) &&", "if false &&"),
-		mutant.One("an adopted node does not count as silent", "failover/node.go", "w.report = refused.report\n\t\tw.m.detector.Watch(w.name, refused.heardAt)", "_ = refused"),
+		mutant.One("an adopted node does not count as silent", "failover/node.go", "w.report = refused.Report\n\t\tw.m.detector.Watch(w.name, refused.HeardAt)", "_ = refused"),
 	}
 }
 

@@ -23,7 +23,7 @@ func followerMutants() []mutant.Mutant {
 		mutant.One("nor does it make the monitor wait for them", "failover/internal/detector/detector.go", "silence > 0 && !n.remote", "silence > 0"),
 		mutant.One("a follower with the only copy is promoted again", "failover/promote.go", "w.entry.Priority == 0 && !w.entry.Follower {", "w.entry.Priority == 0 {"),
 		mutant.One("a follower that is the last member is replaced", "failover/members.go", "w.entry.Removed || w.entry.Follower || ", "w.entry.Removed || "),
-		mutant.One("a follower counts as running between its heartbeats", "failover/rebuild.go", "if report.Follower {", "if false {"),
+		mutant.One("a follower counts as running between its heartbeats", "failover/internal/admission/rejected.go", "if report.Follower {", "if false {"),
 		mutant.One("a follower in sync is not passive", "mapconfig.go", "c.IsFollower(u) && !c.IsInSync(u)", "c.IsFollower(u)"),
 		mutant.One("an adoption prefers other nodes", "failover/internal/rebuild/rebuild.go", "\t\tcmp.Compare(oneIf(other.Follower), oneIf(n.Follower)),\n", ""),
 		mutant.One("an adoption makes no follower a member", "failover/internal/rebuild/rebuild.go", "entry.Maintenance) || n.Follower", "entry.Maintenance)"),

@@ -34,7 +34,7 @@ func levelWaitMutants() []mutant.Mutant {
 		mutant.One("a rebuilt cluster is not new", wait, " || l.adopted != reg.Adopted", ""),
 		mutant.One("only a used level returns at once", wait, "min(next, m.UsedLevel())", "next"),
 		mutant.One("no older node is adopted", "failover/internal/rebuild/rebuild.go", "used = max(used, n.Level)", "_ = n"),
-		mutant.One("no older node joins a rebuilt cluster", "failover/node.go", "w.m.UsedLevel()", "w.m.reg.Level"),
+		mutant.One("no older node joins a rebuilt cluster", "failover/node.go", "Level: m.UsedLevel(), Liveness", "Level: m.reg.Level, Liveness"),
 		mutant.One("an older leader ends the wait", stored, "uint64(entry.Epoch) <= before", "uint64(entry.Epoch) <= before*0"),
 	}
 }

@@ -47,7 +47,7 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("an override waits until the old primary is silent", "failover/orders.go", "(known && ago >= f.m.cfg.OverrideDelay)", "true"),
 		mutant.One("an override requires that no replica in sync can take over", "failover/orders.go", "case f.candidate != nil:", "case false:"),
 		mutant.One("an override passes no running node that has more", "failover/orders.go", "len(longer) > 0 {", "len(longer) > 9 {"),
-		mutant.One("an unregistered process can have more", "failover/discard.go", "longer = append(longer, c.report)", "_ = c"),
+		mutant.One("an unregistered process can have more", "failover/discard.go", "longer = append(longer, c.Report)", "_ = c"),
 		mutant.One("an override waits until each node is heard or down", "failover/discard.go", "w.live().HeardAt.IsZero() && !w.isDead()", "false"),
 		mutant.One("a restore gives up no copy that is not named", "failover/lost.go", "if first != nil {", "if false {"),
 		mutant.One("a restore begins on an empty node", "failover/lost.go", "hasRecords || ", "hasRecords && "),

@@ -39,11 +39,12 @@ func (f *facts) longerCopies(end protocol.Position, discard []string) (longer []
 		if w.isRegistered() && !w.isDead() {
 			longer = append(longer, w.report)
 		}
-		if c := w.claim; c != nil && f.now.Sub(c.heardAt) <= protocol.FollowerSilence {
-			longer = append(longer, c.report)
+		if c, ok := f.m.admission.Claim(name); ok && f.now.Sub(c.HeardAt) <= protocol.FollowerSilence {
+			longer = append(longer, c.Report)
 		}
-		for _, newcomer := range w.newcomers(f.now) {
-			longer = append(longer, newcomer.report)
+		waiting, _ := f.m.admission.Replacements(f.m.cluster(), name, f.now)
+		for _, newcomer := range waiting {
+			longer = append(longer, newcomer.Report)
 		}
 	}
 	longer = slices.DeleteFunc(longer, func(r protocol.NodeReport) bool {

@@ -178,7 +178,7 @@ func TestAnAdoptionRefusesANodeBelowTheUsedLevel(t *testing.T) {
 	f.refusesAdoption(order, problem.UnsupportedVersion, "the cluster uses feature level 1, and B runs")
 
 	f.crashes("B")
-	f.passes(2 * runningTimeout)
+	f.passes(2 * time.Second)
 	f.m.SetMonitorLevel(1, true)
 	f.adopts(order)
 	require.EqualValues(t, 1, f.reg.Level)

@@ -72,14 +72,19 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 		return
 	}
 	m.tickDue = true
-	if c := w.claim; c != nil && c.probe == number {
-		w.claimProbeDone(outcome, answer, now)
+	if m.admission.OwnsProbe(name, number) {
+		var response *protocol.NodeReport
+		if outcome == ProbeAnswered {
+			response = &answer
+		}
+		m.takeStep(name, m.admission.ProbeDone(m.cluster(), name, response, outcome == ProbeRefused, now), now)
 		return
 	}
 	if outcome == ProbeAnswered {
 		// An answer of the registered boot ends the suspicion here. That of another boot is a claim, and counts as a
 		// failed probe below. A newcomer that waits answers each poll, and is logged once among the refused nodes.
-		if err := m.HeardAnswer(answer, number, now); err != nil && !w.isNewcomer(answer) {
+		err := m.HeardAnswer(answer, number, now)
+		if err != nil && !m.admission.IsReplacement(m.cluster(), name, answer) {
 			m.log(LogWarn, name, "probe answered by another process", err.Error())
 		}
 	}
@@ -228,7 +233,13 @@ func (w *watchedNode) expiry() time.Duration { return w.m.detector.Expiry(w.isFo
 
 // probeTimeout returns the shortest timeout for a probe of the node.
 func (w *watchedNode) probeTimeout() time.Duration {
-	if w.isFollower() || (w.claim != nil && w.claim.report.Follower) {
+	claim, _ := w.m.admission.Claim(w.name)
+	return w.probeTimeoutWith(claim.Report)
+}
+
+// probeTimeoutWith is probeTimeout while the process of claim reports under the node's name.
+func (w *watchedNode) probeTimeoutWith(claim protocol.NodeReport) time.Duration {
+	if w.isFollower() || claim.Follower {
 		return followerProbeTimeout
 	}
 	return minProbeTimeout

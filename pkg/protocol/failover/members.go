@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover/internal/admission"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -18,23 +19,23 @@ func (f *facts) whyBirthHeld() string {
 	if f.config.Epoch > 0 {
 		return ""
 	}
-	node, found := f.m.refused.findWithData(f.now)
+	node, found := f.m.admission.RejectedWithData(f.now)
 	switch {
 	case !found && f.m.reg.Held == nil:
 		return ""
 	case !found:
 		return f.m.reg.Held.Detail()
 	case node.Cluster == f.m.reg.Cluster:
-		return unknownJournalError(node.Name).Error()
+		return admission.UnknownJournalError(node.Name).Error()
 	}
-	return f.m.foreignNodeError(node).Error()
+	return admission.ForeignNodeError(&f.m.reg, node).Error()
 }
 
 // holdBirth refuses the first primary. It stores the reason in the registry, so that it still holds when the refused
 // node is down.
 func (d *decision) holdBirth() {
 	d.refuse(LogError, d.facts.whyBirthHeld())
-	if node, found := d.m.refused.findWithData(d.facts.now); found && d.m.reg.Held == nil {
+	if node, found := d.m.admission.RejectedWithData(d.facts.now); found && d.m.reg.Held == nil {
 		d.propose(registry.Command{Hold: &registry.Hold{Node: node.Name, Cluster: node.Cluster}})
 	}
 }

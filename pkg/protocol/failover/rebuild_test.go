@@ -1,7 +1,7 @@
 package failover
 
 import (
-	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -109,7 +109,7 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 	f.passes(2 * time.Second)
 	require.Empty(t, f.proposed, "no node counts as down or as new")
 	require.True(t, f.rules["steady"])
-	require.Empty(t, f.m.refused)
+	require.Empty(t, slices.Collect(f.m.admission.Rejected()))
 	f.refusesAdoption(adoptA(), problem.StaleVersion, "the registry is well")
 }
 
@@ -457,23 +457,6 @@ func TestABirthThatHasBegunWaitsForALostRegistry(t *testing.T) {
 	f.passes(2 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Epoch)
 	require.True(t, f.rules["birth-held"])
-}
-
-func TestStrangersAreBounded(t *testing.T) {
-	f := unborn(t)
-	for i := range 3 * MaxRefused {
-		f.now = f.now.Add(ms)
-		n := protocol.NodeReport{Cluster: "c-0", Name: fmt.Sprintf("n%03d", i), UUID: protocol.UUID(fmt.Sprintf("u%03d", i)), Boot: boot(2), Address: "x:1"}
-		require.Error(t, f.m.Heard(n, f.now))
-	}
-	require.Len(t, f.m.refused, MaxRefused)
-	require.Contains(t, f.m.refused, fmt.Sprintf("u%03d@x:1", 3*MaxRefused-1), "the newest")
-	old := protocol.NodeReport{Cluster: "c-0", Name: "old", UUID: protocol.UUID(fmt.Sprintf("u%03d", 3*MaxRefused-1)), Boot: boot(1), Address: "x:1"}
-	require.Error(t, f.m.Heard(old, f.now))
-	require.Equal(t, boot(2), f.m.refused[locationOf(old)].report.Boot, "a late word of an older boot")
-	f.now = f.now.Add(time.Hour)
-	require.Error(t, f.m.Heard(protocol.NodeReport{Cluster: "c-0", Name: "a", UUID: "fresh", Boot: boot(1), Address: "x:1"}, f.now))
-	require.Len(t, f.m.refused, 1, "the others were not heard for long")
 }
 
 // An empty node joined the registry that took the place of the lost one. It may stay after

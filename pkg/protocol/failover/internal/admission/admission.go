@@ -1,0 +1,135 @@
+// Package admission decides which process may be registered under a node name.
+//
+// The registry binds each name to one incarnation of one data directory, the incumbent. Any other process that
+// reports under the name is either a claim, which is verified by probes (claim.go), or is rejected and remembered
+// (rejected.go). A process with a different data directory must first wait until the incumbent is known to be gone
+// (replacement.go).
+//
+// A [Controller] reads the registry and the failure detector's verdicts through [Cluster], changes neither, and returns
+// what the caller must do as a [Step]. It is not safe for concurrent use.
+package admission
+
+import (
+	"cmp"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover/internal/detector"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// Cluster is the state on which admission decisions are based.
+type Cluster struct {
+	Registry *registry.Registry
+	Level    protocol.Level // the highest feature level that the cluster has used
+	Liveness func(name string) detector.Status
+	// ReplaceDelay is how long an incumbent must be unresponsive before it loses its name without an operator.
+	ReplaceDelay time.Duration
+}
+
+// Process is an unregistered process and its last report.
+type Process struct {
+	Report    protocol.NodeReport
+	HeardAt   time.Time
+	Rejection string // why its last report was rejected; empty if it was not
+}
+
+// Step is what the caller must do next. At most one action is set.
+type Step struct {
+	Probe           uint64 // if nonzero, send a probe with this ID to Address
+	Address         string
+	Register        *protocol.NodeReport // propose to register this process
+	Warning, Detail string               // log a warning
+}
+
+// Controller holds the pending claims and the rejected processes.
+type Controller struct {
+	nextProbeID func() uint64
+	claims      map[string]*claim
+	rejected    []Process // sorted by Location
+}
+
+// New returns a controller that takes the IDs of its probes from nextProbeID.
+func New(nextProbeID func() uint64) *Controller {
+	return &Controller{nextProbeID: nextProbeID, claims: map[string]*claim{}}
+}
+
+// Defer keeps the report of a node until the monitor has a registry.
+func (c *Controller) Defer(report protocol.NodeReport, now time.Time) {
+	c.claims[report.Name] = &claim{Process: Process{Report: report, HeardAt: now}}
+}
+
+// CheckCluster rejects a process that belongs to another cluster, or that could cause two clusters to form.
+func (c *Controller) CheckCluster(reg *registry.Registry, report protocol.NodeReport, now time.Time) (Step, error) {
+	switch {
+	case isForeign(reg, report):
+		return c.reject(report, ForeignNodeError(reg, report), now)
+	case report.Cluster == "" && report.StrayMonitors > 0 && !reg.InUse():
+		// Several new registries could each form a cluster of the same nodes.
+		return c.reject(report, problem.Errorf(problem.WrongCluster,
+			"%s was given more monitors than belong to this cluster: start all monitors with the same --peers "+
+				"and empty data directories, or give the nodes only those that belong together", report.Name), now)
+	}
+	return Step{}, nil
+}
+
+// IncumbentReported records that the registered process is still running, which invalidates a verified claim.
+func (c *Controller) IncumbentReported(name string) {
+	if claim := c.claims[name]; claim != nil {
+		claim.confirmed = false
+	}
+}
+
+// Claim returns the pending claim to a name.
+func (c *Controller) Claim(name string) (Process, bool) {
+	if claim := c.claims[name]; claim != nil {
+		return claim.Process, true
+	}
+	return Process{}, false
+}
+
+// TakeClaim removes and returns the pending claim to a name. The caller calls it when the name's incumbent changes.
+func (c *Controller) TakeClaim(name string) (Process, bool) {
+	defer delete(c.claims, name)
+	return c.Claim(name)
+}
+
+// MayHaveMoved returns the claim of the incumbent's own data directory, or of a clone, if the registered address is
+// unresponsive. Only an operator can tell which of the two it is.
+func (c *Controller) MayHaveMoved(incumbent registry.NodeEntry) (Process, bool) {
+	if claim := c.claims[incumbent.Name]; claim != nil && claim.oldUnresponsive && claim.Report.UUID == incumbent.UUID {
+		return claim.Process, true
+	}
+	return Process{}, false
+}
+
+// slot is one node name for the duration of one call.
+type slot struct {
+	*Controller
+	Cluster
+	name  string
+	entry registry.NodeEntry // zero if the name is free
+	live  detector.Status
+}
+
+func (c *Controller) slot(cluster Cluster, name string) *slot {
+	return &slot{c, cluster, name, cluster.Registry.Nodes[name], cluster.Liveness(name)}
+}
+
+func (s *slot) isRegistered() bool { return s.entry.Name != "" }
+func (s *slot) isDead() bool       { return s.live.State == detector.Dead }
+
+// checkUsable rejects a process whose data directory was removed, or whose program is too old.
+func (s *slot) checkUsable(report protocol.NodeReport) error {
+	return cmp.Or(s.Registry.RefuseRemoved(s.name, report.UUID), report.Program.CheckSupported(s.name, s.Level))
+}
+
+// isForeign reports whether a node belongs to another cluster. A registry rebuild changes the cluster's ID, and an
+// empty node that had joined under the former ID is not foreign.
+func isForeign(reg *registry.Registry, report protocol.NodeReport) bool {
+	if report.Cluster == "" || report.Cluster == reg.Cluster {
+		return false
+	}
+	return report.Cluster != reg.Former || !report.IsEmpty()
+}

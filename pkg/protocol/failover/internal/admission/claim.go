@@ -1,0 +1,179 @@
+package admission
+
+import (
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// claimTimeout is the minimum time between two unfinished probes of a claim. It is also how long a claim is rejected
+// after the incumbent was found running.
+const claimTimeout = time.Second
+
+// claim is a process that reports under a node's name and is not the incumbent, usually a new or restarted node. A free
+// name is registered immediately.
+//
+// For a name in use, the report alone is not enough. It may be a delayed heartbeat of a dead process, or come from a
+// clone of the data directory, which reports the address of the original. Either would displace the running node, so
+// probes must first establish two things:
+//  1. The incumbent is gone: connections to its address are refused, or the claim responds there.
+//  2. The new process responds at the address that it reports.
+//
+// If the incumbent's address is unresponsive, it may be running behind a partition. A claim with the same data
+// directory then needs an operator while that is in an in-sync set, and otherwise waits for ReplaceDelay: see
+// [Controller.MayHaveMoved], mayMoveUnconfirmed, and pkg/protocol/DESIGN.md, section 7. A process with another data
+// directory becomes a claim only after the wait that replacement.go describes.
+type claim struct {
+	Process
+
+	probe     uint64 // the ID of the probe in flight; 0 if there is none
+	probedAt  time.Time
+	probedNew bool // the probe went to the claim's own address, after the incumbent was found gone
+
+	oldAliveAt      time.Time // when the incumbent was last found running
+	oldUnresponsive bool      // connections to the old address time out
+	oldGone         bool      // connections to the old address are refused
+	confirmed       bool      // the claim's process has responded to a probe, so it can be registered
+}
+
+// matches reports whether a report is from the claim's data directory and incarnation.
+func (c *claim) matches(report protocol.NodeReport) bool {
+	return c.Report.UUID == report.UUID && c.Report.Boot == report.Boot
+}
+
+// Admit handles a report that is not from the incumbent. It returns an error if the process is rejected, and may return
+// a step in either case. A probe that has not finished after overdue is repeated.
+func (c *Controller) Admit(
+	cluster Cluster, report protocol.NodeReport, overdue time.Duration, now time.Time,
+) (Step, error) {
+	s := c.slot(cluster, report.Name)
+	if s.isRegistered() && s.entry.HasReplaced(report.UUID, report.Boot) {
+		return Step{}, s.entry.RefuseReplaced(report.Boot)
+	}
+	pending := c.claims[s.name]
+	if s.isReplacement(report) {
+		if err := s.checkNameFree(report, now); err != nil {
+			if pending != nil && pending.matches(report) {
+				delete(c.claims, s.name)
+			}
+			return c.reject(report, err, now)
+		}
+		c.TakeRejected(report.UUID, report.Address)
+	}
+	if pending == nil || !pending.matches(report) {
+		pending = &claim{}
+		c.claims[s.name] = pending
+	}
+	pending.Process = Process{Report: report, HeardAt: now}
+	step, err := s.advance(pending, max(claimTimeout, overdue), now)
+	if err != nil {
+		pending.Rejection = err.Error()
+	}
+	return step, err
+}
+
+// advance takes a claim's next step: it rejects it, sends a probe, or registers it.
+func (s *slot) advance(c *claim, overdue time.Duration, now time.Time) (step Step, err error) {
+	if err := s.checkUsable(c.Report); err != nil {
+		return Step{}, err
+	}
+	mayProbe := c.probe == 0 || now.Sub(c.probedAt) >= overdue
+	switch {
+	case !s.acceptsJournals(c.Report):
+		if c.Report.Cluster == "" {
+			return Step{}, UnknownJournalError(s.name) // It belongs to no cluster, so no rebuild needs it.
+		}
+		return s.reject(c.Report, UnknownJournalError(s.name), now)
+	case !s.isRegistered() || c.confirmed:
+		step.Register = new(c.Report)
+	case c.oldGone || (s.isDead() && c.Report.UUID != s.entry.UUID) || s.mayMoveUnconfirmed(now):
+		// With another directory the claim cannot pass for an in-sync replica, so the wait in Admit is enough.
+		if mayProbe {
+			step = s.probe(c, true, now)
+		}
+	case !c.oldAliveAt.IsZero() && now.Sub(c.oldAliveAt) < claimTimeout:
+		return Step{}, s.runningError()
+	case mayProbe:
+		step = s.probe(c, false, now)
+	}
+	if c.oldUnresponsive && s.checkNotInSync() == nil {
+		return step, problem.Errorf(problem.DuplicateNode,
+			"%s is registered at %s, which does not respond: it is admitted at %s once the old address has been "+
+				"unresponsive for %s; to admit it sooner, make sure that the old process is stopped and run understudy node admit %[1]s",
+			s.name, s.entry.Address, c.Report.Address, s.ReplaceDelay)
+	}
+	if c.oldUnresponsive {
+		return step, problem.Errorf(problem.DuplicateNode,
+			"%s is registered at %s, where connections are neither accepted nor refused, so that its old process "+
+				"may be alive: start this one at that address; or, if its data directory was moved and no other "+
+				"machine has it any more, confirm that with understudy join --confirm-stopped on its machine, "+
+				"or with understudy node admit %s", s.name, s.entry.Address, s.name)
+	}
+	return step, nil
+}
+
+// mayMoveUnconfirmed reports whether the node's data directory may register at another address although the old one is
+// unresponsive. Outside all in-sync sets even a clone can only catch up from a primary, like an empty directory.
+func (s *slot) mayMoveUnconfirmed(now time.Time) bool {
+	return s.isDead() && s.checkNotInSync() == nil && now.Sub(s.live.SilentSince) >= s.ReplaceDelay
+}
+
+// probe starts a probe of the claim's own address, or else of the incumbent's.
+func (s *slot) probe(c *claim, own bool, now time.Time) Step {
+	c.probe, c.probedAt, c.probedNew = s.nextProbeID(), now, own
+	if own {
+		return Step{Probe: c.probe, Address: c.Report.Address}
+	}
+	return Step{Probe: c.probe, Address: s.entry.Address}
+}
+
+// OwnsProbe reports whether a probe belongs to the pending claim to a name.
+func (c *Controller) OwnsProbe(name string, probe uint64) bool {
+	return c.claims[name] != nil && c.claims[name].probe == probe
+}
+
+// ProbeDone handles the result of a probe that the controller owns. response is nil if there was none.
+func (c *Controller) ProbeDone(
+	cluster Cluster, name string, response *protocol.NodeReport, refused bool, now time.Time,
+) Step {
+	s, pending := c.slot(cluster, name), c.claims[name]
+	pending.probe, pending.oldUnresponsive = 0, false
+	switch {
+	case s.checkNameFree(pending.Report, now) != nil: // The old directory has returned since the probe was sent.
+	case response != nil && pending.matches(*response):
+		pending.confirmed = true
+		return Step{Register: new(pending.Report)}
+	case pending.probedNew: // The claim does not respond at its own address, so its verification starts over.
+		pending.oldGone = false
+	case refused:
+		// If the claim reports the same address, it is not running there either.
+		pending.oldGone = pending.Report.Address != s.entry.Address
+		if pending.oldGone {
+			return s.probe(pending, true, now)
+		}
+	case response != nil:
+		pending.oldAliveAt = now
+		return Step{Warning: "second process refused, the registered one is running", Detail: pending.Report.Boot.String()}
+	default:
+		pending.oldUnresponsive = true
+	}
+	return Step{}
+}
+
+// acceptsJournals reports whether the registry would accept the journals of a process.
+func (s *slot) acceptsJournals(report protocol.NodeReport) bool {
+	return s.Registry.AcceptsJournals(registry.Register{
+		Node:    registry.NodeEntry{UUID: report.UUID},
+		Empty:   report.IsEmpty(),
+		Cluster: report.Cluster,
+		Journal: report.JournalEpoch(),
+	})
+}
+
+// runningError returns the rejection of a second process under the name of a running one.
+func (s *slot) runningError() error {
+	return problem.Errorf(problem.DuplicateNode,
+		"another process named %s is running at %s: stop it, or give this one another name", s.name, s.entry.Address)
+}

@@ -1,0 +1,111 @@
+package admission
+
+import (
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+const (
+	// MaxRejected bounds the rejected processes that are remembered. The least recently seen is evicted first.
+	MaxRejected = 64
+	// retention is how long a rejected process is remembered after its last report, unless it is evicted. A registry
+	// rebuild must know of the nodes that have stopped, too.
+	retention = 10 * time.Minute
+	// runningTimeout is the maximum age of the last report of a process that counts as running.
+	runningTimeout = time.Second
+)
+
+// RunningTimeout returns how long a process counts as running after its report. An asynchronous standby reports less
+// often than once per runningTimeout, and a registry rebuild that omitted it could lose the longest journal.
+func RunningTimeout(report protocol.NodeReport) time.Duration {
+	if report.Follower {
+		return protocol.FollowerSilence
+	}
+	return runningTimeout
+}
+
+func (p Process) isRunning(now time.Time) bool { return now.Sub(p.HeardAt) <= RunningTimeout(p.Report) }
+
+// Location identifies a data directory together with its address, so that clones at other addresses stay apart.
+func Location(report protocol.NodeReport) string { return string(report.UUID) + "@" + report.Address }
+
+func (c *Controller) find(report protocol.NodeReport) (int, bool) {
+	return slices.BinarySearchFunc(c.rejected, Location(report), func(p Process, location string) int {
+		return strings.Compare(Location(p.Report), location)
+	})
+}
+
+// reject remembers a rejected process and returns err, with a warning the first time. A new registry rejects all nodes
+// of a lost one, so a rebuild works from these reports.
+func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time) (Step, error) {
+	p := Process{report, now, err.Error()}
+	if i, known := c.find(report); known {
+		if report.Boot.Count >= c.rejected[i].Report.Boot.Count { // Otherwise it is from an earlier incarnation.
+			c.rejected[i] = p
+		}
+		return Step{}, err
+	}
+	c.rejected = slices.DeleteFunc(c.rejected, func(o Process) bool { return now.Sub(o.HeardAt) > retention })
+	if len(c.rejected) >= MaxRejected {
+		oldest := slices.MinFunc(c.rejected, func(a, b Process) int { return a.HeardAt.Compare(b.HeardAt) })
+		c.TakeRejected(oldest.Report.UUID, oldest.Report.Address)
+	}
+	i, _ := c.find(report)
+	c.rejected = slices.Insert(c.rejected, i, p)
+	return Step{Warning: "node refused", Detail: p.Rejection}, err
+}
+
+// Rejected yields the rejected processes in the order of their [Location].
+func (c *Controller) Rejected() iter.Seq[Process] { return slices.Values(c.rejected) }
+
+// IsRejected reports whether a process at the report's [Location] is remembered as rejected.
+func (c *Controller) IsRejected(report protocol.NodeReport) bool {
+	_, ok := c.find(report)
+	return ok
+}
+
+// TakeRejected removes and returns the rejected process with this data directory and address.
+func (c *Controller) TakeRejected(uuid protocol.UUID, address string) (p Process, ok bool) {
+	i, ok := c.find(protocol.NodeReport{UUID: uuid, Address: address})
+	if ok {
+		p = c.rejected[i]
+		c.rejected = slices.Delete(c.rejected, i, i+1)
+	}
+	return p, ok
+}
+
+// RejectedWithData returns a running rejected node that has taken part in an epoch. Its cluster may have lost its
+// registry. Its own journal may be empty, but other nodes then have records.
+func (c *Controller) RejectedWithData(now time.Time) (protocol.NodeReport, bool) {
+	for _, p := range c.rejected {
+		if (!p.Report.IsEmpty() || p.Report.Epoch() > 0) && p.isRunning(now) {
+			return p.Report, true
+		}
+	}
+	return protocol.NodeReport{}, false
+}
+
+// ForeignNodeError returns the rejection of a node of another cluster. If reg is unused, it explains how to rebuild a
+// lost registry.
+func ForeignNodeError(reg *registry.Registry, report protocol.NodeReport) error {
+	advice := "point it at its own monitors, or give it an empty data directory"
+	if !reg.InUse() {
+		advice = "if this registry is new because the old one was lost, " +
+			"have it rebuilt from the nodes with understudy cluster recover --reason TEXT; else " + advice
+	}
+	return problem.Errorf(problem.WrongCluster,
+		"%s belongs to cluster %s and this monitor to %s: %s", report.Name, report.Cluster, reg.Cluster, advice)
+}
+
+// UnknownJournalError returns the rejection of a node whose journal was written under another state of the registry.
+func UnknownJournalError(name string) error {
+	return problem.Errorf(problem.RegistryBehind,
+		"%s has a journal that this registry does not know: if the registry is an old copy, "+
+			"bring back the newest one, or have it rebuilt from the nodes with understudy cluster recover", name)
+}

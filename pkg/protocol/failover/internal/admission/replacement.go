@@ -1,0 +1,131 @@
+package admission
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover/internal/detector"
+)
+
+// A replacement node is a process under a registered name with another data directory, usually an empty one. It may
+// replace a lost node, or be a second machine that was given the same name while the first is frozen or restarting.
+//
+// Its registration displaces the old directory, whose process is then rejected. If that was the only in-sync replica,
+// it would continue to acknowledge writes while the monitors serve nothing. So it is not enough that the incumbent is
+// declared dead, which takes half a second. The old directory keeps the name:
+//  1. While it is sending heartbeats, in any incarnation.
+//  2. While it is in an in-sync set. A serving primary removes a dead replica within a second. One that stays in the
+//     set may be the last replica, so only an operator's confirmation that it is stopped ends this wait.
+//  3. Until it has been unresponsive for ReplaceDelay. See maySkipDelay for the exceptions.
+//
+// A waiting replacement node is kept among the rejected processes, because each name has only one claim, which the old
+// directory needs when it restarts. See "A new directory under a known name" in pkg/protocol/DESIGN.md.
+
+// checkNameFree returns an error while the process of a report must not displace the registered data directory. The
+// message does not change with time, so that the rejected node logs it once.
+func (s *slot) checkNameFree(report protocol.NodeReport, now time.Time) error {
+	if !s.isRegistered() || report.UUID == s.entry.UUID {
+		return nil
+	}
+	if s.isDirectoryRunning(now) {
+		return s.runningError()
+	}
+	conflict := fmt.Sprintf("%s at %s has another data directory than the %[1]s that is registered at %[3]s",
+		s.name, report.Address, s.entry.Address)
+	if err := s.checkNotInSync(); err != nil {
+		return problem.Errorf(problem.DuplicateNode, "%s, which %v", conflict, err)
+	}
+	if s.isDead() && (s.maySkipDelay(report) || now.Sub(s.directorySilentSince()) >= s.ReplaceDelay) {
+		return nil
+	}
+	return problem.Errorf(problem.DuplicateNode,
+		"%s, which may still run: the new one takes its place when the old one has been silent for %.0f s. "+
+			"If both are to run, give the new one another name", conflict, s.ReplaceDelay.Seconds())
+}
+
+// checkNotInSync returns an error while the registered directory is in an in-sync set. Its message continues that of
+// checkNameFree.
+func (s *slot) checkNotInSync() (err error) {
+	isOtherUp := func(u protocol.UUID) bool {
+		other, ok := s.Registry.NodeOf(u)
+		return ok && other.Name != s.name && s.Liveness(other.Name).State != detector.Dead
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Registry.Maps)) {
+		switch config := s.Registry.Maps[id]; {
+		case !config.IsInSync(s.entry.UUID):
+		case !slices.ContainsFunc(config.InSync, isOtherUp):
+			return fmt.Errorf("may have the last copy in sync of map %s: start the old one again, "+
+				"and give the new one another name. Only if the old one is lost for good and stays off, "+
+				"run understudy node admit %s --confirm-stopped. See When something is lost (docs/lost.md)",
+				s.Registry.MapName(id), s.name)
+		case err == nil:
+			err = fmt.Errorf("is still in sync in map %s: the new one waits until that map goes on without the old one. "+
+				"If failover is paused, run understudy failover --map %[1]s", s.Registry.MapName(id))
+		}
+	}
+	return err
+}
+
+// maySkipDelay reports whether an incumbent that is dead and in no in-sync set loses its name immediately.
+func (s *slot) maySkipDelay(report protocol.NodeReport) bool {
+	for _, config := range s.Registry.Maps {
+		if config.IsInSync(report.UUID) {
+			return true // A directory that was displaced has returned, and a map waits for it.
+		}
+	}
+	// The address alone proves nothing, because two machines can have the same. But a process that is frozen or
+	// partitioned leaves its connection open. The replacement node must still respond at the address: see [claim].
+	isWiped := s.live.Exited && report.Address == s.entry.Address
+	return isWiped || s.entry.Removed
+}
+
+// isDirectoryRunning reports whether a process with the registered data directory is known to run.
+func (s *slot) isDirectoryRunning(now time.Time) bool {
+	if c := s.claims[s.name]; c != nil && c.Report.UUID == s.entry.UUID && now.Sub(c.HeardAt) <= RunningTimeout(c.Report) {
+		return true
+	}
+	return !s.live.HeardAt.IsZero() && s.live.State == detector.Alive
+}
+
+// directorySilentSince returns since when this monitor has had no report from the registered data directory.
+func (s *slot) directorySilentSince() time.Time {
+	since := s.live.SilentSince
+	if c := s.claims[s.name]; c != nil && c.Report.UUID == s.entry.UUID {
+		return later(since, c.HeardAt)
+	}
+	return since
+}
+
+// isReplacement reports whether a process could be registered in place of the incumbent's data directory.
+func (s *slot) isReplacement(report protocol.NodeReport) bool {
+	return s.isRegistered() && report.Name == s.name && report.UUID != s.entry.UUID && !isForeign(s.Registry, report) &&
+		s.checkUsable(report) == nil && s.acceptsJournals(report)
+}
+
+// IsReplacement reports whether a process could be registered in place of the data directory that holds name.
+func (c *Controller) IsReplacement(cluster Cluster, name string, report protocol.NodeReport) bool {
+	return c.slot(cluster, name).isReplacement(report)
+}
+
+// Replacements returns the running processes that wait for a name, and whether the incumbent's data directory is known
+// to be running.
+func (c *Controller) Replacements(cluster Cluster, name string, now time.Time) (waiting []Process, incumbentRuns bool) {
+	s := c.slot(cluster, name)
+	for _, p := range c.rejected {
+		if p.isRunning(now) && s.isReplacement(p.Report) {
+			waiting = append(waiting, p)
+		}
+	}
+	return waiting, s.isDirectoryRunning(now)
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}

@@ -1,0 +1,131 @@
+package failover
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover/internal/rebuild"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// standIn returns a stand-in: the node as it would be with its newcomer registered. With it, an order can be checked
+// before it changes anything. The error says why an operator's statement cannot admit a newcomer.
+func (w *watchedNode) standIn(now time.Time) (*watchedNode, error) {
+	waiting, incumbentRuns := w.m.admission.Replacements(w.m.cluster(), w.name, now)
+	switch {
+	case len(waiting) == 0:
+		return nil, problem.Errorf(problem.StaleVersion,
+			"no new data directory waits for the name %s: start the new node first. "+
+				"For a data directory that was moved, leave --confirm-stopped out", w.name)
+	case len(waiting) > 1:
+		return nil, rebuild.DuplicateNameError(waiting[0].Report, waiting[1].Report)
+	case !w.isDead() || incumbentRuns:
+		return nil, problem.Errorf(problem.WouldLoseData,
+			"the old %s at %s is not down: stop it, and repeat the command", w.name, w.entry.Address)
+	}
+	entry := registry.EntryOf(waiting[0].Report)
+	entry.Maintenance = w.entry.Maintenance && !w.entry.Removed
+	return &watchedNode{m: w.m, name: w.name, entry: entry, report: waiting[0].Report, standInHeardAt: waiting[0].HeardAt}, nil
+}
+
+// isStandIn reports whether w is a result of standIn, and not a registered node.
+func (w *watchedNode) isStandIn() bool { return !w.standInHeardAt.IsZero() }
+
+// standIns returns the stand-ins for the map's replicas in sync. An override gives up only those, so its statement says
+// nothing about other nodes.
+func (f *facts) standIns() (nodes []*watchedNode) {
+	for _, w := range f.m.registered {
+		if !f.config.IsInSync(w.entry.UUID) {
+			continue
+		}
+		if next, err := w.standIn(f.now); err == nil {
+			nodes = append(nodes, next)
+		}
+	}
+	return nodes
+}
+
+// AdmitNewcomer checks an operator's statement that the old process of a node is stopped for good. It returns the
+// command that registers the newcomer that waits for the name. No primary changes, and no write is given up.
+func (m *Monitor) AdmitNewcomer(node string, now time.Time) (*registry.Register, error) {
+	if err := m.checkReady(now); err != nil {
+		return nil, err
+	}
+	w := m.registeredNode(node)
+	if w == nil {
+		return nil, problem.Errorf(problem.NotFound, "no node is named %q", node)
+	}
+	next, err := w.standIn(now)
+	if err != nil {
+		return nil, err
+	}
+	return w.registration(next.report), nil
+}
+
+// AdmitForOverride returns the commands that must be applied before [Monitor.Override]. With stopped, they register the
+// newcomers that wait for the names of the map's lost nodes, so that these can get the map. If there are newcomers, it
+// returns the refusal that the override would get afterwards. So a refused order changes nothing.
+func (m *Monitor) AdmitForOverride(o Order, stopped bool, now time.Time) ([]*registry.Register, error) {
+	f := m.facts(o.Map, now)
+	standIns := f.standIns()
+	if len(standIns) == 0 {
+		return nil, nil
+	}
+	to := m.registeredNode(o.To)
+	if i := slices.IndexFunc(standIns, func(w *watchedNode) bool { return w.name == o.To }); i >= 0 {
+		to = standIns[i]
+	}
+	if err := cmp.Or(f.checkOrder(o), f.checkOverride(o, to, stopped)); err != nil {
+		return nil, err
+	}
+	return m.admissions(map[protocol.MapID]string{o.Map: o.To}, stopped, now), nil
+}
+
+// AdmitForRestore is [Monitor.AdmitForOverride] for the lost maps of a restore. It always returns the refusal of
+// [Monitor.CheckOverrideLost].
+func (m *Monitor) AdmitForRestore(
+	ids []protocol.MapID, o Order, stopped bool, now time.Time,
+) ([]*registry.Register, error) {
+	if err := m.CheckOverrideLost(ids, o, stopped, now); err != nil {
+		return nil, err
+	}
+	targets := map[protocol.MapID]string{}
+	for _, id := range ids {
+		targets[id] = m.facts(id, now).restoreTarget().name
+	}
+	return m.admissions(targets, stopped, now), nil
+}
+
+// admissions returns the commands that register the stand-ins of some maps, if the operator has stated that the old
+// nodes are stopped. targets has the next primary of each map.
+//
+// The primary of another map may only be frozen, and the order does not replace it. So it keeps its name, unless it
+// is the old or the next primary of one of these maps.
+func (m *Monitor) admissions(targets map[protocol.MapID]string, stopped bool, now time.Time) []*registry.Register {
+	if !stopped {
+		return nil
+	}
+	skipped := map[string]bool{}
+	for id, config := range m.reg.Maps {
+		if w := m.byUUID[config.Primary.UUID]; w != nil && targets[id] == "" {
+			skipped[w.name] = true
+		}
+	}
+	for id, name := range targets {
+		delete(skipped, name)
+		delete(skipped, m.facts(id, now).primaryName())
+	}
+	var commands []*registry.Register
+	for _, id := range sortedKeys(targets) {
+		for _, next := range m.facts(id, now).standIns() {
+			if !skipped[next.name] {
+				skipped[next.name] = true
+				commands = append(commands, m.nodes[next.name].registration(next.report))
+			}
+		}
+	}
+	return commands
+}
