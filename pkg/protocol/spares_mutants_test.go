@@ -11,23 +11,24 @@ import (
 // tests about members must find each of them when it is removed.
 func spareMutants() []mutant.Mutant {
 	return []mutant.Mutant{
+		mutant.One("a proposed promotion counts as load", "failover/promote.go", "load.Primaries++", ""),
 		mutant.One("a missing member keeps its place for a while", "failover/node.go", "now.Sub(w.live().SilentSince) >= limit", "true"),
 		mutant.One("replace-after 0 is never", "failover/node.go", "return limit > 0 && w.isDead()", "return w.isDead()"),
 		mutant.One("a node in maintenance is expected to return", "failover/node.go", "w.isDead() && !w.entry.Maintenance && now", "w.isDead() && now"),
-		mutant.One("a spare must be healthy", "failover/members.go", "f.config.IsMember(w.entry.UUID) || w.whyUnhealthyOrFull(f.id, f.now) != \"\"", "f.config.IsMember(w.entry.UUID)"),
-		mutant.One("a spare with priority 0 comes last", "failover/members.go", "cmp.Or(zeroPriorityLast(a, b), f.addressHoldersFirst", "cmp.Or(0, f.addressHoldersFirst"),
-		mutant.One("members change only while the primary serves", "failover/members.go", "\tif !f.isSettled() {", "\tif f.config.Epoch == 0 || f.cause != \"\" || f.primary.isSuspect() {"),
-		mutant.One("a needed copy stays until the spare is in sync", "failover/members.go", "ReplaceAfter)), p.isNeeded(w)\n", "ReplaceAfter)), false\n"),
-		mutant.One("the same if the node was removed", "failover/members.go", "&& (p.replacement() != nil || p.hasSurplus())", "&& false"),
-		mutant.One("a missing member makes room for the spare of a removed node", "failover/members.go", "slices.ContainsFunc(p.members, p.isMissingOutOfSync)", "false"),
-		mutant.One("one spare replaces one member", "failover/members.go", "len(p.spares) > 0 && !p.hasSurplus()", "len(p.spares) > 0"),
-		mutant.One("a surplus ends once enough are in sync", "failover/members.go", "if !p.hasSurplus() || !p.hasEnoughWithout(w) || ", "if !p.hasSurplus() || "),
-		mutant.One("a surplus ends", "failover/members.go", "{p.whyRemoved, p.whyMissing, p.whySurplus}", "{p.whyRemoved, p.whyMissing}"),
-		mutant.One("the primary is never a surplus member", "failover/members.go", "w != f.primary && (standby", "(standby"),
-		mutant.One("the lowest priority leaves first", "failover/members.go", "cmp.Compare(a.entry.Priority, b.entry.Priority),", "0,"),
-		mutant.One("a missing member stays if no spare can replace it", "failover/members.go", " || (p.replacement() == nil && !p.hasSurplus()) {", " {"),
+		mutant.One("a spare must be healthy", "failover/internal/placement/placement.go", "n.Available && n.Healthy", "n.Available"),
+		mutant.One("a spare with priority 0 comes last", "failover/internal/placement/placement.go", "cmp.Or(zeroPriorityLast(a, b), byFitness", "cmp.Or(0, byFitness"),
+		mutant.One("members change only while the primary serves", "failover/members.go", "Next(f.isSettled())", `Next(f.config.Epoch > 0 && f.cause == "" && !f.primary.isSuspect())`),
+		mutant.One("a needed copy stays until the spare is in sync", "failover/internal/placement/placement.go", "p.replaceAfter), p.isNeeded(n)}", "p.replaceAfter), false}"),
+		mutant.One("the same if the node was removed", "failover/internal/placement/placement.go", "&& (p.replacement() != nil || p.hasSurplus())", "&& false"),
+		mutant.One("a missing member makes room for the spare of a removed node", "failover/internal/placement/placement.go", "slices.ContainsFunc(p.members, p.isMissingOutOfSync)", "false"),
+		mutant.One("one spare replaces one member", "failover/internal/placement/placement.go", "len(p.spares) > 0 && !p.hasSurplus()", "len(p.spares) > 0"),
+		mutant.One("a surplus ends once enough are in sync", "failover/internal/placement/placement.go", "if !p.hasSurplus() || !p.hasEnoughWithout(n) || ", "if !p.hasSurplus() || "),
+		mutant.One("a surplus ends", "failover/internal/placement/placement.go", "{p.ifRemoved, p.ifMissing, p.ifSurplus}", "{p.ifRemoved, p.ifMissing}"),
+		mutant.One("the primary is never a surplus member", "failover/internal/placement/placement.go", "!p.isPrimary(n) && (standby", "(standby"),
+		mutant.One("the lowest priority leaves first", "failover/internal/placement/placement.go", "cmp.Compare(a.Entry.Priority, b.Entry.Priority),", "0,"),
+		mutant.One("a missing member stays if no spare can replace it", "failover/internal/placement/placement.go", " || (p.replacement() == nil && !p.hasSurplus()) {", " {"),
 		mutant.One("another machine is requested only once", "failover/upkeep.go", "w.spareRequested = true", "w.spareRequested = false"),
-		mutant.One("no machine is requested while there is a spare", "failover/upkeep.go", " || len(f.spares()) > 0 {", " {"),
+		mutant.One("no machine is requested while there is a spare", "failover/upkeep.go", " || len(f.placement().Spares()) > 0 {", " {"),
 		mutant.One("a removed node is no spare", "failover/members.go", " && !w.entry.Removed && !w.report.Stopping", " && !w.report.Stopping"),
 		mutant.One("a primary is not removed", "registry/node.go", "case config.Epoch > 0 && config.Primary.UUID == n.UUID:", "case false:"),
 		mutant.One("a map keeps at least one member", "registry/node.go", "case config.IsMember(n.UUID) && !reg.hasOtherMember(config, n.UUID):", "case false:"),
@@ -39,7 +40,7 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("a removed node can return with a new directory", "registry/node.go", "!old.Removed || old.UUID == n.UUID", "true"),
 		mutant.One("without the removed node, another replica in sync must be heard", "failover/orders.go", "return u != entry.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == \"\"", "return u != entry.UUID && w != nil"),
 		mutant.One("the last in-sync standby is not removed", "failover/orders.go", "len(staying) <= need", "len(staying) < need"),
-		mutant.One("a removed node does not count as a standby", "failover/orders.go", "return w.entry.Removed || (!p.isInSync(w)", "return (!p.isInSync(w)"),
+		mutant.One("a removed node does not count as a standby", "failover/internal/placement/placement.go", "!n.Entry.Removed && (p.isInSync(n)", "(p.isInSync(n)"),
 		mutant.One("a spare that was a primary does not show as fenced", "replication/replica.go", "case r.deposed && r.isWanted():", "case r.deposed:"),
 		mutant.One("a member keeps its copy", "replication/release.go", "case s.Config.WantsCopy(s.UUID):", "case false:"),
 		mutant.One("a copy with another configuration is kept", "replication/release.go", "case s.Report.Version != version:", "case false:"),
@@ -58,5 +59,5 @@ func spareMutants() []mutant.Mutant {
 
 // TestSpareMutants requires that these tests find every mutant.
 func TestSpareMutants(t *testing.T) {
-	mutanttest.Run(t, spareMutants(), mutant.Trial{Package: "./...", Tests: "Spare|Missing|Surplus|Remove|Member"}, nil)
+	mutanttest.Run(t, spareMutants(), mutant.Trial{Package: "./...", Tests: "SpreadsMaps|Spare|Missing|Surplus|Remove|Member"}, nil)
 }

@@ -20,7 +20,7 @@ func addressMutants() []mutant.Mutant {
 		mutant.One("a full standby does not get the address", file, ` && w.whyLastChoice(f.config) == ""`, ""),
 		mutant.One("another address does not count", file, "return f.primary == nil ||", "return true ||"),
 		mutant.One("a failover prefers a node that can", "failover/promote.go", "oneIf(!f.canHoldAddress(w)),", "0,"),
-		mutant.One("the balance keeps the address", "failover/members.go", "if f.wouldLackAddress(to) {", "if false {"),
+		mutant.One("the balance keeps the address", "failover/internal/placement/placement.go", "if to.LacksVIP {", "if false {"),
 	}
 }
 

@@ -438,6 +438,36 @@ func watching(reg registry.Registry, nodes []protocol.NodeReport) (*Monitor, tim
 	return m, now
 }
 
+// Each promotion counts toward its node's load before the registry has applied it. Otherwise all maps would choose the
+// same standby.
+func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
+	reg, nodes := crowded(0)
+	all := []protocol.UUID{"a", "b", "c"}
+	for id := range protocol.MapID(30) {
+		reg.Maps[id] = protocol.MapConfig{
+			Map: id, Version: 3, Epoch: 1, Primary: of("a", 1), Members: all, InSync: all,
+			Addresses: map[protocol.UUID]string{"a": "a:1", "b": "b:1", "c": "c:1"},
+		}
+		for i := range nodes {
+			nodes[i].Maps = append(nodes[i].Maps, protocol.MapReport{Map: id, Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 10}, Serving: i == 0})
+		}
+	}
+	reg.Settings.WantCopies = 3
+	f := newFixture(t, reg)
+	f.keep = true
+	for i := range nodes {
+		f.nodes[nodes[i].Name] = &nodes[i]
+	}
+	f.passes(400 * ms)
+	f.crashes("a")
+	f.passes(50 * ms)
+	promoted := map[protocol.UUID]int{}
+	for _, p := range f.promotions() {
+		promoted[p.Primary.UUID]++
+	}
+	require.Equal(t, map[protocol.UUID]int{"b": 15, "c": 15}, promoted)
+}
+
 // One probe shows whether a node is up, for all of its maps.
 func TestEachCandidateIsProbedOnceForAllMaps(t *testing.T) {
 	m, now := watching(crowded(protocol.MaxMaps))

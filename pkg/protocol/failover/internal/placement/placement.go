@@ -1,0 +1,258 @@
+// Package placement decides which nodes hold a replica of a map. It is a pure function from a snapshot to the next
+// membership change.
+//
+// The goal is as many members as the replication factor, Settings.WantCopies, on nodes that are there to stay. Swapping
+// a member for a spare in one step is safe only if that costs no needed replica, because the spare starts empty. A
+// needed member is therefore replaced in two steps: the spare becomes an additional member, and the old member leaves
+// once the spare is in sync. Each step follows from the configuration alone, so another leader can continue.
+//
+// Members leave one at a time, and only while the primary is serving, because otherwise no new replica could catch up.
+package placement
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+)
+
+// Node is a registered node as it concerns one map.
+type Node struct {
+	Entry      registry.NodeEntry
+	Replicas   int  // how many maps it holds
+	Available  bool // it is up and is meant to hold replicas
+	Healthy    bool // it can store the map's records
+	Missing    bool // it has been dead for longer than Settings.ReplaceAfter
+	CanHoldVIP bool // it can hold the map's virtual IP
+	LacksVIP   bool // the map has a virtual IP that it cannot hold
+}
+
+// Plan is an immutable snapshot of one map and its nodes.
+type Plan struct {
+	config       protocol.MapConfig
+	want         int
+	replaceAfter time.Duration
+	members      []*Node // in the order in which they leave
+	spares       []*Node // the best first
+}
+
+// New returns the plan for a map. nodes must be sorted by name, and must not be modified afterwards.
+func New(config protocol.MapConfig, settings protocol.Settings, nodes []Node) *Plan {
+	p := &Plan{config: config, want: settings.WantCopies, replaceAfter: time.Duration(settings.ReplaceAfter)}
+	for i := range nodes {
+		if n := &nodes[i]; config.IsMember(n.Entry.UUID) {
+			p.members = append(p.members, n)
+		} else if n.Available && n.Healthy {
+			p.spares = append(p.spares, n)
+		}
+	}
+	// Members that are not in sync leave first, then those of lower priority, then the last by name.
+	slices.SortFunc(p.members, func(a, b *Node) int {
+		return cmp.Or(
+			cmp.Compare(oneIf(p.isInSync(a)), oneIf(p.isInSync(b))),
+			cmp.Compare(a.Entry.Priority, b.Entry.Priority),
+			-strings.Compare(a.Entry.Name, b.Entry.Name),
+		)
+	})
+	slices.SortStableFunc(p.spares, func(a, b *Node) int { return cmp.Or(zeroPriorityLast(a, b), byFitness(a, b)) })
+	return p
+}
+
+// Spares returns the names of the nodes that could become members, the best first.
+func (p *Plan) Spares() (names []string) {
+	for _, n := range p.spares {
+		names = append(names, n.Entry.Name)
+	}
+	return names
+}
+
+// Kind classifies a membership change.
+type Kind uint8
+
+// The kinds of changes.
+const (
+	None   Kind = iota
+	Grow        // the map has too few members
+	StepIn      // a spare joins alongside a member whose replica is still needed
+	Leave       // a member leaves, and a spare replaces it if one is needed
+)
+
+// Next returns the next membership change. settled means that the primary is serving and can stay.
+func (p *Plan) Next(settled bool) (Kind, *registry.SetMembers) {
+	if len(p.config.Members) < p.want && len(p.spares) > 0 {
+		return Grow, p.change("", p.spares[0].Entry.Name+" becomes a member", p.spares[0], nil)
+	}
+	d := p.nextDeparture()
+	switch spare := p.replacement(); {
+	case !settled || d == nil || (d.mustWait && spare == nil):
+		return None, nil
+	case d.mustWait:
+		reason := d.reason + ": " + spare.Entry.Name + " becomes a member beside it"
+		return StepIn, p.change(registry.KindReplaced, reason, spare, nil)
+	case spare == nil:
+		return Leave, p.change(registry.KindReplaced, d.reason+": it is not a member any more", nil, d.node)
+	default:
+		return Leave, p.change(registry.KindReplaced, d.reason+": "+spare.Entry.Name+" takes its place", spare, d.node)
+	}
+}
+
+// Eligible returns the names of the nodes that are in sync or could replace one that is, excluding removed nodes.
+func (p *Plan) Eligible() (names []string) {
+	for _, n := range p.members {
+		if !n.Entry.Removed && (p.isInSync(n) || (p.hasSurplus() && n.Healthy)) {
+			names = append(names, n.Entry.Name)
+		}
+	}
+	return append(names, p.Spares()...)
+}
+
+// Rebalance returns the change that starts moving a replica to a less loaded node, or nil.
+func (p *Plan) Rebalance() *registry.SetMembers {
+	from, to := p.mostLoadedStandby(), p.rebalanceTarget()
+	if to == nil {
+		return nil
+	}
+	reason := fmt.Sprintf("%s holds %d copies, and %s %d: %[3]s takes one over",
+		from.Entry.Name, from.Replicas, to.Entry.Name, to.Replicas)
+	return p.change(registry.KindReplaced, reason, to, nil)
+}
+
+func (p *Plan) change(kind, reason string, add, remove *Node) *registry.SetMembers {
+	members := slices.Clone(p.config.Members)
+	if add != nil {
+		members = append(members, add.Entry.UUID)
+	}
+	if remove != nil {
+		members = slices.DeleteFunc(members, func(u protocol.UUID) bool { return u == remove.Entry.UUID })
+	}
+	return &registry.SetMembers{Map: p.config.Map, Version: p.config.Version, Members: members, Reason: reason, Kind: kind}
+}
+
+// departure is the decision that a member leaves.
+type departure struct {
+	node     *Node
+	reason   string // for the history
+	mustWait bool   // its replica is still needed, so it stays until a spare is in sync
+}
+
+// nextDeparture returns the member that leaves next, or nil.
+func (p *Plan) nextDeparture() *departure {
+	for _, departs := range []func(*Node) *departure{p.ifRemoved, p.ifMissing, p.ifSurplus} {
+		for _, n := range p.members {
+			if d := departs(n); d != nil {
+				return d
+			}
+		}
+	}
+	return nil
+}
+
+// ifRemoved returns the departure of a member whose node was removed or has become an asynchronous standby, or nil.
+func (p *Plan) ifRemoved(n *Node) *departure {
+	mustWait := p.isNeeded(n) && (p.replacement() != nil || p.hasSurplus())
+	switch {
+	case !n.Entry.Removed && !n.Entry.Follower:
+		return nil
+	case len(p.config.Members) == 1 && p.replacement() == nil:
+		return nil // A map needs at least one member.
+	case mustWait && p.replacement() == nil && slices.ContainsFunc(p.members, p.isMissingOutOfSync):
+		return nil // The missing member leaves first, so that a spare can join.
+	case !n.Entry.Removed:
+		return &departure{n, n.Entry.Name + " is a follower", mustWait}
+	}
+	return &departure{n, n.Entry.Name + " is removed from the cluster", mustWait}
+}
+
+// ifMissing returns the departure of a member whose node is missing, or nil. It stays while no other node can take its
+// place, since it may still return.
+func (p *Plan) ifMissing(n *Node) *departure {
+	if p.isPrimary(n) || !n.Missing || (p.replacement() == nil && !p.hasSurplus()) {
+		return nil
+	}
+	// Its replica can still be needed: if it is in sync, the primary reaches it, and only this monitor does not.
+	return &departure{n, fmt.Sprintf("%s has not been heard for %s", n.Entry.Name, p.replaceAfter), p.isNeeded(n)}
+}
+
+// ifSurplus returns the departure of a member beyond the replication factor, or nil. That is one that cannot catch up,
+// or the standby whose node has the most replicas.
+func (p *Plan) ifSurplus(n *Node) *departure {
+	cannotCatchUp := !p.isInSync(n) && !n.Healthy
+	if !p.hasSurplus() || !p.hasEnoughWithout(n) || (n != p.mostLoadedStandby() && !cannotCatchUp) {
+		return nil
+	}
+	return &departure{node: n, reason: fmt.Sprintf("%d copies are wanted", p.want)}
+}
+
+// replacement returns the spare that takes the place of a leaving member. It returns nil if there is no spare, or if
+// the map has a member too many already.
+func (p *Plan) replacement() *Node {
+	if len(p.spares) > 0 && !p.hasSurplus() {
+		return p.spares[0]
+	}
+	return nil
+}
+
+// rebalanceTarget returns the spare that takes over the replica of the most loaded standby, or nil. It must hold at
+// least two replicas fewer, because a difference of one would only be reversed. See pkg/protocol/DESIGN.md, section 12.
+func (p *Plan) rebalanceTarget() *Node {
+	from, to := p.mostLoadedStandby(), p.replacement()
+	if len(p.config.Members) != p.want || len(p.config.InSync) < p.want || from == nil || to == nil {
+		return nil
+	}
+	if to.LacksVIP {
+		return nil // The next failover would lose the virtual IP.
+	}
+	if zeroPriorityLast(to, from) != 0 || to.Replicas+1 >= from.Replicas {
+		return nil
+	}
+	return to
+}
+
+// mostLoadedStandby returns the last member by byFitness other than the primary, or nil.
+func (p *Plan) mostLoadedStandby() (standby *Node) {
+	for _, n := range p.members {
+		if !p.isPrimary(n) && (standby == nil || byFitness(n, standby) > 0) {
+			standby = n
+		}
+	}
+	return standby
+}
+
+func (p *Plan) hasSurplus() bool { return len(p.config.Members) > p.want }
+
+func (p *Plan) isInSync(n *Node) bool { return p.config.IsInSync(n.Entry.UUID) }
+
+// isMissingOutOfSync reports whether a member is missing and not in sync, so that its removal costs no replica.
+func (p *Plan) isMissingOutOfSync(n *Node) bool {
+	return n.Missing && !p.isInSync(n)
+}
+
+// isNeeded reports whether a member is in sync, and too few replicas would be without it.
+func (p *Plan) isNeeded(n *Node) bool { return p.isInSync(n) && !p.hasEnoughWithout(n) }
+
+// hasEnoughWithout reports whether the replication factor is met without this member.
+func (p *Plan) hasEnoughWithout(n *Node) bool {
+	return len(p.config.InSync)-oneIf(p.isInSync(n)) >= p.want
+}
+
+func (p *Plan) isPrimary(n *Node) bool { return n.Entry.UUID == p.config.Primary.UUID }
+
+func zeroPriorityLast(a, b *Node) int {
+	return cmp.Compare(min(b.Entry.Priority, 1), min(a.Entry.Priority, 1))
+}
+
+// byFitness orders nodes that can hold the virtual IP first, and then those with fewer replicas.
+func byFitness(a, b *Node) int {
+	return cmp.Or(cmp.Compare(oneIf(b.CanHoldVIP), oneIf(a.CanHoldVIP)), cmp.Compare(a.Replicas, b.Replicas))
+}
+
+func oneIf(condition bool) int {
+	if condition {
+		return 1
+	}
+	return 0
+}
