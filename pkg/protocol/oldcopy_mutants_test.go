@@ -10,7 +10,7 @@ import (
 // oldCopyMutants lists the rules about the mark of an old copy of the registry.
 func oldCopyMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a marked registry promotes nothing", "failover/facts.go", "return whyMarked", `return ""`),
+		mutant.One("a marked registry promotes nothing", "failover/facts.go", "return errStaleRegistry", "return nil"),
 		mutant.One("a marked registry changes no in-sync set", "failover/removal.go", `if m.mark != "" {`, "if false {"),
 		mutant.One("each leader stamps with the mark", "failover/oldcopy.go", "return u.m.mark", `return u.m.cfg.Stamp + "x"`),
 		mutant.One("a late leader sets no mark", "failover/oldcopy.go", "return e.Map == f.id && e.Detail == detail", "return true"),

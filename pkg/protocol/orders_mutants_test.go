@@ -20,8 +20,8 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("an automatic switchover that failed waits longer each time", "failover/switchover.go", " && f.now.Before(b.until)\n", " && b.delay < 0\n"),
 		mutant.One("a node that is stopping comes last", "failover/promote.go", ", oneIf(w.report.Stopping))", ", 0)"),
 		mutant.One("a node with a full disk comes last", "failover/promote.go", "oneIf(w.report.Disk.Full),", "0,"),
-		mutant.One("no planned change to a full disk", "failover/node.go", "\treturn w.whyDiskFull()\n}", "\treturn \"\"\n}"),
-		mutant.One("a primary that is well keeps its place before a full disk", "failover/orders.go", "why != \"\" && f.cause == \"\"", "why != \"\" && false"),
+		mutant.One("no planned change to a full disk", "failover/node.go", "\treturn w.checkFreeSpace()\n}", "\treturn nil\n}"),
+		mutant.One("a primary that is well keeps its place before a full disk", "failover/orders.go", `err != nil && f.cause == ""`, "err != nil && false"),
 		// The seal.
 		mutant.One("a seal ends in time", "replication/seal.go", "now.Sub(p.seal.since) >= p.limits.SealTimeout", "false"),
 		mutant.One("a newer record ends a seal", "replication/insync.go", "\tp.reopen(\"the map's record has changed\")\n", ""),

@@ -14,7 +14,7 @@ func reliefMutants() []mutant.Mutant {
 		mutant.One("another node must get no answer either", "failover/facts.go", " && slices.Contains(other.report.Closed, w.name) {", " {"),
 		mutant.One("old reports do not count", "failover/facts.go", "other.live().HeardAt.After(since)", "true"),
 		mutant.One("a silent node is down, not closed", "failover/facts.go", "case answered || isExcused:", "case answered:"),
-		mutant.One("a closed standby is not promoted", "failover/node.go", "\treturn w.whyClosed()\n", "\treturn \"\"\n"),
+		mutant.One("a closed standby is not promoted", "failover/node.go", "\treturn w.checkReachable()\n", "\treturn nil\n"),
 		mutant.One("the standby must answer the monitor", "failover/facts.go", "|| w.reach.failures > 0 ", ""),
 		mutant.One("a standby that stops does no better", "failover/facts.go", " || w.report.Stopping {", " {"),
 		mutant.One("no answer yet is not an answer", "failover/facts.go", "return w.reach.answered && ", "return "),

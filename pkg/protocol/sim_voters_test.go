@@ -48,7 +48,7 @@ func (w *world) watchLeaderDisk() {
 	if leader.disk.silent != (stalled && len(w.electable())*2 > len(w.monitors)) {
 		w.check.fail(w, "the leader's disk hangs, and falling silent is %v: %+v", leader.disk.silent, voters)
 	}
-	if stalled && voters.WhyCannotStore(leader.name) == "" {
+	if stalled && voters.CheckCanStore(leader.name) == nil {
 		w.check.fail(w, "the leader's disk hangs, and the status does not say so: %+v", voters)
 	}
 }

@@ -38,7 +38,7 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("the entry of a running node is kept", "failover/upkeep.go", "!w.entry.Removed || !w.isDead() ||", "!w.entry.Removed ||"),
 		mutant.One("a removed directory does not come back", "registry/node.go", "if !slices.Contains(r.Removed, u) {", "if len(r.Removed) < MaxRemoved {"),
 		mutant.One("a removed node can return with a new directory", "registry/node.go", "!old.Removed || old.UUID == n.UUID", "true"),
-		mutant.One("without the removed node, another replica in sync must be heard", "failover/orders.go", "return u != entry.UUID && w != nil && w.whyUnhealthyOrFull(id, now) == \"\"", "return u != entry.UUID && w != nil"),
+		mutant.One("without the removed node, another replica in sync must be heard", "failover/orders.go", "return u != entry.UUID && w != nil && w.checkWritable(id, now) == nil", "return u != entry.UUID && w != nil"),
 		mutant.One("the last in-sync standby is not removed", "failover/orders.go", "len(staying) <= need", "len(staying) < need"),
 		mutant.One("a removed node does not count as a standby", "failover/internal/placement/placement.go", "!n.Entry.Removed && (p.isInSync(n)", "(p.isInSync(n)"),
 		mutant.One("a spare that was a primary does not show as fenced", "replication/replica.go", "case r.deposed && r.isWanted():", "case r.deposed:"),

@@ -17,7 +17,7 @@ func unverifiedMutants() []mutant.Mutant {
 		mutant.One("a running standby ranks above an unverified one", "failover/promote.go", "oneIf(w.isUnverified(f.id)) + ", ""),
 		mutant.One("an unverified replica needs every reported commit", "failover/node.go", "w.isUnverified(config.Map) && watched != nil", "false && watched != nil"),
 		mutant.One("a longer journal rejects an unverified replica", "failover/promote.go", "longer != nil {", "longer != nil && false {"),
-		mutant.One("only a promotable replica rejects a shorter one", file, `f.whyNotUsable(u, other) == "" && `, "other != nil && "),
+		mutant.One("only a promotable replica rejects a shorter one", file, "f.checkUsable(u, other) == nil && ", "other != nil && "),
 		mutant.One("the promotion waits for a second replica", "failover/rules.go", `f.cause != "" && len(f.awaitedReplicas()) > 0`, "false"),
 		mutant.One("the promotion waits for a replica that is ahead", file, "compared && !behind", "compared || behind"),
 		mutant.One("a missing replica is unverified", file, " || replica.Position.Seq == 0", ""),

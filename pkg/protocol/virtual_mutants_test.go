@@ -17,7 +17,7 @@ func addressMutants() []mutant.Mutant {
 		mutant.One("a pause keeps the address in place", file, "case f.m.reg.Settings.Paused:", "case false:"),
 		mutant.One("the standby must say that it can", file, "f.canHoldAddress(w) && recovered", "recovered"),
 		mutant.One("two carriers may return at the same time", file, "&& recovered &&", "&& (recovered || true) &&"),
-		mutant.One("a full standby does not get the address", file, ` && w.whyLastChoice(f.config) == ""`, ""),
+		mutant.One("a full standby does not get the address", file, " && w.checkPreferred(f.config) == nil", ""),
 		mutant.One("another address does not count", file, "return f.primary == nil ||", "return true ||"),
 		mutant.One("a failover prefers a node that can", "failover/promote.go", "oneIf(!f.canHoldAddress(w)),", "0,"),
 		mutant.One("the balance keeps the address", "failover/internal/placement/placement.go", "if to.LacksVIP {", "if false {"),

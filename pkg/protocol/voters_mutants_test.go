@@ -18,7 +18,7 @@ func votersMutants() []mutant.Mutant {
 		mutant.One("half of the voters are no majority", file, "n > len(v)/2", "n >= len(v)/2"),
 		mutant.One("a stalled leader blocks the registry", file, "case l.isStalled():", "case false:"),
 		mutant.One("a leader's failed disk blocks the registry", file, `case l.Trouble != "":`, "case false:"),
-		mutant.One("a failed disk does not write", file, "return v.Trouble", `return ""`),
+		mutant.One("a failed disk does not write", file, "return errors.New(v.Trouble)", "return nil"),
 		mutant.One("a voter that is down does not write", file, "o.Answers && ", ""),
 		mutant.One("an addition needs an answer of every voter", file, "case !o.Answers:", "case false:"),
 		mutant.One("an addition needs the last change at every voter", file, "case o.Entry < entry:", "case false:"),

@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -131,7 +130,7 @@ func (m *Membership) describeVoters() failover.Voters {
 	third := failover.Voter{Name: b.Name, Fast: true}
 	for _, member := range m.Store.members() {
 		i := slices.IndexFunc(voters, func(v failover.Voter) bool { return v.Name == member.Name })
-		if i >= 0 && voters[i].WhyCannotWrite() == "" && m.checkAlone(member.Name, member.ID) == nil {
+		if i >= 0 && voters[i].CheckDisk() == nil && m.checkAlone(member.Name, member.ID) == nil {
 			third.Answers, third.Reaches = true, append(third.Reaches, member.Name)
 			voters[i].Reaches = append(slices.Clone(voters[i].Reaches), b.Name)
 		}
@@ -162,8 +161,8 @@ func (m *Membership) describeMonitors() failover.Voters {
 // CheckCanStore returns an error if a disk keeps the registry from changing, or if the witness cannot replace a
 // monitor that is down. leader is the name of the leading monitor.
 func (m *Membership) CheckCanStore(leader string) error {
-	if why := m.describeVoters().WhyCannotStore(leader); why != "" {
-		return errors.New(why)
+	if err := m.describeVoters().CheckCanStore(leader); err != nil {
+		return err
 	}
 	return m.checkElectable()
 }

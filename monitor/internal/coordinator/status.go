@@ -190,24 +190,26 @@ func (c *Coordinator) Unreached() (boots map[string]protocol.Boot) {
 
 // prepareProspects gives the rules what they need to know of the monitors to predict a failover. The caller holds c.mu.
 func (c *Coordinator) prepareProspects(leader string) {
-	c.rules.SetRegistryStuck(c.whyStuck(leader))
+	c.rules.SetRegistryStuck(c.checkCanCommit(leader))
 	c.rules.SetUnreachedByLeader(c.opts.Membership.UnreachedBy(leader))
 }
 
 // Ready returns why this monitor cannot do its work now, or nil. It answers /readyz.
 func (c *Coordinator) Ready() error {
-	leader, why := c.opts.Store.LeaderName(), ""
+	leader := c.opts.Store.LeaderName()
+	var notReady error
 	err := c.submitFresh(func(now time.Time) {
-		why = cmp.Or(c.whyStuck(leader), wire.DiskTrouble(c.opts.Name, c.opts.DiskErr()))
-		if why == "" {
-			why = c.rules.WhyLearning(now)
+		var diskErr error
+		if text := wire.DiskTrouble(c.opts.Name, c.opts.DiskErr()); text != "" {
+			diskErr = errors.New(text)
 		}
+		notReady = cmp.Or(c.checkCanCommit(leader), diskErr, c.rules.CheckGraceOver(now))
 	})
 	switch {
 	case err != nil:
 		return err
-	case why != "":
-		return errors.New(why)
+	case notReady != nil:
+		return notReady
 	case !c.opts.Store.IsLeader() && !c.opts.Store.CaughtUpWithLeader():
 		return errors.New("this monitor has not caught up with the leader yet")
 	case !c.opts.Membership.IsVoter(): // A rolling restart must wait until this monitor counts for the majority.
@@ -216,19 +218,20 @@ func (c *Coordinator) Ready() error {
 	return c.opts.Membership.CheckInBucket()
 }
 
-// whyStuck returns why the registry cannot change now, or "". leader is the name of the leading monitor, as far as
-// this one knows. The caller holds c.mu.
-func (c *Coordinator) whyStuck(leader string) string {
+// checkCanCommit returns an error if the registry cannot change now. leader is the name of the leading monitor, as far
+// as this one knows. The caller holds c.mu.
+func (c *Coordinator) checkCanCommit(leader string) error {
 	if err := c.opts.Membership.CheckJoined(); err != nil {
-		return err.Error()
+		return err
 	}
 	if err := c.opts.Membership.CheckCanStore(leader); err != nil {
-		return err.Error()
+		return err
 	}
 	if leader == "" || (leader == c.opts.Name && !c.leading) {
-		return c.opts.Name + " knows no leader: a majority of the monitors must run, reach each other and have room on their disks"
+		return errors.New(c.opts.Name +
+			" knows no leader: a majority of the monitors must run, reach each other and have room on their disks")
 	}
-	return ""
+	return nil
 }
 
 // MapNamed returns the id of the named map. It fails if the map is unknown, or hidden during a restore. It reads

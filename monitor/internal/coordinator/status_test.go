@@ -9,9 +9,9 @@ import (
 // Nothing can take over while the registry cannot change.
 func TestWhyTheRegistryIsStuck(t *testing.T) {
 	c := &Coordinator{opts: Options{Name: "m1", Membership: fakeMembership{}}, leading: true}
-	require.Empty(t, c.whyStuck("m1"))
-	require.Empty(t, c.whyStuck("m2"))
-	require.Contains(t, c.whyStuck(""), "m1 knows no leader: a majority of the monitors must run")
+	require.NoError(t, c.checkCanCommit("m1"))
+	require.NoError(t, c.checkCanCommit("m2"))
+	require.ErrorContains(t, c.checkCanCommit(""), "m1 knows no leader: a majority of the monitors must run")
 	c.leading = false
-	require.Contains(t, c.whyStuck("m1"), "m1 knows no leader", "it has not applied all that was acknowledged")
+	require.ErrorContains(t, c.checkCanCommit("m1"), "m1 knows no leader", "it has not applied all that was acknowledged")
 }

@@ -30,9 +30,12 @@ func maintain(ctx context.Context, o *order, msg wire.Maintenance) (any, error) 
 	set := wire.Maintenance{Node: o.name, On: msg.On}
 	if msg.On {
 		o.await(ctx, func(m *failover.Monitor, now time.Time) bool {
-			var passing bool
-			set.Needed, passing = m.WhyNeeded(o.name, now)
-			return !passing
+			temporary, err := m.CheckCanStop(o.name, now)
+			set.Needed = ""
+			if err != nil {
+				set.Needed = err.Error()
+			}
+			return !temporary
 		})
 	}
 	return set, nil

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"strings"
 
@@ -10,29 +11,29 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// whyBirthHeld returns why a map that never had a primary must not get one yet, or "". A refused node with data means
-// that the cluster may exist already, and has lost its registry. Clients would then find an empty map in place of
+// checkBootstrap returns an error if a map that never had a primary must not get one yet. A rejected node with data
+// means that the cluster may already exist and have lost its registry. Clients would then find an empty map in place of
 // theirs.
-func (f *facts) whyBirthHeld() string {
+func (f *facts) checkBootstrap() error {
 	if f.config.Epoch > 0 {
-		return ""
+		return nil
 	}
 	node, found := f.m.admission.RejectedWithData(f.now)
 	switch {
 	case !found && f.m.reg.Held == nil:
-		return ""
+		return nil
 	case !found:
-		return f.m.reg.Held.Detail()
+		return errors.New(f.m.reg.Held.Detail())
 	case node.Cluster == f.m.reg.Cluster:
-		return admission.UnknownJournalError(node.Name).Error()
+		return admission.UnknownJournalError(node.Name)
 	}
-	return admission.ForeignNodeError(&f.m.reg, node).Error()
+	return admission.ForeignNodeError(&f.m.reg, node)
 }
 
 // holdBirth refuses the first primary. It stores the reason in the registry, so that it still holds when the refused
 // node is down.
 func (d *decision) holdBirth() {
-	d.refuse(LogError, d.facts.whyBirthHeld())
+	d.refuse(LogError, d.facts.checkBootstrap())
 	if node, found := d.m.admission.RejectedWithData(d.facts.now); found && d.m.reg.Held == nil {
 		d.propose(registry.Command{Hold: &registry.Hold{Node: node.Name, Cluster: node.Cluster}})
 	}
@@ -142,7 +143,7 @@ func (f *facts) placement() *placement.Plan {
 	for _, w := range f.m.registered {
 		nodes = append(nodes, placement.Node{
 			Entry: w.entry, Replicas: f.m.load[w.entry.UUID].Copies,
-			Available: w.isAvailable(), Healthy: w.whyUnhealthyOrFull(f.id, f.now) == "", Missing: w.isMissing(f.now),
+			Available: w.isAvailable(), Healthy: w.checkWritable(f.id, f.now) == nil, Missing: w.isMissing(f.now),
 			CanHoldVIP: f.canHoldAddress(w), LacksVIP: f.wouldLackAddress(w),
 		})
 	}

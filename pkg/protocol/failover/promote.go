@@ -2,6 +2,7 @@ package failover
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -21,15 +22,15 @@ const (
 	firstAnswerTimeout = time.Second
 )
 
-// candidates returns the replicas that can be promoted now, the best first. If there are none, it returns a sentence
-// that says why.
+// candidates returns the replicas that can be promoted now, the best first. If there are none, it returns a
+// noCandidateError.
 //
 // A new primary must have every acknowledged write. The obvious choice is the replica with the longest journal, as in
 // Raft. That fails here, because there is no majority to ask: the only replica that is heard may have been removed
 // from the in-sync set, and the primary may have gone on without it. Reported positions are also a heartbeat old. So
 // safety rests on two conditions:
 //   - The replica is in the in-sync set. A write is acknowledged only when the whole set has it on disk.
-//   - Its data directory is the one that was added to the set, and not a copy of it: see whyWrongCopy.
+//   - Its data directory is the one that was added to the set, and not a copy of it: see checkSameReplica.
 //
 // A restarted replica is also compared with a second one, because its disk may have lost records: see unverified.go.
 //
@@ -40,7 +41,7 @@ const (
 // penalties decides, then the longer journal, then the name. See ../DESIGN.md, sections 6 and 7.
 //
 // The present primary is a candidate only with includePrimary. After a restart it can begin the next epoch.
-func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, whyNone string) {
+func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err error) {
 	var reasons []string
 	for _, u := range f.config.InSync {
 		w := f.m.byUUID[u]
@@ -48,8 +49,8 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, whyN
 		if isExcluded && w != nil && !w.isDead() {
 			continue // The reasons name the primary only if it is gone: then its return would help.
 		}
-		if why := f.whyNotPromotable(u, w); why != "" || isExcluded {
-			reasons = append(reasons, why)
+		if err := f.checkPromotable(u, w); err != nil || isExcluded {
+			reasons = append(reasons, message(err))
 			continue
 		}
 		candidates = append(candidates, w)
@@ -64,12 +65,18 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, whyN
 				strings.Compare(a.name, b.name),
 			)
 		})
-		return candidates, ""
+		return candidates, nil
 	case len(reasons) == 0:
-		return nil, "no other replica is in sync: only " + f.primaryName() + " holds every acknowledged write"
+		return nil, noCandidateError("no other replica is in sync: only " + f.primaryName() + " holds every acknowledged write")
 	}
-	return nil, "no replica that holds every acknowledged write can take over now: " + strings.Join(reasons, "; ")
+	return nil, noCandidateError(
+		"no replica that holds every acknowledged write can take over now: " + strings.Join(reasons, "; "))
 }
+
+// noCandidateError reports that no replica can be promoted.
+type noCandidateError string
+
+func (e noCandidateError) Error() string { return string(e) }
 
 // penalties returns what speaks against a candidate, the most important first. Lower is better.
 func (f *facts) penalties(w *watchedNode) [7]int {
@@ -92,31 +99,32 @@ func (f *facts) penalties(w *watchedNode) [7]int {
 	}
 }
 
-// whyNotPromotable returns why the replica u cannot be promoted, or "". w is its node, or nil if it has none. The
+// checkPromotable returns an error if the replica u cannot be promoted. w is its node, or nil if it has none. The
 // caller checks that u is in sync.
-func (f *facts) whyNotPromotable(u protocol.UUID, w *watchedNode) string {
-	if why := f.whyNotUsable(u, w); why != "" || !f.config.IsInSync(u) {
-		return why
+func (f *facts) checkPromotable(u protocol.UUID, w *watchedNode) error {
+	if err := f.checkUsable(u, w); err != nil || !f.config.IsInSync(u) {
+		return err
 	}
 	if longer := f.longerJournal(w); longer != nil {
-		return fmt.Sprintf("%s has restarted, and %s has a longer journal", w.name, longer.name)
+		return fmt.Errorf("%s has restarted, and %s has a longer journal", w.name, longer.name)
 	}
-	return w.whyWrongCopy(f.config)
+	return w.checkSameReplica(f.config)
 }
 
-// whyNotUsable returns why the replica u cannot be a primary, whatever its data, or "". An override checks only this.
-func (f *facts) whyNotUsable(u protocol.UUID, w *watchedNode) string {
+// checkUsable returns an error if the replica u cannot be a primary, whatever its data. A forced failover checks only
+// this.
+func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	if w == nil {
-		return f.m.reg.NameOf(u) + " has an empty data directory in place of the one that was in sync: bring the old one back"
+		return errors.New(f.m.reg.NameOf(u) + " has an empty data directory in place of the one that was in sync: bring the old one back")
 	}
-	if why := cmp.Or(w.whyUnhealthy(f.id, f.now), w.whyUnreachedByLeader()); why != "" {
-		return why
+	if err := cmp.Or(w.checkHealthy(f.id, f.now), w.checkReachedByLeader()); err != nil {
+		return err
 	}
 	// A follower has priority 0, too. But after an override it may have the only copy, until a member is in sync.
 	if w.entry.Priority == 0 && !w.entry.Follower {
-		return w.name + " has priority 0, so it is never promoted"
+		return errors.New(w.name + " has priority 0, so it is never promoted")
 	}
-	return ""
+	return nil
 }
 
 // failOver promotes the candidate.
@@ -132,7 +140,7 @@ func (d *decision) failOver() {
 	}
 	d.log(level, report.From, "primary down, failing over",
 		fmt.Sprintf("%s; %s takes over in epoch %d", report.Cause, report.To, report.Epoch))
-	f.watched.refusal = ""
+	f.watched.refusal = nil
 	down, unfit := f.downAndUnfit()
 	d.promote(f.candidate.boot(), down, unfit)
 }
@@ -166,7 +174,7 @@ func (f *facts) downAndUnfit() (down, unfit []protocol.UUID) {
 		switch w := f.m.byUUID[u]; {
 		case w == nil || w.isDead() || w.report.Map(f.id).IsCorrupt() || (w == f.primary && f.cause == causeDisk):
 			down = append(down, u)
-		case w.report.Disk.Full || f.whyNotPromotable(u, w) != "":
+		case w.report.Disk.Full || f.checkPromotable(u, w) != nil:
 			unfit = append(unfit, u)
 		}
 	}
@@ -237,7 +245,7 @@ func (d *decision) finishFailover() {
 	f, watched := d.facts, d.facts.watched
 	report := watched.report
 	report.Serving = f.now
-	watched.report, watched.refusal = nil, ""
+	watched.report, watched.refusal = nil, nil
 	d.again = true
 	d.m.emit(Effect{Kind: EffectFailover, Map: f.id, Node: report.To, Report: *report})
 	if earlier := watched.finished; earlier != nil {
@@ -256,7 +264,7 @@ func (d *decision) finishFailover() {
 // reasons for not promoting a replica, because the leader reports both.
 func (d *decision) dropFinishedReport() {
 	f, watched := d.facts, d.facts.watched
-	watched.refusal, watched.loggedWait = "", ""
+	watched.refusal, watched.loggedWait = nil, ""
 	if report := watched.report; report != nil && report.Epoch > 0 && (f.serving || f.config.Epoch > report.Epoch) {
 		watched.report = nil
 	}

@@ -62,7 +62,7 @@ type holdChecks struct {
 // is answered meanwhile, it calls ReviewChange again. Otherwise it refuses the request with the error.
 func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
 	if m.mark != "" { // The registry refuses only primaries with an unknown stamp. Others may have been replaced, too.
-		return time.Time{}, problem.Errorf(problem.RegistryBehind, "%s", whyMarked)
+		return time.Time{}, problem.Errorf(problem.RegistryBehind, "%v", errStaleRegistry)
 	}
 	config, primary := m.reg.Maps[change.Map], m.byUUID[change.Primary.UUID]
 	// The registry refuses an old request. A follower never counts as closed, so a hold would gain nothing.

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -19,7 +20,7 @@ const causeOperator = "operator"
 //
 // A sealed primary holds new requests back, and waits until its successor has every record. So the old primary has
 // nothing to cut off afterwards, and stays in sync. The plan ends when the new primary serves (finishFailover), or
-// when it can no longer succeed (whyAbort).
+// when it can no longer succeed (checkPlan).
 //
 // A plan lives only in the leader's memory, and is dropped with the leadership. It need not be stored in the registry,
 // because nothing has to be undone: a sealed primary reopens by itself, and the promotion is a single command. That
@@ -61,7 +62,7 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	p.deadline = f.now.Add(d.m.cfg.SwitchoverTimeout + d.m.networkSlack())
 	p.to, p.toName = to.boot(), to.name
 	f.watched.plan = &p
-	f.watched.loggedWait, f.watched.refusal = "", ""
+	f.watched.loggedWait, f.watched.refusal = "", nil
 	d.again = true
 
 	if p.kind == registry.KindSwitchover {
@@ -155,59 +156,59 @@ func (d *decision) promoteOverride() {
 	}})
 }
 
-// whyAbort returns why the map's plan must be given up. It returns "" if the plan can go on, or if there is none.
-func (f *facts) whyAbort() string {
+// checkPlan returns an error if the map has a plan that must be aborted.
+func (f *facts) checkPlan() error {
 	p := f.watched.plan
 	if p == nil {
-		return ""
+		return nil
 	}
 	late := !f.now.Before(p.deadline)
 	switch {
 	case !f.m.leader:
-		return "this monitor does not lead any more: the leader decides"
+		return errors.New("this monitor does not lead any more: the leader decides")
 	case f.config.Epoch == p.epoch:
-		return f.whyAbortBeforePromotion(late)
+		return f.checkPlanTarget(late)
 	case f.config.Epoch != p.epoch+1 || f.config.Primary != p.to:
-		return fmt.Sprintf("%s has become the primary of epoch %d meanwhile", f.primaryName(), f.config.Epoch)
+		return fmt.Errorf("%s has become the primary of epoch %d meanwhile", f.primaryName(), f.config.Epoch)
 	case f.cause != "":
-		return fmt.Sprintf("%s took over in epoch %d and cannot serve (%s)", p.toName, f.config.Epoch, f.cause)
+		return fmt.Errorf("%s took over in epoch %d and cannot serve (%s)", p.toName, f.config.Epoch, f.cause)
 	case late:
-		return fmt.Sprintf("%s took over in epoch %d and does not serve yet: look at its standbys", p.toName, f.config.Epoch)
+		return fmt.Errorf("%s took over in epoch %d and does not serve yet: look at its standbys", p.toName, f.config.Epoch)
 	}
-	return ""
+	return nil
 }
 
-// whyAbortBeforePromotion returns why the plan's next primary can no longer be promoted, or "".
-func (f *facts) whyAbortBeforePromotion(late bool) string {
+// checkPlanTarget returns an error if the plan's next primary can no longer be promoted.
+func (f *facts) checkPlanTarget(late bool) error {
 	p := f.watched.plan
 	to := f.m.byUUID[p.to.UUID]
 	switch {
 	case p.phase == planPromoting && f.isOutcomeAwaited():
-		return "" // The promotion cannot be taken back, so wait for its outcome.
+		return nil // The promotion cannot be taken back, so wait for its outcome.
 	case p.kind == registry.KindSwitchover && f.cause != "":
-		return fmt.Sprintf("the primary failed (%s): a failover is decided instead", f.cause)
+		return fmt.Errorf("the primary failed (%s): a failover is decided instead", f.cause)
 	case p.sealError != "":
-		return "the primary did not seal: " + p.sealError
+		return errors.New("the primary did not seal: " + p.sealError)
 	case late:
-		return "it was not done within " + (f.m.cfg.SwitchoverTimeout + f.m.networkSlack()).String()
+		return errors.New("it was not done within " + (f.m.cfg.SwitchoverTimeout + f.m.networkSlack()).String())
 	case to == nil || to.entry.Boot != p.to.Boot:
-		return p.toName + " has been started again meanwhile"
-	case f.whyNotUsable(p.to.UUID, to) != "":
-		return f.whyNotUsable(p.to.UUID, to)
-	case p.kind != registry.KindOverride && f.whyNotPromotable(p.to.UUID, to) != "":
-		return f.whyNotPromotable(p.to.UUID, to)
+		return errors.New(p.toName + " has been started again meanwhile")
+	case f.checkUsable(p.to.UUID, to) != nil:
+		return f.checkUsable(p.to.UUID, to)
+	case p.kind != registry.KindOverride && f.checkPromotable(p.to.UUID, to) != nil:
+		return f.checkPromotable(p.to.UUID, to)
 	case p.kind != registry.KindOverride && !f.config.IsInSync(p.to.UUID):
-		return p.toName + " has left the in-sync set"
+		return errors.New(p.toName + " has left the in-sync set")
 	case p.kind == registry.KindSwitchover:
-		return to.whyLastChoice(f.config)
+		return to.checkPreferred(f.config)
 	}
-	return ""
+	return nil
 }
 
 // abortPlan gives the plan up, and reports why.
 func (d *decision) abortPlan() {
 	f := d.facts
-	why := f.whyAbort()
+	why := f.checkPlan().Error()
 	p := f.watched.plan
 	f.watched.plan = nil
 	d.again = true
@@ -248,10 +249,10 @@ func (f *facts) isBackingOff(cause string) bool {
 }
 
 // neededSwitchover returns the plan for a healthy primary that must hand over, and the standby that takes over. If no
-// standby can, whyWaits says why. All results are zero if the primary can stay.
-func (f *facts) neededSwitchover() (p plan, to *watchedNode, whyWaits string) {
+// standby can, err says why. All results are zero if the primary can stay.
+func (f *facts) neededSwitchover() (p plan, to *watchedNode, err error) {
 	if !f.isSettled() {
-		return plan{}, nil, ""
+		return plan{}, nil, nil
 	}
 	p.kind = registry.KindSwitchover
 	target := f.switchoverTarget
@@ -268,32 +269,32 @@ func (f *facts) neededSwitchover() (p plan, to *watchedNode, whyWaits string) {
 		p.cause, p.reason = causeAddress, w.name+" cannot use the virtual address"
 		target = f.addressTarget
 	default:
-		return plan{}, nil, ""
+		return plan{}, nil, nil
 	}
-	to, why := target()
+	to, err = target()
 	if to == nil {
-		return p, nil, fmt.Sprintf("%s, and no standby can take over: %s", p.reason, why)
+		return p, nil, fmt.Errorf("%s, and no standby can take over: %w", p.reason, err)
 	}
-	return p, to, ""
+	return p, to, nil
 }
 
 // switchoverTarget returns the standby for a switchover, or why there is none. Unlike a failover, a switchover can
 // wait. So it never chooses a replica that is stopping, leaving or out of disk space.
-func (f *facts) switchoverTarget() (*watchedNode, string) {
-	candidates, why := f.candidates(false)
-	if why == "" {
-		why = candidates[0].whyLastChoice(f.config)
+func (f *facts) switchoverTarget() (*watchedNode, error) {
+	candidates, err := f.candidates(false)
+	if err == nil {
+		err = candidates[0].checkPreferred(f.config)
 	}
-	if why != "" {
-		return nil, why
+	if err != nil {
+		return nil, err
 	}
-	return candidates[0], ""
+	return candidates[0], nil
 }
 
-// whySwitchoverWaits returns what a needed switchover waits for, or "".
-func (f *facts) whySwitchoverWaits() string {
-	_, _, why := f.neededSwitchover()
-	return why
+// checkSwitchover returns an error if a switchover is needed but has no target.
+func (f *facts) checkSwitchover() error {
+	_, _, err := f.neededSwitchover()
+	return err
 }
 
 // switchOver begins the switchover that the primary needs.

@@ -13,7 +13,7 @@ import (
 // although the replica is in the in-sync set. Only a second replica can reveal that. An unverified replica (see
 // [protocol.MapReport.Unverified]) is therefore compared before it is promoted:
 //   - It ranks below a running standby, which has the map in memory: see penalties.
-//   - It is rejected if it lacks a commit that any node has reported (see whyWrongCopy), or if a promotable replica has
+//   - It is rejected if it lacks a commit that any node has reported (see checkSameReplica), or if a promotable replica has
 //     a longer journal. Preferring the longer journal is safe even if its tail was never committed.
 //   - Its promotion waits for the report of a second in-sync replica. Ranking alone is not enough, because the first
 //     machine to boot would be promoted before the second one reports.
@@ -39,7 +39,7 @@ func (f *facts) longerJournal(w *watchedNode) *watchedNode {
 	}
 	for _, u := range f.config.InSync {
 		other := f.m.byUUID[u]
-		if f.whyNotUsable(u, other) == "" && other.whyWrongCopy(f.config) == "" && f.isAhead(other, w) {
+		if f.checkUsable(u, other) == nil && other.checkSameReplica(f.config) == nil && f.isAhead(other, w) {
 			return other
 		}
 	}
@@ -100,6 +100,6 @@ func (f *facts) describeComparisonRisk() string {
 
 // awaitComparison logs the wait. The message omits the time left, so that it is logged only once.
 func (d *decision) awaitComparison() {
-	d.refuse(LogInfo, fmt.Sprintf("%s has restarted, and its promotion waits up to %s for a second in-sync replica",
+	d.refuse(LogInfo, fmt.Errorf("%s has restarted, and its promotion waits up to %s for a second in-sync replica",
 		d.facts.candidate.name, d.m.cfg.OverrideDelay))
 }
