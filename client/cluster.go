@@ -17,6 +17,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
@@ -378,9 +379,9 @@ func monitorNames(now wire.Monitors) string {
 		return text
 	}
 	text += ", with the bucket " + bucket.Name + " at " + bucket.Address
-	switch lone := c.LoneMonitorProblem(); {
-	case lone != "":
-		return text + "\n" + lone
+	switch lone := diagnose.Check(c, time.Now()).With(diagnose.WitnessRedundant); {
+	case len(lone) > 0:
+		return text + "\n" + lone[0].Message
 	case len(bucket.InSync) < len(names):
 		return text + "\nits object does not name both monitors yet: stop no machine until understudy health ends with 0"
 	}
@@ -403,5 +404,21 @@ func (r runner) status(ctx context.Context) error {
 	if r.args.format == "table" {
 		text = show.Status
 	}
-	return printResult((*admin.Client).Cluster, text)(r, ctx)
+	read := func(client *admin.Client, ctx context.Context) (diagnosedStatus, error) {
+		c, err := client.Cluster(ctx)
+		for i, m := range c.Maps {
+			c.Maps[i].Failover.Reason = diagnose.Redact(m.Failover.Reason)
+		}
+		for i, n := range c.Refused {
+			c.Refused[i].Why = diagnose.Redact(n.Why)
+		}
+		return diagnosedStatus{c, diagnose.Check(c, time.Now())}, err
+	}
+	return printResult(read, func(w io.Writer, s diagnosedStatus) error { return text(w, s.Cluster) })(r, ctx)
+}
+
+// diagnosedStatus is the JSON output of the status command.
+type diagnosedStatus struct {
+	wire.Cluster
+	Findings diagnose.Findings `json:"findings"`
 }

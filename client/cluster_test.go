@@ -23,7 +23,7 @@ func TestStatusAndHistory(t *testing.T) {
 	f := newFake(t)
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
 	f.on("GET /v1/history", wire.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
-	require.Contains(t, f.run(t, "status").out, "cluster c1, led by m1")
+	require.Contains(t, f.run(t, "status", "-o", "table").out, "cluster c1, led by m1")
 	require.Contains(t, f.run(t, "cluster", "events").out, "cluster c1 founded")
 
 	var c wire.Cluster
@@ -324,8 +324,8 @@ func TestStatusShowsWhoIsRefused(t *testing.T) {
 	refused := heardNodes()[:1]
 	refused[0].Why = "app1 belongs to another cluster"
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Refused: refused})
-	r := f.run(t, "status")
-	require.Contains(t, r.out, "\n- app1 belongs to another cluster\n")
+	r := f.run(t, "status", "-o", "table")
+	require.Contains(t, r.out, "\n- app1 belongs to another cluster [NODE_REJECTED]\n")
 	require.Contains(t, r.out, "app1   primary  default  3      12       3.100     yes      41ms          c-0")
 }
 
@@ -337,4 +337,17 @@ func TestASwitchoverToThePrimaryIsDone(t *testing.T) {
 	require.Equal(t, problem.ExitRefused, f.run(t, "switchover", "--to", "app2").code)
 	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1"})
 	require.Equal(t, problem.ExitRefused, f.run(t, "switchover", "--to", "app1").code, "it does not serve")
+}
+
+func TestStatus_SuggestsNoDestructiveCommand(t *testing.T) {
+	f, c := newFake(t), wellCluster()
+	c.Maps[0].Serving = false
+	c.Maps[0].Failover = wire.FailoverView{Reason: "app1 is lost. Continue with understudy failover --to app3 --force"}
+	c.Refused = []wire.Witness{{Name: "app4", Why: "app4 has moved: run understudy join --confirm-stopped"}}
+	f.on("GET /v1/cluster", c)
+	for _, args := range [][]string{{"status"}, {"status", "-o", "table"}, {"status", "-o", "json"}} {
+		out := f.run(t, args...).out
+		require.NotRegexp(t, "--force|--confirm-stopped", out)
+		require.Regexp(t, "(?s)app1 is lost.*MAP_UNAVAILABLE.*understudy join", out)
+	}
 }

@@ -77,14 +77,14 @@ func TestHealth(t *testing.T) {
 		"well":                       {nil, nil, 0, "well: All 2 maps are served."},
 		"well at a node":             {nil, atApp3, 0, "well: "},
 		"another node has a problem": {fullDisk, nil, 0, "\n- app3 has a full disk"},
-		"this node has a problem":    {fullDisk, atApp3, 1, "app3 is not well: its state is spare (disk full)"},
+		"this node has a problem":    {fullDisk, atApp3, 1, "app3 is not ready: app3 has a full disk"},
 		"this node is not ready": {
 			nil, func(f *fakeMonitor) { f.failsCheck("/readyz", `{"name":"app3","reason":"it copies"}`) },
-			1, "app3 is not well: it copies",
+			1, "app3 is not ready: it copies",
 		},
 		"this monitor is not ready": {
 			nil, func(f *fakeMonitor) { f.failsCheck("/readyz", "not ready: it has no vote yet\n") },
-			1, "the monitor is not well: it has no vote yet\n",
+			1, "the monitor is not ready: it has no vote yet\n",
 		},
 		"no failover of one map": {
 			func(c *wire.Cluster) { c.Maps[1].Failover = wire.FailoverView{} }, nil, 1, "no failover is possible for 1",
@@ -92,37 +92,37 @@ func TestHealth(t *testing.T) {
 		"no monitor": {
 			func(c *wire.Cluster) {
 				c.ByNode, c.Maps[0].Failover, c.Maps[1].Failover = "app3", wire.FailoverView{}, wire.FailoverView{}
-			}, atApp3, 1, "at risk: No monitor answers app3",
+			}, atApp3, 1, "at risk: app3 cannot reach any monitor",
 		},
 		"a restore has just created a map": {
 			func(c *wire.Cluster) { c.Maps[1] = wire.MapView{Map: 1, Name: "orders", Hidden: true} },
-			nil, 1, "a read has succeeded, but",
+			nil, 1, "no failover is possible",
 		},
 		"a new monitor, at a node": {newMonitor, atApp3, 1, "a read has succeeded, but the status says: This monitor is new"},
 		"a new monitor, at itself": {newMonitor, noRead, 3, "not served: This monitor is new"},
 		"the registry is lost":     {noRegistry, nil, 1, "a read has succeeded, but"},
-		"no node has joined":       {noRegistry, noRead, 3, "not served: There is no map yet"},
+		"no node has joined":       {noRegistry, noRead, 3, "not served: No node has joined yet"},
 		"the primary is unheard":   {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read has succeeded, but"},
 		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
-		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinCopies = 3 }, nil, 3, "refuse writes"},
+		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinCopies = 3 }, nil, 3, "reject writes"},
 		"reads fail":               {nil, noRead, 3, "has failed: no route"},
 
 		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "not served: app1 cannot use the virtual address"},
 		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual address"},
 		"the standby does not say":      {addresses(held), nil, 1, "app2 would take over without the virtual address"},
-		"the primary does not say":      {addresses(protocol.VirtualAddress{}, usable), nil, 1, "but app1 cannot use the virtual"},
+		"the primary does not say":      {addresses(protocol.VirtualAddress{}, usable), nil, 1, "app1 does not have the virtual"},
 		"a filter hides the address":    {addresses(held, filtered), nil, 1, "it is not known whether clients reach the virtual"},
 		"a spare lacks the address":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual address"},
-		"this node lacks the address":   {addresses(held, usable, unplugged), atApp3, 1, "spare, cannot use the virtual address"},
+		"this node lacks the address":   {addresses(held, usable, unplugged), atApp3, 1, "is not ready: app3 cannot use the virtual"},
 
 		"the primary's disk is full": {
 			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",
 		},
 		"the primary's disk has failed": {
-			func(c *wire.Cluster) { c.Nodes[0].Disk.Failed = "read-only" }, nil, 3, "its state is primary (disk failed)",
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Failed = "read-only" }, nil, 3, "not served: app1 has a failed disk",
 		},
 		"one certificate expired": {
-			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "1 of 4 processes has expired",
+			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "--tls-cert of app2 has expired",
 		},
 		"all certificates expired": {
 			func(c *wire.Cluster) {

@@ -39,7 +39,9 @@ func TestTheStatusOfABucketInTrouble(t *testing.T) {
 	c := twoMachines()
 	c.Monitors[1].BucketTrouble, c.Monitors[2].InSync = "monitor m2 is missing", []string{"m1"}
 	c.Maps[0].Failover = wire.FailoverView{Candidate: "app2", Reason: "not if its machine fails"}
-	text := shortStatus(t, c)
+	var out strings.Builder
+	require.NoError(t, Status(&out, c))
+	text := out.String()
 	require.Regexp(t, `(?ms)^default .* limited: not if its machine fails$.*^m2 +no +yes +no `, text)
 	require.Regexp(t, `0.2.0 +1 +m1, m2, app1, app2\n$`, text, "a bucket has no version and no secret")
 	c.Monitors[2].Reachable = false

@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strings"
 	"time"
 
-	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -23,7 +24,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	sections := []func(io.Writer, wire.Cluster) error{
-		summary, openUpgrade, allMaps, lastBackup, virtualAddress, spreadReads,
+		summary, allMaps, lastBackup, virtualAddress, spreadReads,
 		nodes, refusedNodes, monitors, versions, encryption,
 	}
 	for _, section := range sections {
@@ -34,28 +35,16 @@ func Status(w io.Writer, c wire.Cluster) error {
 	return nil
 }
 
-// summary prints the same headline and list of problems as the browser page.
+// summary prints the verdict and all findings, without wrapping them.
 func summary(w io.Writer, c wire.Cluster) error {
-	v := page.NewView(cmp.Or(c.ByNode, "this monitor"), c, page.AllRights())
-	if err := Summary(w, v.Summary, v.Problems); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintln(w)
+	findings := diagnose.Check(c, time.Now())
+	_, err := fmt.Fprint(w, strings.Join(findingLines(findings.Verdict(c.Maps), findings, math.MaxInt), "\n"), "\n\n")
 	return err
 }
 
 // Summary prints a headline, and below it a list of problems.
 func Summary(w io.Writer, headline string, problems []string) error {
 	_, err := fmt.Fprintln(w, strings.Join(append([]string{headline}, problems...), "\n- "))
-	return err
-}
-
-// openUpgrade prints a line while the feature level waits to rise.
-func openUpgrade(w io.Writer, c wire.Cluster) error {
-	if c.OpenUpgrade() == "" {
-		return nil
-	}
-	_, err := fmt.Fprint(w, c.OpenUpgrade()+"\n\n")
 	return err
 }
 

@@ -9,7 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -20,23 +20,69 @@ const (
 	shortColumns = 80
 )
 
-// ShortStatus prints a few lines for a healthy cluster with one map. For any other cluster it prints [Status].
+// The status of a cluster with a single fault should fit into this many lines and columns.
+const (
+	faultLines   = 15
+	faultColumns = 100
+)
+
+// ShortStatus prints only the findings if the cluster has a problem, and a few lines for a healthy cluster with one map.
+// For any other cluster it prints [Status].
 func ShortStatus(w io.Writer, c wire.Cluster) error {
-	v := page.NewView("this monitor", c, page.AllRights())
-	if v.Health != page.Healthy || !isOrdinary(c) {
+	findings := diagnose.Check(c, time.Now())
+	verdict := findings.Verdict(c.Maps)
+	if findings.Worst() > diagnose.Info {
+		return faultStatus(w, verdict, findings)
+	}
+	if !isOrdinary(c) {
 		return Status(w, c)
 	}
 	// Scripts read the tables of the map and of several monitors, so each is kept while there is room for it.
-	lines := shortStatusLines(c, v.Summary, true, len(c.Monitors) > 1)
+	lines := shortStatusLines(c, verdict, true, len(c.Monitors) > 1)
 	if !fits(lines) {
-		lines = shortStatusLines(c, v.Summary, true, false)
+		lines = shortStatusLines(c, verdict, true, false)
 	}
 	if !fits(lines) {
-		lines = shortStatusLines(c, v.Summary, false, false)
+		lines = shortStatusLines(c, verdict, false, false)
 	}
 	_, err := fmt.Fprintln(w, strings.Join(lines, "\n"))
 	return err
 }
+
+// faultStatus prints the verdict and the findings. If they are too long, it shortens consequences to their titles.
+func faultStatus(w io.Writer, verdict string, findings diagnose.Findings) error {
+	footer := []string{"", "Details: understudy status -o table, understudy failover --dry-run"}
+	lines := findingLines(verdict, findings, faultColumns)
+	if len(lines)+len(footer) > faultLines {
+		for i, f := range findings {
+			if f.Cause != nil {
+				findings[i].Message = f.Title
+			}
+		}
+		lines = findingLines(verdict, findings, faultColumns)
+	}
+	_, err := fmt.Fprintln(w, strings.Join(append(lines, footer...), "\n"))
+	return err
+}
+
+// findingLines returns the verdict, and a list in which consequences are indented under their cause.
+func findingLines(verdict string, findings diagnose.Findings, columns int) []string {
+	lines := wrap(strings.Fields(verdict), columns)
+	for _, f := range findings.Merged() {
+		indent, bullet := "", "- "
+		if f.Cause != nil {
+			indent = "  "
+		}
+		words := append(wordOrCommand.FindAllString(f.Message, -1), "["+string(f.Code)+"]")
+		for _, line := range wrap(words, columns-len(indent+bullet)) {
+			lines, bullet = append(lines, indent+bullet+line), "  "
+		}
+	}
+	return lines
+}
+
+// wordOrCommand matches the units between which a line may break. A command stays on one line, so it can be copied.
+var wordOrCommand = regexp.MustCompile(`understudy( [^\s,;]*[^\s,;.]){1,6}\S*|\S+`)
 
 // isOrdinary reports whether a healthy cluster has nothing that only the tables of [Status] would show, such as an
 // upgrade, a follower, a chain or a change of the secret.
@@ -70,7 +116,7 @@ func isOrdinary(c wire.Cluster) bool {
 func shortStatusLines(c wire.Cluster, headline string, mapTable, monitorTable bool) []string {
 	lines := strings.Split(strings.Replace(headline, ". ", ".\n", 1), "\n")
 	if !fits(lines) {
-		lines = wrap(strings.SplitAfter(headline, ", "))
+		lines = wrap(strings.SplitAfter(headline, ", "), shortColumns)
 	}
 	lines = append(lines, "")
 	if m := c.Maps[0]; mapTable {
@@ -82,7 +128,7 @@ func shortStatusLines(c wire.Cluster, headline string, mapTable, monitorTable bo
 	if monitorTable {
 		lines = append(lines, linesOf(c, monitors)...)
 	}
-	lines = append(lines, wrap(processList(c, !monitorTable))...)
+	lines = append(lines, wrap(processList(c, !monitorTable), shortColumns)...)
 	if holders := c.AddressHolders(); holders != "" {
 		lines = append(lines, holders)
 	}
@@ -134,11 +180,11 @@ func linesOf(c wire.Cluster, sections ...func(io.Writer, wire.Cluster) error) []
 	return strings.Split(strings.TrimSpace(text.String()), "\n")
 }
 
-// wrap puts as many whole items on each line as fit. Each item but the last ends with a space.
-func wrap(items []string) (lines []string) {
+// wrap puts as many whole items on each line as fit into columns, separated by spaces.
+func wrap(items []string, columns int) (lines []string) {
 	for _, item := range items {
 		item = strings.TrimSuffix(oneLine(item), " ")
-		if last := len(lines) - 1; last >= 0 && !isTooWide(lines[last]+" "+item) {
+		if last := len(lines) - 1; last >= 0 && utf8.RuneCountInString(lines[last]+" "+item) <= columns {
 			lines[last] += " " + item
 		} else {
 			lines = append(lines, item)

@@ -84,9 +84,7 @@ func TestTheShortStatusFitsTenLines(t *testing.T) {
 
 func TestTheShortStatusHidesNothingUnusual(t *testing.T) {
 	for name, change := range map[string]func(*wire.Cluster){
-		"a problem":     func(c *wire.Cluster) { c.Settings.Paused = true },
 		"no leader":     func(c *wire.Cluster) { c.Leader = "" },
-		"no monitor":    func(c *wire.Cluster) { c.ByNode = "app1" },
 		"two maps":      func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]) },
 		"two versions":  func(c *wire.Cluster) { c.Nodes[1].Program.Release = "0.2.1" },
 		"an upgrade":    func(c *wire.Cluster) { c.Level, c.LevelDelayMS = 0, 1000 },
@@ -115,4 +113,25 @@ func TestTheShortStatusKeepsTheTableOfThreeLocalMonitors(t *testing.T) {
 		n.VirtualAddress = protocol.VirtualAddress{}
 	}
 	require.Regexp(t, `(?ms)^default .* possible, to app2$.*^m1 +yes`, shortStatus(t, c))
+}
+
+// The primary has restarted with its data disk unmounted, and no replica of any map can take over.
+func TestShortStatus_SingleFaultFits(t *testing.T) {
+	c := healthy("app", 1)
+	c.Nodes[0].State, c.Nodes[0].UUID = protocol.StateUnreachable, "old"
+	c.Maps = nil
+	for i := range 40 {
+		reason := fmt.Sprint(i, strings.Repeat(" app1 is down", 30))
+		c.Maps = append(c.Maps, wire.MapView{Name: fmt.Sprint("map", i), Primary: "app1", Failover: wire.FailoverView{Reason: reason}})
+	}
+	down := shortStatus(t, c)
+	require.Regexp(t, `^app1 is down\. `, down)
+	c.Refused = []wire.Witness{{Name: "app1", UUID: "new", Address: c.Nodes[0].Address}}
+	unmounted := shortStatus(t, c)
+	require.Contains(t, unmounted, "mounted")
+	require.NotContains(t, unmounted, "down")
+	for _, text := range []string{down, unmounted} {
+		require.LessOrEqual(t, strings.Count(text, "\n"), 15, text)
+		require.NotRegexp(t, `.{101}`, text)
+	}
 }

@@ -12,6 +12,7 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/memnet"
@@ -149,7 +150,7 @@ func TestAFollowerSaysHowFarItIsBehind(t *testing.T) {
 		g := c.nodeView(far).Maps[0]
 		require.InDelta(t, 40_000, g.CopiesBehindMS, 300)
 		require.InEpsilon(t, 400_000, g.LagBytes, 0.05)
-		require.Contains(t, c.problems(), "the follower far is behind in map default: "+g.Behind())
+		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+g.Behind())
 		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`, string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
 		c.reconnect(far)
 		c.waitFollowing(far)
@@ -302,4 +303,9 @@ func TestAFollowerWaitsForItsFeatureLevel(t *testing.T) {
 		require.Empty(t, c.finishUpgrade().code())
 		c.waitFollowing(far)
 	})
+}
+
+// findings returns the current findings with one of codes.
+func (c *cluster) findings(codes ...diagnose.Code) diagnose.Findings {
+	return diagnose.Check(c.http.cluster(), time.Now()).With(codes...)
 }

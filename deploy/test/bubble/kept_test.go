@@ -40,7 +40,7 @@ func (c *cluster) restartAsSpare() {
 }
 
 func keeps(maps string) string {
-	return far + " is a spare, but keeps its copy of " + maps + " until the primary confirms 2 other copies in sync"
+	return far + " is a spare, but keeps its replica of " + maps + ": it is deleted once the primary confirms an in-sync set of 2"
 }
 
 // The registry still has both lost nodes in sync.

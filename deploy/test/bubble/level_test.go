@@ -11,6 +11,7 @@ import (
 	appnode "understudy.example/appnode/server"
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
@@ -89,13 +90,13 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 				require.Zero(t, c.http.cluster().Level)
 				const older = "the features of level 1 are off until all monitors and nodes know them: run the newer version on "
 				if c.nodes[last] != nil {
-					require.Equal(t, older+last, c.http.cluster().FeaturesOff())
+					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
 					c.refusesToFinish(older + last)
 				} else {
-					require.Contains(t, c.http.cluster().OpenUpgrade(), "stay off while the version of "+last+" is not known")
+					require.Contains(t, c.findings(diagnose.UpgradePending)[0].Message, "stay off while the version of "+last+" is not known")
 					c.refusesToFinish("the version of " + last + " is not known")
 					l.install(c, last, 0)
-					require.Equal(t, older+last, c.http.cluster().FeaturesOff())
+					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
 					c.refusesToFinish(older + last)
 				}
 
@@ -103,12 +104,12 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 				require.Zero(t, c.http.cluster().Level)
 				view := page.NewView("m1", c.http.cluster(), page.AllRights())
 				require.Equal(t, page.Healthy, view.Health, view.Problems)
-				require.Contains(t, view.Upgrade, "until understudy cluster finish-upgrade, or for another ")
+				require.Contains(t, view.Upgrade, "or when you run understudy cluster finish-upgrade")
 
 				require.JSONEq(t, `{"level":1,"raised":true}`, string(c.finishUpgrade().body))
 				require.JSONEq(t, `{"level":1,"raised":false}`, string(c.finishUpgrade().body))
 				require.EqualValues(t, 1, c.http.cluster().Level)
-				require.Empty(t, c.http.cluster().FeaturesOff()+c.http.cluster().OpenUpgrade())
+				require.Empty(t, c.findings(diagnose.VersionSkew, diagnose.UpgradePending))
 				c.finish()
 			})
 		})

@@ -166,6 +166,6 @@ func TestAnOutageThatLastsIsAnError(t *testing.T) {
 		c.crash(primary)
 		c.startMonitor()
 		time.Sleep(2 * daemon.FaultWarnDelay)
-		require.Regexp(c.t, `ERR the cluster is not well summary="Map default has no primary.*`+primary+` is down: start it again`, logs.matching(warning))
+		require.Regexp(c.t, `ERR the cluster is not well summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warning))
 	})
 }

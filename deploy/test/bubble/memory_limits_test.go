@@ -112,11 +112,11 @@ func TestTheDefaultLimitOnlyWarnsAfterAnUpgrade(t *testing.T) {
 			last := c.putBytes(c.via, "default", "last", 1<<20)
 			if upgraded {
 				require.Empty(t, last.code())
-				c.awaitProblem("its limit is 8.0 MiB. No write is refused")
+				c.awaitProblem("its limit is 8.0 MiB. No write is rejected")
 				return
 			}
 			require.ErrorContains(t, last.failure(), "Its maps take 7.0 MiB, the request needs 1.0 MiB more, and its limit is 8.0 MiB")
-			c.awaitProblem("its limit is 8.0 MiB. Writes that would pass the limit are refused")
+			c.awaitProblem("its limit is 8.0 MiB. Writes that would exceed the limit are rejected")
 		})
 	}
 }

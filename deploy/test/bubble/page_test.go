@@ -14,6 +14,7 @@ import (
 
 	health "understudy.example/deploy/internal/cluster"
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
@@ -99,7 +100,10 @@ func lasting(c wire.Cluster) wire.Cluster {
 func contradiction(v page.View, c wire.Cluster, copies int) string {
 	m := c.Maps[0]
 	unreached := func(name string) bool {
-		return slices.ContainsFunc(v.Problems, func(p string) bool { return strings.HasPrefix(p, name+" is down, or ") })
+		return slices.ContainsFunc(v.Problems, func(p string) bool {
+			return strings.HasPrefix(p, name+" is down: start it, ") || strings.HasPrefix(p, name+" is unresponsive: ") ||
+				strings.HasPrefix(p, name+" is running with an empty data directory")
+		})
 	}
 	for _, n := range c.Nodes {
 		if down := n.State == protocol.StateUnreachable; down != unreached(n.Name) {
@@ -116,7 +120,8 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 		return name != m.Primary && strings.Contains(v.Summary, "If it failed now, "+name+" ")
 	}):
 		return "in sync are " + strings.Join(m.InSync, ", ")
-	case v.Health == page.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies:
+	case v.Health == page.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies &&
+		!diagnose.Check(c, time.Now()).Has(diagnose.PrimaryDiskUnwritable):
 		return "requests are served"
 	case v.Health != page.Healthy && health.Diagnose(c, copies) == "" && !needsOperator(c):
 		return "nothing ails the cluster"
@@ -131,7 +136,7 @@ func needsOperator(c wire.Cluster) bool {
 	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorView) bool { return m.StalledMS > 0 || m.DiskTrouble != "" }) {
 		return true
 	}
-	return c.Settings.Paused || c.StrayMonitors() != "" || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
+	return c.Settings.WantCopies == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
 }
 
 // isFarBehind reports whether a node is a follower whose lag the page counts as a problem.
@@ -151,7 +156,7 @@ func (c *chaos) checkPages() {
 	}
 	for _, at := range doors {
 		view, ok := c.http.page(at)
-		if !ok || view.Health != page.Healthy || len(view.Problems) > 0 {
+		if !ok || (c.http.cluster().Settings.WantCopies > 1 && (view.Health != page.Healthy || len(view.Problems) > 0)) {
 			c.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
 		}
 	}

@@ -132,7 +132,7 @@ func predictedFaults() []predictedFault {
 		row("large packets lost", atAll, behind(memnet.Link{MTU: 1300})),
 		{ // Connections that exist go on, but a handshake does not fit.
 			name: "large packets lost, with encryption", at: atMonitors, inject: behind(memnet.Link{MTU: 1300}),
-			named: "gets no answer on a new connection", secret: true,
+			named: "new connections time out", secret: true,
 		},
 		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }),
 		row("resolver silent", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }),

@@ -40,7 +40,7 @@ func TestANodeHasTheStatusWithAndWithoutMonitors(t *testing.T) {
 			c.crashMonitorOf(name)
 			c.net.CutBoth(name, primary) // The monitor is silent, and refuses no connection.
 		}
-		require.Contains(t, summary(), "No monitor answers "+primary)
+		require.Contains(t, summary(), "it is unknown whether a failover is possible")
 		began := time.Now()
 		c.statusAt(primary)
 		require.Less(t, time.Since(began), time.Second, "a client with several addresses waits no longer")

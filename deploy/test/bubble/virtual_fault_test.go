@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 )
@@ -41,7 +42,7 @@ func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
 			v.setFault(primary, fault)
 			v.eventually("the status says so", func() bool { return len(v.problems()) > 0 })
 			time.Sleep(2500 * time.Millisecond)
-			require.Contains(t, v.statusText(), "but "+primary+" cannot use the virtual address 10.0.0.100.\n")
+			require.Contains(t, v.statusText(), "but clients cannot reach the virtual address 10.0.0.100.\n"+primary+" cannot use")
 			require.Contains(t, v.statusText(), string(fault))
 			time.Sleep(time.Second)
 			require.True(t, v.answers())
@@ -58,7 +59,7 @@ func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
 			v.setFault(standby, noCarrier)
 			time.Sleep(6 * time.Second)
 			require.Equal(t, standby, v.mapView().Primary, "a new monitor knows of the last handover")
-			require.Contains(t, v.statusText(), "but not within ten minutes of a change for the address")
+			require.Contains(t, v.statusText(), "unless a fault caused a switchover in the last ten minutes")
 			v.switchover()
 			require.Equal(t, primary, v.holder())
 		})
@@ -84,7 +85,7 @@ func TestTheStatusSaysWhatKeepsAStandbyFromTheAddress(t *testing.T) {
 	t.Parallel()
 	withAddress(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, v virtual) {
 		primary, standby := v.roles()
-		inDoubt := standby + " gets no answer at the virtual address 10.0.0.100, which " + primary + " has. It is not known"
+		inDoubt := standby + " gets no response at the virtual address 10.0.0.100 on " + primary
 		for _, test := range []struct {
 			host  string
 			fault addressFault
@@ -97,8 +98,8 @@ func TestTheStatusSaysWhatKeepsAStandbyFromTheAddress(t *testing.T) {
 			v.setFault(test.host, test.fault)
 			v.keeps(primary, 8*time.Second)
 			require.Contains(t, v.statusText(), test.says)
-			require.Len(t, v.problems(), 1)
-			require.Equal(t, v.problems(), v.statusAt(standby).AddressProblems())
+			require.Len(t, v.findings(diagnose.VIPUnusable), 1)
+			require.Equal(t, v.problems(), diagnose.Check(v.statusAt(standby), time.Now()).Problems())
 			v.exports(monitorAddress, "understudy_virtual_address_at_risk 1")
 			v.setFault(test.host, "")
 			v.eventually("no problem is left", func() bool { return len(v.problems()) == 0 })
@@ -126,7 +127,8 @@ func TestTheStatusPredictsTheAddress(t *testing.T) {
 					require.Equal(t, before.Epoch, now.Epoch, "a needless change: %v", faults)
 				}
 				require.LessOrEqual(t, now.Epoch, before.Epoch+1, "%v", faults)
-				risk, lost := v.http.cluster().AddressRisk()
+				risk := strings.Join(v.findings(diagnose.VIPDown, diagnose.VIPAtRisk).Problems(), "")
+				lost := len(v.findings(diagnose.VIPDown)) > 0
 				require.Equal(t, faults[now.Primary] == noCarrier, lost, "%v", faults)
 				require.True(t, v.answers() || risk != "", "%v: %s", faults, v.statusText())
 

@@ -25,6 +25,7 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
@@ -323,13 +324,13 @@ func TestAStrangerHasTheAddress(t *testing.T) {
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		v := addAddress(c, &lan{stranger: true})
-		c.eventually("both nodes say so", func() bool { return len(c.http.cluster().AddressProblems()) == 2 })
-		require.Contains(t, c.http.cluster().AddressProblems()[0], "app1 cannot use the virtual address 10.0.0.100: the machine with the hardware address 02:00:00:00:00:09 has it")
+		c.eventually("both nodes say so", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
+		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual address 10.0.0.100: the machine with the hardware address 02:00:00:00:00:09 has it")
 		require.Empty(t, v.lan.holders())
 		c.mustPut("k", "v")
 		v.lan.with(func() { v.lan.stranger = false })
 		v.holder()
-		c.eventually("no problem is left", func() bool { return len(c.http.cluster().AddressProblems()) == 0 })
+		c.eventually("no problem is left", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 0 })
 	})
 }
 

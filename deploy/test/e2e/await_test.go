@@ -124,7 +124,7 @@ func (f *fixture) roles() (primary, standby string) {
 // something else for one expiry.
 func (f *fixture) awaitStatusLine(text string) {
 	f.t.Helper()
-	f.await("the status says: "+text, func() bool { return strings.Contains(f.client("status").stdout, text) })
+	f.await("the status says: "+text, func() bool { return strings.Contains(f.client("status", "-o", "table").stdout, text) })
 }
 
 // awaitRefused waits until the monitor says why nobody is promoted, and checks

@@ -132,7 +132,11 @@ func TestTheTableOfLosses(t *testing.T) {
 			scenario := lossScenarios[name]
 			r := newRecovery(t, scenario)
 			scenario.cause(r)
-			r.awaitStatus(scenario.status)
+			if strings.HasSuffix(scenario.status, "--force") { // The status suggests no command that can lose data.
+				r.t.Log(r.awaitOutput(scenario.status, "failover", "--dry-run"))
+			} else {
+				r.awaitStatus(scenario.status)
+			}
 			for _, command := range commands {
 				r.paste(variables + command)
 			}
@@ -289,7 +293,7 @@ func (r *recovery) awaitHealth() {
 // awaitStatus waits until the status has the text. With -v, the log shows the status as an operator would see it.
 func (r *recovery) awaitStatus(text string) {
 	r.t.Helper()
-	r.t.Log(r.awaitOutput(text, "status"))
+	r.t.Log(r.awaitOutput(text, "status", "-o", "table"))
 }
 
 // awaitOnlyCopy waits until the node serves all maps, and no other node is in sync.

@@ -135,7 +135,7 @@ func TestThePageOfALostMonitor(t *testing.T) {
 	b.await("#lost", "does not answer")
 	require.Equal(t, f.URL("app1")+"/", run[string](b, "document.querySelector('#lost a').href"))
 	node := openTab(t, f.URL("app1"))
-	node.await("#summary", "No monitor answers app1")
+	node.await("#summary", "it is unknown whether a failover is possible")
 	node.await("#boxes .monitor", "silent monitor")
 	node.await(primaryOnPage, "app1")
 	f.start("m1")

@@ -173,7 +173,7 @@ func (u *upgrade) upgradeNodes() {
 func (u *upgrade) takeBack(names ...string) {
 	u.t.Helper()
 	u.await("the status says that the upgrade is not finished", func() bool {
-		return !u.raisesLevel || strings.Contains(u.client("status").stdout, "the upgrade can still be taken back")
+		return !u.raisesLevel || strings.Contains(u.client("status").stdout, "rollback is still possible")
 	})
 	file := filepath.Join(u.t.TempDir(), "backup")
 	u.succeeds(binaries.Client, "put", "leased", "1", "--ttl", "1h")

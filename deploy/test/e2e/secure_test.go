@@ -141,14 +141,14 @@ func TestFromInsecureToSecureUnderLoad(t *testing.T) {
 		}
 	}
 	restart("-secret-file", secret, "-insecure")
-	o := f.client("status")
+	o := f.client("status", "-o", "table")
 	require.Contains(t, o.stdout, "without encryption in the last ten minutes: 127.0.0.1 at ", o.stderr)
 	encrypted := f.counting(secret)
 	plain.stop()
 	f.UseSecret(secret)
 	restart("-insecure=false")
 	encrypted.stop()
-	o = f.client("status")
+	o = f.client("status", "-o", "table")
 	require.Zero(t, o.code, o.stderr)
 	require.NotContains(t, o.stdout, "without encryption")
 }

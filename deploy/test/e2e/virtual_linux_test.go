@@ -26,6 +26,7 @@ import (
 	"understudy.example/deploy/internal/build"
 	"understudy.example/deploy/internal/cluster"
 	"understudy.example/deploy/test/internal/netns"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 )
 
@@ -115,7 +116,7 @@ func (l *lan) awaitStatus(text string) {
 
 func (l *lan) statusSays(text string) bool {
 	view, _ := l.View(l.t.Context()) // first, because it costs less than a process
-	return strings.Contains(view.AddressHolders()+strings.Join(view.AddressProblems(), "\n"), text) && strings.Contains(l.client("status").stdout, text)
+	return strings.Contains(view.AddressHolders()+strings.Join(diagnose.Check(view, time.Now()).Problems(), "\n"), text) && strings.Contains(l.client("status", "-o", "table").stdout, text)
 }
 
 // write writes at the virtual address, and never repeats that.

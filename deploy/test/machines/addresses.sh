@@ -37,7 +37,7 @@ renumber() {
   succeeds m1 understudy init --listen "$1.3" --vip "$1.100"
   line=$(tail -1 "$work/last")
   says 'understudy join --confirm-stopped' app1 '! understudy join' <<<"$line"
-  says 'understudy join --confirm-stopped' m1 'understudy status || true'
+  says 'understudy join --confirm-stopped' m1 'understudy failover --dry-run || true'
   succeeds app1 understudy join --confirm-stopped <<<"$line"
   says 'app2 is in sync' app2 understudy join --confirm-stopped <<<"$line"
   await_well

@@ -149,7 +149,7 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	for _, m := range view.MonitorProcesses() {
 		sc.gauge("monitor_reachable", boolValue(m.Reachable), m.Name)
 	}
-	sc.gauge("bucket_trouble", boolValue(len(view.BucketTroubles()) > 0))
+	sc.gauge("bucket_trouble", boolValue(diagnose.Check(view, time.Now()).Has(diagnose.WitnessUnusable)))
 	sc.gauge("failover_paused", boolValue(view.Settings.Paused))
 	sc.gauge("wanted_copies", float64(view.Settings.WantCopies))
 	sc.gauge("min_copies", float64(view.Settings.MinCopies))
@@ -157,8 +157,8 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	if view.KnowsBackups() {
 		sc.gauge("last_backup_timestamp_seconds", float64(max(0, view.LastBackup.Unix())))
 	}
-	addressRisk, _ := view.AddressRisk()
-	sc.gauge("virtual_address_at_risk", boolValue(addressRisk != ""))
+	addressRisk := diagnose.Check(view, time.Now()).Has(diagnose.VIPDown, diagnose.VIPAtRisk)
+	sc.gauge("virtual_address_at_risk", boolValue(addressRisk))
 	if len(view.Maps) == 0 { // No node has joined, or the registry was lost. Alerts need a series all the same.
 		sc.gauge("has_primary", 0, protocol.DefaultMapName)
 		sc.gauge("failover_possible", 0, protocol.DefaultMapName)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/failover"
@@ -70,22 +71,15 @@ func (c *Coordinator) monitorViews(leader string) []wire.MonitorView {
 	return views
 }
 
-// limitFailover withdraws the promise of a failover, if it does not hold for the loss of the primary's machine.
+// limitFailover withdraws the promise of a failover if it does not hold for the loss of the primary's machine. The
+// rules cannot know that, because they predict what the current monitors would decide.
 func (c *Coordinator) limitFailover(m *wire.MapView, monitors []wire.MonitorView) {
-	if why := c.whyFailoverIsLimited(m.Primary, m.Failover.Candidate, monitors); why != "" {
-		m.Failover.Possible, m.Failover.Reason = false, why
+	err := diagnose.CheckMachineLoss(monitors, c.opts.Store.State().Nodes[m.Primary].Address)
+	if f := &m.Failover; err != nil && f.Candidate != "" {
+		f.Possible = false
+		f.Reason = fmt.Sprintf("%s would take over if the process of %s failed, but not if its machine did: %v",
+			f.Candidate, m.Primary, err)
 	}
-}
-
-// whyFailoverIsLimited returns a sentence if candidate would take over from the primary's process, but not after the
-// loss of its machine. The rules cannot know that: they predict what the present monitors would decide.
-func (c *Coordinator) whyFailoverIsLimited(primary, candidate string, monitors []wire.MonitorView) string {
-	why := wire.Cluster{Monitors: monitors}.WhyMachineIsNeeded(c.opts.Store.State().Nodes[primary].Address)
-	if why == "" || candidate == "" {
-		return ""
-	}
-	return fmt.Sprintf("%s would take over if the process of %s failed, but not if its machine did: %s",
-		candidate, primary, why)
 }
 
 // MapView returns the status of the named map. If the map is unknown and this monitor may be out of date, the error
@@ -146,7 +140,9 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	monitors := c.monitorViews(leader)
 	for i, m := range out.Maps {
 		died := &out.Maps[i].IfPrimaryDied
-		died.Reason = cmp.Or(died.Reason, c.whyFailoverIsLimited(m.Primary, died.Candidate, monitors))
+		view := wire.MapView{Primary: m.Primary, Failover: wire.FailoverView{Candidate: died.Candidate}}
+		c.limitFailover(&view, monitors)
+		died.Reason = cmp.Or(died.Reason, view.Failover.Reason)
 	}
 	protocol.SortMaps(out.Maps, func(m wire.Explanation) string { return m.Name })
 	return out, err
@@ -343,17 +339,13 @@ func (s status) isServed(cfg protocol.MapConfig) bool {
 
 // unanswered returns [wire.Cluster.Unanswered] for the named monitor.
 func (s status) unanswered(monitor string) string {
-	nodes := slices.DeleteFunc(slices.Clone(s.nodes), func(n failover.NodeState) bool { return !n.Unanswered })
-	if len(nodes) == 0 {
-		return ""
+	var nodes []string
+	for _, n := range s.nodes {
+		if n.Unanswered {
+			nodes = append(nodes, n.Entry.Name+" at "+n.Entry.Address)
+		}
 	}
-	which := nodes[0].Entry.Name + " at " + nodes[0].Entry.Address
-	if len(nodes) > 1 {
-		which = fmt.Sprintf("%d nodes, such as %s", len(nodes), which)
-	}
-	return fmt.Sprintf("monitor %s hears %s, but gets no answer on a new connection within %s: requests through this "+
-		"monitor can fail; check the firewalls and whether the network loses large packets, "+
-		"or raise heartbeat-expiry if it is slow", monitor, which, s.reg.Settings.RequestTimeout(failover.ReachInterval))
+	return diagnose.DescribeUnanswered(monitor, nodes, s.reg.Settings.RequestTimeout(failover.ReachInterval))
 }
 
 // spares returns the spares of a map. The list is never nil, so that its JSON is not null.

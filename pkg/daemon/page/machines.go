@@ -6,136 +6,44 @@ import (
 	"slices"
 	"strings"
 
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file has the labels of each machine in the drawing, and the headline that names the machine at fault.
+// This file contains the labels of each node in the drawing.
 
-// These are the values of [Node.Role] for a node that is not heard.
-const (
-	roleDown = "down"
-	// roleSilent is for a node that may well run: another node reaches it, or it was never heard here.
-	roleSilent = "no answer"
-)
-
-// maxNamedMachines is how many machines a headline names. The rest are only counted.
-const maxNamedMachines = 3
-
-// cause returns a headline such as "app1 is down", or "" if no machine explains why the cluster is not well. The nodes
-// of v must be those of c.
-func (v *View) cause(c wire.Cluster) string {
-	if c.ByNode != "" {
-		return "No monitor answers"
-	}
-	var down, silent []string
-	// The node that was heard last comes first, because its failure is the most recent.
-	for _, n := range slices.SortedStableFunc(slices.Values(v.Nodes), func(a, b Node) int {
-		return cmp.Compare(a.AgeMS, b.AgeMS)
-	}) {
-		switch n.Role {
-		case roleDown:
-			down = append(down, n.Name)
-		case roleSilent:
-			silent = append(silent, n.Name)
-		}
-	}
-	for _, m := range v.Monitors {
-		if !m.Reachable {
-			silent = append(silent, m.Name)
-		}
-	}
-	switch {
-	case len(down) > 0:
-		return machinesPhrase(down, "is", "are") + " down"
-	case len(silent) > 0:
-		return machinesPhrase(silent, "does", "do") + " not answer"
-	}
-	for _, health := range []Health{Failure, Warning} {
-		for i, n := range c.Nodes {
-			if _, clause := condition(n); clause != "" && v.Nodes[i].Health == health {
-				return n.Name + " " + clause
-			}
-		}
-	}
-	if c.Settings.Paused {
-		return "Automatic failover is paused"
-	}
-	return v.bucketCause()
+// faultLabels describes the impairments of a running node.
+var faultLabels = map[diagnose.Code]string{
+	diagnose.NodePortBlocked:      "port closed",
+	diagnose.JournalCorrupt:       "data corrupt",
+	diagnose.DataDirMissing:       "data gone",
+	diagnose.DiskFailed:           "disk failed",
+	diagnose.DiskFull:             "disk full",
+	diagnose.NodeRemoved:          "removed",
+	diagnose.NodeMaintenance:      "maintenance",
+	diagnose.VIPUnusable:          "address fails",
+	diagnose.AsyncStandbyRejected: "rejected",
+	diagnose.AsyncStandbyLagging:  "behind",
 }
 
-// bucketCause returns a headline if a monitor could not get the bucket's vote, and otherwise "".
-func (v *View) bucketCause() string {
-	var lacking []string
-	for _, m := range v.Monitors {
-		if m.LacksBucket {
-			lacking = append(lacking, m.Name)
-		}
-	}
-	switch {
-	case len(lacking) > 0:
-		return machinesPhrase(lacking, "cannot", "cannot") + " use the bucket"
-	case v.Bucket != nil && !v.Bucket.Reachable:
-		return "The bucket cannot be reached"
-	}
-	return ""
+// stateLabels describes the states of a node that is not ready.
+var stateLabels = map[protocol.State]string{
+	protocol.StateStarting:   "starting",
+	protocol.StateCatchingUp: "catching up",
+	protocol.StateDraining:   "handing over",
+	protocol.StateFenced:     "not serving",
 }
 
-// machinesPhrase begins a sentence about some machines, with the singular or the plural of a verb.
-func machinesPhrase(names []string, one, several string) string {
-	switch last := len(names) - 1; {
-	case last == 0:
-		return names[0] + " " + one
-	case last < maxNamedMachines:
-		return strings.Join(names[:last], ", ") + " and " + names[last] + " " + several
-	}
-	return fmt.Sprintf("%s and %d others %s", names[0], len(names)-1, several)
-}
-
-// condition returns what keeps a running node from its usual work: as a label, and as a clause that follows its name.
-// Both are "" if nothing does.
-func condition(n wire.NodeView) (label, clause string) {
+// describe sets the role and the activity of n from its status and its findings. Primaries and Copies must be set.
+func describe(n *Node, status wire.NodeView, findings diagnose.Findings, maps []wire.MapView) {
 	switch {
-	case n.Closed != "":
-		return "port closed", "accepts no connections"
-	case n.State == protocol.StateCorrupt:
-		return "data damaged", "has damaged data"
-	case n.Disk.Gone:
-		return "data gone", "has lost its data directory"
-	case n.Disk.Failed != "":
-		return "disk failed", "has a failed disk"
-	case n.Disk.Full:
-		return "disk full", "has a full disk"
-	case n.Removed:
-		return "removed", "is removed"
-	case n.Maintenance:
-		return "maintenance", "is in maintenance"
-	case n.State == protocol.StateStarting:
-		return "starting", "is starting"
-	case n.State == protocol.StateCatchingUp:
-		return "catching up", "is catching up"
-	case n.State == protocol.StateDraining:
-		return "handing over", "is handing over"
-	case n.State == protocol.StateFenced:
-		return "not serving", "has stopped serving"
-	case n.VirtualAddress.Trouble != "":
-		return "address fails", "cannot use the virtual address"
-	case followerProblem(n) != "":
-		return "behind", "is behind"
-	}
-	return "", ""
-}
-
-// describe sets the role of a node, and what it does. Primaries and Copies must be set.
-func (n *Node) describe(status wire.NodeView, c wire.Cluster, maps []Map) {
-	switch {
+	case findings.Has(diagnose.NodeDataMissing):
+		n.Role = "no data"
+	case status.State == protocol.StateUnreachable && (findings.Has(diagnose.PartialPartition) || n.AgeMS < 0):
+		n.Role = "no answer" // It may be running: another node reaches it, or it has never sent a heartbeat here.
 	case status.State == protocol.StateUnreachable:
-		n.Role = roleDown
-		reached := slices.ContainsFunc(c.Differences(), func(d wire.Difference) bool { return d.Of == n.Name })
-		if reached || n.AgeMS < 0 {
-			n.Role = roleSilent
-		}
-		return
+		n.Role = "down"
 	case n.Primaries > 0:
 		n.Role, n.Doing = "primary", servingLabel(n.Name, maps)
 	case status.Follower:
@@ -147,13 +55,13 @@ func (n *Node) describe(status wire.NodeView, c wire.Cluster, maps []Map) {
 	default:
 		n.Role, n.Doing = "standby", "not in sync"
 	}
-	if label, _ := condition(status); label != "" {
-		n.Doing = label
+	if f, ok := findings.Impairment(n.Name); ok && n.Doing != "" {
+		n.Doing = cmp.Or(faultLabels[f.Code], stateLabels[status.State])
 	}
 }
 
 // servingLabel says how many maps a primary serves.
-func servingLabel(node string, maps []Map) string {
+func servingLabel(node string, maps []wire.MapView) string {
 	served := 0
 	for _, m := range maps {
 		if m.Primary == node && m.Serving {
@@ -165,8 +73,10 @@ func servingLabel(node string, maps []Map) string {
 		return "not serving"
 	case len(maps) == 1:
 		return "serving"
+	case served == 1:
+		return "serves 1 map"
 	}
-	return "serves " + countOf(served, "map", "maps")
+	return fmt.Sprintf("serves %d maps", served)
 }
 
 // sourcesOf returns the nodes from which a node gets writes. In a chain these are not the primaries.
@@ -183,4 +93,46 @@ func sourcesOf(n wire.NodeView, maps map[string]Map) (names []string) {
 		}
 	}
 	return names
+}
+
+// ifFailed says what would happen to the maps of a node if its process failed now.
+func ifFailed(node string, maps []wire.MapView) string {
+	var taken, waiting []string
+	next, why, hasCopy := "", "", false
+	for _, m := range maps {
+		hasCopy = hasCopy || slices.Contains(m.InSync, node)
+		switch {
+		case m.Primary != node || !m.Serving:
+		case m.Failover.Candidate != "":
+			taken, next = append(taken, m.Name), diagnose.Successor(m)
+		default:
+			waiting, why = append(waiting, m.Name), diagnose.Redact(m.Failover.Reason)
+		}
+	}
+	var text []string
+	if len(taken) > 0 {
+		if len(taken) > 1 {
+			next = "Other nodes"
+		}
+		text = append(text, next+" would take over "+nameOrCount(taken)+", and no acknowledged write would be lost.")
+	}
+	if len(waiting) > 0 {
+		text = append(text, "No node would take over "+nameOrCount(waiting)+", and requests would wait: "+why+".")
+	}
+	switch {
+	case len(text) > 0:
+		return strings.Join(text, " ")
+	case hasCopy:
+		return "It serves no map as the primary. " +
+			"Writes to its copies would wait for a moment, until the primaries go on without it."
+	}
+	return "No request would wait: it has no copy that is in sync."
+}
+
+// nameOrCount returns the name of a single map, or the number of several.
+func nameOrCount(maps []string) string {
+	if len(maps) == 1 {
+		return "map " + maps[0]
+	}
+	return fmt.Sprintf("%d maps", len(maps))
 }

@@ -23,24 +23,24 @@ func TestTheCauseAndTheDrawing(t *testing.T) {
 		{func(c *wire.Cluster) {
 			c.Nodes[1].State, c.Nodes[1].HeartbeatAgeMS = protocol.StateUnreachable, 5000
 			c.Nodes[0].Sees = map[string]string{"app2": wire.SeesUp}
-		}, "app2 does not answer", "no answer: "},
+		}, "app2 is unresponsive", "no answer: "},
 		{func(c *wire.Cluster) {
 			down(c, "app3", 9000)
 			down(c, "app4", 500)
 			down(c, "app5", 700)
-		}, "app4, app5 and app3 are down", "standby: in sync"},
+		}, "app4 is down (and 2 more)", "standby: in sync"},
 		{func(c *wire.Cluster) {
 			for _, name := range []string{"app3", "app4", "app5", "app6"} {
 				down(c, name, 500)
 			}
-		}, "app3 and 3 others are down", "standby: in sync"},
+		}, "app3 is down (and 3 more)", "standby: in sync"},
 		{func(c *wire.Cluster) {
 			c.Nodes[1].State, c.Maps[0].InSync = protocol.StateCatchingUp, []string{"app1"}
 		}, "app2 is catching up", "standby: catching up"},
 		{func(c *wire.Cluster) { c.Nodes[1].Maintenance = true }, "app2 is in maintenance", "standby: maintenance"},
-		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorView{Name: "m2"}) }, "m2 does not answer", "standby: in sync"},
-		{func(c *wire.Cluster) { c.ByNode = "app1" }, "No monitor answers", "standby: in sync"},
-		{func(c *wire.Cluster) { c.Settings.Paused = true }, "Automatic failover is paused", "standby: in sync"},
+		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorView{Name: "m2"}) }, "monitor m2 is down or unreachable", "standby: in sync"},
+		{func(c *wire.Cluster) { c.ByNode = "app1" }, "app1 cannot reach any monitor", "standby: in sync"},
+		{func(c *wire.Cluster) { c.Settings.Paused = true }, "automatic failover is paused", "standby: in sync"},
 	} {
 		c := healthy(1)
 		test.change(&c)

@@ -1,7 +1,7 @@
 // Package page is the web page that shows a cluster in a browser. Monitors and nodes serve the same page.
 //
 // page.go serves the embedded files of the folder static. The scripts then fetch two kinds of JSON. A [View] is the
-// state of the cluster: view.go builds it, summary.go words its sentences, machines.go the labels of the drawing, and
+// state of the cluster: view.go builds it from the findings of package diagnose, machines.go labels the drawing, and
 // changes.go measures failovers. [Data] has some keys of a map, and data.go reads them. Read view.go first.
 //
 // The browser fetches a View each second, and at once after an event of wire.PathEvents. The scripts insert strings

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/tally"
@@ -65,9 +66,6 @@ type Map struct {
 	Why     string       `json:"why"`  // why Next is "", or would not take over after the loss of the machine
 	Loss    string       `json:"loss"` // what a failure of the primary would lose now; "" if unknown
 	Size    wire.MapSize `json:"size"`
-
-	hidden  bool   // a restore has created the map, and has not ended
-	problem string // what is wrong, without the name of the map; "" if nothing is
 }
 
 // Node is one node on the page: its box in the drawing, and its row.
@@ -140,93 +138,83 @@ func RightsOf(ctx context.Context, users *access.Users) Rights {
 func NewView(by string, c wire.Cluster, may Rights) View {
 	v := View{
 		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, MayOrder: may.Order,
-		Maps: []Map{}, Nodes: []Node{}, Monitors: []Monitor{}, Problems: []string{},
+		Maps: []Map{}, Nodes: []Node{}, Monitors: []Monitor{},
 	}
+	findings := diagnose.Check(c, time.Now())
+	maps := slices.DeleteFunc(slices.Clone(c.Maps), func(m wire.MapView) bool { return !may.Map(m.Map) })
 	byName := map[string]Map{}
-	for _, m := range c.Maps {
-		if !may.Map(m.Map) {
-			continue
-		}
+	for _, m := range maps {
 		if m.Failover.Candidate != "" {
 			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
 				m.Failover.CrashedMS, m.Failover.SilentMS)
 		}
-		byName[m.Name] = newMap(m, c.Settings)
+		byName[m.Name] = newMap(m, findings.About(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}))
 		v.Maps = append(v.Maps, byName[m.Name])
-	}
-	if len(c.NodesToAdopt()) == 0 || !may.All { // Otherwise the headline says why the maps have no primary.
-		v.Problems = append(v.Problems, mapProblems(v.Maps)...)
 	}
 	if may.All {
 		for _, n := range c.Nodes {
-			node := newNode(n, c, v.Maps)
-			node.describe(n, c, v.Maps)
+			node := newNode(n, findings.About(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}), maps)
 			node.Sources = sourcesOf(n, byName)
 			v.Nodes = append(v.Nodes, node)
 		}
 		for _, m := range c.MonitorProcesses() {
-			v.Monitors = append(v.Monitors, Monitor{m.Name, m.Address, m.Leader, m.Reachable, m.BucketTrouble != ""})
+			v.Monitors = append(v.Monitors, Monitor{
+				Name: m.Name, Address: m.Address, Leader: m.Leader, Reachable: m.Reachable, LacksBucket: m.BucketTrouble != "",
+			})
 		}
 		if b, ok := c.Bucket(); ok {
-			v.Bucket = &Bucket{b.Name, b.Reachable, b.InSync}
+			v.Bucket = &Bucket{Name: b.Name, Reachable: b.Reachable, InSync: b.InSync}
 		}
-		v.Problems = append(v.Problems, clusterProblems(by, c)...)
-		v.Backup = sentence(c.BackupAge(time.Now()))
-		v.Upgrade = sentence(c.OpenUpgrade())
+		v.Cause, v.Backup = findings.Headline(), diagnose.Sentence(c.BackupAge(time.Now()))
+		for _, f := range findings.With(diagnose.UpgradePending) {
+			v.Upgrade = diagnose.Sentence(f.Message)
+		}
+	} else {
+		findings = findings.Filter(func(f diagnose.Finding) bool {
+			_, visible := byName[f.Subject.Name]
+			return (f.Subject.Kind == diagnose.KindMap && visible) || slices.Contains(publicCodes, f.Code)
+		})
 	}
-	v.Health, v.Summary = v.summary(c, may)
-	if may.All && v.Health != Healthy {
-		v.Cause = v.cause(c)
+	v.Health, v.Summary, v.Problems = healthOf(findings), findings.Summary(maps), findings.Problems()
+	if len(maps) == 0 && v.Health == Healthy {
+		v.Health = Warning
 	}
 	return v
 }
 
-func newMap(m wire.MapView, s protocol.Settings) Map {
-	out := Map{
+// publicCodes are the findings about the cluster that every user sees, because they qualify the state of each map.
+var publicCodes = []diagnose.Code{diagnose.ClusterUnknown, diagnose.RestoreIncomplete, diagnose.MonitorsUnreachable}
+
+// healthOf returns the color for the worst of findings.
+func healthOf(findings diagnose.Findings) Health {
+	switch worst := findings.Worst(); {
+	case worst == diagnose.Critical:
+		return Failure
+	case worst >= diagnose.Warning:
+		return Warning
+	}
+	return Healthy
+}
+
+func newMap(m wire.MapView, findings diagnose.Findings) Map {
+	return Map{
 		Name:    m.Name,
-		Health:  Healthy,
+		Health:  healthOf(findings),
 		Primary: m.Primary,
 		Serving: m.Serving,
 		InSync:  append([]string{}, m.InSync...), // An empty list must be [] in JSON, not null.
 		Next:    m.Failover.Candidate,
-		Why:     m.Failover.Reason,
+		Why:     diagnose.Redact(m.Failover.Reason),
 		Loss:    strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
 		Size:    m.Size,
-		hidden:  m.Hidden,
 	}
-	switch {
-	case isProgressMap(m):
-		out.Health, out.problem = Warning, "it exists until the restore of the cluster is finished"
-	case !m.Serving:
-		out.Health, out.problem = Failure, "no primary is known to serve"
-		if out.Next == "" && out.Why != "" {
-			out.problem += ": " + out.Why
-		}
-	case m.Hidden:
-		out.Health = Warning
-		out.problem = "not visible until its restore is finished: if that was interrupted, repeat it, or drop the map"
-	case len(m.InSync) < s.MinCopies:
-		out.Health = Failure
-		out.problem = fmt.Sprintf("writes are refused: %s in sync, and min-copies is %d",
-			countOf(len(m.InSync), "copy is", "copies are"), s.MinCopies)
-	case s.WantCopies > 1 && out.Next == "" && out.Loss != "", out.Next != "" && out.Why != "":
-		out.Health, out.problem = Warning, out.Why
-	case len(m.InSync) < s.WantCopies:
-		out.Health = Warning
-		out.problem = fmt.Sprintf("%s in sync, and %d are wanted",
-			countOf(len(m.InSync), "copy is", "copies are"), s.WantCopies)
-	}
-	return out
 }
 
-// isProgressMap reports whether a map shows that the restore of the cluster is not finished.
-func isProgressMap(m wire.MapView) bool { return m.Name == wire.ProgressMap }
-
-func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
+func newNode(n wire.NodeView, findings diagnose.Findings, maps []wire.MapView) Node {
 	out := Node{
 		Name:        n.Name,
 		Address:     n.Address,
-		Health:      Healthy,
+		Health:      healthOf(findings),
 		State:       n.Describe(n.State),
 		Maintenance: n.Maintenance,
 		AgeMS:       n.HeartbeatAgeMS,
@@ -234,6 +222,11 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 		Requests:    n.Requests,
 		AllowKill:   n.AllowKill,
 		IfFailed:    ifFailed(n.Name, maps),
+	}
+	// For the cluster these are only warnings, but the node itself is out of service.
+	if findings.Has(diagnose.NodeDown, diagnose.NodeDataMissing, diagnose.NodePortBlocked, diagnose.JournalCorrupt,
+		diagnose.DiskFailed) {
+		out.Health = Failure
 	}
 	if n.Follower {
 		out.SilenceMS = protocol.FollowerSilence.Milliseconds()
@@ -249,39 +242,11 @@ func newNode(n wire.NodeView, c wire.Cluster, maps []Map) Node {
 	for _, m := range n.Maps {
 		out.LagRecords, out.LagMS = max(out.LagRecords, m.LagRecords), max(out.LagMS, m.CopiesBehindMS)
 	}
-	switch n.State {
-	case protocol.StateUnreachable, protocol.StateCorrupt:
-		out.Health = Failure
-	case protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateFollower:
-	case protocol.StatePrimaryAlone:
-		if c.Settings.WantCopies > 1 {
-			out.Health = Warning
-		}
-	case protocol.StateStarting, protocol.StateCatchingUp, protocol.StateDraining,
-		protocol.StateFenced, protocol.StateMaintenance:
-		out.Health = Warning
-	}
-	if address := n.HeldAddress(); address != "" && n.VirtualAddress.Trouble == "" {
-		out.State += ", has " + address
-		out.VirtualAddress = address
-	}
-	if n.VirtualAddress.Trouble != "" && out.Health != Failure {
+	if n.VirtualAddress.Trouble != "" && n.State != protocol.StateUnreachable {
 		out.State += ", cannot use the virtual address"
-		out.Health = Warning
+	} else if out.VirtualAddress = n.HeldAddress(); out.VirtualAddress != "" {
+		out.State += ", has " + out.VirtualAddress
 	}
-	if n.Closed != "" || n.Disk.Failed != "" {
-		out.Health = Failure
-	}
-	if out.Health == Healthy && (n.Maintenance || n.Removed || n.Disk.Full || followerProblem(n) != "") {
-		out.Health = Warning
-	}
+	describe(&out, n, findings, maps)
 	return out
-}
-
-// countOf returns a number with the singular or the plural after it, as in "2 copies are".
-func countOf(n int, one, several string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return fmt.Sprintf("%d %s", n, several)
 }

@@ -12,17 +12,14 @@ func TestTheStatusOfBackups(t *testing.T) {
 	require.Empty(t, Cluster{}.BackupAge(at))
 	require.Empty(t, Cluster{Level: 1, ByNode: "app1"}.BackupAge(at))
 	require.Contains(t, Cluster{Level: 1}.BackupAge(at), "no complete backup is recorded")
-	require.Empty(t, Cluster{Level: 1}.BackupProblem(at))
 
 	c := Cluster{Level: 1, LastBackup: at}
 	for age, ago := range map[time.Duration]string{
 		-time.Hour:       "0 min",
 		2*time.Hour - 1:  "119 min",
-		maxBackupAge - 1: "47 hours",
-		maxBackupAge:     "2 days",
-		maxBackupAge + 1: "2 days",
+		48*time.Hour - 1: "47 hours",
+		48 * time.Hour:   "2 days",
 	} {
 		require.Equal(t, "the last complete backup was made at 2026-03-14T15:09:26Z, "+ago+" ago", c.BackupAge(at.Add(age)))
-		require.Equal(t, age > maxBackupAge, c.BackupProblem(at.Add(age)) != "")
 	}
 }

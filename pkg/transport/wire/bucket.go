@@ -50,3 +50,11 @@ func (m MonitorView) IsBucket() bool { return IsBucket(m.Address) }
 func (c Cluster) MonitorProcesses() []MonitorView {
 	return slices.DeleteFunc(slices.Clone(c.Monitors), MonitorView.IsBucket)
 }
+
+// Bucket returns the bucket among the monitors, and reports whether there is one.
+func (c Cluster) Bucket() (MonitorView, bool) {
+	if i := slices.IndexFunc(c.Monitors, MonitorView.IsBucket); i >= 0 {
+		return c.Monitors[i], true
+	}
+	return MonitorView{}, false
+}

@@ -1,0 +1,245 @@
+package diagnose
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// maxBackupAge allows a daily backup to be several hours late.
+const maxBackupAge = 48 * time.Hour
+
+var cluster = Subject{Kind: KindCluster}
+
+func (k *checker) checkCluster() {
+	switch withData := k.NodesToAdopt(); {
+	case k.Cluster.Cluster == "":
+		k.add(Finding{
+			Code: ClusterUnknown, Subject: cluster, Title: "the state of the cluster is unknown",
+			Message: cmp.Or(k.Unknown, wire.NotKnown),
+		})
+	case len(withData) > 0:
+		k.suggest(RegistryLost, cluster,
+			"this monitor is new, and does not know the cluster whose data is on "+strings.Join(withData, ", "),
+			"check its data disk and the nodes' --monitors. If nodes are lost too, see docs/lost.md. "+
+				"If it replaces a lost monitor, start all nodes and run", "understudy cluster recover --reason 'monitor replaced'")
+	case len(k.Nodes) == 0:
+		k.suggest(NoNodes, cluster, "no node has joined yet", "add two with", "understudy join")
+	case len(k.Maps) == 0:
+		k.report(NoNodes, cluster, nil, "there is no map yet", "wait until the monitors have created it")
+	}
+	if k.ByNode != "" {
+		k.report(MonitorsUnreachable, cluster, nil, k.ByNode+" cannot reach any monitor",
+			"this is the cluster as it sees it without a monitor. Check that the monitors are running and connected")
+	}
+	if k.Settings.Paused {
+		k.suggest(FailoverPaused, cluster, "automatic failover is paused", "resume it with", "understudy config set paused=false")
+	}
+	// A cluster that never had a backup may be new, or only for testing.
+	if !k.LastBackup.IsZero() && k.now.Sub(k.LastBackup) > maxBackupAge {
+		k.suggest(BackupOverdue, cluster, "there was no complete backup for more than two days",
+			"check the backup job, or run", "understudy backup save FILE")
+	}
+}
+
+// checkMaps records at most one finding about the availability of each map, because each case implies the later ones.
+func (k *checker) checkMaps() {
+	monitorFault := k.monitorFault()
+	for _, m := range k.Maps {
+		f := Finding{Subject: Subject{KindMap, m.Name}, Command: "understudy failover --dry-run"}
+		replicas, detail := len(m.InSync), m.Failover.Reason
+		if m.Name == wire.ProgressMap {
+			k.add(Finding{
+				Code: RestoreIncomplete, Subject: cluster, Title: "the restore of the cluster is not finished",
+				Message: wire.RestoreUnfinished,
+			})
+		} else if m.Hidden {
+			k.report(MapHidden, f.Subject, nil, "not visible until its restore is finished",
+				"if the restore was interrupted, retry it, or drop the map")
+		}
+		switch {
+		case !m.Serving && !m.Hidden:
+			f.Code, f.Title = MapUnavailable, "no primary is known to serve"
+		case replicas < k.Settings.MinCopies && !m.Hidden:
+			f.Code, f.Title = MapBelowMinReplicas, "writes are rejected"
+			detail = fmt.Sprintf("%d of %d required replicas in sync (min-copies)", replicas, k.Settings.MinCopies)
+		case !m.Failover.Possible && m.Failover.Candidate != "":
+			f.Code, f.Title = FailoverUnavailable, "failover is limited"
+		case !m.Serving, !m.Failover.Possible && k.ByNode == "":
+			f.Code, f.Title = FailoverUnavailable, "no failover is possible"
+		case replicas < k.Settings.WantCopies && !m.Hidden:
+			f.Code, f.Title = MapDegraded, "replicas are missing"
+			detail = fmt.Sprintf("%d of %d in sync", replicas, k.Settings.WantCopies)
+		default:
+			continue
+		}
+		f.Cause = k.mapCause(m, monitorFault)
+		// For these causes, the monitor's reason repeats the cause, or calls a running node down.
+		explained := f.Cause != nil && slices.Contains([]Code{NodeDataMissing, RegistryLost, FailoverPaused}, f.Cause.Code)
+		if detail != "" && !explained {
+			f.Message = f.Title + ": " + detail
+		}
+		k.add(f)
+	}
+}
+
+// mapCause returns the most likely cause of a map's finding, or nil.
+func (k *checker) mapCause(m wire.MapView, monitorFault *Ref) *Ref {
+	members := slices.Concat([]string{m.Primary}, m.InSync, m.Members)
+	cause := cmp.Or(k.cause(KindNode, members, nodeFaults...), k.cause(KindNode, members, DiskSlow, NodeNotReady))
+	if cause == nil && len(m.InSync) < k.Settings.WantCopies { // The faulty node may no longer be a member.
+		var eligible []string
+		for _, n := range k.Nodes {
+			if !n.Follower {
+				eligible = append(eligible, n.Name)
+			}
+		}
+		cause = k.cause(KindNode, eligible, nodeFaults...)
+	}
+	switch limited := !m.Failover.Possible && m.Failover.Candidate != ""; {
+	case limited:
+		cause = monitorFault
+	case k.Leader == "":
+		cause = cmp.Or(cause, monitorFault)
+	}
+	return cmp.Or(k.clusterCause(RegistryLost, NoNodes), cause, k.clusterCause(FailoverPaused))
+}
+
+func (k *checker) checkCertificates() {
+	var found Findings
+	expired, running := 0, 0
+	for name, e := range k.Encryptions {
+		f := Finding{
+			Code: CertExpiring, Subject: Subject{KindMonitor, name}, Title: "the --tls-cert of " + name + " expires soon",
+			Message: e.CertificateProblem(name, k.now),
+		}
+		if slices.ContainsFunc(k.Nodes, func(n wire.NodeView) bool { return n.Name == name }) {
+			f.Subject.Kind = KindNode
+		}
+		if running++; e.HasExpired(k.now) {
+			f.Code, f.Title = CertExpired, "the --tls-cert of "+name+" has expired"
+			expired++
+		}
+		if f.Message != "" {
+			found = append(found, f)
+		}
+	}
+	if expired > 0 && expired == running {
+		k.report(CertsAllExpired, cluster, nil, "the --tls-cert of every process has expired",
+			"clients without the secret cannot connect. Renew the files")
+	}
+	for _, f := range found {
+		f.Cause = k.clusterCause(CertsAllExpired)
+		k.add(f)
+	}
+}
+
+// checkUpgrade reports why the feature level is below the highest one that a process supports.
+func (k *checker) checkUpgrade() {
+	level := k.HighestLevel()
+	if level == k.Level || k.ByNode != "" { // A node does not know the versions of the monitors.
+		return
+	}
+	var unknown []string
+	for _, m := range k.MonitorProcesses() {
+		if !m.Reachable {
+			unknown = append(unknown, m.Name)
+		}
+	}
+	const pending = "the upgrade is not finalized"
+	switch err := k.CheckLevelKnown(level); {
+	case err != nil:
+		k.add(Finding{Code: VersionSkew, Subject: cluster, Title: "some processes run an older version", Message: err.Error()})
+	case len(unknown) > 0:
+		k.report(UpgradePending, cluster, nil, pending,
+			fmt.Sprintf("the features of level %d stay off while the version of %s is not known", level, strings.Join(unknown, ", ")))
+	case k.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is rising now.
+		hours, minutes := k.LevelDelayMS/time.Hour.Milliseconds(), k.LevelDelayMS/time.Minute.Milliseconds()
+		delay := fmt.Sprintf("%dh%dm", hours, minutes%60)
+		if hours >= 24 {
+			delay = fmt.Sprintf("%dd%dh", hours/24, hours%24)
+		}
+		k.suggest(UpgradePending, cluster, pending,
+			fmt.Sprintf("rollback is still possible. Feature level %d activates in %s, or when you run", level, delay),
+			"understudy cluster finish-upgrade")
+	}
+}
+
+// checkVIP reports the nodes that cannot use the virtual IP, and the impact on its clients.
+func (k *checker) checkVIP() {
+	primary, next, inSync := k.defaultRoles()
+	owner := primary // the node whose --vip the others must match
+	for _, n := range k.Nodes {
+		if owner.VirtualAddress.Address == "" {
+			owner = n
+		}
+	}
+	address := owner.VirtualAddress.Address
+	if address == "" {
+		return
+	}
+	var unanswered *Ref
+	for _, n := range k.Nodes {
+		switch v, s := n.VirtualAddress, (Subject{KindNode, n.Name}); {
+		case n.State == protocol.StateUnreachable || n.Removed:
+		case v.Trouble != "":
+			k.report(VIPUnusable, s, nil, n.Name+" cannot use the virtual address "+v.Address, v.Trouble)
+		case v.Address != address && (v.Address != "" || slices.Contains(inSync, n.Name)):
+			k.report(VIPUnusable, s, nil, n.Name+" would not take the virtual address "+address+" of "+owner.Name,
+				"start it with the same --vip")
+		case v.Unanswered && n.Name != primary.Name && primary.VirtualAddress.State == protocol.AddressHeld &&
+			primary.VirtualAddress.Usable && primary.Closed == "":
+			k.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual address "+address+" on "+primary.Name,
+				"either may be at fault, so the address stays. Check the firewalls and the network of both. "+
+					"If clients get no response either, run", "understudy switchover")
+			unanswered = &Ref{VIPUnusable, s}
+		}
+	}
+	lacks := func(n wire.NodeView) bool {
+		return n.Name != "" && (n.VirtualAddress.Address != address || n.VirtualAddress.Trouble != "")
+	}
+	f := Finding{Code: VIPAtRisk, Subject: cluster, Cause: k.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)}
+	switch {
+	case primary.VirtualAddress.Trouble != "":
+		f.Code, f.Title = VIPDown, "clients cannot reach the virtual address "+address
+		// A last choice takes over only from a primary that has failed.
+		if lastChoice := next.Disk.Full || next.Maintenance || next.Removed; next.VirtualAddress.Usable && !lacks(next) && !lastChoice {
+			f.Command = "understudy switchover"
+			f.Message = f.Title + ": " + next.Name + " could hold it. It takes over after 3 s, unless a fault " +
+				"caused a switchover in the last ten minutes. To skip that wait, run " + f.Command
+		}
+	case lacks(primary):
+		f.Title = "the primary " + primary.Name + " does not have the virtual address " + address
+	case unanswered != nil:
+		f.Title, f.Cause = "it is not known whether clients reach the virtual address "+address, unanswered
+	case lacks(next):
+		f.Title = fmt.Sprintf("if %s failed now, %s would take over without the virtual address %s", primary.Name, next.Name, address)
+	default:
+		return
+	}
+	k.add(f)
+}
+
+// defaultRoles returns the default map's primary, its failover candidate and its in-sync set. A node is the zero value
+// if there is none, or if it is unreachable.
+func (k *checker) defaultRoles() (primary, next wire.NodeView, inSync []string) {
+	i := slices.IndexFunc(k.Maps, func(m wire.MapView) bool { return m.Map == protocol.DefaultMap })
+	if i < 0 {
+		return primary, next, nil
+	}
+	for _, n := range k.Nodes {
+		switch {
+		case n.State == protocol.StateUnreachable:
+		case n.Name == k.Maps[i].Primary:
+			primary = n
+		case n.Name == k.Maps[i].Failover.Candidate:
+			next = n
+		}
+	}
+	return primary, next, k.Maps[i].InSync
+}

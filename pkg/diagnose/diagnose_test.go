@@ -1,0 +1,155 @@
+package diagnose
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+var now = time.Date(2026, 3, 14, 0, 0, 0, 0, time.UTC)
+
+// healthy returns a cluster with 30 maps, whose primary is app1 and whose standby is app2.
+func healthy() wire.Cluster {
+	c := wire.Cluster{
+		Cluster: wire.BoundedClusterID(strings.Repeat("a", 32)), Leader: "m1", Settings: protocol.DefaultSettings(),
+		Monitors: []wire.MonitorView{{Name: "m1", Address: "10.0.0.3:1", Reachable: true}},
+		Nodes: []wire.NodeView{
+			{Name: "app1", UUID: "u1", Address: "10.0.0.1:2", State: protocol.StatePrimary},
+			{Name: "app2", UUID: "u2", Address: "10.0.0.2:2", State: protocol.StateStandby},
+		},
+	}
+	for i := range 30 {
+		c.Maps = append(c.Maps, wire.MapView{
+			Map: protocol.MapID(i), Name: fmt.Sprint("map", i), Epoch: 1, Primary: "app1", Serving: true,
+			InSync: []string{"app1", "app2"}, Members: []string{"app1", "app2"},
+			Failover: wire.FailoverView{Possible: true, Candidate: "app2"},
+		})
+	}
+	return c
+}
+
+func loseStandby(c *wire.Cluster) {
+	c.Nodes[1].State = protocol.StateUnreachable
+	for i := range c.Maps {
+		c.Maps[i].InSync, c.Maps[i].Failover = []string{"app1"}, wire.FailoverView{Reason: "app2 is down: start it again"}
+	}
+}
+
+func addWitness(c *wire.Cluster) {
+	c.Monitors = []wire.MonitorView{
+		{Name: "m1", Address: "10.0.0.1:1", Reachable: true},
+		{Name: "m2", Address: "10.0.0.2:1", Reachable: true},
+		{Name: "vote", Address: "https://s3.example.org/votes/shop", Reachable: true},
+	}
+}
+
+// outline returns the merged codes, with ">" before each consequence.
+func outline(findings Findings) string {
+	var codes []string
+	for _, f := range findings.Merged() {
+		if f.Cause != nil {
+			codes = append(codes, ">")
+		}
+		codes = append(codes, string(f.Code))
+	}
+	return strings.Join(codes, " ")
+}
+
+func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
+	for _, test := range []struct {
+		outline, headline string
+		change            func(*wire.Cluster)
+	}{
+		{"", "", addWitness},
+		{"NODE_DOWN > FAILOVER_UNAVAILABLE", "app2 is down", loseStandby},
+		{"NODE_DOWN > MAP_BELOW_MIN_REPLICAS", "app2 is down", func(c *wire.Cluster) {
+			loseStandby(c)
+			c.Settings.MinCopies = 2
+		}},
+		{"DISK_FAILED > FAILOVER_UNAVAILABLE > NODE_DOWN", "app2 has a failed disk", func(c *wire.Cluster) {
+			loseStandby(c)
+			c.Nodes[1].Disk.Failed = "EIO"
+		}},
+		{"NODE_DATA_MISSING > FAILOVER_UNAVAILABLE", "app2 is running with an empty data directory", func(c *wire.Cluster) {
+			loseStandby(c)
+			c.Refused = []wire.Witness{{Name: "app2", UUID: "new", Address: c.Nodes[1].Address, Why: "app2 is down"}}
+		}},
+		{"DISK_FULL > PRIMARY_DISK_UNWRITABLE DISK_FULL", "app1 has a full disk and app2 has a full disk", func(c *wire.Cluster) {
+			c.Nodes[0].Disk.Full, c.Nodes[1].Disk.Full = true, true
+		}},
+		{"FAILOVER_PAUSED > FAILOVER_UNAVAILABLE", "automatic failover is paused", func(c *wire.Cluster) {
+			c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverView{}
+		}},
+		{"WITNESS_UNUSABLE > MACHINE_CRITICAL", "monitor m2 cannot use the bucket", func(c *wire.Cluster) {
+			addWitness(c)
+			c.Monitors[1].BucketTrouble = "timeout"
+		}},
+		{"MONITOR_DOWN > MACHINE_CRITICAL", "monitor m2 is down or unreachable", func(c *wire.Cluster) {
+			addWitness(c)
+			c.Monitors[1].Reachable = false
+		}},
+		{"MONITOR_COLOCATED", "app1 and m1 are on the same machine", func(c *wire.Cluster) { c.Monitors[0].Address = "10.0.0.1:1" }},
+		{"NODE_REJECTED", "the monitors reject app9", func(c *wire.Cluster) { c.Refused = []wire.Witness{{Name: "app9"}} }},
+		{"STRAY_REPLICA", "app2 is a spare, but keeps its replica of map a", func(c *wire.Cluster) {
+			c.Nodes[1].Maps = []wire.NodeMapView{{Name: "a", State: protocol.StateSpare}}
+		}},
+		{"REPLICATION_FAILING > NODE_NOT_READY", "app2 cannot replicate map a", func(c *wire.Cluster) {
+			c.Nodes[1].State, c.Nodes[1].Maps = protocol.StateCatchingUp, []wire.NodeMapView{{Name: "a", Trouble: "timeout"}}
+		}},
+		{"", "", func(c *wire.Cluster) { c.LastBackup = now.Add(-maxBackupAge) }},
+		{"BACKUP_OVERDUE", "there was no complete backup for more than two days", func(c *wire.Cluster) {
+			c.LastBackup = now.Add(-maxBackupAge - 1)
+		}},
+		{"MAP_DEGRADED", "", func(c *wire.Cluster) { c.Settings.WantCopies = 3 }},
+	} {
+		c := healthy()
+		test.change(&c)
+		findings := Check(c, now)
+		require.Equal(t, test.outline, outline(findings))
+		require.Equal(t, test.headline, findings.Headline())
+	}
+}
+
+func TestCheck_MemoryNearLimit(t *testing.T) {
+	c := healthy()
+	c.Nodes[0].Memory.MemoryLimits = wire.MemoryLimits{Total: 1 << 30, Maps: 100 << 20}
+	problem := func(size int64) string {
+		c.Maps[0].Size.Bytes = size
+		return strings.Join(Check(c, now).With(MemoryNearLimit).Problems(), "")
+	}
+	require.Empty(t, problem(85<<20))
+	require.Contains(t, problem(85<<20+1), "Writes that would exceed the limit are rejected")
+	require.NotContains(t, problem(100<<20), "It may run out of memory")
+	require.Contains(t, problem(100<<20+1), "It may run out of memory")
+	c.Nodes[0].Follower = true
+	require.Contains(t, problem(90<<20), "No write is rejected")
+}
+
+// A last choice takes over after a crash, but a working primary does not hand over to it.
+func TestCheck_PredictsNoVIPHandoverToLastChoice(t *testing.T) {
+	c := healthy()
+	c.Nodes[0].VirtualAddress = protocol.VirtualAddress{Address: "10.0.0.100", Trouble: "no carrier"}
+	c.Nodes[1].VirtualAddress = protocol.VirtualAddress{Address: "10.0.0.100", Usable: true}
+	require.Equal(t, "understudy switchover", Check(c, now).With(VIPDown)[0].Command)
+	c.Nodes[1].Disk.Full = true
+	require.Empty(t, Check(c, now).With(VIPDown)[0].Command)
+}
+
+func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
+	for text, want := range map[string]string{
+		"a is down. If it is lost, use b: understudy failover --to b --force. See the guide": "a is down",
+		"a may still run: stop it, and add --confirm-stopped":                                "a may still run",
+		"b has a replica; to lose it, add --discard b":                                       "b has a replica",
+		"a moved: run understudy join --confirm-stopped there, or understudy node admit a":   "a moved: run understudy join there",
+		"understudy join --replace":                                                          "see understudy failover --dry-run",
+		"raise --replace-after: understudy cluster recover":                                  "raise --replace-after: understudy cluster recover",
+	} {
+		require.Equal(t, want, Redact(text))
+	}
+}

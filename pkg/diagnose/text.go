@@ -1,0 +1,199 @@
+package diagnose
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/transport/wire"
+)
+
+// destructive matches the flags and commands that can lose acknowledged writes.
+var destructive = regexp.MustCompile(`--(force|discard|confirm-stopped|replace)($|[^\w-])|understudy node admit`)
+
+// Redact removes advice that can lose data from a monitor's explanation, starting with the clause that contains it.
+// Only "failover --dry-run" and the recovery guide give such advice, because they also explain the risk. Filtering the
+// text, rather than its source, also covers monitors of other versions.
+func Redact(text string) string {
+	// Without the flag, join is safe, and explains what must be confirmed.
+	text = strings.ReplaceAll(text, "understudy join --confirm-stopped", "understudy join")
+	match := destructive.FindStringIndex(text)
+	if match == nil {
+		return text
+	}
+	for _, separator := range []string{". ", ", or ", "; ", ": "} {
+		if end := strings.LastIndex(text[:match[0]], separator); end > 0 {
+			return text[:end]
+		}
+	}
+	return "see understudy failover --dry-run"
+}
+
+// Merged combines the findings of maps that differ only in their subject, and prefixes their texts with the names of
+// the maps. Each keeps the subject of its first map.
+func (f Findings) Merged() (merged Findings) {
+	type key struct {
+		cause   Ref
+		message string
+	}
+	keyOf := func(x Finding) key {
+		if x.Cause == nil {
+			return key{message: x.Message}
+		}
+		return key{*x.Cause, x.Message}
+	}
+	names := map[key][]string{}
+	for _, x := range f {
+		if x.Subject.Kind != KindMap || names[keyOf(x)] == nil {
+			merged = append(merged, x)
+		}
+		if x.Subject.Kind == KindMap {
+			names[keyOf(x)] = append(names[keyOf(x)], x.Subject.Name)
+		}
+	}
+	for i, x := range merged {
+		if x.Subject.Kind == KindMap {
+			prefix := mapNames(names[keyOf(x)]) + ": "
+			merged[i].Title, merged[i].Message = prefix+x.Title, prefix+x.Message
+		}
+	}
+	return merged
+}
+
+// Problems returns the merged messages of the findings above [Info]. The result is never nil.
+func (f Findings) Problems() []string {
+	problems := []string{}
+	for _, x := range f.Merged() {
+		if x.Severity > Info {
+			problems = append(problems, x.Message)
+		}
+	}
+	return problems
+}
+
+// Headline names the cause of the most severe finding, such as "app1 is down". It returns "" if there is no problem,
+// or if no process or setting explains it.
+func (f Findings) Headline() string {
+	if f.Worst() <= Info || f[0].Subject.Kind == KindMap {
+		return ""
+	}
+	same := f.Filter(func(x Finding) bool { return x.Code == f[0].Code && x.Cause == nil && x.Title != f[0].Title })
+	switch len(same) {
+	case 0:
+		return f[0].Title
+	case 1:
+		return f[0].Title + " and " + same[0].Title
+	}
+	return fmt.Sprintf("%s (and %d more)", f[0].Title, len(same))
+}
+
+// Verdict returns the headline followed by the summary.
+func (f Findings) Verdict(maps []wire.MapView) string {
+	headline, summary := f.Headline(), f.Summary(maps)
+	if headline == "" || Sentence(headline) == summary {
+		return summary
+	}
+	return headline + ". " + summary
+}
+
+// Summary describes the impact on clients: whether maps are served, and what a failure of a primary would do.
+func (f Findings) Summary(maps []wire.MapView) string {
+	count := func(code Code) int { return len(f.With(code)) }
+	if blocking := f.With(ClusterUnknown, RegistryLost, NoNodes, RestoreIncomplete); len(blocking) > 0 {
+		return Sentence(blocking[0].Title)
+	}
+	switch failing := f.With(CertsAllExpired, PrimaryDiskUnwritable); {
+	case len(maps) == 0:
+		return "There is no map that you may see."
+	case f.Has(MapUnavailable):
+		return subjectPhrase(maps, count(MapUnavailable), "has", "have") + " no primary that is known to serve."
+	case f.Has(MapBelowMinReplicas):
+		return subjectPhrase(maps, count(MapBelowMinReplicas), "rejects", "reject") + " writes."
+	case len(failing) > 0:
+		return Sentence(failing[0].Title)
+	}
+	served, successor := fmt.Sprintf("All %d maps are served", len(maps)), "the primary of any map failed now, another node"
+	if m := maps[0]; len(maps) == 1 {
+		served, successor = m.Primary+" serves map "+m.Name, "it failed now, "+Successor(m)
+	}
+	if risk := f.risk(maps); risk != "" {
+		return served + ", but " + risk + "."
+	}
+	return served + ". If " + successor + " would take over, and no acknowledged write would be lost."
+}
+
+// risk returns a clause with the main risk to maps that are all served, or "".
+func (f Findings) risk(maps []wire.MapView) string {
+	noCandidate := len(slices.DeleteFunc(slices.Clone(maps), func(m wire.MapView) bool { return m.Failover.Candidate != "" }))
+	switch {
+	case f.Has(VIPDown):
+		return f.With(VIPDown)[0].Title
+	case f.Has(MonitorsUnreachable):
+		return "it is unknown whether a failover is possible"
+	case noCandidate > 0:
+		return "no failover is possible for " + objectPhrase(maps, noCandidate, "any") + " now"
+	case f.Has(MachineCritical):
+		return f.With(MachineCritical)[0].Title
+	case f.Has(FailoverUnavailable):
+		return "requests would wait if the machine of a primary failed"
+	case f.Has(VIPAtRisk):
+		return f.With(VIPAtRisk)[0].Title
+	case f.Has(MapDegraded):
+		return "replicas are missing for " + objectPhrase(maps, len(f.With(MapDegraded)), "all")
+	}
+	return ""
+}
+
+// Successor names the node that would take over a map. With several standbys that is only the first choice, because
+// the monitor skips a standby that has sent no heartbeat since the primary failed.
+func Successor(m wire.MapView) string {
+	if len(m.InSync) > 2 {
+		return m.Failover.Candidate + " or another standby in sync"
+	}
+	return m.Failover.Candidate
+}
+
+// objectPhrase refers to n of the maps: "it", or "2 of them". If n covers all maps, the word all replaces the number.
+func objectPhrase(maps []wire.MapView, n int, all string) string {
+	switch {
+	case len(maps) == 1:
+		return "it"
+	case n == len(maps):
+		return all + " of them"
+	}
+	return fmt.Sprintf("%d of them", n)
+}
+
+// subjectPhrase begins a sentence about n of the maps, with the singular or the plural of a verb: "2 of 5 maps have".
+func subjectPhrase(maps []wire.MapView, n int, singular, plural string) string {
+	switch {
+	case len(maps) == 1:
+		return "Map " + maps[0].Name + " " + singular
+	case n == 1:
+		return fmt.Sprintf("1 of %d maps %s", len(maps), singular)
+	}
+	return fmt.Sprintf("%d of %d maps %s", n, len(maps), plural)
+}
+
+// Sentence capitalizes text and appends a period, unless text is empty.
+func Sentence(text string) string {
+	if text == "" {
+		return ""
+	}
+	return strings.ToUpper(text[:1]) + text[1:] + "."
+}
+
+// maxNamedMaps is how many maps a message lists. The rest are only counted.
+const maxNamedMaps = 5
+
+// mapNames lists the names of one or more maps, up to [maxNamedMaps].
+func mapNames(names []string) string {
+	switch more := len(names) - maxNamedMaps; {
+	case more > 0:
+		return fmt.Sprintf("%d maps (%s and %d more)", len(names), strings.Join(names[:maxNamedMaps], ", "), more)
+	case len(names) > 1:
+		return "maps " + strings.Join(names, ", ")
+	}
+	return "map " + names[0]
+}
