@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"time"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -175,7 +176,7 @@ func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.His
 	for _, e := range history[from:] {
 		w.lastID = e.ID
 		if w.showsHistory {
-			if err := w.add(wire.EventHistory, e); err != nil {
+			if err := w.add(wire.EventHistory, eventlog.Describe(e)); err != nil {
 				return err
 			}
 		}

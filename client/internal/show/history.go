@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -24,11 +25,12 @@ func History(w io.Writer, h wire.History, v page.View) error {
 		if e.Epoch > 0 {
 			epoch = num(e.Epoch)
 		}
-		detail := e.Detail
+		entry := eventlog.Describe(e)
+		detail := entry.Text()
 		if e.TimelineMS != nil {
 			detail += waitClause(v.ChangeOf(e.ID)) + timeline(e)
 		}
-		t.row(timestamp(e.At), e.Kind, e.MapName, epoch, e.Node, detail)
+		t.row(timestamp(e.At), entry.Label, e.MapName, epoch, e.Node, detail)
 	}
 	return t.flush()
 }
@@ -46,9 +48,14 @@ func waitClause(c page.Change) string {
 func timeline(e registry.HistoryEvent) string {
 	text := steps(e.Kind, e.TimelineMS)
 	if e.Held > 0 {
-		text += fmt.Sprintf(", %d requests held", e.Held)
+		text += fmt.Sprintf(", %d requests buffered", e.Held)
 	}
 	return text
+}
+
+// stepNames holds the display names that differ from the stored name of a step.
+var stepNames = map[string]string{
+	"asked": "requested", "sealed": "quiesced", "declared": "declared down", "first_answer": "first response",
 }
 
 // steps returns the steps of a change of the primary, in the order of their times. ms has the time of each step in
@@ -61,11 +68,11 @@ func steps(kind string, ms map[string]float64) string {
 		return cmp.Or(cmp.Compare(ms[a], ms[b]), cmp.Compare(a, b))
 	})
 	for i, name := range names {
-		names[i] = fmt.Sprintf("%s %.0f ms", name, math.Round(ms[name]))
+		names[i] = fmt.Sprintf("%s %.0f ms", cmp.Or(stepNames[name], name), math.Round(ms[name]))
 	}
 	start := "the last heartbeat"
 	if kind == registry.KindSwitchover {
-		start = "the order"
+		start = "the request"
 	}
 	return "; steps since " + start + ": " + strings.Join(names, ", ")
 }
@@ -79,7 +86,8 @@ func HistoryLine(w io.Writer, e registry.HistoryEvent) error {
 	if e.Epoch > 0 {
 		epoch = fmt.Sprintf(" (%sepoch %d)", name, e.Epoch)
 	}
-	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", timestamp(e.At), e.Kind, oneLine(e.Detail), epoch, timeline(e))
+	entry := eventlog.Describe(e)
+	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", timestamp(e.At), entry.Label, oneLine(entry.Text()), epoch, timeline(e))
 	return err
 }
 

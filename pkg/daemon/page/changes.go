@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/tally"
@@ -27,8 +27,6 @@ const (
 	shortestWait = 10 * time.Millisecond
 	// possibleLoss is the [Change.Loss] if its size is not known.
 	possibleLoss = "Acknowledged writes may have been lost."
-	// nothingLost ends the text of an adoption that has lost no write.
-	nothingLost = "; nothing acknowledged is lost"
 )
 
 // Change is one failover or switchover, of all maps that lost the same primary at the same time. An adoption
@@ -120,9 +118,9 @@ func (c *Changes) Update(h wire.History, requests Requests) []Change {
 		switch {
 		case e.TimelineMS != nil:
 			c.addReport(e)
-		case e.Kind == "promoted" || e.Kind == registry.KindOverride:
+		case e.Kind == eventlog.KindPromoted || e.Kind == registry.KindOverride:
 			c.addPromotion(e)
-		case e.Kind == registry.KindAdopted && !strings.HasSuffix(e.Detail, nothingLost):
+		case e.Kind == registry.KindAdopted && describeLoss(e) != "":
 			c.begin(Change{Kind: e.Kind, To: []string{e.Node}, Maps: 1, Loss: possibleLoss}, e) // No report follows.
 		}
 	}
@@ -137,7 +135,7 @@ func (c *Changes) Update(h wire.History, requests Requests) []Change {
 // addPromotion adds a promotion to the change that it belongs to, or begins a change. Each override is a change of its
 // own, because each has its own loss. mu must be held.
 func (c *Changes) addPromotion(e registry.HistoryEvent) {
-	from := wordAfter(e.Detail, " took over from ")
+	from := eventlog.FormerPrimary(e)
 	i := slices.IndexFunc(c.all, func(t *trackedChange) bool {
 		_, again := t.promotions[e.Map]
 		return t.From == from && t.Loss == "" && !again && e.At.Sub(t.promotedAt) < sameChangeWindow
@@ -145,7 +143,7 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 	if i < 0 || e.Kind == registry.KindOverride {
 		change := Change{From: from}
 		if e.Kind == registry.KindOverride {
-			change.Kind, change.From, change.Loss = e.Kind, "", overrideLoss(e.Detail)
+			change.Kind, change.From, change.Loss = e.Kind, "", describeLoss(e)
 		}
 		c.begin(change, e)
 		i = 0
@@ -181,7 +179,7 @@ func (c *Changes) addReport(e registry.HistoryEvent) {
 	if served := began.Add(step("serving")); served.After(t.served) {
 		t.served = served
 	}
-	t.Kind, t.From = e.Kind, cmp.Or(t.From, wordAfter(e.Detail, " from "))
+	t.Kind, t.From = e.Kind, cmp.Or(t.From, eventlog.FormerPrimary(e))
 	t.FirstReport, t.LastReport, t.Measuring = cmp.Or(t.FirstReport, e.ID), e.ID, true
 	t.unreported--
 }
@@ -209,24 +207,16 @@ func (t *trackedChange) measure(requests Requests) {
 	}
 }
 
-// wordAfter returns the word that follows the first marker in text, or "". Events name the old primary only in their
-// text, and a new field would need a new level of the registry.
-func wordAfter(text, marker string) string {
-	_, rest, _ := strings.Cut(text, marker)
-	word, _, _ := strings.Cut(rest, " ")
-	return word
-}
-
-// overrideLoss returns a sentence about the loss, from the text of an override. The loss is at its end, after the
-// operator's reason.
-func overrideLoss(detail string) string {
-	var lost uint64
-	end := detail[max(0, strings.LastIndex(detail, ": at least ")):]
-	if _, err := fmt.Sscanf(end, ": at least %d records are lost", &lost); err != nil || lost == 0 {
+// describeLoss returns the [Change.Loss] for an event, or "" if the event lost nothing.
+func describeLoss(e registry.HistoryEvent) string {
+	switch lost, possible := eventlog.Loss(e); {
+	case !possible:
+		return ""
+	case lost == 0:
 		return possibleLoss
-	}
-	if lost == 1 {
+	case lost == 1:
 		return "At least 1 write was lost."
+	default:
+		return fmt.Sprintf("At least %d writes were lost.", lost)
 	}
-	return fmt.Sprintf("At least %d writes were lost.", lost)
 }

@@ -96,7 +96,7 @@ const MaxEvent = 1 << 20
 // subscriber has received.
 const (
 	EventPrimary = "primary" // PrimaryEvent
-	EventHistory = "history" // registry.HistoryEvent
+	EventHistory = "history" // registry.HistoryEvent, with the display fields of eventlog.Entry
 )
 
 // PrimaryEvent describes the primary of a map. It is sent at the start of a stream and after

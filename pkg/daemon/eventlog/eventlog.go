@@ -1,0 +1,157 @@
+// Package eventlog presents the events of the cluster's history, for the web UI and the CLI.
+//
+// Events are stored in the registry and passed to hooks, so their kinds and the layout of their details are a stored
+// format. Some facts, such as the former primary and the cause of a failover, exist only inside the detail. This
+// package is the only decoder of that format: the event's kind selects the layout, and a detail that does not match it
+// is shown unchanged.
+package eventlog
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"understudy.example/pkg/protocol/registry"
+)
+
+// KindPromoted is the kind of the event that commits a new primary. An event with the timeline follows it.
+const KindPromoted = "promoted"
+
+// Entry is a stored event with its presentation.
+type Entry struct {
+	registry.HistoryEvent
+	// Label is the display name of the event's kind.
+	Label string `json:"label"`
+	// Message replaces Detail for display. It is empty if Detail needs no rewording.
+	Message string `json:"message,omitempty"`
+}
+
+// Text returns the description to display.
+func (e Entry) Text() string { return cmp.Or(e.Message, e.Detail) }
+
+// labels holds the display names that differ from the stored kind.
+var labels = map[string]string{
+	registry.KindOverride: "forced failover",
+	registry.KindAdopted:  "registry rebuild",
+	"born":                "bootstrap",
+	"birth-held":          "bootstrap deferred",
+	"follower":            "async standby",
+	"leader-deaf":         "leader transfer",
+	"level":               "feature level",
+	"registry-behind":     "stale registry",
+}
+
+// causes describes the failover rules that replace a primary. NODE stands for that primary.
+var causes = map[string]string{
+	"primary-down":        "NODE was down",
+	"primary-restarted":   "NODE restarted",
+	"primary-replaced":    "NODE lost its data directory",
+	"primary-corrupt":     "NODE had a corrupt journal",
+	"primary-closed":      "NODE accepted no connections",
+	"primary-disk":        "NODE had a stalled disk",
+	"primary-busy":        "NODE was overloaded",
+	"primary-disk-failed": "NODE had a failed disk",
+	"primary-full":        "NODE had a full disk",
+	"primary-stopping":    "NODE was shutting down",
+	"primary-maintenance": "NODE entered maintenance",
+	"primary-leaving":     "NODE was leaving the map",
+	"primary-address":     "NODE could not use the VIP",
+	"primary-balance":     "rebalancing",
+	"operator":            "manual",
+}
+
+// Describe returns the presentation of e. It accepts events of any kind and release.
+func Describe(e registry.HistoryEvent) Entry {
+	entry := Entry{HistoryEvent: e, Label: cmp.Or(labels[e.Kind], e.Kind)}
+	if c, ok := decodeChange(e); ok {
+		switch {
+		case e.Kind == KindPromoted && c.from == e.Node:
+			entry.Message = e.Node + " was promoted again in a new epoch"
+		case e.Kind == KindPromoted:
+			entry.Message = e.Node + " took over from " + c.from
+		case e.Kind == registry.KindFailover && c.from == e.Node:
+			entry.Label, entry.Message = "recovery", e.Node+" resumed as primary"
+		default:
+			entry.Message = fmt.Sprintf("%s from %s to %s complete", entry.Label, c.from, e.Node)
+		}
+		cause := strings.ReplaceAll(cmp.Or(causes[c.cause], c.cause), "NODE", c.from)
+		remarks := confirmedLayout.ReplaceAllString(c.remarks, ", confirmed by $1")
+		remarks = disputedLayout.ReplaceAllString(remarks, "; $1 was in contact with it $2 longer than the monitor")
+		entry.Message += " (" + cause + remarks + ")"
+		return entry
+	}
+	switch e.Kind {
+	case "restarted":
+		entry.Message = e.Node + " restarted"
+	case "replaced":
+		entry.Message = e.Node + " rejoined with a new data directory"
+	case "forgotten":
+		entry.Message = "the removal of " + e.Node + " is complete"
+	case "follower":
+		entry.Message = e.Node + " is now an asynchronous standby"
+	case "leader-deaf":
+		entry.Message = "no failover: leadership moved to a monitor that still receives heartbeats from " + e.Node
+	case registry.KindMembers:
+		if names, ok := strings.CutPrefix(e.Detail, "born with "); ok {
+			entry.Message = "initial members: " + names
+		}
+	case "in-sync":
+		entry.Message = "in-sync set: " + e.Detail
+	}
+	return entry
+}
+
+// change is the decoded detail of a promotion or its timeline.
+type change struct {
+	from    string // the former primary
+	cause   string // the name of a failover rule
+	remarks string // the reason and the operator, with leading punctuation
+}
+
+// These are the layouts of the details that contain fields.
+var (
+	promotionLayout = regexp.MustCompile(`^\S+ took over from (\S+) \(([a-z-]+)(.*)\)$`)
+	timelineLayout  = regexp.MustCompile(`^\S+ from (\S+) to \S+ complete \(([a-z-]+)(.*)\)$`)
+	// A failover's remarks may end with the new primary's last contact with the former one.
+	confirmedLayout = regexp.MustCompile(`; (\S+) did not hear \S+ any more either$`)
+	disputedLayout  = regexp.MustCompile(`; (\S+) still heard \S+ (\S+) after this monitor did$`)
+	// The greedy prefix skips the operator's reason, which may contain anything.
+	forcedLayout = regexp.MustCompile(`^.*: at least (\d+) records are lost`)
+)
+
+func decodeChange(e registry.HistoryEvent) (c change, ok bool) {
+	var fields []string
+	switch {
+	case e.TimelineMS != nil:
+		fields = timelineLayout.FindStringSubmatch(e.Detail)
+	case e.Kind == KindPromoted:
+		fields = promotionLayout.FindStringSubmatch(e.Detail)
+	}
+	if fields == nil {
+		return change{}, false
+	}
+	return change{from: fields[1], cause: fields[2], remarks: fields[3]}, true
+}
+
+// FormerPrimary returns the node that a promotion or its timeline replaced, or "" for any other event.
+func FormerPrimary(e registry.HistoryEvent) string {
+	c, _ := decodeChange(e)
+	return c.from
+}
+
+// Loss reports whether e may have lost acknowledged writes, and a lower bound on their number. Only a forced failover
+// or a registry rebuild can lose writes, and either counts as lossy unless its detail proves otherwise.
+func Loss(e registry.HistoryEvent) (atLeast uint64, possible bool) {
+	if e.Kind == registry.KindAdopted {
+		return 0, !strings.HasSuffix(e.Detail, "; nothing acknowledged is lost")
+	}
+	if e.Kind != registry.KindOverride {
+		return 0, false
+	}
+	if fields := forcedLayout.FindStringSubmatch(e.Detail); fields != nil {
+		atLeast, _ = strconv.ParseUint(fields[1], 10, 64) // The digits were formatted from a uint64.
+	}
+	return atLeast, true
+}
