@@ -34,7 +34,7 @@ func (b *browserTab) drop(file []byte) {
 		const text = atob(%q), bytes = new Uint8Array(text.length);
 		for (let i = 0; i < text.length; i++) bytes[i] = text.charCodeAt(i);
 		dataTransfer.items.add(new File([bytes], "f.txt"));
-		document.querySelector("#answer").textContent = "";
+		document.querySelector("#toast").textContent = "";
 		return document.body.dispatchEvent(new DragEvent("drop", { dataTransfer, bubbles: true, cancelable: true }));
 	})(new DataTransfer())`, base64.StdEncoding.EncodeToString(file)))
 }
@@ -43,7 +43,7 @@ func (b *browserTab) drop(file []byte) {
 func TestThePageShowsTheData(t *testing.T) {
 	f := startClusterAlone(t, unencrypted)
 	b := openTab(t, f.URL("app2"))
-	b.await("#data-source", "The copy of app2, a standby")
+	b.await("#data-source", "Replica on app2, a standby")
 	p := dataPage{f, b}
 	p.changesAreNotOverwrittenUnseen()
 	p.oddKeysAreHarmless()
@@ -95,7 +95,7 @@ func (p dataPage) changesAreNotOverwrittenUnseen() {
 	p.click("Delete")
 	p.set("name", "", "Paola")
 	p.click("Delete the key")
-	p.await("#answer", "Not done: the key was written or deleted meanwhile")
+	p.await("#toast", "Not done: the key was written or deleted in the meantime")
 	p.await("#key-value", "Paola")
 	p.click("Delete")
 	p.click("Delete the key")
@@ -167,13 +167,13 @@ func (p dataPage) filesAreReadAsByTheClient() {
 		why, _, _ = strings.Cut(why, `"`) // the two shorten and quote keys differently
 		require.NotEmpty(p.t, why, o.stderr)
 		p.drop([]byte(file))
-		p.await("#answer", "f.txt: "+why)
+		p.await("#toast", "f.txt: "+why)
 	}
 	p.drop([]byte(`{"f": "a=b"}`))
-	p.await("#answer", "understudy -update")
+	p.await("#toast", "understudy -update")
 	p.drop([]byte("f=1\nemail=a\n"))
 	p.click("Set 2 keys")
-	p.await("#answer", "Not done")
+	p.await("#toast", "Not done")
 	require.Equal(p.t, "404", p.stored("f"), "all or none")
 
 	longest := strings.Repeat("f", kv.MaxKey)
@@ -181,7 +181,7 @@ func (p dataPage) filesAreReadAsByTheClient() {
 	p.drop([]byte(file))
 	p.click("Set 6 keys")
 	p.await("#data-keys", "f1\na=b")
-	p.await("#answer", "set 6 keys")
+	p.await("#toast", "set 6 keys")
 	want := map[string]string{"f1": "a=b", "f2": "", "f3": " \ufeff\"\\ \r", "__proto__": "p", "\xfe": "x", longest: "last"}
 	for range 2 { // as the page has set them, and then the client
 		for key, value := range want {
@@ -198,7 +198,7 @@ func (p dataPage) goesOnThroughAFailover() {
 	p.set("f1", "", "later")
 	p.await("#key-value", "later")
 	p.await("#key-earlier", "a=b")
-	p.await("#data-source", "The copy of app2, the primary")
+	p.await("#data-source", "Replica on app2, the primary")
 	p.s.kill("app2")
-	p.await("#data-source", "does not answer. This is how it was at revision")
+	p.await("#data-source", "is not responding. Showing revision")
 }

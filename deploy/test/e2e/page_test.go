@@ -73,24 +73,24 @@ func TestAKillByThePage(t *testing.T) {
 	f := startClusterAlone(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
 	require.Zero(t, f.client("put", "a", "1").code)
-	b.await("#health", "All is well")
+	b.await("#health", "Cluster is healthy")
 	b.await(primaryOnPage, "app1")
 	b.await("#data-keys", "a\n1")
 	b.await("#history", "app2")
 	b.watchPlaces(1440)
 	b.click("Kill: app1")
-	b.await("#order-text", "app2 would take over map default, and no acknowledged write would be lost.")
+	b.await("#confirm-text", "app2 would take over map default, and no acknowledged write would be lost.")
 	run[bool](b, stopPolling)
 	b.await("body[data-still] "+primaryOnPage, "app1")
 	b.click("Kill app1")
 	b.await(primaryOnPage, "app2")
 	run[bool](b, goOn)
-	b.await("#answer", "killed app1")
+	b.await("#toast", "killed app1")
 	b.await("#summary", "app2 serves map default, but no failover is possible for it now.")
 	b.awaitFailover("app1", "app2")
 	b.await("#line", " 0 failed, longest ")
 	f.start("app1")
-	b.await("#health", "All is well")
+	b.await("#health", "Cluster is healthy")
 	require.Empty(t, run[[]string](b, "[...window.moved]"))
 
 	b.watchPlaces(390)
@@ -98,11 +98,56 @@ func TestAKillByThePage(t *testing.T) {
 	b.click("Kill app2")
 	b.awaitFailover("app2", "app1")
 	f.start("app2")
-	b.await("#health", "All is well")
+	b.await("#health", "Cluster is healthy")
 	require.Empty(t, run[[]string](b, "[...window.moved]"))
-	require.Empty(t, b.reported())
 	f.settled()
 	b.requireLossOutlastsASwitchover()
+	b.requireNoOverlap()
+	require.Empty(t, b.reported())
+}
+
+// checkLayout is a script that draws several topologies at several widths, with a burst of failovers in the charts.
+// It stores each exception and overlap in window.faults, and the last failover of a dropped map in window.dropped.
+// It does not yield while drawing, so the real status cannot interfere.
+const checkLayout = `Promise.all([
+	fetch("/page/view").then((r) => r.json()), import("./page/drawing.js"), import("./page/requests.js"), import("./page/recent.js"),
+]).then(([view, { showDrawing }, { showRequests }, { showRecent }]) => {
+	const faults = window.faults = [], meter = { writes: () => 1, total: {} };
+	const check = (where, selector) => {
+		const all = [...document.querySelectorAll(selector)].map((e) => [e, e.getBoundingClientRect()]);
+		if (all.length < 2) faults.push(where + ": nothing matches " + selector);
+		all.forEach(([e, a], i) => all.slice(0, i).forEach(([f, b]) => {
+			const overlap = Math.min(Math.min(a.right, b.right) - Math.max(a.left, b.left), Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top));
+			if (overlap > 0.5 && e.textContent + f.textContent) faults.push(where + ": " + e.textContent + " overlaps " + f.textContent);
+		}));
+	};
+	const copies = (n, first, prefix) => Array.from({ length: n }, (_, i) => ({ ...first, name: prefix + (i + 1) }));
+	const changes = [0, 1, 2, 4, 7, 9.5].map((s, id) => ({
+		id, kind: id % 2 ? "override" : "failover", from: "app1", to: ["app2"], maps: 1, map: "orders", at: new Date(Date.parse(view.hour.end) - s * 1000),
+	}));
+	for (const width of [40, 700, innerWidth]) {
+		document.body.style.width = width + "px";
+		for (const [monitors, nodes, bucket] of [[1, 2], [2, 2, { name: "bucket", reachable: true }], [5, 9]]) {
+			showDrawing({ ...view, bucket, monitors: copies(monitors, view.monitors[0], "m"), nodes: copies(nodes, view.nodes[0], "app") }, meter);
+			const where = [width, monitors, nodes].join("/");
+			check(where, "#boxes li, #wires text");
+			check(where, "#boxes li > span");
+			if (document.querySelectorAll("#wires .head.request").length !== 2 * monitors) faults.push(where + ": a proxy has no route");
+		}
+		showRequests({ hour: { ...view.hour, step_seconds: 1, steps: view.hour.steps.slice(-10) }, changes }, {});
+		if (width > 40) check(width, "#waits .changes > *, #waits .most");
+	}
+	showRecent({ ...view, changes });
+	window.dropped = document.getElementById("recent-what").textContent;
+}).catch((e) => { window.faults = [String(e.stack)]; }).finally(() => { document.body.dataset.checked = ""; }), true`
+
+// requireNoOverlap runs [checkLayout]. The primary must be app1.
+func (b *browserTab) requireNoOverlap() {
+	b.t.Helper()
+	run[bool](b, checkLayout)
+	b.await("body[data-checked]", "Understudy")
+	require.Empty(b.t, run[[]string](b, "window.faults"))
+	require.Equal(b.t, "app2 took over map orders (since dropped) from app1.", run[string](b, "window.dropped"))
 }
 
 // requireLossOutlastsASwitchover gives the page a view with a forced failover, and a switchover after it. The page must
@@ -112,8 +157,8 @@ func (b *browserTab) requireLossOutlastsASwitchover() {
 	run[bool](b, `import("./page/recent.js").then(({ showRecent }) => {
 		const at = (time) => "2026-01-01T" + time + "Z";
 		const changes = [
-			{ kind: "switchover", from: "app2", to: ["app1"], at: at("00:01:00") },
-			{ kind: "override", from: "app1", to: ["app2"], at: at("00:00:00"), loss: "3 writes were lost." },
+			{ kind: "switchover", map: "default", from: "app2", to: ["app1"], at: at("00:01:00") },
+			{ kind: "override", map: "default", from: "app1", to: ["app2"], at: at("00:00:00"), loss: "3 writes were lost." },
 		];
 		window.losses = ["00:59:59", "01:00:00"].map((time) => {
 			showRecent({ maps: [], hour: { now: at(time) }, changes });
@@ -130,17 +175,17 @@ func (b *browserTab) requireLossOutlastsASwitchover() {
 func TestThePageOfALostMonitor(t *testing.T) {
 	f := startClusterAlone(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
-	b.await("#health", "All is well")
+	b.await("#health", "Cluster is healthy")
 	f.kill("m1")
-	b.await("#lost", "does not answer")
+	b.await("#lost", "is not responding")
 	require.Equal(t, f.URL("app1")+"/", run[string](b, "document.querySelector('#lost a').href"))
 	node := openTab(t, f.URL("app1"))
 	node.await("#summary", "it is unknown whether a failover is possible")
-	node.await("#boxes .monitor", "silent monitor")
+	node.await("#boxes .monitor", "unreachable")
 	node.await(primaryOnPage, "app1")
 	f.start("m1")
 	for _, b := range []*browserTab{b, node} {
-		b.await("#health", "All is well")
+		b.await("#health", "Cluster is healthy")
 		require.Empty(t, b.text("#lost"))
 	}
 	node.await("#history", "app1 is the first primary")
@@ -182,18 +227,18 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	b.await("#key-value", "Robin Sample")
 	require.Empty(t, b.text("#data-writes")+b.text("#key-writes"))
 	b.drop([]byte("a=1\n"))
-	b.await("#answer", "you may not write to this map")
+	b.await("#toast", "you may not write to this map")
 
 	login(f.URL("app2"), "ann", "admin")
 	b.click("Switch over map default")
 	b.click("Change the primary")
 	f.await("the page shows an answer", func() bool {
-		answer := b.text("#answer")
+		answer := b.text("#toast")
 		if strings.Contains(answer, "Not done: this monitor was suspended") {
 			t.Skipf("the machine has paused, and the page does not repeat an order: %s", answer)
 		}
 		return strings.Contains(answer, "app2 took over map default from app1")
 	})
-	b.await("#history", "switchover from app1 to app2 complete (operator, by ann)")
+	b.await("#history", "switchover from app1 to app2 complete (manual, by ann)")
 	require.Empty(t, b.reported())
 }

@@ -4,16 +4,16 @@ import { direct, get } from "./feed.js";
 import { Key } from "./key.js";
 import { oneLine, preview } from "./values.js";
 
-const every = 500; // ms, between two reads
-const patience = 15_000; // ms: a read may wait for a primary
-const calm = matchMedia("(prefers-reduced-motion: reduce)");
+const pollInterval = 500; // ms, between two reads
+const timeout = 15_000; // ms: a read may wait for a primary
+const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 const section = document.getElementById("data");
 const part = (name) => document.getElementById(`data-${name}`);
 
-// Data is the section with the keys of a map. It has one request under way at most, and no stream.
+// Data is the section with the keys of a map. It has at most one request in flight, and no stream.
 export class Data {
-  #asked; // map, prefix and key
+  #query; // map, prefix and key
   #pages = []; // the last key of each page before this one
   #view;
   #data;
@@ -22,17 +22,17 @@ export class Data {
   #timer;
 
   constructor() {
-    const link = new URLSearchParams(location.hash.slice(1)); // from the page of another process
-    this.#asked = Object.fromEntries(["map", "prefix", "key"].map((name) => [name, link.get(name) ?? ""]));
-    this.#asked.map ||= "default";
-    part("prefix").value = this.#asked.prefix;
+    const link = new URLSearchParams(location.hash.slice(1)); // from the web UI of another process
+    this.#query = Object.fromEntries(["map", "prefix", "key"].map((name) => [name, link.get(name) ?? ""]));
+    this.#query.map ||= "default";
+    part("prefix").value = this.#query.prefix;
     const on = (name, event, act) => part(name).addEventListener(event, act);
     on("map", "change", () => this.#ask({ map: part("map").value, key: "" }, []));
     on("prefix", "input", () => this.#ask({ prefix: part("prefix").value }, []));
     on("back", "click", () => this.#ask({}, this.#pages.slice(0, -1)));
     on("next", "click", () => this.#ask({}, [...new Set([...this.#pages, this.#data.rows.at(-1).key])]));
-    on("new", "click", () => edit(this.#asked.map, this.#asked.prefix, undefined, (key) => this.#ask({ key })));
-    drop(section, () => this.#data?.may_write && this.#asked.map, () => this.#read());
+    on("new", "click", () => edit(this.#query.map, this.#query.prefix, undefined, (key) => this.#ask({ key })));
+    drop(section, () => this.#data?.may_write && this.#query.map, () => this.#read());
     document.addEventListener("visibilitychange", () => this.#read());
   }
 
@@ -44,7 +44,7 @@ export class Data {
     section.hidden = false;
     list(part("map"), names, (name) => name, (name) => ({ node: el("option", {}, name) }));
     part("map").parentNode.hidden = names.length === 1;
-    if (!names.includes(this.#asked.map)) this.#ask({ map: names.includes("default") ? "default" : names[0], key: "" }, []);
+    if (!names.includes(this.#query.map)) this.#ask({ map: names.includes("default") ? "default" : names[0], key: "" }, []);
     else if (first) this.#ask({});
     if (first && location.hash) this.#key.reveal();
   }
@@ -55,11 +55,11 @@ export class Data {
       list(part("keys"), []);
       part("writes").hidden = part("back").parentNode.hidden = true;
     }
-    Object.assign(this.#asked, change);
+    Object.assign(this.#query, change);
     this.#pages = pages;
-    part("map").value = this.#asked.map;
+    part("map").value = this.#query.map;
     part("next").disabled = true; // until its keys are there
-    this.#key.open(this.#asked.map, this.#asked.key);
+    this.#key.open(this.#query.map, this.#query.key);
     this.#read();
   }
 
@@ -68,20 +68,20 @@ export class Data {
     this.#reading?.abort();
     if (document.hidden || !this.#view) return;
     const reading = this.#reading = new AbortController(), began = performance.now();
-    const query = new URLSearchParams({ ...this.#asked, after: this.#pages.at(-1) ?? "", known: this.#key.revision });
-    const late = setTimeout(() => this.#trouble("No answer has come yet."), 4 * every);
-    const answer = await get(`/page/data?${query}`, patience, { signal: AbortSignal.any([reading.signal, AbortSignal.timeout(patience)]) }).catch((e) => e);
+    const params = new URLSearchParams({ ...this.#query, after: this.#pages.at(-1) ?? "", known: this.#key.revision });
+    const late = setTimeout(() => this.#showError("No response yet."), 4 * pollInterval);
+    const response = await get(`/page/data?${params}`, timeout, { signal: AbortSignal.any([reading.signal, AbortSignal.timeout(timeout)]) }).catch((e) => e);
     clearTimeout(late);
     if (reading.signal.aborted) return;
     // Large values take long to read, so they are read less often.
-    this.#timer = setTimeout(() => this.#read(), Math.min(Math.max(every, 5 * (performance.now() - began)), 4 * every));
-    if (!answer.rows) this.#trouble(answer.answered ? `The data cannot be read: ${answer.message}.` : `${location.host} does not answer.`);
-    else this.#draw(answer);
+    this.#timer = setTimeout(() => this.#read(), Math.min(Math.max(pollInterval, 5 * (performance.now() - began)), 4 * pollInterval));
+    if (!response.rows) this.#showError(response.rejected ? `The data cannot be read: ${response.message}.` : `${location.host} is not responding.`);
+    else this.#draw(response);
   }
 
-  #trouble(sentence) {
+  #showError(message) {
     section.classList.add("old");
-    text(part("source"), this.#data ? `${sentence} This is how it was at revision ${this.#data.revision}.` : sentence);
+    text(part("source"), this.#data ? `${message} Showing revision ${this.#data.revision}.` : message);
   }
 
   #draw(data) {
@@ -90,8 +90,8 @@ export class Data {
     section.classList.remove("old");
     this.#drawSource(data);
     list(part("keys"), data.rows, (row) => row.key, (row) => this.#row(row.key, before));
-    const count = data.rows.length, { prefix } = this.#asked;
-    const none = this.#pages.length ? "There are no further keys." : prefix ? "No key begins with this." : "This map has no keys.";
+    const count = data.rows.length, { prefix } = this.#query;
+    const none = this.#pages.length ? "There are no further keys." : prefix ? "No key has this prefix." : "This map has no keys.";
     text(part("count"), count === 0 ? none : data.more ? `${data.more.toLocaleString("en")} more` : "");
     part("back").parentNode.hidden = count > 0 && !data.more && !this.#pages.length;
     part("back").hidden = part("next").hidden = !data.more && !this.#pages.length;
@@ -101,15 +101,15 @@ export class Data {
     this.#key.show(data.open, data.may_write);
   }
 
-  // drawSource says whose copy this is, and links to the same keys on the pages of the others.
+  // drawSource names the replica that is shown, and links to the same keys on the other replicas.
   #drawSource({ node, revision }) {
-    const map = this.#view.maps.find((m) => m.name === this.#asked.map);
+    const map = this.#view.maps.find((m) => m.name === this.#query.map);
     const role = node === map.primary ? "the primary" : map.in_sync.includes(node) ? "a standby" : "which is not in sync and may lack writes";
-    text(part("source"), `The copy of ${node}, ${role}, at revision ${revision}.`);
+    text(part("source"), `Replica on ${node}, ${role}, at revision ${revision}.`);
     const others = this.#view.nodes.filter((n) => direct && n.name !== node && map.in_sync.includes(n.name));
     list(part("others"), others, (n) => n.name, (n) => {
-      const link = el("a", {}, `See ${n.name}'s copy`);
-      return { node: link, update: ({ address }) => attribute(link, "href", `${location.protocol}//${address}/#${new URLSearchParams(this.#asked)}`) };
+      const link = el("a", {}, `View on ${n.name}`);
+      return { node: link, update: ({ address }) => attribute(link, "href", `${location.protocol}//${address}/#${new URLSearchParams(this.#query)}`) };
     });
   }
 
@@ -127,8 +127,8 @@ export class Data {
       update: (row) => {
         text(value, preview(row));
         text(revision, row.revision);
-        attribute(button, "aria-current", String(key === this.#asked.key));
-        if (BigInt(row.revision) <= seen || calm.matches) return;
+        attribute(button, "aria-current", String(key === this.#query.key));
+        if (BigInt(row.revision) <= seen || reducedMotion.matches) return;
         seen = BigInt(row.revision);
         button.animate({ backgroundColor: ["color-mix(in srgb, Highlight 30%, transparent)", "transparent"] }, 1500);
       },

@@ -1,4 +1,4 @@
-// Everything that the page shows goes through these functions: as text, never as HTML.
+// All content reaches the DOM through these functions, as text and never as HTML.
 
 // el creates an element. Strings among the children become text.
 export function el(tag, attributes, ...children) {
@@ -11,15 +11,14 @@ export function el(tag, attributes, ...children) {
   return node;
 }
 
-// shape creates an element of a drawing.
+// shape creates an SVG element.
 export function shape(tag, attributes) {
   const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
   for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
   return node;
 }
 
-// text changes a text only if it differs: the browser then has nothing to draw, and a screen reader
-// nothing to say.
+// text sets a node's text only if it differs, which avoids repaints and screen reader announcements.
 export function text(node, value) {
   if (node.textContent !== value) node.textContent = value;
 }

@@ -1,12 +1,12 @@
-// The writes of the page. They are requests of the client API, with its rights and its errors.
+// Writes from the web UI use the client API, so its permissions and errors apply.
 
+import { ask, toast } from "./admin.js";
 import { text } from "./dom.js";
 import { get } from "./feed.js";
-import { ask, say } from "./orders.js";
 import { readPairs } from "./pairs.js";
-import { count, keyPath, mapPath, oneLine, preview, refusal } from "./values.js";
+import { count, keyPath, mapPath, oneLine, preview, rejection } from "./values.js";
 
-const patience = 30_000; // ms
+const timeout = 30_000; // ms
 const maxValue = 3 << 19; // bytes
 
 const dialog = document.getElementById("edit");
@@ -18,7 +18,7 @@ part("cancel").addEventListener("click", () => dialog.close());
 part("save").addEventListener("click", (e) => e.detail < 2 && save());
 part("file").addEventListener("change", () => { part("value").disabled = part("file").files.length > 0; });
 
-const write = (method, path, headers, body) => get(path, patience, { method, headers, body });
+const write = (method, path, headers, body) => get(path, timeout, { method, headers, body });
 
 // unchanged is the condition that a key is as the user saw it. One that is not there has revision 0.
 const unchanged = (revision) => (revision === "0" ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` });
@@ -36,8 +36,8 @@ export function edit(map, name, shown, done) {
   part("value").placeholder = editable ? "" : "This value cannot be edited here. What you enter replaces it.";
   part("file").value = "";
   part("ttl").value = !shown?.ends ? "" : shown.ttl % 60 ? `${shown.ttl}s` : `${shown.ttl / 60}m`;
-  const tell = (sentence, button) => {
-    text(part("problem"), sentence);
+  const tell = (message, button) => {
+    text(part("problem"), message);
     text(part("save"), button);
     part("save").disabled = false;
   };
@@ -46,22 +46,22 @@ export function edit(map, name, shown, done) {
     const key = shown ? name : part("key").value, ttl = part("ttl").value.trim(), value = part("file").files[0] ?? part("value").value;
     part("save").disabled = true;
     const failure = await (async () => {
-      if (!editable && value === "") throw refusal("enter the new value, or choose a file");
-      if (value.size > maxValue) throw refusal(`the file has ${count(value.size, "byte")}, and a value at most 1.5 MiB`);
+      if (!editable && value === "") throw rejection("enter the new value, or choose a file");
+      if (value.size > maxValue) throw rejection(`the file has ${count(value.size, "byte")}, and a value at most 1.5 MiB`);
       await write("PUT", keyPath(map, key) + (ttl && `?${new URLSearchParams({ ttl })}`), unchanged(key === seen.name ? seen.revision : "0"), value);
     })().catch((e) => e);
-    const now = failure?.code === "precondition_failed" && await get(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, patience).then((d) => d.open, () => false);
-    const waiting = save === own && dialog.open; // the user may have left meanwhile
+    const now = failure?.code === "precondition_failed" && await get(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, timeout).then((d) => d.open, () => false);
+    const waiting = save === own && dialog.open; // the user may have closed the dialog
     if (!failure) {
       if (waiting) dialog.close();
-      say(`set "${oneLine(key)}"`);
+      toast(`set "${oneLine(key)}"`);
       done(key);
     } else if (now && waiting) {
       seen = { name: key, revision: now.revision };
-      if (now.revision === "0") tell("Not saved: the key was deleted meanwhile.", "Create it again");
+      if (now.revision === "0") tell("Not saved: the key was deleted in the meantime.", "Create it again");
       else tell(`Not saved: the key was written at revision ${now.revision}, and now is: ${start(now)}`, "Overwrite that");
     } else {
-      (waiting ? tell : say)(failure.answered ? `Not saved: ${failure.message}` : `It may have been saved or not: ${failure.message}`, "Save");
+      (waiting ? tell : toast)(failure.rejected ? `Not saved: ${failure.message}` : `Outcome unknown; it may have been saved: ${failure.message}`, "Save");
     }
   };
   dialog.showModal();
@@ -72,9 +72,9 @@ export function remove(map, name, shown, done) {
   ask({
     title: `Delete a key of map ${map}`, button: "Delete the key",
     what: `${oneLine(name)} is deleted, unless it was written after revision ${shown.revision}. Its value then: ${start(shown)}`,
-    order: async () => {
+    action: async () => {
       await write("DELETE", keyPath(map, name), unchanged(shown.revision)).catch((e) => {
-        throw e.code === "precondition_failed" ? refusal("the key was written or deleted meanwhile. Look at it again.") : e;
+        throw e.code === "precondition_failed" ? rejection("the key was written or deleted in the meantime. Review it and retry.") : e;
       }).finally(done);
       return `deleted "${oneLine(name)}"`;
     },
@@ -87,20 +87,20 @@ export function drop(section, writable, done) {
   async function take(files) {
     const map = writable(), [file] = files;
     try {
-      if (!map) throw refusal("you may not write to this map");
-      if (files.length > 1) throw refusal("drop one file at a time");
+      if (!map) throw rejection("you may not write to this map");
+      if (files.length > 1) throw rejection("drop one file at a time");
       const pairs = await readPairs(file), keys = count(pairs.size, "key");
       const some = [...pairs.keys()].slice(0, 5).map(oneLine).join(", ") + (pairs.size > 5 ? ", …" : "");
       ask({
         title: `Set ${keys} in map ${map}`, button: `Set ${keys}`,
         what: `${file.name} has ${some}. All are set, or none. Keys that exist are overwritten, whatever their values are.`,
-        order: async () => {
+        action: async () => {
           await write("PATCH", `${mapPath(map)}/state`, { Prefer: "return=minimal" }, JSON.stringify(Object.fromEntries(pairs))).finally(done);
           return `set ${keys} from ${file.name}`;
         },
       });
     } catch (e) {
-      say(`${file.name}: ${e.message} (nothing was sent)`);
+      toast(`${file.name}: ${e.message} (nothing was sent)`);
     }
   }
   const chooser = document.getElementById("data-file");

@@ -1,22 +1,21 @@
 import { el, list, text } from "./dom.js";
-import { kindOf } from "./recent.js";
 import { clock } from "./times.js";
 
-const most = 200; // events that are kept
+const maxEvents = 200;
 const few = 10;
-const together = 2000; // ms: a node that fails was the primary of several maps
+const together = 2000; // ms: a failed node may be the primary of several maps
 
-// Steps of a change of the primary, by their names in the history, with their colours.
+// The label and color of each step in the timeline of an event.
 const steps = {
   suspected: ["until suspected", 0], declared: ["until declared down", 1],
-  asked: ["until ordered", 0], sealed: ["until the old primary had handed over", 1],
-  committed: ["until decided", 2], accepted: ["until the new primary knew", 3], serving: ["until it served", 4],
+  asked: ["until requested", 0], sealed: ["until the old primary quiesced", 1],
+  committed: ["until promoted", 2], accepted: ["until the new primary accepted", 3], serving: ["until serving", 4],
 };
 
-// History shows what has happened, the newest first, and each change of a primary with its steps.
+// History lists the cluster's events, latest first. The monitor supplies their wording: see package eventlog.
 export class History {
   #events = [];
-  #changes = []; // of the view: they say how long clients waited
+  #changes = []; // from the view, for the client waits
   #all = false;
   #more = document.querySelector("#history .more button");
 
@@ -25,8 +24,9 @@ export class History {
   }
 
   add(event) {
-    this.#events.unshift(event);
-    this.#events.length = Math.min(this.#events.length, most);
+    // The message is omitted if it equals the detail, and a monitor of 0.2.0 sends no label either.
+    this.#events.unshift({ label: event.kind, message: event.detail || event.kind, ...event });
+    this.#events.length = Math.min(this.#events.length, maxEvents);
   }
 
   clear() { this.#events = []; }
@@ -38,7 +38,7 @@ export class History {
   }
 
   show() {
-    const lines = grouped(this.#events, (e) => e.kind + e.detail);
+    const lines = grouped(this.#events, (e) => e.kind + e.message);
     for (const group of lines) {
       const [{ id, timeline_ms }] = group.events;
       if (timeline_ms) group.wait = this.#changes.find((c) => c.first_report <= id && id <= c.last_report)?.wait;
@@ -46,15 +46,15 @@ export class History {
     document.getElementById("history").hidden = lines.length === 0;
     list(document.querySelector("#history ol"), this.#all ? lines : lines.slice(0, few), key, (g) => ({ node: g.events[0].timeline_ms ? change(g) : line(g) }));
     this.#more.hidden = lines.length <= few;
-    text(this.#more, this.#all ? "Show less of the history" : "Show more of the history");
+    text(this.#more, this.#all ? "Show fewer events" : "Show more events");
   }
 }
 
-// grouped puts events of the same kind together that have come to several maps at about the same time.
+// grouped merges equal events that affected several maps at about the same time.
 function grouped(events, kind) {
   const groups = [];
   for (const e of events) {
-    const of = kind(e), at = Date.parse(e.at), map = e.map_name ?? "default";
+    const of = kind(e), at = Date.parse(e.at), map = e.map_name ?? (e.map ? "(dropped)" : "default");
     const group = groups.find((g) => g.of === of && Math.abs(g.at - at) < together && !g.maps.includes(map));
     if (group) {
       group.maps.push(map);
@@ -66,22 +66,22 @@ function grouped(events, kind) {
   return groups;
 }
 
-// key tells groups apart, and a group from itself with more events or with its wait.
+// key identifies a group, and changes when the group gains an event or its wait.
 const key = (group) => `${group.events[0].id} ${group.events.length} ${group.wait}`;
 
-// length is the time until the new primary served. The first answer may come much later, if no client asks.
+// length is the time until the new primary served. The first response can be much later if no client is active.
 const length = (event) => event.timeline_ms.serving;
 const slowest = (group) => group.events.reduce((a, b) => (length(b) > length(a) ? b : a));
 
 // change shows a change of the primary: first how long clients waited, then its phases.
 function change(group) {
   const event = slowest(group), { maps, wait } = group;
-  const start = event.kind === "switchover" ? "the order" : "the last heartbeat, when the old primary may still have served";
+  const start = event.kind === "switchover" ? "the switchover request" : "the last heartbeat, when the old primary may still have served";
   return el("li", { class: "change" },
-    time(event), el("span", { class: "took" }, kindOf(event) + (wait ? `: ${wait}` : "")),
+    time(event), el("span", { class: "took" }, event.label[0].toUpperCase() + event.label.slice(1) + (wait ? `: ${wait}` : "")),
     el("p", {},
-      maps.length > 1 ? `${maps.length} maps, the slowest: ${event.detail}` : `map ${maps[0]}: ${event.detail}`,
-      event.held ? `; ${event.held} requests waited at the monitor` : ""),
+      maps.length > 1 ? `${maps.length} maps, the slowest: ${event.message}` : `map ${maps[0]}: ${event.message}`,
+      event.held ? `; ${event.held} ${event.held === 1 ? "request" : "requests"} buffered at the monitor` : ""),
     ...timeline(event), el("p", {}, `The phases begin with ${start}.`));
 }
 
@@ -89,9 +89,9 @@ function change(group) {
 function timeline(event) {
   let before = 0;
   const phases = Object.entries(event.timeline_ms).filter(([step]) => step !== "first_answer").sort((a, b) => a[1] - b[1]).map(([step, at]) => {
-    const [name, colour] = steps[step] ?? [`until ${step}`, 0], took = Math.max(0, Math.round(at) - before);
+    const [name, color] = steps[step] ?? [`until ${step}`, 0], took = Math.max(0, Math.round(at) - before);
     before += took;
-    return { name, took, class: `phase${colour}` };
+    return { name, took, class: `phase${color}` };
   }).filter((p) => p.took > 0);
   const bar = el("div", { class: "bar", "aria-hidden": "true" }, ...phases.map((p) => {
     const part = el("i", { class: p.class });
@@ -104,8 +104,9 @@ function timeline(event) {
 const ms = (n) => `${Math.round(n).toLocaleString("en")}\u00a0ms`;
 
 function line({ events: [e], maps }) {
-  const where = maps.length > 1 ? `${maps.length} maps: ` : e.map_name ? `map ${e.map_name}: ` : "";
-  return el("li", {}, time(e), where + (e.detail || e.kind));
+  const namesMap = ["map-created", "map-dropped", "restore"].includes(e.kind), ofMap = e.map_name || e.epoch;
+  const where = maps.length > 1 ? `${maps.length} maps: ` : ofMap && !namesMap ? `map ${maps[0]}: ` : "";
+  return el("li", {}, time(e), where + e.message);
 }
 
 function time(e) {

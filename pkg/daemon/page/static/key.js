@@ -6,11 +6,11 @@ import { count, duration, keyPath, oneLine, preview } from "./values.js";
 const panel = document.getElementById("key");
 const part = (name) => document.getElementById(`key-${name}`);
 
-// Key shows the key that is open: its value, its time and its history.
+// Key shows the key that is open: its value, its TTL and its history.
 export class Key {
   #map;
   #name = "";
-  #shown; // the last that it was while it existed
+  #shown; // the last state in which the key existed
   #exists = false;
 
   constructor(changed, close) {
@@ -19,7 +19,7 @@ export class Key {
     part("close").addEventListener("click", close);
   }
 
-  // revision is that of the value that is shown, so it need not be sent again.
+  // revision is that of the value that is shown, so that the server can omit it.
   get revision() { return this.#exists ? this.#shown.revision : ""; }
 
   open(map, name) {
@@ -39,14 +39,14 @@ export class Key {
     this.#exists = key.revision !== "0";
     panel.classList.toggle("gone", !this.#exists);
     part("writes").hidden = !mayWrite || !this.#exists;
-    text(part("time"), !key.ends ? "" : key.ttl ? `${duration(key.left_ms / 1000)} left of ${duration(key.ttl)}` : "It ends. No primary has said when.");
+    text(part("time"), !key.ends ? "" : key.ttl ? `${duration(key.left_ms / 1000)} left of ${duration(key.ttl)}` : "This key expires, but no primary has reported its TTL.");
     if (!this.#exists) {
       text(part("facts"), this.#shown ? `This key is gone. This was its value at revision ${this.#shown.revision}.` : "There is no such key.");
       return;
     }
     if (key.same) this.#shown.ttl ||= key.ttl;
     else this.#draw(this.#shown = key);
-    part("change").disabled = Boolean(key.ends && !this.#shown.ttl); // it would be written without its time
+    part("change").disabled = Boolean(key.ends && !this.#shown.ttl); // it would be written without its TTL
   }
 
   #draw(key) {
@@ -61,7 +61,7 @@ export class Key {
     part("body").hidden = false;
   }
 
-  // link downloads a value. The present one may be older than all revisions that the map keeps.
+  // link downloads a value. The current one may be older than all revisions that the map keeps.
   #link(value, label) {
     try {
       const href = here(keyPath(this.#map, this.#name)) + (value === this.#shown ? "" : `?revision=${value.revision}`);

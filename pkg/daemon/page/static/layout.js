@@ -1,74 +1,113 @@
-// The layout gives each machine of the drawing its place, and each line its path. It knows no elements.
+// This module computes the geometry of the drawing. It does not touch the DOM.
 //
-// Monitors are on top. Nodes keep the order of their names, so a failover moves only the primary's mark. All
-// heartbeats share one line on one side of the nodes, and all writes one on the other side. A line for each pair
-// could not be read with nine nodes. If the nodes do not fit side by side, they are one below the other.
+// Requests flow from top to bottom: clients, monitors, nodes. Nodes stay in name order, so a failover moves no box.
+// Lines of one kind share a rail, because one line per pair would be unreadable with nine nodes. Nodes that do not fit
+// side by side are stacked. A box is {x, y, w, h}, and a path is a list of [x, y] points, all in pixels.
 
-const narrowest = 104, gap = 10; // pixels, of the box of a node and between two boxes
-const monitorHeight = 46;
+const minWidth = 260, minHeight = 300; // a hidden or tiny container must not produce negative sizes
+const minNodeWidth = 104, gap = 10;
+const margin = 16; // on both sides of the monitors, for the direct route
+const clientsTop = 4, clientsHeight = 30;
+const monitorTop = 66, monitorHeight = 46, monitorBottom = monitorTop + monitorHeight;
+const requestY = monitorBottom + 20; // the rail from the monitors to the primaries
+const tip = 2; // between an arrowhead and its box
 
-// layout returns the boxes of so many monitors and nodes, as {x, y, w, h}, and functions for the paths between them.
-// A bucket stands after the first monitor, with room for a line to each.
-export function layout(width, height, monitors, nodes, hasBucket) {
-  const count = monitors + (hasBucket ? 1 : 0), between = hasBucket ? Math.min(40, width / 22) : gap;
-  const w = Math.min(count > 3 ? 120 : hasBucket ? 150 : 170, (width - (count - 1) * between) / count);
-  const top = across(width, count, w, between, 0, monitorHeight), [bucket] = hasBucket ? top.splice(1, 1) : [];
-  const toBucket = (i) => {
-    const [left, right] = i === 0 ? [top[i].x + top[i].w, bucket.x] : [bucket.x + bucket.w, top[i].x], y = monitorHeight / 2;
-    return { path: through([left, right], y), x: (left + right) / 2, y };
-  };
-  return { monitors: top, bucket, toBucket, ...(nodes * (narrowest + gap) - gap <= width ? sideBySide : stacked)(width, height, top, nodes) };
-}
-
-// across returns the boxes of a row in the middle of the width.
-function across(width, count, w, between, y, h) {
-  const left = (width - count * w - (count - 1) * between) / 2;
-  return Array.from({ length: count }, (_, i) => ({ x: Math.round(left + i * (w + between)), y, w: Math.round(w), h }));
-}
-
-const middle = (box) => Math.round(box.x + box.w / 2);
-
-const through = (xs, y) => `M${Math.min(...xs)} ${y}H${Math.max(...xs)}`;
-const upTo = (monitor, y) => `M${middle(monitor)} ${y}V${monitorHeight}`;
-
-function sideBySide(width, height, monitors, count) {
-  const few = count <= 2, h = 96;
-  const between = few ? Math.min(220, width / 5) : Math.min(40, Math.max(gap, (width - count * 150) / count));
-  const room = height - monitorHeight - h; // above and below the nodes
-  const y = Math.round(monitorHeight + room * (monitors.length > 0 ? 0.52 : 0.2)), bottom = y + h, railY = Math.round(monitorHeight + room * 0.17);
-  const nodes = across(width, count, Math.min(few ? 260 : 200, (width - (count - 1) * between) / count), between, y, h);
-  const writesY = Math.round(bottom + Math.min(40, room * 0.26)), centre = y + h / 2;
-  const clients = few ? across(width, 1, Math.min(170, width / 3), 0, height - 36, 36)[0] : undefined;
-  const heartY = (railY + y) / 2;
+// layout returns the boxes for the given numbers of monitors and nodes, and functions for the paths between them.
+// The witness is placed after the first monitor.
+export function layout(width, height, monitorCount, nodeCount, hasWitness) {
+  [width, height] = [Math.max(width, minWidth), Math.max(height, minHeight)];
+  const count = monitorCount + (hasWitness ? 1 : 0), spacing = hasWitness ? Math.min(40, width / 22) : Math.min(gap, width / 70);
+  const w = Math.min(count > 3 ? 120 : 160, (width - 2 * margin - (count - 1) * spacing) / count);
+  const monitors = row(width, count, w, spacing, monitorTop, monitorHeight), [witness] = hasWitness ? monitors.splice(1, 1) : [];
+  const [clients] = row(width, 1, Math.min(140, width / 3.5), 0, clientsTop, clientsHeight);
+  const arrange = nodeCount * (minNodeWidth + gap) - gap <= width ? sideBySide : stacked;
   return {
-    nodes, clients,
-    rail: (ofMonitors, ofNodes) => through([...ofMonitors.map((i) => monitors[i]), ...ofNodes.map((i) => nodes[i])].map(middle), railY),
+    clients, monitors, witness,
+    toProxy(i) {
+      const y = clientsTop + clientsHeight + 12;
+      return [[centerX(clients), clientsTop + clientsHeight], [centerX(clients), y], [centerX(monitors[i]), y], [centerX(monitors[i]), monitorTop - tip]];
+    },
+    toWitness(i) {
+      const [left, right] = i === 0 ? [monitors[i], witness] : [witness, monitors[i]], y = centerY(witness);
+      return { path: [[left.x + left.w, y], [right.x, y]], x: (left.x + left.w + right.x) / 2, y };
+    },
+    ...arrange(width, height, clients, monitors, nodeCount),
+  };
+}
+
+// row returns count boxes, centered horizontally.
+function row(width, count, w, spacing, y, h) {
+  const left = (width - count * w - (count - 1) * spacing) / 2;
+  return Array.from({ length: count }, (_, i) => ({ x: Math.round(left + i * (w + spacing)), y, w: Math.round(w), h }));
+}
+
+const centerX = (box) => Math.round(box.x + box.w / 2);
+const centerY = (box) => Math.round(box.y + box.h / 2);
+const span = (xs, y) => [[Math.min(...xs), y], [Math.max(...xs), y]];
+const upTo = (monitor, y) => [[centerX(monitor), y], [centerX(monitor), monitorBottom]];
+
+// fromProxy returns the start of a path from a monitor along the request rail to x. It leaves the monitor on the side
+// that faces x, so that it does not cross that monitor's heartbeats.
+function fromProxy(monitor, x) {
+  const usual = centerX(monitor) + (x < centerX(monitor) ? -1 : 1) * Math.min(24, monitor.w / 4);
+  const exit = Math.abs(usual - x) < 8 ? x : usual; // straight down instead of a tiny step
+  return [[exit, monitorBottom], [exit, requestY], [x, requestY]];
+}
+
+// fromClients returns the start of a direct route, which passes the monitors at x, and the position of its label.
+function fromClients(clients, x) {
+  const y = centerY(clients), start = x < clients.x ? clients.x : clients.x + clients.w;
+  return { start: [[start, y], [x, y]], label: { x: (start + x) / 2, y: y - 6, width: Math.abs(x - start) } };
+}
+
+function sideBySide(width, height, clients, monitors, count) {
+  const few = count <= 2, h = 92;
+  const spacing = few ? Math.min(220, width / 5) : Math.min(40, Math.max(gap, (width - count * 150) / count));
+  const railY = requestY + 18, free = height - h - (few ? 0 : 44); // the last 44 are for the replication rail
+  const y = Math.min(free, railY + 96), bottom = y + h, writesY = bottom + 24, heartY = (railY + y) / 2;
+  const nodes = row(width, count, Math.min(few ? 260 : 200, (width - (count - 1) * spacing) / count), spacing, y, h);
+  // Requests enter a node on its outer side, next to the heartbeats.
+  const side = (i) => (centerX(nodes[i]) < width / 2 - 1 ? -1 : 1);
+  const entry = (i, part) => Math.round(centerX(nodes[i]) + side(i) * nodes[i].w * part);
+  return {
+    nodes,
+    rail: (ofMonitors, ofNodes) => span([...ofMonitors.map((i) => monitors[i]), ...ofNodes.map((i) => nodes[i])].map(centerX), railY),
     toMonitor: (i) => upTo(monitors[i], railY),
-    heartbeat: (i) => ({ path: `M${middle(nodes[i])} ${y}V${railY}`, x: middle(nodes[i]), y: heartY }),
-    heartbeatLabel: count === 1 ? { x: width / 2 + 56, y: heartY + 4 } : { x: (middle(nodes[0]) + middle(nodes[1])) / 2, y: railY + 17 },
+    heartbeat: (i) => ({ path: [[centerX(nodes[i]), y], [centerX(nodes[i]), railY]], x: centerX(nodes[i]), y: heartY }),
+    heartbeatLabel: { x: centerX(nodes[0]) + (count === 1 ? -56 : few ? (nodes[1].x - nodes[0].x) / 2 : 46), y: heartY + 4 },
+    proxied: (from, to) => [...fromProxy(monitors[from], entry(to, 0.2)), [entry(to, 0.2), y - tip]],
+    direct(to) {
+      const x = entry(to, 0.4), outer = [clients, ...monitors].flatMap((b) => [b.x - margin + 6, b.x + b.w + margin - 6]);
+      const pass = side(to) < 0 ? Math.min(x, ...outer) : Math.max(x, ...outer), { start, label } = fromClients(clients, pass);
+      return { path: [...start, [pass, requestY - 10], [x, requestY - 10], [x, y - tip]], label, side: side(to) };
+    },
     writes(from, to) {
       const a = nodes[from], b = nodes[to];
-      if (!few) return `M${middle(a) - 14} ${bottom}V${writesY}H${middle(b) + 14}V${bottom + 2}`;
-      return from < to ? `M${a.x + a.w} ${centre}H${b.x - 2}` : `M${a.x} ${centre}H${b.x + b.w + 2}`;
+      if (!few) return [[centerX(a) - 14, bottom], [centerX(a) - 14, writesY], [centerX(b) + 14, writesY], [centerX(b) + 14, bottom + tip]];
+      return (from < to ? [a.x + a.w, b.x - tip] : [a.x, b.x + b.w + tip]).map((x) => [x, centerY(a)]);
     },
-    writesLabel: (xs) => (few ? { x: width / 2, y: centre - 11 } : { x: (middle(nodes[xs[0]]) + middle(nodes[xs.at(-1)])) / 2, y: writesY + 17 }),
-    requests: (to) => (count === 1 ? `M${middle(clients)} ${clients.y}V${bottom + 2}`
-      : `M${to === 0 ? clients.x : clients.x + clients.w} ${clients.y + clients.h / 2}H${middle(nodes[to])}V${bottom + 2}`),
+    writesLabel: (ends) => (few ? { x: width / 2, y: y + h / 2 - 11 } : { x: (centerX(nodes[ends[0]]) + centerX(nodes[ends.at(-1)])) / 2, y: writesY + 17 }),
   };
 }
 
-function stacked(width, height, monitors, count) {
-  const side = 36, railY = monitorHeight + 10, first = railY + 10;
-  const step = Math.min(56, (height - first) / count), h = Math.floor(step) - 3;
-  const nodes = Array.from({ length: count }, (_, i) => ({ x: side, y: Math.round(first + i * step), w: width - 2 * side, h }));
-  const centre = (i) => Math.round(nodes[i].y + h / 2), left = 14, right = width - 14;
+function stacked(width, height, clients, monitors, count) {
+  const railY = requestY + 10, top = railY + 10, left = 36, right = width - 56;
+  const step = Math.max(25, Math.min(56, (height - top) / count)), h = Math.floor(step) - 3;
+  const nodes = Array.from({ length: count }, (_, i) => ({ x: left, y: Math.round(top + i * step), w: right - left, h }));
+  const y = (i) => centerY(nodes[i]), railX = 14, writesX = right + 20, requestX = width - 6;
+  const down = (to) => [[requestX, y(to) - 6], [right + tip, y(to) - 6]];
   return {
     stacked: true, nodes,
-    rail: (ofMonitors, ofNodes) => `${through([left, ...ofMonitors.map((i) => middle(monitors[i]))], railY)}M${left} ${railY}V${centre(ofNodes.at(-1))}`,
+    rail: (ofMonitors, ofNodes) => [...span([railX, ...ofMonitors.map((i) => centerX(monitors[i]))], railY).reverse(), [railX, y(ofNodes.at(-1))]],
     toMonitor: (i) => upTo(monitors[i], railY),
-    heartbeat: (i) => ({ path: `M${side} ${centre(i)}H${left}`, x: (side + left) / 2, y: centre(i) }),
-    heartbeatLabel: { x: 8, y: (first + centre(count - 1)) / 2, turn: -90 },
-    writes: (from, to) => `M${width - side} ${centre(from)}H${right}V${centre(to)}H${width - side + 2}`,
-    writesLabel: (ys) => ({ x: width - 8, y: (centre(ys[0]) + centre(ys.at(-1))) / 2, turn: 90 }),
+    heartbeat: (i) => ({ path: [[left, y(i)], [railX, y(i)]], x: (left + railX) / 2, y: y(i) }),
+    heartbeatLabel: { x: 8, y: (top + y(count - 1)) / 2, turn: -90 },
+    proxied: (from, to) => [...fromProxy(monitors[from], requestX), ...down(to)],
+    direct(to) {
+      const { start, label } = fromClients(clients, requestX);
+      return { path: [...start, ...down(to)], label, side: 1 };
+    },
+    writes: (from, to) => [[right, y(from) + 6], [writesX, y(from) + 6], [writesX, y(to) + 6], [right + tip, y(to) + 6]],
+    writesLabel: (ends) => ({ x: writesX + 4, y: y(ends.at(-1)) + 23 }),
   };
 }

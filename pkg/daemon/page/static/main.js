@@ -1,7 +1,7 @@
 import { Data } from "./data.js";
 import { attribute, el, list, text } from "./dom.js";
 import { showDrawing } from "./drawing.js";
-import { direct, follow } from "./feed.js";
+import { direct, subscribe } from "./feed.js";
 import { History } from "./history.js";
 import { Maps } from "./maps.js";
 import { Meter } from "./meter.js";
@@ -10,28 +10,28 @@ import { showRecent } from "./recent.js";
 import { showRequests } from "./requests.js";
 
 const byId = (id) => document.getElementById(id);
-const words = { well: "All is well", warning: "Something needs attention", failure: "Requests may fail" };
+const headlines = { well: "Cluster is healthy", warning: "Cluster needs attention", failure: "Requests may fail" };
 const meter = new Meter(), maps = new Maps(), history = new History(), data = new Data();
-let cluster, heard, view, drawing;
+let cluster, updatedAt, view, drawing;
 
-const again = follow({ view: show, event, lost });
+const replay = subscribe({ view: show, event, lost });
 
 function show(now) {
   view = now;
-  heard = new Date();
+  updatedAt = new Date();
   byId("lost").hidden = true;
   document.body.classList.remove("lost");
-  const measured = meter.take(view, performance.now());
+  const measured = meter.update(view, performance.now());
 
   attribute(byId("state"), "data-health", view.health);
-  text(byId("health"), view.cause ?? words[view.health]);
+  text(byId("health"), view.cause ?? headlines[view.health]);
   text(byId("summary"), view.summary);
   const count = view.problems.length;
   text(byId("problems-title"), count === 0 ? "No problems" : count === 1 ? "1 problem" : `${count} problems`);
   list(byId("problems"), view.problems, (p) => p, (p) => ({ node: el("li", {}, p) }));
   text(byId("upgrade"), view.upgrade ?? "");
   document.title = view.health === "well" ? "Understudy" : `(!) ${view.cause ?? "Understudy"}`;
-  text(byId("source"), `as ${view.by} sees it, shown by ${location.host}`);
+  text(byId("source"), `reported by ${view.by}, via ${location.host}`);
 
   showDrawing(view, meter);
   showRecent(view);
@@ -50,23 +50,23 @@ function event(name, e) {
   }
   const before = cluster;
   cluster = e.cluster;
-  if (before && before !== cluster) { // another registry counts its events anew
+  if (before && before !== cluster) { // a new registry restarts the event IDs
     history.clear();
-    again();
+    replay();
   }
 }
 
-// lost says that the page is old, and where there is a newer one.
-function lost(why, answered) {
-  text(byId("lost-text"), answered ? `${location.host} cannot say how the cluster is: ${why}.` : `${location.host} does not answer.`);
-  if (heard) {
+// lost marks the status as stale, and links to the web UI of the other processes.
+function lost(reason, rejected) {
+  text(byId("lost-text"), rejected ? `${location.host} cannot report the cluster status: ${reason}.` : `${location.host} is not responding.`);
+  if (updatedAt) {
     attribute(byId("state"), "data-health", "old");
-    text(byId("health"), `This is how it was at ${heard.toLocaleTimeString("en-GB")}`);
+    text(byId("health"), `Last known status, as of ${updatedAt.toLocaleTimeString("en-GB")}`);
     document.title = "(?) Understudy";
   }
   const others = [...(view?.monitors ?? []), ...(view?.nodes ?? [])].filter((p) => direct && p.address !== location.host);
   const links = others.flatMap((p) => [" ", el("a", { href: `${location.protocol}//${p.address}/` }, p.name)]);
-  byId("lost-links").replaceChildren(...(links.length ? ["See the same page at:", ...links] : []));
+  byId("lost-links").replaceChildren(...(links.length ? ["Open the web UI at:", ...links] : []));
   byId("lost").hidden = false;
   document.body.classList.add("lost");
 }

@@ -1,9 +1,9 @@
+import { switchover } from "./admin.js";
 import { attribute, el, lines, list, row, text } from "./dom.js";
-import { switchover } from "./orders.js";
 
-const few = 10; // rows before somebody asks for more
+const few = 10; // rows shown initially
 
-// Maps is the table of the maps, in the order of the view. If only a few are shown, those with a problem are among them.
+// Maps is the table of the maps, sorted as in the view. When it is collapsed, maps with problems take priority.
 export class Maps {
   #section = document.getElementById("maps");
   #table = this.#section.querySelector("table");
@@ -13,9 +13,9 @@ export class Maps {
   #last;
 
   constructor() {
-    const again = () => this.show(...this.#last);
-    this.#find.addEventListener("input", again);
-    this.#more.addEventListener("click", () => { this.#all = !this.#all; again(); });
+    const redraw = () => this.show(...this.#last);
+    this.#find.addEventListener("input", redraw);
+    this.#more.addEventListener("click", () => { this.#all = !this.#all; redraw(); });
   }
 
   show(view, meter) {
@@ -28,15 +28,15 @@ export class Maps {
     this.#section.querySelector(".tools").hidden = view.maps.length <= few;
     this.#more.hidden = found.length <= few;
     text(this.#more, this.#all ? "Show fewer maps" : `Show all ${found.length} maps`);
-    text(document.getElementById("takeover"), view.takeover && `A takeover begins ${view.takeover} of the primary.`);
+    text(document.getElementById("takeover"), view.takeover && `Failover begins ${view.takeover} of the primary.`);
     text(document.getElementById("backup"), view.backup ?? "");
   }
 
-  #row(mayOrder, meter) {
+  #row(isAdmin, meter) {
     const [name, primary, inSync, next, loss, keys, size, writes] = Array.from({ length: 8 }, () => el("span"));
     let map;
-    const order = el("button", { type: "button", click: () => switchover(map) }, "Switch over");
-    const node = row(this.#table, lines(name), lines(primary), lines(inSync), lines(next, el("small", {}, loss)), keys, size, writes, mayOrder ? order : "");
+    const button = el("button", { type: "button", click: () => switchover(map) }, "Switch over");
+    const node = row(this.#table, lines(name), lines(primary), lines(inSync), lines(next, el("small", {}, loss)), keys, size, writes, isAdmin ? button : "");
     primary.className = "sign";
     return {
       node,
@@ -51,8 +51,8 @@ export class Maps {
         text(keys, m.size.keys.toLocaleString("en"));
         text(size, bytes(m.size.bytes));
         text(writes, Math.round(meter.writes(m.name)).toLocaleString("en"));
-        order.disabled = m.in_sync.length < 2;
-        attribute(order, "aria-label", `Switch over map ${m.name}`);
+        button.disabled = m.in_sync.length < 2;
+        attribute(button, "aria-label", `Switch over map ${m.name}`);
       },
     };
   }

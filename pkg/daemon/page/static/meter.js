@@ -1,6 +1,6 @@
 // The meter turns the counters in two views into rates.
 
-const sample = 950; // ms: views that follow an event come earlier, and are not measured
+const minSampleInterval = 950; // ms: views that follow an event come earlier, and are not measured
 const over = 5; // samples for latencies and for writes, which nodes report once a second
 
 export const minute = 60; // samples
@@ -10,11 +10,11 @@ const keep = (values, value, limit) => {
   values.push(value);
   if (values.length > limit) values.shift();
 };
-// since returns how far a counter has come. After a restart it begins anew.
+// since returns the increase of a counter, which a restart resets.
 const since = (before, now) => (now >= before ? now - before : now);
 
-// isRunningFollower returns whether a node is a follower that counts as running. An idle one sends few heartbeats.
-export const isRunningFollower = (n) => n.health !== "failure" && n.age_ms >= 0 && n.age_ms < n.silence_ms;
+// isRunningAsyncStandby reports whether a node is a running asynchronous standby. An idle one sends few heartbeats.
+export const isRunningAsyncStandby = (n) => n.health !== "failure" && n.age_ms >= 0 && n.age_ms < n.silence_ms;
 
 export class Meter {
   #taken = 0;
@@ -22,16 +22,16 @@ export class Meter {
   #maps = new Map();
   total = {}; // has a rate from the second view on
 
-  // take measures a view that arrived now, and returns whether there are new numbers.
-  take(view, now) {
+  // update measures a view that arrived now, and returns whether there are new numbers.
+  update(view, now) {
     const length = now - this.#taken, first = this.#taken === 0;
-    if (length < sample && !first) return false;
+    if (length < minSampleInterval && !first) return false;
     this.#taken = now;
     const expected = length / view.interval_ms;
     let all = 0;
     for (const n of view.nodes) {
       const node = this.node(n.name), before = node.before, at = now - n.age_ms;
-      const running = isRunningFollower(n);
+      const running = isRunningAsyncStandby(n);
       if (running && before?.heartbeats === n.heartbeats) { // It is between two heartbeats, and its rate still holds.
         keep(node.heartbeats, 1, minute);
         all += node.rate;
@@ -39,14 +39,14 @@ export class Meter {
       }
       node.before = { at, heartbeats: n.heartbeats, requests: n.requests };
       if (!before) continue;
-      const share = running ? 1 : Math.min(1, since(before.heartbeats, n.heartbeats) / expected);
-      if (n.heartbeats) keep(node.heartbeats, share, minute);
+      const fraction = running ? 1 : Math.min(1, since(before.heartbeats, n.heartbeats) / expected);
+      if (n.heartbeats) keep(node.heartbeats, fraction, minute);
       const restarted = sum(n.requests) < sum(before.requests);
-      const answered = n.requests.map((count, i) => (restarted ? count : count - before.requests[i]));
+      const served = n.requests.map((count, i) => (restarted ? count : count - before.requests[i]));
       // The counters are those of the last heartbeat. A node that is gone has sent none for a while.
-      const heard = at - before.at, regular = running ? heard > 0 : Math.abs(heard - length) < length / 5;
-      node.rate = (sum(answered) * 1000) / (regular ? heard : length);
-      keep(node.latencies, answered, over);
+      const elapsed = at - before.at, regular = running ? elapsed > 0 : Math.abs(elapsed - length) < length / 5;
+      node.rate = (sum(served) * 1000) / (regular ? elapsed : length);
+      keep(node.latencies, served, over);
       all += node.rate;
     }
     if (!first) this.total.rate = all;
@@ -63,19 +63,19 @@ export class Meter {
     return this.#nodes.get(name);
   }
 
-  // writes returns the writes a second to a map.
+  // writes returns a map's writes per second.
   writes(name) {
     const readings = this.#maps.get(name) ?? [], first = readings[0], last = readings.at(-1);
     return readings.length > 1 ? (since(first.writes, last.writes) * 1000) / (last.at - first.at) : 0;
   }
 }
 
-// rate formats the requests a second.
+// rate formats the requests per second.
 export const rate = (of) => Math.round(of.rate).toLocaleString("en");
 
-// within returns a time in which 99 % of the last requests were answered. The first counter is for
-// those under 64 µs, and each further one for those under twice that.
-export function within({ latencies }) {
+// p99 returns an upper bound on the 99th percentile of recent latencies. The first histogram bucket ends
+// at 64 µs, and each further one at twice the previous bound.
+export function p99({ latencies }) {
   const all = new Array(16).fill(0);
   for (const l of latencies) l.forEach((count, i) => { all[i] += count; });
   let left = sum(all) * 0.99;

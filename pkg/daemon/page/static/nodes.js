@@ -1,13 +1,16 @@
+import { freeze, kill, maintenance } from "./admin.js";
 import { chart } from "./chart.js";
 import { attribute, el, lines, list, row, text } from "./dom.js";
-import { isRunningFollower, minute, rate, within } from "./meter.js";
-import { freeze, kill, maintenance } from "./orders.js";
+import { isRunningAsyncStandby, minute, p99, rate } from "./meter.js";
 import { duration } from "./times.js";
 
 const section = document.getElementById("nodes");
 const table = section.querySelector("table");
 
-// showNodes shows the table of the nodes. measured tells that the meter has new numbers.
+// roleName returns the display name of a role in the view.
+export const roleName = (role) => ({ follower: "async standby", "no answer": "unresponsive" })[role] ?? role;
+
+// showNodes shows the node table. measured is true if the meter has new numbers.
 export function showNodes(view, meter, measured) {
   section.hidden = view.nodes.length === 0;
   list(table.tBodies[0], view.nodes, (n) => n.name, () => newRow(view.may_order, meter));
@@ -16,17 +19,17 @@ export function showNodes(view, meter, measured) {
   }
 }
 
-function newRow(mayOrder, meter) {
-  const [name, state, primaries, copies, heard, lag, late, requests, latency] = Array.from({ length: 9 }, () => el("span"));
+function newRow(isAdmin, meter) {
+  const [name, state, primaries, replicas, lastSeen, lag, lagTime, requests, latency] = Array.from({ length: 9 }, () => el("span"));
   const canvas = el("canvas", { "aria-hidden": "true" });
   state.className = "sign";
   let node;
-  const orders = {
-    care: el("button", { type: "button", click: () => maintenance(node) }),
+  const actions = {
+    maintenance: el("button", { type: "button", click: () => maintenance(node) }),
     freeze: el("button", { type: "button", click: () => freeze(node) }, "Freeze"),
     kill: el("button", { type: "button", click: () => kill(node) }, "Kill"),
   };
-  const tr = row(table, lines(name), lines(state), el("div", {}, canvas, el("small", {}, heard)), primaries, copies, el("div", {}, lag, el("small", {}, late)), requests, latency, mayOrder ? el("span", {}, ...Object.values(orders)) : "");
+  const tr = row(table, lines(name), lines(state), el("div", {}, canvas, el("small", {}, lastSeen)), primaries, replicas, el("div", {}, lag, el("small", {}, lagTime)), requests, latency, isAdmin ? el("span", {}, ...Object.values(actions)) : "");
   return {
     node: tr,
     update: (n) => {
@@ -34,19 +37,19 @@ function newRow(mayOrder, meter) {
       attribute(tr, "data-health", n.health);
       attribute(canvas, "data-node", n.name);
       text(name, n.name);
-      text(state, [n.role, n.doing, n.virtual_address && `has ${n.virtual_address}`].filter(Boolean).join(", "));
+      text(state, [roleName(n.role), n.doing, n.virtual_address && `VIP ${n.virtual_address}`].filter(Boolean).join(", "));
       text(primaries, String(n.primaries));
-      text(copies, String(n.copies));
-      if (isRunningFollower(n)) text(heard, `heard within ${n.silence_ms / 1000} s`);
-      else text(heard, n.age_ms < 0 ? "none yet" : n.age_ms < 1000 ? "heard within a second" : `last heard ${duration(n.age_ms)} ago`);
+      text(replicas, String(n.copies));
+      if (isRunningAsyncStandby(n)) text(lastSeen, `under ${n.silence_ms / 1000} s ago`);
+      else text(lastSeen, n.age_ms < 0 ? "none yet" : n.age_ms < 1000 ? "under 1 s ago" : `last ${duration(n.age_ms)} ago`);
       text(lag, `${n.lag_records.toLocaleString("en")} ${n.lag_records === 1 ? "write" : "writes"}`);
-      text(late, n.lag_ms ? `${n.lag_ms.toLocaleString("en")} ms` : "");
+      text(lagTime, n.lag_ms ? `${n.lag_ms.toLocaleString("en")} ms` : "");
       text(requests, rate(meter.node(n.name)));
-      text(latency, within(meter.node(n.name)));
-      text(orders.care, n.maintenance ? "End maintenance" : "Maintenance");
-      orders.freeze.hidden = orders.kill.hidden = !n.allow_kill;
-      orders.freeze.disabled = orders.kill.disabled = n.health === "failure";
-      for (const button of Object.values(orders)) attribute(button, "aria-label", `${button.textContent}: ${n.name}`);
+      text(latency, p99(meter.node(n.name)));
+      text(actions.maintenance, n.maintenance ? "End maintenance" : "Maintenance");
+      actions.freeze.hidden = actions.kill.hidden = !n.allow_kill;
+      actions.freeze.disabled = actions.kill.disabled = n.health === "failure";
+      for (const button of Object.values(actions)) attribute(button, "aria-label", `${button.textContent}: ${n.name}`);
     },
   };
 }

@@ -4,11 +4,16 @@ import { rate } from "./meter.js";
 import { kindOf } from "./recent.js";
 
 const byId = (id) => document.getElementById(id);
-const fewest = 10; // places in a chart
-const labelWidth = 90; // pixels
+const minBars = 10;
+const labelWidth = 110; // pixels
 
-// showRequests shows the last hour, which the monitor keeps. total has the present rate.
-export function showRequests({ hour, changes = [] }, total) {
+let last;
+new ResizeObserver(() => last?.[0].hour && showRequests(...last)).observe(byId("waits").querySelector("canvas"));
+
+// showRequests shows the last hour, which the monitor keeps. total has the current rate.
+export function showRequests(view, total) {
+  last = [view, total];
+  const { hour, changes = [] } = view;
   byId("numbers").hidden = !hour;
   if (!hour) return;
   // A narrow screen breaks the line only between its parts.
@@ -24,11 +29,11 @@ export function showRequests({ hour, changes = [] }, total) {
     };
   });
   text(byId("period"), `in the last ${period(hour.seconds)}`);
-  // The reports of root are in the numbers above too. They need a line only to say where failures come from.
+  // The totals include root's reports, so those are listed only to attribute failures.
   const reports = (hour.reports ?? []).filter((line) => hour.failed > 0 || !line.includes(" user root "));
   list(byId("reports"), reports, (line) => line, (line) => ({ node: el("span", {}, line) }));
 
-  const { steps, longest_us: longest = 0 } = hour, places = Math.max(fewest, steps.length);
+  const { steps, longest_us: longest = 0 } = hour, places = Math.max(minBars, steps.length);
   const column = (name) => steps.map((s) => s[name] ?? 0);
   const [requests, failed, waits] = ["requests", "failed", "longest_us"].map(column);
   const when = (i) => ago((steps.length - 1 - i) * hour.step_seconds);
@@ -37,33 +42,43 @@ export function showRequests({ hour, changes = [] }, total) {
   text(byId("wait"), hour.requests ? `${Math.ceil(longest / 1000).toLocaleString("en")} ms, ${when(waits.lastIndexOf(longest))}` : "");
   for (const from of document.querySelectorAll("#numbers .from")) text(from, ago(places * hour.step_seconds));
 
-  // A mark's place is its distance from the right end, as a part of the width.
+  // A mark's place is its distance from the right end, as a fraction of the width.
   const marks = changes.map((c) => ({ ...c, place: (Date.parse(hour.end) - Date.parse(c.at)) / (places * hour.step_seconds * 1000) }));
   const perSecond = (values) => values.map((n) => n / hour.step_seconds);
   plot(byId("rates"), perSecond(requests), places, marks, compact, { marked: perSecond(failed), unfinished: true });
   plot(byId("waits"), waits.map((us) => us / 1000), places, marks, (n) => (n < 1000 ? `${n} ms` : `${n / 1000} s`));
 }
 
-// plot draws a chart with its scale, and a line at each change of a primary. label formats the top of the scale.
-function plot(figure, values, places, marks, label, options) {
-  const most = roundUp(Math.max(1, ...values)), canvas = figure.querySelector("canvas");
-  text(figure.querySelector(".most"), label(most));
-  chart(canvas, values, places, most, options);
-  let free = 0; // pixels from the right end, from where no label of a newer mark is in the way
-  const placed = marks.filter((m) => m.place <= 1).map((m) => {
-    const right = Math.max(0, m.place) * canvas.clientWidth, labelled = right >= free;
-    if (labelled) free = right + labelWidth;
-    return { id: m.id, right, label: labelled ? kindOf(m).toLowerCase() : "" };
-  });
-  list(figure.querySelector(".changes"), placed, (m) => m.id, () => {
-    const node = el("span");
+// plot draws a chart with its scale, and a marker for each change of primary. format formats the top of the scale.
+function plot(figure, values, places, marks, format, options) {
+  const max = roundUp(Math.max(1, ...values)), canvas = figure.querySelector("canvas"), width = canvas.clientWidth;
+  text(figure.querySelector(".most"), format(max));
+  chart(canvas, values, places, max, options);
+  const markers = marks.filter((m) => m.place <= 1).map((m) => ({ key: m.id, kind: kindOf(m).toLowerCase(), right: Math.max(0, m.place) * width }));
+  list(figure.querySelector(".changes"), [...markers, ...labels(markers, width)], (m) => m.key, ({ label }) => {
+    const node = el(label ? "span" : "i");
     return {
       node,
-      update: ({ right, label }) => {
-        node.style.right = `${right}px`;
+      update: ({ right, label = "" }) => {
+        Object.assign(node.style, { right: `${right}px`, maxWidth: `${labelWidth - 6}px` });
         text(node, label);
       },
     };
+  });
+}
+
+// labels returns the labels for markers, which are ordered from right to left. Markers that are too close for separate
+// labels share one, and no label extends past the left edge of the chart.
+function labels(markers, width) {
+  const groups = [];
+  for (const { key, kind, right } of markers) {
+    const start = Math.max(0, Math.min(right, width - labelWidth)), previous = groups.at(-1);
+    if (previous && start < previous.right + labelWidth) previous.kinds.push(kind);
+    else groups.push({ key: `label ${key}`, right: start, kinds: [kind] });
+  }
+  return groups.map(({ key, right, kinds }) => {
+    const label = kinds.length === 1 ? kinds[0] : new Set(kinds).size === 1 ? `${kinds.length} × ${kinds[0]}` : `${kinds.length} changes`;
+    return { key, right, label };
   });
 }
 

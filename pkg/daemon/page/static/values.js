@@ -25,12 +25,12 @@ export const mapPath = (map) => `/v1/maps/${encodeURIComponent(map)}`;
 export function keyPath(map, key) {
   let escaped = encodeURIComponent(key.toWellFormed());
   if (key.startsWith("base64:")) {
-    if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) throw refusal('after "base64:" come the bytes of the key in base64url without "="');
+    if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) throw rejection('after "base64:" come the bytes of the key in base64url without "="');
     escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(/[^]/g, (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
   }
-  if (/^(\.|%2e){1,2}$/.test(escaped)) throw refusal("a browser cannot name this key in a URL: use the command line");
+  if (/^(\.|%2e){1,2}$/.test(escaped)) throw rejection("a browser cannot name this key in a URL: use the command line");
   return `${mapPath(map)}/kv/${escaped}`;
 }
 
-// refusal is an error after which nothing was changed.
-export const refusal = (sentence) => Object.assign(new Error(sentence), { answered: true });
+// rejection returns an error which guarantees that nothing was changed.
+export const rejection = (message) => Object.assign(new Error(message), { rejected: true });
