@@ -26,9 +26,9 @@ func levelWaitMutants() []mutant.Mutant {
 	const wait, stored = "failover/level.go", "registry/level.go"
 	return []mutant.Mutant{
 		mutant.One("the level waits", wait, "case l.waited >= m.cfg.LevelDelay:", "case l.waited >= 0:"),
-		mutant.One("a jump of the clock does not count", wait, "min(max(gap, 0), l.m.cfg.SuspensionTimeout)", "gap"),
+		mutant.One("a jump of the clock does not count", wait, "min(max(gap, 0), suspensionTimeout)", "gap"),
 		mutant.One("an older program ends the wait", wait, "l.waited = 0", ""),
-		mutant.One("that is stored at once", wait, "return l.waited < l.m.reg.WaitedForLevel()", "return false"),
+		mutant.One("that is stored at once", wait, "return m.level.waited < m.reg.WaitedForLevel()", "return false"),
 		mutant.One("a silent monitor halts the wait", wait, "case !l.allAnswer:", ""),
 		mutant.One("each level has its own wait", wait, " || l.at != reg.Level", ""),
 		mutant.One("a rebuilt cluster is not new", wait, " || l.adopted != reg.Adopted", ""),

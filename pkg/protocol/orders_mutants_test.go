@@ -28,7 +28,7 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("a primary is sealed only when everything is committed", "replication/seal.go", "!p.seal.reported && p.last.Seq == p.commit", "!p.seal.reported"),
 		mutant.One("no standby is added during a seal", "replication/insync.go", "case p.Sealed():", "case false:"),
 		// Copies of a directory.
-		mutant.One("what is committed is stored when a node goes", "failover/upkeep.go", "(!needsStamp && !u.storeWanted) ||", "!needsStamp ||"),
+		mutant.One("what is committed is stored when a node goes", "failover/housekeeping.go", "(!needsStamp && !m.housekeeping.storeWanted) ||", "!needsStamp ||"),
 		{Rule: "only the registered process is added", Edits: []mutant.Edit{
 			{File: "registry/insync.go", Old: "if !ok || !slices.Contains(c.Added, protocol.ReplicaBoot{UUID: u, Boot: node.Boot}) {", New: "if !ok {"},
 			{File: "replication/insync.go", Old: "return p.registered[standby.uuid].Boot == standby.boot", New: "return true"},

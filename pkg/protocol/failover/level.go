@@ -20,8 +20,6 @@ import (
 // The sum returns to 0 when an older program is seen. It stands still while a monitor does not answer, because that
 // monitor's program is not known. See "Feature levels" in ../DESIGN.md.
 type levelWait struct {
-	m *Monitor
-
 	// See SetMonitorLevel.
 	monitors  protocol.Level
 	allAnswer bool
@@ -63,15 +61,15 @@ func (m *Monitor) UsedLevel() protocol.Level {
 
 // count adds the time since the monitor's last event. Events follow each other within SuspensionTimeout, so the rest
 // of a longer gap is a suspension or a jump of the clock.
-func (l *levelWait) count(gap time.Duration) {
+func (l *levelWait) count(gap, suspensionTimeout time.Duration) {
 	if l.counting {
-		l.waited += min(max(gap, 0), l.m.cfg.SuspensionTimeout)
+		l.waited += min(max(gap, 0), suspensionTimeout)
 	}
 }
 
-// run brings the sum up to date, and raises the level if that is due. It follows each application of the rules.
-func (l *levelWait) run(now time.Time) {
-	m, reg := l.m, &l.m.reg
+// runLevelWait updates the sum, and raises the level if that is due. It follows each application of the rules.
+func (m *Monitor) runLevelWait(now time.Time) {
+	l, reg := &m.level, &m.reg
 	l.counting = false
 	if !m.leader {
 		return
@@ -86,22 +84,22 @@ func (l *levelWait) run(now time.Time) {
 	case !reg.InUse():
 		l.waited = m.cfg.LevelDelay // The level rises with the first primary.
 	case l.waited >= m.cfg.LevelDelay:
-		l.raise(next, now)
+		m.raiseLevel(next, now)
 	case m.UsedLevel() > reg.Level:
-		l.raise(min(next, m.UsedLevel()), now)
+		m.raiseLevel(min(next, m.UsedLevel()), now)
 	default:
 		l.counting = true
 	}
 }
 
-// raise asks the caller to raise the level, at most once per ProposalTimeout.
-func (l *levelWait) raise(to protocol.Level, now time.Time) {
-	if now.Sub(l.raisedAt) >= l.m.cfg.ProposalTimeout {
-		l.raisedAt = now
-		l.m.emit(Effect{Kind: EffectRaiseLevel, FeatureLevel: to})
+// raiseLevel asks the caller to raise the level, at most once per ProposalTimeout.
+func (m *Monitor) raiseLevel(to protocol.Level, now time.Time) {
+	if now.Sub(m.level.raisedAt) >= m.cfg.ProposalTimeout {
+		m.level.raisedAt = now
+		m.emit(Effect{Kind: EffectRaiseLevel, FeatureLevel: to})
 	}
 }
 
-// hasBegunAnew reports whether the registry still has the sum from before an older program was seen. A stamp must then
-// replace it at once. Otherwise the next leader could go on from it.
-func (l *levelWait) hasBegunAnew() bool { return l.waited < l.m.reg.WaitedForLevel() }
+// hasLevelWaitReset reports whether the registry still has the sum from before an older program was seen. A stamp must
+// then replace it immediately, or the next leader could continue from it.
+func (m *Monitor) hasLevelWaitReset() bool { return m.level.waited < m.reg.WaitedForLevel() }

@@ -203,7 +203,7 @@ func (w *watchedNode) probe(id uint64, address string) {
 // declareDown handles the death of a node. For each map whose primary is on it, it begins the report of a failover. The
 // failover itself is left to the rules, which also log it.
 func (w *watchedNode) declareDown(now time.Time) {
-	w.m.upkeep.storeWanted = true
+	w.m.housekeeping.storeWanted = true
 	isPrimary := false
 	for id, config := range w.m.reg.Maps {
 		if config.Primary.UUID != w.entry.UUID || config.Epoch == 0 {

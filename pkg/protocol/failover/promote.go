@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -13,34 +12,39 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-const (
-	// reportSkew is how far apart two processes may notice the same event. For example, a standby may notice before
-	// the monitor that its primary is gone, and send a heartbeat at once.
-	reportSkew = 20 * time.Millisecond
-	// firstAnswerTimeout is how long the report of a change waits for the new primary's first answer, before it is
-	// written to the history. Without requests there is no answer.
-	firstAnswerTimeout = time.Second
-)
+// reportSkew is how far apart two processes may notice the same event. For example, a standby may notice before the
+// monitor that its primary is gone, and send a heartbeat at once.
+const reportSkew = 20 * time.Millisecond
 
-// candidates returns the replicas that can be promoted now, the best first. If there are none, it returns a
-// noCandidateError.
+// candidates returns the replicas that can be promoted now, the best first, or a noCandidateError. A failover promotes
+// the first one.
 //
-// A new primary must have every acknowledged write. The obvious choice is the replica with the longest journal, as in
-// Raft. That fails here, because there is no majority to ask: the only replica that is heard may have been removed
-// from the in-sync set, and the primary may have gone on without it. Reported positions are also a heartbeat old. So
-// safety rests on two conditions:
-//   - The replica is in the in-sync set. A write is acknowledged only when the whole set has it on disk.
-//   - Its data directory is the one that was added to the set, and not a copy of it: see checkSameReplica.
+// A replica is a candidate if all of the following hold (see checkPromotable):
+//   - It is in the map's in-sync set. A write is acknowledged only when the whole set has it on disk.
+//   - Its data directory is the one that was added to the set, and not a clone or a backup: see checkSameReplica.
+//   - Its node is healthy (see checkHealthy) and does not have priority 0.
+//   - If it has restarted, no other such replica has a longer journal, because its disk may have lost records. Its
+//     promotion may also wait for that comparison: see unverified.go.
 //
-// A restarted replica is also compared with a second one, because its disk may have lost records: see unverified.go.
+// Candidates are ranked by these criteria, each of which only breaks ties in the preceding ones (see penalties):
+//  1. Its disk is not full.
+//  2. It is not leaving the set, in maintenance or removed; then, it is not stopping.
+//  3. It is not the former primary; then, it has not restarted.
+//  4. It has reported since the dead primary became suspect.
+//  5. It can hold the virtual IP (default map only).
+//  6. It has the higher priority.
+//  7. Its node is the primary of fewer maps, counting the promotions that were just proposed.
+//  8. It has the longer journal.
+//  9. Its name sorts first.
 //
-// The registry checks the set and the address again when it applies the promotion. If no replica meets both conditions,
-// the map has no primary until one returns, or until an operator orders an override.
+// Safety comes from the in-sync set, and the ranking only improves availability. Choosing the longest journal, as Raft
+// does, would be unsafe because there is no quorum to ask: the only running replica may have been removed from the set,
+// and the primary may have continued without it. Reported positions are also a heartbeat old.
 //
-// Everything else is about availability. A candidate must be healthy, and must not have priority 0. Among candidates,
-// penalties decides, then the longer journal, then the name. See ../DESIGN.md, sections 6 and 7.
+// The registry checks the set and the address again when it applies the promotion. Without a candidate, the map has no
+// primary until one returns or an operator forces a failover. See ../DESIGN.md, sections 6 and 7.
 //
-// The present primary is a candidate only with includePrimary. After a restart it can begin the next epoch.
+// The current primary is a candidate only with includePrimary, so that it can begin the next epoch after a restart.
 func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err error) {
 	var reasons []string
 	for _, u := range f.config.InSync {
@@ -115,7 +119,8 @@ func (f *facts) checkPromotable(u protocol.UUID, w *watchedNode) error {
 // this.
 func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	if w == nil {
-		return errors.New(f.m.reg.NameOf(u) + " has an empty data directory in place of the one that was in sync: bring the old one back")
+		return errors.New(f.m.reg.NameOf(u) +
+			" has an empty data directory in place of the one that was in sync: bring the old one back")
 	}
 	if err := cmp.Or(w.checkHealthy(f.id, f.now), w.checkReachedByLeader()); err != nil {
 		return err
@@ -179,238 +184,4 @@ func (f *facts) downAndUnfit() (down, unfit []protocol.UUID) {
 		}
 	}
 	return down, unfit
-}
-
-// describeCandidateView says whether the candidate still heard the old primary after this monitor had lost it. It
-// returns "" if that is not known. The text helps operators to tell a crash from a network fault. No decision depends
-// on it: a primary that no monitor hears cannot serve clients through them.
-func (f *facts) describeCandidateView() string {
-	c := f.candidate
-	heardHere, known := f.primaryHeardAt()
-	if !known || c == f.primary {
-		return ""
-	}
-	agoMS, ok := c.report.SeenMS[f.primary.name]
-	if !ok {
-		return ""
-	}
-	heardThere := c.live().HeardAt.Add(-time.Duration(agoMS) * time.Millisecond)
-	if f.isClearlyLater(heardThere, heardHere) {
-		return fmt.Sprintf("%s still heard %s %s after this monitor did",
-			c.name, f.primary.name, heardThere.Sub(heardHere).Round(time.Millisecond))
-	}
-	return fmt.Sprintf("%s did not hear %s any more either", c.name, f.primary.name)
-}
-
-// startReport returns the report of the change that is being decided. It begins one, unless there is one whose
-// promotion is not committed yet: declareDown or an earlier attempt may have begun it.
-func (d *decision) startReport() *Failover {
-	f := d.facts
-	if report := f.watched.report; report != nil && !report.isCommitted() {
-		return report
-	}
-	report := &Failover{Map: f.id, From: f.primaryName(), Suspected: f.now, Declared: f.now, LastHeard: f.now}
-	if heardAt, known := f.primaryHeardAt(); known {
-		report.LastHeard = heardAt
-	}
-	f.watched.report = report
-	return report
-}
-
-// updateReport notes in the report of the change under way that the map's configuration has gone from old to config.
-//
-// A monitor that does not lead keeps its report up to date, too. If the leader fails before the end, the next one can
-// then still write the report to the history.
-func (w *watchedMap) updateReport(reg registry.Registry, old, config protocol.MapConfig, now time.Time) {
-	report := w.report
-	if report == nil {
-		return
-	}
-	if report.Epoch == 0 && config.Epoch > old.Epoch { // Another monitor has decided the change.
-		report.Epoch, report.Cause = config.Epoch, causeDown
-	}
-	switch {
-	case report.Epoch == 0 || report.isCommitted() || config.Epoch < report.Epoch:
-		// The promotion is still to come, or was noted before.
-	case config.Epoch > report.Epoch:
-		w.report = nil // This monitor never saw the report's epoch.
-	default:
-		// The registry may have accepted an earlier promotion on the same version, of another replica.
-		report.Committed, report.To = now, reg.NameOf(config.Primary.UUID)
-	}
-}
-
-// finishFailover reports that the new primary serves, and ends the plan if there is one.
-func (d *decision) finishFailover() {
-	f, watched := d.facts, d.facts.watched
-	report := watched.report
-	report.Serving = f.now
-	watched.report, watched.refusal = nil, nil
-	d.again = true
-	d.m.emit(Effect{Kind: EffectFailover, Map: f.id, Node: report.To, Report: *report})
-	if earlier := watched.finished; earlier != nil {
-		// Write the earlier report now, as if its time were up, before this one takes its place.
-		watched.writeHistory(d.m, earlier.Serving.Add(firstAnswerTimeout))
-	}
-	watched.finished, watched.finishedVersion = report, f.config.Version
-	watched.writeHistory(d.m, f.now)
-	if p := watched.plan; p != nil {
-		watched.plan = nil
-		d.m.emit(Effect{Kind: EffectOrderDone, Map: f.id, Node: report.To, Order: p.order, Report: *report})
-	}
-}
-
-// dropFinishedReport is the action of a monitor that does not lead. It drops the report of a finished change, and the
-// reasons for not promoting a replica, because the leader reports both.
-func (d *decision) dropFinishedReport() {
-	f, watched := d.facts, d.facts.watched
-	watched.refusal, watched.loggedWait = nil, ""
-	if report := watched.report; report != nil && report.Epoch > 0 && (f.serving || f.config.Epoch > report.Epoch) {
-		watched.report = nil
-	}
-}
-
-// Answered notes when the primary of a new epoch first answered a request through this monitor, and how many requests
-// had been held for it. Both go into the report of the change.
-func (m *Monitor) Answered(id protocol.MapID, epoch protocol.Epoch, first time.Time, held int, now time.Time) {
-	watched := m.watchMap(id)
-	for _, report := range []*Failover{watched.report, watched.finished} {
-		if report.isCommitted() && report.Epoch == epoch && report.FirstAnswer.IsZero() {
-			report.FirstAnswer, report.Held = first, held
-		}
-	}
-	watched.writeHistory(m, now)
-	m.tickDue = true
-}
-
-// writeHistory writes the report of a finished change to the registry's history, once it has the first answer or
-// firstAnswerTimeout has passed.
-func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
-	report := w.finished
-	if report == nil || (report.FirstAnswer.IsZero() && now.Sub(report.Serving) < firstAnswerTimeout) {
-		return
-	}
-	w.finished = nil
-	if slices.ContainsFunc(m.reg.History, report.isRecordedAs) {
-		return // A former leader saw the end before this monitor did.
-	}
-	if !report.FirstAnswer.IsZero() {
-		m.emit(Effect{Kind: EffectAnswered, Map: report.Map, Node: report.To, Report: *report})
-	}
-	m.emit(Effect{Kind: EffectPropose, Map: report.Map, Command: registry.Command{Note: &registry.HistoryEvent{
-		Kind:       report.Kind,
-		Map:        report.Map,
-		Epoch:      report.Epoch,
-		Version:    w.finishedVersion,
-		Node:       report.To,
-		Held:       report.Held,
-		Detail:     fmt.Sprintf("%s from %s to %s complete (%s)", report.Kind, report.From, report.To, report.describeCause()),
-		TimelineMS: report.Timeline(),
-	}}})
-}
-
-// Failover is the report of one change of the primary, planned or not: what caused it, and when each step happened.
-// The times are by the clock of the reporting monitor. Those of steps that it has not seen are zero.
-type Failover struct {
-	Map        protocol.MapID
-	Kind       string         // registry.KindFailover, KindSwitchover or KindOverride
-	Epoch      protocol.Epoch // the new epoch; 0 until a promotion is decided
-	From, To   string         // the names of the old and the new primary
-	Cause      string         // the name of the rule, or "operator"
-	Reason, By string         // why a planned change was begun, and by which operator
-	// CandidateView is a sentence about whether the new primary still heard the old one. It may be empty.
-	CandidateView string
-
-	LastHeard time.Time // the old primary's last sign of life
-	Suspected time.Time // when the suspicion of the old primary began
-	Declared  time.Time // when the old primary was declared down
-	Asked     time.Time // when a planned change was requested
-	Sealed    time.Time // when the next primary had every record
-	Committed time.Time // when the registry showed the promotion
-	Accepted  time.Time // when the new primary was heard in its epoch
-	Serving   time.Time // when it reported that it serves
-	// FirstAnswer is when the new primary first answered a request through the monitor. Held is how many requests had
-	// waited there for it.
-	FirstAnswer time.Time
-	Held        int
-}
-
-// isCommitted reports whether the registry has accepted the promotion. f may be nil.
-func (f *Failover) isCommitted() bool { return f != nil && !f.Committed.IsZero() }
-
-// Timeline returns the milliseconds to each step that was seen. They count from the old primary's last sign of life,
-// or for a switchover from its request.
-func (f Failover) Timeline() map[string]float64 {
-	type step struct {
-		name string
-		at   time.Time
-	}
-	start := f.LastHeard
-	steps := []step{{"suspected", f.Suspected}, {"declared", f.Declared}, {"asked", f.Asked}}
-	if f.Kind == registry.KindSwitchover {
-		start = f.Asked
-		steps = []step{{"asked", f.Asked}, {"sealed", f.Sealed}}
-	}
-	steps = append(steps,
-		step{"committed", f.Committed},
-		step{"accepted", f.Accepted},
-		step{"serving", f.Serving},
-		step{"first_answer", f.FirstAnswer},
-	)
-	timeline := map[string]float64{}
-	for _, s := range steps {
-		if !s.at.IsZero() {
-			timeline[s.name] = float64(s.at.Sub(start).Microseconds()) / 1000
-		}
-	}
-	return timeline
-}
-
-// Summary describes a complete change from its beginning to its end, in one line for the log.
-func (f Failover) Summary() string {
-	const timeOfDay = "15:04:05.000Z" // The log line has the date.
-	timeline := f.Timeline()
-	outcome := f.To + " took over from " + f.From
-	if f.To == f.From {
-		outcome = f.To + " is the primary again"
-	}
-	start := f.LastHeard
-	if f.Kind == registry.KindSwitchover {
-		start = f.Asked
-	}
-	var text strings.Builder
-	fmt.Fprintf(&text, "%s in %d ms (%s): began at %s",
-		outcome, registry.DurationMS(timeline), f.describeCause(), start.UTC().Format(timeOfDay))
-	for _, step := range []struct{ name, text string }{
-		{"suspected", "suspected"},
-		{"declared", "declared failed"},
-		{"sealed", "all writes at " + f.To},
-		{"committed", f.To + " promoted"},
-		{"serving", "serving"},
-	} {
-		if ms, ok := timeline[step.name]; ok {
-			fmt.Fprintf(&text, ", %s after %.0f ms", step.text, math.Round(ms))
-		}
-	}
-	return text.String()
-}
-
-// describeCause returns the cause, followed by all that is known about it.
-func (f Failover) describeCause() string {
-	text := f.Cause
-	if f.Reason != "" {
-		text += ": " + f.Reason
-	}
-	if f.By != "" {
-		text += ", by " + f.By
-	}
-	if f.CandidateView != "" {
-		text += "; " + f.CandidateView
-	}
-	return text
-}
-
-// isRecordedAs reports whether an event of the history is a report of the same change.
-func (f *Failover) isRecordedAs(e registry.HistoryEvent) bool {
-	return e.Map == f.Map && e.Epoch == f.Epoch && (e.Kind == registry.KindFailover || e.Kind == registry.KindSwitchover)
 }

@@ -10,59 +10,57 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// upkeep is the leader's work on the registry as a whole, which no rule of a single map covers. It stamps the registry,
+// housekeeping is the state of the leader's work that no rule of a single map covers. The leader stamps the registry,
 // stores what is committed, deletes the entries of removed nodes, and finds out what an old copy of the registry lacks.
 //
 // Like a rule, each task compares the registry with the nodes' reports, and proposes a command if they differ. A command
 // that changes the registry is repeated after ProposalTimeout, until the registry shows it. Notes for the history are
 // proposed once.
-type upkeep struct {
-	m *Monitor
-
+type housekeeping struct {
 	stampedAt   time.Time // when the registry's newest stamp last changed
 	storeWanted bool      // a node is stopping or down, so the committed positions must be stored soon
-	wantedMark  string    // the mark to stamp the registry with: see oldcopy.go
+	wantedMark  string    // the mark to stamp the registry with: see stale_registry.go
 	lostMaps    map[protocol.MapID]*lostMap
 
 	// When each kind of command was last proposed.
 	storeProposedAt, dropProposedAt, usersProposedAt, noteProposedAt time.Time
 }
 
-// run proposes what is needed now. It follows each application of the rules.
-func (u *upkeep) run(now time.Time) {
-	if !u.m.leader || u.m.reg.Cluster == "" {
+// runHousekeeping proposes what is needed now. It follows each application of the rules.
+func (m *Monitor) runHousekeeping(now time.Time) {
+	if !m.leader || m.reg.Cluster == "" {
 		return
 	}
-	if !u.m.isLearning(now) {
-		u.forgetRemoved(now)
-		u.compareMaps(now)
-		u.compareUsers(now)
+	if !m.isLearning(now) {
+		m.forgetRemoved(now)
+		m.compareMaps(now)
+		m.compareUsers(now)
 	}
-	u.storeCommitted(now)
+	m.storeCommitted(now)
 }
 
-// addDeadlines adds the times at which run may have something to do.
-func (u *upkeep) addDeadlines(d *deadlines) {
-	cfg := &u.m.cfg
-	d.addAfter(u.stampedAt, cfg.StampInterval)
-	d.addAfter(u.storeProposedAt, cfg.ProposalTimeout)
-	d.addAfter(u.dropProposedAt, cfg.ProposalTimeout)
-	d.addAfter(u.usersProposedAt, cfg.ProposalTimeout)
-	d.addAfter(u.noteProposedAt, cfg.ProposalTimeout)
-	for _, lost := range u.lostMaps {
+// addHousekeepingDeadlines adds the times at which runHousekeeping may have something to do.
+func (m *Monitor) addHousekeepingDeadlines(d *deadlines) {
+	cfg := &m.cfg
+	d.addAfter(m.housekeeping.stampedAt, cfg.StampInterval)
+	d.addAfter(m.housekeeping.storeProposedAt, cfg.ProposalTimeout)
+	d.addAfter(m.housekeeping.dropProposedAt, cfg.ProposalTimeout)
+	d.addAfter(m.housekeeping.usersProposedAt, cfg.ProposalTimeout)
+	d.addAfter(m.housekeeping.noteProposedAt, cfg.ProposalTimeout)
+	for _, lost := range m.housekeeping.lostMaps {
 		d.addAfter(lost.since, cfg.ProposalTimeout)
 	}
 }
 
 // notePositions notes the committed positions that a node reports, and how the journals of its primaries grow.
-func (u *upkeep) notePositions(report protocol.NodeReport, now time.Time) {
+func (m *Monitor) notePositions(report protocol.NodeReport, now time.Time) {
 	boot := protocol.ReplicaBoot{UUID: report.UUID, Boot: report.Boot}
 	for _, replica := range report.Maps {
-		config, ok := u.m.reg.Maps[replica.Map]
+		config, ok := m.reg.Maps[replica.Map]
 		if !ok {
 			continue // The map was dropped, or the registry has lost it.
 		}
-		watched := u.m.watchMap(replica.Map)
+		watched := m.watchMap(replica.Map)
 		if config.Primary == boot && replica.Serving && replica.Epoch == config.Epoch {
 			watched.growth.add(boot, replica, now)
 		}
@@ -70,20 +68,20 @@ func (u *upkeep) notePositions(report protocol.NodeReport, now time.Time) {
 			watched.committed = replica.Commit
 		}
 		if report.Stopping {
-			u.storeWanted = true
+			m.housekeeping.storeWanted = true
 		}
 	}
 }
 
 // highestCommitted returns the highest committed position of each map, from the registry and the nodes' reports.
-func (u *upkeep) highestCommitted() map[protocol.MapID]protocol.Position {
+func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 	reported := map[protocol.MapID]protocol.Position{}
-	for id, watched := range u.m.maps {
+	for id, watched := range m.maps {
 		if watched.committed.Seq > 0 {
 			reported[id] = watched.committed
 		}
 	}
-	return registry.MaxPositions(u.m.reg.Committed, reported)
+	return registry.MaxPositions(m.reg.Committed, reported)
 }
 
 // storeCommitted proposes to store the committed positions, together with a new stamp. It does so when this monitor
@@ -91,60 +89,58 @@ func (u *upkeep) highestCommitted() map[protocol.MapID]protocol.Position {
 //
 // With the positions, even a monitor that has just started can detect that a node has returned with an older copy of
 // its data. The stamps detect an old copy of the registry. See ../DESIGN.md, sections 6 and 7.
-func (u *upkeep) storeCommitted(now time.Time) {
-	m := u.m
-	needsStamp := m.reg.Stamps.Newest().ID != u.stampID() || now.Sub(u.stampedAt) >= m.cfg.StampInterval
-	needsStamp = needsStamp || m.level.hasBegunAnew()
-	if (!needsStamp && !u.storeWanted) || now.Sub(u.storeProposedAt) < m.cfg.ProposalTimeout {
+func (m *Monitor) storeCommitted(now time.Time) {
+	needsStamp := m.reg.Stamps.Newest().ID != m.stampID() || now.Sub(m.housekeeping.stampedAt) >= m.cfg.StampInterval
+	needsStamp = needsStamp || m.hasLevelWaitReset()
+	if (!needsStamp && !m.housekeeping.storeWanted) || now.Sub(m.housekeeping.storeProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
-	committed := u.highestCommitted()
+	committed := m.highestCommitted()
 	if maps.Equal(committed, m.reg.Committed) {
-		u.storeWanted = false // Only now, so that a lost command is repeated.
+		m.housekeeping.storeWanted = false // Only now, so that a lost command is repeated.
 		if !needsStamp {
 			return
 		}
 	}
-	u.storeProposedAt = now
+	m.housekeeping.storeProposedAt = now
 	committed = m.reg.WithWaitedForLevel(committed, m.level.waited)
-	u.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: u.stampID()}})
+	m.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: m.stampID()}})
 }
 
 // forgetRemoved proposes to delete the entries of removed nodes that are down and in no map.
-func (u *upkeep) forgetRemoved(now time.Time) {
-	for _, w := range u.m.registered {
-		if !w.entry.Removed || !w.isDead() || u.m.reg.IsUsed(w.entry.UUID) ||
-			now.Sub(w.forgetProposedAt) < u.m.cfg.ProposalTimeout {
+func (m *Monitor) forgetRemoved(now time.Time) {
+	for _, w := range m.registered {
+		if !w.entry.Removed || !w.isDead() || m.reg.IsUsed(w.entry.UUID) ||
+			now.Sub(w.forgetProposedAt) < m.cfg.ProposalTimeout {
 			continue
 		}
 		w.forgetProposedAt = now
-		u.propose(w.name, registry.Command{Forget: &registry.Forget{Node: w.name, UUID: w.entry.UUID, Boot: w.entry.Boot}})
+		m.propose(w.name, registry.Command{Forget: &registry.Forget{Node: w.name, UUID: w.entry.UUID, Boot: w.entry.Boot}})
 	}
 }
 
 // compareUsers proposes that the registry takes a newer list of users from a node. So a registry that was rebuilt from
 // the nodes, or restored from an old copy, knows the users again, and removed ones stay removed.
-func (u *upkeep) compareUsers(now time.Time) {
-	if now.Sub(u.usersProposedAt) < u.m.cfg.ProposalTimeout {
+func (m *Monitor) compareUsers(now time.Time) {
+	if now.Sub(m.housekeeping.usersProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
-	newest, from := u.m.reg.Users, ""
-	for _, w := range u.m.registered {
+	newest, from := m.reg.Users, ""
+	for _, w := range m.registered {
 		if w.report.Users != nil && w.report.Users.Version > newest.Version {
 			newest, from = *w.report.Users, w.name
 		}
 	}
 	if from != "" {
-		u.usersProposedAt = now
-		u.propose(from, registry.Command{TakeUsers: &newest})
+		m.housekeeping.usersProposedAt = now
+		m.propose(from, registry.Command{TakeUsers: &newest})
 	}
 }
 
 // compareMaps compares the registry's maps with those of the nodes. A registry that was restored from an old copy may
 // lack maps that were created since: these are logged and noted in the history. It may also have maps that were
 // dropped since: these are dropped again.
-func (u *upkeep) compareMaps(now time.Time) {
-	m := u.m
+func (m *Monitor) compareMaps(now time.Time) {
 	lostMaps := map[protocol.MapID]*lostMap{}
 	for _, w := range m.registered {
 		for _, replica := range w.report.Maps {
@@ -152,7 +148,7 @@ func (u *upkeep) compareMaps(now time.Time) {
 			if _, known := m.reg.Maps[id]; known || slices.Contains(m.reg.Dropped, id) || slices.Contains(w.report.Dropped, id) {
 				continue
 			}
-			lost := u.lostMaps[id]
+			lost := m.housekeeping.lostMaps[id]
 			if lost == nil {
 				lost = &lostMap{name: replica.Name, node: w.name, since: now}
 			}
@@ -160,29 +156,28 @@ func (u *upkeep) compareMaps(now time.Time) {
 		}
 		for _, id := range w.report.Dropped {
 			config, ok := m.reg.Maps[id]
-			if ok && id != protocol.DefaultMap && now.Sub(u.dropProposedAt) >= m.cfg.ProposalTimeout {
-				u.dropProposedAt = now
+			if ok && id != protocol.DefaultMap && now.Sub(m.housekeeping.dropProposedAt) >= m.cfg.ProposalTimeout {
+				m.housekeeping.dropProposedAt = now
 				by := "the monitors: " + w.name + " knows that it was dropped before"
-				u.propose(w.name, registry.Command{DropMap: &registry.DropMap{Map: id, Name: config.Name, By: by}})
+				m.propose(w.name, registry.Command{DropMap: &registry.DropMap{Map: id, Name: config.Name, By: by}})
 			}
 		}
 	}
-	u.lostMaps = lostMaps
+	m.housekeeping.lostMaps = lostMaps
 	for _, id := range sortedKeys(lostMaps) {
 		// Wait first: a node may learn of a new map from another monitor before this one has applied its creation.
 		if lost := lostMaps[id]; !lost.logged && now.Sub(lost.since) >= m.cfg.ProposalTimeout {
 			lost.logged = true
 			m.log(LogError, lost.node, "a map is missing in the registry", lost.describe(id))
 			note := &registry.HistoryEvent{Kind: "registry-behind", Node: lost.node, Detail: lost.describe(id)}
-			u.propose(lost.node, registry.Command{Note: note})
+			m.propose(lost.node, registry.Command{Note: note})
 		}
 	}
 }
 
 // requestSpares writes an event to the history for each missing member that no spare can replace. A hook or an operator
 // can then start another machine.
-func (u *upkeep) requestSpares(now time.Time) {
-	m := u.m
+func (m *Monitor) requestSpares(now time.Time) {
 	needsRequest := func(w *watchedNode) bool { return !w.spareRequested && w.isMissing(now) }
 	if !m.leader || m.isLearning(now) || !slices.ContainsFunc(m.registered, needsRequest) {
 		return
@@ -209,8 +204,8 @@ func (u *upkeep) requestSpares(now time.Time) {
 }
 
 // propose proposes a command. node is the node that it concerns, or "".
-func (u *upkeep) propose(node string, command registry.Command) {
-	u.m.emit(Effect{Kind: EffectPropose, Node: node, Command: command})
+func (m *Monitor) propose(node string, command registry.Command) {
+	m.emit(Effect{Kind: EffectPropose, Node: node, Command: command})
 }
 
 // lostMap is a map that a node holds, and that the registry does not know.

@@ -30,9 +30,9 @@ var errStaleRegistry = errors.New("the monitors' registry is an old copy: a node
 
 // refuseOldCopy is the action of the rule "registry-behind". It takes the next step towards the mark.
 func (d *decision) refuseOldCopy() {
-	f, u := d.facts, &d.m.upkeep
+	f, m := d.facts, d.m
 	d.refuse(LogError, f.checkRegistryCurrent())
-	if u.stampID() != d.m.cfg.Stamp {
+	if m.stampID() != m.cfg.Stamp {
 		return // The registry has the mark, or is about to get it.
 	}
 	report, replica := f.ahead.report, f.ahead.report.Map(f.id)
@@ -40,22 +40,22 @@ func (d *decision) refuseOldCopy() {
 		f.ahead.name, replica.Epoch, replica.Version, report.Stamp.Count, report.Stamp.ID), protocol.MaxDetail/2)
 	isNote := func(e registry.HistoryEvent) bool { return e.Map == f.id && e.Detail == detail }
 	switch {
-	case slices.ContainsFunc(d.m.reg.History, isNote):
-		u.wantedMark = d.m.reg.Stamps.NewMark(rebuild.GenerationLeap / 2)
-	case f.now.Sub(u.noteProposedAt) >= d.m.cfg.ProposalTimeout:
-		u.noteProposedAt = f.now
+	case slices.ContainsFunc(m.reg.History, isNote):
+		m.housekeeping.wantedMark = m.reg.Stamps.NewMark(rebuild.GenerationLeap / 2)
+	case f.now.Sub(m.housekeeping.noteProposedAt) >= m.cfg.ProposalTimeout:
+		m.housekeeping.noteProposedAt = f.now
 		note := &registry.HistoryEvent{Kind: "registry-behind", Map: f.id, Node: f.ahead.name, Detail: detail}
-		u.propose(f.ahead.name, registry.Command{Note: note})
+		m.propose(f.ahead.name, registry.Command{Note: note})
 	}
 }
 
 // stampID returns the id of the next stamp: the mark if the registry is an old copy, and otherwise this monitor's own.
-func (u *upkeep) stampID() string {
+func (m *Monitor) stampID() string {
 	switch {
-	case u.m.mark != "":
-		return u.m.mark
-	case u.m.reg.Stamps.IsMark(u.wantedMark):
-		return u.wantedMark
+	case m.mark != "":
+		return m.mark
+	case m.reg.Stamps.IsMark(m.housekeeping.wantedMark):
+		return m.housekeeping.wantedMark
 	}
-	return u.m.cfg.Stamp
+	return m.cfg.Stamp
 }
