@@ -55,6 +55,22 @@ linters:
             - {pkg: understudy.example/monitor, desc: "the roles meet only in pkg"}
             - {pkg: understudy.example/appnode, desc: "the roles meet only in pkg"}
             - {pkg: understudy.example/deploy, desc: "deploy stands above the roles"}
+        # Findings depend only on the status. No decision of the protocol depends on them.
+        diagnose:
+          list-mode: strict
+          files: ["${base-path}/pkg/diagnose/**", "!$test"]
+          allow: [$gostd, understudy.example/pkg/problem, understudy.example/pkg/protocol$, understudy.example/pkg/transport/wire]
+        below-diagnose:
+          list-mode: lax
+          files: ["${base-path}/pkg/transport/**", "${base-path}/pkg/store/**", "${base-path}/pkg/kv/**", "${base-path}/pkg/sys/**", "!$test"]
+          deny:
+            - {pkg: understudy.example/pkg/diagnose, desc: "it is in a higher layer"}
+        # TestLibrary_DoesNotLinkRegistry also checks transitive imports.
+        library:
+          list-mode: lax
+          files: ["${base-path}/pkg/understudy/*.go", "${base-path}/pkg/transport/wire/*.go", "!$test"]
+          deny:
+            - {pkg: understudy.example/pkg/protocol/registry, desc: "the public library does not link the monitors' registry"}
         # In pkg, imports run one way:
         # understudy -> (daemon, testkit) -> (transport, store) -> (kv, sys) -> protocol -> problem.
         layer-daemon:

@@ -22,14 +22,14 @@ import (
 func TestStatusAndHistory(t *testing.T) {
 	f := newFake(t)
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
-	f.on("GET /v1/history", wire.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
+	f.on("GET /v1/history", registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
 	require.Contains(t, f.run(t, "status", "-o", "table").out, "cluster c1, led by m1")
 	require.Contains(t, f.run(t, "cluster", "events").out, "cluster c1 founded")
 
 	var c wire.Cluster
 	require.NoError(t, json.Unmarshal([]byte(f.run(t, "status", "-o", "json").out), &c))
 	require.Equal(t, "c1", c.Cluster)
-	var h wire.History
+	var h registry.History
 	require.NoError(t, json.Unmarshal([]byte(f.run(t, "cluster", "events", "-o", "json").out), &h))
 	require.Equal(t, "founded", h.Events[0].Kind)
 }

@@ -41,7 +41,7 @@ func (f *fakeMonitor) killed(before, after wire.MapView) {
 
 // measured makes the fake report a change of the default map to epoch 4. The first view has not measured it yet.
 func (f *fakeMonitor) measured(change page.Change) {
-	f.on("GET /v1/history", wire.History{Events: []registry.HistoryEvent{
+	f.on("GET /v1/history", registry.History{Events: []registry.HistoryEvent{
 		{ID: 1, Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
 		{ID: 2, Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_answer": 120}},
 		{ID: 3, Epoch: 4, Map: 1, MapName: "orders", TimelineMS: map[string]float64{"serving": 22}},
@@ -73,7 +73,7 @@ func TestKillPrimary(t *testing.T) {
 func TestKillPrimaryNamesNoDurationThatTheHistoryLacks(t *testing.T) {
 	f := newFake(t)
 	f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
-	f.on("GET /v1/history", wire.History{})
+	f.on("GET /v1/history", registry.History{})
 	got := f.run(t, "-kill-primary", "--timeout", "1s")
 	require.Equal(t, problem.ExitDone, got.code, got.errors)
 	require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.out)

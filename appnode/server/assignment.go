@@ -15,6 +15,7 @@ import (
 	"understudy.example/appnode/internal/datadir"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
@@ -87,7 +88,7 @@ func checkPossible(a *wire.Assignment, now time.Time) error {
 			return problem.Errorf(problem.BadRequest, "%s", err)
 		}
 	}
-	if s := a.Stamps.Newest().Count; !protocol.IsPossible(s, now) {
+	if s := registry.Stamps(a.Stamps).Newest().Count; !protocol.IsPossible(s, now) {
 		return problem.Errorf(problem.BadRequest, "the assignment has stamp number %d, which no cluster reaches", s)
 	}
 	if !protocol.IsPossible(a.Event, now) {
@@ -114,8 +115,8 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		n.monitors.changed.Ring() // sendHeartbeats saves the users to disk
 		n.heartbeatNow()          // the order that changed a user waits for this heartbeat
 	}
-	if old := *n.stamp.Load(); a.Stamps.StampToStore(old) != old {
-		n.stamp.Store(new(a.Stamps.StampToStore(old)))
+	if old := *n.stamp.Load(); registry.Stamps(a.Stamps).StampToStore(old) != old {
+		n.stamp.Store(new(registry.Stamps(a.Stamps).StampToStore(old)))
 		n.diskProbe.WriteNow() // its write saves the stamp
 	}
 	if uint32(a.Level) > n.usedLevel.Load() {

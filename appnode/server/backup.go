@@ -7,6 +7,7 @@ import (
 
 	"github.com/go-chi/chi/v5"
 
+	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -73,7 +74,7 @@ func (n *node) ownInventory() (wire.Inventory, error) {
 			reg.Maps[c.ID] = protocol.MapConfig{Name: c.Name}
 		}
 	}
-	out := wire.InventoryOf(reg)
+	out := endpoint.InventoryOf(reg)
 	if len(out.Maps) == 0 {
 		return out, problem.Errorf(problem.NoLeader, "%s reaches no monitor, and knows no map: ask another node", n.opts.Name)
 	}

@@ -51,8 +51,8 @@ func (c *fakeCoordinator) Cluster() wire.Cluster {
 	return wire.Cluster{Cluster: "c1", Leader: "m1", Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m2"}}}
 }
 
-func (c *fakeCoordinator) History() wire.History {
-	return wire.History{Cluster: "c1", Events: []registry.HistoryEvent{{ID: 1, Kind: "founded"}}}
+func (c *fakeCoordinator) History() registry.History {
+	return registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{ID: 1, Kind: "founded"}}}
 }
 
 func (c *fakeCoordinator) Explain() (wire.Explain, error) {

@@ -31,7 +31,7 @@ type apiCoordinator interface {
 	Propose(ctx context.Context, p *wire.Proposal) (wire.ProposalAnswer, error)
 	// Cluster returns the current status, and History the past events.
 	Cluster() wire.Cluster
-	History() wire.History
+	History() registry.History
 	// Latest returns the primary of every map, and the history with its oldest event first. They must not be
 	// modified. The channel is closed at the next change, and is nil after the monitor has stopped.
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})

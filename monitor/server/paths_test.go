@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/access/accesstest"
 	"understudy.example/pkg/transport/heartbeat"
@@ -118,7 +119,7 @@ func TestWhatPeopleAsk(t *testing.T) {
 	var cluster wire.Cluster
 	require.NoError(t, json.Unmarshal(ask(t, a, "GET", "/v1/cluster", "").Body.Bytes(), &cluster))
 	require.Equal(t, "m1", cluster.Leader)
-	var history wire.History
+	var history registry.History
 	require.NoError(t, json.Unmarshal(ask(t, a, "GET", "/v1/history", "").Body.Bytes(), &history))
 	require.Len(t, history.Events, 1)
 	require.Equal(t, http.StatusOK, ask(t, a, "HEAD", "/v1/cluster", "").Code)

@@ -162,3 +162,13 @@ type Stamp struct {
 	ID    string `json:"id"`    // random; each start of a monitor has its own
 	Count uint64 `json:"count"` // rises with every stamp, whatever its id
 }
+
+// Stamps is the history of a registry's stamps, as it is stored and sent to nodes. registry.Stamps interprets it.
+type Stamps struct {
+	// AcceptedUpTo is a count up to which all stamps are accepted. They were dropped from the list, or predate a
+	// registry rebuild. Otherwise a node that was unavailable for long would stop all failovers.
+	AcceptedUpTo uint64 `json:"before,omitempty"`
+	// List contains the last stamp of each run of stamps with the same id, latest last, at most registry.MaxStamps. An
+	// element stands for all counts above that of the element before it.
+	List []Stamp `json:"list,omitempty"`
+}

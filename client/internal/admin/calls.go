@@ -12,6 +12,7 @@ import (
 	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -116,8 +117,8 @@ func (c *Client) Users(ctx context.Context) (wire.Users, error) {
 }
 
 // History reads the cluster's history.
-func (c *Client) History(ctx context.Context) (wire.History, error) {
-	return read[wire.History](ctx, c, "/v1/history")
+func (c *Client) History(ctx context.Context) (registry.History, error) {
+	return read[registry.History](ctx, c, "/v1/history")
 }
 
 // PageView reads what the page shows. Only that has the time that clients waited in each change of a primary.

@@ -18,7 +18,7 @@ import (
 )
 
 // History prints the cluster's history, oldest event first. v has the waits of clients, and may be zero.
-func History(w io.Writer, h wire.History, v page.View) error {
+func History(w io.Writer, h registry.History, v page.View) error {
 	t := newTable(w, "TIME", "KIND", "MAP", "EPOCH", "NODE", "DETAIL")
 	for _, e := range h.Events {
 		epoch := ""

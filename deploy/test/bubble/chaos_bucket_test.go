@@ -201,7 +201,7 @@ func (b *bucketChaos) changeRegistry(name string) {
 // compareHistory returns a monitor's history, and compares it with all that were shown before. A monitor shows only
 // committed events, so an id must always stand for the same one.
 func (b *bucketChaos) compareHistory(name string) []registry.HistoryEvent {
-	var h wire.History
+	var h registry.History
 	a := b.http.sendWithin(time.Second, http.MethodGet, monitorAt(name)+"/v1/history", "")
 	if a.code() != "" || json.Unmarshal(a.body, &h) != nil {
 		return nil

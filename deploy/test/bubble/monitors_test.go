@@ -15,7 +15,6 @@ import (
 
 	monitor "understudy.example/monitor/server"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/transport/wire"
 )
 
 func (c *cluster) monitorNames() []string {
@@ -126,7 +125,7 @@ func (c *cluster) followers() []string {
 
 // past returns the cluster's history, as the leader tells it.
 func (c *cluster) past() []registry.HistoryEvent {
-	var h wire.History
+	var h registry.History
 	a := c.http.send(http.MethodGet, monitorAt(c.leader())+"/v1/history", "")
 	require.NoError(c.t, json.Unmarshal(a.body, &h))
 	return h.Events

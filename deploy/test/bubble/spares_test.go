@@ -249,7 +249,7 @@ func TestNodesSeeEachOther(t *testing.T) {
 
 // history reads the cluster's history.
 func (c *client) history() []registry.HistoryEvent {
-	var h wire.History
+	var h registry.History
 	_ = json.Unmarshal(c.send(http.MethodGet, monitorAddress+"/v1/history", "").body, &h) // no answer: no events
 	return h.Events
 }

@@ -61,9 +61,9 @@ func (c *Coordinator) Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-
 }
 
 // History returns the cluster's history.
-func (c *Coordinator) History() wire.History {
+func (c *Coordinator) History() registry.History {
 	current := c.published.Load()
-	h := wire.History{Cluster: current.cluster, Events: current.history}
+	h := registry.History{Cluster: current.cluster, Events: current.history}
 	if h.Events == nil {
 		h.Events = []registry.HistoryEvent{}
 	}

@@ -11,7 +11,6 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/tally"
-	"understudy.example/pkg/transport/wire"
 )
 
 const (
@@ -104,7 +103,7 @@ type promotion struct {
 }
 
 // Update reads the new events of a history, and returns all changes, the newest first.
-func (c *Changes) Update(h wire.History, requests Requests) []Change {
+func (c *Changes) Update(h registry.History, requests Requests) []Change {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if h.Cluster != c.cluster { // Another registry counts its events anew.

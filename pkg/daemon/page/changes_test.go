@@ -10,13 +10,12 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/tally"
-	"understudy.example/pkg/transport/wire"
 )
 
 // changesFixture is a history that grows, with the requests that a monitor has counted.
 type changesFixture struct {
 	changes Changes
-	history wire.History
+	history registry.History
 	count   tally.Count
 	unknown bool
 }
@@ -117,7 +116,7 @@ func TestOnlyTheLastChangesAreKept(t *testing.T) {
 		require.Len(t, f.update(), min(n, maxChanges))
 		require.EqualValues(t, n, f.update()[0].ID)
 	}
-	f.history = wire.History{Cluster: "another"}
+	f.history = registry.History{Cluster: "another"}
 	require.Empty(t, f.update())
 }
 

@@ -32,14 +32,7 @@ const MaxStamps = 64
 // DESIGN.md.
 //
 // A value is replaced, never modified, so it needs no lock.
-type Stamps struct {
-	// AcceptedUpTo is a count up to which all stamps are accepted. They were dropped from the list, or are from before an
-	// adoption. Otherwise a node that was away for long would stop all failovers.
-	AcceptedUpTo uint64 `json:"before,omitempty"`
-	// List has the last stamp of each run of stamps with the same id, newest last, at most MaxStamps. An element
-	// stands for all counts above that of the element before it.
-	List []protocol.Stamp `json:"list,omitempty"`
-}
+type Stamps protocol.Stamps
 
 // Newest returns the newest stamp.
 func (s Stamps) Newest() protocol.Stamp {

@@ -108,7 +108,7 @@ func examples() map[string]any {
 				{Name: "app2", UUID: uuid2, Boot: boot2, Address: "127.0.0.1:8082"},
 			},
 			Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"},
-			Settings: settings, Users: users, Stamps: registry.Stamps{AcceptedUpTo: 9, List: []protocol.Stamp{{ID: "91c2f07a", Count: 71}}},
+			Settings: settings, Users: users, Stamps: protocol.Stamps{AcceptedUpTo: 9, List: []protocol.Stamp{{ID: "91c2f07a", Count: 71}}},
 		},
 		"new_user":        NewUser{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
 		"users":           Users{Users: []UserView{{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, 2}}},
@@ -150,7 +150,7 @@ func examples() map[string]any {
 			Heard: []Witness{witness},
 		},
 		"witnesses": Witnesses{Cluster: "c-7f3a", Heard: []Witness{witness}},
-		"history": History{Cluster: "c-7f3a", Events: []registry.HistoryEvent{{
+		"history": registry.History{Cluster: "c-7f3a", Events: []registry.HistoryEvent{{
 			ID: 9, At: sent, Kind: "promoted", Map: 1, MapName: "orders", Epoch: 3, Version: 56, Node: "app1", Detail: "app2 is down",
 			TimelineMS: map[string]float64{"suspected": 301.5, "promoted": 455}, Held: 32,
 		}}},

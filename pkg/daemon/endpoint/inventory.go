@@ -1,0 +1,41 @@
+package endpoint
+
+import (
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/wire"
+)
+
+// InventoryOf lists what belongs into a backup. It reads only the settings, users, nodes and maps of reg.
+func InventoryOf(reg registry.Registry) wire.Inventory {
+	out := wire.Inventory{Saved: registry.SavedOf(reg), Addresses: map[string]string{}}
+	nodes := map[protocol.UUID]registry.NodeEntry{}
+	for _, n := range reg.Nodes {
+		nodes[n.UUID] = n
+	}
+	for id, config := range reg.Maps {
+		out.Restoring = out.Restoring || config.Name == wire.ProgressMap
+		if config.Hidden || config.Name == wire.ProgressMap {
+			continue
+		}
+		source := wire.MapSource{Map: id, Name: config.Name, Primary: nodes[config.Primary.UUID].Name}
+		for _, u := range config.InSync {
+			if u != config.Primary.UUID {
+				source.Standbys = append(source.Standbys, config.Addresses[u])
+			}
+		}
+		for u, n := range nodes {
+			if config.WantsCopy(u) {
+				source.Copies = append(source.Copies, n.Name)
+				out.Addresses[n.Name] = n.Address
+			}
+		}
+		slices.Sort(source.Copies)
+		out.Maps = append(out.Maps, source)
+	}
+	slices.SortFunc(out.Maps, func(a, b wire.MapSource) int { return strings.Compare(a.Name, b.Name) })
+	return out
+}
