@@ -55,6 +55,11 @@ linters:
             - {pkg: understudy.example/monitor, desc: "the roles meet only in pkg"}
             - {pkg: understudy.example/appnode, desc: "the roles meet only in pkg"}
             - {pkg: understudy.example/deploy, desc: "deploy stands above the roles"}
+        client-page:
+          list-mode: lax
+          files: ["${base-path}/client/**"]
+          deny:
+            - {pkg: understudy.example/pkg/daemon/page, desc: "the client uses pkg/diagnose and pkg/webui"}
         # Findings depend only on the status. No decision of the protocol depends on them.
         diagnose:
           list-mode: strict

@@ -16,11 +16,11 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // This file has the commands that manage a cluster: its maps, events, settings, primaries, nodes and monitors.
@@ -256,7 +256,7 @@ func (r runner) changePrimary(ctx context.Context, kind string) error {
 		return changed, err
 	}
 	return printResult(send, func(w io.Writer, changed wire.PrimaryChanged) error {
-		var change page.Change
+		var change webui.Change
 		if changed.Kind != "" {
 			_, change = r.awaitWait(ctx, changed.Map, changed.Epoch)
 		}

@@ -11,12 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/internal/admin"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 func TestStatusAndHistory(t *testing.T) {
@@ -154,7 +154,7 @@ func TestOrders(t *testing.T) {
 	f := newFake(t)
 	changed := wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
 	f.on("POST /v1/switchover", changed)
-	f.measured(page.Change{Wait: "clients waited at most 14 ms", WaitedMS: 14})
+	f.measured(webui.Change{Wait: "clients waited at most 14 ms", WaitedMS: 14})
 	f.on("POST /v1/failover", wire.PrimaryChanged{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
 	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
 	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, Needed: "app1 holds the only copy"})

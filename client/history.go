@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/webui"
 )
 
 // This file prints the event history, and finds out how long clients waited in a change of the primary. The client does not
@@ -33,7 +33,7 @@ func (r runner) history(ctx context.Context) error {
 	case r.args.json:
 		return show.JSON(r.Stdout, history)
 	}
-	var view page.View
+	var view webui.View
 	if slices.ContainsFunc(history.Events, func(e registry.HistoryEvent) bool { return e.TimelineMS != nil }) {
 		ctx, cancel := context.WithTimeout(ctx, historyViewTimeout)
 		defer cancel()
@@ -46,14 +46,14 @@ func (r runner) history(ctx context.Context) error {
 // the event with its timeline. Each is zero if the monitors do not have it.
 func (r runner) awaitWait(
 	ctx context.Context, mapName string, epoch protocol.Epoch,
-) (report registry.HistoryEvent, change page.Change) {
+) (report registry.HistoryEvent, change webui.Change) {
 	ctx, cancel := context.WithTimeout(ctx, min(waitTimeout, r.args.timeout))
 	defer cancel()
 	monitors := r.monitors.Quiet() // A notice about retries would read as if the order were sent again.
 	for {
 		history, err := monitors.History(ctx)
 		if err != nil {
-			return report, page.Change{}
+			return report, webui.Change{}
 		}
 		for _, e := range history.Events {
 			switch {
@@ -72,7 +72,7 @@ func (r runner) awaitWait(
 			}
 		}
 		if wake.Sleep(ctx, waitPollInterval) != nil {
-			return report, page.Change{}
+			return report, webui.Change{}
 		}
 	}
 }

@@ -9,11 +9,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 func TestKill(t *testing.T) {
@@ -40,7 +40,7 @@ func (f *fakeMonitor) killed(before, after wire.MapView) {
 }
 
 // measured makes the fake report a change of the default map to epoch 4. The first view has not measured it yet.
-func (f *fakeMonitor) measured(change page.Change) {
+func (f *fakeMonitor) measured(change webui.Change) {
 	f.on("GET /v1/history", registry.History{Events: []registry.HistoryEvent{
 		{ID: 1, Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
 		{ID: 2, Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_answer": 120}},
@@ -50,15 +50,15 @@ func (f *fakeMonitor) measured(change page.Change) {
 	change.FirstReport, change.LastReport = 2, 2
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.answers["GET "+page.PathView] = func(w http.ResponseWriter, _ *http.Request) {
-		f.on("GET "+page.PathView, page.View{Changes: []page.Change{change}})
-		_ = json.NewEncoder(w).Encode(page.View{Changes: []page.Change{{FirstReport: 2, LastReport: 2, Measuring: true}}})
+	f.answers["GET "+webui.PathView] = func(w http.ResponseWriter, _ *http.Request) {
+		f.on("GET "+webui.PathView, webui.View{Changes: []webui.Change{change}})
+		_ = json.NewEncoder(w).Encode(webui.View{Changes: []webui.Change{{FirstReport: 2, LastReport: 2, Measuring: true}}})
 	}
 }
 
 func TestKillPrimary(t *testing.T) {
 	const served = "; it served 97 ms after the last heartbeat of app1"
-	for end, change := range map[string]page.Change{
+	for end, change := range map[string]webui.Change{
 		": clients waited at most 26 ms":   {Wait: "clients waited at most 26 ms", WaitedMS: 26},
 		": no client was waiting" + served: {Wait: "no client was waiting"},
 		served:                             {},

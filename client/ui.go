@@ -11,7 +11,7 @@ import (
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/pageproxy"
 	"understudy.example/client/internal/show"
-	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/webui"
 )
 
 func checkPage(args *arguments) error {
@@ -29,7 +29,7 @@ func (r runner) page(ctx context.Context) error {
 	}
 	defer listener.Close()
 	// A wrong address or login is reported here, as by every other command, and not later in the browser.
-	if _, err := r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: page.PathView}); err != nil {
+	if _, err := r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: webui.PathView}); err != nil {
 		return err
 	}
 	return pageproxy.Run(ctx, pageproxy.Options{

@@ -25,12 +25,12 @@ import (
 
 	"understudy.example/client/internal/admin"
 	"understudy.example/client/internal/pageproxy"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 const proxyAddress = "localhost:9000"
@@ -43,7 +43,7 @@ type pageFixture struct {
 	browser *http.Client
 
 	mu      sync.Mutex                  // guards the fields below
-	views   map[string]page.View        // by process
+	views   map[string]webui.View       // by process
 	answers map[string]http.HandlerFunc // by path, for all processes; the default is the name of the process
 	seen    []string                    // process, method, URI and body of each request, except for views and clocks
 	header  http.Header                 // of the last of these
@@ -52,7 +52,7 @@ type pageFixture struct {
 func withPageProxy(t *testing.T, test func(t *testing.T, f *pageFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := &pageFixture{t: t, net: memnet.New(1), views: map[string]page.View{}, answers: map[string]http.HandlerFunc{}}
+		f := &pageFixture{t: t, net: memnet.New(1), views: map[string]webui.View{}, answers: map[string]http.HandlerFunc{}}
 		var running sync.WaitGroup
 		defer time.Sleep(time.Second) // net/http lingers after an answer that ends its connection.
 		defer running.Wait()
@@ -83,17 +83,17 @@ func withPageProxy(t *testing.T, test func(t *testing.T, f *pageFixture)) {
 }
 
 func (f *pageFixture) start(name string, running *sync.WaitGroup) {
-	f.change(name, func(v *page.View) {
-		*v = page.View{
+	f.change(name, func(v *webui.View) {
+		*v = webui.View{
 			By: name, Cluster: "c1",
-			Monitors: []page.Monitor{{Address: "m1:1", Leader: true}, {Address: "m2:1"}},
-			Nodes:    []page.Node{{Address: "app1:1"}, {Address: "far:1", SilenceMS: 1}},
+			Monitors: []webui.Monitor{{Address: "m1:1", Leader: true}, {Address: "m2:1"}},
+			Nodes:    []webui.Node{{Address: "app1:1"}, {Address: "far:1", SilenceMS: 1}},
 		}
 	})
 	clock := web.NewClock(zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(wire.PathClock, clock)
-	mux.HandleFunc(page.PathView, func(w http.ResponseWriter, _ *http.Request) {
+	mux.HandleFunc(webui.PathView, func(w http.ResponseWriter, _ *http.Request) {
 		f.mu.Lock()
 		view := f.views[name]
 		f.mu.Unlock()
@@ -117,7 +117,7 @@ func (f *pageFixture) start(name string, running *sync.WaitGroup) {
 	running.Go(func() { _ = http.Serve(listener, mux) })
 }
 
-func (f *pageFixture) change(name string, change func(*page.View)) {
+func (f *pageFixture) change(name string, change func(*webui.View)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	view := f.views[name]
@@ -279,9 +279,9 @@ func TestThePageFollowsToOtherProcesses(t *testing.T) {
 
 func TestThePageAvoidsOldViewsAndOtherClusters(t *testing.T) {
 	withPageProxy(t, func(t *testing.T, f *pageFixture) {
-		noLeader := func(v *page.View) { v.Monitors = nil }
+		noLeader := func(v *webui.View) { v.Monitors = nil }
 		f.change("m1", noLeader)
-		f.change("m2", func(v *page.View) { v.Cluster = "c2" })
+		f.change("m2", func(v *webui.View) { v.Cluster = "c2" })
 		time.Sleep(2 * time.Second)
 		require.Equal(t, "app1", f.source())
 		f.change("app1", noLeader)

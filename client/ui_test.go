@@ -9,13 +9,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
+	"understudy.example/pkg/webui"
 )
 
 func TestPagePrintsANewAddressOnLoopback(t *testing.T) {
 	f := newFake(t)
-	f.on(http.MethodGet+" "+page.PathView, page.View{})
+	f.on(http.MethodGet+" "+webui.PathView, webui.View{})
 	first, code := f.interrupted(t, 1, "cluster", "ui")
 	require.Equal(t, problem.ExitDone, code)
 	require.Regexp(t, `^http://127\.0\.0\.1:\d+/[A-Z2-7]{26,}/$`, first[0])
@@ -30,7 +30,7 @@ func TestPagePrintsANewAddressOnLoopback(t *testing.T) {
 
 func TestPageSaysWhyItCannotStart(t *testing.T) {
 	f := newFake(t)
-	f.on(http.MethodGet+" "+page.PathView, problem.Errorf(problem.Unauthenticated, "wrong password"))
+	f.on(http.MethodGet+" "+webui.PathView, problem.Errorf(problem.Unauthenticated, "wrong password"))
 	require.Equal(t, result{problem.ExitRefused, "", "client: wrong password\n"}, f.run(t, "cluster", "ui"))
 
 	_, taken, _ := net.SplitHostPort(f.address)

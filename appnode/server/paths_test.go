@@ -14,7 +14,6 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/sys/quota"
@@ -23,6 +22,7 @@ import (
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // A node belongs to the first cluster whose assignment it takes, and to no other.
@@ -160,14 +160,14 @@ func TestRelay(t *testing.T) {
 	}
 	const none = "127.0.0.1:1"
 	breaks, works := fakeMonitor(t, "", got), fakeMonitor(t, "m2", got)
-	require.Equal(t, "m2", answer("GET", page.PathView, none, breaks, works).Body.String())
-	require.Equal(t, []string{page.PathView, "m2" + page.PathView}, all())
+	require.Equal(t, "m2", answer("GET", webui.PathView, none, breaks, works).Body.String())
+	require.Equal(t, []string{webui.PathView, "m2" + webui.PathView}, all())
 	require.Equal(t, "m2", answer("POST", "/v1/switchover", none, works).Body.String())
 	require.Equal(t, []string{"m2/v1/switchover"}, all())
 	require.Contains(t, answer("POST", "/v1/switchover", none, breaks, works).Body.String(), problem.OutcomeUnknown)
 	require.Equal(t, []string{"/v1/switchover"}, all())
 	require.Equal(t, http.StatusServiceUnavailable, answer("POST", "/v1/switchover", none).Code)
-	require.Equal(t, http.StatusServiceUnavailable, answer("GET", page.PathView).Code)
+	require.Equal(t, http.StatusServiceUnavailable, answer("GET", webui.PathView).Code)
 }
 
 // With many maps, a poll has only the default map. The other maps of a peer must not look as if they did not serve.

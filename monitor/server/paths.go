@@ -18,6 +18,7 @@ import (
 	"understudy.example/pkg/transport/heartbeat"
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // apiCoordinator is what the handlers need of the coordinator. Its methods may be called concurrently.
@@ -114,7 +115,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	}
 	r.Options("/", live)
 	r.Get(page.Path, page.Index(a.users, index(o.Orders)))
-	r.Get(page.PathView, a.view)
+	r.Get(webui.PathView, a.view)
 }
 
 // reply returns a handler that answers with the result of get as JSON, or with its error.
@@ -257,9 +258,9 @@ func indexEntries() []indexEntry {
 		{"GET", "/replica", "the same"},
 		{"GET", "/standby", "the same"},
 		{"GET", "/read-only", "the same"},
-		{"GET", page.PathView, "what the page shows that browsers get at /"},
-		{"GET", page.PathData, "the keys that it shows"},
-		{"GET", page.Files, "the scripts and styles of that page"},
+		{"GET", webui.PathView, "what the page shows that browsers get at /"},
+		{"GET", webui.PathData, "the keys that it shows"},
+		{"GET", webui.Files, "the scripts and styles of that page"},
 		{"POST", wire.PathWaited, "for the Go library: its failed and slow requests, which the page counts"},
 		{"GET", "/metrics", "metrics for Prometheus"},
 		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},

@@ -38,6 +38,7 @@ import (
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/webui"
 )
 
 // reserveBytes is the disk space that is kept for the registry's log. It is enough for hundreds of failovers.
@@ -351,9 +352,9 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 		}
 		switch v := page.NewView(name, m.coordinator.Cluster(), page.AllRights()); {
 		case ctx.Err() != nil: // The status of a stopped coordinator is empty.
-		case v.Health != page.Healthy:
+		case v.Health != webui.Healthy:
 			level := zerolog.WarnLevel
-			if v.Health == page.Failure {
+			if v.Health == webui.Failure {
 				// This may be the only error in the log. The rules log a refused failover as an info if the primary was
 				// stopped, or has never sent a heartbeat.
 				level = zerolog.ErrorLevel

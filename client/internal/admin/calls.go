@@ -9,11 +9,11 @@ import (
 	"net/url"
 	"strings"
 
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // Cluster reads the cluster's status. A monitor that knows no leader may be isolated or removed, and its status may
@@ -122,8 +122,8 @@ func (c *Client) History(ctx context.Context) (registry.History, error) {
 }
 
 // PageView reads what the page shows. Only that has the time that clients waited in each change of a primary.
-func (c *Client) PageView(ctx context.Context) (page.View, error) {
-	return read[page.View](ctx, c, page.PathView)
+func (c *Client) PageView(ctx context.Context) (webui.View, error) {
+	return read[webui.View](ctx, c, webui.PathView)
 }
 
 // Explain reads which nodes could take over, and why others could not.

@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/webui"
 )
 
 const (
@@ -135,7 +135,7 @@ func (f *finder) update(ctx context.Context) {
 }
 
 // learn remembers the addresses in a view. It leaves out followers, whose link may be paid by the byte.
-func (f *finder) learn(view page.View) {
+func (f *finder) learn(view webui.View) {
 	f.cluster, f.learned = view.Cluster, nil
 	for _, m := range view.Monitors {
 		f.learned = append(f.learned, m.Address)
@@ -164,7 +164,7 @@ func (f *finder) addresses(current *source) []string {
 // answer is what a process has answered to the request for its view.
 type answer struct {
 	address string
-	view    page.View
+	view    webui.View
 	rank    rank
 	err     error // It is set if the rank is rankNone.
 }
@@ -228,7 +228,7 @@ var (
 // ask reads the view of one process, and ranks it.
 func (f *finder) ask(ctx context.Context, address string) answer {
 	a := answer{address: address}
-	a.err = web.Call(ctx, f.client, http.MethodGet, address, page.PathView, nil, &a.view)
+	a.err = web.Call(ctx, f.client, http.MethodGet, address, webui.PathView, nil, &a.view)
 	if urlErr, ok := errors.AsType[*url.Error](a.err); ok {
 		a.err = urlErr.Err // The wrapper adds only the URL.
 	}
@@ -236,9 +236,9 @@ func (f *finder) ask(ctx context.Context, address string) answer {
 	case a.err != nil:
 	case a.view.Cluster != f.cluster && !slices.Contains(f.given, address):
 		a.err = errOtherCluster
-	case !slices.ContainsFunc(a.view.Monitors, func(m page.Monitor) bool { return m.Leader }):
+	case !slices.ContainsFunc(a.view.Monitors, func(m webui.Monitor) bool { return m.Leader }):
 		a.rank = rankAlone
-	case slices.ContainsFunc(a.view.Nodes, func(n page.Node) bool { return n.Address == address }):
+	case slices.ContainsFunc(a.view.Nodes, func(n webui.Node) bool { return n.Address == address }):
 		a.rank = rankNode
 	default:
 		a.rank = rankMonitor

@@ -11,14 +11,14 @@ import (
 	"time"
 
 	"understudy.example/pkg/daemon/eventlog"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // History prints the cluster's history, oldest event first. v has the waits of clients, and may be zero.
-func History(w io.Writer, h registry.History, v page.View) error {
+func History(w io.Writer, h registry.History, v webui.View) error {
 	t := newTable(w, "TIME", "KIND", "MAP", "EPOCH", "NODE", "DETAIL")
 	for _, e := range h.Events {
 		epoch := ""
@@ -36,7 +36,7 @@ func History(w io.Writer, h registry.History, v page.View) error {
 }
 
 // waitClause returns a text such as ": clients waited at most 26 ms", or "" if the wait is not known.
-func waitClause(c page.Change) string {
+func waitClause(c webui.Change) string {
 	if c.Wait == "" {
 		return ""
 	}
@@ -111,7 +111,7 @@ func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 
 // Takeover prints which node took over a map from one that was killed. If no wait of clients is known, it says how
 // long the map may have had no primary. report and change may be zero.
-func Takeover(w io.Writer, killed string, m wire.MapView, report registry.HistoryEvent, change page.Change) error {
+func Takeover(w io.Writer, killed string, m wire.MapView, report registry.HistoryEvent, change webui.Change) error {
 	text := fmt.Sprintf("%s took over in epoch %d (%s)%s", m.Primary, m.Epoch, registry.KindFailover, waitClause(change))
 	if change.WaitedMS == 0 && report.TimelineMS != nil {
 		text += fmt.Sprintf("; it served %d ms after the last heartbeat of %s", registry.DurationMS(report.TimelineMS), killed)
@@ -122,7 +122,7 @@ func Takeover(w io.Writer, killed string, m wire.MapView, report registry.Histor
 
 // PrimaryChanged prints the result of a switchover or failover. An empty Kind means that the node was the primary
 // already.
-func PrimaryChanged(w io.Writer, c wire.PrimaryChanged, change page.Change) error {
+func PrimaryChanged(w io.Writer, c wire.PrimaryChanged, change webui.Change) error {
 	if c.Kind == "" {
 		_, err := fmt.Fprintf(w, "%s is the primary already\n", c.To)
 		return err

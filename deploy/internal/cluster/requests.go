@@ -10,10 +10,10 @@ import (
 	"net/url"
 	"time"
 
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // View returns the status of the cluster from the first monitor that knows a leader. If none knows one, it returns
@@ -39,14 +39,14 @@ func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 }
 
 // PageView returns what the browser page shows. It returns the zero value if no monitor answers.
-func (c *Cluster) PageView(ctx context.Context) page.View {
+func (c *Cluster) PageView(ctx context.Context) webui.View {
 	for _, monitor := range c.MonitorURLs() {
-		var view page.View
-		if c.get(ctx, monitor+page.PathView, &view) == nil {
+		var view webui.View
+		if c.get(ctx, monitor+webui.PathView, &view) == nil {
 			return view
 		}
 	}
-	return page.View{}
+	return webui.View{}
 }
 
 // Heartbeat probes the named node, and returns the state that it reports.

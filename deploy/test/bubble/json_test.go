@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	monitor "understudy.example/monitor/server"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 var (
@@ -76,7 +76,7 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 
 		for _, path := range []string{
 			"/v1/cluster", "/v1/history", "/v1/explain", wire.PathMaps, wire.PathMaps + "/orders", wire.PathAdopt, wire.PathBackup, wire.PathClock,
-			wire.PathEvents + "?since=1", page.PathView, "/v1/maps/orders/kv", "/v1/maps/orders/watch",
+			wire.PathEvents + "?since=1", webui.PathView, "/v1/maps/orders/kv", "/v1/maps/orders/watch",
 		} {
 			requireExact(t, path, c.stream(monitorAddress+path, time.Second))
 		}
@@ -130,14 +130,14 @@ func TestMapsAreListedInOneOrder(t *testing.T) {
 			}
 			inOrder(url, got.listing)
 		}
-		for _, path := range []string{"/v1/cluster", "/v1/explain", wire.PathAdopt, page.PathView} {
+		for _, path := range []string{"/v1/cluster", "/v1/explain", wire.PathAdopt, webui.PathView} {
 			lists(monitorAddress + path)
 		}
 		lists(address("app1") + "/status")
 		events(monitorAddress)
 		c.crashMonitor()
 		time.Sleep(5 * time.Second) // until the node answers from what it knows itself
-		lists(address("app1") + page.PathView)
+		lists(address("app1") + webui.PathView)
 		events(address("app1"))
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // levels has the feature level that each process claims at its next start. No supported version knows only level 0, so
@@ -103,7 +104,7 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 				l.install(c, last, 1)
 				require.Zero(t, c.http.cluster().Level)
 				view := page.NewView("m1", c.http.cluster(), page.AllRights())
-				require.Equal(t, page.Healthy, view.Health, view.Problems)
+				require.Equal(t, webui.Healthy, view.Health, view.Problems)
 				require.Contains(t, view.Upgrade, "or when you run understudy cluster finish-upgrade")
 
 				require.JSONEq(t, `{"level":1,"raised":true}`, string(c.finishUpgrade().body))

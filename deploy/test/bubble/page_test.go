@@ -13,15 +13,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	health "understudy.example/deploy/internal/cluster"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // page asks a process for what its page shows.
-func (c *client) page(at string) (v page.View, ok bool) {
-	a := c.sendWithin(time.Second, http.MethodGet, at+page.PathView, "")
+func (c *client) page(at string) (v webui.View, ok bool) {
+	a := c.sendWithin(time.Second, http.MethodGet, at+webui.PathView, "")
 	return v, a.err == nil && a.code() == "" && json.Unmarshal(a.body, &v) == nil
 }
 
@@ -49,8 +49,8 @@ func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
 		shown := func(o wire.UserOrder) []any {
 			user := c.addUser(o)
 			time.Sleep(soon)
-			var v page.View
-			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+page.PathView, "").body, &v))
+			var v webui.View
+			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+webui.PathView, "").body, &v))
 			require.Equal(t, c.leader(), v.By)
 			return []any{len(v.Maps), len(v.Nodes), v.Hour != nil, v.MayOrder}
 		}
@@ -97,7 +97,7 @@ func lasting(c wire.Cluster) wire.Cluster {
 }
 
 // contradiction returns what of the status a page contradicts, or "".
-func contradiction(v page.View, c wire.Cluster, copies int) string {
+func contradiction(v webui.View, c wire.Cluster, copies int) string {
 	m := c.Maps[0]
 	unreached := func(name string) bool {
 		return slices.ContainsFunc(v.Problems, func(p string) bool {
@@ -111,21 +111,21 @@ func contradiction(v page.View, c wire.Cluster, copies int) string {
 		}
 	}
 	switch {
-	case m.Serving != strings.HasPrefix(v.Summary, m.Primary+" serves map default") && v.Health != page.Failure:
+	case m.Serving != strings.HasPrefix(v.Summary, m.Primary+" serves map default") && v.Health != webui.Failure:
 		return fmt.Sprintf("%s serves: %t", m.Primary, m.Serving)
-	case m.Failover.Possible && m.Serving && v.Health != page.Failure && strings.Contains(v.Summary, "no failover is possible"),
+	case m.Failover.Possible && m.Serving && v.Health != webui.Failure && strings.Contains(v.Summary, "no failover is possible"),
 		!m.Failover.Possible && strings.Contains(v.Summary, " would take over"):
 		return fmt.Sprintf("a failover is possible: %t", m.Failover.Possible)
 	case strings.Contains(v.Summary, " would take over") && !slices.ContainsFunc(m.InSync, func(name string) bool {
 		return name != m.Primary && strings.Contains(v.Summary, "If it failed now, "+name+" ")
 	}):
 		return "in sync are " + strings.Join(m.InSync, ", ")
-	case v.Health == page.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies &&
+	case v.Health == webui.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies &&
 		!diagnose.Check(c, time.Now()).Has(diagnose.PrimaryDiskUnwritable):
 		return "requests are served"
-	case v.Health != page.Healthy && health.Diagnose(c, copies) == "" && !needsOperator(c):
+	case v.Health != webui.Healthy && health.Diagnose(c, copies) == "" && !needsOperator(c):
 		return "nothing ails the cluster"
-	case v.Health == page.Healthy && (!m.Serving || len(m.InSync) < copies || (copies > 1 && !m.Failover.Possible)):
+	case v.Health == webui.Healthy && (!m.Serving || len(m.InSync) < copies || (copies > 1 && !m.Failover.Possible)):
 		return "not all is well"
 	}
 	return ""
@@ -156,7 +156,7 @@ func (c *chaos) checkPages() {
 	}
 	for _, at := range doors {
 		view, ok := c.http.page(at)
-		if !ok || (c.http.cluster().Settings.WantCopies > 1 && (view.Health != page.Healthy || len(view.Problems) > 0)) {
+		if !ok || (c.http.cluster().Settings.WantCopies > 1 && (view.Health != webui.Healthy || len(view.Problems) > 0)) {
 			c.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
 		}
 	}

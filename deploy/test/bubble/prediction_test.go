@@ -20,6 +20,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 const (
@@ -287,7 +288,7 @@ func (c *cluster) predictionAt(at string) prediction {
 	view := page.NewView(at, status, page.AllRights())
 	p := prediction{
 		address: at, health: health.Assess(status, self, readErr), readable: readErr == nil,
-		allWell: view.Health == page.Healthy, status: status,
+		allWell: view.Health == webui.Healthy, status: status,
 	}
 	if len(view.Maps) > 0 {
 		p.primary, p.candidate = view.Maps[0].Primary, view.Maps[0].Next

@@ -9,11 +9,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/webui"
 )
 
 // counted returns the requests on the page of a process, once all reports have arrived.
@@ -95,7 +95,7 @@ func TestOnlyRequestsOfClientsCount(t *testing.T) {
 		}
 		before := c.counted(monitorAddress).Requests
 		for _, at := range []string{monitorAddress, address("app1"), address("app2")} {
-			for _, path := range []string{"/health", page.PathData + "?map=default&key=a"} {
+			for _, path := range []string{"/health", webui.PathData + "?map=default&key=a"} {
 				require.Empty(t, c.http.send(http.MethodGet, at+path, "").code(), path)
 			}
 		}

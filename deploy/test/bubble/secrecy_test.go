@@ -10,9 +10,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // A map that exists and one that does not must look the same to all who have no right for it.
@@ -33,13 +33,13 @@ func TestNoProcessRevealsOtherMaps(t *testing.T) {
 		for _, at := range c.addresses() {
 			for _, path := range []string{
 				"/v1/maps/NAME", "/v1/maps/NAME/state", "/v1/maps/NAME/kv/k", "/v1/maps/NAME/watch", "/v1/backup/maps/NAME",
-				"/primary?map=NAME", "/standby?map=NAME", "/read-only?map=NAME", page.PathData + "?map=NAME",
+				"/primary?map=NAME", "/standby?map=NAME", "/read-only?map=NAME", webui.PathData + "?map=NAME",
 			} {
 				for _, u := range []login{guest, stranger} {
 					require.Equal(t, seen(u, at, path, "nothing"), seen(u, at, path, "payroll"), at+path)
 				}
 			}
-			for _, path := range []string{"/", "/v1/maps", "/readyz", "/health", page.PathView} {
+			for _, path := range []string{"/", "/v1/maps", "/readyz", "/health", webui.PathView} {
 				require.NotContains(t, seen(guest, at, path, "NAME"), "payroll", at+path)
 			}
 		}
@@ -62,8 +62,8 @@ func TestTheReportsOfAUserAreShownApart(t *testing.T) {
 			require.Empty(t, a.code())
 		}
 		require.Zero(t, c.counted(monitorAddress).Failed)
-		var v page.View
-		require.NoError(t, json.Unmarshal(guest.ask(http.MethodGet, monitorAddress+page.PathView, "").body, &v))
+		var v webui.View
+		require.NoError(t, json.Unmarshal(guest.ask(http.MethodGet, monitorAddress+webui.PathView, "").body, &v))
 		require.Less(t, v.Hour.LongestUS, uint32(300_000_000))
 		require.Equal(t, []string{"Programs of user guest report 3,000 failed, longest 300,000 ms"}, v.Hour.Reports)
 	})

@@ -24,13 +24,13 @@ import (
 
 	appnode "understudy.example/appnode/server"
 	"understudy.example/pkg/daemon"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/secure"
 	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/webui"
 )
 
 // virtual is a cluster whose nodes have a virtual address.
@@ -265,7 +265,7 @@ func TestLibrariesFollowTheAddress(t *testing.T) {
 		}
 		_, err = etcd.KeepAliveOnce(ctx, lease.ID)
 		require.NoError(t, err)
-		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+page.PathView, "").body), "primary, has "+virtualIP)
+		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+webui.PathView, "").body), "primary, has "+virtualIP)
 		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+wire.PathCluster, "").body), `"leader":"m1"`)
 	})
 }

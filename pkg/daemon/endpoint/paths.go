@@ -14,13 +14,13 @@ import (
 
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/httpapi"
-	"understudy.example/pkg/daemon/page"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/sys/logs"
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/rpc"
 	"understudy.example/pkg/transport/web"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // Handlers answer on the paths that monitors and nodes have in common.
@@ -56,8 +56,8 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 	r.Method(http.MethodGet, rpc.Path, h.Calls)
 	r.AddCheck("/health", h.Health.ServeHTTP)
 	r.Method(http.MethodGet, "/metrics", h.Metrics)
-	r.Get(page.Files, page.ServeFile)
-	r.Method(http.MethodGet, page.PathData, h.Data)
+	r.Get(webui.Files, webui.ServeFile)
+	r.Method(http.MethodGet, webui.PathData, h.Data)
 	r.Method(http.MethodGet, wire.PathClock, r.clock)
 	r.AddOrders(func(m chi.Router) { m.Post("/v1/freeze", r.freeze) })
 	return r

@@ -11,6 +11,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/webui"
 )
 
 const (
@@ -24,43 +25,9 @@ const (
 	reportTimeout = 15 * time.Second
 	// shortestWait is the lowest wait that is ever shown. The Go library does not report shorter requests.
 	shortestWait = 10 * time.Millisecond
-	// possibleLoss is the [Change.Loss] if its size is not known.
+	// possibleLoss is the [webui.Change.Loss] if its size is not known.
 	possibleLoss = "Acknowledged writes may have been lost."
 )
-
-// Change is one failover or switchover, of all maps that lost the same primary at the same time. An adoption
-// that may have lost writes is one too.
-type Change struct {
-	ID   uint64    `json:"id"`   // of its first promotion in the history
-	At   time.Time `json:"at"`   // of that promotion
-	Kind string    `json:"kind"` // failover, switchover, override or adopted; "" until that is known
-	From string    `json:"from"` // "" until that is known
-	To   []string  `json:"to"`   // the nodes that took over
-	Maps int       `json:"maps"`
-	Map  string    `json:"map"` // the name of the first one
-	// Loss says what an override or an adoption has lost. The other kinds promote only a copy in sync.
-	Loss string `json:"loss,omitempty"`
-	// FirstReport and LastReport are the ids of the events that have its timelines. They are 0 if there is none yet.
-	FirstReport uint64 `json:"first_report"`
-	LastReport  uint64 `json:"last_report"`
-	// Measuring is true while processes may still report how long their clients waited.
-	Measuring bool `json:"measuring"`
-	// Wait is a clause such as "clients waited at most 26 ms", and WaitedMS its number. Every output prints this one
-	// clause. Wait is "" if it is not known. WaitedMS is 0 then, and if no client was waiting.
-	Wait     string `json:"wait"`
-	WaitedMS int64  `json:"waited_ms"`
-}
-
-// ChangeOf returns the change whose timeline is in the history's event with this id. It returns the zero value if
-// there is none.
-func (v *View) ChangeOf(report uint64) Change {
-	for _, c := range v.Changes {
-		if c.FirstReport <= report && report <= c.LastReport {
-			return c
-		}
-	}
-	return Change{}
-}
 
 // Requests is what a monitor has counted of the requests of clients.
 type Requests interface {
@@ -88,9 +55,9 @@ type Changes struct {
 	all     []*trackedChange // the newest first
 }
 
-// trackedChange is a [Change] with what is needed to complete it.
+// trackedChange is a [webui.Change] with what is needed to complete it.
 type trackedChange struct {
-	Change
+	webui.Change
 	promotions    map[protocol.MapID]promotion
 	promotedAt    time.Time // the time of the last promotion
 	unreported    int       // promotions that have no report yet
@@ -103,7 +70,7 @@ type promotion struct {
 }
 
 // Update reads the new events of a history, and returns all changes, the newest first.
-func (c *Changes) Update(h registry.History, requests Requests) []Change {
+func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if h.Cluster != c.cluster { // Another registry counts its events anew.
@@ -120,10 +87,10 @@ func (c *Changes) Update(h registry.History, requests Requests) []Change {
 		case e.Kind == eventlog.KindPromoted || e.Kind == registry.KindOverride:
 			c.addPromotion(e)
 		case e.Kind == registry.KindAdopted && describeLoss(e) != "":
-			c.begin(Change{Kind: e.Kind, To: []string{e.Node}, Maps: 1, Loss: possibleLoss}, e) // No report follows.
+			c.begin(webui.Change{Kind: e.Kind, To: []string{e.Node}, Maps: 1, Loss: possibleLoss}, e) // No report follows.
 		}
 	}
-	var all []Change
+	var all []webui.Change
 	for _, t := range c.all {
 		t.measure(requests)
 		all = append(all, t.Change)
@@ -140,7 +107,7 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 		return t.From == from && t.Loss == "" && !again && e.At.Sub(t.promotedAt) < sameChangeWindow
 	})
 	if i < 0 || e.Kind == registry.KindOverride {
-		change := Change{From: from}
+		change := webui.Change{From: from}
 		if e.Kind == registry.KindOverride {
 			change.Kind, change.From, change.Loss = e.Kind, "", describeLoss(e)
 		}
@@ -157,7 +124,7 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 }
 
 // begin adds a change as the newest, with e as its first event. mu must be held.
-func (c *Changes) begin(change Change, e registry.HistoryEvent) {
+func (c *Changes) begin(change webui.Change, e registry.HistoryEvent) {
 	change.ID, change.At, change.Map = e.ID, e.At, cmp.Or(e.MapName, protocol.DefaultMapName)
 	begun := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
 	c.all = slices.Insert(c.all[:min(len(c.all), maxChanges-1)], 0, begun)
@@ -206,7 +173,7 @@ func (t *trackedChange) measure(requests Requests) {
 	}
 }
 
-// describeLoss returns the [Change.Loss] for an event, or "" if the event lost nothing.
+// describeLoss returns the [webui.Change.Loss] for an event, or "" if the event lost nothing.
 func describeLoss(e registry.HistoryEvent) string {
 	switch lost, possible := eventlog.Loss(e); {
 	case !possible:

@@ -10,6 +10,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/webui"
 )
 
 // changesFixture is a history that grows, with the requests that a monitor has counted.
@@ -24,7 +25,7 @@ func (f *changesFixture) During(_, _ time.Time) (tally.Count, bool) { return f.c
 
 func (f *changesFixture) ReportDelay() time.Duration { return time.Second }
 
-func (f *changesFixture) update() []Change { return f.changes.Update(f.history, f) }
+func (f *changesFixture) update() []webui.Change { return f.changes.Update(f.history, f) }
 
 func (f *changesFixture) add(e registry.HistoryEvent) {
 	e.ID, e.At = uint64(len(f.history.Events)+1), time.Now()
@@ -48,19 +49,19 @@ func TestTheWaitIsMeasuredOnceAllReportsAreDue(t *testing.T) {
 		f := &changesFixture{count: tally.Count{Requests: 9, LongestUS: 25_001}}
 		f.promote(0, 2, "app1", "app2")
 		f.promote(1, 5, "app1", "app3")
-		want := Change{ID: 1, At: time.Now(), From: "app1", To: []string{"app2", "app3"}, Maps: 2, Map: "default", Measuring: true}
-		require.Equal(t, []Change{want}, f.update())
+		want := webui.Change{ID: 1, At: time.Now(), From: "app1", To: []string{"app2", "app3"}, Maps: 2, Map: "default", Measuring: true}
+		require.Equal(t, []webui.Change{want}, f.update())
 		f.report(registry.KindFailover, 0, 2)
 		f.report(registry.KindFailover, 1, 5)
 		time.Sleep(1019 * time.Millisecond)
 		want.Kind, want.FirstReport, want.LastReport = registry.KindFailover, 3, 4
-		require.Equal(t, []Change{want}, f.update())
+		require.Equal(t, []webui.Change{want}, f.update())
 		time.Sleep(time.Millisecond)
 		want.Measuring, want.Wait, want.WaitedMS = false, "clients waited at most 26 ms", 26
-		require.Equal(t, []Change{want}, f.update())
+		require.Equal(t, []webui.Change{want}, f.update())
 
 		f.count.LongestUS = 1e6
-		v := View{Changes: f.update()}
+		v := webui.View{Changes: f.update()}
 		require.Equal(t, want, v.ChangeOf(4), "all readers get the same number")
 		require.Zero(t, v.ChangeOf(5))
 	})
@@ -123,13 +124,13 @@ func TestOnlyTheLastChangesAreKept(t *testing.T) {
 // Otherwise the page would go on showing the failover before the adoption, which has lost nothing.
 func TestAnAdoptionThatMayLoseWritesIsAChange(t *testing.T) {
 	f := new(changesFixture)
-	adopt := func(end string) []Change {
+	adopt := func(end string) []webui.Change {
 		f.add(registry.HistoryEvent{Kind: registry.KindAdopted, Epoch: 9, Node: "app2", Detail: "heard: app2" + end})
 		return f.update()
 	}
 	require.Empty(t, adopt("; nothing acknowledged is lost"))
 	changes := adopt("; what may be lost: app1 was not heard")
-	require.Equal(t, []Change{{
+	require.Equal(t, []webui.Change{{
 		ID: 2, At: f.history.Events[1].At, Kind: registry.KindAdopted, To: []string{"app2"}, Maps: 1, Map: "default",
 		Loss: "Acknowledged writes may have been lost.",
 	}}, changes)

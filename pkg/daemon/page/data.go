@@ -17,15 +17,7 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// PathData answers GET with [Data]. The parameters "map", "prefix" and "after" select the list of keys. "key" names
-// the key that is open, and "known" the revision of it that the browser has already. Keys are in the form of
-// [kv.KeyText].
-//
-// The browser polls this path. The client API would not do for that, because it sends whole values. A watch would
-// send every write, and would occupy one of the six connections that a browser opens to a host.
-const PathData = "/page/data"
-
-// These are the limits of [PathData].
+// These are the limits of [webui.PathData].
 const (
 	maxRows     = 20
 	maxRowBytes = 4 << 20 // the list ends early once its values have so many bytes
@@ -83,7 +75,7 @@ type Key struct {
 	LeftMS int64 `json:"left_ms"`        // the lease lasts at least so much longer
 }
 
-// DataReader is the handler for [PathData]. It may be called concurrently.
+// DataReader is the handler for [webui.PathData]. It may be called concurrently.
 type DataReader struct {
 	maps     kv.Service
 	mapNamed func(string) (protocol.MapID, error)

@@ -17,6 +17,7 @@ import (
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/fakemap"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/webui"
 )
 
 func idOf(name string) (protocol.MapID, error) {
@@ -28,7 +29,7 @@ func idOf(name string) (protocol.MapID, error) {
 
 func askFor(ctx context.Context, h http.Handler, query string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, PathData+"?"+query, http.NoBody))
+	h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, webui.PathData+"?"+query, http.NoBody))
 	return w
 }
 
@@ -147,7 +148,7 @@ func TestTheDataNeedsTheRightForItsMap(t *testing.T) {
 		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: right, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
 		h := guard.Handler(NewDataReader(fakemap.New("app1"), idOf, guard.Users))
 		for name, want := range map[string]string{"orders": fmt.Sprintf(`"may_write":%t`, right == protocol.MayWrite), "default": "forbidden", "none": "forbidden"} {
-			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet, "https://127.0.0.1"+PathData+"?map="+name, http.NoBody)
+			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet, "https://127.0.0.1"+webui.PathData+"?map="+name, http.NoBody)
 			r.Header.Set("Authorization", access.Authorization("ann", password))
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, r)

@@ -9,6 +9,7 @@ import (
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
 
 // This file contains the labels of each node in the drawing.
@@ -36,7 +37,7 @@ var stateLabels = map[protocol.State]string{
 }
 
 // describe sets the role and the activity of n from its status and its findings. Primaries and Copies must be set.
-func describe(n *Node, status wire.NodeView, findings diagnose.Findings, maps []wire.MapView) {
+func describe(n *webui.Node, status wire.NodeView, findings diagnose.Findings, maps []wire.MapView) {
 	switch {
 	case findings.Has(diagnose.NodeDataMissing):
 		n.Role = "no data"
@@ -80,7 +81,7 @@ func servingLabel(node string, maps []wire.MapView) string {
 }
 
 // sourcesOf returns the nodes from which a node gets writes. In a chain these are not the primaries.
-func sourcesOf(n wire.NodeView, maps map[string]Map) (names []string) {
+func sourcesOf(n wire.NodeView, maps map[string]webui.Map) (names []string) {
 	for _, replica := range n.Maps {
 		m := maps[replica.Name]
 		source := replica.Upstream

@@ -10,6 +10,7 @@ import (
 
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/webui"
 )
 
 func TestBrowsersGetThePage(t *testing.T) {
@@ -50,7 +51,7 @@ func TestProgramsNeedTheRightForAllMaps(t *testing.T) {
 func TestFiles(t *testing.T) {
 	get := func(path string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
-		ServeFile(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
+		webui.ServeFile(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
 		return w
 	}
 	for path, kind := range map[string]string{"/page/main.js": "text/javascript", "/page/page.css": "text/css", "/page/icon.svg": "image/svg+xml"} {

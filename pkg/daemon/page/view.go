@@ -10,109 +10,9 @@ import (
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/transport/access"
-	"understudy.example/pkg/transport/tally"
 	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
 )
-
-// Health says how urgently a cluster, a map or a node needs attention.
-type Health string
-
-// These are the values of [Health], the best first.
-const (
-	Healthy Health = "well"
-	Warning Health = "warning" // everything is served, but something is missing
-	Failure Health = "failure" // requests may wait or be refused
-)
-
-// View is what the page shows of the cluster at one moment. It rests on what one process knows, which may be out of
-// date.
-type View struct {
-	By       string   `json:"by"` // the process whose knowledge this is
-	Cluster  string   `json:"cluster"`
-	Health   Health   `json:"health"`
-	Summary  string   `json:"summary"`
-	Problems []string `json:"problems"`
-	// Cause names the machine at fault, such as "app1 is down". It is "" if all is well, or no machine is at fault.
-	Cause string `json:"cause,omitempty"`
-	// Upgrade says that an upgrade is not finished yet, which is not a problem. It is "" otherwise.
-	Upgrade string `json:"upgrade,omitempty"`
-	// Takeover is how soon a node is promoted after the primary of a map has failed; "" if no map
-	// has a candidate.
-	Takeover string `json:"takeover"`
-	// Backup says when the last complete backup was made; "" if that is not known, or the user may not read all maps.
-	Backup string `json:"backup,omitempty"`
-	// IntervalMS is the time between two heartbeats of a node.
-	IntervalMS int64     `json:"interval_ms"`
-	Maps       []Map     `json:"maps"`
-	Nodes      []Node    `json:"nodes"`
-	Monitors   []Monitor `json:"monitors"`
-	MayOrder   bool      `json:"may_order"` // the user may give orders
-	// Bucket has the third vote beside the monitors. It is not one of them here, because it serves no page.
-	Bucket *Bucket `json:"bucket,omitempty"`
-	// Hour has the requests to all maps. It is nil if By is a node, or the user may not read all maps.
-	Hour *tally.Summary `json:"hour,omitempty"`
-	// Changes are the last changes of a primary, the newest first. There are none without an Hour.
-	Changes []Change `json:"changes,omitempty"`
-}
-
-// Map is the row of one map on the page.
-type Map struct {
-	Name    string       `json:"name"`
-	Health  Health       `json:"health"`
-	Primary string       `json:"primary"` // "" if there is none
-	Serving bool         `json:"serving"`
-	InSync  []string     `json:"in_sync"`
-	Next    string       `json:"next"` // the node that would take over, or ""
-	Why     string       `json:"why"`  // why Next is "", or would not take over after the loss of the machine
-	Loss    string       `json:"loss"` // what a failure of the primary would lose now; "" if unknown
-	Size    wire.MapSize `json:"size"`
-}
-
-// Node is one node on the page: its box in the drawing, and its row.
-type Node struct {
-	Name        string         `json:"name"`
-	Address     string         `json:"address"`
-	Health      Health         `json:"health"`
-	State       string         `json:"state"`
-	Maintenance bool           `json:"maintenance"`
-	AgeMS       int64          `json:"age_ms"` // since the last heartbeat; -1 before the first
-	Heartbeats  uint64         `json:"heartbeats"`
-	Requests    wire.Latencies `json:"requests"`
-	Primaries   int            `json:"primaries"`   // maps of which it is the primary
-	Copies      int            `json:"copies"`      // maps of which it has a copy in sync
-	LagRecords  int64          `json:"lag_records"` // the largest lag of any of its copies
-	LagMS       int64          `json:"lag_ms"`
-	AllowKill   bool           `json:"allow_kill"`
-	// Role and Doing are the state in plain words, such as "standby" and "catching up". Doing is "" for a node that is
-	// not heard.
-	Role  string `json:"role"`
-	Doing string `json:"doing"`
-	// Sources are the nodes from which it gets writes.
-	Sources []string `json:"sources,omitempty"`
-	// VirtualAddress is the virtual address, while the node has it.
-	VirtualAddress string `json:"virtual_address,omitempty"`
-	// IfFailed says what would happen if the node's process failed now.
-	IfFailed string `json:"if_failed"`
-	// SilenceMS is how long a follower may be silent and still count as running. It is 0 for other nodes.
-	SilenceMS int64 `json:"silence_ms,omitempty"`
-}
-
-// Monitor is the row of one monitor on the page.
-type Monitor struct {
-	Name      string `json:"name"`
-	Address   string `json:"address"`
-	Leader    bool   `json:"leader"`
-	Reachable bool   `json:"reachable"`
-	// LacksBucket is true if the monitor could not get the bucket's vote.
-	LacksBucket bool `json:"lacks_bucket,omitempty"`
-}
-
-// Bucket is the bucket's box in the drawing.
-type Bucket struct {
-	Name      string   `json:"name"`
-	Reachable bool     `json:"reachable"`
-	InSync    []string `json:"in_sync,omitempty"` // the monitors in its object
-}
 
 // Rights are what the user of the page may do.
 type Rights struct {
@@ -135,14 +35,14 @@ func RightsOf(ctx context.Context, users *access.Users) Rights {
 }
 
 // NewView returns the view of a cluster, with only what the rights allow. by names the process that c comes from.
-func NewView(by string, c wire.Cluster, may Rights) View {
-	v := View{
+func NewView(by string, c wire.Cluster, may Rights) webui.View {
+	v := webui.View{
 		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, MayOrder: may.Order,
-		Maps: []Map{}, Nodes: []Node{}, Monitors: []Monitor{},
+		Maps: []webui.Map{}, Nodes: []webui.Node{}, Monitors: []webui.Monitor{},
 	}
 	findings := diagnose.Check(c, time.Now())
 	maps := slices.DeleteFunc(slices.Clone(c.Maps), func(m wire.MapView) bool { return !may.Map(m.Map) })
-	byName := map[string]Map{}
+	byName := map[string]webui.Map{}
 	for _, m := range maps {
 		if m.Failover.Candidate != "" {
 			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
@@ -158,12 +58,12 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 			v.Nodes = append(v.Nodes, node)
 		}
 		for _, m := range c.MonitorProcesses() {
-			v.Monitors = append(v.Monitors, Monitor{
+			v.Monitors = append(v.Monitors, webui.Monitor{
 				Name: m.Name, Address: m.Address, Leader: m.Leader, Reachable: m.Reachable, LacksBucket: m.BucketTrouble != "",
 			})
 		}
 		if b, ok := c.Bucket(); ok {
-			v.Bucket = &Bucket{Name: b.Name, Reachable: b.Reachable, InSync: b.InSync}
+			v.Bucket = &webui.Bucket{Name: b.Name, Reachable: b.Reachable, InSync: b.InSync}
 		}
 		v.Cause, v.Backup = findings.Headline(), diagnose.Sentence(c.BackupAge(time.Now()))
 		for _, f := range findings.With(diagnose.UpgradePending) {
@@ -176,8 +76,8 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 		})
 	}
 	v.Health, v.Summary, v.Problems = healthOf(findings), findings.Summary(maps), findings.Problems()
-	if len(maps) == 0 && v.Health == Healthy {
-		v.Health = Warning
+	if len(maps) == 0 && v.Health == webui.Healthy {
+		v.Health = webui.Warning
 	}
 	return v
 }
@@ -186,18 +86,18 @@ func NewView(by string, c wire.Cluster, may Rights) View {
 var publicCodes = []diagnose.Code{diagnose.ClusterUnknown, diagnose.RestoreIncomplete, diagnose.MonitorsUnreachable}
 
 // healthOf returns the color for the worst of findings.
-func healthOf(findings diagnose.Findings) Health {
+func healthOf(findings diagnose.Findings) webui.Health {
 	switch worst := findings.Worst(); {
 	case worst == diagnose.Critical:
-		return Failure
+		return webui.Failure
 	case worst >= diagnose.Warning:
-		return Warning
+		return webui.Warning
 	}
-	return Healthy
+	return webui.Healthy
 }
 
-func newMap(m wire.MapView, findings diagnose.Findings) Map {
-	return Map{
+func newMap(m wire.MapView, findings diagnose.Findings) webui.Map {
+	return webui.Map{
 		Name:    m.Name,
 		Health:  healthOf(findings),
 		Primary: m.Primary,
@@ -210,8 +110,8 @@ func newMap(m wire.MapView, findings diagnose.Findings) Map {
 	}
 }
 
-func newNode(n wire.NodeView, findings diagnose.Findings, maps []wire.MapView) Node {
-	out := Node{
+func newNode(n wire.NodeView, findings diagnose.Findings, maps []wire.MapView) webui.Node {
+	out := webui.Node{
 		Name:        n.Name,
 		Address:     n.Address,
 		Health:      healthOf(findings),
@@ -226,7 +126,7 @@ func newNode(n wire.NodeView, findings diagnose.Findings, maps []wire.MapView) N
 	// For the cluster these are only warnings, but the node itself is out of service.
 	if findings.Has(diagnose.NodeDown, diagnose.NodeDataMissing, diagnose.NodePortBlocked, diagnose.JournalCorrupt,
 		diagnose.DiskFailed) {
-		out.Health = Failure
+		out.Health = webui.Failure
 	}
 	if n.Follower {
 		out.SilenceMS = protocol.FollowerSilence.Milliseconds()
