@@ -106,6 +106,8 @@ func (k *checker) mapCause(m wire.MapView, monitorFault *Ref) *Ref {
 		cause = monitorFault
 	case k.Leader == "":
 		cause = cmp.Or(cause, monitorFault)
+	case !m.Failover.Possible: // A failover must be stored by the leader.
+		cause = cmp.Or(cause, k.cause(KindMonitor, []string{k.Leader}, DiskFailed, DiskSlow))
 	}
 	return cmp.Or(k.clusterCause(RegistryLost, NoNodes), cause, k.clusterCause(FailoverPaused))
 }

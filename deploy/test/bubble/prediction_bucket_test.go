@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/health"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol/vote"
 	"understudy.example/pkg/testkit/fakebucket"
 	"understudy.example/pkg/testkit/testsize"
@@ -41,12 +42,23 @@ const (
 	fullFailover    promise = "possible"
 )
 
+// bucketSubject is the process that a headline is about, by its role before the fault.
+type bucketSubject int
+
+const (
+	primaryNode bucketSubject = iota + 1
+	primaryMonitor
+	standbyMonitor
+)
+
 // bucketFault is a row of [TestPredictionsWithABucket].
 type bucketFault struct {
 	name    string
 	inject  func(c *cluster, primary, standby sharedMachine)
 	settle  time.Duration // 0: quickSettleDelay
 	promise promise
+	code    diagnose.Code // of the headline; "": no problem
+	subject bucketSubject // of the headline; 0: the fault affects both machines
 	named   string        // a text that the problems of a status must have; "": all is well everywhere
 	alerts  bool          // the leader exports that the bucket is in trouble
 	also    []nextLoss    // what the full size tries besides the loss of the primary's machine
@@ -101,21 +113,34 @@ func bucketFaults() []bucketFault {
 		}},
 
 		// Machines.
-		{name: "without power", promise: noFailover, named: down, inject: func(c *cluster, p, _ machine) { c.loseMachineOf(p) }},
+		{
+			name: "without power", promise: noFailover, named: down,
+			code: diagnose.NodeDown, subject: primaryNode,
+			inject: func(c *cluster, p, _ machine) { c.loseMachineOf(p) },
+		},
 		{
 			name: "disk hangs", promise: noFailover, named: "disk", stamps: true, settle: stallNoticed, alerts: true,
+			code: diagnose.DiskSlow, subject: primaryNode,
 			inject: func(c *cluster, p, _ machine) {
 				c.stallDisk(p.node)
 				c.hangLog(p.monitor)
 				c.http.sendWithin(time.Second, http.MethodPut, address(p.node)+"/v1/kv/hangs", "v")
 			},
 		},
-		{name: "link cut", promise: noFailover, named: down, inject: func(c *cluster, _, _ machine) { c.cutMachines() }},
-		{name: "only the outdated machine starts", promise: noFailover, named: missing, inject: func(c *cluster, p, s machine) {
-			c.loseMachineOf(s)
-			c.powerOffMachine(p)
-			c.startMachine(s)
-		}},
+		{
+			name: "link cut", promise: noFailover, named: down,
+			code:   diagnose.NodeDown,
+			inject: func(c *cluster, _, _ machine) { c.cutMachines() },
+		},
+		{
+			name: "only the outdated machine starts", promise: noFailover, named: missing,
+			code: diagnose.ClusterUnknown,
+			inject: func(c *cluster, p, s machine) {
+				c.loseMachineOf(s)
+				c.powerOffMachine(p)
+				c.startMachine(s)
+			},
+		},
 		{name: "empty disk", promise: fullFailover, inject: func(c *cluster, p, s machine) {
 			c.crash(p.node) // After a power cut, the empty node would wait half a minute for its name.
 			c.loseMonitor(p)
@@ -127,30 +152,45 @@ func bucketFaults() []bucketFault {
 		}},
 
 		// The monitor beside the standby.
-		{name: "monitor crashed", promise: limitedFailover, named: down, inject: func(c *cluster, _, s machine) {
-			c.crashMonitorOf(s.monitor)
-		}},
-		{name: "monitor removed", promise: limitedFailover, named: "only one monitor", inject: func(c *cluster, p, s machine) {
-			c.loseMonitor(s)
-			require.Empty(c.t, c.http.send(http.MethodDelete, monitorAt(p.monitor)+wire.PathMonitors+"/"+s.monitor, "").code())
-		}},
-		{name: "monitor missing", promise: limitedFailover, named: missing, alerts: true, inject: func(c *cluster, p, s machine) {
-			c.loseMonitor(s)
-			c.cutBucket(p)
-			c.startMachine(s)
-		}},
+		{
+			name: "monitor crashed", promise: limitedFailover, named: down,
+			code: diagnose.MonitorDown, subject: standbyMonitor,
+			inject: func(c *cluster, _, s machine) {
+				c.crashMonitorOf(s.monitor)
+			},
+		},
+		{
+			name: "monitor removed", promise: limitedFailover, named: "only one monitor",
+			code: diagnose.WitnessRedundant,
+			inject: func(c *cluster, p, s machine) {
+				c.loseMonitor(s)
+				require.Empty(c.t, c.http.send(http.MethodDelete, monitorAt(p.monitor)+wire.PathMonitors+"/"+s.monitor, "").code())
+			},
+		},
+		{
+			name: "monitor missing", promise: limitedFailover, named: missing, alerts: true,
+			code: diagnose.WitnessUnusable, subject: standbyMonitor,
+			inject: func(c *cluster, p, s machine) {
+				c.loseMonitor(s)
+				c.cutBucket(p)
+				c.startMachine(s)
+			},
+		},
 
 		// The bucket.
 		{
 			name: "unreachable for the standby", promise: limitedFailover, named: unreached, alerts: true, settle: bucketNoticed,
+			code: diagnose.WitnessUnusable, subject: standbyMonitor,
 			inject: func(c *cluster, _, s machine) { c.cutBucket(s) },
 		},
 		{
 			name: "unreachable for the primary", promise: fullFailover, named: unreached, alerts: true, settle: bucketNoticed,
+			code: diagnose.WitnessUnusable, subject: primaryMonitor,
 			also: []nextLoss{standbyMachine}, inject: func(c *cluster, p, _ machine) { c.cutBucket(p) },
 		},
 		{
 			name: "unreachable, and both machines start", promise: limitedFailover, named: unreached, alerts: true,
+			code:   diagnose.WitnessUnusable,
 			settle: settleDelay, also: []nextLoss{primaryProcess},
 			inject: func(c *cluster, p, s machine) {
 				c.cutBucket(p, s)
@@ -162,6 +202,7 @@ func bucketFaults() []bucketFault {
 		},
 		{
 			name: "unreachable, and then a machine is lost", promise: noFailover, named: unreached, settle: settleDelay,
+			code: diagnose.NodeDown, subject: primaryNode,
 			inject: func(c *cluster, p, s machine) {
 				c.cutBucket(p, s)
 				c.powerOffMachine(p)
@@ -169,6 +210,7 @@ func bucketFaults() []bucketFault {
 		},
 		{
 			name: "a machine is lost, and then the bucket", promise: noFailover, named: "only until it restarts", alerts: true,
+			code: diagnose.NodeDown, subject: primaryNode,
 			settle: bucketNoticed, inject: func(c *cluster, p, s machine) {
 				c.loseMachineOf(p)
 				c.cutBucket(s)
@@ -179,19 +221,25 @@ func bucketFaults() []bucketFault {
 		}},
 		{
 			name: "object deleted while one holds", promise: noFailover, named: missing, alerts: true, settle: bucketNoticed,
+			code: diagnose.NodeDown, subject: primaryNode,
 			inject: func(c *cluster, p, _ machine) {
 				c.loseMachineOf(p)
 				c.bucket.SetObjects(nil)
 			},
 		},
-		{name: "older object", promise: noFailover, named: down, settle: bucketNoticed, inject: func(c *cluster, _, _ machine) {
-			older := c.bucket.Objects()
-			c.cutMachines()
-			c.eventually("a monitor has the bucket's vote", func() bool { return len(c.namesInObject()) == 1 })
-			c.bucket.SetObjects(older)
-		}},
+		{
+			name: "older object", promise: noFailover, named: down, settle: bucketNoticed,
+			code: diagnose.NodeDown,
+			inject: func(c *cluster, _, _ machine) {
+				older := c.bucket.Objects()
+				c.cutMachines()
+				c.eventually("a monitor has the bucket's vote", func() bool { return len(c.namesInObject()) == 1 })
+				c.bucket.SetObjects(older)
+			},
+		},
 		{
 			name: "writes get no answer", promise: limitedFailover, named: untested, alerts: true, stamps: true,
+			code:   diagnose.WitnessUnusable,
 			settle: 40 * time.Second, // It has room for a stamp, a share, and the test of one monitor after the other.
 			inject: func(c *cluster, _, _ machine) {
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, LosesAnswers: true})
@@ -210,6 +258,7 @@ func bucketFaults() []bucketFault {
 		},
 		{
 			name: "conditions ignored", promise: limitedFailover, named: untested, alerts: true, settle: settleDelay,
+			code: diagnose.WitnessUnusable,
 			inject: func(c *cluster, _, s machine) {
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, IgnoresConditions: true})
 				c.crashMonitorOf(s.monitor) // It tests the store at its start.
@@ -244,6 +293,11 @@ func (c *cluster) tryBucketPrediction(fault bucketFault, withLeader bool, loss n
 	time.Sleep(cmp.Or(fault.settle, quickSettleDelay))
 
 	all := c.predictions()
+	c.checkFindings(all)
+	subject := map[bucketSubject]string{
+		primaryNode: first.node, primaryMonitor: first.monitor, standbyMonitor: first.other().monitor,
+	}[fault.subject]
+	c.checkHeadline(all, headline{code: fault.code, anySubject: subject == ""}, subject)
 	says := func(p prediction) bool { return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.named) }
 	require.True(c.t, slices.ContainsFunc(all, says), "no status says %q: %v", fault.named, all)
 	for _, p := range all {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/testkit/memnet"
@@ -35,6 +36,7 @@ type predictedFault struct {
 	secret, virtual bool
 	// heardLate is true if the process is heard so late that the monitor prefers another standby, if there is one.
 	heardLate bool
+	headlines []headline // see [predictedFault.shows]
 }
 
 // monitorProbeDelay is the time in which a monitor checks its disk without a write, and the others learn the result.
@@ -66,17 +68,25 @@ func predictedFaults() []predictedFault {
 		quick("no fault", once, func(*cluster, string) {}),
 
 		// Processes and machines.
-		quick("crashed", atAll|atSpare, (*cluster).crashProcess),
-		quick("stopped", atAll, (*cluster).stopProcess),
-		row("frozen", atAll, (*cluster).freeze),
-		quick("without power", atNodes, (*cluster).powerOff),
+		quick("crashed", atAll|atSpare, (*cluster).crashProcess).
+			shows(atNodes|atSpare, diagnose.NodeDown).
+			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
+		quick("stopped", atAll, (*cluster).stopProcess).
+			shows(atNodes, diagnose.NodeDown).
+			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
+		row("frozen", atAll, (*cluster).freeze).
+			shows(atPrimary|atStandby, diagnose.NodeDown).
+			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
+		quick("without power", atNodes, (*cluster).powerOff).shows(atPrimary|atStandby, diagnose.NodeDown),
 		quick("restarted", atAll, whileDown(func(*cluster, string) {})),
 		quick("moved", atAll, whileDown(func(c *cluster, name string) { c.moveTo(name, elsewhere) })),
-		quick("moved from a dead machine", atNodes, (*cluster).moveFromDeadMachine),
+		quick("moved from a dead machine", atNodes, (*cluster).moveFromDeadMachine).
+			shows(atPrimary|atStandby, diagnose.NodeDown),
 		quick("moved, and the old host returns", atNodes, (*cluster).moveAndStartBoth),
 		quick("copied", atNodes, func(c *cluster, name string) { c.runCopy(name, name, elsewhere) }),
 		quick("copied under another name", atNodes, func(c *cluster, n string) { c.runCopy(n, "other", elsewhere) }),
-		quick("all monitors down", atLeader, everyMonitor((*cluster).crashMonitorOf)),
+		quick("all monitors down", atLeader, everyMonitor((*cluster).crashMonitorOf)).
+			shows(atLeader, diagnose.MonitorsUnreachable),
 		quick("all monitors moved", atLeader, (*cluster).moveAllMonitors),
 
 		// Data directories.
@@ -85,76 +95,114 @@ func predictedFaults() []predictedFault {
 		quick("file lost", atNodes, whileDown((*cluster).loseLastFile)),
 		quick("journal damaged", atNodes, whileDown(func(c *cluster, n string) { c.damage(n, protocol.DefaultMap) })),
 		quick("last record corrupt", atNodes, whileDown((*cluster).corruptLastRecord)),
-		named("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing"),
-		quick("directory renamed", atNodes, (*cluster).takeAway),
-		quick("empty disk", atMonitors, whileDown((*cluster).wipeMonitor)),
-		quick("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.lose(name, "registry.db") })),
-		quick("old copy", atMonitors, (*cluster).returnMonitorFromBackup),
-		quick("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }),
-		named("directory renamed", atMonitors, (*cluster).takeAwayFromMonitor, monitorProbeDelay, "was deleted"),
-		quick("registry is an old copy", once, oldRegistry(0)),
-		quick("registry is an old copy, after many starts", atOnlyMonitor, oldRegistry(registry.MaxStamps+2)),
+		named("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
+			shows(atStandby, diagnose.JournalRepairing),
+		quick("directory renamed", atNodes, (*cluster).takeAway).shows(atNodes, diagnose.NodeDown),
+		quick("empty disk", atMonitors, whileDown((*cluster).wipeMonitor)).shows(atOnlyMonitor, diagnose.RegistryLost),
+		quick("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.lose(name, "registry.db") })).
+			shows(atOnlyMonitor, diagnose.RegistryLost),
+		quick("old copy", atMonitors, (*cluster).returnMonitorFromBackup).
+			shows(atOnlyMonitor, diagnose.FailoverUnavailable),
+		quick("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }).
+			shows(atLeader, diagnose.RegistryLost),
+		named("directory renamed", atMonitors, (*cluster).takeAwayFromMonitor, monitorProbeDelay, "was deleted").
+			shows(atMonitors, diagnose.DiskFailed),
+		quick("registry is an old copy", once, oldRegistry(0)).shows(once, diagnose.FailoverUnavailable),
+		quick("registry is an old copy, after many starts", atOnlyMonitor, oldRegistry(registry.MaxStamps+2)).
+			shows(once, diagnose.FailoverUnavailable),
 		quick("beside an empty standby", atFollower, emptied((*cluster).standbys)),
 		quick("beside an empty primary", atFollower, emptied((*cluster).thePrimary)),
-		quick("beside empty nodes only", atFollower, emptied(func(c *cluster) []string { return c.mapView().InSync })),
+		quick("beside empty nodes only", atFollower, emptied(func(c *cluster) []string { return c.mapView().InSync })).
+			showsAny(atFollower, diagnose.NodeDataMissing),
 
 		// Disks.
-		named("read-only", atNodes|atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()),
-		named("read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk"),
-		named("all nodes read-only", once, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()),
-		named("all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk"),
-		named("writes fail", atAll, (*cluster).breakDisk, quietDiskDelay, syscall.EIO.Error()),
+		named("read-only", atNodes|atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()).
+			shows(atNodes|atSpare, diagnose.DiskFailed),
+		named("read-only", atMonitors, (*cluster).makeReadOnly, monitorProbeDelay, "has a failed disk").
+			shows(atMonitors, diagnose.DiskFailed),
+		named("all nodes read-only", once, everyNode((*cluster).makeReadOnlyAndProbe), quickSettleDelay, syscall.EROFS.Error()).
+			showsAny(once, diagnose.DiskFailed),
+		named("all monitors read-only", atLeader, everyMonitor((*cluster).makeReadOnly), monitorProbeDelay, "has a failed disk").
+			showsAny(atLeader, diagnose.DiskFailed),
+		named("writes fail", atAll, (*cluster).breakDisk, quietDiskDelay, syscall.EIO.Error()).
+			shows(atAll, diagnose.DiskFailed),
 		quick("probe lacks descriptors", atNodes, (*cluster).denyProbeDescriptors),
-		quick("one sync fails", atNodes, (*cluster).failOneSync),
-		quick("no room for a segment", atNodes, failing(roomOperation, syscall.ENOSPC)),
-		quick("full", atNodes, (*cluster).fillDisk),
-		named("full, and copies on write", atNodes, (*cluster).fillCopyingDisk, quietDiskDelay, ""),
-		quick("all disks full", once, everyNode((*cluster).fillDisk)),
-		quick("all disks and journals full", once, (*cluster).fillJournals),
-		named("disk hangs", atNodes, (*cluster).stallDisk, quietDiskDelay, ""),
-		named("disk hangs", atMonitors, (*cluster).hangLog, quietDiskDelay, "disk"),
-		named("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), quietDiskDelay, "disk"),
+		quick("one sync fails", atNodes, (*cluster).failOneSync).shows(atNodes, diagnose.NodeDown),
+		quick("no room for a segment", atNodes, failing(roomOperation, syscall.ENOSPC)).
+			mayShow(atNodes, diagnose.DiskFull),
+		quick("full", atNodes, (*cluster).fillDisk).mayShow(atNodes, diagnose.DiskFull),
+		named("full, and copies on write", atNodes, (*cluster).fillCopyingDisk, quietDiskDelay, "").
+			shows(atNodes, diagnose.DiskFull),
+		quick("all disks full", once, everyNode((*cluster).fillDisk)).mayShow(once, diagnose.DiskFull),
+		quick("all disks and journals full", once, (*cluster).fillJournals).showsAny(once, diagnose.DiskFull),
+		named("disk hangs", atNodes, (*cluster).stallDisk, quietDiskDelay, "").shows(atNodes, diagnose.DiskSlow),
+		named("disk hangs", atMonitors, (*cluster).hangLog, quietDiskDelay, "disk").shows(atMonitors, diagnose.DiskSlow),
+		named("all monitors' disks hang", atLeader, everyMonitor((*cluster).hangLog), quietDiskDelay, "disk").
+			showsAny(atLeader, diagnose.DiskSlow),
 		quick("disk slow", atNodes, (*cluster).slowDownDisk),
 
 		// The network.
-		row("cut off", atAll|atSpare, towards((*cluster).processes, (*memnet.Net).CutBoth)),
-		row("cut from the nodes", atAll, towards((*cluster).names, (*memnet.Net).CutBoth)),
-		row("cut from the monitors", atAll&^atOnlyMonitor, towards((*cluster).monitorNames, (*memnet.Net).CutBoth)),
-		row("cut from the primary", atAll&^atPrimary, towards((*cluster).thePrimary, (*memnet.Net).CutBoth)),
-		row("cut from the standby", atMonitors, towards((*cluster).standbys, (*memnet.Net).CutBoth)),
-		row("sends nothing to nodes", atAll, towards((*cluster).names, (*memnet.Net).Cut)),
-		row("sends nothing to monitors", atAll&^atOnlyMonitor, towards((*cluster).monitorNames, (*memnet.Net).Cut)),
+		row("cut off", atAll|atSpare, towards((*cluster).processes, (*memnet.Net).CutBoth)).
+			shows(atPrimary|atStandby|atSpare, diagnose.NodeDown).
+			showsAny(atOnlyMonitor, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
+		row("cut from the nodes", atAll, towards((*cluster).names, (*memnet.Net).CutBoth)).
+			showsAny(atOnlyMonitor, diagnose.NodeDown).showsAny(atPrimary|atStandby, diagnose.ReplicationFailing),
+		row("cut from the monitors", atAll&^atOnlyMonitor, towards((*cluster).monitorNames, (*memnet.Net).CutBoth)).
+			shows(atPrimary|atStandby, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
+		row("cut from the primary", atAll&^atPrimary, towards((*cluster).thePrimary, (*memnet.Net).CutBoth)).
+			showsAny(atOnlyMonitor, diagnose.NodeDown).shows(atStandby, diagnose.ReplicationFailing),
+		row("cut from the standby", atMonitors, towards((*cluster).standbys, (*memnet.Net).CutBoth)).
+			showsAny(once, diagnose.NodeDown),
+		row("sends nothing to nodes", atAll, towards((*cluster).names, (*memnet.Net).Cut)).
+			showsAny(atOnlyMonitor, diagnose.NodeDown).showsAny(atPrimary|atStandby, diagnose.ReplicationFailing),
+		row("sends nothing to monitors", atAll&^atOnlyMonitor, towards((*cluster).monitorNames, (*memnet.Net).Cut)).
+			shows(atPrimary|atStandby, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
 		row("connections reset", atAll, towards((*cluster).processes, (*memnet.Net).Reset)),
 		row("connections forgotten", atAll, towards((*cluster).processes, (*memnet.Net).Forget)),
-		row("no new connections", atAll, func(c *cluster, name string) { c.net.Filter(name, true) }),
-		row("port drops everything", atAll|atSpare, func(c *cluster, name string) { c.closePort(name) }),
-		{name: "slow link", at: atAll, inject: behind(memnet.Link{Delay: 100 * time.Millisecond}), heardLate: true},
-		row("large packets lost", atAll, behind(memnet.Link{MTU: 1300})),
-		{ // Connections that exist go on, but a handshake does not fit.
+		row("no new connections", atAll, func(c *cluster, name string) { c.net.Filter(name, true) }).
+			shows(atPrimary|atStandby, diagnose.NodePortBlocked).shows(atOnlyMonitor, diagnose.MonitorsUnreachable),
+		row("port drops everything", atAll|atSpare, func(c *cluster, name string) { c.closePort(name) }).
+			shows(atPrimary|atStandby|atSpare, diagnose.NodePortBlocked).
+			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
+		predictedFault{name: "slow link", at: atAll, inject: behind(memnet.Link{Delay: 100 * time.Millisecond}), heardLate: true}.
+			shows(atOnlyMonitor, diagnose.FailoverUnavailable),
+		row("large packets lost", atAll, behind(memnet.Link{MTU: 1300})).mayShow(atNodes, diagnose.NodeNotReady),
+		predictedFault{ // Connections that exist go on, but a handshake does not fit.
 			name: "large packets lost, with encryption", at: atMonitors, inject: behind(memnet.Link{MTU: 1300}),
 			named: "new connections time out", secret: true,
-		},
-		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }),
-		row("resolver silent", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }),
-		{
+		}.shows(once, diagnose.PartialPartition),
+		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
+			showsAny(once, diagnose.PartialPartition),
+		row("resolver silent", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }).
+			showsAny(once, diagnose.PartialPartition),
+		predictedFault{
 			name: "certificate expired", at: atAll, inject: whileDown((*cluster).giveShortCertificate),
 			named: "expired on", unwell: true, secret: true,
-		},
+		}.shows(atAll, diagnose.CertExpired),
 
 		// The virtual address. A process gets its rights when it starts.
-		virtual("address without carrier", addressFaultOf(noCarrier)),
-		virtual("address without rights", whileDown(addressFaultOf(noRight))),
-		virtual("address filtered", addressFaultOf(filtered)),
+		virtual("address without carrier", addressFaultOf(noCarrier)).
+			shows(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
+		virtual("address without rights", whileDown(addressFaultOf(noRight))).
+			shows(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
+		virtual("address filtered", addressFaultOf(filtered)).showsAny(atPrimary|atStandby, diagnose.VIPUnusable),
 
 		// Operators.
-		row("down while another is replaced", atThree, (*cluster).missReplacement),
-		row("replaced, and another is down", atThree, (*cluster).replaceAndLoseAnother),
-		quick("maintenance", atNodes, func(c *cluster, name string) { c.maintain(name, true) }),
-		quick("removed", atNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }),
-		quick("priority 0", atPrimary|atStandby, whileDown((*cluster).neverPromote)),
-		quick("failover paused", once, func(c *cluster, _ string) { c.pauseFailover(true) }),
+		row("down while another is replaced", atThree, (*cluster).missReplacement).
+			showsAny(atThree, diagnose.MonitorDown),
+		row("replaced, and another is down", atThree, (*cluster).replaceAndLoseAnother).
+			showsAny(atThree, diagnose.MonitorDown),
+		quick("maintenance", atNodes, func(c *cluster, name string) { c.maintain(name, true) }).
+			shows(atNodes, diagnose.NodeMaintenance),
+		quick("removed", atNodes, func(c *cluster, name string) { c.remove(name + "?force=true") }).
+			mayShow(atNodes, diagnose.NodeRemoved),
+		quick("priority 0", atPrimary|atStandby, whileDown((*cluster).neverPromote)).
+			mayShow(atPrimary|atStandby, diagnose.FailoverUnavailable),
+		quick("failover paused", once, func(c *cluster, _ string) { c.pauseFailover(true) }).
+			shows(once, diagnose.FailoverPaused),
 		quick("order too late", once, (*cluster).pauseTooLate),
-		named("name taken during a freeze", atNodes|atSpare, (*cluster).takeNameDuringFreeze, quickSettleDelay, "another name"),
+		named("name taken during a freeze", atNodes|atSpare, (*cluster).takeNameDuringFreeze, quickSettleDelay, "another name").
+			shows(atNodes|atSpare, diagnose.NodeRejected),
 	}
 }
 

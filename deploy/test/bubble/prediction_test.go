@@ -17,6 +17,7 @@ import (
 	appnode "understudy.example/appnode/server"
 	"understudy.example/client/health"
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/wire"
@@ -43,6 +44,7 @@ const (
 //   - If a status said that a node would take over, that node does.
 //   - If a status listed no problem, clients of that process were served.
 //   - The exit code of the health check was right about both.
+//   - Status, health, the web UI and the metric agreed, and the headline named the fault.
 //
 // A write can reveal a fault, and so make the status true. So a cluster is either quiet, and no client writes until the
 // takeover, or it is busy. The full size tries each fault once at each kind of process, and takes the variants of that
@@ -173,6 +175,8 @@ func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 	time.Sleep(settle)
 
 	all := c.predictions()
+	c.checkFindings(all)
+	c.checkHeadline(all, fault.headlineAt(p.kind), target)
 	if fault.named != "" {
 		names := func(p prediction) bool { return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.named) }
 		require.True(c.t, slices.ContainsFunc(all, names), "no status says %q: %v", fault.named, all)
@@ -196,6 +200,9 @@ type prediction struct {
 	candidate string   // the node that would take over, or ""
 	standbys  []string // those in sync
 	status    wire.Cluster
+	findings  diagnose.Findings
+	printed   string // the output of understudy status
+	view      webui.View
 	health    health.Report
 	allWell   bool // the status lists no problem
 	readable  bool // the read of the health check has succeeded
@@ -286,9 +293,12 @@ func (c *cluster) predictionAt(at string) prediction {
 		readErr = read.failure()
 	}
 	view := page.NewView(at, status, page.AllRights())
+	var printed strings.Builder
+	_ = health.WriteStatus(&printed, status) // A write to memory does not fail.
 	p := prediction{
 		address: at, health: health.Assess(status, self, readErr), readable: readErr == nil,
 		allWell: view.Health == webui.Healthy, status: status,
+		findings: diagnose.Check(status, time.Now()), printed: printed.String(), view: view,
 	}
 	if len(view.Maps) > 0 {
 		p.primary, p.candidate = view.Maps[0].Primary, view.Maps[0].Next
