@@ -45,7 +45,9 @@ func TestTheStatusOfABucketInTrouble(t *testing.T) {
 	require.Regexp(t, `(?ms)^default .* limited: not if its machine fails$.*^m2 +no +yes +no `, text)
 	require.Regexp(t, `0.2.0 +1 +m1, m2, app1, app2\n$`, text, "a bucket has no version and no secret")
 	c.Monitors[2].Reachable = false
-	require.Regexp(t, `(?m)^m2 +no +yes +not known .*\nvote +- +no `, shortStatus(t, c))
+	out.Reset()
+	require.NoError(t, Status(&out, c))
+	require.Regexp(t, `(?m)^m2 +no +yes +not known .*\nvote +- +no `, out.String())
 }
 
 func TestALimitedTakeoverIsExplained(t *testing.T) {
