@@ -30,6 +30,7 @@ import (
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/daemon/etcdapi"
 	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 	"understudy.example/pkg/sys/disk"
@@ -38,6 +39,7 @@ import (
 	"understudy.example/pkg/transport/access"
 	"understudy.example/pkg/transport/reroute"
 	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
 	"understudy.example/pkg/webui"
 )
 
@@ -350,9 +352,10 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 			unwell.End() // The leader has the better view, and logs it.
 			continue
 		}
-		switch v := page.NewView(name, m.coordinator.Cluster(), page.AllRights()); {
+		status := m.coordinator.Cluster()
+		switch v := page.NewView(name, status, page.AllRights()); {
 		case ctx.Err() != nil: // The status of a stopped coordinator is empty.
-		case v.Health != webui.Healthy:
+		case needsAttention(status):
 			level := zerolog.WarnLevel
 			if v.Health == webui.Failure {
 				// This may be the only error in the log. The rules log a refused failover as an info if the primary was
@@ -367,4 +370,13 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 		}
 	}
 	return nil
+}
+
+// needsAttention reports whether a status has a finding that is worth a warning in the log. With a replication factor
+// of 1, the operator has chosen to do without failover.
+func needsAttention(c wire.Cluster) bool {
+	unexpected := diagnose.Check(c, time.Now()).Filter(func(f diagnose.Finding) bool {
+		return f.Code != diagnose.FailoverUnavailable || c.Settings.WantCopies > 1
+	})
+	return unexpected.Worst() > diagnose.Info
 }
