@@ -174,3 +174,10 @@ func TestOnlyTheRegisteredBootIsAddedToTheSet(t *testing.T) {
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	require.Equal(t, map[protocol.UUID]string{"A": "A:1"}, c.Config().Addresses)
 }
+
+func TestApply_RejectsChangeOfDroppedMap(t *testing.T) {
+	c := registrytest.Born(t, "A", "B")
+	change := registrytest.Change(c.Version(), 1, of("A", 1), "A")
+	change.ChangeInSync.Map = 7
+	c.Refuses(problem.NoSuchMap, change)
+}
