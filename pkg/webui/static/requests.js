@@ -29,9 +29,7 @@ export function showRequests(view, total) {
     };
   });
   text(byId("period"), `in the last ${period(hour.seconds)}`);
-  // The totals include root's reports, so those are listed only to attribute failures.
-  const reports = (hour.reports ?? []).filter((line) => hour.failed > 0 || !line.includes(" user root "));
-  list(byId("reports"), reports, (line) => line, (line) => ({ node: el("span", {}, line) }));
+  list(byId("reports"), hour.reports ?? [], (line) => line, (line) => ({ node: el("span", {}, line) }));
 
   const { steps, longest_us: longest = 0 } = hour, places = Math.max(minBars, steps.length);
   const column = (name) => steps.map((s) => s[name] ?? 0);
