@@ -210,7 +210,8 @@ func (k *checker) checkVIP() {
 	case primary.VirtualAddress.Trouble != "":
 		f.Code, f.Title = VIPDown, "clients cannot reach the virtual address "+address
 		// A last choice takes over only from a primary that has failed.
-		if lastChoice := next.Disk.Full || next.Maintenance || next.Removed; next.VirtualAddress.Usable && !lacks(next) && !lastChoice {
+		lastChoice := next.Disk.Full || next.Maintenance || next.Removed
+		if next.VirtualAddress.Usable && !lacks(next) && !lastChoice {
 			f.Command = "understudy switchover"
 			f.Message = f.Title + ": " + next.Name + " could hold it. It takes over after 3 s, unless a fault " +
 				"caused a switchover in the last ten minutes. To skip that wait, run " + f.Command
@@ -220,7 +221,8 @@ func (k *checker) checkVIP() {
 	case unanswered != nil:
 		f.Title, f.Cause = "it is not known whether clients reach the virtual address "+address, unanswered
 	case lacks(next):
-		f.Title = fmt.Sprintf("if %s failed now, %s would take over without the virtual address %s", primary.Name, next.Name, address)
+		f.Title = fmt.Sprintf("if %s failed now, %s would take over without the virtual address %s",
+			primary.Name, next.Name, address)
 	default:
 		return
 	}

@@ -128,7 +128,10 @@ func (k *checker) checkRunning(n wire.NodeView) {
 			fmt.Sprintf("a write has waited for %d s", n.Disk.OldestUnsyncedMS/1000))
 	}
 	if diskFault != nil && slices.ContainsFunc(k.Maps, func(m wire.MapView) bool { return m.Primary == n.Name && !m.Hidden }) {
-		k.add(Finding{Code: PrimaryDiskUnwritable, Subject: s, Cause: diskFault, Title: "the primary " + n.Name + " cannot store writes"})
+		k.add(Finding{
+			Code: PrimaryDiskUnwritable, Subject: s, Cause: diskFault,
+			Title: "the primary " + n.Name + " cannot store writes",
+		})
 	}
 	switch {
 	case n.Closed != "":
@@ -142,12 +145,14 @@ func (k *checker) checkRunning(n wire.NodeView) {
 	}
 	if n.Disk.Repairing != "" {
 		k.add(Finding{
-			Code: JournalRepairing, Subject: s, Title: n.Name + " is repairing a corrupt file", Message: n.Disk.DescribeRepair(n.Name),
+			Code: JournalRepairing, Subject: s, Title: n.Name + " is repairing a corrupt file",
+			Message: n.Disk.DescribeRepair(n.Name),
 		})
 	}
 	if n.NotFollowing != "" {
 		k.add(Finding{
-			Code: AsyncStandbyRejected, Subject: s, Title: n.Name + " is rejected as an asynchronous standby", Message: n.NotFollowing,
+			Code: AsyncStandbyRejected, Subject: s, Title: n.Name + " is rejected as an asynchronous standby",
+			Message: n.NotFollowing,
 		})
 	}
 	if skew := (time.Duration(n.ClockSkewMS) * time.Millisecond).Abs(); skew > maxClockSkew {
@@ -185,7 +190,8 @@ func (k *checker) checkReplicas(n wire.NodeView) {
 		k.add(Finding{Code: NodeNotReady, Subject: s, Cause: cause, Title: n.Name + " " + state})
 	}
 	if n.Follower && furthest.CopiesBehindMS >= maxAsyncLag.Milliseconds() {
-		k.report(AsyncStandbyLagging, s, cause, "the asynchronous standby "+n.Name+" is behind in map "+furthest.Name, furthest.Behind())
+		k.report(AsyncStandbyLagging, s, cause,
+			"the asynchronous standby "+n.Name+" is behind in map "+furthest.Name, furthest.Behind())
 	}
 	if len(stray) > 0 {
 		k.report(StrayReplica, s, cause, n.Name+" is a spare, but keeps its replica of "+mapNames(stray),
