@@ -58,7 +58,7 @@ func adoptMutants() []mutant.Mutant {
 		mutant.One("a node keeps an unknown stamp", "registry/stamp.go", " && s.Knows(stored) {", " {"),
 		mutant.One("each start has a stamp of its own", "failover/housekeeping.go", "m.reg.Stamps.Newest().ID != m.stampID() || ", ""),
 		mutant.One("the stamp of a refused node counts", "failover/facts.go", "if f.hasUnknownStamp(report) &&", "if false &&"),
-		mutant.One("an adopted node does not count as silent", "failover/node.go", "w.report = refused.Report\n\t\tw.m.detector.Watch(w.name, refused.HeardAt)", "_ = refused"),
+		mutant.One("an adopted node does not count as silent", "failover/node.go", "else if !w.matches(last.Report) {", "else {"),
 	}
 }
 
