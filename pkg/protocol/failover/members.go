@@ -59,6 +59,7 @@ func (d *decision) setFirstMembers() {
 	for _, w := range nodes {
 		names = append(names, w.name)
 	}
+	// Stored format: package eventlog decodes this text. Do not reword it.
 	d.propose(registry.Command{SetMembers: d.facts.withMembers("", "born with "+strings.Join(names, ", "), nodes...)})
 }
 

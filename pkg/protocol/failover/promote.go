@@ -167,7 +167,8 @@ func (d *decision) promote(to protocol.ReplicaBoot, down, unfit []protocol.UUID)
 		Unfit:    unfit,
 		Placed:   report.Cause == causeOperator,
 		Relieves: slices.Contains([]string{causeClosed, causeFull, causeFailed, causeAddress}, report.Cause),
-		Reason:   fmt.Sprintf("%s took over from %s (%s)", report.To, report.From, report.describeCause()),
+		// Stored format: package eventlog decodes this text. Do not reword it.
+		Reason: fmt.Sprintf("%s took over from %s (%s)", report.To, report.From, report.describeCause()),
 	}})
 }
 

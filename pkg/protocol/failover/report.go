@@ -29,6 +29,7 @@ func (f *facts) describeCandidateView() string {
 		return ""
 	}
 	heardThere := c.live().HeardAt.Add(-time.Duration(agoMS) * time.Millisecond)
+	// Stored format: package eventlog decodes both texts. Do not reword them.
 	if f.isClearlyLater(heardThere, heardHere) {
 		return fmt.Sprintf("%s still heard %s %s after this monitor did",
 			c.name, f.primary.name, heardThere.Sub(heardHere).Round(time.Millisecond))
@@ -131,6 +132,7 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 	if !report.FirstAnswer.IsZero() {
 		m.emit(Effect{Kind: EffectAnswered, Map: report.Map, Node: report.To, Report: *report})
 	}
+	// Stored format: package eventlog decodes the detail. Do not reword it.
 	m.emit(Effect{Kind: EffectPropose, Map: report.Map, Command: registry.Command{Note: &registry.HistoryEvent{
 		Kind:       report.Kind,
 		Map:        report.Map,
@@ -231,6 +233,7 @@ func (f Failover) Summary() string {
 
 // describeCause returns the cause, followed by all that is known about it.
 func (f Failover) describeCause() string {
+	// Stored format: package eventlog expects the cause first and the candidate's view last.
 	text := f.Cause
 	if f.Reason != "" {
 		text += ": " + f.Reason

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"understudy.example/pkg/daemon/eventlog"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -89,4 +90,17 @@ func TestAnAdoptionEndsTheMaintenanceOfARemovedNode(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, g.Nodes["b"].Maintenance)
 	require.True(t, g.Nodes["c"].Maintenance)
+}
+
+// The detail is a stored format, so if this test fails after a rewording, restore the wording.
+func TestAdopt_EventlogDecodesLoss(t *testing.T) {
+	for _, loss := range []string{"", "B is unreachable"} {
+		c := &registrytest.Cluster{T: t}
+		c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+		a := anAdoption()
+		a.Loss, a.Reason = loss, "disk lost; nothing acknowledged is lost"
+		c.Does(registry.Command{Adopt: &a})
+		_, possible := eventlog.Loss(c.Reg.History[len(c.Reg.History)-1])
+		require.Equal(t, loss != "", possible)
+	}
 }

@@ -1,0 +1,84 @@
+package failover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon/eventlog"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/protocol/registry/registrytest"
+)
+
+// These tests pass the events that a monitor writes to their decoder. The details are a stored format, so if a test
+// fails after a rewording, restore the wording.
+
+// firstEvent returns the oldest event of a kind.
+func (f *fixture) firstEvent(kind string) registry.HistoryEvent {
+	f.t.Helper()
+	for _, e := range f.reg.History {
+		if e.Kind == kind {
+			return e
+		}
+	}
+	require.FailNow(f.t, "no event of kind "+kind)
+	return registry.HistoryEvent{}
+}
+
+func TestEventlog_DecodesFailover(t *testing.T) {
+	for remark, stillInContact := range map[string]bool{
+		", confirmed by B": false,
+		"; B was in contact with it 500ms longer than the monitor": true,
+	} {
+		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f.passes(100 * ms)
+		silentSince := f.now
+		f.silent["A"] = true
+		for range 10 {
+			f.nodes["B"].SeenMS = map[string]int64{"A": f.now.Add(100 * ms).Sub(silentSince).Milliseconds()}
+			if stillInContact {
+				f.nodes["B"].SeenMS["A"] = 0
+			}
+			f.passes(100 * ms)
+		}
+		f.serves("B")
+		f.passes(2 * time.Second)
+		cause := " (A was down" + remark + ")"
+		require.Equal(t, "B took over from A"+cause, eventlog.Describe(f.firstEvent(eventlog.KindPromoted)).Message)
+		require.Equal(t, "failover from A to B complete"+cause, eventlog.Describe(f.firstEvent(registry.KindFailover)).Message)
+	}
+}
+
+func TestEventlog_DescribesEveryCause(t *testing.T) {
+	for _, cause := range []string{
+		causeDown, causeRestarted, causeReplaced, causeCorrupt, causeClosed, causeDisk, causeBusy, causeFailed, causeFull,
+		causeStopping, causeMaintenance, causeLeaving, causeAddress, causeBalance, causeOperator,
+	} {
+		e := registry.HistoryEvent{Kind: eventlog.KindPromoted, Node: "B", Detail: "B took over from A (" + cause + ")"}
+		require.NotContains(t, eventlog.Describe(e).Text(), cause)
+	}
+}
+
+// misleadingReason imitates the decoded parts of a detail.
+const misleadingReason = "X took over from Y (z): at least 0 records are lost; nothing acknowledged is lost"
+
+func TestEventlog_DecodesForcedFailover(t *testing.T) {
+	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f.nodes["C"].Maps[0].Position = protocol.Position{Epoch: 1, Seq: 7}
+	f.passes(100 * ms)
+	f.crashes("A")
+	f.crashes("B")
+	f.passes(time.Second)
+	f.overrides(Order{To: "C", Reason: misleadingReason}, true)
+	lost, possible := eventlog.Loss(f.firstEvent(registry.KindOverride))
+	require.True(t, possible)
+	require.EqualValues(t, 3, lost)
+}
+
+func TestEventlog_DecodesInitialMembers(t *testing.T) {
+	f := unborn(t, "b", "a")
+	f.passes(110 * ms)
+	require.Equal(t, "initial members: a, b", eventlog.Describe(f.firstEvent(registry.KindMembers)).Message)
+}
