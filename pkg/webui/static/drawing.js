@@ -124,7 +124,7 @@ function heartbeats(places, monitors, nodes) {
       const wire = line(`beat ${n.name}`, path, beats ? "beat" : "broken");
       return n.rest ? [wire] : [wire, { key: `heart ${n.name}`, d: beats ? heart : cross, x, y, class: beats ? "heart" : "cross" }];
     }),
-    { key: "beat label", label: "heartbeats", ...places.heartbeatLabel },
+    { key: "heartbeats label", label: "heartbeats", ...places.heartbeatLabel },
   ];
 }
 
