@@ -28,7 +28,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 	}
 	status.Cluster, status.Settings, status.Level = assignment.Cluster, assignment.Settings, assignment.Level
 	for _, address := range assignment.Monitors {
-		status.Monitors = append(status.Monitors, wire.MonitorView{Name: "the monitor at " + address, Address: address})
+		status.Monitors = append(status.Monitors, wire.MonitorView{Name: address, Address: address})
 	}
 
 	heartbeats := n.peers.recentHeartbeats(n.port.Stopping, assignment.Nodes)

@@ -16,114 +16,118 @@ const maxBackupAge = 48 * time.Hour
 
 var cluster = Subject{Kind: KindCluster}
 
-func (k *checker) checkCluster() {
-	switch withData := k.NodesToAdopt(); {
-	case k.Cluster.Cluster == "":
-		k.add(Finding{
+func (c *checker) checkCluster() {
+	switch withData := c.NodesToAdopt(); {
+	case c.Cluster.Cluster == "":
+		c.add(Finding{
 			Code: ClusterUnknown, Subject: cluster, Title: "the state of the cluster is unknown",
-			Message: cmp.Or(k.Unknown, wire.NotKnown),
+			Message: cmp.Or(c.Unknown, wire.NotKnown),
 		})
 	case len(withData) > 0:
-		k.suggest(RegistryLost, cluster,
+		c.suggest(RegistryLost, cluster,
 			"this monitor is new, and does not know the cluster whose data is on "+strings.Join(withData, ", "),
 			"check its data disk and the nodes' --monitors. If nodes are lost too, see docs/lost.md. "+
 				"If it replaces a lost monitor, start all nodes and run", "understudy cluster recover --reason 'monitor replaced'")
-	case len(k.Nodes) == 0:
-		k.suggest(NoNodes, cluster, "no node has joined yet", "add two with", "understudy join")
-	case len(k.Maps) == 0:
-		k.report(NoNodes, cluster, nil, "there is no map yet", "wait until the monitors have created it")
+	case len(c.Nodes) == 0:
+		c.suggest(NoNodes, cluster, "no node has joined yet", "add two with", "understudy join")
+	case len(c.Maps) == 0:
+		c.report(NoNodes, cluster, nil, "there is no map yet", "wait until the monitors have created it")
 	}
-	if k.ByNode != "" {
-		k.report(MonitorsUnreachable, cluster, nil, k.ByNode+" cannot reach any monitor",
+	if c.ByNode != "" {
+		c.report(MonitorsUnreachable, cluster, nil, c.ByNode+" cannot reach any monitor",
 			"this is the cluster as it sees it without a monitor. Check that the monitors are running and connected")
 	}
-	if k.Settings.Paused {
-		k.suggest(FailoverPaused, cluster, "automatic failover is paused", "resume it with", "understudy config set paused=false")
+	if c.Settings.Paused {
+		c.suggest(FailoverPaused, cluster, "automatic failover is paused", "resume it with", "understudy config set paused=false")
 	}
 	// A cluster that never had a backup may be new, or only for testing.
-	if !k.LastBackup.IsZero() && k.now.Sub(k.LastBackup) > maxBackupAge {
-		k.suggest(BackupOverdue, cluster, "there was no complete backup for more than two days",
+	if !c.LastBackup.IsZero() && c.now.Sub(c.LastBackup) > maxBackupAge {
+		c.suggest(BackupOverdue, cluster, "there was no complete backup for more than two days",
 			"check the backup job, or run", "understudy backup save FILE")
 	}
 }
 
 // checkMaps records at most one finding about the availability of each map, because each case implies the later ones.
-func (k *checker) checkMaps() {
-	monitorFault := k.monitorFault()
-	for _, m := range k.Maps {
+func (c *checker) checkMaps() {
+	monitorFault := c.monitorFault()
+	for _, m := range c.Maps {
 		f := Finding{Subject: Subject{KindMap, m.Name}, Command: "understudy failover --dry-run"}
 		replicas, detail := len(m.InSync), m.Failover.Reason
 		if m.Name == wire.ProgressMap {
-			k.add(Finding{
+			c.add(Finding{
 				Code: RestoreIncomplete, Subject: cluster, Title: "the restore of the cluster is not finished",
 				Message: wire.RestoreUnfinished,
 			})
 		} else if m.Hidden {
-			k.report(MapHidden, f.Subject, nil, "not visible until its restore is finished",
+			c.report(MapHidden, f.Subject, nil, "not visible until its restore is finished",
 				"if the restore was interrupted, retry it, or drop the map")
 		}
 		switch {
 		case !m.Serving && !m.Hidden:
 			f.Code, f.Title = MapUnavailable, "no primary is known to serve"
-		case replicas < k.Settings.MinCopies && !m.Hidden:
+		case replicas < c.Settings.MinCopies && !m.Hidden:
 			f.Code, f.Title = MapBelowMinReplicas, "writes are rejected"
-			detail = fmt.Sprintf("%d of %d required replicas in sync (min-copies)", replicas, k.Settings.MinCopies)
+			detail = fmt.Sprintf("%d of %d required replicas in sync (min-copies)", replicas, c.Settings.MinCopies)
 		case !m.Failover.Possible && m.Failover.Candidate != "":
 			f.Code, f.Title = FailoverUnavailable, "failover is limited"
-		case !m.Serving, !m.Failover.Possible && k.ByNode == "":
+		case !m.Serving, !m.Failover.Possible && c.ByNode == "":
 			f.Code, f.Title = FailoverUnavailable, "no failover is possible"
-		case replicas < k.Settings.WantCopies && !m.Hidden:
+		case replicas < c.Settings.WantCopies && !m.Hidden:
 			f.Code, f.Title = MapDegraded, "replicas are missing"
-			detail = fmt.Sprintf("%d of %d in sync", replicas, k.Settings.WantCopies)
+			detail = fmt.Sprintf("%d of %d in sync", replicas, c.Settings.WantCopies)
 		default:
 			continue
 		}
-		f.Cause = k.mapCause(m, monitorFault)
+		f.Cause = c.mapCause(m, monitorFault)
 		// For these causes, the monitor's reason repeats the cause, or calls a running node down.
-		explained := f.Cause != nil && slices.Contains([]Code{NodeDataMissing, RegistryLost, FailoverPaused}, f.Cause.Code)
-		if detail != "" && !explained {
+		explained := f.Cause != nil && (f.Cause.Code == NodeDataMissing || f.Cause.Code == RegistryLost)
+		if detail != "" && (!explained || detail != m.Failover.Reason) {
 			f.Message = f.Title + ": " + detail
 		}
-		k.add(f)
+		c.add(f)
 	}
 }
 
 // mapCause returns the most likely cause of a map's finding, or nil.
-func (k *checker) mapCause(m wire.MapView, monitorFault *Ref) *Ref {
+func (c *checker) mapCause(m wire.MapView, monitorFault *Ref) *Ref {
 	members := slices.Concat([]string{m.Primary}, m.InSync, m.Members)
-	cause := cmp.Or(k.cause(KindNode, members, nodeFaults...), k.cause(KindNode, members, DiskSlow, NodeNotReady))
-	if cause == nil && len(m.InSync) < k.Settings.WantCopies { // The faulty node may no longer be a member.
+	cause := cmp.Or(c.cause(KindNode, members, nodeFaults...), c.cause(KindNode, members, DiskSlow, NodeNotReady))
+	if cause == nil && len(m.InSync) < c.Settings.WantCopies { // The faulty node may no longer be a member.
 		var eligible []string
-		for _, n := range k.Nodes {
+		for _, n := range c.Nodes {
 			if !n.Follower {
 				eligible = append(eligible, n.Name)
 			}
 		}
-		cause = k.cause(KindNode, eligible, nodeFaults...)
+		cause = c.cause(KindNode, eligible, nodeFaults...)
 	}
-	switch limited := !m.Failover.Possible && m.Failover.Candidate != ""; {
-	case limited:
+	switch {
+	case !m.Failover.Possible && m.Failover.Candidate != "": // The failover is limited.
 		cause = monitorFault
-	case k.Leader == "":
+	case c.Leader == "":
 		cause = cmp.Or(cause, monitorFault)
 	case !m.Failover.Possible: // A failover must be stored by the leader.
-		cause = cmp.Or(cause, k.cause(KindMonitor, []string{k.Leader}, DiskFailed, DiskSlow))
+		cause = cmp.Or(cause, c.cause(KindMonitor, []string{c.Leader}, DiskFailed, DiskSlow))
 	}
-	return cmp.Or(k.clusterCause(RegistryLost, NoNodes), cause, k.clusterCause(FailoverPaused))
+	if len(m.InSync) >= c.Settings.MinCopies { // Resuming failover would not bring back a replica.
+		cause = cmp.Or(cause, c.clusterCause(FailoverPaused))
+	}
+	return cmp.Or(c.clusterCause(RegistryLost, NoNodes), cause)
 }
 
-func (k *checker) checkCertificates() {
+func (c *checker) checkCertificates() {
 	var found Findings
 	expired, running := 0, 0
-	for name, e := range k.Encryptions {
+	for name, e := range c.Encryptions {
 		f := Finding{
 			Code: CertExpiring, Subject: Subject{KindMonitor, name}, Title: "the --tls-cert of " + name + " expires soon",
-			Message: e.CertificateProblem(name, k.now),
+			Message: e.CertificateProblem(name, c.now),
 		}
-		if slices.ContainsFunc(k.Nodes, func(n wire.NodeView) bool { return n.Name == name }) {
+		if slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Name == name }) {
 			f.Subject.Kind = KindNode
 		}
-		if running++; e.HasExpired(k.now) {
+		running++
+		if e.HasExpired(c.now) {
 			f.Code, f.Title = CertExpired, "the --tls-cert of "+name+" has expired"
 			expired++
 		}
@@ -132,51 +136,51 @@ func (k *checker) checkCertificates() {
 		}
 	}
 	if expired > 0 && expired == running {
-		k.report(CertsAllExpired, cluster, nil, "the --tls-cert of every process has expired",
+		c.report(CertsAllExpired, cluster, nil, "the --tls-cert of every process has expired",
 			"clients without the secret cannot connect. Renew the files")
 	}
 	for _, f := range found {
-		f.Cause = k.clusterCause(CertsAllExpired)
-		k.add(f)
+		f.Cause = c.clusterCause(CertsAllExpired)
+		c.add(f)
 	}
 }
 
 // checkUpgrade reports why the feature level is below the highest one that a process supports.
-func (k *checker) checkUpgrade() {
-	level := k.HighestLevel()
-	if level == k.Level || k.ByNode != "" { // A node does not know the versions of the monitors.
+func (c *checker) checkUpgrade() {
+	level := c.HighestLevel()
+	if level == c.Level || c.ByNode != "" { // A node does not know the versions of the monitors.
 		return
 	}
 	var unknown []string
-	for _, m := range k.MonitorProcesses() {
+	for _, m := range c.MonitorProcesses() {
 		if !m.Reachable {
 			unknown = append(unknown, m.Name)
 		}
 	}
 	const pending = "the upgrade is not finalized"
-	switch err := k.CheckLevelKnown(level); {
+	switch err := c.CheckLevelKnown(level); {
 	case err != nil:
-		k.add(Finding{Code: VersionSkew, Subject: cluster, Title: "some processes run an older version", Message: err.Error()})
+		c.add(Finding{Code: VersionSkew, Subject: cluster, Title: "some processes run an older version", Message: err.Error()})
 	case len(unknown) > 0:
-		k.report(UpgradePending, cluster, nil, pending,
+		c.report(UpgradePending, cluster, nil, pending,
 			fmt.Sprintf("the features of level %d stay off while the version of %s is not known", level, strings.Join(unknown, ", ")))
-	case k.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is rising now.
-		hours, minutes := k.LevelDelayMS/time.Hour.Milliseconds(), k.LevelDelayMS/time.Minute.Milliseconds()
+	case c.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is rising now.
+		hours, minutes := c.LevelDelayMS/time.Hour.Milliseconds(), c.LevelDelayMS/time.Minute.Milliseconds()
 		delay := fmt.Sprintf("%dh%dm", hours, minutes%60)
 		if hours >= 24 {
 			delay = fmt.Sprintf("%dd%dh", hours/24, hours%24)
 		}
-		k.suggest(UpgradePending, cluster, pending,
+		c.suggest(UpgradePending, cluster, pending,
 			fmt.Sprintf("rollback is still possible. Feature level %d activates in %s, or when you run", level, delay),
 			"understudy cluster finish-upgrade")
 	}
 }
 
 // checkVIP reports the nodes that cannot use the virtual IP, and the impact on its clients.
-func (k *checker) checkVIP() {
-	primary, next, inSync := k.defaultRoles()
+func (c *checker) checkVIP() {
+	primary, next, inSync := c.defaultRoles()
 	owner := primary // the node whose --vip the others must match
-	for _, n := range k.Nodes {
+	for _, n := range c.Nodes {
 		if owner.VirtualAddress.Address == "" {
 			owner = n
 		}
@@ -186,17 +190,17 @@ func (k *checker) checkVIP() {
 		return
 	}
 	var unanswered *Ref
-	for _, n := range k.Nodes {
+	for _, n := range c.Nodes {
 		switch v, s := n.VirtualAddress, (Subject{KindNode, n.Name}); {
 		case n.State == protocol.StateUnreachable || n.Removed:
 		case v.Trouble != "":
-			k.report(VIPUnusable, s, nil, n.Name+" cannot use the virtual address "+v.Address, v.Trouble)
+			c.report(VIPUnusable, s, nil, n.Name+" cannot use the virtual address "+v.Address, v.Trouble)
 		case v.Address != address && (v.Address != "" || slices.Contains(inSync, n.Name)):
-			k.report(VIPUnusable, s, nil, n.Name+" would not take the virtual address "+address+" of "+owner.Name,
+			c.report(VIPUnusable, s, nil, n.Name+" would not take the virtual address "+address+" of "+owner.Name,
 				"start it with the same --vip")
 		case v.Unanswered && n.Name != primary.Name && primary.VirtualAddress.State == protocol.AddressHeld &&
 			primary.VirtualAddress.Usable && primary.Closed == "":
-			k.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual address "+address+" on "+primary.Name,
+			c.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual address "+address+" on "+primary.Name,
 				"either may be at fault, so the address stays. Check the firewalls and the network of both. "+
 					"If clients get no response either, run", "understudy switchover")
 			unanswered = &Ref{VIPUnusable, s}
@@ -205,7 +209,7 @@ func (k *checker) checkVIP() {
 	lacks := func(n wire.NodeView) bool {
 		return n.Name != "" && (n.VirtualAddress.Address != address || n.VirtualAddress.Trouble != "")
 	}
-	f := Finding{Code: VIPAtRisk, Subject: cluster, Cause: k.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)}
+	f := Finding{Code: VIPAtRisk, Subject: cluster, Cause: c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)}
 	switch {
 	case primary.VirtualAddress.Trouble != "":
 		f.Code, f.Title = VIPDown, "clients cannot reach the virtual address "+address
@@ -226,24 +230,24 @@ func (k *checker) checkVIP() {
 	default:
 		return
 	}
-	k.add(f)
+	c.add(f)
 }
 
 // defaultRoles returns the default map's primary, its failover candidate and its in-sync set. A node is the zero value
 // if there is none, or if it is unreachable.
-func (k *checker) defaultRoles() (primary, next wire.NodeView, inSync []string) {
-	i := slices.IndexFunc(k.Maps, func(m wire.MapView) bool { return m.Map == protocol.DefaultMap })
+func (c *checker) defaultRoles() (primary, next wire.NodeView, inSync []string) {
+	i := slices.IndexFunc(c.Maps, func(m wire.MapView) bool { return m.Map == protocol.DefaultMap })
 	if i < 0 {
 		return primary, next, nil
 	}
-	for _, n := range k.Nodes {
+	for _, n := range c.Nodes {
 		switch {
 		case n.State == protocol.StateUnreachable:
-		case n.Name == k.Maps[i].Primary:
+		case n.Name == c.Maps[i].Primary:
 			primary = n
-		case n.Name == k.Maps[i].Failover.Candidate:
+		case n.Name == c.Maps[i].Failover.Candidate:
 			next = n
 		}
 	}
-	return primary, next, k.Maps[i].InSync
+	return primary, next, c.Maps[i].InSync
 }

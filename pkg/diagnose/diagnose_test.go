@@ -86,6 +86,13 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		{"FAILOVER_PAUSED > FAILOVER_UNAVAILABLE", "automatic failover is paused", func(c *wire.Cluster) {
 			c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverView{}
 		}},
+		{"MAP_BELOW_MIN_REPLICAS FAILOVER_PAUSED", "", func(c *wire.Cluster) {
+			c.Settings.Paused, c.Settings.MinCopies = true, 3
+		}},
+		{"MONITORS_UNREACHABLE > MONITOR_DOWN > MONITOR_DOWN", "app1 cannot reach any monitor", func(c *wire.Cluster) {
+			c.ByNode, c.Leader = "app1", "" // The node's list lacks the witness.
+			c.Monitors = []wire.MonitorView{{Name: "a", Address: "10.0.0.1:1"}, {Name: "b", Address: "10.0.0.2:1"}}
+		}},
 		{"WITNESS_UNUSABLE > MACHINE_CRITICAL", "monitor m2 cannot use the bucket", func(c *wire.Cluster) {
 			addWitness(c)
 			c.Monitors[1].BucketTrouble = "timeout"
@@ -152,4 +159,10 @@ func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
 	} {
 		require.Equal(t, want, Redact(text))
 	}
+}
+
+func TestCheck_PauseHidesNoOtherReason(t *testing.T) {
+	c := healthy()
+	c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverView{Reason: "the registry is an old copy"}
+	require.Contains(t, Check(c, now).With(FailoverUnavailable)[0].Message, "the registry is an old copy")
 }

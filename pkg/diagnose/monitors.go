@@ -11,71 +11,72 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func (k *checker) checkMonitors() {
-	processes := k.MonitorProcesses()
+func (c *checker) checkMonitors() {
+	processes := c.MonitorProcesses()
 	for i, m := range processes {
 		s := Subject{KindMonitor, m.Name}
 		var diskFault *Ref
 		if m.StalledMS > 0 { // The probe of a stalled disk fails, too.
-			diskFault = k.report(DiskSlow, s, nil, "the disk of monitor "+m.Name+" hangs, or is very slow",
+			diskFault = c.report(DiskSlow, s, nil, "the disk of monitor "+m.Name+" hangs, or is very slow",
 				fmt.Sprintf("a write has waited for %d s", m.StalledMS/1000))
 		} else if m.DiskTrouble != "" {
-			diskFault = k.add(Finding{
+			diskFault = c.add(Finding{
 				Code: DiskFailed, Subject: s, Title: "monitor " + m.Name + " cannot write to its disk", Message: m.DiskTrouble,
 			})
 		}
 		switch {
 		case !m.Reachable:
-			k.report(MonitorDown, s, cmp.Or(diskFault, k.clusterCause(MonitorsUnreachable)),
+			c.report(MonitorDown, s, cmp.Or(diskFault, c.clusterCause(MonitorsUnreachable)),
 				"monitor "+m.Name+" is down or unreachable", "start it, or check its network")
 		case m.BucketTrouble != "":
 			f := Finding{Code: WitnessUnusable, Subject: s, Title: "monitor " + m.Name + " cannot use the bucket"}
-			if f.Message = m.BucketTrouble; len(processes) == 2 {
+			f.Message = m.BucketTrouble
+			if len(processes) == 2 {
 				f.Message += ": " + m.Name + " cannot continue without " + processes[1-i].Name
 			}
-			k.add(f)
+			c.add(f)
 		}
 	}
-	witness, hasWitness := k.Bucket()
+	witness, hasWitness := c.Bucket()
 	if witness.BucketTrouble != "" {
-		k.add(Finding{
+		c.add(Finding{
 			Code: WitnessUnusable, Subject: cluster, Title: "the remaining monitor cannot use the bucket",
 			Message: witness.BucketTrouble + ": it continues alone only until it restarts or stalls",
 		})
 	}
 	if hasWitness && len(processes) == 1 {
-		k.suggest(WitnessRedundant, cluster, "the bucket is of no use with only one monitor",
+		c.suggest(WitnessRedundant, cluster, "the bucket is of no use with only one monitor",
 			"remove it with understudy monitor remove "+witness.Name+", or add a second monitor with", "understudy monitor add")
-	} else {
-		k.checkColocation(hasWitness)
+	} else if c.ByNode == "" { // A node does not know whether there is a witness.
+		c.checkColocation(hasWitness)
 	}
-	k.checkMachines()
+	c.checkMachines()
 }
 
 // monitorFault returns the most likely reason why the monitors lack a quorum, or would lack one after the loss of a
 // machine. It returns nil if there is none.
-func (k *checker) monitorFault() *Ref {
+func (c *checker) monitorFault() *Ref {
 	var names []string
-	for _, m := range k.Monitors {
+	for _, m := range c.Monitors {
 		names = append(names, m.Name)
 	}
-	return cmp.Or(k.cause(KindMonitor, names, MonitorDown, DiskFailed, DiskSlow, WitnessUnusable),
-		k.clusterCause(MonitorsUnreachable, WitnessUnusable, WitnessRedundant, MonitorColocated))
+	return cmp.Or(c.cause(KindMonitor, names, MonitorDown, DiskFailed, DiskSlow, WitnessUnusable),
+		c.clusterCause(MonitorsUnreachable, WitnessUnusable, WitnessRedundant, MonitorColocated))
 }
 
 // checkColocation reports the first node whose machine also runs so many monitors that its loss would break the
 // quorum. It ignores loopback addresses, because such a cluster is only for testing.
-func (k *checker) checkColocation(hasWitness bool) {
+func (c *checker) checkColocation(hasWitness bool) {
 	advice := "Run monitors on machines of their own"
 	if hasWitness {
 		advice = "Run the two monitors on different machines"
 	}
-	for _, n := range k.Nodes {
-		lost, _, loopback := splitMonitors(k.Cluster, n.Address)
-		if n.Removed || loopback || len(lost) == 0 || len(k.Monitors)-len(lost) > len(k.Monitors)/2 {
+	for _, n := range c.Nodes {
+		lost, _, loopback := splitMonitors(c.Cluster, n.Address)
+		if n.Removed || loopback || len(lost) == 0 || len(c.Monitors)-len(lost) > len(c.Monitors)/2 {
 			continue
 		}
-		k.report(MonitorColocated, cluster, nil, n.Name+" and "+strings.Join(lost, ", ")+" are on the same machine",
+		c.report(MonitorColocated, cluster, nil, n.Name+" and "+strings.Join(lost, ", ")+" are on the same machine",
 			"if it fails, no other node takes over. "+advice)
 		return
 	}
@@ -83,25 +84,25 @@ func (k *checker) checkColocation(hasWitness bool) {
 
 // checkMachines reports the machines whose loss would stop a map in a cluster with a witness. A standby's machine
 // counts too: only the monitors can remove it from the in-sync set, and until then the primary serves no request.
-func (k *checker) checkMachines() {
+func (c *checker) checkMachines() {
 	var critical, mismatched []string
-	for _, n := range k.Nodes {
+	for _, n := range c.Nodes {
 		isInSync := func(m wire.MapView) bool { return slices.Contains(m.InSync, n.Name) }
-		if CheckMachineLoss(k.Monitors, n.Address) != nil && slices.ContainsFunc(k.Maps, isInSync) {
+		if CheckMachineLoss(c.Monitors, n.Address) != nil && slices.ContainsFunc(c.Maps, isInSync) {
 			critical = append(critical, n.Name)
 		}
-		if n.Monitors > len(k.MonitorProcesses()) {
+		if n.Monitors > len(c.MonitorProcesses()) {
 			mismatched = append(mismatched, n.Name)
 		}
 	}
 	if len(critical) > 0 {
-		k.add(Finding{
-			Code: MachineCritical, Subject: cluster, Cause: k.monitorFault(),
+		c.add(Finding{
+			Code: MachineCritical, Subject: cluster, Cause: c.monitorFault(),
 			Title: "requests would wait if the machine of " + strings.Join(critical, " or ") + " failed",
 		})
 	}
 	if len(mismatched) > 0 {
-		k.suggest(MonitorListMismatch, cluster,
+		c.suggest(MonitorListMismatch, cluster,
 			"the --monitors of "+strings.Join(mismatched, ", ")+" list monitors that do not belong to this cluster",
 			"correct them, or add the monitors with", "understudy monitor add")
 	}

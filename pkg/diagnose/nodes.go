@@ -26,43 +26,43 @@ var transitions = map[protocol.State]string{
 	protocol.StateFenced:     "has stopped serving",
 }
 
-func (k *checker) checkNodes() {
-	differences := k.Differences()
-	down := slices.DeleteFunc(slices.Clone(k.Nodes), func(n wire.NodeView) bool { return n.State != protocol.StateUnreachable })
+func (c *checker) checkNodes() {
+	differences := c.Differences()
+	down := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeView) bool { return n.State != protocol.StateUnreachable })
 	// The most recent failure comes first, so that it becomes the headline.
 	slices.SortStableFunc(down, func(a, b wire.NodeView) int { return cmp.Compare(a.HeartbeatAgeMS, b.HeartbeatAgeMS) })
 	for _, n := range down {
-		k.checkUnreachable(n, slices.ContainsFunc(differences, func(d wire.Difference) bool { return d.Of == n.Name }))
+		c.checkUnreachable(n, slices.ContainsFunc(differences, func(d wire.Difference) bool { return d.Of == n.Name }))
 	}
-	for _, n := range k.Nodes {
+	for _, n := range c.Nodes {
 		if n.State != protocol.StateUnreachable {
-			k.checkRunning(n)
+			c.checkRunning(n)
 		}
 	}
-	for _, n := range k.Nodes {
-		k.checkReplicas(n)
+	for _, n := range c.Nodes {
+		c.checkReplicas(n)
 	}
-	inRegistryLost := k.NodesToAdopt()
-	for _, w := range k.Refused {
-		cause := k.cause(KindNode, []string{w.Name}, NodeDataMissing, NodeDown)
+	inRegistryLost := c.NodesToAdopt()
+	for _, w := range c.Refused {
+		cause := c.cause(KindNode, []string{w.Name}, NodeDataMissing, NodeDown)
 		isRegisteredAddress := slices.ContainsFunc(down, func(n wire.NodeView) bool { return n.Address == w.Address })
 		if slices.Contains(inRegistryLost, w.Name) || (cause != nil && cause.Code == NodeDataMissing && isRegisteredAddress) {
 			continue
 		}
-		k.add(Finding{
+		c.add(Finding{
 			Code: NodeRejected, Subject: Subject{KindNode, w.Name}, Cause: cause,
 			Title: "the monitors reject " + w.Name, Message: w.Why,
 		})
 	}
 	for _, d := range differences {
-		k.add(Finding{
+		c.add(Finding{
 			Code: PartialPartition, Subject: Subject{KindNode, d.Of}, Title: d.String(),
-			Cause: k.cause(KindNode, []string{d.Of}, NodeDataMissing, NodeDown),
+			Cause: c.cause(KindNode, []string{d.Of}, NodeDataMissing, NodeDown),
 		})
 	}
-	if k.Unanswered != "" {
-		k.add(Finding{
-			Code: PartialPartition, Subject: cluster, Title: "this monitor cannot connect to every node", Message: k.Unanswered,
+	if c.Unanswered != "" {
+		c.add(Finding{
+			Code: PartialPartition, Subject: cluster, Title: "this monitor cannot connect to every node", Message: c.Unanswered,
 		})
 	}
 }
@@ -84,12 +84,12 @@ func DescribeUnanswered(monitor string, nodes []string, timeout time.Duration) s
 
 // checkUnreachable reports a node whose registered process sends no heartbeats. reached is true if another node can
 // still connect to it.
-func (k *checker) checkUnreachable(n wire.NodeView, reached bool) {
+func (c *checker) checkUnreachable(n wire.NodeView, reached bool) {
 	s := Subject{KindNode, n.Name}
-	for _, w := range k.Refused {
+	for _, w := range c.Refused {
 		hasData := slices.ContainsFunc(w.Maps, func(m protocol.MapReport) bool { return m.Epoch > 0 })
 		if w.Name == n.Name && w.UUID != n.UUID && !hasData {
-			k.report(NodeDataMissing, s, nil, n.Name+" is running with an empty data directory",
+			c.report(NodeDataMissing, s, nil, n.Name+" is running with an empty data directory",
 				"the monitors reject it. Check that its data disk is mounted, then restart it. If the data is lost, see docs/lost.md")
 			return
 		}
@@ -99,70 +99,70 @@ func (k *checker) checkUnreachable(n wire.NodeView, reached bool) {
 		title, advice = n.Name+" is unresponsive", "check it and its network"
 	}
 	// A failed disk in the node's last report is probably why it exited.
-	k.report(NodeDown, s, k.checkDiskFailed(n), title,
+	c.report(NodeDown, s, c.checkDiskFailed(n), title,
 		advice+", or run understudy join on its machine if its address has changed")
 }
 
-func (k *checker) checkDiskFailed(n wire.NodeView) *Ref {
+func (c *checker) checkDiskFailed(n wire.NodeView) *Ref {
 	if n.Disk.Failed == "" {
 		return nil
 	}
-	return k.add(Finding{
+	return c.add(Finding{
 		Code: DiskFailed, Subject: Subject{KindNode, n.Name}, Title: n.Name + " has a failed disk",
 		Message: n.Disk.Check(n.Name).Error(),
 	})
 }
 
 // checkRunning reports the faults of a node that sends heartbeats.
-func (k *checker) checkRunning(n wire.NodeView) {
+func (c *checker) checkRunning(n wire.NodeView) {
 	s := Subject{KindNode, n.Name}
-	diskFault := k.checkDiskFailed(n)
+	diskFault := c.checkDiskFailed(n)
 	switch {
 	case n.Disk.Gone:
-		diskFault = k.report(DataDirMissing, s, nil, "the data directory of "+n.Name+" was deleted or replaced",
+		diskFault = c.report(DataDirMissing, s, nil, "the data directory of "+n.Name+" was deleted or replaced",
 			"the node exits once another node has its data, so start one")
 	case n.Disk.Full:
-		diskFault = k.report(DiskFull, s, nil, n.Name+" has a full disk", "it cannot store writes until you free space")
+		diskFault = c.report(DiskFull, s, nil, n.Name+" has a full disk", "it cannot store writes until you free space")
 	case diskFault == nil && n.Disk.Unsynced() > maxDiskWait:
-		k.report(DiskSlow, s, nil, "the disk of "+n.Name+" hangs, or is very slow",
+		c.report(DiskSlow, s, nil, "the disk of "+n.Name+" hangs, or is very slow",
 			fmt.Sprintf("a write has waited for %d s", n.Disk.OldestUnsyncedMS/1000))
 	}
-	if diskFault != nil && slices.ContainsFunc(k.Maps, func(m wire.MapView) bool { return m.Primary == n.Name && !m.Hidden }) {
-		k.add(Finding{
+	if diskFault != nil && slices.ContainsFunc(c.Maps, func(m wire.MapView) bool { return m.Primary == n.Name && !m.Hidden }) {
+		c.add(Finding{
 			Code: PrimaryDiskUnwritable, Subject: s, Cause: diskFault,
 			Title: "the primary " + n.Name + " cannot store writes",
 		})
 	}
 	switch {
 	case n.Closed != "":
-		k.add(Finding{Code: NodePortBlocked, Subject: s, Title: n.Name + " accepts no connections", Message: n.Closed})
+		c.add(Finding{Code: NodePortBlocked, Subject: s, Title: n.Name + " accepts no connections", Message: n.Closed})
 	case n.State == protocol.StateCorrupt:
-		k.report(JournalCorrupt, s, nil, n.Name+" has a corrupt journal", "it needs another replica to recover from")
+		c.report(JournalCorrupt, s, nil, n.Name+" has a corrupt journal", "it needs another replica to recover from")
 	case n.Removed:
-		k.report(NodeRemoved, s, nil, n.Name+" is removed from the cluster", "stop its process")
+		c.report(NodeRemoved, s, nil, n.Name+" is removed from the cluster", "stop its process")
 	case n.Maintenance, n.State == protocol.StateMaintenance:
-		k.suggest(NodeMaintenance, s, n.Name+" is in maintenance", "end that with", "understudy node maintenance "+n.Name+" off")
+		c.suggest(NodeMaintenance, s, n.Name+" is in maintenance", "end that with", "understudy node maintenance "+n.Name+" off")
 	}
 	if n.Disk.Repairing != "" {
-		k.add(Finding{
+		c.add(Finding{
 			Code: JournalRepairing, Subject: s, Title: n.Name + " is repairing a corrupt file",
 			Message: n.Disk.DescribeRepair(n.Name),
 		})
 	}
 	if n.NotFollowing != "" {
-		k.add(Finding{
+		c.add(Finding{
 			Code: AsyncStandbyRejected, Subject: s, Title: n.Name + " is rejected as an asynchronous standby",
 			Message: n.NotFollowing,
 		})
 	}
 	if skew := (time.Duration(n.ClockSkewMS) * time.Millisecond).Abs(); skew > maxClockSkew {
-		k.report(ClockSkew, s, nil, fmt.Sprintf("the clock of %s is off by %s", n.Name, skew.Round(time.Second)),
+		c.report(ClockSkew, s, nil, fmt.Sprintf("the clock of %s is off by %s", n.Name, skew.Round(time.Second)),
 			"check its time synchronization")
 	}
 }
 
 // checkReplicas reports the state of a node's replicas, with one finding per code for all maps.
-func (k *checker) checkReplicas(n wire.NodeView) {
+func (c *checker) checkReplicas(n wire.NodeView) {
 	s := Subject{KindNode, n.Name}
 	var failing, stray, slow []string
 	var trouble string
@@ -182,53 +182,53 @@ func (k *checker) checkReplicas(n wire.NodeView) {
 			furthest = m
 		}
 	}
-	ownFault, cause := k.cause(KindNode, []string{n.Name}, nodeFaults...), k.replicationCause(n)
+	ownFault, cause := c.cause(KindNode, []string{n.Name}, nodeFaults...), c.replicationCause(n)
 	if len(failing) > 0 {
-		cause = k.report(ReplicationFailing, s, cause, n.Name+" cannot replicate "+mapNames(failing), trouble)
+		cause = c.report(ReplicationFailing, s, cause, n.Name+" cannot replicate "+mapNames(failing), trouble)
 	}
 	if state, ok := transitions[n.State]; ok && ownFault == nil {
-		k.add(Finding{Code: NodeNotReady, Subject: s, Cause: cause, Title: n.Name + " " + state})
+		c.add(Finding{Code: NodeNotReady, Subject: s, Cause: cause, Title: n.Name + " " + state})
 	}
 	if n.Follower && furthest.CopiesBehindMS >= maxAsyncLag.Milliseconds() {
-		k.report(AsyncStandbyLagging, s, cause,
+		c.report(AsyncStandbyLagging, s, cause,
 			"the asynchronous standby "+n.Name+" is behind in map "+furthest.Name, furthest.Behind())
 	}
 	if len(stray) > 0 {
-		k.report(StrayReplica, s, cause, n.Name+" is a spare, but keeps its replica of "+mapNames(stray),
-			fmt.Sprintf("it is deleted once the primary confirms an in-sync set of %d", k.Settings.WantCopies))
+		c.report(StrayReplica, s, cause, n.Name+" is a spare, but keeps its replica of "+mapNames(stray),
+			fmt.Sprintf("it is deleted once the primary confirms an in-sync set of %d", c.Settings.WantCopies))
 	}
 	if len(slow) > 0 {
 		impact := fmt.Sprintf("it adds about %d ms to writes in %s", delayMS, mapNames(slow))
-		if k.Settings.MinCopies > 1 {
-			impact += fmt.Sprintf(" (writes are rejected while fewer than %d replicas are in sync)", k.Settings.MinCopies)
+		if c.Settings.MinCopies > 1 {
+			impact += fmt.Sprintf(" (writes are rejected while fewer than %d replicas are in sync)", c.Settings.MinCopies)
 		}
-		k.suggest(StandbySlow, s, "standby "+n.Name+" is slow",
+		c.suggest(StandbySlow, s, "standby "+n.Name+" is slow",
 			impact+". Check its disk and network, or continue without its replicas:", "understudy node maintenance "+n.Name+" on")
 	}
 }
 
 // replicationCause returns the fault of a node, or of a primary that it depends on. It returns nil if there is none.
-func (k *checker) replicationCause(n wire.NodeView) *Ref {
+func (c *checker) replicationCause(n wire.NodeView) *Ref {
 	var primaries []string
-	for _, m := range k.Maps {
+	for _, m := range c.Maps {
 		if !m.Serving && !slices.Contains(primaries, m.Primary) {
 			primaries = append(primaries, m.Primary)
 		}
 	}
-	return cmp.Or(k.cause(KindNode, []string{n.Name}, nodeFaults...), k.cause(KindNode, primaries, nodeFaults...))
+	return cmp.Or(c.cause(KindNode, []string{n.Name}, nodeFaults...), c.cause(KindNode, primaries, nodeFaults...))
 }
 
 // checkMemory reports the nodes whose maps are near or above their memory limit.
-func (k *checker) checkMemory() {
+func (c *checker) checkMemory() {
 	assigned := map[string]int64{} // A node that is down or catching up reports less than it must hold.
 	var total int64
-	for _, m := range k.Maps {
+	for _, m := range c.Maps {
 		total += m.Size.Bytes
 		for _, name := range m.Members {
 			assigned[name] += m.Size.Bytes
 		}
 	}
-	for _, n := range k.Nodes {
+	for _, n := range c.Nodes {
 		size := assigned[n.Name]
 		if n.Follower {
 			size = total
@@ -240,13 +240,13 @@ func (k *checker) checkMemory() {
 			continue
 		}
 		impact := "No write is rejected for that, but it may run out of memory"
-		if n.Memory.Binds(k.Cluster.Cluster) && !n.Follower {
+		if n.Memory.Binds(c.Cluster.Cluster) && !n.Follower {
 			impact = "Writes that would exceed the limit are rejected"
 			if size > n.Memory.Maps { // It joined with too little memory, or its limit was lowered.
 				impact = "It may run out of memory, and writes that add data are rejected"
 			}
 		}
-		k.add(Finding{
+		c.add(Finding{
 			Code: MemoryNearLimit, Subject: Subject{KindNode, n.Name}, Title: n.Name + " is low on memory",
 			Message: fmt.Sprintf("the maps of %s take %s, and its limit is %s. %s: %s",
 				n.Name, protocol.Size(size), protocol.Size(n.Memory.Maps), impact, n.Memory.Advice(n.Name)),

@@ -24,8 +24,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	sections := []func(io.Writer, wire.Cluster) error{
-		summary, allMaps, lastBackup, virtualAddress, spreadReads,
-		nodes, refusedNodes, monitors, versions, encryption,
+		summary, allMaps, notes, nodes, refusedNodes, monitors, versions, encryption,
 	}
 	for _, section := range sections {
 		if err := section(w, c); err != nil {
@@ -64,30 +63,14 @@ func allMaps(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// lastBackup prints a line if the cluster records backups.
-func lastBackup(w io.Writer, c wire.Cluster) error {
-	if !c.KnowsBackups() {
-		return nil
+// notes prints a paragraph for each of the last backup, the virtual address and spread reads, if it applies.
+func notes(w io.Writer, c wire.Cluster) error {
+	lines := []string{c.BackupAge(time.Now()), c.AddressHolders()}
+	if c.Settings.Reads == protocol.ReadsSpread {
+		lines = append(lines, "reads through a monitor are spread over all in-sync replicas")
 	}
-	_, err := fmt.Fprint(w, c.BackupAge(time.Now())+"\n\n")
-	return err
-}
-
-// virtualAddress prints a line if the nodes have a virtual address.
-func virtualAddress(w io.Writer, c wire.Cluster) error {
-	if c.AddressHolders() == "" {
-		return nil
-	}
-	_, err := fmt.Fprint(w, c.AddressHolders()+"\n\n")
-	return err
-}
-
-// spreadReads prints a line if reads are spread over all replicas.
-func spreadReads(w io.Writer, c wire.Cluster) error {
-	if c.Settings.Reads != protocol.ReadsSpread {
-		return nil
-	}
-	_, err := fmt.Fprint(w, "reads through a monitor are spread over all in-sync replicas\n\n")
+	lines = slices.DeleteFunc(lines, func(line string) bool { return line == "" })
+	_, err := fmt.Fprint(w, strings.Join(append(lines, ""), "\n\n"))
 	return err
 }
 

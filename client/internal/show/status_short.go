@@ -109,7 +109,7 @@ func isOrdinary(c wire.Cluster) bool {
 			}
 		}
 	}
-	return linesOf(c, spreadReads, refusedNodes, encryption) == nil
+	return c.Settings.Reads != protocol.ReadsSpread && linesOf(c, encryption) == nil
 }
 
 // shortStatusLines returns the lines of the short status, with the map and the monitors as tables or as text.
@@ -129,11 +129,10 @@ func shortStatusLines(c wire.Cluster, headline string, mapTable, monitorTable bo
 		lines = append(lines, linesOf(c, monitors)...)
 	}
 	lines = append(lines, wrap(processList(c, !monitorTable), shortColumns)...)
-	if holders := c.AddressHolders(); holders != "" {
-		lines = append(lines, holders)
-	}
-	if c.KnowsBackups() {
-		lines = append(lines, c.BackupAge(time.Now()))
+	for _, note := range []string{c.AddressHolders(), c.BackupAge(time.Now())} {
+		if note != "" {
+			lines = append(lines, note)
+		}
 	}
 	if len(lines) > shortLines {
 		lines = slices.DeleteFunc(lines, func(line string) bool { return line == "" })
@@ -168,12 +167,10 @@ func processList(c wire.Cluster, withMonitors bool) (items []string) {
 	return append(items, "version "+longID.ReplaceAllString(c.Monitors[0].Program.Release, "$1"))
 }
 
-// linesOf returns what sections of [Status] print, without blank lines at the ends.
-func linesOf(c wire.Cluster, sections ...func(io.Writer, wire.Cluster) error) []string {
+// linesOf returns what a section of [Status] prints, without blank lines at the ends.
+func linesOf(c wire.Cluster, section func(io.Writer, wire.Cluster) error) []string {
 	var text strings.Builder
-	for _, section := range sections {
-		_ = section(&text, c) // A write to memory does not fail.
-	}
+	_ = section(&text, c) // A write to memory does not fail.
 	if text.Len() == 0 {
 		return nil
 	}

@@ -71,6 +71,9 @@ func NewView(by string, c wire.Cluster, may Rights) webui.View {
 		}
 	} else {
 		findings = findings.Filter(func(f diagnose.Finding) bool {
+			if f.Code == diagnose.PrimaryDiskUnwritable {
+				return slices.ContainsFunc(maps, func(m wire.MapView) bool { return m.Primary == f.Subject.Name })
+			}
 			_, visible := byName[f.Subject.Name]
 			return (f.Subject.Kind == diagnose.KindMap && visible) || slices.Contains(publicCodes, f.Code)
 		})
@@ -83,7 +86,9 @@ func NewView(by string, c wire.Cluster, may Rights) webui.View {
 }
 
 // publicCodes are the findings about the cluster that every user sees, because they qualify the state of each map.
-var publicCodes = []diagnose.Code{diagnose.ClusterUnknown, diagnose.RestoreIncomplete, diagnose.MonitorsUnreachable}
+var publicCodes = []diagnose.Code{
+	diagnose.ClusterUnknown, diagnose.RestoreIncomplete, diagnose.CertsAllExpired, diagnose.MonitorsUnreachable,
+}
 
 // healthOf returns the color for the worst of findings.
 func healthOf(findings diagnose.Findings) webui.Health {
@@ -144,8 +149,9 @@ func newNode(n wire.NodeView, findings diagnose.Findings, maps []wire.MapView) w
 	}
 	if n.VirtualAddress.Trouble != "" && n.State != protocol.StateUnreachable {
 		out.State += ", cannot use the virtual address"
-	} else if out.VirtualAddress = n.HeldAddress(); out.VirtualAddress != "" {
-		out.State += ", has " + out.VirtualAddress
+	} else if address := n.HeldAddress(); address != "" {
+		out.VirtualAddress = address
+		out.State += ", has " + address
 	}
 	describe(&out, n, findings, maps)
 	return out

@@ -69,7 +69,7 @@ function boxesOfMaps(maps) {
 
 function monitorBox(m, count) {
   const role = !m.reachable ? "unreachable" : m.leader && count > 1 ? "leader" : "monitor";
-  return { kind: "monitor", name: m.name.replace(/^the monitor at /, ""), role, health: m.reachable ? "well" : "failure", gone: !m.reachable };
+  return { kind: "monitor", name: m.name, role, health: m.reachable ? "well" : "failure", gone: !m.reachable };
 }
 
 function witnessBox({ name, reachable, in_sync = ["empty"] }, { w }) {

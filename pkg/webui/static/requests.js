@@ -10,6 +10,16 @@ const labelWidth = 110; // pixels
 let last;
 new ResizeObserver(() => last?.[0].hour && showRequests(...last)).observe(byId("waits").querySelector("canvas"));
 
+// lineParts returns the totals of the hour, in the words of tally.Count.Text.
+function lineParts({ requests = 0, failed = 0, longest_us: longest = 0 }) {
+  if (!requests) return [{ part: "no requests" }];
+  return [
+    { part: `${requests.toLocaleString("en")} ${requests === 1 ? "request" : "requests"},` },
+    { part: `${failed.toLocaleString("en")} failed,`, failed },
+    { part: `longest ${Math.ceil(longest / 1000).toLocaleString("en")} ms` },
+  ];
+}
+
 // showRequests shows the last hour, which the monitor keeps. total has the current rate.
 export function showRequests(view, total) {
   last = [view, total];
@@ -17,7 +27,7 @@ export function showRequests(view, total) {
   byId("numbers").hidden = !hour;
   if (!hour) return;
   // A narrow screen breaks the line only between its parts.
-  const parts = hour.line.split(/(?<=,) /).map((part, i) => ({ part, i, failed: hour.failed && part.includes("failed") }));
+  const parts = lineParts(hour).map((part, i) => ({ ...part, i }));
   list(byId("line"), parts, (p) => p.i, () => {
     const span = el("span");
     return {
