@@ -151,11 +151,14 @@ func TestCheck_PredictsNoVIPHandoverToLastChoice(t *testing.T) {
 func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
 	for text, want := range map[string]string{
 		"a is down. If it is lost, use b: understudy failover --to b --force. See the guide": "a is down",
-		"a may still run: stop it, and add --confirm-stopped":                                "a may still run",
-		"b has a replica; to lose it, add --discard b":                                       "b has a replica",
-		"a moved: run understudy join --confirm-stopped there, or understudy node admit a":   "a moved: run understudy join there",
-		"understudy join --replace":                                                          "see understudy failover --dry-run",
-		"raise --replace-after: understudy cluster recover":                                  "raise --replace-after: understudy cluster recover",
+		"a is down. If it is lost: client -failover -map MAP -to b -force -reason TEXT":      "a is down",
+		"a is new; to admit it sooner, run client -replace a":                                "a is new",
+		"node to-replace is down":                                                          "node to-replace is down",
+		"a may still run: stop it, and add --confirm-stopped":                              "a may still run",
+		"b has a replica; to lose it, add --discard b":                                     "b has a replica",
+		"a moved: run understudy join --confirm-stopped there, or understudy node admit a": "a moved: run understudy join there",
+		"understudy join --replace":                                                        "see understudy failover --dry-run",
+		"raise --replace-after: understudy cluster recover":                                "raise --replace-after: understudy cluster recover",
 	} {
 		require.Equal(t, want, Redact(text))
 	}
