@@ -152,7 +152,7 @@ func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
 	for text, want := range map[string]string{
 		"a is down. If it is lost, use b: understudy failover --to b --force. See the guide": "a is down",
 		"a is down. If it is lost: client -failover -map MAP -to b -force -reason TEXT":      "a is down",
-		"a is new; to admit it sooner, run client -replace a":                                "a is new",
+		"a is new; to admit it sooner, run client -moved a":                                  "a is new",
 		"node to-replace is down":                                                          "node to-replace is down",
 		"a may still run: stop it, and add --confirm-stopped":                              "a may still run",
 		"b has a replica; to lose it, add --discard b":                                     "b has a replica",

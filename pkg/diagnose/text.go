@@ -10,7 +10,8 @@ import (
 )
 
 // destructive matches the flags and commands that can lose acknowledged writes. Version 0.2.0 spells flags with one dash.
-var destructive = regexp.MustCompile(`\B--?(force|discard|confirm-stopped|replace)($|[^\w-])|understudy node admit`)
+var destructive = regexp.MustCompile(
+	`\B--?(force|discard|confirm-stopped|replace|moved|primary-is-stopped)($|[^\w-])|understudy node admit`)
 
 // Redact removes advice that can lose data from a monitor's explanation, starting with the clause that contains it.
 // Only "failover --dry-run" and the recovery guide give such advice, because they also explain the risk. Filtering the
