@@ -59,7 +59,7 @@ linters:
           list-mode: lax
           files: ["${base-path}/client/**"]
           deny:
-            - {pkg: understudy.example/pkg/daemon/page, desc: "the client uses pkg/diagnose and pkg/webui"}
+            - {pkg: understudy.example/pkg/daemon/uiserver, desc: "the client uses pkg/diagnose and pkg/webui"}
         # Findings depend only on the status. No decision of the protocol depends on them.
         diagnose:
           list-mode: strict

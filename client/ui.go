@@ -9,8 +9,8 @@ import (
 	"strconv"
 
 	"understudy.example/client/internal/admin"
-	"understudy.example/client/internal/pageproxy"
 	"understudy.example/client/internal/show"
+	"understudy.example/client/internal/uiproxy"
 	"understudy.example/pkg/webui"
 )
 
@@ -32,7 +32,7 @@ func (r runner) page(ctx context.Context) error {
 	if _, err := r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: webui.PathView}); err != nil {
 		return err
 	}
-	return pageproxy.Run(ctx, pageproxy.Options{
+	return uiproxy.Run(ctx, uiproxy.Options{
 		Listener:  listener,
 		Monitors:  r.args.monitors,
 		Transport: r.monitors.HTTP().Transport,

@@ -24,7 +24,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/client/internal/admin"
-	"understudy.example/client/internal/pageproxy"
+	"understudy.example/client/internal/uiproxy"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/testkit/memnet"
@@ -67,7 +67,7 @@ func withPageProxy(t *testing.T, test func(t *testing.T, f *pageFixture)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		ready, ended := make(chan string, 1), make(chan error)
 		go func() {
-			ended <- pageproxy.Run(ctx, pageproxy.Options{
+			ended <- uiproxy.Run(ctx, uiproxy.Options{
 				Listener: listener, Monitors: []string{"m1:1"}, Transport: monitors.HTTP().Transport, Timeout: defaultTimeout,
 				Ready: func(url string) error { ready <- url; return nil }, Notify: func(string) {},
 			})
@@ -364,7 +364,7 @@ func TestThePageProxyBoundsItsCallers(t *testing.T) {
 		_, _ = io.WriteString(operator, "GET "+path+"v1/clock HTTP/1.1\r\nHost: localhost\r\n\r\n")
 		require.True(t, isOpen(operator))
 		var idle []net.Conn
-		for range pageproxy.MaxConnections - 1 {
+		for range uiproxy.MaxConnections - 1 {
 			idle = append(idle, dial())
 		}
 		require.True(t, isOpen(idle[0]))

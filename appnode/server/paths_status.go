@@ -14,7 +14,7 @@ import (
 
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/daemon/httpapi"
-	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/kv"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
@@ -59,7 +59,7 @@ func addStatusPaths(r *endpoint.Router, users *access.Users, n statusSource) {
 		"A node has data at %s and %s/KEY, that of other maps at %s/NAME/state and %[4]s/NAME/kv/KEY, "+
 		"and its own status at /status",
 		r.Process.Name, httpapi.PathState, httpapi.PathKeys, httpapi.PathMaps)
-	r.Get(page.Path, page.Index(users, a.serveStatus))
+	r.Get(uiserver.Path, uiserver.Index(users, a.serveStatus))
 	r.Get("/status", a.serveStatus)
 	r.Get(wire.PathProbe, a.serveHeartbeat)
 	r.AddCheck("/primary", a.checkCopy(isPrimary))

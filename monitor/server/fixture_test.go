@@ -11,7 +11,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/monitor/internal/orders"
+	"understudy.example/monitor/internal/admin"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/problem"
@@ -86,14 +86,14 @@ func newAPI(c *fakeCoordinator) *endpoint.Router {
 
 func route(process daemon.Options, o apiOptions) *endpoint.Router {
 	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
-	o.Orders, o.Requests = orders.Index(), newRequestTally(func() []wire.MonitorSelf { return nil })
+	o.Orders, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorSelf { return nil })
 	addPaths(r, o)
-	orders.Route(r, orders.Options{Membership: new(voters)}) // the tests call none
+	admin.Route(r, admin.Options{Membership: new(voters)}) // the tests call none
 	return r
 }
 
 // voters let every order be carried out here.
-type voters struct{ orders.Membership }
+type voters struct{ admin.Membership }
 
 func (voters) AtLeader(next http.Handler) http.Handler { return next }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"understudy.example/pkg/daemon/endpoint"
-	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -114,7 +114,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 		r.AddCheck(path, a.noCopy)
 	}
 	r.Options("/", live)
-	r.Get(page.Path, page.Index(a.users, index(o.Orders)))
+	r.Get(uiserver.Path, uiserver.Index(a.users, index(o.Orders)))
 	r.Get(webui.PathView, a.view)
 }
 
@@ -183,8 +183,8 @@ func (a *api) view(w http.ResponseWriter, r *http.Request) {
 		a.membership.AtLeader(http.HandlerFunc(a.view)).ServeHTTP(w, r)
 		return
 	}
-	may := page.RightsOf(r.Context(), a.users)
-	v := page.NewView(a.Process.Name, status, may)
+	may := uiserver.RightsOf(r.Context(), a.users)
+	v := uiserver.NewView(a.Process.Name, status, may)
 	if may.All { // The tally covers the requests to all maps.
 		v.Hour = a.requests.summary()
 		v.Changes = a.requests.changes.Update(a.coordinator.History(), a.requests)

@@ -21,15 +21,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
+	"understudy.example/monitor/internal/admin"
 	"understudy.example/monitor/internal/bucket"
 	"understudy.example/monitor/internal/consensus"
 	"understudy.example/monitor/internal/coordinator"
 	"understudy.example/monitor/internal/hook"
-	"understudy.example/monitor/internal/orders"
 	"understudy.example/pkg/daemon"
 	"understudy.example/pkg/daemon/endpoint"
 	"understudy.example/pkg/daemon/etcdapi"
-	"understudy.example/pkg/daemon/page"
+	"understudy.example/pkg/daemon/uiserver"
 	"understudy.example/pkg/diagnose"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
@@ -238,9 +238,9 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		Raft:        m.store.Link(),
 		Users:       m.users,
 		Requests:    m.requests,
-		Orders:      orders.Index(),
+		Orders:      admin.Index(),
 	})
-	orders.Route(m.port.Router, orders.Options{
+	admin.Route(m.port.Router, admin.Options{
 		Store: m.store, Coordinator: m.coordinator, Membership: m.membership, Users: m.users,
 	})
 	if err := metrics.Register(coordinator.NewCollector(m.coordinator)); err != nil {
@@ -353,7 +353,7 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 			continue
 		}
 		status := m.coordinator.Cluster()
-		switch v := page.NewView(name, status, page.AllRights()); {
+		switch v := uiserver.NewView(name, status, uiserver.AllRights()); {
 		case ctx.Err() != nil: // The status of a stopped coordinator is empty.
 		case needsAttention(status):
 			level := zerolog.WarnLevel

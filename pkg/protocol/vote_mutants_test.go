@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-const voteRules, voteVoter = "vote/rules.go", "vote/voter.go"
+const voteRules, voteVoter = "witness/rules.go", "vote/voter.go"
 
 // TestVoteRulesMutants requires that the exploration loses a committed entry without any one of these rules.
 func TestVoteRulesMutants(t *testing.T) {
@@ -31,7 +31,7 @@ func TestVoteRulesMutants(t *testing.T) {
 		mutant.One("a share needs the other in this term", voteRules, "a.Term != raft.Term || ", ""),
 		mutant.One("a share needs the other at the newest entry", voteRules, " || a.Entry < r.acknowledged.Entry", ""),
 		mutant.One("a share stops holding before it writes", voteRules, "if len(raft.Monitors) > 1 {", "if false {"),
-	}, mutant.Trial{Package: "./vote", Tests: "EveryOrder", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Limit: time.Hour},
+	}, mutant.Trial{Package: "./witness", Tests: "EveryOrder", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Limit: time.Hour},
 		func(t *testing.T, r mutant.Result) {
 			require.Regexp(t, "a committed entry|two leaders", r.Output)
 		})
@@ -41,7 +41,7 @@ func TestVoteRulesMutants(t *testing.T) {
 func TestVoteCopyMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("a share never lowers the entry", voteRules, "raft.LastEntry < o.Entry", "false"),
-	}, mutant.Trial{Package: "./vote", Tests: "TestCopy_"}, func(t *testing.T, r mutant.Result) {
+	}, mutant.Trial{Package: "./witness", Tests: "TestCopy_"}, func(t *testing.T, r mutant.Result) {
 		require.Contains(t, r.Output, "the original's object is overwritten")
 	})
 }
@@ -65,5 +65,5 @@ func TestVoterMutants(t *testing.T) {
 		mutant.One("a store that has failed gives no vote", voteVoter, "		if v.verdict == failed {", "		if false {"),
 		mutant.One("a take that is not needed any more ends", voteVoter, " && !v.needsTake(now, raft) {", " && false {"),
 		mutant.One("a leader without a vote steps down", voteVoter, "return now.Before(v.supportedAt.Add(leadWhileTaking))", "return true"),
-	}, mutant.Trial{Package: "./vote", Env: []string{"UNDERSTUDY_ALL="}}, nil)
+	}, mutant.Trial{Package: "./witness", Env: []string{"UNDERSTUDY_ALL="}}, nil)
 }

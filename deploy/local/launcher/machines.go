@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"understudy.example/deploy/internal/cluster"
-	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/transport/wire"
 )
 
@@ -22,7 +22,7 @@ type machines struct {
 // Those with which the monitors test the store name none.
 func (m *machines) describeObject(objects map[string][]byte) string {
 	for path, data := range objects {
-		var o vote.Object
+		var o witness.Object
 		if json.Unmarshal(data, &o) != nil || slices.Equal(o.InSync, m.inSync[path]) {
 			continue
 		}

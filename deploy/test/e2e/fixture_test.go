@@ -20,7 +20,7 @@ import (
 	"understudy.example/deploy/test/internal/forward"
 	"understudy.example/deploy/test/internal/ledger"
 	"understudy.example/deploy/test/internal/netns"
-	"understudy.example/deploy/test/internal/witness"
+	"understudy.example/deploy/test/internal/observer"
 	"understudy.example/pkg/testkit/testsize"
 	"understudy.example/pkg/transport/access"
 )
@@ -48,7 +48,7 @@ type fixture struct {
 	*cluster.Cluster
 	http   *http.Client // with the secret, if there is one
 	ledger *ledger.Ledger
-	watch  *witness.Witness
+	watch  *observer.Witness
 	ways   map[string]*forward.Forwarder // by "from>to"
 	net    *netns.Network                // nil: all are on this machine
 	hosts  map[string]*netns.Host        // of net, by process
@@ -104,7 +104,7 @@ func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixtu
 	t.Cleanup(f.Close)
 	f.http = &http.Client{Transport: &http.Transport{DialContext: f.Dial}}
 	t.Cleanup(f.http.CloseIdleConnections)
-	f.watch = witness.New(f.Dial)
+	f.watch = observer.New(f.Dial)
 	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Pause: 2 * time.Millisecond, Padding: 50, Dial: f.Dial})
 	f.await("app1 has joined", func() bool {
 		view, err := f.View(t.Context())

@@ -38,7 +38,7 @@ func TestTheTableOfFaults(t *testing.T) {
 		require.True(t, waiting || testNamed.MatchString(row[0]), "case %s names no test", row[1])
 		for column, tier := range map[string]func(dir string) bool{
 			row[3]: func(dir string) bool { return dir == "deploy/test/e2e" },
-			row[4]: func(dir string) bool { return dir == "deploy/test/bubble" },
+			row[4]: func(dir string) bool { return dir == "deploy/test/integration" },
 			row[5]: func(dir string) bool { return !strings.HasPrefix(dir, "deploy") },
 		} {
 			for _, name := range testNamed.FindAllStringSubmatch(column, -1) {

@@ -13,14 +13,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/protocol/witness"
 )
 
 // requireAdvice checks that an error has some words, fits into the status, and has nothing of the key.
 func requireAdvice(t *testing.T, err error, words string) {
 	t.Helper()
 	require.ErrorContains(t, err, words)
-	require.Equal(t, protocol.Line(err.Error(), vote.MaxTrouble), err.Error())
+	require.Equal(t, protocol.Line(err.Error(), witness.MaxTrouble), err.Error())
 	require.NotRegexp(t, "FAKEKEY|fakesecret", err.Error())
 }
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/sys/wake"
 	"understudy.example/pkg/transport/wire"
 )
@@ -31,7 +31,7 @@ type bucket struct {
 	hasPassed atomic.Bool
 
 	mu    sync.Mutex // guards voter; never held during a request or a write to the log
-	voter *vote.Voter
+	voter *witness.Voter
 }
 
 // objectURL returns the URL of the object with this name, in the bucket at an address.
@@ -54,7 +54,7 @@ func (s *Store) bucket() *bucket {
 	conf := s.raft.ReloadableConfig()
 	s.lastBucket, conf.ElectionTimeout = nil, electionTimeout
 	if member.ID != "" {
-		s.lastBucket, conf.ElectionTimeout = &bucket{Member: member, store: s, voter: vote.NewVoter(s.id())}, vote.Timeout
+		s.lastBucket, conf.ElectionTimeout = &bucket{Member: member, store: s, voter: witness.NewVoter(s.id())}, witness.Timeout
 	}
 	_ = s.raft.ReloadConfig(conf) // Both timeouts are valid.
 	s.bucketDue.Ring()
@@ -62,21 +62,21 @@ func (s *Store) bucket() *bucket {
 }
 
 // decide calls the voter under its mutex, with the time and the state of Raft.
-func (b *bucket) decide(fn func(v *vote.Voter, now time.Time, r vote.Raft)) {
+func (b *bucket) decide(fn func(v *witness.Voter, now time.Time, r witness.Raft)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	fn(b.voter, time.Now(), b.store.raftState())
 }
 
 // raftState describes Raft to the voter. None of these calls waits for Raft's goroutines.
-func (s *Store) raftState() vote.Raft {
-	r := vote.Raft{Term: s.raft.CurrentTerm(), Silence: s.transport.silence()}
+func (s *Store) raftState() witness.Raft {
+	r := witness.Raft{Term: s.raft.CurrentTerm(), Silence: s.transport.silence()}
 	switch state := s.raft.State(); {
 	case !s.link.isOpen() || s.raft.CurrentTerm() != r.Term: // As a follower, this monitor neither takes nor shares.
 	case state == raft.Leader:
-		r.Role = vote.Leader
+		r.Role = witness.Leader
 	case state == raft.Candidate:
-		r.Role = vote.Candidate
+		r.Role = witness.Candidate
 	}
 	r.LastEntry, r.Committed = s.raft.LastIndex(), s.raft.CommitIndex()
 	for _, m := range s.members() {
@@ -88,8 +88,8 @@ func (s *Store) raftState() vote.Raft {
 }
 
 // sight returns what this monitor knows of the bucket.
-func (b *bucket) sight() (s vote.Sight) {
-	b.decide(func(v *vote.Voter, _ time.Time, r vote.Raft) { s = v.Sight(r) })
+func (b *bucket) sight() (s witness.Sight) {
+	b.decide(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.Sight(r) })
 	return s
 }
 
@@ -98,11 +98,11 @@ func (b *bucket) names(id string) bool { return slices.Contains(b.sight().InSync
 
 // await asks the voter until it has decided, and returns its answer. It returns false if ctx ends first. Raft
 // announces neither commits nor its role, so it also asks at each heartbeat.
-func (b *bucket) await(ctx context.Context, ask func(*vote.Voter, time.Time, vote.Raft) (yes, decided bool)) bool {
+func (b *bucket) await(ctx context.Context, ask func(*witness.Voter, time.Time, witness.Raft) (yes, decided bool)) bool {
 	for {
 		changed := b.changed.Next()
 		var yes, decided bool
-		b.decide(func(v *vote.Voter, now time.Time, r vote.Raft) { yes, decided = ask(v, now, r) })
+		b.decide(func(v *witness.Voter, now time.Time, r witness.Raft) { yes, decided = ask(v, now, r) })
 		b.store.bucketDue.Ring()
 		if decided {
 			return yes
@@ -117,7 +117,7 @@ func (b *bucket) await(ctx context.Context, ask func(*vote.Voter, time.Time, vot
 }
 
 // bucketTransport is the transport that Raft uses. It passes messages for monitors on, and answers those for the
-// bucket by itself, as [vote.Voter] decides.
+// bucket by itself, as [witness.Voter] decides.
 //
 // It makes no request to the bucket. Raft's goroutines only tell the voter what they wait for, and one goroutine of
 // the membership carries out all steps: see [Membership.keepBucket]. So one take or share runs at a time, and none
@@ -136,7 +136,7 @@ func (t *bucketTransport) silence() time.Duration {
 	if heard := t.heard.Load(); heard != nil {
 		return time.Since(*heard)
 	}
-	return vote.AloneAfter
+	return witness.AloneAfter
 }
 
 // noteAnswer passes the result of a message to a monitor through, and notes a success.
@@ -167,10 +167,10 @@ func (t *bucketTransport) RequestPreVote(
 	}
 	resp.Term = args.Term
 	if b := t.bucketWith(id); b != nil {
-		ctx, cancel := context.WithTimeout(t.ctx, vote.PreVoteTimeout) // A later pre-vote prolongs the voter's own limit.
+		ctx, cancel := context.WithTimeout(t.ctx, witness.PreVoteTimeout) // A later pre-vote prolongs the voter's own limit.
 		defer cancel()
-		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskPreVote(now) })
-		resp.Granted = b.await(ctx, (*vote.Voter).PreVote)
+		b.decide(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.AskPreVote(now) })
+		resp.Granted = b.await(ctx, (*witness.Voter).PreVote)
 	}
 	return nil
 }
@@ -188,8 +188,8 @@ func (t *bucketTransport) RequestVote(
 	}
 	resp.Term = args.Term
 	if b := t.bucketWith(id); b != nil {
-		b.decide(func(v *vote.Voter, now time.Time, _ vote.Raft) { v.AskVote(now, args.Term) })
-		resp.Granted = b.await(t.ctx, func(v *vote.Voter, now time.Time, _ vote.Raft) (granted, decided bool) {
+		b.decide(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.AskVote(now, args.Term) })
+		resp.Granted = b.await(t.ctx, func(v *witness.Voter, now time.Time, _ witness.Raft) (granted, decided bool) {
 			if t.store.lastLogTerm() >= args.Term {
 				return false, true
 			}
@@ -223,9 +223,9 @@ func (t *bucketTransport) AppendEntries(
 		return errNoBucketVote
 	}
 	resp.Term = args.Term
-	resp.Success = b.await(t.ctx, func(v *vote.Voter, now time.Time, r vote.Raft) (yes, decided bool) {
+	resp.Success = b.await(t.ctx, func(v *witness.Voter, now time.Time, r witness.Raft) (yes, decided bool) {
 		switch {
-		case r.Role != vote.Leader || r.Term != args.Term:
+		case r.Role != witness.Leader || r.Term != args.Term:
 			return false, true
 		case len(args.Entries) == 0:
 			return v.Heartbeat(now, r), true

@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
-	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/protocol/witness"
 )
 
 func TestAPreVoteWaitsForTheBucketUntilTheNextOne(t *testing.T) {
@@ -21,11 +21,11 @@ func TestAPreVoteWaitsForTheBucketUntilTheNextOne(t *testing.T) {
 		}
 		began := time.Now()
 		require.False(t, isGranted(), "a follower could not take")
-		require.Less(t, time.Since(began), vote.Timeout/2)
+		require.Less(t, time.Since(began), witness.Timeout/2)
 
 		f.bucket.change(func() { f.bucket.isAway = true })
 		began = time.Now()
 		require.False(t, isGranted())
-		require.Equal(t, vote.PreVoteTimeout, time.Since(began))
+		require.Equal(t, witness.PreVoteTimeout, time.Since(began))
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
-	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/protocol/witness"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew")
@@ -60,7 +60,7 @@ var (
 		Keys: 210, Bytes: 65_536, Written: 1 << 20, BusyMS: 7, Unverified: true,
 		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InView: true, Durable: 1040, BehindMS: 3, WriteDelayMS: 60}},
 	}
-	witness = Witness{
+	evidence = Witness{
 		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgoMS: 41, Running: true, Why: "app1 belongs to another cluster",
 		Maps: []protocol.MapReport{replica},
 	}
@@ -139,7 +139,7 @@ func examples() map[string]any {
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: virtual, ClockSkewMS: -3, Disk: nodeDisk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
-			Refused:  []Witness{witness},
+			Refused:  []Witness{evidence},
 			Settings: settings,
 		},
 		"upgrade_finished": UpgradeFinished{Level: 1, Raised: true},
@@ -147,9 +147,9 @@ func examples() map[string]any {
 		"adopt_order": AdoptOrder{Node: "app1", Reason: "the monitor's disk is lost", Force: true},
 		"adopted": Adopted{
 			Node: "app1", Cluster: "c-7f3a", Maps: []protocol.MapConfig{record}, Loss: "app2 ends at 3.1043, and app1 at 3.1042", Serving: true,
-			Heard: []Witness{witness},
+			Heard: []Witness{evidence},
 		},
-		"witnesses": Witnesses{Cluster: "c-7f3a", Heard: []Witness{witness}},
+		"witnesses": Witnesses{Cluster: "c-7f3a", Heard: []Witness{evidence}},
 		"history": registry.History{Cluster: "c-7f3a", Events: []registry.HistoryEvent{{
 			ID: 9, At: sent, Kind: "promoted", Map: 1, MapName: "orders", Epoch: 3, Version: 56, Node: "app1", Detail: "app2 is down",
 			TimelineMS: map[string]float64{"suspected": 301.5, "promoted": 455}, Held: 32,
@@ -179,7 +179,7 @@ func examples() map[string]any {
 		"freeze": Freeze{Node: "app2", For: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorSelf{
 			DiskTrouble: "monitor m1 has a failed disk", Unreached: map[string]protocol.Boot{"app2": {Count: 3, Nonce: "9a07f334"}},
-			Bucket: &vote.Sight{
+			Bucket: &witness.Sight{
 				Read: true, Failure: "no answer", InSync: []string{"m2-3d4e"}, Test: "no answer", Holds: true, LogIsOld: true,
 			},
 			Encryption: encryption,

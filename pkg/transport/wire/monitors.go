@@ -5,7 +5,7 @@ import (
 
 	"understudy.example/pkg/problem"
 	"understudy.example/pkg/protocol"
-	"understudy.example/pkg/protocol/vote"
+	"understudy.example/pkg/protocol/witness"
 	"understudy.example/pkg/sys/disk"
 )
 
@@ -67,7 +67,7 @@ type MonitorSelf struct {
 	// DiskTrouble is the result of [DiskTrouble] for this monitor.
 	DiskTrouble string `json:"disk_trouble,omitempty"`
 	// Bucket is what this monitor knows of the bucket, if one votes.
-	Bucket *vote.Sight `json:"bucket,omitempty"`
+	Bucket *witness.Sight `json:"bucket,omitempty"`
 }
 
 // DiskTrouble returns the sentence for a monitor whose disk cannot be written because of err, or "" if err is nil.

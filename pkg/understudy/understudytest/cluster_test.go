@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// TestMemoryAnswersAsACluster in deploy/test/bubble compares the answers with those of real daemons.
+// TestMemoryAnswersAsACluster in deploy/test/integration compares the answers with those of real daemons.
 
 func TestEachClusterIsNew(t *testing.T) {
 	for range 2 {

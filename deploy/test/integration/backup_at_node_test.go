@@ -1,0 +1,138 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// saveAt makes and reports a backup as a client that knows only one node. It returns what a check finds in the file.
+func (a *archivist) saveAt(node string) (backup.Contents, error) {
+	t, c := a.c.t, a.c
+	t.Helper()
+	lib, err := understudy.Open(understudy.Options{
+		Monitors: []string{address(node)}, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
+	})
+	require.NoError(t, err)
+	defer lib.Close()
+	at := a.Cluster
+	at.Primary = lib.Service
+	at.Order = func(ctx context.Context, method, path string, message, answer any) error {
+		return web.Call(ctx, c.http.http, method, address(node), path, message, answer)
+	}
+	var file bytes.Buffer
+	saved, saveErr := at.Save(t.Context(), &file, "")
+	require.NoError(t, at.Record(t.Context(), saved))
+	found, err := backup.Check(&file)
+	require.Equal(t, saveErr, err)
+	require.Equal(t, saved.Gaps, found.Gaps)
+	return found, err
+}
+
+func TestABackupAtANode(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
+		c.addFollower(far, memnet.Link{})
+		c.createMap("orders")
+		c.addUser(wire.UserOrder{Name: "ann", Can: "read", Map: "orders"})
+		a := c.archivist()
+		a.fill("orders", "a")
+		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k"})
+		c.waitFollowing(far)
+		has := func(node string, want backup.Gaps) {
+			t.Helper()
+			found, err := a.saveAt(node)
+			require.NoError(t, err)
+			require.Equal(t, want, found.Gaps)
+			require.Equal(t, []int{1, 20, 1}, []int{found.Maps[0].Keys, found.Maps[1].Keys, found.Users})
+		}
+		has(far, backup.Gaps{})
+		require.NotZero(t, c.http.cluster().LastBackup)
+		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k"}) // Its record tells the follower's disk what is committed.
+		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k\xff0"})
+		c.waitFollowing(far)
+
+		both := []string{"default", "orders"}
+		c.crashMonitor()
+		has("app1", backup.Gaps{ByNode: "app1"})
+		c.wipeMonitor(monitorName)
+		c.startMonitor()
+		time.Sleep(2 * time.Second)
+		has("app2", backup.Gaps{ByNode: "app2"})
+		c.crashMonitor()
+		c.powerOff("app1")
+		has("app2", backup.Gaps{ByNode: "app2", MayBeOld: both})
+		c.powerOff("app2")
+		has(far, backup.Gaps{ByNode: far, MayBeOld: both})
+		c.crash(far)
+		c.start(far)
+		time.Sleep(time.Second)
+		has(far, backup.Gaps{ByNode: far, Restarted: true, MayBeOld: both})
+	})
+}
+
+func TestABackupTakesTheNewestCopyOfAMapWithoutPrimary(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.addFollower(far, memnet.Link{})
+		a := c.archivist()
+		primary, standby := c.roles()
+		c.crash(standby)
+		c.waitInSync(primary)
+		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k"})
+		c.waitFollowing(far)
+		c.powerOff(primary)
+		c.start(standby)
+		time.Sleep(time.Second)
+		found, err := a.saveAt(standby)
+		require.ErrorIs(t, err, backup.ErrIncomplete)
+		require.Equal(t, backup.Gaps{MayBeOld: []string{"default"}}, found.Gaps)
+		require.Equal(t, 1, found.Maps[0].Keys)
+
+		c.powerOff(far)
+		c.crash(standby)
+		c.wipe(standby)
+		c.start(standby)
+		time.Sleep(time.Second)
+		saved, err := a.Save(t.Context(), new(bytes.Buffer), "")
+		require.ErrorIs(t, err, backup.ErrIncomplete)
+		require.Len(t, saved.Missing, 1, "an empty copy is not saved")
+		require.Zero(t, c.http.cluster().LastBackup)
+	})
+}
+
+func TestAReaderSavesOnlyItsMap(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "read", Map: "orders"})
+		check := func(at string) {
+			got := ann.ask(http.MethodGet, at+wire.PathBackupOfMap+"/orders", "")
+			require.Contains(t, string(got.body), `"name":"orders"`, at)
+			require.NotRegexp(t, "ann|passwords|settings|default|record", string(got.body))
+			for _, path := range []string{"", "/maps/default", "/maps/none"} {
+				require.Equal(t, problem.Forbidden, ann.ask(http.MethodGet, at+wire.PathBackup+path, "").code(), path)
+			}
+			require.Equal(t, problem.Forbidden, ann.ask(http.MethodPut, at+wire.PathBackup, "").code())
+		}
+		check(monitorAddress)
+		check(address("app1"))
+		c.crashMonitor()
+		check(address("app1"))
+	})
+}

@@ -1,0 +1,66 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// firstPageOnly is a primary that fails after the first page of a map.
+type firstPageOnly struct{ kv.Service }
+
+func (f firstPageOnly) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	if r.Key != "" {
+		return nil, errors.New("the primary is gone")
+	}
+	return f.Service.Range(ctx, r)
+}
+
+func TestABackupGoesOnAfterAMapBreaksOff(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	var file bytes.Buffer
+	o := clusterOptions{nodes: 1, secret: true}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		c.createMap("large")
+		c.createMap("small")
+		c.addUser(wire.UserOrder{Name: "ann", Can: "read", Map: "large"})
+		c.addUser(wire.UserOrder{Name: "bob", Can: "read", Map: "small"})
+		a.fill("default", "a")
+		a.fill("large", "b")
+		a.do("small", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
+		a.Primary = func(id protocol.MapID) (kv.Service, func()) {
+			primary, end := a.lib.Service(id)
+			return firstPageOnly{primary}, end
+		}
+		saved, err := a.Save(t.Context(), &file, "")
+		require.ErrorIs(t, err, backup.ErrIncomplete)
+		require.Len(t, saved.Missing, 2)
+		require.NoError(t, a.Record(t.Context(), saved))
+		require.Zero(t, c.http.cluster().LastBackup)
+	})
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		a.refuses(file.Bytes(), backup.Target{Map: "large"}, "the backup lacks map large: the primary is gone")
+		a.refuses(file.Bytes(), replaceDefault, "the backup lacks map default")
+		restored, err := a.Restore(t.Context(), &file, backup.Target{})
+		require.NoError(t, err)
+		require.Equal(t, backup.Missing{Map: "large", Reason: "the primary is gone", Users: []string{"ann"}}, restored.Missing[1])
+		require.Equal(t, 1, restored.Users)
+		require.Equal(t, []string{"default", "small"}, slices.Sorted(maps.Keys(c.allMaps())))
+		require.Empty(t, a.state("default"))
+		a.has("small", map[string]string{"k": "v"})
+	})
+}

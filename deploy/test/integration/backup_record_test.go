@@ -1,0 +1,56 @@
+package integration
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+const backupMetric = "\nunderstudy_last_backup_timestamp_seconds "
+
+func (c *cluster) monitorMetrics() string {
+	return string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body)
+}
+
+// saveAndRecord makes a backup, and reports it as the command line does.
+func (a *archivist) saveAndRecord(name string) {
+	a.c.t.Helper()
+	_, saved := a.save(name)
+	require.NoError(a.c.t, a.Record(a.c.t.Context(), saved))
+}
+
+func TestTheClusterKnowsItsLastBackup(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.eventually("the cluster records backups", func() bool { return c.http.cluster().KnowsBackups() })
+		a := c.archivist()
+		a.saveAndRecord("default")
+		require.Equal(t, problem.WrongCluster, c.order(http.MethodPut, wire.PathBackup, "").code())
+		require.Zero(t, c.http.cluster().LastBackup)
+		require.Contains(t, c.monitorMetrics(), backupMetric+"0\n")
+
+		a.saveAndRecord("")
+		made := c.http.cluster().LastBackup
+		require.WithinDuration(t, time.Now(), made, 2*time.Second)
+		require.Contains(t, c.monitorMetrics(), backupMetric+"9.")
+		c.crashMonitor()
+		c.startMonitor()
+		c.eventually("the monitor has the record", func() bool { return c.http.cluster().LastBackup.Equal(made) })
+	})
+}
+
+func TestBackupsSucceedWithoutTheLevelOfTheirRecord(t *testing.T) {
+	t.Parallel()
+	inBubble(t, levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1}.options(), func(t *testing.T, c *cluster) {
+		c.archivist().saveAndRecord("")
+		order := `{"cluster":"` + c.http.cluster().Cluster + `"}`
+		require.Equal(t, problem.UnsupportedVersion, c.order(http.MethodPut, wire.PathBackup, order).code())
+		require.Zero(t, c.http.cluster().LastBackup)
+		require.NotContains(t, c.monitorMetrics(), backupMetric)
+	})
+}

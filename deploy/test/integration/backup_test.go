@@ -1,0 +1,477 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/rpc"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// archivist makes and restores backups, as the command line does.
+type archivist struct {
+	backup.Cluster
+	c   *cluster
+	lib *understudy.Client
+}
+
+func (c *cluster) archivist() *archivist {
+	a := &archivist{c: c, lib: c.library()}
+	c.t.Cleanup(a.lib.Close)
+	a.Cluster = backup.Cluster{
+		Primary: a.lib.Service, Standby: rpc.ClientOptions{Dial: c.clientDial(libraryHost)}, Progress: func(string, string, int, int) {},
+		Order: func(ctx context.Context, method, path string, message, answer any) (err error) {
+			for range 50 {
+				if err = web.Call(ctx, c.http.http, method, monitorAddress, path, message, answer); !problem.CodeOf(err).Meaning().Retryable {
+					break
+				}
+				time.Sleep(100 * time.Millisecond)
+			}
+			return err
+		},
+	}
+	return a
+}
+
+// halfway calls fn once, in the middle of the work on a map.
+func (a *archivist) halfway(doing, name string, fn func()) {
+	called := false
+	a.c.t.Cleanup(func() { require.True(a.c.t, called) })
+	a.Progress = func(d, n string, done, of int) {
+		if !called && d == doing && n == name && done > of/2 {
+			called = true
+			fn()
+		}
+	}
+}
+
+func (a *archivist) of(name string) *understudy.Client {
+	a.c.t.Helper()
+	m, err := a.lib.Map(a.c.t.Context(), name)
+	require.NoError(a.c.t, err)
+	return m
+}
+
+func (a *archivist) do(name string, ops ...kv.Op) *kv.TxnResult {
+	a.c.t.Helper()
+	res, err := a.of(name).Txn(a.c.t.Context(), kv.Txn{Then: ops})
+	require.NoError(a.c.t, err)
+	return res
+}
+
+// fill writes keys for several pages and steps, and returns the whole map.
+func (a *archivist) fill(name, letter string) map[string]string {
+	for i := range 20 {
+		a.do(name, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k\xff", i), Value: strings.Repeat(letter, 30_000)})
+	}
+	return a.state(name)
+}
+
+func (a *archivist) state(name string) map[string]string {
+	a.c.t.Helper()
+	state, err := a.of(name).State(a.c.t.Context())
+	require.NoError(a.c.t, err)
+	return state
+}
+
+func (a *archivist) has(name string, want map[string]string) {
+	a.c.t.Helper()
+	require.True(a.c.t, maps.Equal(want, a.state(name)), "the keys of map %s", name)
+}
+
+func (a *archivist) save(name string) ([]byte, backup.Result) {
+	a.c.t.Helper()
+	var file bytes.Buffer
+	res, err := a.Save(a.c.t.Context(), &file, name)
+	require.NoError(a.c.t, err)
+	return file.Bytes(), res
+}
+
+func (a *archivist) restore(file []byte, to backup.Target) backup.Map {
+	a.c.t.Helper()
+	res, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
+	require.NoError(a.c.t, err)
+	return res.Maps[0]
+}
+
+func (a *archivist) refuses(file []byte, to backup.Target, why string) {
+	a.c.t.Helper()
+	_, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
+	require.ErrorContains(a.c.t, err, why)
+}
+
+var replaceDefault = backup.Target{Map: "default", Replace: true}
+
+func TestOnlyTheBackupIsLeft(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	var file []byte
+	var saved backup.Result
+	var ann login
+	want := map[string]map[string]string{}
+	o := clusterOptions{nodes: 2, secret: true}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		a := c.archivist()
+		c.createMap("gone")
+		c.addUser(wire.UserOrder{Name: "bob", Can: "write", Map: "gone"})
+		c.dropMap("gone") // so the next maps have high revisions
+		c.createMap("locks")
+		c.createMap("orders")
+		ann = c.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
+		c.mustOrder(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
+		a.do("orders", kv.Op{Kind: kv.OpPut, Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("\xfe", kv.MaxValue)})
+		want["default"], want["orders"] = a.fill("default", "a"), a.fill("orders", "b")
+		a.do("locks", kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: 5 * time.Second})
+		a.do("locks", kv.Op{Kind: kv.OpPut, Key: "z", Lease: 7})
+		a.do("locks", kv.Op{Kind: kv.OpPut, Key: "a", Lease: 7})
+		file, saved = a.save("")
+		a.refuses(file, backup.Target{}, "the cluster is not empty")
+	})
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		a := c.archivist()
+		a.halfway("restoring", "orders", func() {
+			time.Sleep(8 * time.Second) // longer than the lease
+			require.Empty(t, a.state("default"))
+			_, err := a.lib.Map(t.Context(), "locks")
+			require.ErrorIs(t, err, understudy.ErrNoSuchMap)
+			for _, at := range []string{monitorAddress, address("app1")} {
+				require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodPut, at+"/v1/maps/locks/kv/x", "").code())
+			}
+		})
+		a.restore(file, backup.Target{})
+		time.Sleep(5 * time.Second)
+		queue := a.do("locks", kv.Op{Kind: kv.OpRange, End: kv.NoEnd}).Op(0).Entries
+		require.Len(t, queue, 2)
+		require.Greater(t, queue[0].Create, queue[1].Create)
+		require.Greater(t, queue[0].Mod, queue[1].Mod)
+		require.Greater(t, queue[1].Mod, saved.Maps[1].Revision)
+		require.Equal(t, queue[0].Lease, queue[1].Lease)
+		require.NotEqual(t, kv.LeaseID(7), queue[0].Lease)
+		time.Sleep(3 * time.Second)
+		require.Empty(t, a.state("locks"))
+		require.Equal(t, protocol.Duration(7*time.Second), c.http.cluster().Settings.Hold)
+
+		c.loseRegistry()
+		c.adopted("", false)
+		c.waitMaps("all copies", whole)
+		for name, keys := range want {
+			a.has(name, keys)
+		}
+		lib, err := understudy.Open(understudy.Options{Monitors: []string{monitorAddress}, Dial: c.net.Host("ann").Dial, User: "ann", Password: ann.password, CAFile: c.caFile()})
+		require.NoError(t, err)
+		defer lib.Close()
+		orders, err := lib.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		_, err = orders.Put(t.Context(), "x", nil)
+		require.NoError(t, err)
+		_, err = lib.Map(t.Context(), "locks")
+		require.ErrorContains(t, err, "needs the right")
+		_, err = orders.Txn(t.Context(), kv.Txn{Then: []kv.Op{(&kv.Restore{Step: kv.StepBegin, ID: 1, Replace: true}).Op()}})
+		require.ErrorContains(t, err, "needs the right admin")
+		id := c.allMaps()["orders"].Map
+		raw, end := lib.Service(id)
+		defer end()
+		_, err = raw.Range(t.Context(), &kv.RangeRequest{Map: id, End: kv.NoEnd, Source: kv.FromStage})
+		require.ErrorContains(t, err, "needs the right admin")
+	})
+}
+
+func TestABackupHasOneRevision(t *testing.T) {
+	t.Parallel()
+	compact := func(a *archivist) { a.do("default", kv.Op{Kind: kv.OpCompact, At: a.lib.Revision()}) }
+	for name, trouble := range map[string]func(a *archivist, primary, standby string){
+		"compaction":    func(a *archivist, _, _ string) { compact(a) },
+		"primary dies":  func(a *archivist, primary, _ string) { a.c.crash(primary); a.fill("default", "c") },
+		"standby hangs": func(a *archivist, _, standby string) { a.c.freeze(standby) },
+		"both": func(a *archivist, _, standby string) {
+			a.c.crash(standby)
+			compact(a)
+			time.Sleep(16 * time.Second) // the primary keeps the state that fill has read
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				a := c.archivist()
+				primary, standby := c.roles()
+				want := a.fill("default", "a")
+				a.halfway("saving", "default", func() { a.fill("default", "b"); trouble(a, primary, standby) })
+				if name == "both" {
+					_, err := a.Save(t.Context(), new(bytes.Buffer), "")
+					require.ErrorContains(t, err, "repeat the backup")
+					return
+				}
+				file, res := a.save("default")
+				require.Equal(t, standby, res.Maps[0].Node)
+				a.restore(file, backup.Target{Map: "copy"})
+				a.has("copy", want)
+			})
+		})
+	}
+}
+
+// No request fails, and each acknowledged write is in the former keys or in the restored map.
+func TestARestoreReplacesAMapInUse(t *testing.T) {
+	t.Parallel()
+	for name, trouble := range map[string]func(c *cluster, primary, standby string){
+		"calm":         func(*cluster, string, string) {},
+		"primary dies": func(c *cluster, primary, _ string) { c.powerOff(primary) },
+		"a new disk takes over": func(c *cluster, primary, standby string) {
+			c.crash(standby)
+			c.waitInSync(primary)
+			c.wipe(standby)
+			c.start(standby)
+			c.waitInSync("app1", "app2")
+			c.crash(primary)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				a := c.archivist()
+				primary, standby := c.roles()
+				want := a.fill("default", "a")
+				file, _ := a.save("")
+				former := a.fill("default", "b")
+				raw, end := a.Primary(protocol.DefaultMap)
+				defer end()
+				watch, err := raw.Watch(t.Context(), &kv.WatchRequest{Key: "k\xff1", After: a.lib.Revision()})
+				require.NoError(t, err)
+				defer watch.Close()
+				written, failed := map[string]kv.Revision{}, make(chan error, 1)
+				writing, stop := context.WithCancel(t.Context())
+				defer stop()
+				go func() {
+					var err error
+					for n := 0; err == nil && writing.Err() == nil; n++ {
+						written[strconv.Itoa(n)], err = a.lib.Put(t.Context(), strconv.Itoa(n), nil)
+						time.Sleep(10 * time.Millisecond)
+					}
+					failed <- err
+				}()
+				a.halfway("restoring", "default", func() { trouble(c, primary, standby) })
+				done := a.restore(file, replaceDefault)
+				time.Sleep(100 * time.Millisecond)
+				stop()
+				require.NoError(t, <-failed)
+				for key, at := range written {
+					if at > done.Revision {
+						want[key] = ""
+					} else {
+						former[key] = ""
+					}
+				}
+				a.has("default", want)
+				require.Equal(t, "default-old-1", done.Kept)
+				a.has(done.Kept, former)
+				for i := 0; err == nil && i < 5; i++ {
+					_, err = watch.Next(t.Context(), time.Second)
+				}
+				require.Equal(t, problem.Compacted, problem.CodeOf(err))
+			})
+		})
+	}
+}
+
+func TestAnOverrideGoesOnAboveARestoreThatItMissed(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		primary, standby := c.roles()
+		c.mustOrder(http.MethodPost, wire.PathRestore, `{"name":"high","epoch":500,"create":true}`)
+		c.dropMap("high")
+		c.createMap("high")
+		file, saved := a.save("high")
+		a.refuses(file, replaceDefault, "add --from with one of high")
+		c.crash(standby)
+		c.waitInSync(primary)
+		done := a.restore(file, backup.Target{Map: "default", From: "high", Replace: true})
+		require.Greater(t, done.Revision, saved.Maps[0].Revision)
+		c.powerOff(primary)
+		c.start(standby)
+		time.Sleep(2 * time.Second)
+		c.mustOrder(http.MethodPost, "/v1/failover", `{"to":"`+standby+`","force":true,"reason":"burnt","primary_is_stopped":true}`)
+		require.Greater(t, a.do("default", kv.Op{Kind: kv.OpPut, Key: "a"}).Revision, done.Revision+kv.Leap/4)
+	})
+}
+
+// withRevision returns a backup of the map default that has no keys and a made-up revision.
+func withRevision(revision kv.Revision) []byte {
+	var file []byte
+	for _, line := range []string{
+		`{"type":"understudy-backup","format":1,"maps":["default"]}` + "\n",
+		fmt.Sprintf(`{"type":"map","map":"default","revision":"%s","keys":0}`+"\n", revision),
+		"",
+	} {
+		file = append(file, line...)
+		file = fmt.Appendf(file, `{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256(file))
+	}
+	return file
+}
+
+func TestBackupsGoOnAfterARestoreOfTheHighestRevision(t *testing.T) {
+	t.Parallel()
+	const highest = kv.MaxRestored / 2
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		for _, revision := range []kv.Revision{highest + 1, kv.MaxRestored, math.MaxUint64} {
+			a.refuses(withRevision(revision), backup.Target{Map: "high"}, "a restore accepts at most")
+			_, err := backup.Check(bytes.NewReader(withRevision(revision)))
+			require.ErrorContains(t, err, "a restore accepts at most")
+		}
+		c.createMap("orders")
+		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
+		_, saved := a.save("orders")
+		require.Less(t, saved.Maps[0].Revision, kv.Leap, "a refused file raises no revision")
+
+		a.restore(withRevision(highest), replaceDefault)
+		file, _ := a.save("")
+		a.restore(file, backup.Target{Map: "default", From: "orders", Replace: true})
+		a.has("default", map[string]string{"k": "v"})
+
+		// Older clients, and orders by hand, can raise a map as far as the monitors allow.
+		order := fmt.Sprintf(`{"name":"high","epoch":%d,"create":true}`, kv.EpochAbove(kv.MaxRestored))
+		c.mustOrder(http.MethodPost, wire.PathRestore, order)
+		c.dropMap("high")
+		c.createMap("high")
+		_, saved = a.save("high")
+		require.Greater(t, saved.Maps[0].Revision, kv.MaxRestored)
+	})
+}
+
+func TestAFailedRestoreChangesNothing(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		a.fill("default", "a")
+		file, _ := a.save("")
+		one, _ := a.save("default")
+		want, revision := a.fill("default", "b"), a.lib.Revision()
+		a.refuses(file, backup.Target{}, "the map has keys: add --replace")
+		a.refuses(one, backup.Target{}, "add --map default")
+		a.refuses(file, backup.Target{Map: "default"}, "there is a map default already")
+		a.refuses(file, backup.Target{Map: "new", From: "other"}, "the backup has no map other")
+		for _, to := range []backup.Target{{Map: "new"}, replaceDefault} {
+			a.refuses(file[:len(file)-1], to, "cut off")
+			a.refuses(bytes.Replace(file, []byte("aaaaaaaaaaaaaaaa"), []byte("b"), 1), to, "the checksum does not match")
+			ctx, interrupt := context.WithCancel(t.Context())
+			a.halfway("checking", to.Map, interrupt)
+			_, err := a.Restore(ctx, bytes.NewReader(file), to)
+			require.ErrorContains(t, err, "nothing was restored")
+			a.halfway("restoring", to.Map, c.fillDisks)
+			a.refuses(file, to, "full")
+			c.emptyDisks()
+			c.waitMaps("all copies", whole)
+			time.Sleep(3 * time.Second) // the nodes find the room
+		}
+		a.has("default", want)
+		require.Equal(t, revision, a.lib.Revision())
+		require.Equal(t, []string{"default"}, slices.Collect(maps.Keys(c.allMaps())))
+	})
+}
+
+func TestARestoreGoesOnIfAnAnswerOfTheMonitorIsLost(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(_ *testing.T, c *cluster) {
+		a := c.archivist()
+		want := a.fill("default", "a")
+		file, _ := a.save("")
+		order, begun := a.Order, 0
+		a.Order = func(ctx context.Context, method, path string, message, answer any) error {
+			err := order(ctx, method, path, message, answer)
+			if method == http.MethodPost {
+				begun++
+				if begun%2 == 1 {
+					return problem.Errorf(problem.OutcomeUnknown, "the connection broke")
+				}
+			}
+			return err
+		}
+		a.has(a.restore(file, replaceDefault).Kept, want)
+		a.has("default", want)
+	})
+}
+
+// dying is a client that is killed after some orders and writes.
+type dying struct {
+	kv.Service
+	left *int
+}
+
+var errKilled = errors.New("killed")
+
+func (d dying) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	*d.left--
+	if *d.left < 0 {
+		return nil, errKilled
+	}
+	return d.Service.Txn(ctx, t)
+}
+
+func (a *archivist) killedAfter(left int) backup.Cluster {
+	c := a.Cluster
+	c.Primary = func(id protocol.MapID) (kv.Service, func()) {
+		s, end := a.Primary(id)
+		return dying{s, &left}, end
+	}
+	c.Order = func(ctx context.Context, method, path string, message, answer any) error {
+		left--
+		if left < 0 {
+			return errKilled
+		}
+		return a.Order(ctx, method, path, message, answer)
+	}
+	return c
+}
+
+func TestARestoreThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		file, _ := a.save("")
+		for steps := 0; ; steps++ {
+			a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "former"})
+			_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), replaceDefault)
+			if err == nil {
+				require.Greater(t, steps, 8)
+				return
+			}
+			require.ErrorIs(t, err, errKilled)
+			if c.read("default", "k") == "former" {
+				require.ErrorContains(t, err, "nothing was restored")
+				a.restore(file, replaceDefault)
+			} else {
+				a.refuses(file, replaceDefault, "Its former keys are now in map default-old-")
+			}
+			require.Equal(t, "saved", c.read("default", "k"))
+			require.Equal(t, "former", c.read("default-old-1", "k"))
+			for name, m := range c.allMaps() {
+				require.False(t, m.Hidden)
+				if name != "default" {
+					c.dropMap(name)
+				}
+			}
+		}
+	})
+}

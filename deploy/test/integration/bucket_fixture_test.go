@@ -1,0 +1,374 @@
+package integration
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol/witness"
+	"understudy.example/pkg/testkit/fakebucket"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	bucketName = "vote"
+	bucketHost = "store"
+	bucketURL  = "https://" + bucketHost + "/" + fakebucket.Bucket + "/prefix"
+	// bucketDelay is the time of each request to the bucket, unless a test sets other faults.
+	bucketDelay = 100 * time.Millisecond
+)
+
+// twoMachines is a cluster on [bothMachines], whose monitors have a bucket in -peers. inBubble starts the scenario
+// after [cluster.waitBucketWell].
+func twoMachines() clusterOptions { return clusterOptions{nodes: 2, monitors: 2, bucket: true} }
+
+// sharedMachine has a node and a monitor. Both advertise its name as their host. On the network each is still a host
+// of its own, so that the faults for one process work as in any cluster.
+type sharedMachine struct{ name, node, monitor string }
+
+func bothMachines() []sharedMachine {
+	return []sharedMachine{{"one", "app1", "m1"}, {"two", "app2", "m2"}}
+}
+
+// machineOf returns the machine of a node or a monitor.
+func machineOf(process string) sharedMachine {
+	all := bothMachines()
+	return all[slices.IndexFunc(all, func(m sharedMachine) bool { return slices.Contains(m.processes(), process) })]
+}
+
+func (s sharedMachine) processes() []string { return []string{s.node, s.monitor} }
+
+// other returns the other machine.
+func (s sharedMachine) other() sharedMachine {
+	return slices.DeleteFunc(bothMachines(), func(m sharedMachine) bool { return m == s })[0]
+}
+
+// bucketStore is the store at bucketHost. SetFaults replaces all faults, so it must repeat bucketDelay to keep it.
+type bucketStore struct {
+	*fakebucket.Store
+	roots *x509.CertPool // has its certificate
+}
+
+// addBucketStore starts the store, and puts the processes on their machines. None of them may run yet.
+func (c *cluster) addBucketStore() {
+	c.http.aliases = map[string]string{}
+	for _, m := range bothMachines() {
+		c.http.aliases[address(m.node)], c.http.aliases[monitorAt(m.monitor)] = address(m.name), monitorAt(m.name)
+	}
+	for listens, alias := range c.http.aliases {
+		c.net.Alias(alias, listens)
+	}
+	for _, m := range bothMachines() {
+		c.setBucketKey(m.monitor, fakebucket.Key)
+	}
+	c.bucket = &bucketStore{Store: fakebucket.New(), roots: x509.NewCertPool()}
+	c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
+	certificate := c.newBucketCertificate()
+	c.bucket.roots.AddCert(certificate.Leaf)
+	listener, err := c.net.Host(bucketHost).Listen(c.t.Context(), bucketHost+":443")
+	require.NoError(c.t, err)
+	server := &http.Server{Handler: c.bucket, ReadHeaderTimeout: time.Minute, ErrorLog: log.New(io.Discard, "", 0)}
+	config := &tls.Config{Certificates: []tls.Certificate{certificate}, MinVersion: tls.VersionTLS13}
+	serving := run(func(context.Context) error { return server.Serve(tls.NewListener(listener, config)) })
+	c.t.Cleanup(func() {
+		c.bucket.Close()
+		_ = server.Close() // The network is closed already.
+		_ = serving.end()
+	})
+}
+
+// withoutClosingAlerts returns a dial whose connections to a store send no closing alert of TLS.
+//
+// net/http holds a mutex while it writes that alert, and a write of a frozen host waits. Virtual time stands still while
+// another goroutine waits for the mutex, so the host would never be unfrozen. A real process is frozen as a whole.
+func withoutClosingAlerts(dial secure.Dial) secure.Dial {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil || !strings.HasSuffix(address, ":443") {
+			return conn, err
+		}
+		return alertlessConn{conn}, nil
+	}
+}
+
+type alertlessConn struct{ net.Conn }
+
+// SetWriteDeadline makes all later writes fail. Only package tls calls it, just before the closing alert.
+func (a alertlessConn) SetWriteDeadline(time.Time) error { return a.Conn.SetWriteDeadline(time.Now()) }
+
+func (c *cluster) newBucketCertificate() tls.Certificate {
+	public, private, err := ed25519.GenerateKey(nil)
+	require.NoError(c.t, err)
+	template := &x509.Certificate{DNSNames: []string{bucketHost}, NotAfter: time.Now().AddDate(1, 0, 0)}
+	der, err := x509.CreateCertificate(rand.NewChaCha8([32]byte{}), template, template, public, private)
+	require.NoError(c.t, err)
+	leaf, err := x509.ParseCertificate(der)
+	require.NoError(c.t, err)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private, Leaf: leaf}
+}
+
+func (c *cluster) bucketKeyFile(monitor string) string {
+	return filepath.Join(c.dir, "bucket-key-"+monitor)
+}
+
+func (c *cluster) setBucketKey(monitor, key string) {
+	require.NoError(c.t, os.WriteFile(c.bucketKeyFile(monitor), []byte(key), 0o600))
+}
+
+// powerOffMachine cuts the power of a machine. The node's disk loses a random part of what was not synced. Processes
+// that do not run are no obstacle.
+func (c *cluster) powerOffMachine(m sharedMachine) {
+	c.logs.note("machine " + m.name + " loses its power")
+	for _, name := range m.processes() {
+		c.net.Host(name) // Only a host with a process can lose its power.
+		c.net.PowerOff(name)
+	}
+	c.monitors[m.monitor].cancel()
+	c.powerCut(m.node, rand.New(rand.NewPCG(c.seed, uint64(time.Now().UnixNano()))))
+	_ = c.monitors[m.monitor].end() // How a crash ends does not matter.
+}
+
+// startMachine starts those processes of a machine that do not run.
+func (c *cluster) startMachine(m sharedMachine) {
+	c.logs.note("machine " + m.name + " starts")
+	if !c.monitors[m.monitor].running() {
+		c.startMonitorOf(m.monitor)
+	}
+	if !c.nodes[m.node].running() {
+		c.start(m.node)
+	}
+	synctest.Wait() // A process that is stopped before it listens returns an error.
+}
+
+// shutDownMachine stops the node and then the monitor, as systemd does. Then the machine is silent.
+func (c *cluster) shutDownMachine(m sharedMachine) {
+	c.terminate(m.node)
+	c.logs.note(m.monitor + " is told to stop")
+	c.stopMonitorOf(m.monitor)
+	time.Sleep(10 * time.Millisecond) // The ends of the connections arrive.
+	c.powerOffMachine(m)
+}
+
+// rebootMachine shuts a machine down, and starts it after a while. It does not wait until the processes are ready.
+func (c *cluster) rebootMachine(m sharedMachine, down time.Duration) {
+	c.shutDownMachine(m)
+	time.Sleep(down)
+	c.startMachine(m)
+}
+
+// cutMachines cuts the link between the machines. Both still reach the bucket, and the tests' client reaches both.
+func (c *cluster) cutMachines() {
+	c.logs.note("the link between the machines is cut")
+	betweenMachines(c.net.CutBoth)
+}
+
+func (c *cluster) healMachines() {
+	c.logs.note("the link between the machines is back")
+	betweenMachines(c.net.HealBoth)
+}
+
+func betweenMachines(do func(a, b string)) {
+	one := bothMachines()[0]
+	for _, a := range one.processes() {
+		for _, b := range one.other().processes() {
+			do(a, b)
+		}
+	}
+}
+
+// cutBucket makes the bucket unreachable for these machines. What they send meanwhile arrives after healBucket.
+func (c *cluster) cutBucket(machines ...sharedMachine) {
+	for _, m := range machines {
+		c.logs.note("machine " + m.name + " cannot reach the bucket")
+		c.net.CutBoth(m.monitor, bucketHost)
+	}
+}
+
+// healBucket makes the bucket reachable for both machines.
+func (c *cluster) healBucket() {
+	c.logs.note("both machines reach the bucket")
+	for _, m := range bothMachines() {
+		c.net.HealBoth(m.monitor, bucketHost)
+	}
+}
+
+// namesInObject returns the sorted names of the monitors in the store's object, or nil if there is none. It must not
+// be used after a second bucket was added, which has an object of its own.
+func (c *cluster) namesInObject() (names []string) {
+	for name, data := range c.bucket.Objects() {
+		if !strings.HasPrefix(path.Base(name), bucketName+"-") {
+			continue
+		}
+		var o witness.Object
+		require.NoError(c.t, json.Unmarshal(data, &o))
+		for _, id := range o.InSync {
+			monitor, _, _ := strings.Cut(id, "-")
+			names = append(names, monitor)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// waitBucketWell waits until either machine could be lost: both nodes are in sync, the object names two monitors, and
+// each monitor says that both could go on alone.
+func (c *cluster) waitBucketWell() {
+	c.t.Helper()
+	hasTrouble := func(m wire.MonitorView) bool { return !m.Reachable || m.BucketTrouble != "" }
+	isUnwellAt := func(at string) bool {
+		all := c.http.clusterAt(at).Monitors
+		return len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasTrouble)
+	}
+	c.settled("both monitors could go on with the bucket", func() bool {
+		return len(c.namesInObject()) >= 2 && !slices.ContainsFunc(c.http.monitors, isUnwellAt)
+	})
+	c.waitCopies()
+}
+
+// placePrimary puts the primary on the machine of the leading monitor, or on the other. It returns the primary's machine.
+func (c *cluster) placePrimary(withLeader bool) sharedMachine {
+	c.t.Helper()
+	m := machineOf(c.leader())
+	if !withLeader {
+		m = m.other()
+	}
+	if c.mapView().Primary != m.node {
+		c.switchover()
+	}
+	require.Equal(c.t, m.node, c.waitCopies().Primary)
+	return m
+}
+
+// machineLoad is the clients of one machine: one calls its node, and one its monitor. The ledger gets their writes and
+// their history, so [cluster.finish] checks them.
+type machineLoad struct {
+	load
+
+	mu       sync.Mutex    // guards the fields below; after stop they can be read without it
+	failures []string      // the requests that have failed
+	pause    time.Duration // the longest time from a request to the next success of its client
+	served   time.Time     // of the last success
+}
+
+// startLoadAt starts the clients of a machine. They go on while it is off, and then their requests fail.
+func (c *cluster) startLoadAt(m sharedMachine) *machineLoad {
+	return c.startLoadThrough(address(m.node), monitorAt(m.monitor))
+}
+
+// startLoadThrough starts one client for each address.
+func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
+	ctx, cancel := context.WithCancel(context.Background())
+	l := &machineLoad{load: load{cancel: cancel}}
+	first, interval := c.ledger.total(), paced(c.pace)
+	for _, at := range addresses {
+		l.wait.Go(func() {
+			var waited time.Duration
+			for i := 0; ctx.Err() == nil; i++ {
+				began, name := time.Now(), fmt.Sprintf("%s-%d-%d", strings.ReplaceAll(at, ":", "-"), first, i)
+				err := c.takeTurn(at, name, i)
+				waited += time.Since(began)
+				l.note(waited, err)
+				time.Sleep(interval)
+				waited += interval
+				if err == nil {
+					waited = 0
+				}
+			}
+		})
+	}
+	c.t.Cleanup(l.stop)
+	return l
+}
+
+// takeTurn makes one request. In turn it writes a new key, writes a shared key, and reads one. name must be new.
+func (c *cluster) takeTurn(at, name string, turn int) error {
+	var a answer
+	if turn%3 == 0 {
+		a = c.http.put(at, name, "v")
+		c.ledger.note(name, "v", a)
+	} else {
+		a = c.shareWithin(requestTimeout, at, at, name, 2*(turn/3)+turn%3-1)
+	}
+	if a.code() == "" || (turn%3 == 2 && a.status == http.StatusNotFound) {
+		return nil
+	}
+	return fmt.Errorf("%s: request %s: %w", time.Now().Format("04:05.000"), name, a.failure())
+}
+
+func (l *machineLoad) note(waited time.Duration, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.pause = max(l.pause, waited)
+	if err != nil {
+		l.failures = append(l.failures, err.Error())
+	} else {
+		l.served = time.Now()
+	}
+}
+
+// servedSince reports whether a request has succeeded after a moment.
+func (l *machineLoad) servedSince(moment time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.served.After(moment)
+}
+
+// requireNoFailure stops the load, requires that none of its requests has failed, and returns its longest pause.
+func (l *machineLoad) requireNoFailure(t *testing.T) time.Duration {
+	t.Helper()
+	l.stop()
+	require.Empty(t, l.failures)
+	require.NotZero(t, l.served)
+	return l.pause
+}
+
+func TestTwoMachinesGoOnWithABucket(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, twoMachines(), func(t *testing.T, c *cluster) {
+		c.pace = 50 * time.Millisecond
+		lost := c.placePrimary(true)
+		stays := lost.other()
+		require.Equal(t, address(lost.name), c.nodeView(lost.node).Address)
+		require.Empty(t, c.problems())
+		l := c.startLoadAt(stays)
+		time.Sleep(300 * time.Millisecond)
+		c.powerOffMachine(lost)
+		c.waitInSync(stays.node)
+		require.Equal(t, []string{stays.monitor}, c.namesInObject())
+		c.startMachine(lost)
+		c.waitBucketWell()
+		c.rebootMachine(lost, time.Second)
+		c.waitBucketWell()
+		require.Less(t, l.requireNoFailure(t), 2*time.Second)
+
+		c.cutBucket(lost)
+		c.cutMachines()
+		c.waitInSync(stays.node)
+		c.healMachines()
+		c.healBucket()
+		c.waitBucketWell()
+		c.finish()
+	})
+}

@@ -1,0 +1,327 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol/witness"
+	"understudy.example/pkg/testkit/fakebucket"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// awaitBucketTrouble waits until a monitor says of itself that it could not go on alone, for a reason with this text.
+func (c *cluster) awaitBucketTrouble(name, text string) {
+	c.t.Helper()
+	c.eventually(name+" says: "+text, func() bool {
+		time.Sleep(200 * time.Millisecond)
+		return slices.ContainsFunc(c.http.clusterAt(monitorAt(name)).Monitors, func(m wire.MonitorView) bool {
+			return m.Name == name && strings.Contains(m.BucketTrouble, text)
+		})
+	})
+}
+
+func (c *cluster) orderBucket() answer {
+	return c.orderAtLeader(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, bucketName, bucketURL))
+}
+
+// addVoter starts a monitor with an empty directory, and adds it.
+func (c *cluster) addVoter(name string) {
+	c.t.Helper()
+	c.wipeMonitor(name)
+	c.startMonitorOf(name)
+	c.eventually(name+" answers", func() bool { return len(c.http.clusterAt(monitorAt(name)).Monitors) > 0 })
+	a := c.orderAtLeader(http.MethodPost, wire.PathMonitors, c.monitorOrder(name))
+	require.Empty(c.t, a.code(), "%s", a.body)
+	c.waitReady(name)
+}
+
+// removeVoter removes a monitor or the bucket.
+func (c *cluster) removeVoter(name string) {
+	c.t.Helper()
+	c.eventually("a monitor leads", func() bool { return c.leader() != "" })
+	a := c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "")
+	require.Empty(c.t, a.code(), "%s", a.body)
+}
+
+func TestAQuietClusterAsksLittleOfItsBucket(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withLogs(t, twoMachines(), func(c *cluster, logs *logBuffer) {
+		c.startAll()
+		c.waitBucketWell()
+		time.Sleep(90 * time.Second) // The next minute contains one stamp and one probe.
+		reads, writes := c.bucket.Requests()
+		lines, steps := logs.count(""), c.nodes["app1"].mem.Steps()
+		for _, d := range c.logDisks {
+			d.writes.Store(0)
+		}
+		time.Sleep(time.Minute)
+		readsNow, writesNow := c.bucket.Requests()
+		// The read of a share replaces a periodic one, unless it comes just after that. The follower's probe adds a
+		// read and a write.
+		require.Contains(c.t, []int{13, 14}, readsNow-reads, "reads")
+		require.Equal(c.t, 2, writesNow-writes, "writes")
+		require.Equal(c.t, 2, c.nodes["app1"].mem.Steps()-steps, "writes and syncs of a node")
+		for name, d := range c.logDisks {
+			require.EqualValues(c.t, 2, d.writes.Load(), "writes to the log of %s, as with three monitors", name)
+		}
+		require.Equal(c.t, lines, logs.count(""), "lines in the logs")
+
+		for _, m := range bothMachines() {
+			c.rebootMachine(m, time.Second)
+			c.waitBucketWell()
+		}
+		time.Sleep(daemon.FaultWarnDelay)
+		c.inTurn([]string{"app1", "m1", "app2", "m2"}, c.stopMonitorOf, c.stopNode)
+		require.Empty(c.t, logs.matching(warning))
+	})
+}
+
+// Each reboot begins as soon as both processes of the other machine are ready.
+func TestMachinesRebootInTurn(t *testing.T) {
+	t.Parallel()
+	for name, unreachable := range map[string][]sharedMachine{"with the bucket": nil, "without it": bothMachines()} {
+		t.Run(name, func(t *testing.T) {
+			onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
+				m := c.placePrimary(true)
+				c.cutBucket(unreachable...)
+				for _, down := range []time.Duration{5 * time.Second, 0, time.Second} {
+					l := c.startLoadAt(m.other())
+					c.rebootMachine(m, down)
+					c.eventually(m.name+" is ready", func() bool {
+						return c.ready(m.monitor) && c.http.send(http.MethodGet, address(m.node)+"/readyz", "").code() == ""
+					})
+					if unreachable == nil {
+						require.Len(t, c.namesInObject(), 2)
+					}
+					l.cancel()
+					defer func() { require.Less(t, l.requireNoFailure(t), 250*time.Millisecond) }()
+					m = m.other()
+				}
+				c.finish()
+			})
+		})
+	}
+}
+
+func TestTheVirtualAddressMovesBesideABucket(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withAddress(t, twoMachines(), func(t *testing.T, v virtual) {
+		for _, withLeader := range []bool{true, false} {
+			lost := v.placePrimary(withLeader)
+			require.Equal(t, lost.node, v.holder())
+			began := time.Now()
+			v.requireSurvives(lost)
+			v.timeUntil("the address moves", func() bool { return slices.Contains(v.lan.holders(), lost.other().node) })
+			require.Less(t, time.Since(began), bucketPause+500*time.Millisecond)
+			require.Empty(t, v.client("").put(virtualAt, sharedPrefix+"virtual", "v").code())
+			v.startAndFinish()
+			time.Sleep(firstCheck)
+		}
+		first := v.placePrimary(false).other()
+		require.Equal(t, first.other().node, v.holder())
+		v.cutBucket(first.other())
+		v.cutMachines()
+		v.timeUntil("only the machine that goes on has the address", func() bool {
+			return slices.Equal(v.lan.holders(), []string{first.node})
+		})
+		v.keeps(first.node, time.Second)
+	})
+}
+
+// With runsVariable set there are 1,000 maps. Computing takes no time in a bubble: see TestManyMapsAreTakenOver.
+func TestManyMapsSurviveAPowerCutBesideABucket(t *testing.T) {
+	t.Parallel()
+	count := 40
+	if os.Getenv(runsVariable) != "" {
+		count = 1000
+	}
+	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
+		c.createMaps(count)
+		lost := machineOf(c.leader())
+		c.via = monitorAt(lost.other().monitor)
+		writers, stop := c.writers("m0", "m1", fmt.Sprint("m", count-2))
+		defer stop()
+		time.Sleep(50 * time.Millisecond)
+		began := time.Now()
+		c.powerOffMachine(lost)
+		time.Sleep(50 * time.Millisecond)
+		stop()
+		time.Sleep(time.Until(began.Add(bucketPause)))
+		all := c.http.clusterAt(c.via).Maps
+		require.Len(t, all, count)
+		for _, m := range all {
+			require.True(t, m.Serving && slices.Equal(m.InSync, []string{lost.other().node}), "%+v", m)
+		}
+		for _, w := range writers {
+			require.Empty(t, w.failed)
+			t.Logf("map %s paused for %s", w.name, time.Duration(w.longest.Load()))
+			require.Less(t, time.Duration(w.longest.Load()), bucketPause)
+		}
+	})
+}
+
+// The bucket is in -peers, so no order could refuse it.
+func TestAStoreThatFailsTheTestGetsNoVote(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for flaw, faults := range map[string]fakebucket.Faults{
+		"If-Match":   {Delay: bucketDelay, IgnoresConditions: true},
+		"two writes": {Delay: bucketDelay, ChecksBeforeBody: true},
+	} {
+		dir := t.TempDir()
+		synctest.Test(t, func(t *testing.T) {
+			c := newCluster(t, dir, twoMachines())
+			c.pace = 100 * time.Millisecond
+			c.bucket.SetFaults(faults)
+			c.startAll()
+			for _, name := range c.monitorNames() {
+				c.awaitBucketTrouble(name, flaw)
+			}
+			c.mustPut("before", "v")
+			require.Empty(t, c.namesInObject())
+			c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
+			c.waitBucketWell()
+
+			// The store turns bad, and the test at the next start finds that. The object still names both.
+			c.bucket.SetFaults(faults)
+			m := machineOf(c.followers()[0])
+			c.crashMonitorOf(m.monitor)
+			c.startMonitorOf(m.monitor)
+			c.awaitBucketTrouble(m.monitor, flaw)
+			c.timeUntil("the object names both", func() bool { return len(c.namesInObject()) == 2 })
+			l := c.startLoadAt(m)
+			c.powerOffMachine(m.other())
+			c.requireWaits(l, longEnough)
+			c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
+			c.timeUntilServed(l)
+			l.stop()
+			c.via = monitorAt(m.monitor)
+			c.checkServed()
+		})
+	}
+}
+
+// The nodes keep the monitors of their start in their flags.
+func TestAClusterMovesFromAThirdMachineToABucketAndBack(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	const third = "m3"
+	for name, added := range map[string][]string{"one monitor": {"m1", "m2"}, "three monitors": nil} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t, dir, clusterOptions{nodes: 2, monitors: 3})
+				c.addBucketStore()
+				c.pace = 100 * time.Millisecond
+				if added != nil {
+					c.opts.monitor = func(o *monitor.Options) { o.Peers = nil }
+					c.opts.node = func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAt(third)} }
+					c.inTurn(append([]string{third}, c.names()...), c.startMonitorOf, c.start)
+					c.waitCopies()
+					c.opts.monitor, c.opts.node = nil, nil
+				} else {
+					c.startAll()
+				}
+				c.plainLinks()
+				l := c.startLoadThrough(address("app1"), address("app2"))
+				for _, name := range added {
+					c.addVoter(name)
+				}
+				c.removeVoter(third)
+				c.stopMonitorOf(third)
+				c.http.monitors = c.http.monitors[:2]
+				c.eventually("a monitor leads", func() bool { return c.leader() != "" })
+				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, ChecksBeforeBody: true})
+				require.ErrorContains(t, c.orderBucket().failure(), "two writes")
+				require.Len(t, c.http.cluster().Monitors, 2)
+				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
+				a := c.orderBucket()
+				require.Empty(t, a.code(), "%s", a.body)
+				require.Equal(t, []string{"m1", "m2"}, c.namesInObject())
+				c.waitBucketWell()
+				require.Less(t, l.requireNoFailure(t), 50*time.Millisecond)
+				c.requireSurvives(c.placePrimary(true))
+				c.startAndFinish()
+
+				l = c.startLoadThrough(address("app1"), address("app2"))
+				c.removeVoter(bucketName)
+				c.http.monitors = append(c.http.monitors, monitorAt(third))
+				c.addVoter(third)
+				for _, name := range added {
+					c.removeVoter(name)
+					c.stopMonitorOf(name)
+				}
+				reads, writes := c.bucket.Requests()
+				time.Sleep(time.Second)
+				require.Less(t, l.requireNoFailure(t), 50*time.Millisecond)
+				c.via = monitorAt(third)
+				primary, standby := c.roles()
+				c.powerOffMachine(machineOf(primary))
+				c.waitInSync(standby)
+				c.checkServed()
+				readsNow, writesNow := c.bucket.Requests()
+				require.Equal(t, reads+writes, readsNow+writesNow, "requests to a bucket that was removed")
+			})
+		})
+	}
+}
+
+func TestADeadMonitorBesideABucketIsReplaced(t *testing.T) {
+	t.Parallel()
+	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
+		dead := c.placePrimary(true)
+		stays := dead.other()
+		require.Equal(t, problem.BadRequest, c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+stays.monitor, "").code())
+		c.requireSurvives(dead)
+		c.removeVoter(dead.monitor)
+		c.rebootMachine(stays, time.Second)
+		c.waitReady(stays.monitor)
+		l := c.startLoadAt(stays)
+		c.addVoter(dead.monitor)
+		c.start(dead.node)
+		c.waitBucketWell()
+		l.requireNoFailure(t)
+		c.requireSurvives(stays)
+		c.checkServed()
+	})
+}
+
+// The store accepts only one key. So the monitors first get one that it has revoked, and then the right one.
+func TestTheKeyOfABucketIsChangedWithoutARestart(t *testing.T) {
+	t.Parallel()
+	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
+		const secret = "revokedsecret"
+		lost := c.placePrimary(true)
+		for _, name := range c.monitorNames() {
+			c.setBucketKey(name, "REVOKED\n"+secret+"\n")
+		}
+		for _, name := range c.monitorNames() {
+			c.awaitBucketTrouble(name, "cannot reach the bucket")
+		}
+		c.mustPut("meanwhile", "v")
+		require.NotContains(t, fmt.Sprint(c.http.cluster()), secret)
+		for _, name := range c.monitorNames() {
+			c.setBucketKey(name, fakebucket.Key)
+		}
+		began := time.Now()
+		c.waitBucketWell()
+		require.Less(t, time.Since(began), 2*witness.Timeout)
+		c.requireSurvives(lost)
+		require.Zero(t, c.logs.count(secret))
+	})
+}

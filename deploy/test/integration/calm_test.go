@@ -1,0 +1,235 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/wire"
+)
+
+const (
+	// settles bounds the time from the end of all harm until the primary serves.
+	settles = 6 * time.Second
+	// slowest bounds what is left of any request when the primary serves again and
+	// nothing is out of order, and quick what a new one takes after that.
+	slowest = time.Second
+	quick   = 500 * time.Millisecond
+)
+
+// askers ask every monitor and every node, each one question after the other, and
+// wait for as long as it takes: whoever loses a question is found out.
+type askers struct {
+	cancel context.CancelFunc
+	work   sync.WaitGroup
+
+	mu      sync.Mutex
+	serving map[protocol.Epoch]string // who said that it is the primary of an epoch
+}
+
+func (c *chaos) startAskers() *askers {
+	ctx, cancel := context.WithCancel(context.Background())
+	a := &askers{cancel: cancel, serving: map[protocol.Epoch]string{}}
+	repeat := func(ask func()) {
+		a.work.Go(func() {
+			for ctx.Err() == nil {
+				ask()
+				time.Sleep(100 * time.Millisecond)
+			}
+		})
+	}
+	for _, name := range c.names() {
+		repeat(func() { c.http.get(address(name), sharedPrefix+"0") })
+		repeat(func() { c.noteServing(name) })
+	}
+	monitors, copies := c.monitorNames(), c.copies() // the askers must not read what the faults change
+	for _, name := range monitors {
+		repeat(func() { c.http.get(monitorAt(name), sharedPrefix+"0") })
+		repeat(func() { c.checkPage(name, copies) })
+	}
+	bulk, n := strings.Repeat("x", segmentBytes/8), 0
+	repeat(func() { // journals are trimmed and disks fill up
+		n++
+		c.put(monitorAt(monitors[n%len(monitors)]), fmt.Sprint("bulk-", n), bulk)
+	})
+	c.t.Cleanup(a.stop)
+	return a
+}
+
+func (a *askers) stop() {
+	a.cancel()
+	a.work.Wait()
+}
+
+// noteServing notes whose epoch it is. An epoch has one primary.
+func (c *chaos) noteServing(name string) {
+	hb, err := c.http.heartbeat(name)
+	if err != nil || len(hb.Maps) == 0 || !hb.Maps[0].Serving {
+		return
+	}
+	epoch := hb.Maps[0].Epoch
+	c.askers.mu.Lock()
+	other, known := c.askers.serving[epoch]
+	c.askers.serving[epoch] = name
+	c.askers.mu.Unlock()
+	if known && other != name {
+		c.find("%s serves in epoch %d, and so did %s", name, epoch, other)
+	}
+}
+
+// find notes what must not be.
+func (c *chaos) find(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	c.logs.note("finding: " + text)
+	c.t.Error(text)
+}
+
+// calm checks what must hold when there is no harm any more, though not everybody may
+// be in sync yet: the primary serves before long, what was asked before is answered,
+// and what is asked now is answered at once.
+func (c *chaos) calm() {
+	c.t.Helper()
+	began := time.Now()
+	var g []string
+	c.eventually("the primary serves", func() bool {
+		mapID := c.mapView()
+		g = mapID.InSync
+		return mapID.Serving
+	})
+	settled := time.Now()
+	if took := settled.Sub(began); took > settles {
+		c.find("the primary serves %s after the last harm", took)
+	}
+	time.Sleep(slowest)
+	late := c.http.waiting(settled)
+	in := c.mapView().InSync
+	in = slices.DeleteFunc(in, func(name string) bool { return !slices.Contains(g, name) })
+	for _, p := range late {
+		host, _, _ := strings.Cut(p.url, ":")
+		if slices.Contains(in, host) || slices.Contains(c.monitorNames(), host) {
+			c.find("%s %s waits for %s, %s of it since all is well", p.method, p.url, time.Since(p.began), time.Since(settled))
+		}
+	}
+	c.askAll(in)
+}
+
+// askAll has every monitor and all who are in sync answer at once.
+func (c *chaos) askAll(inSync []string) {
+	c.t.Helper()
+	c.calms++
+	key := fmt.Sprint(witnessed, "calm-", c.calms)
+	for _, name := range c.monitorNames() {
+		began := time.Now()
+		if code := c.put(monitorAt(name), key+name, "v"); code != "" || time.Since(began) > quick {
+			c.find("a write through %s is answered %q after %s", name, code, time.Since(began))
+		}
+		c.asks(monitorAt(name), key+name, inSync)
+	}
+	for _, name := range inSync {
+		c.asks(address(name), key+c.monitorNames()[0], inSync)
+	}
+	time.Sleep(quick)
+	for _, w := range c.witnesses {
+		if !w.saw(key+c.monitorNames()[0]) && w.stays {
+			c.find("a watch at %s has not shown %s", w.now(), key+c.monitorNames()[0])
+		}
+	}
+}
+
+// asks reads a key where it must be read at once. A standby whose stream moves at this
+// moment names the primary instead, and who has left the in-sync set since need not
+// answer.
+func (c *chaos) asks(at, key string, inSync []string) {
+	began := time.Now()
+	a := c.http.get(at, key)
+	for a.code() == problem.NotPrimary && time.Since(began) < quick {
+		time.Sleep(poll)
+		a = c.http.get(at, key)
+	}
+	took := time.Since(began)
+	if host, _, _ := strings.Cut(at, ":"); slices.Contains(inSync, host) && !slices.Contains(c.mapView().InSync, host) {
+		return
+	}
+	if a.code() != "" || string(a.body) != "v" || took > quick {
+		c.find("a read at %s is answered %q after %s", at, a.code(), took)
+	}
+}
+
+// checkViews requires that every monitor shows the same, and that the nodes say it of
+// themselves.
+func (c *chaos) checkViews() {
+	c.t.Helper()
+	differs := ""
+	for began := time.Now(); time.Since(began) < settles; time.Sleep(poll) {
+		differs = c.difference(c.http.cluster())
+		if differs == "" {
+			return
+		}
+	}
+	c.find("all is well, and %s", differs)
+}
+
+// difference says who shows another state of the map than the leading monitor.
+func (c *chaos) difference(led wire.Cluster) string {
+	if len(led.Maps) != 1 {
+		return "there is no leader"
+	}
+	want := led.Maps[0]
+	for _, name := range c.monitorNames() {
+		view := c.http.clusterAt(monitorAt(name))
+		if view.Leader != led.Leader || view.Cluster != led.Cluster || !reflect.DeepEqual(view.Settings, led.Settings) || !reflect.DeepEqual(view.Maps, led.Maps) {
+			return fmt.Sprintf("%s shows %+v of %s, where the leader shows %+v of %s", name, view.Maps, view.Leader, led.Maps, led.Leader)
+		}
+	}
+	for _, name := range c.names() {
+		hb, err := c.http.heartbeat(name)
+		if spare := !slices.Contains(want.Members, name) && !slices.Contains(want.InSync, name); err == nil && spare && len(hb.Maps) == 0 {
+			continue
+		}
+		if err != nil || len(hb.Maps) != 1 {
+			return fmt.Sprintf("%s says %+v (%v)", name, hb, err)
+		}
+		g := hb.Maps[0]
+		if g.Version != want.Version || g.Epoch != want.Epoch || g.Serving != (name == want.Primary) {
+			return fmt.Sprintf("%s says %+v, where the leader shows %+v", name, g, want)
+		}
+	}
+	return ""
+}
+
+// checkHistory compares the cluster's history with what the nodes reported.
+func (c *chaos) checkHistory() {
+	c.t.Helper()
+	told := map[protocol.Epoch]bool{}
+	for _, e := range c.past() {
+		if e.Kind != registry.KindFailover && e.Kind != registry.KindSwitchover {
+			continue
+		}
+		c.checkChange(e, told[e.Epoch])
+		told[e.Epoch] = true
+	}
+	g := c.mapView()
+	require.Equal(c.t, g.Primary, c.askers.serving[g.Epoch])
+}
+
+func (c *chaos) checkChange(e registry.HistoryEvent, again bool) {
+	c.t.Helper()
+	if again {
+		c.find("the change to epoch %d is told twice: %s", e.Epoch, e.Detail)
+	}
+	if who, known := c.askers.serving[e.Epoch]; known && who != e.Node {
+		c.find("%s served in epoch %d, and the history says: %s", who, e.Epoch, e.Detail)
+	}
+	if who, known := c.askers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+who+" ") {
+		c.find("%s served in epoch %d, and the history of the next says: %s", who, e.Epoch-1, e.Detail)
+	}
+}

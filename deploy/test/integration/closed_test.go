@@ -1,0 +1,132 @@
+package integration
+
+import (
+	"context"
+	"net"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/sys/disk"
+)
+
+// gate is a listener that can stop taking new connections. Those that it has stay.
+type gate struct {
+	net.Listener
+	closed *atomic.Bool
+}
+
+func (g gate) Accept() (net.Conn, error) {
+	for {
+		conn, err := g.Listener.Accept()
+		if err != nil || !g.closed.Load() {
+			return conn, err
+		}
+		_ = conn.Close()
+	}
+}
+
+// gated returns a cluster of two nodes, and for each what closes it.
+func gated() (clusterOptions, map[string]*atomic.Bool) {
+	closed, o := map[string]*atomic.Bool{"app1": {}, "app2": {}}, two()
+	o.network = func(name string, n daemon.Network) daemon.Network {
+		if listen := n.Listen; closed[name] != nil {
+			n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
+				ln, err := listen(ctx, address)
+				return gate{ln, closed[name]}, err
+			}
+		}
+		return n
+	}
+	return o, closed
+}
+
+// A primary that keeps its connections and takes no new ones sends heartbeats, but clients
+// cannot reach it.
+func TestClosedPrimaryIsReplaced(t *testing.T) {
+	t.Parallel()
+	o, closed := gated()
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		primary, standby := c.roles()
+		closed[primary].Store(true)
+		time.Sleep(4 * time.Second)
+		require.Equal(t, standby, c.mapView().Primary)
+		c.mustPut("after", "v")
+		require.Contains(t, c.mapView().Failover.Reason, "answers no new connections at "+address(primary))
+		closed[primary].Store(false)
+		c.eventually("it is reached again", func() bool { return c.mapView().Failover.Possible })
+		closed[standby].Store(true)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 2, c.mapView().Epoch, "the load may move along, and must not drive the map back")
+		require.False(t, c.mapView().Serving)
+		closed[standby].Store(false)
+		c.eventually("it serves", func() bool { return c.mapView().Serving })
+		c.finish()
+	})
+}
+
+// An address that no process reaches is named, and the nodes do not take turns.
+func TestClosedNodesDoNotTakeTurns(t *testing.T) {
+	t.Parallel()
+	o, closed := gated()
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		for _, node := range closed {
+			node.Store(true)
+		}
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 1, c.mapView().Epoch)
+		for _, n := range c.http.cluster().Nodes {
+			require.Contains(t, n.Closed, n.Address)
+			c.exports(monitorAddress, `understudy_node_closed{node="`+n.Name+`"} 1`)
+		}
+		for _, node := range closed {
+			node.Store(false)
+		}
+		c.eventually("it serves", func() bool { return c.mapView().Serving })
+		c.finish()
+	})
+}
+
+// lateFS is a disk on which each sync takes a time.
+type lateFS struct {
+	disk.FS
+	wait *atomic.Int64
+}
+
+func (s lateFS) OpenFile(op, name string, flag int, perm os.FileMode) (disk.File, error) {
+	f, err := s.FS.OpenFile(op, name, flag, perm)
+	return lateFile{f, s.wait}, err
+}
+
+type lateFile struct {
+	disk.File
+	wait *atomic.Int64
+}
+
+func (f lateFile) Datasync(op string) error {
+	time.Sleep(time.Duration(f.wait.Load()))
+	return f.File.Datasync(op)
+}
+
+// With all disks slow, a change of the primary would only add a pause.
+func TestSlowDisksDoNotTakeTurns(t *testing.T) {
+	t.Parallel()
+	wait, o := new(atomic.Int64), two()
+	o.node = func(_ string, o *appnode.Options) { o.Files = lateFS{o.Files, wait} }
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		for _, each := range []time.Duration{1500 * time.Millisecond, 3 * time.Second} {
+			wait.Store(int64(each))
+			for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
+				c.put(c.via, "slow", "v")
+			}
+		}
+		wait.Store(0)
+		require.EqualValues(t, 1, c.mapView().Epoch)
+		c.finish()
+	})
+}

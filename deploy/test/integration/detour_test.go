@@ -1,0 +1,57 @@
+package integration
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// A monitor that does not reach the nodes answers its clients through another process, and
+// directly again once it can.
+func TestMonitorCutFromAllNodesAnswers(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		cut := c.followers()[0]
+		c.via = monitorAt(cut)
+		l := c.startLoad("load", 2)
+		time.Sleep(500 * time.Millisecond)
+		c.aloneWithEachOther(cut)
+		time.Sleep(5 * time.Second)
+		during := c.ledger.acknowledged()
+		time.Sleep(time.Second)
+		require.Greater(t, c.ledger.acknowledged(), during)
+		require.Positive(t, c.logs.count("requests go through another process"))
+		c.net.HealAll()
+		time.Sleep(5 * time.Second)
+		l.stop()
+		require.Positive(t, c.logs.count("the primary is reached directly"))
+		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
+		c.waitWell()
+		c.finish()
+		require.EqualValues(t, 1, c.mapView().Epoch, "nothing failed over")
+	})
+}
+
+// A standby that reaches the monitor and not the primary answers its clients through the monitor.
+func TestStandbyCutFromThePrimaryAnswers(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, standby := c.roles()
+		c.via = address(standby)
+		pause := c.pause("w", func() {
+			time.Sleep(time.Second)
+			c.net.CutBoth(primary, standby)
+			time.Sleep(6 * time.Second)
+		})
+		require.Less(t, pause, 5*time.Second)
+		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
+		c.net.HealAll()
+		c.finish()
+	})
+}

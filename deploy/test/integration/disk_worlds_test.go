@@ -1,0 +1,60 @@
+package integration
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// All disks are full. Then the primary is killed, or all nodes are started again: reads
+// go on, and with room writes do.
+func TestFullDisksEverywhere(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for name, hit := range map[string]func(c *cluster){
+		"the primary is killed": func(c *cluster) {
+			primary, _ := c.roles()
+			c.crash(primary)
+			c.eventually("another serves", func() bool { g := c.mapView(); return g.Serving && g.Primary != primary })
+			c.start(primary)
+		},
+		"all are killed": func(c *cluster) {
+			for _, name := range c.names() {
+				c.crash(name)
+			}
+			time.Sleep(time.Second)
+			for _, name := range c.names() {
+				c.start(name)
+			}
+		},
+		"all stop": func(c *cluster) {
+			for _, name := range c.names() {
+				c.stopNode(name)
+				c.start(name)
+			}
+		},
+	} {
+		scenario := func(t *testing.T, c *cluster) {
+			c.plainLinks()
+			c.mustPut("before", "v")
+			c.fillDisks()
+			for i := range 10 {
+				c.put(c.via, fmt.Sprint("big-", i), big())
+			}
+			hit(c)
+			c.eventually("reads go on", func() bool { return string(c.http.get(c.via, "before").body) == "v" })
+			for _, name := range c.names() {
+				require.True(t, c.nodes[name].running(), "%s: %v", name, c.nodes[name].err)
+			}
+			c.emptyDisks()
+			c.finish()
+			c.mustPut("after", "v")
+		}
+		try(name, func(t *testing.T) { inBubble(t, two(), scenario) })
+		try(name+", and disks copy on write", func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, copying: true}, scenario)
+		})
+	}
+}

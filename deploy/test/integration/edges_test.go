@@ -1,0 +1,119 @@
+package integration
+
+import (
+	"encoding/json"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// A spare has no copy, and the copy of a removed node is old. Neither answers from it.
+func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
+	t.Parallel()
+	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
+		shows := func(name, key string) {
+			t.Helper()
+			s, err := c.http.replica(name)
+			require.NoError(t, err)
+			require.Contains(t, s.values, key, "%s has the primary answer", name)
+		}
+		spare, leaver := c.mapView().Spares[0], c.standbys()[0]
+		shows(spare, "first")
+		a := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+spare, "")
+		require.Equal(t, problem.NotPrimary, a.code(), "%s", a.body)
+		require.ErrorContains(t, a.failure(), spare+" holds no copy of map default")
+
+		require.Equal(t, http.StatusOK, c.remove(leaver).status)
+		c.eventually("the spare is in its place", func() bool {
+			g := c.mapView()
+			return len(g.InSync) == 2 && slices.Contains(g.InSync, spare) && !slices.Contains(g.Members, leaver)
+		})
+		c.mustPut("second", "v")
+		shows(leaver, "second")
+		c.crash(spare)
+		c.waitInSync(c.mapView().Primary)
+		a = c.http.send(http.MethodGet, monitorAddress+"/v1/state?from=standby", "")
+		require.Equal(t, problem.NoPrimary, a.code(), "%s", a.body)
+		require.ErrorContains(t, a.failure(), "no standby can be reached")
+	})
+}
+
+// Without the node fewer copies than min_copies would be in sync, and every write would be
+// refused.
+func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
+	t.Parallel()
+	o := two()
+	o.settings = func(s *protocol.Settings) { s.MinCopies = 2 }
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		for _, name := range c.names() {
+			path := "/v1/nodes/" + name + "/maintenance"
+			a := c.order(http.MethodPut, path, `{"on":true}`)
+			require.Equal(t, problem.BadRequest, a.code(), "%s", a.body)
+			require.ErrorContains(t, a.failure(), "without "+name+" all writes to map default would be refused")
+		}
+		c.mustPut("before", "1")
+		primary, standby := c.roles()
+		c.mustOrder(http.MethodPut, "/v1/nodes/"+standby+"/maintenance?force=true", `{"on":true}`)
+		c.waitInSync(primary)
+		require.Equal(t, problem.TooFewCopies, c.http.put(monitorAddress, "meanwhile", "1").code())
+		c.maintain(standby, false)
+		c.waitCopies()
+		c.mustPut("after", "1")
+	})
+}
+
+// Every monitor gives the explanation of the leader.
+func TestAFollowerExplains(t *testing.T) {
+	t.Parallel()
+	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		for _, name := range c.monitorNames() {
+			a := c.http.send(http.MethodGet, monitorAt(name)+"/v1/explain", "")
+			require.Empty(t, a.code(), "%s", a.body)
+			var x wire.Explain
+			require.NoError(t, json.Unmarshal(a.body, &x))
+			require.True(t, x.Leads, name)
+			require.Equal(t, "steady", x.Maps[0].Rule, name)
+		}
+	})
+}
+
+// A node that the monitors refuse is not ready, and says why.
+func TestARefusedNodeSaysWhyItIsNotReady(t *testing.T) {
+	t.Parallel()
+	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
+		spare := c.mapView().Spares[0]
+		ready := func() answer { return c.http.send(http.MethodGet, address(spare)+"/readyz", "") }
+		require.Equal(t, http.StatusOK, ready().status)
+		require.Equal(t, http.StatusOK, c.remove(spare).status)
+		c.crash(spare)
+		c.eventually("it is forgotten", func() bool { return len(c.http.cluster().Nodes) == 2 })
+		c.start(spare)
+		time.Sleep(time.Second)
+		a := ready()
+		require.Equal(t, http.StatusServiceUnavailable, a.status)
+		require.Contains(t, string(a.body), "the monitors refuse this node: the data directory of "+spare+" was removed from the cluster: start it with an empty one to have it join again")
+	})
+}
+
+// More copies are wanted than there are nodes: that is possible, and said.
+func TestWantedCopiesWithoutNodes(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		warning := func(patch string) string {
+			a := c.order(http.MethodPatch, "/v1/config", patch)
+			require.Empty(t, a.code(), "%s", a.body)
+			var set struct{ Warning string }
+			require.NoError(t, json.Unmarshal(a.body, &set))
+			return set.Warning
+		}
+		require.Equal(t, "want_copies is 9, and the number of nodes is 2: start more", warning(`{"want_copies":9}`))
+		require.Empty(t, warning(`{"want_copies":2}`))
+	})
+}

@@ -1,0 +1,149 @@
+package integration
+
+import (
+	"net/http"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// makeReadOnly has the disk of a node refuse all writes. A monitor's disk is a real one, so there the probe fails, and
+// the writes of the present process to its log.
+func (c *cluster) makeReadOnly(name string) {
+	c.logs.note("the disk of " + name + " turns read-only")
+	if n := c.nodes[name]; n != nil {
+		n.mem.SetReadOnly(true)
+		return
+	}
+	c.logDisks[name].readOnly.Store(true)
+	c.logDisks[name].checkFails.Store(true)
+}
+
+// repairDisks undoes makeReadOnly everywhere.
+func (c *cluster) repairDisks() {
+	for _, n := range c.nodes {
+		n.mem.SetReadOnly(false)
+	}
+	for _, s := range c.strangers {
+		s.mem.SetReadOnly(false)
+	}
+	for _, name := range c.monitorNames() {
+		c.logDisks[name].readOnly.Store(false)
+		c.logDisks[name].checkFails.Store(false)
+	}
+}
+
+// awaitProblem waits until the status lists a problem with this text.
+func (c *cluster) awaitProblem(text string) {
+	c.t.Helper()
+	c.eventually("the status says: "+text, func() bool {
+		time.Sleep(200 * time.Millisecond)
+		return strings.Contains(strings.Join(c.problems(), "\n"), text)
+	})
+}
+
+// awaitNoProblem waits until the cluster is well, and the status lists no problem.
+func (c *cluster) awaitNoProblem() {
+	c.t.Helper()
+	c.waitWell()
+	c.eventually("the status lists no problem", func() bool { return len(c.problems()) == 0 })
+}
+
+// No client writes, so only the probe can find the fault.
+func TestAStandbyWithAReadOnlyDiskIsNoCandidate(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		_, standby := c.roles()
+		c.makeReadOnly(standby)
+		c.awaitProblem(standby + " has a failed disk: repair or replace it (")
+		require.Contains(t, c.mapView().Failover.Reason, syscall.EROFS.Error())
+		require.Equal(t, http.StatusServiceUnavailable, c.http.send(http.MethodGet, address(standby)+"/readyz", "").status)
+		c.repairDisks()
+		c.awaitNoProblem()
+		require.EqualValues(t, 1, c.mapView().Epoch)
+	})
+}
+
+func TestAPrimaryWithAReadOnlyDiskIsReplaced(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		primary, standby := c.roles()
+		c.mustPut("before", "v")
+		c.makeReadOnly(primary)
+		c.waitInSync(standby)
+		c.mustPut("after", "v")
+		c.awaitProblem(primary + " is down") // It cannot store the new epoch.
+		c.awaitProblem(primary + " has a failed disk")
+		c.repairDisks()
+		c.replaceEnded()
+		c.finish()
+		c.awaitNoProblem()
+	})
+}
+
+func TestTheStatusNamesTheFailedDisksOfMonitors(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.waitReady(c.monitorNames()...)
+		first := c.leader()
+		c.makeReadOnly(first)
+		c.eventually("another monitor leads", func() bool { return c.leader() != first && c.leader() != "" })
+		require.False(t, c.ready(first))
+		c.crashMonitorOf(first)
+		c.awaitProblem(first + " is down")
+		c.awaitProblem("monitor " + first + " has a failed disk: repair or replace it (")
+		require.True(t, c.mapView().Failover.Possible)
+
+		c.startMonitorOf(first)
+		for _, name := range c.followers() {
+			if name != first {
+				c.makeReadOnly(name)
+			}
+		}
+		c.awaitProblem("only 1 of 3 monitors can store a change")
+		require.False(t, c.mapView().Failover.Possible)
+		c.repairDisks()
+		c.waitReady(c.monitorNames()...)
+		c.awaitNoProblem()
+	})
+}
+
+// The leader's disk turns read-only just before the primary dies, so the other monitors elect a leader in a term that
+// the first cannot store. It goes on, and takes part again after a repair, with or without a restart.
+func TestAMonitorWithAReadOnlyDiskGoesOnWithoutAVote(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for name, restarts := range map[string]bool{"repaired": false, "restarted": true} {
+		try(name, func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				c.waitReady(c.monitorNames()...)
+				first := c.leader()
+				primary, standby := c.roles()
+				c.makeReadOnly(first)
+				c.crash(primary)
+				c.waitInSync(standby)
+				require.Empty(t, c.put(monitorAt(first), "through-the-first", "v"))
+				require.Empty(t, c.http.clusterAt(monitorAt(first)).Leader, "its status is old")
+				time.Sleep(3 * time.Second) // The others have stored how far its log is.
+
+				c.crashMonitorOf(c.leader())
+				time.Sleep(2 * time.Second)
+				require.Empty(t, c.leader(), "it has no vote")
+				if restarts {
+					c.crashMonitorOf(first)
+					c.startMonitorOf(first)
+				}
+				c.repairDisks()
+				c.start(primary)
+				c.waitInSync(c.names()...)
+				require.Zero(t, c.logs.count("restarting as a new monitor"))
+			})
+		})
+	}
+}

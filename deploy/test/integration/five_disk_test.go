@@ -1,0 +1,94 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+)
+
+// full leaves a node no room for another segment of its journal.
+func (f *fixture) full(name string) { f.nodes[name].disk.FailAlways("journal prepare", syscall.ENOSPC) }
+
+// writeBig writes more than the segments that a node has left.
+func (f *fixture) writeBig(prefix string) (code problem.Code) {
+	for i := 0; i < 10 && code == ""; i++ {
+		code = f.put(f.via, fmt.Sprint(prefix, i), big())
+	}
+	return code
+}
+
+// Disks are full, one after the other (case 21).
+func TestFiveFullDisks(t *testing.T) {
+	t.Parallel()
+	runFaultCases(t, five(), faultCase{
+		name: "standby", pause: crashedStandby, epoch: 1,
+		inject: func(f *fixture) {
+			f.full(f.standbys[0])
+			require.Empty(f.t, f.writeBig("big-"))
+			f.inSync(2)
+			g := f.mapView()
+			require.NotContains(f.t, g.InSync, f.standbys[0], "it is not promotable")
+			require.Equal(f.t, f.standbys[1], f.allMaps()[g.Name].Failover.Candidate)
+			require.Empty(f.t, f.writeBig("more-"), "writes go on")
+		},
+	}, faultCase{
+		name: "primary", pause: requestTimeout, refuses: true,
+		inject: func(f *fixture) {
+			f.full(f.standbys[0])
+			require.Empty(f.t, f.writeBig("big-"))
+			f.inSync(2)
+			f.full(f.primary)
+			require.Equal(f.t, problem.DiskFull, f.writeBig("more-"))
+			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
+			f.eventually("the one with room takes over", func() bool { return f.mapView().Primary == f.standbys[1] })
+			require.Empty(f.t, f.writeBig("room-"))
+		},
+	}, faultCase{
+		name: "everybody", pause: requestTimeout, epoch: 2, refuses: true,
+		inject: func(f *fixture) {
+			for _, name := range f.names() {
+				f.full(name)
+			}
+			require.NotEmpty(f.t, f.writeBig("big-"))
+			time.Sleep(5 * time.Second)
+			require.EqualValues(f.t, 2, f.mapView().Epoch, "a standby learns that its disk is full when it needs room, but they do not take turns")
+			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
+		},
+	})
+}
+
+// Disks do not answer (case 23).
+func TestFiveStalledDisks(t *testing.T) {
+	t.Parallel()
+	stall := func(names func(*fixture) []string, then func(*fixture)) func(*fixture) {
+		return func(f *fixture) {
+			var releases []func()
+			for _, name := range names(f) {
+				releases = append(releases, f.nodes[name].disk.Stall("journal sync"))
+			}
+			then(f)
+			for _, release := range releases {
+				release()
+			}
+		}
+	}
+	runFaultCases(t, five(), faultCase{
+		name: "standby", pause: silentStandby, epoch: 1,
+		inject: stall(func(f *fixture) []string { return f.standbys[:1] }, func(f *fixture) { f.inSync(2) }),
+	}, faultCase{
+		name: "primary and a standby", pause: 3 * time.Second, epoch: 2,
+		inject: stall(func(f *fixture) []string { return []string{f.primary, f.standbys[0]} }, func(f *fixture) {
+			f.served()
+			require.Equal(f.t, f.standbys[1], f.mapView().Primary, "the one whose disk answers")
+		}),
+	}, faultCase{
+		name: "all copies", pause: 8 * time.Second, epoch: 1,
+		inject: stall(func(f *fixture) []string { return append(f.standbys, f.primary) }, func(f *fixture) { time.Sleep(5 * time.Second) }),
+	})
+}

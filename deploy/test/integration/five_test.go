@@ -1,0 +1,237 @@
+package integration
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// What the promises allow for each kind of death, see [TestPausesArePromised].
+const (
+	crashedPrimary = 250 * time.Millisecond
+	silentPrimary  = time.Second
+	crashedStandby = 150 * time.Millisecond
+	silentStandby  = 700 * time.Millisecond
+)
+
+// fillers is how many big values make a copy that takes seconds over a link of
+// fillRate; the journal no longer reaches back to the first.
+const (
+	fillers  = 32
+	fillRate = 256 << 10
+)
+
+// starve has the spares filled with more than a link to them carries at once.
+func (f *fixture) starve() {
+	for i := range fillers {
+		f.mustPut(fmt.Sprintf("filler-%d", i), big())
+	}
+	for _, from := range f.names() {
+		for _, to := range f.spares {
+			f.net.SetLink(from, to, memnet.Link{Rate: fillRate})
+		}
+	}
+}
+
+// nothingHalf requires that what a spare shows is what there was at some moment: of
+// the fillers, which were written one after the other, the first ones. A part of a
+// snapshot would have them by name.
+func (f *fixture) nothingHalf() {
+	f.t.Helper()
+	for _, name := range f.spares {
+		copied, err := f.http.replica(name)
+		if err != nil {
+			continue
+		}
+		n := 0
+		for ; copied.values[fmt.Sprintf("filler-%d", n)] != ""; n++ {
+			delete(copied.values, fmt.Sprintf("filler-%d", n))
+		}
+		for key := range copied.values {
+			require.False(f.t, strings.HasPrefix(key, "filler-"), "%s shows %s, and not filler-%d", name, key, n)
+		}
+	}
+}
+
+// watched waits, and looks all the time at what the spares show.
+func (f *fixture) watched(d time.Duration) {
+	f.t.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		f.nothingHalf()
+	}
+}
+
+// The primary dies while spares are filled (case 11).
+func TestFivePrimaryDiesWhileSparesAreFilled(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	runFaultCases(t, five(), faultCase{
+		name: "a standby is left", pause: crashedPrimary, epoch: 2,
+		inject: func(f *fixture) {
+			f.starve()
+			f.crash(f.standbys[0])
+			f.stepsIn(f.spares[0])
+			f.watched(time.Second)
+			require.NotContains(f.t, f.mapView().InSync, f.spares[0])
+			f.crash(f.primary)
+			f.served()
+			require.Equal(f.t, f.standbys[1], f.mapView().Primary)
+			f.watched(time.Second)
+			f.eventually("it is filled", func() bool { return slices.Contains(f.mapView().InSync, f.spares[0]) })
+		},
+	}, faultCase{
+		name: "nobody is left", pause: 8 * time.Second, epoch: 2,
+		inject: func(f *fixture) {
+			f.starve()
+			for _, name := range f.standbys {
+				f.crash(name)
+			}
+			f.stepsIn(f.spares...)
+			f.watched(500 * time.Millisecond)
+			require.Equal(f.t, []string{f.primary}, f.mapView().InSync)
+			f.crash(f.primary)
+			f.watched(5 * time.Second)
+			f.refused(f.primary)
+			f.start(f.primary)
+			f.inSync(3)
+			f.nothingHalf()
+		},
+	})
+}
+
+// Standbys cannot be heard by the monitor, and follow the primary all the same
+// (case 16).
+func TestFiveStandbysUnheard(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	runFaultCases(t, five(), faultCase{
+		name: "one, then both", pause: 50 * time.Millisecond, epoch: 1,
+		inject: func(f *fixture) {
+			for i, name := range f.standbys {
+				f.cutFromMonitors(name)
+				time.Sleep(2 * time.Second)
+				g := f.mapView()
+				require.Len(f.t, g.InSync, 3, "copies stay three")
+				require.Equal(f.t, i == 0, g.Failover.Possible)
+			}
+			require.Contains(f.t, f.mapView().Failover.Reason, f.standbys[0])
+			require.Contains(f.t, f.mapView().Failover.Reason, f.standbys[1])
+			f.eventually("spares are in their place", func() bool {
+				g := f.mapView()
+				require.GreaterOrEqual(f.t, len(g.InSync), 3, "there are three copies all the time")
+				return g.Failover.Possible && slices.Equal(g.Members, slices.Sorted(slices.Values(append(f.spares, f.primary))))
+			})
+		},
+	})
+}
+
+// Every direction between two kinds of nodes is cut alone, or a node's links are
+// bad (case 18).
+func TestFiveBadLinks(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	var cases []faultCase
+	for _, pair := range [][2]string{
+		{"primary", "standby"},
+		{"standby", "primary"},
+		{"standby", "another"},
+		{"primary", "spare"},
+		{"spare", "primary"},
+		{"primary", monitorName},
+		{monitorName, "primary"},
+		{"standby", monitorName},
+		{monitorName, "standby"},
+		{"spare", monitorName},
+		{monitorName, "spare"},
+	} {
+		cases = append(cases, faultCase{name: pair[0] + " to " + pair[1], pause: silentPrimary, inject: func(f *fixture) {
+			f.net.Cut(f.who(pair[0]), f.who(pair[1]))
+			time.Sleep(1500 * time.Millisecond)
+			require.True(f.t, f.mapView().Serving)
+		}})
+	}
+	for _, role := range []string{"primary", "standby", "spare"} {
+		for name, l := range map[string]memnet.Link{"late": {Delay: 200 * time.Millisecond}, "lossy": {Delay: time.Millisecond, Loss: 0.3}} {
+			cases = append(cases, faultCase{name: role + " is " + name, pause: requestTimeout, inject: func(f *fixture) {
+				for _, other := range f.names() {
+					if victim := f.who(role); other != victim {
+						f.link(victim, other, l)
+					}
+				}
+				time.Sleep(3 * time.Second)
+				require.EqualValues(f.t, 1, f.mapView().Epoch, "no needless failover")
+			}})
+		}
+	}
+	runFaultCases(t, five(), cases...)
+}
+
+// who names who had a role in the beginning, or is that host.
+func (f *fixture) who(role string) string {
+	switch role {
+	case "primary":
+		return f.primary
+	case "standby":
+		return f.standbys[0]
+	case "another":
+		return f.standbys[1]
+	case "spare":
+		return f.spares[0]
+	}
+	return role
+}
+
+// A machine goes without a word and for good: its connections stay open at the
+// others, and are noticed by deadlines (case 20).
+func TestFiveHalfOpenConnections(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	var cases []faultCase
+	for _, dead := range []string{"primary", "standby", "spare"} {
+		promise := map[string]time.Duration{"primary": silentPrimary, "standby": silentStandby, "spare": 50 * time.Millisecond}[dead]
+		cases = append(cases, faultCase{name: dead, pause: promise, inject: func(f *fixture) {
+			victim := f.who(dead)
+			f.powerOff(victim)
+			time.Sleep(5 * time.Second)
+			hb, err := f.http.heartbeat(f.mapView().Primary)
+			require.NoError(f.t, err)
+			for _, p := range hb.Maps[0].Peers {
+				require.Equal(f.t, p.UUID != f.uuid(victim), p.Connected, p.UUID)
+			}
+			f.eventually("nobody reaches it", func() bool {
+				return !slices.ContainsFunc(f.names(), func(name string) bool {
+					return slices.ContainsFunc(f.http.peers(name), func(p wire.Peer) bool { return p.Name == victim && p.Sees == wire.SeesUp })
+				})
+			})
+		}})
+	}
+	cases = append(cases, faultCase{name: "the source of a snapshot", pause: silentPrimary, epoch: 2, inject: func(f *fixture) {
+		f.starve()
+		f.crash(f.standbys[0])
+		f.stepsIn(f.spares[0])
+		time.Sleep(time.Second)
+		f.powerOff(f.primary)
+		f.served()
+		f.eventually("it is filled from another", func() bool { return slices.Contains(f.mapView().InSync, f.spares[0]) })
+	}})
+	runFaultCases(t, five(), cases...)
+}
+
+// uuid returns whom the monitor knows under a name.
+func (f *fixture) uuid(name string) protocol.UUID {
+	for _, n := range f.http.cluster().Nodes {
+		if n.Name == name {
+			return n.UUID
+		}
+	}
+	return ""
+}

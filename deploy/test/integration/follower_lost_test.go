@@ -1,0 +1,103 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// forceFailover makes a node the primary of the default map. The old one is off.
+func (c *cluster) forceFailover(to string) {
+	c.t.Helper()
+	time.Sleep(2 * time.Second)
+	c.mustOrder(http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, to))
+}
+
+// An encrypted connection takes more than a second here, and an acknowledgement 300 ms.
+func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
+		c.addFollower(far, memnet.Link{Delay: 150 * time.Millisecond, Rate: farLink.Rate})
+		c.waitFollowing(far)
+		require.Empty(t, c.put(address(far), "passed-on", "v"))
+		c.waitFollowing(far)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.forceFailover(far)
+		c.mustPut("through-the-monitor", "v")
+		c.via, c.pace = address(far), 20*time.Millisecond
+		load := c.startLoad("load", 2)
+		c.start("app1")
+		c.start("app2")
+		c.waitInSync("app1", "app2")
+		load.stop()
+		c.finish()
+	})
+}
+
+// The link is the slowest that docs/follower.md allows.
+func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		large := strings.Repeat("x", 600_000) // more than a connection holds
+		c.addFollower(far, memnet.Link{Delay: farLink.Delay, Rate: 300_000 / 8})
+		c.waitFollowing(far)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.forceFailover(far)
+		require.Equal(t, http.StatusNoContent, c.http.put(address(far), "back", large).status)
+		c.start("app1")
+		c.waitInSync("app1")
+		require.Len(t, c.staleAt("app1", "/v1/kv/back").body, len(large))
+	})
+}
+
+func TestAFollowerHandsOverTheOnlyWantedCopy(t *testing.T) {
+	t.Parallel()
+	follower := ""
+	o := clusterOptions{nodes: 2, copies: 1, node: func(name string, o *appnode.Options) { o.Follower = name == follower }}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		time.Sleep(levelTime)
+		c.mustPut("k", "1")
+		primary, spare := c.roles()
+		follower = primary
+		c.crash(follower)
+		c.start(follower)
+		c.waitInSync(spare)
+		c.waitFollowing(follower)
+		c.finish()
+	})
+}
+
+func TestAFollowerGivesUpWhatAForcedFailoverLost(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.addFollower(far, farLink)
+		primary, standby := c.roles()
+		c.crash(standby)
+		c.waitInSync(primary)
+		c.timedPut("/v1/kv/lost", "1")
+		c.waitFollowing(far)
+		c.powerOff(primary)
+		c.start(standby)
+		time.Sleep(2 * time.Second)
+		order := `{"to":"` + standby + `","force":true,"primary_is_stopped":true,"reason":"fire"`
+		require.Contains(t, string(c.order(http.MethodPost, "/v1/failover", order+"}").body), "the follower far runs, and has more")
+		c.mustOrder(http.MethodPost, "/v1/failover", order+`,"discard":["far"]}`)
+		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the follower far has more")
+		c.timedPut("/v1/kv/after", "1")
+		c.waitFollowing(far)
+		s, err := c.http.replica(far)
+		require.NoError(t, err)
+		require.Equal(t, map[string]string{"after": "1"}, s.values)
+	})
+}

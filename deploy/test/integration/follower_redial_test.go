@@ -1,0 +1,49 @@
+package integration
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+func TestAFollowerRarelyDialsAPrimaryThatStaysAway(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	var dials atomic.Int64
+	o := withFollowers(false)
+	o.node = func(name string, o *appnode.Options) {
+		o.Follower = name == far
+		dial := o.Network.Dial
+		o.Network.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+			if name == far {
+				dials.Add(1)
+			}
+			return dial(ctx, network, address)
+		}
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.addFollower(far, memnet.Link{})
+		c.waitFollowing(far)
+		c.crash("app1")
+		c.crash("app2")
+		time.Sleep(5 * protocol.FollowerInterval)
+		dials.Store(0)
+		time.Sleep(3 * protocol.FollowerInterval)
+		require.LessOrEqual(t, dials.Load(), int64(3))
+
+		c.start("app1")
+		c.start("app2")
+		c.mustPut("k", "v")
+		time.Sleep(protocol.FollowerInterval / 4) // A new epoch ends the pause.
+		require.Equal(t, "v", string(c.staleAt(far, "/v1/kv/k").body))
+	})
+}

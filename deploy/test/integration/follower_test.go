@@ -1,0 +1,311 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+const far = "far"
+
+// farLink has a round trip of 80 ms, and 20 Mbit/s.
+var farLink = memnet.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
+
+// withFollowers is two nodes. Nodes whose names begin with "far" are followers, once they are added.
+func withFollowers(secret bool) clusterOptions {
+	return clusterOptions{nodes: 2, copies: 2, secret: secret, node: func(name string, o *appnode.Options) {
+		o.Follower = strings.HasPrefix(name, far)
+	}}
+}
+
+// addFollower starts a follower behind a link.
+func (c *cluster) addFollower(name string, l memnet.Link) {
+	c.opts.copies = c.copies() // it is none of them
+	for _, host := range append(c.names(), c.monitorNames()...) {
+		c.link(name, host, l)
+	}
+	c.nodes[name] = newNode(c.newDisk())
+	c.start(name)
+}
+
+func (c *cluster) nodeView(name string) wire.NodeView {
+	nodes := c.http.cluster().Nodes
+	if i := slices.IndexFunc(nodes, func(n wire.NodeView) bool { return n.Name == name }); i >= 0 {
+		return nodes[i]
+	}
+	return wire.NodeView{}
+}
+
+// waitFollowing waits until a follower has all records of all maps.
+func (c *cluster) waitFollowing(name string) {
+	c.t.Helper()
+	c.eventually(name+" has everything", func() bool {
+		time.Sleep(200 * time.Millisecond)
+		n := c.nodeView(name)
+		return n.State == protocol.StateFollower && len(n.Maps) == len(c.allMaps()) &&
+			!slices.ContainsFunc(n.Maps, func(g wire.NodeMapView) bool { return g.LagRecords > 0 || g.Upstream == "" })
+	})
+}
+
+func (c *cluster) cutOff(name string) {
+	for _, host := range append(c.names(), c.monitorNames()...) {
+		c.net.CutBoth(name, host)
+	}
+}
+
+func (c *cluster) reconnect(name string) {
+	for _, host := range append(c.names(), c.monitorNames()...) {
+		c.net.HealBoth(name, host)
+	}
+}
+
+func (c *cluster) staleAt(name, path string) answer {
+	return c.http.send(http.MethodGet, address(name)+path, "", wire.HeaderConsistency, wire.Stale)
+}
+
+func (c *cluster) timedPut(path, value string) time.Duration {
+	c.t.Helper()
+	began := time.Now()
+	a := c.http.send(http.MethodPut, monitorAddress+path, value)
+	require.Equal(c.t, http.StatusNoContent, a.status, "%v %s", a.err, a.body)
+	return time.Since(began)
+}
+
+func (c *cluster) problems() []string {
+	return uiserver.NewView(monitorName, c.http.cluster(), uiserver.AllRights()).Problems
+}
+
+func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
+		c.createMap("before")
+		c.addFollower(far, farLink)
+		c.waitFollowing(far)
+		c.createMap("after")
+		paths := []string{"/v1/kv/k", "/v1/maps/before/kv/k", "/v1/maps/after/kv/k"}
+		for _, path := range paths {
+			require.Less(t, c.timedPut(path, path), farLink.Delay)
+			c.timedPut(path+"2", "its record says that the one before is committed")
+		}
+		c.waitFollowing(far)
+		require.Empty(t, c.problems())
+		require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, address(far)+"/readyz", "").status)
+		require.Equal(t, paths[0], string(c.http.get(address(far), "k").body), "other reads ask the primary")
+
+		c.crash(far) // a restart needs a probe that crosses the link
+		c.start(far)
+		c.crash("app1")
+		time.Sleep(time.Minute) // longer than -replace-after
+		for name, g := range c.allMaps() {
+			require.Equal(t, []string{"app2"}, g.InSync, name)
+			require.NotContains(t, append(g.Members, g.Spares...), far, name)
+		}
+		require.Less(t, c.timedPut(paths[0], paths[0]), farLink.Delay)
+		c.waitFollowing(far)
+		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/switchover", `{"to":"far"}`).code())
+
+		c.crash("app2")
+		time.Sleep(time.Minute)
+		require.False(t, c.mapView().Serving, "it is not promoted")
+		c.cutOff(far)
+		c.crash(far)
+		c.start(far)
+		time.Sleep(time.Second)
+		for _, path := range paths {
+			require.Equal(t, path, string(c.staleAt(far, path).body), "it answers without any other process")
+		}
+	})
+}
+
+func TestAFollowerSaysHowFarItIsBehind(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.addFollower(far, farLink)
+		c.waitFollowing(far)
+		c.cutOff(far)
+		time.Sleep(time.Minute)
+		require.Zero(t, c.nodeView(far).Maps[0].CopiesBehindMS, "nothing was written")
+		for i := range 40 {
+			if i == 20 {
+				c.mustOrder(http.MethodPost, "/v1/switchover", `{}`)
+			}
+			require.Less(t, c.timedPut("/v1/kv/k", strings.Repeat("x", 10_000)), farLink.Delay)
+			time.Sleep(time.Second)
+		}
+		g := c.nodeView(far).Maps[0]
+		require.InDelta(t, 40_000, g.CopiesBehindMS, 300)
+		require.InEpsilon(t, 400_000, g.LagBytes, 0.05)
+		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+g.Behind())
+		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`, string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
+		c.reconnect(far)
+		c.waitFollowing(far)
+		g = c.nodeView(far).Maps[0]
+		require.Zero(t, g.CopiesBehindMS+g.LagBytes)
+	})
+}
+
+func TestAFollowerTakesOverByForceAndHandsBack(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
+		c.addFollower(far, farLink)
+		c.timedPut("/v1/kv/kept", "1")
+		c.waitFollowing(far)
+		c.cutOff(far)
+		c.timedPut("/v1/kv/lost", strings.Repeat("x", 2048))
+		time.Sleep(time.Second)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.reconnect(far)
+		time.Sleep(time.Minute)
+		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/failover", `{"to":"far"}`).code())
+		a := c.order(http.MethodPost, "/v1/failover", `{"to":"far","force":true,"reason":"fire"}`)
+		require.Regexp(t, `at least 1 records are lost \(about 2\.\d KiB, written since 2000-`, string(a.body))
+		require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
+		c.timedPut("/v1/kv/after", "1")
+
+		c.crash(far)
+		c.start(far)
+		c.timedPut("/v1/kv/restarted", "1")
+
+		c.wipe("app1")
+		c.start("app1")
+		c.start("app2")
+		c.waitInSync("app1", "app2")
+		c.waitFollowing(far)
+		for _, name := range c.names() {
+			s, err := c.http.replica(name)
+			require.NoError(t, err)
+			require.Equal(t, map[string]string{"kept": "1", "after": "1", "restarted": "1"}, s.values, name)
+		}
+	})
+}
+
+func TestAFollowerIsAllThatIsLeft(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.addFollower(far, farLink)
+		c.timedPut("/v1/kv/kept", "1")
+		c.waitFollowing(far)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.crashMonitor()
+		c.wipeMonitor(monitorName)
+		c.startMonitor()
+		time.Sleep(15 * time.Second)
+		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/adopt", `{"node":"far","reason":"fire"}`).code())
+		c.mustOrder(http.MethodPost, "/v1/adopt", `{"node":"far","force":true,"reason":"fire"}`)
+		c.timedPut("/v1/kv/after", "1")
+		for _, name := range []string{"app1", "app2"} {
+			c.wipe(name)
+			c.start(name)
+		}
+		c.waitInSync("app1", "app2")
+		c.waitFollowing(far)
+		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
+	})
+}
+
+func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		for i := range 24 { // the journal is trimmed
+			c.timedPut(fmt.Sprintf("/v1/kv/k%d", i%6), strings.Repeat("x", 512<<10))
+			time.Sleep(time.Second)
+		}
+		c.addFollower(far, memnet.Link{Delay: farLink.Delay, Rate: 250_000})
+		c.eventually("it loads", func() bool { return c.logs.count("fetching a snapshot") > 0 })
+		require.Len(t, c.staleAt(far, "/v1/kv/k0").body, 512<<10, "an empty copy answers nothing")
+		for breaks := 0; c.logs.count("snapshot installed") == 0; breaks++ {
+			require.Less(t, breaks, 20)
+			c.cutOff(far)
+			time.Sleep(protocol.FollowerSilence + 5*time.Second)
+			c.reconnect(far)
+			time.Sleep(15 * time.Second)
+		}
+		c.waitFollowing(far)
+		require.Greater(t, c.logs.count("snapshot interrupted"), 1)
+		require.Equal(t, 1, c.logs.count("fetching a snapshot"))
+	})
+}
+
+func TestANodeBecomesAFollowerAndAMemberAgain(t *testing.T) {
+	t.Parallel()
+	follower := ""
+	o := clusterOptions{nodes: 3, copies: 2, node: func(name string, o *appnode.Options) { o.Follower = name == follower }}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		time.Sleep(levelTime)
+		c.timedPut("/v1/kv/k", "1")
+		follower = c.mapView().Primary
+		c.crash(follower)
+		c.start(follower)
+		c.waitFollowing(follower)
+		g := c.waitCopies()
+		require.NotContains(t, g.Members, follower)
+
+		was := follower
+		follower = ""
+		c.stopNode(was)
+		c.start(was)
+		c.eventually("it is a spare", func() bool { return slices.Equal(c.mapView().Spares, []string{was}) })
+		require.Equal(t, "1", string(c.http.get(monitorAddress, "k").body))
+	})
+}
+
+func TestFollowersAreLimited(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		for i := range protocol.MaxFollowers {
+			c.addFollower(fmt.Sprint(far, i), memnet.Link{})
+			c.waitFollowing(fmt.Sprint(far, i))
+		}
+		c.addFollower(far, memnet.Link{})
+		time.Sleep(time.Second)
+		require.Equal(t, []string{"far does not follow: there are 4 followers, and no more are possible. Remove one with understudy node remove"}, c.problems())
+		require.Empty(t, c.mapView().Spares)
+
+		c.mustOrder(http.MethodDelete, "/v1/nodes/far0", "")
+		c.waitFollowing(far)
+		c.timedPut("/v1/kv/k", "1")
+		require.Equal(t, "1", string(c.staleAt("far0", "/v1/kv/k").body), "the old copy answers nothing")
+		c.stopNode("far0")
+		c.eventually("it is forgotten", func() bool { return c.nodeView("far0").Name == "" })
+	})
+}
+
+func TestAFollowerWaitsForItsFeatureLevel(t *testing.T) {
+	t.Parallel()
+	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, far: 1}
+	o := l.options()
+	o.copies, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Follower = l.program(name), name == far }
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.addFollower(far, farLink)
+		time.Sleep(levelTime)
+		require.Contains(t, c.nodeView(far).NotFollowing, "far does not follow yet: that needs feature level 1")
+		require.Empty(t, c.mapView().Spares)
+		l.install(c, "app2", 1)
+		require.Contains(t, c.nodeView(far).NotFollowing, "run understudy cluster finish-upgrade")
+		require.Empty(t, c.finishUpgrade().code())
+		c.waitFollowing(far)
+	})
+}
+
+// findings returns the current findings with one of codes.
+func (c *cluster) findings(codes ...diagnose.Code) diagnose.Findings {
+	return diagnose.Check(c.http.cluster(), time.Now()).With(codes...)
+}

@@ -1,0 +1,76 @@
+package integration
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// takeAway renames the data directory of a running node, which deletes it for the node.
+func (c *cluster) takeAway(name string) {
+	c.logs.note("the directory of " + name + " is renamed")
+	require.NoError(c.t, c.nodes[name].mem.Rename("", "/data", fmt.Sprint("/elsewhere-", time.Now().UnixNano())))
+}
+
+// awaitEnd waits until a node has ended because its data is gone, and starts it again.
+func (c *cluster) awaitEnd(name string) {
+	c.t.Helper()
+	n := c.nodes[name]
+	c.eventually(name+" ends", func() bool { return !n.running() })
+	require.ErrorIs(c.t, n.err, disk.ErrGone)
+	c.crash(name)
+	c.start(name)
+}
+
+// A node whose directory is gone hands over, and its next start copies everything. No request fails.
+func TestTheDirectoryOfARunningNodeIsRenamed(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for name, choose := range map[string]func(primary, standby string) string{
+		"primary": func(primary, _ string) string { return primary },
+		"standby": func(_, standby string) string { return standby },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				lost := choose(c.roles())
+				l := c.startLoad("load", 2)
+				c.takeAway(lost)
+				c.awaitEnd(lost)
+				l.stop()
+				c.finish()
+				require.Empty(t, c.ledger.refused)
+			})
+		})
+	}
+}
+
+// All directories are gone. One node ends, and may have handed over before. What the other one has in
+// memory can still be read, and copied by the first one once that is started again.
+func TestAllDirectoriesOfRunningNodesAreRenamed(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.mustPut("before", "v")
+		first, last := c.roles()
+		c.takeAway(first)
+		c.takeAway(last)
+		c.eventually("one ends", func() bool { return !c.nodes[first].running() || !c.nodes[last].running() })
+		if c.nodes[first].running() {
+			first, last = last, first
+		}
+		require.Equal(t, problem.NoPrimary, c.put(c.via, "lost", "v"))
+		require.Equal(t, "v", string(c.http.get(c.via, "before").body))
+		for _, n := range c.http.cluster().Nodes {
+			require.True(t, n.Disk.Gone, n.Name)
+		}
+		c.awaitEnd(first)
+		c.awaitEnd(last)
+		c.finish()
+		require.Equal(t, "v", string(c.http.get(c.via, "before").body))
+	})
+}

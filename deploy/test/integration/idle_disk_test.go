@@ -1,0 +1,139 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/sys/disk"
+	"understudy.example/pkg/sys/wake"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// lastWriteDelay is the time after the last change of a cluster in which its processes still write.
+const lastWriteDelay = 2500 * time.Millisecond
+
+// A node overwrites one file and syncs it. A monitor stores the stamp, and one of several also how far the others are.
+func TestAnIdleClusterWritesOnlyItsStamps(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for monitors, logWrites := range map[int]int64{1: 1, 3: 2} {
+		t.Run(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
+				c.waitReady(c.monitorNames()...)
+				c.mustPut("before", "v")
+				time.Sleep(2 * lastWriteDelay)
+				steps, lines := map[string]int{}, c.logs.count("")
+				for name, n := range c.nodes {
+					steps[name] = n.mem.Steps()
+				}
+				for _, d := range c.logDisks {
+					d.writes.Store(0)
+				}
+				time.Sleep(time.Minute)
+				for name, n := range c.nodes {
+					require.Equal(t, 2, n.mem.Steps()-steps[name], "writes and syncs of %s", name)
+				}
+				for name, d := range c.logDisks {
+					require.Equal(t, logWrites, d.writes.Load(), "writes to the log of %s", name)
+				}
+				require.Equal(t, lines, c.logs.count(""), "lines in the logs")
+			})
+		})
+	}
+}
+
+// The disk of the next primary has failed since its last write, and only a write can show that.
+func TestAStandbyTestsItsDiskBeforeAFailover(t *testing.T) {
+	t.Parallel()
+	inBubble(t, three(), func(t *testing.T, c *cluster) {
+		time.Sleep(lastWriteDelay)
+		before := c.allMaps()[protocol.DefaultMapName]
+		broken := before.Failover.Candidate
+		c.breakDisk(broken)
+		c.crash(before.Primary)
+		c.eventually("another node is the primary", func() bool { return c.mapView().Primary != before.Primary })
+		require.NotEqual(t, broken, c.mapView().Primary)
+		require.Equal(t, before.Epoch+1, c.mapView().Epoch)
+		require.Contains(t, strings.Join(c.problems(), "\n"), broken+" has a failed disk")
+	})
+}
+
+func TestASwitchoverToABadDiskIsRefused(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for want, fault := range map[string]func(*cluster, string){
+		syscall.EIO.Error():  (*cluster).breakDisk,
+		"waits for its disk": (*cluster).stallDisk,
+	} {
+		inBubble(t, two(), func(t *testing.T, c *cluster) {
+			time.Sleep(lastWriteDelay)
+			_, standby := c.roles()
+			fault(c, standby)
+			require.Contains(t, string(c.order(http.MethodPost, "/v1/switchover", "").body), want)
+			require.EqualValues(t, 1, c.mapView().Epoch)
+			require.Zero(t, c.logs.count("primary sealed"))
+		})
+	}
+}
+
+// The disk begins to hang after the test, so the promoted node cannot store its epoch.
+func TestANewPrimaryWhoseDiskHangsIsReplaced(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, three(), func(t *testing.T, c *cluster) {
+		time.Sleep(lastWriteDelay)
+		time.Sleep(wake.Until(disk.CheckInterval) + disk.CheckInterval/2) // The next round comes after the promotion.
+		before := c.allMaps()[protocol.DefaultMapName]
+		next := c.nodes[before.Failover.Candidate].disk
+		t.Cleanup(next.Stall("datadir"))
+		c.crash(before.Primary)
+		time.Sleep(100 * time.Millisecond)
+		require.Equal(t, before.Failover.Candidate, c.mapView().Primary)
+		t.Cleanup(next.Stall("disk probe"))
+		time.Sleep(3500 * time.Millisecond)
+		require.NotContains(t, []string{before.Primary, before.Failover.Candidate}, c.mapView().Primary)
+		c.mustPut("after", "v")
+	})
+}
+
+// An operator's failover makes no test, so the node with the bad disk is promoted. Clients only wait.
+func TestAnOrderedFailoverToABadDiskFailsNoRequest(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.mustPut("before", "v")
+		time.Sleep(lastWriteDelay)
+		primary, standby := c.roles()
+		c.stallDisk(standby)
+		done := c.orderMeanwhile("/v1/failover", "{}")
+		c.eventually("the standby is promoted", func() bool { return c.mapView().Primary == standby })
+		c.mustPut("meanwhile", "v")
+		require.Contains(t, string((<-done).body), "cannot serve")
+		require.Equal(t, primary, c.mapView().Primary)
+		c.checkServed()
+	})
+}
+
+// The leader's disk has failed since its last write. The failover shows that, and another monitor carries it out.
+func TestALeaderWhoseDiskHasFailedIsReplacedAtOnce(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.waitReady(c.monitorNames()...)
+		time.Sleep(lastWriteDelay)
+		leader, other := c.leader(), c.followers()[0]
+		primary, standby := c.roles()
+		c.breakDisk(leader)
+		c.crash(primary)
+		time.Sleep(takeoverTimeout)
+		require.True(t, c.isServingPrimary(standby))
+		require.Contains(t, c.problemsAt(other), "monitor "+leader+" has a failed disk")
+	})
+}

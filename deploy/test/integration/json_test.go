@@ -1,0 +1,143 @@
+package integration
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+var (
+	jsonString = regexp.MustCompile(`"(\\.|[^"\\])*"`)
+	jsonWhole  = regexp.MustCompile(`[^.\d]\d{16,}`)
+)
+
+// requireExact requires that a reader with floating point numbers gets all whole numbers of a text right.
+func requireExact(t *testing.T, what string, text []byte) {
+	t.Helper()
+	require.Contains(t, string(text), "{", what)
+	for _, found := range jsonWhole.FindAll(jsonString.ReplaceAll(text, nil), -1) {
+		n, err := strconv.ParseUint(string(found[1:]), 10, 64)
+		require.True(t, err == nil && n <= protocol.MaxExact, "%s has the number %s", what, found[1:])
+	}
+}
+
+// stream returns what a path sends within some time.
+func (c *cluster) stream(url string, within time.Duration) []byte {
+	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+url, http.NoBody)
+	require.NoError(c.t, err)
+	res, err := c.http.http.Do(req)
+	require.NoError(c.t, err)
+	defer res.Body.Close()
+	require.Equal(c.t, http.StatusOK, res.StatusCode, url)
+	defer time.AfterFunc(within, func() { res.Body.Close() }).Stop()
+	text, _ := io.ReadAll(res.Body) // a stream ends with an error
+	return text
+}
+
+func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
+	t.Parallel()
+	o := two()
+	o.monitor = func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		hooked := make(chan []byte, 10)
+		ln, err := c.net.Host("hook").Listen(t.Context(), "hook:80")
+		require.NoError(t, err)
+		hook := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			event, _ := io.ReadAll(r.Body)
+			hooked <- event
+		})}
+		go func() { _ = hook.Serve(ln) }()
+		defer hook.Close()
+
+		requireExact(t, "a new map", c.order(http.MethodPost, wire.PathMaps, `{"name":"gone"}`).body)
+		requireExact(t, "a dropped map", c.order(http.MethodDelete, wire.PathMaps+"/gone?yes=gone", "").body)
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		a := c.archivist()
+		a.do("orders", kv.Op{Kind: kv.OpGrant, Lease: kv.MaxLeaseID, TTL: time.Hour})
+		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Lease: kv.MaxLeaseID})
+		switched := c.order(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
+		require.Empty(t, switched.code(), "%s", switched.body)
+		requireExact(t, "a switchover", switched.body)
+		requireExact(t, "a hook's event", <-hooked)
+
+		for _, path := range []string{
+			"/v1/cluster", "/v1/history", "/v1/explain", wire.PathMaps, wire.PathMaps + "/orders", wire.PathAdopt, wire.PathBackup, wire.PathClock,
+			wire.PathEvents + "?since=1", webui.PathView, "/v1/maps/orders/kv", "/v1/maps/orders/watch",
+		} {
+			requireExact(t, path, c.stream(monitorAddress+path, time.Second))
+		}
+		for _, path := range []string{"/status", wire.PathProbe, wire.PathMaps + "/orders"} {
+			requireExact(t, path, c.stream(address("app1")+path, time.Second))
+		}
+		file, _ := a.save("")
+		requireExact(t, "a backup", file)
+		require.Empty(t, c.logs.matching(regexp.MustCompile(`=\d{16,}\b`)), "the logs")
+	})
+}
+
+func TestMapsAreListedInOneOrder(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		for _, name := range []string{"users", "carts", "orders", "a", "mail"} {
+			c.createMap(name)
+		}
+		c.waitMaps("all copies", whole)
+		time.Sleep(time.Second) // until the heartbeats of all nodes have the last map
+		want := []string{"default", "a", "carts", "mail", "orders", "users"}
+		type listing struct{ Maps []struct{ Name string } }
+		inOrder := func(what string, l listing) {
+			var names []string
+			for _, m := range l.Maps {
+				names = append(names, m.Name)
+			}
+			require.Equal(t, want, names, what)
+		}
+		events := func(at string) {
+			var names []string
+			for line := range strings.Lines(string(c.stream(at+wire.PathEvents, time.Second))) {
+				var e wire.PrimaryEvent
+				if json.Unmarshal([]byte(strings.TrimPrefix(line, "data:")), &e) == nil && e.Address != "" {
+					names = append(names, e.MapName)
+				}
+			}
+			require.Equal(t, want, names, "the events of %s", at)
+		}
+		lists := func(url string) {
+			var got struct {
+				listing
+				Nodes, Heard []listing
+			}
+			require.NoError(t, json.Unmarshal(c.stream(url, time.Second), &got))
+			if strings.HasSuffix(url, "/cluster") {
+				inOrder("a node of "+url, got.Nodes[0])
+			}
+			if len(got.Heard) > 0 {
+				got.listing = got.Heard[0]
+			}
+			inOrder(url, got.listing)
+		}
+		for _, path := range []string{"/v1/cluster", "/v1/explain", wire.PathAdopt, webui.PathView} {
+			lists(monitorAddress + path)
+		}
+		lists(address("app1") + "/status")
+		events(monitorAddress)
+		c.crashMonitor()
+		time.Sleep(5 * time.Second) // until the node answers from what it knows itself
+		lists(address("app1") + webui.PathView)
+		events(address("app1"))
+	})
+}

@@ -1,0 +1,49 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// The first renewal of a lease waits for the disks. Those of one stream must not wait one after the other.
+func TestOneStreamKeepsManyNewLeasesAlive(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	const leases, workers = 1000, 100
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.waitForLeaseClock()
+		for _, n := range c.nodes {
+			n.disk.Slow("journal sync", 10*time.Millisecond)
+		}
+		url := monitorAddress + "/v3/lease/"
+		statuses := make([]int, leases)
+		var granting sync.WaitGroup
+		for first := range workers {
+			granting.Go(func() {
+				for id := first + 1; id <= leases; id += workers {
+					a := c.http.send(http.MethodPost, url+"grant", fmt.Sprintf(`{"ID":%d,"TTL":3}`, id))
+					statuses[id-1] = a.status
+				}
+			})
+		}
+		granting.Wait()
+		require.Equal(t, []int{http.StatusOK}, slices.Compact(statuses))
+		var renewals strings.Builder
+		for id := range leases {
+			fmt.Fprintf(&renewals, `{"ID":%d}`, id+1)
+		}
+		began := time.Now()
+		a := c.http.send(http.MethodPost, url+"keepalive", renewals.String())
+		t.Logf("the renewals took %s", time.Since(began))
+		require.Equal(t, leases, strings.Count(strings.ReplaceAll(string(a.body), " ", ""), `"TTL":"3"`))
+	})
+}

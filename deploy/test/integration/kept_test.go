@@ -1,0 +1,150 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+)
+
+// filesIn counts the entries of a directory of a node; 0 if there is none.
+func (c *cluster) filesIn(name, dir string) int {
+	entries, _ := c.nodes[name].mem.ReadDir("look", dir)
+	return len(entries)
+}
+
+// followerWithOrders adds a follower that has a key in the map orders.
+func (c *cluster) followerWithOrders(l memnet.Link) {
+	c.createMap("orders")
+	c.waitMaps("all copies", whole)
+	c.addFollower(far, l)
+	c.timedPut("/v1/maps/orders/kv/order", "paid")
+	c.waitFollowing(far)
+}
+
+// restartAsSpare restarts the follower as an ordinary node, and gives it time to delete its copies.
+func (c *cluster) restartAsSpare() {
+	c.crash(far)
+	c.opts.node = nil
+	c.start(far)
+	c.eventually("it is a spare", func() bool { return c.nodeView(far).State == protocol.StateSpare })
+	time.Sleep(3 * time.Second)
+}
+
+func keeps(maps string) string {
+	return far + " is a spare, but keeps its replica of " + maps + ": it is deleted once the primary confirms an in-sync set of 2"
+}
+
+// The registry still has both lost nodes in sync.
+func TestAFormerFollowerKeepsTheLastCopy(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.followerWithOrders(memnet.Link{})
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.restartAsSpare()
+		require.Equal(t, 2, c.filesIn(far, "/data/maps"))
+		require.Contains(t, c.problems(), keeps("maps default, orders"))
+		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/explain", "").body), "keeps an earlier copy")
+
+		c.mustOrder(http.MethodPost, "/v1/failover",
+			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, far))
+		require.Equal(t, "paid", c.read("orders", "order"))
+		c.eventually("only the other copy is named", func() bool { return slices.Contains(c.problems(), keeps("map default")) })
+	})
+}
+
+// An operator looks at a kept copy before forcing a failover to it. Other reads never get so old data.
+func TestAKeptCopyIsShownByTheNameOfItsNode(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.addFollower(far, memnet.Link{})
+		page := strings.Repeat("v", 64<<10)
+		c.mustPut("first", page)
+		c.mustPut("second", page)
+		c.mustPut("third", "its record says that the one before is committed")
+		c.waitFollowing(far)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.restartAsSpare()
+
+		a := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+far, "")
+		require.Equal(t, http.StatusOK, a.status, "%s", a.body)
+		var state map[string]string
+		require.NoError(t, json.Unmarshal(a.body, &state))
+		require.Len(t, state["second"], len(page))
+
+		_, err := c.http.replica(far)
+		require.Error(t, err, "a stale read that names no node")
+	})
+}
+
+// The primary answers, and reports that it serves. But its standby is dead, and it reaches no monitor to
+// have it removed.
+func TestASpareKeepsItsCopyWhileThePrimaryConfirmsNoRead(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.addFollower(far, memnet.Link{})
+		c.waitFollowing(far)
+		primary, standby := c.roles()
+		c.net.CutBoth(far, primary) // until the primary has the configuration in which far is a spare
+		c.restartAsSpare()
+		c.net.CutBoth(primary, monitorName)
+		c.powerOff(standby)
+		c.net.HealBoth(far, primary)
+		time.Sleep(15 * time.Second) // longer than a read waits
+		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
+		require.Contains(t, c.problems(), keeps("map default"))
+	})
+}
+
+// The confirmation crosses an encrypted, long link. A drop needs none, and the new map of the same name
+// has nothing to do with the copy that was kept.
+func TestASpareDeletesItsCopyOnceItReachesThePrimary(t *testing.T) {
+	t.Parallel()
+	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
+		c.followerWithOrders(memnet.Link{Delay: 150 * time.Millisecond})
+		c.link(far, monitorName, memnet.Link{}) // an ordinary node needs a monitor near it
+		c.net.CutBoth(far, "app1")
+		c.net.CutBoth(far, "app2")
+		c.restartAsSpare()
+		require.Contains(t, c.problems(), keeps("maps default, orders"))
+
+		c.dropMap("orders")
+		c.eventually("the dropped map is deleted", func() bool { return slices.Contains(c.problems(), keeps("map default")) })
+		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
+		c.createMap("orders")
+		c.reconnect(far)
+		c.eventually("default is deleted", func() bool { return c.logs.count("deleting this one") > 0 })
+		c.link(far, "app1", memnet.Link{}) // it may be a member of the new map
+		c.link(far, "app2", memnet.Link{})
+		c.waitMaps("all copies", whole)
+		c.eventually("all is well", func() bool { return len(c.problems()) == 0 })
+		require.Equal(t, "not_found", c.read("orders", "order"))
+		require.Zero(t, c.filesIn(far, "/data/aside"))
+	})
+}
+
+// A forced failover has given the map to an empty node. Its confirmation says nothing of the old writes.
+func TestASpareSetsAsideWhatAnEmptyPrimaryLacks(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, copies: 1}, func(t *testing.T, c *cluster) {
+		c.mustPut("k", "1")
+		old, empty := c.roles()
+		c.powerOff(old)
+		c.forceFailover(empty)
+		c.eventually("it is no member", func() bool { return slices.Equal(c.mapView().Members, []string{empty}) })
+		c.start(old)
+		c.eventually("its copy is not in use", func() bool { return c.filesIn(old, "/data/maps") == 0 })
+		time.Sleep(time.Second)
+		require.Equal(t, 1, c.filesIn(old, "/data/aside"))
+	})
+}

@@ -1,0 +1,103 @@
+package integration
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/understudy"
+)
+
+// waitForLeaseClock waits until the nodes have the level at which they record their lease clock.
+func (c *cluster) waitForLeaseClock() {
+	c.eventually("level 1", func() bool { return c.http.cluster().Level > 0 })
+	time.Sleep(time.Second) // The nodes learn of it with their next heartbeat.
+}
+
+// The primary changes more often than the time of a key, and the key ends nevertheless.
+func TestAKeyEndsInSpiteOfSwitchovers(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
+		c.waitForLeaseClock()
+		lib := c.library()
+		defer lib.Close()
+		_, err := lib.Put(t.Context(), "login", nil, understudy.TTL(4*time.Second))
+		require.NoError(t, err)
+		// It counts from the first switchover, and has the margin of 2 s.
+		for _, want := range []error{nil, nil, nil, understudy.ErrNotFound} {
+			c.switchover()
+			c.waitCopies()
+			time.Sleep(1800 * time.Millisecond)
+			_, err = lib.Get(t.Context(), "login")
+			require.ErrorIs(t, err, want)
+		}
+	})
+}
+
+// The answer to a write is late, because the write has waited for a failover. Its key goes on like any other.
+func TestAKeyEndsThatWasWrittenDuringAFailover(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.waitForLeaseClock()
+		lib := c.library()
+		defer lib.Close()
+		old, began := c.mapView().Primary, time.Now()
+		c.crashMonitor()
+		c.powerOff(old)
+		written := make(chan error, 1)
+		go func() {
+			_, err := lib.Put(t.Context(), "login", nil, understudy.TTL(20*time.Second))
+			written <- err
+		}()
+		time.Sleep(time.Second)
+		c.startMonitor()
+		require.NoError(t, <-written)
+		require.Greater(t, time.Since(began), time.Second)
+		c.start(old)
+		c.waitCopies()
+		for _, want := range []error{nil, understudy.ErrNotFound} {
+			c.switchover()
+			c.waitCopies()
+			time.Sleep(12 * time.Second)
+			_, err := lib.Get(t.Context(), "login")
+			require.ErrorIs(t, err, want)
+		}
+	})
+}
+
+// A follower has the records of the lease clock, but has missed a renewal. The lease runs its full time there.
+func TestALeaseRunsItsFullTimeAtAForcedFollower(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		c.waitForLeaseClock()
+		c.addFollower(far, farLink)
+		ask := func(call, body string) string {
+			a := c.http.send(http.MethodPost, monitorAddress+"/v3/lease/"+call, body)
+			require.Equal(t, http.StatusOK, a.status, "%v %s", a.err, a.body)
+			return strings.ReplaceAll(string(a.body), " ", "")
+		}
+		ask("grant", `{"ID":7,"TTL":30}`)
+		for range 2 {
+			c.switchover()
+			c.waitCopies()
+			time.Sleep(10 * time.Second)
+		}
+		c.waitFollowing(far)
+		c.cutOff(far)
+		require.Contains(t, ask("keepalive", `{"ID":7}`), `"TTL":"30"`)
+		c.powerOff("app1")
+		c.powerOff("app2")
+		c.reconnect(far)
+		time.Sleep(5 * time.Second)
+		c.forceFailover(far)
+		time.Sleep(30 * time.Second)
+		require.Contains(t, ask("timetolive", `{"ID":7}`), `"grantedTTL":"30"`)
+		time.Sleep(5 * time.Second)
+		require.Contains(t, ask("timetolive", `{"ID":7}`), `"TTL":"-1"`)
+	})
+}

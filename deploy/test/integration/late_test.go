@@ -1,0 +1,37 @@
+package integration
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A monitor hangs when it gets orders. Their senders give up, and it wakes: none of the
+// orders is carried out.
+func TestOrdersToAMonitorThatHangs(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		_, standby := c.roles()
+		before := c.http.cluster()
+		for _, name := range c.monitorNames() {
+			for _, order := range [][3]string{
+				{http.MethodPatch, "/v1/config", `{"paused":true}`},
+				{http.MethodPut, "/v1/nodes/" + standby + "/maintenance", `{"on":true}`},
+				{http.MethodPost, "/v1/switchover", `{}`},
+				{http.MethodDelete, "/v1/nodes/" + standby + "?force=true", ""},
+			} {
+				a := c.http.orderAndHang(func() { c.freeze(name) }, order[0], monitorAt(name)+order[1], order[2])
+				require.Equal(t, noAnswer, a.code(), order[1])
+				c.unfreeze(name)
+			}
+		}
+		time.Sleep(5 * time.Second)
+		after := c.http.cluster()
+		require.Equal(t, before.Settings, after.Settings)
+		require.Equal(t, before.Maps, after.Maps)
+		c.finish()
+	})
+}

@@ -1,0 +1,216 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+// levels has the feature level that each process claims at its next start. No supported version knows only level 0, so
+// such a process reports no program. That keeps the cluster at level 0.
+type levels map[string]protocol.Level
+
+func (l levels) program(name string) protocol.Program {
+	if l[name] == 0 {
+		return protocol.Program{}
+	}
+	return protocol.Program{Release: fmt.Sprintf("0.%d.0", l[name]+1), Level: l[name]}
+}
+
+func (l levels) options() clusterOptions {
+	return clusterOptions{
+		nodes: 2, monitors: 3,
+		monitor: func(o *monitor.Options) { o.Program = l.program(o.Name) },
+		node:    func(name string, o *appnode.Options) { o.Program = l.program(name) },
+	}
+}
+
+// levelTime is enough for an election, and for several rounds among the monitors.
+const levelTime = 7 * time.Second
+
+// install ends a process, if it runs, and starts it with another level.
+func (l levels) install(c *cluster, name string, level protocol.Level) {
+	l[name] = level
+	c.stopProcess(name)
+	if c.nodes[name] != nil {
+		c.start(name)
+	} else {
+		c.startMonitorOf(name)
+	}
+	time.Sleep(levelTime)
+}
+
+func (c *cluster) stopProcess(name string) {
+	if c.nodes[name] != nil {
+		c.stopNode(name)
+	} else {
+		c.stopMonitorOf(name)
+	}
+}
+
+// finishUpgrade gives the order to the leader, because the first monitor may be down.
+func (c *cluster) finishUpgrade() answer {
+	return c.http.send(http.MethodPost, monitorAt(c.leader())+wire.PathFinishUpgrade, "")
+}
+
+func (c *cluster) refusesToFinish(why string) {
+	c.t.Helper()
+	a := c.finishUpgrade()
+	require.Equal(c.t, problem.StaleVersion, a.code(), "%s", a.body)
+	require.ErrorContains(c.t, a.failure(), why)
+}
+
+func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for _, last := range []string{"m1", "m3", "app2"} {
+		try(last, func(t *testing.T) {
+			l := levels{"m1": 1, "m2": 2, "m3": 1, "app1": 1, "app2": 1}
+			l[last] = 0
+			inBubble(t, l.options(), func(t *testing.T, c *cluster) {
+				time.Sleep(levelTime)
+				for name, p := range c.http.cluster().Programs {
+					require.Equal(t, l.program(name), p)
+				}
+				l.install(c, "m2", 1) // going back is still possible
+				c.stopProcess(last)   // a process that is down counts, too
+				time.Sleep(levelTime)
+				require.Zero(t, c.http.cluster().Level)
+				const older = "the features of level 1 are off until all monitors and nodes know them: run the newer version on "
+				if c.nodes[last] != nil {
+					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
+					c.refusesToFinish(older + last)
+				} else {
+					require.Contains(t, c.findings(diagnose.UpgradePending)[0].Message, "stay off while the version of "+last+" is not known")
+					c.refusesToFinish("the version of " + last + " is not known")
+					l.install(c, last, 0)
+					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
+					c.refusesToFinish(older + last)
+				}
+
+				l.install(c, last, 1)
+				require.Zero(t, c.http.cluster().Level)
+				view := uiserver.NewView("m1", c.http.cluster(), uiserver.AllRights())
+				require.Equal(t, webui.Healthy, view.Health, view.Problems)
+				require.Contains(t, view.Upgrade, "or when you run understudy cluster finish-upgrade")
+
+				require.JSONEq(t, `{"level":1,"raised":true}`, string(c.finishUpgrade().body))
+				require.JSONEq(t, `{"level":1,"raised":false}`, string(c.finishUpgrade().body))
+				require.EqualValues(t, 1, c.http.cluster().Level)
+				require.Empty(t, c.findings(diagnose.VersionSkew, diagnose.UpgradePending))
+				c.finish()
+			})
+		})
+	}
+}
+
+func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	l := levels{"m1": 2, "m2": 2, "m3": 2, "app1": 2, "app2": 2}
+	inBubble(t, l.options(), func(t *testing.T, c *cluster) {
+		time.Sleep(levelTime)
+		const says = " runs version 0.2.0, which knows level 1: install the newer version there"
+		primary, standby := c.roles()
+		c.crash(primary)
+		l.install(c, primary, 1)
+		c.waitInSync(standby)
+		refused := c.http.cluster().Refused
+		require.Len(t, refused, 1)
+		require.Contains(t, refused[0].Why, primary+says)
+		l.install(c, primary, 2)
+
+		l.install(c, "m3", 1)
+		require.ErrorContains(t, c.monitors["m3"].end(), "this monitor"+says)
+		c.wipeMonitor("m3")
+		l.install(c, "m3", 1)
+		require.Contains(t, c.http.clusterAt(monitorAt("m3")).Unknown, "m3"+says)
+		l.install(c, "m3", 2)
+		c.waitReady("m3")
+		c.finish()
+	})
+}
+
+func TestCluster_RejectsNodeOfFirstRelease(t *testing.T) {
+	t.Parallel()
+	l := levels{"m1": 1, "app1": 1, "app2": 0}
+	o := l.options()
+	o.monitors = 1
+	isOld := false
+	o.node = func(name string, o *appnode.Options) {
+		o.Program = l.program(name)
+		if isOld {
+			o.Program.Release = "0.1.0"
+		}
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		isOld = true
+		l.install(c, "app2", 0)
+		status := c.http.cluster()
+		require.Zero(t, status.Level)
+		require.Len(t, status.Refused, 1)
+		require.Contains(t, status.Refused[0].Why, "app2 runs version 0.1.0, which is no longer supported: upgrade it to 0.2.0")
+	})
+}
+
+func TestTheLevelRisesByItselfAcrossLeaders(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	const delay = 30 * time.Second
+	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0}
+	o := l.options()
+	o.monitor = func(o *monitor.Options) {
+		o.Program, o.Protocol.LevelDelay, o.Protocol.StampInterval = l.program(o.Name), delay, time.Second
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		began := time.Now()
+		l.install(c, "app2", 1)
+		for c.http.cluster().Level == 0 { // No leader stays for as long as the delay.
+			require.Less(t, time.Since(began), 3*delay)
+			l.install(c, c.leader(), 1)
+		}
+		require.Greater(t, time.Since(began), delay)
+	})
+}
+
+// The nodes restart while the registry is lost, so only their disks have the level.
+func TestARebuiltClusterKeepsItsLevel(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for _, level := range []protocol.Level{1, 0} {
+		try(fmt.Sprint("level ", level), func(t *testing.T) {
+			l := levels{"m1": 1, "app1": 1, "app2": level}
+			o := l.options()
+			o.monitors = 1
+			inBubble(t, o, func(t *testing.T, c *cluster) {
+				require.Equal(t, level, c.http.cluster().Level, "a new cluster does not wait")
+				l.install(c, "app2", 1)
+				c.crashMonitor()
+				for _, name := range c.names() {
+					c.crash(name)
+					c.start(name)
+				}
+				c.wipeMonitor(monitorName)
+				c.startMonitor()
+				time.Sleep(levelTime)
+				c.refusesToFinish("no map has had a primary yet")
+				c.adopted("", true)
+				time.Sleep(time.Second)
+				require.Equal(t, level, c.http.cluster().Level)
+			})
+		})
+	}
+}

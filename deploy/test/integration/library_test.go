@@ -1,0 +1,234 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/understudy"
+)
+
+// libraryHost is where the application runs that uses the client library.
+const libraryHost = "application"
+
+// counterPrefix begins the keys that are counted up with the library.
+const counterPrefix = "counter/"
+
+// library opens a client of the cluster.
+func (c *cluster) library() *understudy.Client {
+	lib, err := understudy.Open(understudy.Options{
+		Monitors: []string{monitorAddress}, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
+		Log: c.logs.logger().With().Str("host", libraryHost).Logger(),
+	})
+	require.NoError(c.t, err)
+	return lib
+}
+
+// counters are keys, of which each is counted up by one goroutine, and what a
+// watch has seen of them.
+type counters struct {
+	c      *cluster
+	lib    *understudy.Client
+	cancel context.CancelFunc
+	work   sync.WaitGroup
+	ctx    context.Context
+
+	mu     sync.Mutex // guards the fields below
+	last   map[string]int
+	seen   map[string]int
+	errs   []error
+	longer time.Duration // the longest that one call took
+}
+
+// count starts n counters and a watch of them.
+func (c *cluster) count(lib *understudy.Client, n int) *counters {
+	k := &counters{c: c, lib: lib, last: map[string]int{}, seen: map[string]int{}}
+	k.ctx, k.cancel = context.WithCancel(context.Background())
+	k.work.Go(k.watch)
+	for i := range n {
+		k.work.Go(func() { k.up(fmt.Sprint(counterPrefix, i)) })
+	}
+	return k
+}
+
+// up counts by compare and set: a write that was applied twice, or not at all,
+// breaks the chain of revisions.
+func (c *counters) up(key string) {
+	at := understudy.Revision(0)
+	for n := 1; c.ctx.Err() == nil; n++ {
+		condition := understudy.IfRevision(at)
+		if at == 0 {
+			condition = understudy.IfAbsent()
+		}
+		began := time.Now()
+		written, err := c.lib.Put(context.Background(), key, []byte(strconv.Itoa(n)), condition)
+		c.mu.Lock()
+		if err != nil {
+			c.errs = append(c.errs, fmt.Errorf("%s to %d: %w", key, n, err))
+			c.mu.Unlock()
+			return
+		}
+		at, c.last[key] = written, n
+		c.longer = max(c.longer, time.Since(began))
+		c.mu.Unlock()
+		time.Sleep(paced(10 * time.Millisecond))
+	}
+}
+
+// watch checks that each counter goes up by one.
+func (c *counters) watch() {
+	for event, err := range c.lib.Watch(c.ctx, counterPrefix) {
+		if err != nil {
+			if !errors.Is(err, context.Canceled) {
+				c.fail(err)
+			}
+			return
+		}
+		for _, change := range event.Changes {
+			n, err := strconv.Atoi(string(change.Value))
+			if err != nil {
+				c.fail(err)
+			}
+			c.saw(change.Key, n, event.Snapshot)
+		}
+	}
+}
+
+func (c *counters) saw(key string, n int, snapshot bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if before := c.seen[key]; n != before+1 && !snapshot {
+		c.errs = append(c.errs, fmt.Errorf("the watch saw %s go from %d to %d", key, before, n))
+	}
+	c.seen[key] = n
+}
+
+func (c *counters) fail(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.errs = append(c.errs, err)
+}
+
+// stop ends the counting, and checks it against the map.
+func (c *counters) stop() {
+	c.c.t.Helper()
+	time.Sleep(time.Second) // the watch sees the last ones
+	c.cancel()
+	c.work.Wait()
+	c.c.t.Logf("the longest call took %s", c.longer)
+	require.Empty(c.c.t, c.errs)
+	state, err := c.lib.State(context.Background())
+	require.NoError(c.c.t, err)
+	for key, n := range c.last {
+		require.Equal(c.c.t, strconv.Itoa(n), state[key])
+		require.GreaterOrEqual(c.c.t, c.seen[key], n-1, "the newest may have come when the watch was over")
+		require.Greater(c.c.t, n, 100)
+	}
+}
+
+// An application that uses the library sees no error of any failover, has every
+// write applied once, and its watch misses and repeats nothing.
+func TestLibraryThroughFailovers(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		lib := c.library()
+		defer lib.Close()
+		k := c.count(lib, 8)
+		for _, hit := range []func(name string){c.crash, c.powerOff, c.crash} {
+			time.Sleep(time.Second)
+			primary, standby := c.roles()
+			hit(primary)
+			c.waitInSync(standby)
+			time.Sleep(500 * time.Millisecond)
+			c.start(primary)
+			c.waitInSync(c.names()...)
+		}
+		k.stop()
+		require.Less(t, k.longer, 4*time.Second)
+		require.EqualValues(t, 4, c.waitInSync(c.names()...).Epoch)
+	})
+}
+
+// The monitor's absence alone stops nothing for an application that reaches the
+// nodes.
+func TestLibraryWithoutTheMonitor(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		lib := c.library()
+		defer lib.Close()
+		k := c.count(lib, 2)
+		time.Sleep(time.Second)
+		c.crashMonitor()
+		time.Sleep(10 * time.Second)
+		c.startMonitor()
+		time.Sleep(2 * time.Second)
+		primary, standby := c.roles()
+		c.crash(primary)
+		c.waitInSync(standby)
+		k.stop()
+		require.Less(t, k.longer, time.Second)
+	})
+}
+
+// An application whose machine does not reach the nodes gets through by the
+// monitor, and directly again once it can.
+func TestLibraryThroughTheMonitor(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		lib := c.library()
+		defer lib.Close()
+		k := c.count(lib, 2)
+		time.Sleep(time.Second)
+		for _, name := range c.names() {
+			c.net.CutBoth(libraryHost, name)
+		}
+		time.Sleep(10 * time.Second)
+		primary, standby := c.roles()
+		c.crash(primary)
+		c.waitInSync(standby)
+		time.Sleep(time.Second)
+		c.net.HealAll()
+		time.Sleep(5 * time.Second)
+		k.stop()
+		require.Less(t, k.longer, 7*time.Second)
+		require.Positive(t, c.logs.count("requests go through another process"))
+		require.Positive(t, c.logs.count("the primary is reached directly"))
+	})
+}
+
+// Without a monitor, a client that starts now finds the primary through any node.
+func TestLibraryStartsWithTheAddressOfANode(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		c.mustPut("k", "1")
+		for _, without := range []bool{false, true} {
+			if without {
+				c.crashMonitor()
+				time.Sleep(2 * time.Second)
+			}
+			for _, node := range c.names() {
+				lib, err := understudy.Open(understudy.Options{
+					Monitors: []string{address(node)}, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
+				})
+				require.NoError(t, err)
+				e, err := lib.Get(t.Context(), "k")
+				require.NoError(t, err, "%s, without the monitor: %v", node, without)
+				require.Equal(t, "1", string(e.Value))
+				_, err = lib.Map(t.Context(), "nope")
+				require.Error(t, err)
+				require.Equal(t, !without, errors.Is(err, understudy.ErrNoSuchMap), "only a monitor can tell: %v", err)
+				lib.Close()
+			}
+		}
+		c.startMonitor()
+		c.finish()
+	})
+}

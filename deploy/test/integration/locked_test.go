@@ -1,0 +1,296 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	lockrun "understudy.example/client/lock"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// locker is understudy lock on a host of its own.
+type locker struct {
+	*process
+	code int // set before the process has ended
+	said chan string
+}
+
+func (c *cluster) locker(host string, p *programs, o lockrun.Options) *locker {
+	return c.lockerIn(protocol.DefaultMapName, host, p, o)
+}
+
+func (c *cluster) lockerIn(mapName, host string, p *programs, o lockrun.Options) *locker {
+	return c.lockerAs(understudy.Options{SecretFile: c.encryption(host).SecretFile}, mapName, host, p, o)
+}
+
+func (c *cluster) lockerAs(as understudy.Options, mapName, host string, p *programs, o lockrun.Options) *locker {
+	as.Monitors, as.Dial, as.Hold = c.monitorAddresses(), c.net.Host(host).Dial, 5*time.Second
+	lib, err := understudy.Open(as)
+	require.NoError(c.t, err)
+	l := &locker{said: make(chan string, 2)}
+	o.Name, o.Holder, o.Start, o.Notify = "job", host, p.start, func(notice string) { l.said <- notice }
+	if o.TTL == 0 {
+		o.TTL = lockrun.DefaultTTL
+	}
+	l.process = run(func(ctx context.Context) (err error) {
+		defer lib.Close()
+		o.Client, err = lib.Map(ctx, mapName)
+		if err != nil {
+			return err
+		}
+		l.code, err = lockrun.Run(ctx, o)
+		return err
+	})
+	return l
+}
+
+func (l *locker) wait() error {
+	<-l.ended
+	return l.err
+}
+
+func (c *cluster) waitRuns(p *programs, n int) []runRecord {
+	c.eventually(fmt.Sprint("run ", n, " begins"), func() bool { return len(p.records()) >= n })
+	return p.records()
+}
+
+// The users have a right for one map only. A failover disturbs neither the holder nor the queue.
+func TestProgramsGetALockInOrder(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("jobs")
+		jobs := c.allMaps()["jobs"]
+		login := func(name string, can protocol.Right) understudy.Options {
+			user := c.addUser(wire.UserOrder{Name: name, Can: can, Map: "jobs"})
+			return understudy.Options{User: name, Password: user.password, CAFile: c.caFile()}
+		}
+		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, taking(6*time.Second, 7), login("ann", "write")
+		require.Equal(t, problem.Forbidden, problem.CodeOf(c.lockerAs(login("bob", "read"), "jobs", "bob", p, o).wait()))
+		first := c.lockerAs(ann, "jobs", "a", p, o)
+		c.waitRuns(p, 1)
+		second := c.lockerAs(ann, "jobs", "b", p, o)
+		require.Contains(t, <-second.said, `"a" is ahead`)
+		leaving := c.lockerAs(ann, "jobs", "c", p, o)
+		require.Contains(t, <-leaving.said, `"b" is ahead`)
+		third := c.lockerAs(ann, "jobs", "d", p, o)
+		require.Contains(t, <-third.said, `"c" is ahead`)
+		require.ErrorContains(t, leaving.end(), "interrupted")
+		require.NoError(t, c.locker("e", taking(0, 0), lockrun.Options{NoWait: true}).wait(), "another map has other locks")
+		first.cancel() // its program goes on
+		c.powerOff(jobs.Primary)
+		for i, l := range []*locker{first, second, third} {
+			require.NoError(t, l.wait())
+			require.Equal(t, 7, l.code)
+			require.Equal(t, p.records()[i].ended, p.records()[i].began.Add(6*time.Second))
+			require.Less(t, time.Since(p.records()[i].ended), 100*time.Millisecond)
+		}
+		all := p.records()
+		require.False(t, p.overlap())
+		require.Less(t, all[2].began.Sub(all[1].ended), 100*time.Millisecond)
+		require.Regexp(t, `^job/[0-9a-f]+$`, all[0].env["LOCK_KEY"])
+	})
+}
+
+func TestAHolderThatIsCutOffEndsBeforeTheNextBegins(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]func(*cluster){
+		"cut": func(c *cluster) { c.cutOff("a") },
+		// Renewals arrive and are answered, but so late that counting from the answers would keep the program.
+		"late answers": func(c *cluster) {
+			for _, from := range c.hosts() {
+				c.net.SetLink(from, "a", memnet.Link{Delay: 4 * time.Second})
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				p := taking(20*time.Second, 0)
+				first := c.locker("a", p, lockrun.Options{})
+				began := c.waitRuns(p, 1)[0].began
+				second := c.locker("b", p, lockrun.Options{})
+				time.Sleep(time.Until(began.Add(2 * time.Second))) // half a second after the first renewal
+				fault(c)
+				require.ErrorContains(t, first.wait(), `the lock "job" was lost, and the command has ended with exit code 137`)
+				require.NoError(t, second.wait())
+				lost := p.records()[0]
+				require.WithinDuration(t, began.Add(1500*time.Millisecond+7500*time.Millisecond), lost.terminated, 100*time.Millisecond)
+				require.WithinDuration(t, began.Add(1500*time.Millisecond+13*time.Second), lost.ended, 100*time.Millisecond)
+				require.False(t, p.overlap())
+			})
+		})
+	}
+}
+
+func TestALockThatIsTakenAway(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		lib, p := c.library(), taking(time.Hour, 0)
+		defer lib.Close()
+		holder := c.locker("a", p, lockrun.Options{TTL: lockrun.MaxTTL})
+		key := c.waitRuns(p, 1)[0].env["LOCK_KEY"]
+		waiter := c.locker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
+		<-waiter.said
+		c.cutOff("b")
+		require.ErrorContains(t, waiter.wait(), "the command was not started")
+		require.NoError(t, lib.Delete(t.Context(), key))
+		deleted := time.Now()
+		require.ErrorContains(t, holder.wait(), "its key was deleted")
+		require.Less(t, p.records()[0].ended.Sub(deleted), 1600*time.Millisecond)
+
+		_, err := lib.Put(t.Context(), "job/data", nil)
+		require.NoError(t, err)
+		require.ErrorContains(t, c.locker("c", p, lockrun.Options{NoWait: true}).wait(), `the key "job/data" has no lease`)
+		require.Len(t, p.records(), 1)
+	})
+}
+
+// A new map of that name has new locks at once.
+func TestALockEndsWithItsMap(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		for _, informed := range []bool{true, false} { // by a monitor, or else by a node
+			c.createMap("jobs")
+			o, p := lockrun.Options{}, taking(time.Hour, 0)
+			holder := c.lockerIn("jobs", "a", p, o)
+			c.waitRuns(p, 1)
+			waiter := c.lockerIn("jobs", "b", p, o)
+			<-waiter.said
+			if !informed {
+				c.net.CutBoth("a", monitorName)
+			}
+			c.dropMap("jobs")
+			dropped := time.Now()
+			for _, l := range []*locker{holder, waiter} {
+				require.ErrorContains(t, l.wait(), "dropped")
+				require.Less(t, time.Since(dropped), 1600*time.Millisecond)
+				require.Empty(t, l.said)
+			}
+		}
+	})
+}
+
+// Its renewals succeed, so its lease would keep it at the head of the queue for ever.
+func TestAContenderThatIsTooSlowToStartMakesRoom(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		p := taking(2*time.Second, 0)
+		c.locker("a", p, lockrun.Options{})
+		c.waitRuns(p, 1)
+		slow := c.locker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
+		defer slow.cancel()
+		<-slow.said
+		for _, host := range c.hosts() {
+			c.link("b", host, memnet.Link{Delay: 350 * time.Millisecond})
+		}
+		next := c.locker("c", p, lockrun.Options{})
+		defer next.cancel()
+		time.Sleep(12 * time.Second)
+		require.Len(t, p.records(), 2)
+		require.ErrorContains(t, slow.wait(), "the answers take too long for a TTL of 5s")
+		require.NoError(t, next.wait())
+	})
+}
+
+// Two machines start the same job, the second one later.
+func TestAHeldLockOutlastsItsProgramAndItsMachine(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		cron := lockrun.Options{NoWait: true, Hold: 12 * time.Second, TTL: lockrun.MinTTL}
+		for _, lost := range []bool{false, true} {
+			p := taking(time.Second, 0)
+			first := c.locker("a", p, cron)
+			began := c.waitRuns(p, 1)[0].began
+			require.Equal(t, problem.PreconditionFailed, problem.CodeOf(c.locker("b", p, cron).wait()))
+			if lost {
+				c.cutOff("a")
+			}
+			require.NoError(t, first.wait())
+			require.Less(t, time.Since(began), 4*time.Second, "it does not wait for the end of the hold")
+			time.Sleep(time.Until(began.Add(cron.Hold - 200*time.Millisecond)))
+			require.ErrorContains(t, c.locker("b", p, cron).wait(), `"a, with --hold 12s" is ahead`)
+			require.NoError(t, c.locker("b", p, lockrun.Options{}).wait())
+			require.WithinRange(t, p.records()[1].began, began.Add(cron.Hold), began.Add(cron.Hold+3*time.Second))
+		}
+	})
+}
+
+// Only a lock that another contender has is a reason to skip the command.
+func TestALockedProgramIsSkippedOrWaitsForATime(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		p := taking(3*time.Second, 7)
+		holder := c.locker("a", p, lockrun.Options{Skip: true})
+		c.waitRuns(p, 1)
+		for _, o := range []lockrun.Options{{Skip: true}, {Skip: true, Wait: time.Second}} {
+			began := time.Now()
+			skipped := c.locker("b", p, o)
+			require.NoError(t, skipped.wait())
+			require.Zero(t, skipped.code)
+			require.Empty(t, skipped.said)
+			require.WithinDuration(t, began.Add(o.Wait), time.Now(), 100*time.Millisecond)
+		}
+		err := c.locker("b", p, lockrun.Options{Wait: time.Second}).wait()
+		require.Equal(t, problem.ExitRefused, problem.CodeOf(err).Meaning().Exit)
+		require.ErrorContains(t, err, `the command was not started: the lock "job" is still taken after 1s: "a" is ahead`)
+		require.Len(t, p.records(), 1)
+
+		next := c.locker("b", p, lockrun.Options{Skip: true, Wait: time.Minute})
+		c.cutOff("c")
+		err = c.locker("c", p, lockrun.Options{Skip: true}).wait()
+		require.Equal(t, problem.ExitUnavailable, problem.CodeOf(err).Meaning().Exit)
+		for _, l := range []*locker{holder, next} {
+			require.NoError(t, l.wait())
+			require.Equal(t, 7, l.code)
+		}
+	})
+}
+
+// Contenders come and go while nodes fail, and while they are cut off themselves.
+func TestLockedProgramsNeverOverlap(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
+		inBubble(t, o, func(t *testing.T, c *cluster) {
+			rng, times := rand.New(rand.NewPCG(seed, 6)), rand.New(rand.NewPCG(seed, 7))
+			p := &programs{behave: func(map[string]string) (time.Duration, int) {
+				return time.Duration(times.Int64N(int64(9 * time.Second))), 0
+			}}
+			var all []*locker
+			for round := range 4 {
+				for i := range 2 {
+					all = append(all, c.locker(fmt.Sprint("h", 2*round+i), p, lockrun.Options{TTL: lockrun.MinTTL}))
+				}
+				time.Sleep(time.Duration(rng.Int64N(int64(2 * time.Second))))
+				c.cutOff(fmt.Sprint("h", rng.IntN(len(all))))
+				c.trouble(rng)
+				time.Sleep(time.Duration(rng.Int64N(int64(9 * time.Second))))
+				c.heal()
+				c.waitCopies()
+			}
+			for _, l := range all {
+				<-l.ended
+			}
+			require.False(t, p.overlap())
+			require.Greater(t, len(p.records()), 1)
+			last := uint64(kv.Empty)
+			for _, r := range p.records() {
+				revision, err := strconv.ParseUint(r.env["LOCK_REVISION"], 10, 64)
+				require.NoError(t, err)
+				require.Greater(t, revision, last)
+				last = revision
+			}
+		})
+	})
+}

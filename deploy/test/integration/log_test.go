@@ -1,0 +1,171 @@
+package integration
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+var (
+	warning = regexp.MustCompile(`Z (WRN|ERR) `)
+	// likeASecret matches long ids and fingerprints, and a field that is called so.
+	likeASecret = regexp.MustCompile(`\b[0-9a-f]{16,}\b|(secret|password|token|key)=`)
+	dated       = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z [A-Z]{3} `)
+)
+
+// withLogs runs a scenario on a cluster that is not started yet. Its processes log to logs as real ones do.
+func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *logBuffer)) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		logs := &logBuffer{}
+		log, err := daemon.NewLogger(logs, "console", "info")
+		require.NoError(t, err)
+		o.monitor = func(o *monitor.Options) { o.Log = log }
+		o.node = func(name string, o *appnode.Options) { o.Log, o.Follower = log, name == far }
+		t.Cleanup(func() { logs.printIfFailed(t) })
+		scenario(newCluster(t, dir, o), logs)
+		require.Empty(t, logs.matching(likeASecret))
+		require.Len(t, logs.matching(dated), logs.count(""))
+	})
+}
+
+// inTurn starts or stops processes, one each second.
+func (c *cluster) inTurn(names []string, ofMonitor, ofNode func(name string)) {
+	for _, name := range names {
+		if c.nodes[name] != nil {
+			ofNode(name)
+		} else {
+			ofMonitor(name)
+		}
+		time.Sleep(time.Second)
+	}
+}
+
+func (c *cluster) startAll() {
+	c.inTurn(append(c.monitorNames(), c.names()...), c.startMonitorOf, c.start)
+	c.waitCopies()
+}
+
+func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	try := variants(t)
+	for _, o := range []clusterOptions{{nodes: 1}, {nodes: 2}, {nodes: 3, copies: 2, secret: true}, {nodes: 2, monitors: 3, secret: true}} {
+		for _, first := range []string{"monitors", "nodes"} {
+			try(fmt.Sprintf("%d nodes, %d monitors, %s first", o.nodes, max(1, o.monitors), first), func(t *testing.T) {
+				withLogs(t, o, func(c *cluster, logs *logBuffer) {
+					order := append(c.monitorNames(), c.names()...)
+					if first == "nodes" {
+						slices.Reverse(order)
+					}
+					for _, runs := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // with empty disks, and with data
+						c.inTurn(order, c.startMonitorOf, c.start)
+						c.waitCopies()
+						time.Sleep(runs)
+						c.inTurn(order, c.stopMonitorOf, c.stopNode)
+					}
+					require.Empty(c.t, logs.matching(warning))
+				})
+			})
+		}
+	}
+}
+
+func TestTheStopOfAFarFollowerIsNoWarning(t *testing.T) {
+	t.Parallel()
+	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
+		c.startAll()
+		c.addFollower(far, memnet.Link{Delay: 150 * time.Millisecond})
+		c.waitFollowing(far)
+		c.stopNode(far)
+		time.Sleep(time.Second)
+		require.Empty(c.t, logs.matching(warning))
+	})
+}
+
+func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
+	t.Parallel()
+	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *logBuffer) {
+		c.startAll()
+		gone := c.followers()[0]
+		primary, _ := c.roles()
+		c.stopNode(primary)
+		c.stopMonitorOf(gone)
+		time.Sleep(daemon.FaultWarnDelay - time.Second)
+		require.Empty(c.t, logs.matching(warning))
+		time.Sleep(3 * daemon.FaultWarnDelay)
+		warnings := strings.Join(logs.matching(warning), "")
+		require.Regexp(c.t, `WRN the cluster is not well summary=.*no failover is possible.*`+primary+` is down.*`+gone, warnings)
+		require.Regexp(c.t, `WRN heartbeat not answered .*monitor=`+gone, warnings)
+		require.Len(c.t, logs.matching(warning), 2, "each once")
+
+		well := logs.count("the cluster is well")
+		c.inTurn([]string{primary, gone}, c.startMonitorOf, c.start)
+		c.eventually("the log has the end", func() bool { return logs.count("the cluster is well") > well })
+	})
+}
+
+func TestOneLineTellsAFailover(t *testing.T) {
+	t.Parallel()
+	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
+		c.startAll()
+		primary, standby := c.roles()
+		c.powerOff(primary)
+		var took int64
+		c.eventually("the history has the failover", func() bool {
+			for _, e := range c.past() {
+				took = max(took, registry.DurationMS(e.TimelineMS))
+			}
+			return took > 0
+		})
+		lines := logs.matching(regexp.MustCompile("failover complete"))
+		require.Len(c.t, lines, 1)
+		require.Regexp(c.t, fmt.Sprintf(`INF failover complete summary="%[2]s took over from %[1]s in %[3]d ms \(primary-down.*\): began at [\d:.]+Z, `+
+			`suspected after \d+ ms, declared failed after \d+ ms, %[2]s promoted after \d+ ms, serving after %[3]d ms" .* duration_ms=%[3]d `, primary, standby, took), lines[0])
+		require.Equal(c.t, 1, logs.count("WRN primary down, failing over"))
+
+		c.crash(standby)
+		c.eventually("an outage is an error at once", func() bool { return logs.count("ERR failover refused") == 1 })
+	})
+}
+
+// The monitor hears both nodes, and the cluster is well again before 10 s are over.
+func TestAStandbyThatIsLostForAMomentIsAWarning(t *testing.T) {
+	t.Parallel()
+	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
+		c.startAll()
+		primary, standby := c.roles()
+		c.net.CutBoth(primary, standby)
+		c.timedPut("/v1/kv/k", "v")
+		c.net.HealBoth(primary, standby)
+		c.waitCopies()
+		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its answer is overdue" standby=`+standby, logs.matching(warning))
+	})
+}
+
+// A monitor that has never heard the primary takes its absence for a part of the cluster's start.
+func TestAnOutageThatLastsIsAnError(t *testing.T) {
+	t.Parallel()
+	withLogs(t, clusterOptions{nodes: 1}, func(c *cluster, logs *logBuffer) {
+		c.startAll()
+		primary := c.names()[0]
+		c.crashMonitor()
+		c.crash(primary)
+		c.startMonitor()
+		time.Sleep(2 * daemon.FaultWarnDelay)
+		require.Regexp(c.t, `ERR the cluster is not well summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warning))
+	})
+}

@@ -1,0 +1,123 @@
+package integration
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// A user's program counts and watches while its password and the cluster's secret are replaced. So does a
+// program with the secret. The failover at the end makes both connect anew, without their files.
+func TestLibraryFollowsItsFiles(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		write := func(file, text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
+		password, ca := filepath.Join(c.dir, "password"), c.caFile()
+		write(password, c.addUser(wire.UserOrder{Name: "shop", Can: protocol.MayWrite}).password)
+		user, err := understudy.Open(understudy.Options{
+			Monitors: []string{monitorAddress}, Dial: c.net.Host("shop").Dial, User: "shop", PasswordFile: password, CAFile: ca,
+		})
+		require.NoError(t, err)
+		defer user.Close()
+		root := c.library()
+		defer root.Close()
+		c.createMap("orders")
+		orders, err := root.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		counting := []*counters{c.count(user, 2), c.count(orders, 1)}
+
+		const path = wire.PathUsers + "/shop" + wire.PathPassword
+		for range 3 {
+			time.Sleep(100 * time.Millisecond)
+			var changed wire.UserChanged
+			require.NoError(t, json.Unmarshal(c.order(http.MethodPost, path, "").body, &changed))
+			write(password, changed.Password+"\n")
+			require.Empty(t, c.order(http.MethodDelete, path, "").code(), "at once")
+		}
+
+		next := secure.NewLine()
+		for _, lines := range [][]string{{c.secret, next}, {next}} {
+			for _, name := range append(c.hosts(), libraryHost, "ca") {
+				c.setSecret(name, lines...)
+			}
+			authorities, err := secure.ReadFile(c.secretFile("ca"))
+			require.NoError(t, err)
+			if len(authorities) == 2 {
+				write(ca, string(authorities[0].PEM())+string(authorities[1].PEM()))
+			}
+			time.Sleep(3 * time.Second)
+		}
+
+		write(password, "shop.half")
+		write(ca, "")
+		require.NoError(t, os.Remove(c.secretFile(libraryHost)))
+		for range 2 {
+			primary, _ := c.roles()
+			c.crash(primary)
+			time.Sleep(500 * time.Millisecond)
+			c.start(primary)
+			c.waitMaps("both copies are in sync", whole)
+		}
+		for _, k := range counting {
+			k.stop()
+		}
+	})
+}
+
+// A watch outlasts outages, so it must not take the loss of its right for one.
+func TestAWatchOfTheLibraryEndsWithItsRight(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		c.createMap("orders")
+		c.createMap("other")
+		for user, loss := range map[string]struct {
+			cause func(path string)
+			codes []problem.Code
+		}{
+			// A request that has logged in just before the removal is forbidden.
+			"removed": {func(path string) { c.order(http.MethodDelete, path, "") }, []problem.Code{problem.Unauthenticated, problem.Forbidden}},
+			"old": {func(path string) {
+				c.order(http.MethodPost, path+wire.PathPassword, "")
+				c.order(http.MethodDelete, path+wire.PathPassword, "")
+			}, []problem.Code{problem.Unauthenticated}},
+			"moved": {func(string) { c.addUser(wire.UserOrder{Name: "moved", Can: protocol.MayRead, Map: "other"}) }, []problem.Code{problem.Forbidden}},
+		} {
+			password := c.addUser(wire.UserOrder{Name: user, Can: protocol.MayRead, Map: "orders"}).password
+			lib, err := understudy.Open(understudy.Options{
+				Monitors: []string{monitorAddress}, Dial: c.net.Host(user).Dial, User: user, Password: password, CAFile: c.caFile(),
+			})
+			require.NoError(t, err)
+			defer lib.Close()
+			ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
+			defer cancel()
+			orders, err := lib.Map(ctx, "orders")
+			require.NoError(t, err)
+			var causing sync.WaitGroup
+			for _, err = range orders.Watch(ctx, "") {
+				if err == nil {
+					causing.Go(func() { time.Sleep(time.Second); loss.cause(wire.PathUsers + "/" + user) })
+				}
+			}
+			causing.Wait()
+			require.NoError(t, ctx.Err(), "%s: %v", user, err)
+			require.Contains(t, loss.codes, problem.CodeOf(err), "%s: %v", user, err)
+		}
+	})
+}

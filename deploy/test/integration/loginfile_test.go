@@ -1,0 +1,89 @@
+package integration
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// A program has only its login file. It starts at the moment at which a machine fails, and again when the cluster has
+// noticed that.
+func TestAProgramStartsWithoutAnyOneMachine(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, fault := range []string{"crashes", "loses its power", "hangs"} {
+		for _, role := range []string{"monitor", "primary", "standby"} {
+			t.Run("the "+role+" "+fault, func(t *testing.T) {
+				t.Parallel()
+				inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+					c.plainLinks()
+					c.createMap("orders")
+					file := c.loginFile("shop")
+					primary, standby := c.roles()
+					host := map[string]string{"monitor": monitorName, "primary": primary, "standby": standby}[role]
+					switch {
+					case fault == "hangs":
+						c.freeze(host)
+					case role == "monitor" && fault == "crashes":
+						c.crashMonitor()
+					case role == "monitor":
+						c.net.PowerOff(host)
+						_ = c.monitors[host].end() // how a crash ends does not matter
+					case fault == "crashes":
+						c.crash(host)
+					default:
+						c.powerOff(host)
+					}
+					for _, limit := range []time.Duration{2500 * time.Millisecond, 1200 * time.Millisecond} {
+						ctx, cancel := context.WithTimeout(t.Context(), limit)
+						defer cancel()
+						c.startProgram(ctx, file)
+						time.Sleep(time.Second)
+					}
+				})
+			})
+		}
+	}
+}
+
+// loginFile adds a user who may write, and returns the path of its login file.
+func (c *cluster) loginFile(user string) string {
+	f := secure.LoginFile{
+		User: user, Password: c.addUser(wire.UserOrder{Name: user, Can: protocol.MayWrite}).password,
+		Monitors: c.monitorAddresses(),
+	}
+	for _, name := range c.names() {
+		f.Nodes = append(f.Nodes, address(name))
+	}
+	var err error
+	f.Authority, err = os.ReadFile(c.caFile())
+	require.NoError(c.t, err)
+	name := filepath.Join(c.dir, user+".login")
+	require.NoError(c.t, os.WriteFile(name, f.Text(), 0o600))
+	return name
+}
+
+// startProgram opens the library with a login file, and writes to the maps default and orders.
+func (c *cluster) startProgram(ctx context.Context, loginFile string) {
+	began := time.Now()
+	lib, err := understudy.Open(understudy.Options{LoginFile: loginFile, Dial: c.net.Host(libraryHost).Dial})
+	require.NoError(c.t, err)
+	defer lib.Close()
+	for _, name := range []string{"orders", protocol.DefaultMapName} {
+		m, err := lib.Map(ctx, name)
+		require.NoError(c.t, err)
+		_, err = m.Put(ctx, "started", nil)
+		require.NoError(c.t, err)
+	}
+	c.t.Logf("the program has started after %s", time.Since(began))
+}

@@ -1,0 +1,115 @@
+package integration
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/memdisk"
+)
+
+// stranger is a machine with a copy of a node's directory.
+type stranger struct {
+	*node
+	of   string // the node
+	name string // of the process on the copy
+}
+
+// newNode returns a machine with a file system and no process.
+func newNode(mem *memdisk.Disk) *node { return &node{mem: mem, disk: memdisk.NewFaulty(mem)} }
+
+// runCopy copies a node's directory as it is at this moment, and starts a second
+// process on the copy, on a host of its own and maybe under another name.
+func (c *cluster) runCopy(of, name, host string) {
+	c.logs.note("the directory of " + of + " is copied to " + host)
+	c.strangers[host] = &stranger{newNode(c.nodes[of].mem.Copy()), of, name}
+	c.startStranger(host)
+}
+
+func (c *cluster) startStranger(host string) {
+	s := c.strangers[host]
+	c.startOn(s.node, s.name, host)
+}
+
+func (c *cluster) crashStranger(host string) {
+	c.logs.note("the process on " + host + " crashes")
+	c.net.Crash(host)
+	c.strangers[host].kill()
+}
+
+// endStranger ends a process on a copied directory, and forgets the copy.
+func (c *cluster) endStranger(host string) {
+	if c.strangers[host].running() {
+		c.crashStranger(host)
+	}
+	delete(c.strangers, host)
+}
+
+// moveAway has a node run on another host from its next start on, with a copy of its
+// directory. The old one stays where it is. The node must not run.
+func (c *cluster) moveAway(name, host string) {
+	c.strangers[c.http.host(name)] = &stranger{c.nodes[name], name, name}
+	c.nodes[name] = newNode(c.nodes[name].mem.Copy())
+	c.moveTo(name, host)
+}
+
+// moveTo has a node or a monitor run on another host from its next start on. It must not
+// run.
+func (c *cluster) moveTo(name, host string) {
+	c.logs.note(name + " moves to " + host)
+	c.http.move(name, host)
+}
+
+// restore gives a node an earlier copy of its directory. It must not run.
+func (c *cluster) restore(name string, copied *memdisk.Disk) {
+	c.logs.note(name + " gets an older copy of its directory")
+	c.nodes[name] = newNode(copied.Copy())
+}
+
+// replaceEnded starts nodes again that have ended by themselves, on empty directories
+// where their errors say so. Other nodes must hold everything.
+func (c *cluster) replaceEnded() {
+	for _, name := range c.names() {
+		n := c.nodes[name]
+		if n.running() {
+			continue
+		}
+		empty := strings.Contains(n.err.Error(), "empty directory")
+		c.crash(name)
+		if empty {
+			c.wipe(name)
+		}
+		c.start(name)
+	}
+}
+
+// files returns the files below a directory, in order.
+func files(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
+	entries, err := m.ReadDir("list", dir)
+	require.NoError(t, err)
+	for _, e := range entries {
+		name := dir + "/" + e.Name()
+		if e.IsDir() {
+			all = append(all, files(t, m, name)...)
+		} else {
+			all = append(all, name)
+		}
+	}
+	return all
+}
+
+// fillDisks leaves no node any room, as other people's files do.
+func (c *cluster) fillDisks() {
+	c.logs.note("all disks are full")
+	for _, n := range c.nodes {
+		n.mem.SetCapacity(max(1, n.mem.Used()))
+	}
+}
+
+func (c *cluster) emptyDisks() {
+	c.logs.note("all disks have room")
+	for _, n := range c.nodes {
+		n.mem.SetCapacity(0)
+	}
+}

@@ -1,0 +1,103 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// A node dies that is the primary of many maps. All of them are taken over as fast as one.
+//
+// UNDERSTUDY_MAPS=1000 makes it a measurement: with -v it prints the CPU time that the takeover of each map
+// took in all processes together. That time decides how long the takeover of 1,000 maps takes in fact,
+// because computing takes no time in a bubble.
+func TestManyMapsAreTakenOver(t *testing.T) {
+	t.Parallel()
+	count, err := strconv.Atoi(os.Getenv("UNDERSTUDY_MAPS"))
+	if err != nil {
+		count = 40
+	}
+	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+		c.createMaps(count)
+		time.Sleep(2 * time.Second)
+		lost := 0
+		for _, g := range c.allMaps() {
+			if g.Primary == "app1" {
+				lost++
+			}
+		}
+		require.GreaterOrEqual(t, lost, count/4)
+		began, used := time.Now(), cpuTime()
+		c.crash("app1")
+		c.waitMaps("all serve", func(g wire.MapView) bool { return g.Serving && g.Primary != "app1" })
+		require.Less(t, time.Since(began), 250*time.Millisecond)
+		t.Logf("%d maps were taken over; each took %s of CPU time", lost, (cpuTime()-used)/time.Duration(lost))
+	})
+}
+
+// cpuTime returns the CPU time of this process since its start.
+func cpuTime() time.Duration {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
+// The standbys of many maps do not each dial a dead primary twenty times a second.
+func TestManyStandbysDialADeadPrimaryLessOften(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	const count = 100
+	var dials atomic.Int64
+	o := two()
+	o.network = func(_ string, n daemon.Network) daemon.Network {
+		dial := n.Dial
+		n.Dial = func(ctx context.Context, network, to string) (net.Conn, error) {
+			if to == address("app1") {
+				dials.Add(1)
+			}
+			return dial(ctx, network, to)
+		}
+		return n
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.createMaps(count)
+		var standbys int64
+		for _, g := range c.allMaps() {
+			if g.Primary == "app1" {
+				standbys++
+			}
+		}
+		c.crashMonitor()
+		dials.Store(0)
+		c.crash("app1")
+		time.Sleep(time.Second)
+		require.Less(t, dials.Load(), standbys*12)
+	})
+}
+
+// createMaps creates maps until there are so many, and waits for their copies.
+func (c *cluster) createMaps(count int) {
+	var creating sync.WaitGroup
+	for i := range 16 {
+		creating.Go(func() {
+			for k := i; k < count-1; k += 16 {
+				c.createMap(fmt.Sprint("m", k))
+			}
+		})
+	}
+	creating.Wait()
+	c.waitMaps("all copies", whole)
+}

@@ -1,0 +1,157 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// damage marks a map's journal on the disk of a stopped node as damaged.
+func (c *cluster) damage(name string, id protocol.MapID) {
+	c.t.Helper()
+	disk := c.nodes[name].mem
+	f, err := disk.OpenFile("damage", fmt.Sprintf("/data/maps/%d.failed", id), os.O_CREATE|os.O_WRONLY, 0o600)
+	require.NoError(c.t, err)
+	require.NoError(c.t, f.Sync("damage"))
+	require.NoError(c.t, f.Close())
+	require.NoError(c.t, disk.SyncDir("damage", "/data/maps"))
+}
+
+// Both machines restart, and each has a damaged journal of another map. Each map goes on from
+// its healthy copy.
+func TestTwoDamagedJournalsOfDifferentMaps(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		all, stop := c.writers("default", "orders")
+		time.Sleep(time.Second)
+		stop()
+		id := c.allMaps()["orders"].Map
+		c.crash("app1")
+		c.crash("app2")
+		c.damage("app1", protocol.DefaultMap)
+		c.damage("app2", id)
+		c.start("app1")
+		c.start("app2")
+		c.waitMaps("all copies", whole)
+		c.checkWriters(all)
+	})
+}
+
+// Copies that others have taken over are deleted.
+func TestANodeKeepsOnlyItsOwnCopies(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	o := twoCopiesOnThree()
+	o.settings = func(s *protocol.Settings) { s.ReplaceAfter = chaosReplaceAfter }
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		names := []string{"default"}
+		for i := range 5 {
+			names = append(names, fmt.Sprint("m", i))
+			c.createMap(names[i+1])
+		}
+		c.waitMaps("all copies", whole)
+		all, stop := c.writers(names...)
+		time.Sleep(time.Second)
+		stop()
+		for _, name := range c.names() {
+			c.crash(name)
+			c.waitMaps("spares have taken over", func(g wire.MapView) bool { return whole(g) && !slices.Contains(g.InSync, name) })
+			c.start(name)
+			time.Sleep(15 * time.Second) // the balance begins
+		}
+		c.waitMaps("all copies", whole)
+		time.Sleep(time.Second)
+		held := 0
+		for _, name := range c.names() {
+			hb, err := c.http.heartbeat(name)
+			require.NoError(t, err)
+			held += len(hb.Maps)
+			kept, err := c.nodes[name].mem.ReadDir("look", "/data/maps")
+			require.NoError(t, err)
+			require.Len(t, kept, len(hb.Maps), name)
+		}
+		require.Equal(t, 12, held, "six maps with two copies")
+		c.checkWriters(all)
+	})
+}
+
+// The monitor's disk is restored from before a map was dropped. It is dropped again, and what
+// was created since is missing until an adoption.
+func TestAnOldRegistryDoesNotBringADroppedMapBack(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		c.crashMonitor()
+		c.copyMonitor(monitorName)
+		c.startMonitor()
+		c.waitMaps("all copies", whole)
+		c.dropMap("orders")
+		c.createMap("users")
+		c.waitMaps("all copies", whole)
+		all, stop := c.writers("users")
+		time.Sleep(time.Second)
+		stop()
+		c.crashMonitor()
+		c.restoreMonitor(monitorName)
+		c.startMonitor()
+		c.eventually("it is dropped again", func() bool { _, there := c.allMaps()["orders"]; return len(c.allMaps()) > 0 && !there })
+		a := c.order(http.MethodPost, "/v1/maps", `{"name":"users"}`)
+		require.Contains(t, string(a.body), "which the registry does not know")
+		a = c.order(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
+		require.Empty(t, a.code(), "%s", a.body)
+		c.waitMaps("all copies", whole)
+		c.checkWriters(all)
+	})
+}
+
+// A map's primary is alone in sync and cut off. Dropping the map waits until it is stopped, as
+// it would go on acknowledging writes.
+func TestAMapIsNotDroppedBehindItsPrimary(t *testing.T) {
+	t.Parallel()
+	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		g := c.allMaps()["orders"]
+		other := g.InSync[0]
+		if other == g.Primary {
+			other = g.InSync[1]
+		}
+		c.crash(other)
+		c.eventually("it is alone", func() bool { return len(c.allMaps()["orders"].InSync) == 1 })
+		c.aside(g.Primary)
+		time.Sleep(time.Second)
+		a := c.order(http.MethodDelete, "/v1/maps/orders?yes=orders", "")
+		require.Equal(t, "would_lose_data", string(a.code()), "%s", a.body)
+		require.Empty(t, c.http.send(http.MethodPut, address(g.Primary)+"/v1/maps/orders/kv/k", "v").code())
+		c.crash(g.Primary)
+		a = c.order(http.MethodDelete, "/v1/maps/orders?yes=orders&primary_is_stopped=true", "")
+		require.Empty(t, a.code(), "%s", a.body)
+	})
+}
+
+// Once a drop is confirmed, no write is acknowledged any more.
+func TestNoWriteIsAcknowledgedAfterADrop(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		time.Sleep(130 * time.Millisecond)
+		c.dropMap("orders")
+		for _, name := range c.names() {
+			a := c.http.send(http.MethodPut, address(name)+"/v1/maps/orders/kv/k", "v")
+			require.Equal(t, "no_such_map", string(a.code()), "%s", a.body)
+		}
+	})
+}

@@ -1,0 +1,83 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/appnode/server"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestBadOrdersForMapsChangeNothing(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/k", "v").code())
+		before := c.allMaps()
+		for _, o := range []struct {
+			method, path, body string
+			code               problem.Code
+			words              string
+		}{
+			{http.MethodPost, "/v1/maps", `{"name":"orders"}`, problem.StaleVersion, "there is a map orders already"},
+			{http.MethodPost, "/v1/maps", `{"name":"a b"}`, problem.BadRequest, "is no name for a map: use 1 to 63 letters"},
+			{http.MethodPost, "/v1/maps", `{}`, problem.BadRequest, "is no name for a map"},
+			{http.MethodDelete, "/v1/maps/orders", "", problem.BadRequest, "repeat its name"},
+			{http.MethodDelete, "/v1/maps/orders?yes=order", "", problem.BadRequest, "repeat its name"},
+			{http.MethodDelete, "/v1/maps/nope?yes=nope", "", problem.NoSuchMap, "there is no map"},
+			{http.MethodDelete, "/v1/maps/default?yes=default", "", problem.Forbidden, "delete its keys instead"},
+			{http.MethodGet, "/v1/maps/nope/kv/k", "", problem.NoSuchMap, "create it with understudy map create nope"},
+			{http.MethodPut, "/v1/maps/nope/kv/k", "v", problem.NoSuchMap, "create it with understudy map create nope"},
+			{http.MethodPost, "/v1/switchover", `{"map":"nope"}`, problem.NoSuchMap, "there is no map"},
+			{http.MethodDelete, "/v1/nodes/" + before["orders"].Primary + "?force=true", "", problem.StaleVersion, "is the primary of map"},
+		} {
+			a := c.order(o.method, o.path, o.body)
+			require.Equal(t, o.code, a.code(), "%s %s: %s", o.method, o.path, a.body)
+			require.Contains(t, string(a.body), o.words)
+		}
+		after := c.allMaps()
+		for name, g := range before {
+			require.Equal(t, g.Version, after[name].Version, name)
+		}
+		require.Len(t, after, len(before))
+		require.Equal(t, "v", c.read("orders", "k"))
+		c.crash("app2")
+		c.waitMaps("app1 holds the only copies", func(g wire.MapView) bool { return g.Serving && len(g.InSync) == 1 })
+		a := c.order(http.MethodDelete, "/v1/nodes/app1", "")
+		require.Equal(t, problem.WouldLoseData, a.code())
+		require.Contains(t, string(a.body), "app1 is the only replica of map default in sync that is well: start another one first")
+	})
+}
+
+// The limit is for each map. A full one refuses writes, and the others do not notice.
+func TestAFullMapDoesNotHarmTheOthers(t *testing.T) {
+	t.Parallel()
+	o := two()
+	o.node = func(_ string, n *server.Options) { n.MaxBytes = 100_000 }
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		put := func(name, key string) answer {
+			return c.http.send(http.MethodPut, c.via+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", 10_000))
+		}
+		n := 0
+		for ; n < 20 && put("orders", fmt.Sprint(n)).code() == ""; n++ {
+		}
+		require.Greater(t, n, 5)
+		require.Equal(t, problem.OutOfMemory, put("orders", "more").code())
+		for i := range 5 {
+			require.Empty(t, put("default", fmt.Sprint(i)).code())
+		}
+		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/0", "").code(), "deletes go on")
+		require.Empty(t, put("orders", "more").code())
+		for name, g := range c.allMaps() {
+			require.True(t, whole(g), name)
+		}
+	})
+}

@@ -1,0 +1,384 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+func twoCopiesOnThree() clusterOptions { return clusterOptions{nodes: 3, copies: 2} }
+
+func (c *cluster) createMap(name string) {
+	c.t.Helper()
+	c.mustOrder(http.MethodPost, wire.PathMaps, fmt.Sprintf(`{"name":%q}`, name))
+}
+
+func (c *cluster) dropMap(name string) {
+	c.t.Helper()
+	c.mustOrder(http.MethodDelete, wire.PathMaps+"/"+name+"?yes="+name, "")
+}
+
+// allMaps returns the maps by name, as the monitors see them.
+func (c *cluster) allMaps() map[string]wire.MapView {
+	out := map[string]wire.MapView{}
+	for _, g := range c.http.cluster().Maps {
+		out[g.Name] = g
+	}
+	return out
+}
+
+func (c *cluster) waitMaps(what string, ok func(wire.MapView) bool) {
+	c.t.Helper()
+	c.settled(what, func() bool {
+		all := c.allMaps()
+		for _, g := range all {
+			if !ok(g) {
+				return false
+			}
+		}
+		return len(all) > 0
+	})
+}
+
+// whole reports whether a map has a primary that serves, and all copies.
+func whole(g wire.MapView) bool { return g.Serving && len(g.InSync) == 2 && len(g.Members) == 2 }
+
+// writer writes the numbers from 1 on to one key of a map, each once it may.
+type writer struct {
+	name    string
+	acked   int
+	longest atomic.Int64 // that one write took, in nanoseconds
+	failed  []string
+}
+
+// writers write to each map until stop is called.
+func (c *cluster) writers(names ...string) (all map[string]*writer, stop func()) {
+	all, ended := map[string]*writer{}, make(chan struct{})
+	var running sync.WaitGroup
+	for _, name := range names {
+		w := &writer{name: name}
+		all[name] = w
+		running.Go(func() {
+			for {
+				select {
+				case <-ended:
+					return
+				case <-time.After(paced(5 * time.Millisecond)):
+				}
+				began := time.Now()
+				a := c.http.send(http.MethodPut, c.via+wire.PathMaps+"/"+name+"/kv/n", fmt.Sprint(w.acked+1))
+				w.longest.Store(max(w.longest.Load(), int64(time.Since(began))))
+				if a.code() != "" {
+					w.failed = append(w.failed, fmt.Sprintf("%s: %s", time.Now().Format("05.000"), a.body))
+					continue
+				}
+				w.acked++
+			}
+		})
+	}
+	return all, sync.OnceFunc(func() { close(ended); running.Wait() })
+}
+
+func (c *cluster) read(name, key string) string {
+	a := c.http.send(http.MethodGet, c.via+wire.PathMaps+"/"+name+"/kv/"+key, "")
+	if a.code() != "" {
+		return string(a.code())
+	}
+	return string(a.body)
+}
+
+func (c *cluster) checkWriters(all map[string]*writer) {
+	c.t.Helper()
+	for name, w := range all {
+		require.Empty(c.t, w.failed, name)
+		require.Equal(c.t, fmt.Sprint(w.acked), c.read(name, "n"), "what was acknowledged last")
+		require.Greater(c.t, w.acked, 10, name)
+	}
+}
+
+// Three maps on three nodes have three primaries. One node dies: its maps go to the others,
+// and the other maps do not notice. It returns, and so does the balance. No request fails.
+func TestMapsAreSpreadOverTheNodes(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+		for _, name := range []string{"orders", "users"} {
+			c.createMap(name)
+		}
+		c.waitMaps("all copies", whole)
+		primaries := map[string]string{}
+		for name, g := range c.allMaps() {
+			primaries[g.Primary] = name
+		}
+		require.Len(t, primaries, 3)
+		all, stop := c.writers("default", "orders", "users")
+		time.Sleep(time.Second)
+		dead := c.allMaps()["orders"].Primary
+		apart := ""
+		for name, g := range c.allMaps() {
+			if g.Primary != dead && g.InSync[0] != dead && g.InSync[1] != dead {
+				apart = name
+			}
+		}
+		require.NotEmpty(t, apart, "one map has no copy on the dead node")
+		synctest.Wait() // no writer is between its Load and its Store
+		all[apart].longest.Store(0)
+		c.crash(dead)
+		time.Sleep(2 * time.Second)
+		require.Less(t, time.Duration(all[apart].longest.Load()), 20*time.Millisecond)
+		c.waitMaps("all serve", func(g wire.MapView) bool { return g.Serving && g.Primary != dead })
+		c.start(dead)
+		c.waitMaps("all copies", whole)
+		time.Sleep(time.Minute)
+		stop()
+		primaries = map[string]string{}
+		for name, g := range c.allMaps() {
+			primaries[g.Primary] = name
+		}
+		require.Len(t, primaries, 3, "the balance is back")
+		c.checkWriters(all)
+	})
+}
+
+// A map is dropped, and created again under its name, while a node that holds a copy is away.
+// Nothing of the old one is ever seen again.
+func TestADroppedMapStaysAway(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		old := c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/secret", "old")
+		require.Empty(t, old.code())
+		c.crash("app2")
+		c.dropMap("orders")
+		require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodGet, c.via+"/v1/maps/orders/kv/secret", "").code())
+		c.createMap("orders")
+		c.start("app2")
+		c.waitMaps("all copies", whole)
+		for _, via := range []string{c.via, address("app1"), address("app2")} {
+			a := c.http.send(http.MethodGet, via+"/v1/maps/orders/state", "")
+			require.Equal(t, "{}", strings.TrimSpace(string(a.body)), via)
+			require.Greater(t, len(a.header.Get(wire.HeaderRevision)), len(old.header.Get(wire.HeaderRevision)), "no revision names two things")
+		}
+		for _, name := range c.names() {
+			hb, err := c.http.heartbeat(name)
+			require.NoError(t, err)
+			require.Len(t, hb.Maps, 2, "%s has deleted the old one", name)
+			require.Len(t, hb.Dropped, 1)
+		}
+	})
+}
+
+// The nodes are restarted one after the other, as Kubernetes does: the next as soon as the last
+// one is ready. One has no copy at all. No request fails, and no map is without a primary for
+// long.
+func TestARollingRestartFollowsReadiness(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 5, copies: 2}, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		all, stop := c.writers("default", "orders")
+		defer stop()
+		for _, node := range c.names() {
+			c.stopNode(node)
+			c.start(node)
+			c.eventually(node+" is ready", func() bool {
+				return c.http.send(http.MethodGet, address(node)+"/readyz", "").status == http.StatusOK
+			})
+			for name, g := range c.allMaps() {
+				require.True(t, whole(g), "%s after the restart of %s: %+v", name, node, g)
+			}
+		}
+		stop()
+		c.checkWriters(all)
+		for name, w := range all {
+			require.Less(t, time.Duration(w.longest.Load()), 100*time.Millisecond, name)
+		}
+	})
+}
+
+// The answer to a removal says whether each map of the node keeps its copies.
+func TestTheRemovalOfANodeWithSeveralMaps(t *testing.T) {
+	t.Parallel()
+	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		for _, why := range []string{"a spare takes its place in each of its maps", "no spare takes its place in map default, map orders;"} {
+			stays := c.allMaps()["default"].Primary
+			if c.allMaps()["orders"].Primary != stays {
+				c.mustOrder(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":"orders","to":%q}`, stays))
+			}
+			leaver := c.standbys()[0]
+			a := c.remove(leaver + "?force=true")
+			require.Contains(t, string(a.body), why)
+			c.waitMaps("it holds no copy", func(g wire.MapView) bool { return !slices.Contains(g.Members, leaver) })
+		}
+	})
+}
+
+// A node has just started, and reaches no monitor. Until another node tells it of the maps, it
+// does not say that there are none.
+func TestANewlyStartedNodeDeniesNoMap(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/k", "v").code())
+		c.crash("app2")
+		c.net.CutBoth("app2", monitorName)
+		time.Sleep(time.Second)
+		c.net.SetLink("app1", "app2", memnet.Link{Delay: 5 * time.Millisecond}) // the first request comes earlier
+		c.start("app2")
+		said := map[problem.Code]bool{}
+		c.eventually("it knows the map", func() bool {
+			a := c.http.send(http.MethodGet, address("app2")+"/v1/maps/orders/kv/k", "")
+			said[a.code()] = true
+			return string(a.body) == "v"
+		})
+		require.Contains(t, said, problem.NoPrimary)
+		require.NotContains(t, said, problem.NoSuchMap)
+	})
+}
+
+// The monitors lose their registry. No node has the newest of every map, and the adoption
+// takes each from the one that has.
+func TestEachMapIsAdoptedFromItsBestNode(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		all, stop := c.writers("default", "orders")
+		time.Sleep(time.Second)
+		stop()
+		c.loseRegistry()
+		a := c.order(http.MethodPost, wire.PathAdopt, `{"reason":"the disk is lost"}`)
+		require.Empty(t, a.code(), "%s", a.body)
+		var adopted wire.Adopted
+		require.NoError(t, json.Unmarshal(a.body, &adopted))
+		require.Len(t, adopted.Maps, 2)
+		require.Empty(t, adopted.Loss)
+		c.waitMaps("all copies", whole)
+		c.checkWriters(all)
+		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary, "both went on where they were")
+	})
+}
+
+// Maps are created, dropped and created again, while nodes die, freeze and are switched over.
+// No write is lost, and none fails.
+func TestMapsInTrouble(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
+		inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) { mapsInTrouble(t, c, seed) })
+	})
+}
+
+func mapsInTrouble(t *testing.T, c *cluster, seed uint64) {
+	rng := rand.New(rand.NewPCG(seed, 2))
+	names := []string{"default", "orders", "users", "carts"}
+	for _, name := range names[1:] {
+		c.createMap(name)
+	}
+	c.waitMaps("all copies", whole)
+	all, stop := c.writers(names...)
+	defer stop()
+	for round := range 12 {
+		node := c.names()[rng.IntN(3)]
+		temporary := fmt.Sprint("temporary-", round%2)
+		c.createMap(temporary)
+		a := c.http.send(http.MethodGet, c.via+"/v1/maps/"+temporary+"/state", "")
+		require.Equal(t, "{}", strings.TrimSpace(string(a.body)), "a new map is empty")
+		switch rng.IntN(7) {
+		case 0:
+			c.crash(node)
+			require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/"+temporary+"/kv/k", "v").code())
+			time.Sleep(time.Duration(rng.IntN(2000)) * time.Millisecond)
+			c.start(node)
+		case 1:
+			c.freeze(node)
+			time.Sleep(time.Duration(rng.IntN(1500)) * time.Millisecond)
+			c.unfreeze(node)
+		case 2:
+			name := names[rng.IntN(len(names))]
+			c.order(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":%q}`, name)) // it may be refused
+		case 3:
+			c.stopNode(node)
+			c.start(node)
+		case 4:
+			c.powerCut(node, rng)
+			time.Sleep(time.Duration(rng.IntN(2000)) * time.Millisecond)
+			c.start(node)
+		case 5:
+			other := []string{monitorName, c.names()[rng.IntN(3)]}[rng.IntN(2)]
+			c.net.CutBoth(node, other)
+			time.Sleep(time.Duration(rng.IntN(2000)) * time.Millisecond)
+			c.net.HealAll()
+		case 6:
+			for _, on := range []bool{true, false} {
+				c.order(http.MethodPut, "/v1/nodes/"+node+"/maintenance", fmt.Sprintf(`{"on":%t}`, on))
+				time.Sleep(time.Duration(rng.IntN(1000)) * time.Millisecond)
+			}
+		}
+		c.dropMap(temporary)
+		c.waitMaps("all copies", whole)
+	}
+	stop()
+	c.checkWriters(all)
+	for id, seen := range c.epochs() {
+		require.LessOrEqual(t, seen, 1, "map %d has one primary", id)
+	}
+}
+
+// epochs returns how many nodes say that they serve each map.
+func (c *cluster) epochs() map[protocol.MapID]int {
+	out := map[protocol.MapID]int{}
+	for _, name := range c.names() {
+		hb, err := c.http.heartbeat(name)
+		require.NoError(c.t, err)
+		for _, g := range hb.Maps {
+			if g.Serving {
+				out[g.Map]++
+			}
+		}
+	}
+	return out
+}
+
+// All nodes hold all maps. One dies, and the others share its primaries.
+func TestThePrimariesOfADeadNodeAreSpread(t *testing.T) {
+	t.Parallel()
+	inBubble(t, three(), func(t *testing.T, c *cluster) {
+		for i := range 11 {
+			c.createMap(fmt.Sprint("m", i))
+		}
+		c.waitMaps("all copies", func(g wire.MapView) bool { return g.Serving && len(g.InSync) == 3 })
+		time.Sleep(15*time.Second + 37*time.Millisecond)
+		dead := c.allMaps()["default"].Primary
+		c.crash(dead)
+		c.waitMaps("all have another primary", func(g wire.MapView) bool { return g.Serving && g.Primary != dead })
+		of := map[string]int{}
+		for _, g := range c.allMaps() {
+			of[g.Primary]++
+		}
+		for name, primaries := range of {
+			require.Equal(t, 6, primaries, name)
+		}
+		require.NotContains(t, string(c.http.send(http.MethodGet, monitorAt(monitorName)+"/v1/history", "").body), "primary-balance")
+	})
+}

@@ -1,0 +1,145 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// putBytes writes a value of n bytes to a map, through the process at an address.
+func (c *cluster) putBytes(at, name, key string, n int) answer {
+	return c.http.send(http.MethodPut, at+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", n))
+}
+
+func (c *cluster) requireNoRoom(a answer, node string) {
+	c.t.Helper()
+	require.Equal(c.t, problem.OutOfMemory, a.code(), "%s", a.body)
+	require.ErrorContains(c.t, a.failure(), node+" is the member with the least room")
+}
+
+func TestAllMapsFollowTheSmallestMember(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	o := two()
+	o.node = func(name string, n *appnode.Options) {
+		if name == "app2" {
+			n.AllMapsBytes = 100_000
+		}
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary)
+		require.Empty(t, c.putBytes(c.via, "default", "a", 45_000).code())
+		require.Empty(t, c.putBytes(c.via, "orders", "a", 45_000).code())
+		time.Sleep(2 * time.Second)
+		isFull := func(at string) {
+			t.Helper()
+			for _, name := range []string{"default", "orders"} {
+				c.requireNoRoom(c.putBytes(at, name, "b", 20_000), "app2")
+				require.Empty(t, c.putBytes(at, name, "a", 45_000).code(), "it does not grow")
+			}
+		}
+		isFull(c.via)
+		c.awaitProblem("the maps of app2 take 8")
+
+		c.crashMonitor()
+		isFull(address("app1"))
+		c.startMonitor()
+		c.waitMaps("all copies", whole)
+
+		c.crash("app2")
+		isFull(c.via)
+		c.crash("app1")
+		c.start("app1")
+		isFull(c.via)
+
+		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/a", "").code())
+		require.Empty(t, c.putBytes(c.via, "default", "b", 45_000).code(), "another map gets the room at once")
+		c.mustOrder(http.MethodDelete, "/v1/nodes/app2", "")
+		c.eventually("app2 does not count", func() bool { return c.putBytes(c.via, "orders", "a", 45_000).code() == "" })
+	})
+}
+
+// With three nodes and two copies, a primary does not have all the maps of its standby.
+func TestMapsOfOtherPrimariesCount(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	o := clusterOptions{nodes: 3, copies: 2, node: func(_ string, n *appnode.Options) { n.AllMapsBytes = 100_000 }}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.createMap("second")
+		c.createMap("third")
+		c.waitMaps("all copies", whole)
+		require.Empty(t, c.putBytes(c.via, "default", "a", 60_000).code())
+		time.Sleep(5 * time.Second)
+		for _, name := range []string{"second", "third"} {
+			require.NotEqual(t, c.allMaps()["default"].Members, c.allMaps()[name].Members)
+			require.Equal(t, problem.OutOfMemory, c.putBytes(c.via, name, "a", 60_000).code(), name)
+			require.Empty(t, c.putBytes(c.via, name, "a", 30_000).code())
+		}
+	})
+}
+
+func TestTheDefaultLimitOnlyWarnsAfterAnUpgrade(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, upgraded := range []bool{false, true} {
+		l := levels{}
+		if !upgraded {
+			l = levels{"m1": 1, "app1": 1, "app2": 1}
+		}
+		o := l.options()
+		o.monitors, o.node = 1, func(name string, n *appnode.Options) { n.Program, n.Memory = l.program(name), 128<<20 }
+		inBubble(t, o, func(t *testing.T, c *cluster) {
+			if upgraded {
+				for _, name := range c.processes() {
+					l.install(c, name, 1)
+				}
+				require.Empty(t, c.finishUpgrade().code())
+			}
+			for i := range 7 {
+				require.Empty(t, c.putBytes(c.via, "default", fmt.Sprint(i), 1<<20).code())
+			}
+			last := c.putBytes(c.via, "default", "last", 1<<20)
+			if upgraded {
+				require.Empty(t, last.code())
+				c.awaitProblem("its limit is 8.0 MiB. No write is rejected")
+				return
+			}
+			require.ErrorContains(t, last.failure(), "Its maps take 7.0 MiB, the request needs 1.0 MiB more, and its limit is 8.0 MiB")
+			c.awaitProblem("its limit is 8.0 MiB. Writes that would exceed the limit are rejected")
+		})
+	}
+}
+
+func TestThePrimaryCompactsForASmallFollower(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	o := two()
+	o.node = func(name string, n *appnode.Options) {
+		if name == far {
+			n.Follower, n.HistoryBytes, n.AllMapsBytes = true, 1<<20, 1000
+		}
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		for range 10 {
+			require.Empty(t, c.putBytes(c.via, "default", "k", 400_000).code())
+		}
+		early := func() problem.Code { return c.http.send(http.MethodGet, c.via+"/v1/kv/k?revision=2", "").code() }
+		require.Empty(t, early())
+		c.addFollower(far, memnet.Link{})
+		c.waitFollowing(far)
+		require.Equal(t, problem.Compacted, early())
+		require.Empty(t, c.putBytes(c.via, "default", "more", 1000).code(), "a follower stops no write")
+		c.awaitProblem("the maps of " + far + " take")
+	})
+}

@@ -1,0 +1,298 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon/etcdapi"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/understudy/understudytest"
+)
+
+// TestMemoryAnswersAsACluster runs one script against whole daemons and against package understudytest.
+func TestMemoryAnswersAsACluster(t *testing.T) {
+	t.Parallel()
+	var daemons, memory []string
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		lib := c.library()
+		defer lib.Close()
+		daemons = (&script{t: t, faults: realFaults{c}, lib: lib, http: c.http, address: monitorAddress}).run()
+	})
+	synctest.Test(t, func(t *testing.T) {
+		c := understudytest.StartWithEtcd(nil, etcdapi.ForEndpoint, etcdapi.ConnOf)
+		defer c.Close()
+		client := newClient(c.Options().Dial)
+		defer client.close()
+		memory = (&script{t: t, faults: c, lib: c.Client(), http: client, address: c.Options().Monitors[0]}).run()
+	})
+	require.Equal(t, strings.Join(daemons, "\n"), strings.Join(memory, "\n"))
+}
+
+// scriptFaults are those of [understudytest.Cluster].
+type scriptFaults interface {
+	Failover()
+	Hang()
+	LoseAnswer()
+	HangAfterWrite()
+	Resume()
+}
+
+// realFaults does to daemons what the faults in memory stand for.
+type realFaults struct{ *cluster }
+
+func (r realFaults) Failover() {
+	primary, standby := r.roles()
+	r.crash(primary)
+	r.waitInSync(standby)
+}
+
+func (r realFaults) Hang() {
+	for _, name := range r.names() {
+		r.crash(name)
+	}
+	time.Sleep(10 * time.Millisecond) // the connections end
+}
+
+func (r realFaults) LoseAnswer() {
+	primary, _ := r.roles()
+	r.net.Cut(primary, libraryHost)
+	time.AfterFunc(50*time.Millisecond, func() {
+		r.net.Reset(primary, libraryHost)
+		r.net.Heal(primary, libraryHost)
+	})
+}
+
+func (r realFaults) HangAfterWrite() {
+	for _, name := range append(r.names(), monitorName) {
+		r.net.Cut(name, libraryHost)
+	}
+}
+
+func (r realFaults) Resume() {
+	r.net.HealAll()
+	for _, name := range r.names() {
+		if !r.nodes[name].running() {
+			r.start(name)
+		}
+	}
+	r.waitInSync(r.names()...)
+}
+
+// script notes all answers.
+type script struct {
+	t       *testing.T
+	faults  scriptFaults
+	lib     *understudy.Client
+	http    *client
+	address string
+	noted   []string
+}
+
+func (s *script) run() []string {
+	ctx, cancel := context.WithCancel(s.t.Context())
+	var watched []string
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for event, err := range s.lib.Watch(ctx, "", understudy.Since(1)) {
+			for _, c := range event.Changes {
+				watched = append(watched, fmt.Sprintf("watched at %s: %.20s=%.20q %t", event.Revision, c.Key, c.Value, c.Deleted))
+			}
+			if err != nil {
+				watched = append(watched, fmt.Sprint("the watch was ended by the script: ", ctx.Err() != nil))
+			}
+		}
+	})
+	s.data()
+	s.limits()
+	s.overHTTP()
+	s.otherMaps()
+	s.keysThatEnd()
+	s.withFaults()
+	time.Sleep(time.Second)
+	cancel()
+	watching.Wait()
+	s.history()
+	return append(s.noted, watched...)
+}
+
+// note notes a result, or the error.
+func (s *script) note(result any, err error) {
+	if err != nil {
+		result = fmt.Sprintf("%s: %v", problem.CodeOf(err), err)
+	}
+	s.noted = append(s.noted, fmt.Sprintf("%+v", result))
+}
+
+// noteCode is for errors whose text has names, times or ids.
+func (s *script) noteCode(_ any, err error) { s.note("code "+problem.CodeOf(err), nil) }
+
+func (s *script) put(key string, options ...understudy.PutOption) {
+	s.note(s.lib.Put(s.t.Context(), key, []byte("of "+key), options...))
+}
+
+func (s *script) txn(t kv.Txn) {
+	res, err := s.lib.Txn(s.t.Context(), t)
+	s.note("transaction", err)
+	if err == nil {
+		s.note([]any{res.Revision, res.Succeeded, res.Copies, res.Op(0).Count, len(res.Op(0).Entries)}, nil)
+	}
+}
+
+// first notes the first event of a watch.
+func (s *script) first(lib *understudy.Client, options ...understudy.WatchOption) {
+	for event, err := range lib.Watch(s.t.Context(), "a", options...) {
+		s.note(event, err)
+		return
+	}
+}
+
+func (s *script) data() {
+	ctx := s.t.Context()
+	s.note(s.lib.Get(ctx, "a"))
+	s.put("a", understudy.IfAbsent())
+	s.put("a", understudy.IfAbsent())
+	s.put("a", understudy.IfRevision(7))
+	s.put("a", understudy.IfRevision(2))
+	s.put("b", understudy.IdempotencyKey("once"))
+	s.put("b", understudy.IdempotencyKey("once"))
+	s.put("c", understudy.IdempotencyKey("once"))
+	s.note(s.lib.Update(ctx, map[string]*string{"b": nil, "c": new("1"), "d": new("2")}))
+	s.note("deleted", s.lib.Delete(ctx, "b"))
+	for _, o := range []understudy.ReadOption{understudy.At(2), understudy.At(99), understudy.Stale(), understudy.Session(3), understudy.Session(99)} {
+		s.note(s.lib.Get(ctx, "a", o))
+	}
+	page, next, err := s.lib.List(ctx, "", "a", 1)
+	s.note([]any{page, next}, err)
+	for range 2 {
+		s.txn(kv.Txn{
+			If:   []kv.Cond{kv.Exists("c"), kv.Absent("e")},
+			Then: []kv.Op{{Kind: kv.OpDelete, Key: "c", Prev: true}, {Kind: kv.OpPut, Key: "e"}},
+			Else: []kv.Op{{Kind: kv.OpRange, End: kv.NoEnd}},
+		})
+	}
+	s.first(s.lib)
+	s.first(s.lib, understudy.Since(99))
+}
+
+func (s *script) limits() {
+	for above := range 2 {
+		s.put(strings.Repeat("k", kv.MaxKey+above))
+		s.note(s.lib.Put(s.t.Context(), "large", make([]byte, kv.MaxValue+above)))
+	}
+	state, err := s.lib.State(s.t.Context()) // in several pages
+	s.note([]int{len(state), len(state["large"])}, err)
+	s.put("short", understudy.TTL(time.Millisecond))
+	s.txn(kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: "k", End: "m"}}})
+}
+
+// ofTheCluster matches what differs between any two clusters.
+var ofTheCluster = regexp.MustCompile(`"(cluster_id|member_id|raft_term)":"\d+"`)
+
+func (s *script) send(method, path, body string, header ...string) {
+	a := s.http.send(method, s.address+path, body, header...)
+	s.note(fmt.Sprint(method, " ", path, ": ", a.status, " ", a.header.Get("ETag"), " ", ofTheCluster.ReplaceAllString(string(a.body), "")), a.err)
+}
+
+func (s *script) overHTTP() {
+	s.send(http.MethodPut, "/v1/kv/h", "1", "If-None-Match", "*")
+	s.send(http.MethodPut, "/v1/kv/h", "2", "If-None-Match", "*")
+	s.send(http.MethodPatch, "/v1/state", `{"h":null,"i":"1"}`)
+	s.send(http.MethodGet, "/v1/kv?limit=2", "")
+	s.send(http.MethodGet, "/v1/state?from=standby", "")
+	s.send(http.MethodGet, "/health", "")
+	s.send(http.MethodGet, "/livez", "")
+	s.send(http.MethodGet, "/readyz", "")
+	s.send(http.MethodPost, "/v3/lease/grant", `{"ID":7,"TTL":60}`)
+	s.send(http.MethodPost, "/v3/kv/put", `{"key":"ag==","lease":7}`)
+	time.Sleep(1500 * time.Millisecond)
+	s.send(http.MethodPost, "/v3/lease/timetolive", `{"ID":7,"keys":true}`)
+	s.send(http.MethodPost, "/v3/lease/keepalive", `{"ID":7}`)
+	s.send(http.MethodPost, "/v3/lease/leases", `{}`)
+	s.send(http.MethodPost, "/v3/lease/revoke", `{"ID":7}`)
+	s.send(http.MethodPost, "/v3/lease/revoke", `{"ID":7}`)
+}
+
+func (s *script) otherMaps() {
+	ctx := s.t.Context()
+	s.noteCode(s.lib.Map(ctx, "orders"))
+	for _, name := range []string{"orders", "orders", "no name", "restore-progress"} {
+		s.note(s.http.send(http.MethodPost, s.address+"/v1/maps", `{"name":"`+name+`"}`).status, nil)
+	}
+	orders, err := s.lib.Map(ctx, "orders")
+	require.NoError(s.t, err)
+	s.note(orders.Put(ctx, "a", []byte("order")))
+	s.first(orders)
+	s.send(http.MethodGet, "/v1/maps/orders/state", "")
+	s.send(http.MethodDelete, "/v1/maps/default?yes=default", "")
+	s.send(http.MethodDelete, "/v1/maps/orders", "")
+	s.note(s.http.send(http.MethodDelete, s.address+"/v1/maps/orders?yes=orders", "").status, nil)
+	time.Sleep(time.Second)
+	s.noteCode(orders.Get(ctx, "a"))
+	s.send(http.MethodGet, "/v1/maps/orders/state", "")
+}
+
+// awaitEnd notes how many whole seconds a key stays from now on.
+func (s *script) awaitEnd(key string) {
+	began := time.Now()
+	s.note(s.lib.Get(s.t.Context(), key))
+	for event, err := range s.lib.Watch(s.t.Context(), key, understudy.Since(s.lib.Revision())) {
+		s.note([]any{event, time.Since(began).Round(time.Second)}, err)
+		return
+	}
+}
+
+func (s *script) keysThatEnd() {
+	s.put("session", understudy.TTL(2*time.Second))
+	s.awaitEnd("session")
+	s.put("lock", understudy.TTL(2*time.Second), understudy.IfAbsent())
+	s.awaitEnd("lock")
+	s.put("session", understudy.TTL(2*time.Second))
+	time.Sleep(1500 * time.Millisecond)
+	s.faults.Failover()
+	s.awaitEnd("session")
+	s.faults.Resume()
+}
+
+func (s *script) withFaults() {
+	within := func() context.Context {
+		ctx, cancel := context.WithTimeout(s.t.Context(), 2*time.Second)
+		s.t.Cleanup(cancel)
+		return ctx
+	}
+	s.faults.LoseAnswer()
+	s.put("lost", understudy.IfAbsent())
+
+	s.faults.HangAfterWrite()
+	_, err := s.lib.Put(within(), "unknown", []byte("of unknown"), understudy.IfAbsent())
+	s.note(errors.Is(err, understudy.ErrOutcomeUnknown), nil)
+	s.faults.Resume()
+	s.put("unknown", understudy.IfAbsent(), understudy.IdempotencyKey(understudy.RetryKey(err)))
+
+	s.put("session", understudy.TTL(2*time.Second))
+	s.faults.Hang()
+	s.noteCode(s.lib.Get(within(), "a"))
+	s.noteCode(s.lib.Get(within(), "a", understudy.Stale()))
+	s.noteCode(s.lib.Put(within(), "refused", nil))
+	s.faults.Resume()
+	s.note(s.lib.State(s.t.Context()))
+	s.note("deleted", s.lib.Delete(s.t.Context(), "session"))
+}
+
+func (s *script) history() {
+	s.txn(kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: 3}}})
+	s.note(s.lib.Get(s.t.Context(), "a", understudy.At(2)))
+	s.first(s.lib, understudy.Since(1))
+}

@@ -1,0 +1,233 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// These are as in the example configuration.
+const (
+	scrapeEvery = 15 * time.Second
+	monitorsJob = "understudy-monitors"
+	nodesJob    = "understudy-nodes"
+)
+
+// aWhile is long enough for a trouble to show in several scrapes.
+const aWhile = 2 * scrapeEvery
+
+// scraper records what the processes of a bubble export, as Prometheus would with
+// the example configuration.
+type scraper struct {
+	c      *cluster
+	count  int                 // scrapes so far
+	series map[string][]string // the values of each series, one per scrape
+	texts  map[string][]byte   // the newest answer of each process
+	checks []ruleCheck
+}
+
+// gone is the value of a series that a scrape did not return.
+const gone = "stale"
+
+func newScraper(c *cluster) *scraper {
+	return &scraper{c: c, series: map[string][]string{}, texts: map[string][]byte{}}
+}
+
+// scrape records what every process exports now.
+func (s *scraper) scrape() {
+	s.count++
+	for _, name := range s.c.monitorNames() {
+		s.take(monitorsJob, name, monitorAt(name))
+	}
+	for _, name := range s.c.names() {
+		s.take(nodesJob, name, address(name))
+	}
+	for series, values := range s.series {
+		if len(values) < s.count {
+			s.series[series] = append(values, gone)
+		}
+	}
+}
+
+func (s *scraper) take(job, instance, at string) {
+	add := func(sample string) {
+		i := strings.LastIndexByte(sample, ' ')
+		name, labels, _ := strings.Cut(strings.TrimSuffix(sample[:i], "}"), "{")
+		series := fmt.Sprintf(`%s{cluster="main",job=%q,instance=%q,%s}`, name, job, instance, labels)
+		if s.series[series] == nil {
+			s.series[series] = slices.Repeat([]string{gone}, s.count-1)
+		}
+		s.series[series] = append(s.series[series], sample[i+1:])
+	}
+	a := s.c.http.sendWithin(time.Second, http.MethodGet, at+"/metrics", "")
+	if a.err != nil {
+		add("up 0")
+		return
+	}
+	require.Equal(s.c.t, http.StatusOK, a.status, "%s: %s", instance, a.body)
+	s.texts[instance] = a.body
+	add("up 1")
+	for line := range strings.Lines(string(a.body)) {
+		if strings.HasPrefix(line, "understudy_") {
+			add(strings.TrimSpace(line))
+		}
+	}
+}
+
+// watch scrapes for a while.
+func (s *scraper) watch(d time.Duration) {
+	for range d / scrapeEvery {
+		time.Sleep(scrapeEvery)
+		s.scrape()
+	}
+}
+
+// expect checks that these alerts are pending or firing now. Others may be, too.
+func (s *scraper) expect(alerts ...string) {
+	for _, alert := range alerts {
+		s.check(`absent(ALERTS{alertname="` + alert + `"})`)
+	}
+}
+
+// expectFindings checks that an alert is pending or firing for each of the codes.
+func (s *scraper) expectFindings(alert string, codes ...diagnose.Code) {
+	for _, code := range codes {
+		s.check(fmt.Sprintf(`absent(ALERTS{alertname=%q,code=%q})`, alert, code))
+	}
+}
+
+// work writes and reads through every monitor in turn until the func that it
+// returns is called.
+func (c *cluster) work() (end func()) {
+	stop, done := make(chan struct{}), sync.WaitGroup{}
+	for i, name := range c.monitorNames() {
+		done.Go(func() {
+			for n := 0; ; n++ {
+				c.http.put(monitorAt(name), fmt.Sprintf("w%d-%d", i, n%100), strings.Repeat("x", 4<<10))
+				c.http.get(monitorAt(name), "w0-0")
+				select {
+				case <-stop:
+					return
+				case <-time.After(200 * time.Millisecond):
+				}
+			}
+		})
+	}
+	return func() { close(stop); done.Wait() }
+}
+
+// recordCluster runs a cluster, first without faults and then with one after the other.
+// It returns what Prometheus would have recorded.
+func recordCluster(t *testing.T) (p *scraper) {
+	o := clusterOptions{
+		nodes: 3, monitors: 3,
+		settings: func(s *protocol.Settings) { s.Hold = protocol.Duration(time.Second); s.ReplaceAfter = 0 },
+		monitor:  func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }, // where nobody listens
+		node:     func(_ string, o *appnode.Options) { o.MaxBytes = 64 << 20 },
+	}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		p = newScraper(c)
+		defer c.work()()
+		p.watch(time.Minute)
+		p.custom()
+		p.watch(time.Minute)
+		p.check("count_over_time(ALERTS[1h])") // without faults no alert is even pending
+		p.trouble()
+	})
+	return p
+}
+
+// custom is what callers do that work does not: a watch, and a write that comes again.
+func (s *scraper) custom() {
+	c := s.c
+	var watching sync.WaitGroup
+	watching.Go(func() { c.http.sendWithin(2*scrapeEvery, http.MethodGet, monitorAddress+wire.PathWatch, "") })
+	for range 2 {
+		a := c.http.send(http.MethodPut, monitorAddress+"/v1/kv/again", "v", "Idempotency-Key", "k")
+		require.Equal(c.t, http.StatusNoContent, a.status, "%s", a.body)
+	}
+	s.watch(scrapeEvery)
+	watching.Wait()
+}
+
+// trouble causes one fault after the other, each with the alerts that it must raise.
+func (s *scraper) trouble() {
+	c := s.c
+	primary, standby := c.roles()
+	c.crash(standby)
+	s.watch(aWhile)
+	s.expect("UnderstudyTargetDown")
+	s.expectFindings("UnderstudyWarning", diagnose.NodeDown, diagnose.MapDegraded)
+	for _, other := range c.names() {
+		if other != primary && other != standby {
+			c.powerOff(other)
+			c.wipe(other)
+		}
+	}
+	s.watch(aWhile)
+	s.expectFindings("UnderstudyAtRisk", diagnose.FailoverUnavailable)
+	c.crash(primary)
+	s.watch(2 * aWhile)
+	s.expectFindings("UnderstudyCritical", diagnose.MapUnavailable)
+	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyHolding")
+	for _, name := range c.names() {
+		c.start(name)
+	}
+	c.waitInSync(c.names()...)
+	c.crashMonitorOf(c.leader())
+	s.watch(aWhile)
+	s.expectFindings("UnderstudyWarning", diagnose.MonitorDown)
+	for _, name := range c.monitorNames() {
+		if c.monitors[name].running() {
+			c.crashMonitorOf(name)
+		}
+	}
+	s.watch(aWhile)
+	s.expect("UnderstudyNoLeader", "UnderstudyHearsNoMonitor")
+	for _, name := range c.monitorNames() {
+		c.startMonitorOf(name)
+	}
+	c.waitReady(c.monitorNames()...)
+	c.waitInSync(c.names()...)
+	for range 4 {
+		_, to := c.roles()
+		a := c.http.send(http.MethodPost, monitorAddress+"/v1/switchover", `{"to":"`+to+`"}`)
+		require.Empty(c.t, a.code(), "%s", a.body)
+		s.watch(scrapeEvery)
+	}
+	s.expect("UnderstudyFailoverChurn", "UnderstudyHookFailing")
+	c.dropMap("orders") // its primary could not be removed
+	_, standby = c.roles()
+	s.remove(standby)
+}
+
+// remove takes a node out of the cluster for good. Afterwards no process exports
+// a series about it.
+func (s *scraper) remove(name string) {
+	c := s.c
+	c.crash(name)
+	a := c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name+"?force=true", "")
+	require.Empty(c.t, a.code(), "%s", a.body)
+	c.eventually(name+" is forgotten", func() bool {
+		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeView) bool { return n.Name == name })
+	})
+	s.watch(aWhile)
+	for series, values := range s.series {
+		if values[s.count-1] != gone {
+			require.NotContains(c.t, strings.Replace(series, `instance="`+name+`"`, "", 1), `"`+name+`"`)
+		}
+	}
+}

@@ -1,0 +1,122 @@
+package integration
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/understudy"
+)
+
+// libraryAt opens a client that has these addresses.
+func (c *cluster) libraryAt(addresses ...string) *understudy.Client {
+	lib, err := understudy.Open(understudy.Options{
+		Monitors: addresses, Hold: 3 * time.Second, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
+	})
+	require.NoError(c.t, err)
+	return lib
+}
+
+// A node is cut off while one map is replaced and another is created. Later the monitor is lost.
+func TestMapsThroughANodeThatIsBehind(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		ctx := t.Context()
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		ahead := c.allMaps()["default"].Primary
+		behind := c.standbys()[0]
+		if c.allMaps()["orders"].Primary != ahead {
+			c.mustOrder(http.MethodPost, "/v1/switchover", `{"map":"orders","to":"`+ahead+`"}`)
+			c.waitMaps("all copies", whole)
+		}
+		requireCode := func(want problem.Code, node string) {
+			t.Helper()
+			for _, path := range []string{"/v1/maps/users", "/v1/maps/users/kv/k"} {
+				require.Equal(t, want, c.http.send(http.MethodGet, address(node)+path, "").code(), path)
+			}
+		}
+		requireCode(problem.NoSuchMap, behind)
+
+		c.aside(behind)
+		time.Sleep(3 * time.Second)
+		lib := c.libraryAt(address(behind), monitorAddress)
+		defer lib.Close()
+		old, err := lib.Map(ctx, "orders")
+		require.NoError(t, err)
+		_, err = old.Put(ctx, "k", nil)
+		require.NoError(t, err)
+		c.dropMap("orders")
+		c.createMap("orders")
+		c.createMap("users")
+		requireCode(problem.NoLeader, behind)
+		// The node finds the dropped map under this name. It must not say that there is none.
+		c.net.HealBoth(behind, ahead)
+		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, address(behind)+"/v1/maps/orders/kv/k", "").code())
+		c.net.CutBoth(behind, ahead)
+		_, err = old.Get(ctx, "k")
+		require.ErrorIs(t, err, understudy.ErrNoSuchMap)
+		requireEmpty := func(lib *understudy.Client) {
+			t.Helper()
+			for _, name := range []string{"orders", "users"} {
+				m, err := lib.Map(ctx, name)
+				require.NoError(t, err)
+				_, err = m.Get(ctx, "k")
+				require.ErrorIs(t, err, understudy.ErrNotFound)
+			}
+		}
+		requireEmpty(lib)
+
+		c.crashMonitor()
+		time.Sleep(2 * time.Second)
+		late := c.libraryAt(monitorAddress, address(ahead))
+		defer late.Close()
+		requireEmpty(late)
+		requireEmpty(lib)
+	})
+}
+
+// The nodes still serve all maps, so the empty monitor must not say that one does not exist.
+func TestMapsBesideAMonitorThatHasLostItsRegistry(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		c.createMap("orders")
+		c.waitMaps("all copies", whole)
+		primary := c.allMaps()["orders"].Primary
+		c.loseRegistry()
+		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").code())
+		lib := c.libraryAt(monitorAddress, address(primary))
+		defer lib.Close()
+		orders, err := lib.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		_, err = orders.Put(t.Context(), "k", nil)
+		require.NoError(t, err)
+	})
+}
+
+func TestAMonitorThatIsBehindDoesNotDenyANewMap(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 1, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		leader, behind := c.leader(), c.followers()[0]
+		paths := []string{"/v1/maps/users", "/v1/maps/users/kv/k"}
+		requireCode := func(want problem.Code, path string) {
+			t.Helper()
+			require.Equal(t, want, c.http.send(http.MethodGet, monitorAt(behind)+path, "").code(), path)
+		}
+		for _, path := range paths {
+			requireCode(problem.NoSuchMap, path)
+		}
+		c.net.CutBoth(leader, behind)
+		c.http.send(http.MethodPost, monitorAt(leader)+"/v1/maps", `{"name":"users"}`)
+		require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, monitorAt(leader)+paths[0], "").status)
+		for _, path := range paths {
+			requireCode(problem.NoLeader, path)
+		}
+	})
+}

@@ -1,0 +1,127 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// monitorStalls records until when each monitor handles no events. It is safe for concurrent use.
+type monitorStalls struct{ until sync.Map }
+
+func (m *monitorStalls) wait(name string) {
+	if until, ok := m.until.Load(name); ok {
+		time.Sleep(time.Until(until.(time.Time)))
+	}
+}
+
+// stall pauses a monitor's sockets and its failover rules for d, and returns when they resume.
+func (c *cluster) stall(name string, d time.Duration) {
+	c.stalls.until.Store(name, time.Now().Add(d))
+	c.freeze(name)
+	time.Sleep(d)
+	c.unfreeze(name)
+}
+
+// throttle makes the monitors alternate between stalling and running until stop is called.
+func (c *cluster) throttle(names []string, stalled, running time.Duration) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var throttles sync.WaitGroup
+	for _, name := range names {
+		throttles.Go(func() {
+			for ctx.Err() == nil {
+				c.stall(name, stalled)
+				time.Sleep(running)
+			}
+		})
+	}
+	stop = func() {
+		cancel()
+		throttles.Wait()
+	}
+	c.t.Cleanup(stop)
+	return stop
+}
+
+func withExpiry(expiry time.Duration) clusterOptions {
+	return clusterOptions{nodes: 2, settings: func(s *protocol.Settings) { s.HeartbeatExpiry = protocol.Duration(expiry) }}
+}
+
+// With an expiry of 5 s, a probe's timeout is longer than the time between two stalls.
+func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
+	t.Parallel()
+	for _, expiry := range testsize.Choose([]time.Duration{5 * time.Second}, []time.Duration{300 * time.Millisecond, 5 * time.Second}) {
+		for name, fail := range map[string]func(*cluster, string){"crash": (*cluster).crash, "power loss": (*cluster).powerOff} {
+			t.Run(fmt.Sprint(name, " with expiry ", expiry), func(t *testing.T) {
+				inBubble(t, withExpiry(expiry), func(t *testing.T, c *cluster) {
+					c.plainLinks()
+					before := c.mapView()
+					_, standby := c.roles()
+					c.throttle(c.monitorNames(), 250*time.Millisecond, 350*time.Millisecond)
+					time.Sleep(3 * time.Second)
+					c.eventually("the primary is unchanged", func() bool { return c.mapView().Epoch == before.Epoch })
+
+					fail(c, before.Primary)
+					failedAt := time.Now()
+					c.waitInSync(standby)
+					require.Less(t, time.Since(failedAt), 3*expiry+2*time.Second)
+					require.Empty(t, c.put(address(standby), "a", "b"))
+				})
+			})
+		}
+	}
+}
+
+// Every request between the monitor and a node may need a new encrypted connection, which takes four round trips.
+func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, roundTrip := range []time.Duration{280 * time.Millisecond, 400 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			o := withExpiry(5 * time.Second)
+			o.secret = true
+			inBubble(t, o, func(t *testing.T, c *cluster) {
+				for _, name := range c.names() {
+					c.crash(name)
+					c.link(monitorName, name, memnet.Link{Delay: roundTrip / 2})
+				}
+				c.eventually("the map is not served", func() bool { return !c.mapView().Serving })
+				for _, name := range c.names() {
+					c.start(name)
+				}
+				awaitHealthy := func() {
+					c.eventually("a failover is possible", func() bool {
+						m := c.mapView()
+						return m.Serving && m.Failover.Possible
+					})
+					c.mustPut("key", "value")
+				}
+				awaitHealthy()
+				before := c.mapView()
+				c.net.Reset(monitorName, before.Primary)
+				time.Sleep(10 * time.Second)
+				require.Equal(t, before.Epoch, c.mapView().Epoch, "a reset connection is no failure")
+				require.Empty(t, c.http.cluster().Unanswered)
+				require.Empty(t, c.http.send(http.MethodPost, address(before.Primary)+"/v1/switchover", "{}").code())
+				awaitHealthy()
+
+				primary, standby := c.roles()
+				c.crash(primary)
+				c.mustPut("during", "the failover")
+				c.waitInSync(standby)
+				c.start(primary)
+				awaitHealthy()
+				c.finish()
+			})
+		})
+	}
+}

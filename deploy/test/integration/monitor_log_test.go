@@ -1,0 +1,172 @@
+package integration
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/transport/wire"
+)
+
+// disk returns the data directory of a monitor.
+func (c *cluster) disk(name string) string { return filepath.Join(c.dir, name) }
+
+// lose removes a part of a monitor's data directory. The monitor must not run.
+func (c *cluster) lose(name string, files ...string) {
+	c.logs.note(name + " loses a part of its disk")
+	for _, file := range files {
+		require.NoError(c.t, os.RemoveAll(filepath.Join(c.disk(name), file)))
+	}
+}
+
+// copyMonitor copies the disk of a monitor. restoreMonitor puts the copy back.
+func (c *cluster) copyMonitor(name string) {
+	require.NoError(c.t, os.CopyFS(c.disk(name)+".copy", os.DirFS(c.disk(name))))
+}
+
+func (c *cluster) restoreMonitor(name string) {
+	c.logs.note(name + " gets an older copy of its disk")
+	require.NoError(c.t, os.RemoveAll(c.disk(name)))
+	require.NoError(c.t, os.Rename(c.disk(name)+".copy", c.disk(name)))
+}
+
+// goAlone has the primary go on alone, which only m1 and m2 know, and ends all three. Then
+// the standby lacks a write that was acknowledged.
+func (c *cluster) goAlone() (primary, standby string) {
+	primary, standby = c.roles()
+	c.mustPut("key", "before")
+	c.crashMonitorOf("m3")
+	c.eventually("a leader of the two", func() bool { return c.leader() != "" })
+	c.crash(standby)
+	c.waitInSync(primary)
+	c.mustPut("key", "acknowledged")
+	time.Sleep(3 * time.Second) // m1 and m2 have asked each other meanwhile
+	c.crashMonitorOf("m1")
+	c.crashMonitorOf("m2")
+	c.crash(primary)
+	return primary, standby
+}
+
+// A monitor that lost a part of its disk does not vote for one that never knew what they
+// had decided: a standby that lacks a write is not promoted.
+func TestAMonitorWithoutItsLogDoesNotVote(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for name, lost := range map[string][]string{
+		"the log":         {"registry.db"},
+		"everything else": {"identity.json", "snapshots"},
+		"everything":      {"."},
+	} {
+		try(name, func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				primary, standby := c.goAlone()
+				c.lose("m2", lost...)
+				c.startMonitorOf("m2")
+				c.startMonitorOf("m3")
+				c.start(standby)
+				time.Sleep(10 * time.Second)
+				if name != "everything else" { // the log is enough
+					require.Empty(t, c.http.clusterAt(monitorAt("m3")).Leader)
+				}
+				require.NotEqual(t, "before", string(c.http.get(monitorAt("m3"), "key").body))
+
+				c.startMonitorOf("m1")
+				c.start(primary)
+				c.waitReady(c.monitorNames()...)
+				c.waitInSync(c.names()...)
+				require.Equal(t, "acknowledged", string(c.http.get(monitorAddress, "key").body))
+				c.finish()
+			})
+		})
+	}
+}
+
+// A monitor gets an older copy of its disk. As soon as it meets one that has known it to
+// hold more, whichever of the two starts first, it becomes a new monitor.
+func TestAMonitorThatWentBackDoesNotVote(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for name, order := range map[string][]string{
+		"it starts last":  {"m1", "m3", "m2"},
+		"it starts first": {"m2", "m1", "m3"},
+	} {
+		try(name, func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				c.copyMonitor("m2")
+				time.Sleep(2 * time.Second)
+				primary, standby := c.goAlone()
+				c.restoreMonitor("m2")
+				c.start(standby)
+				for _, m := range order {
+					c.startMonitorOf(m)
+				}
+				c.waitReady(c.monitorNames()...)
+				require.Equal(t, 1, c.logs.count("restarting as a new monitor"))
+				require.Equal(t, 1, c.logs.count("make m2 a voter"))
+				time.Sleep(5 * time.Second)
+				require.NotEqual(t, "before", string(c.http.get(monitorAddress, "key").body))
+				c.start(primary)
+				c.waitInSync(c.names()...)
+				require.Equal(t, "acknowledged", string(c.http.get(monitorAddress, "key").body))
+				c.finish()
+			})
+		})
+	}
+}
+
+// A monitor that was removed and returns with an empty disk stays out until it is added.
+func TestARemovedMonitorStaysOut(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		removed := c.followers()[0]
+		a := c.order(http.MethodDelete, wire.PathMonitors+"/"+removed, "")
+		require.Empty(t, a.code(), string(a.body))
+		c.crashMonitorOf(removed)
+		c.wipeMonitor(removed)
+		c.startMonitorOf(removed)
+		time.Sleep(10 * time.Second)
+		require.Len(t, c.http.clusterAt(monitorAt(c.leader())).Monitors, 2)
+		require.False(t, c.ready(removed))
+		a = c.order(http.MethodPost, wire.PathMonitors, `{"name":"`+removed+`","address":"`+monitorAt(removed)+`"}`)
+		require.Empty(t, a.code(), string(a.body))
+		c.waitReady(removed)
+		c.finish()
+	})
+}
+
+// All monitors lose their logs, or all but one: the registry is rebuilt from the nodes.
+func TestMonitorsWithoutTheirLogsBeginAnew(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		primary, _ := c.roles()
+		c.mustPut("key", "kept")
+		for _, m := range c.monitorNames() {
+			c.crashMonitorOf(m)
+		}
+		for _, m := range c.monitorNames() {
+			if m != "m3" {
+				c.lose(m, "registry.db")
+			}
+			c.startMonitorOf(m)
+		}
+		time.Sleep(5 * time.Second)
+		a := c.http.send(http.MethodPost, monitorAt("m3")+"/v1/switchover", "{}")
+		require.Contains(t, string(a.body), "[m1 m2] have lost their logs")
+		require.Contains(t, string(a.body), "understudy cluster recover")
+		for _, m := range c.monitorNames() {
+			c.crashMonitorOf(m)
+			c.lose(m, ".")
+			c.startMonitorOf(m)
+		}
+		c.eventually("a leader", func() bool { return c.leader() != "" })
+		time.Sleep(2 * time.Second)
+		c.adopted(primary, false)
+		c.waitInSync(c.names()...)
+		require.Equal(t, "kept", string(c.http.get(monitorAddress, "key").body))
+		c.finish()
+	})
+}

@@ -1,0 +1,72 @@
+package integration
+
+import (
+	"net/http"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// newMonitor is the name of a monitor beside the three of a cluster.
+const newMonitor = "m4"
+
+// addWhileOneIsDown tries to add a monitor with a new name while a voter is down. That must never succeed.
+func (c *chaos) addWhileOneIsDown() {
+	if len(c.monitors) == 1 || c.monitorsLeave {
+		return
+	}
+	down := c.anyMonitor()
+	if c.monitors[down].running() {
+		c.crashMonitorOf(down)
+	}
+	c.startMonitorOf(newMonitor)
+	if a := c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+wire.PathMonitors, c.monitorOrder(newMonitor)); a.code() == "" {
+		c.find("%s was added while %s was down", newMonitor, down)
+	}
+	c.crashMonitorOf(newMonitor)
+	c.wipeMonitor(newMonitor)
+	delete(c.monitors, newMonitor)
+}
+
+// One monitor is down, and an operator wants to replace another. Later the leader fails, and the first returns. If it
+// had missed the replacement, it would not vote for the new monitor, and the two would elect no leader.
+func TestAMonitorIsReplacedWhileAnotherIsDown(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		leader, others := c.leader(), c.followers()
+		replaced, down := others[0], others[1]
+		primary, standby := c.roles()
+		add := func() answer { return c.order(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor)) }
+		remove := func(name string) answer { return c.order(http.MethodDelete, wire.PathMonitors+"/"+name, "") }
+		c.stopMonitorOf(down)
+		c.startMonitorOf(newMonitor)
+		defer c.stopMonitorOf(newMonitor)
+		c.eventually("the new monitor answers", func() bool { return len(c.http.clusterAt(monitorAt(newMonitor)).Monitors) > 0 })
+		a := add()
+		require.Equal(t, problem.StaleVersion, a.code())
+		require.Contains(t, string(a.body), "remove a dead monitor first with understudy monitor remove "+down)
+		require.Equal(t, problem.WouldLoseData, remove(replaced).code())
+		require.Len(t, c.http.cluster().Monitors, 3)
+
+		c.startMonitorOf(down)
+		c.waitReady(down)
+		require.Empty(t, add().code())
+		c.settled("all have the addition", func() bool { return len(c.http.clusterAt(monitorAt(down)).Monitors) == 4 })
+		c.stopMonitorOf(down)
+		require.Empty(t, remove(replaced).code())
+		c.stopMonitorOf(replaced)
+
+		c.crashMonitorOf(leader)
+		c.startMonitorOf(down)
+		c.crash(primary)
+		c.eventually("the standby serves", func() bool {
+			maps := c.http.clusterAt(monitorAt(down)).Maps
+			return len(maps) == 1 && maps[0].Primary == standby && maps[0].Serving
+		})
+	})
+}

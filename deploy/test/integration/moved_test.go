@@ -1,0 +1,170 @@
+package integration
+
+import (
+	"context"
+	"net"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// requireFailover kills the primary, and requires that the standby takes over within the
+// promise.
+func (c *cluster) requireFailover() {
+	c.t.Helper()
+	primary, standby := c.roles()
+	pause := c.pause("failover", func() {
+		time.Sleep(300 * time.Millisecond)
+		c.crash(primary)
+		time.Sleep(1500 * time.Millisecond)
+	})
+	require.Less(c.t, pause, 250*time.Millisecond)
+	require.Equal(c.t, standby, c.mapView().Primary)
+	c.start(primary)
+	c.finish()
+}
+
+// All machines get new addresses at once, and the processes on them the new lists. The
+// monitors find each other, and fail over as before. What was m1's address is m3's now.
+func TestAllMonitorsMove(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		cluster := c.http.cluster().Cluster
+		for _, name := range c.names() {
+			c.stopNode(name)
+		}
+		for _, name := range c.monitorNames() {
+			c.stopMonitorOf(name)
+		}
+		c.moveTo("m1", "x1")
+		c.moveTo("m2", "x2")
+		c.moveTo("m3", "m1")
+		began := time.Now()
+		for _, name := range c.monitorNames() {
+			c.startMonitorOf(name)
+		}
+		c.eventually("a leader", func() bool { return c.leader() != "" })
+		t.Logf("a leader after %s", time.Since(began))
+		require.Less(t, time.Since(began), 2*time.Second)
+		for _, name := range c.names() {
+			c.start(name)
+		}
+		c.waitInSync(c.names()...)
+		require.Equal(t, cluster, c.http.cluster().Cluster)
+		c.requireFailover()
+
+		// The new addresses are recorded: the next leader uses them as well.
+		for _, m := range c.http.cluster().Monitors {
+			require.Equal(t, c.http.at(monitorAt(m.Name)), m.Address)
+			require.True(t, m.Reachable)
+		}
+		c.crashMonitorOf(c.leader())
+		c.eventually("the next leader", func() bool { return c.leader() != "" })
+	})
+}
+
+// The only monitor moves while the nodes run. They were told of the old address alone, and
+// one of them is down meanwhile.
+func TestTheOnlyMonitorMoves(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, standby := c.roles()
+		c.crash(standby)
+		c.waitInSync(primary)
+		c.stopMonitorOf(monitorName)
+		c.moveTo(monitorName, "x1")
+		c.startMonitorOf(monitorName)
+		c.eventually("the primary is heard", func() bool { return c.ready(monitorName) })
+		c.opts.node = func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
+		c.start(standby)
+		c.waitInSync(c.names()...)
+		c.requireFailover()
+	})
+}
+
+// The nodes are told of one monitor of three. They learn of the others from it, and know
+// them after a restart without it.
+func TestNodesLearnOfAllMonitors(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	told := func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, node: told}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		c.crashMonitorOf(monitorName)
+		c.via = monitorAt("m2")
+		c.eventually("another leader", func() bool { return c.leader() != "" })
+		time.Sleep(time.Second)
+		c.requireFailover()
+		for _, name := range c.names() {
+			c.stopNode(name)
+		}
+		for _, name := range c.names() {
+			c.start(name)
+		}
+		c.waitInSync(c.names()...)
+		c.requireFailover()
+	})
+}
+
+// The nodes cannot connect to the leading monitor any more, which reaches them: another one
+// leads.
+func TestAMonitorThatNoNodeReachesDoesNotLead(t *testing.T) {
+	t.Parallel()
+	var unreachable atomic.Value
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, network: func(name string, n daemon.Network) daemon.Network {
+		dial := n.Dial
+		n.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+			if strings.HasPrefix(name, "app") && address == unreachable.Load() {
+				return nil, &net.OpError{Op: "dial", Net: network, Err: syscall.EHOSTUNREACH}
+			}
+			return dial(ctx, network, address)
+		}
+		return n
+	}}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		leader := c.leader()
+		c.via = monitorAt(c.followers()[0])
+		unreachable.Store(monitorAt(leader))
+		for _, name := range c.names() {
+			c.net.Reset(leader, name)
+		}
+		c.eventually("another one leads", func() bool { next := c.leader(); return next != "" && next != leader })
+		require.EqualValues(t, 1, c.mapView().Epoch)
+		c.requireFailover()
+		require.NotEqual(t, leader, c.leader())
+	})
+}
+
+// One of three monitors moves while all others run. Then it leads, and the primary dies.
+func TestOneMonitorMoves(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		moved := c.followers()[0]
+		c.stopMonitorOf(moved)
+		c.moveTo(moved, elsewhere)
+		c.plainLinks()
+		c.startMonitorOf(moved)
+		c.waitReady(moved)
+		c.via = monitorAt(moved)
+		c.eventually("it leads", func() bool {
+			if leader := c.leader(); leader != "" && leader != moved {
+				c.stopMonitorOf(leader)
+				c.startMonitorOf(leader)
+				c.waitReady(leader)
+			}
+			return c.leader() == moved
+		})
+		c.requireFailover()
+	})
+}

@@ -1,0 +1,40 @@
+package integration
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/memnet"
+)
+
+// Names stop resolving, and then the primary dies: the takeover is as fast as ever, and
+// the old primary comes back.
+func TestATakeoverNeedsNoResolver(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for name, resolver := range map[string]memnet.Resolver{"it fails": memnet.ResolverFails, "it is silent": memnet.ResolverSilent} {
+		try(name, func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				c.plainLinks()
+				primary, standby := c.roles()
+				c.via = monitorAt(c.followers()[0]) // which has had no reason to reach the standby
+				time.Sleep(3 * time.Second)
+				c.net.SetResolver(resolver)
+				time.Sleep(10 * time.Second)
+				pause := c.pause("p", func() {
+					time.Sleep(300 * time.Millisecond)
+					c.crash(primary)
+					time.Sleep(1500 * time.Millisecond)
+				})
+				t.Logf("pause %s", pause)
+				require.Less(t, pause, 250*time.Millisecond)
+				require.Equal(t, standby, c.mapView().Primary)
+				c.net.SetResolver(memnet.ResolverAnswers)
+				c.start(primary)
+				c.finish()
+			})
+		})
+	}
+}

@@ -1,0 +1,93 @@
+package integration
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// restartMonitors ends all monitors, calls meanwhile for each unless it is nil, and starts them again.
+func (c *cluster) restartMonitors(meanwhile func(name string)) {
+	for _, name := range c.monitorNames() {
+		c.crashMonitorOf(name)
+	}
+	for _, name := range c.monitorNames() {
+		if meanwhile != nil {
+			meanwhile(name)
+		}
+		c.startMonitorOf(name)
+	}
+	c.eventually("a leader", func() bool { return c.leader() != "" })
+}
+
+// copyRegistry copies the disks of all monitors. Afterwards the nodes get a stamp that the copies lack.
+func (c *cluster) copyRegistry() {
+	c.restartMonitors(func(name string) {
+		require.NoError(c.t, os.RemoveAll(c.disk(name)+".copy"))
+		c.copyMonitor(name)
+	})
+	time.Sleep(2 * time.Second)
+}
+
+// awaitOldCopy waits until the status says that the registry must be rebuilt.
+func (c *cluster) awaitOldCopy() {
+	c.t.Helper()
+	c.eventually("the status names the adoption", func() bool {
+		return strings.Contains(c.mapView().Failover.Reason, "understudy cluster recover")
+	})
+}
+
+// returnToOldRegistry has all monitors return with older copies of their disks, and restart once more.
+func (c *chaos) returnToOldRegistry() {
+	c.copyRegistry()
+	c.restartMonitors(c.restoreMonitor)
+	c.awaitOldCopy()
+	c.restartMonitors(nil)
+	c.awaitOldCopy()
+}
+
+// The registry is an old copy, in which a standby that lacks a write is in sync. Its monitors then start more often
+// than it remembers stamps, while no node runs.
+func TestAnOldCopyOfTheRegistryStaysOld(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, monitors := range []int{1, 3} {
+		t.Run(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
+				c.plainLinks()
+				c.copyRegistry()
+				primary, standby := c.roles()
+				c.crash(standby)
+				c.mustPut("kept", "1")
+				c.crash(primary)
+				c.restartMonitors(c.restoreMonitor)
+				c.start(standby)
+				c.awaitOldCopy()
+				time.Sleep(time.Second)
+				c.crash(standby)
+				for range registry.MaxStamps + 2 {
+					c.restartMonitors(nil)
+					c.awaitOldCopy()
+				}
+				c.start(standby)
+				time.Sleep(3 * time.Second)
+				require.EqualValues(t, 1, c.mapView().Epoch)
+				require.Contains(t, c.mapView().Failover.Reason, "old copy")
+
+				c.start(primary)
+				time.Sleep(2 * time.Second)
+				c.adopted("", true)
+				c.waitInSync(c.names()...)
+				c.eventually("a failover is possible", func() bool { return c.mapView().Failover.Possible })
+				c.finish()
+			})
+		})
+	}
+}

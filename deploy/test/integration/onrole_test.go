@@ -1,0 +1,211 @@
+package integration
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/role"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+// onRole starts understudy node on-role on the machine "beside-NODE". Without a user it has the secret, if there is one.
+func (c *cluster) onRole(p *programs, o role.Options, user *login) *process {
+	host := "beside-" + o.Node
+	as := secure.Credentials{SecretFile: c.encryption("beside").SecretFile}
+	if user != nil {
+		as = secure.Credentials{User: user.name, Password: user.password, CAFile: c.caFile()}
+	}
+	l, err := secure.NewLogin(as, c.net.Host(host).Dial, zerolog.Nop())
+	require.NoError(c.t, err)
+	o.HTTP = &http.Client{Transport: access.UserTransport(&http.Transport{DialContext: l.Dial}, l.Authorization)}
+	o.Map, o.Timeout, o.Monitors = cmp.Or(o.Map, "default"), cmp.Or(o.Timeout, role.DefaultTimeout), c.monitorAddresses()
+	o.Start, o.Notify = p.start, c.logs.note
+	watching := run(func(ctx context.Context) error {
+		defer o.HTTP.CloseIdleConnections()
+		return role.Run(ctx, o)
+	})
+	c.t.Cleanup(func() { _ = watching.end() }) // tests look at the errors that they expect
+	return watching
+}
+
+// roles returns the role of each run.
+func (p *programs) roles() string {
+	var all []string
+	for _, r := range p.records() {
+		all = append(all, r.env["ROLE"])
+	}
+	return strings.Join(all, " ")
+}
+
+func TestCommandsFollowTheRoles(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		first, second := c.roles()
+		a, b := taking(0, 0), taking(0, 0)
+		c.onRole(a, role.Options{Node: first}, nil)
+		c.onRole(b, role.Options{Node: second}, nil)
+		var wantA, wantB string
+		after := func(d time.Duration, moreA, moreB string) {
+			t.Helper()
+			time.Sleep(d)
+			wantA, wantB = strings.TrimSpace(wantA+" "+moreA), strings.TrimSpace(wantB+" "+moreB)
+			require.Equal(t, []string{wantA, wantB}, []string{a.roles(), b.roles()})
+		}
+		after(100*time.Millisecond, "primary", "standby")
+		require.Equal(t, map[string]string{
+			"ROLE": "primary", "EPOCH": "1", "EVENT": "start", "MAP": "default", "NODE": first,
+			"DETAIL": "the role of " + first + " in map default is primary",
+		}, a.records()[0].env)
+
+		c.switchover()
+		after(500*time.Millisecond, "standby", "primary")
+		require.Equal(t, "role-change", a.records()[1].env["EVENT"])
+
+		c.crash(second)
+		after(500*time.Millisecond, "primary", "none")
+		c.start(second)
+		c.waitCopies()
+		after(500*time.Millisecond, "", "standby")
+
+		c.crashMonitor()
+		after(5*time.Second, "", "")
+		late, told := taking(0, 0), taking(0, 0)
+		c.onRole(late, role.Options{Node: first}, nil)
+		c.onRole(told, role.Options{Node: first, Address: address(first)}, nil)
+		after(3*time.Second, "", "")
+		require.Equal(t, []string{"none", "primary"}, []string{late.roles(), told.roles()})
+		c.startMonitor()
+		after(5*time.Second, "", "")
+		require.Equal(t, "none primary", late.roles())
+
+		c.cutOff(first) // it still answers the client beside it
+		after(2500*time.Millisecond, "none", "primary")
+		c.net.HealAll()
+		c.waitCopies()
+		after(1500*time.Millisecond, "standby", "")
+
+		c.freeze(first)
+		after(2500*time.Millisecond, "none", "")
+		c.unfreeze(first)
+		c.waitCopies()
+		after(1500*time.Millisecond, "standby", "")
+
+		c.freeze(second)
+		after(2500*time.Millisecond, "primary", "none")
+		c.unfreeze(second)
+		c.waitCopies()
+		after(1500*time.Millisecond, "", "standby")
+	})
+}
+
+func TestTheRoleInAnotherMapForUsers(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.waitMaps("all are whole", whole)
+		node, p := c.allMaps()["orders"].Primary, taking(0, 0)
+		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "read", Map: "orders"})
+		bob := c.addUser(wire.UserOrder{Name: "bob", Can: "read"})
+		for want, refused := range map[string]*process{
+			"app1=host:port":           c.onRole(p, role.Options{Node: "app1", Map: "orders"}, &ann),
+			"the nodes are app1, app2": c.onRole(p, role.Options{Node: "app3"}, &bob),
+			"other":                    c.onRole(p, role.Options{Node: "app1", Map: "other"}, &bob),
+			"password":                 c.onRole(p, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
+		} {
+			<-refused.ended
+			require.ErrorContains(t, refused.err, want)
+		}
+		require.Empty(t, p.records())
+
+		inDefault, mistaken := taking(0, 0), taking(0, 0)
+		c.onRole(p, role.Options{Node: node, Address: address(node), Map: "orders"}, &ann)
+		c.onRole(inDefault, role.Options{Node: node}, &bob)
+		c.onRole(mistaken, role.Options{Node: "app3", Address: address(node)}, nil)
+		time.Sleep(time.Second)
+		c.dropMap("orders")
+		time.Sleep(3 * time.Second)
+		require.Equal(t, []string{"primary none", "standby", "none"}, []string{p.roles(), inDefault.roles(), mistaken.roles()})
+		require.Contains(t, mistaken.records()[0].env["DETAIL"], "the process there is not app3")
+		require.NotEqual(t, "0", p.records()[0].env["EPOCH"], "a user of one map gets the epoch too")
+		require.Equal(t, "0", p.records()[1].env["EPOCH"], "the role none has no epoch")
+	})
+}
+
+func TestACommandThatFailsOrHangs(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		primary, _ := c.roles()
+		c.stopMonitorOf(monitorName) // time passes faster
+		failing, hanging := taking(0, 1), taking(time.Hour, 0)
+		o := role.Options{Node: primary, Address: address(primary), Timeout: 10 * time.Second}
+		stops := []*process{c.onRole(failing, o, nil), c.onRole(hanging, o, nil)}
+		time.Sleep(62 * time.Second)
+		for _, p := range stops {
+			require.NoError(t, p.end())
+		}
+		var pauses []float64
+		for i, r := range failing.records()[1:] {
+			pauses = append(pauses, r.began.Sub(failing.records()[i].ended).Seconds())
+		}
+		require.Equal(t, []float64{1, 2, 4, 8, 16, 30}, pauses)
+		hung := hanging.records()[0]
+		require.Equal(t, []time.Duration{10 * time.Second, 12 * time.Second}, []time.Duration{hung.terminated.Sub(hung.began), hung.ended.Sub(hung.began)})
+		require.Equal(t, "primary primary primary primary", hanging.roles())
+		require.False(t, hanging.overlap())
+	})
+}
+
+func TestTheNewestRoleWins(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		primary, _ := c.roles()
+		slow, failing := taking(3*time.Second, 0), taking(0, 1)
+		hanging := &programs{behave: func(env map[string]string) (time.Duration, int) {
+			return map[string]time.Duration{"primary": time.Hour}[env["ROLE"]], 0
+		}}
+		for _, p := range []*programs{slow, failing, hanging} {
+			c.onRole(p, role.Options{Node: primary}, nil)
+		}
+		time.Sleep(1200 * time.Millisecond)
+		c.switchover()
+		changed := time.Now()
+		time.Sleep(600 * time.Millisecond)
+		require.Equal(t, "primary primary standby", failing.roles(), "a new role does not wait for the pause")
+		c.crash(primary)
+		time.Sleep(10 * time.Second)
+		require.Equal(t, []string{"primary none", "primary none"}, []string{slow.roles(), hanging.roles()})
+		require.Zero(t, slow.records()[0].terminated)
+		require.WithinDuration(t, changed.Add(5*time.Second), hanging.records()[0].terminated, 500*time.Millisecond)
+		require.False(t, slow.overlap() || hanging.overlap())
+	})
+}
+
+// The primary moves away and back during one run. The other machine has run its command for the role primary
+// meanwhile, and may have taken an address.
+func TestTheSameRoleInANewEpochRunsAgain(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		primary, _ := c.roles()
+		slow := taking(4*time.Second, 0)
+		c.onRole(slow, role.Options{Node: primary}, nil)
+		for range 2 {
+			time.Sleep(500 * time.Millisecond)
+			c.waitCopies()
+			c.switchover()
+		}
+		time.Sleep(10 * time.Second)
+		require.Equal(t, "primary primary", slow.roles())
+		runs := slow.records()
+		require.Equal(t, []string{"1", "3"}, []string{runs[0].env["EPOCH"], runs[1].env["EPOCH"]})
+	})
+}

@@ -1,0 +1,350 @@
+// The library that reads the OpenAPI file takes long to compile, and these tests look for no race.
+
+//go:build !race
+
+package integration
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/getkin/kin-openapi/openapi3"
+	"github.com/getkin/kin-openapi/openapi3filter"
+	"github.com/getkin/kin-openapi/routers"
+	"github.com/getkin/kin-openapi/routers/gorillamux"
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/daemon/httpapi"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+func loadOpenAPI(t *testing.T) *openapi3.T {
+	t.Helper()
+	doc, err := openapi3.NewLoader().LoadFromData(openAPIFile())
+	require.NoError(t, err)
+	require.NoError(t, doc.Validate(t.Context()))
+	return doc
+}
+
+func TestOpenAPIHasEachErrorCodeWithItsStatus(t *testing.T) {
+	t.Parallel()
+	schema := loadOpenAPI(t).Components.Schemas["ErrorCode"].Value
+	var codes []any
+	var want, table []string
+	for _, code := range append(slices.Collect(maps.Keys(problem.Codes())), "internal") {
+		codes, want = append(codes, string(code)), append(want, fmt.Sprint(web.Status(code), " ", code))
+	}
+	require.ElementsMatch(t, codes, schema.Enum)
+	for _, row := range regexp.MustCompile(`(?m)^\| (\d+) \| (.*) \|$`).FindAllStringSubmatch(schema.Description, -1) {
+		for code := range strings.SplitSeq(row[2], ", ") {
+			table = append(table, row[1]+" "+strings.Trim(code, "`"))
+		}
+	}
+	require.ElementsMatch(t, append(want, "405 bad_request"), table)
+}
+
+// The test provokes each answer that the file lists for each operation. The library checks the requests and the answers.
+func TestOpenAPIDescribesRealAnswers(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	doc := loadOpenAPI(t)
+	for _, schema := range doc.Components.Schemas {
+		if len(schema.Value.Properties) > 0 { // Clients must accept new fields, but the file must have all of today.
+			schema.Value.AdditionalProperties.Has = new(false)
+		}
+	}
+	router, err := gorillamux.NewRouter(doc)
+	require.NoError(t, err)
+	o := clusterOptions{nodes: 2, secret: true, node: func(_ string, o *appnode.Options) { o.MaxBytes = 10_000 }}
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		f := &openAPIFixture{cluster: c, doc: doc, router: router, seen: map[string]bool{}}
+		f.comparePaths()
+		for _, base := range defaultMapURLs {
+			f.useKeys(base)
+			f.useWatch(base)
+			f.readCompacted(base)
+		}
+		f.useMaps()
+		f.useChecks()
+		f.loseNodes()
+
+		var missing []string
+		for _, path := range doc.Paths.Map() {
+			for _, operation := range path.Operations() {
+				for status := range operation.Responses.Map() {
+					if name := operation.OperationID + " " + status; !f.seen[name] {
+						missing = append(missing, name)
+					}
+				}
+			}
+		}
+		require.Equal(t, []string{"checkLive 503"}, missing, "only a deadlock in a replica gives that one")
+	})
+}
+
+// defaultMapURLs are the two forms of the paths of the default map.
+var defaultMapURLs = []string{monitorAddress + "/v1", monitorAddress + "/v1/maps/default"}
+
+var roleChecks = []string{"/primary", "/replica", "/standby", "/read-only"}
+
+// openAPIFixture sends requests, and compares them and their answers with the OpenAPI file.
+type openAPIFixture struct {
+	*cluster
+	doc    *openapi3.T
+	router routers.Router
+	seen   map[string]bool // "OPERATION STATUS" of each answer
+}
+
+// expect sends a request as the user root.
+func (f *openAPIFixture) expect(status int, method, url, body string, header ...string) answer {
+	f.t.Helper()
+	return f.expectFor(f.http, status, method, url, body, header...)
+}
+
+func (f *openAPIFixture) expectFor(c *client, status int, method, url, body string, header ...string) answer {
+	f.t.Helper()
+	a := c.send(method, url, body, header...)
+	f.check(a, status, method, url, body, header...)
+	return a
+}
+
+// check requires that an answer has the status, and is as the file says. So must be a request that was not refused as bad.
+func (f *openAPIFixture) check(a answer, status int, method, url, body string, header ...string) {
+	f.t.Helper()
+	what := fmt.Sprintf("%s %.80s: %.300s", method, url, a.body)
+	require.NoError(f.t, a.err, what)
+	require.Equal(f.t, status, a.status, what)
+	r, err := http.NewRequestWithContext(f.t.Context(), method, "http://"+url, strings.NewReader(body))
+	require.NoError(f.t, err)
+	for pair := range slices.Chunk(header, 2) {
+		r.Header.Set(pair[0], pair[1])
+	}
+	r.Header.Set("Content-Type", "application/json")
+	if method == http.MethodPut {
+		r.Header.Set("Content-Type", "application/octet-stream")
+	}
+	route, parameters, err := f.router.FindRoute(r)
+	require.NoError(f.t, err, what)
+	options := &openapi3filter.Options{
+		IncludeResponseStatus: true, SkipSettingDefaults: true, AuthenticationFunc: openapi3filter.NoopAuthenticationFunc,
+		ExcludeResponseBody: a.header.Get("Content-Type") == web.EventsType, // useWatch checks the events
+	}
+	request := &openapi3filter.RequestValidationInput{Request: r, PathParams: parameters, Route: route, Options: options}
+	if status != http.StatusBadRequest {
+		require.NoError(f.t, openapi3filter.ValidateRequest(f.t.Context(), request), what)
+		f.requireKnownParameters(r, route)
+	}
+	response := &openapi3filter.ResponseValidationInput{RequestValidationInput: request, Status: status, Header: a.header, Options: options}
+	require.NoError(f.t, openapi3filter.ValidateResponse(f.t.Context(), response.SetBodyBytes(a.body)), what)
+
+	listed := strconv.Itoa(status)
+	if route.Operation.Responses.Value(listed) == nil {
+		listed = "default"
+	}
+	f.seen[route.Operation.OperationID+" "+listed] = true
+	known := strings.Fields("Date Connection Content-Type Content-Length Cache-Control X-Accel-Buffering " +
+		"Cross-Origin-Resource-Policy X-Content-Type-Options")
+	for name := range route.Operation.Responses.Value(listed).Value.Headers {
+		known = append(known, http.CanonicalHeaderKey(name))
+	}
+	require.Subset(f.t, known, slices.Collect(maps.Keys(a.header)), what)
+}
+
+// requireKnownParameters fails for a parameter that the file lacks. The library ignores those.
+func (f *openAPIFixture) requireKnownParameters(r *http.Request, route *routers.Route) {
+	f.t.Helper()
+	known := []string{"Content-Type", "Authorization"}
+	for _, p := range route.Operation.Parameters {
+		known = append(known, p.Value.Name, http.CanonicalHeaderKey(p.Value.Name))
+	}
+	require.Subset(f.t, known, slices.AppendSeq(slices.Collect(maps.Keys(r.Header)), maps.Keys(r.URL.Query())), r.URL)
+}
+
+// comparePaths compares the paths of the file with the monitor's index, and its methods with those that are allowed.
+func (f *openAPIFixture) comparePaths() {
+	forOperators := regexp.MustCompile(`^/(internal|page|metrics|v1/(cluster|history|events|explain|adopt|freeze|users|clock|waited))\b`)
+	index, _, _ := strings.Cut(string(f.http.send("GET", monitorAddress+"/", "").body), "\nOrders\n")
+	var paths []string
+	for _, found := range regexp.MustCompile(`(?m)^[A-Z ]+ (/\S+)`).FindAllStringSubmatch(index, -1) {
+		path := strings.NewReplacer("/kv/*", "/kv/{key}", "{name}", "{map}").Replace(found[1])
+		if forOperators.MatchString(path) || path == "/v1/maps/{map}/*" {
+			continue
+		}
+		paths = append(paths, path)
+		if httpapi.Handles(path) {
+			paths = append(paths, strings.Replace(path, "/v1", "/v1/maps/{map}", 1))
+		}
+	}
+	require.ElementsMatch(f.t, paths, f.doc.Paths.InMatchingOrder())
+	for path, item := range f.doc.Paths.Map() {
+		a := f.http.send("TRACE", monitorAddress+strings.NewReplacer("{map}", "default", "{key}", "k").Replace(path), "")
+		require.Equal(f.t, http.StatusMethodNotAllowed, a.status, path)
+		allowed := strings.Split(strings.Replace(a.header.Get("Allow"), ", OPTIONS", "", 1), ", ")
+		require.ElementsMatch(f.t, allowed, slices.Collect(maps.Keys(item.Operations())), path)
+	}
+}
+
+// openAPIWrites has a method, a path and a body for each operation that writes.
+var openAPIWrites = [][3]string{
+	{"PUT", "/kv/w", "1"},
+	{"DELETE", "/kv/w"},
+	{"DELETE", "/kv?prefix=w&yes=w"},
+	{"PATCH", "/state", `{"w": "1", "x": null}`},
+	{"POST", "/txn", `{"then": [{"key": "w", "base64": "/w==", "ttl": "1h"}, {"key": "x", "delete": true}]}`},
+}
+
+// openAPIWriteStatuses are their statuses if they are sent in this order.
+var openAPIWriteStatuses = []int{204, 204, 200, 200, 204}
+
+func (f *openAPIFixture) useKeys(base string) {
+	key := base + "/kv/a%2F%FF"
+	tag := f.expect(204, "PUT", key+"?ttl=1h", "\xff\x00", "If-None-Match", "*").header.Get("ETag")
+	f.expect(204, "PUT", base+"/kv/empty", "", wire.HeaderKey, base)
+	f.expect(200, "GET", key, "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, strings.Trim(tag, `"`))
+	f.expect(304, "GET", key, "", "If-None-Match", tag)
+	for _, method := range []string{"GET", "PUT", "DELETE"} {
+		f.expect(412, method, key, "", "If-Match", `"1"`)
+	}
+	f.expect(404, "GET", base+"/kv/none", "")
+	f.expect(404, "DELETE", base+"/kv/none", "")
+	require.Contains(f.t, string(f.expect(200, "GET", base+"/kv?limit=1", "").body), `"next"`)
+	f.expect(200, "GET", base+"/kv?prefix=e&after=a", "")
+	f.expect(200, "GET", base+"/state?from=standby", "")
+	f.expect(204, "PATCH", base+"/state", `{"b": "1"}`, "Prefer", "return=minimal")
+	f.expect(412, "POST", base+"/txn", `{"if": [{"key": "b", "etag": "1"}, {"key": "b", "exists": true}, {"key": "b", "value": "1"},
+		{"key": "b", "base64": "MQ=="}], "then": [{"key": "b", "value": "2"}]}`)
+	for i, w := range openAPIWrites {
+		for range 2 {
+			f.expect(openAPIWriteStatuses[i], w[0], base+w[1], w[2], wire.HeaderKey, fmt.Sprint(base, i))
+		}
+		f.expect(422, w[0], base+w[1], w[2], wire.HeaderKey, base)
+	}
+	for _, path := range []string{"/kv/k", "/kv", "/state", "/watch"} {
+		f.expect(400, "GET", base+path+"?unknown=1", "")
+	}
+	f.expect(413, "PUT", base+"/kv/"+strings.Repeat("k", 1025), "")
+	f.expect(507, "PUT", base+"/kv/large", strings.Repeat("v", 10_000))
+	f.expect(200, "DELETE", base+"/kv?prefix=&yes=default", "")
+}
+
+// useWatch checks the data of a snapshot and of a batch.
+func (f *openAPIFixture) useWatch(base string) {
+	const change = `{"then": [{"key": "a", "value": "1"}, {"key": "b", "base64": "/w=="}, {"key": "c", "delete": true}]}`
+	f.expect(204, "POST", base+"/txn", strings.Replace(change, `"delete": true`, `"value": ""`, 1))
+	res, err := f.http.http.Get("http://" + base + "/watch?prefix=")
+	require.NoError(f.t, err)
+	defer res.Body.Close()
+	f.check(answer{status: res.StatusCode, header: res.Header}, 200, "GET", base+"/watch?prefix=", "")
+	require.Equal(f.t, web.EventsType, res.Header.Get("Content-Type"))
+	f.expect(204, "POST", base+"/txn", change)
+	lines := bufio.NewScanner(res.Body)
+	for _, event := range [][2]string{{"snapshot", "SnapshotEvent"}, {"batch", "BatchEvent"}} {
+		for lines.Text() != "event: "+event[0] {
+			require.True(f.t, lines.Scan())
+		}
+		require.True(f.t, lines.Scan())
+		var data any
+		require.NoError(f.t, json.Unmarshal([]byte(strings.TrimPrefix(lines.Text(), "data: ")), &data))
+		require.NoError(f.t, f.doc.Components.Schemas[event[1]].Value.VisitJSON(data))
+	}
+}
+
+func (f *openAPIFixture) readCompacted(base string) {
+	revision := f.expect(204, "PUT", base+"/kv/a", "2").header.Get(wire.HeaderRevision)
+	a := f.http.send("POST", monitorAddress+"/v3/kv/compaction", `{"revision": "`+revision+`"}`)
+	require.Equal(f.t, http.StatusOK, a.status, "%s", a.body)
+	for _, path := range []string{"/kv/a?revision=2", "/kv?revision=2", "/state?revision=2", "/watch?since=2"} {
+		f.expect(410, "GET", base+path, "")
+	}
+}
+
+func (f *openAPIFixture) useMaps() {
+	const all = monitorAddress + "/v1/maps"
+	f.expect(200, "POST", all, `{"name": "orders"}`)
+	f.expect(409, "POST", all, `{"name": "orders"}`)
+	f.expect(400, "POST", all, `{"name": "a b"}`)
+	f.expect(200, "GET", all, "")
+	f.expect(200, "GET", all+"/orders", "")
+	f.expect(200, "GET", address("app1")+"/v1/maps/default", "")
+	f.expect(404, "GET", all+"/none", "")
+	f.expect(404, "GET", all+"/none/kv", "")
+	f.expect(404, "DELETE", all+"/none?yes=none", "")
+
+	ann := f.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
+	for _, url := range []string{all, all + "/orders", all + "/orders/kv", monitorAddress + httpapi.PathOpenAPI} {
+		f.expectFor(ann.client, 401, "GET", url, "")
+		f.expectFor(ann.client, 200, "GET", url, "", "Authorization", "Bearer "+ann.password)
+	}
+	basic := []string{"Authorization", access.Authorization(ann.name, ann.password)}
+	f.expectFor(ann.client, 403, "DELETE", all+"/orders?yes=orders", "", basic...)
+	for i, w := range openAPIWrites {
+		f.expectFor(ann.client, openAPIWriteStatuses[i], w[0], all+"/orders"+w[1], w[2], basic...)
+		f.expectFor(ann.client, 403, w[0], all+"/default"+w[1], w[2], basic...)
+	}
+	for _, path := range roleChecks {
+		f.expectFor(ann.client, 401, "GET", address("app1")+path+"?map=orders", "")
+	}
+	f.expect(200, "DELETE", all+"/orders?yes=orders&primary_is_stopped=false", "")
+}
+
+func (f *openAPIFixture) useChecks() {
+	primary, standby := f.roles()
+	for _, at := range []string{monitorAddress, address(primary), address(standby)} {
+		require.Equal(f.t, openAPIFile(), f.expect(200, "GET", at+httpapi.PathOpenAPI, "").body)
+		for _, path := range []string{"/health", "/livez", "/readyz"} {
+			f.expect(200, "GET", at+path, "")
+		}
+	}
+	for i, node := range []string{primary, standby, standby, standby} {
+		f.expect(200, "GET", address(node)+roleChecks[i], "")
+		f.expect(503, "GET", monitorAddress+roleChecks[i], "")
+	}
+}
+
+// loseNodes freezes both nodes under writes. Then it starts one again while no monitor runs.
+func (f *openAPIFixture) loseNodes() {
+	for _, name := range f.names() {
+		f.freeze(name)
+	}
+	var writes [][3]string
+	for _, base := range defaultMapURLs {
+		for _, w := range openAPIWrites {
+			writes = append(writes, [3]string{w[0], base + w[1], w[2]})
+		}
+	}
+	answers := make([]answer, len(writes))
+	var sending sync.WaitGroup
+	for i, w := range writes {
+		sending.Go(func() { answers[i] = f.http.send(w[0], w[1], w[2], wire.HeaderKey, fmt.Sprint("frozen", i)) })
+	}
+	sending.Wait()
+	for i, w := range writes {
+		f.check(answers[i], 504, w[0], w[1], w[2])
+	}
+	f.expect(503, "GET", monitorAddress+"/health", "")
+
+	f.crashMonitor()
+	for _, name := range f.names() {
+		f.crash(name)
+		f.unfreeze(name)
+	}
+	f.start("app1")
+	f.eventually("the node runs", func() bool { return f.http.send("GET", address("app1")+"/livez", "").code() == "" })
+	f.expect(503, "GET", address("app1")+"/readyz", "")
+	f.expect(503, "GET", address("app1")+"/v1/maps/default", "")
+}

@@ -1,0 +1,60 @@
+package integration
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+// Who alone holds what was acknowledged is lost for good, and an operator decides
+// to go on without: what that means is said, kept, and true of whoever returns.
+func TestAnOverrideLosesWhatItSaysAndNothingElse(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		first, second := c.roles()
+		put := func(key, value string) string {
+			a := c.http.put(monitorAddress, key, value)
+			require.NoError(t, a.err)
+			require.Equal(t, http.StatusNoContent, a.status, string(a.body))
+			return a.header.Get(wire.HeaderRevision)
+		}
+		put("kept", "1")
+		c.crash(second)
+		c.waitInSync(first)
+		lost := put("lost", "1")
+		put("lost", "2") // whose record says that the first was committed
+		c.powerOff(first)
+		c.start(second)
+		time.Sleep(2 * time.Second)
+		require.False(t, c.mapView().Serving, "it is not guessed")
+		require.Contains(t, c.mapView().Failover.Reason, first)
+
+		const body = `{"to":"app2","force":true,"reason":"app1 burnt"}`
+		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/failover", `{}`).code(), "nobody holds everything")
+		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/failover", body).code(), "it was heard a moment ago")
+		c.mustOrder(http.MethodPost, "/v1/failover", `{"to":"app2","force":true,"reason":"app1 burnt","primary_is_stopped":true}`)
+		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
+		require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
+		now := put("after", "1")
+		a := c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, lost)
+		require.Equal(t, "1", string(a.body), "later revisions are above those that were lost")
+		a = c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, now)
+		require.Equal(t, "1", string(a.body))
+		require.Equal(t, problem.PreconditionFailed, c.http.send(http.MethodPut, monitorAddress+"/v1/kv/kept", "2", "If-Match", `"`+lost+`"`).code())
+
+		c.start(first)
+		c.waitInSync(first, second)
+		require.Equal(t, second, c.mapView().Primary)
+		require.Equal(t, 1, c.logs.count("a forced failover gave up this replica's history"))
+		for _, name := range c.names() {
+			s, err := c.http.replica(name)
+			require.NoError(t, err)
+			require.Equal(t, map[string]string{"kept": "1", "after": "1"}, s.values, name)
+		}
+	})
+}

@@ -1,0 +1,163 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	health "understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+// page asks a process for what its page shows.
+func (c *client) page(at string) (v webui.View, ok bool) {
+	a := c.sendWithin(time.Second, http.MethodGet, at+webui.PathView, "")
+	return v, a.err == nil && a.code() == "" && json.Unmarshal(a.body, &v) == nil
+}
+
+// This is the cluster's part of the second in which the page shows the next primary.
+func TestThePageIsToldOfTheNextPrimaryAtOnce(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, standby := c.roles()
+		began := time.Now()
+		c.crash(primary)
+		require.Regexp(t, `(?s)event: primary\n.*"name":"`+primary+`".*"name":"`+standby+`"`, string(c.stream(monitorAddress+wire.PathEvents, 280*time.Millisecond)))
+		v, ok := c.http.page(monitorAddress)
+		require.True(t, ok)
+		require.Equal(t, standby, v.Maps[0].Primary)
+		require.Less(t, time.Since(began), 300*time.Millisecond)
+	})
+}
+
+// A monitor that does not lead asks the leader in the name of the user.
+func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		shown := func(o wire.UserOrder) []any {
+			user := c.addUser(o)
+			time.Sleep(soon)
+			var v webui.View
+			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+webui.PathView, "").body, &v))
+			require.Equal(t, c.leader(), v.By)
+			return []any{len(v.Maps), len(v.Nodes), v.Hour != nil, v.MayOrder}
+		}
+		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserOrder{Name: "dan", Can: "write", Map: "orders"}))
+		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserOrder{Name: "eve", Can: "read"}))
+		require.Equal(t, []any{2, 2, true, true}, shown(wire.UserOrder{Name: "ann", Can: "admin"}))
+	})
+}
+
+// checkPage compares what the page of a leading monitor says with its status, whatever has happened. A
+// status may change and change back while the page is asked, so an error must last.
+func (c *chaos) checkPage(name string, copies int) {
+	for tries := 1; ; tries++ {
+		before := c.http.clusterAt(monitorAt(name))
+		view, ok := c.http.page(monitorAt(name))
+		after := c.http.clusterAt(monitorAt(name))
+		if !ok || before.Leader != name || len(before.Maps) != 1 || !reflect.DeepEqual(lasting(before), lasting(after)) {
+			return
+		}
+		untrue := contradiction(view, before, copies)
+		switch {
+		case untrue == "":
+			return
+		case tries == 3:
+			c.find("the page of %s says %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
+			return
+		}
+	}
+}
+
+// lasting returns a status without what changes all the time.
+func lasting(c wire.Cluster) wire.Cluster {
+	c.Maps, c.Nodes = slices.Clone(c.Maps), slices.Clone(c.Nodes)
+	for i := range c.Maps {
+		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // the best one changes with the positions
+	}
+	for i, n := range c.Nodes {
+		c.Nodes[i] = wire.NodeView{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, Sees: n.Sees, Closed: n.Closed}
+	}
+	for i := range c.Refused {
+		c.Refused[i].AgoMS = 0
+	}
+	return c
+}
+
+// contradiction returns what of the status a page contradicts, or "".
+func contradiction(v webui.View, c wire.Cluster, copies int) string {
+	m := c.Maps[0]
+	unreached := func(name string) bool {
+		return slices.ContainsFunc(v.Problems, func(p string) bool {
+			return strings.HasPrefix(p, name+" is down: start it, ") || strings.HasPrefix(p, name+" is unresponsive: ") ||
+				strings.HasPrefix(p, name+" is running with an empty data directory")
+		})
+	}
+	for _, n := range c.Nodes {
+		if down := n.State == protocol.StateUnreachable; down != unreached(n.Name) {
+			return fmt.Sprintf("%s is %s", n.Name, n.State)
+		}
+	}
+	switch {
+	case m.Serving != strings.HasPrefix(v.Summary, m.Primary+" serves map default") && v.Health != webui.Failure:
+		return fmt.Sprintf("%s serves: %t", m.Primary, m.Serving)
+	case m.Failover.Possible && m.Serving && v.Health != webui.Failure && strings.Contains(v.Summary, "no failover is possible"),
+		!m.Failover.Possible && strings.Contains(v.Summary, " would take over"):
+		return fmt.Sprintf("a failover is possible: %t", m.Failover.Possible)
+	case strings.Contains(v.Summary, " would take over") && !slices.ContainsFunc(m.InSync, func(name string) bool {
+		return name != m.Primary && strings.Contains(v.Summary, "If it failed now, "+name+" ")
+	}):
+		return "in sync are " + strings.Join(m.InSync, ", ")
+	case v.Health == webui.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies &&
+		!diagnose.Check(c, time.Now()).Has(diagnose.PrimaryDiskUnwritable):
+		return "requests are served"
+	case v.Health != webui.Healthy && health.Diagnose(c, copies) == "" && !needsOperator(c):
+		return "nothing ails the cluster"
+	case v.Health == webui.Healthy && (!m.Serving || len(m.InSync) < copies || (copies > 1 && !m.Failover.Possible)):
+		return "not all is well"
+	}
+	return ""
+}
+
+// needsOperator returns true for what only an operator can end, although the cluster is well.
+func needsOperator(c wire.Cluster) bool {
+	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorView) bool { return m.StalledMS > 0 || m.DiskTrouble != "" }) {
+		return true
+	}
+	return c.Settings.WantCopies == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
+}
+
+// isFarBehind reports whether a node is a follower whose lag the page counts as a problem.
+func isFarBehind(n wire.NodeView) bool {
+	return n.Follower && slices.ContainsFunc(n.Maps, func(m wire.NodeMapView) bool { return m.CopiesBehindMS >= 30_000 })
+}
+
+// checkPages requires that every process shows that all is well.
+func (c *chaos) checkPages() {
+	c.t.Helper()
+	var doors []string
+	for _, name := range c.monitorNames() {
+		doors = append(doors, monitorAt(name))
+	}
+	for _, name := range c.names() {
+		doors = append(doors, address(name))
+	}
+	for _, at := range doors {
+		view, ok := c.http.page(at)
+		if !ok || (c.http.cluster().Settings.WantCopies > 1 && (view.Health != webui.Healthy || len(view.Problems) > 0)) {
+			c.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
+		}
+	}
+}

@@ -1,0 +1,173 @@
+package integration
+
+import (
+	"encoding/json"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/health"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+// The status of a cluster with a single fault must fit this many lines and columns.
+const (
+	statusLines   = 15
+	statusColumns = 100
+)
+
+var (
+	printedCode   = regexp.MustCompile(`\[([A-Z_]+)\]`)
+	findingSeries = regexp.MustCompile(`(?m)^understudy_finding\{code="(\w+)",severity="(.+)"\} (\d+)$`)
+	riskyAdvice   = regexp.MustCompile(`--(force|discard|confirm-stopped|replace)(\s|[.,;]|$)|node admit|backup restore|map drop`)
+)
+
+// checkFindings requires that status, health and the web UI agree at every process, and that the leader's metric
+// agrees with its status.
+func (c *cluster) checkFindings(all []prediction) {
+	for _, p := range all {
+		c.checkPrintedStatus(p)
+		c.checkVerdicts(p)
+	}
+	for _, name := range c.monitorNames() {
+		c.checkFindingMetric(name)
+	}
+}
+
+func (c *cluster) checkPrintedStatus(p prediction) {
+	text, verdict := strings.Join(strings.Fields(p.printed), " "), p.findings.Verdict(p.status.Maps)
+	require.Contains(c.t, text, verdict)
+	require.NotRegexp(c.t, riskyAdvice, text, "%s suggests a command that can lose data", p.address)
+	if p.findings.Worst() <= diagnose.Info {
+		return
+	}
+	require.True(c.t, strings.HasPrefix(text, verdict), "%s prints:\n%s", p.address, p.printed)
+	var want, got []string
+	for _, f := range p.findings.Merged() {
+		want = append(want, string(f.Code))
+	}
+	for _, m := range printedCode.FindAllStringSubmatch(text, -1) {
+		got = append(got, m[1])
+	}
+	require.Equal(c.t, want, got, "%s prints:\n%s", p.address, p.printed)
+	lines := strings.Split(strings.TrimSuffix(p.printed, "\n"), "\n")
+	tooWide := slices.ContainsFunc(lines, func(line string) bool { return utf8.RuneCountInString(line) > statusColumns })
+	require.False(c.t, tooWide || len(lines) > statusLines, "the status of %s is too large:\n%s", p.address, p.printed)
+}
+
+// checkVerdicts compares health and the web UI with the findings. Only the requests of health itself may change its
+// exit code: a successful read can lower it, and a failed read or a process that is not ready can raise it.
+func (c *cluster) checkVerdicts(p prediction) {
+	worst := p.findings.Worst()
+	color := map[diagnose.Severity]webui.Health{
+		diagnose.OK: webui.Healthy, diagnose.Info: webui.Healthy,
+		diagnose.Warning: webui.Warning, diagnose.AtRisk: webui.Warning, diagnose.Critical: webui.Failure,
+	}
+	require.Equal(c.t, color[worst], p.view.Health, "%v", p)
+	require.Equal(c.t, p.findings.Headline(), p.view.Cause, "%v", p)
+	require.Equal(c.t, p.health.Problems, p.view.Problems)
+	switch own := p.health.Findings.With(diagnose.ReadFailed, diagnose.ProcessNotReady); {
+	case worst == diagnose.Critical && p.health.Code == health.AtRisk:
+		require.True(c.t, p.readable, "%v", p)
+	case own.Worst() > worst:
+		require.Equal(c.t, own.Worst().ExitCode(), p.health.Code, "%v", p)
+		return
+	default:
+		require.Equal(c.t, worst.ExitCode(), p.health.Code, "%v", p)
+	}
+	require.Contains(c.t, p.health.Summary, p.findings.Verdict(p.status.Maps))
+}
+
+// checkFindingMetric requires that a monitor exports the findings of its status if it leads, and none otherwise. It
+// retries, because the status may change between the two requests.
+func (c *cluster) checkFindingMetric(monitor string) {
+	var want, got map[diagnose.Code]int
+	for range 3 {
+		var status wire.Cluster
+		a := c.http.sendWithin(time.Second, http.MethodGet, monitorAt(monitor)+wire.PathCluster, "")
+		if a.code() != "" {
+			return
+		}
+		require.NoError(c.t, json.Unmarshal(a.body, &status))
+		want, got = nil, map[diagnose.Code]int{}
+		if status.Leader == monitor {
+			want = diagnose.Check(status, time.Now()).Counts()
+		}
+		metrics := c.http.sendWithin(time.Second, http.MethodGet, monitorAt(monitor)+"/metrics", "")
+		for _, m := range findingSeries.FindAllStringSubmatch(string(metrics.body), -1) {
+			d := slices.IndexFunc(diagnose.Codes, func(d diagnose.Definition) bool { return string(d.Code) == m[1] })
+			require.Equal(c.t, diagnose.Codes[d].Severity.String(), m[2])
+			got[diagnose.Code(m[1])], _ = strconv.Atoi(m[3])
+		}
+		if maps.Equal(want, got) {
+			return
+		}
+	}
+	require.Equal(c.t, want, got, "the metric of %s", monitor)
+}
+
+// headline is the finding that the status must list first after a fault at some kinds of processes.
+type headline struct {
+	at   processKinds
+	code diagnose.Code
+	// anySubject is true if the finding need not be about the process at which the fault was injected.
+	anySubject bool
+	// optional is true if the fault stays unnoticed in some variants, for example until a write reveals it.
+	optional bool
+}
+
+// shows adds a headline about the faulty process, the cluster or the map. For kinds of processes without a headline,
+// the leader must report no problem: the cluster has recovered, or does not notice the fault within the settle time.
+func (f predictedFault) shows(at processKinds, code diagnose.Code) predictedFault {
+	f.headlines = append(f.headlines, headline{at: at, code: code})
+	return f
+}
+
+// showsAny is like shows, for a fault that affects several processes or a link between them.
+func (f predictedFault) showsAny(at processKinds, code diagnose.Code) predictedFault {
+	f.headlines = append(f.headlines, headline{at: at, code: code, anySubject: true})
+	return f
+}
+
+// mayShow is like shows, for a fault that only some variants reveal.
+func (f predictedFault) mayShow(at processKinds, code diagnose.Code) predictedFault {
+	f.headlines = append(f.headlines, headline{at: at, code: code, anySubject: f.at == once, optional: true})
+	return f
+}
+
+// headlineAt returns the expected headline for a kind of process, or the zero value.
+func (f predictedFault) headlineAt(kind processKinds) headline {
+	for _, h := range f.headlines {
+		if h.at&kind != 0 {
+			return h
+		}
+	}
+	return headline{}
+}
+
+// checkHeadline checks the first finding of the leader, or of any process if no leader responds. Other processes may
+// blame their peers, because a partition looks the same from both sides.
+func (c *cluster) checkHeadline(all []prediction, want headline, subject string) {
+	leaders := slices.DeleteFunc(slices.Clone(all), func(p prediction) bool { return p.address != monitorAt(p.status.Leader) })
+	if len(leaders) > 0 {
+		all = leaders
+	}
+	matches := func(p prediction) bool {
+		if p.findings.Worst() <= diagnose.Info {
+			return want.code == "" || want.optional
+		}
+		first := p.findings[0]
+		isProcess := first.Subject.Kind == diagnose.KindNode || first.Subject.Kind == diagnose.KindMonitor
+		return first.Code == want.code && (!isProcess || want.anySubject || first.Subject.Name == subject)
+	}
+	require.True(c.t, slices.ContainsFunc(all, matches), "the headline is not %q about %s: %v", want.code, subject, all)
+}

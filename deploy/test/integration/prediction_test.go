@@ -1,0 +1,391 @@
+package integration
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/client/health"
+	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+const (
+	// settleDelay is how long a fault lasts before the status is taken, unless its row gives another time. A closed
+	// port takes three reach checks to notice.
+	settleDelay = 5 * time.Second
+	// quickSettleDelay is enough for a fault that only heartbeats and the rounds of the monitors have to show.
+	quickSettleDelay = 2500 * time.Millisecond
+	// takeoverTimeout bounds a predicted takeover. It has room for an election.
+	takeoverTimeout = 3 * time.Second
+	// servedTimeout bounds a request that counts as served.
+	servedTimeout = 3 * time.Second
+	// predictionSample is the number of cases of which the short size runs one.
+	predictionSample = 31
+)
+
+// TestPredictions treats the status as a prediction. Each case injects one fault of [predictedFaults] at one kind of
+// process, and lets it settle. Then it takes the status and the result of understudy health at every process, kills the
+// primary, and compares:
+//   - If a status said that a node would take over, that node does.
+//   - If a status listed no problem, clients of that process were served.
+//   - The exit code of the health check was right about both.
+//   - Status, health, the web UI and the metric agreed, and the headline named the fault.
+//
+// A write can reveal a fault, and so make the status true. So a cluster is either quiet, and no client writes until the
+// takeover, or it is busy. The full size tries each fault once at each kind of process, and takes the variants of that
+// kind in turn: quiet or busy, one monitor or three. With runsVariable set, it tries all variants.
+//
+// Some faults of a disk show only at the next stamp. A whole minute costs a CPU second, so these cases wait for it only
+// with runsVariable set. Otherwise their stamps come more often.
+func TestPredictions(t *testing.T) {
+	t.Parallel()
+	count := 0
+	for row, fault := range predictedFaults() {
+		for column, kind := range placesByKind() {
+			if kind[0].kind&fault.at == 0 {
+				continue
+			}
+			count++
+			sampled := count%predictionSample == 0
+			for variant := range 2 * len(kind) {
+				if variant != (row+column)%(2*len(kind)) && os.Getenv(runsVariable) == "" {
+					continue
+				}
+				p, busy := kind[variant/2], variant%2 == 1
+				p.cluster.secret = fault.secret
+				if fault.settle == quietDiskDelay && os.Getenv(runsVariable) == "" {
+					p.cluster.monitor = oftenStamped
+				}
+				t.Run(fault.name+"/"+p.name+map[bool]string{false: "/quiet", true: "/busy"}[busy], func(t *testing.T) {
+					if !sampled {
+						testsize.FullOnly(t)
+					}
+					t.Parallel()
+					inBubble(t, p.cluster, func(_ *testing.T, c *cluster) { c.tryPrediction(fault, p, busy) })
+				})
+			}
+		}
+	}
+}
+
+// processKinds is a set of kinds of processes.
+type processKinds int
+
+const (
+	atPrimary processKinds = 1 << iota
+	atStandby
+	atSpare
+	atFollower
+	atOnlyMonitor
+	atLeader // of three monitors
+	atOtherMonitor
+
+	atNodes    = atPrimary | atStandby | atFollower // those with a copy
+	atThree    = atLeader | atOtherMonitor
+	atMonitors = atOnlyMonitor | atThree
+	atAll      = atNodes | atMonitors
+	// once is for a fault of the whole cluster. It is tried with one monitor and with three.
+	once = atOnlyMonitor | atLeader
+)
+
+// place is a process in a cluster, at which a fault is injected.
+type place struct {
+	name    string
+	kind    processKinds
+	cluster clusterOptions
+	find    func(c *cluster) string // returns the name of the process, and starts it if it is a follower
+}
+
+// placesByKind returns the places for each kind of process.
+func placesByKind() [][]place {
+	primary := func(c *cluster) string { return c.mapView().Primary }
+	standby := func(c *cluster) string { return c.allMaps()[protocol.DefaultMapName].Failover.Candidate }
+	spare := func(c *cluster) string { return c.mapView().Spares[0] }
+	follower := func(c *cluster) string {
+		c.addFollower(far, farLink)
+		c.waitFollowing(far)
+		return far
+	}
+	shape := func(nodes, copies, monitors int) clusterOptions {
+		return clusterOptions{nodes: nodes, copies: copies, monitors: monitors, node: func(name string, o *appnode.Options) {
+			o.Follower = name == far
+		}}
+	}
+	return [][]place{
+		{
+			{"primary", atPrimary, shape(2, 2, 1), primary},
+			{"primary with three monitors", atPrimary, shape(2, 2, 3), primary},
+		},
+		{
+			{"standby", atStandby, shape(2, 2, 1), standby},
+			{"one of two standbys", atStandby, shape(3, 3, 1), standby},
+			{"standby with three monitors", atStandby, shape(2, 2, 3), standby},
+		},
+		{{"spare", atSpare, shape(3, 2, 1), spare}},
+		{
+			{"follower", atFollower, shape(2, 2, 1), follower},
+			{"follower with three monitors", atFollower, shape(2, 2, 3), follower},
+		},
+		{{"only monitor", atOnlyMonitor, shape(2, 2, 1), (*cluster).leader}},
+		{{"leading monitor", atLeader, shape(2, 2, 3), (*cluster).leader}},
+		{{"other monitor", atOtherMonitor, shape(2, 2, 3), func(c *cluster) string { return c.followers()[0] }}},
+	}
+}
+
+// tryPrediction runs one case of [TestPredictions].
+func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
+	c.t.Cleanup(c.crashAll)
+	c.waitReady(c.monitorNames()...)
+	if fault.virtual {
+		addAddress(c, new(lan)).holder()
+		time.Sleep(firstCheck)
+	}
+	c.waitWell()
+	target := p.find(c)
+	c.mustPut("before", "v")
+	time.Sleep(200 * time.Millisecond) // A follower has the write, too.
+	settle := cmp.Or(fault.settle, settleDelay)
+	if settle == quietDiskDelay {
+		time.Sleep(lastWriteDelay)
+		if p.cluster.monitor != nil {
+			settle = stallNoticed
+		}
+	}
+	fault.inject(c, target)
+	if busy {
+		for i := range 3 { // They need a new segment.
+			c.http.sendWithin(time.Second, http.MethodPut, c.anyAddress()+fmt.Sprint("/v1/kv/big-", i), big())
+		}
+	}
+	time.Sleep(settle)
+
+	all := c.predictions()
+	c.checkFindings(all)
+	c.checkHeadline(all, fault.headlineAt(p.kind), target)
+	if fault.named != "" {
+		names := func(p prediction) bool { return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.named) }
+		require.True(c.t, slices.ContainsFunc(all, names), "no status says %q: %v", fault.named, all)
+	}
+	for _, p := range all {
+		require.False(c.t, fault.unwell && p.health.Code == health.Well, "%v", p)
+		c.checkServedAsPredicted(p, busy)
+	}
+	c.checkAddress(all)
+	if busy {
+		time.Sleep(time.Second) // These writes may change the in-sync set.
+	}
+	// The checks above took time, so the first predictions may be about the past.
+	c.checkTakeover(c.predictions(), fault.heardLate)
+}
+
+// prediction is what a client learns from one process.
+type prediction struct {
+	address   string
+	primary   string
+	candidate string   // the node that would take over, or ""
+	standbys  []string // those in sync
+	status    wire.Cluster
+	findings  diagnose.Findings
+	printed   string // the output of understudy status
+	view      webui.View
+	health    health.Report
+	allWell   bool // the status lists no problem
+	readable  bool // the read of the health check has succeeded
+}
+
+func (p prediction) String() string {
+	return fmt.Sprintf("%s says: %s %q", p.address, p.health.Summary, p.health.Problems)
+}
+
+// addresses returns the address of each monitor and node.
+func (c *cluster) addresses() (all []string) {
+	for _, name := range c.monitorNames() {
+		all = append(all, monitorAt(name))
+	}
+	for _, name := range c.names() {
+		all = append(all, address(name))
+	}
+	return all
+}
+
+// anyAddress returns the first address through which a read succeeds, or else that of the first monitor.
+func (c *cluster) anyAddress() string {
+	for _, at := range c.addresses() {
+		if c.http.sendWithin(300*time.Millisecond, http.MethodGet, at+"/v1/kv/before", "").code() == "" {
+			return at
+		}
+	}
+	return monitorAddress
+}
+
+// predictions returns the predictions of all processes that answer. Some answer late, and the in-sync set may change
+// meanwhile, as it does for a standby behind a slow link. The first answers are then about the past, so it asks again.
+func (c *cluster) predictions() []prediction {
+	for range 3 {
+		before := c.newestVersion()
+		all := c.askForPredictions()
+		if c.newestVersion() == before {
+			return all
+		}
+	}
+	return c.askForPredictions()
+}
+
+// newestVersion returns the highest version of the default map's record among the processes that answer at once.
+func (c *cluster) newestVersion() (newest protocol.Version) {
+	for _, at := range c.addresses() {
+		var status wire.Cluster
+		a := c.http.sendWithin(time.Millisecond, http.MethodGet, at+wire.PathCluster, "")
+		if a.code() == "" && json.Unmarshal(a.body, &status) == nil && len(status.Maps) > 0 {
+			newest = max(newest, status.Maps[0].Version)
+		}
+	}
+	return newest
+}
+
+// askForPredictions asks all processes at the same time.
+func (c *cluster) askForPredictions() []prediction {
+	c.http.close() // Each run of the client makes new connections.
+	addresses := c.addresses()
+	all := make([]prediction, len(addresses))
+	var asking sync.WaitGroup
+	for i, at := range addresses {
+		asking.Go(func() { all[i] = c.predictionAt(at) })
+	}
+	asking.Wait()
+	return slices.DeleteFunc(all, func(p prediction) bool { return p.address == "" })
+}
+
+// predictionAt sends the requests of understudy health to one process. It returns the zero value if there is no answer.
+func (c *cluster) predictionAt(at string) prediction {
+	get := func(path string) answer { return c.http.sendWithin(5*time.Second, http.MethodGet, at+path, "") }
+	var read, ready answer
+	var asking sync.WaitGroup
+	asking.Go(func() { read = get("/health") })
+	asking.Go(func() { ready = get("/readyz") })
+	answered := get(wire.PathCluster)
+	asking.Wait()
+	var status wire.Cluster
+	if answered.code() != "" || ready.err != nil || json.Unmarshal(answered.body, &status) != nil {
+		return prediction{}
+	}
+	var self health.Process
+	if json.Unmarshal(ready.body, &self) != nil { // A monitor answers with plain text.
+		_, self.Reason, _ = strings.Cut(string(ready.body), "not ready: ")
+	}
+	var readErr error
+	if read.code() != "" {
+		readErr = read.failure()
+	}
+	view := uiserver.NewView(at, status, uiserver.AllRights())
+	var printed strings.Builder
+	_ = health.WriteStatus(&printed, status) // A write to memory does not fail.
+	p := prediction{
+		address: at, health: health.Assess(status, self, readErr), readable: readErr == nil,
+		allWell: view.Health == webui.Healthy, status: status,
+		findings: diagnose.Check(status, time.Now()), printed: printed.String(), view: view,
+	}
+	if len(view.Maps) > 0 {
+		p.primary, p.candidate = view.Maps[0].Primary, view.Maps[0].Next
+		p.standbys = slices.DeleteFunc(view.Maps[0].InSync, func(name string) bool { return name == p.primary })
+	}
+	return p
+}
+
+// checkServedAsPredicted compares a prediction with what a client of the same process gets. It writes only if mayWrite.
+func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
+	if p.health.Code == health.Well {
+		require.NotEmpty(c.t, p.candidate, "%v", p)
+	}
+	if !p.allWell && !p.readable {
+		require.Equal(c.t, health.NotServed, p.health.Code, "%v", p)
+		return
+	}
+	a := c.http.sendWithin(servedTimeout, http.MethodGet, p.address+"/v1/kv/before", "")
+	if a.code() == "" {
+		require.Equal(c.t, "v", string(a.body), "%v", p)
+		if !mayWrite {
+			return
+		}
+		a = c.http.sendWithin(servedTimeout, http.MethodPut, p.address+"/v1/kv/served", strings.Repeat("v", 100))
+	}
+	if p.allWell || p.health.Code != health.NotServed {
+		require.Empty(c.t, a.code(), "a request fails (%s), and %v", a.body, p)
+	}
+}
+
+// checkTakeover kills the primary if a status says that a node would take over, and requires that this node does.
+// With heardLate, another standby that the status has named as in sync may take its place.
+func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
+	all = slices.DeleteFunc(all, func(p prediction) bool { return p.candidate == "" })
+	if len(all) == 0 {
+		return
+	}
+	for _, p := range all {
+		// The process reaches no other any more. It ends later, because it may be waiting for its disk.
+		c.logs.note(p.primary + " is killed")
+		c.net.Crash(c.http.host(p.primary))
+	}
+	deadline := time.Now().Add(takeoverTimeout)
+	var at string
+	for _, p := range all {
+		allowed := []string{p.candidate}
+		if heardLate {
+			allowed = p.standbys
+		}
+		for {
+			if i := slices.IndexFunc(allowed, c.isServingPrimary); i >= 0 {
+				at = address(allowed[i])
+				break
+			}
+			require.True(c.t, time.Now().Before(deadline), "%s does not take over, and %v", p.candidate, p)
+			time.Sleep(100 * time.Millisecond)
+		}
+	}
+	require.Equal(c.t, "v", string(c.http.get(at, "before").body), "%v", all)
+	if slices.ContainsFunc(all, func(p prediction) bool { return p.allWell }) {
+		require.Empty(c.t, c.http.put(at, "after", "v").code(), "the new primary takes no write, and %v", all)
+	}
+	c.checkAddress(all)
+}
+
+// checkAddress requires that a new client is served at the virtual address, if there is one, and a process has said
+// that all is well.
+func (c *cluster) checkAddress(all []prediction) {
+	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.allWell || p.health.Code == health.Well }) {
+		a := virtual{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, virtualAt+"/v1/kv/before", "")
+		require.Empty(c.t, a.code(), "the virtual address is not served, and %v", all)
+	}
+}
+
+func (c *cluster) isServingPrimary(name string) bool {
+	return c.http.sendWithin(time.Second, http.MethodGet, address(name)+"/primary", "").code() == ""
+}
+
+// crashAll ends all processes at once. One with a failed disk could not stop without an error.
+func (c *cluster) crashAll() {
+	for _, host := range c.hosts() {
+		c.net.Crash(host)
+	}
+	for _, name := range c.monitorNames() {
+		c.crashMonitorOf(name)
+	}
+	for _, name := range c.names() {
+		c.crash(name)
+	}
+}

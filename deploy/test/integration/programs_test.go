@@ -1,0 +1,91 @@
+package integration
+
+import (
+	"strings"
+	"sync"
+	"time"
+
+	"understudy.example/client/program"
+)
+
+// programs stands for the commands of understudy lock and node on-role, and records their runs.
+type programs struct {
+	// behave returns how long a run takes, and its exit code. Runs ignore SIGTERM.
+	behave func(env map[string]string) (time.Duration, int)
+
+	mu   sync.Mutex // guards runs and their records
+	runs []*programRun
+}
+
+// runRecord is what happened to a run. Times are zero until it has happened.
+type runRecord struct {
+	env                      map[string]string
+	began, terminated, ended time.Time
+}
+
+type programRun struct {
+	runRecord
+	of           *programs
+	finish, kill *time.Timer
+	done         chan int
+}
+
+// taking returns programs that all take the same time, and have the same exit code.
+func taking(d time.Duration, code int) *programs {
+	return &programs{behave: func(map[string]string) (time.Duration, int) { return d, code }}
+}
+
+func (p *programs) start(deadline time.Time, env ...string) (program.Run, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	r := &programRun{runRecord: runRecord{env: map[string]string{}, began: time.Now()}, of: p, done: make(chan int, 1)}
+	for _, pair := range env {
+		name, value, _ := strings.Cut(pair, "=")
+		r.env[strings.TrimPrefix(name, "UNDERSTUDY_")] = value
+	}
+	takes, code := p.behave(r.env)
+	r.finish = time.AfterFunc(takes, func() { r.end(code) })
+	r.kill = time.AfterFunc(time.Until(deadline), func() { r.end(137) })
+	p.runs = append(p.runs, r)
+	return r, nil
+}
+
+func (p *programs) records() (all []runRecord) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, r := range p.runs {
+		all = append(all, r.runRecord)
+	}
+	return all
+}
+
+// overlap returns true if a run began before the one before it had ended.
+func (p *programs) overlap() bool {
+	all := p.records()
+	for i := 1; i < len(all); i++ {
+		if before := all[i-1].ended; before.IsZero() || all[i].began.Before(before) {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *programRun) end(code int) {
+	r.of.mu.Lock()
+	defer r.of.mu.Unlock()
+	if r.ended.IsZero() {
+		r.ended = time.Now()
+		r.finish.Stop()
+		r.kill.Stop()
+		r.done <- code
+	}
+}
+
+func (r *programRun) Terminate() {
+	r.of.mu.Lock()
+	defer r.of.mu.Unlock()
+	r.terminated = time.Now()
+}
+
+func (r *programRun) KillAt(deadline time.Time) { r.kill.Reset(time.Until(deadline)) }
+func (r *programRun) Done() <-chan int          { return r.done }

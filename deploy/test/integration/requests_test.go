@@ -1,0 +1,182 @@
+package integration
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/webui"
+)
+
+// counted returns the requests on the page of a process, once all reports have arrived.
+func (c *cluster) counted(at string) tally.Count {
+	c.t.Helper()
+	time.Sleep(4 * time.Second)
+	v, ok := c.http.page(at)
+	require.True(c.t, ok)
+	require.NotNil(c.t, v.Hour)
+	return v.Hour.Count
+}
+
+// The page has the figures that a client has measured, whichever way it took. They outlast the primary.
+func TestThePageCountsWhatAClientSees(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	try := variants(t)
+	for _, way := range []string{"library", "leader", "follower", "standby"} {
+		try(way, func(t *testing.T) {
+			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				primary, standby := c.roles()
+				lib := c.library()
+				defer lib.Close()
+				at := map[string]string{"leader": monitorAt(c.leader()), "follower": monitorAt(c.followers()[0]), "standby": address(standby)}[way]
+				seen := c.counted(address(standby))
+				put := func() {
+					began := time.Now()
+					var err error
+					if way == "library" {
+						_, err = lib.Put(context.Background(), "k", []byte("v"))
+					} else if a := c.http.put(at, "k", "v"); a.code() != "" {
+						err = a.failure()
+					}
+					seen.Requests, seen.LongestUS = seen.Requests+1, max(seen.LongestUS, tally.Microseconds(time.Since(began)))
+					if err != nil {
+						seen.Failed++
+					}
+				}
+				same := func(failed int) {
+					t.Helper()
+					shown := c.counted(monitorAddress)
+					require.EqualValues(t, failed, seen.Failed)
+					require.Equal(t, [2]uint64{seen.Requests, seen.Failed}, [2]uint64{shown.Requests, shown.Failed})
+					require.InDelta(t, seen.LongestUS, shown.LongestUS, 10e3, "but for the way to the process")
+				}
+				for range 20 {
+					put()
+				}
+				same(0)
+
+				c.powerOff(primary)
+				put()
+				require.Greater(t, seen.LongestUS, uint32(200e3))
+				same(0)
+
+				c.start(primary)
+				c.waitInSync(c.names()...)
+				c.mustOrder(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
+				c.crash(primary)
+				time.Sleep(time.Second)
+				put()
+				same(1)
+
+				if way != "library" { // which knows only one monitor
+					c.crashMonitorOf(c.leader())
+					require.Equal(t, seen.Requests, c.counted(address(standby)).Requests, "the next leader has counted too")
+				}
+			})
+		})
+	}
+}
+
+// A cluster that is only watched has no requests. A long list is one, also at a standby, which asks the primary.
+func TestOnlyRequestsOfClientsCount(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		for _, key := range []string{"a", "a", "b", "c"} {
+			require.Empty(t, c.http.put(monitorAddress, key, strings.Repeat("v", 1<<20)).code())
+		}
+		before := c.counted(monitorAddress).Requests
+		for _, at := range []string{monitorAddress, address("app1"), address("app2")} {
+			for _, path := range []string{"/health", webui.PathData + "?map=default&key=a"} {
+				require.Empty(t, c.http.send(http.MethodGet, at+path, "").code(), path)
+			}
+		}
+		require.Equal(t, before, c.counted(monitorAddress).Requests)
+		_, standby := c.roles()
+		require.Empty(t, c.http.send(http.MethodGet, address(standby)+"/v1/state", "").code())
+		require.Equal(t, before+1, c.counted(monitorAddress).Requests)
+	})
+}
+
+// The library keeps its figures while no monitor answers.
+func TestAFailureWithoutAMonitorCountsLater(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		lib := c.library()
+		defer lib.Close()
+		_, err := lib.Put(context.Background(), "k", nil)
+		require.NoError(t, err)
+		primary, _ := c.roles()
+		c.crashMonitor()
+		c.crash(primary)
+		_, err = lib.Put(context.Background(), "k", nil)
+		require.Error(t, err)
+		c.startMonitor()
+		c.start(primary)
+		c.waitInSync(c.names()...)
+		require.Equal(t, "1 request, 1 failed, longest 10,000 ms", c.counted(monitorAddress).Text())
+	})
+}
+
+// A request that could not succeed in any cluster says nothing of this one.
+func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
+		ctx := t.Context()
+		c.createMap("orders")
+		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
+		lib, err := understudy.Open(understudy.Options{
+			Monitors: c.monitorAddresses(), Dial: c.net.Host("shop").Dial, User: "ann", Password: ann.password, CAFile: c.caFile(),
+		})
+		require.NoError(t, err)
+		defer lib.Close()
+		orders, err := lib.Map(ctx, "orders")
+		require.NoError(t, err)
+		refused := func(what string, err error) {
+			t.Helper()
+			require.Error(t, err, what)
+			require.Zero(t, c.counted(monitorAddress).Failed, what)
+			view, _ := c.http.page(monitorAddress)
+			for _, line := range view.Hour.Reports {
+				require.Contains(t, line, " report 0 failed", what)
+			}
+		}
+		_, err = lib.Get(ctx, "k")
+		refused("no right for the map", err)
+		_, err = orders.Put(ctx, "k", nil, understudy.IfPresent())
+		refused("a condition", err)
+		over, cancel := context.WithTimeout(ctx, -time.Second)
+		defer cancel()
+		_, err = orders.Put(over, "k", nil)
+		refused("a deadline in the past", err)
+		c.dropMap("orders")
+		time.Sleep(time.Second)
+		_, err = orders.Get(ctx, "k")
+		refused("a dropped map", err)
+	})
+}
+
+// A program often ends because its request has failed. So does the command-line client.
+func TestTheFailureOfAProgramThatEndsCounts(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.mustOrder(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
+		_, standby := c.roles()
+		c.crash(standby)
+		time.Sleep(time.Second)
+		lib := c.library()
+		_, err := lib.Put(t.Context(), "k", nil)
+		lib.Close()
+		require.Error(t, err)
+		require.EqualValues(t, 1, c.counted(monitorAddress).Failed)
+		c.start(standby)
+	})
+}

@@ -1,0 +1,211 @@
+package integration
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// forced returns the target of understudy backup restore --force --confirm-stopped.
+func forced(discard ...string) backup.Target {
+	return backup.Target{Force: &backup.Force{Reason: "fire", PrimaryIsStopped: true, Discard: discard}}
+}
+
+// savedAndWritten returns a backup in which k is "saved" in the maps default and orders. Both have a newer value.
+func (a *archivist) savedAndWritten() []byte {
+	a.c.createMap("orders")
+	a.putAll("saved", "default", "orders")
+	file, _ := a.save("")
+	a.putAll("newer", "default", "orders")
+	return file
+}
+
+// replaceMachines switches app1 and app2 off, and starts empty nodes with the given names.
+func (c *cluster) replaceMachines(names ...string) {
+	c.powerOff("app1")
+	c.powerOff("app2")
+	for _, name := range names {
+		c.nodes[name] = newNode(c.newDisk())
+		c.start(name)
+	}
+	time.Sleep(3 * time.Second)
+}
+
+func (a *archivist) restoreNotes(file []byte, to backup.Target) string {
+	a.c.t.Helper()
+	res, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
+	require.NoError(a.c.t, err)
+	return strings.Join(res.Notes, "\n")
+}
+
+func TestBothDataMachinesAreLost(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		a := c.archivist()
+		c.createMap("dropped")
+		c.addUser(wire.UserOrder{Name: "removed", Can: "read"})
+		file := a.savedAndWritten()
+		a.refuses(file, forced(), "this restore has none")
+		c.dropMap("dropped")
+		c.createMap("later")
+		c.mustOrder(http.MethodDelete, wire.PathUsers+"/removed", "")
+		c.mustOrder(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
+		shop := c.addUser(wire.UserOrder{Name: "shop", Can: "write", Map: "orders"})
+		c.replaceMachines("app1", "app2")
+
+		for _, to := range []backup.Target{{}, {Replace: true}, replaceDefault} {
+			a.refuses(file, to, "add --force --reason TEXT")
+		}
+		a.refuses(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add --confirm-stopped (nothing was restored)")
+		require.False(t, a.isRestoring())
+		notes := a.restoreNotes(file, forced())
+		require.Contains(t, notes, "map later is not in the backup, and is still lost")
+		require.Contains(t, notes, "map dropped was not in the cluster, and is back")
+		require.Equal(t, []string{"default", "dropped", "later", "orders"}, c.mapNames())
+		require.Equal(t, "saved", string(shop.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
+		require.Equal(t, "saved", a.state("default")["k"])
+
+		c.mustOrder(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")
+		c.waitMaps("all copies", whole)
+		require.EqualValues(t, 7*time.Second, c.http.cluster().Settings.Hold)
+		_, saved := a.save("")
+		require.Equal(t, 1, saved.Users)
+	})
+}
+
+func TestLostNodesReturnAfterARestoreOntoNewNamesAtLevel0(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	o := levels{}.options()
+	o.monitors, o.copies = 1, 2
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		file := a.savedAndWritten()
+		c.mustOrder(http.MethodPatch, wire.PathConfig, `{"min_copies":2}`)
+		c.replaceMachines("app3", "app4")
+		a.restore(file, forced())
+		c.waitMaps("all copies", whole)
+		require.Zero(t, c.http.cluster().Level)
+
+		c.start("app1")
+		c.start("app2")
+		for _, name := range []string{"app1", "app2"} {
+			c.eventually(name+" has set its copies aside", func() bool { return c.filesIn(name, "/data/aside") == 2 })
+		}
+		require.Equal(t, "saved", c.read("default", "k"))
+		require.Equal(t, "saved", c.read("orders", "k"))
+	})
+}
+
+func TestARestoreOfLostMapsPassesNoFollower(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		c.addFollower(far, farLink)
+		file := a.savedAndWritten()
+		c.waitFollowing(far)
+		c.replaceMachines("app1", "app2")
+		a.refuses(file, forced(), "the follower far runs, and has a copy of map default")
+		c.forceFailover(far)
+		a.refuses(file, forced(), "add --discard far")
+		require.Contains(t, a.restoreNotes(file, forced(far)), "map default is not lost, and stays as it is")
+		require.Equal(t, "newer", c.read("default", "k"))
+		require.Equal(t, "saved", c.read("orders", "k"))
+	})
+}
+
+// After the kill, either the old nodes stay lost, or they return. A map that was not overridden yet then survives.
+func TestARestoreOfLostMapsThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, returns := range []bool{false, true} {
+		for steps, done := 3, false; !done && !t.Failed(); steps++ {
+			inBubble(t, clusterOptions{nodes: 2, copies: 2}, func(t *testing.T, c *cluster) {
+				a := c.archivist()
+				file := a.savedAndWritten()
+				c.replaceMachines("app3")
+				_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), forced())
+				done = err == nil || (returns && c.mapView().Serving)
+				want := map[string]string{"default": "saved", "orders": "saved"}
+				for name, m := range c.allMaps() {
+					switch {
+					case m.Hidden:
+					case !m.Serving && returns:
+						want[name] = "newer"
+					case m.Serving && c.read(name, "k") == "saved":
+						want[name] = "written since"
+						a.putAll(want[name], name)
+					}
+				}
+				if returns {
+					c.start("app1")
+					c.start("app2")
+					time.Sleep(2 * time.Second)
+				}
+				if err != nil {
+					require.True(t, a.isRestoring(), "after %d steps", steps)
+					a.restoreNotes(file, forced())
+				}
+				require.False(t, a.isRestoring())
+				require.Equal(t, []string{"default", "orders"}, c.mapNames())
+				for name, value := range want {
+					require.Equal(t, value, c.read(name, "k"), "map %s after %d steps", name, steps)
+				}
+			})
+		}
+	}
+}
+
+// breakingOff returns a backup whose map orders breaks off after its first line.
+func breakingOff(file []byte) []byte {
+	lines := bytes.SplitAfter(file, []byte("\n"))
+	at := slices.IndexFunc(lines, func(l []byte) bool { return bytes.HasPrefix(l, []byte(`{"type":"map","map":"orders"`)) })
+	cut := append(bytes.Join(lines[:at+2], nil), `{"type":"missing","map":"orders","reason":"no answer"}`+"\n"...)
+	return fmt.Appendf(cut, `{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256(cut))
+}
+
+func TestALostMapThatBreaksOffInTheBackupDoesNotPassForRestored(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, checked := range []bool{true, false} {
+		inBubble(t, two(), func(t *testing.T, c *cluster) {
+			a, to := c.archivist(), forced()
+			file := a.savedAndWritten()
+			broken := breakingOff(file)
+			c.replaceMachines("app1", "app2")
+			if checked {
+				contents, err := backup.Check(bytes.NewReader(broken))
+				require.ErrorIs(t, err, backup.ErrIncomplete)
+				to.Force.Missing = contents.Missing
+				require.Contains(t, a.restoreNotes(broken, to), "map orders is not in the backup, and is still lost")
+				require.False(t, c.allMaps()["orders"].Serving)
+			} else {
+				a.refuses(broken, to, "the backup lacks map orders, which has no keys")
+				a.refuses(broken, to, "the backup lacks map orders, which has no keys")
+				require.True(t, a.isRestoring())
+				a.servesNoClient("orders")
+			}
+			a.restore(file, backup.Target{Map: "orders", Force: forced().Force})
+			if !checked {
+				a.restoreNotes(broken, to)
+			}
+			require.False(t, a.isRestoring())
+			require.Equal(t, "saved", c.read("default", "k"))
+			require.Equal(t, "saved", c.read("orders", "k"))
+		})
+	}
+}

@@ -1,0 +1,63 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestRightsFollowTheNameOfARestoredMap(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		a := c.archivist()
+		c.createMap("orders")
+		c.createMap("other")
+		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		shop := c.addUser(wire.UserOrder{Name: "shop", Can: "write", Map: "orders"})
+		moved := c.addUser(wire.UserOrder{Name: "moved", Can: "write", Map: "orders"})
+		all, _ := a.save("")
+		one, _ := a.save("orders")
+		c.mustOrder(http.MethodPost, wire.PathUsers, `{"name":"moved","can":"write","map":"other"}`)
+		c.dropMap("other")
+		get := func(l login) answer { return l.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
+		restore := func(file []byte, replace bool) []string {
+			res, err := a.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "orders", Replace: replace})
+			require.NoError(t, err)
+			return res.Notes
+		}
+
+		c.dropMap("orders")
+		require.Equal(t, []string{"user shop has its right for map orders again"}, restore(all, false))
+		require.Equal(t, "saved", string(get(shop).body))
+		require.Equal(t, problem.Forbidden, get(moved).code(), "the registry is newer than the file")
+
+		c.dropMap("orders")
+		c.createMap("orders")
+		require.Equal(t, problem.Forbidden, get(shop).code(), "only a restore passes a right on")
+		restore(one, true)
+		require.Equal(t, "saved", string(get(shop).body))
+
+		// The drop has left the history.
+		order := a.Order
+		a.Order = func(ctx context.Context, method, path string, message, answer any) error {
+			err := order(ctx, method, path, message, answer)
+			if inventory, ok := answer.(*wire.Inventory); ok && err == nil {
+				inventory.Restore.Orphans["shop"] = ""
+			}
+			return err
+		}
+		c.dropMap("orders")
+		require.Contains(t, restore(one, false)[0], "understudy user add shop")
+		restore(all, true)
+		require.Equal(t, "saved", string(get(shop).body))
+	})
+}

@@ -1,0 +1,128 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+func TestTheRestoreOfAClusterCanBeRepeatedAfterItHasReplacedKeys(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a, all := c.archivist(), backup.Target{Replace: true}
+		c.createMap("orders")
+		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		file, _ := a.save("")
+		c.dropMap("orders")
+		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "former"})
+		killed := a.Cluster
+		killed.Order = func(ctx context.Context, method, path string, message, answer any) error {
+			if method == http.MethodPut {
+				return errKilled
+			}
+			return a.Order(ctx, method, path, message, answer)
+		}
+		_, err := killed.Restore(t.Context(), bytes.NewReader(file), all)
+		require.ErrorContains(t, err, "To finish the restore, repeat the command")
+		a.restore(file, all)
+		require.Equal(t, "saved", c.read("orders", "k"))
+		require.Equal(t, "former", c.read("default-old-1", "k"))
+		a.refuses(file, all, "the cluster is not empty")
+	})
+}
+
+// interrupted is a client that calls before ahead of each write.
+type interrupted struct {
+	kv.Service
+	before func()
+}
+
+func (i interrupted) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	i.before()
+	return i.Service.Txn(ctx, t)
+}
+
+// A second restore runs between any two steps of the first one.
+func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		set := func(value string) []byte {
+			a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
+			file, _ := a.save("default")
+			return file
+		}
+		files := map[string][]byte{"first": set("first"), "second": set("second")}
+		for steps, left := 1, 0; left <= 0; steps++ {
+			set("former")
+			want, got := []string{"former"}, []string{}
+			restore := func(by backup.Cluster, name string) {
+				if _, err := by.Restore(t.Context(), bytes.NewReader(files[name]), replaceDefault); err == nil {
+					want = append(want, name)
+				}
+			}
+			before := func() {
+				left--
+				if left == 0 {
+					restore(a.Cluster, "second")
+				}
+			}
+			first := a.Cluster
+			first.Primary = func(id protocol.MapID) (kv.Service, func()) {
+				s, end := a.Primary(id)
+				return interrupted{s, before}, end
+			}
+			first.Order = func(ctx context.Context, method, path string, message, answer any) error {
+				before()
+				return a.Order(ctx, method, path, message, answer)
+			}
+			left = steps
+			restore(first, "first")
+			for name, m := range c.allMaps() {
+				require.False(t, m.Hidden)
+				got = append(got, c.read(name, "k"))
+				if name != "default" {
+					c.dropMap(name)
+				}
+			}
+			require.Subset(t, got, want, "at step %d", steps)
+		}
+	})
+}
+
+// The watched key is in neither state, so only the swap can end the watch. The lease would end during the test.
+func TestARestoreEndsTheWatchesAndLeasesOfTheLibrary(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
+		file, _ := a.save("")
+		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", TTL: 5 * time.Second})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		ended := make(chan error, 1)
+		go func() {
+			for _, err := range a.lib.Watch(ctx, "absent") {
+				if err != nil {
+					ended <- err
+				}
+			}
+		}()
+		time.Sleep(time.Second)
+		a.restore(file, replaceDefault)
+		require.Equal(t, problem.Compacted, problem.CodeOf(<-ended))
+		time.Sleep(10 * time.Second)
+		require.Equal(t, "saved", c.read("default", "k"))
+	})
+}

@@ -1,0 +1,152 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// servesNoClient requires that a client which knows the id of a map gets no answer to any kind of request.
+func (a *archivist) servesNoClient(name string) {
+	t, id := a.c.t, a.c.allMaps()[name].Map
+	t.Helper()
+	s, end := a.Primary(id)
+	defer end()
+	refuses := func(what string, ask func(context.Context) error) {
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		err := ask(ctx)
+		require.Error(t, err, "%s of map %s", what, name)
+		require.NotEqual(t, problem.BadRequest, problem.CodeOf(err), "%v", err)
+	}
+	for _, level := range []kv.Level{kv.Linearizable, kv.Stale} {
+		refuses("a read", func(ctx context.Context) error {
+			_, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "k", Level: level})
+			return err
+		})
+	}
+	refuses("a write", func(ctx context.Context) error {
+		_, err := s.Txn(ctx, &kv.Txn{Map: id, Then: []kv.Op{{Kind: kv.OpPut, Key: "lock"}}})
+		return err
+	})
+}
+
+func TestALostMapServesNoClientUntilItIsRestored(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	level0 := levels{}.options()
+	level0.monitors, level0.copies = 1, 2
+	for _, o := range []clusterOptions{two(), level0} {
+		inBubble(t, o, func(t *testing.T, c *cluster) {
+			a := c.archivist()
+			file := a.savedAndWritten()
+			c.replaceMachines("app3", "app4")
+			waiting := make(chan string, 1)
+			a.Progress = func(verb, name string, _, _ int) {
+				if verb != "checking" {
+					return
+				}
+				a.servesNoClient(name)
+				if name == protocol.DefaultMapName {
+					go func() { waiting <- c.read(name, "k") }()
+					time.Sleep(100 * time.Millisecond)
+				}
+			}
+			a.restore(file, forced())
+			require.Equal(t, "saved", <-waiting)
+			require.Equal(t, []string{"default", "orders"}, c.mapNames())
+		})
+	}
+}
+
+// interruptAt restores until the first keys of a map are sent, and leaves everything as a killed client would.
+func (a *archivist) interruptAt(mapName string, file []byte, to backup.Target) {
+	a.c.t.Helper()
+	killed, dead := a.Cluster, false
+	killed.Order = func(ctx context.Context, method, path string, message, answer any) error {
+		if dead {
+			return errKilled
+		}
+		return a.Order(ctx, method, path, message, answer)
+	}
+	left := 1000
+	killed.Primary = func(id protocol.MapID) (kv.Service, func()) {
+		s, end := a.Primary(id)
+		return dying{s, &left}, end
+	}
+	killed.Progress = func(_, name string, _, _ int) {
+		if name == mapName {
+			dead, left = true, 0
+		}
+	}
+	_, err := killed.Restore(a.c.t.Context(), bytes.NewReader(file), to)
+	require.ErrorIs(a.c.t, err, errKilled)
+}
+
+func (c *cluster) replaceMonitorAndAdopt() {
+	c.crashMonitor()
+	c.wipeMonitor(monitorName)
+	c.startMonitor()
+	time.Sleep(3 * time.Second)
+	c.adopted("", false)
+	c.waitMaps("all copies", whole)
+}
+
+func TestARestoreStaysUnfinishedAfterAnAdoption(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for _, to := range []backup.Target{{}, forced()} {
+		inBubble(t, two(), func(t *testing.T, c *cluster) {
+			a := c.archivist()
+			file := a.savedAndWritten()
+			c.dropMap("orders")
+			if to.Force != nil {
+				c.replaceMachines("app1", "app2")
+			} else {
+				a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
+			}
+			a.interruptAt("orders", file, to)
+			c.replaceMonitorAndAdopt()
+			require.True(t, a.isRestoring())
+			a.servesNoClient("orders")
+			a.restore(file, to)
+			require.False(t, a.isRestoring())
+			require.Equal(t, []string{"default", "orders"}, c.mapNames())
+			require.Equal(t, "saved", c.read("default", "k"))
+			require.Equal(t, "saved", c.read("orders", "k"))
+			require.Equal(t, problem.BadRequest, c.order(http.MethodPost, wire.PathMaps, `{"name":"restore-progress"}`).code())
+		})
+	}
+}
+
+func TestABackupWithoutAMonitorSaysThatARestoreIsUnfinished(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		file := a.savedAndWritten()
+		c.dropMap("orders")
+		a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
+		a.interruptAt("orders", file, backup.Target{})
+		c.crashMonitor()
+		for range 2 {
+			_, err := a.saveAt("app1")
+			require.ErrorIs(t, err, backup.ErrIncomplete)
+			require.ErrorContains(t, err, "restore")
+			c.crash("app1")
+			c.start("app1")
+			time.Sleep(time.Second)
+		}
+	})
+}

@@ -1,0 +1,109 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/backup"
+	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// isRestoring reports whether the status says that a restore of the cluster is not finished. Then no backup succeeds.
+func (a *archivist) isRestoring() bool {
+	a.c.t.Helper()
+	v := uiserver.NewView(monitorName, a.c.http.cluster(), uiserver.AllRights())
+	if _, ok := a.c.allMaps()[wire.ProgressMap]; !ok {
+		require.NotContains(a.c.t, v.Summary, "restore")
+		return false
+	}
+	require.Contains(a.c.t, v.Summary, "The restore of the cluster is not finished")
+	_, err := a.Save(a.c.t.Context(), new(bytes.Buffer), "")
+	require.ErrorContains(a.c.t, err, "the restore of the cluster is not finished")
+	return true
+}
+
+func (c *cluster) mapNames() []string { return slices.Sorted(maps.Keys(c.allMaps())) }
+
+// putAll sets the key k in each of the maps.
+func (a *archivist) putAll(value string, names ...string) {
+	for _, name := range names {
+		a.do(name, kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
+	}
+}
+
+func TestTheRestoreOfAClusterIsWholeOrTheStatusSaysSo(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	o := clusterOptions{nodes: 2, secret: true}
+	var file []byte
+	inBubble(t, o, func(_ *testing.T, c *cluster) {
+		c.plainLinks()
+		a := c.archivist()
+		c.createMap("orders")
+		a.putAll("saved", "default", "orders")
+		c.addUser(wire.UserOrder{Name: "shop", Can: "write", Map: "orders"})
+		file, _ = a.save("")
+	})
+	for steps, done := 0, false; !done && !t.Failed(); steps++ {
+		inBubble(t, o, func(t *testing.T, c *cluster) {
+			c.plainLinks()
+			a := c.archivist()
+			_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), backup.Target{})
+			done = err == nil
+			want := "saved"
+			if !done {
+				require.ErrorIs(t, err, errKilled)
+				if c.read("default", "k") == "saved" {
+					require.True(t, a.isRestoring(), "after %d steps", steps)
+					want = "written since"
+					a.putAll(want, "default")
+				}
+				_, err = a.Restore(t.Context(), bytes.NewReader(file), backup.Target{})
+				require.NoError(t, err, "after %d steps", steps)
+			}
+			require.False(t, a.isRestoring())
+			require.Equal(t, []string{"default", "orders"}, c.mapNames())
+			require.Equal(t, want, c.read("default", "k"))
+			require.Equal(t, "saved", c.read("orders", "k"))
+			_, saved := a.save("")
+			require.Equal(t, 1, saved.Users)
+		})
+	}
+}
+
+// Only the order that ends the restore fails, so the client could still clean up. The backup has no other map that
+// could show what is missing.
+func TestAnUnfinishedRestoreStaysInTheStatus(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		a.putAll("saved", "default")
+		file, _ := a.save("")
+		a.refuses(file, backup.Target{}, "the map has keys")
+		require.False(t, a.isRestoring())
+
+		a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
+		failing := a.Cluster
+		failing.Order = func(ctx context.Context, method, path string, message, answer any) error {
+			if end, ok := message.(wire.EndRestore); ok && !end.Abort {
+				return errKilled
+			}
+			return a.Order(ctx, method, path, message, answer)
+		}
+		for range 2 {
+			_, err := failing.Restore(t.Context(), bytes.NewReader(file), backup.Target{})
+			require.ErrorIs(t, err, errKilled)
+			require.True(t, a.isRestoring())
+		}
+		c.dropMap(wire.ProgressMap)
+		require.False(t, a.isRestoring())
+	})
+}

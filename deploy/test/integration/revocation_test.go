@@ -1,0 +1,200 @@
+package integration
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// A user connects in every protocol, to a monitor and to both nodes, once with each of its two passwords. Dropping the
+// old password closes exactly the connections that used it, and removing the user closes the rest.
+func TestRevocation_ClosesConnections(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		const user = wire.PathUsers + "/ann"
+		oldPassword := c.addUser(wire.UserOrder{Name: "ann", Can: protocol.MayRead}).password
+		var changed wire.UserChanged
+		require.NoError(t, json.Unmarshal(c.order(http.MethodPost, user+wire.PathPassword, "").body, &changed))
+		var readers sync.WaitGroup
+		defer readers.Wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+
+		ca := c.caFile()
+		connectAll := func(password string) map[string][]*trackedConn {
+			all := map[string][]*trackedConn{}
+			for name, connect := range revocationProtocols() {
+				for _, at := range []string{monitorAddress, address("app1"), address("app2")} {
+					s := &revocableSession{t: t, ctx: ctx, readers: &readers, host: c.net.Host("ann").Dial, ca: ca, at: at, password: password}
+					connect(s)
+					time.Sleep(10 * time.Millisecond)
+					all[name+" at "+at] = s.open()
+					require.NotEmpty(t, s.open(), "%s at %s", name, at)
+				}
+			}
+			return all
+		}
+		requireClosed := func(all map[string][]*trackedConn, want bool) {
+			t.Helper()
+			var wrong []string
+			for name, conns := range all {
+				for _, conn := range conns {
+					if conn.closed.Load() != want {
+						wrong = append(wrong, name)
+					}
+				}
+			}
+			require.Empty(t, wrong, "want closed: %v", want)
+		}
+		withOld, withNew := connectAll(oldPassword), connectAll(changed.Password)
+		requireClosed(withOld, false)
+
+		c.mustOrder(http.MethodDelete, user+wire.PathPassword, "")
+		time.Sleep(2 * soon)
+		requireClosed(withOld, true)
+		requireClosed(withNew, false)
+
+		c.mustOrder(http.MethodDelete, user, "")
+		time.Sleep(2 * soon)
+		requireClosed(withNew, true)
+	})
+}
+
+// revocationProtocols returns a function for each protocol that logs in and stays connected.
+func revocationProtocols() map[string]func(*revocableSession) {
+	key := &pb.RangeRequest{Key: []byte("k")}
+	return map[string]func(*revocableSession){
+		"idle HTTP":    func(s *revocableSession) { s.request("GET", "/v1/state", "") },
+		"HTTP watch":   func(s *revocableSession) { s.request("GET", "/v1/watch", "") },
+		"health check": func(s *revocableSession) { s.request("GET", "/livez", "") },
+		"web UI":       func(s *revocableSession) { s.request("GET", "/", "", "Accept", "text/html") },
+		"event stream": func(s *revocableSession) { s.request("GET", "/v1/events", "") },
+		"JSON":         func(s *revocableSession) { s.request("POST", "/v3/kv/range", `{"key":"aw=="}`) },
+		"JSON login": func(s *revocableSession) {
+			s.request("POST", "/v3/auth/authenticate", fmt.Sprintf(`{"name":"ann","password":%q}`, s.password), "Authorization", "")
+		},
+		"WebSocket": func(s *revocableSession) {
+			s.request("GET", "/v3/watch", "", "Connection", "Upgrade", "Upgrade", "websocket",
+				"Sec-WebSocket-Version", "13", "Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA==")
+		},
+		"gRPC login": func(s *revocableSession) {
+			_, err := pb.NewAuthClient(s.grpc()).Authenticate(s.ctx, &pb.AuthenticateRequest{Name: "ann", Password: s.password})
+			require.NoError(s.t, err)
+		},
+		"gRPC token": func(s *revocableSession) {
+			_, err := pb.NewKVClient(s.grpc()).Range(metadata.AppendToOutgoingContext(s.ctx, "token", s.password), key)
+			require.NoError(s.t, err)
+		},
+		"library": func(s *revocableSession) {
+			lib, err := understudy.Open(understudy.Options{
+				Monitors: []string{s.at}, Dial: s.dial, User: "ann", Password: s.password, CAFile: s.ca,
+			})
+			require.NoError(s.t, err)
+			s.readers.Go(func() { <-s.ctx.Done(); lib.Close() })
+			_, err = lib.State(s.ctx)
+			require.NoError(s.t, err)
+		},
+	}
+}
+
+// revocableSession is a client that keeps its connections until the server closes them or ctx is done.
+type revocableSession struct {
+	t                *testing.T
+	ctx              context.Context
+	readers          *sync.WaitGroup
+	host             secure.Dial
+	ca, at, password string
+
+	mu    sync.Mutex // guards conns
+	conns []*trackedConn
+}
+
+// trackedConn records its Close, which every client here calls as soon as the server has closed the connection.
+type trackedConn struct {
+	net.Conn
+	closed atomic.Bool
+}
+
+func (c *trackedConn) Close() error {
+	c.closed.Store(true)
+	return c.Conn.Close()
+}
+
+func (s *revocableSession) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := s.host(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	tracked := &trackedConn{Conn: conn}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.conns = append(s.conns, tracked)
+	context.AfterFunc(s.ctx, func() { _ = conn.Close() })
+	return tracked, nil
+}
+
+func (s *revocableSession) open() (open []*trackedConn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, conn := range s.conns {
+		if !conn.closed.Load() {
+			open = append(open, conn)
+		}
+	}
+	return open
+}
+
+func (s *revocableSession) dialTLS() secure.Dial {
+	user, err := secure.NewLogin(secure.Credentials{User: "ann", CAFile: s.ca}, s.dial, zerolog.Nop())
+	require.NoError(s.t, err)
+	return user.Dial
+}
+
+// request sends an HTTP request that must succeed, and reads the response in the background.
+func (s *revocableSession) request(method, path, body string, header ...string) {
+	r, err := http.NewRequestWithContext(s.ctx, method, "http://"+s.at+path, strings.NewReader(body))
+	require.NoError(s.t, err)
+	r.Header.Set("Authorization", "Bearer "+s.password)
+	for i := 0; i < len(header); i += 2 {
+		r.Header.Set(header[i], header[i+1])
+	}
+	res, err := (&http.Transport{DialContext: s.dialTLS()}).RoundTrip(r) //nolint:bodyclose // the reader closes it
+	require.NoError(s.t, err)
+	s.readers.Go(func() {
+		_, _ = io.Copy(io.Discard, res.Body)
+		_ = res.Body.Close()
+	})
+	require.Less(s.t, res.StatusCode, http.StatusMultipleChoices, "%s at %s", path, s.at)
+}
+
+func (s *revocableSession) grpc() *grpc.ClientConn {
+	dial := s.dialTLS()
+	conn, err := grpc.NewClient("passthrough:///"+s.at, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, "tcp", address) }))
+	require.NoError(s.t, err)
+	s.readers.Go(func() { <-s.ctx.Done(); _ = conn.Close() })
+	return conn
+}

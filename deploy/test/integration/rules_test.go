@@ -1,0 +1,260 @@
+package integration
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// observability is the directory of the rules, their unit tests, the
+// dashboard and the example configuration.
+const observability = "../../observability"
+
+// TestObservability checks the metrics of a running cluster, and the rules and the
+// dashboard against them.
+func TestObservability(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	p := recordCluster(t)
+	t.Run("metrics are named and explained", func(t *testing.T) { lint(t, p.texts) })
+	t.Run("metrics move", func(t *testing.T) { moves(t, p.series) })
+	t.Run("unit tests use real series", func(t *testing.T) { realSeries(t, p.series) })
+	t.Run("rules and dashboard", func(t *testing.T) {
+		p.checkDashboard(t)
+		promtool(t, "test", "rules", p.unitTest(t))
+	})
+}
+
+// TestRules runs the unit tests of the rules, and checks that each alert has one.
+func TestRules(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	rules, tests := read(t, "rules.yml"), readRuleTests(t)
+	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
+		alert, rule, _ := strings.Cut(rule, "\n")
+		fires := regexp.MustCompile(`ALERTS\{alertname="` + alert + `".*`).FindString(tests)
+		require.NotEmpty(t, fires, "rules_test.yml has no test in which %s fires", alert)
+		for _, m := range regexp.MustCompile(`\$labels\.(\w+)`).FindAllStringSubmatch(rule, -1) {
+			require.Contains(t, fires, m[1]+"=", "the text of %s uses a label that the alert does not have", alert)
+		}
+	}
+	for _, job := range []string{monitorsJob, nodesJob} {
+		require.Contains(t, read(t, "prometheus.yml"), "job_name: "+job+"\n")
+	}
+	promtool(t, "check", "config", filepath.Join(observability, "prometheus.yml"))
+	promtool(t, "test", "rules", filepath.Join(observability, "rules_test.yml"))
+	promtool(t, "test", "rules", filepath.Join(observability, "rules_days_test.yml"))
+}
+
+// TestRunbook_MatchesCodesAndAlerts checks that the runbook has exactly one entry for each code, in the section of its
+// severity, and one for each alert that does not link to the entry of a code.
+func TestRunbook_MatchesCodesAndAlerts(t *testing.T) {
+	t.Parallel()
+	var want, got []string
+	for _, d := range slices.Concat(diagnose.Codes, diagnose.ClientCodes) {
+		want = append(want, fmt.Sprintf("%s findings: %s", d.Severity, d.Code))
+	}
+	rules := read(t, "rules.yml")
+	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
+		alert, rule, _ := strings.Cut(rule, "\n")
+		anchor := "{{ $labels.code | toLower }}"
+		if !strings.Contains(rule, "understudy_finding") {
+			anchor = strings.ToLower(alert)
+			want = append(want, "other alerts: "+alert)
+		}
+		require.Contains(t, rule, "runbook: docs/troubleshooting.md#"+anchor+"\n", alert)
+	}
+	for _, section := range strings.Split(read(t, "../../docs/troubleshooting.md"), "\n## ")[1:] {
+		title, _, _ := strings.Cut(section, "\n")
+		for _, m := range regexp.MustCompile(`(?m)^### (.+)\n[^#\n]`).FindAllStringSubmatch(section, -1) {
+			got = append(got, strings.ToLower(title)+": "+m[1])
+		}
+	}
+	require.ElementsMatch(t, want, got)
+}
+
+func readRuleTests(t *testing.T) string {
+	return read(t, "rules_test.yml") + read(t, "rules_days_test.yml")
+}
+
+func read(t *testing.T, name string) string {
+	text, err := os.ReadFile(filepath.Join(observability, name))
+	require.NoError(t, err)
+	return string(text)
+}
+
+// promtool runs Prometheus' own checker. Without it the test is skipped, but not in CI.
+func promtool(t *testing.T, args ...string) {
+	t.Helper()
+	path, err := exec.LookPath("promtool")
+	if err != nil {
+		const missing = "promtool is not installed, so alert rules and dashboard are not checked (Debian: package prometheus)"
+		if os.Getenv("CI") == "true" {
+			t.Fatal(missing)
+		}
+		t.Skip(missing)
+	}
+	out, err := exec.CommandContext(t.Context(), path, args...).CombinedOutput()
+	require.NoError(t, err, "promtool %s:\n%s", strings.Join(args, " "), out)
+}
+
+// ruleCheck is an expression that must return nothing, as in a unit test of promtool.
+type ruleCheck struct {
+	Expr string `json:"expr"`
+	At   string `json:"eval_time"`
+}
+
+// check adds a check at the newest scrape. promtool runs it later.
+func (s *scraper) check(expr string) {
+	s.checks = append(s.checks, ruleCheck{expr, fmt.Sprint(scrapeEvery * time.Duration(s.count-1))})
+}
+
+// unitTest writes what was recorded, and the checks, as a file for promtool.
+func (s *scraper) unitTest(t *testing.T) string {
+	type input struct {
+		Series string `json:"series"`
+		Values string `json:"values"`
+	}
+	var inputs []input
+	for series, values := range s.series {
+		inputs = append(inputs, input{series, strings.Join(values, " ")})
+	}
+	rules, err := filepath.Abs(filepath.Join(observability, "rules.yml"))
+	require.NoError(t, err)
+	text, err := json.Marshal(map[string]any{ // which is YAML, too
+		"rule_files":          []string{rules},
+		"evaluation_interval": scrapeEvery.String(),
+		"tests":               []any{map[string]any{"interval": scrapeEvery.String(), "input_series": inputs, "promql_expr_test": s.checks}},
+	})
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "recorded.yml")
+	require.NoError(t, os.WriteFile(file, text, 0o600))
+	return file
+}
+
+// checkDashboard adds a check for each query of the dashboard: at some time it has
+// returned a series with all labels that its legend names.
+func (s *scraper) checkDashboard(t *testing.T) {
+	type query struct {
+		Expr   string `json:"expr"`
+		Legend string `json:"legendFormat"`
+	}
+	var dashboard struct {
+		Annotations struct {
+			List []query `json:"list"`
+		} `json:"annotations"`
+		Panels []struct {
+			Targets []query `json:"targets"`
+		} `json:"panels"`
+	}
+	require.NoError(t, json.Unmarshal([]byte(read(t, "dashboard.json")), &dashboard))
+	queries := dashboard.Annotations.List[1:] // the first is Grafana's own
+	for _, panel := range dashboard.Panels {
+		queries = append(queries, panel.Targets...)
+	}
+	variables := strings.NewReplacer("$cluster", "main", "$map", ".*", "$__rate_interval", "1m")
+	for _, q := range queries {
+		expr := "(" + variables.Replace(q.Expr) + ")"
+		for _, m := range regexp.MustCompile(`\{\{ *(\w+) *\}\}`).FindAllStringSubmatch(q.Legend, -1) {
+			expr += " unless on (" + m[1] + ") vector(1)" // drops series without this label
+		}
+		s.check("absent(count_over_time((" + expr + ")[1h:15s]))")
+	}
+}
+
+// realSeries checks that the processes export the series of the rules' unit tests. So a
+// metric or a label that is renamed in the code is noticed in the rules.
+func realSeries(t *testing.T, recorded map[string][]string) {
+	split := func(series string) (name string, labels []string) {
+		name, rest, _ := strings.Cut(strings.TrimSuffix(series, "}"), "{")
+		return name, strings.Split(rest, ",")
+	}
+	for _, m := range regexp.MustCompile(`series: '(.+?)'`).FindAllStringSubmatch(readRuleTests(t), -1) {
+		name, labels := split(m[1])
+		found := false
+		for series := range recorded {
+			n, all := split(series)
+			if n == "understudy_finding" { // Only the leader exports it, and any monitor may have led.
+				all = append(all, `instance="m1"`, `instance="m2"`)
+			}
+			found = found || (n == name && !slices.ContainsFunc(labels, func(l string) bool { return !slices.Contains(all, l) }))
+		}
+		require.True(t, found, "rules_test.yml uses %s, and no process exports it", m[1])
+	}
+}
+
+// lint checks names and help texts of what each process exports.
+func lint(t *testing.T, texts map[string][]byte) {
+	require.Len(t, texts, 6)
+	for instance, text := range texts {
+		problems, err := promlint.New(bytes.NewReader(text)).Lint()
+		require.NoError(t, err, instance)
+		for _, x := range problems {
+			require.False(t, strings.HasPrefix(x.Metric, "understudy_"), "%s: %s: %s", instance, x.Metric, x.Text)
+		}
+		own := 0
+		for _, m := range regexp.MustCompile(`(?m)^# HELP (\w+) (.*)$`).FindAllStringSubmatch(string(text), -1) {
+			if !strings.HasPrefix(m[1], "understudy_") {
+				require.Regexp(t, `^(go|process|promhttp)_`, m[1])
+				continue
+			}
+			own++
+			require.Regexp(t, `^[A-Z1].*\.$`, m[2], "the help of %s is a sentence", m[1])
+			require.LessOrEqual(t, strings.Count(string(text), "\n"+m[1]+"{"), 200, "%s has too many series for so small a cluster", m[1])
+		}
+		require.Greater(t, own, 15, instance)
+	}
+}
+
+// still are the metrics whose values need not change in the recorded cluster: they
+// describe the build or the configuration, or disks in memory take no time, or the
+// state is over between two scrapes, or the cluster has no such fault.
+var still = []string{
+	"understudy_build_info", "understudy_state_limit_bytes", "understudy_wanted_copies", "understudy_min_copies", "understudy_monitors",
+	"understudy_remembered_requests_limit", "understudy_certificate_expiry_timestamp_seconds", "understudy_all_maps_limit_bytes",
+
+	"understudy_replication_lag_seconds", "understudy_snapshot_sends_in_progress", "understudy_resync_in_progress",
+	"understudy_journal_sync_duration_seconds_sum", "understudy_resync_duration_seconds_sum", "understudy_snapshot_write_duration_seconds_sum",
+	"understudy_disk_unsynced_seconds", "understudy_clock_skew_seconds", "understudy_has_leader", "understudy_upstream_connected",
+
+	"understudy_disk_full", "understudy_node_maintenance", "understudy_node_closed",
+	"understudy_stream_relayed_bytes_total", "understudy_differing_views", "understudy_spares", "understudy_failover_paused",
+	"understudy_connections_refused_total", "understudy_virtual_address_at_risk",
+	"understudy_last_backup_timestamp_seconds", "understudy_bucket_trouble",
+	"understudy_proxy_reads_resent_total", "understudy_member_replacements_total",
+
+	// TestRepair_IsReportedUntilItSucceeds checks that these change.
+	"understudy_corruptions_total", "understudy_disk_repairing", "understudy_scrub_completed_timestamp_seconds",
+}
+
+// moves checks that every other metric has had more than one value.
+func moves(t *testing.T, recorded map[string][]string) {
+	values := map[string]map[string]bool{} // by metric
+	for series, all := range recorded {
+		name, _, _ := strings.Cut(series, "{")
+		if values[name] == nil {
+			values[name] = map[string]bool{}
+		}
+		for _, v := range all {
+			values[name][v] = v != gone
+		}
+	}
+	for name, seen := range values {
+		delete(seen, gone)
+		require.True(t, len(seen) > 1 || slices.Contains(still, name), "%s has always been the same", name)
+	}
+}

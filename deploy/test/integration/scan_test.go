@@ -1,0 +1,27 @@
+package integration
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+)
+
+func TestAScanShowsOneRevisionThroughAFailover(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		a := c.archivist()
+		want, got := a.fill("default", "a"), map[string]string{}
+		for e, err := range a.lib.Scan(t.Context(), "") {
+			require.NoError(t, err)
+			got[e.Key] = string(e.Value)
+			if len(got) == 1 {
+				a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k", End: "l"})
+				primary, _ := c.roles()
+				c.crash(primary)
+			}
+		}
+		require.Equal(t, want, got)
+	})
+}

@@ -1,0 +1,70 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+// A map that exists and one that does not must look the same to all who have no right for it.
+func TestNoProcessRevealsOtherMaps(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
+		c.createMap("orders")
+		c.createMap("payroll")
+		guest := c.addUser(wire.UserOrder{Name: "guest", Can: "read", Map: "orders"})
+		stranger := guest
+		stranger.password = "wrong"
+		time.Sleep(soon)
+		seen := func(u login, at, path, name string) string {
+			a := u.ask(http.MethodGet, at+strings.ReplaceAll(path, "NAME", name), "")
+			require.NoError(t, a.err)
+			return fmt.Sprint(a.status, a.header.Get(wire.HeaderEpoch), strings.ReplaceAll(string(a.body), name, "NAME"))
+		}
+		for _, at := range c.addresses() {
+			for _, path := range []string{
+				"/v1/maps/NAME", "/v1/maps/NAME/state", "/v1/maps/NAME/kv/k", "/v1/maps/NAME/watch", "/v1/backup/maps/NAME",
+				"/primary?map=NAME", "/standby?map=NAME", "/read-only?map=NAME", webui.PathData + "?map=NAME",
+			} {
+				for _, u := range []login{guest, stranger} {
+					require.Equal(t, seen(u, at, path, "nothing"), seen(u, at, path, "payroll"), at+path)
+				}
+			}
+			for _, path := range []string{"/", "/v1/maps", "/readyz", "/health", webui.PathView} {
+				require.NotContains(t, seen(guest, at, path, "NAME"), "payroll", at+path)
+			}
+		}
+		node := address("app1")
+		require.Equal(t, "2001", seen(guest, node, "/read-only?map=NAME", "orders"), "the status and the epoch")
+		require.Equal(t, "200", seen(guest, node, "/read-only?map=NAME", "default"), "no epoch without the right")
+		require.Equal(t, "200", seen(stranger, node, "/read-only?map=NAME", "default"))
+		require.Equal(t, "401", seen(stranger, node, "/read-only?map=NAME", "orders"))
+	})
+}
+
+func TestTheReportsOfAUserAreShownApart(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+		guest := c.addUser(wire.UserOrder{Name: "guest", Can: "read"})
+		time.Sleep(soon)
+		for _, name := range c.monitorNames() {
+			a := guest.ask(http.MethodPost, monitorAt(name)+wire.PathWaited, `{"failed":1000,"longest_us":300000000}`)
+			require.Empty(t, a.code())
+		}
+		require.Zero(t, c.counted(monitorAddress).Failed)
+		var v webui.View
+		require.NoError(t, json.Unmarshal(guest.ask(http.MethodGet, monitorAddress+webui.PathView, "").body, &v))
+		require.Less(t, v.Hour.LongestUS, uint32(300_000_000))
+		require.Equal(t, []string{"Programs of user guest report 3,000 failed, longest 300,000 ms"}, v.Hour.Reports)
+	})
+}

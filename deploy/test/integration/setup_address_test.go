@@ -1,0 +1,167 @@
+package integration
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/setup"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// withDiskAt returns a machine at ip that has a copy of this machine's files, and runs nothing yet.
+func (s *setupMachine) withDiskAt(ip string) *setupMachine {
+	next := s.site.add(s.name, ip)
+	require.NoError(s.site.t, os.RemoveAll(next.root))
+	require.NoError(s.site.t, os.CopyFS(next.root, os.DirFS(s.root)))
+	require.NoError(s.site.t, os.Chmod(next.root+"/etc/understudy/secret", 0o600))
+	return next
+}
+
+func TestJoin_MovesStandby(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, _, two, token := s.three(setup.Options{})
+		clone := two.withDiskAt("10.0.0.62")
+		clone.refuses(clone.join, setup.Options{}, token, "this machine is a clone")
+
+		two.powerOff()
+		lost := time.Now()
+		two = two.withDiskAt("10.0.0.52")
+		two.lifetime = setup.Leased
+		out := two.mustJoin(setup.Options{}, two.token())
+		require.Contains(t, out, "warning: 10.0.0.52 was assigned dynamically")
+		require.Contains(t, out, "waiting: the monitor admits two at 10.0.0.52:8080")
+		require.GreaterOrEqual(t, time.Since(lost), time.Minute, "join has not confirmed the move")
+		small.requireWell()
+
+		two.powerOff()
+		lost = time.Now()
+		two.withDiskAt("10.0.0.53").mustJoin(setup.Options{PrimaryIsStopped: true}, token)
+		require.Less(t, time.Since(lost), time.Minute)
+		small.requireWell()
+	})
+}
+
+// The old addresses are unresponsive, or belong to other machines, which refuse connections.
+func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
+	testsize.FullOnly(t)
+	for name, isReused := range map[string]bool{"unresponsive": false, "reused": true} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				small, one, two, _ := s.three(setup.Options{})
+				for _, m := range []*setupMachine{small, one, two} {
+					m.powerOff()
+					if isReused {
+						s.net.Host(m.ip)
+					}
+				}
+				small, one, two = small.withDiskAt("10.0.1.3"), one.withDiskAt("10.0.1.1"), two.withDiskAt("10.0.1.2")
+				token := s.tokenIn(small.mustInit(setup.Options{Listen: small.ip}, setup.Token{}))
+				_, err := two.join(setup.Options{}, token)
+				require.ErrorContains(t, err, "run understudy join --confirm-stopped")
+				require.Contains(t, small.status().Maps[0].Failover.Reason, "understudy join --confirm-stopped")
+				out, err := two.join(setup.Options{}, token)
+				require.Contains(t, fmt.Sprint(out, err), "understudy join --confirm-stopped", "repeating is no confirmation")
+
+				confirmed := setup.Options{PrimaryIsStopped: true}
+				require.Contains(t, two.mustJoin(confirmed, token), "If other nodes have moved too")
+				require.Contains(t, one.mustJoin(confirmed, token), "one is in sync")
+				two.mustJoin(setup.Options{}, token)
+				small.requireWell()
+			})
+		})
+	}
+}
+
+func TestJoin_MovesMachineWithWitness(t *testing.T) {
+	testsize.FullOnly(t)
+	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+		token := one.pairWith(two, o)
+		two.powerOff()
+		time.Sleep(10 * time.Second)
+		two = two.withDiskAt("10.0.0.52")
+		two.refuses(two.join, setup.Options{}, token, "no longer has the address of its monitor")
+		two.emptyMonitor()
+		require.Contains(t, two.mustJoin(setup.Options{}, two.token()), bothGoOn)
+		two.requireServesAlone(one)
+	})
+}
+
+func TestJoin_FailsImmediatelyIfRemoved(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, _, _, token := s.three(setup.Options{})
+		spare := s.add("spare", "10.0.0.4")
+		spare.mustJoin(setup.Options{}, token)
+		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/spare", nil))
+		for range 2 { // The second time, the monitor has forgotten the node.
+			began := time.Now()
+			_, err := spare.join(setup.Options{}, token)
+			require.ErrorContains(t, err, "run understudy leave")
+			require.Less(t, time.Since(began), 3*time.Second)
+			spare.controlNode("stop")
+			time.Sleep(10 * time.Second)
+		}
+	})
+}
+
+func TestJoin_NamesMTUIfHandshakeStalls(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
+		token := s.tokenIn(small.mustInit(setup.Options{}, setup.Token{}))
+		ln, err := small.Listen(t.Context(), "10.0.0.3:9000")
+		require.NoError(t, err)
+		defer ln.Close()
+		token.Monitors = []string{"10.0.0.3:9000"}
+		one.refuses(one.join, setup.Options{}, token, "MTU")
+		small.powerOff()
+		one.refuses(one.join, setup.Options{}, token, "does not reach the monitor")
+	})
+}
+
+func TestInit_AdvertiseMovesMonitor(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		small := s.add("small", "10.0.0.3")
+		small.mustInit(setup.Options{}, setup.Token{})
+		out := small.mustInit(setup.Options{Advertise: "db.example"}, setup.Token{})
+		require.Equal(t, []string{"db.example:8080"}, s.tokenIn(out).Monitors)
+		require.Contains(t, small.read("etc/understudy/monitor.env"), "MOVED_FROM=10.0.0.3:8080\n")
+		small.mustInit(setup.Options{}, setup.Token{})
+		require.Equal(t, []string{"db.example:8080"}, small.token().Monitors)
+
+		s.net.Alias("db.example:8080", "10.0.0.3:8080")
+		small.refuses(small.init, setup.Options{Advertise: small.ip}, setup.Token{}, "still running at db.example:8080")
+		small.controlMonitor("stop")
+		small.mustInit(setup.Options{Advertise: small.ip}, setup.Token{})
+		require.Equal(t, []string{"10.0.0.3:8080"}, small.token().Monitors)
+	})
+}
+
+func TestJoin_ChecksNewAdvertise(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, _, two, token := s.three(setup.Options{})
+		two.refuses(two.join, setup.Options{Advertise: "10.0.0.99"}, token, "does not respond at 10.0.0.99:8080")
+		s.net.Alias("two.example:8080", "10.0.0.2:8080")
+		two.mustJoin(setup.Options{Advertise: "two.example"}, token)
+		two.mustJoin(setup.Options{Advertise: two.ip}, token)
+		small.requireWell()
+	})
+}
+
+func TestJoin_RejectsCloneOfPartitionedNode(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, token := s.three(setup.Options{})
+		s.net.CutBoth(two.ip, small.ip)
+		s.net.CutBoth(two.ip, one.ip)
+		time.Sleep(5 * time.Second)
+		clone := two.withDiskAt("10.0.0.62")
+		clone.refuses(clone.join, setup.Options{}, token, "this machine is a clone")
+	})
+}

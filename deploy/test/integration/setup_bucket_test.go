@@ -1,0 +1,312 @@
+package integration
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/setup"
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/testkit/fakebucket"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// These tests set up two machines and a bucket with init and join.
+
+const (
+	siteStoreHost = "example.com" // The certificate of httptest has this name.
+	siteBucketURL = "https://" + siteStoreHost + "/" + fakebucket.Bucket + "/shop"
+	siteKeyFile   = "etc/understudy/bucket-key"
+	monitorUnit   = "understudy-monitor.service"
+	bothGoOn      = "its object names m1 and m2: if either machine fails, the other goes on\n"
+)
+
+// siteStore is the store at siteBucketURL.
+type siteStore struct {
+	*fakebucket.Store
+	roots *x509.CertPool
+}
+
+// onBucketSite runs a scenario on a site with a store and two empty machines. o has the options for init.
+func onBucketSite(t *testing.T, scenario func(t *testing.T, s *site, one, two *setupMachine, o setup.Options)) {
+	t.Helper()
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		s.store = &siteStore{Store: fakebucket.New(), roots: x509.NewCertPool()}
+		ln, err := s.net.Host(siteStoreHost).Listen(t.Context(), siteStoreHost+":443")
+		require.NoError(t, err)
+		server := &httptest.Server{Listener: ln, Config: &http.Server{
+			Handler: s.store, ReadHeaderTimeout: time.Minute, ErrorLog: log.New(io.Discard, "", 0),
+		}}
+		server.StartTLS()
+		s.store.roots.AddCert(server.Certificate())
+		t.Cleanup(func() {
+			s.store.Close()
+			_ = server.Config.Close() // The errors of its connections do not matter.
+		})
+		one, two := s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
+		one.write("key", fakebucket.Key)
+		scenario(t, s, one, two, setup.Options{BucketURL: siteBucketURL, BucketKeyFile: filepath.Join(one.root, "key")})
+	})
+}
+
+// testBucket is understudy-monitor -test-bucket.
+func (s *setupMachine) testBucket(ctx context.Context, url, keyFile string) (string, error) {
+	o := monitor.DefaultOptions()
+	o.Log, o.Network.Dial = s.site.logs.logger(), s.Dial
+	o.Bucket = monitor.Bucket{TestURL: url, KeyFile: keyFile, RootCAs: s.site.store.roots}
+	if err := monitor.Run(ctx, o); err != nil {
+		return "understudy-monitor: " + err.Error(), errors.New("exit status 1")
+	}
+	return "", nil
+}
+
+// pairWith makes a working cluster with one key of two machines, and returns the token that init has printed.
+func (s *setupMachine) pairWith(two *setupMachine, o setup.Options) setup.Token {
+	token := s.site.tokenIn(s.mustInit(o, setup.Token{}))
+	require.Contains(s.site.t, two.mustJoin(setup.Options{}, token), bothGoOn)
+	require.NoError(s.site.t, s.call(http.MethodPut, "/v1/kv/k", []byte("1"), nil))
+	return token
+}
+
+// requireServesAlone cuts the power of the other machine at once, and requires that this one goes on.
+func (s *setupMachine) requireServesAlone(other *setupMachine) {
+	s.site.t.Helper()
+	other.powerOff()
+	var value int
+	require.NoError(s.site.t, s.call(http.MethodPut, "/v1/kv/other", []byte("2"), nil))
+	require.NoError(s.site.t, s.call(http.MethodGet, "/v1/kv/k", nil, &value))
+	require.Equal(s.site.t, 1, value)
+}
+
+func (s *setupMachine) controlMonitor(verb string) {
+	_, err := s.Run(s.site.t.Context(), "systemctl", verb, monitorUnit)
+	require.NoError(s.site.t, err)
+}
+
+func (s *setupMachine) emptyMonitor() {
+	s.controlMonitor("stop")
+	require.NoError(s.site.t, os.RemoveAll(filepath.Join(s.root, "var/lib/understudy/monitor")))
+}
+
+func TestSetupWithABucket(t *testing.T) {
+	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+		o.VirtualAddress = virtualIP
+		token, none := one.pairWith(two, o), setup.Options{}
+		require.Equal(t, setup.Bucket{URL: siteBucketURL, Key: fakebucket.Key}, token.Bucket)
+		require.Equal(t, []string{"10.0.0.1:8081", "10.0.0.2:8081"}, two.token().Monitors)
+		require.Equal(t, one.token(), two.token())
+		require.Equal(t, token.Bucket, two.token().Bucket)
+		for _, m := range []*setupMachine{one, two} {
+			info, err := os.Stat(filepath.Join(m.root, siteKeyFile))
+			require.NoError(t, err)
+			require.Equal(t, os.FileMode(0o600), info.Mode())
+			require.Contains(t, m.snapshot(), "understudy-backup.timer")
+			require.NoFileExists(t, filepath.Join(m.root, "run/understudy-setup.key"))
+		}
+
+		changed := fakebucket.Key + "another-region\n"
+		two.write(siteKeyFile, changed)
+		starts := two.starts
+		require.Contains(t, two.mustJoin(none, token), bothGoOn)
+		require.Equal(t, starts, two.starts, "nothing is restarted")
+		require.Equal(t, changed, two.read(siteKeyFile), "an old token brings no old key back")
+		require.Contains(t, one.mustInit(o, setup.Token{}), bothGoOn)
+		require.Contains(t, one.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,m1=10.0.0.1:8081\n")
+		o.BucketURL += "2"
+		one.refuses(one.init, o, setup.Token{}, "votes already")
+		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMonitors+"/vote", nil))
+		require.Contains(t, two.mustInit(o, setup.Token{}), bothGoOn)
+		token = one.token()
+		require.Equal(t, o.BucketURL, token.Bucket.URL)
+
+		third := s.add("third", "10.0.0.3")
+		third.refuses(third.init, none, token, "understudy join replaces a lost machine")
+		// A machine that returns within a minute keeps its monitor.
+		s.net.Freeze(two.ip)
+		time.Sleep(4 * time.Second)
+		time.AfterFunc(10*time.Second, func() { s.net.Unfreeze(two.ip) })
+		require.Contains(t, third.mustJoin(none, token), "until monitor m2 has been silent for a minute")
+		require.NotContains(t, third.snapshot(), monitorUnit)
+		require.NotContains(t, third.snapshot(), siteKeyFile)
+		require.Len(t, one.token().Monitors, 2)
+	})
+}
+
+func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
+	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+		wrong, none := o, setup.Options{}
+		wrong.BucketURL = strings.Replace(o.BucketURL, fakebucket.Bucket, "other", 1)
+		one.refuses(one.init, wrong, setup.Token{}, "the bucket cannot be used")
+		s.store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
+		one.refuses(one.init, o, setup.Token{}, "the bucket has failed the test")
+		s.store.SetFaults(fakebucket.Faults{})
+		require.Zero(t, one.starts)
+		one.fails = failOnce("start understudy-node.service")
+		one.refuses(one.init, o, setup.Token{}, "understudy-node.service does not start")
+		token := s.tokenIn(one.mustInit(o, setup.Token{}))
+		require.Equal(t, token, one.token())
+
+		bad := token
+		bad.Bucket.Key = "WRONG\nkey\n"
+		two.refuses(two.join, none, bad, "the bucket cannot be used")
+		ln, err := two.Listen(t.Context(), "10.0.0.2:8081")
+		require.NoError(t, err)
+		two.refuses(two.join, none, token, "needs a port too: 10.0.0.2:8081 is in use")
+		require.NoError(t, ln.Close())
+		require.Zero(t, two.starts)
+		two.fails = failOnce("start " + monitorUnit)
+		two.refuses(two.join, none, token, monitorUnit+" does not start")
+
+		// This shows only after the second monitor has become a voter.
+		one.write(siteKeyFile, bad.Bucket.Key)
+		two.refuses(two.join, none, token, "add the bucket: monitor m1 cannot use the bucket")
+		require.Len(t, one.status().Monitors, 1)
+		require.NoError(t, one.callMonitor(http.MethodPatch, wire.PathConfig, map[string]int{"retries": 4}))
+
+		// The removal fails too. Then the monitor stays, and the next run goes on.
+		two.fails = func(command string) error {
+			if command == "enable understudy-backup.timer" {
+				time.AfterFunc(3*time.Second, func() { s.net.CutBoth(one.ip, two.ip) })
+			}
+			return nil
+		}
+		one.write(siteKeyFile, fakebucket.Key)
+		s.net.CutBoth(one.ip, siteStoreHost)
+		_, err = two.join(none, token)
+		require.ErrorContains(t, err, "Monitor m2 and the node stay set up")
+		require.True(t, two.running[monitorUnit].running() && two.enabled[monitorUnit])
+		s.net.HealAll()
+		time.Sleep(5 * time.Second)
+		require.Contains(t, two.mustJoin(none, token), bothGoOn)
+	})
+}
+
+// An order that the command has not seen adds the monitor just before it is stopped.
+func TestSetupKeepsAMonitorThatIsAddedLate(t *testing.T) {
+	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+		token := s.tokenIn(one.mustInit(o, setup.Token{}))
+		one.write(siteKeyFile, "WRONG\nkey\n")
+		two.fails = func(command string) error {
+			if command == "stop "+monitorUnit {
+				order := wire.MonitorOrder{Name: "m2", Address: "10.0.0.2:8081"}
+				require.NoError(t, one.callMonitor(http.MethodPost, wire.PathMonitors, order))
+			}
+			return nil
+		}
+		_, err := two.join(setup.Options{}, token)
+		require.ErrorContains(t, err, "Monitor m2 and the node stay set up")
+		time.Sleep(5 * time.Second)
+		one.write(siteKeyFile, fakebucket.Key)
+		require.Contains(t, two.mustJoin(setup.Options{}, token), bothGoOn)
+	})
+}
+
+func TestSetupWithABucketGoesOnAfterAKill(t *testing.T) {
+	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+		token := s.tokenIn(one.persist(func() string { return one.mustInit(o, setup.Token{}) }))
+		require.Contains(t, two.persist(func() string { return two.mustJoin(setup.Options{}, token) }), bothGoOn)
+	})
+}
+
+func TestSetupReplacesEitherMachineBesideABucket(t *testing.T) {
+	for name, tt := range map[string]struct {
+		losesFirst bool
+		name, ip   string
+	}{
+		"the first, old name, old address":  {true, "one", "10.0.0.1"},
+		"the second, new name, new address": {false, "next", "10.0.0.4"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onBucketSite(t, func(t *testing.T, s *site, left, lost *setupMachine, o setup.Options) {
+				left.pairWith(lost, o)
+				if tt.losesFirst {
+					left, lost = lost, left
+				}
+				began := time.Now()
+				left.requireServesAlone(lost)
+				time.Sleep(3 * time.Second)
+				next, replace := s.add(tt.name, tt.ip), setup.Options{Replace: tt.name == lost.name}
+				token := left.token()
+				keyless := token
+				keyless.Bucket = setup.Bucket{}
+				next.refuses(next.join, replace, keyless, "the token lacks the bucket's key")
+				out := next.mustJoin(replace, token)
+				require.GreaterOrEqual(t, time.Since(began), time.Minute)
+				if !replace.Replace {
+					require.NoError(t, left.callMonitor(http.MethodDelete, "/v1/nodes/"+lost.name, nil))
+					out = next.mustJoin(replace, token)
+				}
+				require.Contains(t, out, bothGoOn)
+				next.requireServesAlone(left)
+			})
+		})
+	}
+}
+
+// init has set the first machine up before the address of the second was known. Its settings stay, and its data is lost.
+func TestTheFirstMachineReturnsWithAnEmptyDisk(t *testing.T) {
+	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+		one.pairWith(two, o)
+		two.requireServesAlone(one)
+		again := s.add(one.name, one.ip)
+		for _, name := range []string{"monitor.env", "node.env", "secret", "bucket-key", "bucket-url"} {
+			again.write("etc/understudy/"+name, one.read("etc/understudy/"+name))
+		}
+		s.net.CutBoth(again.ip, two.ip)
+		again.controlMonitor("start")
+		_, err := again.Run(t.Context(), "systemctl", "start", "understudy-node.service")
+		require.NoError(t, err)
+		time.Sleep(5 * time.Second)
+		require.Error(t, again.call(http.MethodPut, "/v1/kv/k", []byte("2"), nil), "a second primary has taken a write")
+
+		s.net.HealAll()
+		require.Eventually(t, func() bool {
+			bucket, _ := two.status().Bucket()
+			return len(bucket.InSync) == 2
+		}, time.Minute, time.Second)
+		var value int
+		require.NoError(t, two.call(http.MethodGet, "/v1/kv/other", nil, &value))
+		require.Equal(t, 2, value)
+	})
+}
+
+func TestSetupAfterTheLossOfRegistriesBesideABucket(t *testing.T) {
+	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+		none := setup.Options{}
+		token := one.pairWith(two, o)
+		_, err := two.init(none, token)
+		require.ErrorContains(t, err, "the registry is not lost")
+
+		s.store.SetFaults(fakebucket.Faults{Away: true})
+		one.powerOff()
+		time.Sleep(10 * time.Second)
+		token, next := two.token(), s.add("next", "10.0.0.4")
+		next.refuses(next.join, none, token, "see Two machines and a bucket in docs/lost.md")
+		_, err = two.init(none, token)
+		require.ErrorContains(t, err, "make sure that the other machine stays off")
+
+		two.emptyMonitor()
+		_, err = two.init(none, two.token())
+		require.ErrorContains(t, err, "understudy cluster recover --force")
+		require.Contains(t, two.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,unknown=")
+		require.NoError(t, two.callMonitor(http.MethodPost, wire.PathAdopt, wire.AdoptOrder{Force: true, Reason: "lost"}))
+		s.store.SetFaults(fakebucket.Faults{})
+		time.Sleep(2 * time.Second)
+		require.Contains(t, next.mustJoin(none, two.token()), bothGoOn)
+		next.requireServesAlone(two)
+	})
+}

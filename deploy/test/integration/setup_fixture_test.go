@@ -1,0 +1,325 @@
+package integration
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/client/setup"
+	monitor "understudy.example/monitor/server"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/testkit/memnet"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// site is a network of empty machines that have the package, for init and join.
+type site struct {
+	t       *testing.T
+	dir     string
+	net     *memnet.Net
+	lan     *lan
+	logs    *logBuffer
+	servers []*setupMachine
+	store   *siteStore // nil without a bucket
+}
+
+func onSite(t *testing.T, scenario func(t *testing.T, s *site)) {
+	t.Helper()
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		s := &site{t: t, dir: dir, net: memnet.New(1), logs: &logBuffer{}}
+		s.lan = &lan{net: s.net, kernels: map[string]*kernel{}}
+		s.net.Host(virtualIP)
+		s.net.PowerOff(virtualIP) // Otherwise it would refuse connections, like a machine that has the address.
+		t.Cleanup(func() { s.logs.printIfFailed(t) })
+		t.Cleanup(func() {
+			for _, m := range s.servers {
+				m.powerOff()
+			}
+			s.net.Close()
+		})
+		scenario(t, s)
+	})
+}
+
+// setupMachine is a machine whose systemd runs real daemons from the files in its root directory. It implements
+// [setup.Machine].
+type setupMachine struct {
+	site           *site
+	name, ip, root string
+	host           *memnet.Host
+	running        map[string]*process // by unit
+	enabled        map[string]bool
+	starts         int
+	lifetime       setup.Lifetime // of ip
+	// fails is called before each systemctl, and may make it fail.
+	fails func(command string) error
+}
+
+func (s *site) add(name, ip string) *setupMachine {
+	m := &setupMachine{
+		site: s, name: name, ip: ip, root: filepath.Join(s.dir, strings.Repeat("m", len(s.servers)+1)),
+		host: s.net.Host(ip), running: map[string]*process{}, enabled: map[string]bool{},
+	}
+	for _, file := range []string{
+		"run/systemd/system/x", "usr/lib/systemd/system/understudy-node.service", "usr/lib/systemd/system/understudy-monitor.service",
+		"usr/lib/systemd/system/understudy-backup.timer",
+	} {
+		m.write(file, "")
+	}
+	m.write("etc/understudy/node.env", "# the name\n#UNDERSTUDY_NAME=\nUNDERSTUDY_PRIORITY=50\n")
+	s.lan.with(func() { s.lan.kernels[ip] = &kernel{} })
+	s.servers = append(s.servers, m)
+	return m
+}
+
+// three returns the machines of a working cluster with one key, and the token that init has printed.
+func (s *site) three(o setup.Options) (small, one, two *setupMachine, token setup.Token) {
+	small, one, two = s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
+	token = s.tokenIn(small.mustInit(o, setup.Token{}))
+	require.Contains(s.t, one.mustJoin(setup.Options{}, token), "one is in sync with map default. A failover needs a second")
+	require.Contains(s.t, two.mustJoin(setup.Options{}, token), "two is in sync with map default\n")
+	require.NoError(s.t, one.call(http.MethodPut, "/v1/kv/k", []byte("1"), nil))
+	return small, one, two, token
+}
+
+// tokenIn returns the token in the last line of an output.
+func (s *site) tokenIn(out string) setup.Token {
+	s.t.Helper()
+	token, err := setup.ParseToken(out[strings.LastIndex(strings.TrimSpace(out), "\n"):])
+	require.NoError(s.t, err, out)
+	return token
+}
+
+func (s *setupMachine) Root() string              { return s.root }
+func (s *setupMachine) IsRoot() bool              { return true }
+func (s *setupMachine) Hostname() (string, error) { return s.name, nil }
+
+func (s *setupMachine) Networks() ([]netip.Prefix, error) {
+	return []netip.Prefix{netip.MustParsePrefix(s.ip + "/24")}, nil
+}
+
+func (s *setupMachine) Lifetimes() map[netip.Addr]setup.Lifetime {
+	return map[netip.Addr]setup.Lifetime{netip.MustParseAddr(s.ip): s.lifetime}
+}
+
+func (s *setupMachine) SourceTo(context.Context, string) (netip.Addr, error) {
+	return netip.ParseAddr(s.ip)
+}
+
+func (s *setupMachine) Listen(ctx context.Context, address string) (net.Listener, error) {
+	return s.host.Listen(ctx, address)
+}
+
+func (s *setupMachine) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	return s.host.Dial(ctx, network, address)
+}
+
+func (s *setupMachine) Run(ctx context.Context, program string, args ...string) (string, error) {
+	if program == "journalctl" {
+		return "the end of the log", nil
+	}
+	if s.fails != nil {
+		if err := s.fails(strings.Join(args, " ")); err != nil {
+			return "", err
+		}
+	}
+	if program == "understudy-monitor" {
+		return s.testBucket(ctx, args[1], args[3])
+	}
+	verb, unit := args[0], args[len(args)-1]
+	if (verb == "is-active" && !s.running[unit].running()) || (verb == "is-enabled" && !s.enabled[unit]) {
+		return "", errors.New("no")
+	}
+	if verb == "enable" || verb == "disable" {
+		s.enabled[unit] = verb == "enable"
+	}
+	if (verb == "stop" || verb == "restart") && s.running[unit].running() {
+		_ = s.running[unit].end() // A daemon that is stopped while it starts returns an error.
+	}
+	if (verb == "start" || verb == "restart") && !s.running[unit].running() {
+		s.starts++
+		s.running[unit] = run(s.daemon(unit))
+	}
+	return "", nil
+}
+
+// daemon returns the program of a unit, with the present settings.
+func (s *setupMachine) daemon(unit string) func(context.Context) error {
+	kind := strings.TrimSuffix(strings.TrimPrefix(unit, "understudy-"), ".service")
+	env := map[string]string{}
+	for _, v := range regexp.MustCompile(`(?m)^UNDERSTUDY_(\w+)=(.*)`).FindAllStringSubmatch(s.read("etc/understudy/"+kind+".env"), -1) {
+		env[v[1]] = v[2]
+	}
+	common := func(o *daemon.Options) {
+		o.Name, o.Listen, o.SecretFile = cmp.Or(env["NAME"], o.Name), env["LISTEN"], filepath.Join(s.root, env["SECRET_FILE"])
+		if env["SECRET_FILE"] == "" {
+			o.SecretFile, o.Insecure = "", true
+		}
+		o.Advertise = env["ADVERTISE"]
+		o.Data, o.Log = filepath.Join(s.root, "var/lib/understudy", kind), s.site.logs.logger()
+		o.Network = daemon.Network{Listen: s.Listen, Dial: withoutClosingAlerts(s.Dial), Learn: func(string) {}}
+	}
+	switch kind {
+	case "monitor":
+		o := monitor.DefaultOptions()
+		common(&o.Options)
+		o.MovedFrom = env["MOVED_FROM"]
+		if env["PEERS"] != "" {
+			o.Peers, _ = monitor.ParsePeers(env["PEERS"])
+		}
+		if env["BUCKET_KEY_FILE"] != "" {
+			o.Bucket = monitor.Bucket{KeyFile: filepath.Join(s.root, env["BUCKET_KEY_FILE"]), RootCAs: s.site.store.roots}
+		}
+		return func(ctx context.Context) error { return monitor.Run(ctx, o) }
+	case "node":
+		o := appnode.DefaultOptions()
+		common(&o.Options)
+		o.Monitors, o.Follower, o.Fsync = strings.Split(env["MONITORS"], ","), env["FOLLOWER"] == "true", false
+		o.SegmentBytes, o.VirtualAddress, o.Machine = segmentBytes, env["VIRTUAL_ADDRESS"], &machine{lan: s.site.lan, host: s.host}
+		return func(ctx context.Context) error { return appnode.Run(ctx, o) }
+	}
+	return func(ctx context.Context) error {
+		<-ctx.Done()
+		return nil
+	}
+}
+
+func (s *setupMachine) powerOff() {
+	if s.running != nil {
+		s.site.net.PowerOff(s.ip)
+	}
+	for _, p := range s.running {
+		_ = p.end() // How a crash ends does not matter.
+	}
+	s.running = nil
+}
+
+func (s *setupMachine) write(name, text string) {
+	file := filepath.Join(s.root, name)
+	require.NoError(s.site.t, os.MkdirAll(filepath.Dir(file), 0o755))
+	require.NoError(s.site.t, os.WriteFile(file, []byte(text), 0o640))
+}
+
+func (s *setupMachine) read(name string) string {
+	text, _ := os.ReadFile(filepath.Join(s.root, name))
+	return string(text)
+}
+
+// snapshot returns the files in etc and var, and the units that run or are enabled.
+func (s *setupMachine) snapshot() map[string]string {
+	all := map[string]string{}
+	for _, dir := range []string{"etc", "var"} {
+		_ = fs.WalkDir(os.DirFS(s.root), dir, func(name string, e fs.DirEntry, err error) error {
+			if err == nil && !e.IsDir() {
+				all[name] = s.read(name)
+			}
+			return nil
+		})
+	}
+	for unit, enabled := range s.enabled {
+		if enabled || s.running[unit].running() {
+			all[unit] = "on"
+		}
+	}
+	return all
+}
+
+func (s *setupMachine) init(o setup.Options, token setup.Token) (string, error) {
+	ctx, cancel := context.WithTimeout(s.site.t.Context(), setup.DefaultTimeout)
+	defer cancel()
+	var out strings.Builder
+	err := setup.Init(ctx, s, o, token, &out)
+	s.site.t.Logf("%s# init: %v\n%s", s.name, err, &out)
+	return out.String(), err
+}
+
+func (s *setupMachine) join(o setup.Options, token setup.Token) (string, error) {
+	ctx, cancel := context.WithTimeout(s.site.t.Context(), setup.DefaultTimeout)
+	defer cancel()
+	var out strings.Builder
+	err := setup.Join(ctx, s, o, token, &out)
+	s.site.t.Logf("%s# join: %v\n%s", s.name, err, &out)
+	return out.String(), err
+}
+
+func (s *setupMachine) mustInit(o setup.Options, token setup.Token) string {
+	s.site.t.Helper()
+	out, err := s.init(o, token)
+	require.NoError(s.site.t, err)
+	return out
+}
+
+func (s *setupMachine) mustJoin(o setup.Options, token setup.Token) string {
+	s.site.t.Helper()
+	out, err := s.join(o, token)
+	require.NoError(s.site.t, err)
+	return out
+}
+
+// refuses requires that a command fails with a sentence, and leaves the machine as it was.
+func (s *setupMachine) refuses(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, sentence string) {
+	s.site.t.Helper()
+	before := s.snapshot()
+	_, err := command(o, token)
+	require.ErrorContains(s.site.t, err, sentence)
+	require.Equal(s.site.t, before, s.snapshot())
+}
+
+func (s *setupMachine) token() setup.Token {
+	token, err := setup.CurrentToken(s.site.t.Context(), s)
+	require.NoError(s.site.t, err)
+	return token
+}
+
+// call sends a request to the machine's own monitor, or else to its node, with what its settings say.
+func (s *setupMachine) call(method, path string, message, out any) error {
+	found, err := setup.Find(s.root)
+	require.NoError(s.site.t, err)
+	return s.callWith(found, method, path, message, out)
+}
+
+// callMonitor sends an order to the first monitor of the machine's settings.
+func (s *setupMachine) callMonitor(method, path string, message any) error {
+	found, err := setup.Find(s.root)
+	require.NoError(s.site.t, err)
+	found.Node = ""
+	return s.callWith(found, method, path, message, nil)
+}
+
+func (s *setupMachine) callWith(found setup.Access, method, path string, message, out any) error {
+	keys, err := secure.Open(secure.Options{SecretFile: found.SecretFile, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: s.Dial})
+	require.NoError(s.site.t, err)
+	c := &http.Client{Transport: &http.Transport{DialContext: keys.Dial, DisableKeepAlives: true}}
+	return web.Call(s.site.t.Context(), c, method, cmp.Or(found.Node, found.Monitors[0]), path, message, out)
+}
+
+func (s *setupMachine) status() (status wire.Cluster) {
+	require.NoError(s.site.t, s.call(http.MethodGet, wire.PathCluster, nil, &status))
+	return status
+}
+
+// requireWell requires that both nodes are in sync, and that the key of [site.three] is there.
+func (s *setupMachine) requireWell() {
+	s.site.t.Helper()
+	require.Equal(s.site.t, []string{"one", "two"}, s.status().Maps[0].InSync)
+	var value int
+	require.NoError(s.site.t, s.call(http.MethodGet, "/v1/kv/k", nil, &value))
+	require.Equal(s.site.t, 1, value)
+}

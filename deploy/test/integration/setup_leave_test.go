@@ -1,0 +1,253 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/setup"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// leave has the signature of init and join, for [setupMachine.refuses].
+func (s *setupMachine) leave(o setup.Options, _ setup.Token) (string, error) {
+	ctx, cancel := context.WithTimeout(s.site.t.Context(), setup.DefaultTimeout)
+	defer cancel()
+	var out strings.Builder
+	err := setup.Leave(ctx, s, o, &out)
+	s.site.t.Logf("%s# leave: %v\n%s", s.name, err, &out)
+	return out.String(), err
+}
+
+// mustLeave requires that the machine leaves, that no unit remains, and that its secret is where the output says.
+func (s *setupMachine) mustLeave(o setup.Options) string {
+	t := s.site.t
+	t.Helper()
+	out, err := s.leave(o, setup.Token{})
+	require.NoError(t, err)
+	for name := range s.snapshot() {
+		require.Regexp(t, `left-|\.conf$`, name)
+	}
+	_, rest, _ := strings.Cut(out, "/etc/understudy/secret is now ")
+	archived, _, _ := strings.Cut(rest, "\n")
+	require.NotEmpty(t, s.read(archived))
+	return out
+}
+
+func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, token := s.three(setup.Options{VirtualAddress: virtualIP})
+		none, force := setup.Options{}, setup.Options{Force: true}
+		small.refuses(small.leave, force, token, "the cluster's only monitor")
+		one.refuses(one.leave, none, token, "add --force")
+		require.Equal(t, "one", small.status().Maps[0].Primary)
+		identity := one.read("var/lib/understudy/node/identity.json")
+
+		out := one.mustLeave(force)
+		require.Contains(t, out, "two is now the primary")
+		_, rest, _ := strings.Cut(out, "data is now in ")
+		require.Equal(t, identity, one.read(strings.Fields(rest)[0]+"/identity.json"))
+		two.refuses(two.leave, force, token, "the only in-sync replica")
+		one.mustJoin(none, token)
+		one.requireWell()
+
+		// A node that was removed from elsewhere needs no --force.
+		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/one?force=true", nil))
+		one.mustLeave(none)
+		out, err := one.leave(none, token)
+		require.NoError(t, err)
+		require.Contains(t, out, "belongs to no cluster")
+		one.mustInit(none, setup.Token{})
+		one.mustLeave(none) // No node depends on this monitor.
+
+		small.powerOff()
+		two.refuses(two.leave, force, token, "Nothing was changed")
+	})
+}
+
+func TestLeave_NeedsNoForceIfStandbyRemains(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, _, two, token := s.three(setup.Options{})
+		require.NoError(t, small.callMonitor(http.MethodPatch, "/v1/config", map[string]int{"want_copies": 2}))
+		none, third := setup.Options{}, s.add("third", "10.0.0.4")
+		for _, o := range []setup.Options{{Follower: true}, {Follower: true}, none} {
+			third.mustJoin(o, token)
+			third.mustLeave(none)
+		}
+		third.mustJoin(none, token)
+		two.mustLeave(none)
+		require.Equal(t, []string{"one", "third"}, small.status().Maps[0].InSync)
+	})
+}
+
+func TestLeave_CloneKeepsOriginal(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, token := s.three(setup.Options{})
+		force := setup.Options{Force: true}
+		one.withDiskAt("10.0.0.61").mustLeave(force)
+		edited := two.withDiskAt("10.0.0.62")
+		edited.write("etc/understudy/node.env", strings.ReplaceAll(two.read("etc/understudy/node.env"), two.ip, edited.ip))
+		edited.mustLeave(force)
+		small.withDiskAt("10.0.0.63").mustLeave(force)
+		small.requireWell()
+
+		// While the original is down, a clone looks like a machine that has moved.
+		two.powerOff()
+		time.Sleep(5 * time.Second)
+		moved := two.withDiskAt("10.0.0.64")
+		moved.refuses(moved.leave, force, token, "understudy node remove two")
+		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/two", nil))
+		moved.mustLeave(force)
+	})
+}
+
+func TestLeave_CloneKeepsOriginalMonitor(t *testing.T) {
+	testsize.FullOnly(t)
+	onBucketSite(t, func(t *testing.T, _ *site, one, two *setupMachine, o setup.Options) {
+		one.pairWith(two, o)
+		two.withDiskAt("10.0.0.62").mustLeave(setup.Options{Force: true})
+		require.Len(t, one.status().MonitorProcesses(), 2)
+		two.requireServesAlone(one)
+	})
+}
+
+func TestLeave_WithoutSecret(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
+		small.write("etc/understudy/monitor.env", "UNDERSTUDY_LISTEN=10.0.0.3:8080\n")
+		small.controlMonitor("start")
+		for _, m := range []*setupMachine{one, two} {
+			m.write("etc/understudy/node.env",
+				fmt.Sprintf("UNDERSTUDY_NAME=%s\nUNDERSTUDY_LISTEN=%s:8080\nUNDERSTUDY_MONITORS=10.0.0.3:8080\n", m.name, m.ip))
+			m.controlNode("start")
+			time.Sleep(3 * time.Second)
+		}
+		out, err := one.leave(setup.Options{Force: true}, setup.Token{})
+		require.NoError(t, err)
+		require.Contains(t, out, "two is now the primary")
+	})
+}
+
+func TestLeave_ResumesAfterInterruption(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, _, two, token := s.three(setup.Options{})
+		// The directory makes the renaming of node.env fail, after the data and the secret have moved.
+		var obstacle string
+		two.fails = func(string) error {
+			if name := two.read("etc/understudy/leaving"); name != "" {
+				obstacle = "etc/understudy/node.env." + name
+				two.write(obstacle+"/x", "")
+			}
+			return nil
+		}
+		_, err := two.leave(setup.Options{Force: true}, token)
+		require.ErrorContains(t, err, "rename")
+		two.fails = nil
+		two.refuses(two.join, setup.Options{}, token, "repeat understudy leave")
+		require.NoError(t, os.RemoveAll(filepath.Join(two.root, obstacle)))
+		small.powerOff()
+		require.Contains(t, two.mustLeave(setup.Options{}), "the node's data is now in")
+	})
+}
+
+func TestLeave_RemovesLeadingMonitor(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, _, token := s.three(setup.Options{})
+		var added []*setupMachine
+		for _, i := range []int{4, 5} {
+			name, ip := fmt.Sprint("m", i), fmt.Sprint("10.0.0.", i)
+			m := s.add(name, ip)
+			m.write("etc/understudy/secret", small.read("etc/understudy/secret"))
+			m.write("etc/understudy/monitor.env", fmt.Sprintf("UNDERSTUDY_NAME=%s\nUNDERSTUDY_LISTEN=%s:8080\n"+
+				"UNDERSTUDY_PEERS=m1=10.0.0.3:8080,%[1]s=%[2]s:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n", name, ip))
+			m.controlMonitor("start")
+			time.Sleep(time.Second)
+			require.NoError(t, small.callMonitor(http.MethodPost, wire.PathMonitors, wire.MonitorOrder{Name: name, Address: ip + ":8080"}))
+			added = append(added, m)
+		}
+		added[1].controlMonitor("stop")
+		time.Sleep(3 * time.Second)
+		small.refuses(small.leave, setup.Options{}, token, "no quorum without m1")
+		added[1].controlMonitor("start")
+		time.Sleep(3 * time.Second)
+
+		require.Contains(t, small.mustLeave(setup.Options{}), "removed monitor m1")
+		require.Len(t, added[0].status().Monitors, 2)
+		time.Sleep(time.Second)
+		one.requireWell()
+
+		// This monitor was removed from elsewhere, and its settings list only m1.
+		require.NoError(t, added[0].callMonitor(http.MethodDelete, wire.PathMonitors+"/m5", nil))
+		time.Sleep(3 * time.Second)
+		added[1].mustLeave(setup.Options{})
+	})
+}
+
+func TestLeave_WithBucket(t *testing.T) {
+	onBucketSite(t, func(t *testing.T, _ *site, one, two *setupMachine, o setup.Options) {
+		token, force := one.pairWith(two, o), setup.Options{Force: true}
+		one.refuses(one.leave, setup.Options{}, token, "add --force")
+		one.fails = func(command string) error {
+			if command == "stop "+monitorUnit {
+				_ = one.running[monitorUnit].end()
+				return errors.New("interrupted")
+			}
+			return nil
+		}
+		_, err := one.leave(force, token)
+		require.ErrorContains(t, err, "interrupted")
+		one.fails = nil
+		one.mustLeave(force)
+		require.Len(t, two.status().MonitorProcesses(), 1)
+		two.refuses(two.leave, force, token, "the cluster's only monitor")
+
+		require.Contains(t, one.mustJoin(setup.Options{}, two.token()), bothGoOn)
+		two.mustLeave(force)
+		require.Contains(t, two.mustJoin(setup.Options{}, one.token()), bothGoOn)
+		two.requireServesAlone(one)
+	})
+}
+
+func TestRemoveNode_ConcurrentRemovalsKeepOneStandby(t *testing.T) {
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 3, monitors: 3}, func(t *testing.T, c *cluster) {
+		standbys, codes := c.standbys(), make([]problem.Code, 2)
+		var removing sync.WaitGroup
+		for i, name := range standbys {
+			removing.Go(func() { codes[i] = c.remove(name).code() })
+		}
+		removing.Wait()
+		require.ElementsMatch(t, []problem.Code{"", problem.WouldLoseData}, codes)
+		for _, name := range standbys {
+			require.Empty(t, c.remove(name+"?force=true").code())
+		}
+	})
+}
+
+// A systemd drop-in can give the node a data directory that leave does not know.
+func TestLeave_RejectsUnknownDataDirectory(t *testing.T) {
+	testsize.FullOnly(t)
+	onSite(t, func(t *testing.T, s *site) {
+		_, one, _, token := s.three(setup.Options{})
+		dir := filepath.Join(one.Root(), "var/lib/understudy/node")
+		require.NoError(t, os.Rename(dir, dir+"-elsewhere"))
+		one.refuses(one.leave, setup.Options{Force: true}, token, "its data is not in")
+	})
+}

@@ -1,0 +1,121 @@
+package integration
+
+import (
+	"net/http"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/setup"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// These tests change the cluster while init or join runs.
+
+func (s *setupMachine) controlNode(verb string) {
+	_, err := s.Run(s.site.t.Context(), "systemctl", verb, "understudy-node.service")
+	require.NoError(s.site.t, err)
+}
+
+// onEnable calls do when a command has passed its checks, and is about to start a unit.
+func (s *setupMachine) onEnable(unit string, do func()) {
+	s.fails = func(command string) error {
+		if command == "enable "+unit {
+			do()
+		}
+		return nil
+	}
+}
+
+// The adoption is refused for nodes that have restarted. The old monitor ends that reason when it answers them.
+func TestSetupRebuildsNoRegistryIfTheMonitorReturns(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, _ := s.three(setup.Options{})
+		token, next := two.token(), s.add("next", "10.0.0.4")
+		s.net.Freeze(small.ip)
+		one.controlNode("stop")
+		two.controlNode("restart")
+		one.controlNode("start")
+		time.Sleep(time.Second)
+		next.onEnable("understudy-backup.timer", func() {
+			time.AfterFunc(8*time.Second, func() { s.net.Unfreeze(small.ip) })
+		})
+		next.refuses(next.init, setup.Options{}, token, "the cluster's monitor is not lost")
+		require.Equal(t, []string{"10.0.0.3:8080"}, one.token().Monitors)
+	})
+}
+
+func TestSetupReplacesANodeThatStaysInSync(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, _, token := s.three(setup.Options{})
+		require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]bool{"paused": true}, nil))
+		one.powerOff()
+		time.Sleep(2 * time.Second)
+		next := s.add("one", "10.0.0.4")
+		next.refuses(next.join, setup.Options{Replace: true}, token, "add --confirm-stopped")
+		require.Zero(t, next.starts)
+		require.Contains(t, next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token), "understudy config set paused=false")
+	})
+}
+
+func TestSetupGivesWayToANodeThatReturns(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
+		token := s.tokenIn(small.mustInit(setup.Options{}, setup.Token{}))
+		one.mustJoin(setup.Options{}, token)
+		s.net.Freeze(one.ip)
+		time.Sleep(2 * time.Second)
+		next := s.add("one", "10.0.0.4")
+		next.onEnable("understudy-node.service", func() {
+			s.net.Unfreeze(one.ip)
+			time.Sleep(2 * time.Second)
+		})
+		next.refuses(next.join, setup.Options{Replace: true, PrimaryIsStopped: true}, token, "10.0.0.1:8080")
+		require.True(t, small.status().Maps[0].Serving)
+	})
+}
+
+func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, _, _, _ := s.three(setup.Options{})
+		clone := s.add("clone", "10.0.0.4")
+		require.NoError(t, os.RemoveAll(clone.root))
+		require.NoError(t, os.CopyFS(clone.root, os.DirFS(small.root)))
+		require.NoError(t, os.Chmod(clone.root+"/etc/understudy/secret", 0o600))
+		clone.refuses(clone.init, setup.Options{Listen: clone.ip}, setup.Token{}, "may be a copy")
+		small.powerOff()
+		clone.mustInit(setup.Options{Listen: clone.ip}, setup.Token{})
+		time.Sleep(5 * time.Second)
+		clone.requireWell()
+	})
+}
+
+// init fails after the monitor has recorded its new address. The monitor must still start at the old one.
+func TestInit_UndoesRecordedMove(t *testing.T) {
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		m := s.add("small", "10.0.0.3")
+		m.mustInit(setup.Options{}, setup.Token{})
+		m.enabled["understudy-backup.timer"] = false
+		fail := failOnce("enable understudy-backup.timer")
+		m.fails = func(command string) error {
+			time.Sleep(2 * time.Second)
+			return fail(command)
+		}
+		_, err := m.init(setup.Options{Listen: ":9000"}, setup.Token{})
+		require.ErrorContains(t, err, "it has failed")
+		time.Sleep(2 * time.Second)
+		require.Equal(t, "10.0.0.3:8080", m.status().Monitors[0].Address)
+	})
+}

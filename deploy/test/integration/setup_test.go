@@ -1,0 +1,271 @@
+package integration
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/client/setup"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+const rightsLink = "etc/systemd/system/understudy-node.service.d/virtual-address.conf"
+
+func TestSetupMakesAClusterAndCanBeRepeated(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, token := s.three(setup.Options{VirtualAddress: virtualIP})
+		small.requireWell()
+		require.Equal(t, "# the name\nUNDERSTUDY_NAME=two\nUNDERSTUDY_PRIORITY=50\nUNDERSTUDY_LISTEN=10.0.0.2:8080\n"+
+			"UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100\nUNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
+			two.read("etc/understudy/node.env"))
+		require.Contains(t, two.snapshot(), rightsLink)
+		require.Contains(t, small.snapshot(), "understudy-backup.timer")
+
+		token.Nodes = []string{"10.0.0.1:8080", "10.0.0.2:8080"}
+		require.Equal(t, token, s.tokenIn(small.mustInit(setup.Options{}, setup.Token{})))
+		require.Equal(t, "one is in sync with map default\n", one.mustJoin(setup.Options{}, token))
+		require.Equal(t, []int{2, 1}, []int{small.starts, one.starts}, "nothing is restarted")
+		require.Equal(t, token, small.token())
+		small.powerOff()
+		require.Equal(t, token, two.token())
+	})
+}
+
+func TestSetupRefusesAndLeavesNothing(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, m, none := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), setup.Options{}
+		small.refuses(small.init, setup.Options{VirtualAddress: m.ip}, setup.Token{}, "a machine answers at 10.0.0.1")
+		small.refuses(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "no address of this machine: give one of [10.0.0.3]")
+		small.fails = failOnce("start understudy-backup.timer")
+		small.refuses(small.init, none, setup.Token{}, "does not start. Its log ends with:\nthe end of the log")
+		small.mustInit(setup.Options{Listen: ":9000"}, setup.Token{})
+		token := s.tokenIn(small.mustInit(setup.Options{Listen: ":8080"}, setup.Token{}))
+
+		wrong := token
+		wrong.Secret = []string{secure.NewLine()}
+		m.refuses(m.join, none, wrong, "the token does not fit the monitor at 10.0.0.3:8080")
+		s.net.Filter(small.ip, true)
+		m.refuses(m.join, none, token, "does not reach the monitor at 10.0.0.3:8080")
+		s.net.Filter(small.ip, false)
+		s.net.Filter(m.ip, true)
+		m.refuses(m.join, none, token, "does not reach this machine at 10.0.0.1:8080: open TCP port 8080")
+		s.net.Filter(m.ip, false)
+		ln, err := m.Listen(t.Context(), "10.0.0.1:8080")
+		require.NoError(t, err)
+		m.refuses(m.join, none, token, "in use by another program")
+		require.NoError(t, ln.Close())
+		m.refuses(m.join, setup.Options{Follower: true}, token, "first join a node without --async")
+		m.fails = failOnce("start understudy-node.service")
+		m.refuses(m.join, none, token, "does not start")
+		require.Empty(t, small.status().Nodes)
+
+		m.mustJoin(none, token)
+		_, err = m.join(none, wrong)
+		require.ErrorContains(t, err, "belongs to another cluster than the token")
+		twin := s.add("one", "10.0.0.2")
+		twin.refuses(twin.join, setup.Options{Replace: true}, token, "in use by the node at 10.0.0.1:8080, which is running")
+		twin.refuses(twin.init, none, token, "the cluster's monitor is not lost")
+		twin.name = "two"
+		s.net.Filter(m.ip, true)
+		twin.refuses(twin.join, none, token, "does not reach the node one at 10.0.0.1:8080")
+		s.net.Filter(m.ip, false)
+
+		// Only the other node does not reach the new one. That shows after the registration, which is taken back.
+		twin.fails = func(command string) error {
+			if command == "enable understudy-node.service" {
+				s.net.Filter(twin.ip, true)
+			}
+			return nil
+		}
+		twin.refuses(twin.join, none, token, "one at 10.0.0.1:8080 does not reach two at 10.0.0.2:8080")
+		require.Len(t, small.status().Nodes, 1)
+		twin.fails = nil
+		s.net.Filter(twin.ip, false)
+		twin.mustJoin(none, token)
+	})
+}
+
+// failOnce makes one systemctl fail.
+func failOnce(command string) func(string) error {
+	return func(given string) error {
+		if given != command {
+			return nil
+		}
+		command = ""
+		return errors.New("it has failed")
+	}
+}
+
+// persist kills a command before each program that it runs, until it has come to its end. A command that is killed
+// undoes nothing. A panic stands for that.
+func (s *setupMachine) persist(command func() string) string {
+	for steps, out := 0, ""; ; steps++ {
+		left := steps
+		s.fails = func(string) error {
+			left--
+			if left < 0 {
+				panic("killed")
+			}
+			return nil
+		}
+		func() {
+			defer func() { _ = recover() }()
+			out = command()
+		}()
+		if left >= 0 {
+			return out
+		}
+	}
+}
+
+func TestSetupGoesOnAfterAKill(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
+		token := s.tokenIn(small.persist(func() string { return small.mustInit(setup.Options{VirtualAddress: virtualIP}, setup.Token{}) }))
+		require.Contains(t, one.persist(func() string { return one.mustJoin(setup.Options{}, token) }), "one is in sync")
+		require.Contains(t, one.snapshot(), rightsLink)
+	})
+}
+
+func TestSetupReplacesANode(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, token := s.three(setup.Options{VirtualAddress: virtualIP})
+		token.VirtualAddress = "" // The cluster has it.
+		one.powerOff()
+		lost := time.Now()
+		time.Sleep(2 * time.Second)
+		next := s.add("one", "10.0.0.4")
+		next.refuses(next.join, setup.Options{}, token, "add --replace")
+		require.Contains(t, next.mustJoin(setup.Options{Replace: true}, token), "one is in sync")
+		require.GreaterOrEqual(t, time.Since(lost), time.Minute)
+		require.Contains(t, next.snapshot(), rightsLink)
+		next.mustJoin(setup.Options{Replace: true}, token)
+		small.requireWell()
+
+		next.powerOff()
+		time.Sleep(2 * time.Second)
+		two.powerOff()
+		time.Sleep(2 * time.Second)
+		last := s.add("two", "10.0.0.2")
+		last.refuses(last.join, setup.Options{Replace: true}, token, "last copy in sync of map default")
+		out := last.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
+		require.Contains(t, out, "two is registered, but cannot come in sync")
+		require.Contains(t, out, "understudy backup restore BACKUP --force")
+		require.False(t, small.status().Maps[0].Serving, "join has given no order that loses writes")
+	})
+}
+
+func TestSetupReplacesTheMonitor(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		ip       string
+		ofANode  bool // the token is not that of init
+		rebuilds bool // init does, and not the first join
+	}{
+		"old address, old token": {"10.0.0.3", false, true},
+		"new address, new token": {"10.0.0.4", true, true},
+		"new address, old token": {"10.0.0.4", false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				small, one, two, token := s.three(setup.Options{})
+				require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]int{"min_copies": 2}, nil))
+				time.Sleep(time.Second)
+				small.powerOff()
+				if tt.ofANode {
+					token = two.token()
+				}
+				next := s.add("next", tt.ip)
+				out := next.mustInit(setup.Options{}, token)
+				require.Equal(t, tt.rebuilds, strings.Contains(out, "no acknowledged write is lost"))
+				if tt.ofANode {
+					require.Regexp(t, `(?s)understudy config set min-copies=2\n.*in this order: two, one\n`, out)
+				}
+				next.mustInit(setup.Options{}, token)
+				out += two.mustJoin(setup.Options{}, s.tokenIn(out)) + "\n"
+				one.mustJoin(setup.Options{}, next.token())
+				require.Contains(t, out, "min-copies=1")
+				require.Contains(t, one.read("etc/understudy/node.env"), "MONITORS="+tt.ip+":8080\n")
+				next.requireWell()
+			})
+		})
+	}
+}
+
+func TestSetupRebuildsNoRegistryWithoutANode(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one, two, _ := s.three(setup.Options{})
+		token, next := two.token(), s.add("next", "10.0.0.4")
+		s.net.CutBoth(small.ip, next.ip)
+		next.refuses(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it has answered through 10.0.0.1:8080")
+		small.powerOff()
+		one.powerOff()
+		out, err := next.init(setup.Options{}, token)
+		require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
+		require.ErrorContains(t, err, "one, which two knows, has not been heard")
+		time.Sleep(2 * time.Second)
+		empty := s.add("empty", "10.0.0.5")
+		empty.refuses(empty.join, setup.Options{}, s.tokenIn(out), "run this command there first")
+		require.Zero(t, next.status().Maps[0].Epoch)
+	})
+}
+
+func TestSetupWithThreeMonitors(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		secret := secure.NewLine()
+		for i := 1; i <= 3; i++ {
+			m := s.add(fmt.Sprint("host", i), fmt.Sprint("10.0.0.", i))
+			m.write("etc/understudy/secret", secret)
+			m.write("etc/understudy/monitor.env", fmt.Sprintf("UNDERSTUDY_NAME=m%d\nUNDERSTUDY_LISTEN=%s:8080\n"+
+				"UNDERSTUDY_SECRET_FILE=/etc/understudy/secret\nUNDERSTUDY_PEERS=m1=10.0.0.1:8080,m2=10.0.0.2:8080,m3=10.0.0.3:8080\n", i, m.ip))
+			_, err := m.Run(t.Context(), "systemctl", "start", "understudy-monitor.service")
+			require.NoError(t, err)
+		}
+		time.Sleep(3 * time.Second)
+		token := s.servers[0].token()
+		require.Len(t, token.Monitors, 3)
+		s.servers[1].mustJoin(setup.Options{}, token)
+		require.Contains(t, s.servers[1].read("etc/understudy/node.env"), "LISTEN=10.0.0.2:8081\n")
+		s.servers[0].powerOff()
+		time.Sleep(5 * time.Second)
+		require.Contains(t, s.add("far", "10.8.0.1").mustJoin(setup.Options{Follower: true}, token), "far is a follower")
+	})
+}
+
+func TestSetupWithoutSystemd(t *testing.T) {
+	t.Parallel()
+	onSite(t, func(t *testing.T, s *site) {
+		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
+		for _, m := range s.servers {
+			require.NoError(t, os.RemoveAll(filepath.Join(m.root, "run/systemd")))
+			m.fails = func(string) error { panic("there is no systemctl") }
+		}
+		out := small.mustInit(setup.Options{}, setup.Token{})
+		require.Contains(t, out, "exec understudy-monitor --data /var/lib/understudy/monitor")
+		small.running["monitor"] = run(small.daemon("monitor"))
+		require.Contains(t, one.mustJoin(setup.Options{}, s.tokenIn(out)), ". /etc/understudy/node.env; exec understudy-node")
+	})
+}

@@ -1,0 +1,57 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// statusAt asks a node for the cluster's status. It waits less long than the client does by default.
+func (c *cluster) statusAt(node string) (status wire.Cluster) {
+	c.t.Helper()
+	a := c.http.sendWithin(3*time.Second, http.MethodGet, address(node)+wire.PathCluster, "")
+	require.Empty(c.t, a.code(), "%s", a.body)
+	require.NoError(c.t, json.Unmarshal(a.body, &status))
+	return status
+}
+
+func TestANodeHasTheStatusWithAndWithoutMonitors(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+		for i := range 9 { // From ten maps on, the nodes' polls have only the default map.
+			c.createMap(fmt.Sprint("map", i))
+		}
+		c.waitMaps("all copies", whole)
+		primary, standby := c.roles()
+		summary := func() string { return uiserver.NewView(primary, c.statusAt(primary), uiserver.AllRights()).Summary }
+		require.Equal(t, c.leader(), c.statusAt(standby).Leader)
+		require.Empty(t, c.statusAt(standby).ByNode)
+
+		for _, name := range c.monitorNames() {
+			c.crashMonitorOf(name)
+			c.net.CutBoth(name, primary) // The monitor is silent, and refuses no connection.
+		}
+		require.Contains(t, summary(), "it is unknown whether a failover is possible")
+		began := time.Now()
+		c.statusAt(primary)
+		require.Less(t, time.Since(began), time.Second, "a client with several addresses waits no longer")
+		require.Len(t, c.statusAt(standby).Nodes[0].Maps, 10)
+
+		c.crash(standby)
+		require.Equal(t, "10 of 10 maps have no primary that is known to serve.", summary(), "writes wait for the standby")
+
+		c.crash(primary)
+		c.start(standby)
+		c.eventually("the node answers", func() bool { _, err := c.http.heartbeat(standby); return err == nil })
+		require.Contains(t, c.statusAt(standby).Unknown, "since it started")
+	})
+}

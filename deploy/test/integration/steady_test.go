@@ -1,0 +1,153 @@
+package integration
+
+import (
+	"encoding/json"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/heartbeat"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestTheLossOfAStandbyCausesNoFailover(t *testing.T) {
+	t.Parallel()
+	for name, hit := range map[string]func(*cluster, string){"crash": (*cluster).crash, "freeze": (*cluster).freeze} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				primary, standby := c.roles()
+				l := c.startLoad("load", 1)
+				hit(c, standby)
+				c.waitInSync(primary)
+				c.revive(standby)
+				l.stop()
+				c.finish()
+				require.EqualValues(t, 1, c.mapView().Epoch)
+			})
+		})
+	}
+}
+
+// A request is held only while waiting can help.
+func TestRefusalsComeAtOnce(t *testing.T) {
+	t.Parallel()
+	o := two()
+	o.settings = func(s *protocol.Settings) { s.MinCopies = 2 }
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, standby := c.roles()
+		status := func(method, url string, header ...string) int {
+			return c.http.sendWithin(100*time.Millisecond, method, url, "", header...).status
+		}
+		many := strings.Repeat(`"1", `, 299) + `"1"`
+		for _, at := range []string{monitorAddress, address(primary), address(standby)} {
+			for _, method := range []string{http.MethodGet, http.MethodPut} {
+				require.Equal(t, http.StatusRequestEntityTooLarge, status(method, at+"/v1/kv/"+strings.Repeat("k", 17_000)))
+				require.Equal(t, http.StatusBadRequest, status(method, at+"/v1/kv/k", "If-None-Match", many))
+			}
+			require.Equal(t, http.StatusBadRequest, status(http.MethodGet, at+"/v1/watch?since=1000000"))
+		}
+
+		c.net.CutBoth(primary, standby)
+		c.waitInSync(primary)
+		a := c.http.sendWithin(100*time.Millisecond, http.MethodPut, monitorAddress+"/v1/kv/few", "v")
+		require.Equal(t, problem.TooFewCopies, a.code())
+	})
+}
+
+// The monitor cannot connect to the standby, so only the answer to a heartbeat can promote it.
+func TestALostOrderCostsNoSecondFailover(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		primary, standby := c.roles()
+		c.net.Filter(standby, true)
+		c.net.Reset(monitorName, standby)
+		time.Sleep(200 * time.Millisecond) // the standby opens its heartbeat connection again
+		c.crash(primary)
+		c.waitInSync(standby)
+		c.net.Filter(standby, false)
+		c.start(primary)
+		c.finish()
+		require.EqualValues(t, 2, c.mapView().Epoch)
+	})
+}
+
+// assignment returns what the monitor answers to a heartbeat of the node now.
+func (c *cluster) assignment(node string) string {
+	c.t.Helper()
+	hb, err := c.http.heartbeat(node)
+	require.NoError(c.t, err)
+	beat, err := json.Marshal(hb)
+	require.NoError(c.t, err)
+	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
+	sender := &heartbeat.Sender{Dial: c.dialAs(self), Monitor: monitorAddress, Timeout: time.Second}
+	defer sender.Close()
+	a, err := sender.Send(c.t.Context(), heartbeat.Message{Beat: beat, Maps: &hb.NodeReport})
+	require.NoError(c.t, err)
+	require.Len(c.t, a.Maps, 1)
+	text, err := json.Marshal(a)
+	require.NoError(c.t, err)
+	return string(text)
+}
+
+// dialAs returns how the tests' host connects in the name of a member.
+func (c *cluster) dialAs(self access.Peer) secure.Dial {
+	dial, file := c.net.Host(clientHost).Dial, c.encryption(clientHost).SecretFile
+	if file == "" {
+		return dial
+	}
+	keys, err := secure.Open(secure.Options{SecretFile: file, Self: self, Dial: dial, Log: zerolog.Nop()})
+	require.NoError(c.t, err)
+	return keys.Dial
+}
+
+func TestRepeatedAndLateAssignmentsChangeNothing(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		old, next := c.roles()
+		assignments := []string{c.assignment(old)}
+		c.crash(old)
+		c.waitInSync(next)
+		assignments = append(assignments, c.assignment(next))
+		c.start(old)
+		c.waitInSync(c.names()...)
+		assignments = append(assignments, c.assignment(next))
+		l := c.startLoad("load", 1)
+		time.Sleep(200 * time.Millisecond) // the nodes have the newest configuration
+		before := c.mapView()
+
+		monitor := newClient(c.dialAs(access.Peer{Role: access.RoleMonitor, Name: monitorName}))
+		defer monitor.close()
+		for _, assignment := range slices.Repeat(assignments, 2) {
+			for _, name := range c.names() {
+				url := "http://" + address(name) + wire.PathAssign
+				req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url, strings.NewReader(assignment))
+				require.NoError(t, err)
+				req.Host = access.MemberHost
+				res, err := monitor.http.Do(req)
+				require.NoError(t, err)
+				require.NoError(t, res.Body.Close())
+				require.Equal(t, http.StatusOK, res.StatusCode)
+
+				hb, err := c.http.heartbeat(name)
+				require.NoError(t, err)
+				require.Equal(t, before.Epoch, hb.Maps[0].Epoch)
+				require.Equal(t, before.Version, hb.Maps[0].Version)
+				require.Equal(t, name == next, hb.Maps[0].Serving)
+			}
+		}
+		time.Sleep(time.Second)
+		l.stop()
+		c.finish()
+		require.Equal(t, before, c.mapView())
+	})
+}

@@ -1,0 +1,156 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+)
+
+// login is a client without the secret that sends a password.
+type login struct {
+	*client
+	name, password string
+}
+
+func (l login) ask(method, url, body string) answer {
+	return l.send(method, url, body, "Authorization", access.Authorization(l.name, l.password))
+}
+
+// caFile returns the file with what understudy cluster ca prints.
+func (c *cluster) caFile() string {
+	c.setSecret("ca", c.secret)
+	authorities, err := secure.ReadFile(c.secretFile("ca"))
+	require.NoError(c.t, err)
+	file := c.secretFile("ca") + ".pem"
+	require.NoError(c.t, os.WriteFile(file, authorities[0].PEM(), 0o600))
+	return file
+}
+
+// addUser adds a user, who uses the host of the same name.
+func (c *cluster) addUser(o wire.UserOrder) login {
+	c.t.Helper()
+	order, err := json.Marshal(o)
+	require.NoError(c.t, err)
+	a := c.order(http.MethodPost, wire.PathUsers, string(order))
+	require.Empty(c.t, a.code(), "%s", a.body)
+	var added wire.UserChanged
+	require.NoError(c.t, json.Unmarshal(a.body, &added))
+	require.Empty(c.t, added.Unconfirmed)
+	user, err := secure.NewLogin(secure.Credentials{User: o.Name, CAFile: c.caFile()}, c.net.Host(o.Name).Dial, zerolog.Nop())
+	require.NoError(c.t, err)
+	l := login{newClient(user.Dial), o.Name, added.Password}
+	c.t.Cleanup(l.close)
+	return l
+}
+
+// soon is how long a change of the users may take to have an effect.
+const soon = time.Second
+
+// A user with rights for one map uses it through every process, and during a failover. It sees
+// nothing else, and nothing any more soon after it was removed. Neither does a new registry that is
+// rebuilt from the nodes bring it back.
+func TestAUserOfOneMap(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		c.createMap("orders")
+		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
+		bob := c.addUser(wire.UserOrder{Name: "bob", Can: "read"})
+		boss := c.addUser(wire.UserOrder{Name: "boss", Can: "admin"})
+		follower := monitorAt(c.followers()[0])
+		c.eventually("the followers know the users", func() bool { return boss.ask("GET", follower+"/v1/cluster", "").code() == "" })
+		doors := []string{monitorAt(c.leader()), follower, address("app1"), address("app2")}
+		for i, at := range doors {
+			value := strconv.Itoa(i)
+			require.Empty(t, ann.ask("PUT", at+"/v1/maps/orders/kv/name", value).code(), at)
+			require.Equal(t, value, string(bob.ask("GET", at+"/v1/maps/orders/kv/name", "").body), at)
+			for _, refused := range []answer{
+				ann.ask("GET", at+"/v1/kv/name", ""),
+				ann.ask("PUT", at+"/v1/kv/name", "x"),
+				ann.ask("GET", at+"/v1/maps/other/kv/name", ""),
+				ann.ask("GET", at+"/metrics", ""),
+				ann.ask("POST", at+"/v1/switchover", ""),
+				bob.ask("DELETE", at+"/v1/maps/orders/kv/name", ""),
+			} {
+				require.Equal(t, problem.Forbidden, refused.code(), "%s: %s", at, refused.body)
+			}
+			require.Equal(t, problem.Unauthenticated, ann.send("GET", at+"/v1/maps/orders/kv/name", "").code())
+			require.Equal(t, problem.Unauthenticated, login{ann.client, "bob", ann.password}.ask("GET", at+"/v1/state", "").code())
+		}
+		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.ask("GET", follower+wire.PathMaps, "").body), "one map is shown")
+		require.Empty(t, boss.ask("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
+		require.Contains(t, fmt.Sprint(c.past()), ", by boss")
+
+		// The library, during a failover.
+		lib, err := understudy.Open(understudy.Options{
+			Monitors: c.monitorAddresses(), User: "ann", Password: ann.password, CAFile: c.caFile(),
+			Dial: c.net.Host("ann").Dial, Log: c.logs.logger().With().Str("host", "ann").Logger(),
+		})
+		require.NoError(t, err)
+		defer lib.Close()
+		orders, err := lib.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		for i := range 200 {
+			if i == 50 {
+				c.crash(c.allMaps()["orders"].Primary)
+			}
+			_, err := orders.Put(t.Context(), "n", []byte(strconv.Itoa(i)))
+			require.NoError(t, err)
+			time.Sleep(10 * time.Millisecond)
+		}
+		for _, name := range c.names() {
+			if !c.nodes[name].running() {
+				c.start(name)
+			}
+		}
+		c.waitCopies()
+		_, err = lib.Get(t.Context(), "name")
+		require.Equal(t, problem.Forbidden, problem.CodeOf(err), "%v", err)
+
+		// Removed under way.
+		ended := make(chan time.Time, len(doors))
+		for _, at := range doors {
+			go func() {
+				ann.ask("GET", at+"/v1/maps/orders/watch", "")
+				ended <- time.Now()
+			}()
+		}
+		time.Sleep(time.Second)
+		require.Empty(t, ended)
+		c.mustOrder("DELETE", wire.PathUsers+"/ann", "")
+		removed := time.Now()
+		for range doors {
+			require.Less(t, (<-ended).Sub(removed), soon)
+		}
+		_, err = orders.Put(t.Context(), "n", nil)
+		require.Equal(t, problem.Unauthenticated, problem.CodeOf(err), "%v", err)
+		require.Less(t, time.Since(removed), soon)
+		for _, at := range doors {
+			require.Equal(t, problem.Unauthenticated, ann.ask("GET", at+"/v1/maps/orders/kv/name", "").code(), at)
+		}
+
+		// The registry is lost. The nodes know the users, and give them back.
+		c.loseRegistry()
+		require.Empty(t, bob.ask("GET", address("app1")+"/v1/maps/orders/kv/name", "").code())
+		c.adopted("", false)
+		c.eventually("the monitors know the users", func() bool { return bob.ask("GET", monitorAddress+"/v1/cluster", "").code() == "" })
+		require.Equal(t, problem.Unauthenticated, ann.ask("GET", monitorAddress+"/v1/maps/orders/kv/name", "").code())
+		require.Equal(t, 2, strings.Count(string(boss.ask("GET", monitorAddress+wire.PathUsers, "").body), `"passwords":1`))
+	})
+}

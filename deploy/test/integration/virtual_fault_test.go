@@ -1,0 +1,144 @@
+package integration
+
+import (
+	"math/rand/v2"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon/uiserver"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// setFault gives a host a fault. "" repairs it.
+func (v virtual) setFault(host string, fault addressFault) {
+	v.lan.with(func() { v.lan.kernels[host].fault = fault })
+}
+
+// answers reports whether a new client is served at the address.
+func (v virtual) answers() bool {
+	return v.client("").sendWithin(500*time.Millisecond, http.MethodPut, virtualAt+"/v1/kv/k", "v").code() == ""
+}
+
+// statusText returns the headline and the problems of the status.
+func (v virtual) statusText() string {
+	view := uiserver.NewView(monitorName, v.http.cluster(), uiserver.AllRights())
+	return strings.Join(append([]string{view.Summary}, view.Problems...), "\n")
+}
+
+func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
+	t.Parallel()
+	for _, fault := range testsize.Choose([]addressFault{noCarrier}, []addressFault{noCarrier, noRight, noAnnounce}) {
+		withAddress(t, two(), func(t *testing.T, v virtual) {
+			if fault == noAnnounce {
+				time.Sleep(6 * time.Second) // From here on, only few renewals are announced.
+			}
+			primary, standby := v.roles()
+			v.setFault(primary, fault)
+			v.eventually("the status says so", func() bool { return len(v.problems()) > 0 })
+			time.Sleep(2500 * time.Millisecond)
+			require.Contains(t, v.statusText(), "but clients cannot reach the virtual address 10.0.0.100.\n"+primary+" cannot use")
+			require.Contains(t, v.statusText(), string(fault))
+			time.Sleep(time.Second)
+			require.True(t, v.answers())
+			require.Equal(t, standby, v.holder())
+			v.exports(monitorAddress, `understudy_failovers_total{reason="primary-address",result="complete"} 1`)
+			if fault != noAnnounce { // That one shows only at a holder.
+				require.Contains(t, v.statusText(), primary+" would take over without the virtual address")
+			}
+
+			v.setFault(primary, "")
+			v.eventually("no problem is left", func() bool { return len(v.problems()) == 0 })
+			v.crashMonitor()
+			v.startMonitor()
+			v.setFault(standby, noCarrier)
+			time.Sleep(6 * time.Second)
+			require.Equal(t, standby, v.mapView().Primary, "a new monitor knows of the last handover")
+			require.Contains(t, v.statusText(), "unless a fault caused a switchover in the last ten minutes")
+			v.switchover()
+			require.Equal(t, primary, v.holder())
+		})
+	}
+}
+
+func TestAShortLossOfTheCarrierMovesNothing(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withAddress(t, two(), func(_ *testing.T, v virtual) {
+		primary, _ := v.roles()
+		for range 4 {
+			v.setFault(primary, noCarrier)
+			v.keeps(primary, 2750*time.Millisecond)
+			v.setFault(primary, "")
+			v.keeps(primary, 500*time.Millisecond)
+		}
+	})
+}
+
+func TestTheStatusSaysWhatKeepsAStandbyFromTheAddress(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withAddress(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, v virtual) {
+		primary, standby := v.roles()
+		inDoubt := standby + " gets no response at the virtual address 10.0.0.100 on " + primary
+		for _, test := range []struct {
+			host  string
+			fault addressFault
+			says  string
+		}{
+			{primary, filtered, inDoubt},
+			{standby, filtered, inDoubt},
+			{standby, noCarrier, standby + " would take over without the virtual address"},
+		} {
+			v.setFault(test.host, test.fault)
+			v.keeps(primary, 8*time.Second)
+			require.Contains(t, v.statusText(), test.says)
+			require.Len(t, v.findings(diagnose.VIPUnusable), 1)
+			require.Equal(t, v.problems(), diagnose.Check(v.statusAt(standby), time.Now()).Problems())
+			v.exports(monitorAddress, "understudy_virtual_address_at_risk 1")
+			v.setFault(test.host, "")
+			v.eventually("no problem is left", func() bool { return len(v.problems()) == 0 })
+			v.exports(monitorAddress, "understudy_virtual_address_at_risk 0")
+		}
+	})
+}
+
+// The hosts get random faults. Then the status must be true: about the address now, and after a crash of the primary.
+func TestTheStatusPredictsTheAddress(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for seed := range uint64(3) {
+		withAddress(t, three(), func(t *testing.T, v virtual) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			for range 4 {
+				before, faults := v.mapView(), map[string]addressFault{}
+				for _, name := range v.names() {
+					faults[name] = []addressFault{"", "", "", noCarrier, noCarrier, filtered}[rng.IntN(6)]
+					v.setFault(name, faults[name])
+				}
+				time.Sleep(10 * time.Second)
+				now := v.allMaps()[protocol.DefaultMapName]
+				if faults[before.Primary] != noCarrier {
+					require.Equal(t, before.Epoch, now.Epoch, "a needless change: %v", faults)
+				}
+				require.LessOrEqual(t, now.Epoch, before.Epoch+1, "%v", faults)
+				risk := strings.Join(v.findings(diagnose.VIPDown, diagnose.VIPAtRisk).Problems(), "")
+				lost := len(v.findings(diagnose.VIPDown)) > 0
+				require.Equal(t, faults[now.Primary] == noCarrier, lost, "%v", faults)
+				require.True(t, v.answers() || risk != "", "%v: %s", faults, v.statusText())
+
+				v.crash(now.Primary)
+				time.Sleep(2 * time.Second)
+				require.Equal(t, now.Failover.Candidate, v.mapView().Primary, "%v", faults)
+				require.True(t, v.answers() || risk != "", "the failover has lost the address: %v", faults)
+				v.heal()
+				v.waitCopies()
+			}
+		})
+	}
+}

@@ -1,0 +1,370 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	appnode "understudy.example/appnode/server"
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/secure"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/understudy"
+	"understudy.example/pkg/webui"
+)
+
+// virtual is a cluster whose nodes have a virtual address.
+type virtual struct {
+	*cluster
+	lan *lan
+}
+
+// firstCheck bounds a node's search for a stranger. If it finds the holder before it has heard of that
+// node's address, it probes once more a second later.
+const firstCheck = 2500 * time.Millisecond
+
+// withAddress runs a scenario once the primary has the address, and all nodes could take it.
+func withAddress(t *testing.T, o clusterOptions, scenario func(t *testing.T, v virtual)) {
+	t.Helper()
+	inBubble(t, o, func(t *testing.T, c *cluster) {
+		v := addAddress(c, new(lan))
+		v.holder()
+		time.Sleep(firstCheck)
+		scenario(t, v)
+		v.lan.with(func() { require.Empty(t, v.lan.wrong) })
+	})
+}
+
+// addAddress restarts all nodes with a virtual address.
+func addAddress(c *cluster, l *lan) virtual {
+	c.lan, l.net, l.kernels = l, c.net, map[string]*kernel{}
+	configure := c.opts.node
+	c.opts.node = func(name string, o *appnode.Options) {
+		if configure != nil {
+			configure(name, o)
+		}
+		o.VirtualAddress, o.Machine = virtualIP, &machine{lan: l, host: c.net.Host(name)}
+		dial := o.Network.Dial
+		o.Network.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+			if address == virtualAt {
+				return l.dialFrom(ctx, name, "")
+			}
+			return dial(ctx, network, address)
+		}
+	}
+	c.plainLinks()
+	for _, name := range c.names() {
+		c.terminate(name)
+		c.start(name)
+		c.waitCopies()
+	}
+	return virtual{c, l}
+}
+
+// holder waits until the primary alone has the address, and the status says so.
+func (v virtual) holder() (name string) {
+	v.t.Helper()
+	v.eventually("the primary alone has the address", func() bool {
+		name = v.mapView().Primary
+		return slices.Equal(v.lan.holders(), []string{name}) && v.http.cluster().AddressHolders() == name+" has the virtual address "+virtualIP
+	})
+	return name
+}
+
+// keeps requires that only this node has the address, all the time.
+func (v virtual) keeps(name string, d time.Duration) {
+	v.t.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(poll) {
+		require.Equal(v.t, []string{name}, v.lan.holders())
+	}
+}
+
+// client returns a client of the virtual address. at is that of [lan.dial].
+func (v virtual) client(at string) *client {
+	c := newClient(v.dial(at))
+	v.t.Cleanup(c.close)
+	return c
+}
+
+func (v virtual) dial(at string) secure.Dial {
+	dial := secure.Dial(func(ctx context.Context, _, _ string) (net.Conn, error) { return v.lan.dial(ctx, at) })
+	if file := v.encryption(clientHost).SecretFile; file != "" {
+		n, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.Network{Dial: dial}, access.Peer{Role: access.RoleClient, Name: "root"}, nil, v.logs.logger())
+		require.NoError(v.t, err)
+		dial = n.DialNew
+	}
+	return dial
+}
+
+// repeat runs fn over and over, until the returned function is called.
+func repeat(pause time.Duration, fn func()) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var work sync.WaitGroup
+	work.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(pause) {
+			fn()
+		}
+	})
+	return func() { cancel(); work.Wait() }
+}
+
+func (v virtual) note(format string, args ...any) {
+	v.lan.with(func() {
+		v.lan.wrong = append(v.lan.wrong, fmt.Sprintf("%s: ", time.Now())+fmt.Sprintf(format, args...))
+	})
+}
+
+func TestPlannedMovesOfTheAddressFailNoRequest(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for name, o := range map[string]clusterOptions{"two nodes": two(), "three nodes with a secret": {nodes: 3, secret: true}} {
+		t.Run(name, func(t *testing.T) { withAddress(t, o, plannedMoves) })
+	}
+}
+
+func plannedMoves(t *testing.T, v virtual) {
+	v.createMap("orders")
+	v.createMap("users")
+	for i, pause := range []time.Duration{73 * time.Millisecond, 310 * time.Millisecond, 1700 * time.Millisecond} {
+		c, path := v.client(""), []string{"/v1/kv/k", "/v1/maps/orders/kv/k"}[i%2]
+		for _, connection := range []string{"keep-alive", "close"}[:min(i+1, 2)] { // handshakes are costly
+			defer repeat(pause, func() {
+				if a := c.send(http.MethodPut, virtualAt+path, "v", "Connection", connection); a.code() != "" {
+					v.note("a request failed: %v", a.failure())
+				}
+			})()
+		}
+	}
+	for _, move := range []func(primary string){
+		func(string) { v.switchover() },
+		func(string) { v.switchover(); v.switchover(); v.switchover() }, // while the first holder still releases
+		func(primary string) { v.terminate(primary); v.start(primary) },
+		func(primary string) {
+			v.maintain(primary, true)
+			v.eventually("another primary", func() bool { return v.mapView().Primary != primary })
+			v.maintain(primary, false)
+		},
+	} {
+		move(v.holder())
+		v.waitMaps("all copies", func(m wire.MapView) bool { return m.Serving && len(m.InSync) == len(m.Members) })
+		v.holder()
+		time.Sleep(2 * time.Second)
+	}
+	v.lan.with(func() { require.Zero(t, v.lan.together, "two machines had the address") })
+}
+
+// moves returns how long the address takes to follow a switchover.
+func (v virtual) moves() time.Duration {
+	v.t.Helper()
+	v.waitCopies()
+	v.holder()
+	began := time.Now()
+	v.switchover()
+	require.Less(v.t, time.Since(began), 50*time.Millisecond, "other clients do not wait for the address")
+	require.Empty(v.t, v.put(monitorAddress, "k", "v"))
+	v.holder()
+	return time.Since(began)
+}
+
+func TestWhatAMoveOfTheAddressWaitsFor(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	withAddress(t, two(), func(t *testing.T, v virtual) {
+		const late = 250 * time.Millisecond // the status follows the heartbeats
+		require.Less(t, v.moves(), late, "no connection")
+
+		c := v.client("")
+		require.Empty(t, c.put(virtualAt, "k", "v").code())
+		require.Less(t, v.moves(), 400*time.Millisecond+late, "an idle connection")
+
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+virtualAt+wire.PathWatch, nil)
+		require.NoError(t, err)
+		watch, err := c.http.Do(req)
+		require.NoError(t, err)
+		defer watch.Body.Close()
+		require.Less(t, v.moves(), late, "a watch")
+		_, err = io.ReadAll(watch.Body)
+		require.NoError(t, err, "it ends in order")
+
+		for wait, finishes := range map[time.Duration]bool{1900 * time.Millisecond: true, 2100 * time.Millisecond: false} {
+			body, rest := io.Pipe()
+			time.AfterFunc(wait, func() { _ = rest.Close() })
+			var slow sync.WaitGroup
+			slow.Go(func() {
+				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://"+virtualAt+"/v1/kv/slow", io.MultiReader(strings.NewReader("v"), body))
+				res, err := c.http.Do(req)
+				if (err == nil && res.StatusCode == http.StatusNoContent && res.Body.Close() == nil) != finishes {
+					v.note("a request of %s: %v", wait, err)
+				}
+			})
+			time.Sleep(10 * time.Millisecond)
+			require.InDelta(t, 2*time.Second, v.moves(), float64(late))
+			slow.Wait()
+		}
+		v.lan.with(func() { require.Zero(t, v.lan.together, "two machines had the address") })
+	})
+}
+
+// Streams do not keep the address from moving.
+func TestLibrariesFollowTheAddress(t *testing.T) {
+	t.Parallel()
+	withAddress(t, two(), func(t *testing.T, v virtual) {
+		lib, err := understudy.Open(understudy.Options{
+			Monitors: []string{virtualAt}, SecretFile: v.encryption(libraryHost).SecretFile,
+			Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+				if address == virtualAt {
+					return v.lan.dial(ctx, "")
+				}
+				return v.net.Host(libraryHost).Dial(ctx, network, address)
+			},
+		})
+		require.NoError(t, err)
+		defer lib.Close()
+		defer v.count(lib, 1).stop()
+
+		dial := v.dial("")
+		etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{virtualAt}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{
+			grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, "tcp", address) }),
+		}})
+		require.NoError(t, err)
+		defer etcd.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		lease, err := etcd.Grant(ctx, 3)
+		require.NoError(t, err)
+		_, err = etcd.KeepAlive(ctx, lease.ID)
+		require.NoError(t, err)
+		for range 3 {
+			// The client's own watches wait on a global channel, which stops the bubble's clock.
+			watch, err := pb.NewWatchClient(etcd.ActiveConnection()).Watch(ctx)
+			require.NoError(t, err)
+			require.Less(t, v.moves(), 700*time.Millisecond)
+			_, err = watch.Recv()
+			require.Equal(t, codes.Unavailable, status.Code(err), "clients then watch again")
+			time.Sleep(2 * time.Second)
+		}
+		_, err = etcd.KeepAliveOnce(ctx, lease.ID)
+		require.NoError(t, err)
+		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+webui.PathView, "").body), "primary, has "+virtualIP)
+		require.Contains(t, string(v.client("").send(http.MethodGet, virtualAt+wire.PathCluster, "").body), `"leader":"m1"`)
+	})
+}
+
+func TestTheAddressLeavesAFailedPrimary(t *testing.T) {
+	t.Parallel()
+	withAddress(t, two(), func(t *testing.T, v virtual) {
+		for _, fail := range []func(string){v.crash, v.powerOff, v.freeze, v.aside} {
+			old := v.holder()
+			fail(old)
+			time.Sleep(time.Second)
+			require.Empty(t, v.client("").sendWithin(50*time.Millisecond, http.MethodPut, virtualAt+"/v1/kv/k", "v").code())
+			time.Sleep(time.Second)
+			require.NotContains(t, v.lan.holders(), old)
+			v.heal()
+			v.waitCopies()
+		}
+
+		old := v.holder()
+		v.lan.with(func() { v.lan.probes, v.lan.stranger = 0, true })
+		v.crash(old)
+		v.start(old)
+		time.Sleep(poll)
+		require.NotContains(t, v.lan.holders(), old, "a restart removes what was left")
+		v.waitCopies()
+		v.moves()
+		v.lan.with(func() { require.Zero(t, v.lan.probes, "only the first start looks for a stranger") })
+	})
+}
+
+func TestTheAddressStaysWhileThePrimaryCanAnswer(t *testing.T) {
+	t.Parallel()
+	withAddress(t, two(), func(t *testing.T, v virtual) {
+		primary, standby := v.roles()
+		v.keeps(primary, 7*time.Second) // it is idle
+		v.crashMonitor()
+		v.keeps(primary, 5*time.Second)
+
+		v.crash(standby)
+		time.Sleep(2 * time.Second)
+		require.Empty(t, v.lan.holders(), "the standby may have taken over")
+		v.startMonitor()
+		require.Equal(t, primary, v.holder())
+
+		v.aside(primary) // it is alone in its view: no other can take over
+		v.keeps(primary, 5*time.Second)
+		require.Empty(t, v.client("").put(virtualAt, "k", "v").code())
+		v.heal()
+		v.waitCopies()
+		v.powerOff(standby)
+		v.keeps(primary, 5*time.Second)
+	})
+}
+
+func TestAStrangerHasTheAddress(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		v := addAddress(c, &lan{stranger: true})
+		c.eventually("both nodes say so", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
+		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual address 10.0.0.100: the machine with the hardware address 02:00:00:00:00:09 has it")
+		require.Empty(t, v.lan.holders())
+		c.mustPut("k", "v")
+		v.lan.with(func() { v.lan.stranger = false })
+		v.holder()
+		c.eventually("no problem is left", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 0 })
+	})
+}
+
+// Some clients always reach an old holder, as if they had missed all announcements. It may only finish
+// what it has accepted when it learns of its successor: just after the takeover, or when a cut ends.
+func TestTwoHoldersNeverAnswer(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	for seed, o := range []clusterOptions{two(), three()} {
+		withAddress(t, o, func(t *testing.T, v virtual) {
+			v.mustPut("k", "v")
+			var healed atomic.Int32
+			for _, name := range v.names() {
+				c := v.client(name)
+				defer repeat(110*time.Millisecond, func() {
+					replaced, before := v.lan.isReplaced(name), healed.Load()
+					a := c.sendWithin(300*time.Millisecond, http.MethodGet, virtualAt+"/v1/kv/k", "", "Connection", "close")
+					if replaced && a.code() == "" && v.lan.isReplaced(name) && before%2 == 0 && healed.Load() == before {
+						v.note("%s answered after another node took the address", name)
+					}
+				})()
+			}
+			rng := rand.New(rand.NewPCG(uint64(seed), 0))
+			for range 10 {
+				v.trouble(rng)
+				time.Sleep(time.Duration(rng.IntN(2500)) * time.Millisecond)
+				healed.Add(1) // odd while the links come back
+				v.heal()
+				time.Sleep(time.Second)
+				healed.Add(1)
+				v.waitCopies()
+			}
+			v.holder()
+			v.lan.with(func() { require.LessOrEqual(t, v.lan.together, 2*time.Second) })
+		})
+	}
+}

@@ -1,0 +1,237 @@
+package integration
+
+import (
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// elsewhere is the host that directories and monitors get to in these tests.
+const elsewhere = "elsewhere"
+
+// A second process runs on a copy of the standby's directory, on another host, while
+// the first lives on. Then the primary dies.
+func TestCopiedDirectory(t *testing.T) {
+	t.Parallel()
+	try := variants(t)
+	for _, renamed := range []bool{false, true} {
+		try(map[bool]string{false: "same name", true: "another name"}[renamed], func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				c.plainLinks()
+				primary, standby := c.roles()
+				name := standby
+				if renamed {
+					name = "app3"
+				}
+				l := c.startLoad("load", 3)
+				time.Sleep(300 * time.Millisecond)
+				before := c.mapView()
+				c.runCopy(standby, name, elsewhere)
+				time.Sleep(2 * time.Second)
+				require.Equal(t, before, c.mapView(), "the copy disturbs nothing")
+				c.crash(primary)
+				time.Sleep(2 * time.Second)
+				l.stop()
+				c.endStranger(elsewhere)
+				c.revive(primary)
+				c.finish()
+			})
+		})
+	}
+}
+
+// The standby is moved to another host with its directory. Later the old host boots
+// again, and its service manager starts the old process. Then the primary dies.
+func TestMovedDirectoryAndOldHostReturns(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, standby := c.roles()
+		l := c.startLoad("load", 3)
+		time.Sleep(300 * time.Millisecond)
+		c.stopNode(standby)
+		c.moveAway(standby, elsewhere)
+		c.start(standby)
+		c.waitInSync(c.names()...)
+		time.Sleep(time.Second)
+		before := c.mapView()
+		c.startStranger(standby)
+		time.Sleep(2 * time.Second)
+		require.Equal(t, before, c.mapView(), "the old directory disturbs nothing")
+		c.crash(primary)
+		time.Sleep(2 * time.Second)
+		l.stop()
+		c.endStranger(standby)
+		c.revive(primary)
+		c.finish()
+	})
+}
+
+// A firewall drops everything to the primary's port, under load. Then the primary dies.
+func TestClosedPort(t *testing.T) {
+	t.Parallel()
+	inBubble(t, three(), func(t *testing.T, c *cluster) {
+		c.plainLinks()
+		primary, _ := c.roles()
+		c.pace = 100 * time.Millisecond
+		l := c.startLoad("load", 2)
+		open := c.closePort(primary)
+		c.eventually("a standby serves", func() bool { m := c.mapView(); return m.Primary != primary && m.Serving })
+		c.crash(primary)
+		c.mustPut("after", "v")
+		l.stop()
+		open()
+		c.revive(primary)
+		c.finish()
+	})
+}
+
+// The last copy is moved to another host. Only an operator knows whether the old host has
+// it, too: the takeover waits for an order, or for the old host.
+func TestLastCopyMoves(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name string
+		end  func(c *cluster, last string)
+	}{
+		{"an operator says so", func(c *cluster, last string) {
+			c.mustOrder(http.MethodPost, "/v1/nodes/"+last+"/moved", "")
+		}},
+		{"it returns", func(c *cluster, last string) {
+			c.crash(last)
+			c.moveTo(last, last)
+			c.start(last)
+		}},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				last, other := c.roles()
+				c.crash(other)
+				c.waitInSync(last)
+				c.mustPut("alone", "v")
+				c.crash(last)
+				c.moveTo(last, elsewhere)
+				c.start(last)
+				c.start(other)
+				time.Sleep(3 * time.Second)
+				g := c.mapView()
+				require.False(t, g.Serving)
+				require.Contains(t, g.Failover.Reason, "understudy node admit "+last)
+				test.end(c, last)
+				c.finish()
+			})
+		})
+	}
+}
+
+// The machine with the last copy is dead, so that its address neither accepts nor refuses
+// connections. Its disk goes into another machine.
+func TestLastCopyLeavesADeadMachine(t *testing.T) {
+	t.Parallel()
+	inBubble(t, two(), func(t *testing.T, c *cluster) {
+		last, other := c.roles()
+		c.crash(other)
+		c.waitInSync(last)
+		c.mustPut("alone", "v")
+		c.powerOff(last)
+		c.moveTo(last, elsewhere)
+		c.start(last)
+		c.start(other)
+		c.eventually("the way out is named", func() bool { return strings.Contains(c.mapView().Failover.Reason, "understudy node admit "+last) })
+		time.Sleep(3 * time.Second)
+		require.False(t, c.mapView().Serving)
+		c.mustOrder(http.MethodPost, "/v1/nodes/"+last+"/moved", "")
+		c.finish()
+	})
+}
+
+// Both nodes stop, and the standby returns from a backup, at the same address or at
+// another one. The primary returns later.
+func TestStandbyReturnsFromABackup(t *testing.T) {
+	t.Parallel()
+	for _, host := range []string{"app2", elsewhere} {
+		t.Run("on "+host, func(t *testing.T) {
+			inBubble(t, two(), func(t *testing.T, c *cluster) {
+				c.plainLinks()
+				primary, standby := c.roles()
+				l := c.startLoad("load", 3)
+				time.Sleep(300 * time.Millisecond)
+				backup := c.nodes[standby].mem.Copy()
+				time.Sleep(time.Second)
+				l.stop()
+				time.Sleep(200 * time.Millisecond) // the newest commit is in a heartbeat
+				c.crash(primary)
+				c.crash(standby)
+				time.Sleep(time.Second)
+				c.restore(standby, backup)
+				if host == elsewhere {
+					c.moveTo(standby, host)
+				}
+				c.start(standby)
+				time.Sleep(3 * time.Second)
+				c.start(primary)
+				c.finish()
+			})
+		})
+	}
+}
+
+// Both nodes stop, and the standby returns without one of its files. The primary
+// returns later.
+func TestStandbyReturnsWithoutAFile(t *testing.T) {
+	testsize.FullOnly(t)
+	t.Parallel()
+	try := variants(t)
+	var names []string
+	scenario := func(lost int) func(t *testing.T, c *cluster) {
+		return func(t *testing.T, c *cluster) {
+			c.plainLinks()
+			primary, standby := c.roles()
+			for range 20 { // journals are trimmed
+				c.mustPut("big", big())
+				time.Sleep(50 * time.Millisecond)
+			}
+			c.mustPut("last", "v")
+			time.Sleep(200 * time.Millisecond) // the newest commit is in a heartbeat
+			c.crash(primary)
+			c.crash(standby)
+			mem := c.nodes[standby].mem
+			names = files(t, mem, "/data")
+			if lost < 0 {
+				return
+			}
+			c.logs.note(standby + " loses " + names[lost])
+			require.NoError(t, mem.Remove("lose", names[lost]))
+			time.Sleep(time.Second)
+			c.start(standby)
+			time.Sleep(3 * time.Second)
+			c.start(primary)
+			c.checkServed()
+			c.replaceEnded()
+			c.finish()
+		}
+	}
+	inBubble(t, two(), scenario(-1))
+	require.NotEmpty(t, names)
+	var segments []int
+	for i, name := range names {
+		if strings.Contains(name, "segment-") {
+			segments = append(segments, i)
+		}
+	}
+	for i, name := range slices.Clone(names) {
+		if n := len(segments); slices.Contains(segments[1:n-3], i) {
+			continue // like the first
+		}
+		kind := regexp.MustCompile("data-[0-9a-f]{32}").ReplaceAllString(name, "data-UUID")
+		try(kind, func(t *testing.T) { inBubble(t, two(), scenario(i)) })
+	}
+}

@@ -1,0 +1,52 @@
+package admin
+
+import (
+	"errors"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/go-chi/chi/v5"
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestAudit_DoesNotSamplePossibleChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		f := newFixture(t)
+		f.Mux = chi.NewRouter()
+		Route(f.Router, Options{Store: f, Coordinator: f, Membership: f, Users: &access.Users{Log: zerolog.New(&out)}})
+
+		f.lag = true
+		f.refuses(problem.NoPrimary, "no primary in epoch", "POST", wire.PathRestore, `{"name":"default","epoch":9}`)
+		require.EqualValues(t, 9, f.reg.Maps[0].Epoch)
+		require.Regexp(t, `"audit":"admin",.*may have been carried out`, out.String())
+
+		// Raft still commits the command of a client that has disconnected.
+		out.Reset()
+		f.err = errors.New("outcome unknown: context canceled")
+		f.refuses(problem.Overloaded, "canceled", "PATCH", "/v1/config", `{"paused":true}`)
+		require.Regexp(t, `"audit":"admin",.*paused.*may have been carried out`, out.String())
+
+		out.Reset()
+		f.refuses(problem.BadRequest, "not valid", "PATCH", "/v1/config", `{"unknown":true}`)
+		require.Contains(t, out.String(), `"audit":"admin_failed"`)
+	})
+}
+
+// Any user may request a backup of a map, so its line must be sampled whatever the error is.
+func TestAudit_SamplesFailedBackup(t *testing.T) {
+	for _, method := range []string{"GET", "HEAD"} {
+		var out strings.Builder
+		o := &order{r: httptest.NewRequestWithContext(t.Context(), method, wire.PathBackupOfMap+"/default", nil)}
+		o.Users = &access.Users{Log: zerolog.New(&out)}
+		o.audit(errors.New("the monitor is stopping"))
+		require.Contains(t, out.String(), `"audit":"admin_failed"`)
+	}
+}

@@ -1,0 +1,226 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"maps"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/wire"
+)
+
+// inventory lists what belongs into a backup of the cluster, or of the map that the path names. It changes nothing.
+// It is an order all the same, so that the log shows which operator has read the hashes of the passwords.
+func inventory(_ context.Context, o *order) (any, error) {
+	var refusal error
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { refusal = m.CheckCurrent(now) })
+	if err != nil {
+		return nil, err
+	}
+	if refusal != nil {
+		return nil, refusal
+	}
+	reg := o.Store.State()
+	out := endpoint.InventoryOf(reg)
+	if o.queryFlag("restore") {
+		out.Restore, err = o.restoreState(reg)
+		if err != nil {
+			return nil, err
+		}
+	} else if out.Restoring {
+		// The backup would look complete, and a rotation of backups could delete the file that is being restored.
+		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
+	}
+	if o.r.URL.Path != wire.PathBackup {
+		return out.Only(o.name, func(id protocol.MapID) error { return o.Users.MayRead(o.r.Context(), id) })
+	}
+	if reg.Level >= protocol.BackupLevel {
+		out.Record = &wire.BackupMade{Cluster: reg.Cluster}
+	}
+	return out, nil
+}
+
+// recordBackup stores the time of a complete backup, for the status.
+func recordBackup(ctx context.Context, o *order, msg wire.BackupMade) (any, error) {
+	record := registry.RecordBackup{Cluster: msg.Cluster}
+	if err := record.Check(o.Store.State()); err != nil {
+		return nil, err
+	}
+	_, err := o.apply(ctx, registry.Command{RecordBackup: &record})
+	return struct{}{}, err
+}
+
+// restoreState returns what a restore needs to know besides the maps of reg.
+func (o *order) restoreState(reg registry.Registry) (wire.RestoreState, error) {
+	state := wire.RestoreState{Orphans: reg.Orphans(), Overridden: map[string]protocol.Epoch{}}
+	var refusal error
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
+		if o.queryFlag("force") {
+			refusal = m.CheckLostOrServed(now)
+		}
+		for id, cfg := range reg.Maps {
+			switch lost := m.IsLost(id, now); {
+			case lost && !isTemporary(cfg):
+				state.Lost = append(state.Lost, cfg.Name)
+			case !lost && cfg.Name == wire.ProgressMap:
+				state.Progress = id
+			}
+			if cfg.OverrideEpoch > 0 {
+				state.Overridden[cfg.Name] = cfg.OverrideEpoch
+			}
+		}
+	})
+	slices.Sort(state.Lost)
+	return state, cmp.Or(err, refusal)
+}
+
+// isTemporary reports whether a map belongs to a restore that is not finished, so that the next one may drop it.
+func isTemporary(cfg protocol.MapConfig) bool { return cfg.Hidden || cfg.Name == wire.ProgressMap }
+
+// overrideLost gives a lost map a primary for its restore, or only checks that for several maps.
+func overrideLost(ctx context.Context, o *order, msg wire.OverrideLost) (any, error) {
+	if len(msg.Maps) > protocol.MaxMaps || (len(msg.Maps) != 1 && !msg.Check) {
+		return nil, problem.Errorf(problem.BadRequest,
+			"the order names %d maps: name one, or with check at most %d", len(msg.Maps), protocol.MaxMaps)
+	}
+	change := failover.Order{Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
+	// A check admits the newcomers too, because the restore needs a node for its progress map before the first override.
+	err := o.admitNewcomers(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
+		return m.AdmitForRestore(msg.Maps, change, msg.PrimaryIsStopped, now)
+	})
+	if err != nil || msg.Check {
+		return struct{}{}, err
+	}
+	change.Map = msg.Maps[0]
+	_, err = o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
+		return m.OverrideLost(change, msg.PrimaryIsStopped, now)
+	})
+	if err == nil {
+		o.replaceLostMembers(ctx, change.Map)
+	}
+	return struct{}{}, err
+}
+
+// memberAttempts is how often the change of a map's members is proposed, if other changes come in between.
+const memberAttempts = 3
+
+// replaceLostMembers gives a map its new members after an override, and waits briefly until they are in sync. It
+// ignores errors, because the rules do the same after Settings.ReplaceAfter.
+func (o *order) replaceLostMembers(ctx context.Context, id protocol.MapID) {
+	for range memberAttempts {
+		var change *registry.SetMembers
+		_ = o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { change = m.WithoutLostMembers(id, now) })
+		if change == nil {
+			break
+		}
+		_, _ = o.apply(ctx, registry.Command{SetMembers: change})
+	}
+	o.await(ctx, func(m *failover.Monitor, now time.Time) bool {
+		reg := o.Store.State()
+		cfg := reg.Maps[id]
+		return len(cfg.InSync) >= min(reg.Settings.WantCopies, len(cfg.Members)+len(m.Spares(id, now)))
+	})
+}
+
+// beginRestore prepares a map for the data of a backup. It creates a hidden map, or begins a new epoch in an
+// existing one (pkg/protocol/DESIGN.md, "Restoring").
+func beginRestore(ctx context.Context, o *order, msg wire.BeginRestore) (any, error) {
+	if highest := kv.EpochAbove(kv.MaxRestored); msg.Epoch > highest {
+		return nil, problem.Errorf(problem.BadRequest,
+			"a restore cannot begin in epoch %d: the highest is %d", msg.Epoch, highest)
+	}
+	if msg.Create {
+		// A hidden map of this name is left over from a restore that was interrupted. It is dropped first.
+		if leftover, _ := o.Store.State().MapNamed(msg.Name); isTemporary(leftover) {
+			abort := wire.EndRestore{Maps: []protocol.MapID{leftover.Map}, Abort: true}
+			if _, err := endRestore(ctx, o, abort); err != nil {
+				return nil, err
+			}
+			o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
+				return !m.Holds(leftover.Map, leftover.Primary.UUID)
+			})
+		}
+		return o.createAndAwaitMap(ctx, msg.Name, max(msg.Epoch, 1))
+	}
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.RaiseEpoch(msg.Name, o.operator, msg.Epoch, now)
+		return registry.Command{RaiseEpoch: cmd}, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	cfg, _ := reg.MapNamed(msg.Name)
+	if !o.await(ctx, func(*failover.Monitor, time.Time) bool { return o.serves(cfg.Map, cfg.Epoch) }) {
+		return nil, problem.Errorf(problem.NoPrimary,
+			"map %s has no primary in epoch %d yet: try again in a moment", msg.Name, cfg.Epoch)
+	}
+	return wire.MapChanged{Name: msg.Name, Map: cfg.Map, Serving: true}, nil
+}
+
+// endRestore makes restored maps visible and sets the saved users and settings, or drops the hidden maps if the
+// restore is aborted. It waits until the nodes know the maps and the users, because they refuse requests for them
+// until then.
+func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error) {
+	if len(msg.Maps) > protocol.MaxMaps {
+		return nil, problem.Errorf(problem.BadRequest,
+			"the order names %d maps: a cluster has at most %d", len(msg.Maps), protocol.MaxMaps)
+	}
+	// The rights come first. If the order fails after them, they are for maps that are still hidden. The next restore
+	// then finds these users in [wire.RestoreState.Orphans] again.
+	if err := o.passRights(ctx, msg.Rights); err != nil {
+		return nil, err
+	}
+	// The command drops only hidden maps, and an adoption may have made the progress map visible.
+	progress, err := o.Store.State().MapNamed(wire.ProgressMap)
+	if err == nil && !progress.Hidden && msg.Abort && slices.Contains(msg.Maps, progress.Map) {
+		drop := &registry.DropMap{Map: progress.Map, Name: progress.Name, By: o.operator}
+		if _, err := o.apply(ctx, registry.Command{DropMap: drop}); err != nil {
+			return nil, err
+		}
+	}
+	end := &registry.EndRestore{Maps: msg.Maps, Saved: msg.Saved, Abort: msg.Abort, By: o.operator}
+	reg, err := o.apply(ctx, registry.Command{EndRestore: end})
+	if err != nil {
+		return nil, err
+	}
+	behind := func(n failover.NodeState) bool {
+		return !n.Down && slices.ContainsFunc(msg.Maps, func(id protocol.MapID) bool {
+			return n.Report.Holds(id) && n.Report.Map(id).Version < reg.Maps[id].Version
+		})
+	}
+	o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
+		_, known := nodesWithOldUsers(m.Nodes(), reg.Users.Version)
+		return known && !slices.ContainsFunc(m.Nodes(), behind)
+	})
+	return struct{}{}, nil
+}
+
+// passRights moves the rights of users from dropped maps to restored ones. It leaves out a user that was removed, or
+// has got another map, since the restore began.
+func (o *order) passRights(ctx context.Context, rights map[string]protocol.MapID) error {
+	for _, name := range slices.Sorted(maps.Keys(rights)) {
+		reg := o.Store.State()
+		if _, ok := reg.Orphans()[name]; !ok {
+			continue
+		}
+		i, _ := reg.Users.Find(name)
+		// An existing user keeps its password. If another order removes the user just now, the command adds it again. It
+		// then gets a hash of zeros, with which it cannot log in.
+		change := &registry.ChangeUser{
+			Do: registry.UserSet, Name: name, By: o.operator,
+			Can: reg.Users.List[i].Can, Map: new(rights[name]), Password: make([]byte, sha256.Size),
+		}
+		if _, err := o.apply(ctx, registry.Command{ChangeUser: change}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,118 @@
+package admin
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// configure applies a JSON merge patch to the settings. With ?force=true it also accepts settings
+// that stop all writes.
+func configure(ctx context.Context, o *order) (any, error) {
+	patch, err := web.ReadJSON(o.w, o.r, wire.MaxOrder)
+	if err != nil {
+		return nil, err
+	}
+	o.params.Patch = string(patch)
+	old := o.Store.State().Settings
+	next, err := applyPatch(old, patch)
+	if err != nil {
+		return nil, err
+	}
+	// With DecidedOn, the registry refuses the command if another order has changed the settings meanwhile.
+	set := &registry.SetSettings{Settings: next, DecidedOn: &old, Force: o.queryFlag("force")}
+	reg, err := o.apply(ctx, registry.Command{SetSettings: set})
+	out := wire.Configured{Settings: next}
+	want, have := next.WantCopies, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].Followers)
+	if want > have {
+		out.Warning = fmt.Sprintf("want_copies is %d, and the number of nodes is %d: start more", want, have)
+	}
+	return out, err
+}
+
+// applyPatch returns s with the fields that the JSON object patch names. It refuses unknown fields, so that a
+// misspelt setting is not ignored.
+func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
+	dec := json.NewDecoder(bytes.NewReader(patch))
+	dec.DisallowUnknownFields()
+	err := dec.Decode(&s)
+	wrong, mistyped := errors.AsType[*json.UnmarshalTypeError](err)
+	switch {
+	case err == nil && dec.More():
+		err = errors.New("there is text after the JSON object")
+	case errors.Is(err, io.EOF):
+		err = errors.New("the request is empty")
+	case mistyped:
+		err = fmt.Errorf("%s cannot be a JSON %s", cmp.Or(wrong.Field, "what names them"), wrong.Value)
+	}
+	if err != nil {
+		err = problem.Errorf(problem.BadRequest, "the settings are not valid: %v; understudy config list shows all", err)
+	}
+	return s, err
+}
+
+// adopt rebuilds a lost or outdated registry from the nodes' reports, and waits until all maps serve
+// (pkg/protocol/DESIGN.md, "Adoption").
+func adopt(ctx context.Context, o *order, msg wire.AdoptOrder) (any, error) {
+	var cmd *registry.Adopt
+	heard, err := o.Coordinator.Witnesses()
+	if err != nil {
+		return nil, err
+	}
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		var err error
+		request := failover.AdoptOrder{Node: msg.Node, Reason: msg.Reason, By: o.operator, Force: msg.Force}
+		cmd, err = m.Adopt(request, now)
+		return registry.Command{Adopt: cmd}, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := wire.Adopted{
+		Node:    msg.Node,
+		Cluster: cmd.Cluster,
+		Loss:    cmd.Loss,
+		Heard:   heard.Heard,
+		Maps:    []protocol.MapConfig{},
+	}
+	for _, adopted := range cmd.Maps {
+		out.Maps = append(out.Maps, reg.Maps[adopted.Map])
+	}
+	protocol.SortMaps(out.Maps, func(m protocol.MapConfig) string { return m.Name })
+	out.Serving = o.await(ctx, func(*failover.Monitor, time.Time) bool {
+		for _, adopted := range cmd.Maps {
+			if !o.serves(adopted.Map, adopted.Epoch) {
+				return false
+			}
+		}
+		return true
+	})
+	return out, nil
+}
+
+// addMonitor adds a monitor that is running.
+func addMonitor(ctx context.Context, o *order, msg wire.MonitorOrder) (any, error) {
+	err := o.Membership.Add(ctx, msg)
+	return wire.Monitors{Monitors: o.Coordinator.Cluster().Monitors}, err
+}
+
+// removeMonitor removes a monitor. The answer leaves it out, even if this monitor has not seen the
+// change yet.
+func removeMonitor(ctx context.Context, o *order) (any, error) {
+	err := o.Membership.Remove(ctx, o.name)
+	left := slices.DeleteFunc(o.Coordinator.Cluster().Monitors, func(m wire.MonitorView) bool { return m.Name == o.name })
+	return wire.Monitors{Monitors: left}, err
+}

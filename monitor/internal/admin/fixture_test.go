@@ -1,0 +1,237 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/daemon"
+	"understudy.example/pkg/daemon/endpoint"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+	"understudy.example/pkg/transport/wire"
+)
+
+// fixture has the real rules and the real registry. Its nodes follow each change at once. It
+// implements [Store], [Coordinator] and [Membership].
+type fixture struct {
+	*endpoint.Router
+	t     *testing.T
+	rules *failover.Monitor
+	reg   registry.Registry
+	now   time.Time
+	lag   bool  // nodes do not follow
+	err   error // of the registry and of calls
+
+	atLeader []string // requests that another monitor would pass on
+	calls    []string // to processes
+	monitors []string // changes
+}
+
+// newFixture returns a cluster of the nodes app1 to app3, with app1 as the primary of the default map,
+// app2 as its standby, and app3 as a spare.
+func newFixture(t *testing.T) *fixture {
+	t.Helper()
+	c := &fixture{t: t, now: time.Now()}
+	settings := protocol.DefaultSettings()
+	settings.WantCopies = 2
+	c.applies(registry.Command{Found: &registry.Found{Cluster: "c1", Settings: settings}})
+	c.rules = failover.New(failover.DefaultConfig(), c.reg, c.now)
+	c.rules.SetLeader(true, c.now)
+	for _, name := range []string{"app1", "app2", "app3"} {
+		boot := protocol.Boot{Count: 1, Nonce: name}
+		c.applies(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1", Priority: 50}, Empty: true}})
+	}
+	for range 20 { // until the map has its members
+		c.now = c.now.Add(100 * time.Millisecond)
+		c.follow()
+		c.rules.Tick(c.now)
+		c.settle()
+	}
+	require.Len(t, c.reg.Maps[0].InSync, 2)
+	c.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), Calls: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler()})
+	Route(c.Router, Options{Store: c, Coordinator: c, Membership: c})
+	return c
+}
+
+func (f *fixture) applies(cmd registry.Command) {
+	f.t.Helper()
+	_, err := f.Apply(f.t.Context(), cmd)
+	require.NoError(f.t, err)
+}
+
+// follow makes the nodes take the newest configuration, and the primaries take all members in sync
+// that may be.
+func (f *fixture) follow() {
+	for _, id := range slices.Sorted(maps.Keys(f.reg.Maps)) {
+		cfg := f.reg.Maps[id]
+		change := protocol.ChangeInSync{Map: id, Version: cfg.Version, Epoch: cfg.Epoch, Primary: cfg.Primary}
+		for _, n := range f.reg.Nodes {
+			if n.UUID == cfg.Primary.UUID || cfg.MayAdd(n.UUID) {
+				change.InSync = append(change.InSync, n.UUID)
+				if !cfg.IsInSync(n.UUID) {
+					change.Added = append(change.Added, protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot})
+				}
+			}
+		}
+		if !f.lag && cfg.Epoch > 0 && (change.Added != nil || len(change.InSync) != len(cfg.InSync)) {
+			f.applies(registry.Command{ChangeInSync: &change})
+		}
+	}
+	for _, n := range f.reg.Nodes {
+		report := protocol.NodeReport{Cluster: "c1", Name: n.Name, UUID: n.UUID, Boot: n.Boot, Address: n.Address, Priority: n.Priority, UsersVersion: f.reg.Users.Version}
+		for _, id := range slices.Sorted(maps.Keys(f.reg.Maps)) {
+			if cfg := f.reg.Maps[id]; cfg.IsMember(n.UUID) {
+				at := protocol.Position{Epoch: cfg.Epoch, Seq: 10}
+				report.Maps = append(report.Maps, protocol.MapReport{Map: id, Name: cfg.Name, Epoch: cfg.Epoch, Version: cfg.Version, Position: at, Serving: cfg.Primary.UUID == n.UUID})
+			}
+		}
+		require.NoError(f.t, f.rules.Heard(report, f.now))
+	}
+}
+
+// settle carries out the decisions of the rules. It returns the end of a change of the primary.
+func (f *fixture) settle() (done failover.Effect) {
+	for effects := f.rules.Effects(); len(effects) > 0; effects = f.rules.Effects() {
+		for _, e := range effects {
+			switch e.Kind {
+			case failover.EffectPropose:
+				_, _ = f.Apply(f.t.Context(), e.Command) // a refusal shows in later effects
+			case failover.EffectSeal:
+				f.rules.SealAnswered(failover.SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
+			case failover.EffectOrderDone:
+				done = e
+			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectAnswered, failover.EffectAskPeers, failover.EffectTransferLead: // no order waits for these
+			case failover.EffectRaiseLevel: // all programs here have level 0
+			case failover.EffectTestDisk: // no disk fails here
+			case failover.EffectReach: // no primary here asks for a removal
+			}
+		}
+		f.rules.Tick(f.now)
+	}
+	return done
+}
+
+func (f *fixture) State() registry.Registry { return f.reg }
+
+func (f *fixture) CheckCommits(context.Context) error { return nil }
+
+func (f *fixture) Apply(_ context.Context, cmd registry.Command) (registry.Registry, error) {
+	cmd.At = f.now
+	next, err := f.reg.Apply(cmd)
+	switch {
+	case f.err != nil:
+		return f.reg, f.err
+	case err != nil:
+		return f.reg, err
+	}
+	f.reg = next
+	if f.rules != nil {
+		f.rules.SetRegistry(f.reg, f.now)
+		f.follow()
+	}
+	return f.reg, nil
+}
+
+func (f *fixture) RunEvent(fn func(*failover.Monitor, time.Time)) error {
+	fn(f.rules, f.now)
+	return nil
+}
+
+func (f *fixture) ChangePrimary(_ context.Context, begin func(*failover.Monitor, time.Time) (uint64, error)) (failover.Failover, error) {
+	n, err := begin(f.rules, f.now)
+	if err != nil {
+		return failover.Failover{}, err
+	}
+	done := f.settle()
+	require.Equal(f.t, n, done.Order)
+	require.Empty(f.t, done.Text)
+	return done.Report, nil
+}
+
+func (f *fixture) Latest() (out []wire.PrimaryEvent, _ []registry.HistoryEvent, _ <-chan struct{}) {
+	for id, cfg := range f.reg.Maps {
+		out = append(out, wire.PrimaryEvent{Map: id, Epoch: cfg.Epoch, Serving: !f.lag})
+	}
+	return out, nil, nil // nothing changes while an order waits
+}
+
+func (f *fixture) Cluster() wire.Cluster {
+	return wire.Cluster{Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m2"}}}
+}
+
+func (f *fixture) Witnesses() (wire.Witnesses, error) {
+	return wire.Witnesses{Cluster: "c1", Heard: []wire.Witness{{Name: "app1"}}}, nil
+}
+
+func (f *fixture) Call(_ context.Context, limit time.Duration, address, path string, message, answer any) error {
+	require.Positive(f.t, limit)
+	f.calls = append(f.calls, address+path)
+	if f.err == nil && answer != nil {
+		text, err := json.Marshal(message)
+		require.NoError(f.t, err)
+		require.NoError(f.t, json.Unmarshal(text, answer))
+	}
+	return f.err
+}
+
+func (f *fixture) AtLeader(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		f.atLeader = append(f.atLeader, r.Method+" "+r.URL.Path)
+		next.ServeHTTP(w, r)
+	})
+}
+
+func (f *fixture) Add(_ context.Context, o wire.MonitorOrder) error {
+	f.monitors = append(f.monitors, "add "+o.Name+" "+o.Address)
+	return f.err
+}
+
+func (f *fixture) Remove(_ context.Context, name string) error {
+	f.monitors = append(f.monitors, "remove "+name)
+	return f.err
+}
+
+func (f *fixture) RaiseLevel(context.Context, protocol.Level) error { return f.err }
+
+func (f *fixture) AddressOf(name string) (string, bool) { return name + ":1", name == "m2" }
+
+// ask gives an order as the user root.
+func (f *fixture) ask(method, path, body string) *httptest.ResponseRecorder {
+	f.t.Helper()
+	ctx := access.WithPeer(f.t.Context(), access.Peer{Encrypted: true, Role: access.RoleClient})
+	w := httptest.NewRecorder()
+	f.ServeHTTP(w, httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body)))
+	return w
+}
+
+func answerOf[T any](c *fixture, method, path, body string) (v T) {
+	c.t.Helper()
+	w := c.ask(method, path, body)
+	require.Equal(c.t, http.StatusOK, w.Code, w.Body)
+	require.NoError(c.t, json.Unmarshal(w.Body.Bytes(), &v))
+	return v
+}
+
+func (f *fixture) refuses(code problem.Code, words, method, path, body string) {
+	f.t.Helper()
+	w := f.ask(method, path, body)
+	var b web.ErrorBody
+	require.NoError(f.t, json.Unmarshal(w.Body.Bytes(), &b), w.Body)
+	require.Equal(f.t, code, b.Code, b.Detail)
+	require.Equal(f.t, web.Status(code), w.Code)
+	require.Contains(f.t, b.Detail, words)
+}

@@ -1,0 +1,34 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/transport/wire"
+)
+
+// finishUpgrade raises the feature level to the highest one that any process knows. It changes nothing if the cluster
+// has that level, so it can be repeated.
+func finishUpgrade(ctx context.Context, o *order) (any, error) {
+	status := o.Coordinator.Cluster()
+	to := status.HighestLevel()
+	if to == status.Level {
+		return wire.UpgradeFinished{Level: to}, nil
+	}
+	if !o.Store.State().InUse() {
+		return nil, problem.Errorf(problem.StaleVersion,
+			"no map has had a primary yet: a new cluster gets the feature level with its first one, "+
+				"and a rebuilt one from its nodes")
+	}
+	if err := o.Membership.RaiseLevel(ctx, to); err != nil {
+		return nil, err
+	}
+	// The next command of a script may need the level at a node.
+	o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
+		return !slices.ContainsFunc(m.Nodes(), func(n failover.NodeState) bool { return !n.Down && n.Report.Level < to })
+	})
+	return wire.UpgradeFinished{Level: to, Raised: true}, nil
+}

@@ -1,0 +1,151 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/wire"
+)
+
+// switchover changes the primary with the cooperation of the old one.
+func switchover(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) {
+	if msg.Force || msg.PrimaryIsStopped || len(msg.Discard) > 0 {
+		return nil, problem.Errorf(problem.BadRequest,
+			"a switchover needs the primary, so it cannot be forced: use /v1/failover")
+	}
+	return o.changePrimary(ctx, msg, (*failover.Monitor).Switchover)
+}
+
+// failOver changes the primary without the old one's cooperation. With force, the new primary may
+// lack acknowledged writes.
+func failOver(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) {
+	switch {
+	case msg.Force && (msg.To == "" || msg.Reason == ""):
+		return nil, problem.Errorf(problem.BadRequest,
+			"a forced failover needs the node in to, and a reason for the history")
+	case msg.PrimaryIsStopped && !msg.Force:
+		return nil, problem.Errorf(problem.BadRequest, "primary_is_stopped needs force")
+	case len(msg.Discard) > 0 && !msg.Force:
+		return nil, problem.Errorf(problem.BadRequest, "discard needs force")
+	case !msg.Force:
+		return o.changePrimary(ctx, msg, (*failover.Monitor).FailOver)
+	}
+	err := o.admitNewcomers(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
+		change, err := o.changeOf(msg)
+		if err != nil {
+			return nil, err
+		}
+		return m.AdmitForOverride(change, msg.PrimaryIsStopped, now)
+	})
+	if err != nil {
+		return nil, err
+	}
+	var loss string
+	override := func(m *failover.Monitor, change failover.Order, now time.Time) (number uint64, err error) {
+		number, loss, err = m.Override(change, msg.PrimaryIsStopped, now)
+		return number, err
+	}
+	changed, err := o.changePrimary(ctx, msg, override)
+	changed.Loss = loss
+	return changed, err
+}
+
+// changeOf returns the order as the rules take it, or an error if its map is unknown.
+func (o *order) changeOf(msg wire.ChangeOrder) (failover.Order, error) {
+	cfg, err := o.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
+	return failover.Order{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}, err
+}
+
+// changePrimary gives the order to the rules by calling begin, and waits until they have carried it out.
+func (o *order) changePrimary(
+	ctx context.Context, msg wire.ChangeOrder, begin func(*failover.Monitor, failover.Order, time.Time) (uint64, error),
+) (wire.PrimaryChanged, error) {
+	o.params.Map = cmp.Or(msg.Map, protocol.DefaultMapName)
+	f, err := o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
+		change, err := o.changeOf(msg)
+		if err != nil {
+			return 0, err
+		}
+		return begin(m, change, now)
+	})
+	if err != nil {
+		return wire.PrimaryChanged{}, err
+	}
+	return wire.PrimaryChanged{
+		Map:        o.Store.State().MapName(f.Map),
+		Kind:       f.Kind,
+		From:       f.From,
+		To:         f.To,
+		Epoch:      f.Epoch,
+		TimelineMS: f.Timeline(),
+	}, nil
+}
+
+// createMap creates an empty map.
+func createMap(ctx context.Context, o *order, msg wire.MapOrder) (any, error) {
+	if msg.Name == wire.ProgressMap {
+		return nil, wire.ReservedName()
+	}
+	return o.createAndAwaitMap(ctx, msg.Name, 0)
+}
+
+// createAndAwaitMap creates a map with a random id, on the nodes with the fewest copies. It waits until the map
+// serves and all its members are in sync: before that, it could not survive the loss of its primary. restore is 0
+// for an ordinary map. Otherwise the map is hidden for a restore: see [registry.CreateMap].
+func (o *order) createAndAwaitMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
+	var id protocol.MapID
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.CreateMap(name, o.operator, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
+		if err == nil {
+			id, cmd.Restore = cmd.Map, restore
+		}
+		return registry.Command{CreateMap: cmd}, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	cfg := reg.Maps[id]
+	out := wire.MapChanged{Name: name, Map: id, Primary: reg.NameOf(cfg.Primary.UUID)}
+	for _, u := range cfg.Members {
+		out.Members = append(out.Members, reg.NameOf(u))
+	}
+	o.await(ctx, func(*failover.Monitor, time.Time) bool {
+		out.Serving = o.serves(id, cfg.Epoch)
+		current := o.Store.State().Maps[id]
+		return out.Serving && len(current.InSync) >= len(current.Members)
+	})
+	return out, nil
+}
+
+// dropMap deletes a map with all its data. It waits until the map's primary has confirmed the drop, because the
+// primary may acknowledge writes until then. If no confirmation comes, the answer names that node.
+func dropMap(ctx context.Context, o *order) (any, error) {
+	if o.r.URL.Query().Get("yes") != o.name {
+		return nil, problem.Errorf(problem.BadRequest,
+			"dropping map %[1]s deletes all its data: repeat its name, with understudy map delete %[1]s --yes %[1]s or ?yes=%[1]s",
+			o.name)
+	}
+	stopped, out := o.queryFlag("primary_is_stopped"), wire.MapChanged{Name: o.name}
+	var primary protocol.UUID
+	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.DropMap(o.name, o.operator, stopped, now)
+		if err == nil {
+			out.Map, primary = cmd.Map, o.Store.State().Maps[cmd.Map].Primary.UUID
+		}
+		return registry.Command{DropMap: cmd}, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	gone := o.await(ctx, func(m *failover.Monitor, _ time.Time) bool { return !m.Holds(out.Map, primary) })
+	if !gone && !stopped {
+		out.Unconfirmed = reg.NameOf(primary)
+	}
+	return out, nil
+}

@@ -1,0 +1,134 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/access"
+)
+
+const (
+	// nodesTimeout bounds the wait for the nodes to act on a change of the registry. A follower that the push does not
+	// reach learns of it with its next heartbeat.
+	nodesTimeout = time.Second + protocol.FollowerInterval
+	// pollInterval is the time between two checks of the nodes' reports during that wait.
+	pollInterval = 20 * time.Millisecond
+)
+
+// order is one request of an operator, while it is carried out.
+type order struct {
+	Options
+	w        http.ResponseWriter
+	r        *http.Request
+	name     string // the node, map, monitor or user that the path names
+	operator string // the sender, for the log and the history
+	params   auditParams
+	serial   *sync.Mutex // shared by all requests to this path; for actions that must not overlap
+}
+
+// auditParams lists the fields of a request body that the audit log shows. Others may contain credentials.
+type auditParams struct {
+	Name   string `json:"name,omitempty"`
+	Node   string `json:"node,omitempty"`
+	Map    string `json:"map,omitempty"`
+	To     string `json:"to,omitempty"`
+	Can    string `json:"can,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	On     *bool  `json:"on,omitempty"`
+	Force  bool   `json:"force,omitempty"`
+	Patch  string `json:"patch,omitempty"` // the body of a change of settings
+}
+
+// audit logs the request with its outcome. A request that may have changed something is never sampled. That includes
+// retryable errors, which are also returned if a commit or a later wait was interrupted.
+func (o *order) audit(err error) {
+	kind, result := access.AuditAdmin, "order carried out"
+	switch code, reads := problem.CodeOf(err), o.r.Method == http.MethodGet || o.r.Method == http.MethodHead; {
+	case code == problem.Forbidden:
+		return // The router logs it as a denial.
+	case err != nil && !reads && (code == "" || code == problem.OutcomeUnknown || code.Meaning().Retryable):
+		result = "order may have been carried out"
+	case err != nil:
+		kind, result = access.AuditAdminFailed, "order not carried out"
+	case reads:
+		kind = access.AuditBackup
+	}
+	object := cmp.Or(o.name, o.params.Name, o.params.Node, o.params.Map, "cluster")
+	o.Users.Audit(o.r.Context(), kind, o.r.Method+" "+o.r.URL.Path, object).AnErr("reason", err).
+		Interface("params", o.params).Msg(result)
+}
+
+// queryFlag reports whether the query has name=true.
+func (o *order) queryFlag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
+
+// propose runs decide as an event of the rules, applies the command that it returns, and returns the new registry.
+// If decide returns an error, nothing is applied. The command is committed after the event, so other commands may
+// come in between.
+func (o *order) propose(
+	ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, error),
+) (registry.Registry, error) {
+	var cmd registry.Command
+	var refusal error
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { cmd, refusal = decide(m, now) })
+	if err != nil {
+		return registry.Registry{}, err
+	}
+	if refusal != nil {
+		return registry.Registry{}, refusal
+	}
+	return o.apply(ctx, cmd)
+}
+
+// apply commits a command without asking the rules, and returns the new registry. Every error has a code.
+func (o *order) apply(ctx context.Context, cmd registry.Command) (registry.Registry, error) {
+	reg, err := o.Store.Apply(ctx, cmd)
+	if err == nil || problem.CodeOf(err) != "" {
+		return reg, err
+	}
+	return reg, problem.Errorf(problem.Overloaded, "the registry did not apply the change: %v", err)
+}
+
+// await waits until done returns true, and reports whether it did. It gives up after nodesTimeout, when ctx ends, or
+// when the monitor stops. The order has taken effect by then, so most callers only note that in their answer.
+//
+// done runs as an event of the rules, so it must not block. It runs after each change of a primary or of the
+// history. Other news in the nodes' reports wakes no subscriber, so it also runs every pollInterval.
+func (o *order) await(ctx context.Context, done func(m *failover.Monitor, now time.Time) bool) (ok bool) {
+	ctx, cancel := context.WithTimeout(ctx, nodesTimeout)
+	defer cancel()
+	for {
+		_, _, changed := o.Coordinator.Latest()
+		err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { ok = done(m, now) })
+		if ok || err != nil {
+			return ok
+		}
+		select {
+		case <-changed:
+		case <-time.After(pollInterval):
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// serves reports whether a map has a primary that serves in the given epoch, or in a later one.
+func (o *order) serves(id protocol.MapID, epoch protocol.Epoch) bool {
+	primaries, _, _ := o.Coordinator.Latest()
+	for _, p := range primaries {
+		if p.Map == id {
+			return p.Serving && p.Epoch >= epoch
+		}
+	}
+	return false
+}
+
+func unknownNode(name string) error {
+	return problem.Errorf(problem.NotFound, "no node is named %q", name)
+}

@@ -1,0 +1,88 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/failover"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
+)
+
+// setUser adds a user, or changes the rights of an existing one.
+func setUser(ctx context.Context, o *order, msg wire.NewUser) (any, error) {
+	if err := protocol.CheckUser(msg.Name, msg.Can, msg.Map != ""); err != nil {
+		return nil, err
+	}
+	reg := o.Store.State()
+	exists := slices.ContainsFunc(reg.Users.List, func(u protocol.User) bool { return u.Name == msg.Name })
+	if exists && msg.Key != nil {
+		return nil, problem.Errorf(problem.StaleVersion,
+			"there is a user %s: to give it a certificate, too, use understudy user rotate %s --cert DIR",
+			msg.Name, msg.Name)
+	}
+	change := registry.ChangeUser{Do: registry.UserSet, Name: msg.Name, Can: msg.Can, Password: msg.Key}
+	if msg.Map != "" {
+		cfg, err := reg.MapNamed(msg.Map)
+		if err != nil {
+			return nil, err
+		}
+		change.Map = &cfg.Map
+	}
+	return o.changeUser(ctx, change)
+}
+
+// userAction returns the function that applies one kind of change to the user that the path names.
+func userAction(do registry.UserChange) func(context.Context, *order, wire.Login) (any, error) {
+	return func(ctx context.Context, o *order, login wire.Login) (any, error) {
+		return o.changeUser(ctx, registry.ChangeUser{Do: do, Name: o.name, Password: login.Key})
+	}
+}
+
+// changeUser applies a change of the users, and waits until the nodes know it. Until then they could refuse a new
+// user, or answer a removed one. If the change needs a password and brings no certificate's key, one is generated.
+// Only the answer has that password: the registry stores its hash.
+func (o *order) changeUser(ctx context.Context, change registry.ChangeUser) (any, error) {
+	change.By = o.operator
+	var password string
+	if change.Password != nil && !access.IsKey(change.Password) {
+		return nil, problem.Errorf(problem.BadRequest, "the key is not what understudy user add --cert sends for a certificate")
+	}
+	if change.Password == nil && (change.Do == registry.UserSet || change.Do == registry.UserNewPassword) {
+		password, change.Password = access.NewPassword(change.Name)
+	}
+	reg, err := o.apply(ctx, registry.Command{ChangeUser: &change})
+	if err != nil {
+		return nil, err
+	}
+	out := wire.UserChanged{Name: change.Name}
+	// An existing user who only got other rights keeps the old password. The generated one is not shown then.
+	isNew := func(hash []byte) bool { return string(hash) == string(change.Password) }
+	for _, u := range reg.Users.List {
+		if u.Name == change.Name && slices.ContainsFunc(u.Passwords, isNew) {
+			out.Password = password
+		}
+	}
+	o.await(ctx, func(m *failover.Monitor, _ time.Time) (known bool) {
+		out.Unconfirmed, known = nodesWithOldUsers(m.Nodes(), reg.Users.Version)
+		return known
+	})
+	return out, nil
+}
+
+// nodesWithOldUsers returns the nodes that do not have this version of the users yet. known is true if all of them
+// are down, so that there is nothing to wait for.
+func nodesWithOldUsers(nodes []failover.NodeState, version protocol.Version) (behind []string, known bool) {
+	known = true
+	for _, n := range nodes {
+		if !n.Entry.Removed && n.Report.UsersVersion < version {
+			behind = append(behind, n.Entry.Name)
+			known = known && n.Down
+		}
+	}
+	return behind, known
+}

@@ -1,0 +1,118 @@
+package uiserver
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+// twoMachines returns a healthy cluster with app1 and m1 on one machine, app2 and m2 on another, and a bucket.
+func twoMachines() wire.Cluster {
+	c := healthy(1)
+	c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8080", "10.0.0.2:8080"
+	c.Monitors = []wire.MonitorView{
+		{Name: "m1", Address: "10.0.0.1:8079", Reachable: true, Leader: true},
+		{Name: "m2", Address: "10.0.0.2:8079", Reachable: true},
+		{Name: "vote", Address: "https://s3.example.org/votes/shop", Reachable: true, InSync: []string{"m1", "m2"}},
+	}
+	return c
+}
+
+func TestTheSummaryWithABucket(t *testing.T) {
+	const (
+		safe      = "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost."
+		unreached = " cannot reach the bucket (no answer)"
+	)
+	needs := func(nodes string) string {
+		return "app1 serves map default, but requests would wait if the machine of " + nodes + " failed."
+	}
+	for name, test := range map[string]struct {
+		change         func(c *wire.Cluster)
+		summary, cause string
+		why            string // the machine of app1 is needed
+	}{
+		"well": {change: func(*wire.Cluster) {}, summary: safe},
+		"the standby's monitor lacks the bucket": {
+			change:  func(c *wire.Cluster) { c.Monitors[1].BucketTrouble = "monitor m2" + unreached },
+			summary: needs("app1"), cause: "monitor m2 cannot use the bucket", why: "monitor m2 cannot use the bucket",
+		},
+		"the primary's monitor lacks the bucket": {
+			change: func(c *wire.Cluster) {
+				c.Monitors[0].BucketTrouble, c.Monitors[2].Reachable = "monitor m1"+unreached, false
+			},
+			summary: needs("app2"), cause: "monitor m1 cannot use the bucket",
+		},
+		"the standby's monitor is down, and then the bucket": {
+			change: func(c *wire.Cluster) {
+				c.Monitors[1].Reachable, c.Monitors[1].BucketTrouble = false, "monitor m2 is missing"
+				c.Monitors[2].Reachable, c.Monitors[2].BucketTrouble = false, "monitor m1"+unreached
+			},
+			summary: needs("app1"), cause: "monitor m2 is down or unreachable", why: "monitor m2 is unreachable",
+		},
+		"the disk of the standby's monitor hangs": {
+			change:  func(c *wire.Cluster) { c.Monitors[1].StalledMS = 1000 },
+			summary: needs("app1"), cause: "the disk of monitor m2 hangs, or is very slow", why: "monitor m2 cannot write to its disk",
+		},
+		"the disk of the standby's monitor has failed": {
+			change:  func(c *wire.Cluster) { c.Monitors[1].DiskTrouble = "monitor m2 has a failed disk (EIO)" },
+			summary: needs("app1"), cause: "monitor m2 cannot write to its disk", why: "monitor m2 cannot write to its disk",
+		},
+		"one monitor": {
+			change:  func(c *wire.Cluster) { c.Monitors = []wire.MonitorView{c.Monitors[0], c.Monitors[2]} },
+			summary: needs("app1"), why: "no monitor runs on another machine",
+			cause: "the bucket is of no use with only one monitor",
+		},
+		"both monitors on one machine": {
+			change:  func(c *wire.Cluster) { c.Monitors[1].Address = "10.0.0.1:8078" },
+			summary: needs("app1"), why: "no monitor runs on another machine",
+			cause: "app1 and m1, m2 are on the same machine",
+		},
+		"monitors on machines of their own": {
+			change: func(c *wire.Cluster) {
+				c.Monitors[0].Address, c.Monitors[1].Address, c.Monitors[1].Reachable = "10.0.0.3:8079", "10.0.0.4:8079", false
+			},
+			summary: safe, cause: "monitor m2 is down or unreachable",
+		},
+		"everything on loopback": {
+			change: func(c *wire.Cluster) {
+				c.Monitors[0].Address, c.Monitors[1].Address = "127.0.0.1:1", "127.0.0.1:2"
+				c.Nodes[0].Address, c.Nodes[1].Address = "127.0.0.1:3", "127.0.0.1:4"
+				c.Monitors[1].BucketTrouble = "monitor m2" + unreached
+			},
+			summary: safe, cause: "monitor m2 cannot use the bucket",
+		},
+	} {
+		c := twoMachines()
+		test.change(&c)
+		v := NewView("m1", c, AllRights())
+		require.Equal(t, test.summary, v.Summary, name)
+		require.Equal(t, test.cause, v.Cause, name)
+		if err := diagnose.CheckMachineLoss(c.Monitors, c.Nodes[0].Address); test.why == "" {
+			require.NoError(t, err, name)
+		} else {
+			require.EqualError(t, err, test.why, name)
+		}
+	}
+}
+
+// Other processes are found at the addresses of the monitors, so the bucket must not be among them.
+func TestTheBucketIsNoProcessOfTheView(t *testing.T) {
+	v := NewView("m1", twoMachines(), AllRights())
+	require.Len(t, v.Monitors, 2)
+	require.Equal(t, &webui.Bucket{Name: "vote", Reachable: true, InSync: []string{"m1", "m2"}}, v.Bucket)
+}
+
+func TestTheUserOfOneMapSeesALimitedFailover(t *testing.T) {
+	c := twoMachines()
+	c.Monitors[1].Reachable = false
+	c.Maps[0].Failover.Possible, c.Maps[0].Failover.Reason = false, "not if its machine fails"
+	v := NewView("m1", c, Rights{Map: func(protocol.MapID) bool { return true }})
+	require.Equal(t, "app1 serves map default, but requests would wait if the machine of a primary failed.", v.Summary)
+	require.Equal(t, []string{"map default: failover is limited: not if its machine fails"}, v.Problems)
+	require.Nil(t, v.Bucket)
+}

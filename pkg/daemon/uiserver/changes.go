@@ -1,0 +1,188 @@
+package uiserver
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/daemon/eventlog"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/webui"
+)
+
+const (
+	// maxChanges is how many changes of a primary a monitor keeps.
+	maxChanges = 50
+	// sameChangeWindow is the longest time between two promotions that count as one change. A node that fails was the
+	// primary of many maps.
+	sameChangeWindow = 2 * time.Second
+	// reportTimeout is how long a promotion may stay without its report. The report never comes if the new primary
+	// fails before it serves.
+	reportTimeout = 15 * time.Second
+	// shortestWait is the lowest wait that is ever shown. The Go library does not report shorter requests.
+	shortestWait = 10 * time.Millisecond
+	// possibleLoss is the [webui.Change.Loss] if its size is not known.
+	possibleLoss = "Acknowledged writes may have been lost."
+)
+
+// Requests is what a monitor has counted of the requests of clients.
+type Requests interface {
+	// During returns the requests that ended between two times. known is false if they were not counted then.
+	During(from, to time.Time) (count tally.Count, known bool)
+	// ReportDelay is how long it takes at most until a request that has ended is counted.
+	ReportDelay() time.Duration
+}
+
+// Changes finds the changes of a primary in the history, and measures how long clients waited in each.
+//
+// The history has two events for each map: the promotion, and up to a second later a report with the timeline. The
+// timeline does not say how long clients waited. It begins at the last heartbeat, when the primary still served.
+// And requests wait in other processes, or inside the Go library, which report their longest request later.
+//
+// So the wait is the longest request that ended around the change, once all those reports are due. That is an upper
+// bound: the request may have been slow for another reason. It is measured once and then kept, so that the page, the
+// client and the launcher show the same number.
+//
+// The zero value is ready for use. Its methods may be called concurrently.
+type Changes struct {
+	mu      sync.Mutex // guards the fields below
+	cluster string
+	lastID  uint64           // the newest event that was read
+	all     []*trackedChange // the newest first
+}
+
+// trackedChange is a [webui.Change] with what is needed to complete it.
+type trackedChange struct {
+	webui.Change
+	promotions    map[protocol.MapID]promotion
+	promotedAt    time.Time // the time of the last promotion
+	unreported    int       // promotions that have no report yet
+	began, served time.Time // the earliest start and the latest end of the timelines
+}
+
+type promotion struct {
+	epoch protocol.Epoch
+	at    time.Time
+}
+
+// Update reads the new events of a history, and returns all changes, the newest first.
+func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if h.Cluster != c.cluster { // Another registry counts its events anew.
+		c.cluster, c.lastID, c.all = h.Cluster, 0, nil
+	}
+	for _, e := range h.Events {
+		if e.ID <= c.lastID {
+			continue
+		}
+		c.lastID = e.ID
+		switch {
+		case e.TimelineMS != nil:
+			c.addReport(e)
+		case e.Kind == eventlog.KindPromoted || e.Kind == registry.KindOverride:
+			c.addPromotion(e)
+		case e.Kind == registry.KindAdopted && describeLoss(e) != "":
+			c.begin(webui.Change{Kind: e.Kind, To: []string{e.Node}, Maps: 1, Loss: possibleLoss}, e) // No report follows.
+		}
+	}
+	var all []webui.Change
+	for _, t := range c.all {
+		t.measure(requests)
+		all = append(all, t.Change)
+	}
+	return all
+}
+
+// addPromotion adds a promotion to the change that it belongs to, or begins a change. Each override is a change of its
+// own, because each has its own loss. mu must be held.
+func (c *Changes) addPromotion(e registry.HistoryEvent) {
+	from := eventlog.FormerPrimary(e)
+	i := slices.IndexFunc(c.all, func(t *trackedChange) bool {
+		_, again := t.promotions[e.Map]
+		return t.From == from && t.Loss == "" && !again && e.At.Sub(t.promotedAt) < sameChangeWindow
+	})
+	if i < 0 || e.Kind == registry.KindOverride {
+		change := webui.Change{From: from}
+		if e.Kind == registry.KindOverride {
+			change.Kind, change.From, change.Loss = e.Kind, "", describeLoss(e)
+		}
+		c.begin(change, e)
+		i = 0
+	}
+	t := c.all[i]
+	if !slices.Contains(t.To, e.Node) {
+		t.To = append(slices.Clip(t.To), e.Node) // Earlier results of Update share the array.
+	}
+	t.promotions[e.Map] = promotion{e.Epoch, e.At}
+	t.Maps, t.promotedAt, t.Measuring = len(t.promotions), e.At, true
+	t.unreported++
+}
+
+// begin adds a change as the newest, with e as its first event. mu must be held.
+func (c *Changes) begin(change webui.Change, e registry.HistoryEvent) {
+	change.ID, change.At, change.Map = e.ID, e.At, cmp.Or(e.MapName, protocol.DefaultMapName)
+	begun := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
+	c.all = slices.Insert(c.all[:min(len(c.all), maxChanges-1)], 0, begun)
+}
+
+// addReport adds a timeline to the change that has its promotion. mu must be held.
+func (c *Changes) addReport(e registry.HistoryEvent) {
+	i := slices.IndexFunc(c.all, func(t *trackedChange) bool { return t.promotions[e.Map].epoch == e.Epoch })
+	if i < 0 {
+		return
+	}
+	t := c.all[i]
+	step := func(name string) time.Duration { return time.Duration(e.TimelineMS[name] * float64(time.Millisecond)) }
+	began := t.promotions[e.Map].at.Add(-step("committed"))
+	if t.FirstReport == 0 || began.Before(t.began) {
+		t.began = began
+	}
+	if served := began.Add(step("serving")); served.After(t.served) {
+		t.served = served
+	}
+	t.Kind, t.From = e.Kind, cmp.Or(t.From, eventlog.FormerPrimary(e))
+	t.FirstReport, t.LastReport, t.Measuring = cmp.Or(t.FirstReport, e.ID), e.ID, true
+	t.unreported--
+}
+
+// measure sets the wait, once the timelines and the reports of all processes are due.
+func (t *trackedChange) measure(requests Requests) {
+	if !t.Measuring || (t.unreported > 0 && time.Since(t.promotedAt) < reportTimeout) {
+		return
+	}
+	due := t.served.Add(requests.ReportDelay())
+	if time.Now().Before(due) {
+		return
+	}
+	t.Measuring = false
+	if t.FirstReport == 0 {
+		return
+	}
+	switch count, known := requests.During(t.began, due); {
+	case !known:
+	case count == tally.Count{}:
+		t.Wait, t.WaitedMS = "no client was waiting", 0
+	default:
+		count.LongestUS = max(count.LongestUS, tally.Microseconds(shortestWait))
+		t.Wait, t.WaitedMS = count.WaitText(), count.LongestMS()
+	}
+}
+
+// describeLoss returns the [webui.Change.Loss] for an event, or "" if the event lost nothing.
+func describeLoss(e registry.HistoryEvent) string {
+	switch lost, possible := eventlog.Loss(e); {
+	case !possible:
+		return ""
+	case lost == 0:
+		return possibleLoss
+	case lost == 1:
+		return "At least 1 write was lost."
+	default:
+		return fmt.Sprintf("At least %d writes were lost.", lost)
+	}
+}

@@ -1,0 +1,138 @@
+package uiserver
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/protocol/registry"
+	"understudy.example/pkg/transport/tally"
+	"understudy.example/pkg/webui"
+)
+
+// changesFixture is a history that grows, with the requests that a monitor has counted.
+type changesFixture struct {
+	changes Changes
+	history registry.History
+	count   tally.Count
+	unknown bool
+}
+
+func (f *changesFixture) During(_, _ time.Time) (tally.Count, bool) { return f.count, !f.unknown }
+
+func (f *changesFixture) ReportDelay() time.Duration { return time.Second }
+
+func (f *changesFixture) update() []webui.Change { return f.changes.Update(f.history, f) }
+
+func (f *changesFixture) add(e registry.HistoryEvent) {
+	e.ID, e.At = uint64(len(f.history.Events)+1), time.Now()
+	f.history.Events = append(f.history.Events, e)
+}
+
+func (f *changesFixture) promote(id protocol.MapID, epoch protocol.Epoch, from, to string) {
+	f.add(registry.HistoryEvent{Kind: "promoted", Map: id, Epoch: epoch, Node: to, Detail: to + " took over from " + from + " (primary-down)"})
+}
+
+// report adds a timeline in which the new primary served 20 ms after its promotion.
+func (f *changesFixture) report(kind string, id protocol.MapID, epoch protocol.Epoch) {
+	f.add(registry.HistoryEvent{
+		Kind: kind, Map: id, Epoch: epoch, Detail: kind + " from app1 to app2 complete (primary-down)",
+		TimelineMS: map[string]float64{"committed": 70, "serving": 90},
+	})
+}
+
+func TestTheWaitIsMeasuredOnceAllReportsAreDue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &changesFixture{count: tally.Count{Requests: 9, LongestUS: 25_001}}
+		f.promote(0, 2, "app1", "app2")
+		f.promote(1, 5, "app1", "app3")
+		want := webui.Change{ID: 1, At: time.Now(), From: "app1", To: []string{"app2", "app3"}, Maps: 2, Map: "default", Measuring: true}
+		require.Equal(t, []webui.Change{want}, f.update())
+		f.report(registry.KindFailover, 0, 2)
+		f.report(registry.KindFailover, 1, 5)
+		time.Sleep(1019 * time.Millisecond)
+		want.Kind, want.FirstReport, want.LastReport = registry.KindFailover, 3, 4
+		require.Equal(t, []webui.Change{want}, f.update())
+		time.Sleep(time.Millisecond)
+		want.Measuring, want.Wait, want.WaitedMS = false, "clients waited at most 26 ms", 26
+		require.Equal(t, []webui.Change{want}, f.update())
+
+		f.count.LongestUS = 1e6
+		v := webui.View{Changes: f.update()}
+		require.Equal(t, want, v.ChangeOf(4), "all readers get the same number")
+		require.Zero(t, v.ChangeOf(5))
+	})
+}
+
+func TestTheWordsForAWait(t *testing.T) {
+	for want, f := range map[string]*changesFixture{
+		"no client was waiting":        {},
+		"":                             {unknown: true},
+		"clients waited at most 10 ms": {count: tally.Count{Requests: 1, LongestUS: 300}},
+		"clients waited at most 5,000 ms, and 2 requests failed": {count: tally.Count{Requests: 2, Failed: 2, LongestUS: 5e6}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f.promote(0, 2, "app1", "app2")
+			f.report(registry.KindFailover, 0, 2)
+			time.Sleep(2 * time.Second)
+			require.Equal(t, want, f.update()[0].Wait)
+		})
+	}
+}
+
+func TestAPromotionWithoutAReportHasNoWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := new(changesFixture)
+		f.promote(0, 2, "app1", "app2")
+		time.Sleep(reportTimeout)
+		change := f.update()[0]
+		require.False(t, change.Measuring)
+		require.Empty(t, change.Wait)
+	})
+}
+
+func TestAForcedFailoverNeverSaysThatNothingWasLost(t *testing.T) {
+	for end, want := range map[string]string{
+		": at least 7 records are lost, and whatever was acknowledged later": "At least 7 writes were lost.",
+		": at least 0 records are lost, and whatever was acknowledged later": "Acknowledged writes may have been lost.",
+		"": "Acknowledged writes may have been lost.",
+	} {
+		f := new(changesFixture)
+		f.promote(1, 2, "app1", "app2")
+		f.add(registry.HistoryEvent{Kind: registry.KindOverride, Epoch: 2, Node: "app2", Detail: "(it took over from app1 once)" + end})
+		require.Equal(t, want, f.update()[0].Loss)
+		f.report(registry.KindOverride, 0, 2)
+		require.Equal(t, "app1", f.update()[0].From)
+		require.Empty(t, f.update()[1].Loss)
+	}
+}
+
+func TestOnlyTheLastChangesAreKept(t *testing.T) {
+	f := new(changesFixture)
+	for n := 1; n <= maxChanges+1; n++ {
+		f.promote(0, protocol.Epoch(n), "app1", "app2")
+		require.Len(t, f.update(), min(n, maxChanges))
+		require.EqualValues(t, n, f.update()[0].ID)
+	}
+	f.history = registry.History{Cluster: "another"}
+	require.Empty(t, f.update())
+}
+
+// Otherwise the page would go on showing the failover before the adoption, which has lost nothing.
+func TestAnAdoptionThatMayLoseWritesIsAChange(t *testing.T) {
+	f := new(changesFixture)
+	adopt := func(end string) []webui.Change {
+		f.add(registry.HistoryEvent{Kind: registry.KindAdopted, Epoch: 9, Node: "app2", Detail: "heard: app2" + end})
+		return f.update()
+	}
+	require.Empty(t, adopt("; nothing acknowledged is lost"))
+	changes := adopt("; what may be lost: app1 was not heard")
+	require.Equal(t, []webui.Change{{
+		ID: 2, At: f.history.Events[1].At, Kind: registry.KindAdopted, To: []string{"app2"}, Maps: 1, Map: "default",
+		Loss: "Acknowledged writes may have been lost.",
+	}}, changes)
+	require.Len(t, adopt(", and a text that was cut…"), 2)
+}

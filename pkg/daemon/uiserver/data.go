@@ -1,0 +1,257 @@
+package uiserver
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/web"
+)
+
+// These are the limits of [webui.PathData].
+const (
+	maxRows     = 20
+	maxRowBytes = 4 << 20 // the list ends early once its values have so many bytes
+)
+
+// These limit what the page shows of a key.
+const (
+	maxPreview = 120      // bytes of a value in a list
+	maxShown   = 64 << 10 // bytes of the value of the open key
+	maxHex     = 1 << 10  // the same for a value that is not text
+	maxEarlier = 10       // earlier values of the open key
+
+	// detailTimeout bounds the search for earlier values, and the request for the time left of a lease. After it,
+	// the value is shown without these details, for example while there is no primary.
+	detailTimeout = time.Second
+)
+
+// Data is what the page shows of one replica's copy of a map: a list of keys, and maybe one open key.
+type Data struct {
+	Node     string      `json:"node"` // the node whose copy was read
+	Revision kv.Revision `json:"revision"`
+	Rows     []Row       `json:"rows"`
+	More     int         `json:"more"` // how many keys with the prefix follow the rows
+	Open     *Key        `json:"open,omitempty"`
+	MayWrite bool        `json:"may_write"`
+}
+
+// Row is a key of the list.
+type Row struct {
+	Key string `json:"key"`
+	Value
+}
+
+// Value is the beginning of a value.
+type Value struct {
+	Revision kv.Revision `json:"revision"` // of the write; 0 if the key does not exist
+	Size     int         `json:"size"`     // of the whole value, in bytes
+	Text     string      `json:"text"`
+	Binary   bool        `json:"binary,omitempty"` // the value is not UTF-8, so Text has its bytes in hex
+	Cut      bool        `json:"cut,omitempty"`    // Text is only the beginning of the value
+}
+
+// Key is the key that the user has opened, with its details.
+type Key struct {
+	Value
+	// Same means that the browser has this revision already. Then Text and Earlier are left out.
+	Same    bool    `json:"same,omitempty"`
+	Writes  uint64  `json:"writes"`            // how often the key was written since its creation
+	Earlier []Value `json:"earlier,omitempty"` // the newest first
+	// Forgotten means that the map no longer keeps the value before the last of Earlier.
+	Forgotten bool `json:"forgotten,omitempty"`
+
+	Ends   bool  `json:"ends,omitempty"` // the key has a lease
+	TTL    int64 `json:"ttl"`            // of the lease, in seconds; 0 if the primary did not answer
+	LeftMS int64 `json:"left_ms"`        // the lease lasts at least so much longer
+}
+
+// DataReader is the handler for [webui.PathData]. It may be called concurrently.
+type DataReader struct {
+	maps     kv.Service
+	mapNamed func(string) (protocol.MapID, error)
+	users    *access.Users
+}
+
+// NewDataReader returns a handler that reads from maps. mapNamed returns the id of a map.
+func NewDataReader(maps kv.Service, mapNamed func(string) (protocol.MapID, error), users *access.Users) *DataReader {
+	return &DataReader{maps: maps, mapNamed: mapNamed, users: users}
+}
+
+// ServeHTTP implements [http.Handler].
+func (d *DataReader) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if err := d.serve(w, r); err != nil {
+		web.WriteError(w, err)
+	}
+}
+
+func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
+	data, err := d.read(r.Context(), r.URL.Query())
+	if err != nil {
+		return err
+	}
+	text, err := json.Marshal(data)
+	if err != nil {
+		return fmt.Errorf("encode the data: %w", err)
+	}
+	web.WriteJSON(w, http.StatusOK, text)
+	return nil
+}
+
+// read checks the rights of the user, and reads what the query asks for.
+func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
+	id, mapErr := d.mapNamed(q.Get("map"))
+	if mapErr != nil {
+		id = protocol.NoMapID // A user with rights for one map must not learn which others exist.
+	}
+	if err := d.users.MayRead(ctx, id); err != nil {
+		d.users.AuditDenial(ctx, "read", "map "+q.Get("map"), err)
+		return nil, err
+	}
+	if mapErr != nil {
+		return nil, mapErr
+	}
+	keys := map[string]string{}
+	for _, name := range []string{"prefix", "after", "key"} {
+		var err error
+		if text := q.Get(name); text != "" {
+			if keys[name], err = kv.ParseKeyText(text); err != nil {
+				return nil, err
+			}
+		}
+	}
+	reader := staleReader{d.maps, id}
+	data, err := reader.list(ctx, keys["prefix"], keys["after"])
+	if err != nil {
+		return nil, err
+	}
+	data.MayWrite = d.users.MayWrite(ctx, id) == nil
+	if keys["key"] != "" {
+		data.Open, err = reader.open(ctx, keys["key"], q.Get("known"))
+	}
+	return data, err
+}
+
+// staleReader reads one map with stale reads. So a node answers from its own copy, even without a primary. A process
+// that has no copy asks another one. The reads do not count as requests of clients.
+type staleReader struct {
+	kv.Service
+	id protocol.MapID
+}
+
+// list returns the first rows of the keys that have a prefix and come after the key after.
+func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, error) {
+	query := &kv.RangeRequest{
+		Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows,
+		Level: kv.Stale, Node: kv.Uncounted,
+	}
+	if after != "" {
+		query.Key = max(prefix, kv.After(after))
+		if query.End != kv.NoEnd {
+			query.Key = min(query.Key, query.End)
+		}
+	}
+	res, err := r.Range(ctx, query)
+	if err != nil {
+		return nil, err
+	}
+	defer res.Close()
+	data := &Data{Node: res.Node, Revision: res.Revision, Rows: []Row{}, More: res.Count}
+	for size := 0; size < maxRowBytes && !res.Last(); {
+		entries, err := res.Next(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for _, e := range entries {
+			data.Rows = append(data.Rows, Row{kv.KeyText(e.Key), valueOf(e, maxPreview)})
+			data.More--
+			size += len(e.Value)
+		}
+	}
+	return data, nil
+}
+
+// open returns a key with its details, or the zero Key if it does not exist. known is the revision of the key that
+// the browser has already.
+func (r staleReader) open(ctx context.Context, key, known string) (*Key, error) {
+	e, err := r.entry(ctx, key, 0)
+	if err != nil || e == nil {
+		return &Key{}, err
+	}
+	k := &Key{Value: valueOf(e, maxShown), Same: known == e.Mod.String(), Writes: e.Version}
+	k.Ends = e.Lease != 0
+	if k.Ends {
+		r.addLeaseTime(ctx, k, e.Lease)
+	}
+	if k.Same {
+		k.Text = ""
+	} else {
+		r.addEarlier(ctx, k, e)
+	}
+	return k, nil
+}
+
+// entry returns the entry of a key at a revision, where 0 is the current one. It returns nil if there is none.
+func (r staleReader) entry(ctx context.Context, key string, at kv.Revision) (*kv.Entry, error) {
+	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: at, Level: kv.Stale, Node: kv.Uncounted})
+	if err != nil {
+		return nil, err
+	}
+	defer res.Close()
+	if len(res.Entries) == 0 {
+		return nil, nil
+	}
+	return res.Entries[0], nil
+}
+
+// addLeaseTime adds the TTL and the time left of a lease to k, if the primary answers in time.
+func (r staleReader) addLeaseTime(ctx context.Context, k *Key, id kv.LeaseID) {
+	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
+	defer cancel()
+	if res, err := r.Lease(ctx, &kv.LeaseRequest{Map: r.id, ID: id}); err == nil && len(res.Leases) == 1 {
+		k.TTL, k.LeftMS = int64(res.Leases[0].TTL/time.Second), res.Leases[0].Left.Milliseconds()
+	}
+}
+
+// addEarlier adds the values that the key had before e, back to its creation. It finds each one by reading the
+// revision just before the following value was written.
+func (r staleReader) addEarlier(ctx context.Context, k *Key, e *kv.Entry) {
+	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
+	defer cancel()
+	for e.Version > 1 && len(k.Earlier) < maxEarlier && ctx.Err() == nil {
+		var err error
+		e, err = r.entry(ctx, e.Key, e.Mod-1)
+		if e == nil {
+			k.Forgotten = problem.CodeOf(err) == problem.Compacted
+			return
+		}
+		k.Earlier = append(k.Earlier, valueOf(e, maxPreview))
+	}
+}
+
+// valueOf returns the beginning of an entry's value, as a text of up to limit bytes. The text is a copy, so it does
+// not keep a large value in memory.
+func valueOf(e *kv.Entry, limit int) Value {
+	v := Value{Revision: e.Mod, Size: len(e.Value), Binary: !utf8.ValidString(e.Value)}
+	if v.Binary {
+		limit = min(limit/3, maxHex, v.Size) // Each byte takes two digits and a space.
+		v.Text = fmt.Sprintf("% x", e.Value[:limit])
+	} else {
+		limit = min(limit, v.Size)
+		for limit < v.Size && !utf8.RuneStart(e.Value[limit]) {
+			limit--
+		}
+		v.Text = strings.Clone(e.Value[:limit])
+	}
+	v.Cut = limit < v.Size
+	return v
+}

@@ -1,0 +1,158 @@
+package uiserver
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/kv"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/fakemap"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/webui"
+)
+
+func idOf(name string) (protocol.MapID, error) {
+	if id, ok := map[string]protocol.MapID{"default": protocol.DefaultMap, "orders": 7}[name]; ok {
+		return id, nil
+	}
+	return 0, protocol.NoMap(name)
+}
+
+func askFor(ctx context.Context, h http.Handler, query string) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, webui.PathData+"?"+query, http.NoBody))
+	return w
+}
+
+func dataOf(t *testing.T, m kv.Service, query string) (d Data) {
+	t.Helper()
+	w := askFor(t.Context(), NewDataReader(m, idOf, nil), "map=default&"+query)
+	require.Equal(t, http.StatusOK, w.Code, w.Body)
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &d))
+	return d
+}
+
+func do(t *testing.T, m kv.Service, op kv.Op) kv.Revision {
+	t.Helper()
+	res, err := m.Txn(t.Context(), &kv.Txn{Then: []kv.Op{op}})
+	require.NoError(t, err)
+	return res.Revision
+}
+
+func put(key, value string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, Value: value} }
+
+func TestTheListHasPages(t *testing.T) {
+	m := fakemap.New("app2")
+	do(t, m, put("\xff\x00", "\xfe\x01"))
+	for n := 1; n <= maxRows+1; n++ {
+		do(t, m, put(fmt.Sprintf("a/%02d", n), "v"))
+		d := dataOf(t, m, "prefix=a/")
+		require.Len(t, d.Rows, min(n, maxRows))
+		require.Equal(t, max(0, n-maxRows), d.More)
+	}
+	require.Equal(t, Data{Node: "app2", Revision: 23, MayWrite: true, Rows: []Row{{"a/21", Value{Revision: 23, Size: 1, Text: "v"}}}}, dataOf(t, m, "prefix=a/&after=a/20"))
+	require.Empty(t, dataOf(t, m, "prefix=a/&after=z").Rows)
+	require.Equal(t, []Row{{"base64:_wA", Value{Revision: 2, Size: 2, Text: "fe 01", Binary: true}}}, dataOf(t, m, "prefix=base64:_w").Rows)
+	for query, status := range map[string]int{
+		"map=none": 404, "map=default&key=base64:!": 400,
+		"map=default&prefix=" + strings.Repeat("k", kv.MaxKey): 200, "map=default&prefix=" + strings.Repeat("k", kv.MaxKey+1): 413,
+	} {
+		require.Equal(t, status, askFor(t.Context(), NewDataReader(m, idOf, nil), query).Code, query)
+	}
+}
+
+func TestAListOfLargeValuesEndsEarly(t *testing.T) {
+	m := fakemap.New("app2")
+	for i := range 4 {
+		do(t, m, put(fmt.Sprint(i), strings.Repeat("x", kv.MaxValue)))
+	}
+	d := dataOf(t, m, "prefix=")
+	require.Len(t, d.Rows, 3)
+	require.Equal(t, 1, d.More)
+}
+
+func TestValuesAreCut(t *testing.T) {
+	for _, c := range []struct {
+		value, text string
+		cut         bool
+	}{
+		{"", "", false},
+		{"12345", "12345", false},
+		{"123456", "123456", false},
+		{"1234567", "123456", true},
+		{"12345é", "12345", true},
+		{"\xff1", "ff 31", false},
+		{"\xff12", "ff 31", true},
+	} {
+		v := valueOf(&kv.Entry{Value: c.value}, 6)
+		require.Equal(t, []any{c.text, c.cut, len(c.value)}, []any{v.Text, v.Cut, v.Size})
+	}
+}
+
+func TestAKeyHasItsHistory(t *testing.T) {
+	m := fakemap.New("app1")
+	require.Equal(t, &Key{}, dataOf(t, m, "key=k").Open)
+	var last kv.Revision
+	for n := 1; n <= maxEarlier+2; n++ {
+		do(t, m, put("other", ""))
+		last = do(t, m, put("k", fmt.Sprint(n)))
+		k := dataOf(t, m, "key=k").Open
+		require.Equal(t, []any{fmt.Sprint(n), uint64(n), false}, []any{k.Text, k.Writes, k.Forgotten})
+		require.Len(t, k.Earlier, min(n-1, maxEarlier))
+		for i, v := range k.Earlier {
+			require.Equal(t, []any{fmt.Sprint(n - 1 - i), last - kv.Revision(2+2*i)}, []any{v.Text, v.Revision})
+		}
+	}
+	k := dataOf(t, m, "key=k&known="+last.String()).Open
+	require.Equal(t, []any{true, "", 0}, []any{k.Same, k.Text, len(k.Earlier)})
+
+	do(t, m, kv.Op{Kind: kv.OpCompact, At: last - 1})
+	k = dataOf(t, m, "key=k").Open
+	require.Len(t, k.Earlier, 1)
+	require.True(t, k.Forgotten)
+}
+
+// noPrimary has a copy, and does not know the time of leases.
+type noPrimary struct{ kv.Service }
+
+func (n noPrimary) Lease(ctx context.Context, _ *kv.LeaseRequest) (*kv.LeaseResult, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestOnlyTheTimeLeftNeedsAPrimary(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := fakemap.New("app1")
+		do(t, m, kv.Op{Kind: kv.OpPut, Key: "k", Value: "v", TTL: time.Minute})
+		k := dataOf(t, m, "key=k").Open
+		require.Equal(t, []any{true, int64(60), int64(60_000)}, []any{k.Ends, k.TTL, k.LeftMS})
+		began := time.Now()
+		k = dataOf(t, noPrimary{m}, "key=k").Open
+		require.Equal(t, []any{"v", true, int64(0), detailTimeout}, []any{k.Text, k.Ends, k.TTL, time.Since(began)})
+	})
+}
+
+func TestTheDataNeedsTheRightForItsMap(t *testing.T) {
+	for _, right := range []protocol.Right{protocol.MayRead, protocol.MayWrite} {
+		password, hash := access.NewPassword("ann")
+		guard := access.NewGuard()
+		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: right, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
+		h := guard.Handler(NewDataReader(fakemap.New("app1"), idOf, guard.Users))
+		for name, want := range map[string]string{"orders": fmt.Sprintf(`"may_write":%t`, right == protocol.MayWrite), "default": "forbidden", "none": "forbidden"} {
+			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet, "https://127.0.0.1"+webui.PathData+"?map="+name, http.NoBody)
+			r.Header.Set("Authorization", access.Authorization("ann", password))
+			w := httptest.NewRecorder()
+			h.ServeHTTP(w, r)
+			require.Contains(t, w.Body.String(), want, name)
+		}
+	}
+}

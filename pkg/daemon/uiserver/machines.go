@@ -1,0 +1,139 @@
+package uiserver
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+// This file contains the labels of each node in the drawing.
+
+// faultLabels describes the impairments of a running node.
+var faultLabels = map[diagnose.Code]string{
+	diagnose.NodePortBlocked:      "port closed",
+	diagnose.JournalCorrupt:       "data corrupt",
+	diagnose.DataDirMissing:       "data gone",
+	diagnose.DiskFailed:           "disk failed",
+	diagnose.DiskFull:             "disk full",
+	diagnose.NodeRemoved:          "removed",
+	diagnose.NodeMaintenance:      "maintenance",
+	diagnose.VIPUnusable:          "address fails",
+	diagnose.AsyncStandbyRejected: "rejected",
+	diagnose.AsyncStandbyLagging:  "behind",
+}
+
+// stateLabels describes the states of a node that is not ready.
+var stateLabels = map[protocol.State]string{
+	protocol.StateStarting:   "starting",
+	protocol.StateCatchingUp: "catching up",
+	protocol.StateDraining:   "handing over",
+	protocol.StateFenced:     "not serving",
+}
+
+// describe sets the role and the activity of n from its status and its findings. Primaries and Copies must be set.
+func describe(n *webui.Node, status wire.NodeView, findings diagnose.Findings, maps []wire.MapView) {
+	switch {
+	case findings.Has(diagnose.NodeDataMissing):
+		n.Role = "no data"
+	case status.State == protocol.StateUnreachable && (findings.Has(diagnose.PartialPartition) || n.AgeMS < 0):
+		n.Role = "no answer" // It may be running: another node reaches it, or it has never sent a heartbeat here.
+	case status.State == protocol.StateUnreachable:
+		n.Role = "down"
+	case n.Primaries > 0:
+		n.Role, n.Doing = "primary", servingLabel(n.Name, maps)
+	case status.Follower:
+		n.Role, n.Doing = "follower", "extra copy"
+	case status.State == protocol.StateSpare:
+		n.Role, n.Doing = "spare", "not in use"
+	case n.Copies > 0:
+		n.Role, n.Doing = "standby", "in sync"
+	default:
+		n.Role, n.Doing = "standby", "not in sync"
+	}
+	if f, ok := findings.Impairment(n.Name); ok && n.Doing != "" {
+		n.Doing = cmp.Or(faultLabels[f.Code], stateLabels[status.State])
+	}
+}
+
+// servingLabel says how many maps a primary serves.
+func servingLabel(node string, maps []wire.MapView) string {
+	served := 0
+	for _, m := range maps {
+		if m.Primary == node && m.Serving {
+			served++
+		}
+	}
+	switch {
+	case served == 0:
+		return "not serving"
+	case len(maps) == 1:
+		return "serving"
+	case served == 1:
+		return "serves 1 map"
+	}
+	return fmt.Sprintf("serves %d maps", served)
+}
+
+// sourcesOf returns the nodes from which a node gets writes. In a chain these are not the primaries.
+func sourcesOf(n wire.NodeView, maps map[string]webui.Map) (names []string) {
+	for _, replica := range n.Maps {
+		m := maps[replica.Name]
+		source := replica.Upstream
+		if source == "" && slices.Contains(m.InSync, n.Name) { // A node's own status names no upstream.
+			source = m.Primary
+		}
+		flows := m.Serving && m.Primary != n.Name && n.State != protocol.StateUnreachable && replica.Trouble == ""
+		if flows && source != "" && !slices.Contains(names, source) {
+			names = append(names, source)
+		}
+	}
+	return names
+}
+
+// ifFailed says what would happen to the maps of a node if its process failed now.
+func ifFailed(node string, maps []wire.MapView) string {
+	var taken, waiting []string
+	next, why, hasCopy := "", "", false
+	for _, m := range maps {
+		hasCopy = hasCopy || slices.Contains(m.InSync, node)
+		switch {
+		case m.Primary != node || !m.Serving:
+		case m.Failover.Candidate != "":
+			taken, next = append(taken, m.Name), diagnose.Successor(m)
+		default:
+			waiting, why = append(waiting, m.Name), diagnose.Redact(m.Failover.Reason)
+		}
+	}
+	var text []string
+	if len(taken) > 0 {
+		if len(taken) > 1 {
+			next = "Other nodes"
+		}
+		text = append(text, next+" would take over "+nameOrCount(taken)+", and no acknowledged write would be lost.")
+	}
+	if len(waiting) > 0 {
+		text = append(text, "No node would take over "+nameOrCount(waiting)+", and requests would wait: "+why+".")
+	}
+	switch {
+	case len(text) > 0:
+		return strings.Join(text, " ")
+	case hasCopy:
+		return "It serves no map as the primary. " +
+			"Writes to its copies would wait for a moment, until the primaries go on without it."
+	}
+	return "No request would wait: it has no copy that is in sync."
+}
+
+// nameOrCount returns the name of a single map, or the number of several.
+func nameOrCount(maps []string) string {
+	if len(maps) == 1 {
+		return "map " + maps[0]
+	}
+	return fmt.Sprintf("%d maps", len(maps))
+}

@@ -1,0 +1,70 @@
+package uiserver
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func TestTheCauseAndTheDrawing(t *testing.T) {
+	down := func(c *wire.Cluster, name string, ageMS int64) {
+		c.Nodes = append(c.Nodes, wire.NodeView{Name: name, State: protocol.StateUnreachable, HeartbeatAgeMS: ageMS})
+	}
+	for _, test := range []struct {
+		change  func(c *wire.Cluster)
+		cause   string
+		standby string // what the drawing says of app2
+	}{
+		{func(*wire.Cluster) {}, "", "standby: in sync"},
+		{func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateUnreachable }, "app2 is down", "down: "},
+		{func(c *wire.Cluster) {
+			c.Nodes[1].State, c.Nodes[1].HeartbeatAgeMS = protocol.StateUnreachable, 5000
+			c.Nodes[0].Sees = map[string]string{"app2": wire.SeesUp}
+		}, "app2 is unresponsive", "no answer: "},
+		{func(c *wire.Cluster) {
+			down(c, "app3", 9000)
+			down(c, "app4", 500)
+			down(c, "app5", 700)
+		}, "app4 is down (and 2 more)", "standby: in sync"},
+		{func(c *wire.Cluster) {
+			for _, name := range []string{"app3", "app4", "app5", "app6"} {
+				down(c, name, 500)
+			}
+		}, "app3 is down (and 3 more)", "standby: in sync"},
+		{func(c *wire.Cluster) {
+			c.Nodes[1].State, c.Maps[0].InSync = protocol.StateCatchingUp, []string{"app1"}
+		}, "app2 is catching up", "standby: catching up"},
+		{func(c *wire.Cluster) { c.Nodes[1].Maintenance = true }, "app2 is in maintenance", "standby: maintenance"},
+		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorView{Name: "m2"}) }, "monitor m2 is down or unreachable", "standby: in sync"},
+		{func(c *wire.Cluster) { c.ByNode = "app1" }, "app1 cannot reach any monitor", "standby: in sync"},
+		{func(c *wire.Cluster) { c.Settings.Paused = true }, "automatic failover is paused", "standby: in sync"},
+	} {
+		c := healthy(1)
+		test.change(&c)
+		v := NewView("m1", c, AllRights())
+		require.Equal(t, test.cause, v.Cause)
+		require.Equal(t, "primary: serving", v.Nodes[0].Role+": "+v.Nodes[0].Doing)
+		require.Equal(t, test.standby, v.Nodes[1].Role+": "+v.Nodes[1].Doing)
+		require.Empty(t, NewView("m1", c, Rights{Map: func(protocol.MapID) bool { return true }}).Cause, "it names machines")
+	}
+}
+
+func TestWritesFlowAlongTheChain(t *testing.T) {
+	c := healthy(1)
+	c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateStandby})
+	for i, upstream := range []string{"", "", "app2"} {
+		c.Nodes[i].Maps = []wire.NodeMapView{{Name: "default", Upstream: upstream}}
+	}
+	sources := func() (all [][]string) {
+		for _, n := range NewView("m1", c, AllRights()).Nodes {
+			all = append(all, n.Sources)
+		}
+		return all
+	}
+	require.Equal(t, [][]string{nil, {"app1"}, {"app2"}}, sources())
+	c.Maps[0].Serving = false
+	require.Equal(t, [][]string{nil, nil, nil}, sources())
+}

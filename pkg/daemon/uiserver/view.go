@@ -1,0 +1,158 @@
+package uiserver
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"understudy.example/pkg/diagnose"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/access"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+// Rights are what the user of the page may do.
+type Rights struct {
+	All   bool                         // read all maps, and see nodes and monitors
+	Order bool                         // give orders
+	Map   func(id protocol.MapID) bool // read a map
+}
+
+// AllRights returns the rights of an operator.
+func AllRights() Rights {
+	return Rights{All: true, Order: true, Map: func(protocol.MapID) bool { return true }}
+}
+
+// RightsOf returns the rights of the user of a request.
+func RightsOf(ctx context.Context, users *access.Users) Rights {
+	return Rights{
+		All: users.MayReadAll(ctx) == nil, Order: users.MayOrder(ctx) == nil,
+		Map: func(id protocol.MapID) bool { return users.MayRead(ctx, id) == nil },
+	}
+}
+
+// NewView returns the view of a cluster, with only what the rights allow. by names the process that c comes from.
+func NewView(by string, c wire.Cluster, may Rights) webui.View {
+	v := webui.View{
+		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, MayOrder: may.Order,
+		Maps: []webui.Map{}, Nodes: []webui.Node{}, Monitors: []webui.Monitor{},
+	}
+	findings := diagnose.Check(c, time.Now())
+	maps := slices.DeleteFunc(slices.Clone(c.Maps), func(m wire.MapView) bool { return !may.Map(m.Map) })
+	byName := map[string]webui.Map{}
+	for _, m := range maps {
+		if m.Failover.Candidate != "" {
+			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
+				m.Failover.CrashedMS, m.Failover.SilentMS)
+		}
+		byName[m.Name] = newMap(m, findings.About(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}))
+		v.Maps = append(v.Maps, byName[m.Name])
+	}
+	if may.All {
+		for _, n := range c.Nodes {
+			node := newNode(n, findings.About(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}), maps)
+			node.Sources = sourcesOf(n, byName)
+			v.Nodes = append(v.Nodes, node)
+		}
+		for _, m := range c.MonitorProcesses() {
+			v.Monitors = append(v.Monitors, webui.Monitor{
+				Name: m.Name, Address: m.Address, Leader: m.Leader, Reachable: m.Reachable, LacksBucket: m.BucketTrouble != "",
+			})
+		}
+		if b, ok := c.Bucket(); ok {
+			v.Bucket = &webui.Bucket{Name: b.Name, Reachable: b.Reachable, InSync: b.InSync}
+		}
+		v.Cause, v.Backup = findings.Headline(), diagnose.Sentence(c.BackupAge(time.Now()))
+		for _, f := range findings.With(diagnose.UpgradePending) {
+			v.Upgrade = diagnose.Sentence(f.Message)
+		}
+	} else {
+		findings = findings.Filter(func(f diagnose.Finding) bool {
+			if f.Code == diagnose.PrimaryDiskUnwritable {
+				return slices.ContainsFunc(maps, func(m wire.MapView) bool { return m.Primary == f.Subject.Name })
+			}
+			_, visible := byName[f.Subject.Name]
+			return (f.Subject.Kind == diagnose.KindMap && visible) || slices.Contains(publicCodes, f.Code)
+		})
+	}
+	v.Health, v.Summary, v.Problems = healthOf(findings), findings.Summary(maps), findings.Problems()
+	if len(maps) == 0 && v.Health == webui.Healthy {
+		v.Health = webui.Warning
+	}
+	return v
+}
+
+// publicCodes are the findings about the cluster that every user sees, because they qualify the state of each map.
+var publicCodes = []diagnose.Code{
+	diagnose.ClusterUnknown, diagnose.RestoreIncomplete, diagnose.CertsAllExpired, diagnose.MonitorsUnreachable,
+}
+
+// healthOf returns the color for the worst of findings.
+func healthOf(findings diagnose.Findings) webui.Health {
+	switch worst := findings.Worst(); {
+	case worst == diagnose.Critical:
+		return webui.Failure
+	case worst >= diagnose.Warning:
+		return webui.Warning
+	}
+	return webui.Healthy
+}
+
+func newMap(m wire.MapView, findings diagnose.Findings) webui.Map {
+	return webui.Map{
+		Name:    m.Name,
+		Health:  healthOf(findings),
+		Primary: m.Primary,
+		Serving: m.Serving,
+		InSync:  append([]string{}, m.InSync...), // An empty list must be [] in JSON, not null.
+		Next:    m.Failover.Candidate,
+		Why:     diagnose.Redact(m.Failover.Reason),
+		Loss:    strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
+		Size:    m.Size,
+	}
+}
+
+func newNode(n wire.NodeView, findings diagnose.Findings, maps []wire.MapView) webui.Node {
+	out := webui.Node{
+		Name:        n.Name,
+		Address:     n.Address,
+		Health:      healthOf(findings),
+		State:       n.Describe(n.State),
+		Maintenance: n.Maintenance,
+		AgeMS:       n.HeartbeatAgeMS,
+		Heartbeats:  n.Heartbeats,
+		Requests:    n.Requests,
+		AllowKill:   n.AllowKill,
+		IfFailed:    ifFailed(n.Name, maps),
+	}
+	// For the cluster these are only warnings, but the node itself is out of service.
+	if findings.Has(diagnose.NodeDown, diagnose.NodeDataMissing, diagnose.NodePortBlocked, diagnose.JournalCorrupt,
+		diagnose.DiskFailed) {
+		out.Health = webui.Failure
+	}
+	if n.Follower {
+		out.SilenceMS = protocol.FollowerSilence.Milliseconds()
+	}
+	for _, m := range maps {
+		if m.Primary == n.Name {
+			out.Primaries++
+		}
+		if slices.Contains(m.InSync, n.Name) {
+			out.Copies++
+		}
+	}
+	for _, m := range n.Maps {
+		out.LagRecords, out.LagMS = max(out.LagRecords, m.LagRecords), max(out.LagMS, m.CopiesBehindMS)
+	}
+	if n.VirtualAddress.Trouble != "" && n.State != protocol.StateUnreachable {
+		out.State += ", cannot use the virtual address"
+	} else if address := n.HeldAddress(); address != "" {
+		out.VirtualAddress = address
+		out.State += ", has " + address
+	}
+	describe(&out, n, findings, maps)
+	return out
+}

@@ -1,0 +1,299 @@
+package uiserver
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+	"understudy.example/pkg/webui"
+)
+
+// healthy returns a cluster of two nodes with so many maps.
+func healthy(maps int) wire.Cluster {
+	c := wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(), Monitors: []wire.MonitorView{{Name: "m1", Reachable: true, Leader: true}}}
+	for i := range maps {
+		m := wire.MapView{Map: protocol.MapID(i), Name: "default", Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}}
+		m.Failover = wire.FailoverView{Possible: true, Candidate: "app2", Loss: "nothing: app2 holds every acknowledged write", CrashedMS: 15, SilentMS: 550}
+		if i > 0 {
+			m.Name = fmt.Sprint("map", i)
+		}
+		c.Maps = append(c.Maps, m)
+	}
+	for _, name := range []string{"app1", "app2"} {
+		c.Nodes = append(c.Nodes, wire.NodeView{Name: name, State: protocol.StateStandby, HeartbeatAgeMS: 40, Monitors: 1})
+	}
+	c.Nodes[0].State = protocol.StatePrimary
+	return c
+}
+
+func TestCertificatesAreProblemsFrom14DaysBeforeTheirEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := healthy(1)
+		problems := func() []string { return NewView("m1", c, AllRights()).Problems }
+		c.Monitors[0].Encryption = &wire.Encryption{Expires: time.Now().Add(14*24*time.Hour + time.Second)}
+		c.Nodes[0].Encryption = &wire.Encryption{}
+		require.Empty(t, problems())
+		time.Sleep(time.Second)
+		c.Nodes[1].Encryption = &wire.Encryption{Expires: time.Now().Add(-time.Second)}
+		require.Equal(t, []string{
+			"the --tls-cert of app2 expired on 2000-01-01 00:00 UTC, so clients without the secret refuse it: renew the file",
+			"the --tls-cert of m1 expires on 2000-01-15 00:00 UTC: renew the file",
+		}, problems())
+	})
+}
+
+func TestSummary(t *testing.T) {
+	alone := func(c *wire.Cluster, i int) {
+		c.Maps[i].InSync = c.Maps[i].InSync[:1]
+		c.Maps[i].Failover = wire.FailoverView{Reason: "no other replica is in sync: only app1 holds every acknowledged write", Loss: "nothing as long as app1 returns with its disk"}
+	}
+	for name, test := range map[string]struct {
+		maps    int
+		change  func(c *wire.Cluster)
+		health  webui.Health
+		summary string
+	}{
+		"one map": {
+			maps: 1, health: webui.Healthy,
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"several standbys": {
+			maps: 1, health: webui.Healthy,
+			change: func(c *wire.Cluster) { c.Maps[0].InSync = []string{"app1", "app2", "app3"} },
+			summary: "app1 serves map default. If it failed now, app2 or another standby in sync would take over, " +
+				"and no acknowledged write would be lost.",
+		},
+		"several maps": {
+			maps: 3, health: webui.Healthy,
+			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+		},
+		"one copy wanted": {
+			maps: 1, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				alone(c, 0)
+				c.Settings.WantCopies = 1
+			},
+			summary: "app1 serves map default, but no failover is possible for it now.",
+		},
+		"a spare is down": {
+			maps: 1, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: 5000})
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"the standby is down": {
+			maps: 1, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				alone(c, 0)
+				c.Nodes[1].State = protocol.StateUnreachable
+			},
+			summary: "app1 serves map default, but no failover is possible for it now.",
+		},
+		"some maps are alone": {
+			maps: 9, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				for i := range 7 {
+					alone(c, i)
+				}
+			},
+			summary: "All 9 maps are served, but no failover is possible for 7 of them now.",
+		},
+		"a copy is missing": {
+			maps: 2, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				c.Settings.WantCopies = 3
+			},
+			summary: "All 2 maps are served, but replicas are missing for all of them.",
+		},
+		"no primary": {
+			maps: 2, health: webui.Failure,
+			change: func(c *wire.Cluster) {
+				c.Maps[1].Serving, c.Maps[1].Failover = false, wire.FailoverView{Reason: "app1 is down: start it again"}
+			},
+			summary: "1 of 2 maps has no primary that is known to serve.",
+		},
+		"too few copies to write": {
+			maps: 1, health: webui.Failure,
+			change: func(c *wire.Cluster) {
+				alone(c, 0)
+				c.Settings.MinCopies = 2
+			},
+			summary: "Map default rejects writes.",
+		},
+		"the primary cannot be reached": {
+			maps: 1, health: webui.Failure,
+			change: func(c *wire.Cluster) {
+				c.Maps[0].Serving, c.Maps[0].Failover = false, wire.FailoverView{Reason: "no other replica is in sync"}
+				c.Nodes[0].Closed = "app1 answers no new connections at host:1"
+			},
+			summary: "Map default has no primary that is known to serve.",
+		},
+		"before the first node": {
+			maps: 1, health: webui.Failure,
+			change: func(c *wire.Cluster) {
+				c.Nodes, c.Maps[0] = nil, wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "the map has no primary yet"}}
+			},
+			summary: "No node has joined yet.",
+		},
+		"a new monitor in place of a lost one": {
+			maps: 1, health: webui.Failure,
+			change: func(c *wire.Cluster) {
+				c.Nodes, c.Maps[0] = nil, wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "app1 is foreign"}}
+				data := []protocol.MapReport{{Epoch: 3}}
+				c.Refused = []wire.Witness{
+					{Name: "app1", Cluster: "lost", Maps: data, Why: "app1 is foreign"},
+					{Name: "app2", Cluster: "lost", Maps: data, Why: "app2 is foreign"},
+					{Name: "app3", Why: "app3 is too old"},
+				}
+			},
+			summary: "This monitor is new, and does not know the cluster whose data is on app1, app2.",
+		},
+		"a node of another cluster beside a map in use": {
+			maps: 1, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				c.Maps[0].Epoch = 1
+				c.Refused = []wire.Witness{{Name: "app9", Cluster: "other", Maps: []protocol.MapReport{{Epoch: 3}}, Why: "app9 is foreign"}}
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"before the first map": {health: webui.Failure, summary: "There is no map yet."},
+		"before the first leader": {
+			health: webui.Failure, change: func(c *wire.Cluster) { c.Cluster = "" },
+			summary: "The state of the cluster is unknown.",
+		},
+		"before all monitors have answered": {
+			health: webui.Failure, change: func(c *wire.Cluster) {
+				c.Cluster, c.Unknown = "", "monitor m0 is in no cluster yet: monitor m2 has not answered yet"
+			},
+			summary: "The state of the cluster is unknown.",
+		},
+		"a node and the only monitor on one machine": {
+			maps: 1, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				c.Monitors[0].Address, c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8080", "10.0.0.2:8081", "10.0.0.1:8081"
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"a node and one monitor of three on one machine": {
+			maps: 1, health: webui.Healthy,
+			change: func(c *wire.Cluster) {
+				c.Monitors = []wire.MonitorView{
+					{Name: "m1", Address: "10.0.0.1:8080", Reachable: true}, {Name: "m2", Address: "10.0.0.2:8080", Reachable: true}, {Name: "m3", Address: "10.0.0.3:8080", Reachable: true},
+				}
+				c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8081", "10.0.0.2:8081"
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"a node and two monitors of three on one machine": {
+			maps: 1, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				c.Monitors = []wire.MonitorView{
+					{Name: "m1", Address: "[fd00::1]:8080", Reachable: true}, {Name: "m2", Address: "[fd00::2]:8080", Reachable: true}, {Name: "m3", Address: "[fd00::1]:8083", Reachable: true},
+				}
+				c.Nodes[0].Address, c.Nodes[1].Address = "[fd00::1]:8081", "[fd00::2]:8081"
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"everything on one machine, to try it": {
+			maps: 1, health: webui.Healthy,
+			change: func(c *wire.Cluster) {
+				c.Monitors[0].Address, c.Nodes[0].Address = "127.0.0.1:8080", "127.0.0.1:8081"
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+		"a standby that does not catch up": {
+			maps: 3, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				c.Nodes[1].Maps = []wire.NodeMapView{{Name: "default"}, {Name: "map1", Trouble: "the disk is full"}}
+				c.Nodes[0].Maps = []wire.NodeMapView{{Name: "map1", Trouble: "one reason"}, {Name: "map2", Trouble: "another"}}
+			},
+			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+		},
+		"a spare that keeps a copy": {
+			maps: 3, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				c.Nodes[0].Maps = []wire.NodeMapView{{Name: "default"}, {Name: "map1", State: protocol.StateSpare}}
+			},
+			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
+		},
+		"what an operator should know": {
+			maps: 1, health: webui.Warning,
+			change: func(c *wire.Cluster) {
+				c.Settings.Paused = true
+				c.Nodes[1].Disk.Full, c.Nodes[1].Maintenance = true, true
+				c.Nodes[0].Sees = map[string]string{"app2": wire.SeesDown}
+				c.Monitors = append(c.Monitors, wire.MonitorView{Name: "m2"})
+				c.Refused = []wire.Witness{{Name: "app9", Why: "app9 belongs to another cluster"}}
+				c.Nodes[1].Monitors = 3
+			},
+			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := healthy(test.maps)
+			if test.change != nil {
+				test.change(&c)
+			}
+			v := NewView("m1", c, AllRights())
+			require.Equal(t, test.summary, v.Summary)
+			require.Equal(t, test.health, v.Health)
+			require.Equal(t, test.health == webui.Healthy, len(v.Problems) == 0)
+			text, err := json.Marshal(v)
+			require.NoError(t, err)
+			require.NotContains(t, string(text), "null", "scripts expect lists")
+		})
+	}
+}
+
+func TestWhatAFailureWouldDo(t *testing.T) {
+	said := func(maps int, change func(c *wire.Cluster)) (all []string) {
+		c := healthy(maps)
+		c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateSpare})
+		change(&c)
+		for _, n := range NewView("m1", c, AllRights()).Nodes {
+			all = append(all, n.IfFailed)
+		}
+		return all
+	}
+	standby := "It serves no map as the primary. Writes to its copies would wait for a moment, until the primaries go on without it."
+	spare := "No request would wait: it has no copy that is in sync."
+	require.Equal(t, []string{"app2 would take over map default, and no acknowledged write would be lost.", standby, spare}, said(1, func(*wire.Cluster) {}))
+	require.Equal(t, []string{
+		"Other nodes would take over 2 maps, and no acknowledged write would be lost. No node would take over map map2, and requests would wait: app2 is down: start it again.", standby, spare,
+	}, said(3, func(c *wire.Cluster) {
+		c.Maps[2].Failover = wire.FailoverView{Reason: "app2 is down: start it again"}
+	}))
+}
+
+// A user with a right for one map sees that one, and no nodes.
+func TestAUserOfOneMapSeesNoOther(t *testing.T) {
+	c := healthy(3)
+	c.Settings.Paused = true
+	one := Rights{Map: func(id protocol.MapID) bool { return id == 1 }}
+	v := NewView("m1", c, one)
+	require.Equal(t, "app1 serves map map1. If it failed now, app2 would take over, and no acknowledged write would be lost.", v.Summary)
+	require.Len(t, v.Maps, 1)
+	require.Empty(t, v.Nodes)
+	require.Empty(t, v.Monitors)
+	require.Empty(t, v.Problems)
+	require.False(t, v.MayOrder)
+	one.Map = func(protocol.MapID) bool { return false }
+	require.Equal(t, "There is no map that you may see.", NewView("m1", c, one).Summary)
+}
+
+func TestNewView_ShowsUnwritablePrimaryToUserOfItsMap(t *testing.T) {
+	c := healthy(2)
+	c.Maps[1].Primary, c.Nodes[0].Disk.Full = "app2", true
+	viewFor := func(own protocol.MapID) webui.View {
+		return NewView("m1", c, Rights{Map: func(id protocol.MapID) bool { return id == own }})
+	}
+	require.Equal(t, webui.Failure, viewFor(0).Health)
+	require.Empty(t, viewFor(1).Problems)
+}

@@ -1,0 +1,369 @@
+package witness
+
+import (
+	"fmt"
+	"hash/maphash"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/testsize"
+)
+
+// This file explores [Rules] in every order of events, with a model of Raft and of the store.
+//
+// The model has two monitors that may restart at any time, or give up on any step. A write that was sent may take
+// effect at any later time, and its answer may be lost. The object may be deleted. Raft is reduced to elections and to
+// the copying of whole logs. A nonce has no value in the model: once an object with a nonce is replaced, no ETag of it
+// matches again. Without a nonce, an ETag matches whenever the content is the same.
+
+// envBounds sets the bounds of a longer search, such as "3 3 1 1".
+const envBounds = "UNDERSTUDY_VOTE_BOUNDS"
+
+// bounds limit the terms, the entries of a log, the writes whose senders have given up, and the deletions.
+type bounds struct{ terms, entries, late, deletions uint8 }
+
+const maxEntries, maxLate = 6, 3
+
+// originalEntry is beyond every log of the model. It marks an object that was written by the cluster from which the
+// two monitors were copied.
+const originalEntry = maxEntries + 1
+
+// modelLog has the term of each entry, and 0 after the last.
+type modelLog [maxEntries]uint8
+
+func (l modelLog) length() uint8 { return uint8(slices.Index(append(l[:], 0), 0)) }
+
+func (l modelLog) lastTerm() uint8 { return l[l.length()-1] }
+
+func (l modelLog) upTo(n uint8) (prefix modelLog) {
+	copy(prefix[:], l[:n])
+	return prefix
+}
+
+func (l modelLog) has(prefix modelLog) bool { return l.upTo(prefix.length()) == prefix }
+
+// version is an object in the store, and also stands for its ETag. The zero value means that there is no object.
+type version struct {
+	exists, hasNonce, isGone bool
+	inSync                   [2]bool
+	entry                    uint8
+}
+
+// modelWrite is a write on its way to the store.
+type modelWrite struct{ content, condition version }
+
+type modelMonitor struct {
+	term, commit uint8
+	role         Role
+	log          modelLog
+	rules        Rules
+
+	action     Action  // the step that runs
+	read       version // what its procedure has read
+	isAnswered bool    // the other monitor has answered Meet, or the store has carried out Write
+	answer     Progress
+	write      modelWrite
+}
+
+type world struct {
+	monitors  [2]modelMonitor
+	object    version
+	late      [maxLate]modelWrite // writes whose senders have given up; the zero value is a free place
+	deletions uint8
+	committed modelLog
+	violation string
+}
+
+var ids = []string{"a", "b"}
+
+// firstWorld has a leader, and an object that names both monitors.
+func firstWorld() (w world) {
+	for i := range w.monitors {
+		w.monitors[i] = modelMonitor{term: 1, commit: 1, log: modelLog{1}, rules: NewRules(ids[i])}
+	}
+	w.monitors[0].role = Leader
+	w.object, w.committed = version{exists: true, hasNonce: true, inSync: [2]bool{true, true}, entry: 1}, modelLog{1}
+	return w
+}
+
+func (m *modelMonitor) raft() Raft {
+	return Raft{Term: uint64(m.term), Role: m.role, LastEntry: uint64(m.log.length()), Monitors: ids}
+}
+
+func (m *modelMonitor) follow(term uint8) { m.term, m.role = term, Follower }
+
+// lead makes a monitor the leader, or keeps it that, and appends an entry.
+func (m *modelMonitor) lead(b bounds) bool {
+	if m.log.length() == b.entries {
+		return false
+	}
+	m.role, m.log[m.log.length()] = Leader, m.term
+	return true
+}
+
+// begin makes a step the one that runs.
+func (m *modelMonitor) begin(step Step) bool {
+	m.action, m.isAnswered, m.answer, m.write = step.Action, false, Progress{}, modelWrite{}
+	if step.Action == Write {
+		o := step.Object
+		m.write.content = version{exists: true, hasNonce: o.Nonce != "", entry: uint8(o.Entry)}
+		m.write.content.inSync = [2]bool{slices.Contains(o.InSync, ids[0]), slices.Contains(o.InSync, ids[1])}
+		if step.ETag != "" {
+			m.write.condition = m.read
+		}
+		m.read = version{}
+	}
+	if step.Action == Done || step.Action == Refuse {
+		m.action, m.read, m.rules.current = Done, version{}, procedure{}
+	}
+	return true
+}
+
+// giveUp ends the procedure of a monitor. Its write may still take effect.
+func (w *world) giveUp(m *modelMonitor, b bounds) bool {
+	if m.action == Write && !m.isAnswered && !m.write.condition.isGone && !slices.Contains(w.late[:], m.write) {
+		free := slices.Index(w.late[:b.late], modelWrite{})
+		if free < 0 {
+			return false
+		}
+		w.late[free] = m.write
+	}
+	return m.begin(Step{})
+}
+
+// replace changes the object.
+func (w *world) replace(next version) {
+	if w.object.entry == originalEntry {
+		w.violation = "the original's object is overwritten"
+	}
+	if old, gone := w.object, (version{exists: true, isGone: true}); old.hasNonce {
+		for i := range w.monitors {
+			for _, etag := range []*version{&w.monitors[i].read, &w.monitors[i].write.condition} {
+				if *etag == old {
+					*etag = gone
+				}
+			}
+		}
+		for i := range w.late {
+			if w.late[i].condition == old {
+				w.late[i] = modelWrite{}
+			}
+		}
+	}
+	w.object = next
+}
+
+// commit commits a leader's log up to an entry.
+func (w *world) commit(m *modelMonitor, entry uint8) bool {
+	m.commit = max(m.commit, entry)
+	switch prefix := m.log.upTo(entry); {
+	case prefix.has(w.committed):
+		w.committed = prefix
+	case !w.committed.has(prefix):
+		w.violation = "a committed entry is replaced"
+	}
+	return true
+}
+
+// acknowledge sends a leader's entries up to one to the bucket.
+func (w *world) acknowledge(m *modelMonitor, entry uint8) bool {
+	return m.role == Leader && entry > 0 && m.log[entry-1] == m.term &&
+		m.rules.Acknowledge(uint64(m.term), uint64(entry), uint64(m.commit)) && w.commit(m, entry)
+}
+
+// proceed takes the procedure of a monitor a step further.
+func (w *world) proceed(m, other *modelMonitor) bool {
+	switch {
+	case m.action == Read:
+		o, etag := Object{Entry: uint64(w.object.entry)}, map[bool]string{true: "etag"}[w.object.exists]
+		for i, id := range ids {
+			if w.object.inSync[i] {
+				o.InSync = append(o.InSync, id)
+			}
+		}
+		m.read = w.object
+		return m.begin(m.rules.Read(o, etag, m.raft()))
+	case m.action == Meet && !m.isAnswered:
+		m.isAnswered, m.answer = true, Progress{uint64(other.term), uint64(other.commit)}
+		return true
+	case m.action == Meet:
+		return m.begin(m.rules.Met(map[string]Progress{other.rules.self: m.answer}, m.raft()))
+	case m.action == Write && m.isAnswered:
+		m.rules.Written()
+		return m.begin(Step{})
+	case m.action == Write && m.write.condition == w.object:
+		w.replace(m.write.content)
+		m.isAnswered, m.write = true, modelWrite{}
+		return true
+	}
+	return false
+}
+
+// event changes a world at the monitor m, and reports whether it can happen.
+type event struct {
+	name  string
+	apply func(w *world, m, other *modelMonitor) bool
+}
+
+func raftEvents(b bounds) []event {
+	return []event{
+		{"stands", func(_ *world, m, _ *modelMonitor) bool {
+			m.term, m.role = m.term+1, Candidate
+			return m.term <= b.terms
+		}},
+		{"gets the other's vote", func(_ *world, m, other *modelMonitor) bool {
+			own, its := m.log.lastTerm(), other.log.lastTerm()
+			isGranted := other.term < m.term && (own > its || (own == its && m.log.length() >= other.log.length()))
+			other.follow(m.term)
+			return m.role == Candidate && isGranted && m.lead(b)
+		}},
+		{"gets the bucket's vote", func(_ *world, m, _ *modelMonitor) bool {
+			return m.role == Candidate && m.rules.Holds(uint64(m.term)) && m.lead(b)
+		}},
+		{"learns of a higher term", func(_ *world, m, other *modelMonitor) bool {
+			isHigher := other.term > m.term
+			m.follow(other.term)
+			return isHigher
+		}},
+		{"appends", func(_ *world, m, _ *modelMonitor) bool { return m.role == Leader && m.lead(b) }},
+		{"replicates", func(_ *world, m, other *modelMonitor) bool {
+			isAccepted := m.role == Leader && other.term <= m.term
+			other.follow(m.term)
+			other.log, other.commit = m.log, max(other.commit, m.commit)
+			return isAccepted
+		}},
+		{"commits with the other", func(w *world, m, other *modelMonitor) bool {
+			return m.role == Leader && other.log.lastTerm() == m.term && w.commit(m, other.log.length())
+		}},
+		{"sends its log to the bucket", func(w *world, m, _ *modelMonitor) bool { return w.acknowledge(m, m.log.length()) }},
+		{"sends what is committed to the bucket", func(w *world, m, _ *modelMonitor) bool { return w.acknowledge(m, m.commit) }},
+	}
+}
+
+func bucketEvents(b bounds) []event {
+	all := []event{
+		{"begins a take", func(_ *world, m, _ *modelMonitor) bool {
+			if m.action != Done || m.role == Follower || m.rules.Holds(uint64(m.term)) {
+				return false
+			}
+			m.rules.Take(uint64(m.term), "nonce")
+			return m.begin(m.rules.LogWritten())
+		}},
+		{"begins a share", func(_ *world, m, _ *modelMonitor) bool {
+			return m.action == Done && m.role == Leader && m.begin(m.rules.Share("nonce"))
+		}},
+		{"proceeds", (*world).proceed},
+		{"gives up", func(w *world, m, _ *modelMonitor) bool { return w.giveUp(m, b) }},
+		{"restarts", func(w *world, m, _ *modelMonitor) bool {
+			m.role, m.commit, m.rules = Follower, 0, NewRules(m.rules.self)
+			return w.giveUp(m, b)
+		}},
+		{"sees the object deleted", func(w *world, _, _ *modelMonitor) bool {
+			w.replace(version{})
+			w.deletions++
+			return w.deletions <= b.deletions
+		}},
+	}
+	for i := range b.late {
+		all = append(all, event{"sees a late write arrive", func(w *world, _, _ *modelMonitor) bool {
+			write := w.late[i]
+			w.late[i] = modelWrite{}
+			if write.content.exists && write.condition == w.object {
+				w.replace(write.content)
+			}
+			return true
+		}})
+	}
+	return all
+}
+
+// check returns the invariant that a world breaks, or "".
+func (w *world) check() string {
+	for i, m := range w.monitors {
+		if w.object.inSync[i] && w.object.entry != originalEntry && !m.log.has(w.committed) {
+			return "the object names " + ids[i] + ", which lacks a committed entry"
+		}
+	}
+	if a, b := w.monitors[0], w.monitors[1]; a.role == Leader && b.role == Leader && a.term == b.term {
+		return "a term has two leaders"
+	}
+	return w.violation
+}
+
+// explore visits every world within the bounds, breadth first, and returns their number. It fails with the shortest way
+// to a world that breaks an invariant.
+func explore(t *testing.T, b bounds, visit func(*world), extra ...event) int {
+	type origin struct {
+		parent    int32
+		who, what uint8
+	}
+	events, seed := slices.Concat(raftEvents(b), bucketEvents(b), extra), maphash.MakeSeed()
+	seen, origins := map[uint64]struct{}{}, []origin{{}}
+	next := new(world)
+	for level, parent := []world{firstWorld()}, int32(0); len(level) > 0; {
+		var deeper []world
+		for i := range level {
+			visit(&level[i])
+			for n := range 2 * len(events) {
+				who, what := n%2, n/2
+				*next = level[i]
+				if !events[what].apply(next, &next.monitors[who], &next.monitors[1-who]) || *next == level[i] {
+					continue
+				}
+				hash := maphash.Comparable(seed, *next)
+				if _, ok := seen[hash]; ok {
+					continue
+				}
+				seen[hash], deeper = struct{}{}, append(deeper, *next)
+				origins = append(origins, origin{parent, uint8(who), uint8(what)})
+				if why := next.check(); why != "" {
+					var way []string
+					for at := int32(len(origins) - 1); at != 0; at = origins[at].parent {
+						way = slices.Insert(way, 0, ids[origins[at].who]+" "+events[origins[at].what].name)
+					}
+					require.FailNow(t, why, strings.Join(way, "\n"))
+				}
+			}
+			parent++
+		}
+		level = deeper
+	}
+	return len(origins)
+}
+
+func TestEveryOrderOfEvents(t *testing.T) {
+	b := testsize.Choose(bounds{2, 2, 1, 0}, bounds{2, 3, 1, 1})
+	if text := os.Getenv(envBounds); text != "" {
+		_, err := fmt.Sscan(text, &b.terms, &b.entries, &b.late, &b.deletions)
+		require.NoError(t, err)
+		require.True(t, b.entries <= maxEntries && b.late <= maxLate, "the model has no room for these bounds")
+	}
+	var wentOnAlone, wasSharedAgain bool
+	n := explore(t, b, func(w *world) {
+		wentOnAlone = wentOnAlone || !w.monitors[0].log.has(w.committed)
+		wasSharedAgain = wasSharedAgain || (w.object.entry > 1 && w.object.inSync == [2]bool{true, true})
+	})
+	require.True(t, wentOnAlone && wasSharedAgain, "rules that allow nothing are safe, too")
+	t.Logf("%+v: %d states", b, n)
+}
+
+// The monitors are copies, and the original cluster, whose log is longer, writes the object at any moment.
+func TestCopy_NeverOverwritesOriginal(t *testing.T) {
+	originalTakes := event{"sees its original take", func(w *world, m, _ *modelMonitor) bool {
+		if w.object.entry == originalEntry {
+			return false
+		}
+		inSync := [2]bool{m.rules.self == ids[0], m.rules.self == ids[1]}
+		w.replace(version{exists: true, hasNonce: true, inSync: inSync, entry: originalEntry})
+		return true
+	}}
+	var wasTaken bool
+	b := testsize.Choose(bounds{1, 2, 1, 0}, bounds{2, 2, 1, 0})
+	n := explore(t, b, func(w *world) { wasTaken = wasTaken || w.object.entry == originalEntry }, originalTakes)
+	require.True(t, wasTaken)
+	t.Logf("%+v: %d states", b, n)
+}

@@ -1,0 +1,381 @@
+package witness
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"understudy.example/pkg/protocol"
+)
+
+const (
+	// Timeout bounds a take, a share and a read. Raft's election timeout must not be shorter while a bucket votes.
+	Timeout = 2 * time.Second
+	// PreVoteTimeout bounds the reads for a pre-vote. Raft repeats one only after up to twice its election timeout, and
+	// a bucket that is back must not wait for that.
+	PreVoteTimeout = 2 * Timeout
+	// AloneAfter is how long the other monitor may be silent, or an entry may wait for it, before the leader takes.
+	AloneAfter = 300 * time.Millisecond
+	// ReadInterval is the time between two reads while all is well. They keep the connection open and the status true.
+	// It is also the least time between two shares that only raise the object's entry.
+	ReadInterval = 10 * time.Second
+
+	// retryDelay is the pause after a failure while Raft waits, and between two questions to a monitor that catches up.
+	retryDelay = 250 * time.Millisecond
+	// refusalDelay is the pause after a take that the object did not allow.
+	refusalDelay = time.Second
+	// recoveryDelay is the pause after a failed request for which Raft does not wait.
+	recoveryDelay = 2 * time.Second
+	// leadWhileTaking is how long a leader stays without the other monitor and the bucket's vote. It is enough for the
+	// procedure that runs, and for a take.
+	leadWhileTaking = 2 * Timeout
+)
+
+// Sight is what a monitor knows of the bucket. The monitors exchange it, for the status.
+type Sight struct {
+	Read    bool     `json:"read,omitzero"`     // a read has ended since the monitor's start, even if it failed
+	Failure string   `json:"failure,omitempty"` // why the last read failed
+	InSync  []string `json:"in_sync,omitempty"` // of the newest object that the monitor has read or written
+	Test    string   `json:"test,omitempty"`    // why the store did not pass the last test
+	Holds   bool     `json:"holds,omitzero"`    // the monitor has the bucket's vote
+	// LogIsOld is true if the monitor's log falls short of the object's entry. It then cannot write the object.
+	LogIsOld bool `json:"log_is_old,omitzero"`
+}
+
+// MaxTrouble bounds Sight.Failure and Sight.Test, in bytes.
+const MaxTrouble = 400
+
+// Reaches reports whether the last read has succeeded.
+func (s Sight) Reaches() bool { return s.Read && s.Failure == "" }
+
+// CheckAlone returns an error if the monitor that reported s could not continue without the other.
+func (s Sight) CheckAlone(name, id string) error {
+	switch {
+	case s.Holds:
+		return nil
+	case !s.Read:
+		return fmt.Errorf("monitor %s has not read the bucket yet", name)
+	case s.Failure != "":
+		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.Line(s.Failure, MaxTrouble))
+	case s.Test != "":
+		return fmt.Errorf("the bucket has not passed the test of monitor %s (%s)", name, protocol.Line(s.Test, MaxTrouble))
+	case !slices.Contains(s.InSync, id):
+		return fmt.Errorf("monitor %s is missing from the bucket's object, so it may lack changes", name)
+	case s.LogIsOld:
+		return fmt.Errorf("the log of monitor %s is older than the bucket's object "+
+			"(either a copy of this cluster uses the bucket, or the monitors were restored from a backup: stop any copy, "+
+			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name)
+	}
+	return nil
+}
+
+// task is what a [Voter] does.
+type task uint8
+
+const (
+	reading task = iota
+	taking
+	asking // whether a share could succeed: a monitor that cannot catch up then causes no requests to the bucket
+	sharing
+)
+
+// verdict is the result of the last test of the store that came to an end.
+type verdict uint8
+
+const (
+	untested verdict = iota
+	passed
+	failed
+)
+
+// Voter answers Raft's messages to the bucket, and decides when this monitor reads, takes and shares. Safety does not
+// depend on these times: only [Rules] grant a vote, or acknowledge an entry that is not committed yet.
+//
+// The caller asks Next for a step, carries it out, and reports the result, which gives it the step after that. It
+// calls Next again at NextRead, and after each of Raft's messages. One mutex must guard all calls.
+type Voter struct {
+	rules   Rules
+	sight   Sight
+	object  Object // the newest that was read or written
+	verdict verdict
+	task    task
+	step    Step // the one that runs
+
+	// These four say what Raft waits for.
+	preVoteUntil time.Time // a pre-vote waits for a read
+	election     deadline  // a candidate waits for the vote of a term
+	waiting      Progress  // an entry waits for an acknowledgement
+	waitingSince time.Time
+
+	// These two let a share succeed while entries keep coming: see Acknowledge.
+	goal   Progress // what was acknowledged when the leader began to ask the other monitor
+	isNear bool     // the other monitor has reached goal
+
+	supportedAt time.Time // the last heartbeat at which the leader had the other monitor or the bucket's vote
+	isUnsure    bool      // a write has failed, and may still change the object
+	readBegan   time.Time
+	writtenAt   time.Time
+	// Nothing of its kind begins before these times.
+	takeAt, shareAt, readAt time.Time
+}
+
+// deadline is a term, and a time until which it counts.
+type deadline struct {
+	term  uint64
+	until time.Time
+}
+
+// NewVoter returns the voter of the monitor with this Raft id.
+func NewVoter(self string) *Voter { return &Voter{rules: NewRules(self)} }
+
+// Sight returns what this monitor knows of the bucket. Its slice must not be modified.
+func (v *Voter) Sight(raft Raft) Sight {
+	s := v.sight
+	s.InSync, s.Holds = v.object.InSync, raft.Role == Leader && v.rules.Holds(raft.Term)
+	s.LogIsOld = raft.LastEntry < v.object.Entry
+	return s
+}
+
+// AskPreVote begins a pre-vote, which needs a new read.
+func (v *Voter) AskPreVote(now time.Time) { v.preVoteUntil = now.Add(PreVoteTimeout) }
+
+// PreVote returns the answer to the last AskPreVote, once it is decided: whether a take could succeed.
+func (v *Voter) PreVote(now time.Time, raft Raft) (granted, decided bool) {
+	if !v.preVoteUntil.IsZero() {
+		return false, !now.Before(v.preVoteUntil)
+	}
+	return raft.Role == Candidate && v.verdict != failed && v.rules.MayTake(v.object, raft), true
+}
+
+// AskVote asks for the vote in a term, which needs a take.
+func (v *Voter) AskVote(now time.Time, term uint64) { v.election = deadline{term, now.Add(Timeout)} }
+
+// Vote returns the answer to AskVote, once it is decided.
+func (v *Voter) Vote(now time.Time, term uint64) (granted, decided bool) {
+	if v.rules.Holds(term) {
+		return true, true
+	}
+	return false, v.election.term != term || !now.Before(v.election.until)
+}
+
+// Acknowledge reports whether the bucket's vote counts for the entries up to one. If not, the caller asks again.
+//
+// A share needs the other monitor to know that the newest acknowledged entry is committed. But it learns of a commit
+// only with the next entry, so while entries keep coming it is always behind. Once it is near, new entries are
+// therefore left to the two monitors, and the entry that the share needs stays the same. That ends with the share, or
+// if an entry waits too long.
+func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
+	if v.goal.Term != term || v.isOverdue(now, raft) {
+		v.dropGoal()
+	}
+	if v.isNear && entry <= raft.Committed {
+		return true // This answer commits nothing. The rules would note the entry, and the share would wait for it.
+	}
+	if !v.isNear && v.rules.Acknowledge(term, entry, raft.Committed) {
+		return true
+	}
+	if p := (Progress{term, entry}); v.waiting != p {
+		v.waiting, v.waitingSince = p, now
+	}
+	return false
+}
+
+// isOverdue reports whether an entry has waited too long for the other monitor.
+func (v *Voter) isOverdue(now time.Time, raft Raft) bool {
+	return v.waiting.Term == raft.Term && v.waiting.Entry > raft.Committed && now.Sub(v.waitingSince) >= AloneAfter
+}
+
+// compareWithGoal notes whether the other monitor is near: its answer would allow a share, if nothing had been
+// acknowledged since the goal. The first answer sets the goal.
+func (v *Voter) compareWithGoal(answers map[string]Progress, raft Raft) {
+	if v.goal.Term != raft.Term {
+		v.goal = v.rules.acknowledged
+	}
+	earlier := Rules{self: v.rules.self, acknowledged: v.goal}
+	v.isNear = earlier.MayShare(answers, raft)
+}
+
+// dropGoal ends the wait of new entries for the other monitor.
+func (v *Voter) dropGoal() { v.goal, v.isNear = Progress{}, false }
+
+// Heartbeat reports whether the bucket answers a heartbeat of this leader. It does while the leader has the other
+// monitor or the bucket's vote, or may still get that vote. Otherwise Raft makes the leader step down.
+func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
+	if v.rules.Holds(raft.Term) || raft.Silence < AloneAfter {
+		v.supportedAt = now
+	}
+	return now.Before(v.supportedAt.Add(leadWhileTaking))
+}
+
+// Compare takes the sight of the other monitor. If it has seen another object, this monitor reads again soon.
+func (v *Voter) Compare(other Sight) {
+	if other.Reaches() && v.sight.Reaches() && !slices.Equal(other.InSync, v.object.InSync) {
+		v.readBy(v.readBegan.Add(retryDelay))
+	}
+}
+
+// Tested takes the result of a test of the store. flaw says how the store breaks conditions, and err why the test
+// came to no end. A leader shares only with a store that has passed. A take does not wait for the first test.
+func (v *Voter) Tested(flaw string, err error) {
+	switch {
+	case err != nil && v.verdict == failed: // The flaw remains the better reason.
+	case err != nil:
+		v.sight.Test = protocol.Line(err.Error(), MaxTrouble)
+	case flaw != "":
+		v.verdict, v.sight.Test = failed, protocol.Line(flaw, MaxTrouble)
+	default:
+		v.verdict, v.sight.Test = passed, ""
+	}
+}
+
+// NextRead returns the time at which Next begins a read, unless something happens before.
+func (v *Voter) NextRead() time.Time { return v.readAt }
+
+// WrittenAt returns the time of this monitor's last successful write of the object, or the zero time.
+func (v *Voter) WrittenAt() time.Time { return v.writtenAt }
+
+// Next returns the first step of what is due, or Done. nonce must be new.
+func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
+	if !v.needsShare(now, raft) {
+		v.dropGoal()
+	}
+	switch {
+	case v.needsTake(now, raft) && !now.Before(v.takeAt):
+		v.task = taking
+		if v.verdict == failed {
+			return v.begin(now, Step{Action: Refuse})
+		}
+		return v.begin(now, v.rules.Take(raft.Term, nonce()))
+	case v.needsShare(now, raft) && !now.Before(v.shareAt):
+		v.task = asking
+		return v.begin(now, Step{Action: Meet})
+	case !now.Before(v.readAt), now.Before(v.preVoteUntil) && !now.Before(v.readBegan.Add(retryDelay)):
+		v.task = reading
+		return v.begin(now, Step{Action: Read})
+	}
+	return Step{}
+}
+
+// needsTake reports whether Raft cannot go on without the bucket's vote.
+func (v *Voter) needsTake(now time.Time, raft Raft) bool {
+	switch {
+	case v.rules.Holds(raft.Term):
+		return false
+	case raft.Role == Candidate:
+		return v.election.term == raft.Term && now.Before(v.election.until)
+	}
+	return raft.Role == Leader && (raft.Silence >= AloneAfter || v.isOverdue(now, raft))
+}
+
+// needsShare reports whether the leader should try to write the object with all monitors.
+func (v *Voter) needsShare(now time.Time, raft Raft) bool {
+	switch {
+	case raft.Role != Leader || v.verdict != passed || !v.sight.Reaches():
+		return false
+	case raft.LastEntry < v.object.Entry: // The rules would reject each attempt, after another read.
+		return false
+	case len(raft.Monitors) == 1: // The other monitor was removed. Only a deleted object needs a share.
+		return !slices.Contains(v.object.InSync, v.rules.self)
+	case raft.Silence >= AloneAfter:
+		return false
+	}
+	isBehind := v.object.Entry < v.rules.acknowledged.Entry && now.Sub(v.writtenAt) >= ReadInterval
+	return isBehind || v.isUnsure || !slices.Equal(v.object.InSync, raft.Monitors)
+}
+
+// begin notes that a step begins, and returns it.
+func (v *Voter) begin(now time.Time, step Step) Step {
+	v.step = step
+	switch {
+	case step.Action == Read:
+		v.readBegan, v.readAt = now, now.Add(ReadInterval)
+	case step.Action == Refuse && v.task == taking:
+		v.takeAt, v.election, v.supportedAt = now.Add(refusalDelay), deadline{}, time.Time{}
+	case step.Action == Refuse:
+		v.shareAt = now.Add(retryDelay)
+	}
+	return step
+}
+
+// LogWritten takes the success of WriteLog.
+func (v *Voter) LogWritten(now time.Time) Step { return v.begin(now, v.rules.LogWritten()) }
+
+// Read takes the result of Read. An empty ETag means that there is no object.
+func (v *Voter) Read(now time.Time, o Object, etag string, raft Raft) Step {
+	v.rules.Saw(o)
+	v.object, v.preVoteUntil = o, time.Time{}
+	v.sight.Read, v.sight.Failure = true, ""
+	if took := now.Sub(v.readBegan); took > Timeout/2 {
+		v.noteFailure(now, fmt.Sprintf("a read took %s, and two requests must end within %s",
+			took.Round(100*time.Millisecond), Timeout))
+	}
+	if v.task == reading {
+		return Step{}
+	}
+	step := v.rules.Read(o, etag, raft)
+	if v.task == taking && step.Action == Write && !v.needsTake(now, raft) {
+		return Step{} // The other monitor has answered meanwhile. A take would lock it out until the next share.
+	}
+	return v.begin(now, step)
+}
+
+// Met takes the result of Meet: the answers of the other monitors, by id. nonce must be new.
+func (v *Voter) Met(now time.Time, answers map[string]Progress, raft Raft, nonce func() string) Step {
+	v.compareWithGoal(answers, raft)
+	switch {
+	case v.task == sharing:
+		return v.begin(now, v.rules.Met(answers, raft))
+	case !v.rules.MayShare(answers, raft):
+		return v.begin(now, Step{Action: Refuse})
+	}
+	v.task = sharing
+	return v.begin(now, v.rules.Share(nonce()))
+}
+
+// Written takes the answer to Write. isWritten is false if the store has refused it because of its condition.
+func (v *Voter) Written(now time.Time, isWritten bool) Step {
+	if !isWritten {
+		v.pause(now, retryDelay)
+		v.readBy(now.Add(retryDelay))
+		return Step{}
+	}
+	v.rules.Written()
+	v.object, v.writtenAt, v.isUnsure = v.step.Object, now, false
+	return Step{}
+}
+
+// Failed takes the error of a step. It ends the take, share or read.
+func (v *Voter) Failed(now time.Time, err error) Step {
+	if v.step.Action == Read {
+		v.noteFailure(now, err.Error())
+	}
+	if v.step.Action == Write {
+		v.isUnsure = true
+		v.readBy(now.Add(retryDelay))
+	}
+	v.pause(now, recoveryDelay)
+	return Step{}
+}
+
+// noteFailure notes that a read has failed, or was too slow for a take.
+func (v *Voter) noteFailure(now time.Time, why string) {
+	v.sight.Read, v.sight.Failure = true, protocol.Line(why, MaxTrouble)
+	v.readBy(now.Add(recoveryDelay))
+}
+
+// pause delays the next attempt of the current task: a take by retryDelay, and a share by shareDelay.
+func (v *Voter) pause(now time.Time, shareDelay time.Duration) {
+	if v.task == taking {
+		v.takeAt = now.Add(retryDelay)
+	}
+	if v.task == sharing {
+		v.shareAt = now.Add(shareDelay)
+	}
+}
+
+// readBy makes the next read begin at t, or earlier.
+func (v *Voter) readBy(t time.Time) {
+	if t.Before(v.readAt) {
+		v.readAt = t
+	}
+}

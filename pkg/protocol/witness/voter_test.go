@@ -1,0 +1,369 @@
+package witness
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// fixture is the voter of monitor a, with a store and a monitor b that answer at once.
+type fixture struct {
+	*Voter
+	now    time.Time
+	raft   Raft
+	object Object
+	other  Progress // what b answers
+	nonces int
+	// before, if set, is called before each step. An error fails the step.
+	before func(Action) error
+}
+
+// newFixture returns a leader whose store has passed the test, and whose object names both monitors.
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{Voter: NewVoter("a"), now: time.Unix(1000, 0), other: Progress{2, 5}}
+	f.raft = Raft{Term: 2, Role: Leader, LastEntry: 9, Committed: 5, Monitors: ids}
+	require.True(t, f.Acknowledge(f.now, 2, 5, f.raft))
+	require.Equal(t, "read", f.run(), "no share begins before the test has passed")
+	f.Tested("", nil)
+	require.Equal(t, "meet read write, meet read meet write", f.run(), "the first write creates an empty object")
+	require.Equal(t, Object{InSync: ids, Entry: 5, Nonce: "2"}, f.object)
+	require.True(t, f.Heartbeat(f.now, f.raft))
+	return f
+}
+
+func (f *fixture) nonce() string {
+	f.nonces++
+	return fmt.Sprint(f.nonces)
+}
+
+// run carries out all that is due, and returns the steps.
+func (f *fixture) run() string {
+	names := map[Action]string{Refuse: "refuse", WriteLog: "log", Read: "read", Meet: "meet", Write: "write"}
+	var all []string
+	for step := f.Next(f.now, f.raft, f.nonce); step.Action != Done && len(all) < 10; step = f.Next(f.now, f.raft, f.nonce) {
+		var steps []string
+		for ; step.Action != Done; step = f.carryOut(step) {
+			steps = append(steps, names[step.Action])
+		}
+		all = append(all, strings.Join(steps, " "))
+	}
+	return strings.Join(all, ", ")
+}
+
+// carryOut carries out a step. An object's nonce is its ETag.
+func (f *fixture) carryOut(step Step) Step {
+	if f.before != nil && step.Action != Refuse {
+		if err := f.before(step.Action); err != nil {
+			return f.Failed(f.now, err)
+		}
+	}
+	switch step.Action {
+	case WriteLog:
+		return f.LogWritten(f.now)
+	case Read:
+		return f.Read(f.now, f.object, f.object.Nonce, f.raft)
+	case Meet:
+		return f.Met(f.now, map[string]Progress{"b": f.other}, f.raft, f.nonce)
+	case Write:
+		isWritten := step.ETag == f.object.Nonce
+		if isWritten {
+			f.object = step.Object
+		}
+		return f.Written(f.now, isWritten)
+	case Done, Refuse:
+	}
+	return Step{}
+}
+
+// after lets time pass, and returns the result of run.
+func (f *fixture) after(d time.Duration) string {
+	f.now = f.now.Add(d)
+	return f.run()
+}
+
+// at calls fn before each step with this action.
+func (f *fixture) at(action Action, fn func() error) {
+	f.before = func(a Action) error {
+		if a != action {
+			return nil
+		}
+		return fn()
+	}
+}
+
+func fail() error { return errors.New("no answer") }
+
+func (f *fixture) checkAlone() error { return f.Sight(f.raft).CheckAlone("a", "a") }
+
+// stand makes the monitor a candidate that asks for the bucket's vote.
+func (f *fixture) stand() {
+	f.raft.Term, f.raft.Role = f.raft.Term+1, Candidate
+	f.AskVote(f.now, f.raft.Term)
+}
+
+func (f *fixture) vote() [2]bool {
+	granted, decided := f.Vote(f.now, f.raft.Term)
+	return [2]bool{granted, decided}
+}
+
+func (f *fixture) preVote() [2]bool {
+	granted, decided := f.PreVote(f.now, f.raft)
+	return [2]bool{granted, decided}
+}
+
+var yes, no, undecided = [2]bool{true, true}, [2]bool{false, true}, [2]bool{}
+
+func TestALeaderTakesWhenTheOtherIsSilent(t *testing.T) {
+	f := newFixture(t)
+	f.raft.Silence = AloneAfter - 1
+	require.Empty(t, f.run())
+	f.raft.Silence = AloneAfter
+	require.Equal(t, "log read write", f.run())
+	require.Equal(t, Object{InSync: []string{"a"}, Entry: 5, Nonce: "3"}, f.object)
+	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
+	require.False(t, f.Acknowledge(f.now, 3, 6, f.raft), "the hold is for one term")
+
+	f.at(Read, fail)
+	require.Equal(t, "read", f.after(time.Hour))
+	require.True(t, f.Heartbeat(f.now, f.raft), "a monitor that holds needs no bucket")
+	require.NoError(t, f.checkAlone())
+}
+
+func TestALeaderTakesForAnEntryThatWaits(t *testing.T) {
+	f := newFixture(t)
+	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
+	require.Empty(t, f.after(AloneAfter-1))
+	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
+	f.other = Progress{}
+	require.Equal(t, "log read write, meet refuse", f.after(1))
+	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
+
+	f = newFixture(t)
+	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
+	f.raft.Committed = 6
+	require.Empty(t, f.after(AloneAfter), "the other monitor has stored it")
+}
+
+func TestATakeIsRefused(t *testing.T) {
+	for name, change := range map[string]func(*fixture){
+		"the object lacks this monitor": func(f *fixture) { f.object.InSync = []string{"b"} },
+		"there is no object":            func(f *fixture) { f.object = Object{} },
+		"the log is an older copy":      func(f *fixture) { f.raft.LastEntry = 4 },
+		"the term is over":              func(f *fixture) { f.raft.Term++ },
+		"another monitor has won":       func(f *fixture) { f.raft.Role = Follower },
+	} {
+		f := newFixture(t)
+		f.stand()
+		f.at(Read, func() error { change(f); return nil })
+		require.Equal(t, "log read refuse", f.run(), name)
+		require.Equal(t, no, f.vote(), name)
+	}
+}
+
+func TestAMonitorThatCannotWriteItsLogDoesNotTake(t *testing.T) {
+	f := newFixture(t)
+	f.stand()
+	f.at(WriteLog, fail)
+	require.Equal(t, "log", f.run())
+	require.Empty(t, f.after(retryDelay-1))
+	require.Equal(t, "log", f.after(1))
+	require.Equal(t, undecided, f.vote())
+	require.Empty(t, f.after(Timeout-retryDelay))
+	require.Equal(t, no, f.vote())
+}
+
+func TestATakeHoldsOnlyAfterItsAnswer(t *testing.T) {
+	f := newFixture(t)
+	f.stand()
+	f.at(Write, func() error { f.object.Nonce += "x"; return nil })
+	require.Equal(t, "log read write", f.run())
+	require.Equal(t, undecided, f.vote())
+	f.at(Write, func() error { f.object = Object{InSync: []string{"a"}, Nonce: "lost"}; return fail() })
+	require.Equal(t, "log read write", f.after(retryDelay))
+	require.Equal(t, undecided, f.vote())
+	f.before = nil
+	require.Equal(t, "log read write", f.after(retryDelay), "it writes, although the object says that already")
+	require.Equal(t, yes, f.vote())
+}
+
+func TestATakeEndsIfTheOtherVotesMeanwhile(t *testing.T) {
+	f := newFixture(t)
+	f.stand()
+	f.at(Read, func() error { f.raft.Role = Leader; return nil })
+	require.Equal(t, "log read", f.run())
+	require.Equal(t, ids, f.object.InSync)
+}
+
+func TestAPreVoteOnlyReads(t *testing.T) {
+	f := newFixture(t)
+	f.raft.Role = Candidate
+	f.AskPreVote(f.now)
+	f.at(Read, fail)
+	require.Equal(t, "read", f.after(retryDelay))
+	require.Equal(t, undecided, f.preVote())
+	f.before = nil
+	require.Equal(t, "read", f.after(retryDelay))
+	require.Equal(t, yes, f.preVote())
+	f.raft.Role = Follower
+	require.Equal(t, no, f.preVote(), "a leader has been heard meanwhile")
+
+	f.raft.Role, f.object.InSync = Candidate, []string{"b"}
+	f.AskPreVote(f.now)
+	require.Equal(t, "read", f.after(retryDelay))
+	require.Equal(t, no, f.preVote())
+	f.AskPreVote(f.now)
+	f.now = f.now.Add(PreVoteTimeout)
+	require.Equal(t, no, f.preVote())
+}
+
+func TestALeaderStepsDownWithoutAVote(t *testing.T) {
+	f := newFixture(t)
+	f.raft.Silence = AloneAfter
+	require.True(t, f.Heartbeat(f.now.Add(leadWhileTaking-1), f.raft))
+	require.False(t, f.Heartbeat(f.now.Add(leadWhileTaking), f.raft))
+	f.object.InSync = []string{"b"}
+	require.Equal(t, "log read refuse", f.run())
+	require.False(t, f.Heartbeat(f.now, f.raft))
+	require.Empty(t, f.after(refusalDelay-1))
+}
+
+func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
+	f := newFixture(t)
+	f.raft.Silence = AloneAfter
+	f.run()
+	require.True(t, f.Acknowledge(f.now, 2, 7, f.raft))
+	require.True(t, f.Acknowledge(f.now, 1, 5, f.raft), "a message of an earlier term changes nothing")
+	f.raft.Silence = 0
+	for _, f.other = range []Progress{{}, {2, 6}, {1, 7}, {3, 7}} {
+		require.Equal(t, "meet refuse", f.after(retryDelay))
+	}
+	f.other = Progress{2, 7}
+	f.at(Read, func() error {
+		require.False(t, f.Acknowledge(f.now, 2, 8, f.raft), "a new entry waits for a monitor that is near")
+		require.True(t, f.Acknowledge(f.now.Add(AloneAfter), 2, 8, f.raft))
+		return nil
+	})
+	require.Equal(t, "meet read meet refuse", f.after(retryDelay))
+	require.True(t, f.Sight(f.raft).Holds)
+	f.raft.Committed = 8
+
+	f.other = Progress{2, 8}
+	f.at(Write, fail)
+	require.Equal(t, "meet read meet write", f.after(retryDelay))
+	require.False(t, f.Acknowledge(f.now, 2, 9, f.raft), "the write may still arrive")
+	f.before, f.raft.Committed = nil, 9
+	require.Equal(t, "meet read meet write", f.after(recoveryDelay))
+	require.Equal(t, Object{InSync: ids, Entry: 8, Nonce: "6"}, f.object)
+}
+
+func TestAWriteThatMayStillArriveIsMadeVoid(t *testing.T) {
+	f := newFixture(t)
+	f.raft.Silence = AloneAfter
+	f.at(Write, fail)
+	require.Equal(t, "log read write", f.run())
+	f.before, f.raft.Silence = nil, 0
+	require.Equal(t, "meet read meet write", f.run())
+}
+
+func TestAQuietLeaderReadsAndRaisesTheEntry(t *testing.T) {
+	f := newFixture(t)
+	f.raft.Committed, f.other.Entry = 6, 6
+	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
+	require.Empty(t, f.after(ReadInterval-1))
+	require.Equal(t, "meet read meet write", f.after(1))
+	require.EqualValues(t, 6, f.object.Entry)
+	require.Equal(t, f.now.Add(ReadInterval), f.NextRead())
+	require.Equal(t, "read", f.after(ReadInterval))
+
+	f.Compare(Sight{Read: true, InSync: ids})
+	f.Compare(Sight{Read: true, Failure: "no answer"})
+	require.Empty(t, f.after(retryDelay))
+	f.Compare(Sight{Read: true, InSync: []string{"b"}})
+	require.Equal(t, "read", f.run())
+}
+
+func TestAHolderRepairsAnOlderObject(t *testing.T) {
+	f := newFixture(t)
+	older := f.object
+	f.raft.Silence = AloneAfter
+	f.run()
+	f.object = older
+	require.Equal(t, "read, log read write", f.after(ReadInterval))
+	require.Equal(t, []string{"a"}, f.object.InSync)
+}
+
+func TestAStoreThatBreaksConditionsGivesNoVote(t *testing.T) {
+	f := newFixture(t)
+	f.Tested("", fail())
+	require.EqualError(t, f.checkAlone(), "the bucket has not passed the test of monitor a (no answer)")
+	f.Tested("it lies", nil)
+	f.Tested("", fail())
+	require.EqualError(t, f.checkAlone(), "the bucket has not passed the test of monitor a (it lies)")
+	f.stand()
+	require.Equal(t, "refuse", f.run())
+	require.Equal(t, no, f.preVote())
+
+	f.Voter = NewVoter("a")
+	f.stand()
+	require.Equal(t, "log read write", f.run(), "a take does not wait for the first test")
+}
+
+func TestWhyAMonitorCannotGoOnAlone(t *testing.T) {
+	require.EqualError(t, Sight{}.CheckAlone("a", "a"), "monitor a has not read the bucket yet")
+	f := newFixture(t)
+	require.NoError(t, f.checkAlone())
+	f.raft.Role = Follower
+	f.at(Read, fail)
+	f.after(ReadInterval)
+	require.EqualError(t, f.checkAlone(), "monitor a cannot reach the bucket (no answer)")
+	f.at(Read, func() error { f.now = f.now.Add(Timeout / 2); return nil })
+	f.after(recoveryDelay)
+	require.NoError(t, f.checkAlone())
+	f.at(Read, func() error { f.now = f.now.Add(Timeout/2 + 1); return nil })
+	f.after(ReadInterval)
+	require.ErrorContains(t, f.checkAlone(), "a read took 1s, and two requests must end within 2s")
+	f.before, f.object.InSync = nil, []string{"b"}
+	f.after(recoveryDelay)
+	require.EqualError(t, f.checkAlone(), "monitor a is missing from the bucket's object, so it may lack changes")
+}
+
+func TestTheOnlyMonitorSharesOnlyWhileItHolds(t *testing.T) {
+	f := newFixture(t)
+	f.raft.Monitors, f.object.InSync = []string{"a"}, []string{"b"}
+	require.Equal(t, "read, meet refuse", f.after(ReadInterval), "its removal of b may be uncommitted")
+
+	f = newFixture(t)
+	f.raft.Monitors, f.raft.Silence = []string{"a"}, AloneAfter
+	require.Equal(t, "log read write", f.run())
+	f.object = Object{Nonce: "empty"}
+	f.at(Write, fail)
+	require.Equal(t, "read, meet read meet write", f.after(ReadInterval))
+	require.True(t, f.Sight(f.raft).Holds, "it could never take again")
+}
+
+func TestShare_NeverLowersEntry(t *testing.T) {
+	original := Object{InSync: []string{"b"}, Entry: 10, Nonce: "original"}
+	for _, monitors := range [][]string{ids, {"a"}} {
+		f := newFixture(t)
+		f.raft.Monitors, f.object = monitors, original
+		require.Equal(t, "read", f.after(ReadInterval))
+		require.Empty(t, f.after(retryDelay))
+	}
+
+	// The object changes after the share has begun.
+	f := newFixture(t)
+	f.raft.Committed, f.other.Entry = 6, 6
+	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
+	f.at(Read, func() error { f.object.Entry = 10; return nil })
+	require.Equal(t, "meet read refuse", f.after(ReadInterval))
+	require.Regexp(t, "a copy of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkAlone().Error())
+
+	f.raft.LastEntry, f.raft.Committed, f.other.Entry = 11, 11, 11
+	require.True(t, f.Acknowledge(f.now, 2, 11, f.raft))
+	require.Equal(t, "meet read meet write", f.after(retryDelay), "the log has passed the entry")
+	require.NoError(t, f.checkAlone())
+}
