@@ -48,12 +48,12 @@ func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Clus
 		Primary:  c.Service,
 		Progress: progress.Show,
 		Standby:  rpc.ClientOptions{Dial: r.login.Dial, Authorization: r.login.Authorization},
-		Order: func(ctx context.Context, method, path string, message, answer any) error {
-			text, err := admin.Order[json.RawMessage](ctx, r.monitors, method, path, message)
+		Request: func(ctx context.Context, method, path string, message, response any) error {
+			text, err := admin.Send[json.RawMessage](ctx, r.monitors, method, path, message)
 			if err != nil {
 				return err
 			}
-			return json.Unmarshal(text, answer)
+			return json.Unmarshal(text, response)
 		},
 	})
 	progress.End()

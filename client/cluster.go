@@ -53,7 +53,7 @@ func (r runner) listMaps(ctx context.Context) error {
 func checkMapName(args *arguments) error { return protocol.CheckName("map", args.operand) }
 
 func (r runner) createMap(ctx context.Context) error {
-	order := wire.MapOrder{Name: r.args.operand}
+	order := wire.MapRequest{Name: r.args.operand}
 	return sendOrder(ctx, r, http.MethodPost, wire.PathMaps, order, func(created wire.MapChanged) string {
 		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") +
 			", with " + created.Primary + " as primary"
@@ -245,7 +245,7 @@ func (r runner) switchover(ctx context.Context) error { return r.changePrimary(c
 func (r runner) changePrimary(ctx context.Context, kind string) error {
 	to := r.args.order.To
 	send := func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
-		changed, err := admin.Order[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+kind, r.args.order)
+		changed, err := admin.Send[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+kind, r.args.order)
 		if kind == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
 			// The monitors refuse a switchover to the current primary. Report it as a success, so that a timer can
 			// repeat "switchover --to NAME" to keep the primary on a preferred node.
@@ -290,7 +290,7 @@ func (r runner) setMaintenance(ctx context.Context) error {
 func (r runner) recordMove(ctx context.Context) error {
 	if r.args.order.PrimaryIsStopped {
 		send := func(c *admin.Client, ctx context.Context) (wire.Moved, error) {
-			return c.AdmitNewcomer(ctx, r.args.operand)
+			return c.AdmitReplacement(ctx, r.args.operand)
 		}
 		return printResult(send, show.Admitted)(r, ctx)
 	}
@@ -324,23 +324,23 @@ func checkRecover(args *arguments) error {
 	return nil
 }
 
-// adopt rebuilds a lost registry from the nodes. It prints what the nodes have reported
+// rebuild rebuilds a lost registry from the nodes. It prints what the nodes have reported
 // even if the adoption is refused, because the operator needs that to choose another node.
-func (r runner) adopt(ctx context.Context) error {
-	o := wire.AdoptOrder{Node: r.args.operand, Reason: r.args.order.Reason, Force: r.args.order.Force}
-	adopted, err := admin.Order[wire.Adopted](ctx, r.monitors, http.MethodPost, wire.PathAdopt, o)
+func (r runner) rebuild(ctx context.Context) error {
+	o := wire.RebuildRequest{Node: r.args.operand, Reason: r.args.order.Reason, Force: r.args.order.Force}
+	rebuilt, err := admin.Send[wire.Rebuilt](ctx, r.monitors, http.MethodPost, wire.PathRebuild, o)
 	switch {
 	case problem.CodeOf(err) == problem.WouldLoseData || problem.CodeOf(err) == problem.NotFound:
-		if witnesses, readErr := r.monitors.Witnesses(ctx); readErr == nil {
-			_ = show.Witnesses(r.Stderr, witnesses.Heard) // The refusal is the error to report.
+		if witnesses, readErr := r.monitors.Evidence(ctx); readErr == nil {
+			_ = show.Evidence(r.Stderr, witnesses.Heard) // The refusal is the error to report.
 		}
 		return err
 	case err != nil:
 		return err
 	case r.args.json:
-		return show.JSON(r.Stdout, adopted)
+		return show.JSON(r.Stdout, rebuilt)
 	}
-	return show.Adopted(r.Stdout, adopted)
+	return show.Rebuilt(r.Stdout, rebuilt)
 }
 
 func checkNewMonitor(args *arguments) error {
@@ -358,7 +358,7 @@ func checkNewMonitor(args *arguments) error {
 }
 
 func (r runner) addMonitor(ctx context.Context) error {
-	order := wire.MonitorOrder{Name: r.args.operands[0], Address: r.args.operands[1]}
+	order := wire.MonitorRequest{Name: r.args.operands[0], Address: r.args.operands[1]}
 	return sendOrder(ctx, r, http.MethodPost, wire.PathMonitors, order, monitorNames)
 }
 
@@ -392,9 +392,9 @@ func monitorNames(now wire.Monitors) string {
 func (r runner) finishUpgrade(ctx context.Context) error {
 	return sendOrder(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeFinished) string {
 		if !f.Raised {
-			return fmt.Sprintf("the cluster has feature level %d already: there is no upgrade to finish", f.Level)
+			return fmt.Sprintf("the cluster has feature level %d already: there is no upgrade to finish", f.FeatureLevel)
 		}
-		return fmt.Sprintf("the upgrade is finished: the features of level %d are on, and older versions are refused", f.Level)
+		return fmt.Sprintf("the upgrade is finished: the features of level %d are on, and older versions are refused", f.FeatureLevel)
 	})
 }
 
@@ -409,8 +409,8 @@ func (r runner) status(ctx context.Context) error {
 		for i, m := range c.Maps {
 			c.Maps[i].Failover.Reason = diagnose.Redact(m.Failover.Reason)
 		}
-		for i, n := range c.Refused {
-			c.Refused[i].Why = diagnose.Redact(n.Why)
+		for i, n := range c.Rejected {
+			c.Rejected[i].Why = diagnose.Redact(n.Why)
 		}
 		return diagnosedStatus{c, diagnose.Check(c, time.Now())}, err
 	}

@@ -37,22 +37,22 @@ func TestStatusAndHistory(t *testing.T) {
 // Version 0.1.0 gave maps ids of 64 bits.
 func TestLargeIDsArePrintedAsStrings(t *testing.T) {
 	f := newFake(t)
-	sent := []wire.MapView{{Map: 1<<53 - 1, Name: `a\`}, {Map: 1 << 53, Name: `"18446744073709551613`}, {Map: 1<<64 - 2}}
+	sent := []wire.MapStatus{{Map: 1<<53 - 1, Name: `a\`}, {Map: 1 << 53, Name: `"18446744073709551613`}, {Map: 1<<64 - 2}}
 	f.on("GET /v1/maps", sent)
 	out := f.run(t, "map", "list", "-o", "json").out
 	for _, id := range []string{`9007199254740991`, `"9007199254740992"`, `"18446744073709551614"`} {
 		require.Contains(t, out, `"map": `+id+",")
 	}
-	back, err := admin.Decode[[]wire.MapView](&admin.Answer{Body: []byte(out)})
+	back, err := admin.Decode[[]wire.MapStatus](&admin.Response{Body: []byte(out)})
 	require.NoError(t, err)
 	require.Equal(t, sent, back)
 }
 
 func TestMaps(t *testing.T) {
 	f := newFake(t)
-	f.on("GET /v1/maps", []wire.MapView{{Name: "default", Primary: "app1"}, {Map: ordersID, Name: "orders", Primary: "app2"}})
+	f.on("GET /v1/maps", []wire.MapStatus{{Name: "default", Primary: "app1"}, {Map: ordersID, Name: "orders", Primary: "app2"}})
 	require.Regexp(t, `(?s)^MAP .*\ndefault +app1 .*\norders +app2 `, f.run(t, "map", "list").out)
-	var all []wire.MapView
+	var all []wire.MapStatus
 	require.NoError(t, json.Unmarshal([]byte(f.run(t, "map", "list", "-o", "json").out), &all))
 	require.Equal(t, "orders", all[1].Name)
 
@@ -136,7 +136,7 @@ func TestEventsOfNobody(t *testing.T) {
 
 	f.on("GET /v1/events", problem.Errorf(problem.Forbidden, "not for you"))
 	got = f.run(t, "cluster", "events", "-f")
-	require.Equal(t, problem.ExitRefused, got.code)
+	require.Equal(t, problem.ExitRejected, got.code)
 	require.Contains(t, got.errors, "not for you")
 
 	f.stream("/v1/events", web.AppendEvent(nil, "", wire.EventPrimary, []byte("{")))
@@ -159,11 +159,11 @@ func TestOrders(t *testing.T) {
 	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
 	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, Needed: "app1 holds the only copy"})
 	settings := protocol.DefaultSettings()
-	settings.Paused, settings.WantCopies, settings.Hold = true, 3, protocol.Duration(time.Second)
+	settings.Paused, settings.ReplicationFactor, settings.Hold = true, 3, protocol.Duration(time.Second)
 	f.on("PATCH /v1/config", wire.Configured{Settings: settings, Warning: "start more nodes"})
 	f.on("POST /v1/nodes/app2/freeze", wire.Freeze{Node: "app2", For: protocol.Duration(2 * time.Second)})
 	f.on("DELETE /v1/nodes/app3", wire.Removed{Node: "app3", Why: "app4 takes its place"})
-	monitors := wire.Monitors{Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m4"}}}
+	monitors := wire.Monitors{Monitors: []wire.MonitorStatus{{Name: "m1"}, {Name: "m4"}}}
 	f.on("POST /v1/monitors", monitors)
 	f.on("DELETE /v1/monitors/m2", monitors)
 	for _, c := range []struct {
@@ -226,7 +226,7 @@ func TestARefusedOrder(t *testing.T) {
 	f := newFake(t)
 	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "another change is under way"))
 	r := f.run(t, "switchover")
-	require.Equal(t, problem.ExitRefused, r.code)
+	require.Equal(t, problem.ExitRejected, r.code)
 	require.Equal(t, "client: another change is under way\n", r.errors)
 }
 
@@ -267,8 +267,8 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 	require.Empty(t, f.requests())
 }
 
-func heardNodes() []wire.Witness {
-	return []wire.Witness{
+func heardNodes() []wire.NodeEvidence {
+	return []wire.NodeEvidence{
 		{
 			Name: "app1", UUID: "u1", Address: "127.0.0.1:8081", Cluster: "c-0", State: protocol.StatePrimary, AgoMS: 41, Running: true,
 			Maps: []protocol.MapReport{{Name: "default", Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: true}},
@@ -285,18 +285,18 @@ app2   gone     -        -      -        -         -        1m1s          c-0   
 
 func TestAdopt(t *testing.T) {
 	f := newFake(t)
-	adopted := wire.Adopted{
+	rebuilt := wire.Rebuilt{
 		Node: "app1", Cluster: "c-0", Serving: true, Heard: heardNodes(),
-		Maps: []protocol.MapConfig{{Name: "default", Epoch: 4, Version: 13, Primary: protocol.ReplicaBoot{UUID: "u1"}}},
+		Maps: []protocol.MapConfig{{Name: "default", Epoch: 4, Version: 13, Primary: protocol.ReplicaIncarnation{UUID: "u1"}}},
 	}
-	f.on("POST /v1/adopt", adopted)
+	f.on("POST /v1/adopt", rebuilt)
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Zero(t, r.code, r.errors)
 	require.Equal(t, []string{`POST /v1/adopt {"node":"app1","reason":"disk lost"}`}, f.requests())
 	require.Equal(t, heardTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nnothing acknowledged is lost\n", r.out)
 
-	adopted.Loss, adopted.Serving = "app2 was last heard 1m0s ago", false
-	f.on("POST /v1/adopt", adopted)
+	rebuilt.Loss, rebuilt.Serving = "app2 was last heard 1m0s ago", false
+	f.on("POST /v1/adopt", rebuilt)
 	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force")
 	require.Zero(t, r.code, r.errors)
 	require.Contains(t, r.out, "it does not serve yet: see understudy status\nacknowledged writes may be lost: app2 was last heard 1m0s ago\n")
@@ -312,18 +312,18 @@ func TestAdopt(t *testing.T) {
 func TestARefusedAdoptionShowsWhatWasHeard(t *testing.T) {
 	f := newFake(t)
 	f.on("POST /v1/adopt", problem.Errorf(problem.WouldLoseData, "app2 was last heard 1m0s ago"))
-	f.on("GET /v1/adopt", wire.Witnesses{Heard: heardNodes()})
+	f.on("GET /v1/adopt", wire.Evidence{Heard: heardNodes()})
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
-	require.Equal(t, problem.ExitRefused, r.code)
+	require.Equal(t, problem.ExitRejected, r.code)
 	require.Empty(t, r.out)
 	require.Equal(t, heardTable+"client: app2 was last heard 1m0s ago\n", r.errors)
 }
 
 func TestStatusShowsWhoIsRefused(t *testing.T) {
 	f := newFake(t)
-	refused := heardNodes()[:1]
-	refused[0].Why = "app1 belongs to another cluster"
-	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Refused: refused})
+	rejected := heardNodes()[:1]
+	rejected[0].Why = "app1 belongs to another cluster"
+	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Rejected: rejected})
 	r := f.run(t, "status", "-o", "table")
 	require.Contains(t, r.out, "\n- app1 belongs to another cluster [NODE_REJECTED]\n")
 	require.Contains(t, r.out, "app1   primary  default  3      12       3.100     yes      41ms          c-0")
@@ -332,18 +332,18 @@ func TestStatusShowsWhoIsRefused(t *testing.T) {
 func TestASwitchoverToThePrimaryIsDone(t *testing.T) {
 	f := newFake(t)
 	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "not now"))
-	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1", Serving: true})
+	f.on("GET /v1/maps/default", wire.MapStatus{Name: "default", Primary: "app1", Serving: true})
 	require.Equal(t, result{problem.ExitDone, "app1 is the primary already\n", ""}, f.run(t, "switchover", "--to", "app1"))
-	require.Equal(t, problem.ExitRefused, f.run(t, "switchover", "--to", "app2").code)
-	f.on("GET /v1/maps/default", wire.MapView{Name: "default", Primary: "app1"})
-	require.Equal(t, problem.ExitRefused, f.run(t, "switchover", "--to", "app1").code, "it does not serve")
+	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app2").code)
+	f.on("GET /v1/maps/default", wire.MapStatus{Name: "default", Primary: "app1"})
+	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app1").code, "it does not serve")
 }
 
 func TestStatus_SuggestsNoDestructiveCommand(t *testing.T) {
 	f, c := newFake(t), wellCluster()
 	c.Maps[0].Serving = false
-	c.Maps[0].Failover = wire.FailoverView{Reason: "app1 is lost. Continue with understudy failover --to app3 --force"}
-	c.Refused = []wire.Witness{{Name: "app4", Why: "app4 has moved: run understudy join --confirm-stopped"}}
+	c.Maps[0].Failover = wire.FailoverStatus{Reason: "app1 is lost. Continue with understudy failover --to app3 --force"}
+	c.Rejected = []wire.NodeEvidence{{Name: "app4", Why: "app4 has moved: run understudy join --confirm-stopped"}}
 	f.on("GET /v1/cluster", c)
 	for _, args := range [][]string{{"status"}, {"status", "-o", "table"}, {"status", "-o", "json"}} {
 		out := f.run(t, args...).out

@@ -35,7 +35,7 @@ func (r runner) health(ctx context.Context) error {
 	} else {
 		err = show.Summary(r.Stdout, report.Summary, report.Problems)
 	}
-	if err != nil || report.Code == health.Well {
+	if err != nil || report.Code == health.Healthy {
 		return err
 	}
 	return &program.ExitError{Code: report.Code}

@@ -21,17 +21,17 @@ import (
 func wellCluster() wire.Cluster {
 	c := wire.Cluster{
 		Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(),
-		Monitors: []wire.MonitorView{{Name: "m1", Reachable: true}},
-		Nodes: []wire.NodeView{
+		Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true}},
+		Nodes: []wire.NodeStatus{
 			{Name: "app1", State: protocol.StatePrimary},
 			{Name: "app2", State: protocol.StateStandby},
 			{Name: "app3", State: protocol.StateSpare},
 		},
 	}
 	for id, name := range []string{"default", "orders"} {
-		c.Maps = append(c.Maps, wire.MapView{
+		c.Maps = append(c.Maps, wire.MapStatus{
 			Map: protocol.MapID(id), Name: name, Primary: "app1", Serving: true, InSync: []string{"app1", "app2"},
-			Failover: wire.FailoverView{Possible: true, Candidate: "app2"},
+			Failover: wire.FailoverStatus{Possible: true, Candidate: "app2"},
 		})
 	}
 	return c
@@ -54,17 +54,17 @@ func TestHealth(t *testing.T) {
 	fullDisk := func(c *wire.Cluster) { c.Nodes[2].Disk.Full = true }
 	noRegistry := func(c *wire.Cluster) { c.Maps, c.Nodes = nil, nil }
 	newMonitor := func(c *wire.Cluster) { // Its default map has never had a primary.
-		c.Maps, c.Nodes = []wire.MapView{{Name: "default"}}, nil
-		c.Refused = []wire.Witness{{Name: "app1", Cluster: "lost", Maps: []protocol.MapReport{{Epoch: 3}}}}
+		c.Maps, c.Nodes = []wire.MapStatus{{Name: "default"}}, nil
+		c.Rejected = []wire.NodeEvidence{{Name: "app1", Cluster: "lost", Maps: []protocol.MapReport{{Epoch: 3}}}}
 	}
-	held := protocol.VirtualAddress{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true}
-	usable := protocol.VirtualAddress{Address: "10.0.0.100", Usable: true}
-	unplugged := protocol.VirtualAddress{Address: "10.0.0.100", Trouble: "eth1 has no carrier"}
-	filtered := protocol.VirtualAddress{Address: "10.0.0.100", Usable: true, Unanswered: true}
-	addresses := func(all ...protocol.VirtualAddress) func(*wire.Cluster) {
+	held := protocol.VIP{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true}
+	usable := protocol.VIP{Address: "10.0.0.100", Usable: true}
+	unplugged := protocol.VIP{Address: "10.0.0.100", Fault: "eth1 has no carrier"}
+	filtered := protocol.VIP{Address: "10.0.0.100", Usable: true, Unanswered: true}
+	addresses := func(all ...protocol.VIP) func(*wire.Cluster) {
 		return func(c *wire.Cluster) {
 			for i, v := range all {
-				c.Nodes[i].VirtualAddress = v
+				c.Nodes[i].VIP = v
 			}
 		}
 	}
@@ -87,15 +87,15 @@ func TestHealth(t *testing.T) {
 			1, "the monitor is not ready: it has no vote yet\n",
 		},
 		"no failover of one map": {
-			func(c *wire.Cluster) { c.Maps[1].Failover = wire.FailoverView{} }, nil, 1, "no failover is possible for 1",
+			func(c *wire.Cluster) { c.Maps[1].Failover = wire.FailoverStatus{} }, nil, 1, "no failover is possible for 1",
 		},
 		"no monitor": {
 			func(c *wire.Cluster) {
-				c.ByNode, c.Maps[0].Failover, c.Maps[1].Failover = "app3", wire.FailoverView{}, wire.FailoverView{}
+				c.ByNode, c.Maps[0].Failover, c.Maps[1].Failover = "app3", wire.FailoverStatus{}, wire.FailoverStatus{}
 			}, atApp3, 1, "at risk: app3 cannot reach any monitor",
 		},
 		"a restore has just created a map": {
-			func(c *wire.Cluster) { c.Maps[1] = wire.MapView{Map: 1, Name: "orders", Hidden: true} },
+			func(c *wire.Cluster) { c.Maps[1] = wire.MapStatus{Map: 1, Name: "orders", Hidden: true} },
 			nil, 1, "no failover is possible",
 		},
 		"a new monitor, at a node": {newMonitor, atApp3, 1, "a read has succeeded, but the status says: This monitor is new"},
@@ -104,13 +104,13 @@ func TestHealth(t *testing.T) {
 		"no node has joined":       {noRegistry, noRead, 3, "not served: No node has joined yet"},
 		"the primary is unheard":   {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read has succeeded, but"},
 		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
-		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinCopies = 3 }, nil, 3, "reject writes"},
+		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
 		"reads fail":               {nil, noRead, 3, "has failed: no route"},
 
 		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "not served: app1 cannot use the virtual address"},
 		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual address"},
 		"the standby does not say":      {addresses(held), nil, 1, "app2 would take over without the virtual address"},
-		"the primary does not say":      {addresses(protocol.VirtualAddress{}, usable), nil, 1, "app1 does not have the virtual"},
+		"the primary does not say":      {addresses(protocol.VIP{}, usable), nil, 1, "app1 does not have the virtual"},
 		"a filter hides the address":    {addresses(held, filtered), nil, 1, "it is not known whether clients reach the virtual"},
 		"a spare lacks the address":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual address"},
 		"this node lacks the address":   {addresses(held, usable, unplugged), atApp3, 1, "is not ready: app3 cannot use the virtual"},
@@ -164,7 +164,7 @@ func TestNoErrorOfHealthLooksLikeAServedCluster(t *testing.T) {
 func TestHealthWithAddressesThatAreSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, c := &fakeMonitor{answers: map[string]http.HandlerFunc{}}, wellCluster()
-		c.Leader, c.Maps[0].Failover, c.Maps[1].Failover = "", wire.FailoverView{}, wire.FailoverView{}
+		c.Leader, c.Maps[0].Failover, c.Maps[1].Failover = "", wire.FailoverStatus{}, wire.FailoverStatus{}
 		f.on("GET /v1/cluster", c)
 		f.on("GET /health", `{"health":"true"}`)
 		f.on("GET /readyz", "ready")

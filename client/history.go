@@ -37,7 +37,7 @@ func (r runner) history(ctx context.Context) error {
 	if slices.ContainsFunc(history.Events, func(e registry.HistoryEvent) bool { return e.TimelineMS != nil }) {
 		ctx, cancel := context.WithTimeout(ctx, historyViewTimeout)
 		defer cancel()
-		view, _ = r.monitors.Quiet().PageView(ctx)
+		view, _ = r.monitors.Quiet().UIStatus(ctx)
 	}
 	return show.History(r.Stdout, history, view)
 }
@@ -65,7 +65,7 @@ func (r runner) awaitWait(
 			}
 		}
 		if report.TimelineMS != nil {
-			view, _ := monitors.PageView(ctx)
+			view, _ := monitors.UIStatus(ctx)
 			change = view.ChangeOf(report.ID)
 			if !change.Measuring {
 				return report, change

@@ -112,10 +112,10 @@ func (r runner) deletePrefix(ctx context.Context) error {
 				Deleted  int         `json:"deleted"`
 				Revision kv.Revision `json:"revision"`
 				Copies   int         `json:"copies"`
-			}{prefix, count, res.Revision, res.Copies})
+			}{prefix, count, res.Revision, res.Replicas})
 		}
 		_, err = fmt.Fprintf(r.Stdout, "deleted the prefix %q at revision %s, keys: %d, copies: %d\n",
-			prefix, res.Revision, count, res.Copies)
+			prefix, res.Revision, count, res.Replicas)
 		return err
 	})
 }
@@ -134,9 +134,9 @@ func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 				Key      string      `json:"key"`
 				Revision kv.Revision `json:"revision"`
 				Copies   int         `json:"copies"`
-			}{kv.KeyText(op.Key), res.Revision, res.Copies})
+			}{kv.KeyText(op.Key), res.Revision, res.Replicas})
 		}
-		_, err = fmt.Fprintf(r.Stdout, "%s %q at revision %s, copies: %d\n", verb, op.Key, res.Revision, res.Copies)
+		_, err = fmt.Fprintf(r.Stdout, "%s %q at revision %s, copies: %d\n", verb, op.Key, res.Revision, res.Replicas)
 		return err
 	})
 }
@@ -193,10 +193,10 @@ func (r runner) watch(ctx context.Context) error {
 	defer c.Close()
 	watchCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	firstAnswer := time.AfterFunc(r.args.timeout, func() {
+	firstResponse := time.AfterFunc(r.args.timeout, func() {
 		stop(problem.Errorf(problem.NoPrimary, "no answer within %s: see understudy status", r.args.timeout))
 	})
-	defer firstAnswer.Stop()
+	defer firstResponse.Stop()
 	// explain replaces a cancellation by its cause: the timeout, or no error after Ctrl-C.
 	explain := func(err error) error {
 		if errors.Is(err, context.Canceled) {
@@ -214,7 +214,7 @@ func (r runner) watch(ctx context.Context) error {
 		if err != nil {
 			return explain(err)
 		}
-		firstAnswer.Stop()
+		firstResponse.Stop()
 		if event.Reset && begun {
 			r.notify("the list of keys was interrupted and starts again")
 		}

@@ -104,7 +104,7 @@ func TestDataOfAnotherMap(t *testing.T) {
 
 	for _, subcommand := range [][]string{{"put", "k", "v"}, {"watch"}} {
 		got := f.run(t, append(subcommand, "--map", "users")...)
-		require.Equal(t, problem.ExitRefused, got.code)
+		require.Equal(t, problem.ExitRejected, got.code)
 		require.Contains(t, got.errors, `client: there is no map "users": create it with understudy map create users`)
 	}
 }

@@ -29,7 +29,7 @@ func (r runner) kill(ctx context.Context) error { return r.killNode(ctx, r.args.
 
 func (r runner) killNode(ctx context.Context, name string) error {
 	path := pathNodes + "/" + url.PathEscape(name) + "/kill"
-	killed, err := admin.Order[wire.Killed](ctx, r.monitors, http.MethodPost, path, nil)
+	killed, err := admin.Send[wire.Killed](ctx, r.monitors, http.MethodPost, path, nil)
 	if err == nil {
 		_, err = fmt.Fprintln(r.Stdout, "killed "+killed.Node)
 	}
@@ -56,7 +56,7 @@ func (r runner) killPrimary(ctx context.Context) error {
 
 // awaitStandbys polls until the map that --map names lacks no standby, and returns its status. Without this wait, a
 // second -kill-primary would kill the only in-sync replica while the first victim is still restarting.
-func (r runner) awaitStandbys(ctx context.Context) (wire.MapView, error) {
+func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
 	m, lacking, err := r.mapToKill(ctx)
@@ -73,15 +73,15 @@ func (r runner) awaitStandbys(ctx context.Context) (wire.MapView, error) {
 		}
 	}
 	if errors.Is(ctx.Err(), context.Canceled) {
-		return wire.MapView{}, ctx.Err()
+		return wire.MapStatus{}, ctx.Err()
 	}
-	return wire.MapView{}, problem.Errorf(problem.TooFewCopies,
+	return wire.MapStatus{}, problem.Errorf(problem.TooFewReplicas,
 		"a standby of map %s is not in sync after %s, so nothing was killed: see understudy status", name, r.args.timeout)
 }
 
 // mapToKill returns the status of the map that --map names, and the result of [lacksStandby]. It fails unless the
 // map's primary is known.
-func (r runner) mapToKill(ctx context.Context) (m wire.MapView, lacking bool, err error) {
+func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, lacking bool, err error) {
 	cluster, err := r.monitors.Cluster(ctx)
 	if err != nil {
 		return m, false, err
@@ -94,7 +94,7 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapView, lacking bool, er
 		return m, false, errNoMap
 	}
 	name := cmp.Or(r.args.mapName, protocol.DefaultMapName)
-	i := slices.IndexFunc(cluster.Maps, func(m wire.MapView) bool { return m.Name == name })
+	i := slices.IndexFunc(cluster.Maps, func(m wire.MapStatus) bool { return m.Name == name })
 	if i < 0 {
 		return m, false, protocol.NoMap(name)
 	}
@@ -107,8 +107,8 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapView, lacking bool, er
 
 // lacksStandby reports whether a standby that the map should have is not in sync. It is false if the map can have only
 // one replica, and if the failover is limited, which means that it covers a killed process but not a lost machine.
-func lacksStandby(cluster wire.Cluster, m wire.MapView) bool {
-	wanted := min(cluster.Settings.WantCopies, len(m.Members)+len(m.Spares))
+func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
+	wanted := min(cluster.Settings.ReplicationFactor, len(m.Members)+len(m.Spares))
 	hasCandidate := m.Failover.Candidate != ""
 	if wanted <= 1 || (hasCandidate && !m.Failover.Possible) {
 		return false
@@ -116,7 +116,7 @@ func lacksStandby(cluster wire.Cluster, m wire.MapView) bool {
 	// A standby that has just died or restarted is still in the in-sync set, but is no candidate. While failover is
 	// paused there is never a candidate, so only the state of the node shows this.
 	inSync := slices.DeleteFunc(slices.Clone(m.InSync), func(name string) bool {
-		isDown := func(n wire.NodeView) bool { return n.Name == name && n.State == protocol.StateUnreachable }
+		isDown := func(n wire.NodeStatus) bool { return n.Name == name && n.State == protocol.StateUnreachable }
 		return slices.Contains(m.Leaving, name) || slices.ContainsFunc(cluster.Nodes, isDown)
 	})
 	return len(inSync) < wanted || (!hasCandidate && !cluster.Settings.Paused)
@@ -125,12 +125,12 @@ func lacksStandby(cluster wire.Cluster, m wire.MapView) bool {
 // awaitTakeover polls until the map has a serving primary in a later epoch, or the timeout ends. If the monitor
 // reports that no failover is possible, it prints the reason and keeps waiting: the killed node may start again. A
 // reason that still holds at the timeout becomes the error.
-func (r runner) awaitTakeover(ctx context.Context, before wire.MapView) (wire.MapView, error) {
+func (r runner) awaitTakeover(ctx context.Context, before wire.MapStatus) (wire.MapStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
 	reason := ""
 	for {
-		now, err := r.currentView(ctx, before)
+		now, err := r.currentStatus(ctx, before)
 		switch {
 		case err == nil && now.Epoch > before.Epoch && now.Serving:
 			return now, nil
@@ -142,29 +142,29 @@ func (r runner) awaitTakeover(ctx context.Context, before wire.MapView) (wire.Ma
 		}
 		select {
 		case <-ctx.Done():
-			return wire.MapView{}, r.noTakeoverError(ctx, reason)
+			return wire.MapStatus{}, r.noTakeoverError(ctx, reason)
 		case <-time.After(takeoverPollInterval):
 		}
 	}
 }
 
-// currentView reads the current status of the map that before describes.
-func (r runner) currentView(ctx context.Context, before wire.MapView) (wire.MapView, error) {
+// currentStatus reads the current status of the map that before describes.
+func (r runner) currentStatus(ctx context.Context, before wire.MapStatus) (wire.MapStatus, error) {
 	cluster, err := r.monitors.Cluster(ctx)
 	if err != nil {
-		return wire.MapView{}, err
+		return wire.MapStatus{}, err
 	}
 	for _, m := range cluster.Maps {
 		if m.Map == before.Map {
 			return m, nil
 		}
 	}
-	return wire.MapView{}, errNoMap
+	return wire.MapStatus{}, errNoMap
 }
 
 // failoverImpossible reports whether the map is still in its old epoch, and the monitor gives a reason why it cannot
 // fail over. A failover with a candidate is limited only for the loss of a machine, and just a process was killed.
-func failoverImpossible(now, before wire.MapView) bool {
+func failoverImpossible(now, before wire.MapStatus) bool {
 	return now.Epoch == before.Epoch && now.Failover.Candidate == "" && now.Failover.Reason != ""
 }
 

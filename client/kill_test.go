@@ -21,15 +21,15 @@ func TestKill(t *testing.T) {
 	f.on("POST /v1/nodes/app2/kill", wire.Killed{Node: "app2"})
 	require.Equal(t, result{problem.ExitDone, "killed app2\n", ""}, f.run(t, "node", "kill", "app2"))
 	f.on("POST /v1/nodes/app1/kill", problem.Errorf(problem.Forbidden, "app1 runs without --allow-kill"))
-	require.Equal(t, result{problem.ExitRefused, "", "client: app1 runs without --allow-kill\n"}, f.run(t, "node", "kill", "app1"))
+	require.Equal(t, result{problem.ExitRejected, "", "client: app1 runs without --allow-kill\n"}, f.run(t, "node", "kill", "app1"))
 }
 
-func cluster(m wire.MapView) wire.Cluster {
-	return wire.Cluster{Leader: "m1", Maps: []wire.MapView{m}, Settings: protocol.Settings{WantCopies: 2}}
+func cluster(m wire.MapStatus) wire.Cluster {
+	return wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{m}, Settings: protocol.Settings{ReplicationFactor: 2}}
 }
 
 // killed makes the fake change to the given view when its primary is killed.
-func (f *fakeMonitor) killed(before, after wire.MapView) {
+func (f *fakeMonitor) killed(before, after wire.MapStatus) {
 	f.on("GET /v1/cluster", cluster(before))
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -64,7 +64,7 @@ func TestKillPrimary(t *testing.T) {
 		served:                             {},
 	} {
 		f := newFake(t)
-		f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+		f.killed(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 		f.measured(change)
 		require.Equal(t, result{problem.ExitDone, "killed app1\napp2 took over in epoch 4 (failover)" + end + "\n", ""}, f.run(t, "-kill-primary"))
 	}
@@ -72,7 +72,7 @@ func TestKillPrimary(t *testing.T) {
 
 func TestKillPrimaryNamesNoDurationThatTheHistoryLacks(t *testing.T) {
 	f := newFake(t)
-	f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+	f.killed(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 	f.on("GET /v1/history", registry.History{})
 	got := f.run(t, "-kill-primary", "--timeout", "1s")
 	require.Equal(t, problem.ExitDone, got.code, got.errors)
@@ -81,7 +81,7 @@ func TestKillPrimaryNamesNoDurationThatTheHistoryLacks(t *testing.T) {
 
 func TestKillPrimaryWaitsUntilTheNextServes(t *testing.T) {
 	f := newFake(t)
-	f.killed(wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapView{Name: "default", Epoch: 4, Primary: "app2"})
+	f.killed(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2"})
 	got := f.run(t, "-kill-primary", "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
 	require.Equal(t, "killed app1\n", got.out)
@@ -91,29 +91,29 @@ func TestKillPrimaryWaitsUntilTheNextServes(t *testing.T) {
 func TestKillPrimaryTellsWhyNobodyTakesOver(t *testing.T) {
 	f := newFake(t)
 	f.killed(
-		wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
-		wire.MapView{Name: "default", Epoch: 3, Primary: "app1", Failover: wire.FailoverView{Reason: "app1 held the only copy: start it again"}},
+		wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
+		wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Failover: wire.FailoverStatus{Reason: "app1 held the only copy: start it again"}},
 	)
 	got := f.run(t, "-kill-primary", "--timeout", "100ms")
-	require.Equal(t, problem.ExitRefused, got.code)
+	require.Equal(t, problem.ExitRejected, got.code)
 	require.Equal(t, "killed app1\n", got.out)
 	require.Equal(t, "client: no failover is possible now: app1 held the only copy: start it again\n"+
 		"client: no failover within 100ms: app1 held the only copy: start it again\n", got.errors)
 }
 
 // healthyPair returns the status of a map whose standby app2 can take over.
-func healthyPair() wire.MapView {
-	return wire.MapView{
+func healthyPair() wire.MapStatus {
+	return wire.MapStatus{
 		Name: "default", Epoch: 3, Primary: "app1", Serving: true,
 		Members: []string{"app1", "app2"}, InSync: []string{"app1", "app2"},
-		Failover: wire.FailoverView{Possible: true, Candidate: "app2"},
+		Failover: wire.FailoverStatus{Possible: true, Candidate: "app2"},
 	}
 }
 
 // lonePrimary returns the status of a map whose standby app2 is not in sync.
-func lonePrimary() wire.MapView {
+func lonePrimary() wire.MapStatus {
 	m := healthyPair()
-	m.InSync, m.Failover = []string{"app1"}, wire.FailoverView{Reason: "no standby is in sync"}
+	m.InSync, m.Failover = []string{"app1"}, wire.FailoverStatus{Reason: "no standby is in sync"}
 	return m
 }
 
@@ -156,34 +156,34 @@ func TestKillPrimary_WaitsForStandby(t *testing.T) {
 }
 
 func TestLacksStandby(t *testing.T) {
-	alone, noCandidate := []string{"app1"}, wire.FailoverView{Reason: "any"}
+	alone, noCandidate := []string{"app1"}, wire.FailoverStatus{Reason: "any"}
 	for name, tc := range map[string]struct {
-		change func(*wire.Cluster, *wire.MapView)
+		change func(*wire.Cluster, *wire.MapStatus)
 		want   bool
 	}{
-		"healthy":     {func(*wire.Cluster, *wire.MapView) {}, false},
-		"out of sync": {func(_ *wire.Cluster, m *wire.MapView) { *m = lonePrimary() }, true},
-		"restarted":   {func(_ *wire.Cluster, m *wire.MapView) { m.Failover = noCandidate }, true},
-		"leaving":     {func(_ *wire.Cluster, m *wire.MapView) { m.Leaving = []string{"app2"} }, true},
-		"limited":     {func(_ *wire.Cluster, m *wire.MapView) { m.Failover.Possible = false }, false},
-		"single node": {func(_ *wire.Cluster, m *wire.MapView) {
+		"healthy":     {func(*wire.Cluster, *wire.MapStatus) {}, false},
+		"out of sync": {func(_ *wire.Cluster, m *wire.MapStatus) { *m = lonePrimary() }, true},
+		"restarted":   {func(_ *wire.Cluster, m *wire.MapStatus) { m.Failover = noCandidate }, true},
+		"leaving":     {func(_ *wire.Cluster, m *wire.MapStatus) { m.Leaving = []string{"app2"} }, true},
+		"limited":     {func(_ *wire.Cluster, m *wire.MapStatus) { m.Failover.Possible = false }, false},
+		"single node": {func(_ *wire.Cluster, m *wire.MapStatus) {
 			m.Members, m.InSync, m.Failover = alone, alone, noCandidate
 		}, false},
-		"spare not yet a member": {func(_ *wire.Cluster, m *wire.MapView) {
+		"spare not yet a member": {func(_ *wire.Cluster, m *wire.MapStatus) {
 			m.Members, m.InSync, m.Spares, m.Failover = alone, alone, []string{"app2"}, noCandidate
 		}, true},
-		"one replica wanted": {func(c *wire.Cluster, m *wire.MapView) {
-			c.Settings.WantCopies = 1
+		"one replica wanted": {func(c *wire.Cluster, m *wire.MapStatus) {
+			c.Settings.ReplicationFactor = 1
 			m.Members, m.InSync, m.Spares, m.Failover = alone, alone, []string{"app2"}, noCandidate
 		}, false},
-		"third replica out of sync": {func(c *wire.Cluster, m *wire.MapView) {
-			c.Settings.WantCopies, m.Members = 3, append(m.Members, "app3")
+		"third replica out of sync": {func(c *wire.Cluster, m *wire.MapStatus) {
+			c.Settings.ReplicationFactor, m.Members = 3, append(m.Members, "app3")
 		}, true},
-		"replaced member": {func(_ *wire.Cluster, m *wire.MapView) { m.Members = append(m.Members, "app3") }, false},
-		"paused":          {func(c *wire.Cluster, m *wire.MapView) { c.Settings.Paused, m.Failover = true, noCandidate }, false},
-		"paused, standby down": {func(c *wire.Cluster, m *wire.MapView) {
+		"replaced member": {func(_ *wire.Cluster, m *wire.MapStatus) { m.Members = append(m.Members, "app3") }, false},
+		"paused":          {func(c *wire.Cluster, m *wire.MapStatus) { c.Settings.Paused, m.Failover = true, noCandidate }, false},
+		"paused, standby down": {func(c *wire.Cluster, m *wire.MapStatus) {
 			c.Settings.Paused, m.Failover = true, noCandidate
-			c.Nodes = []wire.NodeView{{Name: "app2", State: protocol.StateUnreachable}}
+			c.Nodes = []wire.NodeStatus{{Name: "app2", State: protocol.StateUnreachable}}
 		}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -198,9 +198,9 @@ func TestKillPrimaryWithoutOne(t *testing.T) {
 	f := newFake(t)
 	f.on("GET /v1/cluster", wire.Cluster{Leader: "m1"})
 	require.Equal(t, result{problem.ExitFailed, "", "client: " + errNoMap.Error() + "\n"}, f.run(t, "-kill-primary"))
-	f.on("GET /v1/cluster", cluster(wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "no node has joined"}}))
+	f.on("GET /v1/cluster", cluster(wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "no node has joined"}}))
 	require.Equal(t, result{problem.ExitUnavailable, "", "client: map default has no primary to kill: no node has joined\n"}, f.run(t, "-kill-primary"))
-	f.on("GET /v1/cluster", wire.Cluster{Maps: []wire.MapView{{Primary: "app1", Epoch: 3}}})
+	f.on("GET /v1/cluster", wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1", Epoch: 3}}})
 	leaderless := f.run(t, "-kill-primary")
 	require.Equal(t, problem.ExitUnavailable, leaderless.code)
 	require.Contains(t, leaderless.errors, "no leader")

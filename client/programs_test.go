@@ -20,8 +20,8 @@ import (
 
 // TestMain lets the test's executable be the keeper of a command.
 func TestMain(m *testing.M) {
-	if program.IsKeeper(os.Args) {
-		os.Exit(program.KeeperMain(os.Args))
+	if program.IsShim(os.Args) {
+		os.Exit(program.ShimMain(os.Args))
 	}
 	m.Run()
 }

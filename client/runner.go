@@ -49,14 +49,14 @@ func printResult[T any](
 
 // sendOrder sends an order to the monitors and prints the answer, as JSON or as the sentence that text returns.
 func sendOrder[T any](ctx context.Context, r runner, method, path string, message any, text func(T) string) error {
-	answer, err := admin.Order[T](ctx, r.monitors, method, path, message)
+	response, err := admin.Send[T](ctx, r.monitors, method, path, message)
 	switch {
 	case err != nil:
 		return err
 	case r.args.json:
-		return show.JSON(r.Stdout, answer)
+		return show.JSON(r.Stdout, response)
 	}
-	_, err = fmt.Fprintln(r.Stdout, text(answer))
+	_, err = fmt.Fprintln(r.Stdout, text(response))
 	return err
 }
 

@@ -29,20 +29,20 @@ const hintNameANode = "-get-state NAME shows a node's copy as it is"
 func (r runner) getState(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
-	var answer *admin.Answer
+	var response *admin.Response
 	var err error
 	switch r.args.operand {
 	case "primary":
-		answer, err = r.readCopy(ctx, "primary", nil)
+		response, err = r.readCopy(ctx, "primary", nil)
 	case "standby":
-		answer, err = r.readStandby(ctx)
+		response, err = r.readStandby(ctx)
 	default:
-		answer, err = r.readNode(ctx)
+		response, err = r.readNode(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	state, err := admin.Decode[map[string]any](answer)
+	state, err := admin.Decode[map[string]any](response)
 	if err != nil {
 		return err
 	}
@@ -50,8 +50,8 @@ func (r runner) getState(ctx context.Context) error {
 }
 
 // readStandby waits for a standby that has applied every acknowledged write, and reads its copy.
-func (r runner) readStandby(ctx context.Context) (*admin.Answer, error) {
-	newest, err := r.newestRevision(ctx)
+func (r runner) readStandby(ctx context.Context) (*admin.Response, error) {
+	latest, err := r.latestRevision(ctx)
 	if problem.CodeOf(err) == problem.NoPrimary {
 		return nil, fmt.Errorf("only the primary knows whether a standby has every acknowledged write: %w; %s",
 			err, hintNameANode)
@@ -59,55 +59,55 @@ func (r runner) readStandby(ctx context.Context) (*admin.Answer, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer, err := r.readCopy(ctx, "such standby", map[string]string{
-		wire.HeaderConsistency: wire.Session, wire.HeaderRevision: newest.String(),
+	response, err := r.readCopy(ctx, "such standby", map[string]string{
+		wire.HeaderConsistency: wire.Session, wire.HeaderRevision: latest.String(),
 	})
 	if problem.CodeOf(err) == problem.NoPrimary {
 		return nil, fmt.Errorf("found no standby with every acknowledged write: %w; %s", err, hintNameANode)
 	}
-	return answer, err
+	return response, err
 }
 
 // readNode reads the copy of a node as it is. It warns if the copy is behind, or may be.
-func (r runner) readNode(ctx context.Context) (*admin.Answer, error) {
+func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 	compareCtx, cancel := context.WithTimeout(ctx, min(compareTimeout, r.args.timeout/2))
 	defer cancel()
-	newest, primaryErr := r.newestRevision(compareCtx)
+	latest, primaryErr := r.latestRevision(compareCtx)
 	header := map[string]string{wire.HeaderConsistency: wire.Stale}
 	if primaryErr == nil {
 		// The node waits a moment for this revision, so that a standby in sync is not reported as behind.
-		header[wire.HeaderRevision] = newest.String()
+		header[wire.HeaderRevision] = latest.String()
 	}
-	answer, err := r.readCopy(ctx, "running node "+r.args.operand, header)
+	response, err := r.readCopy(ctx, "running node "+r.args.operand, header)
 	if err != nil {
 		return nil, err
 	}
-	shown, err := revisionOf(answer)
+	shown, err := revisionOf(response)
 	switch {
 	case err != nil:
 		return nil, err
 	case primaryErr != nil:
 		r.notify(fmt.Sprintf("the copy of %s may be behind: it is at revision %s, and no primary has answered",
 			r.args.operand, shown))
-	case shown < newest:
+	case shown < latest:
 		r.notify(fmt.Sprintf("the copy of %s is behind: it is at revision %s, and the primary at %s",
-			r.args.operand, shown, newest))
+			r.args.operand, shown, latest))
 	}
-	return answer, nil
+	return response, nil
 }
 
-// newestRevision returns a revision of the map that includes every write acknowledged before the call.
-func (r runner) newestRevision(ctx context.Context) (kv.Revision, error) {
+// latestRevision returns a revision of the map that includes every write acknowledged before the call.
+func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
 	req := admin.Request{Method: http.MethodGet, Path: r.dataPath("/kv?limit=1"), Awaits: "primary"}
-	answer, err := r.monitors.Do(ctx, req)
+	response, err := r.monitors.Do(ctx, req)
 	if err != nil {
 		return 0, err
 	}
-	return revisionOf(answer)
+	return revisionOf(response)
 }
 
 // readCopy reads the whole map from the replica that the operand names. For awaits, see [admin.Request].
-func (r runner) readCopy(ctx context.Context, awaits string, header map[string]string) (*admin.Answer, error) {
+func (r runner) readCopy(ctx context.Context, awaits string, header map[string]string) (*admin.Response, error) {
 	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
 	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
 }
@@ -121,8 +121,8 @@ func (r runner) dataPath(rest string) string {
 }
 
 // revisionOf returns the revision of the state that an answer shows.
-func revisionOf(answer *admin.Answer) (kv.Revision, error) {
-	revision, err := kv.ParseRevision(answer.Header.Get(wire.HeaderRevision))
+func revisionOf(response *admin.Response) (kv.Revision, error) {
+	revision, err := kv.ParseRevision(response.Header.Get(wire.HeaderRevision))
 	if err != nil {
 		return 0, fmt.Errorf("the answer has no revision (is this a monitor?): %w", err)
 	}

@@ -104,13 +104,13 @@ func (f *pageFixture) start(name string, running *sync.WaitGroup) {
 		f.mu.Lock()
 		f.seen = append(f.seen, strings.TrimSpace(name+" "+r.Method+" "+r.RequestURI+" "+string(body)))
 		f.header = r.Header
-		answer := f.answers[r.URL.Path]
+		response := f.answers[r.URL.Path]
 		f.mu.Unlock()
-		if answer == nil {
+		if response == nil {
 			_, _ = io.WriteString(w, name)
 			return
 		}
-		answer(w, r)
+		response(w, r)
 	})))
 	listener, err := f.net.Host(name).Listen(f.t.Context(), name+":1")
 	require.NoError(f.t, err)
@@ -125,10 +125,10 @@ func (f *pageFixture) change(name string, change func(*webui.View)) {
 	f.views[name] = view
 }
 
-func (f *pageFixture) on(path string, answer http.HandlerFunc) {
+func (f *pageFixture) on(path string, response http.HandlerFunc) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.answers[path] = answer
+	f.answers[path] = response
 }
 
 func (f *pageFixture) requests() ([]string, http.Header) {
@@ -194,7 +194,7 @@ func TestThePageLoadsBelowItsToken(t *testing.T) {
 func TestThePageProxyForwardsOnlyThePagesRequests(t *testing.T) {
 	withPageProxy(t, func(t *testing.T, f *pageFixture) {
 		token := strings.Split(f.url, "/")[3]
-		for _, refused := range [][]string{
+		for _, rejected := range [][]string{
 			{"GET /"},
 			{"GET /page/view", "Cookie", "token=" + token, "Referer", f.url},
 			{"GET /" + token[1:] + "/page/view"},
@@ -215,8 +215,8 @@ func TestThePageProxyForwardsOnlyThePagesRequests(t *testing.T) {
 			{"DELETE v1/maps/m"},
 			{"POST page/view"},
 		} {
-			res, body := f.send(refused[0], refused[1:]...)
-			require.Equal(t, http.StatusForbidden, res.StatusCode, refused)
+			res, body := f.send(rejected[0], rejected[1:]...)
+			require.Equal(t, http.StatusForbidden, res.StatusCode, rejected)
 			require.NotContains(t, body, token)
 		}
 		var want []string
@@ -347,9 +347,9 @@ func TestAnOrderOfThePageKeepsItsDeadline(t *testing.T) {
 
 func TestThePageProxyBoundsItsCallers(t *testing.T) {
 	withPageProxy(t, func(t *testing.T, f *pageFixture) {
-		stranger := f.net.Host("stranger")
+		anonymous := f.net.Host("stranger")
 		dial := func() net.Conn {
-			conn, err := stranger.Dial(t.Context(), "tcp", proxyAddress)
+			conn, err := anonymous.Dial(t.Context(), "tcp", proxyAddress)
 			require.NoError(t, err)
 			synctest.Wait()
 			return conn
@@ -374,8 +374,8 @@ func TestThePageProxyBoundsItsCallers(t *testing.T) {
 		_, _ = io.WriteString(idle[1], "PUT "+path+"v1/maps/m/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: "+
 			strconv.Itoa(kv.MaxTxn+1)+"\r\n\r\n")
 		_ = idle[1].SetReadDeadline(time.Time{})
-		answer, _ := io.ReadAll(idle[1])
-		require.Contains(t, string(answer), problem.TooLarge)
+		response, _ := io.ReadAll(idle[1])
+		require.Contains(t, string(response), problem.TooLarge)
 		time.Sleep(web.BodyTimeout)
 		require.False(t, isOpen(idle[2]))
 	})

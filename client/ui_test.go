@@ -31,7 +31,7 @@ func TestPagePrintsANewAddressOnLoopback(t *testing.T) {
 func TestPageSaysWhyItCannotStart(t *testing.T) {
 	f := newFake(t)
 	f.on(http.MethodGet+" "+webui.PathView, problem.Errorf(problem.Unauthenticated, "wrong password"))
-	require.Equal(t, result{problem.ExitRefused, "", "client: wrong password\n"}, f.run(t, "cluster", "ui"))
+	require.Equal(t, result{problem.ExitRejected, "", "client: wrong password\n"}, f.run(t, "cluster", "ui"))
 
 	_, taken, _ := net.SplitHostPort(f.address)
 	got := f.run(t, "cluster", "ui", "--port", taken)

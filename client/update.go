@@ -72,7 +72,7 @@ func readUpdate(name string, from io.Reader) (u keyfile.Update, err error) {
 	}
 	data, err := io.ReadAll(io.LimitReader(from, keyfile.MaxBytes+1))
 	if err == nil {
-		err = backup.RefuseEtcdSnapshot(data)
+		err = backup.RejectEtcdSnapshot(data)
 	}
 	if err == nil {
 		u, err = keyfile.Parse(name, data)

@@ -39,9 +39,9 @@ func checkRotation(args *arguments) error {
 }
 
 func (r runner) addUser(ctx context.Context) error {
-	user := wire.UserOrder{Name: r.args.operand, Can: r.args.right, Map: r.args.mapName}
+	user := wire.UserRequest{Name: r.args.operand, Can: r.args.right, Map: r.args.mapName}
 	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "has the right "+string(user.Can)+" now",
-		func(login wire.Login) any { return wire.NewUser{UserOrder: user, Login: login} })
+		func(login wire.Login) any { return wire.NewUser{UserRequest: user, Login: login} })
 }
 
 func (r runner) removeUser(ctx context.Context) error {
@@ -73,7 +73,7 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 	if body != nil {
 		message = body(login)
 	}
-	changed, err := admin.Order[wire.UserChanged](ctx, r.monitors, method, path, message)
+	changed, err := admin.Send[wire.UserChanged](ctx, r.monitors, method, path, message)
 	if err != nil {
 		undo()
 		return err

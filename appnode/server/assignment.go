@@ -55,7 +55,7 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	if err := checkPossible(a, time.Now()); err != nil {
 		return err
 	}
-	if err := n.opts.Program.CheckLevel(n.opts.Name, a.Level); err != nil {
+	if err := n.opts.Program.CheckLevel(n.opts.Name, a.FeatureLevel); err != nil {
 		return err
 	}
 	switch cluster := n.dir.Cluster(); cluster {
@@ -65,7 +65,7 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 			return err
 		}
 		n.users.Set(protocol.Users{}) // a list of another cluster may have a higher version
-		n.stamp.Store(new(protocol.Stamp))
+		n.generation.Store(new(protocol.Generation))
 		n.log.Info().Str("cluster", a.Cluster).Msg("joined the cluster")
 	default:
 		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, and the assignment is for cluster %s",
@@ -76,7 +76,7 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	}
 	// Until the registry has registered this boot, its configurations may rely on the data of an earlier boot.
 	me, _ := n.registry.node(n.dir.UUID())
-	n.copies.Assign(a, fromLeader && me.Boot == n.dir.Boot())
+	n.copies.Assign(a, fromLeader && me.Incarnation == n.dir.Incarnation())
 	return nil
 }
 
@@ -88,7 +88,7 @@ func checkPossible(a *wire.Assignment, now time.Time) error {
 			return problem.Errorf(problem.BadRequest, "%s", err)
 		}
 	}
-	if s := registry.Stamps(a.Stamps).Newest().Count; !protocol.IsPossible(s, now) {
+	if s := registry.Generations(a.Generations).Latest().Count; !protocol.IsPossible(s, now) {
 		return problem.Errorf(problem.BadRequest, "the assignment has stamp number %d, which no cluster reaches", s)
 	}
 	if !protocol.IsPossible(a.Event, now) {
@@ -112,16 +112,16 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	n.monitors.setListed(a.Monitors, time.Duration(a.Settings.HeartbeatInterval))
 	if a.Users.Version > n.users.List().Version {
 		n.users.Set(a.Users)
-		n.monitors.changed.Ring() // sendHeartbeats saves the users to disk
-		n.heartbeatNow()          // the order that changed a user waits for this heartbeat
+		n.monitors.changed.Notify() // sendHeartbeats saves the users to disk
+		n.heartbeatNow()            // the order that changed a user waits for this heartbeat
 	}
-	if old := *n.stamp.Load(); registry.Stamps(a.Stamps).StampToStore(old) != old {
-		n.stamp.Store(new(registry.Stamps(a.Stamps).StampToStore(old)))
+	if old := *n.generation.Load(); registry.Generations(a.Generations).GenerationToStore(old) != old {
+		n.generation.Store(new(registry.Generations(a.Generations).GenerationToStore(old)))
 		n.diskProbe.WriteNow() // its write saves the stamp
 	}
-	if uint32(a.Level) > n.usedLevel.Load() {
-		n.usedLevel.Store(uint32(a.Level))
-		n.monitors.changed.Ring() // sendHeartbeats saves the level to disk
+	if uint32(a.FeatureLevel) > n.usedLevel.Load() {
+		n.usedLevel.Store(uint32(a.FeatureLevel))
+		n.monitors.changed.Notify() // sendHeartbeats saves the level to disk
 	}
 	n.port.Maps.SetHold(time.Duration(a.Settings.Hold))
 	n.port.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
@@ -315,7 +315,7 @@ type registryFiles struct {
 	log          zerolog.Logger
 	monitors     []string
 	usersVersion protocol.Version
-	level        protocol.Level
+	level        protocol.FeatureLevel
 }
 
 // loadRegistryFiles reads what the last run has stored, and returns the users too. A file that cannot be read is
@@ -332,7 +332,7 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 		log.Warn().Err(err).Msg("cannot read the stored users: logins are refused here until a monitor answers")
 	}
 	f.usersVersion = users.Version
-	f.level, err = dir.Level()
+	f.level, err = dir.FeatureLevel()
 	if err != nil {
 		log.Warn().Err(err).Msg("cannot read the stored feature level: a rebuilt registry does not get it from this node")
 	}
@@ -340,7 +340,7 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 }
 
 // save writes the values that differ from those on disk. After a failed write, the next call tries again.
-func (f *registryFiles) save(monitors []string, users protocol.Users, level protocol.Level) {
+func (f *registryFiles) save(monitors []string, users protocol.Users, level protocol.FeatureLevel) {
 	if !slices.Equal(monitors, f.monitors) {
 		f.log.Info().Strs("monitors", monitors).Msg("the registry has new monitor addresses")
 		if f.checkStored("monitors", f.dir.SetMonitors(monitors)) {

@@ -17,7 +17,7 @@ func TestAnOldWordIsNotLearnt(t *testing.T) {
 	assignment := func(version protocol.Version, event uint64) *wire.Assignment {
 		return &wire.Assignment{Event: event, Maps: []protocol.MapConfig{{Version: version}}}
 	}
-	newest := assignment(7, 20)
+	latest := assignment(7, 20)
 	for _, c := range []struct {
 		assignment *wire.Assignment
 		learnt     bool
@@ -28,7 +28,7 @@ func TestAnOldWordIsNotLearnt(t *testing.T) {
 		{assignment(7, 19), false},
 	} {
 		n := newTestNode(t)
-		n.cacheAssignment(newest)
+		n.cacheAssignment(latest)
 		n.cacheAssignment(c.assignment)
 		require.Equal(t, c.learnt, n.registry.Load() == c.assignment)
 	}

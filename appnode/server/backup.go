@@ -23,9 +23,9 @@ import (
 func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	out, err := a.monitorsInventory(r)
 	code := problem.CodeOf(err)
-	refused := code != "" && code != problem.RegistryBehind && !code.Meaning().Retryable
-	if err == nil || refused {
-		a.port.AnswerOrFail(w, r, out, err)
+	rejected := code != "" && code != problem.RegistryBehind && !code.Meaning().Retryable
+	if err == nil || rejected {
+		a.port.RespondOrFail(w, r, out, err)
 		return
 	}
 	out, err = a.ownInventory()
@@ -37,7 +37,7 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		a.users.Audit(r.Context(), access.AuditBackup, r.Method, r.URL.Path).Msg("a backup begins without a monitor")
 	}
-	a.port.AnswerOrFail(w, r, out, err)
+	a.port.RespondOrFail(w, r, out, err)
 }
 
 // monitorsInventory repeats a request at one monitor that answers heartbeats. That one passes it on to the leader.
@@ -82,8 +82,8 @@ func (n *node) ownInventory() (wire.Inventory, error) {
 	out.Addresses[n.opts.Name] = n.registry.self.Address
 	for i, m := range out.Maps {
 		// A spare may have the last copy of a map.
-		if n.copies.Get(m.Map) != nil && !slices.Contains(m.Copies, n.opts.Name) {
-			out.Maps[i].Copies = append(out.Maps[i].Copies, n.opts.Name)
+		if n.copies.Get(m.Map) != nil && !slices.Contains(m.Replicas, n.opts.Name) {
+			out.Maps[i].Replicas = append(out.Maps[i].Replicas, n.opts.Name)
 		}
 	}
 	return out, nil

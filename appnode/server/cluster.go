@@ -15,7 +15,7 @@ import (
 // It asks the nodes now. The polls of [peerWatcher] can be a second old, and in a cluster with many maps they have
 // only the default map. The requests are this node's own, because a user of the page may not read heartbeats.
 func (n *node) statusWithoutMonitor() wire.Cluster {
-	status := wire.Cluster{ByNode: n.opts.Name, Maps: []wire.MapView{}}
+	status := wire.Cluster{ByNode: n.opts.Name, Maps: []wire.MapStatus{}}
 	addresses, _ := n.monitors.all()
 	own := n.Status()
 	assignment := n.registry.Load()
@@ -23,12 +23,12 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 		status.Unknown = "no monitor has answered " + n.opts.Name + " since it started, so it does not know the cluster"
 		assignment = &wire.Assignment{
 			Monitors: addresses,
-			Nodes:    []wire.NodeInfo{{Name: own.Name, UUID: own.UUID, Boot: own.Boot, Address: own.Address}},
+			Nodes:    []wire.NodeInfo{{Name: own.Name, UUID: own.UUID, Incarnation: own.Incarnation, Address: own.Address}},
 		}
 	}
-	status.Cluster, status.Settings, status.Level = assignment.Cluster, assignment.Settings, assignment.Level
+	status.Cluster, status.Settings, status.FeatureLevel = assignment.Cluster, assignment.Settings, assignment.FeatureLevel
 	for _, address := range assignment.Monitors {
-		status.Monitors = append(status.Monitors, wire.MonitorView{Name: address, Address: address})
+		status.Monitors = append(status.Monitors, wire.MonitorStatus{Name: address, Address: address})
 	}
 
 	heartbeats := n.peers.recentHeartbeats(n.port.Stopping, assignment.Nodes)
@@ -39,53 +39,53 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 	}
 	ends := map[protocol.MapID]protocol.Seq{}
 	for _, config := range assignment.Maps {
-		m := n.mapView(config, heartbeats[config.Primary.UUID])
+		m := n.mapStatus(config, heartbeats[config.Primary.UUID])
 		// Only a monitor can remove a standby that is gone. Until then the primary commits no write.
 		m.Serving = m.Serving && !slices.ContainsFunc(config.InSync, isSilent)
 		m.Failover.Reason = "it needs a monitor, and none answers " + n.opts.Name
 		status.Maps = append(status.Maps, m)
 		ends[m.Map] = m.Size.Writes
 	}
-	protocol.SortMaps(status.Maps, func(m wire.MapView) string { return m.Name })
+	protocol.SortMaps(status.Maps, func(m wire.MapStatus) string { return m.Name })
 
 	for _, info := range assignment.Nodes {
-		v := wire.NodeView{State: protocol.StateUnreachable, HeartbeatAgeMS: -1}
+		v := wire.NodeStatus{State: protocol.StateUnreachable, HeartbeatAgeMS: -1}
 		if !isSilent(info.UUID) {
-			v = nodeView(heartbeats[info.UUID], ends)
+			v = nodeStatus(heartbeats[info.UUID], ends)
 		}
-		v.Name, v.UUID, v.Boot, v.Address = info.Name, info.UUID, info.Boot, info.Address
+		v.Name, v.UUID, v.Incarnation, v.Address = info.Name, info.UUID, info.Incarnation, info.Address
 		status.Nodes = append(status.Nodes, v)
 	}
-	slices.SortFunc(status.Nodes, func(x, y wire.NodeView) int { return strings.Compare(x.Name, y.Name) })
+	slices.SortFunc(status.Nodes, func(x, y wire.NodeStatus) int { return strings.Compare(x.Name, y.Name) })
 	return status
 }
 
-// nodeView returns what a new heartbeat says about its node. ends has the last record of each map's primary.
-func nodeView(hb wire.Heartbeat, ends map[protocol.MapID]protocol.Seq) wire.NodeView {
-	v := wire.NodeView{
-		Program:        hb.Program,
-		State:          hb.State,
-		Follower:       hb.Follower,
-		Requests:       hb.Requests,
-		Disk:           hb.Disk,
-		Memory:         hb.Memory,
-		Encryption:     hb.Encryption,
-		VirtualAddress: hb.VirtualAddress,
+// nodeStatus returns what a new heartbeat says about its node. ends has the last record of each map's primary.
+func nodeStatus(hb wire.Heartbeat, ends map[protocol.MapID]protocol.Seq) wire.NodeStatus {
+	v := wire.NodeStatus{
+		Program:    hb.Program,
+		State:      hb.State,
+		Async:      hb.Async,
+		Requests:   hb.Requests,
+		Disk:       hb.Disk,
+		Memory:     hb.Memory,
+		Encryption: hb.Encryption,
+		VIP:        hb.VIP,
 	}
 	for _, m := range hb.Maps {
-		v.Maps = append(v.Maps, wire.NodeMapView{
-			Map: m.Map, Name: m.Name, Role: m.Role, State: m.State, Position: m.Position, Trouble: m.Trouble,
+		v.Maps = append(v.Maps, wire.NodeMapStatus{
+			Map: m.Map, Name: m.Name, Role: m.Role, State: m.State, Position: m.Position, Fault: m.Fault,
 			LagRecords: max(0, int64(ends[m.Map])-int64(m.Position.Seq)),
 		})
 	}
-	protocol.SortMaps(v.Maps, func(m wire.NodeMapView) string { return m.Name })
+	protocol.SortMaps(v.Maps, func(m wire.NodeMapStatus) string { return m.Name })
 	return v
 }
 
-// mapView returns the status of a map. primary is the heartbeat of its primary, or zero if there is none.
-func (n *node) mapView(config protocol.MapConfig, primary wire.Heartbeat) wire.MapView {
+// mapStatus returns the status of a map. primary is the heartbeat of its primary, or zero if there is none.
+func (n *node) mapStatus(config protocol.MapConfig, primary wire.Heartbeat) wire.MapStatus {
 	report := primary.Map(config.Map)
-	m := wire.MapView{
+	m := wire.MapStatus{
 		Map:     config.Map,
 		Name:    config.Name,
 		Hidden:  config.Hidden,

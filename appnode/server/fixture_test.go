@@ -48,8 +48,8 @@ type fakeNode struct {
 	orders []string // that were carried out
 	opts   daemon.Options
 
-	refusal problem.Error
-	copy    kv.Service // of each map
+	rejection problem.Error
+	copy      kv.Service // of each map
 }
 
 // Status implements [statusSource].
@@ -61,8 +61,8 @@ func (n *fakeNode) Peers() []wire.Peer { return n.peers }
 // PrimaryAddress implements [statusSource].
 func (n *fakeNode) PrimaryAddress() string { return "10.0.0.2:8081" }
 
-// Refusal implements [statusSource].
-func (n *fakeNode) Refusal() problem.Error { return n.refusal }
+// Rejection implements [statusSource].
+func (n *fakeNode) Rejection() problem.Error { return n.rejection }
 
 // Copy implements [statusSource].
 func (n *fakeNode) Copy(protocol.MapID) kv.Service { return n.copy }
@@ -106,8 +106,8 @@ func (n *fakeNode) do(method, target, body string) *httptest.ResponseRecorder {
 	return w
 }
 
-// refused expects an answer that is an error with these words.
-func refused(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
+// rejected expects an answer that is an error with these words.
+func rejected(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
 	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))

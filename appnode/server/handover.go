@@ -36,8 +36,8 @@ const (
 	// announceTimeout bounds the wait until the monitors know that this node stops. That can take two round trips,
 	// because an earlier heartbeat may be under way.
 	announceTimeout = 100 * time.Millisecond
-	// followerAnnounceTimeout is the same for a follower, which may be far away.
-	followerAnnounceTimeout = time.Second
+	// asyncStandbyAnnounceTimeout is the same for a follower, which may be far away.
+	asyncStandbyAnnounceTimeout = time.Second
 )
 
 // stopAfterHandOver returns the goroutine that hands over this node's roles when ctx ends, and then stops the
@@ -66,8 +66,8 @@ func (n *node) handOverRoles(ctx context.Context) {
 	n.stopping.Store(true)
 	n.heartbeatNow()
 	timeout := n.settings().ProbeTimeout(announceTimeout)
-	if n.opts.Follower {
-		timeout = followerAnnounceTimeout
+	if n.opts.Async {
+		timeout = asyncStandbyAnnounceTimeout
 	}
 	// Even a node without roles waits here. A monitor that does not know of the stop would warn of a crash.
 	for n.monitorsInformed.Load() < n.monitorsAnswering.Load() && time.Since(began) < timeout && ctx.Err() == nil {

@@ -13,7 +13,7 @@ import (
 
 // This file says which heartbeats a passive follower leaves out: see [protocol.MapConfig.IsPassive]. Its link may be
 // paid by the byte, and ten heartbeats a second cost 30 GB a month. No failover waits for the heartbeats of a passive
-// follower, and the monitors count it as running for [protocol.FollowerSilence].
+// follower, and the monitors count it as running for [protocol.AsyncStandbyTimeout].
 //
 // A longer interval would be the obvious way, but it would delay the report of a change. A monitor that does not know
 // the follower's newest position accepts an override that loses those writes. And each place that changes the report
@@ -28,11 +28,11 @@ import (
 // maySkipHeartbeat reports whether a regular heartbeat may be left out. last is the last exchange with that monitor, or
 // nil if it has failed or was refused.
 func (n *node) maySkipHeartbeat(last *exchange) bool {
-	if !n.opts.Follower || last == nil || time.Since(last.sentAt) >= protocol.FollowerInterval {
+	if !n.opts.Async || last == nil || time.Since(last.sentAt) >= protocol.AsyncHeartbeatInterval {
 		return false
 	}
 	// The monitor's answer and the newest assignment can differ, and both must agree.
-	if n.refusal.Load() != nil || !n.isPassiveIn(last.answer) || !n.isPassiveIn(n.registry.Load()) {
+	if n.rejection.Load() != nil || !n.isPassiveIn(last.response) || !n.isPassiveIn(n.registry.Load()) {
 		return false
 	}
 	next, err := n.encodeHeartbeat()
@@ -42,7 +42,7 @@ func (n *node) maySkipHeartbeat(last *exchange) bool {
 // isPassiveIn reports whether an assignment has this boot of the node, and has it as a passive follower.
 func (n *node) isPassiveIn(a *wire.Assignment) bool {
 	return a.IsPassive(n.dir.UUID()) && slices.ContainsFunc(a.Nodes, func(info wire.NodeInfo) bool {
-		return info.UUID == n.dir.UUID() && info.Boot == n.dir.Boot()
+		return info.UUID == n.dir.UUID() && info.Incarnation == n.dir.Incarnation()
 	})
 }
 

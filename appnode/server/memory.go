@@ -13,12 +13,12 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// FromMemory is the value of an option that follows the node's memory. See [quota.Shares].
+// FromMemory is the value of an option that follows the node's memory. See [quota.Budgets].
 const FromMemory int64 = math.MinInt64
 
 // memoryLimits returns the node's limits: those that the options set, and the shares of its memory for the others.
 func (o Options) memoryLimits() wire.MemoryLimits {
-	shares := quota.SharesOf(o.UsableMemory())
+	shares := quota.BudgetsOf(o.UsableMemory())
 	limits := wire.MemoryLimits{
 		Total:   o.UsableMemory(),
 		Maps:    max(shares.Maps, o.MaxBytes), // A default must not refuse what a flag allows.
@@ -61,18 +61,18 @@ func (n *node) trackMemoryLimits(ctx context.Context, stored map[protocol.UUID]w
 			return nil
 		case <-time.After(wake.Until(peerInterval)):
 		}
-		boots := map[protocol.UUID]protocol.Boot{}
+		incarnations := map[protocol.UUID]protocol.Incarnation{}
 		for _, info := range n.registry.nodes() {
-			boots[info.UUID] = info.Boot
+			incarnations[info.UUID] = info.Incarnation
 		}
 		for _, peer := range n.peers.snapshot(nil) {
-			if hb := peer.heartbeat; hb != nil && peer.failure == "" && hb.Boot == boots[hb.UUID] {
+			if hb := peer.heartbeat; hb != nil && peer.failure == "" && hb.Incarnation == incarnations[hb.UUID] {
 				n.siblings.SetLimits(hb.UUID, hb.Memory.MemoryLimits)
 			}
 		}
 		limits := n.siblings.RetainLimits(func(u protocol.UUID) bool {
-			_, registered := boots[u]
-			return registered || len(boots) == 0 // Before the first assignment, no node is known to be gone.
+			_, registered := incarnations[u]
+			return registered || len(incarnations) == 0 // Before the first assignment, no node is known to be gone.
 		})
 		if maps.Equal(limits, stored) {
 			continue

@@ -163,7 +163,7 @@ func (s scrape) addReplica(name string, role protocol.Role, m replica.Measures) 
 		s.gauge("stream_connected", boolValue(l.Connected), name, standby)
 		s.gauge("replication_lag_records", float64(l.Records), name, standby)
 		s.gauge("replication_lag_bytes", float64(l.Bytes), name, standby)
-		if l.InView {
+		if l.InMaximalSet {
 			s.gauge("replication_lag_seconds", l.Age.Seconds(), name, standby)
 		}
 	}
@@ -179,9 +179,9 @@ func (s scrape) addReplica(name string, role protocol.Role, m replica.Measures) 
 	s.gauge("remembered_requests", float64(m.Sessions), name, "session")
 	s.gauge("remembered_requests_limit", store.MaxSessions, name, "session")
 	s.gauge("remembered_requests", float64(m.RequestKeys), name, "key")
-	s.gauge("remembered_requests_limit", float64(m.AnswerLimit/store.MinAnswerCost), name, "key")
-	s.gauge("remembered_requests", float64(m.AnswerBytes), name, "bytes")
-	s.gauge("remembered_requests_limit", float64(m.AnswerLimit), name, "bytes")
+	s.gauge("remembered_requests_limit", float64(m.DedupLimit/store.MinDedupEntryCost), name, "key")
+	s.gauge("remembered_requests", float64(m.DedupBytes), name, "bytes")
+	s.gauge("remembered_requests_limit", float64(m.DedupLimit), name, "bytes")
 	s.out <- prometheus.MustNewConstMetric(s.desc[journalBytesMetric], prometheus.CounterValue,
 		float64(m.JournalBytes), name)
 }

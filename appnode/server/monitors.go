@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// maxAnswerAge is how long after its last answer a monitor is preferred to silent ones.
-	maxAnswerAge = 300 * time.Millisecond
+	// maxResponseAge is how long after its last answer a monitor is preferred to silent ones.
+	maxResponseAge = 300 * time.Millisecond
 	// electionTimeout is longer than an election of the monitors takes.
 	electionTimeout = time.Second
 )
@@ -26,17 +26,17 @@ const (
 type monitorList struct {
 	fromFlag []string
 	// changed wakes [node.sendHeartbeats], because the registry has other monitors, users or level.
-	changed wake.Bell
+	changed wake.Notifier
 
-	mu       sync.Mutex               // guards the fields below
-	interval time.Duration            // between two heartbeats
-	listed   []string                 // the registry's addresses; replaced, never modified
-	answers  map[string]monitorAnswer // the last answer from each address
-	bells    map[string]wake.Bell     // wake the heartbeat loop of each address
+	mu        sync.Mutex                 // guards the fields below
+	interval  time.Duration              // between two heartbeats
+	listed    []string                   // the registry's addresses; replaced, never modified
+	answers   map[string]monitorResponse // the last answer from each address
+	notifiers map[string]wake.Notifier   // wake the heartbeat loop of each address
 }
 
-// monitorAnswer says when a monitor answered a heartbeat, and whether it was the leader.
-type monitorAnswer struct {
+// monitorResponse says when a monitor answered a heartbeat, and whether it was the leader.
+type monitorResponse struct {
 	at    time.Time
 	leads bool
 }
@@ -45,11 +45,11 @@ type monitorAnswer struct {
 // last run.
 func newMonitorList(fromFlag, listed []string) *monitorList {
 	return &monitorList{
-		fromFlag: fromFlag,
-		listed:   listed,
-		changed:  wake.NewBell(),
-		answers:  map[string]monitorAnswer{},
-		bells:    map[string]wake.Bell{},
+		fromFlag:  fromFlag,
+		listed:    listed,
+		changed:   wake.NewNotifier(),
+		answers:   map[string]monitorResponse{},
+		notifiers: map[string]wake.Notifier{},
 	}
 }
 
@@ -65,7 +65,7 @@ func (m *monitorList) setListed(addresses []string, interval time.Duration) {
 		return
 	}
 	m.listed = next
-	m.changed.Ring()
+	m.changed.Notify()
 }
 
 // all returns the registry's addresses followed by the other ones of --monitors, and also the registry's alone. The
@@ -87,8 +87,8 @@ func (m *monitorList) isUsed(address string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	leadsNow := func(listed string) bool {
-		answer := m.answers[listed]
-		return answer.leads && time.Since(answer.at) < electionTimeout+m.interval
+		response := m.answers[listed]
+		return response.leads && time.Since(response.at) < electionTimeout+m.interval
 	}
 	return slices.Contains(m.listed, address) || !slices.ContainsFunc(m.listed, leadsNow)
 }
@@ -99,11 +99,11 @@ func (m *monitorList) countUsed() int {
 	return len(slices.DeleteFunc(all, func(a string) bool { return !m.isUsed(a) }))
 }
 
-// noteAnswer notes that a monitor has just answered a heartbeat, and whether it leads.
-func (m *monitorList) noteAnswer(address string, leads bool) {
+// noteResponse notes that a monitor has just answered a heartbeat, and whether it leads.
+func (m *monitorList) noteResponse(address string, leads bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.answers[address] = monitorAnswer{time.Now(), leads}
+	m.answers[address] = monitorResponse{time.Now(), leads}
 }
 
 // byPreference returns all addresses in the order in which a request should try them: the leader, then the other
@@ -113,10 +113,10 @@ func (m *monitorList) byPreference() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	rank := func(address string) int {
-		switch answer := m.answers[address]; {
-		case time.Since(answer.at) > maxAnswerAge:
+		switch response := m.answers[address]; {
+		case time.Since(response.at) > maxResponseAge:
 			return 2
-		case answer.leads:
+		case response.leads:
 			return 0
 		}
 		return 1
@@ -129,16 +129,16 @@ func (m *monitorList) byPreference() []string {
 func (m *monitorList) register(address string) <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	bell := wake.NewBell()
-	m.bells[address] = bell
-	return bell
+	notifier := wake.NewNotifier()
+	m.notifiers[address] = notifier
+	return notifier
 }
 
 // unregister drops the state of an address whose heartbeat loop has ended.
 func (m *monitorList) unregister(address string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	delete(m.bells, address)
+	delete(m.notifiers, address)
 	delete(m.answers, address)
 }
 
@@ -147,7 +147,7 @@ func (m *monitorList) unregister(address string) {
 func (m *monitorList) heartbeatNow() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, bell := range m.bells {
-		bell.Ring()
+	for _, notifier := range m.notifiers {
+		notifier.Notify()
 	}
 }

@@ -24,8 +24,8 @@ type Options struct {
 	Profile []byte
 	// Priority orders the candidates for a promotion, from 0 (never promoted) to 100. A follower ignores it.
 	Priority int
-	// Follower makes this node keep a copy of all maps that no write waits for.
-	Follower bool
+	// Async makes this node keep a copy of all maps that no write waits for.
+	Async bool
 	// Fsync syncs every write to the disk before it counts as durable. Without it, a power failure may lose
 	// acknowledged writes.
 	Fsync bool
@@ -44,9 +44,9 @@ type Options struct {
 	// HandOff bounds how long a stopping node hands over its roles. It is at most a minute. With 0 the node stops
 	// without a hand-over.
 	HandOff time.Duration
-	// VirtualAddress is an address that the primary of the default map has, as "IP" or "IP@INTERFACE". It may be
+	// VIP is an address that the primary of the default map has, as "IP" or "IP@INTERFACE". It may be
 	// empty.
-	VirtualAddress string
+	VIP string
 
 	// Tests replace the fields below.
 	Files    Files
@@ -122,10 +122,10 @@ func (o Options) Validate() error {
 // checkVirtual returns an error for a virtual address that cannot be right on any machine. Package vip checks
 // later whether it fits this one.
 func (o Options) checkVirtual() error {
-	if o.VirtualAddress == "" {
+	if o.VIP == "" {
 		return nil
 	}
-	a, err := vip.Parse(o.VirtualAddress)
+	a, err := vip.Parse(o.VIP)
 	if err != nil {
 		return err
 	}

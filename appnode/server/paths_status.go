@@ -33,8 +33,8 @@ type statusSource interface {
 	// PrimaryAddress returns the host:port of the default map's primary. It returns "" if that is this node, or is
 	// not known.
 	PrimaryAddress() string
-	// Refusal returns why the monitors refuse this node, or the zero value.
-	Refusal() problem.Error
+	// Rejection returns why the monitors refuse this node, or the zero value.
+	Rejection() problem.Error
 	// Copy returns this node's copy of a map for reading. Without a copy, each read fails.
 	Copy(id protocol.MapID) kv.Service
 	// Alive returns an error if a replica of the node hangs.
@@ -69,11 +69,11 @@ func addStatusPaths(r *endpoint.Router, users *access.Users, n statusSource) {
 	r.AddCheck("/readyz", a.serveReadyz)
 	r.AddCheck("/livez", a.serveLivez)
 	r.Options("/", a.serveLivez)
-	r.AddOrders(func(m chi.Router) { m.Post("/v1/kill", a.serveKill) })
+	r.AddAdminRoutes(func(m chi.Router) { m.Post("/v1/kill", a.serveKill) })
 }
 
-// statusAnswer is the answer of GET /status.
-type statusAnswer struct {
+// statusResponse is the answer of GET /status.
+type statusResponse struct {
 	wire.Heartbeat
 	PrimaryAddress string      `json:"primary_address"`
 	Peers          []wire.Peer `json:"peers"`
@@ -83,7 +83,7 @@ type statusAnswer struct {
 func (a *statusAPI) serveStatus(w http.ResponseWriter, r *http.Request) {
 	hb := a.node.Status()
 	protocol.SortMaps(hb.Maps, func(m protocol.MapReport) string { return m.Name })
-	text, err := json.MarshalIndent(statusAnswer{hb, a.node.PrimaryAddress(), a.node.Peers()}, "", "  ")
+	text, err := json.MarshalIndent(statusResponse{hb, a.node.PrimaryAddress(), a.node.Peers()}, "", "  ")
 	if err != nil {
 		a.Fail(w, r, err)
 		return
@@ -103,7 +103,7 @@ func (a *statusAPI) serveHeartbeat(w http.ResponseWriter, r *http.Request) {
 			"only=%q is not known: give only=default, or leave it out", only))
 		return
 	}
-	a.Answer(w, r, http.StatusOK, hb)
+	a.Respond(w, r, http.StatusOK, hb)
 }
 
 // serveKill ends the process as a crash would. It flushes its answer first, because nothing is sent afterwards.
@@ -112,7 +112,7 @@ func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
 		a.Fail(w, r, err)
 		return
 	}
-	a.Answer(w, r, http.StatusAccepted, wire.Killed{Node: a.Process.Name})
+	a.Respond(w, r, http.StatusAccepted, wire.Killed{Node: a.Process.Name})
 	if err := http.NewResponseController(w).Flush(); err != nil {
 		a.Process.Log.Debug().Err(err).Msg("client went away")
 	}
@@ -120,8 +120,8 @@ func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
 	a.node.Kill()
 }
 
-// copyAnswer is the answer of [statusAPI.checkCopy].
-type copyAnswer struct {
+// copyResponse is the answer of [statusAPI.checkCopy].
+type copyResponse struct {
 	Name     string            `json:"name"`
 	Map      string            `json:"map"`
 	State    protocol.State    `json:"state,omitempty"` // of the copy; empty if there is none
@@ -152,7 +152,7 @@ func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.Handle
 			}
 			m = reportOf(wire.Heartbeat{}, name)
 		}
-		status, reason := http.StatusServiceUnavailable, a.refusal()
+		status, reason := http.StatusServiceUnavailable, a.rejection()
 		if hasRole(m) {
 			if err := a.checks.of(a.node, m.Map, hb.Maps).Err(); err != nil {
 				reason = err.Error()
@@ -163,7 +163,7 @@ func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.Handle
 		if status == http.StatusOK && denied == nil {
 			w.Header().Set(wire.HeaderEpoch, strconv.FormatUint(uint64(m.Epoch), 10))
 		}
-		a.Answer(w, r, status, copyAnswer{
+		a.Respond(w, r, status, copyResponse{
 			Name:     a.Process.Name,
 			Map:      name,
 			State:    m.State,
@@ -175,9 +175,9 @@ func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.Handle
 	}
 }
 
-// refusal returns a sentence that says why the monitors refuse this node, or "".
-func (a *statusAPI) refusal() string {
-	if why := a.node.Refusal().Detail; why != "" {
+// rejection returns a sentence that says why the monitors refuse this node, or "".
+func (a *statusAPI) rejection() string {
+	if why := a.node.Rejection().Detail; why != "" {
 		return "the monitors refuse this node: " + why
 	}
 	return ""
@@ -239,12 +239,12 @@ type readiness struct {
 // node that the monitors refuse is still ready while a map uses it.
 func (a *statusAPI) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	hb := a.node.Status()
-	refusal, unready := a.refusal(), checkReady(hb)
+	rejection, unready := a.rejection(), checkReady(hb)
 	status := http.StatusOK
-	if unready != nil || (refusal != "" && hb.State == protocol.StateSpare) {
+	if unready != nil || (rejection != "" && hb.State == protocol.StateSpare) {
 		status = http.StatusServiceUnavailable
 	}
-	a.Answer(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(refusal, problem.Text(unready)), a.node.Refusal().Code})
+	a.Respond(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(rejection, problem.Text(unready)), a.node.Rejection().Code})
 }
 
 // checkReady returns an error if a node is not ready. Stray replicas and those of an asynchronous standby do not
@@ -254,7 +254,7 @@ func checkReady(hb wire.Heartbeat) error {
 		return err
 	}
 	for _, m := range hb.Maps {
-		if !isServing(m) && m.State != protocol.StateSpare && m.State != protocol.StateFollower {
+		if !isServing(m) && m.State != protocol.StateSpare && m.State != protocol.StateAsync {
 			return fmt.Errorf("the copy of map %s is not in sync: its state is %s", m.Name, m.State)
 		}
 	}
@@ -266,12 +266,12 @@ func checkReady(hb wire.Heartbeat) error {
 
 // serveLivez answers 200 unless a replica hangs. A supervisor restarts the process otherwise.
 func (a *statusAPI) serveLivez(w http.ResponseWriter, r *http.Request) {
-	status, answer := http.StatusOK, map[string]string{"name": a.Process.Name}
+	status, response := http.StatusOK, map[string]string{"name": a.Process.Name}
 	if err := a.node.Alive(); err != nil {
 		status = http.StatusServiceUnavailable
-		answer["reason"] = err.Error()
+		response["reason"] = err.Error()
 	}
-	a.Answer(w, r, status, answer)
+	a.Respond(w, r, status, response)
 }
 
 // PrimaryAddress implements [statusSource].
@@ -283,9 +283,9 @@ func (n *node) PrimaryAddress() string {
 	return view.Primary.Address
 }
 
-// Refusal implements [statusSource].
-func (n *node) Refusal() problem.Error {
-	if why := n.refusal.Load(); why != nil {
+// Rejection implements [statusSource].
+func (n *node) Rejection() problem.Error {
+	if why := n.rejection.Load(); why != nil {
 		return *why
 	}
 	return problem.Error{}

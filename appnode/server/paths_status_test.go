@@ -24,9 +24,9 @@ func TestWhatANodeSaysOfItself(t *testing.T) {
 	require.NoError(t, json.Unmarshal(n.do("GET", wire.PathProbe, "").Body.Bytes(), &heartbeat))
 	require.Equal(t, n.status, heartbeat)
 	for _, path := range []string{"/", "/status"} {
-		var body statusAnswer
+		var body statusResponse
 		require.NoError(t, json.Unmarshal(n.do("GET", path, "").Body.Bytes(), &body))
-		require.Equal(t, statusAnswer{n.status, "10.0.0.2:8081", n.peers}, body)
+		require.Equal(t, statusResponse{n.status, "10.0.0.2:8081", n.peers}, body)
 	}
 }
 
@@ -40,12 +40,12 @@ func TestKillAnswersFirst(t *testing.T) {
 	defer close(release)
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+"/v1/kill", http.NoBody)
 	require.NoError(t, err)
-	answer, err := srv.Client().Do(r)
+	response, err := srv.Client().Do(r)
 	require.NoError(t, err)
-	defer answer.Body.Close()
-	require.Equal(t, http.StatusAccepted, answer.StatusCode)
+	defer response.Body.Close()
+	require.Equal(t, http.StatusAccepted, response.StatusCode)
 	<-ended
-	body, err := io.ReadAll(answer.Body) // while Kill has not returned
+	body, err := io.ReadAll(response.Body) // while Kill has not returned
 	require.NoError(t, err)
 	require.JSONEq(t, `{"node": "app1"}`, string(body))
 }
@@ -60,15 +60,15 @@ func TestOrdersThatAreNotCarriedOut(t *testing.T) {
 		require.Contains(t, w.Body.String(), problem.TooLate, "its sender has given up")
 	}
 	n.opts.AllowKill = false
-	refused(t, n.do("POST", "/v1/kill", ""), http.StatusForbidden, problem.Forbidden, "app1 cannot be killed or frozen over HTTP: it was started without --allow-kill")
+	rejected(t, n.do("POST", "/v1/kill", ""), http.StatusForbidden, problem.Forbidden, "app1 cannot be killed or frozen over HTTP: it was started without --allow-kill")
 	require.Empty(t, n.orders)
 }
 
 // Paths of the monitors are the most likely ones to be looked for at a node.
 func TestPathsThatANodeDoesNotHave(t *testing.T) {
 	n := newFakeNode(t)
-	refused(t, n.do("GET", "/v1/maps/orders", ""), http.StatusNotFound, problem.NotFound, "A node has data at /v1/state and /v1/kv/KEY, that of other maps at /v1/maps/NAME/state and /v1/maps/NAME/kv/KEY,")
-	refused(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "there is nothing at /v1/failover, because app1 is a node: name a monitor")
+	rejected(t, n.do("GET", "/v1/maps/orders", ""), http.StatusNotFound, problem.NotFound, "A node has data at /v1/state and /v1/kv/KEY, that of other maps at /v1/maps/NAME/state and /v1/maps/NAME/kv/KEY,")
+	rejected(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "there is nothing at /v1/failover, because app1 is a node: name a monitor")
 }
 
 func TestAHeartbeatWithOnlyTheDefaultMap(t *testing.T) {
@@ -128,7 +128,7 @@ func TestHealth(t *testing.T) {
 func TestACopyThatAnswersNoReads(t *testing.T) {
 	n := newFakeNode(t)
 	n.status.Maps = []protocol.MapReport{{Name: "default", Role: protocol.RoleStandby, State: protocol.StateStandby}}
-	n.copy = kv.Refusing{Why: problem.Errorf(problem.NoPrimary, "the primary does not answer")}
+	n.copy = kv.Rejecting{Why: problem.Errorf(problem.NoPrimary, "the primary does not answer")}
 	w := n.do("GET", "/read-only", "")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, w.Body.String(), `"reason":"the primary does not answer"`)
@@ -141,11 +141,11 @@ func TestReadyz(t *testing.T) {
 	late := protocol.MapReport{Name: "users", Role: protocol.RoleStandby, State: protocol.StateCatchingUp}
 	unused := protocol.MapReport{Name: "carts", Role: protocol.RoleStandby, State: protocol.StateSpare}
 	for name, c := range map[string]struct {
-		state   protocol.State
-		maps    []protocol.MapReport
-		refusal string
-		status  int
-		reason  string
+		state     protocol.State
+		maps      []protocol.MapReport
+		rejection string
+		status    int
+		reason    string
 	}{
 		"all copies in use":  {protocol.StatePrimary, []protocol.MapReport{primary, standby, unused}, "", http.StatusOK, ""},
 		"one is catching up": {protocol.StatePrimary, []protocol.MapReport{primary, standby, late}, "", http.StatusServiceUnavailable, "the copy of map users is not in sync: its state is catching-up"},
@@ -157,14 +157,14 @@ func TestReadyz(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := newFakeNode(t)
 			n.status.State, n.status.Maps = c.state, c.maps
-			if c.refusal != "" {
-				n.refusal = problem.Error{Code: problem.Forbidden, Detail: c.refusal}
+			if c.rejection != "" {
+				n.rejection = problem.Error{Code: problem.Forbidden, Detail: c.rejection}
 			}
 			w := n.do("GET", "/readyz", "")
 			require.Equal(t, c.status, w.Code)
 			var body readiness
 			require.NoError(t, json.Unmarshal(w.Body.Bytes(), &body))
-			require.Equal(t, readiness{"app1", c.state, c.reason, n.refusal.Code}, body)
+			require.Equal(t, readiness{"app1", c.state, c.reason, n.rejection.Code}, body)
 		})
 	}
 }

@@ -33,10 +33,10 @@ func TestWhatANodeTakesFromOthers(t *testing.T) {
 		n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, target, strings.NewReader(body)))
 		return w
 	}
-	var answer wire.Heartbeat
-	require.NoError(t, json.Unmarshal(send("POST", wire.PathAssign, `{"v":1,"cluster":"c-1","event":7}`).Body.Bytes(), &answer))
-	require.Equal(t, "c-1", answer.Cluster)
-	require.Equal(t, protocol.StateSpare, answer.State)
+	var response wire.Heartbeat
+	require.NoError(t, json.Unmarshal(send("POST", wire.PathAssign, `{"v":1,"cluster":"c-1","event":7}`).Body.Bytes(), &response))
+	require.Equal(t, "c-1", response.Cluster)
+	require.Equal(t, protocol.StateSpare, response.State)
 
 	for _, c := range []struct {
 		method, target, body string
@@ -59,11 +59,11 @@ func TestWhatANodeTakesFromOthers(t *testing.T) {
 
 func TestARingAsksForAHeartbeat(t *testing.T) {
 	n := newTestNode(t)
-	bell := n.monitors.register("m1:8080")
+	notifier := n.monitors.register("m1:8080")
 	w := httptest.NewRecorder()
-	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathRing, nil))
+	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathNotify, nil))
 	require.Equal(t, http.StatusNoContent, w.Code)
-	require.Len(t, bell, 1)
+	require.Len(t, notifier, 1)
 }
 
 // Lists which callers may use each path of a node. A new path needs an entry.
@@ -101,7 +101,7 @@ func TestWhoIsAMember(t *testing.T) {
 		return nil
 	}
 	for path, want := range map[string]quota.Kind{
-		wire.PathProbe: quota.Member, wire.PathClock: quota.Member, wire.PathAssign: quota.Member, wire.PathSeal: quota.Member, wire.PathStream: quota.Member,
+		wire.PathProbe: quota.Member, wire.PathClock: quota.Member, wire.PathAssign: quota.Member, wire.PathQuiesce: quota.Member, wire.PathStream: quota.Member,
 		wire.PathSnapshot: quota.Member, wire.PathHeartbeat: quota.Member, wire.PathRaft: quota.Member,
 		wire.PathWatch: quota.Address, rpc.Path: quota.Address, "/livez": quota.Address,
 	} {
@@ -145,7 +145,7 @@ func TestRelay(t *testing.T) {
 		}
 		return paths
 	}
-	answer := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
+	response := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
 		n := newTestNode(t)
 		n.monitors, n.client = newMonitorList(monitors, nil), &http.Client{Transport: access.Transport(new(http.Transport))}
 		n.monitorsAnswering.Add(1)
@@ -160,14 +160,14 @@ func TestRelay(t *testing.T) {
 	}
 	const none = "127.0.0.1:1"
 	breaks, works := fakeMonitor(t, "", got), fakeMonitor(t, "m2", got)
-	require.Equal(t, "m2", answer("GET", webui.PathView, none, breaks, works).Body.String())
+	require.Equal(t, "m2", response("GET", webui.PathView, none, breaks, works).Body.String())
 	require.Equal(t, []string{webui.PathView, "m2" + webui.PathView}, all())
-	require.Equal(t, "m2", answer("POST", "/v1/switchover", none, works).Body.String())
+	require.Equal(t, "m2", response("POST", "/v1/switchover", none, works).Body.String())
 	require.Equal(t, []string{"m2/v1/switchover"}, all())
-	require.Contains(t, answer("POST", "/v1/switchover", none, breaks, works).Body.String(), problem.OutcomeUnknown)
+	require.Contains(t, response("POST", "/v1/switchover", none, breaks, works).Body.String(), problem.OutcomeUnknown)
 	require.Equal(t, []string{"/v1/switchover"}, all())
-	require.Equal(t, http.StatusServiceUnavailable, answer("POST", "/v1/switchover", none).Code)
-	require.Equal(t, http.StatusServiceUnavailable, answer("GET", webui.PathView).Code)
+	require.Equal(t, http.StatusServiceUnavailable, response("POST", "/v1/switchover", none).Code)
+	require.Equal(t, http.StatusServiceUnavailable, response("GET", webui.PathView).Code)
 }
 
 // With many maps, a poll has only the default map. The other maps of a peer must not look as if they did not serve.
@@ -183,7 +183,7 @@ func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
 	assignment := &wire.Assignment{Nodes: []wire.NodeInfo{primary}}
 	peer.status = wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{UUID: primary.UUID}}
 	for id := range protocol.MapID(10) {
-		config := protocol.MapConfig{Map: id, Name: fmt.Sprint("m", id), Primary: protocol.ReplicaBoot{UUID: primary.UUID}}
+		config := protocol.MapConfig{Map: id, Name: fmt.Sprint("m", id), Primary: protocol.ReplicaIncarnation{UUID: primary.UUID}}
 		assignment.Maps = append(assignment.Maps, config)
 		peer.status.Maps = append(peer.status.Maps, protocol.MapReport{Map: id, Serving: true, Keys: 3})
 	}
@@ -200,13 +200,13 @@ func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
 	asRoot := access.WithPeer(t.Context(), access.Peer{})
 	router.ServeHTTP(w, httptest.NewRequestWithContext(asRoot, http.MethodGet, "/m7", http.NoBody))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
-	var view wire.MapView
+	var view wire.MapStatus
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &view))
 	require.Equal(t, "m7", view.Name)
 	require.True(t, view.Serving)
 	require.Equal(t, 3, view.Size.Keys)
 	for _, config := range assignment.Maps {
-		require.True(t, n.mapView(config, n.primaryHeartbeat(config)).Serving, config.Name)
+		require.True(t, n.mapStatus(config, n.primaryHeartbeat(config)).Serving, config.Name)
 	}
 	require.EqualValues(t, 2, polls.Load(), "all maps are fetched once for each poll")
 }

@@ -149,9 +149,9 @@ func (p *peerWatcher) pollAll(ctx context.Context) {
 	p.retainDialFailures(targets)
 	for _, info := range targets {
 		requests.Go(func() {
-			answered := p.network.Reaches(ctx, info.Address)
+			responded := p.network.Reaches(ctx, info.Address)
 			if ctx.Err() == nil {
-				p.noteDial(info.UUID, answered)
+				p.noteDial(info.UUID, responded)
 			}
 		})
 	}
@@ -210,7 +210,7 @@ func (p *peerWatcher) recentHeartbeats(ctx context.Context, nodes []wire.NodeInf
 // fetchAll requests the present heartbeats of the given nodes, with all maps. It leaves out this node, and those that
 // do not answer in time.
 func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
-	answers := make([]*wire.Heartbeat, len(nodes))
+	responses := make([]*wire.Heartbeat, len(nodes))
 	var requests sync.WaitGroup
 	for i, info := range nodes {
 		if info.UUID == p.registry.self.UUID {
@@ -219,13 +219,13 @@ func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[p
 		requests.Go(func() {
 			hb, err := p.fetch(ctx, info.Address, wire.PathProbe, p.fetchTimeout(info.UUID))
 			if err == nil && hb.UUID == info.UUID {
-				answers[i] = hb
+				responses[i] = hb
 			}
 		})
 	}
 	requests.Wait()
 	all := map[protocol.UUID]wire.Heartbeat{}
-	for _, hb := range answers {
+	for _, hb := range responses {
 		if hb != nil {
 			all[hb.UUID] = *hb
 		}
@@ -295,10 +295,10 @@ func (p *peerWatcher) retainDialFailures(targets []wire.NodeInfo) {
 }
 
 // noteDial stores the result of a request on a new connection.
-func (p *peerWatcher) noteDial(u protocol.UUID, answered bool) {
+func (p *peerWatcher) noteDial(u protocol.UUID, responded bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if answered {
+	if responded {
 		delete(p.dialFailures, u)
 	} else {
 		p.dialFailures[u]++
@@ -327,12 +327,12 @@ func (p *peerWatcher) anyHeardSince(then time.Time, among []protocol.UUID) bool 
 }
 
 // bootAt asks the node at an address which boot of which data directory it is.
-func (p *peerWatcher) bootAt(ctx context.Context, address string) (protocol.ReplicaBoot, error) {
+func (p *peerWatcher) bootAt(ctx context.Context, address string) (protocol.ReplicaIncarnation, error) {
 	hb, err := p.fetchHeartbeat(ctx, address, peerTimeout)
 	if err != nil {
-		return protocol.ReplicaBoot{}, err
+		return protocol.ReplicaIncarnation{}, err
 	}
-	return protocol.ReplicaBoot{UUID: hb.UUID, Boot: hb.Boot}, nil
+	return protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}, nil
 }
 
 // addTo adds what this node knows and sees of the others to its heartbeat.
@@ -368,7 +368,7 @@ func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 			out = withStream(out, primary, heard, p.registry.node)
 		}
 	}
-	out = p.withFollowers(out, replicas)
+	out = p.withAsyncStandbys(out, replicas)
 	slices.SortFunc(out, func(a, b peerState) int { return cmp.Compare(a.info.Name, b.info.Name) })
 	return out
 }
@@ -418,7 +418,7 @@ func (p peerState) reachability() string {
 
 // toWire returns the state as GET /status shows it. The lag in each map is counted from its position in newest. Of the
 // maps that the peer has reported, the first one with the largest lag is shown.
-func (p peerState) toWire(newest map[protocol.MapID]protocol.Position) wire.Peer {
+func (p peerState) toWire(latest map[protocol.MapID]protocol.Position) wire.Peer {
 	out := wire.Peer{
 		Name:    p.info.Name,
 		UUID:    p.info.UUID,
@@ -435,7 +435,7 @@ func (p peerState) toWire(newest map[protocol.MapID]protocol.Position) wire.Peer
 	}
 	out.State = p.heartbeat.State
 	for i, report := range p.heartbeat.Maps {
-		lag := max(0, int64(newest[report.Map].Seq)-int64(report.Position.Seq))
+		lag := max(0, int64(latest[report.Map].Seq)-int64(report.Position.Seq))
 		if i == 0 || lag > out.LagRecords {
 			out.MapName, out.Role, out.Epoch = report.Name, report.Role, report.Epoch
 			out.At, out.LagRecords = report.Position, lag
@@ -447,28 +447,28 @@ func (p peerState) toWire(newest map[protocol.MapID]protocol.Position) wire.Peer
 // Peers implements [statusSource].
 func (n *node) Peers() []wire.Peer {
 	seen := n.peers.snapshot(n.copies.Replicas())
-	newest := newestPositions(n.Status().Maps, seen)
+	latest := latestPositions(n.Status().Maps, seen)
 	out := make([]wire.Peer, 0, len(seen))
 	for _, s := range seen {
-		out = append(out, s.toWire(newest))
+		out = append(out, s.toWire(latest))
 	}
 	return out
 }
 
-// newestPositions returns the highest position of each map, among this node's own reports and those of its peers.
+// latestPositions returns the highest position of each map, among this node's own reports and those of its peers.
 // Positions of different maps cannot be compared, because each map has its own journal.
-func newestPositions(own []protocol.MapReport, peers []peerState) map[protocol.MapID]protocol.Position {
+func latestPositions(own []protocol.MapReport, peers []peerState) map[protocol.MapID]protocol.Position {
 	reports := slices.Clone(own)
 	for _, s := range peers {
 		if s.heartbeat != nil {
 			reports = append(reports, s.heartbeat.Maps...)
 		}
 	}
-	newest := map[protocol.MapID]protocol.Position{}
+	latest := map[protocol.MapID]protocol.Position{}
 	for _, report := range reports {
-		if report.Position.Compare(newest[report.Map]) > 0 {
-			newest[report.Map] = report.Position
+		if report.Position.Compare(latest[report.Map]) > 0 {
+			latest[report.Map] = report.Position
 		}
 	}
-	return newest
+	return latest
 }

@@ -72,19 +72,19 @@ func (p *peerWatcher) askUnpolled(u protocol.UUID) *wire.Heartbeat {
 	return nil
 }
 
-// withFollowers adds to states what the streams of these replicas show about followers. A follower counts as up for
-// [protocol.FollowerSilence] after it was heard, and so does a primary that this node hears only on its stream.
-func (p *peerWatcher) withFollowers(states []peerState, replicas []*replica.Replica) []peerState {
+// withAsyncStandbys adds to states what the streams of these replicas show about followers. A follower counts as up for
+// [protocol.AsyncStandbyTimeout] after it was heard, and so does a primary that this node hears only on its stream.
+func (p *peerWatcher) withAsyncStandbys(states []peerState, replicas []*replica.Replica) []peerState {
 	a := p.registry.Load()
 	if a == nil {
 		return states
 	}
 	config := configOf(a, protocol.DefaultMap) // All maps list the same followers.
-	if len(config.Followers) == 0 {
+	if len(config.AsyncStandbys) == 0 {
 		return states
 	}
 	for _, r := range replicas {
-		for u, heard := range r.FollowersHeard() {
+		for u, heard := range r.AsyncStandbysHeard() {
 			states = withStream(states, u, heard, p.registry.node)
 		}
 	}
@@ -92,10 +92,10 @@ func (p *peerWatcher) withFollowers(states []peerState, replicas []*replica.Repl
 		s := &states[i]
 		unpolled := p.skipsPolls(s.info.UUID)
 		switch {
-		case (unpolled || config.IsFollower(s.info.UUID)) && time.Since(s.lastHeard) <= protocol.FollowerSilence:
+		case (unpolled || config.IsAsync(s.info.UUID)) && time.Since(s.lastHeard) <= protocol.AsyncStandbyTimeout:
 			s.failure = ""
 		case unpolled:
-			s.failure = "its stream has been silent for " + protocol.FollowerSilence.String()
+			s.failure = "its stream has been silent for " + protocol.AsyncStandbyTimeout.String()
 		}
 	}
 	return states

@@ -34,15 +34,15 @@ func TestPeersAreSeenUpAndDown(t *testing.T) {
 		p.notePoll(info("app2"), said("app2", 40), nil)
 		p.notePoll(info("app3"), nil, errors.New("connection refused"))
 		time.Sleep(1500 * time.Millisecond)
-		newest := func(seq protocol.Seq) map[protocol.MapID]protocol.Position {
-			return newestPositions(said("app1", seq).Maps, nil)
+		latest := func(seq protocol.Seq) map[protocol.MapID]protocol.Position {
+			return latestPositions(said("app1", seq).Maps, nil)
 		}
 		two, three := p.states["u-app2"], p.states["u-app3"]
 		require.Equal(t, wire.Peer{
 			Name: "app2", UUID: "u-app2", Address: "app2:8081", Sees: wire.SeesUp, AgeMS: 1500, State: protocol.StateStandby,
 			Role: protocol.RoleStandby, Epoch: 3, At: protocol.Position{Epoch: 3, Seq: 40}, LagRecords: 2,
-		}, two.toWire(newest(42)))
-		require.Zero(t, two.toWire(newest(39)).LagRecords, "nobody is behind one that is behind it")
+		}, two.toWire(latest(42)))
+		require.Zero(t, two.toWire(latest(39)).LagRecords, "nobody is behind one that is behind it")
 		require.Equal(t, wire.Peer{Name: "app3", UUID: "u-app3", Address: "app3:8081", Sees: wire.SeesDown, AgeMS: -1, Why: "connection refused"},
 			three.toWire(nil))
 
@@ -65,10 +65,10 @@ func TestTheLagIsCountedWithinEachMap(t *testing.T) {
 	for _, reports := range [][]protocol.MapReport{at(900, 5), at(897, 4), at(900, 1)} {
 		peers = append(peers, peerState{heartbeat: &wire.Heartbeat{NodeReport: protocol.NodeReport{Maps: reports}}})
 	}
-	newest := newestPositions(at(900, 3), peers)
+	latest := latestPositions(at(900, 3), peers)
 	var shown []any
 	for _, p := range peers {
-		peer := p.toWire(newest)
+		peer := p.toWire(latest)
 		shown = append(shown, peer.MapName, int(peer.LagRecords))
 	}
 	require.Equal(t, []any{"default", 0, "default", 3, "orders", 4}, shown)

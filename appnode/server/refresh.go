@@ -48,8 +48,8 @@ func (r *refreshes) request() uint64 {
 	return r.requested
 }
 
-// newest returns the numbers of the newest call, and of the newest one that was served.
-func (r *refreshes) newest() (requested, served uint64) {
+// latest returns the numbers of the newest call, and of the newest one that was served.
+func (r *refreshes) latest() (requested, served uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.requested, r.served
@@ -69,7 +69,7 @@ func (r *refreshes) serve(number uint64) {
 func (r *refreshes) await(ctx context.Context, number uint64) bool {
 	for {
 		progress := r.progress.Next() // before the state is read, so that no change is missed
-		if _, served := r.newest(); served >= number {
+		if _, served := r.latest(); served >= number {
 			return true
 		}
 		select {

@@ -43,7 +43,7 @@ const (
 	confirmInterval = 250 * time.Millisecond
 	// confirmTimeout bounds the reads at a primary, and then the request for its report. It is long, because this
 	// node may be a former follower and far away.
-	confirmTimeout = protocol.FollowerSilence
+	confirmTimeout = protocol.AsyncStandbyTimeout
 )
 
 // confirmSpares asks the primaries about the spare copies, until ctx ends. While there is such a copy, each answer
@@ -129,16 +129,16 @@ func (n *node) reportAt(ctx context.Context, address string) (*wire.Heartbeat, e
 // it might need hours to load its copies again.
 func (m *copyManager) isSpare(config protocol.MapConfig, a *wire.Assignment) bool {
 	o := m.opts.Replica
-	return !o.Follower && !needsCopy(config, o.Me.UUID) && len(config.InSync) >= a.Settings.WantCopies
+	return !o.Async && !needsCopy(config, o.Me.UUID) && len(config.InSync) >= a.Settings.ReplicationFactor
 }
 
 // spareOf returns what the rules need to know about a copy.
 func (m *copyManager) spareOf(c *mapCopy, a *wire.Assignment) replication.Spare {
 	return replication.Spare{
-		UUID:       m.opts.Replica.Me.UUID,
-		Report:     c.Replica.Status(),
-		Config:     configOf(a, c.ID),
-		WantCopies: a.Settings.WantCopies,
+		UUID:              m.opts.Replica.Me.UUID,
+		Report:            c.Replica.Status(),
+		Config:            configOf(a, c.ID),
+		ReplicationFactor: a.Settings.ReplicationFactor,
 	}
 }
 
@@ -149,7 +149,7 @@ func (m *copyManager) acceptConfirmation(c *mapCopy, a *wire.Assignment, primary
 	s := m.spareOf(c, a)
 	confirmation := replication.Confirmation{
 		VersionBeforeRead: s.Config.Version,
-		By:                protocol.ReplicaBoot{UUID: primary.UUID, Boot: primary.Boot},
+		By:                protocol.ReplicaIncarnation{UUID: primary.UUID, Incarnation: primary.Incarnation},
 		Disk:              primary.Disk,
 		Report:            primary.Map(c.ID),
 	}
@@ -157,7 +157,7 @@ func (m *copyManager) acceptConfirmation(c *mapCopy, a *wire.Assignment, primary
 		return err
 	}
 	c.confirmation.Store(&confirmation)
-	m.reconcileNeeded.Ring()
+	m.reconcileNeeded.Notify()
 	return nil
 }
 
@@ -182,7 +182,7 @@ func (m *copyManager) release(c *mapCopy) error {
 	if why := s.Loss(*confirmation); why != "" {
 		m.opts.Log.Warn().Str("map", c.Name).Str("reason", why).
 			Msg("other nodes hold all copies of the map, setting this one aside")
-		return m.opts.Dir.SetAside(c.ID, why, s.Config.Epoch)
+		return m.opts.Dir.Quarantine(c.ID, why, s.Config.Epoch)
 	}
 	m.opts.Log.Info().Str("map", c.Name).Msg("other nodes hold all copies of the map, deleting this one")
 	return m.opts.Dir.Release(c.ID, s.Config.Epoch)

@@ -62,10 +62,10 @@ func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Ass
 	if a != nil {
 		next.Event += a.Event
 	}
-	next.Settings.WantCopies = 1
+	next.Settings.ReplicationFactor = 1
 	config := protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: protocol.Version(next.Event), Epoch: 1,
-		Primary: protocol.ReplicaBoot{UUID: "A"}, InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"},
+		Primary: protocol.ReplicaIncarnation{UUID: "A"}, InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"},
 	}
 	if member {
 		config.Members = append(config.Members, me)

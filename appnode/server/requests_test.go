@@ -23,7 +23,7 @@ func TestANodeFindsTheOthers(t *testing.T) {
 	require.Zero(t, none.Standby)
 
 	config := protocol.MapConfig{
-		Version: 3, Epoch: 2, Primary: protocol.ReplicaBoot{UUID: "u2"},
+		Version: 3, Epoch: 2, Primary: protocol.ReplicaIncarnation{UUID: "u2"},
 		Members: []protocol.UUID{"u2", me, "u3"}, InSync: []protocol.UUID{"u2", "u3"},
 	}
 	nodes := []wire.NodeInfo{{Name: "app2", UUID: "u2", Address: "app2:8081"}, {Name: "app3", UUID: "u3", Address: "app3:8081"}}
@@ -43,7 +43,7 @@ func TestANodeFindsTheOthers(t *testing.T) {
 	view, _ = n.view(protocol.DefaultMap)
 	require.Equal(t, "app1", view.Standby.Name, "nothing is nearer")
 
-	config.Version, config.Epoch, config.Primary = 5, 3, protocol.ReplicaBoot{UUID: me, Boot: n.dir.Boot()}
+	config.Version, config.Epoch, config.Primary = 5, 3, protocol.ReplicaIncarnation{UUID: me, Incarnation: n.dir.Incarnation()}
 	learn()
 	nodes = append(nodes, wire.NodeInfo{Name: "app1", UUID: me, Address: "app1:80"}) // before this node moved
 	learn()

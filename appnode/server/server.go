@@ -106,9 +106,9 @@ type node struct {
 	registryMu sync.Mutex
 	registry   registryCache
 	users      *access.Users
-	stamp      atomic.Pointer[protocol.Stamp]     // the newest stamp of the registry that this node has seen
-	usedLevel  atomic.Uint32                      // the highest feature level that this node has seen in an assignment
-	promotion  atomic.Pointer[protocol.MapConfig] // see [node.notePromotion]
+	generation atomic.Pointer[protocol.Generation] // the newest stamp of the registry that this node has seen
+	usedLevel  atomic.Uint32                       // the highest feature level that this node has seen in an assignment
+	promotion  atomic.Pointer[protocol.MapConfig]  // see [node.notePromotion]
 	// registryFiles belongs to the goroutine [node.sendHeartbeats].
 	registryFiles *registryFiles
 
@@ -118,8 +118,8 @@ type node struct {
 	monitorsAnswering atomic.Int32
 	// monitorsInformed counts the monitors that have answered a heartbeat which said that this node is stopping.
 	monitorsInformed atomic.Int32
-	// refusal is the monitors' last refusal of a heartbeat. It is nil again once the leader accepts one.
-	refusal atomic.Pointer[problem.Error]
+	// rejection is the monitors' last refusal of a heartbeat. It is nil again once the leader accepts one.
+	rejection atomic.Pointer[problem.Error]
 
 	// stopping is true while this node hands over its roles before it exits.
 	stopping atomic.Bool
@@ -131,7 +131,7 @@ type node struct {
 	// viewChanged signals that [node.view] may return something new for a map.
 	viewChanged wake.Signal
 	// servingChanged wakes [node.informMembers], because this node may have become a serving primary.
-	servingChanged wake.Bell
+	servingChanged wake.Notifier
 
 	latencies latencyHistogram // of the requests that the replicas here have answered
 	waits     *tally.Counter   // failed and slow requests
@@ -156,13 +156,13 @@ func Run(ctx context.Context, o Options) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := o.Secure(access.Peer{Role: access.RoleNode, Name: o.Name, UUID: dir.UUID(), Boot: dir.Boot()}); err != nil {
+	if err := o.Secure(access.Peer{Role: access.RoleNode, Name: o.Name, UUID: dir.UUID(), Incarnation: dir.Incarnation()}); err != nil {
 		return err
 	}
 	n := newNode(o, dir)
 	n.virtual = virtual
 	log := n.log
-	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Boot()).
+	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Incarnation()).
 		Str("address", o.Address()).Str("data", o.Data).Msg("node starting")
 	o.LimitHeap()
 	storedLimits := n.loadMemoryLimits()
@@ -221,7 +221,7 @@ func newNode(o Options, dir *datadir.Dir) *node {
 		siblings:       replica.NewSiblings(o.memoryLimits()),
 		proposals:      newProposalQueue(),
 		users:          new(access.Users),
-		servingChanged: wake.NewBell(),
+		servingChanged: wake.NewNotifier(),
 		waits:          tally.NewCounter(),
 	}
 	n.registry.self = wire.NodeInfo{Name: o.Name, UUID: dir.UUID(), Address: o.Address()}
@@ -253,13 +253,13 @@ func (n *node) open() error {
 		Replica: replica.Options{
 			Name:          n.opts.Name,
 			Cluster:       n.dir.Cluster,
-			Me:            protocol.ReplicaBoot{UUID: n.dir.UUID(), Boot: n.dir.Boot()},
+			Me:            protocol.ReplicaIncarnation{UUID: n.dir.UUID(), Incarnation: n.dir.Incarnation()},
 			Epochs:        n.dir,
 			Config:        n.opts.Protocol,
 			MaxBytes:      n.opts.MaxBytes,
 			SnapshotBytes: n.opts.SnapshotBytes,
 			ScrubInterval: n.opts.ScrubInterval,
-			Follower:      n.opts.Follower,
+			Async:         n.opts.Async,
 			Dial:          n.opts.Network.Dial,
 			Address:       n.registry.addressOf,
 			BootAt:        n.peers.bootAt,
@@ -304,7 +304,7 @@ func (n *node) createPort(metrics *prometheus.Registry) {
 func (n *node) statusChanged() {
 	n.heartbeatNow()
 	n.viewChanged.Send()
-	n.servingChanged.Ring()
+	n.servingChanged.Notify()
 }
 
 // replicaOf returns this node's replica of a map. The error has the code [problem.NotPrimary] if there is no copy

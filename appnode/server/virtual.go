@@ -15,10 +15,10 @@ import (
 // so that the listener also accepts connections to that address. It must be called before the encryption wraps
 // the listener, because the holder must know of connections that have not finished their handshake.
 func (o *Options) openVirtual() (*vip.Holder, error) {
-	if o.VirtualAddress == "" {
+	if o.VIP == "" {
 		return nil, nil
 	}
-	a, err := vip.Parse(o.VirtualAddress)
+	a, err := vip.Parse(o.VIP)
 	if err == nil && o.Machine == nil {
 		o.Machine, err = vip.Kernel(a)
 	}
@@ -69,17 +69,17 @@ func (v vipNode) AskPeers(ctx context.Context) vip.Claim {
 		config = r.MapConfig()
 	}
 	nodes := v.registry.nodes()
-	answers := make([]vip.Claim, len(nodes)+1) // one more, because slices.Max panics for an empty slice
+	responses := make([]vip.Claim, len(nodes)+1) // one more, because slices.Max panics for an empty slice
 	var asking sync.WaitGroup
 	for i, info := range nodes {
 		promotion, u := v.promotion.Load(), info.UUID
 		wasUp := promotion != nil && promotion.IsInSync(u) && !promotion.IsDown(u)
 		if u != v.dir.UUID() && (u == config.Primary.UUID || wasUp) {
-			asking.Go(func() { answers[i] = v.askPeer(ctx, info.Address, config.IsInSync(u)) })
+			asking.Go(func() { responses[i] = v.askPeer(ctx, info.Address, config.IsInSync(u)) })
 		}
 	}
 	asking.Wait()
-	return slices.Max(answers)
+	return slices.Max(responses)
 }
 
 // askPeer returns the claim of one node. A node that does not answer and has left the in-sync set has stopped or
@@ -90,7 +90,7 @@ func (v vipNode) askPeer(ctx context.Context, address string, inSync bool) vip.C
 		return vip.ClaimUnknown
 	case err != nil, !v.claimsAddress(hb):
 		return vip.ClaimNone
-	case hb.VirtualAddress.State == protocol.AddressHeld:
+	case hb.VIP.State == protocol.AddressHeld:
 		return vip.ClaimHeld
 	}
 	return vip.ClaimMoving
@@ -99,7 +99,7 @@ func (v vipNode) askPeer(ctx context.Context, address string, inSync bool) vip.C
 // claimsAddress reports whether the node of a heartbeat awaits, holds or releases the same virtual address as this
 // node.
 func (v vipNode) claimsAddress(hb *wire.Heartbeat) bool {
-	return hb.VirtualAddress.Address == v.virtual.Status().Address && hb.VirtualAddress.State != protocol.AddressAbsent
+	return hb.VIP.Address == v.virtual.Status().Address && hb.VIP.State != protocol.AddressAbsent
 }
 
 // PeerHasAddress implements [vip.Node]. It uses the last polls. A passive follower makes none, and asks the primary.
@@ -118,7 +118,7 @@ func (v vipNode) MissesHolder(ctx context.Context) bool {
 	if config.Primary.UUID == self || !config.IsInSync(self) {
 		return false
 	}
-	address, primary := v.virtual.Status().Address, v.primaryHeartbeat(config).VirtualAddress
+	address, primary := v.virtual.Status().Address, v.primaryHeartbeat(config).VIP
 	if primary.Address != address || primary.State != protocol.AddressHeld || !primary.Usable {
 		return false
 	}
@@ -128,13 +128,13 @@ func (v vipNode) MissesHolder(ctx context.Context) bool {
 
 // CheckedAddress implements [vip.Node].
 func (v vipNode) CheckedAddress() string {
-	address, _ := v.dir.VirtualAddress() // if the file is damaged, the address is checked again
+	address, _ := v.dir.VIP() // if the file is damaged, the address is checked again
 	return address
 }
 
 // SetCheckedAddress implements [vip.Node].
 func (v vipNode) SetCheckedAddress(address string) {
-	if err := v.dir.SetVirtualAddress(address); err != nil {
+	if err := v.dir.SetVIP(address); err != nil {
 		v.log.Warn().Err(err).Msg("cannot store that the virtual address is free: the next start checks it again")
 	}
 }

@@ -26,9 +26,9 @@ import (
 // Cluster gives backups and restores access to a cluster. Its connections need the right admin, or the right read to
 // save one map. All fields are required.
 type Cluster struct {
-	// Order sends a request to the monitors, and decodes the JSON answer. It must have a timeout of its own, because
+	// Request sends a request to the monitors, and decodes the JSON answer. It must have a timeout of its own, because
 	// a restore also calls it with a context that never ends.
-	Order func(ctx context.Context, method, path string, message, answer any) error
+	Request func(ctx context.Context, method, path string, message, response any) error
 	// Primary returns a service that follows the primary of a map, until end is called.
 	Primary func(protocol.MapID) (_ kv.Service, end func())
 	// Standby has Dial and Authorization for connections to standbys and other copies.
@@ -131,7 +131,7 @@ func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory
 	if name != "" {
 		path = wire.PathBackupOfMap + "/" + url.PathEscape(name)
 	}
-	err = c.Order(ctx, http.MethodGet, path, nil, &out)
+	err = c.Request(ctx, http.MethodGet, path, nil, &out)
 	if name == "" && problem.CodeOf(err) == problem.Forbidden {
 		return out, fmt.Errorf("%w: with the right read, save one map with --map NAME", err)
 	}
@@ -145,7 +145,7 @@ func (c Cluster) Record(ctx context.Context, saved Result) error {
 	if saved.record == nil {
 		return nil
 	}
-	return c.Order(ctx, http.MethodPut, wire.PathBackup, saved.record, new(struct{}))
+	return c.Request(ctx, http.MethodPut, wire.PathBackup, saved.record, new(struct{}))
 }
 
 // saveMap writes one map. If its newest state cannot be read, it writes the newest copy that answers.
@@ -156,7 +156,7 @@ func (c Cluster) saveMap(
 	defer end()
 	first, all, err := readPages(ctx, read, kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
 	if err != nil {
-		node := from.newestCopy(ctx, m)
+		node := from.latestCopy(ctx, m)
 		if node == "" {
 			return Map{}, false, err
 		}

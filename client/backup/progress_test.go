@@ -25,8 +25,8 @@ func TestTheProgressMapTakesNoPlaceThatTheRestoreNeeds(t *testing.T) {
 		for i := range c.maps {
 			r.file.Maps = append(r.file.Maps, fmt.Sprint("m", i))
 		}
-		r.Order = func(_ context.Context, _, _ string, _, answer any) error {
-			*answer.(*wire.MapChanged) = wire.MapChanged{Map: 7}
+		r.Request = func(_ context.Context, _, _ string, _, response any) error {
+			*response.(*wire.MapChanged) = wire.MapChanged{Map: 7}
 			return nil
 		}
 		require.NoError(t, r.beginProgress(t.Context()))

@@ -102,10 +102,10 @@ func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
 	}, end
 }
 
-// newestCopy returns the node whose copy of a map has the highest revision, or "" if no copy answers.
-func (s *sources) newestCopy(ctx context.Context, m wire.MapSource) (newest string) {
+// latestCopy returns the node whose copy of a map has the highest revision, or "" if no copy answers.
+func (s *sources) latestCopy(ctx context.Context, m wire.MapSource) (latest string) {
 	var highest kv.Revision
-	for _, node := range m.Copies {
+	for _, node := range m.Replicas {
 		if s.silentCopies[node] {
 			continue
 		}
@@ -120,10 +120,10 @@ func (s *sources) newestCopy(ctx context.Context, m wire.MapSource) (newest stri
 		}
 		page.Close()
 		if page.Revision > highest {
-			newest, highest = node, page.Revision
+			latest, highest = node, page.Revision
 		}
 	}
-	return newest
+	return latest
 }
 
 // staleRead returns the request for the copy of a node as it is.

@@ -40,18 +40,18 @@ func TestReadingAheadKeepsTheOrderAndTheError(t *testing.T) {
 			return nil
 		}))
 		require.Equal(t, n, taken)
-		damaged := &source{n: n, err: errors.New("damaged")}
-		require.Equal(t, damaged.err, skipKeys(mapLine{}, readAhead(damaged.all)))
+		corrupt := &source{n: n, err: errors.New("damaged")}
+		require.Equal(t, corrupt.err, skipKeys(mapLine{}, readAhead(corrupt.all)))
 	}
 }
 
 func TestReadingAheadIsBoundedAndEndsWithAFailedStep(t *testing.T) {
 	for _, n := range []int{1, 5, 100} {
 		synctest.Test(t, func(t *testing.T) {
-			s, refused := &source{n: n}, errors.New("refused")
-			require.Equal(t, refused, readAhead(s.all)(func(kv.Saved) error {
+			s, rejected := &source{n: n}, errors.New("refused")
+			require.Equal(t, rejected, readAhead(s.all)(func(kv.Saved) error {
 				synctest.Wait()
-				return refused
+				return rejected
 			}))
 			require.True(t, s.ended)
 			require.Equal(t, min(n, 6), s.read)

@@ -12,10 +12,10 @@ import (
 func TestAssess_ReadDoesNotRefuteRejectedWrites(t *testing.T) {
 	c := wire.Cluster{
 		Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(),
-		Nodes: []wire.NodeView{{Name: "app1", State: protocol.StateUnreachable}},
-		Maps:  []wire.MapView{{Name: protocol.DefaultMapName, Epoch: 1, Primary: "app1", InSync: []string{"app1"}}},
+		Nodes: []wire.NodeStatus{{Name: "app1", State: protocol.StateUnreachable}},
+		Maps:  []wire.MapStatus{{Name: protocol.DefaultMapName, Epoch: 1, Primary: "app1", InSync: []string{"app1"}}},
 	}
 	require.Equal(t, AtRisk, Assess(c, Process{}, nil).Code)
-	c.Settings.MinCopies = 2
+	c.Settings.MinReplicas = 2
 	require.Equal(t, NotServed, Assess(c, Process{}, nil).Code)
 }

@@ -2,7 +2,7 @@
 // lock and node on-role. It works only on Linux.
 //
 // [Command.Start] starts the command and returns a [Run]. Between the caller and the command stands a keeper, which
-// is a second process of the caller's executable. So the caller's main function must check [IsKeeper] first.
+// is a second process of the caller's executable. So the caller's main function must check [IsShim] first.
 //
 // Read keeper_linux.go first: it explains why the keeper is needed. start_linux.go is the caller's side.
 package program
@@ -99,9 +99,9 @@ func (c Command) Check() error {
 		"it must be a file that this user may execute", c.Args[0], errors.Unwrap(err))}
 }
 
-// keeperName is os.Args[0] of a keeper.
-const keeperName = "understudy-keeper"
+// shimName is os.Args[0] of a keeper.
+const shimName = "understudy-keeper"
 
-// IsKeeper reports whether a process with these arguments was started as a keeper. Its main function
-// must then exit with the result of [KeeperMain].
-func IsKeeper(args []string) bool { return args[0] == keeperName }
+// IsShim reports whether a process with these arguments was started as a keeper. Its main function
+// must then exit with the result of [ShimMain].
+func IsShim(args []string) bool { return args[0] == shimName }

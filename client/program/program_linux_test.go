@@ -17,8 +17,8 @@ import (
 
 // The tests do not run in parallel: after a keeper was killed, all descendants of this process are.
 func TestMain(m *testing.M) {
-	if IsKeeper(os.Args) {
-		os.Exit(KeeperMain(os.Args))
+	if IsShim(os.Args) {
+		os.Exit(ShimMain(os.Args))
 	}
 	os.Exit(m.Run())
 }
@@ -120,8 +120,8 @@ func TestProcessesThatForkAllTheTimeAreKilled(t *testing.T) {
 func TestTheCallerTakesOverFromAKeeperThatFails(t *testing.T) {
 	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGABRT} {
 		s := start(t, false, "echo $PPID; "+stubborn+"read x")
-		keeper, pid := s.pid(), s.pid()
-		require.NoError(t, syscall.Kill(keeper, signal))
+		shim, pid := s.pid(), s.pid()
+		require.NoError(t, syscall.Kill(shim, signal))
 		code := <-s.Done()
 		requireGone(t, pid)
 		require.Equal(t, 128+9, code)

@@ -20,8 +20,8 @@ const orderTimeout = time.Second
 // paused between the two readings, the deadline then becomes earlier and not later.
 func uptimeAt(t time.Time) int64 { return int64(uptime() + min(time.Until(t), math.MaxInt64/2)) }
 
-// keeperRun implements [Run]. It is the caller's end of the socket to a [keeper].
-type keeperRun struct {
+// shimRun implements [Run]. It is the caller's end of the socket to a [shim].
+type shimRun struct {
 	orders *os.File
 	done   chan int
 }
@@ -41,40 +41,40 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
-	keeperEnd := os.NewFile(uintptr(ends[0]), "orders")
-	defer keeperEnd.Close()
+	shimEnd := os.NewFile(uintptr(ends[0]), "orders")
+	defer shimEnd.Close()
 	orders := os.NewFile(uintptr(ends[1]), "orders")
 	// This path is valid even after an upgrade has replaced the executable.
-	keeper := exec.CommandContext(context.Background(), "/proc/self/exe")
-	keeper.Args = []string{keeperName, strconv.FormatInt(uptimeAt(deadline), 10), strconv.FormatBool(c.Detach)}
-	keeper.Args = append(keeper.Args, c.Args...)
-	keeper.Env = append(os.Environ(), env...)
-	keeper.ExtraFiles = []*os.File{keeperEnd} // The keeper finds it at ordersFD.
+	shim := exec.CommandContext(context.Background(), "/proc/self/exe")
+	shim.Args = []string{shimName, strconv.FormatInt(uptimeAt(deadline), 10), strconv.FormatBool(c.Detach)}
+	shim.Args = append(shim.Args, c.Args...)
+	shim.Env = append(os.Environ(), env...)
+	shim.ExtraFiles = []*os.File{shimEnd} // The keeper finds it at ordersFD.
 	if c.Stdin != nil {
-		keeper.Stdin = c.Stdin
+		shim.Stdin = c.Stdin
 	}
 	if c.Stdout != nil {
-		keeper.Stdout = c.Stdout
+		shim.Stdout = c.Stdout
 	}
 	if c.Stderr != nil {
-		keeper.Stderr = c.Stderr
+		shim.Stderr = c.Stderr
 	}
-	if err := keeper.Start(); err != nil {
+	if err := shim.Start(); err != nil {
 		orders.Close()
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
-	k := &keeperRun{orders: orders, done: make(chan int, 1)}
-	go k.wait(keeper, c) // Its last step is to deliver the exit code to Done.
+	k := &shimRun{orders: orders, done: make(chan int, 1)}
+	go k.wait(shim, c) // Its last step is to deliver the exit code to Done.
 	return k, nil
 }
 
 // wait passes signals on until the keeper has ended, and then delivers the exit code. If the keeper died before its
 // work was done, wait reports the command as killed. Without Detach it first kills the processes that are left.
-func (k *keeperRun) wait(keeper *exec.Cmd, c Command) {
+func (k *shimRun) wait(shim *exec.Cmd, c Command) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		_ = keeper.Wait() // ProcessState has the outcome.
+		_ = shim.Wait() // ProcessState has the outcome.
 	}()
 	for {
 		select {
@@ -83,7 +83,7 @@ func (k *keeperRun) wait(keeper *exec.Cmd, c Command) {
 				k.send(orderSignal, int64(number))
 			}
 		case <-ended:
-			code := keeper.ProcessState.ExitCode()
+			code := shim.ProcessState.ExitCode()
 			// A keeper that has finished has sent one byte. Its end is closed now, so this read does not block.
 			n, _ := k.orders.Read(make([]byte, 1))
 			if n == 0 || code < 0 {
@@ -118,11 +118,11 @@ func fromTerminal(s syscall.Signal) bool {
 
 // send sends an order to the keeper. It ignores errors: a keeper that misses an order has ended, or still enforces
 // its previous deadline.
-func (k *keeperRun) send(word string, number int64) {
+func (k *shimRun) send(word string, number int64) {
 	_ = k.orders.SetWriteDeadline(time.Now().Add(orderTimeout))
 	_, _ = fmt.Fprintln(k.orders, word, number)
 }
 
-func (k *keeperRun) Terminate()                { k.send(orderTerminate, 0) }
-func (k *keeperRun) KillAt(deadline time.Time) { k.send(orderKillAt, uptimeAt(deadline)) }
-func (k *keeperRun) Done() <-chan int          { return k.done }
+func (k *shimRun) Terminate()                { k.send(orderTerminate, 0) }
+func (k *shimRun) KillAt(deadline time.Time) { k.send(orderKillAt, uptimeAt(deadline)) }
+func (k *shimRun) Done() <-chan int          { return k.done }

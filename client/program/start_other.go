@@ -7,5 +7,5 @@ import "time"
 // Start always fails, because only Linux has subreapers.
 func (Command) Start(time.Time, ...string) (Run, error) { return nil, errUnsupported }
 
-// KeeperMain always fails, because only Linux has subreapers.
-func KeeperMain([]string) int { return ExitCannotRun }
+// ShimMain always fails, because only Linux has subreapers.
+func ShimMain([]string) int { return ExitCannotRun }

@@ -40,10 +40,10 @@ func (f fakeRun) Done() <-chan int { return f }
 
 // runsFor lets a node give each of the answers for a second, and returns the role, epoch and event of each run. The
 // first run ends with firstCode. All runs take the given time.
-func runsFor(t *testing.T, takes time.Duration, firstCode int, answers ...string) (runs []string) {
+func runsFor(t *testing.T, takes time.Duration, firstCode int, responses ...string) (runs []string) {
 	synctest.Test(t, func(t *testing.T) {
 		var node fakeNode
-		node.Store(&answers[0])
+		node.Store(&responses[0])
 		code := firstCode
 		o := Options{
 			Node: "app1", Address: "app1:1", Map: "default", Timeout: DefaultTimeout,
@@ -61,8 +61,8 @@ func runsFor(t *testing.T, takes time.Duration, firstCode int, answers ...string
 		var changing sync.WaitGroup
 		defer changing.Wait()
 		changing.Go(func() {
-			for i := range answers {
-				node.Store(&answers[i])
+			for i := range responses {
+				node.Store(&responses[i])
 				time.Sleep(time.Second)
 			}
 		})

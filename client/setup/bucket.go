@@ -97,7 +97,7 @@ func (s *session) testBucket(ctx context.Context, b Bucket) error {
 	case ctx.Err() != nil || said == "":
 		return fmt.Errorf("test the bucket: %w", cmp.Or(ctx.Err(), err))
 	}
-	return refuse("%s", strings.ReplaceAll(strings.TrimPrefix(said, monitorProgram+": "), file, "the key file"))
+	return reject("%s", strings.ReplaceAll(strings.TrimPrefix(said, monitorProgram+": "), file, "the key file"))
 }
 
 // installBucket writes the bucket's key and URL, and names the key in the monitor's settings present. It reports

@@ -122,18 +122,18 @@ func (c *changes) writeOnUndo(s settings) {
 	})
 }
 
-// grantAddressRights lets the node's unit use a virtual address, and reports whether it could not before.
-func (c *changes) grantAddressRights(ctx context.Context) (changed bool, err error) {
-	if !exists(c.machine.Root(), rightsLink) {
-		link := c.path(rightsLink)
+// grantAddressPermissions lets the node's unit use a virtual address, and reports whether it could not before.
+func (c *changes) grantAddressPermissions(ctx context.Context) (changed bool, err error) {
+	if !exists(c.machine.Root(), permissionsLink) {
+		link := c.path(permissionsLink)
 		if err := c.makeParent(link); err != nil {
 			return false, err
 		}
-		if err := os.Symlink(rightsFile, link); err != nil {
+		if err := os.Symlink(permissionsFile, link); err != nil {
 			return false, err
 		}
 		c.files = append(c.files, func() error { return os.Remove(link) })
-		fmt.Fprintf(c.out, "gave the node the rights for the virtual address: %s\n", rightsLink)
+		fmt.Fprintf(c.out, "gave the node the rights for the virtual address: %s\n", permissionsLink)
 		changed = true
 	}
 	// An earlier run may have been killed between the link and this.

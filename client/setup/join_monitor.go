@@ -117,7 +117,7 @@ func (j *joinSession) writeMonitor(c *changes) (restart bool, err error) {
 // addVoters adds the monitor, and then the bucket. Both orders may be repeated.
 func (j *joinSession) addVoters(ctx context.Context) error {
 	p := j.monitor
-	if own := j.awaitAnswer(ctx, localAddress(p.listen), startTimeout); own.err != nil {
+	if own := j.awaitResponse(ctx, localAddress(p.listen), startTimeout); own.err != nil {
 		return cmp.Or(ctx.Err(), own.explain("the new monitor"))
 	}
 	if err := j.addVoter(ctx, p.name, p.address); err != nil {
@@ -137,9 +137,9 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 func (j *joinSession) addVoter(ctx context.Context, name, address string) error {
 	c := j.client(j.monitor.other.Address)
 	defer c.Close()
-	order := wire.MonitorOrder{Name: name, Address: address}
+	order := wire.MonitorRequest{Name: name, Address: address}
 	for deadline := time.Now().Add(settleDelay); ; {
-		_, err := admin.Order[wire.Monitors](ctx, c, http.MethodPost, wire.PathMonitors, order)
+		_, err := admin.Send[wire.Monitors](ctx, c, http.MethodPost, wire.PathMonitors, order)
 		if problem.CodeOf(err) != problem.StaleVersion || time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
 			return err
 		}
@@ -217,6 +217,6 @@ func (j *joinSession) listsMonitor(ctx context.Context) (bool, error) {
 func (j *joinSession) removeMonitor(ctx context.Context) error {
 	c := j.client(j.monitor.other.Address)
 	defer c.Close()
-	_, err := admin.Order[wire.Monitors](ctx, c, http.MethodDelete, wire.PathMonitors+"/"+j.monitor.name, nil)
+	_, err := admin.Send[wire.Monitors](ctx, c, http.MethodDelete, wire.PathMonitors+"/"+j.monitor.name, nil)
 	return err
 }

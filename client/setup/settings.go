@@ -11,15 +11,15 @@ import (
 
 // These are the variables that the commands read or write.
 const (
-	keyName       = "UNDERSTUDY_NAME"
-	keyListen     = "UNDERSTUDY_LISTEN"
-	keyAdvertise  = "UNDERSTUDY_ADVERTISE"
-	keySecretFile = "UNDERSTUDY_SECRET_FILE"
-	keyPeers      = "UNDERSTUDY_PEERS"
-	keyMovedFrom  = "UNDERSTUDY_MOVED_FROM"
-	keyMonitors   = "UNDERSTUDY_MONITORS"
-	keyFollower   = "UNDERSTUDY_FOLLOWER"
-	keyVirtual    = "UNDERSTUDY_VIRTUAL_ADDRESS"
+	keyName         = "UNDERSTUDY_NAME"
+	keyListen       = "UNDERSTUDY_LISTEN"
+	keyAdvertise    = "UNDERSTUDY_ADVERTISE"
+	keySecretFile   = "UNDERSTUDY_SECRET_FILE"
+	keyPeers        = "UNDERSTUDY_PEERS"
+	keyMovedFrom    = "UNDERSTUDY_MOVED_FROM"
+	keyMonitors     = "UNDERSTUDY_MONITORS"
+	keyAsyncStandby = "UNDERSTUDY_FOLLOWER"
+	keyVirtual      = "UNDERSTUDY_VIRTUAL_ADDRESS"
 
 	keyBucketKeyFile = "UNDERSTUDY_BUCKET_KEY_FILE"
 )
@@ -27,7 +27,7 @@ const (
 // newKeys maps variables to their current names. Both names are read, but only the former ones are written, because
 // 0.2.0 ignores the others: after a downgrade, a node would start without its virtual IP, or as a synchronous standby.
 // Writing both would leave conflicting values as soon as an operator or 0.2.0 changed one.
-var newKeys = map[string]string{keyFollower: "UNDERSTUDY_ASYNC", keyVirtual: "UNDERSTUDY_VIP"}
+var newKeys = map[string]string{keyAsyncStandby: "UNDERSTUDY_ASYNC", keyVirtual: "UNDERSTUDY_VIP"}
 
 // These are the defaults of the daemons' flags.
 const (

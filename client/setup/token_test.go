@@ -15,8 +15,8 @@ func TestATokenIsReadAgain(t *testing.T) {
 	longest := []string{strings.Repeat("h", 253) + ":65535"}
 	token := Token{
 		Monitors: slices.Repeat(longest, wire.MaxMonitors), Nodes: slices.Repeat(longest, maxTokenNodes),
-		VirtualAddress: "fd00::100@eth0",
-		Bucket:         Bucket{URL: "https://s/" + strings.Repeat("b", 245), Key: "id\n" + strings.Repeat("k", maxBucketKey-3)},
+		VIP:    "fd00::100@eth0",
+		Bucket: Bucket{URL: "https://s/" + strings.Repeat("b", 245), Key: "id\n" + strings.Repeat("k", maxBucketKey-3)},
 	}
 	for range 8 {
 		token.Secret = append(token.Secret, secure.NewLine())
@@ -44,7 +44,7 @@ func TestWrongTokens(t *testing.T) {
 		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b\nX=y"}}.Text(): "is no URL of a bucket",
 		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b"}}.Text():      "must have the key's id",
 		Token{Secret: secret, Monitors: []string{"a:1\nX=y"}}.Text():                              "is no address",
-		Token{Secret: secret, Monitors: monitors, VirtualAddress: "::2@$(id)"}.Text():             "is no virtual address",
+		Token{Secret: secret, Monitors: monitors, VIP: "::2@$(id)"}.Text():                        "is no virtual address",
 	} {
 		_, err := ParseToken(text)
 		require.ErrorContains(t, err, want)

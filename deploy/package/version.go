@@ -41,26 +41,26 @@ func (o options) sourceVersion(ctx context.Context) (string, error) {
 		}
 		*result = string(text)
 	}
-	if release := newestRelease(ownTags); release != "" && changes == "" {
+	if release := latestRelease(ownTags); release != "" && changes == "" {
 		return release, nil
 	}
 	version := fmt.Sprintf("%s+dev.%s.g%.7s",
-		newestRelease(allTags+lastRelease), o.commitTime(ctx).Format("20060102.150405"), hash)
+		latestRelease(allTags+lastRelease), o.commitTime(ctx).Format("20060102.150405"), hash)
 	if changes != "" {
 		version += ".dirty"
 	}
 	return version, nil
 }
 
-// newestRelease returns the highest version in a list with one tag in each line, or "" if none is of a release.
-func newestRelease(tags string) string {
-	newest := ""
+// latestRelease returns the highest version in a list with one tag in each line, or "" if none is of a release.
+func latestRelease(tags string) string {
+	latest := ""
 	for _, tag := range releaseTag.FindAllStringSubmatch(tags, -1) {
-		if slices.CompareFunc(strings.Split(tag[1], "."), strings.Split(newest, "."), compareNumbers) > 0 {
-			newest = tag[1]
+		if slices.CompareFunc(strings.Split(tag[1], "."), strings.Split(latest, "."), compareNumbers) > 0 {
+			latest = tag[1]
 		}
 	}
-	return newest
+	return latest
 }
 
 func compareNumbers(a, b string) int {

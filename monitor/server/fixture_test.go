@@ -42,13 +42,13 @@ func (c *fakeCoordinator) ConnClosed(conn any) {
 	}
 }
 
-func (c *fakeCoordinator) Propose(_ context.Context, p *wire.Proposal) (wire.ProposalAnswer, error) {
+func (c *fakeCoordinator) Propose(_ context.Context, p *wire.Proposal) (wire.ProposalResponse, error) {
 	c.proposed = append(c.proposed, p)
-	return wire.ProposalAnswer{V: wire.Format, Config: protocol.MapConfig{Version: 8}}, c.err
+	return wire.ProposalResponse{V: wire.Format, Config: protocol.MapConfig{Version: 8}}, c.err
 }
 
 func (c *fakeCoordinator) Cluster() wire.Cluster {
-	return wire.Cluster{Cluster: "c1", Leader: "m1", Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m2"}}}
+	return wire.Cluster{Cluster: "c1", Leader: "m1", Monitors: []wire.MonitorStatus{{Name: "m1"}, {Name: "m2"}}}
 }
 
 func (c *fakeCoordinator) History() registry.History {
@@ -59,16 +59,16 @@ func (c *fakeCoordinator) Explain() (wire.Explain, error) {
 	return wire.Explain{Cluster: "c1", Leads: true, Maps: []wire.Explanation{}}, nil
 }
 
-func (c *fakeCoordinator) Witnesses() (wire.Witnesses, error) {
-	return wire.Witnesses{Cluster: "c1", Heard: []wire.Witness{{Name: "app1"}}}, c.err
+func (c *fakeCoordinator) Evidence() (wire.Evidence, error) {
+	return wire.Evidence{Cluster: "c1", Heard: []wire.NodeEvidence{{Name: "app1"}}}, c.err
 }
 
 func (c *fakeCoordinator) Users() wire.Users {
-	return wire.Users{Users: []wire.UserView{{UserOrder: wire.UserOrder{Name: "ann", Can: protocol.MayRead}, Passwords: 1}}}
+	return wire.Users{Users: []wire.UserStatus{{UserRequest: wire.UserRequest{Name: "ann", Can: protocol.MayRead}, Passwords: 1}}}
 }
 
-func (c *fakeCoordinator) MapView(name string) (wire.MapView, error) {
-	return wire.MapView{Map: 7, Name: name}, c.err
+func (c *fakeCoordinator) MapStatus(name string) (wire.MapStatus, error) {
+	return wire.MapStatus{Map: 7, Name: name}, c.err
 }
 
 func (c *fakeCoordinator) Ready() error { return c.err }
@@ -86,7 +86,7 @@ func newAPI(c *fakeCoordinator) *endpoint.Router {
 
 func route(process daemon.Options, o apiOptions) *endpoint.Router {
 	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
-	o.Orders, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorSelf { return nil })
+	o.Admin, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorSelf { return nil })
 	addPaths(r, o)
 	admin.Route(r, admin.Options{Membership: new(voters)}) // the tests call none
 	return r

@@ -17,7 +17,7 @@ func TestAFlagWithoutEffectIsLogged(t *testing.T) {
 	var text strings.Builder
 	o := DefaultOptions()
 	cluster := o.Settings
-	cluster.MinCopies, cluster.Retries, cluster.Hold = 2, 5, protocol.Duration(time.Second)
+	cluster.MinReplicas, cluster.Retries, cluster.Hold = 2, 5, protocol.Duration(time.Second)
 	o.GivenFlags = []string{"name", "min-copies", "hold", "want-copies"}
 	o.logIgnoredFlags(cluster, zerolog.New(&text))
 	require.Equal(t, 2, strings.Count(text.String(), "a flag has no effect"))

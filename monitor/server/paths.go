@@ -29,7 +29,7 @@ type apiCoordinator interface {
 	// ConnClosed reports that a connection for heartbeats was closed.
 	ConnClosed(conn any)
 	// Propose applies a primary's proposal to the registry.
-	Propose(ctx context.Context, p *wire.Proposal) (wire.ProposalAnswer, error)
+	Propose(ctx context.Context, p *wire.Proposal) (wire.ProposalResponse, error)
 	// Cluster returns the current status, and History the past events.
 	Cluster() wire.Cluster
 	History() registry.History
@@ -38,10 +38,10 @@ type apiCoordinator interface {
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})
 	// Explain returns which nodes could take over, and why others could not.
 	Explain() (wire.Explain, error)
-	// Witnesses returns the nodes' reports, from which a lost registry could be rebuilt.
-	Witnesses() (wire.Witnesses, error)
-	// MapView returns the status of a map by its name.
-	MapView(name string) (wire.MapView, error)
+	// Evidence returns the nodes' reports, from which a lost registry could be rebuilt.
+	Evidence() (wire.Evidence, error)
+	// MapStatus returns the status of a map by its name.
+	MapStatus(name string) (wire.MapStatus, error)
 	// Users returns all users, without their passwords.
 	Users() wire.Users
 	// Ready returns why this monitor cannot do its work now, or nil.
@@ -56,7 +56,7 @@ type apiMembership interface {
 	RefreshMap(ctx context.Context, name string) error
 	// Self describes this monitor. Meet does too, in answer to another monitor's description.
 	Self() wire.MonitorSelf
-	Meet(who wire.MonitorSelf) wire.MonitorSelf
+	QueryPeer(who wire.MonitorSelf) wire.MonitorSelf
 	// Join admits a monitor that asks for it. Only the leader can do that.
 	Join(ctx context.Context, who wire.MonitorSelf) error
 	// TestBucket returns an error unless this monitor reaches a bucket, and its store passes the test.
@@ -70,7 +70,7 @@ type apiOptions struct {
 	Raft        http.Handler  // accepts Raft's connections from other monitors
 	Users       *access.Users // decides which maps a user may see; nil allows all
 	Requests    *requestTally
-	Orders      string // the lines that the index has for operators' orders
+	Admin       string // the lines that the index has for operators' orders
 }
 
 // api has the handlers of the paths that only a monitor serves. Those for nodes and other monitors are in
@@ -97,7 +97,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	r.Get(wire.PathUsers, serveValue(a, a.coordinator.Users))
 	r.Get(wire.PathEvents, a.events)
 	r.Post(wire.PathWaited, a.reply(a.waited))
-	r.Post(wire.PathMeet, a.reply(a.meet))
+	r.Post(wire.PathQueryPeer, a.reply(a.meet))
 	r.Post(wire.PathTestBucket, a.reply(a.testBucket))
 	r.Method(http.MethodGet, wire.PathRaft, o.Raft)
 	r.Group(func(r chi.Router) {
@@ -105,7 +105,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 		r.Post(wire.PathJoin, a.reply(a.join))
 		r.Post(wire.PathProposal, a.reply(a.propose))
 		r.Get("/v1/explain", serveResult(a, a.coordinator.Explain))
-		r.Get(wire.PathAdopt, serveResult(a, a.coordinator.Witnesses))
+		r.Get(wire.PathRebuild, serveResult(a, a.coordinator.Evidence))
 	})
 
 	r.AddCheck("/livez", live)
@@ -114,7 +114,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 		r.AddCheck(path, a.noCopy)
 	}
 	r.Options("/", live)
-	r.Get(uiserver.Path, uiserver.Index(a.users, index(o.Orders)))
+	r.Get(uiserver.Path, uiserver.Index(a.users, index(o.Admin)))
 	r.Get(webui.PathView, a.view)
 }
 
@@ -122,7 +122,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 func (a *api) reply(get func(http.ResponseWriter, *http.Request) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		v, err := get(w, r)
-		a.AnswerOrFail(w, r, v, err)
+		a.RespondOrFail(w, r, v, err)
 	}
 }
 
@@ -138,7 +138,7 @@ func serveResult[A any](a *api, get func() (A, error)) http.HandlerFunc {
 
 // maps answers with the maps that the user may read.
 func (a *api) maps(_ http.ResponseWriter, r *http.Request) (any, error) {
-	return slices.DeleteFunc(a.coordinator.Cluster().Maps, func(m wire.MapView) bool {
+	return slices.DeleteFunc(a.coordinator.Cluster().Maps, func(m wire.MapStatus) bool {
 		return a.users.MayRead(r.Context(), m.Map) != nil
 	}), nil
 }
@@ -160,15 +160,15 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	if code := problem.CodeOf(err); code == problem.NoSuchMap || code == problem.NoLeader {
 		id = protocol.NoMapID
 	}
-	if refusal := a.users.MayRead(r.Context(), id); refusal != nil && (err == nil || id == protocol.NoMapID) {
-		return nil, refusal
+	if rejection := a.users.MayRead(r.Context(), id); rejection != nil && (err == nil || id == protocol.NoMapID) {
+		return nil, rejection
 	}
 	return view, err
 }
 
 // visibleMap returns the status of a map, unless it is hidden during a restore.
-func (a *api) visibleMap(name string) (wire.MapView, error) {
-	view, err := a.coordinator.MapView(name)
+func (a *api) visibleMap(name string) (wire.MapStatus, error) {
+	view, err := a.coordinator.MapStatus(name)
 	if err != nil {
 		return view, err
 	}
@@ -183,13 +183,13 @@ func (a *api) view(w http.ResponseWriter, r *http.Request) {
 		a.membership.AtLeader(http.HandlerFunc(a.view)).ServeHTTP(w, r)
 		return
 	}
-	may := uiserver.RightsOf(r.Context(), a.users)
-	v := uiserver.NewView(a.Process.Name, status, may)
+	may := uiserver.PermissionsOf(r.Context(), a.users)
+	v := uiserver.NewStatus(a.Process.Name, status, may)
 	if may.All { // The tally covers the requests to all maps.
 		v.Hour = a.requests.summary()
 		v.Changes = a.requests.changes.Update(a.coordinator.History(), a.requests)
 	}
-	a.Answer(w, r, http.StatusOK, v)
+	a.Respond(w, r, http.StatusOK, v)
 }
 
 // live answers while the process runs.
@@ -218,7 +218,7 @@ func writeText(w http.ResponseWriter, status int, sentence string) {
 
 // waited receives the Go library's report of its failed and slow requests.
 func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
-	seen, err := endpoint.ReadOrder[wire.Waited](w, r)
+	seen, err := endpoint.ReadAdminRequest[wire.Waited](w, r)
 	if err == nil {
 		err = seen.Check()
 	}
@@ -247,7 +247,7 @@ func indexEntries() []indexEntry {
 		{"GET", "/v1/history", "the cluster's history"},
 		{"GET", wire.PathEvents, "the primary and all later events, as server-sent events"},
 		{"GET", "/v1/explain", "which nodes could take over, and why others could not"},
-		{"GET", wire.PathAdopt, "the nodes' last reports, from which a lost registry could be rebuilt"},
+		{"GET", wire.PathRebuild, "the nodes' last reports, from which a lost registry could be rebuilt"},
 		{"POST", "/v1/freeze", "stop this monitor's process for a while: {for}"},
 		{"GET", wire.PathUsers, "all users"},
 		{"GET", wire.PathClock, "this process's clock, for Understudy-Deadline: RUN.MS"},
@@ -265,7 +265,7 @@ func indexEntries() []indexEntry {
 		{"GET", "/metrics", "metrics for Prometheus"},
 		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},
 		{"POST", wire.PathProposal, "for nodes: a proposal to change an in-sync set"},
-		{"POST", wire.PathMeet, "for monitors: exchange descriptions"},
+		{"POST", wire.PathQueryPeer, "for monitors: exchange descriptions"},
 		{"POST", wire.PathJoin, "for monitors: join the registry"},
 		{"POST", wire.PathTestBucket, "for monitors: test a bucket before it is added"},
 		{"GET", rpc.Path, "for other processes and the Go library: client requests, on an upgraded connection"},

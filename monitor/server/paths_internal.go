@@ -25,7 +25,7 @@ func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 			return nil, err
 		}
 		// On an encrypted connection the sender is known, and a node may report only about itself.
-		sender := access.Peer{Encrypted: true, Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
+		sender := access.Peer{Encrypted: true, Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Incarnation: hb.Incarnation}
 		if peer.Encrypted && peer != sender {
 			err := problem.Errorf(problem.Forbidden, "a heartbeat of %s came from %s", hb.Name, peer.Name)
 			a.users.AuditDenial(r.Context(), "heartbeat", hb.Name, err)
@@ -47,7 +47,7 @@ func decodeHeartbeat(data []byte) (*wire.Heartbeat, error) {
 	if err := decodeMessage(data, hb, &hb.V); err != nil {
 		return nil, err
 	}
-	if err := protocol.CheckNode(hb.Name, hb.UUID, hb.Boot, hb.Address); err != nil {
+	if err := protocol.CheckNode(hb.Name, hb.UUID, hb.Incarnation, hb.Address); err != nil {
 		return nil, err
 	}
 	return hb, nil
@@ -62,7 +62,7 @@ func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 	}
 	peer := access.PeerOf(r.Context())
 	for _, change := range p.Changes() {
-		if by := change.Primary; peer.Role == access.RoleNode && (peer.UUID != by.UUID || peer.Boot != by.Boot) {
+		if by := change.Primary; peer.Role == access.RoleNode && (peer.UUID != by.UUID || peer.Incarnation != by.Incarnation) {
 			return nil, problem.Errorf(problem.Forbidden, "a proposal of another node came from %s", peer.Name)
 		}
 	}
@@ -75,7 +75,7 @@ func (a *api) meet(w http.ResponseWriter, r *http.Request) (any, error) {
 	if err := readMessage(w, r, &who, &who.V); err != nil {
 		return nil, err
 	}
-	self := a.membership.Meet(who)
+	self := a.membership.QueryPeer(who)
 	self.Waits, self.Reports = a.requests.local.Read(), a.requests.reports.Read()
 	self.LibraryWaits = a.requests.library.Read()
 	return self, nil
@@ -104,7 +104,7 @@ func (a *api) testBucket(w http.ResponseWriter, r *http.Request) (any, error) {
 
 // readMessage reads the request's body, and decodes it as decodeMessage does.
 func readMessage(w http.ResponseWriter, r *http.Request, message any, v *int) error {
-	data, err := web.ReadJSON(w, r, wire.MaxOrder)
+	data, err := web.ReadJSON(w, r, wire.MaxAdminRequest)
 	if err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func (f *fakeMembership) RefreshMap(context.Context, string) error { return nil 
 
 func (f *fakeMembership) Self() wire.MonitorSelf { return wire.MonitorSelf{V: wire.Format, Name: "m1"} }
 
-func (f *fakeMembership) Meet(who wire.MonitorSelf) wire.MonitorSelf {
+func (f *fakeMembership) QueryPeer(who wire.MonitorSelf) wire.MonitorSelf {
 	f.met = append(f.met, who)
 	return f.Self()
 }
@@ -66,7 +66,7 @@ func TestOnlyWhatTheLeaderDecidesIsPassedOn(t *testing.T) {
 		{"GET", "/v1/cluster"},
 		{"GET", "/v1/history"},
 		{"GET", "/readyz"},
-		{"POST", wire.PathMeet},
+		{"POST", wire.PathQueryPeer},
 		{"GET", wire.PathRaft},
 		{"PUT", "/v1/kv/k"},
 		{"GET", "/v1/state"},
@@ -83,10 +83,10 @@ func TestMonitorsMeetAndJoin(t *testing.T) {
 	require.Equal(t, "m2-x", p.joined[0].ID)
 	requireProblem(t, ask(t, a, "POST", wire.PathJoin, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
 
-	w := ask(t, a, "POST", wire.PathMeet, `{"v":1,"name":"m2","id":"m2-x"}`)
+	w := ask(t, a, "POST", wire.PathQueryPeer, `{"v":1,"name":"m2","id":"m2-x"}`)
 	require.Contains(t, w.Body.String(), `"name":"m1"`)
 	require.Equal(t, "m2-x", p.met[0].ID)
-	requireProblem(t, ask(t, a, "POST", wire.PathMeet, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
+	requireProblem(t, ask(t, a, "POST", wire.PathQueryPeer, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
 
 	p.err = problem.Errorf(problem.DuplicateNode, "another monitor named m2")
 	requireProblem(t, ask(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`), 409, problem.DuplicateNode, "m2")
@@ -99,7 +99,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	require.NoError(b, err)
 	o := DefaultOptions()
 	o.Data, o.Listen = b.TempDir(), l.Addr().String()
-	o.Settings.WantCopies = 1
+	o.Settings.ReplicationFactor = 1
 	require.NoError(b, l.Close())
 	ctx, stop := context.WithCancel(b.Context())
 	ended := make(chan error, 1)
@@ -121,7 +121,7 @@ func benchmarkHeartbeat(b *testing.B, monitor string, maps int, changed bool) {
 	hb := wire.Heartbeat{
 		V: wire.Format, Sees: map[string]string{"app2": wire.SeesUp, "app3": wire.SeesUp},
 		NodeReport: protocol.NodeReport{
-			Name: "app1", UUID: "0123456789abcdef0123456789abcdef", Boot: protocol.Boot{Count: 1, Nonce: "00c0ffee"},
+			Name: "app1", UUID: "0123456789abcdef0123456789abcdef", Incarnation: protocol.Incarnation{Count: 1, Nonce: "00c0ffee"},
 			Address: "127.0.0.1:9", Priority: 50, SeenMS: map[string]int64{"app2": 12, "app3": 345},
 		},
 	}

@@ -42,7 +42,7 @@ func TestHeartbeat(t *testing.T) {
 	send.Close()
 	require.Same(t, c.conns[0], <-c.closed)
 	require.Equal(t, "app1", c.beats[0].Name)
-	require.Equal(t, protocol.Boot{Count: 1, Nonce: "aa"}, c.beats[0].Boot)
+	require.Equal(t, protocol.Incarnation{Count: 1, Nonce: "aa"}, c.beats[0].Incarnation)
 	require.Equal(t, protocol.StateStandby, c.beats[0].State)
 }
 
@@ -58,7 +58,7 @@ func sender(t *testing.T, monitor http.Handler) *heartbeat.Sender {
 
 func TestBadMessages(t *testing.T) {
 	c := new(fakeCoordinator)
-	for _, path := range []string{wire.PathProposal, wire.PathMeet} {
+	for _, path := range []string{wire.PathProposal, wire.PathQueryPeer} {
 		for name, m := range map[string]struct {
 			body   string
 			status int
@@ -73,7 +73,7 @@ func TestBadMessages(t *testing.T) {
 			"another version":        {`{"v":2}`, 400, problem.UnsupportedVersion, "format 2"},
 			"another shape, version": {`{"v":2,"name":7,"change":7}`, 400, problem.UnsupportedVersion, "format 2"},
 			"wrong type":             {`{"v":1,"name":7,"change":7}`, 400, problem.BadRequest, "not valid"},
-			"too large":              {strings.Repeat(" ", wire.MaxOrder+1), 413, problem.TooLarge, "1048576"},
+			"too large":              {strings.Repeat(" ", wire.MaxAdminRequest+1), 413, problem.TooLarge, "1048576"},
 		} {
 			t.Run(path+" "+name, func(t *testing.T) {
 				requireProblem(t, ask(t, newAPI(c), "POST", path, m.body), m.status, m.code, m.words)
@@ -98,7 +98,7 @@ func TestProposal(t *testing.T) {
 	c := new(fakeCoordinator)
 	w := ask(t, newAPI(c), "POST", wire.PathProposal, `{"v":1,"cluster":"c1","change":{"version":7,"epoch":2,"in_sync":["u1"]}}`)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
-	var a wire.ProposalAnswer
+	var a wire.ProposalResponse
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &a))
 	require.Equal(t, protocol.Version(8), a.Config.Version)
 	require.Equal(t, protocol.Version(7), c.proposed[0].Change.Version)
@@ -227,10 +227,10 @@ func routesOf(t *testing.T, router chi.Routes) (routes []string) {
 // A node's certificate names its data directory and its start. Another node's heartbeat or
 // proposal comes by mistake, for example over a connection of an earlier start.
 func TestANodeSpeaksForItselfAlone(t *testing.T) {
-	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "aa"}}
+	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "aa"}}
 	other, earlier := app1, app1
 	other.Name, other.UUID = "app2", "u2"
-	earlier.Boot.Nonce = "ab"
+	earlier.Incarnation.Nonce = "ab"
 	for _, peer := range []access.Peer{app1, other, earlier, {}} {
 		c := new(fakeCoordinator)
 		api := newAPI(c)
@@ -256,7 +256,7 @@ func TestANodeSpeaksForItselfAlone(t *testing.T) {
 
 func TestEveryChangeOfAProposalMustBeItsSenders(t *testing.T) {
 	c := new(fakeCoordinator)
-	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "aa"}}
+	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "aa"}}
 	for more, status := range map[string]int{"u1": http.StatusOK, "u2": http.StatusForbidden} {
 		w := httptest.NewRecorder()
 		newAPI(c).ServeHTTP(w, httptest.NewRequestWithContext(access.WithPeer(t.Context(), app1), http.MethodPost, wire.PathProposal,
@@ -292,7 +292,7 @@ func TestAUserSeesOneMap(t *testing.T) {
 func TestWhatOperatorsAsk(t *testing.T) {
 	api := newAPI(new(fakeCoordinator))
 	require.JSONEq(t, `{"users":[{"name":"ann","can":"read","passwords":1}]}`, ask(t, api, "GET", wire.PathUsers, "").Body.String())
-	require.Contains(t, ask(t, api, "GET", wire.PathAdopt, "").Body.String(), `"heard":[{"name":"app1"`)
+	require.Contains(t, ask(t, api, "GET", wire.PathRebuild, "").Body.String(), `"heard":[{"name":"app1"`)
 	require.Contains(t, ask(t, api, "GET", "/v1/maps/orders", "").Body.String(), `{"map":7,"name":"orders"`)
 	require.Equal(t, "clients GET /v1/maps/orders/kv/k", ask(t, api, "GET", "/v1/maps/orders/kv/k", "").Body.String())
 	requireProblem(t, ask(t, newAPI(&fakeCoordinator{err: protocol.NoMap("users")}), "GET", "/v1/maps/users", ""), 404, problem.NoSuchMap, `there is no map "users": create it with`)

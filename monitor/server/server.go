@@ -87,7 +87,7 @@ func Run(ctx context.Context, o Options) error {
 			return fmt.Errorf("%w: it can only continue as a new monitor: list all monitors in --peers", err)
 		}
 		o.Log.Warn().Err(err).Msg("setting the log aside and restarting as a new monitor")
-		if err := consensus.SetAside(o.Data); err != nil {
+		if err := consensus.Quarantine(o.Data); err != nil {
 			return err
 		}
 	}
@@ -197,7 +197,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		Encryption:    o.EncryptionStatus,
 		DiskErr:       m.disk.Err,
 		HeartbeatAges: func() map[string]int64 { return m.coordinator.HeartbeatAges() },
-		Unreached:     func() map[string]protocol.Boot { return m.coordinator.Unreached() },
+		Unreached:     func() map[string]protocol.Incarnation { return m.coordinator.Unreached() },
 		OnChange:      func(registry.Registry) { changed() },
 		OnLeader:      func(bool) { changed() },
 		Log:           log.With().Str("component", "registry").Logger(),
@@ -209,9 +209,9 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		return nil, errors.Join(err, m.store.Close())
 	}
 	m.membership = consensus.NewMembership(m.store)
-	m.requests = newRequestTally(m.membership.Answers)
+	m.requests = newRequestTally(m.membership.Responds)
 	var compared sync.Once
-	o.Protocol.Stamp = rand.Text() // See pkg/protocol/DESIGN.md, "An old copy of the registry".
+	o.Protocol.Generation = rand.Text() // See pkg/protocol/DESIGN.md, "An old copy of the registry".
 	m.coordinator = coordinator.New(coordinator.Options{
 		Name:       o.Name,
 		Store:      m.store,
@@ -238,7 +238,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		Raft:        m.store.Link(),
 		Users:       m.users,
 		Requests:    m.requests,
-		Orders:      admin.Index(),
+		Admin:       admin.Index(),
 	})
 	admin.Route(m.port.Router, admin.Options{
 		Store: m.store, Coordinator: m.coordinator, Membership: m.membership, Users: m.users,
@@ -266,7 +266,7 @@ func (m *monitor) openPort(o Options, metrics *prometheus.Registry) {
 		Observe:         m.clientMetrics.observe,
 		Cluster:         func() string { return m.store.State().Cluster },
 		Size: func() int64 {
-			view, _ := m.coordinator.MapView(protocol.DefaultMapName) // After an error the size is 0.
+			view, _ := m.coordinator.MapStatus(protocol.DefaultMapName) // After an error the size is 0.
 			return view.Size.Bytes
 		},
 	})
@@ -282,7 +282,7 @@ func (m *monitor) configureReroute(o *reroute.Options) error {
 	if !ok {
 		return m.coordinator.UnknownMapError(id)
 	}
-	o.View = func() (reroute.View, <-chan struct{}) { return m.coordinator.View(id) }
+	o.Route = func() (reroute.Route, <-chan struct{}) { return m.coordinator.View(id) }
 	o.Log = o.Log.With().Str("map", name).Logger()
 	o.Reopened = func(r reroute.Reopening) { m.coordinator.Reopened(id, r) }
 	o.Resent = m.clientMetrics.resent
@@ -353,7 +353,7 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 			continue
 		}
 		status := m.coordinator.Cluster()
-		switch v := uiserver.NewView(name, status, uiserver.AllRights()); {
+		switch v := uiserver.NewStatus(name, status, uiserver.AllPermissions()); {
 		case ctx.Err() != nil: // The status of a stopped coordinator is empty.
 		case needsAttention(status):
 			level := zerolog.WarnLevel
@@ -376,7 +376,7 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 // of 1, the operator has chosen to do without failover.
 func needsAttention(c wire.Cluster) bool {
 	unexpected := diagnose.Check(c, time.Now()).Filter(func(f diagnose.Finding) bool {
-		return f.Code != diagnose.FailoverUnavailable || c.Settings.WantCopies > 1
+		return f.Code != diagnose.FailoverUnavailable || c.Settings.ReplicationFactor > 1
 	})
 	return unexpected.Worst() > diagnose.Info
 }

@@ -29,7 +29,7 @@ const (
 // memoryFlag is the source of a memory that the operator has set.
 const memoryFlag = "--memory"
 
-// UsableMemory returns how many bytes the process may use. [quota.SharesOf] divides them.
+// UsableMemory returns how many bytes the process may use. [quota.BudgetsOf] divides them.
 func (o Options) UsableMemory() int64 { return cmp.Or(o.Memory, assumedMemory) }
 
 // findMemory sets o.Memory from the machine, unless the flag has set it.
@@ -80,7 +80,7 @@ func (o Options) LimitHeap() {
 	if o.memorySource == "" {
 		return
 	}
-	shares := quota.SharesOf(o.Memory)
+	shares := quota.BudgetsOf(o.Memory)
 	heap := "GOMEMLIMIT"
 	if os.Getenv(heap) == "" {
 		debug.SetMemoryLimit(shares.Heap)

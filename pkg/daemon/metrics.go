@@ -43,12 +43,12 @@ func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 		return nil
 	}
 	for _, kind := range secure.Failures() {
-		refused := prometheus.NewCounterFunc(prometheus.CounterOpts{
+		rejected := prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name:        "understudy_connections_refused_total",
 			Help:        "Connections that were refused before their encryption was set up, by reason.",
 			ConstLabels: prometheus.Labels{"reason": string(kind)},
 		}, func() float64 { return float64(keys.Failed(kind)) })
-		if err := reg.Register(refused); err != nil {
+		if err := reg.Register(rejected); err != nil {
 			return fmt.Errorf("register understudy_connections_refused_total: %w", err)
 		}
 	}

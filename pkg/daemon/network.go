@@ -21,8 +21,8 @@ import (
 const (
 	// reachTimeout bounds [Network.Reaches]. Its callers probe once a second, so it is a little shorter than that.
 	reachTimeout = 990 * time.Millisecond
-	// maxProbeAnswer bounds how many bytes of the answer a probe reads.
-	maxProbeAnswer = 4096
+	// maxProbeResponse bounds how many bytes of the answer a probe reads.
+	maxProbeResponse = 4096
 )
 
 // Network is a daemon's access to the network: TCP in production, an in-memory network in
@@ -90,8 +90,8 @@ func (n Network) probe(ctx context.Context, address, path string, timeout time.D
 		return false
 	}
 	// Read the whole answer. Closing with unread data would reset the connection at the other end.
-	answer, _ := io.ReadAll(io.LimitReader(conn, maxProbeAnswer))
-	return len(answer) > 0
+	response, _ := io.ReadAll(io.LimitReader(conn, maxProbeResponse))
+	return len(response) > 0
 }
 
 // withoutEncryption returns n for a process that has no secret. Its listeners log attempts to connect with TLS.

@@ -61,7 +61,7 @@ type Options struct {
 func DefaultOptions() Options {
 	release, _ := version.Info()
 	return Options{
-		Program: protocol.Program{Release: release, Level: protocol.KnownLevel},
+		Program: protocol.Program{Release: release, FeatureLevel: protocol.KnownLevel},
 		Network: TCP(), Log: zerolog.Nop(),
 		Freeze: func(time.Duration) error { return errors.New("this process cannot be frozen") },
 	}

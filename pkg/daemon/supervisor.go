@@ -64,19 +64,19 @@ func (s Supervisor) Run(ctx context.Context, n Network, address string, log zero
 	}
 	reached, warned := false, false
 	for {
-		answered := n.probe(ctx, address, "/readyz", s.Watchdog/2)
+		responded := n.probe(ctx, address, "/readyz", s.Watchdog/2)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if answered || !reached {
+		if responded || !reached {
 			s.notify("WATCHDOG=1", log)
 		}
-		if !answered && !warned {
+		if !responded && !warned {
 			log.Warn().Str("address", address).Bool("will_be_ended", reached).
 				Msg("this process does not answer its own question on a new connection")
 		}
-		reached = reached || answered
-		warned = !answered
+		reached = reached || responded
+		warned = !responded
 		if wake.Sleep(ctx, wake.Until(s.Watchdog/6)) != nil {
 			return nil
 		}

@@ -21,7 +21,7 @@ const watchdog = 30 * time.Second
 
 // supervised runs play while a supervisor watches a process that answers on its port while answers
 // is true. said has the seconds at which it got each message.
-func supervised(t *testing.T, play func(answers *atomic.Bool, said map[string][]int)) {
+func supervised(t *testing.T, play func(responses *atomic.Bool, said map[string][]int)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		world := memnet.New(1)
@@ -29,7 +29,7 @@ func supervised(t *testing.T, play func(answers *atomic.Bool, said map[string][]
 		host := world.Host("a")
 		ln, err := host.Listen(t.Context(), "a:80")
 		require.NoError(t, err)
-		var answers atomic.Bool
+		var responses atomic.Bool
 		go func() {
 			for {
 				conn, err := ln.Accept()
@@ -39,7 +39,7 @@ func supervised(t *testing.T, play func(answers *atomic.Bool, said map[string][]
 				go func() {
 					defer conn.Close()
 					_, _ = conn.Read(make([]byte, 1000))
-					if !answers.Load() {
+					if !responses.Load() {
 						time.Sleep(time.Hour)
 					}
 					_, _ = conn.Write([]byte("HTTP/1.1 503 Service Unavailable\r\n\r\n"))
@@ -56,9 +56,9 @@ func supervised(t *testing.T, play func(answers *atomic.Bool, said map[string][]
 		n := Network{DialNew: func(ctx context.Context, network, address string) (net.Conn, error) {
 			return host.Dial(ctx, network, address)
 		}}
-		answers.Store(true)
+		responses.Store(true)
 		go func() { ended <- s.Run(ctx, n, ln.Addr().String(), zerolog.Nop()) }()
-		play(&answers, said)
+		play(&responses, said)
 		require.Equal(t, []int{0}, said["READY=1"])
 		stop()
 		require.NoError(t, <-ended)
@@ -86,9 +86,9 @@ func TestAProcessThatAnswersIsNotEnded(t *testing.T) {
 }
 
 func TestAHungProcessIsEnded(t *testing.T) {
-	supervised(t, func(answers *atomic.Bool, said map[string][]int) {
+	supervised(t, func(responses *atomic.Bool, said map[string][]int) {
 		time.Sleep(time.Minute + time.Second)
-		answers.Store(false)
+		responses.Store(false)
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		require.LessOrEqual(t, slices.Max(said["WATCHDOG=1"]), 61)

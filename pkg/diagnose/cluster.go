@@ -17,7 +17,7 @@ const maxBackupAge = 48 * time.Hour
 var cluster = Subject{Kind: KindCluster}
 
 func (c *checker) checkCluster() {
-	switch withData := c.NodesToAdopt(); {
+	switch withData := c.NodesForRebuild(); {
 	case c.Cluster.Cluster == "":
 		c.add(Finding{
 			Code: ClusterUnknown, Subject: cluster, Title: "the state of the cluster is unknown",
@@ -65,16 +65,16 @@ func (c *checker) checkMaps() {
 		switch {
 		case !m.Serving && !m.Hidden:
 			f.Code, f.Title = MapUnavailable, "no primary is known to serve"
-		case replicas < c.Settings.MinCopies && !m.Hidden:
+		case replicas < c.Settings.MinReplicas && !m.Hidden:
 			f.Code, f.Title = MapBelowMinReplicas, "writes are rejected"
-			detail = fmt.Sprintf("%d of %d required replicas in sync (min-copies)", replicas, c.Settings.MinCopies)
+			detail = fmt.Sprintf("%d of %d required replicas in sync (min-copies)", replicas, c.Settings.MinReplicas)
 		case !m.Failover.Possible && m.Failover.Candidate != "":
 			f.Code, f.Title = FailoverUnavailable, "failover is limited"
 		case !m.Serving, !m.Failover.Possible && c.ByNode == "":
 			f.Code, f.Title = FailoverUnavailable, "no failover is possible"
-		case replicas < c.Settings.WantCopies && !m.Hidden:
+		case replicas < c.Settings.ReplicationFactor && !m.Hidden:
 			f.Code, f.Title = MapDegraded, "replicas are missing"
-			detail = fmt.Sprintf("%d of %d in sync", replicas, c.Settings.WantCopies)
+			detail = fmt.Sprintf("%d of %d in sync", replicas, c.Settings.ReplicationFactor)
 		default:
 			continue
 		}
@@ -89,13 +89,13 @@ func (c *checker) checkMaps() {
 }
 
 // mapCause returns the most likely cause of a map's finding, or nil.
-func (c *checker) mapCause(m wire.MapView, monitorFault *Ref) *Ref {
+func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 	members := slices.Concat([]string{m.Primary}, m.InSync, m.Members)
 	cause := cmp.Or(c.cause(KindNode, members, nodeFaults...), c.cause(KindNode, members, DiskSlow, NodeNotReady))
-	if cause == nil && len(m.InSync) < c.Settings.WantCopies { // The faulty node may no longer be a member.
+	if cause == nil && len(m.InSync) < c.Settings.ReplicationFactor { // The faulty node may no longer be a member.
 		var eligible []string
 		for _, n := range c.Nodes {
-			if !n.Follower {
+			if !n.Async {
 				eligible = append(eligible, n.Name)
 			}
 		}
@@ -109,7 +109,7 @@ func (c *checker) mapCause(m wire.MapView, monitorFault *Ref) *Ref {
 	case !m.Failover.Possible: // A failover must be stored by the leader.
 		cause = cmp.Or(cause, c.cause(KindMonitor, []string{c.Leader}, DiskFailed, DiskSlow))
 	}
-	if len(m.InSync) >= c.Settings.MinCopies { // Resuming failover would not bring back a replica.
+	if len(m.InSync) >= c.Settings.MinReplicas { // Resuming failover would not bring back a replica.
 		cause = cmp.Or(cause, c.clusterCause(FailoverPaused))
 	}
 	return cmp.Or(c.clusterCause(RegistryLost, NoNodes), cause)
@@ -123,7 +123,7 @@ func (c *checker) checkCertificates() {
 			Code: CertExpiring, Subject: Subject{KindMonitor, name}, Title: "the --tls-cert of " + name + " expires soon",
 			Message: e.CertificateProblem(name, c.now),
 		}
-		if slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Name == name }) {
+		if slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Name == name }) {
 			f.Subject.Kind = KindNode
 		}
 		running++
@@ -148,7 +148,7 @@ func (c *checker) checkCertificates() {
 // checkUpgrade reports why the feature level is below the highest one that a process supports.
 func (c *checker) checkUpgrade() {
 	level := c.HighestLevel()
-	if level == c.Level || c.ByNode != "" { // A node does not know the versions of the monitors.
+	if level == c.FeatureLevel || c.ByNode != "" { // A node does not know the versions of the monitors.
 		return
 	}
 	var unknown []string
@@ -181,41 +181,41 @@ func (c *checker) checkVIP() {
 	primary, next, inSync := c.defaultRoles()
 	owner := primary // the node whose --vip the others must match
 	for _, n := range c.Nodes {
-		if owner.VirtualAddress.Address == "" {
+		if owner.VIP.Address == "" {
 			owner = n
 		}
 	}
-	address := owner.VirtualAddress.Address
+	address := owner.VIP.Address
 	if address == "" {
 		return
 	}
 	var unanswered *Ref
 	for _, n := range c.Nodes {
-		switch v, s := n.VirtualAddress, (Subject{KindNode, n.Name}); {
+		switch v, s := n.VIP, (Subject{KindNode, n.Name}); {
 		case n.State == protocol.StateUnreachable || n.Removed:
-		case v.Trouble != "":
-			c.report(VIPUnusable, s, nil, n.Name+" cannot use the virtual address "+v.Address, v.Trouble)
+		case v.Fault != "":
+			c.report(VIPUnusable, s, nil, n.Name+" cannot use the virtual address "+v.Address, v.Fault)
 		case v.Address != address && (v.Address != "" || slices.Contains(inSync, n.Name)):
 			c.report(VIPUnusable, s, nil, n.Name+" would not take the virtual address "+address+" of "+owner.Name,
 				"start it with the same --vip")
-		case v.Unanswered && n.Name != primary.Name && primary.VirtualAddress.State == protocol.AddressHeld &&
-			primary.VirtualAddress.Usable && primary.Closed == "":
+		case v.Unanswered && n.Name != primary.Name && primary.VIP.State == protocol.AddressHeld &&
+			primary.VIP.Usable && primary.Closed == "":
 			c.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual address "+address+" on "+primary.Name,
 				"either may be at fault, so the address stays. Check the firewalls and the network of both. "+
 					"If clients get no response either, run", "understudy switchover")
 			unanswered = &Ref{VIPUnusable, s}
 		}
 	}
-	lacks := func(n wire.NodeView) bool {
-		return n.Name != "" && (n.VirtualAddress.Address != address || n.VirtualAddress.Trouble != "")
+	lacks := func(n wire.NodeStatus) bool {
+		return n.Name != "" && (n.VIP.Address != address || n.VIP.Fault != "")
 	}
 	f := Finding{Code: VIPAtRisk, Subject: cluster, Cause: c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)}
 	switch {
-	case primary.VirtualAddress.Trouble != "":
+	case primary.VIP.Fault != "":
 		f.Code, f.Title = VIPDown, "clients cannot reach the virtual address "+address
 		// A last choice takes over only from a primary that has failed.
 		lastChoice := next.Disk.Full || next.Maintenance || next.Removed
-		if next.VirtualAddress.Usable && !lacks(next) && !lastChoice {
+		if next.VIP.Usable && !lacks(next) && !lastChoice {
 			f.Command = "understudy switchover"
 			f.Message = f.Title + ": " + next.Name + " could hold it. It takes over after 3 s, unless a fault " +
 				"caused a switchover in the last ten minutes. To skip that wait, run " + f.Command
@@ -235,8 +235,8 @@ func (c *checker) checkVIP() {
 
 // defaultRoles returns the default map's primary, its failover candidate and its in-sync set. A node is the zero value
 // if there is none, or if it is unreachable.
-func (c *checker) defaultRoles() (primary, next wire.NodeView, inSync []string) {
-	i := slices.IndexFunc(c.Maps, func(m wire.MapView) bool { return m.Map == protocol.DefaultMap })
+func (c *checker) defaultRoles() (primary, next wire.NodeStatus, inSync []string) {
+	i := slices.IndexFunc(c.Maps, func(m wire.MapStatus) bool { return m.Map == protocol.DefaultMap })
 	if i < 0 {
 		return primary, next, nil
 	}

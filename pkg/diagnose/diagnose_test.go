@@ -18,17 +18,17 @@ var now = time.Date(2026, 3, 14, 0, 0, 0, 0, time.UTC)
 func healthy() wire.Cluster {
 	c := wire.Cluster{
 		Cluster: wire.BoundedClusterID(strings.Repeat("a", 32)), Leader: "m1", Settings: protocol.DefaultSettings(),
-		Monitors: []wire.MonitorView{{Name: "m1", Address: "10.0.0.3:1", Reachable: true}},
-		Nodes: []wire.NodeView{
+		Monitors: []wire.MonitorStatus{{Name: "m1", Address: "10.0.0.3:1", Reachable: true}},
+		Nodes: []wire.NodeStatus{
 			{Name: "app1", UUID: "u1", Address: "10.0.0.1:2", State: protocol.StatePrimary},
 			{Name: "app2", UUID: "u2", Address: "10.0.0.2:2", State: protocol.StateStandby},
 		},
 	}
 	for i := range 30 {
-		c.Maps = append(c.Maps, wire.MapView{
+		c.Maps = append(c.Maps, wire.MapStatus{
 			Map: protocol.MapID(i), Name: fmt.Sprint("map", i), Epoch: 1, Primary: "app1", Serving: true,
 			InSync: []string{"app1", "app2"}, Members: []string{"app1", "app2"},
-			Failover: wire.FailoverView{Possible: true, Candidate: "app2"},
+			Failover: wire.FailoverStatus{Possible: true, Candidate: "app2"},
 		})
 	}
 	return c
@@ -37,12 +37,12 @@ func healthy() wire.Cluster {
 func loseStandby(c *wire.Cluster) {
 	c.Nodes[1].State = protocol.StateUnreachable
 	for i := range c.Maps {
-		c.Maps[i].InSync, c.Maps[i].Failover = []string{"app1"}, wire.FailoverView{Reason: "app2 is down: start it again"}
+		c.Maps[i].InSync, c.Maps[i].Failover = []string{"app1"}, wire.FailoverStatus{Reason: "app2 is down: start it again"}
 	}
 }
 
 func addWitness(c *wire.Cluster) {
-	c.Monitors = []wire.MonitorView{
+	c.Monitors = []wire.MonitorStatus{
 		{Name: "m1", Address: "10.0.0.1:1", Reachable: true},
 		{Name: "m2", Address: "10.0.0.2:1", Reachable: true},
 		{Name: "vote", Address: "https://s3.example.org/votes/shop", Reachable: true},
@@ -70,7 +70,7 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		{"NODE_DOWN > FAILOVER_UNAVAILABLE", "app2 is down", loseStandby},
 		{"NODE_DOWN > MAP_BELOW_MIN_REPLICAS", "app2 is down", func(c *wire.Cluster) {
 			loseStandby(c)
-			c.Settings.MinCopies = 2
+			c.Settings.MinReplicas = 2
 		}},
 		{"DISK_FAILED > FAILOVER_UNAVAILABLE > NODE_DOWN", "app2 has a failed disk", func(c *wire.Cluster) {
 			loseStandby(c)
@@ -78,42 +78,42 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		}},
 		{"NODE_DATA_MISSING > FAILOVER_UNAVAILABLE", "app2 is running with an empty data directory", func(c *wire.Cluster) {
 			loseStandby(c)
-			c.Refused = []wire.Witness{{Name: "app2", UUID: "new", Address: c.Nodes[1].Address, Why: "app2 is down"}}
+			c.Rejected = []wire.NodeEvidence{{Name: "app2", UUID: "new", Address: c.Nodes[1].Address, Why: "app2 is down"}}
 		}},
 		{"DISK_FULL > PRIMARY_DISK_UNWRITABLE DISK_FULL", "app1 has a full disk and app2 has a full disk", func(c *wire.Cluster) {
 			c.Nodes[0].Disk.Full, c.Nodes[1].Disk.Full = true, true
 		}},
 		{"FAILOVER_PAUSED > FAILOVER_UNAVAILABLE", "automatic failover is paused", func(c *wire.Cluster) {
-			c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverView{}
+			c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverStatus{}
 		}},
 		{"MAP_BELOW_MIN_REPLICAS FAILOVER_PAUSED", "", func(c *wire.Cluster) {
-			c.Settings.Paused, c.Settings.MinCopies = true, 3
+			c.Settings.Paused, c.Settings.MinReplicas = true, 3
 		}},
 		{"MONITORS_UNREACHABLE > MONITOR_DOWN > MONITOR_DOWN", "app1 cannot reach any monitor", func(c *wire.Cluster) {
 			c.ByNode, c.Leader = "app1", "" // The node's list lacks the witness.
-			c.Monitors = []wire.MonitorView{{Name: "a", Address: "10.0.0.1:1"}, {Name: "b", Address: "10.0.0.2:1"}}
+			c.Monitors = []wire.MonitorStatus{{Name: "a", Address: "10.0.0.1:1"}, {Name: "b", Address: "10.0.0.2:1"}}
 		}},
 		{"WITNESS_UNUSABLE > MACHINE_CRITICAL", "monitor m2 cannot use the bucket", func(c *wire.Cluster) {
 			addWitness(c)
-			c.Monitors[1].BucketTrouble = "timeout"
+			c.Monitors[1].WitnessFault = "timeout"
 		}},
 		{"MONITOR_DOWN > MACHINE_CRITICAL", "monitor m2 is down or unreachable", func(c *wire.Cluster) {
 			addWitness(c)
 			c.Monitors[1].Reachable = false
 		}},
 		{"MONITOR_COLOCATED", "app1 and m1 are on the same machine", func(c *wire.Cluster) { c.Monitors[0].Address = "10.0.0.1:1" }},
-		{"NODE_REJECTED", "the monitors reject app9", func(c *wire.Cluster) { c.Refused = []wire.Witness{{Name: "app9"}} }},
+		{"NODE_REJECTED", "the monitors reject app9", func(c *wire.Cluster) { c.Rejected = []wire.NodeEvidence{{Name: "app9"}} }},
 		{"STRAY_REPLICA", "app2 is a spare, but keeps its replica of map a", func(c *wire.Cluster) {
-			c.Nodes[1].Maps = []wire.NodeMapView{{Name: "a", State: protocol.StateSpare}}
+			c.Nodes[1].Maps = []wire.NodeMapStatus{{Name: "a", State: protocol.StateSpare}}
 		}},
 		{"REPLICATION_FAILING > NODE_NOT_READY", "app2 cannot replicate map a", func(c *wire.Cluster) {
-			c.Nodes[1].State, c.Nodes[1].Maps = protocol.StateCatchingUp, []wire.NodeMapView{{Name: "a", Trouble: "timeout"}}
+			c.Nodes[1].State, c.Nodes[1].Maps = protocol.StateCatchingUp, []wire.NodeMapStatus{{Name: "a", Fault: "timeout"}}
 		}},
 		{"", "", func(c *wire.Cluster) { c.LastBackup = now.Add(-maxBackupAge) }},
 		{"BACKUP_OVERDUE", "there was no complete backup for more than two days", func(c *wire.Cluster) {
 			c.LastBackup = now.Add(-maxBackupAge - 1)
 		}},
-		{"MAP_DEGRADED", "", func(c *wire.Cluster) { c.Settings.WantCopies = 3 }},
+		{"MAP_DEGRADED", "", func(c *wire.Cluster) { c.Settings.ReplicationFactor = 3 }},
 	} {
 		c := healthy()
 		test.change(&c)
@@ -134,15 +134,15 @@ func TestCheck_MemoryNearLimit(t *testing.T) {
 	require.Contains(t, problem(85<<20+1), "Writes that would exceed the limit are rejected")
 	require.NotContains(t, problem(100<<20), "It may run out of memory")
 	require.Contains(t, problem(100<<20+1), "It may run out of memory")
-	c.Nodes[0].Follower = true
+	c.Nodes[0].Async = true
 	require.Contains(t, problem(90<<20), "No write is rejected")
 }
 
 // A last choice takes over after a crash, but a working primary does not hand over to it.
 func TestCheck_PredictsNoVIPHandoverToLastChoice(t *testing.T) {
 	c := healthy()
-	c.Nodes[0].VirtualAddress = protocol.VirtualAddress{Address: "10.0.0.100", Trouble: "no carrier"}
-	c.Nodes[1].VirtualAddress = protocol.VirtualAddress{Address: "10.0.0.100", Usable: true}
+	c.Nodes[0].VIP = protocol.VIP{Address: "10.0.0.100", Fault: "no carrier"}
+	c.Nodes[1].VIP = protocol.VIP{Address: "10.0.0.100", Usable: true}
 	require.Equal(t, "understudy switchover", Check(c, now).With(VIPDown)[0].Command)
 	c.Nodes[1].Disk.Full = true
 	require.Empty(t, Check(c, now).With(VIPDown)[0].Command)
@@ -166,6 +166,6 @@ func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
 
 func TestCheck_PauseHidesNoOtherReason(t *testing.T) {
 	c := healthy()
-	c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverView{Reason: "the registry is an old copy"}
+	c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverStatus{Reason: "the registry is an old copy"}
 	require.Contains(t, Check(c, now).With(FailoverUnavailable)[0].Message, "the registry is an old copy")
 }

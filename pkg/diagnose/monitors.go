@@ -19,18 +19,18 @@ func (c *checker) checkMonitors() {
 		if m.StalledMS > 0 { // The probe of a stalled disk fails, too.
 			diskFault = c.report(DiskSlow, s, nil, "the disk of monitor "+m.Name+" hangs, or is very slow",
 				fmt.Sprintf("a write has waited for %d s", m.StalledMS/1000))
-		} else if m.DiskTrouble != "" {
+		} else if m.DiskFault != "" {
 			diskFault = c.add(Finding{
-				Code: DiskFailed, Subject: s, Title: "monitor " + m.Name + " cannot write to its disk", Message: m.DiskTrouble,
+				Code: DiskFailed, Subject: s, Title: "monitor " + m.Name + " cannot write to its disk", Message: m.DiskFault,
 			})
 		}
 		switch {
 		case !m.Reachable:
 			c.report(MonitorDown, s, cmp.Or(diskFault, c.clusterCause(MonitorsUnreachable)),
 				"monitor "+m.Name+" is down or unreachable", "start it, or check its network")
-		case m.BucketTrouble != "":
+		case m.WitnessFault != "":
 			f := Finding{Code: WitnessUnusable, Subject: s, Title: "monitor " + m.Name + " cannot use the bucket"}
-			f.Message = m.BucketTrouble
+			f.Message = m.WitnessFault
 			if len(processes) == 2 {
 				f.Message += ": " + m.Name + " cannot continue without " + processes[1-i].Name
 			}
@@ -38,10 +38,10 @@ func (c *checker) checkMonitors() {
 		}
 	}
 	witness, hasWitness := c.Bucket()
-	if witness.BucketTrouble != "" {
+	if witness.WitnessFault != "" {
 		c.add(Finding{
 			Code: WitnessUnusable, Subject: cluster, Title: "the remaining monitor cannot use the bucket",
-			Message: witness.BucketTrouble + ": it continues alone only until it restarts or stalls",
+			Message: witness.WitnessFault + ": it continues alone only until it restarts or stalls",
 		})
 	}
 	if hasWitness && len(processes) == 1 {
@@ -87,7 +87,7 @@ func (c *checker) checkColocation(hasWitness bool) {
 func (c *checker) checkMachines() {
 	var critical, mismatched []string
 	for _, n := range c.Nodes {
-		isInSync := func(m wire.MapView) bool { return slices.Contains(m.InSync, n.Name) }
+		isInSync := func(m wire.MapStatus) bool { return slices.Contains(m.InSync, n.Name) }
 		if CheckMachineLoss(c.Monitors, n.Address) != nil && slices.ContainsFunc(c.Maps, isInSync) {
 			critical = append(critical, n.Name)
 		}
@@ -110,7 +110,7 @@ func (c *checker) checkMachines() {
 
 // CheckMachineLoss returns an error if monitors with a witness would lose their quorum with the machine at address.
 // It returns nil if there is no witness, or if all monitors share a loopback address, where only processes can fail.
-func CheckMachineLoss(monitors []wire.MonitorView, address string) error {
+func CheckMachineLoss(monitors []wire.MonitorStatus, address string) error {
 	c := wire.Cluster{Monitors: monitors}
 	lost, left, loopback := splitMonitors(c, address)
 	switch _, hasWitness := c.Bucket(); {
@@ -119,9 +119,9 @@ func CheckMachineLoss(monitors []wire.MonitorView, address string) error {
 		return errors.New("no monitor runs on another machine")
 	case !left[0].Reachable:
 		return fmt.Errorf("monitor %s is unreachable", left[0].Name)
-	case left[0].StalledMS > 0, left[0].DiskTrouble != "":
+	case left[0].StalledMS > 0, left[0].DiskFault != "":
 		return fmt.Errorf("monitor %s cannot write to its disk", left[0].Name)
-	case left[0].BucketTrouble != "":
+	case left[0].WitnessFault != "":
 		return fmt.Errorf("monitor %s cannot use the bucket", left[0].Name)
 	}
 	return nil
@@ -129,7 +129,7 @@ func CheckMachineLoss(monitors []wire.MonitorView, address string) error {
 
 // splitMonitors returns the names of the monitors on the machine at address, the other monitors, and whether address
 // is a loopback address. Processes count as being on one machine if their addresses have the same host.
-func splitMonitors(c wire.Cluster, address string) (there []string, others []wire.MonitorView, loopback bool) {
+func splitMonitors(c wire.Cluster, address string) (there []string, others []wire.MonitorStatus, loopback bool) {
 	host := hostOf(address)
 	for _, m := range c.MonitorProcesses() {
 		if hostOf(m.Address) == host {

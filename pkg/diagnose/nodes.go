@@ -28,9 +28,9 @@ var transitions = map[protocol.State]string{
 
 func (c *checker) checkNodes() {
 	differences := c.Differences()
-	down := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeView) bool { return n.State != protocol.StateUnreachable })
+	down := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeStatus) bool { return n.State != protocol.StateUnreachable })
 	// The most recent failure comes first, so that it becomes the headline.
-	slices.SortStableFunc(down, func(a, b wire.NodeView) int { return cmp.Compare(a.HeartbeatAgeMS, b.HeartbeatAgeMS) })
+	slices.SortStableFunc(down, func(a, b wire.NodeStatus) int { return cmp.Compare(a.HeartbeatAgeMS, b.HeartbeatAgeMS) })
 	for _, n := range down {
 		c.checkUnreachable(n, slices.ContainsFunc(differences, func(d wire.Difference) bool { return d.Of == n.Name }))
 	}
@@ -42,10 +42,10 @@ func (c *checker) checkNodes() {
 	for _, n := range c.Nodes {
 		c.checkReplicas(n)
 	}
-	inRegistryLost := c.NodesToAdopt()
-	for _, w := range c.Refused {
+	inRegistryLost := c.NodesForRebuild()
+	for _, w := range c.Rejected {
 		cause := c.cause(KindNode, []string{w.Name}, NodeDataMissing, NodeDown)
-		isRegisteredAddress := slices.ContainsFunc(down, func(n wire.NodeView) bool { return n.Address == w.Address })
+		isRegisteredAddress := slices.ContainsFunc(down, func(n wire.NodeStatus) bool { return n.Address == w.Address })
 		if slices.Contains(inRegistryLost, w.Name) || (cause != nil && cause.Code == NodeDataMissing && isRegisteredAddress) {
 			continue
 		}
@@ -84,9 +84,9 @@ func DescribeUnanswered(monitor string, nodes []string, timeout time.Duration) s
 
 // checkUnreachable reports a node whose registered process sends no heartbeats. reached is true if another node can
 // still connect to it.
-func (c *checker) checkUnreachable(n wire.NodeView, reached bool) {
+func (c *checker) checkUnreachable(n wire.NodeStatus, reached bool) {
 	s := Subject{KindNode, n.Name}
-	for _, w := range c.Refused {
+	for _, w := range c.Rejected {
 		hasData := slices.ContainsFunc(w.Maps, func(m protocol.MapReport) bool { return m.Epoch > 0 })
 		if w.Name == n.Name && w.UUID != n.UUID && !hasData {
 			c.report(NodeDataMissing, s, nil, n.Name+" is running with an empty data directory",
@@ -103,7 +103,7 @@ func (c *checker) checkUnreachable(n wire.NodeView, reached bool) {
 		advice+", or run understudy join on its machine if its address has changed")
 }
 
-func (c *checker) checkDiskFailed(n wire.NodeView) *Ref {
+func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {
 	if n.Disk.Failed == "" {
 		return nil
 	}
@@ -114,7 +114,7 @@ func (c *checker) checkDiskFailed(n wire.NodeView) *Ref {
 }
 
 // checkRunning reports the faults of a node that sends heartbeats.
-func (c *checker) checkRunning(n wire.NodeView) {
+func (c *checker) checkRunning(n wire.NodeStatus) {
 	s := Subject{KindNode, n.Name}
 	diskFault := c.checkDiskFailed(n)
 	switch {
@@ -127,7 +127,7 @@ func (c *checker) checkRunning(n wire.NodeView) {
 		c.report(DiskSlow, s, nil, "the disk of "+n.Name+" hangs, or is very slow",
 			fmt.Sprintf("a write has waited for %d s", n.Disk.OldestUnsyncedMS/1000))
 	}
-	if diskFault != nil && slices.ContainsFunc(c.Maps, func(m wire.MapView) bool { return m.Primary == n.Name && !m.Hidden }) {
+	if diskFault != nil && slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Hidden }) {
 		c.add(Finding{
 			Code: PrimaryDiskUnwritable, Subject: s, Cause: diskFault,
 			Title: "the primary " + n.Name + " cannot store writes",
@@ -162,45 +162,45 @@ func (c *checker) checkRunning(n wire.NodeView) {
 }
 
 // checkReplicas reports the state of a node's replicas, with one finding per code for all maps.
-func (c *checker) checkReplicas(n wire.NodeView) {
+func (c *checker) checkReplicas(n wire.NodeStatus) {
 	s := Subject{KindNode, n.Name}
 	var failing, stray, slow []string
-	var trouble string
+	var fault string
 	var delayMS int64
-	var furthest wire.NodeMapView
+	var furthest wire.NodeMapStatus
 	for _, m := range n.Maps {
-		if m.Trouble != "" {
-			failing, trouble = append(failing, m.Name), cmp.Or(trouble, m.Trouble)
+		if m.Fault != "" {
+			failing, fault = append(failing, m.Name), cmp.Or(fault, m.Fault)
 		}
-		if m.State == protocol.StateSpare && !n.Follower {
+		if m.State == protocol.StateSpare && !n.Async {
 			stray = append(stray, m.Name)
 		}
 		if m.WriteDelayMS > 0 {
 			slow, delayMS = append(slow, m.Name), max(delayMS, m.WriteDelayMS)
 		}
-		if m.CopiesBehindMS > furthest.CopiesBehindMS {
+		if m.ReplicaLagMS > furthest.ReplicaLagMS {
 			furthest = m
 		}
 	}
 	ownFault, cause := c.cause(KindNode, []string{n.Name}, nodeFaults...), c.replicationCause(n)
 	if len(failing) > 0 {
-		cause = c.report(ReplicationFailing, s, cause, n.Name+" cannot replicate "+mapNames(failing), trouble)
+		cause = c.report(ReplicationFailing, s, cause, n.Name+" cannot replicate "+mapNames(failing), fault)
 	}
 	if state, ok := transitions[n.State]; ok && ownFault == nil {
 		c.add(Finding{Code: NodeNotReady, Subject: s, Cause: cause, Title: n.Name + " " + state})
 	}
-	if n.Follower && furthest.CopiesBehindMS >= maxAsyncLag.Milliseconds() {
+	if n.Async && furthest.ReplicaLagMS >= maxAsyncLag.Milliseconds() {
 		c.report(AsyncStandbyLagging, s, cause,
 			"the asynchronous standby "+n.Name+" is behind in map "+furthest.Name, furthest.Behind())
 	}
 	if len(stray) > 0 {
 		c.report(StrayReplica, s, cause, n.Name+" is a spare, but keeps its replica of "+mapNames(stray),
-			fmt.Sprintf("it is deleted once the primary confirms an in-sync set of %d", c.Settings.WantCopies))
+			fmt.Sprintf("it is deleted once the primary confirms an in-sync set of %d", c.Settings.ReplicationFactor))
 	}
 	if len(slow) > 0 {
 		impact := fmt.Sprintf("it adds about %d ms to writes in %s", delayMS, mapNames(slow))
-		if c.Settings.MinCopies > 1 {
-			impact += fmt.Sprintf(" (writes are rejected while fewer than %d replicas are in sync)", c.Settings.MinCopies)
+		if c.Settings.MinReplicas > 1 {
+			impact += fmt.Sprintf(" (writes are rejected while fewer than %d replicas are in sync)", c.Settings.MinReplicas)
 		}
 		c.suggest(StandbySlow, s, "standby "+n.Name+" is slow",
 			impact+". Check its disk and network, or continue without its replicas:", "understudy node maintenance "+n.Name+" on")
@@ -208,7 +208,7 @@ func (c *checker) checkReplicas(n wire.NodeView) {
 }
 
 // replicationCause returns the fault of a node, or of a primary that it depends on. It returns nil if there is none.
-func (c *checker) replicationCause(n wire.NodeView) *Ref {
+func (c *checker) replicationCause(n wire.NodeStatus) *Ref {
 	var primaries []string
 	for _, m := range c.Maps {
 		if !m.Serving && !slices.Contains(primaries, m.Primary) {
@@ -230,7 +230,7 @@ func (c *checker) checkMemory() {
 	}
 	for _, n := range c.Nodes {
 		size := assigned[n.Name]
-		if n.Follower {
+		if n.Async {
 			size = total
 		}
 		if n.State != protocol.StateUnreachable || size > 0 { // The last report of a replaced node does not count.
@@ -240,7 +240,7 @@ func (c *checker) checkMemory() {
 			continue
 		}
 		impact := "No write is rejected for that, but it may run out of memory"
-		if n.Memory.Binds(c.Cluster.Cluster) && !n.Follower {
+		if n.Memory.Binds(c.Cluster.Cluster) && !n.Async {
 			impact = "Writes that would exceed the limit are rejected"
 			if size > n.Memory.Maps { // It joined with too little memory, or its limit was lowered.
 				impact = "It may run out of memory, and writes that add data are rejected"

@@ -90,7 +90,7 @@ func (f Findings) Headline() string {
 }
 
 // Verdict returns the headline followed by the summary.
-func (f Findings) Verdict(maps []wire.MapView) string {
+func (f Findings) Verdict(maps []wire.MapStatus) string {
 	headline, summary := f.Headline(), f.Summary(maps)
 	if headline == "" || Sentence(headline) == summary {
 		return summary
@@ -99,7 +99,7 @@ func (f Findings) Verdict(maps []wire.MapView) string {
 }
 
 // Summary describes the impact on clients: whether maps are served, and what a failure of a primary would do.
-func (f Findings) Summary(maps []wire.MapView) string {
+func (f Findings) Summary(maps []wire.MapStatus) string {
 	count := func(code Code) int { return len(f.With(code)) }
 	if blocking := f.With(ClusterUnknown, RegistryLost, NoNodes, RestoreIncomplete); len(blocking) > 0 {
 		return Sentence(blocking[0].Title)
@@ -125,8 +125,8 @@ func (f Findings) Summary(maps []wire.MapView) string {
 }
 
 // risk returns a clause with the main risk to maps that are all served, or "".
-func (f Findings) risk(maps []wire.MapView) string {
-	noCandidate := len(slices.DeleteFunc(slices.Clone(maps), func(m wire.MapView) bool { return m.Failover.Candidate != "" }))
+func (f Findings) risk(maps []wire.MapStatus) string {
+	noCandidate := len(slices.DeleteFunc(slices.Clone(maps), func(m wire.MapStatus) bool { return m.Failover.Candidate != "" }))
 	switch {
 	case f.Has(VIPDown):
 		return f.With(VIPDown)[0].Title
@@ -148,7 +148,7 @@ func (f Findings) risk(maps []wire.MapView) string {
 
 // Successor names the node that would take over a map. With several standbys that is only the first choice, because
 // the monitor skips a standby that has sent no heartbeat since the primary failed.
-func Successor(m wire.MapView) string {
+func Successor(m wire.MapStatus) string {
 	if len(m.InSync) > 2 {
 		return m.Failover.Candidate + " or another standby in sync"
 	}
@@ -156,7 +156,7 @@ func Successor(m wire.MapView) string {
 }
 
 // objectPhrase refers to n of the maps: "it", or "2 of them". If n covers all maps, the word all replaces the number.
-func objectPhrase(maps []wire.MapView, n int, all string) string {
+func objectPhrase(maps []wire.MapStatus, n int, all string) string {
 	switch {
 	case len(maps) == 1:
 		return "it"
@@ -167,7 +167,7 @@ func objectPhrase(maps []wire.MapView, n int, all string) string {
 }
 
 // subjectPhrase begins a sentence about n of the maps, with the singular or the plural of a verb: "2 of 5 maps have".
-func subjectPhrase(maps []wire.MapView, n int, singular, plural string) string {
+func subjectPhrase(maps []wire.MapStatus, n int, singular, plural string) string {
 	switch {
 	case len(maps) == 1:
 		return "Map " + maps[0].Name + " " + singular

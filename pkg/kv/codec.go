@@ -719,12 +719,12 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 // AppendResult appends the answer to a transaction.
 func AppendResult(b []byte, r *TxnResult) []byte {
 	b = append(AppendHeader(b, &r.Header), bit(r.Repeated, bitRepeated))
-	return AppendOutcome(binary.AppendUvarint(b, uint64(r.Copies)), &r.Outcome)
+	return AppendOutcome(binary.AppendUvarint(b, uint64(r.Replicas)), &r.Outcome)
 }
 
 // Result reads the answer to a transaction.
 func (d *Decoder) Result() *TxnResult {
-	r := &TxnResult{Header: d.Header(), Repeated: d.Byte()&bitRepeated != 0, Copies: d.limit()}
+	r := &TxnResult{Header: d.Header(), Repeated: d.Byte()&bitRepeated != 0, Replicas: d.limit()}
 	r.Outcome = d.Outcome()
 	return r
 }

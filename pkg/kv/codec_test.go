@@ -167,7 +167,7 @@ func (g gen) outcome(depth int) Outcome {
 }
 
 func (g gen) result() *TxnResult {
-	return &TxnResult{Header: g.header(), Outcome: g.outcome(2), Copies: g.limit(), Repeated: g.flag()}
+	return &TxnResult{Header: g.header(), Outcome: g.outcome(2), Replicas: g.limit(), Repeated: g.flag()}
 }
 
 func (g gen) event() Event {

@@ -39,7 +39,7 @@ func TestParseKey(t *testing.T) {
 		require.Equal(t, ID{Key: text}, id)
 		require.Equal(t, text, id.AsKey())
 	}
-	const answers = "a key that an answer named"
+	const responses = "a key that an answer named"
 	for text, why := range map[string]string{
 		"":                              "has 0 bytes: it has 1 to 64",
 		strings.Repeat("k", MaxIDKey+1): "has 65 bytes",
@@ -47,27 +47,27 @@ func TestParseKey(t *testing.T) {
 		"a\tb":                          "printable ASCII",
 		" a":                            "begins nor ends with a space",
 
-		"us1.":                                                             answers,
-		"us1.mine":                                                         answers,
+		"us1.":                                                             responses,
+		"us1.mine":                                                         responses,
 		"us1." + strings.Repeat("A", 1<<20):                                "…",
-		"us1." + someName + ".1042":                                        answers, // no serial
-		"us1." + someName + ".1042.17.":                                    answers,
-		"us1." + someName + ".1042.17.12":                                  answers,
-		"us1." + someName + ".1042.0":                                      answers,
-		"us1." + someName + ".+1042.17":                                    answers,
-		"us1." + someName + ".01042.17":                                    answers,
-		"us1." + someName + "..17":                                         answers,
-		"us1." + someName + ".x.17":                                        answers,
-		"us1." + someName + ".1042. 17":                                    answers,
-		"us1." + someName + ".18446744073709551616.17":                     answers, // above 64 bits
-		"us1.AAAAAAAAAAAAAAAAAAAAAA.1042.17":                               answers, // no session
-		"us1." + someName[1:] + ".1042.17":                                 answers,
-		"us1." + someName + "A.1042.17":                                    answers,
-		"us1." + someName + "==.1042.17":                                   answers,
-		"us1." + strings.Replace(someName, "_", "/", 1) + ".1042.17":       answers, // another alphabet
-		"us1." + someName[:21] + "R.1042.17":                               answers, // bits that count for nothing
-		"us1." + someName[:10] + "\n" + someName[11:] + ".1042.17":         answers,
-		"us1." + someName[:10] + "\n" + someName[10:21] + "Q" + ".1042.17": answers,
+		"us1." + someName + ".1042":                                        responses, // no serial
+		"us1." + someName + ".1042.17.":                                    responses,
+		"us1." + someName + ".1042.17.12":                                  responses,
+		"us1." + someName + ".1042.0":                                      responses,
+		"us1." + someName + ".+1042.17":                                    responses,
+		"us1." + someName + ".01042.17":                                    responses,
+		"us1." + someName + "..17":                                         responses,
+		"us1." + someName + ".x.17":                                        responses,
+		"us1." + someName + ".1042. 17":                                    responses,
+		"us1." + someName + ".18446744073709551616.17":                     responses, // above 64 bits
+		"us1.AAAAAAAAAAAAAAAAAAAAAA.1042.17":                               responses, // no session
+		"us1." + someName[1:] + ".1042.17":                                 responses,
+		"us1." + someName + "A.1042.17":                                    responses,
+		"us1." + someName + "==.1042.17":                                   responses,
+		"us1." + strings.Replace(someName, "_", "/", 1) + ".1042.17":       responses, // another alphabet
+		"us1." + someName[:21] + "R.1042.17":                               responses, // bits that count for nothing
+		"us1." + someName[:10] + "\n" + someName[11:] + ".1042.17":         responses,
+		"us1." + someName[:10] + "\n" + someName[10:21] + "Q" + ".1042.17": responses,
 	} {
 		id, err := ParseKey(text)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err), "%.80s", text)

@@ -23,7 +23,7 @@
 // library. Applications should not use it:
 //   - The binary codec: [Decoder], [Meter], [ErrMalformed], [TxnWrites], and all functions whose names begin with
 //     Append.
-//   - The interface between the parts of a cluster: [Service], [ByMap] and [Refusing], with [RangeRequest],
+//   - The interface between the parts of a cluster: [Service], [ByMap] and [Rejecting], with [RangeRequest],
 //     [RangeResult], [Read], [Level], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
 //     [Room], [ReadWithin] and [NoLease].
 //   - Request ids, which the library assigns by itself: [ID], [SessionID], [ParseKey], [CheckIDKey] and [Txn.Hash].
@@ -147,18 +147,18 @@ func (m ByMap) Watch(ctx context.Context, w *WatchRequest) (Watcher, error) {
 	return s.Watch(ctx, w)
 }
 
-// Refusing is the [Service] of a process without a replica. It returns Why for every
+// Rejecting is the [Service] of a process without a replica. It returns Why for every
 // request.
-type Refusing struct{ Why error }
+type Rejecting struct{ Why error }
 
 // Range implements [Service].
-func (r Refusing) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, r.Why }
+func (r Rejecting) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, r.Why }
 
 // Txn implements [Service].
-func (r Refusing) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, r.Why }
+func (r Rejecting) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, r.Why }
 
 // Watch implements [Service].
-func (r Refusing) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, r.Why }
+func (r Rejecting) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, r.Why }
 
 // Lease implements [Service].
-func (r Refusing) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, r.Why }
+func (r Rejecting) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, r.Why }

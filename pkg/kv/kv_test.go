@@ -26,7 +26,7 @@ func TestRevisionAsText(t *testing.T) {
 
 func TestRefusing(t *testing.T) {
 	why := errors.New("no replica")
-	var s Service = Refusing{why}
+	var s Service = Rejecting{why}
 	_, err := s.Range(context.Background(), nil)
 	require.Equal(t, why, err)
 	_, err = s.Txn(context.Background(), nil)

@@ -75,8 +75,8 @@ func (m memcached) say(text string) error {
 	return err
 }
 
-// answer sends the result of a write, unless the request has noreply.
-func (m memcached) answer(words []string, text string, err error) error {
+// respond sends the result of a write, unless the request has noreply.
+func (m memcached) respond(words []string, text string, err error) error {
 	if err != nil {
 		text = "SERVER_ERROR " + strings.ReplaceAll(err.Error(), "\n", " ")
 	}
@@ -94,7 +94,7 @@ func (m memcached) get(ctx context.Context, keys []string, unique bool) error {
 	}
 	res, err := m.data.Txn(ctx, &read)
 	if err != nil {
-		return m.answer(nil, "", err)
+		return m.respond(nil, "", err)
 	}
 	for i := range keys {
 		for _, e := range res.Op(i).Entries {
@@ -125,7 +125,7 @@ func (m memcached) store(ctx context.Context, name string, words []string) error
 		return err
 	}
 	if words[1] != "0" || words[2] != "0" {
-		return m.answer(words, "SERVER_ERROR flags and expiry are not kept: send 0", nil)
+		return m.respond(words, "SERVER_ERROR flags and expiry are not kept: send 0", nil)
 	}
 	write := kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: words[0], Value: string(value[:size])}}}
 	switch name {
@@ -138,9 +138,9 @@ func (m memcached) store(ctx context.Context, name string, words []string) error
 	}
 	res, err := m.data.Txn(ctx, &write)
 	if err == nil && !res.Succeeded {
-		return m.answer(words, "NOT_STORED", nil)
+		return m.respond(words, "NOT_STORED", nil)
 	}
-	return m.answer(words, "STORED", err)
+	return m.respond(words, "STORED", err)
 }
 
 // swap writes if the key has not changed since "gets". Otherwise it checks whether the
@@ -158,19 +158,19 @@ func (m memcached) swap(ctx context.Context, words []string, write kv.Txn) error
 	res, err := m.data.Txn(ctx, &write)
 	switch {
 	case err != nil || res.Succeeded:
-		return m.answer(words, "STORED", err)
+		return m.respond(words, "STORED", err)
 	case len(res.Op(0).Entries) == 0:
-		return m.answer(words, "NOT_FOUND", nil)
+		return m.respond(words, "NOT_FOUND", nil)
 	}
-	return m.answer(words, "EXISTS", nil)
+	return m.respond(words, "EXISTS", nil)
 }
 
 func (m memcached) delete(ctx context.Context, words []string) error {
 	res, err := m.data.Txn(ctx, &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: words[0]}}})
 	if err == nil && res.Op(0).Count == 0 {
-		return m.answer(words, "NOT_FOUND", nil)
+		return m.respond(words, "NOT_FOUND", nil)
 	}
-	return m.answer(words, "DELETED", err)
+	return m.respond(words, "DELETED", err)
 }
 
 // TestMemcached sends requests to the front end, line by line.
@@ -202,10 +202,10 @@ func TestMemcached(t *testing.T) {
 	} {
 		_, err := io.WriteString(here, step[0]+"\r\n")
 		require.NoError(t, err)
-		answer := make([]byte, len(step[1])+2)
-		_, err = io.ReadFull(in, answer)
+		response := make([]byte, len(step[1])+2)
+		_, err = io.ReadFull(in, response)
 		require.NoError(t, err)
-		require.Equal(t, step[1]+"\r\n", string(answer), step[0])
+		require.Equal(t, step[1]+"\r\n", string(response), step[0])
 	}
 	data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.NoPrimary, "there is no primary now") }
 	_, err := io.WriteString(here, "set a 0 0 1\r\nx\r\nquit\r\n")

@@ -377,7 +377,7 @@ func (c *Cond) check() error {
 type TxnResult struct {
 	Header
 	Outcome
-	Copies int // number of replicas that have the write on disk
+	Replicas int // number of replicas that have the write on disk
 	// Repeated means that the transaction was applied before, and this is the stored
 	// answer.
 	Repeated bool

@@ -53,14 +53,14 @@ const (
 
 // The codes for a cluster that cannot answer now. The request was not carried out, and may be sent again.
 const (
-	NotPrimary   Code = "not_primary"    // the node is not the primary
-	Fenced       Code = "fenced"         // the node has been replaced as the primary
-	NoPrimary    Code = "no_primary"     // no primary could be reached in time
-	NoLeader     Code = "no_leader"      // the monitors have no leader
-	TooFewCopies Code = "too_few_copies" // too few replicas are in sync
-	DiskFull     Code = "disk_full"      // the primary's disk is full
-	Overloaded   Code = "overloaded"     // too many requests are waiting, or an answer took too long
-	TooLate      Code = "too_late"       // an operator's order arrived after its sender had given up
+	NotPrimary     Code = "not_primary"    // the node is not the primary
+	Fenced         Code = "fenced"         // the node has been replaced as the primary
+	NoPrimary      Code = "no_primary"     // no primary could be reached in time
+	NoLeader       Code = "no_leader"      // the monitors have no leader
+	TooFewReplicas Code = "too_few_copies" // too few replicas are in sync
+	DiskFull       Code = "disk_full"      // the primary's disk is full
+	Overloaded     Code = "overloaded"     // too many requests are waiting, or an answer took too long
+	TooLate        Code = "too_late"       // an operator's order arrived after its sender had given up
 )
 
 // OutcomeUnknown means that a write may or may not have been applied. See [Error.Key] for how to repeat it safely.
@@ -82,7 +82,7 @@ const (
 	ExitFailed      = 1 // the command has failed for a reason not listed here
 	ExitUsage       = 2 // the command line is not valid
 	ExitUnavailable = 3 // the cluster could not answer
-	ExitRefused     = 4 // the cluster has refused the request
+	ExitRejected    = 4 // the cluster has refused the request
 )
 
 // Meaning describes a code.
@@ -95,34 +95,34 @@ type Meaning struct {
 var meanings = map[Code]Meaning{
 	BadRequest:         {false, ExitFailed, "the request is not valid"},
 	NotFound:           {false, ExitFailed, "there is no such thing"},
-	NoSuchMap:          {false, ExitRefused, "there is no such map"},
-	NotUpdatable:       {false, ExitRefused, "the profile does not allow this key to be updated"},
+	NoSuchMap:          {false, ExitRejected, "there is no such map"},
+	NotUpdatable:       {false, ExitRejected, "the profile does not allow this key to be updated"},
 	TooLarge:           {false, ExitFailed, "the request is over a limit"},
-	PreconditionFailed: {false, ExitRefused, "the condition does not hold"},
-	IDReused:           {false, ExitRefused, "the request id was used for another request"},
-	SessionExpired:     {false, ExitRefused, "the map no longer remembers this session"},
+	PreconditionFailed: {false, ExitRejected, "the condition does not hold"},
+	IDReused:           {false, ExitRejected, "the request id was used for another request"},
+	SessionExpired:     {false, ExitRejected, "the map no longer remembers this session"},
 	NotPrimary:         {true, ExitUnavailable, "this node is not the primary"},
 	Fenced:             {true, ExitUnavailable, "this node has been replaced as the primary"},
 	NoPrimary:          {true, ExitUnavailable, "there is no primary now"},
 	NoLeader:           {true, ExitUnavailable, "the monitors have no leader now"},
-	TooFewCopies:       {true, ExitUnavailable, "too few replicas are in sync"},
+	TooFewReplicas:     {true, ExitUnavailable, "too few replicas are in sync"},
 	DiskFull:           {true, ExitUnavailable, "the disk is full"},
-	OutOfMemory:        {false, ExitRefused, "the map has reached its size limit"},
+	OutOfMemory:        {false, ExitRejected, "the map has reached its size limit"},
 	Overloaded:         {true, ExitUnavailable, "too many requests are waiting"},
 	OutcomeUnknown:     {false, ExitUnavailable, "the write may or may not have been applied"},
 	TooLate:            {true, ExitUnavailable, "the order was read after its sender had given up"},
-	Compacted:          {false, ExitRefused, "this revision is no longer kept"},
+	Compacted:          {false, ExitRejected, "this revision is no longer kept"},
 	FutureRevision:     {false, ExitFailed, "the map has not reached this revision"},
-	KeyNotFound:        {false, ExitRefused, "a key whose value or lease was to be kept does not exist"},
-	LeaseNotFound:      {false, ExitRefused, "there is no such lease"},
-	LeaseExists:        {false, ExitRefused, "the lease exists already"},
-	WouldLoseData:      {false, ExitRefused, "acknowledged writes could be lost"},
-	StaleVersion:       {false, ExitRefused, "the state has changed since it was read"},
-	WrongCluster:       {false, ExitRefused, "this belongs to another cluster"},
-	DuplicateNode:      {false, ExitRefused, "another node has this name or directory"},
-	RegistryBehind:     {false, ExitRefused, "the registry is older than the nodes"},
-	Unauthenticated:    {false, ExitRefused, "the sender is not known"},
-	Forbidden:          {false, ExitRefused, "this is not allowed"},
+	KeyNotFound:        {false, ExitRejected, "a key whose value or lease was to be kept does not exist"},
+	LeaseNotFound:      {false, ExitRejected, "there is no such lease"},
+	LeaseExists:        {false, ExitRejected, "the lease exists already"},
+	WouldLoseData:      {false, ExitRejected, "acknowledged writes could be lost"},
+	StaleVersion:       {false, ExitRejected, "the state has changed since it was read"},
+	WrongCluster:       {false, ExitRejected, "this belongs to another cluster"},
+	DuplicateNode:      {false, ExitRejected, "another node has this name or directory"},
+	RegistryBehind:     {false, ExitRejected, "the registry is older than the nodes"},
+	Unauthenticated:    {false, ExitRejected, "the sender is not known"},
+	Forbidden:          {false, ExitRejected, "this is not allowed"},
 	UnsupportedVersion: {false, ExitFailed, "the message is of another version"},
 }
 

@@ -38,7 +38,7 @@ func TestMeaningsAgreeWithThemselves(t *testing.T) {
 		t.Run(string(c), func(t *testing.T) {
 			require.NotEmpty(t, m.Title)
 			require.Equal(t, m, c.Meaning())
-			require.Contains(t, []int{ExitFailed, ExitUnavailable, ExitRefused}, m.Exit)
+			require.Contains(t, []int{ExitFailed, ExitUnavailable, ExitRejected}, m.Exit)
 			if m.Retryable {
 				require.Equal(t, ExitUnavailable, m.Exit)
 			}

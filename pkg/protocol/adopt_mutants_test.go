@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// adoptMutants lists the rules for adoptions.
-func adoptMutants() []mutant.Mutant {
+// rebuildMutants lists the rules for adoptions.
+func rebuildMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("an adoption that may lose writes needs --force", "failover/internal/rebuild/rebuild.go", "if len(p.risks) > 0 && !req.Force {", "if false {"),
 		mutant.One("a longer journal has more records", "failover/internal/rebuild/rebuild.go", "case replica.Position.Compare(chosen.Position) > 0:", "case false:"),
@@ -37,11 +37,11 @@ func adoptMutants() []mutant.Mutant {
 		mutant.One("an adoption does not lower epoch or version", "registry/adopt.go", "case m.Epoch <= config.Epoch || m.Version <= config.Version:", "case false:"),
 		mutant.One("an adoption does not exceed what replicas accept", "registry/adopt.go", "case !protocol.IsPossible(m.Epoch, at) || !protocol.IsPossible(m.Version, at):", "case false:"),
 		mutant.One("after an adoption only the named copy is in sync", "registry/adopt.go", "[]protocol.UUID{m.Primary.UUID},", "slices.Clone(m.Members),"),
-		mutant.One("an adoption that may lose writes counts as an override", "registry/adopt.go", "if a.Loss != \"\" {\n\t\t\tconfig.OverrideEpoch", "if false {\n\t\t\tconfig.OverrideEpoch"),
+		mutant.One("an adoption that may lose writes counts as an override", "registry/adopt.go", "if a.Loss != \"\" {\n\t\t\tconfig.ForcedEpoch", "if false {\n\t\t\tconfig.ForcedEpoch"),
 		mutant.One("the registry takes over the nodes' cluster", "registry/adopt.go", "reg.Former, reg.Cluster = reg.Cluster, a.Cluster", "_ = a.Cluster"),
 		mutant.One("nodes that joined the new cluster are removed from the registry", "registry/adopt.go", "reg.Committed = nil, nil, nil, nil", "reg.Committed = reg.Nodes, nil, nil, nil"),
 		mutant.One("a replaced boot is remembered", "registry/adopt.go", "n.Replaced = append(n.Replaced, was)", "_ = was"),
-		mutant.One("an empty registry takes empty journals", "registry/node.go", "c.Journal > 0 && c.Journal < r.Adopted", "c.Journal > 0"),
+		mutant.One("an empty registry takes empty journals", "registry/node.go", "c.Journal > 0 && c.Journal < r.Rebuilt", "c.Journal > 0"),
 		mutant.One("a registry accepts only journals of its own cluster", "registry/node.go", "c.Cluster == r.Cluster && c.Journal", "c.Journal"),
 		mutant.One("no new map while the registry of an old one may be lost", "failover/members.go", "\tif f.config.Epoch > 0 {", "\tif true {"),
 		mutant.One("the same when the members are already chosen", "failover/members.go", "\tif f.config.Epoch > 0 {", "\tif f.config.Epoch > 0 || len(f.config.Members) > 0 {"),
@@ -49,20 +49,20 @@ func adoptMutants() []mutant.Mutant {
 		mutant.One("the same for nodes of this cluster", "failover/members.go", "\tnode, found := f.m.admission.RejectedWithData(f.now)\n\tswitch {", "\tnode, found := f.m.admission.RejectedWithData(f.now)\n\tfound = found && node.Cluster != f.m.reg.Cluster\n\tswitch {"),
 		mutant.One("a node that is gone does not delay the first primary", "failover/internal/admission/rejected.go", " > 0) && p.isRunning(now) {", " > 0) {"),
 		mutant.One("the number of refused nodes is bounded", "failover/internal/admission/rejected.go", "len(c.rejected) >= MaxRejected", "len(c.rejected) >= 99*MaxRejected"),
-		mutant.One("the newest boot of a refused node counts", "failover/internal/admission/rejected.go", "report.Boot.Count >= c.rejected[i].Report.Boot.Count", "true"),
-		mutant.One("an unknown stamp allows an adoption", "failover/internal/rebuild/rebuild.go", "if !p.reg.Stamps.Knows(n.Stamp) {", "if false {"),
+		mutant.One("the newest boot of a refused node counts", "failover/internal/admission/rejected.go", "report.Incarnation.Count >= c.rejected[i].Report.Incarnation.Count", "true"),
+		mutant.One("an unknown stamp allows an adoption", "failover/internal/rebuild/rebuild.go", "if !p.reg.Generations.Knows(n.Generation) {", "if false {"),
 		mutant.One("a node that knows the others only from an old copy needs force, by its stamp", "failover/internal/rebuild/rebuild.go", "if p.knowsOnlyStaleRegistry(n) {", "if false {"),
 		mutant.One("a primary that serves with an unknown stamp knows the others", "failover/internal/rebuild/rebuild.go", " && !replica.Serving {", " {"),
-		mutant.One("an adoption skips stamps", "failover/internal/rebuild/rebuild.go", "command.Stamps += GenerationLeap", "_ = command"),
-		mutant.One("a primary with an unknown stamp changes no in-sync set", "registry/insync.go", "case !r.Stamps.Knows(c.Stamp):", "case false:"),
+		mutant.One("an adoption skips stamps", "failover/internal/rebuild/rebuild.go", "command.Generations += GenerationLeap", "_ = command"),
+		mutant.One("a primary with an unknown stamp changes no in-sync set", "registry/insync.go", "case !r.Generations.Knows(c.Generation):", "case false:"),
 		mutant.One("a node keeps an unknown stamp", "registry/stamp.go", " && s.Knows(stored) {", " {"),
-		mutant.One("each start has a stamp of its own", "failover/housekeeping.go", "m.reg.Stamps.Newest().ID != m.stampID() || ", ""),
-		mutant.One("the stamp of a refused node counts", "failover/facts.go", "if f.hasUnknownStamp(report) &&", "if false &&"),
+		mutant.One("each start has a stamp of its own", "failover/housekeeping.go", "m.reg.Generations.Latest().ID != m.generationID() || ", ""),
+		mutant.One("the stamp of a refused node counts", "failover/facts.go", "if f.hasUnknownGeneration(report) &&", "if false &&"),
 		mutant.One("an adopted node does not count as silent", "failover/node.go", "else if !w.matches(last.Report) {", "else {"),
 	}
 }
 
 // TestAdoptMutants requires that the tests of adoptions find every mutant.
 func TestAdoptMutants(t *testing.T) {
-	mutanttest.Run(t, adoptMutants(), mutant.Trial{Package: "./...", Tests: "^TestRebuild_|^TestRejected_|TestAn?[^M]*Adopt|Lost|Stranger|OldCopy|Missed|RegistryChecks|ABirth|Stamp"}, nil)
+	mutanttest.Run(t, rebuildMutants(), mutant.Trial{Package: "./...", Tests: "^TestRebuild_|^TestRejected_|TestAn?[^M]*Rebuild|Lost|Stranger|OldCopy|Missed|RegistryChecks|ABirth|Generation"}, nil)
 }

@@ -10,7 +10,7 @@ import (
 // backupMutants lists the rules for the record of backups.
 func backupMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("the record needs its level", "registry/backup.go", "Require(protocol.BackupLevel,", "Require(protocol.Level(0),"),
+		mutant.One("the record needs its level", "registry/backup.go", "Require(protocol.BackupLevel,", "Require(protocol.FeatureLevel(0),"),
 		mutant.One("the backup is of this cluster", "registry/backup.go", "r.Cluster != reg.Cluster", "false"),
 	}
 }

@@ -125,7 +125,7 @@ func (r *MapReport) equal(o *MapReport) bool {
 		r.Epoch == o.Epoch && r.Version == o.Version && r.Serving == o.Serving && r.Unverified == o.Unverified &&
 		r.Position == o.Position && r.Durable == o.Durable && r.Commit == o.Commit &&
 		r.Keys == o.Keys && r.Bytes == o.Bytes && r.Written == o.Written && r.BusyMS == o.BusyMS &&
-		r.Upstream == o.Upstream && r.Trouble == o.Trouble && slices.Equal(r.Peers, o.Peers)
+		r.Upstream == o.Upstream && r.Fault == o.Fault && slices.Equal(r.Peers, o.Peers)
 }
 
 func (c *MapConfig) id() MapID { return c.Map }
@@ -134,8 +134,8 @@ func (c *MapConfig) id() MapID { return c.Map }
 func (c *MapConfig) equal(o *MapConfig) bool {
 	return c.Map == o.Map && c.Name == o.Name && c.Version == o.Version && c.Epoch == o.Epoch &&
 		c.Primary == o.Primary && slices.Equal(c.InSync, o.InSync) && maps.Equal(c.Addresses, o.Addresses) &&
-		slices.Equal(c.Leaving, o.Leaving) && slices.Equal(c.Down, o.Down) && slices.Equal(c.HeldOut, o.HeldOut) &&
-		slices.Equal(c.Members, o.Members) && slices.Equal(c.Followers, o.Followers) &&
-		c.OverrideEpoch == o.OverrideEpoch && c.Hidden == o.Hidden && c.Placed == o.Placed &&
+		slices.Equal(c.Leaving, o.Leaving) && slices.Equal(c.Down, o.Down) && slices.Equal(c.InMaintenance, o.InMaintenance) &&
+		slices.Equal(c.Members, o.Members) && slices.Equal(c.AsyncStandbys, o.AsyncStandbys) &&
+		c.ForcedEpoch == o.ForcedEpoch && c.Hidden == o.Hidden && c.Placed == o.Placed &&
 		c.Relieved.Equal(o.Relieved)
 }

@@ -28,8 +28,8 @@ func changesMutants() []mutant.Mutant {
 // batchMutants lists the rules for batches of the registry's commands.
 func batchMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a refused command leaves nothing in a batch", "registry/registry.go", "!copied || !c.refusesBeforeWriting()", "!copied"),
-		mutant.One("a batch has no copy after a refusal", "registry/registry.go", "if refusals[i] == nil {", "if copied = true; refusals[i] == nil {"),
+		mutant.One("a refused command leaves nothing in a batch", "registry/registry.go", "!copied || !c.rejectsBeforeWriting()", "!copied"),
+		mutant.One("a batch has no copy after a refusal", "registry/registry.go", "if rejections[i] == nil {", "if copied = true; rejections[i] == nil {"),
 		mutant.One("a batch copies the history", "registry/registry.go", "slices.Clip(r.History)", "r.History"),
 	}
 }

@@ -10,6 +10,6 @@ import (
 
 func TestAFollowerInSyncIsNotPassive(t *testing.T) {
 	f := []protocol.UUID{"F"}
-	require.True(t, protocol.MapConfig{Followers: f}.IsPassive("F"))
-	require.False(t, protocol.MapConfig{Followers: f, InSync: f}.IsPassive("F"))
+	require.True(t, protocol.MapConfig{AsyncStandbys: f}.IsPassive("F"))
+	require.False(t, protocol.MapConfig{AsyncStandbys: f, InSync: f}.IsPassive("F"))
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestUpstream(t *testing.T) {
-	rec := MapConfig{Primary: ReplicaBoot{UUID: "c"}, InSync: []UUID{"e", "c", "a", "d"}, Members: []UUID{"a", "b", "c", "d", "e"}}
+	rec := MapConfig{Primary: ReplicaIncarnation{UUID: "c"}, InSync: []UUID{"e", "c", "a", "d"}, Members: []UUID{"a", "b", "c", "d", "e"}}
 	for me, want := range map[UUID]UUID{"a": "c", "d": "a", "e": "d", "b": "c", "x": "c"} {
 		require.Equal(t, want, rec.Upstream(me), "of %s", me)
 	}
@@ -23,7 +23,7 @@ func TestUpstream(t *testing.T) {
 func TestUpstreamsMakeARow(t *testing.T) {
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		rec := MapConfig{Primary: ReplicaBoot{UUID: UUID(fmt.Sprint(rng.IntN(9)))}}
+		rec := MapConfig{Primary: ReplicaIncarnation{UUID: UUID(fmt.Sprint(rng.IntN(9)))}}
 		for i := range 9 {
 			u := UUID(fmt.Sprint(i))
 			rec.Members = append(rec.Members, u)

@@ -25,7 +25,7 @@ func mutants() []mutant.Mutant {
 	// Only replicas in sync have an address, so the check of the address would refuse the others, too.
 	anyAddress := mutant.Edit{
 		File: "registry/promote.go",
-		Old:  "case !birth && config.Addresses[",
+		Old:  "case !bootstrap && config.Addresses[",
 		New:  "case config.IsInSync(p.Primary.UUID) && config.Addresses[",
 	}
 	return []mutant.Mutant{
@@ -41,7 +41,7 @@ func mutants() []mutant.Mutant {
 		mutant.One("ChangeInSync names the version it was decided on", "registry/insync.go", versionOfChange,
 			strings.Replace(versionOfChange, "r.checkVersion(c.Map, c.Version)", "r.checkVersion(c.Map, r.Maps[c.Map].Version)", 1)),
 		{Rule: "Promote takes only a replica of the in-sync set", Edits: []mutant.Edit{
-			{File: "registry/promote.go", Old: outside, New: "case !birth && !config.IsMember(p.Primary.UUID):"},
+			{File: "registry/promote.go", Old: outside, New: "case !bootstrap && !config.IsMember(p.Primary.UUID):"},
 			anyAddress,
 			{File: "failover/promote.go", Old: "for _, u := range f.config.InSync {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded", New: "for _, u := range f.config.Members {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded"},
 		}},
@@ -78,15 +78,15 @@ func mutants() []mutant.Mutant {
 		mutant.One("a standby commits only what its disk holds", "replication/standby.go",
 			"min(r.standby.primaryCommit, r.durable, r.standby.matched)", "min(r.standby.primaryCommit, r.last.Seq)"),
 		mutant.One("a read waits for a confirm that is sent after it arrived", "replication/primary.go",
-			"p.startDueRound(now)\n\treturn next", "p.startDueRound(now)\n\treturn min(next, p.newestRound)"),
+			"p.startDueRound(now)\n\treturn next", "p.startDueRound(now)\n\treturn min(next, p.latestRound)"),
 		mutant.One("a read does not share an overlapping round that is in flight", "replication/primary.go",
-			"next := p.newestRound + 1", "if p.rounds.inFlight > 1 {\n\t\treturn p.newestRound\n\t}\n\tnext := p.newestRound + 1"),
+			"next := p.latestRound + 1", "if p.rounds.inFlight > 1 {\n\t\treturn p.latestRound\n\t}\n\tnext := p.latestRound + 1"),
 		mutant.One("a confirmation does not count for later rounds in flight", "replication/primary.go",
-			"standby.answeredRound = max(standby.answeredRound, number)", "standby.answeredRound = max(standby.answeredRound, number)\n\t\tif p.rounds.inFlight > 1 {\n\t\t\tstandby.answeredRound = p.newestRound\n\t\t}"),
+			"standby.ackedRound = max(standby.ackedRound, number)", "standby.ackedRound = max(standby.ackedRound, number)\n\t\tif p.rounds.inFlight > 1 {\n\t\t\tstandby.ackedRound = p.latestRound\n\t\t}"),
 		mutant.One("a read at a primary with standbys waits for a confirm", "replication/primary.go",
-			"next := p.newestRound + 1", "if p.rounds.inFlight == 0 {\n\t\treturn 0\n\t}\n\tnext := p.newestRound + 1"),
-		mutant.One("a standby that is being added must confirm", "replication/primary.go", "if p.InView(u) {\n\t\t\tlowest = min(lowest, standby.answeredRound)", "if p.config.IsInSync(u) {\n\t\t\tlowest = min(lowest, standby.answeredRound)"),
-		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "p.Copies() == 1", "len(p.config.InSync) == 1"),
+			"next := p.latestRound + 1", "if p.rounds.inFlight == 0 {\n\t\treturn 0\n\t}\n\tnext := p.latestRound + 1"),
+		mutant.One("a standby that is being added must confirm", "replication/primary.go", "if p.InMaximalSet(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)", "if p.config.IsInSync(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)"),
+		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "p.Replicas() == 1", "len(p.config.InSync) == 1"),
 		mutant.One("a confirm is answered by the epoch that the node accepts", "replication/standby.go",
 			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
 			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif r.phase == phasePrimary {\n\t\treturn nil\n\t}\n\tif err := r.checkConn(conn, epoch); err != nil {"),
@@ -103,10 +103,10 @@ func copyMutants() []mutant.Mutant {
 		mutant.One("a standby in sync is the process at its address", "replication/primary.go", "case isRegistered && (!promotable || entry.Address == required):", "case isRegistered:"),
 		mutant.One("a process that is not registered must answer at the address", "replication/primary.go", "case promotable && h.VerifiedAddress != \"\" && h.VerifiedAddress == required:", "case promotable && !isRegistered:"),
 		{Rule: "a replica is promoted only at its address", Edits: []mutant.Edit{
-			{File: "registry/promote.go", Old: "case !birth && config.Addresses[p.Primary.UUID] != node.Address:", New: "case false:"},
+			{File: "registry/promote.go", Old: "case !bootstrap && config.Addresses[p.Primary.UUID] != node.Address:", New: "case false:"},
 			{File: "failover/node.go", Old: "if config.Addresses[w.entry.UUID] != w.entry.Address {", New: "if false {"},
 		}},
-		mutant.One("an old copy of the registry promotes nothing", "failover/facts.go", " || f.hasUnknownStamp(w.report)", ""),
+		mutant.One("an old copy of the registry promotes nothing", "failover/facts.go", " || f.hasUnknownGeneration(w.report)", ""),
 		mutant.One("a replica that returned with less than was committed is not promoted", "failover/node.go", "end.Compare(committed) < 0 &&", "false &&"),
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// newcomerMutants lists the rules about another data directory under a known name.
-func newcomerMutants() []mutant.Mutant {
+// replacementMutants lists the rules about another data directory under a known name.
+func replacementMutants() []mutant.Mutant {
 	const file = "failover/replacement.go"
 	return []mutant.Mutant{
 		mutant.One("a directory in sync keeps its name", "failover/internal/admission/replacement.go", "s.checkNotInSync(); err != nil", "s.checkNotInSync(); false"),
@@ -25,7 +25,7 @@ func newcomerMutants() []mutant.Mutant {
 		mutant.One("an override admits newcomers only for replicas in sync", file, "!f.config.IsInSync(w.entry.UUID)", "false"),
 		mutant.One("an override leaves the primaries of other maps", file, "skipped[w.name] = true", "skipped[w.name] = false"),
 		mutant.One("an override to a newcomer needs the statement", "failover/orders.go", "to.isStandIn() && !stopped", "false"),
-		mutant.One("a newcomer can have more", "failover/discard.go", "longer = append(longer, newcomer.Report)", "_ = newcomer"),
+		mutant.One("a newcomer can have more", "failover/discard.go", "longer = append(longer, replacement.Report)", "_ = replacement"),
 		mutant.One("a node outside all in-sync sets moves unconfirmed", "failover/internal/admission/claim.go", " || s.mayMoveUnconfirmed(now):", ":"),
 		mutant.One("an in-sync node does not move unconfirmed", "failover/internal/admission/claim.go", "s.isDead() && s.checkNotInSync() == nil && ", "s.isDead() && "),
 		mutant.One("an unconfirmed move waits a minute", "failover/internal/admission/claim.go", " && now.Sub(s.live.SilentSince) >= s.ReplaceDelay", ""),
@@ -34,5 +34,5 @@ func newcomerMutants() []mutant.Mutant {
 
 // TestNewcomerMutants requires that the tests of newcomers find every mutant.
 func TestNewcomerMutants(t *testing.T) {
-	mutanttest.Run(t, newcomerMutants(), mutant.Trial{Package: "./failover/...", Tests: "^TestAdmit_|Newcomer|^TestMove_"}, nil)
+	mutanttest.Run(t, replacementMutants(), mutant.Trial{Package: "./failover/...", Tests: "^TestAdmit_|Newcomer|^TestMove_"}, nil)
 }

@@ -54,16 +54,16 @@ func FuzzParsePosition(f *testing.F) {
 }
 
 func TestBoot(t *testing.T) {
-	for text, b := range map[string]Boot{"": {}, "4-91c2f07a": {4, "91c2f07a"}, "0-x": {0, "x"}, "1-a-b": {1, "a-b"}} {
+	for text, b := range map[string]Incarnation{"": {}, "4-91c2f07a": {4, "91c2f07a"}, "0-x": {0, "x"}, "1-a-b": {1, "a-b"}} {
 		got, err := b.MarshalText()
 		require.NoError(t, err)
 		require.Equal(t, text, string(got))
-		back := Boot{9, "old"}
+		back := Incarnation{9, "old"}
 		require.NoError(t, back.UnmarshalText([]byte(text)))
 		require.Equal(t, b, back)
 	}
 	for _, text := range []string{"4", "4-", "-x", "x-4", "-1-x", "18446744073709551616-x"} {
-		var b Boot
+		var b Incarnation
 		require.ErrorContains(t, b.UnmarshalText([]byte(text)), "is not of the form count-nonce", text)
 	}
 }
@@ -73,7 +73,7 @@ func FuzzBoot(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		var b, again Boot
+		var b, again Incarnation
 		if b.UnmarshalText([]byte(s)) != nil {
 			return
 		}

@@ -16,26 +16,26 @@ const DefaultPriority = 50
 // node that sent them counts it as closed. See "A primary that is up, and of no use" in DESIGN.md.
 const ClosedAfter = 3
 
-// MaxTrouble bounds [MapReport.Trouble] and similar texts in a heartbeat, in bytes.
-const MaxTrouble = 200
+// MaxFaultLength bounds [MapReport.Fault] and similar texts in a heartbeat, in bytes.
+const MaxFaultLength = 200
 
 // NodeReport is a node's report about itself, in a heartbeat or in the answer to a probe. It is sent as JSON, with
 // all durations in whole milliseconds.
 type NodeReport struct {
-	Cluster  string `json:"cluster"` // the cluster's id; empty before the node has joined one
-	Name     string `json:"name"`
-	UUID     UUID   `json:"uuid"`
-	Boot     Boot   `json:"boot"`
-	Address  string `json:"address"`
-	Priority int    `json:"priority"` // a failover prefers higher ones, and never chooses 0
-	State    State  `json:"state"`
-	Stopping bool   `json:"stopping,omitempty"` // the node hands over its roles, and then exits
-	Follower bool   `json:"follower,omitempty"` // the node was started as a follower; its priority is then 0
-	Disk     Disk   `json:"disk"`
+	Cluster     string      `json:"cluster"` // the cluster's id; empty before the node has joined one
+	Name        string      `json:"name"`
+	UUID        UUID        `json:"uuid"`
+	Incarnation Incarnation `json:"boot"`
+	Address     string      `json:"address"`
+	Priority    int         `json:"priority"` // a failover prefers higher ones, and never chooses 0
+	State       State       `json:"state"`
+	Stopping    bool        `json:"stopping,omitempty"` // the node hands over its roles, and then exits
+	Async       bool        `json:"follower,omitempty"` // the node was started as a follower; its priority is then 0
+	Disk        Disk        `json:"disk"`
 	// Program is what the node runs. It does not change within a boot.
 	Program Program `json:"program,omitzero"`
 	// Level is the highest feature level that the node has seen its cluster use. A rebuilt registry gets it again.
-	Level Level `json:"level,omitempty"`
+	Level FeatureLevel `json:"level,omitempty"`
 	// Maps has a report for each replica of the node, ordered by the ids of the maps.
 	Maps    []MapReport `json:"maps"`
 	Dropped []MapID     `json:"dropped,omitempty"` // the maps that the node knows to be dropped
@@ -55,10 +55,10 @@ type NodeReport struct {
 	// registry's.
 	UsersVersion Version `json:"users_version,omitempty"`
 	Users        *Users  `json:"users,omitempty"`
-	// Stamp is the newest stamp of the registry that the node has stored.
-	Stamp Stamp `json:"stamp"`
-	// VirtualAddress is also read by other nodes, to see whether the address is free before they take it.
-	VirtualAddress VirtualAddress `json:"virtual_address,omitzero"`
+	// Generation is the newest stamp of the registry that the node has stored.
+	Generation Generation `json:"stamp"`
+	// VIP is also read by other nodes, to see whether the address is free before they take it.
+	VIP VIP `json:"virtual_address,omitzero"`
 }
 
 // Map returns the report about a map. If the node has no replica of the map, only the id is set. It is a binary
@@ -125,10 +125,10 @@ func (n NodeReport) LongestBusy() time.Duration {
 
 // CheckPossible refuses a report whose stamp, epochs or versions cannot be valid. See [IsPossible].
 func (n NodeReport) CheckPossible(now time.Time) error {
-	if !IsPossible(n.Stamp.Count, now) {
+	if !IsPossible(n.Generation.Count, now) {
 		return problem.Errorf(problem.BadRequest,
 			"%s reports stamp %d of the registry, which no cluster reaches: stop it, remove stamp.json from its data directory, and start it again",
-			n.Name, n.Stamp.Count)
+			n.Name, n.Generation.Count)
 	}
 	for _, replica := range n.Maps {
 		if !IsPossible(replica.Epoch, now) || !IsPossible(replica.Version, now) ||
@@ -149,10 +149,10 @@ type Disk struct {
 	// Gone means that the data directory was deleted, renamed or replaced while the node runs. Full is then
 	// true as well.
 	Gone bool `json:"gone,omitempty"`
-	// Failed is the error of the disk probe, in about [MaxTrouble] bytes at most. It is empty once a probe succeeds.
+	// Failed is the error of the disk probe, in about [MaxFaultLength] bytes at most. It is empty once a probe succeeds.
 	// A lack of space or of file descriptors is no failure.
 	Failed string `json:"failed,omitempty"`
-	// Repairing describes corruption that the node is repairing from memory, in about [MaxTrouble] bytes at most.
+	// Repairing describes corruption that the node is repairing from memory, in about [MaxFaultLength] bytes at most.
 	// It is empty once the repair has succeeded. No failover decision depends on it.
 	Repairing string `json:"repairing,omitempty"`
 }
@@ -202,8 +202,8 @@ type MapReport struct {
 	// Upstream is the replica from which a standby gets its records: the primary, or in a chain another standby.
 	// It is empty while the standby has no stream.
 	Upstream UUID `json:"upstream,omitempty"`
-	// Trouble says why a standby has no stream, in about [MaxTrouble] bytes at most.
-	Trouble string `json:"trouble,omitempty"`
+	// Fault says why a standby has no stream, in about [MaxFaultLength] bytes at most.
+	Fault string `json:"trouble,omitempty"`
 	// Peers is what a primary knows about its standbys.
 	Peers []PeerReport `json:"peers,omitempty"`
 }
@@ -216,11 +216,11 @@ func (r MapReport) Busy() time.Duration { return time.Duration(r.BusyMS) * time.
 
 // PeerReport is a standby as its primary sees it.
 type PeerReport struct {
-	UUID      UUID  `json:"uuid"`
-	Connected bool  `json:"connected"`
-	InView    bool  `json:"in_view"`
-	Durable   Seq   `json:"durable"`
-	BehindMS  int64 `json:"behind_ms"` // the age of the oldest record that it has not acknowledged
+	UUID         UUID  `json:"uuid"`
+	Connected    bool  `json:"connected"`
+	InMaximalSet bool  `json:"in_view"`
+	Durable      Seq   `json:"durable"`
+	BehindMS     int64 `json:"behind_ms"` // the age of the oldest record that it has not acknowledged
 	// WriteDelayMS is how much it adds to the latency of writes. It is 0 unless the standby is persistently slow.
 	WriteDelayMS int64 `json:"write_delay_ms,omitempty"`
 }

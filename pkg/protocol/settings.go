@@ -39,8 +39,8 @@ type Settings struct {
 	HeartbeatExpiry   Duration `json:"heartbeat_expiry"`
 	Retries           int      `json:"retries"`
 	RetryInterval     Duration `json:"retry_interval"`
-	WantCopies        int      `json:"want_copies"`
-	MinCopies         int      `json:"min_copies"`
+	ReplicationFactor int      `json:"want_copies"`
+	MinReplicas       int      `json:"min_copies"`
 	Hold              Duration `json:"hold"`
 	// Reads selects the replicas that answer the linearizable reads that come through a monitor: ReadsPrimary or
 	// ReadsSpread. Older registries leave it empty, which means ReadsPrimary.
@@ -60,8 +60,8 @@ func DefaultSettings() Settings {
 		HeartbeatExpiry:   Duration(300 * time.Millisecond),
 		Retries:           3,
 		RetryInterval:     Duration(50 * time.Millisecond),
-		WantCopies:        2,
-		MinCopies:         1,
+		ReplicationFactor: 2,
+		MinReplicas:       1,
 		Hold:              Duration(10 * time.Second),
 		Reads:             ReadsPrimary,
 		ReplaceAfter:      Duration(30 * time.Second),
@@ -83,10 +83,10 @@ func (s Settings) Validate() error {
 		return fmt.Errorf("retries %d is out of range: 1 to 100", s.Retries)
 	case s.RetryInterval < Duration(5*time.Millisecond) || s.RetryInterval/10 > s.HeartbeatExpiry:
 		return fmt.Errorf("retry-interval %s is out of range: 5ms to ten times the heartbeat-expiry", s.RetryInterval)
-	case s.WantCopies < 1 || s.WantCopies > 9:
-		return fmt.Errorf("want-copies %d is out of range: 1 to 9", s.WantCopies)
-	case s.MinCopies < 1 || s.MinCopies > s.WantCopies:
-		return fmt.Errorf("min-copies %d is out of range: 1 to want-copies (%d)", s.MinCopies, s.WantCopies)
+	case s.ReplicationFactor < 1 || s.ReplicationFactor > 9:
+		return fmt.Errorf("want-copies %d is out of range: 1 to 9", s.ReplicationFactor)
+	case s.MinReplicas < 1 || s.MinReplicas > s.ReplicationFactor:
+		return fmt.Errorf("min-copies %d is out of range: 1 to want-copies (%d)", s.MinReplicas, s.ReplicationFactor)
 	case s.Hold < Duration(100*time.Millisecond) || s.Hold > Duration(5*time.Minute):
 		return fmt.Errorf("hold %s is out of range: 100ms to 5m", s.Hold)
 	case s.ReplaceAfter < 0,
@@ -130,8 +130,8 @@ type Setting struct {
 // List returns all settings, each with its value and its meaning.
 func (s Settings) List() []Setting {
 	return []Setting{
-		{"want-copies", strconv.Itoa(s.WantCopies), "wanted copies of a map"},
-		{"min-copies", strconv.Itoa(s.MinCopies), "in-sync replicas that a write needs"},
+		{"want-copies", strconv.Itoa(s.ReplicationFactor), "wanted copies of a map"},
+		{"min-copies", strconv.Itoa(s.MinReplicas), "in-sync replicas that a write needs"},
 		{"hold", s.Hold.String(), "how long a request waits for a primary"},
 		{"replace-after", s.ReplaceAfter.String(), "time without a member before a spare replaces it, 0s for never"},
 		{"reads", cmp.Or(s.Reads, ReadsPrimary), "who answers reads: primary, or spread over all in-sync replicas"},

@@ -33,10 +33,10 @@ func TestSettingsAreRefused(t *testing.T) {
 		"too many retries":      {func(s *Settings) { s.Retries = 101 }, "1 to 100"},
 		"retries too close":     {func(s *Settings) { s.RetryInterval = Duration(4 * time.Millisecond) }, "5ms"},
 		"retries too far apart": {func(s *Settings) { s.RetryInterval = 11 * s.HeartbeatExpiry }, "ten times"},
-		"no copy":               {func(s *Settings) { s.WantCopies = 0 }, "1 to 9"},
-		"too many copies":       {func(s *Settings) { s.WantCopies = 10 }, "1 to 9"},
-		"no least copy":         {func(s *Settings) { s.MinCopies = 0 }, "1 to want-copies"},
-		"more than wanted":      {func(s *Settings) { s.MinCopies = s.WantCopies + 1 }, "1 to want-copies (2)"},
+		"no copy":               {func(s *Settings) { s.ReplicationFactor = 0 }, "1 to 9"},
+		"too many copies":       {func(s *Settings) { s.ReplicationFactor = 10 }, "1 to 9"},
+		"no least copy":         {func(s *Settings) { s.MinReplicas = 0 }, "1 to want-copies"},
+		"more than wanted":      {func(s *Settings) { s.MinReplicas = s.ReplicationFactor + 1 }, "1 to want-copies (2)"},
 		"replaced too soon":     {func(s *Settings) { s.ReplaceAfter = Duration(time.Second - 1) }, "0s for never"},
 		"replaced by mistake": {func(s *Settings) {
 			s.HeartbeatExpiry, s.ReplaceAfter = Duration(time.Second), Duration(2*time.Second-2)
@@ -65,8 +65,8 @@ func TestDocumentedSettings(t *testing.T) {
 		step        int64
 		low, high   string // the refusals
 	}{
-		"want-copies":        {func(s *Settings, v int64) { s.WantCopies = int(v) }, 1, 9, 1, "1 to 9", "1 to 9"},
-		"min-copies":         {func(s *Settings, v int64) { s.MinCopies = int(v) }, 1, 2, 1, "1 to want-copies (2)", "1 to want-copies (2)"},
+		"want-copies":        {func(s *Settings, v int64) { s.ReplicationFactor = int(v) }, 1, 9, 1, "1 to 9", "1 to 9"},
+		"min-copies":         {func(s *Settings, v int64) { s.MinReplicas = int(v) }, 1, 2, 1, "1 to want-copies (2)", "1 to want-copies (2)"},
 		"hold":               {func(s *Settings, v int64) { s.Hold = Duration(v) }, 100 * ms, 300_000 * ms, ms, "100ms to 5m", "100ms to 5m"},
 		"replace-after":      {func(s *Settings, v int64) { s.ReplaceAfter = Duration(v) }, 1000 * ms, 365 * 24 * hour, ms, "at least 1s", "at most 8760h"},
 		"heartbeat-interval": {func(s *Settings, v int64) { s.HeartbeatInterval = Duration(v) }, 10 * ms, 150 * ms, ms, "at least 10ms", "must be at least twice"},

@@ -24,7 +24,7 @@ type checker struct {
 	// byPosition has every record that was ever in a journal, with the position before
 	// it. So two journals that agree on a position are known to agree up to it.
 	byPosition map[protocol.Position]known
-	starts     map[protocol.Epoch]protocol.ReplicaBoot
+	starts     map[protocol.Epoch]protocol.ReplicaIncarnation
 	// settled is the committed history: all records that any replica has applied.
 	settled []protocol.Position
 	// led is the highest commit seq of any primary.
@@ -56,7 +56,7 @@ type known struct {
 }
 
 func newChecker() checker {
-	return checker{byPosition: map[protocol.Position]known{}, starts: map[protocol.Epoch]protocol.ReplicaBoot{}, tops: map[protocol.Epoch]protocol.Position{}, clients: newClients(), requests: newRequestCheck()}
+	return checker{byPosition: map[protocol.Position]known{}, starts: map[protocol.Epoch]protocol.ReplicaIncarnation{}, tops: map[protocol.Epoch]protocol.Position{}, clients: newClients(), requests: newRequestCheck()}
 }
 
 func (c *checker) fail(w *world, format string, args ...any) {
@@ -167,7 +167,7 @@ func (c *checker) registry(w *world, before, now protocol.MapConfig) {
 	}
 }
 
-func (c *checker) prospect(w *world, p failover.Prospect) {
+func (c *checker) prediction(w *world, p failover.Prediction) {
 	if (p.Candidate == "") == (p.Reason == "") {
 		c.fail(w, "a prospect with candidate %q and reason %q", p.Candidate, p.Reason)
 	}
@@ -195,7 +195,7 @@ func (c *checker) always(w *world) {
 				c.fail(w, "%s serves epoch %d before its start is committed: %s is", p.n.name, p.core.Accepted(), at)
 			}
 		}
-		if view := p.core.Primary().View(); view != nil && rec.Primary == p.me && rec.Epoch == p.core.Accepted() && !w.outdated() {
+		if view := p.core.Primary().MaximalSet(); view != nil && rec.Primary == p.me && rec.Epoch == p.core.Accepted() && !w.outdated() {
 			for _, u := range rec.InSync {
 				if !slices.Contains(view, u) {
 					c.fail(w, "the view of %s %v lacks %s of the in-sync set %v", p.n.name, view, u, rec.InSync)
@@ -256,12 +256,12 @@ func (c *clients) read() clientRead {
 	return r
 }
 
-// answer returns to the client the value of its key, according to the journal up to a
+// respond returns to the client the value of its key, according to the journal up to a
 // record.
-func (r *clientRead) answer(d *directory, upTo protocol.Seq) {
+func (r *clientRead) respond(d *directory, upTo protocol.Seq) {
 	value := ""
 	for _, e := range slices.Backward(d.records[:min(int(upTo), len(d.records))]) {
-		if e.by == (protocol.ReplicaBoot{}) && e.request == 0 && keyOf(e.id) == r.key {
+		if e.by == (protocol.ReplicaIncarnation{}) && e.request == 0 && keyOf(e.id) == r.key {
 			value = strconv.Itoa(e.id)
 			break
 		}
@@ -338,8 +338,8 @@ type request struct {
 // outcome is the content of an answer: the record, and whether the request was refused
 // because of the state.
 type outcome struct {
-	at      protocol.Position
-	refused bool
+	at       protocol.Position
+	rejected bool
 }
 
 // requestCheck has what is known about requests, by their ids.
@@ -421,9 +421,9 @@ func (h *hop) giveUp(r *request) {
 	}
 }
 
-// refusedBy handles the answer of a node that is not the primary: this copy is not
+// rejectedBy handles the answer of a node that is not the primary: this copy is not
 // applied.
-func (h *hop) refusedBy(r *request, attempt int) {
+func (h *hop) rejectedBy(r *request, attempt int) {
 	if !r.over && r.attempt == attempt {
 		h.w.after(10*time.Millisecond, func() {
 			if r.attempt == attempt {
@@ -441,11 +441,11 @@ func (n *node) take(h *hop, r *request, attempt int) {
 	}
 	p.event(func() {
 		if p.lead == nil || !p.core.Serving() {
-			h.carry(func() { h.refusedBy(r, attempt) })
+			h.carry(func() { h.rejectedBy(r, attempt) })
 			return
 		}
 		p.lead.requests = append(p.lead.requests, copied{r.id, func(o outcome) {
-			h.w.check.answeredRequest(h.w, r.id, o)
+			h.w.check.respondedRequest(h.w, r.id, o)
 			h.carry(func() { r.over = true })
 		}})
 		p.next()
@@ -463,16 +463,16 @@ func (p *process) judgeRequests() {
 	for _, c := range p.lead.requests {
 		if e, found := p.remembered(c.id); found {
 			p.w.check.requests.repeats++
-			p.answerLater(c, outcome{e.at, e.refused})
+			p.answerLater(c, outcome{e.at, e.rejected})
 			continue
 		}
-		refused := p.w.writes%4 == 0 // depends on earlier writes
-		if refused && p.w.amnesic {
-			p.answerLater(c, outcome{refused: true})
+		rejected := p.w.writes%4 == 0 // depends on earlier writes
+		if rejected && p.w.amnesic {
+			p.answerLater(c, outcome{rejected: true})
 			continue
 		}
-		e := p.appendOne(protocol.ReplicaBoot{}, c.id, refused)
-		p.answerLater(c, outcome{e.at, refused})
+		e := p.appendOne(protocol.ReplicaIncarnation{}, c.id, rejected)
+		p.answerLater(c, outcome{e.at, rejected})
 	}
 	p.lead.requests = nil
 }
@@ -529,21 +529,21 @@ func (c *checker) settleRequest(w *world, e entry) {
 	if e.request == 0 {
 		return
 	}
-	now := outcome{e.at, e.refused}
+	now := outcome{e.at, e.rejected}
 	if before, twice := c.requests.settled[e.request]; twice {
 		c.findRequest(w, "%d is in the history at %s, and again at %s", e.request, before.at, e.at)
 	}
 	c.requests.settled[e.request] = now
-	if told, answered := c.requests.answers[e.request]; answered && told != now {
+	if told, responded := c.requests.answers[e.request]; responded && told != now {
 		c.findRequest(w, "%d was answered %+v, and is in the history as %+v", e.request, told, now)
 	}
-	if c.requests.withheld[e.request] && !e.refused {
+	if c.requests.withheld[e.request] && !e.rejected {
 		c.findRequest(w, "%d was reported as not applied, and is at %s", e.request, e.at)
 	}
 }
 
-// answeredRequest checks that all answers for an id are the same.
-func (c *checker) answeredRequest(w *world, id int, o outcome) {
+// respondedRequest checks that all answers for an id are the same.
+func (c *checker) respondedRequest(w *world, id int, o outcome) {
 	if before, again := c.requests.answers[id]; again && before != o {
 		c.findRequest(w, "%d was answered %+v, and then %+v", id, before, o)
 	}
@@ -556,7 +556,7 @@ func (c *checker) answeredRequest(w *world, id int, o outcome) {
 // withhold checks that a write which was reported as not applied never is.
 func (c *checker) withhold(w *world, id int) {
 	c.requests.withheld[id] = true
-	if o, there := c.requests.settled[id]; there && !o.refused {
+	if o, there := c.requests.settled[id]; there && !o.rejected {
 		c.findRequest(w, "%d was reported as not applied, and is at %s", id, o.at)
 	}
 }

@@ -15,7 +15,7 @@ import (
 // faultMix says how often each kind of fault occurs. Each seed has its own mix: some
 // violations need a long time without the other kinds.
 type faultMix struct {
-	slowNet, lossy, copies, slowDisk, trouble bool
+	slowNet, lossy, copies, slowDisk, fault bool
 
 	kinds []func(*world)
 	every time.Duration
@@ -24,7 +24,7 @@ type faultMix struct {
 func (w *world) drawFaults() faultMix {
 	some := func() bool { return w.rng.IntN(2) == 0 }
 	f := faultMix{
-		slowNet: some(), lossy: some(), copies: some(), slowDisk: some(), trouble: some(),
+		slowNet: some(), lossy: some(), copies: some(), slowDisk: some(), fault: some(),
 		every: 100*time.Millisecond + w.upTo(900*time.Millisecond),
 	}
 	for _, kind := range []func(*world){
@@ -77,7 +77,7 @@ func (w *world) endProcess(n *node) bool {
 	if w.rng.IntN(2) == 0 { // the monitors notice the closed connection
 		for _, m := range w.monitors {
 			w.send(n.address, m.name, func() {
-				m.event(func() { m.core.ConnClosed(n.name, p.me.Boot, w.now) })
+				m.event(func() { m.core.ConnClosed(n.name, p.me.Incarnation, w.now) })
 			})
 		}
 	}
@@ -188,7 +188,7 @@ func (w *world) operate() {
 	}
 	rec := w.reg.Maps[0]
 	var members []protocol.UUID
-	for _, i := range w.rng.Perm(len(w.nodes))[:w.reg.Settings.WantCopies] {
+	for _, i := range w.rng.Perm(len(w.nodes))[:w.reg.Settings.ReplicationFactor] {
 		if n, ok := w.reg.Nodes[w.nodes[i].name]; ok {
 			members = append(members, n.UUID)
 		}
@@ -380,7 +380,7 @@ func (w *world) restores(n *node, backup *directory) bool {
 			if frozen := w.now.Before(p.frozen.Add(5 * time.Millisecond)); frozen || p.me != rec.Primary || w.acknowledgesFor(p, backup.uuid) {
 				return false
 			}
-			counts = counts || slices.Contains(p.core.Primary().View(), backup.uuid) // or is about to count
+			counts = counts || slices.Contains(p.core.Primary().MaximalSet(), backup.uuid) // or is about to count
 		}
 	}
 	if counts && (w.reg.Committed[0].Compare(w.check.top) < 0 || !w.hasOther(backup.uuid)) {
@@ -397,7 +397,7 @@ func (w *world) restores(n *node, backup *directory) bool {
 // another replica.
 func (w *world) acknowledgesFor(primary *process, u protocol.UUID) bool {
 	return slices.ContainsFunc(primary.core.Primary().Peers(w.now), func(p replication.PeerView) bool {
-		return p.UUID == u && (p.Connected || (p.InView && p.Durable > w.check.top.Seq))
+		return p.UUID == u && (p.Connected || (p.InMaximalSet && p.Durable > w.check.top.Seq))
 	})
 }
 
@@ -476,7 +476,7 @@ func (w *world) planAilments() {
 func (w *world) ask() {
 	for _, n := range w.nodes {
 		if m := w.monitor; m != nil && m.well() {
-			m.event(func() { m.core.Reached(n.name, w.answers(m.name, n), w.now) })
+			m.event(func() { m.core.Reached(n.name, w.responds(m.name, n), w.now) })
 		}
 		for _, o := range w.nodes {
 			if p := o.process; p != nil && !p.dead && n != o && !w.now.Before(p.frozen) {
@@ -484,7 +484,7 @@ func (w *world) ask() {
 					p.unanswered = map[string]int{}
 				}
 				p.unanswered[n.name]++
-				if w.answers(o.address, n) {
+				if w.responds(o.address, n) {
 					p.unanswered[n.name] = 0
 				}
 			}
@@ -493,8 +493,8 @@ func (w *world) ask() {
 	w.after(failover.ReachInterval, w.ask)
 }
 
-// answers reports whether a node answers on a new connection.
-func (w *world) answers(from string, n *node) bool {
+// responds reports whether a node answers on a new connection.
+func (w *world) responds(from string, n *node) bool {
 	p := n.process
 	return p != nil && !p.dead && !w.now.Before(p.frozen) && !n.ails.closed && !w.isCut(from, n.address) && !w.isCut(n.address, from)
 }
@@ -541,7 +541,7 @@ func (w *world) ail() {
 		}
 	}
 	w.tell("the primary ails: %+v, all nodes: %v", kind, all)
-	better := !all && w.monitor.core.Prospect(0, w.now).Candidate != "" && (before.Relieved.IsZero() || !kind.slow.IsZero())
+	better := !all && w.monitor.core.Prediction(0, w.now).Candidate != "" && (before.Relieved.IsZero() || !kind.slow.IsZero())
 	end := w.now.Add(10 * time.Second)
 	if better {
 		end = w.now.Add(time.Minute) // an earlier ailment may count against the standby's disk
@@ -550,7 +550,7 @@ func (w *world) ail() {
 		w.runUntil(w.now.Add(200 * time.Millisecond))
 	}
 	if changed := w.reg.Maps[0].Epoch != before.Epoch; changed != better {
-		w.check.fail(w, "the primary ails (%+v, all nodes: %v), and a change of the primary is %v: %+v", kind, all, changed, w.monitor.core.Prospect(0, w.now))
+		w.check.fail(w, "the primary ails (%+v, all nodes: %v), and a change of the primary is %v: %+v", kind, all, changed, w.monitor.core.Prediction(0, w.now))
 	}
 	if inSync := w.reg.Maps[0].InSync; kind.drops && !better && len(inSync) > 1 {
 		w.check.fail(w, "no standby takes over, and the primary still waits for those of %v", inSync)
@@ -647,8 +647,8 @@ func (w *world) setUpAnew(n *node, old protocol.UUID) bool {
 func (c *checker) replaced(w *world, before, now protocol.MapConfig) {
 	c.replacements++
 	gone, come := without(before.Members, now.Members), without(now.Members, before.Members)
-	if len(gone) > 1 || len(come) > 1 || len(now.Members) > w.reg.Settings.WantCopies+1 {
-		c.fail(w, "the members go from %v to %v, and %d copies are wanted", before.Members, now.Members, w.reg.Settings.WantCopies)
+	if len(gone) > 1 || len(come) > 1 || len(now.Members) > w.reg.Settings.ReplicationFactor+1 {
+		c.fail(w, "the members go from %v to %v, and %d copies are wanted", before.Members, now.Members, w.reg.Settings.ReplicationFactor)
 	}
 	staying := slices.DeleteFunc(slices.Clone(before.InSync), func(u protocol.UUID) bool { return slices.Contains(gone, u) })
 	if len(staying) == 0 && (!slices.Contains(gone, before.Primary.UUID) || len(now.Members) == 0) {
@@ -667,7 +667,7 @@ type registryLoss struct {
 	rng     *rand.Rand
 	lives   int    // registries that were lost so far
 	cluster string // the nodes' cluster until the adoption; empty: no loss
-	adopted bool
+	rebuilt bool
 	old     bool // the monitors had an old copy, not an empty disk
 }
 
@@ -675,7 +675,7 @@ type registryLoss struct {
 func (w *world) planRegistryLoss() {
 	w.loss.rng = rand.New(rand.NewPCG(w.seed, 2))
 	if w.loss.rng.IntN(4) == 0 {
-		w.after(1500*time.Millisecond+time.Duration(w.loss.rng.Int64N(int64(simTrouble))), w.loseRegistry)
+		w.after(1500*time.Millisecond+time.Duration(w.loss.rng.Int64N(int64(simFault))), w.loseRegistry)
 		return
 	}
 	w.planOldRegistry()
@@ -683,7 +683,7 @@ func (w *world) planRegistryLoss() {
 
 // unadopted reports whether the registry is new and the nodes still belong to the lost
 // one.
-func (w *world) unadopted() bool { return w.loss.cluster != "" && !w.loss.adopted }
+func (w *world) unadopted() bool { return w.loss.cluster != "" && !w.loss.rebuilt }
 
 // loseRegistry restarts all monitors with empty disks. It waits until every node is
 // registered, because an empty node could join the new cluster.
@@ -715,7 +715,7 @@ func (w *world) renewMonitors(reg registry.Registry) {
 	}
 	w.monitor = w.monitors[0]
 	w.every(100*time.Millisecond, func() bool {
-		w.adopt()
+		w.rebuild()
 		return w.unadopted()
 	})
 }
@@ -748,29 +748,29 @@ func (w *world) taken() bool {
 	return true
 }
 
-// adopt orders an adoption of a random node, without force. It is refused as long as
+// rebuild orders an adoption of a random node, without force. It is refused as long as
 // writes may be lost.
-func (w *world) adopt() {
+func (w *world) rebuild() {
 	name := w.nodes[w.loss.rng.IntN(len(w.nodes))].name
 	w.monitor.event(func() {
 		if !w.monitor.well() || !w.unadopted() {
 			return
 		}
-		c, err := w.monitor.core.Adopt(failover.AdoptOrder{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
+		c, err := w.monitor.core.Rebuild(failover.RebuildRequest{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
 		if err != nil {
 			w.tell("%s is not adopted: %s", name, err)
 			return
 		}
-		if _, ok := w.apply(registry.Command{Adopt: c}); ok {
-			w.loss.adopted = true
+		if _, ok := w.apply(registry.Command{Rebuild: c}); ok {
+			w.loss.rebuilt = true
 			w.check.adoptions++
 			w.tell("%s is adopted", name)
 		}
 	})
 }
 
-// stampEvery is how often the monitors of the simulation stamp the registry.
-const stampEvery = 250 * time.Millisecond
+// generationEvery is how often the monitors of the simulation stamp the registry.
+const generationEvery = 250 * time.Millisecond
 
 // planOldRegistry decides whether the disks of all monitors are restored from an old copy,
 // in one of four clusters whose registry is not lost.
@@ -778,9 +778,9 @@ func (w *world) planOldRegistry() {
 	if w.loss.rng.IntN(4) > 0 {
 		return
 	}
-	w.after(time.Second+time.Duration(w.loss.rng.Int64N(int64(simTrouble/2))), func() {
+	w.after(time.Second+time.Duration(w.loss.rng.Int64N(int64(simFault/2))), func() {
 		copied := w.reg
-		w.after(stampEvery+time.Duration(w.loss.rng.Int64N(int64(simTrouble/4))), func() { w.restoreRegistry(copied) })
+		w.after(generationEvery+time.Duration(w.loss.rng.Int64N(int64(simFault/4))), func() { w.restoreRegistry(copied) })
 	})
 }
 
@@ -794,7 +794,7 @@ func (w *world) restoreRegistry(copied registry.Registry) {
 		w.after(100*time.Millisecond, func() { w.restoreRegistry(copied) })
 		return
 	}
-	w.tell("the monitors return with the registry of v%d, stamp %v", copied.Maps[0].Version, copied.Stamps.Newest())
+	w.tell("the monitors return with the registry of v%d, stamp %v", copied.Maps[0].Version, copied.Generations.Latest())
 	w.loss.cluster, w.loss.old = w.reg.Cluster, true
 	w.renewMonitors(copied)
 }
@@ -804,7 +804,7 @@ func (w *world) restoreRegistry(copied registry.Registry) {
 // section 6).
 func (w *world) recognizable(copied registry.Registry) bool {
 	for _, n := range w.machines() {
-		if d := n.dir; d != nil && copied.Maps[0].IsInSync(d.uuid) && copied.Stamps.Knows(d.stamp) {
+		if d := n.dir; d != nil && copied.Maps[0].IsInSync(d.uuid) && copied.Generations.Knows(d.generation) {
 			return false
 		}
 	}
@@ -817,11 +817,11 @@ func (w *world) outdated() bool { return w.loss.old && w.unadopted() }
 
 // mark checks that only an old copy of the registry is marked as one, and that only an adoption ends that.
 func (c *checker) mark(w *world, command registry.Command, next registry.Registry) {
-	was, is := w.reg.Stamps.Mark() != "", next.Stamps.Mark() != ""
+	was, is := w.reg.Generations.Mark() != "", next.Generations.Mark() != ""
 	if is && !w.outdated() {
 		c.fail(w, "the registry is marked as an old copy, and is none")
 	}
-	if was && is == (command.Adopt != nil) {
+	if was && is == (command.Rebuild != nil) {
 		c.fail(w, "the registry was marked as an old copy, and after %+v that is %v", command, is)
 	}
 }

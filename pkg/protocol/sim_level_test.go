@@ -41,16 +41,16 @@ func TestSimulatedUpgrades(t *testing.T) {
 				w.stop(n, time.Millisecond)
 			}
 		}
-		for end := w.now.Add(simHealing); w.reg.Level == 0 && w.now.Before(end); {
-			w.runUntil(w.now.Add(stampEvery))
+		for end := w.now.Add(simHealing); w.reg.FeatureLevel == 0 && w.now.Before(end); {
+			w.runUntil(w.now.Add(generationEvery))
 		}
 		require.Empty(t, w.check.broken, "seed %d", seed)
-		require.EqualValues(t, 1, w.reg.Level, "seed %d", seed)
+		require.EqualValues(t, 1, w.reg.FeatureLevel, "seed %d", seed)
 	}
 }
 
 // installed returns the level of a process that starts now.
-func (w *world) installed() protocol.Level {
+func (w *world) installed() protocol.FeatureLevel {
 	switch {
 	case w.upgrade == nil:
 		return 0
@@ -63,16 +63,16 @@ func (w *world) installed() protocol.Level {
 }
 
 // monitorLevel returns the level that the answering monitors know, and whether all answer.
-func (m *monitorProcess) monitorLevel() (level protocol.Level, allAnswer bool) {
-	level, allAnswer = m.level, true
+func (m *monitorProcess) monitorLevel() (level protocol.FeatureLevel, allResponse bool) {
+	level, allResponse = m.level, true
 	for _, other := range m.w.monitors {
 		if other != nil && other.well() {
 			level = min(level, other.level)
 		} else {
-			allAnswer = false
+			allResponse = false
 		}
 	}
-	return level, allAnswer
+	return level, allResponse
 }
 
 func (m *monitorProcess) noteLevels() {
@@ -88,12 +88,12 @@ func (m *monitorProcess) asItsVersion(c registry.Command) registry.Command {
 	}
 	committed := maps.Clone(c.Observe.Committed)
 	delete(committed, protocol.NoMapID)
-	c.Observe = &registry.Observe{Committed: committed, Stamp: c.Observe.Stamp}
+	c.Observe = &registry.Observe{Committed: committed, Generation: c.Observe.Generation}
 	return c
 }
 
-func (m *monitorProcess) raiseLevel(to protocol.Level) {
-	if level, allAnswer := m.monitorLevel(); allAnswer && level >= to && m == m.w.monitor {
+func (m *monitorProcess) raiseLevel(to protocol.FeatureLevel) {
+	if level, allResponse := m.monitorLevel(); allResponse && level >= to && m == m.w.monitor {
 		m.w.apply(registry.Command{RaiseLevel: to})
 	}
 }

@@ -24,7 +24,7 @@ type monitorProcess struct {
 	frozen time.Time
 	disk   monitorDisk
 	led    bool // since it started
-	level  protocol.Level
+	level  protocol.FeatureLevel
 }
 
 // startMonitors starts one or three monitors. One of them becomes the leader.
@@ -49,8 +49,8 @@ func (w *world) startMonitors() {
 func (w *world) startMonitor(number int) {
 	w.starts++
 	cfg := failover.DefaultConfig()
-	cfg.Stamp, cfg.StampInterval = strconv.Itoa(w.starts), stampEvery
-	cfg.LevelDelay, cfg.OverrideDelay = simLevelDelay, simNameDelay
+	cfg.Generation, cfg.GenerationInterval = strconv.Itoa(w.starts), generationEvery
+	cfg.LevelDelay, cfg.ForcedFailoverDelay = simLevelDelay, simNameDelay
 	m := &monitorProcess{
 		w: w, number: number, name: "m" + string(rune('1'+number)), known: w.reg,
 		core:  failover.New(cfg, w.reg, w.now),
@@ -121,7 +121,7 @@ func (m *monitorProcess) event(do func()) {
 		m.core.Awake(m.w.now)
 		do()
 		m.carryOut()
-		m.w.check.prospect(m.w, m.core.Prospect(0, m.w.now))
+		m.w.check.prediction(m.w, m.core.Prediction(0, m.w.now))
 	}
 }
 
@@ -139,11 +139,11 @@ func (m *monitorProcess) carryOut() {
 			m.w.tell("%s: %s %s %s", m.name, e.Node, e.Text, e.Detail)
 		case failover.EffectFailover:
 			m.w.check.completed(m.w, e.Report)
-		case failover.EffectAnswered: // the history has it too
-		case failover.EffectSeal:
-			m.seal(e)
-		case failover.EffectOrderDone:
-			m.w.tell("%s: order %d ends: %s", m.name, e.Order, e.Text)
+		case failover.EffectResponded: // the history has it too
+		case failover.EffectQuiesce:
+			m.quiesce(e)
+		case failover.EffectRequestDone:
+			m.w.tell("%s: order %d ends: %s", m.name, e.Request, e.Text)
 		case failover.EffectAskPeers:
 			m.askPeers(e.Node)
 		case failover.EffectTestDisk: // a simulated node knows of its disk at once
@@ -222,7 +222,7 @@ func (m *monitorProcess) probe(e failover.Effect) {
 		}
 		p.event(func() {
 			r := p.report()
-			m.w.send(e.Address, m.name, func() { done(failover.ProbeAnswered, r) })
+			m.w.send(e.Address, m.name, func() { done(failover.ProbeResponded, r) })
 		})
 	})
 }
@@ -272,7 +272,7 @@ func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 	if rec.Version == before.Version {
 		return rec, true
 	}
-	w.tell("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, held out %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.HeldOut, rec.Members)
+	w.tell("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, held out %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.InMaintenance, rec.Members)
 	for _, n := range w.machines() {
 		w.send(w.monitor.name, n.address, func() {
 			if p := n.process; p != nil {
@@ -283,10 +283,10 @@ func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 	return rec, true
 }
 
-func placesOf(reg registry.Registry) map[protocol.UUID]protocol.BootAddress {
-	places := map[protocol.UUID]protocol.BootAddress{}
+func placesOf(reg registry.Registry) map[protocol.UUID]protocol.IncarnationAddress {
+	places := map[protocol.UUID]protocol.IncarnationAddress{}
 	for _, e := range reg.Nodes {
-		places[e.UUID] = protocol.BootAddress{Boot: e.Boot, Address: e.Address}
+		places[e.UUID] = protocol.IncarnationAddress{Incarnation: e.Incarnation, Address: e.Address}
 	}
 	return places
 }
@@ -294,13 +294,13 @@ func placesOf(reg registry.Registry) map[protocol.UUID]protocol.BootAddress {
 // report returns the node's report.
 func (p *process) report() protocol.NodeReport {
 	r := protocol.NodeReport{
-		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.me.UUID, Boot: p.me.Boot, Address: p.n.address,
+		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.me.UUID, Incarnation: p.me.Incarnation, Address: p.n.address,
 		Priority: protocol.DefaultPriority, State: p.core.State(), Stopping: p.stopping,
 		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving(), Unverified: p.core.Unverified()}},
-		Knows: p.knows, Stamp: p.dir.stamp,
+		Knows: p.knows, Generation: p.dir.generation,
 
-		VirtualAddress: p.w.virtual[p.n.name],
-		Program:        protocol.Program{Level: p.level}, Level: p.dir.level,
+		VIP:     p.w.virtual[p.n.name],
+		Program: protocol.Program{FeatureLevel: p.level}, Level: p.dir.level,
 	}
 	p.addAilments(&r)
 	return r
@@ -321,7 +321,7 @@ func (p *process) heartbeatTo(m *monitorProcess) {
 		m.event(func() {
 			r.Maps = reports()
 			if err := m.core.Heard(r, w.now); err != nil {
-				w.tell("%s refuses %s %s: %s", m.name, r.Name, r.Boot, err)
+				w.tell("%s refuses %s %s: %s", m.name, r.Name, r.Incarnation, err)
 				return
 			}
 			known := m.known
@@ -338,10 +338,10 @@ func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 		return
 	}
 	if p.dir.cluster != reg.Cluster {
-		p.dir.stamp = protocol.Stamp{}
+		p.dir.generation = protocol.Generation{}
 	}
-	p.dir.stamp = reg.Stamps.StampToStore(p.dir.stamp)
-	p.dir.level = max(p.dir.level, reg.Level)
+	p.dir.generation = reg.Generations.GenerationToStore(p.dir.generation)
+	p.dir.level = max(p.dir.level, reg.FeatureLevel)
 	p.dir.cluster, p.knows = reg.Cluster, map[string]protocol.UUID{}
 	for name, e := range reg.Nodes {
 		if e.UUID != p.me.UUID {
@@ -359,7 +359,7 @@ func (p *process) propose(c protocol.ChangeInSync) {
 	for _, added := range c.Added {
 		w.adding[added.UUID] = c.Version
 	}
-	c.Stamp = p.dir.stamp
+	c.Generation = p.dir.generation
 	via := w.monitors[w.rng.IntN(len(w.monitors))]
 	w.send(p.n.address, via.name, func() {
 		via.event(func() {
@@ -429,25 +429,25 @@ func (d *direction[T, P]) carry(w *world, c *beatConn, list []T) func() []T {
 	}
 }
 
-// sealing is the state of a seal at the primary's process.
-type sealing struct {
-	answer func(at protocol.Position, err string) // answers the monitor; nil: it does not wait
-	since  time.Time
-	at     protocol.Position // zero until everything is committed
+// quiescing is the state of a seal at the primary's process.
+type quiescing struct {
+	response func(at protocol.Position, err string) // answers the monitor; nil: it does not wait
+	since    time.Time
+	at       protocol.Position // zero until everything is committed
 }
 
-// seal sends the monitor's request to the primary. The answer may be lost.
-func (m *monitorProcess) seal(e failover.Effect) {
+// quiesce sends the monitor's request to the primary. The answer may be lost.
+func (m *monitorProcess) quiesce(e failover.Effect) {
 	m.w.send(m.name, e.Address, func() {
 		p, silent := m.w.open(e.Address)
 		if p == nil || silent {
 			return
 		}
 		p.event(func() {
-			p.seal(e, func(at protocol.Position, err string) {
+			p.quiesce(e, func(at protocol.Position, err string) {
 				m.w.send(e.Address, m.name, func() {
 					m.event(func() {
-						m.core.SealAnswered(failover.SealAnswer{Order: e.Order, Position: at, Err: err}, m.w.now)
+						m.core.QuiesceResponded(failover.QuiesceResponse{Request: e.Request, Position: at, Err: err}, m.w.now)
 					})
 				})
 			})
@@ -455,58 +455,58 @@ func (m *monitorProcess) seal(e failover.Effect) {
 	})
 }
 
-func (p *process) seal(e failover.Effect, answer func(protocol.Position, string)) {
-	before := p.core.Primary().Sealed()
-	if err := p.core.Primary().Seal(e.Epoch, e.To, p.w.now); err != nil {
+func (p *process) quiesce(e failover.Effect, response func(protocol.Position, string)) {
+	before := p.core.Primary().Quiesced()
+	if err := p.core.Primary().Quiesce(e.Epoch, e.To, p.w.now); err != nil {
 		p.w.tell("%s does not seal: %s", p.n.name, err)
-		answer(protocol.Position{}, err.Error())
+		response(protocol.Position{}, err.Error())
 		return
 	}
 	if !before { // the end of an earlier seal may not have been carried out yet
-		p.sealing = sealing{since: p.w.now}
+		p.quiescing = quiescing{since: p.w.now}
 	}
-	p.sealing.answer = answer
+	p.quiescing.response = response
 }
 
-// sealed answers the monitor that the successor has every record.
-func (p *process) sealed(e replication.Effect) {
-	if !p.core.Primary().Sealed() {
+// quiesced answers the monitor that the successor has every record.
+func (p *process) quiesced(e replication.Effect) {
+	if !p.core.Primary().Quiesced() {
 		return // the seal has ended since
 	}
-	p.w.check.sealed(p.w, p, e)
-	p.sealing.at = e.Position
-	if p.sealing.answer != nil {
-		p.sealing.answer(e.Position, "")
-		p.sealing.answer = nil
+	p.w.check.quiesced(p.w, p, e)
+	p.quiescing.at = e.Position
+	if p.quiescing.response != nil {
+		p.quiescing.response(e.Position, "")
+		p.quiescing.response = nil
 	}
 }
 
 func (p *process) reopened(why string) {
-	if p.sealing.answer != nil {
-		p.sealing.answer(protocol.Position{}, why)
+	if p.quiescing.response != nil {
+		p.quiescing.response(protocol.Position{}, why)
 	}
-	p.sealing = sealing{}
+	p.quiescing = quiescing{}
 	p.next()
 }
 
-// sealed checks that the successor has all records of the primary.
-func (c *checker) sealed(w *world, p *process, e replication.Effect) {
+// quiesced checks that the successor has all records of the primary.
+func (c *checker) quiesced(w *world, p *process, e replication.Effect) {
 	w.tell("%s is sealed at %s for %s", p.n.name, e.Position, e.Peer)
 	if d := w.directory(e.Peer); d != nil && (e.Position != p.dir.last() || !holds(d, e.Position, d.durable)) {
 		c.fail(w, "%s is sealed at %s with %s, and %s has %s (%d durable)", p.n.name, e.Position, p.dir.last(), e.Peer, d.last(), d.durable)
 	}
 }
 
-// sealedFor checks that a seal ends in time, and that the primary appends nothing
+// quiescedFor checks that a seal ends in time, and that the primary appends nothing
 // meanwhile.
-func (c *checker) sealedFor(w *world, p *process) {
-	if !p.core.Primary().Sealed() {
+func (c *checker) quiescedFor(w *world, p *process) {
+	if !p.core.Primary().Quiesced() {
 		return
 	}
-	if s := p.sealing; !s.since.IsZero() && w.now.Sub(s.since) > simConfig().SealTimeout {
+	if s := p.quiescing; !s.since.IsZero() && w.now.Sub(s.since) > simConfig().QuiesceTimeout {
 		c.fail(w, "%s has been sealed since %s", p.n.name, s.since.Sub(w.start))
 	}
-	if at := p.sealing.at; at.Seq > 0 && at != p.dir.last() {
+	if at := p.quiescing.at; at.Seq > 0 && at != p.dir.last() {
 		c.fail(w, "%s was sealed at %s and goes on to %s", p.n.name, at, p.dir.last())
 	}
 }
@@ -522,7 +522,7 @@ func (c *checker) completed(w *world, f failover.Failover) {
 
 // switchOver orders a switchover to a random node.
 func (w *world) switchOver() {
-	o := failover.Order{By: "somebody", Reason: "a change"}
+	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
 	if w.rng.IntN(2) == 0 {
 		o.To = w.anyNode().name
 	}
@@ -531,7 +531,7 @@ func (w *world) switchOver() {
 
 // failOver orders a failover, regardless of the primary's state.
 func (w *world) failOver() {
-	o := failover.Order{By: "somebody", Reason: "a change"}
+	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
 	if w.rng.IntN(2) == 0 {
 		o.To = w.anyNode().name
 	}

@@ -15,8 +15,8 @@ import (
 // simNameDelay is how long a simulated node must be silent before another directory takes its name.
 const simNameDelay = 4 * time.Second
 
-// admitNewcomers makes an operator state that a node is stopped, if its directory is in sync and no machine has it.
-func (w *world) admitNewcomers() {
+// admitReplacements makes an operator state that a node is stopped, if its directory is in sync and no machine has it.
+func (w *world) admitReplacements() {
 	for _, n := range w.nodes {
 		old := w.reg.Nodes[n.name].UUID
 		if !w.reg.Maps[0].IsInSync(old) || slices.ContainsFunc(w.machines(), func(m *node) bool { return m.is(old) }) {
@@ -24,7 +24,7 @@ func (w *world) admitNewcomers() {
 		}
 		m := w.monitor
 		m.event(func() {
-			if c, err := m.core.AdmitNewcomer(n.name, w.now); err == nil && c.DecidedOn.UUID == old {
+			if c, err := m.core.AdmitReplacement(n.name, w.now); err == nil && c.DecidedOn.UUID == old {
 				w.tell("an operator admits %s", c.Node.UUID)
 				m.propose(registry.Command{Register: c})
 			}

@@ -15,7 +15,7 @@ type process struct {
 	w      *world
 	n      *node
 	dir    *directory
-	me     protocol.ReplicaBoot
+	me     protocol.ReplicaIncarnation
 	core   *replication.Replica
 	dead   bool
 	frozen time.Time // it does nothing until then
@@ -37,9 +37,9 @@ type process struct {
 	stopping bool                     // it hands over its roles, then exits
 	// unanswered counts its questions on new connections, since the last answer.
 	unanswered map[string]int
-	sealing    sealing
+	quiescing  quiescing
 	beatConns  [3]*beatConn // by the monitor's number
-	level      protocol.Level
+	level      protocol.FeatureLevel
 }
 
 // leading is the state of a primary.
@@ -67,10 +67,10 @@ func (w *world) startProcess(n *node) {
 		n.lives++
 		n.dir = &directory{uuid: protocol.UUID(fmt.Sprintf("%s%d", n.name, n.lives))}
 	}
-	n.dir.boots++
+	n.dir.incarnations++
 	p := &process{
 		w: w, n: n, dir: n.dir, peers: map[replication.ConnID]*stream{},
-		me: protocol.ReplicaBoot{UUID: n.dir.uuid, Boot: protocol.Boot{Count: n.dir.boots, Nonce: fmt.Sprintf("x%d", w.rng.Uint32())}},
+		me: protocol.ReplicaIncarnation{UUID: n.dir.uuid, Incarnation: protocol.Incarnation{Count: n.dir.incarnations, Nonce: fmt.Sprintf("x%d", w.rng.Uint32())}},
 	}
 	n.dir.durable = len(n.dir.records)
 	p.core = replication.New(simConfig(), 0, p.me, n.dir.saved())
@@ -194,8 +194,8 @@ func (p *process) do(e replication.Effect) bool {
 		}
 	case replication.EffectLog:
 		p.w.tell("%s: %s: %s", p.n.name, e.Peer, e.Text)
-	case replication.EffectSealed:
-		p.sealed(e)
+	case replication.EffectQuiesced:
+		p.quiesced(e)
 	case replication.EffectReopen:
 		p.reopened(e.Text)
 	}
@@ -205,7 +205,7 @@ func (p *process) do(e replication.Effect) bool {
 // endRole ends the work of a role, when none of its writes is under way.
 func (p *process) endRole() bool {
 	p.role++
-	p.lead, p.queue, p.sealing = nil, nil, sealing{}
+	p.lead, p.queue, p.quiescing = nil, nil, quiescing{}
 	if p.in != nil {
 		p.in.broken()
 		p.in = nil
@@ -219,7 +219,7 @@ func (p *process) endRole() bool {
 
 // append appends records at a primary. They are sent to the standbys before the sync
 // completes.
-func (p *process) append(n int, start protocol.ReplicaBoot) {
+func (p *process) append(n int, start protocol.ReplicaIncarnation) {
 	for range n {
 		p.appendOne(start, 0, false)
 	}
@@ -228,11 +228,11 @@ func (p *process) append(n int, start protocol.ReplicaBoot) {
 }
 
 // appendOne appends a record that answers a request; 0 means one without an id.
-func (p *process) appendOne(start protocol.ReplicaBoot, request int, refused bool) entry {
+func (p *process) appendOne(start protocol.ReplicaIncarnation, request int, rejected bool) entry {
 	p.w.writes++
 	e := entry{
 		at: protocol.Position{Epoch: p.lead.epoch, Seq: p.dir.last().Seq + 1}, id: p.w.writes,
-		commit: p.core.Commit(), by: start, request: request, refused: refused,
+		commit: p.core.Commit(), by: start, request: request, rejected: rejected,
 	}
 	p.w.check.appended(p.w, p, e)
 	p.dir.records = append(p.dir.records, e)
@@ -266,10 +266,10 @@ func (w *world) diskDelay() time.Duration {
 func (p *process) next() {
 	switch {
 	case p.busy:
-	case p.lead != nil && p.lead.queue+len(p.lead.requests) > 0 && !p.core.Primary().Sealed():
+	case p.lead != nil && p.lead.queue+len(p.lead.requests) > 0 && !p.core.Primary().Quiesced():
 		n := p.lead.queue
 		p.lead.queue = 0
-		p.append(n, protocol.ReplicaBoot{})
+		p.append(n, protocol.ReplicaIncarnation{})
 	case len(p.queue) > 0:
 		p.takeBatch()
 	}
@@ -286,7 +286,7 @@ func (p *process) client() {
 
 func (p *process) tick() {
 	p.core.Tick(p.w.now)
-	p.w.check.sealedFor(p.w, p)
+	p.w.check.quiescedFor(p.w, p)
 	if p.lead != nil && p.core.Primary().ConfirmDue(p.w.now) {
 		p.core.Primary().BeginRound(p.w.now)
 	}
@@ -458,19 +458,19 @@ func (p *process) hello(s *stream, h replication.Hello, rec protocol.MapConfig) 
 // shakeHands passes a handshake to the core. If the core needs to know whether the
 // standby answers at an address, that is checked first.
 func (p *process) shakeHands(s *stream, h replication.Hello, id replication.ConnID) {
-	answer := p.core.Primary().Hello(id, h, p.w.now)
-	if answer.AddressToVerify != "" && h.VerifiedAddress == "" {
-		p.w.send(p.n.address, answer.AddressToVerify, func() {
+	response := p.core.Primary().Hello(id, h, p.w.now)
+	if response.AddressToVerify != "" && h.VerifiedAddress == "" {
+		p.w.send(p.n.address, response.AddressToVerify, func() {
 			h.VerifiedAddress = "nowhere"
-			if there := p.w.listening(answer.AddressToVerify); there != nil && there.me == (protocol.ReplicaBoot{UUID: h.UUID, Boot: h.Boot}) {
-				h.VerifiedAddress = answer.AddressToVerify
+			if there := p.w.listening(response.AddressToVerify); there != nil && there.me == (protocol.ReplicaIncarnation{UUID: h.UUID, Incarnation: h.Incarnation}) {
+				h.VerifiedAddress = response.AddressToVerify
 			}
-			p.w.send(answer.AddressToVerify, p.n.address, func() { p.event(func() { p.shakeHands(s, h, id) }) })
+			p.w.send(response.AddressToVerify, p.n.address, func() { p.event(func() { p.shakeHands(s, h, id) }) })
 		})
 		return
 	}
-	if answer.Refused != "" {
-		p.w.tell("%s refuses %s: %s %s", p.n.name, h.UUID, answer.Refused, answer.Why)
+	if response.Rejected != "" {
+		p.w.tell("%s refuses %s: %s %s", p.n.name, h.UUID, response.Rejected, response.Why)
 		rec := p.core.MapConfig()
 		s.put(&s.down, p, s.standby, func() {
 			if rec.Version > 0 {
@@ -480,14 +480,14 @@ func (p *process) shakeHands(s *stream, h replication.Hello, id replication.Conn
 		})
 		return
 	}
-	s.pid, s.epoch, s.next, s.acked = id, answer.Epoch, answer.CommonEnd+1, answer.CommonEnd
+	s.pid, s.epoch, s.next, s.acked = id, response.Epoch, response.CommonEnd+1, response.CommonEnd
 	p.peers[s.pid] = s
-	p.w.tell("%s welcomes %s at %d in epoch %d (connection %d)", p.n.name, h.UUID, answer.CommonEnd, answer.Epoch, s.pid)
-	s.put(&s.down, p, s.standby, func() { s.standby.welcomed(s, answer) })
+	p.w.tell("%s welcomes %s at %d in epoch %d (connection %d)", p.n.name, h.UUID, response.CommonEnd, response.Epoch, s.pid)
+	s.put(&s.down, p, s.standby, func() { s.standby.welcomed(s, response) })
 }
 
 // welcomed cuts the journal to where it equals the primary's, and acknowledges that.
-func (p *process) welcomed(s *stream, a replication.HelloAnswer) {
+func (p *process) welcomed(s *stream, a replication.HelloResponse) {
 	err := p.core.Welcomed(s.sid, a.Epoch, a.CommonEnd)
 	switch {
 	case errors.Is(err, replication.ErrWouldUndo):
@@ -504,7 +504,7 @@ func (p *process) welcomed(s *stream, a replication.HelloAnswer) {
 			p.w.tell("%s cuts %s to %d", p.n.name, p.dir.last(), a.CommonEnd)
 			p.dir.records = slices.Clone(p.dir.records[:a.CommonEnd])
 			p.dir.durable = len(p.dir.records)
-			p.core.CutTo(a.CommonEnd)
+			p.core.TruncateTo(a.CommonEnd)
 		}
 		p.ack(s)
 		p.next()
@@ -544,7 +544,7 @@ func (p *process) feed() {
 			s.committed = c
 			s.put(&s.down, p, s.standby, func() { _ = s.standby.core.LearnCommit(s.sid, s.epoch, c) })
 		}
-		if n := p.core.Primary().NewestRound(); n > s.confirm {
+		if n := p.core.Primary().LatestRound(); n > s.confirm {
 			s.confirm = n
 			s.put(&s.down, p, s.standby, func() { s.standby.confirm(s, n) })
 		}
@@ -585,9 +585,9 @@ func (p *process) takeBatch() {
 		p.core.AppendedTo(e.at, p.w.now)
 		commit = max(commit, e.commit)
 	}
-	if p.w.faults.trouble && p.w.chance(300) {
+	if p.w.faults.fault && p.w.chance(300) {
 		p.w.tell("%s has trouble", p.n.name)
-		b.s.put(&b.s.up, p, b.s.primary, func() { b.s.primary.core.Primary().Trouble(b.s.pid, b.s.epoch, "disk_full", p.w.now) })
+		b.s.put(&b.s.up, p, b.s.primary, func() { b.s.primary.core.Primary().Fault(b.s.pid, b.s.epoch, "disk_full", p.w.now) })
 		p.later(p.w.upTo(300*time.Millisecond), b.s.broken)
 	}
 	p.sync(func() {
@@ -614,7 +614,7 @@ func (p *process) read() {
 		return
 	}
 	switch {
-	case p.core.Primary().Sealed(): // new reads wait for the end of the seal
+	case p.core.Primary().Quiesced(): // new reads wait for the end of the seal
 	case p.lead != nil && p.core.Serving():
 		p.join(&pendingRead{clientRead: p.w.check.clients.read(), floor: p.w.check.shown(), shows: p.commit})
 	case p.lead == nil && p.in != nil && !p.in.welcomedAt.IsZero() && p.core.Accepts(p.in.sid, p.in.epoch) == nil:
@@ -657,7 +657,7 @@ func (p *process) confirmed(r *pendingRead) {
 		s.put(&s.down, p, s.standby, func() { s.standby.learnShown(r, shows) })
 		return
 	}
-	p.w.check.answered(p.w, p, r, r.shows)
+	p.w.check.responded(p.w, p, r, r.shows)
 }
 
 // ask requests the commit seq from the primary.
@@ -666,7 +666,7 @@ func (p *process) ask() {
 	p.asked = append(p.asked, r)
 	s.put(&s.up, p, s.primary, func() {
 		q := s.primary
-		if q.lead != nil && q.lead.epoch == s.epoch && q.core.Serving() && !q.core.Primary().Sealed() {
+		if q.lead != nil && q.lead.epoch == s.epoch && q.core.Serving() && !q.core.Primary().Quiesced() {
 			r.asker, r.shows = s, q.commit
 			q.join(r)
 		}
@@ -682,7 +682,7 @@ func (p *process) learnShown(r *pendingRead, shows protocol.Seq) {
 func (p *process) answerAsked() {
 	p.asked = slices.DeleteFunc(p.asked, func(r *pendingRead) bool {
 		if r.told && p.commit >= r.shows {
-			p.w.check.answered(p.w, p, r, p.commit)
+			p.w.check.responded(p.w, p, r, p.commit)
 			return true
 		}
 		return false
@@ -695,11 +695,11 @@ func (p *process) answerAsked() {
 // shown returns the least seq that a read which begins now may return.
 func (c *checker) shown() protocol.Seq { return max(c.top.Seq, c.readTop) }
 
-// answered checks a read: it includes everything that was acknowledged or returned
+// responded checks a read: it includes everything that was acknowledged or returned
 // before it began, and only committed records.
-func (c *checker) answered(w *world, p *process, r *pendingRead, shows protocol.Seq) {
+func (c *checker) responded(w *world, p *process, r *pendingRead, shows protocol.Seq) {
 	c.reads++
-	r.answer(p.dir, shows)
+	r.respond(p.dir, shows)
 	if shows < r.floor {
 		c.fail(w, "%s answers a read with %d, and %d had been acknowledged or shown before it began", p.n.name, shows, r.floor)
 	}

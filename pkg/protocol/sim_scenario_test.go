@@ -16,7 +16,7 @@ func newHealthyWorld(t *testing.T, seed uint64, names ...string) *world {
 	t.Helper()
 	w := newWorld(seed, false, nil)
 	settings := protocol.DefaultSettings()
-	settings.WantCopies = len(names)
+	settings.ReplicationFactor = len(names)
 	w.reg, _ = w.reg.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: settings}})
 	w.calm = true
 	w.startMonitors()
@@ -25,7 +25,7 @@ func newHealthyWorld(t *testing.T, seed uint64, names ...string) *world {
 		w.nodes = append(w.nodes, n)
 		w.startProcess(n)
 	}
-	w.runUntil(w.now.Add(1500*time.Millisecond + w.upTo(stampEvery)))
+	w.runUntil(w.now.Add(1500*time.Millisecond + w.upTo(generationEvery)))
 	require.Empty(t, w.whole(), "seed %d", seed)
 	return w
 }

@@ -27,7 +27,7 @@ const (
 	simSeeds   = 44               // at the full size; they are the same in every run
 	simShort   = 12               // how many of them the short size takes
 	simJudged  = 600              // in fewer clusters, rare events may be missing by chance
-	simTrouble = 12 * time.Second // with faults, in virtual time
+	simFault   = 12 * time.Second // with faults, in virtual time
 	simHealing = 40 * time.Second // until everything must work again
 
 	envSeeds = "UNDERSTUDY_SIM_SEEDS" // how many more seeds to take from the clock
@@ -115,7 +115,7 @@ func newWorld(seed uint64, tracing bool, skip []int) *world {
 func (w *world) play() {
 	size := 2 + w.rng.IntN(3)
 	s := protocol.DefaultSettings()
-	s.WantCopies = 2 + w.rng.IntN(min(2, size-1))
+	s.ReplicationFactor = 2 + w.rng.IntN(min(2, size-1))
 	s.ReplaceAfter = protocol.Duration(time.Second + w.upTo(2*time.Second))
 	w.reg, _ = w.reg.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: s}})
 	w.faults = w.drawFaults()
@@ -128,7 +128,7 @@ func (w *world) play() {
 	w.every(300*time.Millisecond, func() bool {
 		w.confirmMoves()
 		w.startAgain()
-		w.admitNewcomers()
+		w.admitReplacements()
 		return true
 	})
 	w.startHop(w.seed)
@@ -136,7 +136,7 @@ func (w *world) play() {
 	w.planAilments()
 	w.planRestores()
 	w.after(time.Second, w.harm)
-	w.runUntil(w.start.Add(simTrouble))
+	w.runUntil(w.start.Add(simFault))
 	if w.check.broken != "" {
 		return
 	}
@@ -184,13 +184,13 @@ func (w *world) whole() string {
 		return "the primary of the record is gone"
 	case !primary.core.Serving():
 		return "the primary does not serve"
-	case len(rec.Members) < w.reg.Settings.WantCopies:
+	case len(rec.Members) < w.reg.Settings.ReplicationFactor:
 		return "there are too few members"
-	case len(rec.Members) > w.reg.Settings.WantCopies:
+	case len(rec.Members) > w.reg.Settings.ReplicationFactor:
 		return "there are too many members"
-	case w.monitor.core.Prospect(0, w.now).Planned != "":
-		return "a planned change is left: " + w.monitor.core.Prospect(0, w.now).Planned
-	case primary.core.Primary().Sealed():
+	case w.monitor.core.Prediction(0, w.now).Planned != "":
+		return "a planned change is left: " + w.monitor.core.Prediction(0, w.now).Planned
+	case primary.core.Primary().Quiesced():
 		return "the primary is sealed"
 	}
 	for _, u := range rec.Members {
@@ -389,7 +389,7 @@ type world struct {
 	// upgrade is nil unless the processes change their versions.
 	upgrade *upgrade
 	// virtual has what each node says about the virtual address, by name. It is nil in a cluster without one.
-	virtual map[string]protocol.VirtualAddress
+	virtual map[string]protocol.VIP
 	// These flags break a rule around the core, to prove that the clients' histories
 	// show it. hasty: reads without a confirm round. forgetful: writes are acknowledged
 	// when only the primary's disk has them.
@@ -525,16 +525,16 @@ type node struct {
 
 // directory is the data that survives a crash.
 type directory struct {
-	uuid     protocol.UUID
-	boots    uint64
-	cluster  string
-	accepted protocol.Epoch
-	stamp    protocol.Stamp // the newest one of the registry
-	level    protocol.Level
-	records  []entry
-	durable  int // records[:durable] is synced
-	lost     bool
-	older    bool // restored from a backup, and not added to the in-sync set since
+	uuid         protocol.UUID
+	incarnations uint64
+	cluster      string
+	accepted     protocol.Epoch
+	generation   protocol.Generation // the newest one of the registry
+	level        protocol.FeatureLevel
+	records      []entry
+	durable      int // records[:durable] is synced
+	lost         bool
+	older        bool // restored from a backup, and not added to the in-sync set since
 }
 
 // entry is a record. The id distinguishes records at the same position.
@@ -542,11 +542,11 @@ type entry struct {
 	at     protocol.Position
 	id     int
 	commit protocol.Seq
-	by     protocol.ReplicaBoot // of an epoch-start
+	by     protocol.ReplicaIncarnation // of an epoch-start
 	// request is the id of the request that the record answers, 0 for none. refused
 	// means that the answer is a refusal.
-	request int
-	refused bool
+	request  int
+	rejected bool
 }
 
 func (d *directory) last() protocol.Position {

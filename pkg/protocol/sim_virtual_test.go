@@ -29,16 +29,16 @@ func TestSimulationWithAnAddress(t *testing.T) {
 }
 
 func (w *world) plug(n *node, in bool) {
-	v := protocol.VirtualAddress{Address: "10.0.0.100", Usable: in}
+	v := protocol.VIP{Address: "10.0.0.100", Usable: in}
 	if !in {
-		v.Trouble = "no carrier"
+		v.Fault = "no carrier"
 	}
 	w.virtual[n.name] = v
 }
 
 // planCables pulls and plugs cables at random, until the faults end.
 func (w *world) planCables(rng *rand.Rand) {
-	w.virtual = map[string]protocol.VirtualAddress{}
+	w.virtual = map[string]protocol.VIP{}
 	w.every(time.Second, func() bool {
 		for _, n := range w.nodes {
 			if _, known := w.virtual[n.name]; w.calm || !known || rng.IntN(4) == 0 {
@@ -65,7 +65,7 @@ func (w *world) unplugPrimary(rng *rand.Rand) int {
 	w.runUntil(w.now.Add(7 * time.Second)) // A late restore raises the epoch, and then the 3 s begin anew.
 	after := w.reg.Maps[0]
 	if canHold(after.Primary.UUID) != better || (!better && after.Primary != before.Primary) {
-		w.check.fail(w, "a standby could take the address: %v, but: %+v", better, w.monitor.core.Prospect(0, w.now))
+		w.check.fail(w, "a standby could take the address: %v, but: %+v", better, w.monitor.core.Prediction(0, w.now))
 	}
 	if !better {
 		return 0

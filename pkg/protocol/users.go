@@ -11,23 +11,23 @@ import (
 // in no list of users, so the secret works without a registry.
 const RootUser = "root"
 
-// Right is what a user may do.
-type Right string
+// Permission is what a user may do.
+type Permission string
 
 // The rights. Each includes those before it.
 const (
-	MayRead  Right = "read"
-	MayWrite Right = "write"
-	MayAdmin Right = "admin" // orders, and everything else
+	MayRead  Permission = "read"
+	MayWrite Permission = "write"
+	MayAdmin Permission = "admin" // orders, and everything else
 )
 
-// rights lists the rights from the least to the greatest.
-var rights = []Right{MayRead, MayWrite, MayAdmin}
+// permissions lists the rights from the least to the greatest.
+var permissions = []Permission{MayRead, MayWrite, MayAdmin}
 
 // User is an account with which a program or a person logs in.
 type User struct {
-	Name string `json:"name"`
-	Can  Right  `json:"can"`
+	Name string     `json:"name"`
+	Can  Permission `json:"can"`
 	// Map is the only map that the user may use, or nil for all maps. It is an id and not a name, so that the right
 	// does not pass to a new map with the name of a dropped one. Only a restore passes it on.
 	Map *MapID `json:"map,omitempty"`
@@ -37,9 +37,9 @@ type User struct {
 }
 
 // May reports whether the user has a right on a map. If on is nil, the user must have it on all maps.
-func (u User) May(right Right, on *MapID) bool {
-	need := slices.Index(rights, right)
-	hasRight := need >= 0 && slices.Index(rights, u.Can) >= need
+func (u User) May(right Permission, on *MapID) bool {
+	need := slices.Index(permissions, right)
+	hasRight := need >= 0 && slices.Index(permissions, u.Can) >= need
 	return hasRight && (u.Map == nil || (on != nil && *on == *u.Map))
 }
 
@@ -59,14 +59,14 @@ func (u Users) Find(name string) (index int, found bool) {
 
 // CheckUser refuses an invalid name of a user, and a right that a user cannot have. The argument oneMap says whether
 // the right is limited to one map.
-func CheckUser(name string, can Right, oneMap bool) error {
+func CheckUser(name string, can Permission, oneMap bool) error {
 	if err := CheckName("user", name); err != nil {
 		return err
 	}
 	switch {
 	case name == RootUser:
 		return problem.Errorf(problem.BadRequest, "%s is the user of the secret file: choose another name", name)
-	case !slices.Contains(rights, can):
+	case !slices.Contains(permissions, can):
 		return problem.Errorf(problem.BadRequest, "%q is no right: use read, write or admin", can)
 	case can == MayAdmin && oneMap:
 		return problem.Errorf(problem.BadRequest,
@@ -83,8 +83,8 @@ type Saved struct {
 
 // SavedUser is a [User] in a backup. It has the name of its map, because a restored map gets another id.
 type SavedUser struct {
-	Name      string   `json:"name"`
-	Can       Right    `json:"can"`
-	Map       string   `json:"map,omitempty"` // empty for all maps
-	Passwords [][]byte `json:"passwords"`
+	Name      string     `json:"name"`
+	Can       Permission `json:"can"`
+	Map       string     `json:"map,omitempty"` // empty for all maps
+	Passwords [][]byte   `json:"passwords"`
 }

@@ -10,7 +10,7 @@ import (
 // userMutants lists the rules for users.
 func userMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a right does not include greater ones", "users.go", "slices.Index(rights, u.Can) >= need", "true"),
+		mutant.One("a right does not include greater ones", "users.go", "slices.Index(permissions, u.Can) >= need", "true"),
 		mutant.One("a right for one map is for no other", "users.go", "*on == *u.Map", "true"),
 		mutant.One("a right for one map is not for all", "users.go", "on != nil && *on", "on == nil || *on"),
 		mutant.One("the secret's user is in no list", "users.go", "case name == RootUser:", "case false:"),

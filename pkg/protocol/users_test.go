@@ -9,9 +9,9 @@ import (
 func TestRightsIncludeLesserOnes(t *testing.T) {
 	one, other := new(MapID(1)), new(MapID(2))
 	for _, test := range []struct {
-		can   Right
+		can   Permission
 		on    *MapID
-		do    Right
+		do    Permission
 		where *MapID
 		may   bool
 	}{

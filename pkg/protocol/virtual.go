@@ -1,14 +1,14 @@
 package protocol
 
-// VirtualAddress is the state of the virtual address at a node that runs with --vip. It is zero at other nodes.
-type VirtualAddress struct {
+// VIP is the state of the virtual address at a node that runs with --vip. It is zero at other nodes.
+type VIP struct {
 	Address string       `json:"address"` // without a port
 	State   AddressState `json:"state,omitempty"`
 	// Usable means that the node could hold the address now: it has the rights, the interface and a carrier. Until the
 	// node's first check has ended, neither Usable nor Trouble is set.
 	Usable bool `json:"usable,omitempty"`
-	// Trouble says why the node cannot use the address. It is cut to about [MaxTrouble] bytes.
-	Trouble string `json:"trouble,omitempty"`
+	// Fault says why the node cannot use the address. It is cut to about [MaxFaultLength] bytes.
+	Fault string `json:"trouble,omitempty"`
 	// Unanswered means that this node is a standby, and its last [ClosedAfter] requests to the address got no answer
 	// although the primary holds it. The fault may be at either node, so no rule uses this.
 	Unanswered bool `json:"unanswered,omitempty"`

@@ -16,11 +16,11 @@ import (
 // txnRecord is the payload of a transaction's record: the id that it answers, and the operations that every replica
 // executes with the same result.
 type txnRecord struct {
-	id      kv.ID
-	hash    uint64 // of the transaction as it was sent, if it has an id
-	time    int64  // the map's time, in Unix nanoseconds
-	refused refusal
-	txn     *kv.Txn // resolved: its conditions are already decided
+	id       kv.ID
+	hash     uint64 // of the transaction as it was sent, if it has an id
+	time     int64  // the map's time, in Unix nanoseconds
+	rejected rejection
+	txn      *kv.Txn // resolved: its conditions are already decided
 
 	step *kv.Restore // the step of a restore that txn has, if any; parsed from txn, and not encoded
 	// sender is the [NextRecord.Sender] at the primary, and 0 at other replicas. It is not encoded.
@@ -38,18 +38,18 @@ func clientOf(id kv.ID, sender uint32) uint32 {
 func appendTxnRecord(b []byte, r *txnRecord) []byte {
 	b = binary.LittleEndian.AppendUint64(b, uint64(r.time))
 	b = binary.LittleEndian.AppendUint64(b, r.hash)
-	b = append(kv.AppendID(b, r.id), byte(r.refused))
+	b = append(kv.AppendID(b, r.id), byte(r.rejected))
 	return kv.AppendBranches(b, r.txn)
 }
 
 func parseTxnRecord(payload []byte) (*txnRecord, error) {
 	d := kv.NewDecoder(string(payload))
 	r := &txnRecord{
-		time:    int64(d.Fixed()),
-		hash:    d.Fixed(),
-		id:      d.ID(),
-		refused: readRefusal(d),
-		txn:     d.Branches(),
+		time:     int64(d.Fixed()),
+		hash:     d.Fixed(),
+		id:       d.ID(),
+		rejected: readRejection(d),
+		txn:      d.Branches(),
 	}
 	if err := d.End(); err != nil {
 		return nil, err
@@ -60,13 +60,13 @@ func parseTxnRecord(payload []byte) (*txnRecord, error) {
 	return r, nil
 }
 
-// refusal is the stored reason for which a transaction was refused: an index of refusals. 0 means
+// rejection is the stored reason for which a transaction was refused: an index of refusals. 0 means
 // that it was accepted.
-type refusal uint8
+type rejection uint8
 
-// refusals are the reasons that depend on the state. Records and snapshots have their numbers, so the
+// rejections are the reasons that depend on the state. Records and snapshots have their numbers, so the
 // order must not change.
-var refusals = [...]struct {
+var rejections = [...]struct {
 	code problem.Code
 	why  string
 }{
@@ -83,27 +83,27 @@ var refusals = [...]struct {
 	{problem.BadRequest, "it could not be carried out"}, // the last one stands for all others
 }
 
-// refusalOf returns the refusal to store for an error, or 0 for nil.
-func refusalOf(err error) refusal {
+// rejectionOf returns the refusal to store for an error, or 0 for nil.
+func rejectionOf(err error) rejection {
 	if err == nil {
 		return 0
 	}
-	for r := range refusals[1:] {
-		if problem.CodeOf(err) == refusals[r+1].code {
-			return refusal(r + 1)
+	for r := range rejections[1:] {
+		if problem.CodeOf(err) == rejections[r+1].code {
+			return rejection(r + 1)
 		}
 	}
-	return refusal(len(refusals) - 1)
+	return rejection(len(rejections) - 1)
 }
 
-// readRefusal reads a refusal from a record or a snapshot.
-func readRefusal(d *kv.Decoder) refusal {
+// readRejection reads a refusal from a record or a snapshot.
+func readRejection(d *kv.Decoder) rejection {
 	r := d.Byte()
-	if int(r) >= len(refusals) {
+	if int(r) >= len(rejections) {
 		d.Fail("refusal %d is not known", r)
 		return 0
 	}
-	return refusal(r)
+	return rejection(r)
 }
 
 // Applied describes what a record has changed.
@@ -367,7 +367,7 @@ func (e *executor) appendResult(entries []*kv.Entry, p *packed) []*kv.Entry {
 	}
 	e.meter.spend(itemSteps)
 	if e.readBytes > MaxRead {
-		e.meter.refuse(problem.Errorf(problem.TooLarge,
+		e.meter.reject(problem.Errorf(problem.TooLarge,
 			"the transaction would return more than %d bytes of keys and values, so nothing was done: "+
 				"read them outside of it, or with a limit", MaxRead))
 	}

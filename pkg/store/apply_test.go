@@ -40,7 +40,7 @@ func TestForkGivesNewRevisions(t *testing.T) {
 	err := m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, known))
 	require.NoError(t, err)
 	now := m.Revision()
-	_, err = m.View().Range(&kv.RangeRequest{Key: "old", At: now - 1})
+	_, err = m.ReadView().Range(&kv.RangeRequest{Key: "old", At: now - 1})
 	require.Equal(t, problem.Compacted, problem.CodeOf(err), "earlier revisions may have named other states")
 	require.GreaterOrEqual(t, now, seen+Leap)
 	require.Equal(t, []kv.Entry{
@@ -55,7 +55,7 @@ func TestForkGivesNewRevisions(t *testing.T) {
 	require.Equal(t, now, m.Revision())
 
 	require.NoError(t, m.ApplyEpochStart(at(3, m.position.Seq+1), AppendFork(nil, now-2)))
-	e, _ := m.View().Get("old")
+	e, _ := m.ReadView().Get("old")
 	require.Equal(t, m.Revision()-1, e.Mod)
 	require.Equal(t, e.Mod, execute(t, m, named(id, do(put("old", "2"), put("new", "1")))).Revision, "also after another fork")
 }

@@ -78,9 +78,9 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 			first.revision = m.translate(first.revision)
 			return repeatAnswer(t.ID, hash, first), buf, nil
 		}
-		if refusal := m.checkCapacity(t.ID, clientOf(t.ID, next.Sender), 0, meter); refusal != nil {
-			v, buf, err := m.ExpireAnswers(meter, next, buf)
-			v.Err = refusal
+		if rejection := m.checkCapacity(t.ID, clientOf(t.ID, next.Sender), 0, meter); rejection != nil {
+			v, buf, err := m.ExpireDedupEntries(meter, next, buf)
+			v.Err = rejection
 			return v, buf, err
 		}
 	}
@@ -92,15 +92,15 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 		// Those above maxAnswerBytes need none, because they are stored without their entries.
 		record.sender = ^record.sender
 		need := outcomeFactor * int64(meter.returned)
-		if refusal := m.checkCapacity(t.ID, record.sender, need, meter); refusal != nil {
-			return Evaluation{Err: refusal, Revision: m.revision}, buf, nil
+		if rejection := m.checkCapacity(t.ID, record.sender, need, meter); rejection != nil {
+			return Evaluation{Err: rejection, Revision: m.revision}, buf, nil
 		}
 	}
 	if meter.interrupted {
 		return Evaluation{Err: meter.err, Interrupted: true}, buf, nil
 	}
 	meter.commit()
-	record.refused = refusalOf(err)
+	record.rejected = rejectionOf(err)
 	if err != nil {
 		record.txn = &kv.Txn{}
 	}
@@ -152,7 +152,7 @@ func repeatAnswer(id kv.ID, hash uint64, first answer) Evaluation {
 			kv.Quote(id.AsKey()))}
 	}
 	v := Evaluation{Outcome: *first.outcome, Revision: first.revision, Repeated: true, Seq: first.seq}
-	if r := refusals[first.refused]; first.refused > 0 {
+	if r := rejections[first.rejected]; first.rejected > 0 {
 		v.Err = problem.Errorf(r.code,
 			"the request was refused when it came first, at revision %s: %s. This is that answer again, and nothing was applied",
 			first.revision, r.why)

@@ -60,7 +60,7 @@ func TestTransactionsThatReadEarlierRevisions(t *testing.T) {
 		nested := kv.Op{Kind: kv.OpTxn, Txn: do(read)}
 		for _, ops := range [][]kv.Op{{read}, {nested}, {put("b", "1"), nested}} {
 			if len(ops) == 1 {
-				_, err := m.View().Read(do(ops...))
+				_, err := m.ReadView().Read(do(ops...))
 				require.Equal(t, code, problem.CodeOf(err))
 			}
 			if code != "" {
@@ -75,12 +75,12 @@ func TestTransactionsThatReadEarlierRevisions(t *testing.T) {
 
 func TestProfileRefusesKeys(t *testing.T) {
 	allow := `{"initial": {"id": "1", "name": "Ada", "born": "1815"}, "read_only": ["id", "secret"]}`
-	refuse := `{"initial": {"id": "1", "name": "Ada", "born": "1815"}, "read_only": ["id"], "other_keys": "refuse"}`
+	reject := `{"initial": {"id": "1", "name": "Ada", "born": "1815"}, "read_only": ["id"], "other_keys": "refuse"}`
 	nested := kv.Op{Kind: kv.OpTxn, Txn: do(put("id", "2"))}
 	for name, tc := range map[string]struct {
-		profile string
-		ops     []kv.Op
-		refused []string // parts of the message; empty: accepted
+		profile  string
+		ops      []kv.Op
+		rejected []string // parts of the message; empty: accepted
 	}{
 		"initial key":              {allow, []kv.Op{put("name", "x")}, nil},
 		"other key":                {allow, []kv.Op{put("new", "x")}, nil},
@@ -91,9 +91,9 @@ func TestProfileRefusesKeys(t *testing.T) {
 		"nested":                   {allow, []kv.Op{nested}, []string{`key "id"`}},
 		"range with read-only":     {allow, []kv.Op{everything(kv.OpDelete)}, []string{`key "id"`}},
 		"range without":            {allow, []kv.Op{{Kind: kv.OpDelete, Key: "j", End: kv.NoEnd}}, nil},
-		"several":                  {refuse, []kv.Op{put("id", "2"), put("x", "y"), put("name", "z")}, []string{`keys "id", "x" cannot be updated`, `the keys that can be updated are "born", "name"`}},
-		"refuse: initial key":      {refuse, []kv.Op{put("name", "x"), del("born")}, nil},
-		"refuse: absent other key": {refuse, []kv.Op{del("x")}, []string{`key "x"`}},
+		"several":                  {reject, []kv.Op{put("id", "2"), put("x", "y"), put("name", "z")}, []string{`keys "id", "x" cannot be updated`, `the keys that can be updated are "born", "name"`}},
+		"refuse: initial key":      {reject, []kv.Op{put("name", "x"), del("born")}, nil},
+		"refuse: absent other key": {reject, []kv.Op{del("x")}, []string{`key "x"`}},
 		"nothing updatable":        {`{"other_keys": "refuse"}`, []kv.Op{put("x", "y")}, []string{"lets no key be updated"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -102,13 +102,13 @@ func TestProfileRefusesKeys(t *testing.T) {
 			require.NoError(t, err)
 			before := contents(&m.state)
 			v := execute(t, m, do(tc.ops...))
-			if tc.refused == nil {
+			if tc.rejected == nil {
 				require.NoError(t, v.Err)
 				require.True(t, v.Recorded)
 				return
 			}
 			require.Equal(t, problem.NotUpdatable, problem.CodeOf(v.Err))
-			for _, part := range tc.refused {
+			for _, part := range tc.rejected {
 				require.ErrorContains(t, v.Err, part)
 			}
 			require.Equal(t, before, contents(&m.state), "all keys or none")
@@ -136,7 +136,7 @@ func TestLimitBytes(t *testing.T) {
 		"put, then delete":     {[]kv.Op{put("c", strings.Repeat("x", 500)), all}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := m.View().Map(m.maxBytes)
+			m := m.ReadView().Map(m.maxBytes)
 			before := contents(&m.state)
 			v := execute(t, m, do(tc.ops...))
 			if tc.ok {
@@ -177,7 +177,7 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 		"with limits":          {[]kv.Op{put("x", ""), {Kind: kv.OpRange, End: kv.NoEnd, Limit: 3}, {Kind: kv.OpRange, End: kv.NoEnd, Limit: 4}}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := m.View().Map(m.maxBytes)
+			m := m.ReadView().Map(m.maxBytes)
 			before, revision := m.Len(), m.Revision()
 			txn := do(tc.ops...)
 			txn.ID = kv.ID{Key: "mine"}
@@ -195,11 +195,11 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 			require.Equal(t, problem.TooLarge, problem.CodeOf(v.Err), "a late copy is refused as well")
 		})
 	}
-	_, err := m.View().Read(do(all, get("1"), get("2")))
+	_, err := m.ReadView().Read(do(all, get("1"), get("2")))
 	require.Equal(t, problem.TooLarge, problem.CodeOf(err))
-	_, err = m.View().Read(do(all))
+	_, err = m.ReadView().Read(do(all))
 	require.NoError(t, err)
-	_, err = m.View().Read(do(put("x", "")))
+	_, err = m.ReadView().Read(do(put("x", "")))
 	require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 }
 
@@ -240,7 +240,7 @@ func TestConditionsOnTooManyKeys(t *testing.T) {
 	}
 	require.Equal(t, problem.TooLarge, problem.CodeOf(execute(t, m, &kv.Txn{If: conditions, Then: []kv.Op{put("0", "")}}).Err))
 	nested := &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: &kv.Txn{If: conditions, Then: []kv.Op{get("0")}}}}}
-	_, err := m.View().Read(nested)
+	_, err := m.ReadView().Read(nested)
 	require.Equal(t, problem.TooLarge, problem.CodeOf(err))
 }
 
@@ -407,7 +407,7 @@ func (m maker) ops(depth int) (ops []kv.Op) {
 // and every state with the model. A second map applies the records, and is sometimes
 // replaced by its snapshot. It must always have exactly the same state.
 func TestTransactionsAgainstAModel(t *testing.T) {
-	type answered struct {
+	type responded struct {
 		txn *kv.Txn
 		v   Evaluation
 	}
@@ -419,7 +419,7 @@ func TestTransactionsAgainstAModel(t *testing.T) {
 			err := m.ApplyEpochStart(at(1, 1), nil)
 			require.NoError(t, err)
 		}
-		var answers []answered
+		var answers []responded
 		for n := range uint64(1500) {
 			txn := r.txn(1)
 			txn.ID = serial(n+1, 1)
@@ -438,12 +438,12 @@ func TestTransactionsAgainstAModel(t *testing.T) {
 
 			require.NoError(t, other.ApplyTxn(pos, payload))
 			require.Equal(t, changed, changedAfter(other, before), "a watch sees the same at every replica")
-			answers = append(answers, answered{txn, v})
+			answers = append(answers, responded{txn, v})
 			r.revision = model.revision
 			if n%50 == 0 {
 				require.Equal(t, within(model.entries, "", kv.NoEnd), within(byKey(&m.state), "", kv.NoEnd))
-				text := encode(t, m.View())
-				require.Equal(t, text, encode(t, other.View()))
+				text := encode(t, m.ReadView())
+				require.Equal(t, text, encode(t, other.ReadView()))
 				other, err = DecodeMap(bytes.NewReader(text))
 				require.NoError(t, err)
 			}

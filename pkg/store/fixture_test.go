@@ -69,12 +69,12 @@ func read(t *testing.T, res *kv.RangeResult) (all []kv.Entry) {
 }
 
 func decoded(t *testing.T, m *Map) *Map {
-	got, err := DecodeMap(bytes.NewReader(encode(t, m.View())))
+	got, err := DecodeMap(bytes.NewReader(encode(t, m.ReadView())))
 	require.NoError(t, err)
 	return got
 }
 
-func encode(t testing.TB, v *View) []byte {
+func encode(t testing.TB, v *ReadView) []byte {
 	var b bytes.Buffer
 	require.NoError(t, v.EncodeTo(&b))
 	return b.Bytes()

@@ -22,7 +22,7 @@ const HistoryRetention = 10 * time.Minute
 // history has the changes since the last compaction, in the order of their revisions.
 //
 // Clients read earlier revisions and watch from them, also at another replica after a failover. The obvious way is to
-// keep a [View] for each revision. But then every write would copy a path of tree nodes and keep it alive, and a
+// keep a [ReadView] for each revision. But then every write would copy a path of tree nodes and keep it alive, and a
 // watch would have to compare trees to find its events. Several versions of each key in the tree, as in etcd, would
 // make reads of the present skip old versions and deleted keys. So the tree has only the present, and the history is
 // a log beside it. A change is two pointers to immutable entries: the key's entry before and after. A watch reads the
@@ -52,13 +52,13 @@ type history struct {
 	tail     []change                      // the changes after the last run
 	tailSize footprint
 	bytes    int64 // the memory of all changes, in the runs and the tail
-	newest   int64 // the part of bytes that belongs to the newest revision
+	latest   int64 // the part of bytes that belongs to the newest revision
 
 	// clientFrom is the revision of the last compaction that a client asked for. As in etcd, no new watch can begin
 	// before it, even if its range has not changed.
 	clientFrom kv.Revision
 	deletions  deletions    // the deletions that compactions have dropped from the log
-	base       *baseEntries // a cache for [View.Resume]; replaced whenever from changes
+	base       *baseEntries // a cache for [ReadView.Resume]; replaced whenever from changes
 }
 
 // change is one write or deletion of a key.
@@ -162,7 +162,7 @@ func (h *history) share() history {
 func (h *history) reserve(at kv.Revision, n int) {
 	begins := len(h.tail) > 0 && h.tail[len(h.tail)-1].revision() < at
 	if begins {
-		h.newest = 0
+		h.latest = 0
 	}
 	if begins && (len(h.tail) >= runChanges || h.tailSize.total >= runBytes) {
 		if h.runs == nil {
@@ -183,7 +183,7 @@ func (h *history) add(c change, after, before *kv.Entry) {
 	h.tail = append(h.tail, c)
 	n := h.tailSize.add(after, before)
 	h.bytes += n
-	h.newest += n
+	h.latest += n
 }
 
 // compact drops the changes before revision op.At. The state at op.At can still be read, and a watch can begin with
@@ -314,9 +314,9 @@ func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
 // in bytes.
 func (s *state) History() (from kv.Revision, bytes int64) { return s.history.from, s.history.bytes }
 
-// NewestChanges returns the memory of the changes of the newest revision, in bytes. No compaction frees it before the
+// LatestChanges returns the memory of the changes of the newest revision, in bytes. No compaction frees it before the
 // map has a further revision.
-func (s *state) NewestChanges() int64 { return s.history.newest }
+func (s *state) LatestChanges() int64 { return s.history.latest }
 
 // RevisionToFree returns the revision at which a compaction frees the given bytes. It counts only whole runs and not
 // the tail, so the compaction frees less if all runs together have less.
@@ -358,7 +358,7 @@ func (s *state) NextCompaction(to kv.Revision) kv.Revision {
 //
 // An undoReader is not safe for concurrent use. Once its meter has stopped, its results must be discarded.
 type undoReader struct {
-	view  *View
+	view  *ReadView
 	meter *Meter // of the request that reads now
 	at    kv.Revision
 
@@ -395,8 +395,8 @@ func Compacted(from kv.Revision) error {
 
 // readAt returns a reader for a range at revision at, and how many keys the range had then. limit is how many entries
 // the caller expects to read at first, or 0 for all. It only sizes the first window.
-func (v MeteredView) readAt(at kv.Revision, key, end string, limit int) (reader *undoReader, keys int) {
-	reader = &undoReader{view: v.View, meter: v.meter, at: at, window: math.MaxInt}
+func (v MeteredReadView) readAt(at kv.Revision, key, end string, limit int) (reader *undoReader, keys int) {
+	reader = &undoReader{view: v.ReadView, meter: v.meter, at: at, window: math.MaxInt}
 	if limit > 0 {
 		reader.window = 2 * limit
 	}

@@ -19,7 +19,7 @@ func TestRevisionsThatCannotBeRead(t *testing.T) {
 	write(t, m, put("a", "2"))
 	write(t, m, kv.Op{Kind: kv.OpCompact, At: 3})
 	for at, code := range map[kv.Revision]problem.Code{2: problem.Compacted, 4: problem.FutureRevision} {
-		_, err := m.View().Range(&kv.RangeRequest{End: kv.NoEnd, At: at})
+		_, err := m.ReadView().Range(&kv.RangeRequest{End: kv.NoEnd, At: at})
 		require.Equal(t, code, problem.CodeOf(err))
 	}
 	for _, at := range []kv.Revision{3, 4} {

@@ -29,10 +29,10 @@ import (
 // for the unknown client 0. The clients then have new shares, but only of what is left.
 
 const (
-	// DefaultAnswerBytes is the budget for the stored answers of a map, unless [Map.LimitAnswers] sets another.
-	DefaultAnswerBytes = 256 << 20
-	// MinAnswerBytes is the least budget that suits all transactions. The largest answer counts a quarter of it.
-	MinAnswerBytes = 4 * outcomeFactor * maxAnswerBytes
+	// DefaultDedupBytes is the budget for the stored answers of a map, unless [Map.LimitDedupCache] sets another.
+	DefaultDedupBytes = 256 << 20
+	// MinDedupBytes is the least budget that suits all transactions. The largest answer counts a quarter of it.
+	MinDedupBytes = 4 * outcomeFactor * maxAnswerBytes
 	// reserveDivisor sets the reserve: a session may count on one part in so many of the budget, whatever others hold.
 	reserveDivisor = 16
 	// largeAnswerBytes is the size of the entries from which an answer is large.
@@ -41,17 +41,17 @@ const (
 
 // What the stored answers count towards the budget, in bytes.
 const (
-	// MinAnswerCost is about the memory of an answer without results, with its key and its place in the table.
-	MinAnswerCost = 256
+	// MinDedupEntryCost is about the memory of an answer without results, with its key and its place in the table.
+	MinDedupEntryCost = 256
 	// outcomeFactor is how many times its encoded size a larger answer counts. In memory it takes up to 2.4 times as
-	// much. With the default budget, one client then cannot fill [MaxTotalAnswerBytes], and have others' answers cut.
-	outcomeFactor = DefaultAnswerBytes / MaxTotalAnswerBytes
+	// much. With the default budget, one client then cannot fill [MaxTotalDedupBytes], and have others' answers cut.
+	outcomeFactor = DefaultDedupBytes / MaxTotalDedupBytes
 	// sessionCost is the memory of a session without answers.
 	sessionCost = 1024
 )
 
 // cost returns what an answer counts towards the budget.
-func (a *answer) cost() int64 { return max(MinAnswerCost, outcomeFactor*a.size()) }
+func (a *answer) cost() int64 { return max(MinDedupEntryCost, outcomeFactor*a.size()) }
 
 // answerCosts adds up what the stored answers count towards the budget.
 type answerCosts struct {
@@ -74,8 +74,8 @@ func (c *answerCosts) add(client uint32, n int64) {
 	}
 }
 
-// AnswerBudget is the budget for stored answers, in bytes. Several maps may share it.
-type AnswerBudget struct {
+// DedupBudget is the budget for stored answers, in bytes. Several maps may share it.
+type DedupBudget struct {
 	Bytes     int64
 	Elsewhere int64 // what the answers of the other maps count
 	// ElsewhereOf returns the part of that which is one client's. It may be nil if Elsewhere is 0.
@@ -83,17 +83,17 @@ type AnswerBudget struct {
 }
 
 // Left returns what the other maps leave of the budget. It may be negative.
-func (b AnswerBudget) Left() int64 { return b.Bytes - b.Elsewhere }
+func (b DedupBudget) Left() int64 { return b.Bytes - b.Elsewhere }
 
-// LimitAnswers sets the budget for the stored answers. b.Bytes should be at least [MinAnswerBytes]. If it is 0,
-// [DefaultAnswerBytes] applies.
-func (m *Map) LimitAnswers(b AnswerBudget) { m.answers = b }
+// LimitDedupCache sets the budget for the stored answers. b.Bytes should be at least [MinDedupBytes]. If it is 0,
+// [DefaultDedupBytes] applies.
+func (m *Map) LimitDedupCache(b DedupBudget) { m.answers = b }
 
-// AnswerBytes returns what the stored answers count towards their budget.
-func (s *state) AnswerBytes() int64 { return s.ids.costs.total }
+// DedupBytes returns what the stored answers count towards their budget.
+func (s *state) DedupBytes() int64 { return s.ids.costs.total }
 
-// AnswerBytesOf returns the part of [state.AnswerBytes] that is one client's.
-func (s *state) AnswerBytesOf(client uint32) int64 { return s.ids.costs.of(client) }
+// DedupBytesOf returns the part of [state.DedupBytes] that is one client's.
+func (s *state) DedupBytesOf(client uint32) int64 { return s.ids.costs.of(client) }
 
 // checkCapacity refuses a new id of a client if there is no room for its answer. need is what the answer will count, or
 // 0 if that is little or not known. Only the primary calls it.
@@ -130,7 +130,7 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 			if a.serial >= id.Lowest {
 				break
 			}
-			meter.Pace(a.cost() / MinAnswerCost)
+			meter.Pace(a.cost() / MinDedupEntryCost)
 			if a.client == client {
 				own -= a.cost()
 			} else {
@@ -138,7 +138,7 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 			}
 		}
 		// The sender can confirm no later answer before it has this one, so it gets some more room.
-		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.newest() && own+need < room*7/8 {
+		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && own+need < room*7/8 {
 			return nil
 		}
 	}
@@ -148,7 +148,7 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 	return problem.RetryLater(problem.Overloaded,
 		"the table of request ids is full: the answers to this client's writes of the last %s take %d bytes, "+
 			"and it can have %d now: send fewer idempotency keys, or writes that return less",
-		AnswerRetention, own+need, max(0, room*3/5))
+		DedupRetention, own+need, max(0, room*3/5))
 }
 
 // hasExpired reports whether further records at the map time now would drop any answer.
@@ -165,12 +165,12 @@ func (t *idTable) hasExpired(now int64, meter *Meter) (found bool) {
 	return found
 }
 
-// ExpireAnswers applies an empty record if any answer has expired, and then sets [Evaluation.Again]. The results are as
+// ExpireDedupEntries applies an empty record if any answer has expired, and then sets [Evaluation.Again]. The results are as
 // for [Map.ExecuteMetered], which calls it before it refuses an id.
 //
 // Answers expire only when a record is applied. If all writes were refused, none ever would. Accepting the id instead
 // would let its client take all the room that the expired answers free.
-func (m *Map) ExpireAnswers(meter *Meter, next NextRecord, buf []byte) (Evaluation, []byte, error) {
+func (m *Map) ExpireDedupEntries(meter *Meter, next NextRecord, buf []byte) (Evaluation, []byte, error) {
 	meter.commit()
 	v := Evaluation{Revision: m.revision}
 	if !m.ids.hasExpired(max(m.time, next.Time), meter) {

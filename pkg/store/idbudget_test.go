@@ -20,12 +20,12 @@ type budgetFixture struct {
 	txn        *kv.Txn
 }
 
-const testBudget = 100 * MinAnswerCost
+const testBudget = 100 * MinDedupEntryCost
 
 func newBudgetFixture(t *testing.T) *budgetFixture {
 	f := &budgetFixture{T: t, m: NewMap(), standby: NewMap(), now: 1, txn: do(put("a", ""))}
-	f.m.LimitAnswers(AnswerBudget{Bytes: testBudget})
-	f.standby.LimitAnswers(AnswerBudget{Bytes: 1})
+	f.m.LimitDedupCache(DedupBudget{Bytes: testBudget})
+	f.standby.LimitDedupCache(DedupBudget{Bytes: 1})
 	f.send(0, kv.ID{})
 	return f
 }
@@ -76,17 +76,17 @@ func TestAllIDsOfAClientShareOneBudget(t *testing.T) {
 		require.True(t, f.send(1, id(0)).Repeated)
 		require.Equal(t, 24, f.fill(2, ownKeys("b")), "three fifths of the rest")
 		require.Equal(t, 10, f.fill(0, ownKeys("c")), "the unknown client has no more")
-		requireSame(t, f.m.View(), f.standby.View())
-		require.Equal(t, f.m.AnswerBytes(), f.standby.AnswerBytes())
-		require.Equal(t, f.m.AnswerBytes(), decoded(t, f.m).AnswerBytes())
+		requireSame(t, f.m.ReadView(), f.standby.ReadView())
+		require.Equal(t, f.m.DedupBytes(), f.standby.DedupBytes())
+		require.Equal(t, f.m.DedupBytes(), decoded(t, f.m).DedupBytes())
 
-		next := &budgetFixture{T: t, m: f.standby.View().Map(0), standby: decoded(t, f.m), now: f.now, txn: f.txn}
+		next := &budgetFixture{T: t, m: f.standby.ReadView().Map(0), standby: decoded(t, f.m), now: f.now, txn: f.txn}
 		require.True(t, next.send(1, id(want-1)).Repeated, "also at a new primary that is above its budget")
 
-		f.now += int64(AnswerRetention) + 1
+		f.now += int64(DedupRetention) + 1
 		require.Equal(t, 60, f.fill(1, ownKeys("later")), "expired answers make room, although all writes were refused")
-		require.EqualValues(t, 60*MinAnswerCost, f.m.AnswerBytes())
-		requireSame(t, f.m.View(), f.standby.View())
+		require.EqualValues(t, 60*MinDedupEntryCost, f.m.DedupBytes())
+		requireSame(t, f.m.ReadView(), f.standby.ReadView())
 	}
 }
 
@@ -96,7 +96,7 @@ func TestAnExpiredKeyOfAnotherClientRaisesNoShare(t *testing.T) {
 		f.now++
 		require.NoError(t, f.send(2, ownKeys("b")(n)).Err)
 	}
-	f.now = int64(AnswerRetention)
+	f.now = int64(DedupRetention)
 	held := f.fill(1, ownKeys("a"))
 	for n := range 40 {
 		f.now++
@@ -113,20 +113,20 @@ func TestASessionAtItsShareCanConfirmItsAnswers(t *testing.T) {
 	require.NoError(t, f.send(1, serial(1, 1)).Err, "all others wait for this one")
 	require.Error(t, f.send(1, serial(n+2, 2)).Err)
 	require.NoError(t, f.send(1, serial(n+2, n+2)).Err)
-	require.Less(t, f.m.AnswerBytes(), int64(testBudget/10))
+	require.Less(t, f.m.DedupBytes(), int64(testBudget/10))
 }
 
 func TestAClientHasOneShareInAllMaps(t *testing.T) {
 	first, second := newBudgetFixture(t), newBudgetFixture(t)
 	require.Equal(t, 60, first.fill(1, ownKeys("a")))
-	second.m.LimitAnswers(AnswerBudget{testBudget, first.m.AnswerBytes(), first.m.AnswerBytesOf})
+	second.m.LimitDedupCache(DedupBudget{testBudget, first.m.DedupBytes(), first.m.DedupBytesOf})
 	require.Zero(t, second.fill(1, ownKeys("a")))
 	require.Equal(t, 24, second.fill(2, ownKeys("b")))
 }
 
 func TestOrdinaryWritesGoOnAboveTheBudget(t *testing.T) {
 	f := newBudgetFixture(t)
-	f.m.LimitAnswers(AnswerBudget{MinAnswerBytes, 2 * MinAnswerBytes, func(uint32) int64 { return 0 }})
+	f.m.LimitDedupCache(DedupBudget{MinDedupBytes, 2 * MinDedupBytes, func(uint32) int64 { return 0 }})
 	require.Zero(t, f.fill(1, ownKeys("a")))
 	require.Zero(t, f.fill(1, unconfirmed))
 	for n := range uint64(2048) { // So many calls can be under way at a small node.
@@ -137,16 +137,16 @@ func TestOrdinaryWritesGoOnAboveTheBudget(t *testing.T) {
 
 func TestLargeAnswersKeepNoSmallWriteOut(t *testing.T) {
 	f := newBudgetFixture(t)
-	f.m.LimitAnswers(AnswerBudget{Bytes: MinAnswerBytes})
+	f.m.LimitDedupCache(DedupBudget{Bytes: MinDedupBytes})
 	f.txn = do(put("large", strings.Repeat("v", maxAnswerBytes-1000)))
 	f.send(0, kv.ID{})
 	f.txn = do(put("a", ""), get("large"))
 	require.Equal(t, 2, f.fill(1, func(n int) kv.ID { return serial(uint64(n+2), 1) }))
 	require.NoError(t, f.send(1, serial(1, 1)).Err, "all others wait for this one")
-	require.Less(t, f.m.AnswerBytes(), int64(MinAnswerBytes))
+	require.Less(t, f.m.DedupBytes(), int64(MinDedupBytes))
 	f.txn = do(put("a", ""), get("a"))
 	require.NoError(t, f.send(1, kv.ID{Session: kv.SessionID{9}, Birth: 1, Serial: 1, Lowest: 1}).Err)
-	requireSame(t, f.m.View(), f.standby.View())
+	requireSame(t, f.m.ReadView(), f.standby.ReadView())
 }
 
 func TestDescendingSerialsTakeLittleMemory(t *testing.T) {
@@ -164,7 +164,7 @@ func TestDescendingSerialsTakeLittleMemory(t *testing.T) {
 func TestAMapCanWriteToNothingOfAView(t *testing.T) {
 	m := full(t)
 	m.forks = make([]fork, 1, 2)
-	view := m.View()
+	view := m.ReadView()
 	trees := 0
 	var compare func(path string, ofView, ofMap reflect.Value, mayAppend bool)
 	compare = func(path string, ofView, ofMap reflect.Value, mayAppend bool) {
@@ -191,10 +191,10 @@ func TestAMapCanWriteToNothingOfAView(t *testing.T) {
 func TestTwoMapsFromOneViewKeepTheirForksApart(t *testing.T) {
 	m := NewMap()
 	m.forks = make([]fork, 0, 1)
-	base := m.View()
+	base := m.ReadView()
 	first, second := base.Map(0), base.Map(0)
 	require.NoError(t, first.ApplyEpochStart(at(1, 1), AppendFork(nil, 1)))
-	view := first.View()
+	view := first.ReadView()
 	before := encode(t, view)
 	require.NoError(t, second.ApplyEpochStart(at(5, 1), AppendFork(nil, 1)))
 	require.Equal(t, before, encode(t, view))

@@ -20,14 +20,14 @@ import (
 // Limits of the stored answers; idbudget.go has the one for their memory. No answer is dropped while its sender may still
 // ask for it, except with its whole session. Otherwise a repeated write could be applied twice.
 const (
-	// AnswerRetention is how long answers are kept, in the map's time. For a client's key it counts from the key's
+	// DedupRetention is how long answers are kept, in the map's time. For a client's key it counts from the key's
 	// record, and for a session from the session's newest record.
-	AnswerRetention = 10 * time.Minute
+	DedupRetention = 10 * time.Minute
 	// MaxSessions bounds the number of sessions. At the limit, a new session evicts the least recently used ones.
 	// Refusing it instead would let one client with many sessions keep all others from writing.
 	MaxSessions = 10_000
-	// MaxSessionAnswers bounds the stored answers of one session.
-	MaxSessionAnswers = 20_000
+	// MaxSessionDedupEntries bounds the stored answers of one session.
+	MaxSessionDedupEntries = 20_000
 )
 
 // sweepRecords is the number of records between two searches for idle sessions.
@@ -44,7 +44,7 @@ type idLimits struct {
 }
 
 // expired reports whether an answer or a session is past its retention. Both times are map times.
-func expired(lastUsed, now int64) bool { return now-lastUsed > int64(AnswerRetention) }
+func expired(lastUsed, now int64) bool { return now-lastUsed > int64(DedupRetention) }
 
 // idTable is the table of request ids. It stores the first answer to each transaction that has an id.
 //
@@ -52,7 +52,7 @@ func expired(lastUsed, now int64) bool { return now-lastUsed > int64(AnswerReten
 // new primary. The table makes that safe. The invariant is that no id is executed twice: a repeated id gets its first
 // answer, or it is refused. A large answer is stored without its entries. A transaction that the map's contents made
 // fail has its answer stored too, or a late duplicate could succeed after the client saw a failure. The one exception
-// is a client's own key, which counts as new once its answer has been dropped, after [AnswerRetention].
+// is a client's own key, which counts as new once its answer has been dropped, after [DedupRetention].
 //
 // The obvious way is a cache at the primary, but a failover would lose it just when it is needed. So the table is
 // part of the replicated state. One record carries both the id and the changes, and snapshots include the table. Only
@@ -69,7 +69,7 @@ func expired(lastUsed, now int64) bool { return now-lastUsed > int64(AnswerReten
 //     sender then begins another, born at the seq in the error.
 //   - A client's own key has no birth, so it is never dropped early. While the budget is used up, new ids are refused.
 //
-// The table has no lock. Only the goroutine that owns the [Map] changes it. Each [View] has a copy, made by
+// The table has no lock. Only the goroutine that owns the [Map] changes it. Each [ReadView] has a copy, made by
 // [idTable.share], from which another goroutine may write a snapshot. The trees are copy-on-write, and [owner]
 // extends that to the sessions in them. See section 8 of pkg/protocol/DESIGN.md and section 3 of pkg/kv/DESIGN.md.
 type idTable struct {
@@ -78,13 +78,13 @@ type idTable struct {
 	horizon  protocol.Seq                 // the highest birth of any dropped session
 	sessions *btree.Map[string, *session] // by [kv.SessionID]; nil until there is one
 	keys     keyTable
-	bytes    int64 // the size of all answers, at most about MaxTotalAnswerBytes
+	bytes    int64 // the size of all answers, at most about MaxTotalDedupBytes
 	costs    answerCosts
 }
 
 func newIDTable() idTable {
 	return idTable{
-		limits: idLimits{MaxSessions, MaxSessionAnswers, DefaultAnswerBytes},
+		limits: idLimits{MaxSessions, MaxSessionDedupEntries, DefaultDedupBytes},
 		owner:  new(owner),
 		costs:  answerCosts{byClient: btree.NewMap[uint32, int64](degree)},
 	}
@@ -140,7 +140,7 @@ func (t *idTable) lookup(id kv.ID, last protocol.Seq) (a answer, found bool, err
 	case s == nil && (id.Birth <= t.horizon || id.Birth > last):
 		return answer{}, false, sessionExpired(last,
 			"the session of the request is not known: it began at seq %d, and of those that began up to seq %d some have been dropped, after %s without a request or for newer ones (present seq %d)",
-			id.Birth, t.horizon, AnswerRetention, last)
+			id.Birth, t.horizon, DedupRetention, last)
 	case s == nil:
 		return answer{}, false, nil
 	case id.Serial < s.lowest:
@@ -161,17 +161,17 @@ func sessionExpired(last protocol.Seq, format string, args ...any) error {
 	return err
 }
 
-// errDamagedID means that a record has an id that no primary could have accepted.
-var errDamagedID = errors.New("the id of the record is damaged")
+// errCorruptID means that a record has an id that no primary could have accepted.
+var errCorruptID = errors.New("the id of the record is damaged")
 
 // checkRecord returns an error if no primary could have created the record at pos with this id.
 func (t *idTable) checkRecord(id kv.ID, pos protocol.Position) error {
 	first, found, err := t.lookup(id, pos.Seq-1)
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w: %w", errDamagedID, err)
+		return fmt.Errorf("%w: %w", errCorruptID, err)
 	case found:
-		return fmt.Errorf("%w: it was answered by record %d", errDamagedID, first.seq)
+		return fmt.Errorf("%w: it was answered by record %d", errCorruptID, first.seq)
 	}
 	return nil
 }
@@ -285,7 +285,7 @@ type answer struct {
 	hash     uint64       // of the transaction, to detect another one with the same id
 	seq      protocol.Seq // of the transaction's record
 	revision kv.Revision  // of the map after the transaction
-	refused  refusal
+	rejected rejection
 	outcome  *kv.Outcome // shared and immutable
 }
 
@@ -293,8 +293,8 @@ type answer struct {
 // answer for a client's own key, is stored without its entries. If it is still too large, it only says whether the
 // conditions held.
 const (
-	maxAnswerBytes      = 1 << 20  // of one answer
-	MaxTotalAnswerBytes = 64 << 20 // of all answers of a map
+	maxAnswerBytes     = 1 << 20  // of one answer
+	MaxTotalDedupBytes = 64 << 20 // of all answers of a map
 )
 
 // plainSuccess is the outcome of nearly all writes. Their answers share it to save memory.
@@ -302,11 +302,11 @@ var plainSuccess = &kv.Outcome{Succeeded: true}
 
 // newAnswer returns the answer to store for the record that m has applied last.
 func newAnswer(record *txnRecord, m *Map, outcome kv.Outcome) answer {
-	a := answer{hash: record.hash, seq: m.position.Seq, revision: m.revision, refused: record.refused, outcome: plainSuccess}
+	a := answer{hash: record.hash, seq: m.position.Seq, revision: m.revision, rejected: record.rejected, outcome: plainSuccess}
 	if outcome.Succeeded && outcome.Ops == nil {
 		return a
 	}
-	capacity := min(maxAnswerBytes, MaxTotalAnswerBytes-m.ids.bytes)
+	capacity := min(maxAnswerBytes, MaxTotalDedupBytes-m.ids.bytes)
 	out := outcome // a copy, so that the common case above allocates nothing
 	if !record.id.OfSession() || int64(out.Size()) > capacity {
 		out = withoutEntries(out)
@@ -318,7 +318,7 @@ func newAnswer(record *txnRecord, m *Map, outcome kv.Outcome) answer {
 	return a
 }
 
-// size returns the bytes that the answer counts towards [MaxTotalAnswerBytes].
+// size returns the bytes that the answer counts towards [MaxTotalDedupBytes].
 func (a *answer) size() int64 {
 	if a.outcome == plainSuccess {
 		return 0
@@ -502,8 +502,8 @@ func (s *session) countFrom(lowest uint64) int {
 	return n
 }
 
-// newest returns the highest answered serial.
-func (s *session) newest() uint64 {
+// latest returns the highest answered serial.
+func (s *session) latest() uint64 {
 	answers := s.chunks[len(s.chunks)-1].answers
 	return answers[len(answers)-1].serial
 }
@@ -579,8 +579,8 @@ func (t *keyTable) oldest() *keyAnswer {
 	return k
 }
 
-// newest returns the newest answer, or nil.
-func (t *keyTable) newest() *keyAnswer {
+// latest returns the newest answer, or nil.
+func (t *keyTable) latest() *keyAnswer {
 	if t.bySeq == nil {
 		return nil
 	}

@@ -62,7 +62,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 				require.NoError(t, err)
 				m.LimitBytes(0)
 
-				before := m.View()
+				before := m.ReadView()
 				again := execute(t, m, named(id, tc.txn))
 				require.True(t, again.Repeated)
 				require.False(t, again.Recorded)
@@ -77,7 +77,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 				require.Equal(t, problem.IDReused, problem.CodeOf(other.Err))
 				require.ErrorContains(t, other.Err, id.AsKey())
 				require.False(t, other.Recorded)
-				requireSame(t, before, m.View())
+				requireSame(t, before, m.ReadView())
 			})
 		}
 	}
@@ -118,7 +118,7 @@ func TestRecordsThatNoPrimaryMakes(t *testing.T) {
 		"key twice":          {id: kv.ID{Key: "k"}},
 		"born at 0":          {id: kv.ID{Session: other, Serial: 1}},
 		"born in the future": {id: kv.ID{Session: other, Birth: 4, Serial: 1}},
-		"refusal":            {refused: refusal(len(refusals))},
+		"refusal":            {rejected: rejection(len(rejections))},
 		"empty key":          {txn: do(put("", "1"))},
 		"value too long":     {txn: do(put("a", strings.Repeat("v", kv.MaxValue+1)))},
 	} {
@@ -127,11 +127,11 @@ func TestRecordsThatNoPrimaryMakes(t *testing.T) {
 		}
 		bad[name] = appendTxnRecord(nil, e)
 	}
-	before := m.View()
+	before := m.ReadView()
 	for name, payload := range bad {
 		err := m.ApplyTxn(at(1, 4), payload)
 		require.Error(t, err, name)
-		requireSame(t, before, m.View())
+		requireSame(t, before, m.ReadView())
 	}
 	err := m.ApplyTxn(at(1, 4), good)
 	require.NoError(t, err)
@@ -162,14 +162,14 @@ func TestFullTables(t *testing.T) {
 		require.NoError(t, err)
 		return v
 	}
-	for n := range uint64(MaxSessionAnswers) {
+	for n := range uint64(MaxSessionDedupEntries) {
 		execute(serial(n+1, 1))
 	}
-	v := execute(serial(MaxSessionAnswers+1, 1))
+	v := execute(serial(MaxSessionDedupEntries+1, 1))
 	require.Equal(t, problem.Overloaded, problem.CodeOf(v.Err))
 	require.ErrorContains(t, v.Err, "20000 answers of the session are kept, from request 1 on")
 	require.False(t, v.Recorded)
-	require.True(t, execute(serial(MaxSessionAnswers, 1)).Repeated)
+	require.True(t, execute(serial(MaxSessionDedupEntries, 1)).Repeated)
 
 	session := func(n int) kv.ID {
 		return kv.ID{Session: kv.SessionID{2, byte(n >> 8), byte(n)}, Birth: m.position.Seq, Serial: 1}
@@ -178,7 +178,7 @@ func TestFullTables(t *testing.T) {
 		n, _ := m.RequestIDCounts()
 		return n
 	}
-	ids := []kv.ID{serial(MaxSessionAnswers, 1)}
+	ids := []kv.ID{serial(MaxSessionDedupEntries, 1)}
 	for n := 1; n < MaxSessions; n++ {
 		require.Equal(t, n, sessions())
 		now++
@@ -214,11 +214,11 @@ func TestAMapFromAViewCountsKeysOfItsOwn(t *testing.T) {
 	}
 	m := NewMap()
 	send(m, "kept")
-	view, ann := m.View(), m.ids.keys.oldest().client
+	view, ann := m.ReadView(), m.ids.keys.oldest().client
 	next := view.Map(0)
 	send(next, "dropped")
-	require.EqualValues(t, 2*MinAnswerCost, next.ids.costs.of(ann))
-	require.EqualValues(t, MinAnswerCost, view.ids.costs.of(ann))
+	require.EqualValues(t, 2*MinDedupEntryCost, next.ids.costs.of(ann))
+	require.EqualValues(t, MinDedupEntryCost, view.ids.costs.of(ann))
 }
 
 // colliding returns two keys of the same hash.
@@ -249,10 +249,10 @@ func TestKeysOfTheSameHashAreApart(t *testing.T) {
 	require.Nil(t, before.get(two), "a table that shares with it is as it was")
 
 	both := table.share()
-	table.expire(1 + int64(AnswerRetention) + 1)
+	table.expire(1 + int64(DedupRetention) + 1)
 	require.Nil(t, table.get(one))
 	require.Equal(t, answer(2), table.get(two).answer)
-	table.expire(2 + int64(AnswerRetention) + 1)
+	table.expire(2 + int64(DedupRetention) + 1)
 	require.Nil(t, table.get(two))
 	require.Zero(t, table.len())
 	require.Zero(t, table.byHash.Len())
@@ -447,7 +447,7 @@ func TestRequestIDsAgainstAModel(t *testing.T) {
 				model: &idModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: idLimits{6, 150, 60 << 10}, busy: seed%3 == 0,
 			}
 			if w.busy {
-				w.limits.bytes = DefaultAnswerBytes
+				w.limits.bytes = DefaultDedupBytes
 			}
 			w.m.ids.limits = w.limits
 			err := w.m.ApplyProfile(at(1, 1), []byte(`{"initial": {"there": "1"}, "read_only": ["locked"]}`))
@@ -483,17 +483,17 @@ func (f *idFixture) restart() {
 	switch f.rng.IntN(3) {
 	case 0:
 		var text bytes.Buffer
-		require.NoError(f.t, f.m.View().EncodeTo(&text))
+		require.NoError(f.t, f.m.ReadView().EncodeTo(&text))
 		var err error
 		f.m, err = DecodeMap(&text)
 		require.NoError(f.t, err)
 		f.m.ids.limits = f.limits
 	case 1:
-		f.m = f.m.View().Map(f.m.maxBytes)
+		f.m = f.m.ReadView().Map(f.m.maxBytes)
 	case 2:
-		view := f.m.View()
+		view := f.m.ReadView()
 		defer func() { f.same(&view.ids) }() // a view never changes
-		old = f.m.View().Map(f.m.maxBytes)
+		old = f.m.ReadView().Map(f.m.maxBytes)
 	}
 	for i := range 30 { // must not affect w.m
 		id := kv.ID{Session: kv.SessionID{99}, Birth: old.position.Seq, Serial: uint64(i + 1)}
@@ -508,9 +508,9 @@ func (f *idFixture) step() {
 	case f.busy:
 		f.now++
 	case n < 2:
-		f.now += int64(AnswerRetention) / int64(1+f.rng.IntN(3))
+		f.now += int64(DedupRetention) / int64(1+f.rng.IntN(3))
 	case n < 50:
-		f.now += f.rng.Int64N(int64(AnswerRetention) / 200)
+		f.now += f.rng.Int64N(int64(DedupRetention) / 200)
 	}
 	var id kv.ID
 	switch n := f.rng.IntN(10); {
@@ -572,14 +572,14 @@ func (f *idFixture) send(txn *kv.Txn) {
 	switch {
 	case id.IsZero():
 	case f.model.forgotten(id, last):
-		f.refused(v, problem.SessionExpired)
+		f.rejected(v, problem.SessionExpired)
 		return
 	case found && first.hash != txn.Hash():
-		f.refused(v, problem.IDReused)
+		f.rejected(v, problem.IDReused)
 		return
 	case found:
 		require.Equal(f.t, Evaluation{Repeated: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
-		require.Equal(f.t, first.refused, refusalOf(v.Err))
+		require.Equal(f.t, first.rejected, rejectionOf(v.Err))
 		return
 	case f.model.full(id, f.limits):
 		require.Equal(f.t, f.model.hasExpired(f.now), v.Again)
@@ -588,7 +588,7 @@ func (f *idFixture) send(txn *kv.Txn) {
 			f.model.expire(last+1, f.m.time)
 			v.Recorded = false
 		}
-		f.refused(v, problem.Overloaded)
+		f.rejected(v, problem.Overloaded)
 		return
 	}
 	require.False(f.t, v.Repeated)
@@ -597,12 +597,12 @@ func (f *idFixture) send(txn *kv.Txn) {
 		return
 	}
 	if !id.IsZero() {
-		f.model.add(id, answer{txn.Hash(), last + 1, v.Revision, refusalOf(v.Err), &v.Outcome}, f.m.time, f.limits)
+		f.model.add(id, answer{txn.Hash(), last + 1, v.Revision, rejectionOf(v.Err), &v.Outcome}, f.m.time, f.limits)
 	}
 	f.model.expire(last+1, f.m.time)
 }
 
-func (f *idFixture) refused(v Evaluation, code problem.Code) {
+func (f *idFixture) rejected(v Evaluation, code problem.Code) {
 	f.t.Helper()
 	require.Equal(f.t, code, problem.CodeOf(v.Err))
 	require.False(f.t, v.Recorded || v.Repeated)

@@ -200,7 +200,7 @@ func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 const leaseKeyCost = 16
 
 // LeaseKeys returns the keys of a lease. The error has the code too_large if they take more than [MaxRead] bytes.
-func (v MeteredView) LeaseKeys(id kv.LeaseID) (keys []string, err error) {
+func (v MeteredReadView) LeaseKeys(id kv.LeaseID) (keys []string, err error) {
 	size := 0
 	v.leases.ascendKeys(id, func(key string) bool {
 		keys = append(keys, key)

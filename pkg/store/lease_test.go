@@ -58,8 +58,8 @@ func TestNoTransactionExceedsTheLimitOfLeases(t *testing.T) {
 		write(t, m, many...)
 	}
 	require.Equal(t, MaxLeases, m.LeaseCount())
-	a, _ := m.View().Get("0-0")
-	b, _ := m.View().Get("0-1")
+	a, _ := m.ReadView().Get("0-0")
+	b, _ := m.ReadView().Get("0-1")
 	for _, txn := range []*kv.Txn{
 		do(putFor("0-0"), kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease}),
 		do(kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease}, putFor("0-0")),
@@ -83,19 +83,19 @@ func TestLeasesEndWithTheirKeys(t *testing.T) {
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "a", Value: "new", KeepLease: true})
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "free", KeepValue: true, Lease: 7})
 
-	for name, m := range map[string]*Map{"map": m.View().Map(m.maxBytes), "snapshot": decoded(t, m)} {
+	for name, m := range map[string]*Map{"map": m.ReadView().Map(m.maxBytes), "snapshot": decoded(t, m)} {
 		l, ok := m.Lease(7, true)
 		require.True(t, ok)
 		require.Equal(t, kv.Lease{ID: 7, TTL: time.Minute, Keys: []string{"a", "free"}}, l, name)
-		e, _ := m.View().Get("a")
+		e, _ := m.ReadView().Get("a")
 		require.Equal(t, "new", e.Value)
 		before := m.Revision()
 		v := execute(t, m, do(kv.Op{Kind: kv.OpRevoke, Lease: 7}))
 		require.Equal(t, 2, v.Outcome.Op(0).Count)
 		require.Equal(t, before+1, m.Revision())
-		_, exists := m.View().Get("a")
+		_, exists := m.ReadView().Get("a")
 		require.False(t, exists)
-		_, exists = m.View().Get("b")
+		_, exists = m.ReadView().Get("b")
 		require.True(t, exists)
 		_, ok = m.Lease(7, false)
 		require.False(t, ok)

@@ -43,8 +43,8 @@ type ClockReading struct {
 	// Start is where the clock puts the start of a lease now. It is above Elapsed by the time that has passed and may
 	// still count.
 	Start time.Duration
-	// Answered is the seq up to which all grants were answered before the reading.
-	Answered protocol.Seq
+	// Responded is the seq up to which all grants were answered before the reading.
+	Responded protocol.Seq
 }
 
 // recordedClock is what a map keeps of its clock records.
@@ -82,7 +82,7 @@ func (c *recordedClock) sortStarts() {
 
 // AppendLeaseClock appends the payload of a clock record.
 func AppendLeaseClock(b []byte, r ClockReading) []byte {
-	return appendNumbers(b, uint64(r.Elapsed), uint64(r.Start), uint64(r.Answered))
+	return appendNumbers(b, uint64(r.Elapsed), uint64(r.Start), uint64(r.Responded))
 }
 
 // readClock reads a value of the lease clock from a record or a snapshot.
@@ -101,9 +101,9 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 		return err
 	}
 	d := kv.NewDecoder(string(payload))
-	r := ClockReading{Elapsed: readClock(d), Start: readClock(d), Answered: protocol.Seq(d.Number())}
-	if r.Answered >= pos.Seq {
-		d.Fail("record %d cannot have been answered before it", r.Answered)
+	r := ClockReading{Elapsed: readClock(d), Start: readClock(d), Responded: protocol.Seq(d.Number())}
+	if r.Responded >= pos.Seq {
+		d.Fail("record %d cannot have been answered before it", r.Responded)
 	}
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
@@ -113,8 +113,8 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	if len(c.starts) > 2*m.leases.len() { // So a scan of n leases happens about once in n clock records.
 		m.dropUnusedStarts()
 	}
-	if n := len(c.starts); n == 0 || c.starts[n-1].seq < r.Answered {
-		c.starts = append(c.starts, leaseStart{r.Answered, r.Start})
+	if n := len(c.starts); n == 0 || c.starts[n-1].seq < r.Responded {
+		c.starts = append(c.starts, leaseStart{r.Responded, r.Start})
 	}
 	return nil
 }

@@ -59,13 +59,13 @@ func (f *fixture) leaseRecord(pos protocol.Position) {
 		delete(n.starts, id)
 	} else {
 		r := ClockReading{Elapsed: time.Duration(f.now), Start: time.Duration(f.now + f.Int64N(1e9))}
-		r.Answered = pos.Seq - min(pos.Seq, protocol.Seq(1+f.IntN(20)))
+		r.Responded = pos.Seq - min(pos.Seq, protocol.Seq(1+f.IntN(20)))
 		apply, payload = (*Map).ApplyLeaseClock, AppendLeaseClock(nil, r)
 		if n.grants == nil {
 			n.grants, n.starts = map[kv.LeaseID]protocol.Seq{}, map[kv.LeaseID]time.Duration{}
 		}
 		for id, seq := range n.grants {
-			if _, counts := n.starts[id]; !counts && seq <= r.Answered {
+			if _, counts := n.starts[id]; !counts && seq <= r.Responded {
 				n.starts[id] = r.Start
 			}
 		}
@@ -88,9 +88,9 @@ func recordClock(t testing.TB, m *Map, elapsed time.Duration) {
 func TestOnlyAClockRecordChangesTheFormat(t *testing.T) {
 	m := NewMap()
 	write(t, m, grant(1))
-	require.EqualValues(t, stateFormat, encode(t, m.View())[2])
+	require.EqualValues(t, stateFormat, encode(t, m.ReadView())[2])
 	recordClock(t, m, time.Hour)
-	require.EqualValues(t, clockFormat, encode(t, m.View())[2])
+	require.EqualValues(t, clockFormat, encode(t, m.ReadView())[2])
 	require.Equal(t, time.Hour, decoded(t, m).LeaseClock())
 	require.False(t, m.HasUnrenewedLease(), "the lease may have been renewed without a record")
 }
@@ -133,7 +133,7 @@ func TestTheStartsOfLeasesAreBounded(t *testing.T) {
 
 	write(t, m, grant(2))
 	m.clock.starts = append(make([]leaseStart, 0, 10), m.clock.starts...)
-	other := m.View().Map(0)
+	other := m.ReadView().Map(0)
 	recordClock(t, m, 2*time.Hour)
 	recordClock(t, other, 3*time.Hour)
 	require.Equal(t, 2*time.Hour+1, m.LeaseTime(2).Start)
@@ -142,10 +142,10 @@ func TestTheStartsOfLeasesAreBounded(t *testing.T) {
 func TestDamagedRecordsAboutLeasesChangeNothing(t *testing.T) {
 	m := NewMap()
 	write(t, m, grant(1))
-	before := encode(t, m.View())
+	before := encode(t, m.ReadView())
 	good := AppendLeaseClock(nil, ClockReading{maxClock, maxClock, 1})
 	for _, payload := range [][]byte{
-		nil, good[:len(good)-1], append(bytes.Clone(good), 0), AppendLeaseClock(nil, ClockReading{Answered: 2}),
+		nil, good[:len(good)-1], append(bytes.Clone(good), 0), AppendLeaseClock(nil, ClockReading{Responded: 2}),
 		AppendLeaseClock(nil, ClockReading{Elapsed: maxClock + 1}), AppendLeaseClock(nil, ClockReading{Start: -1}),
 	} {
 		require.Error(t, m.ApplyLeaseClock(at(1, 2), payload))
@@ -154,7 +154,7 @@ func TestDamagedRecordsAboutLeasesChangeNothing(t *testing.T) {
 	require.Error(t, m.ApplyRenewal(at(1, 2), nil))
 	require.Error(t, m.ApplyRenewal(at(1, 2), []byte{1, 1}))
 	require.Error(t, m.ApplyRenewal(at(1, 3), []byte{1}))
-	require.Equal(t, before, encode(t, m.View()))
+	require.Equal(t, before, encode(t, m.ReadView()))
 	require.NoError(t, m.ApplyLeaseClock(at(1, 2), good))
 }
 

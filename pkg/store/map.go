@@ -4,7 +4,7 @@
 // A [Map] is the state machine that is replicated, and belongs to one goroutine. The primary calls [Map.Execute],
 // which evaluates a transaction, applies it, and returns the payload of its record. A standby, or a node that replays
 // its journal, passes that payload to [Map.ApplyTxn] and reaches the same state. After each batch the owner takes a
-// [View], which any number of goroutines can read.
+// [ReadView], which any number of goroutines can read.
 //
 // Read map.go and view.go first. The other files have one subject each:
 //   - evaluate.go: how the primary turns a transaction into a record
@@ -33,13 +33,13 @@ import (
 type Map struct {
 	state
 	// The limits are settings of the node, and not replicated. Only [Map.Execute] uses them.
-	maxBytes         int64        // see [Map.LimitBytes]
-	maxDeletionBytes int          // see [Map.LimitDeletionBytes]
-	room             Room         // see [Map.LimitRoom]
-	answers          AnswerBudget // see [Map.LimitAnswers]
+	maxBytes         int64       // see [Map.LimitBytes]
+	maxDeletionBytes int         // see [Map.LimitDeletionBytes]
+	room             Room        // see [Map.LimitRoom]
+	answers          DedupBudget // see [Map.LimitDedupCache]
 }
 
-// state is what a [Map] and a [View] have in common. Its exported methods are methods of both.
+// state is what a [Map] and a [ReadView] have in common. Its exported methods are methods of both.
 type state struct {
 	content
 	stage    *stage // nil unless a restore is under way

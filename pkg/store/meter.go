@@ -107,15 +107,15 @@ func (m *Meter) spend(n int64) bool {
 	}
 	m.spent += n
 	if m.spent > m.maxSpent && !m.committed {
-		m.refuse(problem.Errorf(problem.TooLarge,
+		m.reject(problem.Errorf(problem.TooLarge,
 			"the transaction needs more work than %d looks at a key, so nothing was done: split it, or use fewer or "+
 				"shorter ranges, and shorter lists of numbers", m.maxSpent))
 	}
 	return m.Pace(n)
 }
 
-// refuse stops the work with err, unless it has stopped already or cannot be stopped.
-func (m *Meter) refuse(err error) {
+// reject stops the work with err, unless it has stopped already or cannot be stopped.
+func (m *Meter) reject(err error) {
 	if m != nil && m.err == nil && !m.committed {
 		m.err = err
 	}
@@ -185,22 +185,22 @@ func (h *history) compactionSteps(at kv.Revision) (steps int64) {
 	return steps + itemSteps*int64(len(h.tail))
 }
 
-// MeteredView is a view as one request reads it. Its methods count their work, and also return the meter's errors.
-type MeteredView struct {
-	*View
+// MeteredReadView is a view as one request reads it. Its methods count their work, and also return the meter's errors.
+type MeteredReadView struct {
+	*ReadView
 	meter *Meter
 }
 
 // Metered returns the view for the request that meter belongs to.
-func (v *View) Metered(meter *Meter) MeteredView { return MeteredView{v, meter} }
+func (v *ReadView) Metered(meter *Meter) MeteredReadView { return MeteredReadView{v, meter} }
 
-// Read is [MeteredView.Read] without a pacer.
-func (v *View) Read(t *kv.Txn) (kv.Outcome, error) { return v.Metered(new(Meter)).Read(t) }
+// Read is [MeteredReadView.Read] without a pacer.
+func (v *ReadView) Read(t *kv.Txn) (kv.Outcome, error) { return v.Metered(new(Meter)).Read(t) }
 
-// Range is [MeteredView.Range] without a pacer.
-func (v *View) Range(r *kv.RangeRequest) (*kv.RangeResult, error) { return v.Metered(nil).Range(r) }
+// Range is [MeteredReadView.Range] without a pacer.
+func (v *ReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) { return v.Metered(nil).Range(r) }
 
-// Watch is [MeteredView.Watch] without a pacer.
-func (v *View) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (Events, error) {
+// Watch is [MeteredReadView.Watch] without a pacer.
+func (v *ReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (Events, error) {
 	return v.Metered(nil).Watch(w, limit, buf)
 }

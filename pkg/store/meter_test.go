@@ -73,7 +73,7 @@ func TestCostlyTransactionsAreRefused(t *testing.T) {
 		"empty deletions":   do(slices.Repeat([]kv.Op{{Kind: kv.OpDelete, Key: empty.Key, End: empty.End}}, 100_000)...),
 	} {
 		if !txn.Writes() {
-			_, err := m.View().Read(txn)
+			_, err := m.ReadView().Read(txn)
 			require.ErrorContains(t, err, "needs more work", name)
 		}
 		txn = named(kv.ID{Key: name}, txn)
@@ -110,7 +110,7 @@ func TestAStoppedWriteChangesNothing(t *testing.T) {
 	}
 	write(t, base, leased...)
 	write(t, base, put("last", ""))
-	before := base.View()
+	before := base.ReadView()
 	returning := everything(kv.OpDelete)
 	returning.Prev = true
 	for name, txn := range map[string]*kv.Txn{
@@ -133,12 +133,12 @@ func TestAStoppedWriteChangesNothing(t *testing.T) {
 			if !stopped {
 				require.Positive(t, paces, "%s: the pacer is asked before the changes begin", name)
 				require.Equal(t, want, got, name)
-				require.Equal(t, encode(t, whole.View()), encode(t, m.View()), name)
+				require.Equal(t, encode(t, whole.ReadView()), encode(t, m.ReadView()), name)
 				continue
 			}
 			require.ErrorIs(t, got.Err, errStop)
 			require.Empty(t, record)
-			require.Equal(t, encode(t, before), encode(t, m.View()), name)
+			require.Equal(t, encode(t, before), encode(t, m.ReadView()), name)
 		}
 	}
 }
@@ -159,8 +159,8 @@ func TestEveryReadCanBeStopped(t *testing.T) {
 	old := m.Revision()
 	write(t, m, kv.Op{Kind: kv.OpCompact, At: old, Auto: true})
 	write(t, m, ops...)
-	page := func(r kv.RangeRequest) func(MeteredView) (any, error) {
-		return func(v MeteredView) (any, error) {
+	page := func(r kv.RangeRequest) func(MeteredReadView) (any, error) {
+		return func(v MeteredReadView) (any, error) {
 			res, err := v.Range(&r)
 			if err != nil {
 				return nil, err
@@ -168,16 +168,16 @@ func TestEveryReadCanBeStopped(t *testing.T) {
 			return []any{res.Entries, res.Count, res.Details}, nil
 		}
 	}
-	watch := func(w kv.WatchRequest) func(MeteredView) (any, error) {
-		return func(v MeteredView) (any, error) {
+	watch := func(w kv.WatchRequest) func(MeteredReadView) (any, error) {
+		return func(v MeteredReadView) (any, error) {
 			events, err := v.Watch(&w, 256, new([]*Run))
 			return []any{events.Found, events.Seen}, err
 		}
 	}
-	for name, read := range map[string]func(MeteredView) (any, error){
-		"conditions":         func(v MeteredView) (any, error) { return v.Read(&kv.Txn{If: []kv.Cond{noVersionIn(500)}}) },
-		"entries":            func(v MeteredView) (any, error) { return v.Read(do(everything(kv.OpRange))) },
-		"keys of a lease":    func(v MeteredView) (any, error) { return v.LeaseKeys(7) },
+	for name, read := range map[string]func(MeteredReadView) (any, error){
+		"conditions":         func(v MeteredReadView) (any, error) { return v.Read(&kv.Txn{If: []kv.Cond{noVersionIn(500)}}) },
+		"entries":            func(v MeteredReadView) (any, error) { return v.Read(do(everything(kv.OpRange))) },
+		"keys of a lease":    func(v MeteredReadView) (any, error) { return v.LeaseKeys(7) },
 		"page":               page(kv.RangeRequest{End: kv.NoEnd}),
 		"earlier key":        page(kv.RangeRequest{Key: "x", At: old}),
 		"earlier backup":     page(kv.RangeRequest{End: kv.NoEnd, At: old, Source: kv.ForBackup}),
@@ -187,11 +187,11 @@ func TestEveryReadCanBeStopped(t *testing.T) {
 		var got any
 		err, paces := errStop, 0
 		for ; errors.Is(err, errStop); paces++ {
-			got, err = read(m.View().Metered(new(NewMeter(500, &stopper{paces}))))
+			got, err = read(m.ReadView().Metered(new(NewMeter(500, &stopper{paces}))))
 		}
 		require.NoError(t, err, name)
 		require.Greater(t, paces, 1, name)
-		want, err := read(m.View().Metered(new(Meter)))
+		want, err := read(m.ReadView().Metered(new(Meter)))
 		require.NoError(t, err, name)
 		require.Equal(t, want, got, name)
 	}

@@ -44,7 +44,7 @@ type profileDocument struct {
 // Values of other_keys.
 const (
 	allowOthers  = "allow"
-	refuseOthers = "refuse"
+	rejectOthers = "refuse"
 )
 
 // ParseProfile parses the JSON of a profile, at most MaxProfile bytes. It refuses
@@ -70,11 +70,11 @@ func ParseProfile(text []byte) (*Profile, error) {
 	}
 	switch doc.OtherKeys {
 	case "", allowOthers:
-	case refuseOthers:
+	case rejectOthers:
 		p.onlyInitial = true
 	default:
 		return nil, fmt.Errorf("the profile is not valid: other_keys is %q: %q or %q",
-			doc.OtherKeys, allowOthers, refuseOthers)
+			doc.OtherKeys, allowOthers, rejectOthers)
 	}
 	p.updatable = p.describeUpdatable()
 	return p, nil
@@ -106,7 +106,7 @@ func explainJSON(err error) error {
 			return fmt.Errorf("it is a JSON %s: a profile is an object with initial, read_only and other_keys", e.Value)
 		}
 		return fmt.Errorf("%s holds a JSON %s: read_only is a list of keys, other_keys %q or %q",
-			e.Field, e.Value, allowOthers, refuseOthers)
+			e.Field, e.Value, allowOthers, rejectOthers)
 	}
 	if name, ok := strings.CutPrefix(err.Error(), "json: unknown field "); ok {
 		return fmt.Errorf("it has a field %s: the fields are initial, read_only and other_keys", name)
@@ -180,17 +180,17 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 	if p == nil {
 		return nil
 	}
-	var refused []string
+	var rejected []string
 	eachWrite(t, func(op *kv.Op) bool {
 		if op.Kind == kv.OpPut || op.End == "" {
 			if !p.Updatable(op.Key) {
-				refused = append(refused, op.Key)
+				rejected = append(rejected, op.Key)
 			}
 			return true
 		}
 		s.ascend(op.Key, op.End, func(e *packed) bool {
 			if !p.Updatable(e.key()) {
-				refused = append(refused, e.key())
+				rejected = append(rejected, e.key())
 			}
 			return meter.spend(1 + sizeSteps(e.keySize()))
 		})
@@ -199,15 +199,15 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 	if meter.err != nil {
 		return meter.err
 	}
-	if len(refused) == 0 {
+	if len(rejected) == 0 {
 		return nil
 	}
 	noun := "key "
-	if len(refused) > 1 {
+	if len(rejected) > 1 {
 		noun = "keys "
 	}
 	return problem.Errorf(problem.NotUpdatable,
-		"%s%s cannot be updated, so nothing was: %s", noun, quoteAll(refused), p.updatable)
+		"%s%s cannot be updated, so nothing was: %s", noun, quoteAll(rejected), p.updatable)
 }
 
 // describeUpdatable says for an error message which keys can be updated.

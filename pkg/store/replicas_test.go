@@ -90,7 +90,7 @@ type fixture struct {
 	lost  kv.Revision // where a fork or a restore has ended all watches
 	asked kv.Revision // the last compaction of a client
 
-	kept     *View // as for the transfer of a snapshot, which encodes it again after a break
+	kept     *ReadView // as for the transfer of a snapshot, which encodes it again after a break
 	keptText []byte
 }
 
@@ -362,19 +362,19 @@ func (f *fixture) remember() {
 // replicate compares the replicas, and puts one from a snapshot in the place of the second.
 func (f *fixture) replicate() {
 	require.True(f, f.kept == nil || bytes.Equal(f.keptText, encode(f, f.kept)), "an earlier state has other bytes now")
-	f.kept = f.m.View()
+	f.kept = f.m.ReadView()
 	text := encode(f, f.kept)
 	f.keptText = text
-	require.True(f, bytes.Equal(text, encode(f, f.other.View())), "the other replica differs")
+	require.True(f, bytes.Equal(text, encode(f, f.other.ReadView())), "the other replica differs")
 	third, err := DecodeMap(bytes.NewReader(text))
 	require.NoError(f, err)
-	requireSame(f, f.m.View(), third.View())
+	requireSame(f, f.m.ReadView(), third.ReadView())
 	require.Equal(f, f.leasesOf(&f.m.state), f.leasesOf(&third.state))
 	f.times.require(f, &third.state)
 	third.ids.limits = f.m.ids.limits
 	f.other = third
 	if f.IntN(3) == 0 {
-		f.m = f.m.View().Map(f.m.maxBytes)
+		f.m = f.m.ReadView().Map(f.m.maxBytes)
 	}
 }
 
@@ -408,7 +408,7 @@ func (f *fixture) read() {
 	if r.Check() != nil {
 		return
 	}
-	res, err := f.m.View().Range(r)
+	res, err := f.m.ReadView().Range(r)
 	if was.revision < f.m.history.from {
 		require.Equal(f, problem.Compacted, problem.CodeOf(err))
 		return
@@ -456,7 +456,7 @@ func (f *fixture) watch() {
 		}
 		e.Before = append(e.Before, before)
 	}
-	v := f.m.View()
+	v := f.m.ReadView()
 	begin, err := v.Metered(nil).Resume(w, w.After)
 	if missed || w.After+1 < f.lost || (w.After+1 < f.asked && !w.Resumed) {
 		require.Equal(f, problem.Compacted, problem.CodeOf(err), "from %s, lost %s, history from %s", w.After, f.lost, f.m.history.from)

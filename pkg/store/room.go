@@ -9,9 +9,9 @@ const leaseCost = 256
 type Room struct {
 	// Bytes bounds the map's [state.Footprint]. It may be negative.
 	Bytes int64
-	// Refuse returns the error for a transaction that would raise the footprint from before to after. If it is nil, there
+	// Reject returns the error for a transaction that would raise the footprint from before to after. If it is nil, there
 	// is no limit.
-	Refuse func(before, after int64) error
+	Reject func(before, after int64) error
 }
 
 // LimitRoom makes [Map.Execute] refuse transactions that would enlarge the map beyond r. Records are never refused.
@@ -30,7 +30,7 @@ func (s *state) Footprint() int64 {
 func (c *content) footprint() int64 { return c.bytes + leaseCost*int64(c.leases.len()) }
 
 // fits reports whether the map may grow to a size.
-func (r Room) fits(size int64) bool { return r.Refuse == nil || size <= r.Bytes }
+func (r Room) fits(size int64) bool { return r.Reject == nil || size <= r.Bytes }
 
 // checkRoom refuses a resolved transaction that enlarges the map beyond its room.
 func (m *Map) checkRoom(t *kv.Txn, meter *Meter) error {
@@ -47,7 +47,7 @@ func (m *Map) checkRoom(t *kv.Txn, meter *Meter) error {
 	if after <= before || m.room.fits(after) {
 		return nil
 	}
-	return m.room.Refuse(before, after)
+	return m.room.Reject(before, after)
 }
 
 // checkRoomForStep refuses a step of a restore after which the keys would not fit. The former keys go into another map
@@ -74,5 +74,5 @@ func (m *Map) checkRoomForStep(r *kv.Restore) error {
 	if m.room.fits(after) {
 		return nil
 	}
-	return m.room.Refuse(m.footprint(), after)
+	return m.room.Reject(m.footprint(), after)
 }

@@ -11,12 +11,12 @@ import (
 )
 
 func roomOf(bytes int64) Room {
-	return Room{Bytes: bytes, Refuse: func(_, _ int64) error { return problem.Errorf(problem.OutOfMemory, "no room") }}
+	return Room{Bytes: bytes, Reject: func(_, _ int64) error { return problem.Errorf(problem.OutOfMemory, "no room") }}
 }
 
 func TestOnlyGrowthNeedsRoom(t *testing.T) {
 	m := NewMap()
-	refuses := func(ops ...kv.Op) {
+	rejects := func(ops ...kv.Op) {
 		t.Helper()
 		require.ErrorContains(t, execute(t, m, do(ops...)).Err, "no room")
 	}
@@ -24,13 +24,13 @@ func TestOnlyGrowthNeedsRoom(t *testing.T) {
 	ending.TTL = time.Minute
 	write(t, m, ending)
 	m.LimitRoom(roomOf(m.Footprint() + entrySize(1, 100)))
-	refuses(put("a", string(make([]byte, 101))))
+	rejects(put("a", string(make([]byte, 101))))
 	write(t, m, put("a", string(make([]byte, 99))))
 	write(t, m, put("a", string(make([]byte, 100))))
-	refuses(grant(7))
+	rejects(grant(7))
 
 	m.LimitRoom(roomOf(-1))
-	refuses(put("b", ""))
+	rejects(put("b", ""))
 	write(t, m, ending)
 	write(t, m, put("a", string(make([]byte, 100))))
 	write(t, m, del("a"), put("b", ""))

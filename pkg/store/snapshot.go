@@ -21,7 +21,7 @@ import (
 // and later records have the same effect on it. Keys and values alone would not do. Without the table of request ids,
 // a repeated write would be applied again. Without the history, watches would end after a failover.
 //
-// The encoder reads an immutable [View], so it takes no lock, and writes continue meanwhile. The decoder builds a new
+// The encoder reads an immutable [ReadView], so it takes no lock, and writes continue meanwhile. The decoder builds a new
 // [Map] that no other goroutine sees until it is complete.
 //
 // A change in the history points to two entries, which the tree or other changes share. Writing the present tree and
@@ -72,7 +72,7 @@ const (
 
 // EncodeTo writes the state in the format that [DecodeMap] reads. The same view always gives the same bytes. The
 // format has no checksum: the snapshot file around it has one.
-func (v *View) EncodeTo(w io.Writer) error {
+func (v *ReadView) EncodeTo(w io.Writer) error {
 	// Collecting the changes takes seconds if the history is long. It must happen before the first write, because the
 	// receiver of a snapshot tolerates such a pause only before the first byte.
 	base, _ := v.Metered(nil).readAt(v.history.beforeFirstChange(v.revision), "", kv.NoEnd, 0)
@@ -218,7 +218,7 @@ func (t *idTable) encode(e *encoder) {
 
 func appendAnswer(b []byte, a *answer) []byte {
 	b = binary.LittleEndian.AppendUint64(b, a.hash)
-	b = append(appendNumbers(b, uint64(a.seq), uint64(a.revision)), byte(a.refused))
+	b = append(appendNumbers(b, uint64(a.seq), uint64(a.revision)), byte(a.rejected))
 	return kv.AppendOutcome(b, a.outcome)
 }
 
@@ -275,7 +275,7 @@ type decoder struct {
 	prevChange kv.Revision // the revision of the previous change of the history
 }
 
-var errDamaged = errors.New("the state is damaged")
+var errCorrupt = errors.New("the state is damaged")
 
 func (d *decoder) readBlocks() error {
 	for d.prevKind != blockEnd {
@@ -284,7 +284,7 @@ func (d *decoder) readBlocks() error {
 			return err
 		}
 		if size < 2 || size > maxBlock {
-			return fmt.Errorf("%w: a block of %d bytes", errDamaged, size)
+			return fmt.Errorf("%w: a block of %d bytes", errCorrupt, size)
 		}
 		text, err := readText(d.in, int(size))
 		if err != nil {
@@ -292,7 +292,7 @@ func (d *decoder) readBlocks() error {
 		}
 		kind, isFirst := text[0], d.prevKind == 0
 		if kind < d.prevKind || isFirst != (kind == blockState) {
-			return fmt.Errorf("%w: block %d comes after block %d", errDamaged, kind, d.prevKind)
+			return fmt.Errorf("%w: block %d comes after block %d", errCorrupt, kind, d.prevKind)
 		}
 		if kind != d.prevKind {
 			d.prevKey = ""
@@ -303,7 +303,7 @@ func (d *decoder) readBlocks() error {
 		}
 	}
 	if _, err := d.in.ReadByte(); err == nil {
-		return fmt.Errorf("%w: bytes follow its end", errDamaged)
+		return fmt.Errorf("%w: bytes follow its end", errCorrupt)
 	} else if !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -349,7 +349,7 @@ func (d *decoder) block(text string) error {
 	case blockEnd:
 		return nil
 	}
-	return fmt.Errorf("%w: block %d is not known", errDamaged, d.prevKind)
+	return fmt.Errorf("%w: block %d is not known", errCorrupt, d.prevKind)
 }
 
 func (d *decoder) state(text string) error {
@@ -390,7 +390,7 @@ func (d *decoder) leases(text string) error {
 		id, seconds, flags := kv.LeaseID(in.Number()), in.Number(), in.Number()
 		_, exists := d.m.leases.get(id)
 		if in.Err() == nil && (exists || id == 0 || id > kv.MaxLeaseID || seconds > uint64(kv.MaxTTL/time.Second)) {
-			return fmt.Errorf("%w: a lease %d of %d seconds", errDamaged, id, seconds)
+			return fmt.Errorf("%w: a lease %d of %d seconds", errCorrupt, id, seconds)
 		}
 		l := lease{ttl: time.Duration(seconds) * time.Second, perKey: flags&leasePerKey != 0, final: flags&leaseFinal != 0}
 		if flags&leaseUnrenewed != 0 {
@@ -422,7 +422,7 @@ func (d *decoder) deletions(text string, s *deletionSet) error {
 		}
 		if kv.CheckKey(e.Key) != nil || e.Key <= d.prevKey || !e.Deleted() || e.Mod >= d.m.history.from {
 			return fmt.Errorf("%w: the deletion of key %s at revision %s cannot be here",
-				errDamaged, kv.Quote(e.Key), e.Mod)
+				errCorrupt, kv.Quote(e.Key), e.Mod)
 		}
 		d.prevKey = e.Key
 		s.add(pack(&kv.Entry{Key: e.Key, Mod: e.Mod}))
@@ -438,12 +438,12 @@ func (d *decoder) entries(text string) error {
 		case in.Err() != nil:
 		case kv.CheckKey(e.Key) != nil || len(e.Value) > kv.MaxValue:
 			return fmt.Errorf("%w: an entry with a key of %d and a value of %d bytes",
-				errDamaged, len(e.Key), len(e.Value))
+				errCorrupt, len(e.Key), len(e.Value))
 		case e.Key <= d.prevKey:
-			return fmt.Errorf("%w: key %s comes after key %s", errDamaged, kv.Quote(e.Key), kv.Quote(d.prevKey))
+			return fmt.Errorf("%w: key %s comes after key %s", errCorrupt, kv.Quote(e.Key), kv.Quote(d.prevKey))
 		case e.Version == 0 || e.Create > e.Mod || e.Mod > d.m.revision:
 			return fmt.Errorf("%w: key %s has revisions %s and %s of %s",
-				errDamaged, kv.Quote(e.Key), e.Create, e.Mod, d.m.revision)
+				errCorrupt, kv.Quote(e.Key), e.Create, e.Mod, d.m.revision)
 		default:
 			d.prevKey = e.Key
 			d.m.load(e)
@@ -469,7 +469,7 @@ func (d *decoder) changes(text string) error {
 		}
 		if kv.CheckKey(e.Key) != nil || len(e.Value) > kv.MaxValue {
 			return fmt.Errorf("%w: a change with a key of %d and a value of %d bytes",
-				errDamaged, len(e.Key), len(e.Value))
+				errCorrupt, len(e.Key), len(e.Value))
 		}
 		c := d.m.redo(e) // changing the map before the check is safe: an error discards it
 		var before kv.Entry
@@ -485,7 +485,7 @@ func (d *decoder) changes(text string) error {
 		}
 		if !follows || e.Mod < d.prevChange || (exists && e.Mod < before.Mod) || e.Mod > d.m.revision {
 			return fmt.Errorf("%w: the change of key %s at revision %s cannot follow",
-				errDamaged, kv.Quote(e.Key), e.Mod)
+				errCorrupt, kv.Quote(e.Key), e.Mod)
 		}
 		d.prevChange = e.Mod
 		d.m.history.reserve(e.Mod, 1)
@@ -522,7 +522,7 @@ func (d *decoder) session(text string) error {
 	case name == d.prevKey:
 		s, _ = d.m.ids.sessions.Get(name)
 	case name < d.prevKey || kv.SessionID([]byte(name)) == kv.SessionID{}:
-		return fmt.Errorf("%w: session %x comes after session %x", errDamaged, name, d.prevKey)
+		return fmt.Errorf("%w: session %x comes after session %x", errCorrupt, name, d.prevKey)
 	default:
 		if d.m.ids.sessions == nil {
 			d.m.ids.sessions = btree.NewMap[string, *session](degree)
@@ -534,8 +534,8 @@ func (d *decoder) session(text string) error {
 	}
 	for in.More() {
 		a := serialAnswer{serial: in.Number(), answer: d.answer(in)}
-		if in.Err() == nil && (a.serial < max(s.lowest, 1) || (s.count > 0 && a.serial <= s.newest())) {
-			return fmt.Errorf("%w: answer %d of session %x is out of order", errDamaged, a.serial, name)
+		if in.Err() == nil && (a.serial < max(s.lowest, 1) || (s.count > 0 && a.serial <= s.latest())) {
+			return fmt.Errorf("%w: answer %d of session %x is out of order", errCorrupt, a.serial, name)
 		}
 		s.add(a)
 		d.m.ids.costs.add(0, a.cost())
@@ -554,11 +554,11 @@ func (d *decoder) keys(text string) error {
 		if err := kv.CheckIDKey(k.key); err != nil {
 			return err
 		}
-		last := t.newest()
+		last := t.latest()
 		outOfOrder := last != nil && (last.answer.seq >= k.answer.seq || last.time > k.time)
 		if outOfOrder || t.get(k.key) != nil {
 			return fmt.Errorf("%w: the key of record %d is not younger than the one before, or comes twice",
-				errDamaged, k.answer.seq)
+				errCorrupt, k.answer.seq)
 		}
 		t.add(k)
 		d.m.ids.costs.add(k.client, k.answer.cost())
@@ -571,7 +571,7 @@ func (d *decoder) answer(in *kv.Decoder) answer {
 		hash:     in.Fixed(),
 		seq:      protocol.Seq(in.Number()),
 		revision: kv.Revision(in.Number()),
-		refused:  readRefusal(in),
+		rejected: readRejection(in),
 		outcome:  plainSuccess,
 	}
 	if out := in.Outcome(); !out.Succeeded || out.Ops != nil || out.Cut {
@@ -598,7 +598,7 @@ func (d *decoder) staged(text string) error {
 			break
 		}
 		if staged == nil || e.Check(staged.Revision) != nil || e.Key <= staged.lastKey() {
-			return fmt.Errorf("%w: key %s cannot be in the stage", errDamaged, kv.Quote(e.Key))
+			return fmt.Errorf("%w: key %s cannot be in the stage", errCorrupt, kv.Quote(e.Key))
 		}
 		staged.add(&e)
 	}

@@ -35,7 +35,7 @@ func full(t testing.TB) *Map {
 	return m
 }
 
-func requireSame(t testing.TB, want, got *View) {
+func requireSame(t testing.TB, want, got *ReadView) {
 	t.Helper()
 	require.Equal(t, contents(&want.state), contents(&got.state))
 	require.Equal(t, idsOf(&want.ids), idsOf(&got.ids))
@@ -57,10 +57,10 @@ func TestSnapshotHoldsEverything(t *testing.T) {
 	require.NoError(t, err)
 	for name, m := range map[string]*Map{"empty": NewMap(), "full": full(t), "many": many, "largest profile": large} {
 		t.Run(name, func(t *testing.T) {
-			text := encode(t, m.View())
+			text := encode(t, m.ReadView())
 			got, err := DecodeMap(iotest.HalfReader(bytes.NewReader(text)))
 			require.NoError(t, err)
-			requireSame(t, m.View(), got.View())
+			requireSame(t, m.ReadView(), got.ReadView())
 			write(t, got, put("15", "new")) // the decoded map can be changed
 			require.Equal(t, m.Revision()+1, got.Revision())
 		})
@@ -68,7 +68,7 @@ func TestSnapshotHoldsEverything(t *testing.T) {
 }
 
 func TestDecodeRefusesEveryCut(t *testing.T) {
-	text := encode(t, full(t).View())
+	text := encode(t, full(t).ReadView())
 	for n := range text {
 		m, err := DecodeMap(bytes.NewReader(text[:n]))
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF, "cut at %d", n)
@@ -88,8 +88,8 @@ func TestDecodeRefusesDamage(t *testing.T) {
 	entry := func(key string, create, mod kv.Revision) []byte {
 		return kv.AppendEntry(nil, &kv.Entry{Key: key, Create: create, Mod: mod, Version: 1})
 	}
-	by := func(seq protocol.Seq, why refusal) []byte {
-		return appendAnswer(nil, &answer{seq: seq, refused: why, outcome: plainSuccess})
+	by := func(seq protocol.Seq, why rejection) []byte {
+		return appendAnswer(nil, &answer{seq: seq, rejected: why, outcome: plainSuccess})
 	}
 	session := func(name, lowest byte, serials ...byte) []byte {
 		b := append(append([]byte{name}, make([]byte, 15)...), 1, lowest, 0)
@@ -127,7 +127,7 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		"answer forgotten": {[][]byte{begin, session(2, 6, 5)}, "answer 5 of session 02"},
 		"answer 0":         {[][]byte{begin, session(2, 0, 0)}, "answer 0 of session 02"},
 		"answer to come":   {[][]byte{begin, block(blockKeys, keyed("a", 1, by(6, 0)))}, "an answer at 6"},
-		"refusal":          {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, refusal(len(refusals)))))}, "refusal 11 is not known"},
+		"refusal":          {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, rejection(len(rejections)))))}, "refusal 11 is not known"},
 		"id twice":         {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, 0)), keyed("a", 1, by(2, 0)))}, "or comes twice"},
 		"age of records":   {[][]byte{begin, block(blockKeys, keyed("a", 1, by(2, 0)), keyed("b", 1, by(2, 0)))}, "is not younger"},
 		"age of times":     {[][]byte{begin, block(blockKeys, keyed("a", 2, by(1, 0)), keyed("b", 1, by(2, 0)))}, "is not younger"},
@@ -159,9 +159,9 @@ func TestEncodeAndDecodePassErrorsOn(t *testing.T) {
 	for i := range 10 {
 		write(t, m, put(fmt.Sprint(i), strings.Repeat("v", 30<<10)))
 	}
-	text := encode(t, m.View())
+	text := encode(t, m.ReadView())
 	for n := range 3 {
-		require.ErrorIs(t, m.View().EncodeTo(&failingWriter{n}), errBroken, "write %d", n)
+		require.ErrorIs(t, m.ReadView().EncodeTo(&failingWriter{n}), errBroken, "write %d", n)
 	}
 	for _, n := range []int{0, 3, 100, len(text)} {
 		_, err := DecodeMap(io.MultiReader(bytes.NewReader(text[:n]), iotest.ErrReader(errBroken)))
@@ -170,28 +170,28 @@ func TestEncodeAndDecodePassErrorsOn(t *testing.T) {
 }
 
 func FuzzDecodeMap(f *testing.F) {
-	f.Add(encode(f, full(f).View()))
-	f.Add(encode(f, NewMap().View()))
+	f.Add(encode(f, full(f).ReadView()))
+	f.Add(encode(f, NewMap().ReadView()))
 	clocked := NewMap()
 	for id := range kv.LeaseID(3) {
 		recordClock(f, clocked, 5)
 		write(f, clocked, grant(1+id))
 	}
-	f.Add(encode(f, clocked.View()))
+	f.Add(encode(f, clocked.ReadView()))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		m, err := DecodeMap(bytes.NewReader(text))
 		if err != nil {
 			return
 		}
-		again, err := DecodeMap(bytes.NewReader(encode(t, m.View())))
+		again, err := DecodeMap(bytes.NewReader(encode(t, m.ReadView())))
 		require.NoError(t, err)
-		requireSame(t, m.View(), again.View())
+		requireSame(t, m.ReadView(), again.ReadView())
 	})
 }
 
 // pastOf returns the changes of the history, as they are compared.
-func pastOf(v *View) (all []any) {
-	all = append(all, v.history.from, v.history.bytes, v.history.newest, v.leases.len())
+func pastOf(v *ReadView) (all []any) {
+	all = append(all, v.history.from, v.history.bytes, v.history.latest, v.leases.len())
 	v.history.ascend(func(c change) bool {
 		all = append(all, c.after.unpack(), c.before.entry())
 		return true

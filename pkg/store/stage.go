@@ -65,10 +65,10 @@ func checkRestore(s *state, r *kv.Restore, limit int64) error {
 // checkSwap returns an error unless the keys of the map may be replaced by keys with revisions above floor. Revisions
 // must not go back, and keys that clients have written are replaced only if the step asks for it.
 func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
-	if newest := max(s.revision, r.Revision); newest > floor {
+	if latest := max(s.revision, r.Revision); latest > floor {
 		return problem.Errorf(problem.StaleVersion,
 			"this restore cannot go on above revision %s, because of a forced takeover or another restore: repeat it",
-			newest)
+			latest)
 	}
 	if !r.Replace && s.hasWrittenKeys() {
 		return problem.Errorf(problem.StaleVersion, "the map has keys: add --replace, which keeps them in another map")

@@ -19,7 +19,7 @@ func savedKey(key string, id kv.LeaseID) kv.Saved {
 	return kv.Saved{Entry: kv.Entry{Key: key, Value: "saved", Create: 3, Mod: 8, Version: 2, Lease: id}, TTL: time.Duration(id) * time.Second}
 }
 
-func staged(t *testing.T, v *View) *kv.RangeResult {
+func staged(t *testing.T, v *ReadView) *kv.RangeResult {
 	t.Helper()
 	page, err := v.Range(&kv.RangeRequest{End: kv.NoEnd, Source: kv.FromStage})
 	require.NoError(t, err)
@@ -40,7 +40,7 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 		{Kind: kv.OpRevoke, Lease: 5},
 		restoreStep(kv.StepRelease),
 	} {
-		before, pos := m.View(), at(1, m.position.Seq+1)
+		before, pos := m.ReadView(), at(1, m.position.Seq+1)
 		snapshot := encode(t, before)
 		standby, err := DecodeMap(bytes.NewReader(snapshot))
 		require.NoError(t, err)
@@ -48,8 +48,8 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, v.Wrote(), v.Err)
 		require.NoError(t, standby.ApplyTxn(pos, record))
-		require.Equal(t, encode(t, m.View()), encode(t, standby.View()))
-		require.Equal(t, staged(t, m.View()), staged(t, standby.View()))
+		require.Equal(t, encode(t, m.ReadView()), encode(t, standby.ReadView()))
+		require.Equal(t, staged(t, m.ReadView()), staged(t, standby.ReadView()))
 		require.Equal(t, snapshot, encode(t, before))
 	}
 	require.Equal(t, []kv.Entry{
@@ -66,33 +66,33 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("former", ""))
-	refuses := func(why string, op kv.Op) {
+	rejects := func(why string, op kv.Op) {
 		t.Helper()
 		require.ErrorContains(t, execute(t, m, do(op)).Err, why)
 	}
-	refuses("not valid", kv.Op{Kind: kv.OpRestore})
-	refuses("has discarded", restoreStep(kv.StepSwap))
-	refuses("cannot go on above", (&kv.Restore{Step: kv.StepBegin, ID: 1, Revision: Leap + 1}).Op())
+	rejects("not valid", kv.Op{Kind: kv.OpRestore})
+	rejects("has discarded", restoreStep(kv.StepSwap))
+	rejects("cannot go on above", (&kv.Restore{Step: kv.StepBegin, ID: 1, Revision: Leap + 1}).Op())
 	write(t, m, restoreStep(kv.StepBegin))
-	refuses("has discarded", (&kv.Restore{Step: kv.StepAbort, ID: 2}).Op())
+	rejects("has discarded", (&kv.Restore{Step: kv.StepAbort, ID: 2}).Op())
 	m.LimitBytes(entrySize(1, len("saved")))
 	write(t, m, restoreStep(kv.StepAdd, savedKey("b", 0)))
-	refuses("in their order", restoreStep(kv.StepAdd, savedKey("b", 0)))
-	refuses("-max-bytes", restoreStep(kv.StepAdd, savedKey("c", 0)))
+	rejects("in their order", restoreStep(kv.StepAdd, savedKey("b", 0)))
+	rejects("-max-bytes", restoreStep(kv.StepAdd, savedKey("c", 0)))
 	m.LimitBytes(0)
 	many := make([]kv.Saved, MaxLeases)
 	for i := range many {
 		many[i] = savedKey(fmt.Sprintf("c%06d", i), kv.LeaseID(i+1))
 	}
 	write(t, m, restoreStep(kv.StepAdd, many...))
-	refuses("leases", restoreStep(kv.StepAdd, savedKey("d", MaxLeases+1)))
+	rejects("leases", restoreStep(kv.StepAdd, savedKey("d", MaxLeases+1)))
 
 	require.NoError(t, m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, 2)))
-	refuses("forced takeover", restoreStep(kv.StepSwap))
+	rejects("forced takeover", restoreStep(kv.StepSwap))
 	require.NoError(t, m.ApplyEpochStart(at(3, m.position.Seq+1), nil))
 	write(t, m, restoreStep(kv.StepBegin))
 	write(t, m, restoreStep(kv.StepSwap))
 	for _, step := range []kv.Step{kv.StepBegin, kv.StepAdd, kv.StepSwap, kv.StepAbort} {
-		refuses("has not saved the former", restoreStep(step))
+		rejects("has not saved the former", restoreStep(step))
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// View is the state of a map after one record. It is immutable, so any number of goroutines can read it without a
+// ReadView is the state of a map after one record. It is immutable, so any number of goroutines can read it without a
 // lock.
 //
 // Readers must see only committed writes, while the primary already evaluates later ones. A lock around a single
@@ -32,22 +32,22 @@ import (
 // Three caches are shared and do change. Each has its own mutex, which only readers take: [pageSources],
 // [baseEntries], and the unpacked parts of a [Run].
 //
-// A B-tree's Copy also writes to the original, to mark its nodes as shared. That is fine in [Map.View], which the
-// owner of the Map calls. In [View.Map] it would be a data race, so that method uses [copyOf].
+// A B-tree's Copy also writes to the original, to mark its nodes as shared. That is fine in [Map.ReadView], which the
+// owner of the Map calls. In [ReadView.Map] it would be a data race, so that method uses [copyOf].
 //
 // A view keeps alive all entries that were replaced since it was taken. Do not hold one for longer than needed.
-type View struct {
+type ReadView struct {
 	state
 	tail Run // history.tail as a run, so that watchers can treat all changes alike
 }
 
-// View returns an immutable view of the present state.
-func (m *Map) View() *View {
+// ReadView returns an immutable view of the present state.
+func (m *Map) ReadView() *ReadView {
 	return viewOf(m.share())
 }
 
-func viewOf(s state) *View {
-	v := &View{state: s}
+func viewOf(s state) *ReadView {
+	v := &ReadView{state: s}
 	v.tail.changes = s.history.tail
 	return v
 }
@@ -62,7 +62,7 @@ func (s *state) share() state {
 
 // Map returns a map that continues from this state. limit is as for [Map.LimitBytes]. Several goroutines may call Map
 // at the same time.
-func (v *View) Map(limit int64) *Map {
+func (v *ReadView) Map(limit int64) *Map {
 	s := v.state
 	s.content = s.copy()
 	s.ids.owner = new(owner)
@@ -99,16 +99,16 @@ func copyOf[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
 }
 
 // Header returns the header for answers from this state, without the node's name.
-func (v *View) Header() kv.Header { return kv.Header{Revision: v.revision, Seq: v.position.Seq} }
+func (v *ReadView) Header() kv.Header { return kv.Header{Revision: v.revision, Seq: v.position.Seq} }
 
 // Get returns the entry of a key, and whether the key exists.
-func (v *View) Get(key string) (*kv.Entry, bool) {
+func (v *ReadView) Get(key string) (*kv.Entry, bool) {
 	p, ok := v.get(key)
 	return p.entry(), ok
 }
 
 // Read executes a transaction that cannot write. It refuses one that can, and one that returns more than [MaxRead].
-func (v MeteredView) Read(t *kv.Txn) (kv.Outcome, error) {
+func (v MeteredReadView) Read(t *kv.Txn) (kv.Outcome, error) {
 	if t.Writes() {
 		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "the transaction writes, and was sent as a read")
 	}
@@ -132,7 +132,7 @@ const maxPageEntries = kv.PageBytes / kv.EntryCost
 
 // Range returns one page of a range, at the view's revision or at the earlier one in r.At. The caller must have
 // checked r, and must have chosen a view that satisfies its level.
-func (v MeteredView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
+func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	out := &kv.RangeResult{Header: v.Header()}
 	if r.Source == kv.FromStage {
 		v.stage.page(r, out, v.meter)
@@ -178,7 +178,7 @@ func (v MeteredView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	if full {
 		v.sources.keep(source, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
 	}
-	view := v.View // The meter belongs to this page alone.
+	view := v.ReadView // The meter belongs to this page alone.
 	out.ReadOn(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return view.Range(next) })
 	return out, nil
 }
@@ -290,7 +290,7 @@ type pageSources struct {
 
 // LimitSourceBytes lowers what long reads may keep alive of a small map, if n is below the usual 16 MiB. It applies to
 // all views of the map.
-func (v *View) LimitSourceBytes(n int64) { v.sources.reduction.Store(max(0, minSourceBytes-n)) }
+func (v *ReadView) LimitSourceBytes(n int64) { v.sources.reduction.Store(max(0, minSourceBytes-n)) }
 
 // take returns the source for a further page of an answer, or nil. It removes an exclusive source from the list, so
 // that no other goroutine can use it.
@@ -337,14 +337,14 @@ func (p *pageSources) keep(source *pageSource, next, end string) {
 
 // trim drops the oldest sources until the rest are within the bounds for memory and number. The caller holds mu.
 func (p *pageSources) trim() {
-	newest := p.list[len(p.list)-1]
-	kept, newer := newest.bytes+newest.undoBytes, newest.replacedBytes
+	latest := p.list[len(p.list)-1]
+	kept, newer := latest.bytes+latest.undoBytes, latest.replacedBytes
 	for i := len(p.list) - 2; i >= 0; i-- {
 		old := p.list[i]
 		// An older state shares with the next newer one all entries but those that were replaced between the two.
 		kept += min(old.bytes, newer-old.replacedBytes) + old.undoBytes
 		newer = old.replacedBytes
-		if kept > max(minSourceBytes-p.reduction.Load(), 2*newest.bytes) || len(p.list)-i > maxSources {
+		if kept > max(minSourceBytes-p.reduction.Load(), 2*latest.bytes) || len(p.list)-i > maxSources {
 			p.list = slices.Delete(p.list, 0, i+1)
 			return
 		}

@@ -20,7 +20,7 @@ import (
 func TestCloneChangesIndependently(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
-	c := m.View().Map(m.maxBytes)
+	c := m.ReadView().Map(m.maxBytes)
 	write(t, c, put("a", "2"), put("b", "2"))
 	write(t, m, del("a"))
 	require.Empty(t, contents(&m.state))
@@ -41,7 +41,7 @@ func TestReadersShareViewsWithTheOwner(t *testing.T) {
 		}
 		write(t, m, ops...)
 	}
-	views := make(chan *View, 4)
+	views := make(chan *ReadView, 4)
 	var readers sync.WaitGroup
 	for range 3 {
 		readers.Go(func() {
@@ -57,7 +57,7 @@ func TestReadersShareViewsWithTheOwner(t *testing.T) {
 	}
 	for range 30 {
 		fill(fmt.Sprint(m.Revision() + 1))
-		views <- m.View()
+		views <- m.ReadView()
 	}
 	close(views)
 	readers.Wait()
@@ -66,15 +66,15 @@ func TestReadersShareViewsWithTheOwner(t *testing.T) {
 // A view does not change, whatever the owner does.
 func TestViewsNeverChange(t *testing.T) {
 	r, m := maker{rand.New(rand.NewPCG(1, 2)), kv.Empty}, NewMap()
-	var views []*View
+	var views []*ReadView
 	var was [][]kv.Entry
 	for range 300 {
 		if txn := r.txn(1); txn.Check() == nil {
 			execute(t, m, txn)
 		}
-		views, was = append(views, m.View()), append(was, contents(&m.state))
+		views, was = append(views, m.ReadView()), append(was, contents(&m.state))
 		if r.IntN(50) == 0 {
-			m = m.View().Map(m.maxBytes)
+			m = m.ReadView().Map(m.maxBytes)
 		}
 	}
 	for i, v := range views {
@@ -97,7 +97,7 @@ func TestRangeInPages(t *testing.T) {
 		ops[i] = put(fmt.Sprintf("%04d", i), "v")
 	}
 	write(t, m, ops...)
-	v := m.View()
+	v := m.ReadView()
 	write(t, m, everything(kv.OpDelete))
 	for _, tc := range []struct {
 		r     kv.RangeRequest
@@ -129,7 +129,7 @@ func TestRangeInPages(t *testing.T) {
 			}
 		}
 		tc.r.At = v.Revision()
-		was, err := m.View().Range(&tc.r)
+		was, err := m.ReadView().Range(&tc.r)
 		require.NoError(t, err)
 		require.Equal(t, res.Count, was.Count)
 		var again []string
@@ -156,23 +156,23 @@ func TestTheNumberOfKeysInARange(t *testing.T) {
 		key, end string
 		count    int
 	}{{"100", "", 1}, {"x", "", 0}, {"100", "200", 100}, {"", kv.NoEnd, 500}, {"499", kv.NoEnd, 1}, {"5", "6", 0}, {"0005", "002", 1}} {
-		res, err := m.View().Range(&kv.RangeRequest{Key: tc.key, End: tc.end, Limit: 1})
+		res, err := m.ReadView().Range(&kv.RangeRequest{Key: tc.key, End: tc.end, Limit: 1})
 		require.NoError(t, err)
 		require.Equal(t, tc.count, res.Count, "%q to %q", tc.key, tc.end)
 	}
 }
 
 // rewrite replaces all values of a map of about 20 MiB, and returns the new state.
-func rewrite(t *testing.T, m *Map) *View {
+func rewrite(t *testing.T, m *Map) *ReadView {
 	t.Helper()
 	for i := range 20 {
 		write(t, m, put(fmt.Sprintf("k%02d", i), strings.Repeat("v", 1<<20)))
 	}
-	return m.View()
+	return m.ReadView()
 }
 
 // begin reads the first page of a state, and returns the request for the next one.
-func begin(t *testing.T, v *View) *kv.RangeRequest {
+func begin(t *testing.T, v *ReadView) *kv.RangeRequest {
 	t.Helper()
 	res, err := v.Range(&kv.RangeRequest{End: kv.NoEnd})
 	require.NoError(t, err)
@@ -190,25 +190,25 @@ func TestStatesThatAreReadInPages(t *testing.T) {
 		}
 		write(t, m, kv.Op{Kind: kv.OpCompact, At: m.Revision()})
 		next := func(r *kv.RangeRequest) error {
-			_, err := m.View().Range(r)
+			_, err := m.ReadView().Range(r)
 			return err
 		}
 		for range 5 {
 			time.Sleep(sourceIdleTimeout - time.Millisecond)
 			require.NoError(t, next(first), "one alone goes on")
 		}
-		second := begin(t, m.View())
+		second := begin(t, m.ReadView())
 		for range 10 {
-			begin(t, m.View())
+			begin(t, m.ReadView())
 		}
 		require.Len(t, m.sources.list, 2)
 		require.NoError(t, next(first), "two states are as much as is allowed")
-		stranger := *first
-		stranger.Node = ""
-		require.Equal(t, problem.Compacted, problem.CodeOf(next(&stranger)), "only an answer that has begun goes on")
+		anonymous := *first
+		anonymous.Node = ""
+		require.Equal(t, problem.Compacted, problem.CodeOf(next(&anonymous)), "only an answer that has begun goes on")
 
 		rewrite(t, m)
-		third := begin(t, m.View())
+		third := begin(t, m.ReadView())
 		require.Equal(t, problem.Compacted, problem.CodeOf(next(first)))
 		require.NoError(t, next(second))
 		require.NoError(t, next(third))
@@ -226,11 +226,11 @@ func TestManyStatesThatAreReadInPages(t *testing.T) {
 		var requests []*kv.RangeRequest
 		for range maxSources + 1 {
 			write(t, m, put("k00", "v"))
-			requests = append(requests, begin(t, m.View()))
+			requests = append(requests, begin(t, m.ReadView()))
 		}
 		require.Len(t, m.sources.list, maxSources)
 		for _, r := range requests {
-			res, err := m.View().Range(r)
+			res, err := m.ReadView().Range(r)
 			require.NoError(t, err)
 			require.NotEmpty(t, res.Entries)
 		}
@@ -253,7 +253,7 @@ func TestPagesOfAnEarlierRevision(t *testing.T) {
 		}
 		write(t, m, ops...)
 		write(t, m, kv.Op{Kind: kv.OpDelete, Key: "k03", End: "k06"})
-		v := m.View()
+		v := m.ReadView()
 		_, err := v.Range(&kv.RangeRequest{End: kv.NoEnd, At: at})
 		require.NoError(t, err)
 		require.LessOrEqual(t, len(v.sources.list[0].entries.(*undoReader).undo), 2*maxPageEntries, "a page does not sort the changes of all keys")
@@ -293,7 +293,7 @@ func TestManyReadersOfAnEarlierRevision(t *testing.T) {
 		write(t, m, ops...)
 		at := m.Revision()
 		write(t, m, ops...)
-		v := m.View()
+		v := m.ReadView()
 		for i := range maxSources {
 			_, err := v.Range(&kv.RangeRequest{End: fmt.Sprintf("k%05d", 9999-i), At: at})
 			require.NoError(t, err)
@@ -320,7 +320,7 @@ func TestManyBackupsOfAnEarlierRevision(t *testing.T) {
 		write(t, m, ops...)
 		at := m.Revision()
 		write(t, m, ops...)
-		v := m.View()
+		v := m.ReadView()
 		const leastBytes = 16 // an id and a time
 		for range 120 {
 			_, err := v.Range(&kv.RangeRequest{End: "c", At: at, Source: kv.ForBackup})
@@ -334,7 +334,7 @@ func TestManyBackupsOfAnEarlierRevision(t *testing.T) {
 func TestAnAnswerInPagesIsOfOneState(t *testing.T) {
 	m := NewMap()
 	rewrite(t, m)
-	v := m.View()
+	v := m.ReadView()
 	res, err := v.Range(&kv.RangeRequest{End: kv.NoEnd})
 	require.NoError(t, err)
 	write(t, m, kv.Op{Kind: kv.OpDelete, Key: "k", End: "l"})
@@ -360,13 +360,13 @@ func TestABackupHasTheTimesOfEndedLeases(t *testing.T) {
 		write(t, m, kv.Op{Kind: kv.OpRevoke, Lease: 8})
 		write(t, m, kv.Op{Kind: kv.OpGrant, Lease: 8, TTL: time.Hour}) // another lease with the same id
 		write(t, m, kv.Op{Kind: kv.OpPut, Key: "revoked", Lease: 8})
-		page, err := m.View().Range(request)
+		page, err := m.ReadView().Range(request)
 		require.NoError(t, err)
 		require.Equal(t, []time.Duration{time.Minute, 0, time.Minute, 24 * time.Hour, time.Minute}, page.Details.TTLs)
 	}
 
 	// A snapshot does not have these times.
-	loadedAfter := decoded(t, m).View()
+	loadedAfter := decoded(t, m).ReadView()
 	_, err := loadedAfter.Range(request)
 	require.Equal(t, problem.Compacted, problem.CodeOf(err))
 	request.Key = "unchanged"

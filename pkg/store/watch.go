@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// Events is the result of [MeteredView.Watch].
+// Events is the result of [MeteredReadView.Watch].
 type Events struct {
 	Found []kv.Event
 	Seen  kv.Revision // the watch has no further events up to this revision
@@ -18,7 +18,7 @@ type Events struct {
 }
 
 // Watch returns the next events of a watch, or none if the runs that it searched have none. It searches at most limit
-// runs, and uses buf as scratch space for them. The errors are those of [View.Resume].
+// runs, and uses buf as scratch space for them. The errors are those of [ReadView.Resume].
 //
 // Thousands of watchers may want the same changes, and one revision can have a million. If each watcher unpacked all
 // changes for itself, the memory would grow with both numbers. So changes are unpacked in parts of bounded size, and
@@ -27,7 +27,7 @@ type Events struct {
 //
 // The pacer is called before the work that it is for, and never under the mutex of a cache. Otherwise a watcher that
 // the pacer has paused could hold a mutex for which all others wait.
-func (v MeteredView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, err error) {
+func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, err error) {
 	at, err := v.Resume(w, w.After)
 	if err != nil {
 		return out, err
@@ -78,11 +78,11 @@ func (v MeteredView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Even
 
 // Changes returns the runs with changes after revision at: at most limit, in the memory of buf. They have all changes
 // up to revision seen. The first run may also have earlier ones. The error is that of [Compacted].
-func (v *View) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, seen kv.Revision, err error) {
+func (v *ReadView) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, seen kv.Revision, err error) {
 	if at >= v.revision {
 		return buf[:0], at, nil // the watcher may come from a replica that was ahead of this one
 	}
-	if at+1 < v.history.from { // [View.Resume] may still know a later revision to begin with
+	if at+1 < v.history.from { // [ReadView.Resume] may still know a later revision to begin with
 		return nil, at, Compacted(v.history.from)
 	}
 	runs, tail := v.history.runsAfter(at, limit, buf)
@@ -99,7 +99,7 @@ func (v *View) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, seen
 // that is at itself. If at is before the history and nothing in the watched range has changed in between, it is the
 // revision just before the history. Otherwise the error is that of [Compacted]. A new watch also gets that error if
 // it begins before a compaction that a client asked for.
-func (v MeteredView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
+func (v MeteredReadView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
 	from := v.history.from
 	if at+1 >= from {
 		return at, nil
@@ -117,14 +117,14 @@ func (v MeteredView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, er
 
 // changedBefore reports whether a key of the range was written after revision at, but before the history begins at
 // from. Such an entry is still in the tree, or else a change in the history has replaced it.
-func (v MeteredView) changedBefore(from kv.Revision, key, end string, at kv.Revision) (found bool) {
+func (v MeteredReadView) changedBefore(from kv.Revision, key, end string, at kv.Revision) (found bool) {
 	missed := func(p *packed) bool {
 		found = p.mod() > at && p.mod() < from
 		return !found && v.meter.Pace(1+sizeSteps(p.keySize()))
 	}
 	v.ascend(key, end, missed)
 	for !found && v.meter.Err() == nil {
-		base, added := v.history.base.extend(v.View)
+		base, added := v.history.base.extend(v.ReadView)
 		if base != nil {
 			ascend(base, key, end, missed)
 			break
@@ -145,7 +145,7 @@ type baseEntries struct {
 
 // extend returns a tree that covers at least the changes of v. If some are missing, it adds the next run instead, and
 // returns nil and the number of its changes. So a watch can pause or end in between, and the next one goes on from there.
-func (b *baseEntries) extend(v *View) (tree *entries, added int) {
+func (b *baseEntries) extend(v *ReadView) (tree *entries, added int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.tree == nil {

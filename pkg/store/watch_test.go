@@ -14,7 +14,7 @@ import (
 )
 
 // watched returns all events of a watch, whole.
-func watched(t require.TestingT, v *View, w kv.WatchRequest, limit int) (all []kv.Event) {
+func watched(t require.TestingT, v *ReadView, w kv.WatchRequest, limit int) (all []kv.Event) {
 	var buf []*Run
 	for w.After < v.Revision() {
 		before := w
@@ -55,7 +55,7 @@ func TestWatchesOfALargeTransaction(t *testing.T) {
 	write(t, m, ops...)
 	write(t, m, put("k00003", "new"), put("x", ""), kv.Op{Kind: kv.OpDelete, Key: "k", End: "l"})
 	write(t, m, put("last", ""))
-	v := m.View()
+	v := m.ReadView()
 	for _, tc := range []struct {
 		key, end string
 		changes  int
@@ -94,7 +94,7 @@ func TestAPartOfALargeTransactionTakesLittleMemory(t *testing.T) {
 	}
 	write(t, m, ops...)
 	write(t, m, kv.Op{Kind: kv.OpDelete, Key: "k", End: "l"})
-	v := m.View()
+	v := m.ReadView()
 	before := heapInUse()
 	events, err := v.Watch(&kv.WatchRequest{End: kv.NoEnd, After: 2, Passed: 50_000, Before: true}, 256, new([]*Run))
 	require.NoError(t, err)
@@ -111,7 +111,7 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 	for i := range last {
 		write(t, m, put(fmt.Sprint("k", 1+i%3), fmt.Sprint(i)), del(fmt.Sprint("k", 1+(i+1)%3)))
 	}
-	v := m.View()
+	v := m.ReadView()
 	for _, w := range []kv.WatchRequest{{Key: "k1"}, {Key: "k", End: "l", Before: true}, {Key: "x"}} {
 		w.After = kv.Empty
 		events := watched(t, v, w, 3)
@@ -139,9 +139,9 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 		require.Equal(t, want, events)
 	}
 	write(t, m, kv.Op{Kind: kv.OpCompact, At: 100})
-	_, _, err := m.View().Changes(98, 1, nil)
+	_, _, err := m.ReadView().Changes(98, 1, nil)
 	require.Equal(t, problem.Compacted, problem.CodeOf(err))
-	_, _, err = m.View().Changes(99, 1, nil)
+	_, _, err = m.ReadView().Changes(99, 1, nil)
 	require.NoError(t, err)
 }
 
@@ -167,11 +167,11 @@ func TestManyWatchesFromBeforeTheHistory(t *testing.T) {
 		change(part)
 	}
 	began := time.Now()
-	v := m.View()
+	v := m.ReadView()
 	for i := range 10_000 {
 		if i%100 == 0 { // the history grows meanwhile
 			write(t, m, put("new", ""))
-			v = m.View()
+			v = m.ReadView()
 		}
 		_, err := v.Metered(nil).Resume(&kv.WatchRequest{Key: "quiet", Resumed: true}, at)
 		require.NoError(t, err)

@@ -18,8 +18,8 @@ import (
 const (
 	// dialTimeout bounds an attempt to connect to a monitor.
 	dialTimeout = time.Second
-	// answerTimeout bounds a request to a monitor.
-	answerTimeout = time.Second
+	// responseTimeout bounds a request to a monitor.
+	responseTimeout = time.Second
 )
 
 // clusterClient is the state that the clients of all maps have in common. Each call of [Open] creates one.
@@ -48,8 +48,8 @@ func open(o Options, login *secure.Login) *Client {
 	c := &clusterClient{
 		options:    o,
 		login:      login,
-		views:      newViews(o.Monitors, o.Log),
-		unreported: requestCounts{added: wake.NewBell()},
+		views:      newStatuses(o.Monitors, o.Log),
+		unreported: requestCounts{added: wake.NewNotifier()},
 		clients:    map[protocol.MapID]*Client{},
 	}
 	c.http = &http.Client{Transport: access.UserTransport(&http.Transport{
@@ -102,7 +102,7 @@ func (c *clusterClient) client(id protocol.MapID) *Client {
 // startRerouter returns a rerouter for a map. It follows the map's primary until ctx ends.
 func (c *clusterClient) startRerouter(ctx context.Context, id protocol.MapID) *reroute.Client {
 	rerouter := reroute.New(reroute.Options{
-		View:    func() (reroute.View, <-chan struct{}) { return c.views.get(id) },
+		Route:   func() (reroute.Route, <-chan struct{}) { return c.views.get(id) },
 		Map:     id,
 		Hold:    c.options.Hold,
 		Stopped: ErrClosed,

@@ -331,20 +331,20 @@ func (f *fakeMonitor) followed() int {
 	return f.streams
 }
 
-func (f *fakeMonitor) view() (reroute.View, <-chan struct{}) {
+func (f *fakeMonitor) view() (reroute.Route, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return reroute.View{Primary: f.primary}, f.changed
+	return reroute.Route{Primary: f.primary}, f.changed
 }
 
 // start returns what the monitor serves at a host, and what ends it.
 func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
-	way := reroute.New(reroute.Options{View: f.view, Dial: host.Dial})
+	way := reroute.New(reroute.Options{Route: f.view, Dial: host.Dial})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = way.Run(ctx) }) // it ends without an error
 	calls := rpc.NewServer(rpc.Services{
-		Local: kv.Refusing{Why: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Forwarder(), &f.passed},
+		Local: kv.Rejecting{Why: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Forwarder(), &f.passed},
 		Serves: func(context.Context, protocol.MapID, bool) error { return way.CheckDirectRoute() },
 	}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
@@ -383,7 +383,7 @@ func (f *fakeMonitor) find(w http.ResponseWriter, r *http.Request) {
 		web.WriteError(w, protocol.NoMap(name))
 		return
 	}
-	_ = json.NewEncoder(w).Encode(wire.MapView{Map: f.other.Map, Name: f.other.MapName})
+	_ = json.NewEncoder(w).Encode(wire.MapStatus{Map: f.other.Map, Name: f.other.MapName})
 }
 
 func (f *fakeMonitor) events(w http.ResponseWriter, r *http.Request) {

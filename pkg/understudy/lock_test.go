@@ -230,20 +230,20 @@ func TestCloseEndsTheWaitForALock(t *testing.T) {
 
 func TestTheLimitsOfALock(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
-		refused := func(name string, options ...u.LockOption) {
+		rejected := func(name string, options ...u.LockOption) {
 			_, err := f.c.TryLock(t.Context(), name, options...)
 			require.Equal(t, problem.BadRequest, problem.CodeOf(err), err)
 		}
 		longest := strings.Repeat("n", u.MaxLockName)
-		refused("")
-		refused(longest + "n")
-		refused("job", u.LockHolder("a"), u.LockHolder("b"))
+		rejected("")
+		rejected(longest + "n")
+		rejected("job", u.LockHolder("a"), u.LockHolder("b"))
 		for _, option := range []u.LockOption{
 			u.LockTTL(0), u.LockTTL(4 * time.Second), u.LockTTL(5500 * time.Millisecond), u.LockTTL(time.Hour + time.Second),
 			u.LockAtLeast(0), u.LockAtLeast(time.Millisecond), u.LockAtLeast(u.MaxLockAtLeast + time.Second),
 			u.LockWait(0), u.LockWait(time.Second), u.LockOnWait(func(string) {}),
 		} {
-			refused("job", option)
+			rejected("job", option)
 		}
 		f.requireEmpty()
 		_, err := f.c.TryLock(t.Context(), longest, u.LockTTL(time.Hour), u.LockAtLeast(u.MaxLockAtLeast))

@@ -14,7 +14,7 @@ func TestAKnownMapNeedsNoMonitor(t *testing.T) {
 		require.NoError(t, err)
 		f.net.PowerOff("m1")
 		f.stop["m1"]()
-		for _, longest := range []time.Duration{answerTimeout, 0} { // before and after the silence was noticed
+		for _, longest := range []time.Duration{responseTimeout, 0} { // before and after the silence was noticed
 			began := time.Now()
 			again, err := f.Map(t.Context(), "orders")
 			require.NoError(t, err)

@@ -31,7 +31,7 @@ const (
 // A request that waits for a primary waits inside this library, where no server sees it. Without the reports,
 // the cluster's page would show no failure and no delay during an outage.
 type requestCounts struct {
-	added wake.Bell // rings when there is something to report
+	added wake.Notifier // rings when there is something to report
 
 	mu     sync.Mutex // guards counts
 	counts wire.Waited
@@ -60,7 +60,7 @@ func (r *requestCounts) add(failed uint64, took time.Duration) {
 	defer r.mu.Unlock()
 	r.counts.Failed = min(r.counts.Failed+failed, wire.MaxFailed)
 	r.counts.LongestUS = max(r.counts.LongestUS, tally.Microseconds(took))
-	r.added.Ring()
+	r.added.Notify()
 }
 
 // take returns the counts and resets them.
@@ -82,9 +82,9 @@ func (c *clusterClient) runReports(ctx context.Context) {
 		}
 		_ = wake.Sleep(ctx, reportDelay)
 		if monitor := c.views.currentMonitor(); monitor == "" {
-			c.unreported.added.Ring() // Try again after the interval.
+			c.unreported.added.Notify() // Try again after the interval.
 		} else if counts := c.unreported.take(); counts != (wire.Waited{}) {
-			c.sendReport(ctx, answerTimeout, monitor, counts)
+			c.sendReport(ctx, responseTimeout, monitor, counts)
 		}
 		_ = wake.Sleep(ctx, reportInterval)
 	}

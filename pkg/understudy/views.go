@@ -49,7 +49,7 @@ type views struct {
 	monitorErr error                     // why the last stream of events failed; nil once a valid event arrives
 }
 
-func newViews(monitors []string, log zerolog.Logger) *views {
+func newStatuses(monitors []string, log zerolog.Logger) *views {
 	return &views{
 		monitors:  monitors,
 		log:       log,
@@ -60,11 +60,11 @@ func newViews(monitors []string, log zerolog.Logger) *views {
 }
 
 // get returns the view of a map, and a channel that is closed when that view may have changed.
-func (v *views) get(id protocol.MapID) (reroute.View, <-chan struct{}) {
+func (v *views) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	changed := v.changed.Next() // Subscribe before reading the state, so that no change is missed.
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	view := reroute.View{Primary: v.primaries[id], Monitors: v.monitors}
+	view := reroute.Route{Primary: v.primaries[id], Monitors: v.monitors}
 	if view.Primary.Dropped {
 		view.Refused = "the map " + view.Primary.MapName + " was dropped"
 	} else if err := v.accessErrorLocked(id); err != nil {

@@ -35,11 +35,11 @@ type View struct {
 	// Backup says when the last complete backup was made; "" if that is not known, or the user may not read all maps.
 	Backup string `json:"backup,omitempty"`
 	// IntervalMS is the time between two heartbeats of a node.
-	IntervalMS int64     `json:"interval_ms"`
-	Maps       []Map     `json:"maps"`
-	Nodes      []Node    `json:"nodes"`
-	Monitors   []Monitor `json:"monitors"`
-	MayOrder   bool      `json:"may_order"` // the user may give orders
+	IntervalMS    int64     `json:"interval_ms"`
+	Maps          []Map     `json:"maps"`
+	Nodes         []Node    `json:"nodes"`
+	Monitors      []Monitor `json:"monitors"`
+	CanAdminister bool      `json:"may_order"` // the user may give orders
 	// Bucket has the third vote beside the monitors. It is not one of them here, because it serves no page.
 	Bucket *Bucket `json:"bucket,omitempty"`
 	// Hour has the requests to all maps. It is nil if By is a node, or the user may not read all maps.
@@ -72,7 +72,7 @@ type Node struct {
 	Heartbeats  uint64         `json:"heartbeats"`
 	Requests    wire.Latencies `json:"requests"`
 	Primaries   int            `json:"primaries"`   // maps of which it is the primary
-	Copies      int            `json:"copies"`      // maps of which it has a copy in sync
+	Replicas    int            `json:"copies"`      // maps of which it has a copy in sync
 	LagRecords  int64          `json:"lag_records"` // the largest lag of any of its copies
 	LagMS       int64          `json:"lag_ms"`
 	AllowKill   bool           `json:"allow_kill"`
@@ -82,8 +82,8 @@ type Node struct {
 	Doing string `json:"doing"`
 	// Sources are the nodes from which it gets writes.
 	Sources []string `json:"sources,omitempty"`
-	// VirtualAddress is the virtual address, while the node has it.
-	VirtualAddress string `json:"virtual_address,omitempty"`
+	// VIP is the virtual address, while the node has it.
+	VIP string `json:"virtual_address,omitempty"`
 	// IfFailed says what would happen if the node's process failed now.
 	IfFailed string `json:"if_failed"`
 	// SilenceMS is how long a follower may be silent and still count as running. It is 0 for other nodes.

@@ -71,9 +71,9 @@ var ErrOtherCluster = errors.New("the data directory belongs to another cluster"
 // 7 of pkg/protocol/DESIGN.md.
 type identity struct {
 	fileHeader
-	Cluster string        `json:"cluster,omitempty"`
-	UUID    protocol.UUID `json:"uuid"`
-	Boots   uint64        `json:"boots"`
+	Cluster      string        `json:"cluster,omitempty"`
+	UUID         protocol.UUID `json:"uuid"`
+	Incarnations uint64        `json:"boots"`
 	// Maps has the names of the maps whose data was created here.
 	Maps map[protocol.MapID]string `json:"maps,omitempty"`
 	// Dropped lists the dropped maps, newest last, so that a rebuilt registry does not adopt them again.
@@ -159,7 +159,7 @@ func (d *Dir) load() (err error) {
 	if err := d.readIdentity(); err != nil {
 		return err
 	}
-	d.identity.Boots++
+	d.identity.Incarnations++
 	if err := d.writeIdentity(d.identity); err != nil {
 		return err
 	}
@@ -231,11 +231,11 @@ func (d *Dir) UUID() protocol.UUID {
 	return d.identity.UUID
 }
 
-// Boot returns the identifier of this start of the node.
-func (d *Dir) Boot() protocol.Boot {
+// Incarnation returns the identifier of this start of the node.
+func (d *Dir) Incarnation() protocol.Incarnation {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return protocol.Boot{Count: d.identity.Boots, Nonce: d.nonce}
+	return protocol.Incarnation{Count: d.identity.Incarnations, Nonce: d.nonce}
 }
 
 // Cluster returns the id of the directory's cluster, or "" before it has joined one.

@@ -36,19 +36,19 @@ func open(t *testing.T, fs disk.FS) *datadir.Dir {
 func TestAnIdentityStaysAndBootsCountUp(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
-	uuid, boot := d.UUID(), d.Boot()
+	uuid, incarnation := d.UUID(), d.Incarnation()
 	require.Regexp(t, "^[0-9a-f]{32}$", uuid)
-	require.Regexp(t, "^[0-9a-f]{8}$", boot.Nonce)
-	require.EqualValues(t, 1, boot.Count)
+	require.Regexp(t, "^[0-9a-f]{8}$", incarnation.Nonce)
+	require.EqualValues(t, 1, incarnation.Count)
 	require.Empty(t, d.Cluster())
 	require.NoError(t, d.Close())
 
 	for count := uint64(2); count < 5; count++ {
 		d = open(t, fs)
 		require.Equal(t, uuid, d.UUID())
-		require.Equal(t, count, d.Boot().Count)
-		require.NotEqual(t, boot.Nonce, d.Boot().Nonce)
-		fs = fs.PowerCut(mathrand.New(mathrand.NewPCG(count, 0)))
+		require.Equal(t, count, d.Incarnation().Count)
+		require.NotEqual(t, incarnation.Nonce, d.Incarnation().Nonce)
+		fs = fs.PowerLoss(mathrand.New(mathrand.NewPCG(count, 0)))
 	}
 }
 
@@ -64,7 +64,7 @@ func TestADirectoryHasOneUser(t *testing.T) {
 			require.NoError(t, d.Close())
 			d, err = datadir.Open(fs, dir, rand.Reader)
 			require.NoError(t, err)
-			require.EqualValues(t, 2, d.Boot().Count, "an attempt that was refused is no boot")
+			require.EqualValues(t, 2, d.Incarnation().Count, "an attempt that was refused is no boot")
 			require.NoError(t, d.Close())
 		})
 	}
@@ -119,7 +119,7 @@ func TestEveryFlippedBitOfTheIdentityIsAnError(t *testing.T) {
 			// name.
 			require.Equal(t, uuid, d.UUID(), "bit %d", i)
 			require.Equal(t, "c1", d.Cluster(), "bit %d", i)
-			require.EqualValues(t, 2, d.Boot().Count, "bit %d", i)
+			require.EqualValues(t, 2, d.Incarnation().Count, "bit %d", i)
 			require.NoError(t, d.Close())
 		}
 	}
@@ -163,7 +163,7 @@ func TestAClusterIsForGood(t *testing.T) {
 	require.NoError(t, d.SetMap(0, "default"))
 	require.ErrorIs(t, d.SetCluster("c1"), datadir.ErrOtherCluster)
 	require.Equal(t, "c2", d.Cluster())
-	d = open(t, fs.PowerCut(mathrand.New(mathrand.NewPCG(1, 1))))
+	d = open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, 1))))
 	require.Equal(t, "c2", d.Cluster())
 }
 
@@ -176,7 +176,7 @@ func TestAcceptedEpochsNeverGoBack(t *testing.T) {
 		require.NoError(t, d.SetAcceptedEpoch(0, e))
 		require.NoError(t, d.SetAcceptedEpoch(7, e*10))
 		require.ErrorContains(t, d.SetAcceptedEpoch(0, e-1), "is over")
-		fs = fs.PowerCut(mathrand.New(mathrand.NewPCG(uint64(e), 1)))
+		fs = fs.PowerLoss(mathrand.New(mathrand.NewPCG(uint64(e), 1)))
 		d = open(t, fs)
 		require.Equal(t, e, d.AcceptedEpoch(0))
 		require.Equal(t, e*10, d.AcceptedEpoch(7))
@@ -189,7 +189,7 @@ func TestAcceptedEpochsNeverGoBack(t *testing.T) {
 }
 
 func TestDamagedAcceptedEpochsAreCorruption(t *testing.T) {
-	for name, damage := range map[string]func(fs *memdisk.Disk){
+	for name, corruption := range map[string]func(fs *memdisk.Disk){
 		"changed": func(fs *memdisk.Disk) {
 			b, err := disk.ReadFile(fs, "read", "/node/accepted.json")
 			require.NoError(t, err)
@@ -209,13 +209,13 @@ func TestDamagedAcceptedEpochsAreCorruption(t *testing.T) {
 			require.False(t, ok, "it had accepted none yet")
 			require.NoError(t, d.SetAcceptedEpoch(3, 5))
 			require.NoError(t, d.Close())
-			damage(fs)
+			corruption(fs)
 			d = open(t, fs)
 			why, ok := d.Failed(3)
 			require.True(t, ok)
 			require.Contains(t, why, "accepted.json")
 			require.NoError(t, d.SetAcceptedEpoch(3, 9), "a corrupt replica still takes records")
-			d = open(t, fs.PowerCut(mathrand.New(mathrand.NewPCG(1, 1))))
+			d = open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, 1))))
 			_, ok = d.Failed(3)
 			require.True(t, ok, "until it is set aside")
 		})
@@ -234,10 +234,10 @@ func TestAFailureIsRememberedUntilTheDataIsSetAside(t *testing.T) {
 		require.Equal(t, "sync records from 9: input/output error", why)
 		_, ok = d.Failed(1)
 		require.False(t, ok)
-		fs = fs.PowerCut(mathrand.New(mathrand.NewPCG(4, 4)))
+		fs = fs.PowerLoss(mathrand.New(mathrand.NewPCG(4, 4)))
 		d = open(t, fs)
 	}
-	require.NoError(t, d.SetAside(0, "corrupt", 0))
+	require.NoError(t, d.Quarantine(0, "corrupt", 0))
 	_, ok = d.Failed(0)
 	require.False(t, ok)
 }
@@ -248,7 +248,7 @@ func TestAMarkThatCouldNotBeWrittenInFullStillCounts(t *testing.T) {
 	d := open(t, f)
 	f.FailAlways("datadir write", syscall.EIO)
 	require.ErrorIs(t, d.MarkFailed(0, "the disk is dying"), syscall.EIO)
-	d = open(t, mem.PowerCut(mathrand.New(mathrand.NewPCG(1, 2))))
+	d = open(t, mem.PowerLoss(mathrand.New(mathrand.NewPCG(1, 2))))
 	why, ok := d.Failed(0)
 	require.True(t, ok)
 	require.Contains(t, why, "could not write down why")
@@ -270,7 +270,7 @@ func TestSetAsideEmptiesOneMapAndKeepsTheOldData(t *testing.T) {
 	d := open(t, fs)
 	precious(t, fs, d)
 	for i := range 2 {
-		require.NoError(t, d.SetAside(0, "record 7 is damaged", 0))
+		require.NoError(t, d.Quarantine(0, "record 7 is damaged", 0))
 		require.EqualValues(t, 5, d.AcceptedEpoch(0), "it must not go back to an earlier primary")
 		require.Equal(t, map[protocol.MapID]string{7: "orders"}, d.Maps())
 		_, err := fs.Stat("stat", d.MapDir(0))
@@ -296,9 +296,9 @@ func TestSetAsideIsCompleteOrRepeated(t *testing.T) {
 		d := open(t, fs)
 		precious(t, fs, d)
 		fs.StopAfter(n)
-		err := d.SetAside(0, "why", 0)
+		err := d.Quarantine(0, "why", 0)
 		for seed := range uint64(8) {
-			after := fs.PowerCut(mathrand.New(mathrand.NewPCG(seed, uint64(n))))
+			after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(seed, uint64(n))))
 			again := open(t, after)
 			_, failed := again.Failed(0)
 			_, there := again.Maps()[0]
@@ -307,7 +307,7 @@ func TestSetAsideIsCompleteOrRepeated(t *testing.T) {
 				if !failed { // it had not begun
 					require.Error(t, err)
 				}
-				require.NoError(t, again.SetAside(0, "why", 0))
+				require.NoError(t, again.Quarantine(0, "why", 0))
 			}
 			_, there = again.Maps()[0]
 			require.False(t, there)
@@ -331,7 +331,7 @@ func TestDropIsFinishedByTheNextStart(t *testing.T) {
 		precious(t, fs, d)
 		fs.StopAfter(n)
 		err := cmp.Or(d.SetDropped([]protocol.MapID{7}), d.Drop(7))
-		after := fs.PowerCut(mathrand.New(mathrand.NewPCG(1, uint64(n))))
+		after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, uint64(n))))
 		again := open(t, after)
 		if len(again.Dropped()) == 0 {
 			require.Error(t, err)
@@ -358,10 +358,10 @@ func TestOpenSurvivesAPowerCutAtEveryStep(t *testing.T) {
 		fs.StopAfter(n)
 		d, err := datadir.Open(fs, "/node", rand.Reader)
 		for seed := range uint64(4) {
-			again := open(t, fs.PowerCut(mathrand.New(mathrand.NewPCG(seed, uint64(n)))))
+			again := open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(seed, uint64(n)))))
 			if err == nil {
 				require.Equal(t, d.UUID(), again.UUID())
-				require.Greater(t, again.Boot().Count, d.Boot().Count, "no count is used twice")
+				require.Greater(t, again.Incarnation().Count, d.Incarnation().Count, "no count is used twice")
 			}
 		}
 		if err == nil {
@@ -387,17 +387,17 @@ func TestAFullDiskKeepsWhatMustNotBeForgotten(t *testing.T) {
 			for e := protocol.Epoch(2); e < 50; e++ {
 				require.NoError(t, d.SetAcceptedEpoch(0, e))
 				if e%10 == 0 {
-					fs = fs.PowerCut(mathrand.New(mathrand.NewPCG(uint64(e), 0)))
+					fs = fs.PowerLoss(mathrand.New(mathrand.NewPCG(uint64(e), 0)))
 					d = open(t, fs)
 				}
 				require.Equal(t, e, d.AcceptedEpoch(0))
 			}
-			require.EqualValues(t, 5, d.Boot().Count)
+			require.EqualValues(t, 5, d.Incarnation().Count)
 			require.NoError(t, d.MarkFailed(0, "its sync failed"))
 			d = open(t, fs.Kill())
 			why, _ := d.Failed(0)
 			require.Equal(t, "its sync failed", why)
-			require.NoError(t, d.SetAside(0, why, 0))
+			require.NoError(t, d.Quarantine(0, why, 0))
 			require.Empty(t, d.Maps())
 		})
 	}
@@ -454,7 +454,7 @@ func TestAReplicaWithoutItsAcceptedEpochsTakesThatOfTheConfiguration(t *testing.
 	d = open(t, fs)
 	_, failed := d.Failed(0)
 	require.True(t, failed)
-	require.NoError(t, d.SetAside(0, "damaged", 6))
+	require.NoError(t, d.Quarantine(0, "damaged", 6))
 	require.NoError(t, d.Close())
 	d = open(t, fs)
 	_, failed = d.Failed(0)
@@ -471,7 +471,7 @@ func TestReleaseLeavesNoData(t *testing.T) {
 		precious(t, fs, d)
 		fs.StopAfter(n)
 		err := d.Release(7, 3)
-		after := fs.PowerCut(mathrand.New(mathrand.NewPCG(1, uint64(n))))
+		after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, uint64(n))))
 		again := open(t, after)
 		_, known := again.Maps()[7]
 		_, failed := again.Failed(7)

@@ -69,21 +69,21 @@ func (d *Dir) SetUsers(users protocol.Users) error {
 // levelFile is the content of level.json.
 type levelFile struct {
 	fileHeader
-	Level protocol.Level `json:"level"`
+	FeatureLevel protocol.FeatureLevel `json:"level"`
 }
 
-// Level reads the feature level that [Dir.SetLevel] stored last. It returns 0 if there is none.
-func (d *Dir) Level() (protocol.Level, error) {
+// FeatureLevel reads the feature level that [Dir.SetLevel] stored last. It returns 0 if there is none.
+func (d *Dir) FeatureLevel() (protocol.FeatureLevel, error) {
 	var f levelFile
 	if err := d.readOptional(levelName, &f); err != nil {
 		return 0, err
 	}
-	return f.Level, nil
+	return f.FeatureLevel, nil
 }
 
 // SetLevel stores the cluster's feature level. It must not be called concurrently.
-func (d *Dir) SetLevel(level protocol.Level) error {
-	return d.writeJSON(levelName, &levelFile{Level: level})
+func (d *Dir) SetLevel(level protocol.FeatureLevel) error {
+	return d.writeJSON(levelName, &levelFile{FeatureLevel: level})
 }
 
 // memoryFile is the content of memory.json.
@@ -112,8 +112,8 @@ type virtualFile struct {
 	Address string `json:"address"`
 }
 
-// VirtualAddress reads the address that [Dir.SetVirtualAddress] stored last. It returns "" if there is none.
-func (d *Dir) VirtualAddress() (string, error) {
+// VIP reads the address that [Dir.SetVIP] stored last. It returns "" if there is none.
+func (d *Dir) VIP() (string, error) {
 	var f virtualFile
 	if err := d.readOptional(virtualName, &f); err != nil {
 		return "", err
@@ -121,9 +121,9 @@ func (d *Dir) VirtualAddress() (string, error) {
 	return f.Address, nil
 }
 
-// SetVirtualAddress stores that no other machine was found to use a virtual address, so that the next
+// SetVIP stores that no other machine was found to use a virtual address, so that the next
 // start need not check it again. It must not be called concurrently.
-func (d *Dir) SetVirtualAddress(address string) error {
+func (d *Dir) SetVIP(address string) error {
 	return d.writeJSON(virtualName, &virtualFile{Address: address})
 }
 
@@ -132,7 +132,7 @@ func (d *Dir) SetVirtualAddress(address string) error {
 // also records the content of each valid file for [Dir.Scrub].
 func (d *Dir) checkFormats() error {
 	for _, name := range []string{
-		identityName, acceptedName, monitorsName, usersName, stampName, secondStampName, levelName, memoryName,
+		identityName, acceptedName, monitorsName, usersName, generationName, secondGenerationName, levelName, memoryName,
 		virtualName,
 	} {
 		path := filepath.Join(d.dir, name)
@@ -243,7 +243,7 @@ func (f *fileHeader) header() *fileHeader { return f }
 // jsonFile is a pointer to a struct that embeds fileHeader.
 type jsonFile interface{ header() *fileHeader }
 
-var errDamaged = errors.New("it is damaged: its checksum is wrong")
+var errCorrupt = errors.New("it is damaged: its checksum is wrong")
 
 // formatError is the error for a file of a newer format. Its value is that format.
 type formatError uint32
@@ -284,7 +284,7 @@ func decode(b []byte, v jsonFile) error {
 	case header.Format > format && !matches:
 		return formatError(header.Format)
 	case header.Format != format || !matches:
-		return errDamaged
+		return errCorrupt
 	}
 	if err := json.Unmarshal(b, v); err != nil {
 		return fmt.Errorf("it cannot be read: %w", err)

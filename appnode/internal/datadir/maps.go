@@ -261,7 +261,7 @@ func cleanReason(s string) string {
 	return s[:min(len(s), maxReason)]
 }
 
-// SetAside moves the data of a map to aside/, together with a file that says why. The caller has closed the map's
+// Quarantine moves the data of a map to aside/, together with a file that says why. The caller has closed the map's
 // files.
 //
 // Afterwards the replica is empty, and its accepted epoch is at least epoch. Pass the epoch of the configuration
@@ -270,13 +270,13 @@ func cleanReason(s string) string {
 //
 // After a crash or an error the map may still be marked as failed, or be listed without its data. It must then be
 // set aside again.
-func (d *Dir) SetAside(id protocol.MapID, why string, epoch protocol.Epoch) error {
+func (d *Dir) Quarantine(id protocol.MapID, why string, epoch protocol.Epoch) error {
 	defer d.lockWrites()()
 	_, err := d.setAside(id, why, epoch)
 	return err
 }
 
-// Release deletes the data of a map that other nodes hold now. It treats the accepted epoch as SetAside does. The
+// Release deletes the data of a map that other nodes hold now. It treats the accepted epoch as Quarantine does. The
 // caller has closed the map's files.
 func (d *Dir) Release(id protocol.MapID, epoch protocol.Epoch) error {
 	defer d.lockWrites()()
@@ -287,7 +287,7 @@ func (d *Dir) Release(id protocol.MapID, epoch protocol.Epoch) error {
 	return d.removeAll(aside)
 }
 
-// setAside does the work of SetAside, and returns the new path of the data, or "" if there was none. The map is
+// setAside does the work of Quarantine, and returns the new path of the data, or "" if there was none. The map is
 // marked as failed first and unmarked last, so no start uses a state in between. The caller holds writeLock.
 func (d *Dir) setAside(id protocol.MapID, why string, epoch protocol.Epoch) (aside string, err error) {
 	if err := d.markFailed(id, why); err != nil {

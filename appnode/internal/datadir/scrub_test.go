@@ -21,7 +21,7 @@ func withAllFiles(t *testing.T) *memdisk.Disk {
 	require.NoError(t, err)
 	for _, err := range []error{
 		d.SetMap(0, "default"), d.SetMap(1, "orders"), d.SetAcceptedEpoch(0, 3), d.SetMonitors([]string{"m1:1"}),
-		d.SetUsers(protocol.Users{Version: 1}), d.SetLevel(1), d.SetMemoryLimits(nil), d.SetVirtualAddress("10.0.0.9"),
+		d.SetUsers(protocol.Users{Version: 1}), d.SetLevel(1), d.SetMemoryLimits(nil), d.SetVIP("10.0.0.9"),
 		d.Close(),
 	} {
 		require.NoError(t, err)
@@ -63,7 +63,7 @@ func TestOpen_RetriesUnreadableEpochs(t *testing.T) {
 		_, failed := d.Failed(0)
 		require.True(t, failed)
 		if replaced {
-			require.NoError(t, d.SetAside(1, "test", 1))
+			require.NoError(t, d.Quarantine(1, "test", 1))
 		} else {
 			require.NoError(t, disk.WriteFile(mem, "test", path, content))
 		}
@@ -79,12 +79,12 @@ func TestStampStore_ReplacesUnreadableFile(t *testing.T) {
 	fsys := memdisk.NewFaulty(mem)
 	d, err := Open(fsys, "/data", rand.Reader)
 	require.NoError(t, err)
-	stamps, err := d.OpenStamps()
+	generations, err := d.OpenGenerations()
 	require.NoError(t, err)
 	for range 2 { // Create both files.
-		require.NoError(t, stamps.Set(protocol.Stamp{Count: 1}))
+		require.NoError(t, generations.Set(protocol.Generation{Count: 1}))
 	}
-	require.NoError(t, mem.BreakSector(filepath.Join("/data", stamps.next), 0))
-	fsys.FailAlways(stampOp+" write", syscall.EIO) // The kernel must read a block to change a part of it.
-	require.NoError(t, stamps.Set(protocol.Stamp{Count: 2}))
+	require.NoError(t, mem.BreakSector(filepath.Join("/data", generations.next), 0))
+	fsys.FailAlways(generationOp+" write", syscall.EIO) // The kernel must read a block to change a part of it.
+	require.NoError(t, generations.Set(protocol.Generation{Count: 2}))
 }

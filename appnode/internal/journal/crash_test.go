@@ -55,7 +55,7 @@ func writes(epochs ...protocol.Epoch) step {
 		func(j *Journal, e expected) error {
 			batch := batchOf(protocol.Seq(len(e.epochs)+1), epochs...)
 			if epochs[0] < starts {
-				if err := j.EnsureSpace(len(batch) - MarkSize); err != nil {
+				if err := j.EnsureSpace(len(batch) - BatchHeaderSize); err != nil {
 					return err
 				}
 			}
@@ -72,7 +72,7 @@ func writes(epochs ...protocol.Epoch) step {
 func cuts(after protocol.Seq) step {
 	return step{
 		fmt.Sprint("cut after ", after),
-		func(j *Journal, _ expected) error { _, err := j.Cut(after); return err },
+		func(j *Journal, _ expected) error { _, err := j.Truncate(after); return err },
 		func(e expected) expected {
 			e.epochs = slices.Clip(e.epochs[:after])
 			return e
@@ -194,7 +194,7 @@ func crash(fs *memdisk.Disk, rng *rand.Rand) *memdisk.Disk {
 	if rng.IntN(3) == 0 {
 		return fs.Kill()
 	}
-	return fs.PowerCut(rng)
+	return fs.PowerLoss(rng)
 }
 
 // A power cut or a crash between any two file operations, with further ones during the
@@ -222,7 +222,7 @@ func TestCrashAtEveryFileOperation(t *testing.T) {
 		}
 		for seed := range uint64(2) {
 			rng := testRand(seed<<32 | uint64(n))
-			afterCrash(t, steps, failed, state, fs.PowerCut(rng), rng, fmt.Sprintf("%s, operation %d, seed %d", steps[failed].name, n, seed))
+			afterCrash(t, steps, failed, state, fs.PowerLoss(rng), rng, fmt.Sprintf("%s, operation %d, seed %d", steps[failed].name, n, seed))
 		}
 	}
 }
@@ -271,7 +271,7 @@ func TestTheNameOfASnapshotThatWasFoundIsDurable(t *testing.T) {
 			found++
 		}
 		for seed := range uint64(4) {
-			j, _ = reopen(t, fs.PowerCut(testRand(seed)))
+			j, _ = reopen(t, fs.PowerLoss(testRand(seed)))
 			require.Equal(t, snapshot, j.snapshot, "operation %d", n)
 		}
 	}
@@ -304,7 +304,7 @@ func TestWhatWasFoundAtOpeningIsDurable(t *testing.T) {
 		found, first, snapshot := epochs(t, j, 1000), j.First(), j.snapshot
 		<-j.preparer.next.done
 		for seed := range uint64(3) {
-			j, _ = reopen(t, fs.PowerCut(testRand(seed)))
+			j, _ = reopen(t, fs.PowerLoss(testRand(seed)))
 			require.Equal(t, first, j.First(), "operation %d", n)
 			require.Equal(t, found, epochs(t, j, 1000), "operation %d", n)
 			require.Equal(t, snapshot, j.snapshot, "operation %d", n)
@@ -346,7 +346,7 @@ func TestOneErrorAtEveryFileOperation(t *testing.T) {
 								return
 							}
 							if j.Err() != nil {
-								mem = mem.PowerCut(testRand(uint64(n)))
+								mem = mem.PowerLoss(testRand(uint64(n)))
 								_ = j.Close()
 								j, _ = reopen(t, mem)
 							}

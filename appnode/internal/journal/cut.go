@@ -54,37 +54,37 @@ const cutName = "cut"
 // asideDir is the name of the subdirectory for copies of removed records.
 const asideDir = "aside"
 
-// Cut durably removes every record with a seq above after. It first copies these records to a file in the directory
+// Truncate durably removes every record with a seq above after. It first copies these records to a file in the directory
 // aside, which the result describes. It refuses to remove records that a snapshot includes, even one that is still
 // being written.
 //
 // If the disk is too full to begin the cut, the records stay, and the error satisfies disk.IsFull. They also
 // stay if the error satisfies IsCorrupt. After any other error the journal may be unusable; see Err.
-func (j *Journal) Cut(after protocol.Seq) (Aside, error) {
+func (j *Journal) Truncate(after protocol.Seq) (Quarantined, error) {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {
-		return Aside{}, err
+		return Quarantined{}, err
 	}
 	last := j.Last()
 	if after >= last.Seq {
-		return Aside{}, nil
+		return Quarantined{}, nil
 	}
 	j.mu.RLock()
 	floor := max(j.snapshot.Seq, j.pendingSnapshot)
 	j.mu.RUnlock()
 	if after < floor || after+1 < j.First() {
-		return Aside{}, fmt.Errorf("the journal cannot be cut after record %d: the snapshot holds those up to %d",
+		return Quarantined{}, fmt.Errorf("the journal cannot be cut after record %d: the snapshot holds those up to %d",
 			after, floor)
 	}
 	aside, err := j.copyRecordsAside(after+1, last.Seq)
 	if err != nil {
-		return Aside{}, fmt.Errorf("set records from %d aside: %w", after+1, err)
+		return Quarantined{}, fmt.Errorf("set records from %d aside: %w", after+1, err)
 	}
 	decided, err := j.cutAt(after)
 	if !decided && (disk.IsFull(err) || IsCorrupt(err)) {
 		// Remove the copy: the caller will repeat the cut, which copies the same records again.
-		return Aside{}, errors.Join(err, j.opts.FS.Remove("journal aside", aside.File))
+		return Quarantined{}, errors.Join(err, j.opts.FS.Remove("journal aside", aside.File))
 	}
 	if err != nil {
 		return aside, j.fail(fmt.Errorf("cut after record %d: %w", after, err))
@@ -133,13 +133,13 @@ func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
 		if !ok {
 			return batch{}, fmt.Errorf("%w: no mark at byte %d of the segment", ErrCorrupt, at)
 		}
-		next := at + MarkSize + int64(m.length)
+		next := at + BatchHeaderSize + int64(m.length)
 		if m.first+protocol.Seq(m.count) <= seq {
 			at = next
 			continue
 		}
 		kept := mark{first: m.first}
-		err := EachRecord(b[at-base+MarkSize:next-base], func(r Record, raw []byte) error {
+		err := EachRecord(b[at-base+BatchHeaderSize:next-base], func(r Record, raw []byte) error {
 			if r.Seq < seq {
 				kept.count++
 				kept.length += uint32(len(raw))
@@ -186,10 +186,10 @@ const (
 // the segments, in whatever state a crash left them.
 type cutIntent struct {
 	generation uint64
-	index      uint64         // the segment that becomes the last
-	offset     int64          // the segment is filled with zeros from here on
-	markAt     int64          // the offset of the shortened batch; 0 if the cut lies between batches
-	mark       [MarkSize]byte // the new mark of the shortened batch
+	index      uint64                // the segment that becomes the last
+	offset     int64                 // the segment is filled with zeros from here on
+	markAt     int64                 // the offset of the shortened batch; 0 if the cut lies between batches
+	mark       [BatchHeaderSize]byte // the new mark of the shortened batch
 }
 
 // keepPrefix makes the cut keep the first records of the batch at offset at. m describes these records, and becomes
@@ -197,7 +197,7 @@ type cutIntent struct {
 func (c *cutIntent) keepPrefix(m mark, seed uint32, at int64) {
 	m.encode(c.mark[:], seed, at)
 	c.markAt = at
-	c.offset = at + MarkSize + int64(m.length)
+	c.offset = at + BatchHeaderSize + int64(m.length)
 }
 
 // encode returns the content of the file: magic, format u32, checksum u32, generation u64, index u64, offset u64,
@@ -354,19 +354,19 @@ func zeroFrom(f disk.File, at, size int64) error {
 	return nil
 }
 
-// Aside describes data that was copied to the directory aside before its removal. The zero value means that nothing
+// Quarantined describes data that was copied to the directory aside before its removal. The zero value means that nothing
 // was copied.
-type Aside struct {
+type Quarantined struct {
 	File    string // the path of the copy
 	Bytes   int64
 	Records int // the number of records in the copy; 0 for a torn batch
 }
 
 // copyRecordsAside durably copies the records with seqs in [from, to] to a new file in the directory aside.
-func (j *Journal) copyRecordsAside(from, to protocol.Seq) (Aside, error) {
+func (j *Journal) copyRecordsAside(from, to protocol.Seq) (Quarantined, error) {
 	epoch, _ := j.EpochAt(from - 1)
 	after := protocol.Position{Epoch: epoch, Seq: from - 1}
-	a := Aside{Records: int(to - from + 1)}
+	a := Quarantined{Records: int(to - from + 1)}
 	name := fmt.Sprintf("cut-after-%s", after)
 	err := j.dir.writeAside(&a, name, j.BytesAfter(from-1), func(w io.Writer) error {
 		var buf []byte
@@ -387,13 +387,13 @@ func (j *Journal) copyRecordsAside(from, to protocol.Seq) (Aside, error) {
 
 // writeAside creates a file in the directory aside, with the content that fill writes, and sets a.File and a.Bytes.
 // size estimates the content's length. The copy stays after the cut, so it may use only a part of the disk's reserve.
-func (d directory) writeAside(a *Aside, name string, size int64, fill func(io.Writer) error) error {
+func (d directory) writeAside(a *Quarantined, name string, size int64, fill func(io.Writer) error) error {
 	return d.Reserve.DoPermanent(size, func() error { return d.createAsideFile(a, name, fill) })
 }
 
 // createAsideFile is one attempt of writeAside. It appends the first unused number to name, so an earlier copy is
 // never replaced.
-func (d directory) createAsideFile(a *Aside, name string, fill func(io.Writer) error) error {
+func (d directory) createAsideFile(a *Quarantined, name string, fill func(io.Writer) error) error {
 	dir := d.path(asideDir)
 	if err := disk.MakeDir(d.FS, "journal aside", dir); err != nil {
 		return err

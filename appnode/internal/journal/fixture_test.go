@@ -40,7 +40,7 @@ func made(p protocol.Position) Record {
 
 // batchOf encodes records of the given epochs, from seq on.
 func batchOf(seq protocol.Seq, epochs ...protocol.Epoch) []byte {
-	b := make([]byte, MarkSize)
+	b := make([]byte, BatchHeaderSize)
 	for i, e := range epochs {
 		r := made(protocol.Position{Epoch: e, Seq: seq + protocol.Seq(i)})
 		r.Commit = seq - 1 // the primary does not know the batch itself as committed yet

@@ -93,9 +93,9 @@ func (h segmentHeader) fileName() string { return segmentName(h.generation, h.in
 // is valid in only one segment.
 func (h segmentHeader) seed() uint32 { return crc32.Checksum(h.salt[:], castagnoli) }
 
-// MarkSize is the number of bytes that the caller of Write leaves free before the
+// BatchHeaderSize is the number of bytes that the caller of Write leaves free before the
 // records. The journal writes the batch's mark there.
-const MarkSize = 24
+const BatchHeaderSize = 24
 
 const markMagic = 0x4b524d55 // "UMRK"
 
@@ -121,7 +121,7 @@ func (m mark) encode(b []byte, seed uint32, at int64) {
 // parseMark returns the mark at the start of b, if there is a valid one. at is the
 // offset of b in its segment.
 func parseMark(b []byte, seed uint32, at int64) (m mark, ok bool) {
-	if len(b) < MarkSize || binary.LittleEndian.Uint32(b) != markMagic {
+	if len(b) < BatchHeaderSize || binary.LittleEndian.Uint32(b) != markMagic {
 		return m, false
 	}
 	if binary.LittleEndian.Uint32(b[4:]) != markChecksum(b, seed, at) {
@@ -138,5 +138,5 @@ func parseMark(b []byte, seed uint32, at int64) (m mark, ok bool) {
 func markChecksum(b []byte, seed uint32, at int64) uint32 {
 	var offset [8]byte
 	binary.LittleEndian.PutUint64(offset[:], uint64(at))
-	return crc32.Update(crc32.Update(seed, castagnoli, offset[:]), castagnoli, b[8:MarkSize])
+	return crc32.Update(crc32.Update(seed, castagnoli, offset[:]), castagnoli, b[8:BatchHeaderSize])
 }

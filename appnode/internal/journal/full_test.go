@@ -61,7 +61,7 @@ func TestAFullDiskRefusesWritesUntilThereIsRoom(t *testing.T) {
 			n := 0
 			for ; err == nil; n++ {
 				batch := batchOf(j.Last().Seq+1, 1)
-				if err = j.EnsureSpace(len(batch) - MarkSize); err == nil {
+				if err = j.EnsureSpace(len(batch) - BatchHeaderSize); err == nil {
 					err = j.Write(batch, nil)
 				}
 			}
@@ -113,7 +113,7 @@ func TestAnEpochBeginsInTheLastSegment(t *testing.T) {
 		fs.SetCapacity(fs.Used())
 		for err := error(nil); err == nil; {
 			batch := batchOf(j.Last().Seq+1, 1)
-			if err = j.EnsureSpace(len(batch) - MarkSize); err == nil {
+			if err = j.EnsureSpace(len(batch) - BatchHeaderSize); err == nil {
 				require.NoError(t, j.Write(batch, nil), "what was reserved can be written")
 			}
 		}
@@ -158,7 +158,7 @@ func TestALargeTornTailOnAFullDisk(t *testing.T) {
 			require.NoError(t, j.Close())
 			f, err := fs.OpenFile("test", name, os.O_RDWR, 0)
 			require.NoError(t, err)
-			_, err = f.WriteAt([]byte("torn"), segmentHeaderSize+MarkSize+RecordHeader)
+			_, err = f.WriteAt([]byte("torn"), segmentHeaderSize+BatchHeaderSize+RecordHeader)
 			require.NoError(t, err)
 			fs.SetCapacity(fs.Used())
 			j, err = reserved(t, fs)
@@ -203,7 +203,7 @@ func TestABatchThatIsNotTakenIsDropped(t *testing.T) {
 	write(t, j, 1, 2)
 	require.ErrorIs(t, j.Write(batchOf(3, 1, 1, 1), func() error { return oops }), oops)
 	require.NoError(t, j.Err())
-	j, _ = reopen(t, fs.PowerCut(testRand(1)))
+	j, _ = reopen(t, fs.PowerLoss(testRand(1)))
 	require.EqualValues(t, 2, j.Last().Seq)
 	require.Error(t, j.Write(batchOf(3, 2, 2, 2), func() error { return oops }))
 	write(t, j, 2, 1)
@@ -216,7 +216,7 @@ func TestABatchThatIsNotTakenIsDropped(t *testing.T) {
 func TestADiskThatGetsFullAtEveryFileOperation(t *testing.T) {
 	testsize.FullOnly(t)
 	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
-		steps, refused := scenario(), 0
+		steps, rejected := scenario(), 0
 		for n := 1; n < 300; n++ { // the scenario has fewer operations
 			synctest.Test(t, func(t *testing.T) {
 				fs := newDisk()
@@ -236,17 +236,17 @@ func TestADiskThatGetsFullAtEveryFileOperation(t *testing.T) {
 				check(t, j, state, state, false)
 				synctest.Wait()
 				what := fmt.Sprintf("operation %d, step %d", n, at)
-				starting, going := fs.PowerCut(testRand(uint64(n))), fs.PowerCut(testRand(uint64(n)))
+				starting, going := fs.PowerLoss(testRand(uint64(n))), fs.PowerLoss(testRand(uint64(n)))
 				_ = j.Close()
 				beginsEpochs(t, starting, state, what)
 				going.SetCapacity(0)
 				goesOn(t, going, state, steps[at:], what)
 				if at < len(steps) {
-					refused++
+					rejected++
 				}
 			})
 		}
-		require.Greater(t, refused, 100)
+		require.Greater(t, rejected, 100)
 	})
 }
 
@@ -264,7 +264,7 @@ func beginsEpochs(t *testing.T, fs *memdisk.Disk, state expected, what string) {
 		check(t, j, state, state, false)
 		synctest.Wait()
 		_ = j.Close()
-		fs = fs.PowerCut(testRand(uint64(epoch)))
+		fs = fs.PowerLoss(testRand(uint64(epoch)))
 	}
 }
 
@@ -328,7 +328,7 @@ func TestACrashOnAFullDisk(t *testing.T) {
 					is := check(t, j, state, steps[at].after(state), steps[at].partly)
 					synctest.Wait()
 					_ = j.Close()
-					beginsEpochs(t, fs.PowerCut(rng), is, steps[at].name)
+					beginsEpochs(t, fs.PowerLoss(rng), is, steps[at].name)
 				})
 			}
 		}
@@ -353,7 +353,7 @@ func TestRefusedRecordsDoNotReturn(t *testing.T) {
 				require.Equal(t, last, j.Last())
 			}
 			last = j.Last()
-			fs = fs.PowerCut(testRand(uint64(room)))
+			fs = fs.PowerLoss(testRand(uint64(room)))
 			_ = j.Close()
 			fs.SetCapacity(0)
 			j, _ = reopen(t, fs)

@@ -177,7 +177,7 @@ type Opened struct {
 	// finished.
 	Corrupt string
 	// Torn describes the copy of a batch that an interrupted write left incomplete.
-	Torn Aside
+	Torn Quarantined
 	// Commit is the highest commit seq in any record or in the snapshot.
 	Commit protocol.Seq
 }

@@ -30,7 +30,7 @@ func TestAnEmptyJournal(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoSnapshot)
 	_, ok := j.EpochAt(1)
 	require.False(t, ok)
-	aside, err := j.Cut(0)
+	aside, err := j.Truncate(0)
 	require.NoError(t, err)
 	require.Zero(t, aside)
 	require.NoError(t, j.Trim(9))
@@ -79,18 +79,18 @@ func TestWhatWasWrittenIsReadAfterReopening(t *testing.T) {
 func TestBatchesThatDoNotContinueTheJournalAreRefusedAndChangeNothing(t *testing.T) {
 	j, _ := reopen(t, memdisk.New())
 	write(t, j, 3, 2)
-	foreign := AppendRecord(make([]byte, MarkSize), &Record{Map: 1, Epoch: 3, Seq: 3, Kind: Txn})
-	damaged := batchOf(3, 3)
-	damaged[len(damaged)-1] ^= 1
+	foreign := AppendRecord(make([]byte, BatchHeaderSize), &Record{Map: 1, Epoch: 3, Seq: 3, Kind: Txn})
+	corrupt := batchOf(3, 3)
+	corrupt[len(corrupt)-1] ^= 1
 	for says, b := range map[string][]byte{
 		"cannot follow 3.2": batchOf(4, 3),
 		"record 3.2 cannot": batchOf(2, 3),
 		"record 2.3 cannot": batchOf(3, 2),
 		"3.4":               batchOf(3, 4, 3),
 		"of map 1":          foreign,
-		"damaged":           damaged,
-		"cut short":         batchOf(3, 3)[:MarkSize+10],
-		"holds no record":   make([]byte, MarkSize),
+		"damaged":           corrupt,
+		"cut short":         batchOf(3, 3)[:BatchHeaderSize+10],
+		"holds no record":   make([]byte, BatchHeaderSize),
 	} {
 		require.ErrorContains(t, j.Write(b, nil), says)
 	}
@@ -112,7 +112,7 @@ func TestAFailedWriteOrSyncEndsTheJournalForGood(t *testing.T) {
 			for range 3 {
 				require.ErrorIs(t, j.Write(batchOf(2, 1), nil), syscall.EIO)
 			}
-			_, err := j.Cut(0)
+			_, err := j.Truncate(0)
 			require.ErrorIs(t, err, syscall.EIO)
 			require.ErrorIs(t, j.EnsureSpace(1), syscall.EIO)
 			require.ErrorIs(t, j.Trim(1), syscall.EIO)
@@ -233,9 +233,9 @@ func TestTrimKeepsWhatTheSnapshotDoesNotHold(t *testing.T) {
 	require.LessOrEqual(t, first, protocol.Seq(32))
 	_, _, err := j.Read(first-1, nil, 100)
 	require.ErrorIs(t, err, ErrTrimmed)
-	_, err = j.Cut(30)
+	_, err = j.Truncate(30)
 	require.ErrorContains(t, err, "the snapshot holds those up to 31")
-	_, err = j.Cut(31)
+	_, err = j.Truncate(31)
 	require.NoError(t, err)
 
 	j, opened := reopen(t, fs.Kill())
@@ -255,7 +255,7 @@ func TestCutSetsTheTailAside(t *testing.T) {
 		write(t, j, 1, 4, 6, 1)
 		write(t, j, 2, 1, 9, 9)
 		all := epochs(t, j, 1000)
-		aside, err := j.Cut(after)
+		aside, err := j.Truncate(after)
 		require.NoError(t, err)
 		require.Equal(t, 30-int(after), aside.Records)
 		b, err := disk.ReadFile(fs, "test", aside.File)
@@ -273,7 +273,7 @@ func TestCutSetsTheTailAside(t *testing.T) {
 		write(t, j, 3, 2, 7)
 		want := append(all[:after:after], 3, 3, 3, 3, 3, 3, 3, 3, 3)
 		require.Equal(t, want, epochs(t, j, 1000))
-		again, err := j.Cut(after)
+		again, err := j.Truncate(after)
 		require.NoError(t, err)
 		require.NotEqual(t, aside.File, again.File, "nothing that was set aside is replaced")
 		write(t, j, 3, 9)
@@ -344,7 +344,7 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 		write(t, j, 2, 1, 9, 9)
 		all, boundaries := epochs(t, j, 1000), j.Boundaries()
 		refill()
-		_, err := j.Cut(7)
+		_, err := j.Truncate(7)
 		require.True(t, disk.IsFull(err), "%v", err)
 		require.NoError(t, j.Err())
 		require.Equal(t, all, epochs(t, j, 1000))
@@ -358,7 +358,7 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 			require.Equal(t, all, epochs(t, j, 1000))
 			return
 		}
-		aside, err := j.Cut(7)
+		aside, err := j.Truncate(7)
 		require.NoError(t, err)
 		require.Equal(t, 23, aside.Records)
 		time.Sleep(fullRetryDelay)
@@ -396,7 +396,7 @@ func TestACutThatCannotBeTakenBackEndsTheJournal(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, j.preparer.dropNext()) // so that the intent is the first to meet the full disk
 		faulty.FailAlways("journal cut", syscall.ENOSPC)
-		_, err := j.Cut(7)
+		_, err := j.Truncate(7)
 		require.ErrorContains(t, err, "take back the note of a cut")
 		require.False(t, disk.IsFull(err), "%v", err)
 		require.Error(t, j.Err())

@@ -134,7 +134,7 @@ func TestARecordThatRotsAfterItWasWrittenIsNotReturned(t *testing.T) {
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 3, 3)
 	s := j.active()
-	for _, at := range []int64{segmentHeaderSize + 2, segmentHeaderSize + MarkSize + RecordHeader + 1, segmentHeaderSize + MarkSize + 6} {
+	for _, at := range []int64{segmentHeaderSize + 2, segmentHeaderSize + BatchHeaderSize + RecordHeader + 1, segmentHeaderSize + BatchHeaderSize + 6} {
 		b := []byte{0}
 		_, err := s.file.ReadAt(b, at)
 		require.NoError(t, err)

@@ -92,12 +92,12 @@ func (e extent) read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol
 // within a batch. The result is empty if the first wanted record is not completely in b.
 func extractRecords(b []byte, seed uint32, at int64, from protocol.Seq, limit int) ([]byte, protocol.Seq, error) {
 	out, last := b[:0], from-1
-	for pos := 0; len(b)-pos >= MarkSize; {
+	for pos := 0; len(b)-pos >= BatchHeaderSize; {
 		m, ok := parseMark(b[pos:], seed, at+int64(pos))
 		if !ok {
 			return nil, 0, fmt.Errorf("%w: no mark at byte %d of the segment", ErrCorrupt, at+int64(pos))
 		}
-		pos += MarkSize
+		pos += BatchHeaderSize
 		end := pos + int(m.length)
 		if m.first+protocol.Seq(m.count) <= from {
 			pos = end

@@ -284,7 +284,7 @@ func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 			content.hasLaterMark = hasMark(b, seed, content.end)
 			return content
 		}
-		start := content.end + MarkSize
+		start := content.end + BatchHeaderSize
 		stop := min(start+int64(m.length), int64(len(b)))
 		kept, whole := h.addBatch(b[start:stop], m)
 		if !whole {
@@ -422,14 +422,14 @@ func (h *history) lastEpoch() protocol.Epoch {
 
 // repair copies the torn batch to the directory aside, and cuts it off behind its last valid record. It returns the
 // copy's description, and a new scan of the repaired files.
-func (s *scan) repair() (Aside, *scan, error) {
+func (s *scan) repair() (Quarantined, *scan, error) {
 	aside, err := s.copyTornAside()
 	if disk.IsFull(err) {
 		// The node must be able to start on a full disk, so the batch is dropped without a copy. A torn batch was
 		// never acknowledged. If it is a damaged one instead, other replicas have its records.
 		s.dir.Log.Error().Err(err).Stringer("after", s.history.last).
 			Msg("an unfinished batch is dropped, there is no room to set it aside")
-		aside, err = Aside{}, nil
+		aside, err = Quarantined{}, nil
 	}
 	if err != nil {
 		return aside, nil, err
@@ -455,8 +455,8 @@ func (s *scan) repair() (Aside, *scan, error) {
 
 // copyTornAside copies the bytes after the last whole batch to a new file in the directory aside. It leaves out the
 // zeros at the end of each segment.
-func (s *scan) copyTornAside() (Aside, error) {
-	var a Aside
+func (s *scan) copyTornAside() (Quarantined, error) {
+	var a Quarantined
 	var tail []byte
 	for _, seg := range s.segments[s.lastUsed:] {
 		b, err := disk.ReadFile(s.dir.FS, "journal open", s.dir.path(seg.name))

@@ -31,7 +31,7 @@ func small(t *testing.T) (all map[string][]byte, want []protocol.Epoch, ends, ba
 		if !ok {
 			break
 		}
-		at += MarkSize
+		at += BatchHeaderSize
 		require.NoError(t, EachRecord(b[at:at+int64(m.length)], func(r Record, raw []byte) error {
 			at += int64(len(raw))
 			ends = append(ends, at)
@@ -71,19 +71,19 @@ func TestCutAtEveryByteOpensAtTheLastWholeRecord(t *testing.T) {
 		if k%2 == 0 {
 			delete(shorter, prepared)
 		}
-		for how, damaged := range map[string]map[string][]byte{"zeroed": zeroed, "shorter": shorter} {
-			fs := holding(t, damaged)
+		for how, corrupt := range map[string]map[string][]byte{"zeroed": zeroed, "shorter": shorter} {
+			fs := holding(t, corrupt)
 			j, opened, err := Open(options(fs))
 			require.NoError(t, err)
 			// A checksum may end in zeros. Then the cut is not visible.
-			if header := damaged[last][:min(segmentHeaderSize, len(damaged[last]))]; !bytes.Equal(header, all[last][:segmentHeaderSize]) {
+			if header := corrupt[last][:min(segmentHeaderSize, len(corrupt[last]))]; !bytes.Equal(header, all[last][:segmentHeaderSize]) {
 				require.NotEmpty(t, opened.Corrupt, "%s at %d", how, k)
-				require.Equal(t, damaged, files(t, fs), "nothing is changed")
+				require.Equal(t, corrupt, files(t, fs), "nothing is changed")
 				continue
 			}
 			require.Empty(t, opened.Corrupt, "%s at %d", how, k)
 			require.Equal(t, want[:whole], epochs(t, j, 1000), "%s at %d", how, k)
-			torn := !isZero(damaged[last][tornStart(batches, k):])
+			torn := !isZero(corrupt[last][tornStart(batches, k):])
 			require.Equal(t, torn, opened.Torn.Bytes > 0 && opened.Torn.File != "", "%s at %d", how, k)
 			if k%3 != 0 {
 				require.NoError(t, j.Close())
@@ -122,7 +122,7 @@ func TestAFlippedBitAnywhereLosesNoSyncedBatchSilently(t *testing.T) {
 				continue // never written to, so all bytes there are alike
 			}
 			all[name][i] ^= 1 << (i % 8)
-			outcomes[openDamaged(t, all, want, synced)]++
+			outcomes[openCorrupt(t, all, want, synced)]++
 			all[name][i] ^= 1 << (i % 8)
 		}
 	}
@@ -131,7 +131,7 @@ func TestAFlippedBitAnywhereLosesNoSyncedBatchSilently(t *testing.T) {
 	require.Greater(t, outcomes["same"], 50)
 }
 
-func openDamaged(t *testing.T, all map[string][]byte, want []protocol.Epoch, synced int) string {
+func openCorrupt(t *testing.T, all map[string][]byte, want []protocol.Epoch, synced int) string {
 	fs := holding(t, all)
 	j, opened, err := Open(options(fs))
 	require.NoError(t, err)
@@ -153,7 +153,7 @@ func openDamaged(t *testing.T, all map[string][]byte, want []protocol.Epoch, syn
 func TestALostMiddleOrBeginningIsCorruption(t *testing.T) {
 	all, _, _, _ := small(t)
 	first, last := segmentName(1, 0), segmentName(1, 1)
-	for name, damage := range map[string]func(c map[string][]byte){
+	for name, corruption := range map[string]func(c map[string][]byte){
 		"no first segment":    func(c map[string][]byte) { delete(c, first) },
 		"first records gone":  func(c map[string][]byte) { clear(c[first][segmentHeaderSize:]) },
 		"first header gone":   func(c map[string][]byte) { clear(c[first][:segmentHeaderSize]) },
@@ -167,7 +167,7 @@ func TestALostMiddleOrBeginningIsCorruption(t *testing.T) {
 			delete(all, segmentName(1, 2))
 		}
 		c := cloneFiles(all)
-		damage(c)
+		corruption(c)
 		_, opened, err := Open(options(holding(t, c)))
 		require.NoError(t, err, name)
 		require.NotEmpty(t, opened.Corrupt, name)
@@ -183,9 +183,9 @@ func TestUserDataCannotPassForAMark(t *testing.T) {
 	// valid at another place of the segment.
 	var payload []byte
 	for seq := protocol.Seq(2); seq < 10; seq++ {
-		b := make([]byte, MarkSize)
+		b := make([]byte, BatchHeaderSize)
 		for _, seed := range []uint32{0, segmentHeader{}.seed(), s.seed + 1} {
-			here := s.end + MarkSize + RecordHeader + int64(len(payload))
+			here := s.end + BatchHeaderSize + RecordHeader + int64(len(payload))
 			mark{first: seq, length: 50, count: 1}.encode(b, seed, here)
 			payload = append(payload, b...)
 		}
@@ -193,10 +193,10 @@ func TestUserDataCannotPassForAMark(t *testing.T) {
 		payload = append(payload, b...)
 	}
 	at := s.end
-	require.NoError(t, j.Write(AppendRecord(make([]byte, MarkSize), &Record{Epoch: 1, Seq: 2, Kind: Txn, Payload: payload}), nil))
+	require.NoError(t, j.Write(AppendRecord(make([]byte, BatchHeaderSize), &Record{Epoch: 1, Seq: 2, Kind: Txn, Payload: payload}), nil))
 	require.NoError(t, j.Close())
 	all := files(t, fs)
-	all[segmentName(1, 0)][at+MarkSize+4]++ // damages the record, but not its payload
+	all[segmentName(1, 0)][at+BatchHeaderSize+4]++ // damages the record, but not its payload
 	j, opened := reopen(t, holding(t, all))
 	require.NotZero(t, opened.Torn)
 	require.EqualValues(t, 1, j.Last().Seq)
@@ -206,10 +206,10 @@ func TestATornBatchThatHadBeenCommittedIsCorruption(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1)
-	at := j.active().end + MarkSize
+	at := j.active().end + BatchHeaderSize
 	// A standby that catches up receives records whose commit seq is within their own
 	// batch.
-	b := make([]byte, MarkSize)
+	b := make([]byte, BatchHeaderSize)
 	for seq := protocol.Seq(2); seq <= 5; seq++ {
 		r := made(protocol.Position{Epoch: 1, Seq: seq})
 		b = AppendRecord(b, &r)
@@ -316,7 +316,7 @@ func TestARecordOfALaterVersionIsLeftAlone(t *testing.T) {
 	require.NoError(t, j.Close())
 	for _, seq := range []protocol.Seq{1, 2} {
 		for field, value := range map[int]byte{offVersion: recordVersion + 1, offKind: byte(lastKind + 1), offZero: 1} {
-			all, record := files(t, fs), batchOf(seq, 1)[MarkSize:]
+			all, record := files(t, fs), batchOf(seq, 1)[BatchHeaderSize:]
 			segment := all[segmentName(1, 0)]
 			b := segment[bytes.Index(segment, record):][:len(record)]
 			b[field] = value

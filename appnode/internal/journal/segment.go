@@ -122,7 +122,7 @@ func writeZeros(w io.Writer, n int64, stop <-chan struct{}) error {
 // createSmallSegment creates a segment with space only for epoch-start records. It may use the disk's reserve.
 func (d directory) createSmallSegment(op string, generation, index uint64) (s *segment, err error) {
 	err = d.Reserve.Do(func() error {
-		s, err = d.createSegment(op, generation, index, segmentHeaderSize+MarkSize+d.epochStartBytes(), nil)
+		s, err = d.createSegment(op, generation, index, segmentHeaderSize+BatchHeaderSize+d.epochStartBytes(), nil)
 		return err
 	})
 	return s, err
@@ -139,7 +139,7 @@ func (d directory) openSegment(h segmentHeader, size int64) (*segment, error) {
 }
 
 // free returns how many bytes of records fit into one more batch. It is negative if not even a mark fits.
-func (s *segment) free() int64 { return s.size - s.end - MarkSize }
+func (s *segment) free() int64 { return s.size - s.end - BatchHeaderSize }
 
 // addBatch adds the durable batch at offset at to the segment's state in memory.
 func (s *segment) addBatch(m mark, at int64) {
@@ -147,7 +147,7 @@ func (s *segment) addBatch(m mark, at int64) {
 		s.first = m.first
 	}
 	s.last = m.first + protocol.Seq(m.count) - 1
-	s.end = at + MarkSize + int64(m.length)
+	s.end = at + BatchHeaderSize + int64(m.length)
 	if n := len(s.index); n == 0 || at-s.index[n-1].at >= indexStride {
 		s.index = append(s.index, indexEntry{m.first, at})
 	}
@@ -255,7 +255,7 @@ func preparedAlready(s *segment) *preparation {
 func (p *preparer) start(last *segment, n int64) {
 	next := &preparation{done: make(chan struct{})}
 	p.next = next
-	size := max(min(4*last.size, p.dir.SegmentBytes), segmentHeaderSize+MarkSize+n)
+	size := max(min(4*last.size, p.dir.SegmentBytes), segmentHeaderSize+BatchHeaderSize+n)
 	generation, index := last.header.generation, last.header.index+1
 	p.running.Go(func() {
 		defer close(next.done)
@@ -276,7 +276,7 @@ func (p *preparer) awaitNext(last *segment, n int64) error {
 		next := p.next
 		<-next.done
 		switch {
-		case next.err == nil && next.segment.size-segmentHeaderSize-MarkSize >= n:
+		case next.err == nil && next.segment.size-segmentHeaderSize-BatchHeaderSize >= n:
 			return nil
 		case disk.IsFull(next.err) && time.Since(next.endedAt) < fullRetryDelay:
 			return next.err

@@ -106,9 +106,9 @@ func TestACutWaitsForNoSnapshotAndGoesNotBelowIt(t *testing.T) {
 	write(t, j, 1, 5)
 	p := protocol.Position{Epoch: 1, Seq: 3}
 	require.NoError(t, j.WriteSnapshot(meta(p), func(w io.Writer) error {
-		_, err := j.Cut(2)
+		_, err := j.Truncate(2)
 		require.ErrorContains(t, err, "the snapshot holds those up to 3")
-		_, err = j.Cut(3)
+		_, err = j.Truncate(3)
 		require.NoError(t, err)
 		write(t, j, 2, 1)
 		return writeState(p)(w)
@@ -141,7 +141,7 @@ func TestAnInstalledSnapshotReplacesEverything(t *testing.T) {
 			require.Equal(t, at, snapshotOf(t, j))
 			_, _, err = j.Read(7, nil, 100)
 			require.ErrorIs(t, err, ErrTrimmed)
-			j, _ = reopen(t, fs.PowerCut(testRand(1)))
+			j, _ = reopen(t, fs.PowerLoss(testRand(1)))
 		}
 		write(t, j, 2, 1)
 		write(t, j, 5, 70)

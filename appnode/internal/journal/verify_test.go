@@ -62,7 +62,7 @@ func TestVerify_ClassifiesReadErrors(t *testing.T) {
 func TestVerify_IgnoresConcurrentRemovals(t *testing.T) {
 	for name, remove := range map[string]func(*testing.T, *Journal){
 		"truncate": func(t *testing.T, j *Journal) {
-			_, err := j.Cut(5)
+			_, err := j.Truncate(5)
 			require.NoError(t, err)
 		},
 		"trim": func(t *testing.T, j *Journal) {
@@ -89,7 +89,7 @@ func TestRotate_LetsTrimDeleteEverySegment(t *testing.T) {
 		for _, f := range j.expectedFiles() {
 			require.NoError(t, mem.BreakSector(filepath.Join(testDir, f.name), 0))
 		}
-		_, err := j.Cut(5)
+		_, err := j.Truncate(5)
 		require.True(t, IsCorrupt(err), "%v", err)
 		end, err := j.Rotate()
 		require.NoError(t, err)
@@ -101,7 +101,7 @@ func TestRotate_LetsTrimDeleteEverySegment(t *testing.T) {
 		require.NoError(t, j.Trim(end+1))
 		require.NoError(t, j.Verify(t.Context()))
 		require.NoError(t, j.Close())
-		j, _ = reopen(t, mem.PowerCut(testRand(1)))
+		j, _ = reopen(t, mem.PowerLoss(testRand(1)))
 		require.Equal(t, last, j.Last())
 	})
 }
@@ -118,7 +118,7 @@ func TestTrim_ContinuesAfterUndeletableFile(t *testing.T) {
 			require.Len(t, files(t, mem), len(j.expectedFiles())+1)
 		}
 		last := j.Last()
-		j, _ = reopen(t, mem.PowerCut(testRand(1)))
+		j, _ = reopen(t, mem.PowerLoss(testRand(1)))
 		require.Equal(t, last, j.Last())
 	})
 }

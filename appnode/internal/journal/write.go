@@ -31,7 +31,7 @@ import (
 // Write and [Journal.EnsureSpace] hold writeLock throughout, and all other methods here run under it. See "Writing a
 // batch" and "A full disk" in DESIGN.md.
 
-// Write appends a batch and makes it durable. The first MarkSize bytes of batch are overwritten with its mark.
+// Write appends a batch and makes it durable. The first BatchHeaderSize bytes of batch are overwritten with its mark.
 // Records follow, with seqs that continue from Last. If Write returns nil, the whole batch is durable.
 //
 // written, if not nil, is called between the write and the sync. From then on a full disk cannot refuse the batch,
@@ -47,10 +47,10 @@ func (j *Journal) Write(batch []byte, written func() error) error {
 	if err := j.Err(); err != nil {
 		return err
 	}
-	if len(batch) <= MarkSize {
-		return fmt.Errorf("a batch of %d bytes holds no record: %d are for the mark", len(batch), MarkSize)
+	if len(batch) <= BatchHeaderSize {
+		return fmt.Errorf("a batch of %d bytes holds no record: %d are for the mark", len(batch), BatchHeaderSize)
 	}
-	checked, err := j.checkBatch(batch[MarkSize:])
+	checked, err := j.checkBatch(batch[BatchHeaderSize:])
 	if err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (j *Journal) probeFullDisk(n int) error {
 	case time.Since(j.fullAt) < fullRetryDelay:
 		return j.fullErr
 	}
-	zeros := make([]byte, MarkSize+min(int64(n), j.active().free()))
+	zeros := make([]byte, BatchHeaderSize+min(int64(n), j.active().free()))
 	return j.writeAtEnd(zeros, false)
 }
 

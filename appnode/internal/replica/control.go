@@ -43,8 +43,8 @@ import (
 // core is the protocol's state machine behind the lock of the replica. The fields of other types that this lock
 // guards are marked there.
 type core struct {
-	wake  wake.Bell  // wakes the control loop for effects, a configuration or an earlier tick
-	fatal chan error // holds the first error that ends the replica
+	wake  wake.Notifier // wakes the control loop for effects, a configuration or an earlier tick
+	fatal chan error    // holds the first error that ends the replica
 	// serving mirrors the state machine's Serving, for readers that take no lock.
 	serving atomic.Bool
 
@@ -63,7 +63,7 @@ type lockedCore struct {
 }
 
 func newCore(opts *Options) *core {
-	return &core{wake: wake.NewBell(), fatal: make(chan error, 1), state: lockedCore{opts: opts}}
+	return &core{wake: wake.NewNotifier(), fatal: make(chan error, 1), state: lockedCore{opts: opts}}
 }
 
 // lock takes the lock and returns the state machine. The caller must call unlock on the result.
@@ -90,7 +90,7 @@ func (c *core) assign(config protocol.MapConfig) {
 	newerThanPending := core.pendingConfig == nil || config.Version > core.pendingConfig.Version
 	if config.Version > core.MapConfig().Version && newerThanPending {
 		core.pendingConfig = &config
-		c.wake.Ring()
+		c.wake.Notify()
 	}
 }
 
@@ -259,7 +259,7 @@ func (c *control) reportConfig(before, config protocol.MapConfig) {
 				Msg("standby removed from the in-sync set")
 		}
 	}
-	c.standby.routeChanged.Ring()
+	c.standby.routeChanged.Notify()
 	c.opts.Log.Info().Uint64("version", uint64(config.Version)).Uint64("epoch", uint64(config.Epoch)).
 		Str("primary", c.opts.NameOf(config.Primary.UUID)).Int("in_sync", len(config.InSync)).Msg("map record taken")
 }
@@ -295,8 +295,8 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 		c.propose(e.Change)
 	case replication.EffectDropPeer:
 		c.streams.drop(e.Conn)
-	case replication.EffectSealed:
-		c.primary.reportSealed(e.Position)
+	case replication.EffectQuiesced:
+		c.primary.reportQuiesced(e.Position)
 	case replication.EffectReopen:
 		c.primary.reopen()
 	case replication.EffectLog:

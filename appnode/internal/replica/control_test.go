@@ -70,7 +70,7 @@ func TestNothingIsAppendedAfterTheLeadership(t *testing.T) {
 		over := a.replica.primary.current
 		synctest.Wait() // the writer rests, so that the test can judge in its place
 		w := &write{txn: put("late", "v"), queuedAt: time.Now(), done: make(chan writeResult, 1)}
-		batch, _, err := over.evaluate([]*write{w}, make([]byte, journal.MarkSize))
+		batch, _, err := over.evaluate([]*write{w}, make([]byte, journal.BatchHeaderSize))
 		require.NoError(t, err)
 		f.registry.promote("b")
 		f.registry.waitInSync("a", "b")
@@ -91,10 +91,10 @@ func TestRecordsThatWaitedIntoTheNextEpoch(t *testing.T) {
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b")
 		last := b.journal.Last()
-		late := journal.AppendRecord(make([]byte, journal.MarkSize), &journal.Record{Epoch: 1, Seq: last.Seq + 1, Kind: journal.EpochStart})
+		late := journal.AppendRecord(make([]byte, journal.BatchHeaderSize), &journal.Record{Epoch: 1, Seq: last.Seq + 1, Kind: journal.EpochStart})
 		require.Error(t, apart(func() error { return b.replica.standby.syncBatch(stream, late) }))
 		at := protocol.Position{Epoch: last.Epoch, Seq: last.Seq + 1}
-		late = journal.AppendRecord(make([]byte, journal.MarkSize), &journal.Record{Epoch: at.Epoch, Seq: at.Seq, Kind: journal.EpochStart})
+		late = journal.AppendRecord(make([]byte, journal.BatchHeaderSize), &journal.Record{Epoch: at.Epoch, Seq: at.Seq, Kind: journal.EpochStart})
 		stream.epoch = at.Epoch // as if it had learnt of it on the old connection
 		require.Error(t, apart(func() error { return b.replica.standby.syncBatch(stream, late) }))
 		require.Equal(t, last, b.journal.Last())

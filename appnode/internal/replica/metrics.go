@@ -24,8 +24,8 @@ const (
 	resultFailed = "failed"
 )
 
-// troubleLabel is the reason of a removal that the standby has reported itself: its disk is full, or has failed.
-const troubleLabel = "trouble"
+// faultLabel is the reason of a removal that the standby has reported itself: its disk is full, or has failed.
+const faultLabel = "trouble"
 
 // Metrics has the counters and histograms of a replica's work. It is safe for concurrent use. The gauges that mirror
 // the replica's state are made by the server, from [Measures].
@@ -65,7 +65,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		"Writes that came again with their id and got their first answer again.")
 	m.removals = m.counters("standby_removals_total",
 		"Standbys that the registry removed from the in-sync set at the request of this primary, by reason.",
-		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), troubleLabel)...)
+		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), faultLabel)...)
 	m.corrupt = m.counter("corruptions_total",
 		"Corrupt journals and state files that this node has found on its disk.")
 	m.written = m.counters("snapshots_written_total",
@@ -178,7 +178,7 @@ func (m *Metrics) countRemovals(
 	if proposal.Version != before.Version || config.Version != before.Version+1 || config.Epoch != proposal.Epoch {
 		return nil
 	}
-	reason := cmp.Or(replication.RemovalLabels[proposal.Reason], troubleLabel)
+	reason := cmp.Or(replication.RemovalLabels[proposal.Reason], faultLabel)
 	for _, u := range before.InSync {
 		if !config.IsInSync(u) {
 			m.removals.WithLabelValues(reason).Inc()
@@ -222,22 +222,22 @@ type Measures struct {
 	Heard     time.Duration // the age of the primary's last frame; -1 if there was none
 	Scrubbed  time.Time     // when a scrub last found the journal intact; zero if none has since the start
 
-	Watchers                 int
-	Keys                     int
-	StateBytes, StateLimit   int64 // as --max-bytes counts them; a limit of 0 means none
-	Sessions, RequestKeys    int   // the sessions and idempotency keys whose answers are stored
-	AnswerBytes, AnswerLimit int64 // what those answers count towards their budget, and what other maps leave of it
-	JournalBytes             int64 // the growth of the journal since the snapshot that was loaded at the start
+	Watchers               int
+	Keys                   int
+	StateBytes, StateLimit int64 // as --max-bytes counts them; a limit of 0 means none
+	Sessions, RequestKeys  int   // the sessions and idempotency keys whose answers are stored
+	DedupBytes, DedupLimit int64 // what those answers count towards their budget, and what other maps leave of it
+	JournalBytes           int64 // the growth of the journal since the snapshot that was loaded at the start
 }
 
 // Lag is how far a standby is behind, as its primary sees it.
 type Lag struct {
-	UUID      protocol.UUID
-	Connected bool
-	InView    bool
-	Records   uint64
-	Bytes     int64         // an estimate, in the journal
-	Age       time.Duration // of the oldest record that it has not acknowledged; known only in the view
+	UUID         protocol.UUID
+	Connected    bool
+	InMaximalSet bool
+	Records      uint64
+	Bytes        int64         // an estimate, in the journal
+	Age          time.Duration // of the oldest record that it has not acknowledged; known only in the view
 }
 
 // Measures returns the present measures. It never waits for the disk.
@@ -249,7 +249,7 @@ func (r *Replica) Measures() Measures {
 		JournalBytes: r.records.writtenBytes.Load(), Scrubbed: r.scrubber.completed.load(),
 	}
 	m.Sessions, m.RequestKeys = view.RequestIDCounts()
-	m.AnswerBytes, m.AnswerLimit = view.AnswerBytes(), max(store.MinAnswerCost, r.published.memory.answerBudget().Left())
+	m.DedupBytes, m.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.answerBudget().Left())
 	now := time.Now()
 	if _, at := r.PrimaryHeard(); !at.IsZero() {
 		m.Heard = now.Sub(at)
@@ -257,12 +257,12 @@ func (r *Replica) Measures() Measures {
 	core := r.core.lock()
 	last, peers := core.Last().Seq, core.Primary().Peers(now)
 	if core.Role() == protocol.RolePrimary {
-		m.View = core.Primary().Copies()
+		m.View = core.Primary().Replicas()
 	}
 	core.unlock()
 	for _, p := range peers {
 		m.Lags = append(m.Lags, Lag{
-			UUID: p.UUID, Connected: p.Connected, InView: p.InView, Records: uint64(last - min(p.Durable, last)),
+			UUID: p.UUID, Connected: p.Connected, InMaximalSet: p.InMaximalSet, Records: uint64(last - min(p.Durable, last)),
 			Bytes: r.opts.Journal.BytesAfter(p.Durable), Age: p.Behind,
 		})
 	}

@@ -76,7 +76,7 @@ func TestRemovalsAreCountedByReason(t *testing.T) {
 		count  float64
 	}{
 		"a reason of the core":         {func(*protocol.ChangeInSync, *protocol.MapConfig) {}, "overdue", 1},
-		"the standby's own":            {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Reason = "its disk has failed" }, troubleLabel, 1},
+		"the standby's own":            {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Reason = "its disk has failed" }, faultLabel, 1},
 		"two at once":                  {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.InSync = r.InSync[:1] }, "overdue", 2},
 		"an addition":                  {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.InSync = append(before.InSync, "d") }, "overdue", 0},
 		"asked on another version":     {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Version = 6 }, "overdue", 0},

@@ -42,10 +42,10 @@ const (
 //
 // The history is read without mu or the core's lock.
 type notifier struct {
-	view     func() *store.View // returns the published state
-	dirty    wake.Bell          // signaled when a new state is published
-	joined   wake.Bell          // signaled when the first watcher joins, to start the sweeps
-	watchers atomic.Int32       // mirrors len(waiters), so that ring needs no lock
+	view     func() *store.ReadView // returns the published state
+	dirty    wake.Notifier          // signaled when a new state is published
+	joined   wake.Notifier          // signaled when the first watcher joins, to start the sweeps
+	watchers atomic.Int32           // mirrors len(waiters), so that ring needs no lock
 
 	// mu guards the fields below, and seen and idle of each waiter. Nothing blocks under it.
 	mu      sync.Mutex
@@ -61,10 +61,10 @@ type waiterSet map[*waiter]struct{}
 
 // waiter is the notifier's entry for one watcher.
 type waiter struct {
-	keys adt.Interval // the watched range
-	wake wake.Bell    // signaled when the range may have changed, progress is due, or the replica has stopped
-	seen kv.Revision  // the watcher has read all changes up to here
-	idle bool         // the watcher is in the index, and reads nothing until it is woken
+	keys adt.Interval  // the watched range
+	wake wake.Notifier // signaled when the range may have changed, progress is due, or the replica has stopped
+	seen kv.Revision   // the watcher has read all changes up to here
+	idle bool          // the watcher is in the index, and reads nothing until it is woken
 
 	reported    atomic.Uint64 // the revision from which the watcher's caller would resume
 	progressDue atomic.Bool   // the watcher should report progress without waiting for its timer
@@ -83,9 +83,9 @@ func intervalOf(key, end string) adt.Interval {
 	return adt.NewStringAffineInterval(cmp.Or(key, kv.After("")), end)
 }
 
-func newNotifier(view func() *store.View) *notifier {
+func newNotifier(view func() *store.ReadView) *notifier {
 	return &notifier{
-		view: view, dirty: wake.NewBell(), joined: wake.NewBell(),
+		view: view, dirty: wake.NewNotifier(), joined: wake.NewNotifier(),
 		waiters: waiterSet{}, index: adt.NewIntervalTree(),
 	}
 }
@@ -95,7 +95,7 @@ func (n *notifier) ring() {
 	if n.watchers.Load() == 0 {
 		return
 	}
-	n.dirty.Ring()
+	n.dirty.Notify()
 }
 
 // run wakes watchers until ctx is done. isDetached is [Replica.isDetached].
@@ -123,7 +123,7 @@ func (n *notifier) run(ctx context.Context, isDetached func() bool) {
 			}
 		}
 		for i, w := range found {
-			w.wake.Ring()
+			w.wake.Notify()
 			if i%wakeGroupSize == wakeGroupSize-1 {
 				runtime.Gosched()
 			}
@@ -167,7 +167,7 @@ func waitersOf(entry *adt.IntervalValue) waiterSet {
 }
 
 // changedKeys returns ranges that cover all keys that changed in view after revision at.
-func changedKeys(view *store.View, at kv.Revision) (changed []adt.Interval) {
+func changedKeys(view *store.ReadView, at kv.Revision) (changed []adt.Interval) {
 	for at < view.Revision() {
 		runs, seen, err := view.Changes(at, maxRunsPerScan, nil)
 		if err != nil { // The history is compacted. Each watcher finds out whether it has missed a change.
@@ -228,10 +228,10 @@ func (n *notifier) join(key, end string, at kv.Revision) (*waiter, error) {
 	if n.closed {
 		return nil, errClosed
 	}
-	w := &waiter{keys: intervalOf(key, end), seen: at, wake: wake.NewBell()}
+	w := &waiter{keys: intervalOf(key, end), seen: at, wake: wake.NewNotifier()}
 	n.waiters[w] = struct{}{}
 	if n.watchers.Add(1) == 1 {
-		n.joined.Ring()
+		n.joined.Notify()
 	}
 	return w, nil
 }
@@ -295,6 +295,6 @@ func (n *notifier) close() {
 	n.closed = true
 	for w := range n.waiters {
 		n.setIdle(w, false)
-		w.wake.Ring()
+		w.wake.Notify()
 	}
 }

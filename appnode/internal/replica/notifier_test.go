@@ -24,12 +24,12 @@ import (
 type notifierFixture struct {
 	*notifier
 	m     *store.Map
-	state atomic.Pointer[store.View]
+	state atomic.Pointer[store.ReadView]
 }
 
 func newNotifierFixture() *notifierFixture {
 	c := &notifierFixture{m: store.NewMap()}
-	c.state.Store(c.m.View())
+	c.state.Store(c.m.ReadView())
 	c.notifier = newNotifier(c.state.Load)
 	return c
 }
@@ -40,7 +40,7 @@ func (f *notifierFixture) execute(t *testing.T, txn *kv.Txn) {
 	pos := protocol.Position{Epoch: 1, Seq: f.m.Position().Seq + 1}
 	_, _, err := f.m.Execute(txn, pos, 0, nil)
 	require.NoError(t, err)
-	f.state.Store(f.m.View())
+	f.state.Store(f.m.ReadView())
 	f.ring()
 }
 

@@ -41,26 +41,26 @@ type primary struct {
 type primaryEpoch struct {
 	*primary
 	epoch protocol.Epoch
-	wake  wake.Bell // wakes the writer
+	wake  wake.Notifier // wakes the writer
 
 	// The core's lock guards the fields from here to leaseClock.
 	queue            writeQueue
-	expiryQueuedAt   time.Time     // see queueExpiry
-	writing          *batch        // the batch that is being written and is not in the tail yet, or nil
-	uncommittedBytes int           // the size of the records in the tail
-	seal             *sealRequest  // the request to seal that is not answered yet, or nil
-	sealLifted       chan struct{} // closed when the present seal ends; nil if there is none
+	expiryQueuedAt   time.Time       // see queueExpiry
+	writing          *batch          // the batch that is being written and is not in the tail yet, or nil
+	uncommittedBytes int             // the size of the records in the tail
+	quiesce          *quiesceRequest // the request to seal that is not answered yet, or nil
+	quiesceLifted    chan struct{}   // closed when the present seal ends; nil if there is none
 	// rounds are the confirm rounds that have waiters, in order: those in flight, and the next one.
 	rounds          []*confirmRound
 	lastRoundShared bool // the last round had several waiters
 	leaseClock      leaseClock
 
 	// The writer owns the fields below, and uses them without the lock.
-	newest          *store.Map  // the state after all evaluated requests, committed or not
-	lastAppended    *store.View // the state after the last batch in the journal; newest falls back to it
-	lastBatchShared bool        // the last batch had several requests
-	work            writeWork   // of the write that is being evaluated; it is here to save an allocation for each
-	stepsSinceLarge int64       // the work of applying the records after the last large transaction
+	latest          *store.Map      // the state after all evaluated requests, committed or not
+	lastAppended    *store.ReadView // the state after the last batch in the journal; newest falls back to it
+	lastBatchShared bool            // the last batch had several requests
+	work            writeWork       // of the write that is being evaluated; it is here to save an allocation for each
+	stepsSinceLarge int64           // the work of applying the records after the last large transaction
 	historyMarks    []historyMark
 	compactTo       kv.Revision // the history before this revision is too old, or too large for a node
 	mapClock        mapClock
@@ -72,20 +72,20 @@ func (e *primaryEpoch) hasEnded(_ *lockedCore) bool { return e.current != e }
 
 // begin begins an epoch, and returns the function that runs its writer.
 func (p *primary) begin(epoch protocol.Epoch) (work func(context.Context), err error) {
-	newest, err := p.records.evaluateTail()
+	latest, err := p.records.evaluateTail()
 	if err != nil {
 		return nil, err
 	}
 	core := p.core.lock()
 	defer core.unlock()
 	p.current = &primaryEpoch{
-		primary: p, epoch: epoch, wake: wake.NewBell(),
-		newest: newest, lastAppended: newest.View(), mapClock: newMapClock(newest.MapTime()),
+		primary: p, epoch: epoch, wake: wake.NewNotifier(),
+		latest: latest, lastAppended: latest.ReadView(), mapClock: newMapClock(latest.MapTime()),
 	}
 	for _, b := range p.records.tail {
 		p.current.uncommittedBytes += len(b.chunk.data)
 	}
-	p.current.leaseClock.resume(newest, time.Now())
+	p.current.leaseClock.resume(latest, time.Now())
 	p.streams.begin(core, epoch)
 	return p.current.runWriter, nil
 }
@@ -97,11 +97,11 @@ func (p *primary) end(core *lockedCore) {
 	if e == nil {
 		return
 	}
-	e.unseal(core, core.notServing())
+	e.unquiesce(core, core.notServing())
 	p.current = nil
 	p.alone.Store(false)
 	deposed := problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied")
-	refuseAll(e.queue.writes, deposed)
+	rejectAll(e.queue.writes, deposed)
 	for _, b := range e.uncommitted(core) {
 		b.fail(deposed)
 	}
@@ -147,7 +147,7 @@ func (p *primary) afterProgress(core *lockedCore, before protocol.Seq) {
 	p.completeRounds(core)
 	if core.Pending() {
 		p.core.serving.Store(core.Serving())
-		p.core.wake.Ring()
+		p.core.wake.Notify()
 	}
 }
 
@@ -181,7 +181,7 @@ func (p *primary) answerBatch(core *lockedCore, b *batch) {
 		e.restartGranted(core, b.granted)
 	}
 	if len(e.queue.writes) > 0 {
-		e.wake.Ring() // The writer may have paused at the limit of uncommitted batches.
+		e.wake.Notify() // The writer may have paused at the limit of uncommitted batches.
 	}
 	switch wrote := len(b.chunk.data) > 0; {
 	case len(b.writes) == 0:
@@ -199,7 +199,7 @@ func (p *primary) answerBatch(core *lockedCore, b *batch) {
 // number of copies, the writes are committed but must not be reported as successful.
 func (p *primary) sendResults(core *lockedCore, b *batch) {
 	h := p.published.header(p.published.view.Load())
-	copies, required := core.Primary().Copies(), p.settings.requiredCopies()
+	copies, required := core.Primary().Replicas(), p.settings.requiredCopies()
 	for _, ew := range b.writes {
 		if ew.wrote && copies < required {
 			err := ew.request.outcomeUnknown("the write is on fewer replicas than it was to be")
@@ -211,7 +211,7 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 			continue
 		}
 		h.Revision = ew.revision
-		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Copies: copies, Repeated: ew.repeated}
+		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Replicas: copies, Repeated: ew.repeated}
 		ew.request.done <- writeResult{txn: res}
 	}
 	b.writes = nil
@@ -221,7 +221,7 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 // records of the latter stay in the tail, and may still be committed.
 func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, hold time.Duration) {
 	if late := e.queue.remove(func(w *write) bool { return now.Sub(w.queuedAt) >= hold }); len(late) > 0 {
-		refuseAll(late, problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", hold))
+		rejectAll(late, problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", hold))
 	}
 	for _, b := range e.uncommitted(core) {
 		if now.Sub(b.registeredAt) < hold {
@@ -290,7 +290,7 @@ type confirmRound struct {
 }
 
 // read returns the state for a linearizable read, after a confirm round.
-func (p *primary) read(ctx context.Context) (*store.View, error) {
+func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 	if p.alone.Load() {
 		// The state must be loaded after the flag. One that was loaded before could be from before this epoch, and
 		// lack acknowledged writes.
@@ -334,12 +334,12 @@ func (e *primaryEpoch) joinRound(core *lockedCore) *confirmRound {
 
 // enterRound is joinRound without waking the senders. If begun is true, the caller must have the confirm sent.
 func (e *primaryEpoch) enterRound(core *lockedCore) (_ *confirmRound, begun bool) {
-	now, before := time.Now(), core.Primary().NewestRound()
+	now, before := time.Now(), core.Primary().LatestRound()
 	if core.Primary().MarkActive(now) {
-		e.core.wake.Ring()
+		e.core.wake.Notify()
 	}
 	n := core.Primary().JoinRound(now)
-	begun = core.Primary().NewestRound() > before
+	begun = core.Primary().LatestRound() > before
 	e.scheduleRound(core)
 	if k := len(e.rounds); k > 0 && e.rounds[k-1].number == n {
 		e.rounds[k-1].shared = true
@@ -373,9 +373,9 @@ func (p *primary) handleRoundTimer() {
 // completeRounds ends the rounds that the whole view has answered, and begins the next one if it is due. It must
 // be called after each answer, and after each change of the view.
 func (p *primary) completeRounds(core *lockedCore) {
-	before := core.Primary().NewestRound()
+	before := core.Primary().LatestRound()
 	confirmed := core.Primary().EndRound(time.Now())
-	if core.Primary().NewestRound() > before {
+	if core.Primary().LatestRound() > before {
 		p.streams.wakeSenders(core)
 	}
 	p.scheduleRound(core)
@@ -425,87 +425,87 @@ func (r *confirmRound) fail(err error) {
 	close(r.done)
 }
 
-// sealRequest asks the primary to pause for a switchover (pkg/protocol/DESIGN.md, section 6).
+// quiesceRequest asks the primary to pause for a switchover (pkg/protocol/DESIGN.md, section 6).
 //
 // The writer passes it to the state machine between two batches. At any other time a batch could be evaluated and not
 // yet appended, and the sealed position would miss it. The control loop answers the request once the whole journal is
 // committed. New requests wait until the epoch ends or the primary reopens.
-type sealRequest struct {
+type quiesceRequest struct {
 	epoch      protocol.Epoch
 	to         protocol.UUID
-	submitted  bool            // the state machine has received it
-	clockTaken bool            // the writer has tried to record the lease clock, or need not
-	done       chan sealResult // has capacity 1, so that the answer never blocks
+	submitted  bool               // the state machine has received it
+	clockTaken bool               // the writer has tried to record the lease clock, or need not
+	done       chan quiesceResult // has capacity 1, so that the answer never blocks
 }
 
-type sealResult struct {
+type quiesceResult struct {
 	position protocol.Position
 	err      error
 }
 
-// sealFor implements [Replica.Seal].
-func (p *primary) sealFor(ctx context.Context, epoch protocol.Epoch, to protocol.UUID) (protocol.Position, error) {
-	req := &sealRequest{epoch: epoch, to: to, done: make(chan sealResult, 1)}
-	if err := p.requestSeal(req); err != nil {
+// quiesceFor implements [Replica.Quiesce].
+func (p *primary) quiesceFor(ctx context.Context, epoch protocol.Epoch, to protocol.UUID) (protocol.Position, error) {
+	req := &quiesceRequest{epoch: epoch, to: to, done: make(chan quiesceResult, 1)}
+	if err := p.requestQuiesce(req); err != nil {
 		return protocol.Position{}, err
 	}
 	select {
 	case res := <-req.done:
 		return res.position, res.err
 	case <-ctx.Done():
-		p.cancelSeal(req)
+		p.cancelQuiesce(req)
 		return protocol.Position{}, problem.Errorf(problem.Overloaded, "%s did not seal in time", p.opts.Name)
 	}
 }
 
-// requestSeal passes a request to the writer. Only one can wait at a time.
-func (p *primary) requestSeal(req *sealRequest) error {
+// requestQuiesce passes a request to the writer. Only one can wait at a time.
+func (p *primary) requestQuiesce(req *quiesceRequest) error {
 	core := p.core.lock()
 	defer core.unlock()
 	switch e := p.current; {
 	case e == nil || !core.Serving():
 		return core.notServing()
-	case e.seal != nil:
+	case e.quiesce != nil:
 		return problem.Errorf(problem.StaleVersion, "%s is being sealed already: wait until that is done", p.opts.Name)
 	default:
-		e.seal = req
-		e.wake.Ring()
+		e.quiesce = req
+		e.wake.Notify()
 		return nil
 	}
 }
 
-// cancelSeal drops a request whose caller has given up. A seal that has begun goes on until the state machine ends
+// cancelQuiesce drops a request whose caller has given up. A seal that has begun goes on until the state machine ends
 // it.
-func (p *primary) cancelSeal(req *sealRequest) {
+func (p *primary) cancelQuiesce(req *quiesceRequest) {
 	core := p.core.lock()
 	defer core.unlock()
-	if p.current != nil && p.current.seal == req {
-		p.current.seal = nil
+	if p.current != nil && p.current.quiesce == req {
+		p.current.quiesce = nil
 	}
 }
 
-// trySeal submits a waiting request to the state machine, and reports whether the primary is sealed. The writer calls
+// tryQuiesce submits a waiting request to the state machine, and reports whether the primary is sealed. The writer calls
 // it between two batches.
-func (e *primaryEpoch) trySeal(core *lockedCore) (sealed bool) {
-	req := e.seal
+func (e *primaryEpoch) tryQuiesce(core *lockedCore) (quiesced bool) {
+	req := e.quiesce
 	if req == nil || req.submitted {
-		return core.Primary().Sealed()
+		return core.Primary().Quiesced()
 	}
 	req.submitted = true
-	if err := core.Primary().Seal(req.epoch, req.to, time.Now()); err != nil {
-		e.answerSeal(sealResult{err: err})
-	} else if e.sealLifted == nil {
-		e.sealLifted = make(chan struct{})
+	if err := core.Primary().Quiesce(req.epoch, req.to, time.Now()); err != nil {
+		e.answerQuiesce(quiesceResult{err: err})
+	} else if e.quiesceLifted == nil {
+		e.quiesceLifted = make(chan struct{})
 	}
-	e.core.wake.Ring()
-	return core.Primary().Sealed()
+	e.core.wake.Notify()
+	return core.Primary().Quiesced()
 }
 
-// reportSealed answers the request to seal: all records up to at are committed.
-func (p *primary) reportSealed(at protocol.Position) {
+// reportQuiesced answers the request to seal: all records up to at are committed.
+func (p *primary) reportQuiesced(at protocol.Position) {
 	core := p.core.lock()
 	if p.current != nil {
-		p.current.answerSeal(sealResult{position: at})
+		p.current.answerQuiesce(quiesceResult{position: at})
 	}
 	core.unlock()
 	p.opts.Log.Info().Stringer("position", at).Msg("sealed, everything is committed")
@@ -516,26 +516,26 @@ func (p *primary) reopen() {
 	core := p.core.lock()
 	defer core.unlock()
 	if p.current != nil {
-		p.current.unseal(core, problem.Errorf(problem.StaleVersion, "%s has reopened", p.opts.Name))
-		p.current.wake.Ring()
+		p.current.unquiesce(core, problem.Errorf(problem.StaleVersion, "%s has reopened", p.opts.Name))
+		p.current.wake.Notify()
 	}
 }
 
-// unseal fails a waiting request to seal with why, and releases the requests that the seal has held up.
-func (e *primaryEpoch) unseal(_ *lockedCore, why error) {
-	e.answerSeal(sealResult{err: why})
-	if e.sealLifted != nil {
-		close(e.sealLifted)
-		e.sealLifted = nil
+// unquiesce fails a waiting request to seal with why, and releases the requests that the seal has held up.
+func (e *primaryEpoch) unquiesce(_ *lockedCore, why error) {
+	e.answerQuiesce(quiesceResult{err: why})
+	if e.quiesceLifted != nil {
+		close(e.quiesceLifted)
+		e.quiesceLifted = nil
 		e.leaseClock.skipTo(time.Now()) // No lease could be renewed under the seal.
 	}
 }
 
-// answerSeal answers the waiting request to seal, if there is one.
-func (e *primaryEpoch) answerSeal(res sealResult) {
-	if e.seal != nil {
-		e.seal.done <- res
-		e.seal = nil
+// answerQuiesce answers the waiting request to seal, if there is one.
+func (e *primaryEpoch) answerQuiesce(res quiesceResult) {
+	if e.quiesce != nil {
+		e.quiesce.done <- res
+		e.quiesce = nil
 	}
 }
 
@@ -543,10 +543,10 @@ func (e *primaryEpoch) answerSeal(res sealResult) {
 func (p *primary) lockUnsealed(ctx context.Context) *lockedCore {
 	for {
 		core := p.core.lock()
-		if p.current == nil || p.current.sealLifted == nil || ctx.Err() != nil {
+		if p.current == nil || p.current.quiesceLifted == nil || ctx.Err() != nil {
 			return core
 		}
-		opened := p.current.sealLifted
+		opened := p.current.quiesceLifted
 		core.unlock()
 		select {
 		case <-opened:

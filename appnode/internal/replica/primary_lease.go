@@ -199,7 +199,7 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	switch {
 	case len(e.leaseClock.leases) == 0:
 		return
-	case !core.Serving() || e.sealLifted != nil:
+	case !core.Serving() || e.quiesceLifted != nil:
 		e.leaseClock.skipTo(now)
 		return
 	}
@@ -207,7 +207,7 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	if e.writing != nil {
 		written = e.writing.chunk.last
 	}
-	e.leaseClock.dropStalledRound(core.Primary().AnsweredRound())
+	e.leaseClock.dropStalledRound(core.Primary().AckedRound())
 	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, written})
 }
 
@@ -215,12 +215,12 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 // record is due.
 func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 	c := &e.leaseClock
-	if len(c.rounds) == 0 || e.sealLifted != nil {
+	if len(c.rounds) == 0 || e.quiesceLifted != nil {
 		return
 	}
 	c.advance(confirmed, core.Commit(), time.Now())
 	if c.elapsed >= c.nextExpiry || e.published.view.Load().IsClockRecordDue(c.elapsed) {
-		e.wake.Ring()
+		e.wake.Notify()
 	}
 }
 
@@ -248,12 +248,12 @@ func (e *primaryEpoch) trackLeases(a *store.Applied, at protocol.Seq) {
 	defer core.unlock()
 	now := time.Now()
 	if a.Swapped { // A restore has replaced the whole map.
-		e.leaseClock.restartAll(e.newest, now)
-		e.core.wake.Ring()
+		e.leaseClock.restartAll(e.latest, now)
+		e.core.wake.Notify()
 	}
 	for _, l := range a.Granted {
 		e.leaseClock.start(l.ID, leaseTimer{ttl: l.TTL, grantSeq: at}, now)
-		e.core.wake.Ring() // The control loop must now tick for the clock.
+		e.core.wake.Notify() // The control loop must now tick for the clock.
 	}
 	for _, id := range a.Locks {
 		if t, ok := e.leaseClock.leases[id]; ok {
@@ -344,7 +344,7 @@ const (
 //
 // Reading 200,000 timers at once would keep the core's lock from heartbeats. So they are read in parts, and after the
 // confirm round. A renewal that came after the evaluation is not confirmed, so it counts only from the evaluation.
-func (e *primaryEpoch) listLeases(view *store.View, clock time.Duration, meter *store.Meter) ([]kv.Lease, error) {
+func (e *primaryEpoch) listLeases(view *store.ReadView, clock time.Duration, meter *store.Meter) ([]kv.Lease, error) {
 	var all []kv.Lease
 	view.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
 		all = append(all, kv.Lease{ID: id, TTL: l.TTL, Left: remainingInAnyEpoch(l, clock)})
@@ -470,7 +470,7 @@ func (e *primaryEpoch) housekeeping() (writes []*write) {
 		w.internal = true
 		writes = append(writes, w)
 	}
-	if e.newest.LeaseCount() > 0 {
+	if e.latest.LeaseCount() > 0 {
 		core := e.core.lock()
 		ended := e.leaseClock.expired()
 		core.unlock()
@@ -478,7 +478,7 @@ func (e *primaryEpoch) housekeeping() (writes []*write) {
 			add(kv.Op{Kind: kv.OpRevoke, Lease: id})
 		}
 	}
-	if id := abandonedRestore(e.newest, &e.mapClock); id != 0 {
+	if id := abandonedRestore(e.latest, &e.mapClock); id != 0 {
 		add((&kv.Restore{Step: kv.StepAbort, ID: id}).Op())
 	}
 	if at := e.compactionTarget(time.Now()); at > 0 {
@@ -490,8 +490,8 @@ func (e *primaryEpoch) housekeeping() (writes []*write) {
 // housekeepingTimer returns a channel that wakes an idle writer for housekeeping. It is nil if the map has neither a
 // history nor a restore that could grow old.
 func (e *primaryEpoch) housekeepingTimer() <-chan time.Time {
-	stage, _, _ := e.newest.Stage()
-	if from, _ := e.newest.History(); from == e.newest.Revision() && stage.ID == 0 {
+	stage, _, _ := e.latest.Stage()
+	if from, _ := e.latest.History(); from == e.latest.Revision() && stage.ID == 0 {
 		return nil
 	}
 	return time.After(historyMarkInterval)
@@ -509,9 +509,9 @@ func abandonedRestore(m *store.Map, c *mapClock) uint64 {
 // compactionTarget returns the revision up to which the history is to be compacted now, or 0. The history is
 // compacted if it is too old, or takes too much memory. A large compaction takes several steps.
 func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
-	from, bytes := e.newest.History()
+	from, bytes := e.latest.History()
 	if n := len(e.historyMarks); n == 0 || now.Sub(e.historyMarks[n-1].at) >= historyMarkInterval {
-		e.historyMarks = append(e.historyMarks, historyMark{now, e.newest.Revision()})
+		e.historyMarks = append(e.historyMarks, historyMark{now, e.latest.Revision()})
 	}
 	for now.Sub(e.historyMarks[0].at) > store.HistoryRetention {
 		e.compactTo, e.historyMarks = e.historyMarks[0].revision, e.historyMarks[1:]
@@ -521,17 +521,17 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 	publishedFrom, _ := e.published.view.Load().History()
 	if ofNode, ofMap := e.published.memory.excessHistory(bytes); publishedFrom == from && ofNode > 0 {
 		if ofMap > bytes/4 { // A node with less memory has joined. Compact in steps, without a pause between them.
-			e.compactTo = max(e.compactTo, e.newest.RevisionToFree(ofMap))
+			e.compactTo = max(e.compactTo, e.latest.RevisionToFree(ofMap))
 		}
-		to = max(e.compactTo, e.newest.RevisionToFree(bytes/4))
+		to = max(e.compactTo, e.latest.RevisionToFree(bytes/4))
 		if to <= from && ofNode > maxTailExcess {
-			to = e.newest.Revision() - (e.newest.Revision()-from)/2
+			to = e.latest.Revision() - (e.latest.Revision()-from)/2
 		}
 	}
 	if to <= from {
 		return 0
 	}
-	return e.newest.NextCompaction(to)
+	return e.latest.NextCompaction(to)
 }
 
 // mapClock gives the times in the records of an epoch. It continues from the time of the last record with the

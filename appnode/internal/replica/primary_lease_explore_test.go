@@ -40,7 +40,7 @@ const (
 type lockRule string
 
 const (
-	ruleAnswered  lockRule = "a lease counts from a record after its grant was answered"
+	ruleResponded lockRule = "a lease counts from a record after its grant was answered"
 	ruleBound     lockRule = "a lease counts from the upper bound of the clock"
 	ruleMargin    lockRule = "a lease of an earlier epoch has the margin"
 	ruleMarked    lockRule = "a renewal waits for its record"
@@ -60,7 +60,7 @@ type lockBounds struct{ waits, clockRecords, renewals, epochs, faults int8 }
 type lockFacts struct {
 	left  lockBounds
 	now   time.Duration
-	level protocol.Level // as the primary knows it
+	level protocol.FeatureLevel // as the primary knows it
 	epoch protocol.Epoch
 
 	asked, repeats bool          // Ann has sent her grant; she did not get its answer
@@ -80,15 +80,15 @@ type lockWorld struct {
 	without lockRule
 	clock   leaseClock
 	// states has the state after each record: the last but one committed, the last committed, and the uncommitted.
-	states []*store.View
+	states []*store.ReadView
 	from   *lockWorld
 	event  string
 }
 
-func (w *lockWorld) time() time.Time        { return time.Time{}.Add(w.now) }
-func (w *lockWorld) committed() *store.View { return w.states[1] }
-func (w *lockWorld) newest() *store.View    { return w.states[len(w.states)-1] }
-func (w *lockWorld) allCommitted() bool     { return len(w.states) == 2 }
+func (w *lockWorld) time() time.Time            { return time.Time{}.Add(w.now) }
+func (w *lockWorld) committed() *store.ReadView { return w.states[1] }
+func (w *lockWorld) latest() *store.ReadView    { return w.states[len(w.states)-1] }
+func (w *lockWorld) allCommitted() bool         { return len(w.states) == 2 }
 
 func (w *lockWorld) must(err error) {
 	if err != nil {
@@ -98,14 +98,14 @@ func (w *lockWorld) must(err error) {
 
 // write appends one record.
 func (w *lockWorld) write(apply func(*store.Map, protocol.Position) error) *store.Map {
-	m := w.newest().Map(0)
+	m := w.latest().Map(0)
 	w.must(apply(m, protocol.Position{Epoch: w.epoch, Seq: m.Position().Seq + 1}))
-	w.states = append(slices.Clip(w.states), m.View())
+	w.states = append(slices.Clip(w.states), m.ReadView())
 	return m
 }
 
 func (w *lockWorld) execute(t *kv.Txn) {
-	if w.newest().NeedsFirstClockRecord(t) && (w.level >= leaseClockLevel || w.without == ruleLevel) {
+	if w.latest().NeedsFirstClockRecord(t) && (w.level >= leaseClockLevel || w.without == ruleLevel) {
 		w.recordClock()
 	}
 	w.write(func(m *store.Map, pos protocol.Position) error {
@@ -117,8 +117,8 @@ func (w *lockWorld) execute(t *kv.Txn) {
 
 func (w *lockWorld) recordClock() {
 	r := w.clock.reading(w.committed().Position().Seq, w.time())
-	if w.without == ruleAnswered {
-		r.Answered = w.newest().Position().Seq
+	if w.without == ruleResponded {
+		r.Responded = w.latest().Position().Seq
 	}
 	if w.without == ruleBound {
 		r.Start = r.Elapsed
@@ -131,14 +131,14 @@ func (w *lockWorld) recordClock() {
 // take grants a lease. Holding it stands for holding the lock.
 func (w *lockWorld) take(id kv.LeaseID) {
 	w.execute(&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Lease: id, TTL: lockTTL}}})
-	w.clock.start(id, leaseTimer{ttl: lockTTL, grantSeq: w.newest().Position().Seq, mayHoldLock: true}, w.time())
+	w.clock.start(id, leaseTimer{ttl: lockTTL, grantSeq: w.latest().Position().Seq, mayHoldLock: true}, w.time())
 }
 
-func annHas(v *store.View) bool { return v.LeaseTime(annsLease).TTL != 0 }
+func annHas(v *store.ReadView) bool { return v.LeaseTime(annsLease).TTL != 0 }
 
 // pass begins a round, which is confirmed at once, and lets time pass.
 func (w *lockWorld) pass(d time.Duration) {
-	w.clock.addRound(leaseRound{uint64(w.now), w.time(), w.newest().Position().Seq})
+	w.clock.addRound(leaseRound{uint64(w.now), w.time(), w.latest().Position().Seq})
 	w.advance()
 	w.now += d
 }
@@ -167,11 +167,11 @@ func (w *lockWorld) commitAll() {
 }
 
 // beginEpoch lets a primary take over that has these states. It commits them with its epoch-start.
-func (w *lockWorld) beginEpoch(states []*store.View, fork []byte) {
+func (w *lockWorld) beginEpoch(states []*store.ReadView, fork []byte) {
 	w.states, w.epoch = states, w.epoch+1
 	w.repeats, w.grantWaits = w.repeats || w.grantWaits, false
 	w.recordQueued = w.recordQueued && w.without == ruleOwnEpoch
-	w.clock.resume(w.newest().Map(0), w.time())
+	w.clock.resume(w.latest().Map(0), w.time())
 	m := w.write(func(m *store.Map, pos protocol.Position) error { return m.ApplyEpochStart(pos, fork) })
 	if fork != nil {
 		w.clock.restartAll(m, w.time())
@@ -215,7 +215,7 @@ func annsEvents() []lockEvent {
 	return []lockEvent{
 		when("Ann asks", func(w *lockWorld) bool { return !w.asked }, func(w *lockWorld) {
 			w.take(annsLease)
-			w.asked, w.grantWaits, w.grantSeq = true, true, w.newest().Position().Seq
+			w.asked, w.grantWaits, w.grantSeq = true, true, w.latest().Position().Seq
 		}),
 		when("her answer will be lost", func(w *lockWorld) bool {
 			return w.grantWaits && !w.repeats && spend(&w.left.faults)
@@ -238,7 +238,7 @@ func annsEvents() []lockEvent {
 		when("the renewal is answered", func(w *lockWorld) bool {
 			state := w.committed()
 			if w.without == ruleCommitted {
-				state = w.newest()
+				state = w.latest()
 			}
 			return w.renewing && annHas(w.committed()) && annHas(state) &&
 				(!state.LeaseTime(annsLease).Unrenewed || w.skipsRecord())
@@ -258,11 +258,11 @@ func primarysEvents() []lockEvent {
 		}),
 		when("a record is committed", func(w *lockWorld) bool { return !w.allCommitted() }, (*lockWorld).commit),
 		when("the clock is recorded", func(w *lockWorld) bool {
-			return w.newest().HasUnrenewedLease() && spend(&w.left.clockRecords)
+			return w.latest().HasUnrenewedLease() && spend(&w.left.clockRecords)
 		}, (*lockWorld).recordClock),
 		when("the renewal is recorded", func(w *lockWorld) bool { return w.recordQueued }, func(w *lockWorld) {
 			w.recordQueued = false
-			if w.newest().LeaseTime(annsLease).Unrenewed {
+			if w.latest().LeaseTime(annsLease).Unrenewed {
 				w.write(func(m *store.Map, pos protocol.Position) error {
 					return m.ApplyRenewal(pos, store.AppendRenewal(nil, annsLease))
 				})
@@ -272,11 +272,11 @@ func primarysEvents() []lockEvent {
 			return w.recordQueued && spend(&w.left.faults)
 		}, func(w *lockWorld) { w.recordQueued = false }),
 		when("a batch that ends her lease is refused", func(w *lockWorld) bool {
-			return annHas(w.newest()) && spend(&w.left.faults)
+			return annHas(w.latest()) && spend(&w.left.faults)
 		}, func(w *lockWorld) {
 			delete(w.clock.leases, annsLease)
-			w.clock.reconcile(w.newest().Map(0), w.time())
-			if l, t := w.newest().LeaseTime(annsLease), w.clock.leases[annsLease]; l.Counts && w.without == ruleUndone {
+			w.clock.reconcile(w.latest().Map(0), w.time())
+			if l, t := w.latest().LeaseTime(annsLease), w.clock.leases[annsLease]; l.Counts && w.without == ruleUndone {
 				t.startedAt = l.Start
 				w.clock.leases[annsLease] = t
 			}
@@ -285,7 +285,7 @@ func primarysEvents() []lockEvent {
 			return spend(&w.left.faults)
 		}, func(w *lockWorld) { w.level = leaseClockLevel - w.level }),
 		when("her lease runs out, and Bob takes the lock", func(w *lockWorld) bool {
-			return w.allCommitted() && annHas(w.newest())
+			return w.allCommitted() && annHas(w.latest())
 		}, func(w *lockWorld) {
 			for t := w.clock.leases[annsLease]; ; w.now += min(maxLeaseStep, t.lifetime()-(w.clock.elapsed-t.startedAt)) {
 				w.pass(0)
@@ -302,7 +302,7 @@ func epochEvents() []lockEvent {
 	events := []lockEvent{
 		// A seal whose record is refused is a failover in which all is committed.
 		when("a switchover", func(w *lockWorld) bool {
-			return w.newest().HasUnrenewedLease() && spend(&w.left.epochs)
+			return w.latest().HasUnrenewedLease() && spend(&w.left.epochs)
 		}, func(w *lockWorld) {
 			w.recordClock()
 			w.commitAll()
@@ -317,8 +317,8 @@ func epochEvents() []lockEvent {
 				fork = nil
 			}
 			w.renewing, w.renewedAt = false, 0
-			w.beginEpoch([]*store.View{w.states[0], w.states[0]}, fork)
-			w.states = []*store.View{w.newest(), w.newest()} // The next override has a fork of its own.
+			w.beginEpoch([]*store.ReadView{w.states[0], w.states[0]}, fork)
+			w.states = []*store.ReadView{w.latest(), w.latest()} // The next override has a fork of its own.
 		}),
 	}
 	for kept := range maxStates {
@@ -349,7 +349,7 @@ type lockKey struct {
 func (w *lockWorld) key() lockKey {
 	k := lockKey{
 		lockFacts: w.lockFacts, elapsed: w.clock.elapsed, counted: w.clock.countedUntil, timer: w.clock.leases[annsLease],
-		committed: w.committed().Position().Seq, last: w.newest().Position().Seq,
+		committed: w.committed().Position().Seq, last: w.latest().Position().Seq,
 	}
 	for i, r := range w.clock.rounds {
 		k.rounds[i].at, k.rounds[i].seq = time.Duration(r.number), r.lastSeq
@@ -373,11 +373,11 @@ func (w *lockWorld) trace() string {
 // the lock sooner than if the last epoch had started Ann's lease anew.
 func exploreLock(t *testing.T, bounds lockBounds, without lockRule) (trace string, states, sooner int) {
 	events := slices.Concat(annsEvents(), primarysEvents(), epochEvents())
-	empty := store.NewMap().View()
+	empty := store.NewMap().ReadView()
 	var queue []*lockWorld
 	for level := range leaseClockLevel + 1 {
 		w := &lockWorld{lockFacts: lockFacts{left: bounds, level: level}, t: t, without: without}
-		w.beginEpoch([]*store.View{empty, empty}, nil)
+		w.beginEpoch([]*store.ReadView{empty, empty}, nil)
 		queue = append(queue, w)
 	}
 	seen := map[lockKey]bool{}
@@ -428,7 +428,7 @@ func TestALockNeverHasTwoHolders(t *testing.T) {
 func TestALockNeedsEachRule(t *testing.T) {
 	testsize.FullOnly(t)
 	for _, rule := range []lockRule{
-		ruleAnswered, ruleBound, ruleMargin, ruleMarked, ruleCommitted, ruleOwnEpoch, ruleUndone, ruleLevel, ruleState,
+		ruleResponded, ruleBound, ruleMargin, ruleMarked, ruleCommitted, ruleOwnEpoch, ruleUndone, ruleLevel, ruleState,
 		ruleOverride, ruleRepeated,
 	} {
 		bounds := lockBounds{waits: 1, clockRecords: 2, renewals: 1, epochs: 1}
@@ -445,4 +445,4 @@ func TestALockNeedsEachRule(t *testing.T) {
 }
 
 // leaseClockLevel is the feature level below which a primary of 0.2.0 writes no first clock record.
-const leaseClockLevel protocol.Level = 1
+const leaseClockLevel protocol.FeatureLevel = 1

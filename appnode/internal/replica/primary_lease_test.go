@@ -462,16 +462,16 @@ func TestTheOutcomeOfAGrantCanBeUnknown(t *testing.T) {
 func TestTheClockOfLeasesStandsStillUnderASeal(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.keep("k", ttl)
-		began, sealed := time.Now(), time.Duration(0)
+		began, quiesced := time.Now(), time.Duration(0)
 		for range 5 {
-			_, err := a.replica.Seal(t.Context(), 1, b.dir.UUID())
+			_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
 			require.NoError(t, err)
-			sealed += a.write("l", "v").took // it waits until the seal ends by itself
+			quiesced += a.write("l", "v").took // it waits until the seal ends by itself
 			time.Sleep(30 * time.Millisecond)
 		}
-		require.Greater(t, sealed, time.Second)
+		require.Greater(t, quiesced, time.Second)
 		a.holds("k")
-		require.GreaterOrEqual(t, time.Since(began), ttl+sealed)
+		require.GreaterOrEqual(t, time.Since(began), ttl+quiesced)
 	})
 }
 
@@ -552,7 +552,7 @@ func TestTheQueueKeepsNoRequests(t *testing.T) {
 		require.NoError(t, g.queue.add(w))
 	}
 	require.NoError(t, g.queue.add(&write{queuedAt: time.Now()}))
-	taken, _ := g.dequeue(journal.MarkSize + 5*journal.RecordHeader)
+	taken, _ := g.dequeue(journal.BatchHeaderSize + 5*journal.RecordHeader)
 	require.Len(t, taken, 5)
 	core := g.core.lock()
 	g.expireWrites(core, time.Now(), time.Minute) // four have waited for longer

@@ -106,8 +106,8 @@ func (s *streams) nextOutgoing(c *standbyConn) outgoing {
 // gather returns what a standby is missing, and notes it as sent. Records from the journal are noted later, by
 // readJournal.
 func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
-	if c.refusal != nil {
-		return outgoing{trailer: c.refusal, closeAfter: true}
+	if c.rejection != nil {
+		return outgoing{trailer: c.rejection, closeAfter: true}
 	}
 	if s.epoch != c.epoch || c.needsSnapshot {
 		return outgoing{empty: true}
@@ -137,7 +137,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 		c.trailingCommits++
 		out.trailer = frame.AppendNumber(out.trailer, frameCommit, c.epoch, uint64(commit))
 	}
-	if n := core.Primary().NewestRound(); n > c.sentConfirm && c.takesConfirm(core) {
+	if n := core.Primary().LatestRound(); n > c.sentConfirm && c.takesConfirm(core) {
 		c.sentConfirm, c.trailingCommits = n, 0
 		out.trailer = frame.AppendNumber(out.trailer, frameConfirm, c.epoch, n)
 	}
@@ -248,7 +248,7 @@ func (s *streams) add(_ *lockedCore, c chunk) { s.recent.add(c) }
 
 func (s *streams) wakeSenders(_ *lockedCore) {
 	for _, c := range s.conns {
-		c.wake.Ring()
+		c.wake.Notify()
 	}
 }
 
@@ -275,9 +275,9 @@ const commitDelay = 5 * time.Millisecond
 func (s *streams) scheduleCommit(core *lockedCore) {
 	for _, c := range s.conns {
 		switch {
-		case !core.Primary().InView(c.uuid):
+		case !core.Primary().InMaximalSet(c.uuid):
 			// This standby cannot end the delay. If the primary is alone, a query causes no confirm round.
-			c.wake.Ring()
+			c.wake.Notify()
 		case !c.commitScheduled:
 			c.commitScheduled = true
 			c.commitTimer.Reset(commitDelay)
@@ -296,7 +296,7 @@ func (s *streams) push() {
 	core := s.core.lock()
 	for _, c := range s.conns {
 		if !s.mayPush(core, c) {
-			c.wake.Ring()
+			c.wake.Notify()
 		} else if out := s.gather(core, c); !out.empty {
 			c.pushing = true
 			pushes = append(pushes, pendingPush{c, out})
@@ -314,7 +314,7 @@ func (s *streams) push() {
 // mayPush reports whether the connection is free, and its socket certainly takes all that is missing without
 // blocking.
 func (s *streams) mayPush(core *lockedCore, c *standbyConn) bool {
-	if c.sending || c.pushing || c.refusal != nil || !c.isDrained(core) {
+	if c.sending || c.pushing || c.rejection != nil || !c.isDrained(core) {
 		return false
 	}
 	if c.next > core.Last().Seq {
@@ -326,7 +326,7 @@ func (s *streams) mayPush(core *lockedCore, c *standbyConn) bool {
 
 // isDrained reports whether the standby has read all that was sent, except for a commit frame or two.
 func (c *standbyConn) isDrained(_ *lockedCore) bool {
-	return !c.wasChained && len(c.unacked) == 0 && c.answeredConfirm == c.sentConfirm && c.trailingCommits <= 1
+	return !c.wasChained && len(c.unacked) == 0 && c.respondedConfirm == c.sentConfirm && c.trailingCommits <= 1
 }
 
 // endPush returns the connection to its sender.
@@ -334,7 +334,7 @@ func (s *streams) endPush(c *standbyConn) {
 	core := s.core.lock()
 	defer core.unlock()
 	if c.senderWaits {
-		c.wake.Ring()
+		c.wake.Notify()
 	}
 	c.pushing, c.senderWaits = false, false
 }

@@ -120,7 +120,7 @@ func TestWhatMayBePushed(t *testing.T) {
 			"records came by a chain":  {1, &standbyConn{wasChained: true}, false},
 			"the sender writes":        {1, &standbyConn{sending: true}, false},
 			"another goroutine writes": {1, &standbyConn{pushing: true}, false},
-			"the stream is to end":     {1, &standbyConn{refusal: []byte{1}}, false},
+			"the stream is to end":     {1, &standbyConn{rejection: []byte{1}}, false},
 		} {
 			var s streams
 			s.add(core, chunk{last, last, make([]byte, test.bytes)})
@@ -196,7 +196,7 @@ func TestNoReadWaitsForTheDelayedCommit(t *testing.T) {
 			read := c.reads("k")
 			release()
 			began := time.Now()
-			require.Equal(t, answered{value: "v"}, <-read)
+			require.Equal(t, responded{value: "v"}, <-read)
 			require.Zero(t, time.Since(began))
 		})
 	})

@@ -28,8 +28,8 @@ import (
 const (
 	// helloTimeout bounds the handshake of a stream at the primary.
 	helloTimeout = 2 * time.Second
-	// bootQueryTimeout bounds the question which boot runs at an address.
-	bootQueryTimeout = 500 * time.Millisecond
+	// incarnationQueryTimeout bounds the question which boot runs at an address.
+	incarnationQueryTimeout = 500 * time.Millisecond
 	// silenceTimeout is how long either side of a stream waits for a frame. Even a resting primary sends a confirm
 	// each second. A passive follower gets fewer, and its stream has a longer timeout: see [linkLimitsOf].
 	silenceTimeout = 2 * time.Second
@@ -60,8 +60,8 @@ type streams struct {
 	retentions []*retention
 	// unreadableFrom is the highest seq at which a read of the journal has failed, or 0.
 	unreadableFrom protocol.Seq
-	// followersHeard has when each follower last answered in that epoch. It outlasts their connections.
-	followersHeard map[protocol.UUID]time.Time
+	// asyncStandbysHeard has when each follower last answered in that epoch. It outlasts their connections.
+	asyncStandbysHeard map[protocol.UUID]time.Time
 }
 
 // standbyConn is the primary's end of one standby's stream.
@@ -70,7 +70,7 @@ type standbyConn struct {
 	epoch  protocol.Epoch
 	uuid   protocol.UUID
 	conn   net.Conn
-	wake   wake.Bell     // wakes the sender
+	wake   wake.Notifier // wakes the sender
 	done   chan struct{} // closed with the connection
 	once   sync.Once
 	limits linkLimits
@@ -79,20 +79,20 @@ type standbyConn struct {
 	commitTimer *time.Timer
 
 	// The core's lock guards all fields below. These say what was sent and answered.
-	next            protocol.Seq // the next record to send
-	acked           protocol.Seq // the standby has the records up to here on disk
-	unacked         []sentRun
-	unackedBytes    int64
-	window          int64 // no further records are sent once unackedBytes has reached it
-	sentCommit      protocol.Seq
-	sentConfirm     uint64
-	nextConfirmAt   time.Time // until then, confirms that no round waits for are left out
-	answeredConfirm uint64
-	trailingCommits int  // commit frames since the last records or confirm; a standby does not answer them
-	commitScheduled bool // commitTimer runs for a commit seq that is not sent yet
+	next             protocol.Seq // the next record to send
+	acked            protocol.Seq // the standby has the records up to here on disk
+	unacked          []sentRun
+	unackedBytes     int64
+	window           int64 // no further records are sent once unackedBytes has reached it
+	sentCommit       protocol.Seq
+	sentConfirm      uint64
+	nextConfirmAt    time.Time // until then, confirms that no round waits for are left out
+	respondedConfirm uint64
+	trailingCommits  int  // commit frames since the last records or confirm; a standby does not answer them
+	commitScheduled  bool // commitTimer runs for a commit seq that is not sent yet
 
 	// These say what is to be sent.
-	refusal       []byte // if set, the last frame before the connection is closed
+	rejection     []byte // if set, the last frame before the connection is closed
 	needsSnapshot bool   // nothing is sent: the standby fetches a snapshot, and connects again
 	chained       bool   // another standby sends the records, and the primary only announces them
 	wasChained    bool   // chained is or was set, so an acknowledgement may be for records from elsewhere
@@ -117,13 +117,13 @@ func (c *standbyConn) close() {
 	})
 }
 
-// refuse has the sender end the stream. The last frame carries config, from which the standby learns its next
+// reject has the sender end the stream. The last frame carries config, from which the standby learns its next
 // primary.
-func (c *standbyConn) refuse(_ *lockedCore, config protocol.MapConfig) {
-	c.refusal = encodeJSON(frameRefuse, config.Epoch, refuseMessage{
+func (c *standbyConn) reject(_ *lockedCore, config protocol.MapConfig) {
+	c.rejection = encodeJSON(frameReject, config.Epoch, rejectMessage{
 		V: wire.Format, Code: problem.NotPrimary, Detail: "this node is not the primary any more", Config: &config,
 	})
-	c.wake.Ring()
+	c.wake.Notify()
 }
 
 // linkLimits says how fast a standby must be to keep its stream.
@@ -138,24 +138,24 @@ type linkLimits struct {
 // linkLimitsOf returns the limits for the standby u. If a follower is at either end, the link may be slow. It then
 // gets more time, and smaller frames, because a break loses the incomplete frame. With more time it needs fewer confirms.
 func linkLimitsOf(config protocol.MapConfig, u protocol.UUID) linkLimits {
-	if config.IsFollower(u) || config.IsFollower(config.Primary.UUID) {
-		return linkLimits{protocol.FollowerSilence, protocol.FollowerSilence, 64 << 10, protocol.FollowerInterval}
+	if config.IsAsync(u) || config.IsAsync(config.Primary.UUID) {
+		return linkLimits{protocol.AsyncStandbyTimeout, protocol.AsyncStandbyTimeout, 64 << 10, protocol.AsyncHeartbeatInterval}
 	}
 	return linkLimits{silenceTimeout, sendTimeout, maxFrameBytes, 0}
 }
 
 // begin prepares the streams for a new epoch.
 func (s *streams) begin(_ *lockedCore, epoch protocol.Epoch) {
-	s.epoch, s.followersHeard = epoch, map[protocol.UUID]time.Time{}
+	s.epoch, s.asyncStandbysHeard = epoch, map[protocol.UUID]time.Time{}
 	s.recent.clear()
 }
 
 // end ends all streams and transfers of snapshots when the role ends. Each standby is sent config first.
 func (s *streams) end(core *lockedCore, config protocol.MapConfig) {
-	s.epoch, s.followersHeard = 0, nil
+	s.epoch, s.asyncStandbysHeard = 0, nil
 	s.recent.clear()
 	for _, c := range s.conns {
-		c.refuse(core, config)
+		c.reject(core, config)
 	}
 	for _, r := range s.retentions {
 		s.endTransfers(core, r.standby)
@@ -189,7 +189,7 @@ func (o *Options) sampled(level zerolog.Level) *zerolog.Event {
 // serve runs a standby's stream until its connection ends.
 func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // A standby's frames are short.
-	if frame.IsRefusal(err) {
+	if frame.IsRejection(err) {
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("stream not opened")
 	}
 	if err != nil {
@@ -204,20 +204,20 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	hello, err := s.opts.parseHello(h, payload)
 	if err != nil {
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", hello.Name).Msg("standby refused")
-		refusal := refuseMessage{V: wire.Format, Code: problem.CodeOf(err), Detail: err.Error()}
-		_, _ = conn.Write(encodeJSON(frameRefuse, 0, refusal))
+		rejection := rejectMessage{V: wire.Format, Code: problem.CodeOf(err), Detail: err.Error()}
+		_, _ = conn.Write(encodeJSON(frameReject, 0, rejection))
 		return
 	}
 	if hello.Config != nil {
 		s.core.assign(*hello.Config)
 	}
-	c, answer := s.handshake(req.Context(), conn, h.Epoch, hello)
+	c, response := s.handshake(req.Context(), conn, h.Epoch, hello)
 	if c == nil {
-		_, _ = conn.Write(answer)
+		_, _ = conn.Write(response)
 		return
 	}
 	defer s.remove(c)
-	if _, err := conn.Write(answer); err != nil {
+	if _, err := conn.Write(response); err != nil {
 		return
 	}
 	s.opts.sampled(zerolog.InfoLevel).Str("standby", hello.Name).Uint64("from", uint64(c.next)).
@@ -239,25 +239,25 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 func (s *streams) handshake(
 	ctx context.Context, conn net.Conn, epoch protocol.Epoch, m helloMessage,
 ) (*standbyConn, []byte) {
-	h := replication.Hello{UUID: m.UUID, Boot: m.Boot, Epoch: epoch, Last: m.Last, Boundaries: m.Boundaries}
+	h := replication.Hello{UUID: m.UUID, Incarnation: m.Incarnation, Epoch: epoch, Last: m.Last, Boundaries: m.Boundaries}
 	core := s.core.lock()
 	id := core.newConnID()
 	core.unlock()
-	c, answer, ask := s.handleHello(conn, id, h, m)
+	c, response, ask := s.handleHello(conn, id, h, m)
 	if ask == "" {
-		return c, answer
+		return c, response
 	}
-	ctx, cancel := context.WithTimeout(ctx, bootQueryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, incarnationQueryTimeout)
 	defer cancel()
-	boot, err := s.opts.BootAt(ctx, ask)
-	if err != nil || boot != (protocol.ReplicaBoot{UUID: m.UUID, Boot: m.Boot}) {
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Boot).
+	incarnation, err := s.opts.BootAt(ctx, ask)
+	if err != nil || incarnation != (protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}) {
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Incarnation).
 			Str("address", ask).Msg("standby refused: another copy of its data directory is in sync")
-		return nil, answer
+		return nil, response
 	}
 	h.VerifiedAddress = ask
-	c, answer, _ = s.handleHello(conn, id, h, m)
-	return c, answer
+	c, response, _ = s.handleHello(conn, id, h, m)
+	return c, response
 }
 
 // handleHello passes a hello to the state machine, and registers the connection if it is accepted. If ask is set, the
@@ -268,23 +268,23 @@ func (s *streams) handleHello(
 	core := s.core.lock()
 	defer core.unlock()
 	config := core.MapConfig()
-	answer := replication.HelloAnswer{Refused: problem.NotPrimary}
+	response := replication.HelloResponse{Rejected: problem.NotPrimary}
 	if !core.closed {
-		answer = core.Primary().Hello(id, h, time.Now())
+		response = core.Primary().Hello(id, h, time.Now())
 	}
-	if answer.Refused != "" {
-		text := answer.Why
+	if response.Rejected != "" {
+		text := response.Why
 		if text == "" {
 			text = fmt.Sprintf("%s accepted epoch %d and %s is in epoch %d as %s",
 				m.Name, h.Epoch, s.opts.Name, core.Accepted(), core.State())
 		}
-		return nil, encodeJSON(frameRefuse, core.Accepted(), refuseMessage{
-			V: wire.Format, Code: answer.Refused, Detail: text, Config: &config,
-		}), answer.AddressToVerify
+		return nil, encodeJSON(frameReject, core.Accepted(), rejectMessage{
+			V: wire.Format, Code: response.Rejected, Detail: text, Config: &config,
+		}), response.AddressToVerify
 	}
 	c = &standbyConn{
-		id: id, epoch: answer.Epoch, uuid: m.UUID, conn: conn, limits: linkLimitsOf(config, m.UUID),
-		wake: wake.NewBell(), done: make(chan struct{}), next: answer.CommonEnd + 1, acked: answer.CommonEnd,
+		id: id, epoch: response.Epoch, uuid: m.UUID, conn: conn, limits: linkLimitsOf(config, m.UUID),
+		wake: wake.NewNotifier(), done: make(chan struct{}), next: response.CommonEnd + 1, acked: response.CommonEnd,
 		commitTimer: time.NewTimer(commitDelay),
 		sending:     true, // Nothing may be pushed before the welcome is written.
 	}
@@ -292,14 +292,14 @@ func (s *streams) handleHello(
 	s.records.published.memory.setConfig(config)
 	s.onHello(core)
 	c.window = s.records.published.memory.window(m.UUID)
-	c.needsSnapshot = s.needsSnapshot(core, answer.CommonEnd) || s.isTooMuchToReplay(core, m.UUID, answer.CommonEnd)
+	c.needsSnapshot = s.needsSnapshot(core, response.CommonEnd) || s.isTooMuchToReplay(core, m.UUID, response.CommonEnd)
 	s.conns[id] = c
 	s.endTransfers(core, m.UUID)
-	c.wake.Ring() // The standby needs the commit seq, and the confirm in flight.
-	s.core.wake.Ring()
-	welcome := welcomeMessage{V: wire.Format, CommonEnd: answer.CommonEnd, Snapshot: c.needsSnapshot}
+	c.wake.Notify() // The standby needs the commit seq, and the confirm in flight.
+	s.core.wake.Notify()
+	welcome := welcomeMessage{V: wire.Format, CommonEnd: response.CommonEnd, Snapshot: c.needsSnapshot}
 	welcome.Memory = s.opts.Siblings.Memory().MemoryLimits
-	return c, encodeJSON(frameWelcome, answer.Epoch, welcome), ""
+	return c, encodeJSON(frameWelcome, response.Epoch, welcome), ""
 }
 
 // needsSnapshot reports whether a standby cannot catch up from the journal after commonEnd. Either the journal begins
@@ -355,8 +355,8 @@ func (s *streams) readFrames(c *standbyConn, in *bufio.Reader) error {
 
 func (s *streams) handleFrame(c *standbyConn, h frame.Header, payload []byte) error {
 	switch h.Type {
-	case frameTrouble:
-		s.handleTrouble(c, h.Epoch, string(payload))
+	case frameFault:
+		s.handleFault(c, h.Epoch, string(payload))
 		return nil
 	case frameMemory:
 		var report usage
@@ -365,8 +365,8 @@ func (s *streams) handleFrame(c *standbyConn, h frame.Header, payload []byte) er
 		}
 		s.records.published.memory.setReported(c.uuid, report)
 		return nil
-	case frameRefuse:
-		return s.core.handleRefusal(h, payload)
+	case frameReject:
+		return s.core.handleRejection(h, payload)
 	}
 	n, err := frame.Number(payload)
 	if err != nil {
@@ -409,7 +409,7 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Behind: behind}, now)
 	s.onProgress(core, before)
 	if c.next <= core.Last().Seq {
-		c.wake.Ring() // The sender may have stopped at windowBytes.
+		c.wake.Notify() // The sender may have stopped at windowBytes.
 	}
 	return nil
 }
@@ -418,7 +418,7 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number uint64) {
 	core := s.core.lock()
 	defer core.unlock()
-	c.answeredConfirm = max(c.answeredConfirm, number)
+	c.respondedConfirm = max(c.respondedConfirm, number)
 	s.noteHeard(core, c, time.Now())
 	core.Primary().Confirmed(c.id, epoch, number)
 	s.onProgress(core, core.Commit())
@@ -426,19 +426,19 @@ func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number u
 
 // noteHeard notes the time of an answer if the standby is a follower.
 func (s *streams) noteHeard(core *lockedCore, c *standbyConn, now time.Time) {
-	if s.epoch == c.epoch && core.MapConfig().IsFollower(c.uuid) {
-		s.followersHeard[c.uuid] = now
+	if s.epoch == c.epoch && core.MapConfig().IsAsync(c.uuid) {
+		s.asyncStandbysHeard[c.uuid] = now
 	}
 }
 
-// handleTrouble handles a standby's report that its disk is full or has failed.
-func (s *streams) handleTrouble(c *standbyConn, epoch protocol.Epoch, text string) {
+// handleFault handles a standby's report that its disk is full or has failed.
+func (s *streams) handleFault(c *standbyConn, epoch protocol.Epoch, text string) {
 	s.opts.sampled(zerolog.WarnLevel).Str("standby", s.opts.NameOf(c.uuid)).Str("trouble", text).
 		Msg("standby cannot hold records")
 	core := s.core.lock()
 	defer core.unlock()
 	before := core.Commit()
-	core.Primary().Trouble(c.id, epoch, text, time.Now())
+	core.Primary().Fault(c.id, epoch, text, time.Now())
 	s.onProgress(core, before)
 }
 
@@ -456,7 +456,7 @@ func (s *streams) handleFrom(c *standbyConn, from protocol.Seq) error {
 	}
 	// More records may have reached the standby since it asked.
 	c.next, c.unacked, c.unackedBytes = max(from, c.acked+1), nil, 0
-	c.wake.Ring()
+	c.wake.Notify()
 	return nil
 }
 
@@ -477,19 +477,19 @@ type retention struct {
 	standby protocol.UUID
 
 	// The core's lock guards the fields below.
-	state     *store.View // nil if the transfer cannot be resumed
-	senders   int         // can exceed 1, because the connection from before a break may still be open
-	expiresAt time.Time   // applies only while there are no senders
+	state     *store.ReadView // nil if the transfer cannot be resumed
+	senders   int             // can exceed 1, because the connection from before a break may still be open
+	expiresAt time.Time       // applies only while there are no senders
 }
 
 // beginTransfer returns the retention for a new transfer of a snapshot. The state is kept only if the configuration
 // wants a copy at that standby. The caller must call finishSending.
-func (s *streams) beginTransfer(seq protocol.Seq, standby protocol.UUID, state *store.View) *retention {
+func (s *streams) beginTransfer(seq protocol.Seq, standby protocol.UUID, state *store.ReadView) *retention {
 	r := &retention{seq: seq, id: rand.Text(), standby: standby, senders: 1}
 	core := s.core.lock()
 	defer core.unlock()
 	s.endTransfers(core, standby)
-	if core.MapConfig().WantsCopy(standby) {
+	if core.MapConfig().WantsReplica(standby) {
 		r.state = state
 	}
 	s.retentions = append(s.retentions, r)
@@ -497,7 +497,7 @@ func (s *streams) beginTransfer(seq protocol.Seq, standby protocol.UUID, state *
 }
 
 // resumeTransfer is beginTransfer after a break. It returns nil if the state is no longer kept.
-func (s *streams) resumeTransfer(id string) (*retention, *store.View) {
+func (s *streams) resumeTransfer(id string) (*retention, *store.ReadView) {
 	core := s.core.lock()
 	defer core.unlock()
 	for _, r := range s.retentions {

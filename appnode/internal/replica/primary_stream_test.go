@@ -53,11 +53,11 @@ func (p *fakePeer) next() (frame.Header, []byte) {
 	return h, payload
 }
 
-// refused expects a last word of that code, and then the end.
-func (p *fakePeer) refused(code problem.Code) refuseMessage {
+// rejected expects a last word of that code, and then the end.
+func (p *fakePeer) rejected(code problem.Code) rejectMessage {
 	h, payload := p.next()
-	require.Equal(p.t, frameRefuse, h.Type)
-	var m refuseMessage
+	require.Equal(p.t, frameReject, h.Type)
+	var m rejectMessage
 	require.NoError(p.t, json.Unmarshal(payload, &m))
 	require.Equal(p.t, code, m.Code, m.Detail)
 	p.ended()
@@ -76,7 +76,7 @@ func (p *fakePeer) ended() {
 }
 
 func helloOf(m *member) helloMessage {
-	return helloMessage{V: wire.Format, Cluster: testCluster, UUID: m.dir.UUID(), Boot: m.dir.Boot(), Name: m.name}
+	return helloMessage{V: wire.Format, Cluster: testCluster, UUID: m.dir.UUID(), Incarnation: m.dir.Incarnation(), Name: m.name}
 }
 
 func TestHellosThatAreRefused(t *testing.T) {
@@ -100,7 +100,7 @@ func TestHellosThatAreRefused(t *testing.T) {
 				h := helloOf(b)
 				test.change(&h)
 				s.send(encodeJSON(frameHello, test.epoch, h))
-				s.refused(test.code)
+				s.rejected(test.code)
 				require.True(t, a.replica.Status().Serving)
 			})
 		})
@@ -113,7 +113,7 @@ func TestHelloBringsANewerRecord(t *testing.T) {
 		b.crash()
 		f.registry.mute("a", true)
 		rec := a.replica.MapConfig()
-		rec.Version, rec.Epoch, rec.Primary = rec.Version+1, rec.Epoch+1, b.boot()
+		rec.Version, rec.Epoch, rec.Primary = rec.Version+1, rec.Epoch+1, b.incarnation()
 		h := helloOf(b)
 		h.Config = &rec
 		s := callOn(t, f, a)
@@ -168,7 +168,7 @@ func TestHelloWithImpossibleBoundaries(t *testing.T) {
 			h := helloOf(b)
 			h.Last, h.Boundaries = 1<<60, bounds
 			s.send(encodeJSON(frameHello, 1, h))
-			s.refused(problem.BadRequest)
+			s.rejected(problem.BadRequest)
 			a.write("k", "v")
 		})
 	}
@@ -185,7 +185,7 @@ func TestSilentStranger(t *testing.T) {
 }
 
 // impostor answers a standby in the place of its primary.
-func impostor(t *testing.T, answer func(s *fakePeer)) func(f *fixture, b *member) {
+func impostor(t *testing.T, response func(s *fakePeer)) func(f *fixture, b *member) {
 	return func(f *fixture, b *member) {
 		host := f.net.Host("a")
 		ln, err := host.Listen(t.Context(), "a:1")
@@ -203,7 +203,7 @@ func impostor(t *testing.T, answer func(s *fakePeer)) func(f *fixture, b *member
 					s := &fakePeer{t, conn, in}
 					_, _ = conn.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + StreamProtocol + "\r\n\r\n"))
 					if _, _, err := frame.Read(in, nil); err == nil { // its hello
-						answer(s)
+						response(s)
 					}
 				}
 				_ = conn.Close()
@@ -247,7 +247,7 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 		{"a commit seq of the wrong size", func(last protocol.Seq) [][]byte {
 			return [][]byte{welcome(last), frame.Append(nil, frameCommit, 1, []byte{1})}
 		}},
-		{"a refusal that is no JSON", func(protocol.Seq) [][]byte { return [][]byte{frame.Append(nil, frameRefuse, 1, []byte("{"))} }},
+		{"a refusal that is no JSON", func(protocol.Seq) [][]byte { return [][]byte{frame.Append(nil, frameReject, 1, []byte("{"))} }},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			inPair(t, func(t *testing.T, f *fixture, a, b *member) {

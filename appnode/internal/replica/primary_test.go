@@ -27,11 +27,11 @@ func TestDeposedPrimaryTellsItsWriters(t *testing.T) {
 		release := a.disk.Stall("journal sync")
 		appended := a.begin(put("appended", "v"))
 		queued := a.begin(put("queued", "v"))
-		refused := a.begin(create("appended", "other"))
+		rejected := a.begin(create("appended", "other"))
 		f.registry.promote("b", "a")
 		require.Equal(t, problem.OutcomeUnknown, (<-appended).code())
 		require.Equal(t, problem.NotPrimary, (<-queued).code())
-		require.Equal(t, problem.NotPrimary, (<-refused).code(), "it was judged on what may be lost")
+		require.Equal(t, problem.NotPrimary, (<-rejected).code(), "it was judged on what may be lost")
 		_, err := a.read("appended")
 		require.Error(t, err)
 		release()
@@ -54,23 +54,23 @@ func TestRefusalWaitsForWhatItWasJudgedOn(t *testing.T) {
 				f.registry.mute("a", true)
 				f.net.Cut("b", "a") // b has it, and a does not learn so
 				write := a.begin(put("k", "v"))
-				refusal := a.begin(create("k", "other"))
+				rejection := a.begin(create("k", "other"))
 				nothing := a.begin(deletion("not there"))
 				time.Sleep(300 * time.Millisecond)
 				require.Empty(t, write)
-				require.Empty(t, refusal)
+				require.Empty(t, rejection)
 				require.Empty(t, nothing)
 				if !deposed {
 					f.net.HealAll()
 					require.NoError(t, (<-write).err)
-					require.Equal(t, failed, summary(<-refusal))
+					require.Equal(t, failed, summary(<-rejection))
 					require.Equal(t, "succeeded", summary(<-nothing))
 					return
 				}
 				f.registry.promote("b", "a")
 				f.registry.mute("a", false)
 				require.Equal(t, problem.OutcomeUnknown, (<-write).code())
-				require.Equal(t, problem.NotPrimary, (<-refusal).code())
+				require.Equal(t, problem.NotPrimary, (<-rejection).code())
 				require.Equal(t, problem.NotPrimary, (<-nothing).code())
 			})
 		})
@@ -142,12 +142,12 @@ func TestCallerGoesAway(t *testing.T) {
 
 func TestMinCopies(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.registry.settings.MinCopies = 2
+		f.registry.settings.MinReplicas = 2
 		a.write("two", "v")
 		b.crash()
 		f.registry.waitInSync("a")
 		out := <-a.begin(put("one", "v"))
-		require.Equal(t, problem.TooFewCopies, out.code())
+		require.Equal(t, problem.TooFewReplicas, out.code())
 		require.Zero(t, out.took, "it is refused at once")
 		got, err := a.read("two")
 		require.NoError(t, err)
@@ -182,8 +182,8 @@ func TestPrimaryThatWasLeft(t *testing.T) {
 		b.write("new", "v")
 		_, err := a.read("new")
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err), "no standby confirms that it is still the primary")
-		refusal := <-a.begin(deletion("not there"))
-		require.Equal(t, problem.NoPrimary, refusal.code(), "an answer without effect is confirmed like a read")
+		rejection := <-a.begin(deletion("not there"))
+		require.Equal(t, problem.NoPrimary, rejection.code(), "an answer without effect is confirmed like a read")
 		require.Equal(t, problem.OutcomeUnknown, (<-a.begin(put("old", "v"))).code())
 		require.Equal(t, problem.Overloaded, (<-a.begin(create("old", "w"))).code(), "it was judged on what may be lost")
 		f.net.HealBoth("a", "b")
@@ -214,10 +214,10 @@ func TestEndWhileWritesWait(t *testing.T) {
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
 		write := a.begin(put("k", "v"))
-		refusal := a.begin(create("k", "w"))
+		rejection := a.begin(create("k", "w"))
 		a.stop()
 		require.Equal(t, problem.OutcomeUnknown, (<-write).code())
-		require.Error(t, (<-refusal).err)
+		require.Error(t, (<-rejection).err)
 	})
 }
 
@@ -273,7 +273,7 @@ func TestNothingIsAnsweredUnderASeal(t *testing.T) {
 	for _, promoted := range []bool{true, false} {
 		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			a.write("before", "v")
-			at, err := a.replica.Seal(t.Context(), 1, b.dir.UUID())
+			at, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
 			require.NoError(t, err)
 			require.Equal(t, a.seq(), at.Seq)
 			written := a.begin(put("k", "v"))
@@ -339,7 +339,7 @@ func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
 		require.NoError(t, second.err)
 		require.Equal(t, first.Revision, second.Revision)
 		require.True(t, second.Repeated)
-		require.Equal(t, 2, second.Copies)
+		require.Equal(t, 2, second.Replicas)
 		require.Equal(t, problem.IDReused, (<-reused).code())
 		require.Equal(t, end+3, a.seq())
 	})
@@ -509,7 +509,7 @@ func TestWhatIsForgotten(t *testing.T) {
 // are enough.
 func TestRepeatOnTooFewCopies(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.registry.settings.MinCopies = 2
+		f.registry.settings.MinReplicas = 2
 		f.registry.tellAll()
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
@@ -518,13 +518,13 @@ func TestRepeatOnTooFewCopies(t *testing.T) {
 		f.registry.mute("a", false)
 		f.registry.waitInSync("a")
 		require.Equal(t, problem.OutcomeUnknown, (<-first).code())
-		require.Equal(t, problem.TooFewCopies, (<-a.begin(txn)).code())
+		require.Equal(t, problem.TooFewReplicas, (<-a.begin(txn)).code())
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
 		again := <-a.begin(txn)
 		require.NoError(t, again.err)
 		require.True(t, again.Repeated)
-		require.Equal(t, 2, again.Copies)
+		require.Equal(t, 2, again.Replicas)
 	})
 }
 
@@ -641,7 +641,7 @@ func (c *counter) look(key string) (*kv.Entry, bool) {
 // send sends two copies at a time, at times to two members, until one of them is
 // answered; the other goes on, and may come late.
 func (c *counter) send(txn *kv.Txn) (outcome, bool) {
-	answers := make(chan outcome, 1)
+	responses := make(chan outcome, 1)
 	for began := time.Now(); time.Since(began) < waitTimeout; {
 		for range 2 {
 			m := c.r.byUUID(c.r.registry.config().Primary.UUID)
@@ -656,7 +656,7 @@ func (c *counter) send(txn *kv.Txn) (outcome, bool) {
 				// again.
 				if out.err == nil {
 					select {
-					case answers <- out:
+					case responses <- out:
 					default:
 					}
 				} else if out.code() == problem.IDReused {
@@ -665,7 +665,7 @@ func (c *counter) send(txn *kv.Txn) (outcome, bool) {
 			})
 		}
 		select {
-		case out := <-answers:
+		case out := <-responses:
 			return out, true
 		case <-time.After(30 * time.Millisecond):
 		}

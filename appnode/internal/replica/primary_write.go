@@ -107,8 +107,8 @@ func (w *write) outcomeUnknown(why string) error {
 	return err
 }
 
-// refuseAll answers requests that are in no batch with err.
-func refuseAll(writes []*write, err error) {
+// rejectAll answers requests that are in no batch with err.
+func rejectAll(writes []*write, err error) {
 	for _, w := range writes {
 		w.done <- writeResult{err: err}
 	}
@@ -175,7 +175,7 @@ func (e *primaryEpoch) addToQueue(_ *lockedCore, w *write) error {
 	if err := e.queue.add(w); err != nil {
 		return err
 	}
-	e.wake.Ring()
+	e.wake.Notify()
 	return nil
 }
 
@@ -185,7 +185,7 @@ func (p *primary) hasEnoughCopies(core *lockedCore) bool {
 }
 
 func (p *primary) tooFewCopies(core *lockedCore) error {
-	return problem.RetryLater(problem.TooFewCopies,
+	return problem.RetryLater(problem.TooFewReplicas,
 		"%d replicas are in sync and at least %d must be before a write is taken",
 		len(core.MapConfig().InSync), p.settings.requiredCopies())
 }
@@ -240,29 +240,29 @@ func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 	}
 	behind := len(e.records.tail) >= maxUncommittedBatches ||
 		(e.uncommittedBytes >= minBufferBytes && e.uncommittedBytes >= e.published.memory.uncommittedLimit())
-	sealFollows := !behind && e.takeClockRecordForSeal(core)
+	quiesceFollows := !behind && e.takeClockRecordForQuiesce(core)
 	switch {
-	case !sealFollows && e.trySeal(core):
+	case !quiesceFollows && e.tryQuiesce(core):
 		return nil, 0 // The primary is sealed. If no standby takes over, primary.reopen wakes the writer.
 	case behind:
 		return nil, 0 // The standbys are too far behind. At the next commit, primary.answerBatch wakes the writer.
 	case !e.hasEnoughCopies(core):
-		e.refuseTxns(core, e.tooFewCopies(core))
+		e.rejectTxns(core, e.tooFewCopies(core))
 		internal = nil
 	}
-	if sealFollows || (e.newest.IsClockRecordDue(e.leaseClock.elapsed) && !e.space.full.Load()) {
+	if quiesceFollows || (e.latest.IsClockRecordDue(e.leaseClock.elapsed) && !e.space.full.Load()) {
 		internal = append(internal, newLeaseWrite(0))
 	}
 	_, size = e.measureBatch(math.MaxInt)
 	if len(internal) > 0 {
-		size = max(size, journal.MarkSize) + journalSize(internal)
+		size = max(size, journal.BatchHeaderSize) + journalSize(internal)
 	}
 	return internal, size
 }
 
-// refuseTxns answers the transactions in the queue with err. Renewal records stay in it.
-func (e *primaryEpoch) refuseTxns(_ *lockedCore, err error) {
-	refuseAll(e.queue.remove(func(w *write) bool { return w.txn != nil }), err)
+// rejectTxns answers the transactions in the queue with err. Renewal records stay in it.
+func (e *primaryEpoch) rejectTxns(_ *lockedCore, err error) {
+	rejectAll(e.queue.remove(func(w *write) bool { return w.txn != nil }), err)
 }
 
 // measureBatch returns how many requests from the front of the queue make the next batch, and its size in the
@@ -270,7 +270,7 @@ func (e *primaryEpoch) refuseTxns(_ *lockedCore, err error) {
 func (e *primaryEpoch) measureBatch(limit int) (n, size int) {
 	requestBytes := 0
 	for _, w := range e.queue.writes {
-		grown := max(size, journal.MarkSize) + w.size + journal.RecordHeader
+		grown := max(size, journal.BatchHeaderSize) + w.size + journal.RecordHeader
 		requestBytes += w.size
 		if (n > 0 && requestBytes > maxBatchBytes) || grown > limit {
 			break
@@ -289,21 +289,21 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	taken, othersWait := e.dequeue(size - journalSize(internal))
 	writes := append(internal, taken...)
 	if err != nil {
-		refusal := e.space.writeError()
+		rejection := e.space.writeError()
 		if !disk.IsFull(err) {
-			refusal = problem.RetryLater(problem.NotPrimary, "%s cannot write to its disk and gives up", e.opts.Name)
+			rejection = problem.RetryLater(problem.NotPrimary, "%s cannot write to its disk and gives up", e.opts.Name)
 		}
-		refuseAll(writes, refusal)
+		rejectAll(writes, rejection)
 		return disk.IsFull(err)
 	}
 	e.lastBatchShared = len(writes) > 1
 	if len(writes) == 0 {
 		return true // The requests have timed out meanwhile, or the epoch has ended.
 	}
-	b, rest, err := e.evaluate(writes, make([]byte, journal.MarkSize, size))
+	b, rest, err := e.evaluate(writes, make([]byte, journal.BatchHeaderSize, size))
 	if err != nil {
 		e.core.fail(err)
-		refuseAll(writes, problem.RetryLater(problem.NotPrimary, "%s has found itself broken and gives up", e.opts.Name))
+		rejectAll(writes, problem.RetryLater(problem.NotPrimary, "%s has found itself broken and gives up", e.opts.Name))
 		return false
 	}
 	if othersWait || len(rest) > 0 {
@@ -317,9 +317,9 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	err = e.append(b)
 	if e.space.markIfFull(err) {
 		// The batch was evaluated, but neither stored nor sent. Undo its effects.
-		e.newest = e.lastAppended.Map(e.opts.MaxBytes)
+		e.latest = e.lastAppended.Map(e.opts.MaxBytes)
 		core := e.core.lock()
-		e.leaseClock.reconcile(e.newest, time.Now())
+		e.leaseClock.reconcile(e.latest, time.Now())
 		core.unlock()
 		return true
 	}
@@ -348,14 +348,14 @@ func (e *primaryEpoch) requeue(rest []*write, costliest quota.Caller) {
 	core := e.core.lock()
 	defer core.unlock()
 	if e.hasEnded(core) {
-		refuseAll(rest, problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied"))
+		rejectAll(rest, problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied"))
 		return
 	}
 	if len(rest) > 0 {
 		e.queue.putBack(rest)
 	}
 	e.queue.moveToEnd(costliest)
-	e.wake.Ring()
+	e.wake.Notify()
 }
 
 // evaluatedWrite is a request with its result, which is held back until its batch is committed.
@@ -369,31 +369,31 @@ type evaluatedWrite struct {
 }
 
 // evaluate executes transactions in order on the newest state, and returns their batch. It appends the records to
-// buf, whose first journal.MarkSize bytes are left for the batch's header. A record can be much larger than its
+// buf, whose first journal.BatchHeaderSize bytes are left for the batch's header. A record can be much larger than its
 // request, and a small request can be costly. So evaluate stops when the batch is full or has taken batchSteps, and
 // returns the remaining writes. An error means that the state is broken.
 func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*write, err error) {
 	core := e.core.lock()
 	commit := e.records.publishedSeq(core) // These records carry it, for the standbys and for the next start.
 	core.unlock()
-	pos := protocol.Position{Epoch: e.epoch, Seq: e.newest.Position().Seq}
+	pos := protocol.Position{Epoch: e.epoch, Seq: e.latest.Position().Seq}
 	b = &batch{writes: make([]evaluatedWrite, 0, len(writes))}
 	b.chunk.first = pos.Seq + 1
-	e.newest.LimitDeletionBytes(e.published.memory.deletionsLimit())
-	e.newest.LimitRoom(e.published.memory.room())
-	e.newest.LimitAnswers(e.published.memory.answerBudget())
+	e.latest.LimitDeletionBytes(e.published.memory.deletionsLimit())
+	e.latest.LimitRoom(e.published.memory.room())
+	e.latest.LimitDedupCache(e.published.memory.answerBudget())
 	var payload []byte
 	now, steps := e.mapClock.now(), int64(0)
 	for i := 0; i < len(writes); i++ {
 		w := writes[i]
-		if len(buf) > journal.MarkSize+maxBatchBytes || (steps >= batchSteps && w.ctx != nil) {
+		if len(buf) > journal.BatchHeaderSize+maxBatchBytes || (steps >= batchSteps && w.ctx != nil) {
 			rest = writes[i:]
 			break
 		}
 		if rec := e.leaseRecord(w); rec.Kind != 0 {
 			pos.Seq++
 			rec.Map, rec.Epoch, rec.Seq, rec.Commit = e.opts.Map, pos.Epoch, pos.Seq, commit
-			if err := applyRecord(e.newest, rec); err != nil {
+			if err := applyRecord(e.latest, rec); err != nil {
 				return nil, nil, fmt.Errorf("apply a record about leases: %w", err)
 			}
 			buf = journal.AppendRecord(buf, &rec)
@@ -444,12 +444,12 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		})
 	}
 	b.chunk.last = pos.Seq
-	if len(buf) > journal.MarkSize {
-		e.published.memory.setEvaluated(e.newest.Footprint())
+	if len(buf) > journal.BatchHeaderSize {
+		e.published.memory.setEvaluated(e.latest.Footprint())
 		if cap(buf)-len(buf) > max(len(buf), maxSpareBytes) {
 			buf = slices.Clone(buf)
 		}
-		b.state, b.buf, b.chunk.data = e.newest.View(), buf, buf[journal.MarkSize:]
+		b.state, b.buf, b.chunk.data = e.latest.ReadView(), buf, buf[journal.BatchHeaderSize:]
 		e.published.memory.setEvaluatedView(b.state)
 	}
 	return b, rest, nil
@@ -518,7 +518,7 @@ func (e *primaryEpoch) releaseToStandbys(core *lockedCore, b *batch) error {
 	e.uncommittedBytes += len(b.chunk.data)
 	now := time.Now()
 	if core.Primary().MarkActive(now) {
-		e.core.wake.Ring()
+		e.core.wake.Notify()
 	}
 	e.opts.Siblings.changes.Add(1)
 	core.AppendedTo(protocol.Position{Epoch: e.epoch, Seq: b.chunk.last}, now)
@@ -529,34 +529,34 @@ func (e *primaryEpoch) releaseToStandbys(core *lockedCore, b *batch) error {
 // writeEpochStart appends the epoch-start, followed by the profile if the map is new. On a full disk it tries until
 // there is space. It reports whether the writer can go on.
 func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
-	pos := protocol.Position{Epoch: e.epoch, Seq: e.newest.Position().Seq + 1}
+	pos := protocol.Position{Epoch: e.epoch, Seq: e.latest.Position().Seq + 1}
 	commit, fork := e.forkPayload()
 	start := &journal.Record{
 		Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: journal.EpochStart, Payload: fork,
 	}
-	first, buf := pos.Seq, journal.AppendRecord(make([]byte, journal.MarkSize, 256), start)
-	err := e.newest.ApplyEpochStart(pos, start.Payload)
+	first, buf := pos.Seq, journal.AppendRecord(make([]byte, journal.BatchHeaderSize, 256), start)
+	err := e.latest.ApplyEpochStart(pos, start.Payload)
 	if len(fork) > 0 {
 		core := e.core.lock()
 		// The override has made all leases final. Each runs once more, so that its holder notices in time.
-		e.leaseClock.restartAll(e.newest, time.Now())
+		e.leaseClock.restartAll(e.latest, time.Now())
 		core.unlock()
 	}
 	// The map also counts as new if an earlier primary has written nothing but its epoch-start.
-	if unborn := e.newest.MapTime() == 0 && e.newest.Profile() == nil; err == nil && unborn && e.opts.Profile != nil {
+	if unborn := e.latest.MapTime() == 0 && e.latest.Profile() == nil; err == nil && unborn && e.opts.Profile != nil {
 		pos.Seq++
 		buf = journal.AppendRecord(buf, &journal.Record{
 			Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Kind: journal.Profile, Payload: e.opts.Profile,
 		})
-		err = e.newest.ApplyProfile(pos, e.opts.Profile)
+		err = e.latest.ApplyProfile(pos, e.opts.Profile)
 	}
 	if err != nil {
 		e.core.fail(fmt.Errorf("begin epoch %d: %w", e.epoch, err))
 		return false
 	}
 	for ctx.Err() == nil {
-		e.lastAppended = e.newest.View()
-		err := e.append(&batch{state: e.lastAppended, buf: buf, chunk: chunk{first, pos.Seq, buf[journal.MarkSize:]}})
+		e.lastAppended = e.latest.ReadView()
+		err := e.append(&batch{state: e.lastAppended, buf: buf, chunk: chunk{first, pos.Seq, buf[journal.BatchHeaderSize:]}})
 		if !e.space.markIfFull(err) {
 			return err == nil
 		}
@@ -572,7 +572,7 @@ func (e *primaryEpoch) forkPayload() (commit protocol.Seq, payload []byte) {
 	core := e.core.lock()
 	defer core.unlock()
 	commit = e.records.publishedSeq(core)
-	if e.newest.Position().Epoch < core.MapConfig().OverrideEpoch {
+	if e.latest.Position().Epoch < core.MapConfig().ForcedEpoch {
 		payload = store.AppendFork(nil, e.records.applied.Revision())
 	}
 	return commit, payload

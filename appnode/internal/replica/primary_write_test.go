@@ -220,11 +220,11 @@ func TestNoRoomForASnapshot(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Positive(t, holdsOf(a))
 		require.Less(t, holdsOf(a), 12, "snapshots sent within holdFor")
-		require.Contains(t, b.replica.Status().Trouble, "no space left on device")
+		require.Contains(t, b.replica.Status().Fault, "no space left on device")
 		b.disk.Heal("journal install")
 		time.Sleep(maxRefetchDelay)
 		f.registry.waitInSync("a", "b")
-		require.Empty(t, b.replica.Status().Trouble)
+		require.Empty(t, b.replica.Status().Fault)
 		f.sameState(a, b)
 	})
 }

@@ -44,11 +44,11 @@ type records struct {
 	writtenAtSnapshot atomic.Int64 // the value of writtenBytes at the newest snapshot
 	snapshotSize      atomic.Int64 // the estimated size of the newest snapshot
 
-	largeReady wake.Bell // wakes runLargeApplier when large is set
+	largeReady wake.Notifier // wakes runLargeApplier when large is set
 
 	// The core's lock guards the fields below.
-	applied *store.View // the published state
-	tail    []*batch    // the batches after applied, in order
+	applied *store.ReadView // the published state
+	tail    []*batch        // the batches after applied, in order
 	// replay is the map to which encoded records are applied. If it is nil, it is made from applied when needed.
 	replay *store.Map
 	large  *largeTxn // the large transaction that is being applied, or nil
@@ -79,7 +79,7 @@ func (r *records) load(core *lockedCore) (protocol.Seq, error) {
 		next = end + 1
 	}
 	// A view is taken only at the end. After each view, the map must copy the nodes of its tree that it changes.
-	r.applied = m.View()
+	r.applied = m.ReadView()
 	r.published.set(core, r.applied)
 	return snapshot, nil
 }
@@ -103,7 +103,7 @@ func (r *records) openSnapshot() (*store.Map, error) {
 // reset replaces the state and the tail by the state of a snapshot, and publishes it.
 func (r *records) reset(core *lockedCore, m *store.Map) {
 	m.LimitBytes(r.opts.MaxBytes)
-	r.applied, r.tail, r.replay, r.large = m.View(), nil, m, nil
+	r.applied, r.tail, r.replay, r.large = m.ReadView(), nil, m, nil
 	r.snapshotSize.Store(sizeOfSnapshot(r.applied))
 	r.published.set(core, r.applied)
 }
@@ -120,10 +120,10 @@ var errJournalFailed = errors.New("write the journal")
 // After errJournalFailed it is unknown whether the batch is in the journal. After any other error it is not: accept
 // has refused it, or the disk is full.
 func (r *records) append(b *batch, accept func(*lockedCore) error, accepted func()) error {
-	refused := false
+	rejected := false
 	err := r.opts.Journal.Write(b.buf, func() error {
 		if err := r.addToTail(b, accept); err != nil {
-			refused = true
+			rejected = true
 			return err
 		}
 		accepted()
@@ -131,10 +131,10 @@ func (r *records) append(b *batch, accept func(*lockedCore) error, accepted func
 	})
 	switch {
 	case err == nil:
-		r.writtenBytes.Add(int64(len(b.buf) - journal.MarkSize))
+		r.writtenBytes.Add(int64(len(b.buf) - journal.BatchHeaderSize))
 		b.buf = nil
 		return nil
-	case (refused || disk.IsFull(err)) && r.opts.Journal.Err() == nil:
+	case (rejected || disk.IsFull(err)) && r.opts.Journal.Err() == nil:
 		return err
 	}
 	return fmt.Errorf("%w: %w", errJournalFailed, err)
@@ -193,7 +193,7 @@ func (r *records) apply(core *lockedCore, commit protocol.Seq) error {
 		n++
 	}
 	if r.replay != nil && r.replay.Position() != r.applied.Position() {
-		r.applied = r.replay.View()
+		r.applied = r.replay.ReadView()
 	}
 	if r.applied.Position() != before {
 		r.published.set(core, r.applied)
@@ -239,7 +239,7 @@ type largeTxn struct {
 func (r *records) beginLarge(_ *lockedCore, b *batch) {
 	r.large = &largeTxn{b, r.replay}
 	r.replay = nil
-	r.largeReady.Ring()
+	r.largeReady.Notify()
 }
 
 // runLargeApplier applies large transactions until ctx ends.
@@ -296,19 +296,19 @@ func (r *records) endLarge(core *lockedCore, l *largeTxn, rec journal.Record, er
 //
 // The tail can have large transactions, so it is applied without the lock. That is safe because nothing else uses the
 // tail between two roles.
-func (r *records) evaluateTail() (newest *store.Map, err error) {
+func (r *records) evaluateTail() (latest *store.Map, err error) {
 	core := r.core.lock()
 	applied, tail, last := r.applied, r.tail, core.Last().Seq
 	r.large = nil
 	core.unlock()
-	newest = applied.Map(r.opts.MaxBytes)
+	latest = applied.Map(r.opts.MaxBytes)
 	for _, b := range tail {
-		if _, err = b.chunk.apply(newest, last, true); err != nil {
+		if _, err = b.chunk.apply(latest, last, true); err != nil {
 			return nil, fmt.Errorf("apply the tail of the journal: %w", err)
 		}
-		b.state, b.registeredAt = newest.View(), time.Now()
+		b.state, b.registeredAt = latest.ReadView(), time.Now()
 	}
-	return newest, nil
+	return latest, nil
 }
 
 // dropTailStates reduces the tail to its records, at the end of a primary's epoch. The states are of no use any more,
@@ -330,7 +330,7 @@ func (r *records) cut(commonEnd protocol.Seq) error {
 		r.space.smallFileBlocked.Store(false)
 		return nil
 	}
-	aside, err := r.opts.Journal.Cut(commonEnd)
+	aside, err := r.opts.Journal.Truncate(commonEnd)
 	full := r.space.markIfFull(err)
 	r.space.smallFileBlocked.Store(full)
 	if full || r.reportCorruption(err) {
@@ -338,7 +338,7 @@ func (r *records) cut(commonEnd protocol.Seq) error {
 	}
 	if err == nil {
 		core = r.core.lock()
-		core.CutTo(commonEnd)
+		core.TruncateTo(commonEnd)
 		r.tail, err = cutTail(r.tail, commonEnd)
 		core.unlock()
 	}
@@ -359,9 +359,9 @@ func cutTail(tail []*batch, after protocol.Seq) ([]*batch, error) {
 	if len(tail) == 0 {
 		return tail, nil
 	}
-	newest := tail[len(tail)-1]
+	latest := tail[len(tail)-1]
 	var err error
-	newest.chunk, err = newest.chunk.upTo(after)
+	latest.chunk, err = latest.chunk.upTo(after)
 	return tail, err
 }
 
@@ -407,11 +407,11 @@ func (r *records) checkJournal() {
 // requests changed anything.
 type batch struct {
 	chunk chunk
-	buf   []byte // journal.MarkSize free bytes, followed by chunk.data; nil after the write
+	buf   []byte // journal.BatchHeaderSize free bytes, followed by chunk.data; nil after the write
 
 	// Only a primary sets the fields below.
-	state        *store.View // the state after the batch; nil if it has no records
-	registeredAt time.Time   // when it began to wait for its commit; zero if it never did, or the disk refused it
+	state        *store.ReadView // the state after the batch; nil if it has no records
+	registeredAt time.Time       // when it began to wait for its commit; zero if it never did, or the disk refused it
 	// writes are the requests that are not answered yet. They are answered when all records up to chunk.last are
 	// committed. Refused requests wait too, because they were evaluated on a state with these records.
 	writes  []evaluatedWrite
@@ -495,7 +495,7 @@ type published struct {
 	opts *Options
 	core *core
 	// view has only committed records. It is stored under the core's lock, and loaded without it.
-	view     atomic.Pointer[store.View]
+	view     atomic.Pointer[store.ReadView]
 	notifier *notifier
 	memory   *memoryAccount
 
@@ -509,12 +509,12 @@ type published struct {
 // stateWaiter is a reader that waits until ready accepts the published state. The function is called with the core's
 // lock.
 type stateWaiter struct {
-	ready func(*store.View) bool
+	ready func(*store.ReadView) bool
 	done  chan struct{}
 }
 
 // set publishes a state, and wakes the readers and watchers that wait for it.
-func (p *published) set(core *lockedCore, view *store.View) {
+func (p *published) set(core *lockedCore, view *store.ReadView) {
 	p.opts.Siblings.changes.Add(1)
 	p.view.Store(view)
 	p.notifier.ring()
@@ -537,7 +537,7 @@ func (p *published) wakeReaders(_ *lockedCore) {
 }
 
 // header returns the header of an answer from a state.
-func (p *published) header(view *store.View) kv.Header {
+func (p *published) header(view *store.ReadView) kv.Header {
 	h := view.Header()
 	h.Node = p.opts.Name
 	return h
@@ -545,7 +545,7 @@ func (p *published) header(view *store.View) kv.Header {
 
 // await waits until ready accepts the published state, and reports whether it does. It gives up after limit, or when
 // ctx or the replica ends.
-func (p *published) await(ctx context.Context, limit time.Duration, ready func(*store.View) bool) bool {
+func (p *published) await(ctx context.Context, limit time.Duration, ready func(*store.ReadView) bool) bool {
 	if ready(p.view.Load()) {
 		return true
 	}
@@ -573,7 +573,7 @@ func (p *published) await(ctx context.Context, limit time.Duration, ready func(*
 
 // awaitSeq waits until the record at seq is published, and reports whether it is.
 func (p *published) awaitSeq(ctx context.Context, seq protocol.Seq, limit time.Duration) bool {
-	return p.await(ctx, limit, func(v *store.View) bool { return v.Position().Seq >= seq })
+	return p.await(ctx, limit, func(v *store.ReadView) bool { return v.Position().Seq >= seq })
 }
 
 // awaitRecovery waits until the records that the journal had at the start are published, but not beyond

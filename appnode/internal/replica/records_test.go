@@ -143,16 +143,16 @@ func TestTakeoverWithALargeTransaction(t *testing.T) {
 		require.NoError(t, (<-a.begin(deleteAll)).err)
 		require.Equal(t, 20*manyKeys, b.state().Len(), "it does not know yet that the deletion is committed")
 		f.registry.promote("b")
-		answers := 0
+		responses := 0
 		for begun := false; !begun; runtime.Gosched() {
 			core := b.replica.core.lock()
 			begun = b.replica.primary.current != nil
 			if !begun && core.Role() == protocol.RolePrimary {
-				answers++
+				responses++
 			}
 			core.unlock()
 		}
-		require.Greater(t, answers, 100)
+		require.Greater(t, responses, 100)
 		f.registry.waitInSync("a", "b")
 		require.Zero(t, b.state().Len())
 	})

@@ -54,16 +54,16 @@ func TestConcurrentReads_OverlapRounds(t *testing.T) {
 			a.write("k", "v")
 			f.net.SetLink("a", "b", memnet.Link{Delay: roundTrip / 2})
 			f.net.SetLink("b", "a", memnet.Link{Delay: roundTrip / 2})
-			require.Equal(t, answered{value: "v"}, <-b.reads("k")) // This opens the connection for queries.
-			time.Sleep(time.Second)                                // The link was fast until now.
-			newestRound := func() uint64 {
+			require.Equal(t, responded{value: "v"}, <-b.reads("k")) // This opens the connection for queries.
+			time.Sleep(time.Second)                                 // The link was fast until now.
+			latestRound := func() uint64 {
 				core := a.replica.core.lock()
 				defer core.unlock()
-				return core.Primary().NewestRound()
+				return core.Primary().LatestRound()
 			}
 			for m, trips := range map[*member]time.Duration{a: 1, b: 2} {
 				const reads = 200
-				before := newestRound()
+				before := latestRound()
 				took := make(chan time.Duration, reads)
 				for range reads {
 					go func() {
@@ -78,7 +78,7 @@ func TestConcurrentReads_OverlapRounds(t *testing.T) {
 				for range reads {
 					require.InDelta(t, 1.075, float64(<-took)/float64(trips*roundTrip), 0.076, m.name)
 				}
-				require.Less(t, newestRound()-before, uint64(reads/4), m.name)
+				require.Less(t, latestRound()-before, uint64(reads/4), m.name)
 			}
 		})
 	}
@@ -189,17 +189,17 @@ func TestRecentReadsOfAStandbyThatIsBehind(t *testing.T) {
 	})
 }
 
-type answered struct {
+type responded struct {
 	value string
 	err   error
 }
 
 // reads begins a linearizable read and does not wait for it.
-func (m *member) reads(key string) <-chan answered {
-	done := make(chan answered, 1)
+func (m *member) reads(key string) <-chan responded {
+	done := make(chan responded, 1)
 	go func() {
 		value, err := m.read(key)
-		done <- answered{value, err}
+		done <- responded{value, err}
 	}()
 	return done
 }
@@ -215,7 +215,7 @@ func TestAStandbyReadsWhatItHasApplied(t *testing.T) {
 		time.Sleep(time.Second)
 		require.Empty(t, read, "what it has is old")
 		release()
-		require.Equal(t, answered{value: "new"}, <-read)
+		require.Equal(t, responded{value: "new"}, <-read)
 	})
 }
 
@@ -228,7 +228,7 @@ func TestAStandbysReadAsksForItself(t *testing.T) {
 		first := b.reads("k")
 		time.Sleep(20 * time.Millisecond)
 		a.write("k", "new")
-		require.Equal(t, answered{value: "new"}, <-b.reads("k"))
+		require.Equal(t, responded{value: "new"}, <-b.reads("k"))
 		require.NoError(t, (<-first).err)
 	})
 }
@@ -249,7 +249,7 @@ func TestAQuestionAtAPrimaryThatDoesNotServeYet(t *testing.T) {
 		release()
 		f.registry.waitInSync("b", "c")
 		began := time.Now()
-		require.Equal(t, answered{value: "v"}, <-read)
+		require.Equal(t, responded{value: "v"}, <-read)
 		require.Less(t, time.Since(began), 50*time.Millisecond)
 	})
 }

@@ -29,7 +29,7 @@ const (
 type scrubber struct {
 	opts      *Options
 	snapshots *snapshots
-	found     wake.Bell // wakes run when corruption is set
+	found     wake.Notifier // wakes run when corruption is set
 
 	corruption atomic.Pointer[error] // why a repair is in progress; nil if none is
 	completed  *timestamp            // when the journal was last found intact
@@ -44,7 +44,7 @@ func (s *scrubber) report(err error) bool {
 		s.opts.Log.Error().Err(err).Msg("journal is corrupt, repairing it from memory")
 		s.opts.Metrics.CountCorruption()
 		s.opts.Changed()
-		s.found.Ring()
+		s.found.Notify()
 	}
 	return true
 }
@@ -123,7 +123,7 @@ func (s *scrubber) repair(ctx context.Context) {
 // replaceUpTo replaces the snapshot and the segments up to end with a new snapshot. A standby that still needs the
 // trimmed records receives a snapshot instead.
 func (s *scrubber) replaceUpTo(ctx context.Context, end protocol.Seq) error {
-	applied := func(v *store.View) bool {
+	applied := func(v *store.ReadView) bool {
 		return v.Position().Seq >= min(end, s.opts.Journal.Last().Seq) // The journal may have been truncated since.
 	}
 	if !s.snapshots.published.await(ctx, maxRepairDelay, applied) {

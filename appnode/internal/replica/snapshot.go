@@ -63,7 +63,7 @@ type snapshots struct {
 	writeLock chan struct{} // serializes write, which a repair also calls, so that positions only advance
 
 	// The goroutine of run owns the fields below.
-	newestSeq  protocol.Seq // the seq of the newest snapshot
+	latestSeq  protocol.Seq // the seq of the newest snapshot
 	trimBefore protocol.Seq // earlier records may be trimmed, unless a standby needs them
 }
 
@@ -122,11 +122,11 @@ func (s *snapshots) writeAndTrim(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.trimBefore = s.newestSeq
+	s.trimBefore = s.latestSeq
 	if err := s.trim(); err != nil {
 		return err
 	}
-	s.newestSeq = at
+	s.latestSeq = at
 	return nil
 }
 
@@ -149,7 +149,7 @@ func (s *snapshots) write(ctx context.Context) (protocol.Seq, error) {
 }
 
 // meta describes a snapshot of view. The journal adds the boundaries.
-func (s *snapshots) meta(view *store.View) journal.Meta {
+func (s *snapshots) meta(view *store.ReadView) journal.Meta {
 	return journal.Meta{
 		Cluster: s.opts.Cluster(), Map: s.opts.Map, Position: view.Position(), MapTime: view.MapTime(),
 	}
@@ -179,7 +179,7 @@ func (s *snapshots) keepFrom(seq protocol.Seq) protocol.Seq {
 }
 
 // sizeOfSnapshot estimates the size of a snapshot of a state, in bytes.
-func sizeOfSnapshot(view *store.View) int64 {
+func sizeOfSnapshot(view *store.ReadView) int64 {
 	_, history := view.History()
 	_, staged, _ := view.Stage()
 	return view.Bytes() + history + staged
@@ -224,11 +224,11 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	w.Header().Set("Connection", "close") // The write deadline must not affect a later request.
 	w.Header().Set(headerTransfer, r.id)
 	done := s.opts.Metrics.beginSend()
-	answer := &snapshotAnswer{w: w}
+	response := &snapshotResponse{w: w}
 	encode := func(w io.Writer) error {
-		return state.EncodeTo(contextWriter{req.Context(), progressWriter{w, answer}})
+		return state.EncodeTo(contextWriter{req.Context(), progressWriter{w, response}})
 	}
-	out := countedWriter{answer, s.opts.Metrics.sentBytes}
+	out := countedWriter{response, s.opts.Metrics.sentBytes}
 	err = s.opts.Journal.StreamSnapshot(out, offset, s.meta(state), encode)
 	done(err)
 	if err != nil {
@@ -239,7 +239,7 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 
 // transferOf begins or resumes the transfer that a request asks for. The offset is the number of bytes that the
 // standby has already.
-func (s *snapshots) transferOf(req *http.Request) (r *retention, state *store.View, offset uint64, err error) {
+func (s *snapshots) transferOf(req *http.Request) (r *retention, state *store.ReadView, offset uint64, err error) {
 	query := req.URL.Query()
 	if !query.Has(paramTransfer) {
 		s.awaitCompaction(req.Context(), protocol.UUID(query.Get(paramStandby)))
@@ -265,7 +265,7 @@ func (s *snapshots) awaitCompaction(ctx context.Context, standby protocol.UUID) 
 	if _, smaller := s.published.memory.smallerHistory(standby); !smaller {
 		return
 	}
-	s.published.await(ctx, snapshotStallTimeout/3, func(v *store.View) bool {
+	s.published.await(ctx, snapshotStallTimeout/3, func(v *store.ReadView) bool {
 		from, bytes := v.History()
 		_, excess := s.published.memory.excessHistory(bytes)
 		return excess <= bytes/4 || v.RevisionToFree(excess) <= from
@@ -276,22 +276,22 @@ func (s *snapshots) awaitCompaction(ctx context.Context, standby protocol.UUID) 
 // that does not know these signs takes the first for the start of the answer, and then waits only silenceTimeout.
 const progressInterval = silenceTimeout / 4
 
-// snapshotAnswer is an HTTP answer on which each write may take snapshotStallTimeout.
-type snapshotAnswer struct {
+// snapshotResponse is an HTTP answer on which each write may take snapshotStallTimeout.
+type snapshotResponse struct {
 	w            http.ResponseWriter
 	begun        bool // the first byte of the body is written
 	lastProgress time.Time
 }
 
 // Write implements [io.Writer].
-func (a *snapshotAnswer) Write(b []byte) (int, error) {
+func (a *snapshotResponse) Write(b []byte) (int, error) {
 	a.begun = true
 	a.extendDeadline()
 	return a.w.Write(b)
 }
 
 // showProgress sends an interim status, unless the answer has begun or the last one is recent.
-func (a *snapshotAnswer) showProgress() {
+func (a *snapshotResponse) showProgress() {
 	if a.begun || time.Since(a.lastProgress) < progressInterval {
 		return
 	}
@@ -300,7 +300,7 @@ func (a *snapshotAnswer) showProgress() {
 	a.w.WriteHeader(http.StatusProcessing)
 }
 
-func (a *snapshotAnswer) extendDeadline() {
+func (a *snapshotResponse) extendDeadline() {
 	// The error is ignored: a ResponseWriter without deadlines has no connection, and does not block.
 	_ = http.NewResponseController(a.w).SetWriteDeadline(time.Now().Add(snapshotStallTimeout))
 }
@@ -308,13 +308,13 @@ func (a *snapshotAnswer) extendDeadline() {
 // progressWriter takes the encoded state before its start is skipped, and shows progress on the answer. A timer
 // would also show progress if the encoder hung.
 type progressWriter struct {
-	w      io.Writer
-	answer *snapshotAnswer
+	w        io.Writer
+	response *snapshotResponse
 }
 
 // Write implements [io.Writer].
 func (p progressWriter) Write(b []byte) (int, error) {
-	p.answer.showProgress()
+	p.response.showProgress()
 	return p.w.Write(b)
 }
 
@@ -403,13 +403,13 @@ func (d *download) open() error {
 // as long as at first. The transport reports such a sign on the goroutine that reads the connection.
 func (d *download) awaitingProgress() context.Context {
 	var conn *deadlineConn
-	trouble := fmt.Errorf("the snapshot was interrupted after %s, and the primary is preparing the rest",
+	fault := fmt.Errorf("the snapshot was interrupted after %s, and the primary is preparing the rest",
 		protocol.Size(d.offset))
 	return httptrace.WithClientTrace(d.ctx, &httptrace.ClientTrace{
 		GotConn: func(info httptrace.GotConnInfo) { conn, _ = info.Conn.(*deadlineConn) },
 		Got1xxResponse: func(int, textproto.MIMEHeader) error {
 			conn.begun = false
-			d.standby.trouble.Store(&trouble)
+			d.standby.fault.Store(&fault)
 			return nil
 		},
 	})
@@ -421,7 +421,7 @@ func (d *download) Read(b []byte) (int, error) {
 		n, err := d.body.Read(b)
 		if n > 0 && !d.brokeAt.IsZero() {
 			d.brokeAt = time.Time{}
-			d.standby.trouble.Store(nil)
+			d.standby.fault.Store(nil)
 		}
 		d.offset += int64(n)
 		if n > 0 || err == nil {
@@ -445,8 +445,8 @@ func (d *download) resume(cause error) error {
 		d.standby.opts.Log.Warn().Err(cause).Int64("bytes", d.offset).Msg("snapshot interrupted, asking for the rest")
 	}
 	for problem.CodeOf(cause) == "" && time.Since(d.brokeAt) < resumeTimeout {
-		trouble := fmt.Errorf("the snapshot was interrupted after %s: %w", protocol.Size(d.offset), cause)
-		d.standby.trouble.Store(&trouble)
+		fault := fmt.Errorf("the snapshot was interrupted after %s: %w", protocol.Size(d.offset), cause)
+		d.standby.fault.Store(&fault)
 		if err := wake.Sleep(d.ctx, min(minRefetchDelay+time.Since(d.brokeAt), silenceTimeout)); err != nil {
 			return err
 		}

@@ -27,13 +27,13 @@ func TestAStandbyWaitsWhileThePrimarySkips(t *testing.T) {
 			require.NoError(t, err)
 			server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set(headerTransfer, "id")
-				answer := &snapshotAnswer{w: w}
+				response := &snapshotResponse{w: w}
 				for range 10 {
-					_, _ = progressWriter{io.Discard, answer}.Write([]byte("skipped"))
+					_, _ = progressWriter{io.Discard, response}.Write([]byte("skipped"))
 					time.Sleep(perBlock)
 				}
-				_, _ = answer.Write([]byte("the "))
-				_, _ = progressWriter{answer, answer}.Write([]byte("rest"))
+				_, _ = response.Write([]byte("the "))
+				_, _ = progressWriter{response, response}.Write([]byte("rest"))
 			})}
 			go func() { _ = server.Serve(ln) }()
 			defer func() { _ = server.Shutdown(context.WithoutCancel(t.Context())) }()
@@ -42,7 +42,7 @@ func TestAStandbyWaitsWhileThePrimarySkips(t *testing.T) {
 			client := &http.Client{Transport: &http.Transport{DialContext: s.dialSnapshot, DisableKeepAlives: true}}
 			d := &download{ctx: t.Context(), standby: s, client: client, address: "a:1", id: "id", offset: 70}
 			require.ErrorIs(t, d.open(), want)
-			require.ErrorContains(t, *s.trouble.Load(), "the primary is preparing the rest")
+			require.ErrorContains(t, *s.fault.Load(), "the primary is preparing the rest")
 			if want == nil {
 				defer d.body.Close()
 				rest, err := io.ReadAll(d.body)

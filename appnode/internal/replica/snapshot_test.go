@@ -300,7 +300,7 @@ func TestHowLongABreakMayLast(t *testing.T) {
 				f.net.CutBoth("a", "b")
 				a.write("meanwhile", "v")
 				time.Sleep(c.lasts)
-				require.NotEmpty(t, b.replica.Status().Trouble)
+				require.NotEmpty(t, b.replica.Status().Fault)
 				require.Equal(t, c.resumed, keptStates(a) == 1)
 				f.net.HealAll()
 				f.registry.waitInSync("a", "b")

@@ -86,8 +86,8 @@ func (s *incomingStream) upstream() protocol.UUID {
 
 // epochName identifies an epoch by its number and its primary's boot. The number alone could be that of another
 // history, for example in a copy of the cluster.
-func epochName(epoch protocol.Epoch, primary protocol.ReplicaBoot) string {
-	return fmt.Sprintf("%d %s %s", epoch, primary.UUID, primary.Boot)
+func epochName(epoch protocol.Epoch, primary protocol.ReplicaIncarnation) string {
+	return fmt.Sprintf("%d %s %s", epoch, primary.UUID, primary.Incarnation)
 }
 
 // followChain runs pullFrom whenever the configuration gives this standby a predecessor, until ctx ends.
@@ -198,7 +198,7 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The other side sends no frames.
-	if frame.IsRefusal(err) {
+	if frame.IsRejection(err) {
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("connection of the chain not opened")
 	}
 	if err != nil {

@@ -74,7 +74,7 @@ func TestRecordsPassAlongAChain(t *testing.T) {
 				value := strings.Repeat("v", 10<<10)
 				for i := range 20 {
 					out := a.write(fmt.Sprintf("k-%d", i), value)
-					require.Equal(t, standbys+1, out.Copies, "every copy is acknowledged by itself")
+					require.Equal(t, standbys+1, out.Replicas, "every copy is acknowledged by itself")
 				}
 				sent := testutil.ToFloat64(a.replica.opts.Metrics.streamed) - before
 				require.Less(t, sent, 20*1.2*float64(len(value)), "the primary sends each record once")
@@ -84,7 +84,7 @@ func TestRecordsPassAlongAChain(t *testing.T) {
 				f.sameState(append(row, a)...)
 				last := row[standbys-1]
 				a.write("k", "new")
-				require.Equal(t, answered{value: "new"}, <-last.reads("k"), "the last one reads as well")
+				require.Equal(t, responded{value: "new"}, <-last.reads("k"), "the last one reads as well")
 				require.Len(t, f.registry.asked, asked, "no standby was removed as slow")
 			})
 		})
@@ -277,10 +277,10 @@ func TestRecordsArePassedOnInOneEpochOnly(t *testing.T) {
 			m.replica.ServeStream(w, httptest.NewRequest(http.MethodGet, "/x?"+query.Encode(), nil))
 			return web.ParseError(w.Code, w.Header(), w.Body.Bytes())
 		}
-		epoch := epochName(1, a.boot())
+		epoch := epochName(1, a.incarnation())
 		require.NotEqual(t, problem.NotPrimary, request(row[0], epoch, "1").Code, "only the connection is missing")
 		require.Equal(t, problem.NotPrimary, request(a, epoch, "1").Code, "the primary has no stream")
-		for _, other := range []string{epochName(2, a.boot()), epochName(1, row[1].boot()), epochName(1, protocol.ReplicaBoot{UUID: a.dir.UUID()}), ""} {
+		for _, other := range []string{epochName(2, a.incarnation()), epochName(1, row[1].incarnation()), epochName(1, protocol.ReplicaIncarnation{UUID: a.dir.UUID()}), ""} {
 			require.Equal(t, problem.NotPrimary, request(row[0], other, "1").Code, other)
 		}
 		for _, from := range []string{"", "-1", "x"} {

@@ -163,7 +163,7 @@ func TestInboxHasRoomOnceTheSyncerTakes(t *testing.T) {
 
 func FuzzSpan(f *testing.F) {
 	f.Add(encoded(1, 3))
-	f.Add(encoded(7, 7)[:journal.MarkSize])
+	f.Add(encoded(7, 7)[:journal.BatchHeaderSize])
 	f.Fuzz(func(t *testing.T, b []byte) {
 		first, last, err := journal.SeqRange(b)
 		if err != nil || first == 0 {

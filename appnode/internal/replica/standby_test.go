@@ -20,7 +20,7 @@ import (
 func TestStandbyFollows(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		out := a.write("k", "v")
-		require.Equal(t, 2, out.Copies)
+		require.Equal(t, 2, out.Replicas)
 		require.Equal(t, kv.Revision(2), out.Revision)
 		f.sameState(a, b)
 		require.Equal(t, "v", b.has("k"))
@@ -114,17 +114,17 @@ func TestLoadingASnapshotIsNoTrouble(t *testing.T) {
 		f.net.CutBoth("a", "b")
 		b.start()
 		time.Sleep(5 * time.Second)
-		require.NotEmpty(t, b.replica.Status().Trouble)
+		require.NotEmpty(t, b.replica.Status().Fault)
 		f.net.SetLink("a", "b", memnet.Link{Rate: 100 << 10})
 		f.net.HealBoth("a", "b")
 		loaded := func() bool { return b.journal.First() > 1 }
-		for b.replica.Status().Trouble != "" {
+		for b.replica.Status().Fault != "" {
 			require.False(t, loaded())
 			time.Sleep(100 * time.Microsecond)
 		}
 		require.False(t, loaded())
 		for b.replica.Status().State != protocol.StateStandby {
-			require.Empty(t, b.replica.Status().Trouble)
+			require.Empty(t, b.replica.Status().Fault)
 			time.Sleep(100 * time.Microsecond)
 		}
 		require.True(t, loaded())

@@ -19,13 +19,13 @@ const StreamProtocol = "understudy-stream/2"
 const (
 	frameHello     frame.Type = 1  // standby: JSON helloMessage
 	frameWelcome   frame.Type = 2  // primary: JSON welcomeMessage
-	frameRefuse    frame.Type = 3  // either: JSON refuseMessage; it ends the connection
+	frameReject    frame.Type = 3  // either: JSON rejectMessage; it ends the connection
 	frameRecords   frame.Type = 4  // primary: encoded records, back to back
 	frameCommit    frame.Type = 5  // primary: the commit seq
 	frameConfirm   frame.Type = 6  // primary: number of a confirm round
 	frameAck       frame.Type = 7  // standby: durable up to this seq
 	frameConfirmed frame.Type = 8  // standby: answer to a confirm
-	frameTrouble   frame.Type = 9  // standby: why it cannot store records, as text
+	frameFault     frame.Type = 9  // standby: why it cannot store records, as text
 	frameFrom      frame.Type = 10 // standby: send records from this seq on; 0: another standby does
 	frameAnnounce  frame.Type = 11 // primary: records up to this seq are coming along the chain
 	frameMemory    frame.Type = 12 // standby: JSON usage of its other maps; only if the welcome has limits
@@ -34,16 +34,16 @@ const (
 // helloMessage begins a standby's stream, and describes the standby's journal. It also carries the standby's newest
 // configuration. From that, a primary that is cut off from the monitors learns that it is deposed.
 type helloMessage struct {
-	V          int                 `json:"v"`
-	Cluster    string              `json:"cluster"`
-	Map        protocol.MapID      `json:"map"`
-	UUID       protocol.UUID       `json:"uuid"`
-	Boot       protocol.Boot       `json:"boot"`
-	Name       string              `json:"name"`
-	Last       protocol.Seq        `json:"last"`
-	Boundaries []protocol.Boundary `json:"boundaries"`
-	Config     *protocol.MapConfig `json:"record,omitempty"`
-	Memory     wire.MemoryLimits   `json:"memory,omitzero"`
+	V           int                  `json:"v"`
+	Cluster     string               `json:"cluster"`
+	Map         protocol.MapID       `json:"map"`
+	UUID        protocol.UUID        `json:"uuid"`
+	Incarnation protocol.Incarnation `json:"boot"`
+	Name        string               `json:"name"`
+	Last        protocol.Seq         `json:"last"`
+	Boundaries  []protocol.Boundary  `json:"boundaries"`
+	Config      *protocol.MapConfig  `json:"record,omitempty"`
+	Memory      wire.MemoryLimits    `json:"memory,omitzero"`
 }
 
 // welcomeMessage accepts a hello. The two journals are equal up to CommonEnd. If Snapshot is set, the primary cannot
@@ -55,8 +55,8 @@ type welcomeMessage struct {
 	Memory    wire.MemoryLimits `json:"memory,omitzero"`
 }
 
-// refuseMessage ends a stream. It has the reason, and may have the sender's newest configuration.
-type refuseMessage struct {
+// rejectMessage ends a stream. It has the reason, and may have the sender's newest configuration.
+type rejectMessage struct {
 	V      int                 `json:"v"`
 	Code   problem.Code        `json:"code"`
 	Detail string              `json:"detail"`
@@ -94,11 +94,11 @@ func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, erro
 	return m, nil
 }
 
-// handleRefusal returns the error in a frame with which the other side ends a stream. It passes the frame's
+// handleRejection returns the error in a frame with which the other side ends a stream. It passes the frame's
 // configuration to the control loop. A frame of any other type is an error too.
-func (c *core) handleRefusal(h frame.Header, payload []byte) error {
-	var m refuseMessage
-	if h.Type != frameRefuse || json.Unmarshal(payload, &m) != nil {
+func (c *core) handleRejection(h frame.Header, payload []byte) error {
+	var m rejectMessage
+	if h.Type != frameReject || json.Unmarshal(payload, &m) != nil {
 		return fmt.Errorf("the primary sent a frame of type %d where its welcome belongs", h.Type)
 	}
 	if m.Config != nil {

@@ -50,9 +50,9 @@ func readTurns() int { return max(1, runtime.GOMAXPROCS(0)/2) }
 type readWork struct {
 	meter   store.Meter
 	ctx     context.Context
-	turns   *quota.Turns
-	timeout time.Duration // of each wait for a turn
-	turn    *quota.Turn   // nil until the free steps are used up
+	turns   *quota.CPUSlots
+	timeout time.Duration  // of each wait for a turn
+	turn    *quota.CPUSlot // nil until the free steps are used up
 }
 
 // beginRead returns the work of a read. The caller must end it before it waits for anything but the core's lock.
@@ -72,7 +72,7 @@ func (w *readWork) Pace() (err error) {
 }
 
 // on returns a view whose reads count as this work.
-func (w *readWork) on(view *store.View) store.MeteredView { return view.Metered(&w.meter) }
+func (w *readWork) on(view *store.ReadView) store.MeteredReadView { return view.Metered(&w.meter) }
 
 func (w *readWork) end() { w.turn.Release() }
 
@@ -142,9 +142,9 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v s
 	work := &e.work
 	*work = writeWork{meter: store.NewMeter(freeWriteSteps, work), write: w, busySince: e.busySince}
 	if w.txn == expireAnswers {
-		v, buf, err = e.newest.ExpireAnswers(&work.meter, next, buf)
+		v, buf, err = e.latest.ExpireDedupEntries(&work.meter, next, buf)
 	} else {
-		v, buf, err = e.newest.ExecuteMetered(&work.meter, w.txn, next, buf)
+		v, buf, err = e.latest.ExecuteMetered(&work.meter, w.txn, next, buf)
 	}
 	w.steps += work.meter.Steps()
 	work.write = nil // Otherwise the request would stay in memory until the next one.

@@ -16,8 +16,8 @@ import (
 )
 
 // takeAll takes all turns, and returns the function that releases them.
-func takeAll(t *testing.T, turns *quota.Turns) (release func()) {
-	var held []*quota.Turn
+func takeAll(t *testing.T, turns *quota.CPUSlots) (release func()) {
+	var held []*quota.CPUSlot
 	for {
 		turn, err := turns.Take(t.Context(), quota.Caller{}, 0)
 		if err != nil {

@@ -11,9 +11,9 @@ const (
 	lifetime = 2 * time.Second
 	// renewInterval is the time between two confirm rounds, each of which renews the address.
 	renewInterval = 500 * time.Millisecond
-	// maxAnswerAge is how long an answer counts, from when its question was sent. A process that was frozen must
+	// maxResponseAge is how long an answer counts, from when its question was sent. A process that was frozen must
 	// not act on what it learned before.
-	maxAnswerAge = time.Second
+	maxResponseAge = time.Second
 
 	// announceWindow is how long after taking the address each renewal is announced. The kernel of a frozen or
 	// killed holder still answers for the address, and would win clients back after a single announcement.
@@ -57,13 +57,13 @@ type facts struct {
 
 // isConfirmed reports whether a recent confirm round shows that this node is the primary in its present epoch.
 func (f facts) isConfirmed(now time.Time) bool {
-	return f.epoch != 0 && f.confirmedEpoch == f.epoch && now.Sub(f.confirmedAt) < maxAnswerAge
+	return f.epoch != 0 && f.confirmedEpoch == f.epoch && now.Sub(f.confirmedAt) < maxResponseAge
 }
 
 // effects are the output of a decision. They are carried out in the order of the fields.
 type effects struct {
 	admit    bool // accept new connections
-	refuse   bool // ignore new connections
+	reject   bool // ignore new connections
 	set      bool // add the address, or renew its lifetime
 	announce bool // make the other machines send to this one
 	remove   bool // close the open connections, and remove the address
@@ -142,7 +142,7 @@ func (s *state) await(f facts, now time.Time) effects {
 func (s *state) hold(f facts, now time.Time) effects {
 	if f.epoch != s.epoch {
 		s.phase, s.since = protocol.AddressReleasing, now
-		return effects{refuse: true}
+		return effects{reject: true}
 	}
 	if !f.isConfirmed(now) || !f.confirmedAt.After(s.usedRound) {
 		return effects{}
@@ -162,10 +162,10 @@ func (s *state) hold(f facts, now time.Time) effects {
 // round. So it renews the address only while a recent answer shows that no other node has taken it.
 func (s *state) release(f facts, now time.Time) effects {
 	elapsed := now.Sub(s.since)
-	answered := !f.askedAt.Before(s.since) // an answer from before the release says nothing about the next holder
+	responded := !f.askedAt.Before(s.since) // an answer from before the release says nothing about the next holder
 	drainEnded := (f.drained && elapsed >= minDrainDelay) || elapsed >= drainTimeout
-	takenOver := answered && f.claim == ClaimHeld
-	stillFree := answered && f.claim < ClaimUnknown && now.Sub(f.askedAt) < maxAnswerAge
+	takenOver := responded && f.claim == ClaimHeld
+	stillFree := responded && f.claim < ClaimUnknown && now.Sub(f.askedAt) < maxResponseAge
 	switch {
 	case drainEnded, takenOver, !s.isLive(now):
 		*s = state{}

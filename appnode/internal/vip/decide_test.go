@@ -34,7 +34,7 @@ func holding(t *testing.T) *fixture {
 func releasing(t *testing.T) *fixture {
 	f := holding(t)
 	f.facts.epoch = 0
-	require.Equal(t, effects{refuse: true}, f.after(1))
+	require.Equal(t, effects{reject: true}, f.after(1))
 	return f
 }
 
@@ -64,7 +64,7 @@ func TestTheWaitForTheOldHolder(t *testing.T) {
 	f := awaiting(t)
 	f.askedAt = f.now.Add(-1)
 	require.Zero(t, f.after(0), "the answer is older than the wait")
-	require.Zero(t, f.hear(ClaimNone).after(maxAnswerAge), "the round is old")
+	require.Zero(t, f.hear(ClaimNone).after(maxResponseAge), "the round is old")
 	f.facts.epoch = 2
 	require.Zero(t, f.after(0))
 	require.Zero(t, f.state)
@@ -73,8 +73,8 @@ func TestTheWaitForTheOldHolder(t *testing.T) {
 func TestEachRoundRenewsOnce(t *testing.T) {
 	f := holding(t)
 	require.Zero(t, f.after(renewInterval))
-	require.True(t, f.confirm().after(maxAnswerAge-1).set)
-	require.Zero(t, f.confirm().after(maxAnswerAge), "the process was frozen after the round")
+	require.True(t, f.confirm().after(maxResponseAge-1).set)
+	require.Zero(t, f.confirm().after(maxResponseAge), "the process was frozen after the round")
 	require.Equal(t, protocol.AddressHeld, f.reportedPhase(f.setAt.Add(lifetime-1)))
 	require.Equal(t, protocol.AddressAwaited, f.reportedPhase(f.setAt.Add(lifetime)))
 }
@@ -104,5 +104,5 @@ func TestTheEndOfARelease(t *testing.T) {
 	require.Equal(t, effects{remove: true}, f.after(1))
 
 	require.Equal(t, effects{remove: true}, releasing(t).hear(ClaimHeld).after(0))
-	require.Zero(t, releasing(t).hear(ClaimMoving).after(maxAnswerAge), "the answer is old")
+	require.Zero(t, releasing(t).hear(ClaimMoving).after(maxResponseAge), "the answer is old")
 }

@@ -105,7 +105,7 @@ type Holder struct {
 	machine Machine
 	conns   *httpd.VirtualConns // the open connections to the address
 	log     zerolog.Logger
-	status  atomic.Pointer[protocol.VirtualAddress] // only Run replaces it
+	status  atomic.Pointer[protocol.VIP] // only Run replaces it
 
 	unanswered atomic.Bool // the result of reachLoop
 
@@ -118,8 +118,8 @@ type Holder struct {
 	leave   context.CancelFunc
 	left    chan struct{} // is closed when Run has given up the address for good
 
-	factsChanged wake.Bell // wakes decideLoop
-	askNeeded    wake.Bell // wakes askLoop
+	factsChanged wake.Notifier // wakes decideLoop
+	askNeeded    wake.Notifier // wakes askLoop
 
 	mu    sync.Mutex // guards facts
 	facts facts
@@ -133,19 +133,19 @@ func New(a Address, m Machine, log zerolog.Logger) *Holder {
 		conns:        httpd.NewVirtualConns(a.IP),
 		log:          log.With().Stringer("virtual_address", a.IP).Logger(),
 		left:         make(chan struct{}),
-		factsChanged: wake.NewBell(),
-		askNeeded:    wake.NewBell(),
+		factsChanged: wake.NewNotifier(),
+		askNeeded:    wake.NewNotifier(),
 	}
 	h.leaving, h.leave = context.WithCancel(context.Background())
-	h.status.Store(&protocol.VirtualAddress{Address: a.IP.String()})
+	h.status.Store(&protocol.VIP{Address: a.IP.String()})
 	return h
 }
 
 // Status returns the state of the address for the node's heartbeat. It never blocks. A nil holder returns the zero
 // value.
-func (h *Holder) Status() protocol.VirtualAddress {
+func (h *Holder) Status() protocol.VIP {
 	if h == nil {
-		return protocol.VirtualAddress{}
+		return protocol.VIP{}
 	}
 	status := *h.status.Load()
 	status.Unanswered = h.unanswered.Load()
@@ -191,12 +191,12 @@ func (h *Holder) prepare(ctx context.Context, n Node) bool {
 		case ctx.Err() != nil:
 			return false
 		case err == nil && owner == "":
-			h.publishTrouble(nil)
+			h.publishFault(nil)
 			return true
 		case err != nil:
-			h.publishTrouble(err)
+			h.publishFault(err)
 		case time.Since(began) >= conflictDelay:
-			h.publishTrouble(fmt.Errorf("the machine with the hardware address %s has it, and is no node of this cluster: "+
+			h.publishFault(fmt.Errorf("the machine with the hardware address %s has it, and is no node of this cluster: "+
 				"remove the address there, or choose another one", owner))
 		}
 		if wake.Sleep(ctx, prepareInterval) != nil {
@@ -255,7 +255,7 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 		case s.phase != previous:
 			continue // the same facts may allow a step in the new phase
 		case s.isMoving():
-			h.askNeeded.Ring()
+			h.askNeeded.Notify()
 			wait = pollInterval
 		case s.isLive(time.Now()):
 			wait = min(wait, lifetime-time.Since(s.setAt)) // so that the status shows when the address expires
@@ -280,7 +280,7 @@ func (h *Holder) check(phase protocol.AddressState) {
 		h.changeErr = h.machine.Prepare() // No renewal follows that could clear the error.
 	}
 	h.checkErr = h.machine.Check()
-	h.publishTrouble(cmp.Or(h.checkErr, h.changeErr))
+	h.publishFault(cmp.Or(h.checkErr, h.changeErr))
 	h.nextCheck = time.Now().Add(checkInterval)
 	if h.checkErr != nil && phase == protocol.AddressHeld {
 		h.nextCheck = time.Now().Add(recheckInterval)
@@ -294,7 +294,7 @@ func (h *Holder) apply(s *state, e effects) {
 	if e.admit {
 		h.conns.Resume()
 	}
-	if e.admit || e.refuse {
+	if e.admit || e.reject {
 		err = h.machine.Admit(e.admit)
 	}
 	if e.set {
@@ -318,7 +318,7 @@ func (h *Holder) apply(s *state, e effects) {
 	}
 	if err != nil || e.set { // A release does not show that the address could be set again.
 		h.changeErr = err
-		h.publishTrouble(cmp.Or(h.checkErr, h.changeErr))
+		h.publishFault(cmp.Or(h.checkErr, h.changeErr))
 	}
 	h.publishState(s.reportedPhase(time.Now()))
 }
@@ -340,20 +340,20 @@ func (h *Holder) publishState(next protocol.AddressState) {
 	h.status.Store(&status)
 }
 
-// publishTrouble stores in the status why the address cannot be used. nil means that it can. An error that
+// publishFault stores in the status why the address cannot be used. nil means that it can. An error that
 // repeats is logged once.
-func (h *Holder) publishTrouble(err error) {
+func (h *Holder) publishFault(err error) {
 	status, text := h.Status(), ""
 	if err != nil {
-		text = problem.Head(err.Error(), protocol.MaxTrouble)
+		text = problem.Head(err.Error(), protocol.MaxFaultLength)
 	}
-	if text != status.Trouble && err != nil {
+	if text != status.Fault && err != nil {
 		h.log.Error().Err(err).Msg("cannot use the virtual address, and trying again")
 	}
-	if status.Trouble != "" && err == nil {
+	if status.Fault != "" && err == nil {
 		h.log.Info().Msg("can use the virtual address again")
 	}
-	status.Usable, status.Trouble = err == nil, text
+	status.Usable, status.Fault = err == nil, text
 	h.status.Store(&status)
 }
 
@@ -377,7 +377,7 @@ func (h *Holder) confirmLoop(ctx context.Context, n Node) {
 			if n.Confirm(ctx) == nil {
 				confirmedEpoch = epoch
 				h.updateFacts(func(f *facts) { f.confirmedEpoch, f.confirmedAt = epoch, began })
-				h.factsChanged.Ring()
+				h.factsChanged.Notify()
 			}
 		}
 		var timer <-chan time.Time
@@ -403,7 +403,7 @@ func (h *Holder) askLoop(ctx context.Context, n Node) {
 		asked := time.Now()
 		claim := n.AskPeers(ctx)
 		h.updateFacts(func(f *facts) { f.claim, f.askedAt = claim, asked })
-		h.factsChanged.Ring()
+		h.factsChanged.Notify()
 		_ = wake.Sleep(ctx, pollInterval) // the select above handles the end of ctx
 	}
 }

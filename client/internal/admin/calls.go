@@ -25,11 +25,11 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 		return view, err
 	}
 	for i := range c.monitors {
-		answer, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: wire.PathCluster})
+		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: wire.PathCluster})
 		if err != nil {
 			continue
 		}
-		if other, err := Decode[wire.Cluster](answer); err == nil && other.Leader != "" {
+		if other, err := Decode[wire.Cluster](response); err == nil && other.Leader != "" {
 			return other, nil
 		}
 	}
@@ -40,11 +40,11 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 // and otherwise returns the error of the last.
 func (c *Client) CheckRead(ctx context.Context) (err error) {
 	for i, address := range c.monitors {
-		var answer *Answer
+		var response *Response
 		var check struct{ Health, Reason string }
-		answer, err = c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/health", IsCheck: true})
+		response, err = c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/health", IsCheck: true})
 		if err == nil {
-			err = json.Unmarshal(answer.Body, &check)
+			err = json.Unmarshal(response.Body, &check)
 		}
 		switch {
 		case err != nil:
@@ -71,9 +71,9 @@ type Readiness struct {
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 	var last error
 	for i := range c.monitors {
-		answer, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/readyz", IsCheck: true})
+		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/readyz", IsCheck: true})
 		if err == nil {
-			return decodeReadiness(answer)
+			return decodeReadiness(response)
 		}
 		last = err
 	}
@@ -81,22 +81,22 @@ func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 }
 
 // decodeReadiness decodes the answer of /readyz. A node answers with JSON, and a monitor with plain text.
-func decodeReadiness(answer *Answer) (Readiness, error) {
-	if json.Valid(answer.Body) {
-		return Decode[Readiness](answer)
+func decodeReadiness(response *Response) (Readiness, error) {
+	if json.Valid(response.Body) {
+		return Decode[Readiness](response)
 	}
-	_, reason, _ := strings.Cut(string(answer.Body), "not ready: ")
+	_, reason, _ := strings.Cut(string(response.Body), "not ready: ")
 	return Readiness{Reason: strings.TrimSpace(reason)}, nil
 }
 
 // Maps reads the status of all maps that the user may read.
-func (c *Client) Maps(ctx context.Context) ([]wire.MapView, error) {
-	return read[[]wire.MapView](ctx, c, wire.PathMaps)
+func (c *Client) Maps(ctx context.Context) ([]wire.MapStatus, error) {
+	return read[[]wire.MapStatus](ctx, c, wire.PathMaps)
 }
 
 // Map reads the status of one map. An empty name is the default map.
-func (c *Client) Map(ctx context.Context, name string) (wire.MapView, error) {
-	return read[wire.MapView](ctx, c, wire.PathMaps+"/"+url.PathEscape(cmp.Or(name, protocol.DefaultMapName)))
+func (c *Client) Map(ctx context.Context, name string) (wire.MapStatus, error) {
+	return read[wire.MapStatus](ctx, c, wire.PathMaps+"/"+url.PathEscape(cmp.Or(name, protocol.DefaultMapName)))
 }
 
 // Settings reads the cluster's settings.
@@ -121,8 +121,8 @@ func (c *Client) History(ctx context.Context) (registry.History, error) {
 	return read[registry.History](ctx, c, "/v1/history")
 }
 
-// PageView reads what the page shows. Only that has the time that clients waited in each change of a primary.
-func (c *Client) PageView(ctx context.Context) (webui.View, error) {
+// UIStatus reads what the page shows. Only that has the time that clients waited in each change of a primary.
+func (c *Client) UIStatus(ctx context.Context) (webui.View, error) {
 	return read[webui.View](ctx, c, webui.PathView)
 }
 
@@ -131,48 +131,48 @@ func (c *Client) Explain(ctx context.Context) (wire.Explain, error) {
 	return read[wire.Explain](ctx, c, "/v1/explain")
 }
 
-// Witnesses reads the nodes' last reports to the leading monitor.
-func (c *Client) Witnesses(ctx context.Context) (wire.Witnesses, error) {
-	return read[wire.Witnesses](ctx, c, wire.PathAdopt)
+// Evidence reads the nodes' last reports to the leading monitor.
+func (c *Client) Evidence(ctx context.Context) (wire.Evidence, error) {
+	return read[wire.Evidence](ctx, c, wire.PathRebuild)
 }
 
-// AdmitNewcomer states that the old process of a node is stopped for good. The monitors then register the process that
+// AdmitReplacement states that the old process of a node is stopped for good. The monitors then register the process that
 // waits for its name with another data directory. They refuse if none waits, or if the old process is not down.
-func (c *Client) AdmitNewcomer(ctx context.Context, node string) (wire.Moved, error) {
+func (c *Client) AdmitReplacement(ctx context.Context, node string) (wire.Moved, error) {
 	path := "/v1/nodes/" + url.PathEscape(node) + "/moved?primary_is_stopped=true"
-	return Order[wire.Moved](ctx, c, http.MethodPost, path, nil)
+	return Send[wire.Moved](ctx, c, http.MethodPost, path, nil)
 }
 
-// Order sends an order with message as its JSON body, and decodes the answer. A nil message gives no body. The caller
+// Send sends an order with message as its JSON body, and decodes the answer. A nil message gives no body. The caller
 // must have escaped the path. [Client.Do] describes the errors.
-func Order[T any](ctx context.Context, c *Client, method, path string, message any) (answer T, err error) {
+func Send[T any](ctx context.Context, c *Client, method, path string, message any) (response T, err error) {
 	req := Request{Method: method, Path: path}
 	if message != nil {
 		req.Header = map[string]string{"Content-Type": "application/json"}
 		req.Body, err = json.Marshal(message)
 		if err != nil {
-			return answer, fmt.Errorf("encode the order: %w", err)
+			return response, fmt.Errorf("encode the order: %w", err)
 		}
 	}
 	text, err := c.Do(ctx, req)
 	if err != nil {
-		return answer, err
+		return response, err
 	}
 	return Decode[T](text)
 }
 
 func read[T any](ctx context.Context, c *Client, path string) (T, error) {
-	answer, err := c.Do(ctx, Request{Method: http.MethodGet, Path: path})
+	response, err := c.Do(ctx, Request{Method: http.MethodGet, Path: path})
 	if err != nil {
 		var none T
 		return none, err
 	}
-	return Decode[T](answer)
+	return Decode[T](response)
 }
 
 // Decode returns the JSON value in the body of an answer.
-func Decode[T any](answer *Answer) (v T, err error) {
-	if err := json.Unmarshal(answer.Body, &v); err != nil {
+func Decode[T any](response *Response) (v T, err error) {
+	if err := json.Unmarshal(response.Body, &v); err != nil {
 		return v, fmt.Errorf("the answer is not the expected JSON (is this a monitor of the same release?): %w", err)
 	}
 	return v, nil

@@ -34,7 +34,7 @@ func requireValueOfA(t *testing.T, name string, valueByFile map[string]string) {
 	}
 }
 
-func requireRefused(t *testing.T, name string, errorByFile map[string]string) {
+func requireRejected(t *testing.T, name string, errorByFile map[string]string) {
 	t.Helper()
 	for file, want := range errorByFile {
 		got, err := values(t, name, file)
@@ -73,7 +73,7 @@ func TestEnv(t *testing.T) {
 		"A=" + longest:            longest,
 	})
 	const ambiguous = "put a value with #"
-	requireRefused(t, "f.env", map[string]string{
+	requireRejected(t, "f.env", map[string]string{
 		"A='\n'\n\nB=p#1":    "line 4: write KEY=value",
 		"A=#fff":             ambiguous,
 		`A={"b":1}`:          ambiguous,
@@ -113,7 +113,7 @@ func TestProperties(t *testing.T) {
 		"A=b\\":                          "b",
 		"A=\xf6":                         "ö",
 	})
-	requireRefused(t, "f.properties", map[string]string{
+	requireRejected(t, "f.properties", map[string]string{
 		"A=\\\nb\n=c":             "line 3: the key is empty",
 		`A=C:\users`:              "four hexadecimal digits",
 		`A=\uD83D`:                "four hexadecimal digits",
@@ -141,7 +141,7 @@ func TestExports(t *testing.T) {
 
 	const one = `,"kvs":[{"key":"YQ==","value":"MQ=="}]`
 	const other = "what etcdctl get -w json and consul kv export print"
-	requireRefused(t, "f", map[string]string{
+	requireRejected(t, "f", map[string]string{
 		header + one + `,"more":true,"count":2}`:      "only 1 of its 2 keys",
 		header + `,"count":2}`:                        "only 0 of its 2 keys",
 		header + `,"kvs":[{"key":"YQ=="}],"count":1}`: "without --keys-only",

@@ -14,7 +14,7 @@ import (
 func twoMachines() wire.Cluster {
 	c := healthy("app", 2)
 	c.Monitors[0].Address, c.Monitors[1].Address = "10.0.0.1:8079", "10.0.0.2:8079"
-	c.Monitors = append(c.Monitors, wire.MonitorView{
+	c.Monitors = append(c.Monitors, wire.MonitorStatus{
 		Name: "vote", Address: "https://s3.example.org/votes/shop", Reachable: true, InSync: []string{"m1", "m2"},
 	})
 	return c
@@ -26,7 +26,7 @@ func TestTheShortStatusHasTheBucket(t *testing.T) {
 	require.LessOrEqual(t, strings.Count(text, "\n"), 10, text)
 	require.Regexp(t, `bucket vote with m1 and m2\sat https://s3.example.org/votes/shop,\sversion`, text)
 
-	c.Nodes[0].VirtualAddress, c.Nodes[1].VirtualAddress = protocol.VirtualAddress{}, protocol.VirtualAddress{}
+	c.Nodes[0].VIP, c.Nodes[1].VIP = protocol.VIP{}, protocol.VIP{}
 	require.Contains(t, shortStatus(t, c), `
 MONITOR  LEADER  REACHABLE  IN BUCKET  ADDRESS
 m1       yes     yes        yes        10.0.0.1:8079
@@ -37,8 +37,8 @@ vote     -       yes        -          https://s3.example.org/votes/shop
 
 func TestTheStatusOfABucketInTrouble(t *testing.T) {
 	c := twoMachines()
-	c.Monitors[1].BucketTrouble, c.Monitors[2].InSync = "monitor m2 is missing", []string{"m1"}
-	c.Maps[0].Failover = wire.FailoverView{Candidate: "app2", Reason: "not if its machine fails"}
+	c.Monitors[1].WitnessFault, c.Monitors[2].InSync = "monitor m2 is missing", []string{"m1"}
+	c.Maps[0].Failover = wire.FailoverStatus{Candidate: "app2", Reason: "not if its machine fails"}
 	var out strings.Builder
 	require.NoError(t, Status(&out, c))
 	text := out.String()

@@ -111,7 +111,7 @@ func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 
 // Takeover prints which node took over a map from one that was killed. If no wait of clients is known, it says how
 // long the map may have had no primary. report and change may be zero.
-func Takeover(w io.Writer, killed string, m wire.MapView, report registry.HistoryEvent, change webui.Change) error {
+func Takeover(w io.Writer, killed string, m wire.MapStatus, report registry.HistoryEvent, change webui.Change) error {
 	text := fmt.Sprintf("%s took over in epoch %d (%s)%s", m.Primary, m.Epoch, registry.KindFailover, waitClause(change))
 	if change.WaitedMS == 0 && report.TimelineMS != nil {
 		text += fmt.Sprintf("; it served %d ms after the last heartbeat of %s", registry.DurationMS(report.TimelineMS), killed)

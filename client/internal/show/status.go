@@ -24,7 +24,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	sections := []func(io.Writer, wire.Cluster) error{
-		summary, allMaps, notes, nodes, refusedNodes, monitors, versions, encryption,
+		summary, allMaps, notes, nodes, rejectedNodes, monitors, versions, encryption,
 	}
 	for _, section := range sections {
 		if err := section(w, c); err != nil {
@@ -48,7 +48,7 @@ func Summary(w io.Writer, headline string, problems []string) error {
 }
 
 func allMaps(w io.Writer, c wire.Cluster) error {
-	if len(c.NodesToAdopt()) > 0 {
+	if len(c.NodesForRebuild()) > 0 {
 		return nil // The real maps are in the table of refused nodes. This one would only repeat the headline.
 	}
 	t := newTable(w, "MAP", "EPOCH", "VERSION", "PRIMARY", "SERVING", "IN SYNC", "FAILOVER")
@@ -75,7 +75,7 @@ func notes(w io.Writer, c wire.Cluster) error {
 }
 
 // Failover returns a text that says to which node a failover is possible now, or why it is not.
-func Failover(f wire.FailoverView) string {
+func Failover(f wire.FailoverStatus) string {
 	switch {
 	case f.Possible:
 		return "possible, to " + orNone(f.Candidate)
@@ -107,7 +107,7 @@ func nodes(w io.Writer, c wire.Cluster) error {
 
 // upstreamNote names the standby from which a replica in a chain gets its records. It is empty if the replica gets
 // them from the primary.
-func upstreamNote(c wire.Cluster, replica wire.NodeMapView) string {
+func upstreamNote(c wire.Cluster, replica wire.NodeMapStatus) string {
 	for _, m := range c.Maps {
 		if m.Map == replica.Map && replica.Upstream != "" && replica.Upstream != m.Primary {
 			return " (from " + replica.Upstream + ")"
@@ -128,7 +128,7 @@ func monitors(w io.Writer, c wire.Cluster) error {
 }
 
 // monitorsAndBucket prints the table of the monitors with a row for the bucket, and a column for its object.
-func monitorsAndBucket(w io.Writer, processes []wire.MonitorView, bucket wire.MonitorView) error {
+func monitorsAndBucket(w io.Writer, processes []wire.MonitorStatus, bucket wire.MonitorStatus) error {
 	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "IN BUCKET", "ADDRESS")
 	for _, m := range processes {
 		isNamed := "not known"
@@ -156,12 +156,12 @@ func versions(w io.Writer, c wire.Cluster) error {
 	}
 	t := newTable(w, "VERSION", "FEATURE LEVEL", "PROCESSES")
 	for _, p := range order {
-		level := num(p.Level)
+		level := num(p.FeatureLevel)
 		switch {
 		case p.Release == "":
 			level = ""
-		case p.Level != c.Level:
-			level += " (in use: " + num(c.Level) + ")"
+		case p.FeatureLevel != c.FeatureLevel:
+			level += " (in use: " + num(c.FeatureLevel) + ")"
 		}
 		t.row(cmp.Or(p.Release, "not known"), level, strings.Join(names[p], ", "))
 	}
@@ -169,12 +169,12 @@ func versions(w io.Writer, c wire.Cluster) error {
 }
 
 // lag returns how far a replica is behind its primary.
-func lag(replica wire.NodeMapView) string {
-	if replica.LagRecords == 0 && replica.CopiesBehindMS == 0 {
+func lag(replica wire.NodeMapStatus) string {
+	if replica.LagRecords == 0 && replica.ReplicaLagMS == 0 {
 		return "0"
 	}
-	if replica.CopiesBehindMS < 1000 && replica.LagBytes == 0 {
-		return fmt.Sprintf("%d records, %d ms", replica.LagRecords, replica.CopiesBehindMS)
+	if replica.ReplicaLagMS < 1000 && replica.LagBytes == 0 {
+		return fmt.Sprintf("%d records, %d ms", replica.LagRecords, replica.ReplicaLagMS)
 	}
 	return fmt.Sprintf("%d records, %s", replica.LagRecords, replica.Behind())
 }
@@ -186,15 +186,15 @@ func heartbeatAge(ms int64) string {
 	return (time.Duration(ms) * time.Millisecond).String()
 }
 
-// refusedNodes prints the nodes that send heartbeats but are refused.
-func refusedNodes(w io.Writer, c wire.Cluster) error {
-	if len(c.Refused) == 0 {
+// rejectedNodes prints the nodes that send heartbeats but are refused.
+func rejectedNodes(w io.Writer, c wire.Cluster) error {
+	if len(c.Rejected) == 0 {
 		return nil
 	}
 	if _, err := fmt.Fprintln(w, "REFUSED NODES"); err != nil {
 		return err
 	}
-	return Witnesses(w, c.Refused)
+	return Evidence(w, c.Rejected)
 }
 
 // encryption prints which processes have which line of the secret file, unless only one line is in use. That shows

@@ -94,7 +94,7 @@ func isOrdinary(c wire.Cluster) bool {
 		return false
 	}
 	for _, p := range c.Programs {
-		if p != c.Monitors[0].Program || p.Release == "" || p.Level != c.Level {
+		if p != c.Monitors[0].Program || p.Release == "" || p.FeatureLevel != c.FeatureLevel {
 			return false
 		}
 	}

@@ -15,30 +15,30 @@ import (
 // healthy returns a cluster with encryption, a virtual address and a backup. The names of its nodes begin with prefix.
 // Three monitors share their machines with the nodes.
 func healthy(prefix string, monitorCount int) wire.Cluster {
-	program, secret := protocol.Program{Release: "0.2.0", Level: 1}, &wire.Encryption{Lines: []string{"a1"}}
+	program, secret := protocol.Program{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{Lines: []string{"a1"}}
 	c := wire.Cluster{
-		Cluster: "0123456789abcdef0123456789abcdef", Leader: "m1", Term: 2, Level: 1, LastBackup: time.Now(),
-		Settings: protocol.Settings{WantCopies: 2, MinCopies: 1},
-		Maps: []wire.MapView{{
+		Cluster: "0123456789abcdef0123456789abcdef", Leader: "m1", Term: 2, FeatureLevel: 1, LastBackup: time.Now(),
+		Settings: protocol.Settings{ReplicationFactor: 2, MinReplicas: 1},
+		Maps: []wire.MapStatus{{
 			Name: "default", Epoch: 3, Version: 7, Primary: prefix + "1", Serving: true,
 			InSync:   []string{prefix + "1", prefix + "2"},
-			Failover: wire.FailoverView{Possible: true, Candidate: prefix + "2"},
+			Failover: wire.FailoverStatus{Possible: true, Candidate: prefix + "2"},
 		}},
 	}
 	for i := range monitorCount {
-		c.Monitors = append(c.Monitors, wire.MonitorView{
+		c.Monitors = append(c.Monitors, wire.MonitorStatus{
 			Name: fmt.Sprint("m", i+1), Address: fmt.Sprintf("10.0.0.%d:8079", 3-i), Leader: i == 0, Reachable: true,
 			Program: program, Encryption: secret,
 		})
 	}
 	for i, state := range []protocol.State{protocol.StatePrimary, protocol.StateStandby} {
-		c.Nodes = append(c.Nodes, wire.NodeView{
+		c.Nodes = append(c.Nodes, wire.NodeStatus{
 			Name: fmt.Sprint(prefix, i+1), Address: fmt.Sprintf("10.0.0.%d:8080", i+1), State: state,
-			Program: program, Encryption: secret, Maps: []wire.NodeMapView{{Name: "default", State: state}},
-			VirtualAddress: protocol.VirtualAddress{Address: "10.0.0.100", Usable: true},
+			Program: program, Encryption: secret, Maps: []wire.NodeMapStatus{{Name: "default", State: state}},
+			VIP: protocol.VIP{Address: "10.0.0.100", Usable: true},
 		})
 	}
-	c.Nodes[0].VirtualAddress.State = protocol.AddressHeld
+	c.Nodes[0].VIP.State = protocol.AddressHeld
 	return c
 }
 
@@ -87,12 +87,12 @@ func TestTheShortStatusHidesNothingUnusual(t *testing.T) {
 		"no leader":     func(c *wire.Cluster) { c.Leader = "" },
 		"two maps":      func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]) },
 		"two versions":  func(c *wire.Cluster) { c.Nodes[1].Program.Release = "0.2.1" },
-		"an upgrade":    func(c *wire.Cluster) { c.Level, c.LevelDelayMS = 0, 1000 },
+		"an upgrade":    func(c *wire.Cluster) { c.FeatureLevel, c.LevelDelayMS = 0, 1000 },
 		"a new secret":  func(c *wire.Cluster) { c.Nodes[1].Encryption = &wire.Encryption{Lines: []string{"a1", "b2"}} },
 		"plain clients": func(c *wire.Cluster) { c.Nodes[1].Encryption.Plain = []string{"10.0.0.7"} },
 		"spread reads":  func(c *wire.Cluster) { c.Settings.Reads = protocol.ReadsSpread },
 		"a chain":       func(c *wire.Cluster) { c.Nodes[1].Maps[0].Upstream = "app3" },
-		"a follower":    func(c *wire.Cluster) { c.Nodes[1].Follower = true },
+		"a follower":    func(c *wire.Cluster) { c.Nodes[1].Async = true },
 		"catching up":   func(c *wire.Cluster) { c.Nodes[1].Maps[0].State = protocol.StateCatchingUp },
 	} {
 		c := healthy("app", 1)
@@ -110,7 +110,7 @@ func TestTheShortStatusKeepsTheTableOfThreeLocalMonitors(t *testing.T) {
 	for i := range c.Nodes {
 		n := &c.Nodes[i]
 		n.Address, n.Program.Release = fmt.Sprint("127.0.0.1:1808", i), "(devel)"
-		n.VirtualAddress = protocol.VirtualAddress{}
+		n.VIP = protocol.VIP{}
 	}
 	require.Regexp(t, `(?ms)^default .* possible, to app2$.*^m1 +yes`, shortStatus(t, c))
 }
@@ -122,11 +122,11 @@ func TestShortStatus_SingleFaultFits(t *testing.T) {
 	c.Maps = nil
 	for i := range 40 {
 		reason := fmt.Sprint(i, strings.Repeat(" app1 is down", 30))
-		c.Maps = append(c.Maps, wire.MapView{Name: fmt.Sprint("map", i), Primary: "app1", Failover: wire.FailoverView{Reason: reason}})
+		c.Maps = append(c.Maps, wire.MapStatus{Name: fmt.Sprint("map", i), Primary: "app1", Failover: wire.FailoverStatus{Reason: reason}})
 	}
 	down := shortStatus(t, c)
 	require.Regexp(t, `^app1 is down\. `, down)
-	c.Refused = []wire.Witness{{Name: "app1", UUID: "new", Address: c.Nodes[0].Address}}
+	c.Rejected = []wire.NodeEvidence{{Name: "app1", UUID: "new", Address: c.Nodes[0].Address}}
 	unmounted := shortStatus(t, c)
 	require.Contains(t, unmounted, "mounted")
 	require.NotContains(t, unmounted, "down")

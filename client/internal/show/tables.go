@@ -13,7 +13,7 @@ import (
 
 // Maps prints the maps as they are now. It computes the writes per second from the reading before, which is older by
 // elapsed.
-func Maps(w io.Writer, before, now []wire.MapView, elapsed time.Duration) error {
+func Maps(w io.Writer, before, now []wire.MapStatus, elapsed time.Duration) error {
 	writes := map[protocol.MapID]protocol.Seq{}
 	for _, m := range before {
 		writes[m.Map] = m.Size.Writes

@@ -62,8 +62,8 @@ type finder struct {
 	notify  func(string)
 
 	source   atomic.Pointer[source]
-	hurry    wake.Bell   // It asks for a search now.
-	searched wake.Signal // It is sent after each search.
+	hurry    wake.Notifier // It asks for a search now.
+	searched wake.Signal   // It is sent after each search.
 
 	// Only the goroutine that searches uses these fields.
 	learned []string // the addresses of the cluster's monitors and nodes
@@ -71,7 +71,7 @@ type finder struct {
 }
 
 func newFinder(client *http.Client, o Options) *finder {
-	return &finder{client: client, given: o.Monitors, timeout: o.Timeout, notify: o.Notify, hurry: wake.NewBell()}
+	return &finder{client: client, given: o.Monitors, timeout: o.Timeout, notify: o.Notify, hurry: wake.NewNotifier()}
 }
 
 // current returns the result of the last search. [finder.update] must have been called once.
@@ -82,7 +82,7 @@ func (f *finder) current() *source { return f.source.Load() }
 func (f *finder) replacement(ctx context.Context, failed *source) *source {
 	searched := f.searched.Next()
 	if f.current() == failed {
-		f.hurry.Ring()
+		f.hurry.Notify()
 		select {
 		case <-searched:
 		case <-ctx.Done():
@@ -141,7 +141,7 @@ func (f *finder) learn(view webui.View) {
 		f.learned = append(f.learned, m.Address)
 	}
 	for _, n := range view.Nodes {
-		if isFollower := n.SilenceMS > 0; !isFollower {
+		if isAsyncStandby := n.SilenceMS > 0; !isAsyncStandby {
 			f.learned = append(f.learned, n.Address)
 		}
 	}
@@ -161,8 +161,8 @@ func (f *finder) addresses(current *source) []string {
 	return all
 }
 
-// answer is what a process has answered to the request for its view.
-type answer struct {
+// response is what a process has answered to the request for its view.
+type response struct {
 	address string
 	view    webui.View
 	rank    rank
@@ -171,29 +171,29 @@ type answer struct {
 
 // search returns the best answer. If there is no view, it prefers a refusal to a failed connection, because that says
 // more.
-func (f *finder) search(ctx context.Context, current *source) answer {
+func (f *finder) search(ctx context.Context, current *source) response {
 	var asking sync.WaitGroup
 	defer asking.Wait()
-	ctx, cancel := context.WithTimeoutCause(ctx, f.timeout, errNoAnswer)
+	ctx, cancel := context.WithTimeoutCause(ctx, f.timeout, errNoResponse)
 	defer cancel()
 
 	addresses := f.addresses(current)
-	answers := make(chan answer, len(addresses))
+	responses := make(chan response, len(addresses))
 	askOthers := sync.OnceFunc(func() {
 		for _, address := range addresses[1:] {
-			asking.Go(func() { answers <- f.ask(ctx, address) })
+			asking.Go(func() { responses <- f.ask(ctx, address) })
 		}
 	})
-	asking.Go(func() { answers <- f.ask(ctx, addresses[0]) })
+	asking.Go(func() { responses <- f.ask(ctx, addresses[0]) })
 	late := time.After(preferenceDelay)
 	var enough <-chan time.Time // It is nil until there is a view.
-	var best answer
+	var best response
 	for left := len(addresses); left > 0 && best.rank < rankMonitor; {
 		select {
 		case <-late:
 		case <-enough:
 			return best
-		case a := <-answers:
+		case a := <-responses:
 			left--
 			if best.address == "" || a.isBetter(best, addresses[0]) {
 				best = a
@@ -210,7 +210,7 @@ func (f *finder) search(ctx context.Context, current *source) answer {
 }
 
 // isBetter reports whether a is to be preferred to other. first is the address that wins among equals.
-func (a answer) isBetter(other answer, first string) bool {
+func (a response) isBetter(other response, first string) bool {
 	switch {
 	case a.rank != other.rank:
 		return a.rank > other.rank
@@ -221,13 +221,13 @@ func (a answer) isBetter(other answer, first string) bool {
 }
 
 var (
-	errNoAnswer     = errors.New("no answer came in time")
+	errNoResponse   = errors.New("no answer came in time")
 	errOtherCluster = errors.New("it belongs to another cluster")
 )
 
 // ask reads the view of one process, and ranks it.
-func (f *finder) ask(ctx context.Context, address string) answer {
-	a := answer{address: address}
+func (f *finder) ask(ctx context.Context, address string) response {
+	a := response{address: address}
 	a.err = web.Call(ctx, f.client, http.MethodGet, address, webui.PathView, nil, &a.view)
 	if urlErr, ok := errors.AsType[*url.Error](a.err); ok {
 		a.err = urlErr.Err // The wrapper adds only the URL.

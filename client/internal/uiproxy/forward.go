@@ -24,8 +24,8 @@ const (
 // Only these header fields pass the proxy. The cluster must not get a sender, a login or an upgrade that the browser
 // names. The browser must not get a cookie, a redirection, or a demand for a password that would not be used.
 var (
-	requestFields = []string{"Content-Type", "If-Match", "If-None-Match", "Prefer", web.HeaderLastEventID}
-	answerFields  = []string{"Content-Type", "Content-Length", "Etag"}
+	requestFields  = []string{"Content-Type", "If-Match", "If-None-Match", "Prefer", web.HeaderLastEventID}
+	responseFields = []string{"Content-Type", "Content-Length", "Etag"}
 )
 
 // keepOnly deletes all fields from h that are not among names.
@@ -33,14 +33,14 @@ func keepOnly(h http.Header, names []string) {
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return !slices.Contains(names, name) })
 }
 
-// answerFilter leaves only the [answerFields] in the answers of a transport.
-type answerFilter struct{ next http.RoundTripper }
+// responseFilter leaves only the [responseFields] in the answers of a transport.
+type responseFilter struct{ next http.RoundTripper }
 
 // RoundTrip implements [http.RoundTripper].
-func (a answerFilter) RoundTrip(r *http.Request) (*http.Response, error) {
+func (a responseFilter) RoundTrip(r *http.Request) (*http.Response, error) {
 	res, err := a.next.RoundTrip(r)
 	if err == nil {
-		keepOnly(res.Header, answerFields)
+		keepOnly(res.Header, responseFields)
 	}
 	return res, err
 }

@@ -78,7 +78,7 @@ type proxy struct {
 // goes on while the cluster does not answer.
 func Run(ctx context.Context, o Options) error {
 	defer o.Listener.Close()
-	cluster := &http.Client{Transport: answerFilter{o.Transport}}
+	cluster := &http.Client{Transport: responseFilter{o.Transport}}
 	p := &proxy{
 		token:   rand.Text(),
 		guard:   access.NewGuard(),
@@ -103,7 +103,7 @@ func Run(ctx context.Context, o Options) error {
 		ConnContext:    web.WithConn,
 		ConnState:      p.conns.track,
 		ReadTimeout:    web.BodyTimeout, // It also bounds the header, and the wait for the next request.
-		WriteTimeout:   web.AnswerTimeout,
+		WriteTimeout:   web.ResponseTimeout,
 		MaxHeaderBytes: maxHeaderBytes,
 		ErrorLog:       stdlog.New(io.Discard, "", 0), // Other programs must not write to the operator's terminal.
 

@@ -14,12 +14,12 @@ import (
 func TestAClusterWithABucketIsWellOnlyIfEachMonitorCouldGoOn(t *testing.T) {
 	view := well()
 	view.Monitors = append(view.Monitors,
-		wire.MonitorView{Name: "m2", Reachable: true},
-		wire.MonitorView{Name: "vote", Address: "https://s3/votes", Reachable: true, InSync: []string{"m1", "m2"}})
+		wire.MonitorStatus{Name: "m2", Reachable: true},
+		wire.MonitorStatus{Name: "vote", Address: "https://s3/votes", Reachable: true, InSync: []string{"m1", "m2"}})
 	require.Empty(t, Diagnose(view, 2))
 	view.Monitors[2].Reachable = false
 	require.Equal(t, "vote is not reached", Diagnose(view, 2))
-	view.Monitors[1].BucketTrouble = "m2 cannot reach the bucket"
+	view.Monitors[1].WitnessFault = "m2 cannot reach the bucket"
 	require.Equal(t, "m2 cannot reach the bucket", Diagnose(view, 2))
 	require.EqualError(t, checkReady(view, 2), "m2 cannot reach the bucket")
 }

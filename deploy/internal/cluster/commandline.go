@@ -24,7 +24,7 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 		})
 	}
 	for i, address := range monitors {
-		flags := append([]string{"-want-copies", strconv.Itoa(opts.WantCopies), "-allow-kill"}, opts.MonitorFlags...)
+		flags := append([]string{"-want-copies", strconv.Itoa(opts.ReplicationFactor), "-allow-kill"}, opts.MonitorFlags...)
 		switch {
 		case opts.bucketURL != "": // Its URL begins with http, which needs -insecure.
 			peers := peersFlag(monitors) + "," + BucketName + "=" + opts.bucketURL

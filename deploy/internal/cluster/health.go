@@ -34,7 +34,7 @@ func Diagnose(view wire.Cluster, copies int) string {
 		if fault := diagnoseNode(n, copies); fault != "" {
 			return fault
 		}
-		if !n.Follower {
+		if !n.Async {
 			nodes++
 		}
 	}
@@ -50,7 +50,7 @@ func Diagnose(view wire.Cluster, copies int) string {
 }
 
 // diagnoseMap is the part of [Diagnose] for one map. nodes is the number of nodes without followers.
-func diagnoseMap(m wire.MapView, nodes, copies int) string {
+func diagnoseMap(m wire.MapStatus, nodes, copies int) string {
 	switch {
 	case len(m.InSync) != copies || len(m.Members) != copies:
 		return fmt.Sprintf("%d copies are wanted; members are %s, in sync %s",
@@ -66,15 +66,15 @@ func diagnoseMap(m wire.MapView, nodes, copies int) string {
 }
 
 // diagnoseNode is the part of [Diagnose] for one node.
-func diagnoseNode(n wire.NodeView, copies int) string {
-	healthy := []protocol.State{protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateFollower}
+func diagnoseNode(n wire.NodeStatus, copies int) string {
+	healthy := []protocol.State{protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateAsync}
 	if copies == 1 {
 		healthy = append(healthy, protocol.StatePrimaryAlone)
 	}
 	age := time.Duration(n.HeartbeatAgeMS) * time.Millisecond
 	maxAge := maxHeartbeatAge
-	if n.Follower {
-		maxAge = protocol.FollowerSilence
+	if n.Async {
+		maxAge = protocol.AsyncStandbyTimeout
 	}
 	switch {
 	case !slices.Contains(healthy, n.State):
@@ -85,7 +85,7 @@ func diagnoseNode(n wire.NodeView, copies int) string {
 		return n.Disk.DescribeRepair(n.Name)
 	case n.NotFollowing != "":
 		return n.NotFollowing
-	case n.Follower && slices.ContainsFunc(n.Maps, func(m wire.NodeMapView) bool { return m.Trouble != "" }):
+	case n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.Fault != "" }):
 		return n.Name + " fails to copy a map"
 	case n.Maintenance || n.Removed:
 		return n.Name + " is kept out by an operator"

@@ -13,12 +13,12 @@ import (
 func well() wire.Cluster {
 	return wire.Cluster{
 		Leader:   "m1",
-		Monitors: []wire.MonitorView{{Name: "m1", Leader: true, Reachable: true}},
-		Maps: []wire.MapView{{
+		Monitors: []wire.MonitorStatus{{Name: "m1", Leader: true, Reachable: true}},
+		Maps: []wire.MapStatus{{
 			Name: "default", Primary: "a", Serving: true, InSync: []string{"a", "b"}, Members: []string{"a", "b"}, Spares: []string{"c"},
-			Failover: wire.FailoverView{Possible: true, Candidate: "b"},
+			Failover: wire.FailoverStatus{Possible: true, Candidate: "b"},
 		}},
-		Nodes: []wire.NodeView{
+		Nodes: []wire.NodeStatus{
 			{Name: "a", State: protocol.StatePrimary, Sees: map[string]string{"b": wire.SeesUp, "c": wire.SeesUp}},
 			{Name: "b", State: protocol.StateStandby},
 			{Name: "c", State: protocol.StateSpare},
@@ -35,7 +35,7 @@ func TestAilments(t *testing.T) {
 		"2 copies are wanted; members are":                func(c *wire.Cluster) { c.Maps[0].Members = []string{"a", "b", "c"} },
 		"b is to leave the in-sync set":                   func(c *wire.Cluster) { c.Maps[0].Leaving = []string{"b"} },
 		"1 nodes are no members":                          func(c *wire.Cluster) { c.Maps[0].Spares = nil },
-		"nobody could take over: why":                     func(c *wire.Cluster) { c.Maps[0].Failover = wire.FailoverView{Reason: "why"} },
+		"nobody could take over: why":                     func(c *wire.Cluster) { c.Maps[0].Failover = wire.FailoverStatus{Reason: "why"} },
 		"d, e is to leave":                                func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]); c.Maps[1].Leaving = []string{"d", "e"} },
 		"m1 is not reached":                               func(c *wire.Cluster) { c.Monitors[0].Reachable = false },
 		"b is catching-up":                                func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCatchingUp },
@@ -53,7 +53,7 @@ func TestAilments(t *testing.T) {
 func TestOneCopyIsWellAlone(t *testing.T) {
 	c := well()
 	c.Maps[0].InSync, c.Maps[0].Members, c.Maps[0].Spares = []string{"a"}, []string{"a"}, []string{"b", "c"}
-	c.Maps[0].Failover = wire.FailoverView{}
+	c.Maps[0].Failover = wire.FailoverStatus{}
 	c.Nodes[0].State, c.Nodes[1].State = protocol.StatePrimaryAlone, protocol.StateSpare
 	require.Empty(t, Diagnose(c, 1))
 }

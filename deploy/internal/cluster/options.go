@@ -30,8 +30,8 @@ type Options struct {
 	Binaries Binaries
 	Nodes    int // 1 to 9, named app1, app2, …
 	Monitors int // 1 to 5, named m1, m2, …
-	// WantCopies is how many replicas are to be in sync; 0 for all nodes.
-	WantCopies int
+	// ReplicationFactor is how many replicas are to be in sync; 0 for all nodes.
+	ReplicationFactor int
 	// Dir holds the data directories, the logs (NAME.log) and the sample profile; "" for a new temporary directory.
 	// It is created only after the options and the ports have been checked. Close does not remove it.
 	Dir string
@@ -77,18 +77,18 @@ type Hosts interface {
 	Start(process string, cmd *exec.Cmd) error
 }
 
-// validate fills in the default of WantCopies, and checks the ranges.
+// validate fills in the default of ReplicationFactor, and checks the ranges.
 func (o *Options) validate() error {
-	if o.WantCopies == 0 {
-		o.WantCopies = o.Nodes
+	if o.ReplicationFactor == 0 {
+		o.ReplicationFactor = o.Nodes
 	}
 	switch {
 	case o.Nodes < 1 || o.Nodes > maxNodes:
 		return fmt.Errorf("%d nodes are not possible here: 1 to %d", o.Nodes, maxNodes)
 	case o.Monitors < 1 || o.Monitors > maxMonitors:
 		return fmt.Errorf("%d monitors are not possible here: 1 to %d", o.Monitors, maxMonitors)
-	case o.WantCopies < 1 || o.WantCopies > o.Nodes:
-		return fmt.Errorf("%d copies on %d nodes are not possible: 1 to %d", o.WantCopies, o.Nodes, o.Nodes)
+	case o.ReplicationFactor < 1 || o.ReplicationFactor > o.Nodes:
+		return fmt.Errorf("%d copies on %d nodes are not possible: 1 to %d", o.ReplicationFactor, o.Nodes, o.Nodes)
 	case o.Port < 0 || o.Port > 65535-maxMonitors*monitorPortStep:
 		return fmt.Errorf("port %d is out of range: 1 to %d, or 0 for free ones", o.Port, 65535-maxMonitors*monitorPortStep)
 	case o.Respawn < 0:

@@ -19,27 +19,27 @@ import (
 // View returns the status of the cluster from the first monitor that knows a leader. If none knows one, it returns
 // the last answer. It fails only if no monitor answers.
 func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
-	answered := false
+	responded := false
 	for _, monitor := range c.MonitorURLs() {
-		var answer wire.Cluster
-		if failed := c.get(ctx, monitor+"/v1/cluster", &answer); failed != nil {
+		var response wire.Cluster
+		if failed := c.get(ctx, monitor+"/v1/cluster", &response); failed != nil {
 			err = failed
 			continue
 		}
-		answered = true
-		view = answer
+		responded = true
+		view = response
 		if view.Leader != "" {
 			break
 		}
 	}
-	if answered {
+	if responded {
 		err = nil
 	}
 	return view, err
 }
 
-// PageView returns what the browser page shows. It returns the zero value if no monitor answers.
-func (c *Cluster) PageView(ctx context.Context) webui.View {
+// UIStatus returns what the browser page shows. It returns the zero value if no monitor answers.
+func (c *Cluster) UIStatus(ctx context.Context) webui.View {
 	for _, monitor := range c.MonitorURLs() {
 		var view webui.View
 		if c.get(ctx, monitor+webui.PathView, &view) == nil {
@@ -82,7 +82,7 @@ func (c *Cluster) CreateMap(ctx context.Context, name string) error {
 		case err == nil:
 			return nil
 		case !code.Meaning().Retryable:
-			if c.get(ctx, c.MonitorURL()+wire.PathMaps+"/"+name, new(wire.MapView)) == nil {
+			if c.get(ctx, c.MonitorURL()+wire.PathMaps+"/"+name, new(wire.MapStatus)) == nil {
 				return nil
 			}
 			return fmt.Errorf("create map %s: %w", name, err)
@@ -96,7 +96,7 @@ func (c *Cluster) CreateMap(ctx context.Context, name string) error {
 }
 
 func (c *Cluster) createMap(ctx context.Context, name string) error {
-	body, err := json.Marshal(wire.MapOrder{Name: name})
+	body, err := json.Marshal(wire.MapRequest{Name: name})
 	if err != nil {
 		return err
 	}
@@ -109,11 +109,11 @@ func (c *Cluster) createMap(ctx context.Context, name string) error {
 		return err
 	}
 	defer res.Body.Close()
-	answer, err := io.ReadAll(res.Body)
+	response, err := io.ReadAll(res.Body)
 	if err != nil || res.StatusCode == http.StatusOK {
 		return err
 	}
-	return web.ParseError(res.StatusCode, res.Header, answer)
+	return web.ParseError(res.StatusCode, res.Header, response)
 }
 
 // orderMoves asks the monitors to accept every node at its present address. It ignores the answers, because a

@@ -20,7 +20,7 @@ const pollInterval = 20 * time.Millisecond
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	for {
 		view, err := c.View(ctx)
-		cause := checkReady(view, c.opts.WantCopies)
+		cause := checkReady(view, c.opts.ReplicationFactor)
 		if err != nil {
 			cause = fmt.Errorf("the monitor does not answer: %w", err)
 		}
@@ -60,8 +60,8 @@ func checkReady(view wire.Cluster, copies int) error {
 		}
 	}
 	for _, m := range view.MonitorProcesses() {
-		if m.BucketTrouble != "" {
-			return errors.New(m.BucketTrouble)
+		if m.WitnessFault != "" {
+			return errors.New(m.WitnessFault)
 		}
 	}
 	return nil
@@ -83,11 +83,11 @@ func (c *Cluster) WaitQuiet(ctx context.Context) error {
 	return c.await(ctx, "the replicas do not agree", c.comparePositions)
 }
 
-// WaitWell waits until [Diagnose] finds nothing wrong.
-func (c *Cluster) WaitWell(ctx context.Context) error {
+// WaitHealthy waits until [Diagnose] finds nothing wrong.
+func (c *Cluster) WaitHealthy(ctx context.Context) error {
 	return c.await(ctx, "the cluster is not well", func(ctx context.Context) (string, error) {
 		view, err := c.View(ctx)
-		return Diagnose(view, c.opts.WantCopies), err
+		return Diagnose(view, c.opts.ReplicationFactor), err
 	})
 }
 

@@ -58,7 +58,7 @@ func awaitWrites(t *testing.T, monitor net.Addr, more protocol.Seq) {
 		res, err := http.DefaultClient.Do(req)
 		require.NoError(t, err)
 		defer res.Body.Close()
-		var view wire.MapView
+		var view wire.MapStatus
 		require.NoError(t, json.NewDecoder(res.Body).Decode(&view))
 		return view.Size.Writes
 	}

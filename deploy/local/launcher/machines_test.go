@@ -40,9 +40,9 @@ func TestKillsAreSuggestedOnlyWhileEitherMachineMayFail(t *testing.T) {
 	both := []string{"app1", "app2"}
 	view := wire.Cluster{
 		Leader:   "m1",
-		Monitors: []wire.MonitorView{{Name: "m1", Reachable: true}, {Name: "m2", Reachable: true}},
-		Maps:     []wire.MapView{{Primary: "app1", Serving: true, InSync: both, Members: both, Failover: wire.FailoverView{Possible: true}}},
-		Nodes:    []wire.NodeView{{Name: "app1", State: protocol.StatePrimary}, {Name: "app2", State: protocol.StateStandby}},
+		Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true}, {Name: "m2", Reachable: true}},
+		Maps:     []wire.MapStatus{{Primary: "app1", Serving: true, InSync: both, Members: both, Failover: wire.FailoverStatus{Possible: true}}},
+		Nodes:    []wire.NodeStatus{{Name: "app1", State: protocol.StatePrimary}, {Name: "app2", State: protocol.StateStandby}},
 	}
 	processes := []cluster.ProcessInfo{{Name: "m1", PID: 11}, {Name: "m2", PID: 12}, {Name: "app1", PID: 13}, {Name: "app2", PID: 14}}
 	var two machines
@@ -51,8 +51,8 @@ func TestKillsAreSuggestedOnlyWhileEitherMachineMayFail(t *testing.T) {
 	require.Empty(t, two.suggestKills(view, processes), "nothing is new")
 	processes[1].PID = 0
 	require.Empty(t, two.suggestKills(view, processes), "m2 has ended since the status was read")
-	processes[1].PID, view.Monitors[1].BucketTrouble = 15, "m2 is missing from the object"
+	processes[1].PID, view.Monitors[1].WitnessFault = 15, "m2 is missing from the object"
 	require.Empty(t, two.suggestKills(view, processes))
-	view.Monitors[1].BucketTrouble = ""
+	view.Monitors[1].WitnessFault = ""
 	require.Contains(t, two.suggestKills(view, processes), "kill -9 15 14 ")
 }

@@ -59,18 +59,18 @@ func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout i
 		return err
 	}
 	return runCluster(ctx, s, cluster.Options{
-		Binaries:     binaries,
-		Nodes:        s.nodes,
-		Monitors:     s.monitors,
-		WantCopies:   s.copies,
-		MonitorFlags: []string{"-topology", s.topology, "-reads", s.reads},
-		Dir:          s.dir,
-		Moved:        s.dir != "", // a kept directory may have been used with another -port
-		Port:         s.port,
-		Respawn:      s.respawn,
-		Profile:      s.profile,
-		Secure:       s.secure,
-		Bucket:       s.bucket,
+		Binaries:          binaries,
+		Nodes:             s.nodes,
+		Monitors:          s.monitors,
+		ReplicationFactor: s.copies,
+		MonitorFlags:      []string{"-topology", s.topology, "-reads", s.reads},
+		Dir:               s.dir,
+		Moved:             s.dir != "", // a kept directory may have been used with another -port
+		Port:              s.port,
+		Respawn:           s.respawn,
+		Profile:           s.profile,
+		Secure:            s.secure,
+		Bucket:            s.bucket,
 	}, stdout)
 }
 
@@ -125,7 +125,7 @@ func createMaps(ctx context.Context, c *cluster.Cluster, names []string) error {
 		return err
 	}
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return slices.ContainsFunc(view.Maps, func(m wire.MapView) bool { return m.Name == name })
+		return slices.ContainsFunc(view.Maps, func(m wire.MapStatus) bool { return m.Name == name })
 	})
 	var running sync.WaitGroup
 	slots, errs := make(chan struct{}, maxConcurrentCreates), make([]error, len(names))

@@ -206,24 +206,24 @@ func TestATerminalHasTheRequestsInItsLastLine(t *testing.T) {
 }
 
 func TestStates(t *testing.T) {
-	view := func(change func(g *wire.MapView)) wire.Cluster {
-		v := wire.Cluster{Leader: "m1", Maps: []wire.MapView{{
-			Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}, Failover: wire.FailoverView{Reason: "why"},
+	view := func(change func(g *wire.MapStatus)) wire.Cluster {
+		v := wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{{
+			Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}, Failover: wire.FailoverStatus{Reason: "why"},
 		}}}
-		v.Settings.WantCopies = 2
+		v.Settings.ReplicationFactor = 2
 		change(&v.Maps[0])
 		return v
 	}
 	for want, v := range map[string]wire.Cluster{
-		"app1 is the primary; in sync: app1, app2":                               view(func(g *wire.MapView) { g.Failover.Possible = true }),
-		"app1 is the primary; in sync: app1, app2; no failover is possible: why": view(func(*wire.MapView) {}),
-		"app1 is the primary; in sync: app1; 2 copies are wanted":                view(func(g *wire.MapView) { g.InSync = g.InSync[:1] }),
-		"app1 is the primary, but does not serve: why":                           view(func(g *wire.MapView) { g.Serving = false }),
-		"there is no primary: why":                                               view(func(g *wire.MapView) { g.Primary = "" }),
+		"app1 is the primary; in sync: app1, app2":                               view(func(g *wire.MapStatus) { g.Failover.Possible = true }),
+		"app1 is the primary; in sync: app1, app2; no failover is possible: why": view(func(*wire.MapStatus) {}),
+		"app1 is the primary; in sync: app1; 2 copies are wanted":                view(func(g *wire.MapStatus) { g.InSync = g.InSync[:1] }),
+		"app1 is the primary, but does not serve: why":                           view(func(g *wire.MapStatus) { g.Serving = false }),
+		"there is no primary: why":                                               view(func(g *wire.MapStatus) { g.Primary = "" }),
 	} {
 		require.Equal(t, want, describeCluster(v, nil))
 	}
-	several := view(func(g *wire.MapView) { g.Name, g.Failover.Possible = "default", true })
+	several := view(func(g *wire.MapStatus) { g.Name, g.Failover.Possible = "default", true })
 	for _, name := range []string{"orders", "users"} {
 		g := several.Maps[0]
 		g.Name = name

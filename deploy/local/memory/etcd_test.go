@@ -25,7 +25,7 @@ func TestAClientOfEtcdLosesAnAnswer(t *testing.T) {
 	require.NoError(t, err)
 	defer conn.Close()
 
-	cluster.LoseAnswer()
+	cluster.LoseResponse()
 	_, err = pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Key: []byte("name"), Value: []byte("Ada")})
 	require.Equal(t, codes.Unavailable, status.Code(err), err)
 	entry, err := cluster.Client().Get(t.Context(), "name")

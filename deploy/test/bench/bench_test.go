@@ -80,8 +80,8 @@ func running(t *testing.T) string {
 	mux.HandleFunc("/v1/kv/", func(http.ResponseWriter, *http.Request) {})
 	mux.HandleFunc("/v1/cluster", func(w http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(w).Encode(wire.Cluster{
-			Maps:  []wire.MapView{{Primary: "app1", Serving: true}},
-			Nodes: []wire.NodeView{{Name: "app1", Address: address}},
+			Maps:  []wire.MapStatus{{Primary: "app1", Serving: true}},
+			Nodes: []wire.NodeStatus{{Name: "app1", Address: address}},
 		})
 	})
 	return address
@@ -132,7 +132,7 @@ func TestFailedRates(t *testing.T) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
-	view := wire.Cluster{Maps: []wire.MapView{{InSync: []string{"app1", "app2"}}}}
+	view := wire.Cluster{Maps: []wire.MapStatus{{InSync: []string{"app1", "app2"}}}}
 	view.Settings.Reads = protocol.ReadsSpread
 	s, err := parseLoad([]string{"-monitor", "x", "-rates", "read=10", "-for", "500ms", "-warm-up", "1ms", "-keys", "1"}, io.Discard)
 	require.NoError(t, err)
@@ -145,7 +145,7 @@ func TestFailedRates(t *testing.T) {
 }
 
 func TestPrimaryOfAView(t *testing.T) {
-	view := wire.Cluster{Maps: []wire.MapView{{Primary: "app1"}}}
+	view := wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1"}}}
 	_, _, err := primary(wire.Cluster{})
 	require.ErrorContains(t, err, "no primary serves now")
 	_, _, err = primary(view)
@@ -154,7 +154,7 @@ func TestPrimaryOfAView(t *testing.T) {
 	view.Maps[0].Serving = true
 	_, _, err = primary(view)
 	require.ErrorContains(t, err, "the monitor names app1 as primary, but not its address")
-	view.Nodes = []wire.NodeView{{Name: "app1", Address: "a:1"}}
+	view.Nodes = []wire.NodeStatus{{Name: "app1", Address: "a:1"}}
 	name, address, err := primary(view)
 	require.NoError(t, err)
 	require.Equal(t, []string{"app1", "a:1"}, []string{name, address})

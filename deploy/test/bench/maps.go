@@ -52,7 +52,7 @@ func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
 	fs := newFlags("maps", help, &s.common)
 	s.nodes, fs.Lookup("nodes").DefValue = 3, "3"
 	fs.IntVar(&s.maps, "maps", protocol.MaxMaps, "`number` of maps, with the map default")
-	fs.IntVar(&s.copies, "copies", protocol.DefaultSettings().WantCopies, "`number` of copies of each map")
+	fs.IntVar(&s.copies, "copies", protocol.DefaultSettings().ReplicationFactor, "`number` of copies of each map")
 	fs.IntVar(&s.creators, "creators", 16, "`number` of clients that create maps at the same time")
 	fs.DurationVar(&s.settle, "settle", 2*time.Second, "pause before the kill")
 	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to measure (default: build them)")

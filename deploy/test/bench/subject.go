@@ -73,7 +73,7 @@ func newSubject(ctx context.Context, dir string, of size, flags ...string) (s su
 		return s, nil, err
 	}
 	opts := cluster.Options{
-		Binaries: binaries, Nodes: of.nodes, WantCopies: of.copies, Monitors: max(1, of.monitors), Secure: of.secure,
+		Binaries: binaries, Nodes: of.nodes, ReplicationFactor: of.copies, Monitors: max(1, of.monitors), Secure: of.secure,
 		Dir: dir, MonitorFlags: flags, Log: zerolog.Nop(),
 	}
 	if of.linked {
@@ -203,12 +203,12 @@ func (s subject) call(ctx context.Context, method, path string, body []byte) err
 		return err
 	}
 	defer res.Body.Close()
-	answer, err := io.ReadAll(res.Body)
+	response, err := io.ReadAll(res.Body)
 	if err != nil {
 		return err
 	}
 	if res.StatusCode >= http.StatusMultipleChoices {
-		return fmt.Errorf("%s %s: %w", method, path, web.ParseError(res.StatusCode, res.Header, answer))
+		return fmt.Errorf("%s %s: %w", method, path, web.ParseError(res.StatusCode, res.Header, response))
 	}
 	return nil
 }

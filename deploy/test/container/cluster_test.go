@@ -45,13 +45,13 @@ func (c *composed) get(name, path string) ([]byte, bool) {
 	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+c.published[name]+path, nil)
 	require.NoError(c.t, err)
 	client := http.Client{Timeout: 15 * time.Second, Transport: &http.Transport{DialContext: c.dial, DisableKeepAlives: true}}
-	answer, err := client.Do(request)
+	response, err := client.Do(request)
 	if err != nil {
 		return []byte(err.Error()), false
 	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
-	return body, err == nil && answer.StatusCode == http.StatusOK
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	return body, err == nil && response.StatusCode == http.StatusOK
 }
 
 func (c *composed) is(name, path string) bool {
@@ -112,7 +112,7 @@ func (c *composed) underLoad(what, through string, fault func(served func())) {
 	writers.Wait()
 	counts := l.Counts()
 	c.t.Logf("%s: %d writes, longest pause %d ms", what, counts.Acknowledged, counts.LongestGap.Milliseconds())
-	require.Zero(c.t, counts.Refused+counts.Unknown, "%s: requests failed: %+v", what, counts)
+	require.Zero(c.t, counts.Rejected+counts.Unknown, "%s: requests failed: %+v", what, counts)
 	c.nothingLost()
 }
 

@@ -81,8 +81,8 @@ func (c *composed) isSecure() {
 	require.Contains(c.t, c.sh("grep Uid /proc/$(podman inspect -f '{{.State.Pid}}' "+container("app1")+")/status"), "65532")
 	image := "localhost/understudy:latest"
 	require.Equal(c.t, "65532", c.sh("stat -c %u $(podman image mount "+image+")/data"))
-	refusal := c.sh("! podman run --rm --timeout 30 " + image + " understudy-monitor -advertise m:8080 2>&1")
-	require.Contains(c.t, refusal, "-secret-file", "the image does not start without a secret")
+	rejection := c.sh("! podman run --rm --timeout 30 " + image + " understudy-monitor -advertise m:8080 2>&1")
+	require.Contains(c.t, rejection, "-secret-file", "the image does not start without a secret")
 }
 
 // besides returns a process that stays while this one is replaced.

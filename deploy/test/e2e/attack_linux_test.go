@@ -42,7 +42,7 @@ func TestFaultyClients(t *testing.T) {
 		s.Target, s.Other, s.Forward = f.address(target), f.address(other), target != primary
 		for _, cell := range attack.Find(cells...) {
 			require.NoError(t, cell.Run(t.Context(), s), "%s at %s", cell, target)
-			require.Equal(t, epoch, f.mapView().Epoch, "a needless failover: %s at %s", cell, target)
+			require.Equal(t, epoch, f.mapStatus().Epoch, "a needless failover: %s at %s", cell, target)
 		}
 	}
 

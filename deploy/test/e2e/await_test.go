@@ -37,11 +37,11 @@ func (f *fixture) awaitQuiet() {
 }
 
 // map is the monitor's view of the map, zero where it does not answer.
-func (f *fixture) mapView() wire.MapView {
+func (f *fixture) mapStatus() wire.MapStatus {
 	f.t.Helper()
 	view, err := f.View(f.t.Context())
 	if err != nil || len(view.Maps) != 1 {
-		return wire.MapView{}
+		return wire.MapStatus{}
 	}
 	return view.Maps[0]
 }
@@ -50,7 +50,7 @@ func (f *fixture) mapView() wire.MapView {
 func (f *fixture) awaitPrimary(name string) {
 	f.t.Helper()
 	f.await(name+" serves as primary", func() bool {
-		g := f.mapView()
+		g := f.mapStatus()
 		return g.Primary == name && g.Serving
 	})
 }
@@ -58,15 +58,15 @@ func (f *fixture) awaitPrimary(name string) {
 // awaitInSync waits until exactly these are in sync.
 func (f *fixture) awaitInSync(names ...string) {
 	f.t.Helper()
-	f.await(strings.Join(names, " and ")+" are in sync", func() bool { return slices.Equal(f.mapView().InSync, names) })
+	f.await(strings.Join(names, " and ")+" are in sync", func() bool { return slices.Equal(f.mapStatus().InSync, names) })
 }
 
 // awaitSuccessor waits until a primary serves in a later epoch. It returns false if that cannot happen:
 // on a busy machine the standbys may have left the in-sync set just before the primary failed.
-func (f *fixture) awaitSuccessor(before wire.MapView) (found bool) {
+func (f *fixture) awaitSuccessor(before wire.MapStatus) (found bool) {
 	f.t.Helper()
 	f.await("the next primary serves, or no standby is in sync", func() bool {
-		m := f.mapView()
+		m := f.mapStatus()
 		found = m.Serving && m.Epoch > before.Epoch
 		return found || (!m.Serving && slices.Equal(m.InSync, []string{before.Primary}))
 	})
@@ -81,7 +81,7 @@ func (f *fixture) awaitSuccessor(before wire.MapView) (found bool) {
 func (f *fixture) awaitPromotion(standby string) {
 	f.t.Helper()
 	f.await(standby+" is promoted", func() bool {
-		m := f.mapView()
+		m := f.mapStatus()
 		if len(m.InSync) > 0 && !slices.Contains(m.InSync, standby) {
 			require.Empty(f.t, f.ledger.Violations())
 			require.Empty(f.t, f.watch.Violations())
@@ -99,10 +99,10 @@ func (f *fixture) awaitTakeover(standby string) {
 }
 
 // awaitView returns the monitor's view of the map once a primary serves.
-func (f *fixture) awaitView() (m wire.MapView) {
+func (f *fixture) awaitView() (m wire.MapStatus) {
 	f.t.Helper()
 	f.await("a primary serves", func() bool {
-		m = f.mapView()
+		m = f.mapStatus()
 		return m.Serving
 	})
 	return m
@@ -113,7 +113,7 @@ func (f *fixture) awaitView() (m wire.MapView) {
 func (f *fixture) roles() (primary, standby string) {
 	f.t.Helper()
 	f.await("a standby can take over", func() bool {
-		m := f.mapView()
+		m := f.mapStatus()
 		primary, standby = m.Primary, m.Failover.Candidate
 		return m.Serving && m.Failover.Possible
 	})
@@ -127,22 +127,22 @@ func (f *fixture) awaitStatusLine(text string) {
 	f.await("the status says: "+text, func() bool { return strings.Contains(f.client("status", "-o", "table").stdout, text) })
 }
 
-// awaitRefused waits until the monitor says why nobody is promoted, and checks
+// awaitRejected waits until the monitor says why nobody is promoted, and checks
 // that it names who is awaited.
-func (f *fixture) awaitRefused(awaited string) {
+func (f *fixture) awaitRejected(awaited string) {
 	f.t.Helper()
 	f.await("a failover is refused, naming "+awaited, func() bool {
-		g := f.mapView()
+		g := f.mapStatus()
 		return !g.Serving && !g.Failover.Possible && strings.Contains(g.Failover.Reason, awaited)
 	})
 }
 
-// staysRefused checks for longer than an expiry that no node is promoted.
-func (f *fixture) staysRefused() {
+// staysRejected checks for longer than an expiry that no node is promoted.
+func (f *fixture) staysRejected() {
 	f.t.Helper()
-	before := f.mapView()
+	before := f.mapStatus()
 	require.NotContains(f.t, success, f.put(1700*time.Millisecond, f.MonitorURL(), "refused", "x"))
-	after := f.mapView()
+	after := f.mapStatus()
 	require.Equal(f.t, before.Epoch, after.Epoch)
 	require.False(f.t, after.Serving)
 }

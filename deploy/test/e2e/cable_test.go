@@ -34,7 +34,7 @@ func TestTheSideWithoutTheMonitorAnswersNothingOld(t *testing.T) {
 		}
 	}
 	for _, n := range apart {
-		require.Less(t, f.status(n).Epoch, f.mapView().Epoch)
+		require.Less(t, f.status(n).Epoch, f.mapStatus().Epoch)
 		require.True(t, f.has(n, "name"), "a stale read is answered")
 	}
 	f.net.Heal()

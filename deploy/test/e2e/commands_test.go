@@ -157,7 +157,7 @@ func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 	awaitRoles := func() { // a busy machine may cause further failovers
 		f.await("the commands have run for the primary and for the standby", func() bool {
 			roles := []string{beside["app1"].role(), beside["app2"].role()}
-			if f.mapView().Primary == "app2" {
+			if f.mapStatus().Primary == "app2" {
 				slices.Reverse(roles)
 			}
 			return slices.Equal(roles, []string{"primary", "standby"})
@@ -184,10 +184,10 @@ func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 // have lasted through all that happened in between.
 func (f *fixture) programsAcross() (verify func()) {
 	holder := f.command(nil, "trap 'exit 9' TERM; echo running; sleep 1000 & wait", "lock", "across", "--ttl", "1m").await("running")
-	follower := f.command(nil, sayRole, "node", "on-role", "app1").await("ROLE=")
+	asyncStandby := f.command(nil, sayRole, "node", "on-role", "app1").await("ROLE=")
 	return func() {
 		f.t.Helper()
-		f.await("the command has the role of app1", func() bool { return follower.role() == string(f.status("app1").Role) })
+		f.await("the command has the role of app1", func() bool { return asyncStandby.role() == string(f.status("app1").Role) })
 		require.NoError(f.t, holder.Process.Signal(syscall.SIGTERM))
 		require.Equal(f.t, 9, holder.wait(), holder.printed())
 	}

@@ -24,10 +24,10 @@ func TestAPrimaryThatRestartsAtOnceBeginsANewEpoch(t *testing.T) {
 	f := startCluster(t)
 	f.write()
 	for range 3 {
-		before := f.mapView()
+		before := f.mapStatus()
 		f.kill(before.Primary)
 		f.start(before.Primary)
-		f.await("another epoch begins", func() bool { return f.mapView().Epoch > before.Epoch })
+		f.await("another epoch begins", func() bool { return f.mapStatus().Epoch > before.Epoch })
 		f.awaitInSync("app1", "app2")
 		f.moreAcknowledged(20)
 	}
@@ -66,8 +66,8 @@ func TestAStandbyThatRestartsEmptyIsNeverPromoted(t *testing.T) {
 	f.await("the empty "+standby+" is admitted", func() bool {
 		return f.client("node", "admit", standby, "--confirm-stopped").code == 0
 	})
-	f.awaitRefused(primary + " is down")
-	f.staysRefused()
+	f.awaitRejected(primary + " is down")
+	f.staysRejected()
 	require.Zero(t, f.status(standby).Position.Seq)
 	f.start(primary)
 	f.awaitPrimary(primary)
@@ -84,11 +84,11 @@ func TestATailThatNobodyElseHadIsSetAside(t *testing.T) {
 	before := f.status(primary).Position
 	f.kill("m1") // without it the standby stays in the in-sync set, however long the write waits for it
 	f.cutPeers()
-	answer := make(chan int, 1)
-	go func() { answer <- f.put(patience, f.URL(primary), "tail", "lost") }()
+	response := make(chan int, 1)
+	go func() { response <- f.put(patience, f.URL(primary), "tail", "lost") }()
 	f.await(primary+" has the write", func() bool { return f.status(primary).Position.Seq == before.Seq+1 })
 	f.kill(primary)
-	require.NotContains(t, success, <-answer)
+	require.NotContains(t, success, <-response)
 	f.start("m1")
 	f.awaitTakeover(standby)
 	f.healPeers()
@@ -137,8 +137,8 @@ func TestAStandbyThatMissedWritesIsNotPromoted(t *testing.T) {
 	f.kill(primary)
 	f.rest()
 	f.start(standby)
-	f.awaitRefused(primary + " is down")
-	f.staysRefused()
+	f.awaitRejected(primary + " is down")
+	f.staysRejected()
 	f.start(primary)
 	f.awaitPrimary(primary)
 	f.settled()
@@ -155,8 +155,8 @@ func TestAFormerPrimaryThatMissedWritesIsNotPromoted(t *testing.T) {
 	f.kill(standby)
 	f.rest()
 	f.start(primary)
-	f.awaitRefused(standby + " is down")
-	f.staysRefused()
+	f.awaitRejected(standby + " is down")
+	f.staysRejected()
 	f.start(standby)
 	f.awaitPrimary(standby)
 	f.settled()
@@ -173,14 +173,14 @@ func TestATakeoverThatDiesHalfWayLocksNobodyOut(t *testing.T) {
 	f.kill(primary)
 	f.awaitPromotion(standby)
 	f.kill(standby)
-	g := f.mapView()
+	g := f.mapStatus()
 	require.Equal(t, standby, g.Primary)
 	require.Equal(t, f.Nodes(), g.InSync)
 	f.ways[standby+">m1"].Break(monitors) // what the standby asked for is lost with it
 	f.ways[standby+">m1"].Set(monitors, noCut)
 	f.start(primary)
 	f.awaitPrimary(primary)
-	require.Greater(t, f.mapView().Epoch, g.Epoch)
+	require.Greater(t, f.mapStatus().Epoch, g.Epoch)
 	f.start(standby)
 	f.settled()
 }
@@ -195,7 +195,7 @@ func TestAllDieTogether(t *testing.T) {
 		{"primary", "standby", "m1"},
 	} {
 		f.write()
-		names := map[string]string{"primary": f.mapView().Primary, "standby": f.standby(), "m1": "m1"}
+		names := map[string]string{"primary": f.mapStatus().Primary, "standby": f.standby(), "m1": "m1"}
 		for _, who := range []string{"m1", "primary", "standby"} {
 			if slices.Contains(order, who) {
 				f.kill(names[who])

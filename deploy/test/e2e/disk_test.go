@@ -49,16 +49,16 @@ func (f *fixture) makeRoom(nodes ...string) {
 
 // overwrite writes large values over each other at the node until something
 // holds, or a write is not acknowledged, whose answer it returns.
-func (f *fixture) overwrite(node string, size int, until func() bool) (status int, answer string) {
+func (f *fixture) overwrite(node string, size int, until func() bool) (status int, response string) {
 	f.t.Helper()
 	value := strings.Repeat("x", size)
 	for n := range 10_000 {
 		if until() {
 			return http.StatusNoContent, ""
 		}
-		status, answer = f.call(soon, http.MethodPut, fmt.Sprintf("%s/v1/kv/big-%d", f.URL(node), n%3), value)
+		status, response = f.call(soon, http.MethodPut, fmt.Sprintf("%s/v1/kv/big-%d", f.URL(node), n%3), value)
 		if status != http.StatusNoContent {
-			return status, answer
+			return status, response
 		}
 	}
 	require.FailNow(f.t, "the disk does not get full")
@@ -69,9 +69,9 @@ func (f *fixture) overwrite(node string, size int, until func() bool) (status in
 func (f *fixture) fillUp(node string) {
 	f.t.Helper()
 	for _, size := range []int{1 << 20, 64 << 10, 4 << 10, 256, 1} {
-		status, answer := f.overwrite(node, size, func() bool { return false })
-		require.Equal(f.t, http.StatusInsufficientStorage, status, answer)
-		require.Contains(f.t, answer, `"code":"disk_full"`)
+		status, response := f.overwrite(node, size, func() bool { return false })
+		require.Equal(f.t, http.StatusInsufficientStorage, status, response)
+		require.Contains(f.t, response, `"code":"disk_full"`)
 	}
 }
 
@@ -86,15 +86,15 @@ func TestAStandbyWithAFullDiskIsLeftOut(t *testing.T) {
 	f := startCluster(t, smallDisks("app2"))
 	f.write()
 	// Before that, it may be left out for a moment because it is slow.
-	status, answer := f.overwrite("app1", 1<<20, func() bool { return f.isFull("app2") && len(f.mapView().InSync) == 1 })
-	require.Equal(t, http.StatusNoContent, status, answer)
-	require.Equal(t, []string{"app1"}, f.mapView().InSync)
+	status, response := f.overwrite("app1", 1<<20, func() bool { return f.isFull("app2") && len(f.mapStatus().InSync) == 1 })
+	require.Equal(t, http.StatusNoContent, status, response)
+	require.Equal(t, []string{"app1"}, f.mapStatus().InSync)
 	require.NotEmpty(t, f.said("app2", 0, "the disk is full, nothing can be written"))
-	require.False(t, f.mapView().Failover.Possible)
+	require.False(t, f.mapStatus().Failover.Possible)
 	f.moreAcknowledged(20)
 	f.kill("app1")
-	f.awaitRefused("app1 is down")
-	f.staysRefused()
+	f.awaitRejected("app1 is down")
+	f.staysRejected()
 	f.start("app1")
 	f.awaitPrimary("app1")
 	f.moreAcknowledged(20)
@@ -109,13 +109,13 @@ func TestAPrimaryWithAFullDiskIsReplaced(t *testing.T) {
 	f := startCluster(t, smallDisks("app1"))
 	f.write()
 	f.rest()
-	status, answer := f.overwrite("app1", 1<<20, func() bool { return false })
-	require.Equal(t, http.StatusInsufficientStorage, status, answer)
+	status, response := f.overwrite("app1", 1<<20, func() bool { return false })
+	require.Equal(t, http.StatusInsufficientStorage, status, response)
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
-		status, answer := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
-		require.Equal(t, http.StatusOK, status, answer)
+		status, response := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
+		require.Equal(t, http.StatusOK, status, response)
 	}
-	f.await("the one with room takes over", func() bool { return f.mapView().Primary == "app2" && f.mapView().Serving })
+	f.await("the one with room takes over", func() bool { return f.mapStatus().Primary == "app2" && f.mapStatus().Serving })
 	f.makeRoom("app1")
 	f.await("app1 sees the room", func() bool { return !f.isFull("app1") })
 	f.write()
@@ -146,12 +146,12 @@ func TestFullDisksEverywhere(t *testing.T) {
 	f.rest()
 	serves := func() {
 		t.Helper()
-		status, answer := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
-		require.Equal(t, http.StatusOK, status, answer)
+		status, response := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
+		require.Equal(t, http.StatusOK, status, response)
 	}
 	f.takeRoom("m1", "app1", "app2")
 	for range 3 {
-		before := f.mapView()
+		before := f.mapStatus()
 		f.kill(before.Primary)
 		if f.awaitSuccessor(before) {
 			serves()
@@ -160,14 +160,14 @@ func TestFullDisksEverywhere(t *testing.T) {
 		f.awaitInSync("app1", "app2")
 		f.takeRoom("m1", "app1", "app2")
 	}
-	epoch := f.mapView().Epoch
+	epoch := f.mapStatus().Epoch
 	f.kill("m1", "app1", "app2")
 	f.start("m1", "app1", "app2")
-	f.await("they are back", func() bool { return f.mapView().Epoch > epoch && f.mapView().Serving })
+	f.await("they are back", func() bool { return f.mapStatus().Epoch > epoch && f.mapStatus().Serving })
 	f.awaitInSync("app1", "app2")
 	serves()
 
-	f.fillUp(f.mapView().Primary)
+	f.fillUp(f.mapStatus().Primary)
 	serves()
 	f.makeRoom("m1", "app1", "app2")
 	f.await("there is room", func() bool { return !f.isFull("app1") && !f.isFull("app2") })
@@ -184,10 +184,10 @@ func TestWithEveryDiskFullNobodyTakesTurns(t *testing.T) {
 	f.rest()
 	f.fillUp("app1")
 	for range 2 {
-		before := f.mapView()
+		before := f.mapStatus()
 		f.kill(before.Primary)
 		f.start(before.Primary)
-		f.await("the next epoch begins", func() bool { return f.mapView().Epoch > before.Epoch })
+		f.await("the next epoch begins", func() bool { return f.mapStatus().Epoch > before.Epoch })
 	}
 	f.await("nothing more can be written", func() bool {
 		return f.put(time.Second, f.MonitorURL(), "small", "x") != http.StatusNoContent && (f.isFull("app1") || f.isFull("app2"))
@@ -204,11 +204,11 @@ func TestWithEveryDiskFullNobodyTakesTurns(t *testing.T) {
 // primary is waited for, and each node has been at most once.
 func (f *fixture) awaitNoMoreEpochs() {
 	f.t.Helper()
-	first := f.mapView().Epoch
+	first := f.mapStatus().Epoch
 	last, since := first, time.Now()
 	for time.Since(since) < 2500*time.Millisecond {
 		time.Sleep(20 * time.Millisecond)
-		if now := f.mapView().Epoch; now != last {
+		if now := f.mapStatus().Epoch; now != last {
 			last, since = now, time.Now()
 		}
 		require.LessOrEqual(f.t, last, first+2)

@@ -48,7 +48,7 @@ type fixture struct {
 	*cluster.Cluster
 	http   *http.Client // with the secret, if there is one
 	ledger *ledger.Ledger
-	watch  *observer.Witness
+	watch  *observer.NodeEvidence
 	ways   map[string]*forward.Forwarder // by "from>to"
 	net    *netns.Network                // nil: all are on this machine
 	hosts  map[string]*netns.Host        // of net, by process
@@ -262,7 +262,7 @@ func (f *fixture) copyDir(from, to string) {
 }
 
 // call makes one request, without following redirects; 0: it was not answered.
-func (f *fixture) call(timeout time.Duration, method, url, body string) (status int, answer string) {
+func (f *fixture) call(timeout time.Duration, method, url, body string) (status int, response string) {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), timeout)
 	defer cancel()

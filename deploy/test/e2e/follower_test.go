@@ -20,8 +20,8 @@ import (
 // farLink has a round trip of 80 ms, and 20 Mbit/s.
 var farLink = netns.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
 
-// becomeFollower restarts a node as a follower, and waits until it has everything.
-func (f *fixture) becomeFollower(name string) {
+// becomeAsyncStandby restarts a node as a follower, and waits until it has everything.
+func (f *fixture) becomeAsyncStandby(name string) {
 	f.t.Helper()
 	require.NoError(f.t, f.AddFlags(name, "-async"))
 	require.NoError(f.t, f.Terminate(name))
@@ -33,15 +33,15 @@ func (f *fixture) awaitFollowing(name string) {
 	f.t.Helper()
 	f.await(name+" follows and has everything", func() bool {
 		view, _ := f.View(f.t.Context())
-		return slices.ContainsFunc(view.Nodes, func(n wire.NodeView) bool {
-			return n.Name == name && len(n.Maps) > 0 && n.State == protocol.StateFollower && n.Maps[0].Upstream != "" && n.Maps[0].LagRecords == 0
+		return slices.ContainsFunc(view.Nodes, func(n wire.NodeStatus) bool {
+			return n.Name == name && len(n.Maps) > 0 && n.State == protocol.StateAsync && n.Maps[0].Upstream != "" && n.Maps[0].LagRecords == 0
 		})
 	})
 }
 
 // writeTimes returns the times of n writes, one after the other.
 func (f *fixture) writeTimes(n int) (all []time.Duration) {
-	primary := f.URL(f.mapView().Primary)
+	primary := f.URL(f.mapStatus().Primary)
 	for i := range n {
 		began := time.Now()
 		require.Equal(f.t, 204, f.put(soon, primary, fmt.Sprint("k", i%100), strings.Repeat("x", 1000)))
@@ -56,14 +56,14 @@ func percentile(all []time.Duration, p int) time.Duration {
 
 // With UNDERSTUDY_FOLLOWER_ROUNDS it also compares writes with and without the follower, in turn.
 func TestAFollowerFarAway(t *testing.T) {
-	f := startCluster(t, three, func(_ *fixture, o *cluster.Options) { o.WantCopies = 2 }, machines)
-	g := f.mapView()
+	f := startCluster(t, three, func(_ *fixture, o *cluster.Options) { o.ReplicationFactor = 2 }, machines)
+	g := f.mapStatus()
 	far := slices.DeleteFunc(f.Nodes(), func(n string) bool { return slices.Contains(g.Members, n) })[0]
 	for _, other := range append(g.Members, "m1") {
 		f.net.Both(far, other, farLink)
 	}
 	require.NoError(t, f.AddFlags(far, "-fsync", "none")) // here it shares the disk with the others
-	f.becomeFollower(far)
+	f.becomeAsyncStandby(far)
 	f.writeTimes(50)
 
 	var with, without []time.Duration
@@ -83,12 +83,12 @@ func TestAFollowerFarAway(t *testing.T) {
 	require.Equal(t, 204, f.put(soon, f.MonitorURL(), "last", "1"))
 	f.await("the follower has the last write", func() bool { return f.has(far, "last") })
 	f.kill(g.Members...)
-	f.awaitRefused("down")
+	f.awaitRejected("down")
 	f.order("failover", "--to", far, "--force", "--confirm-stopped", "--reason", "both are lost")
 	status, value := f.call(soon, "GET", f.MonitorURL()+"/v1/kv/last", "")
 	require.Equal(t, 200, status)
 	require.Equal(t, "1", value)
 	f.start(g.Members...)
 	f.awaitFollowing(far)
-	require.Contains(t, g.Members, f.mapView().Primary)
+	require.Contains(t, g.Members, f.mapStatus().Primary)
 }

@@ -16,7 +16,7 @@ const (
 	exitFailed      = 1
 	exitUsage       = 2
 	exitUnavailable = 3
-	exitRefused     = 4
+	exitRejected    = 4
 )
 
 // TestWrongInput gives every program what it must refuse: with a sentence, with
@@ -41,7 +41,7 @@ func (f *fixture) wrongFiles(t *testing.T) {
 		code int
 		says string
 	}{
-		"a read-only key":     {"name=Eve\ngender=x\n", exitRefused, `key "gender" cannot be updated, so nothing was: every key can be updated except "address", "company", "email", "gender", "phone"; of the initial keys "about", "age", `},
+		"a read-only key":     {"name=Eve\ngender=x\n", exitRejected, `key "gender" cannot be updated, so nothing was: every key can be updated except "address", "company", "email", "gender", "phone"; of the initial keys "about", "age", `},
 		"no equals sign":      {"name=Eve\n\nsurname\n", exitFailed, `line 3: "surname" has no "=": write key=value (nothing was sent)`},
 		"an empty key":        {"name=Eve\n=x\n", exitFailed, "line 2: the key is empty"},
 		"a key twice":         {"name=Eve\nid=2\nname=Mallory\n", exitFailed, `line 3: the key "name" is already on line 1`},
@@ -57,11 +57,11 @@ func (f *fixture) wrongFiles(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(dir, strings.ReplaceAll(name, " ", "-"))
 			require.NoError(t, os.WriteFile(file, []byte(c.text), 0o600))
-			refused(t, f.client("-update", "-file", file), c.code, c.says)
+			rejected(t, f.client("-update", "-file", file), c.code, c.says)
 		})
 	}
-	refused(t, f.client("-update", "-file", filepath.Join(dir, "missing")), exitFailed, "missing: no such file or directory")
-	refused(t, f.client("-update", "-file", dir), exitFailed, "is a directory: name a file of key=value lines")
+	rejected(t, f.client("-update", "-file", filepath.Join(dir, "missing")), exitFailed, "missing: no such file or directory")
+	rejected(t, f.client("-update", "-file", dir), exitFailed, "is a directory: name a file of key=value lines")
 }
 
 // many returns so many lines of nearly 1 MiB each.
@@ -73,8 +73,8 @@ func many(key string, n int) string {
 	return b.String()
 }
 
-// refused checks that a program has said why it did nothing.
-func refused(t *testing.T, o outcome, code int, says string) {
+// rejected checks that a program has said why it did nothing.
+func rejected(t *testing.T, o outcome, code int, says string) {
 	t.Helper()
 	require.Equal(t, code, o.code, "stdout %s, stderr %s", o.stdout, o.stderr)
 	require.Contains(t, o.stderr, says)
@@ -83,20 +83,20 @@ func refused(t *testing.T, o outcome, code int, says string) {
 }
 
 func (f *fixture) wrongCommandLines(t *testing.T) {
-	refused(t, f.client("-updat", "-file", "x"), exitUsage, "unknown flag: --updat")
-	refused(t, f.client(), exitUsage, "a command is missing")
-	refused(t, f.client("-update", "-kill-primary"), exitUsage, "use only one of")
-	refused(t, f.client("-update"), exitUsage, "-update needs a file of key=value lines")
-	refused(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
-	refused(t, f.client("put", "", "x"), exitUsage, "the key is empty")
-	refused(t, f.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)
-	refused(t, f.client("get", "nothing"), exitFailed, `there is no key "nothing"`)
-	refused(t, f.client("delete", "gender"), exitRefused, `key "gender" cannot be updated`)
-	refused(t, f.client("node", "kill", "app9"), exitFailed, `no node is named "app9"`)
-	refused(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
-	refused(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
-	refused(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
-	refused(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "a node needs a name: --name app1")
+	rejected(t, f.client("-updat", "-file", "x"), exitUsage, "unknown flag: --updat")
+	rejected(t, f.client(), exitUsage, "a command is missing")
+	rejected(t, f.client("-update", "-kill-primary"), exitUsage, "use only one of")
+	rejected(t, f.client("-update"), exitUsage, "-update needs a file of key=value lines")
+	rejected(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
+	rejected(t, f.client("put", "", "x"), exitUsage, "the key is empty")
+	rejected(t, f.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)
+	rejected(t, f.client("get", "nothing"), exitFailed, `there is no key "nothing"`)
+	rejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
+	rejected(t, f.client("node", "kill", "app9"), exitFailed, `no node is named "app9"`)
+	rejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
+	rejected(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
+	rejected(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
+	rejected(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "a node needs a name: --name app1")
 }
 
 func (f *fixture) wrongRequests(t *testing.T, name string) {

@@ -63,7 +63,7 @@ type killPlan struct {
 func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64) {
 	// The short expiry lets a freeze cause a failover. Small snapshots are written often, so kills meet them too.
 	f := startCluster(t, quickExpiry, with([]string{"-replace-after", "1s"}, []string{"-snapshot-bytes", "1048576"}),
-		func(_ *fixture, o *cluster.Options) { o.Nodes, o.WantCopies = plan.nodes, plan.copies })
+		func(_ *fixture, o *cluster.Options) { o.Nodes, o.ReplicationFactor = plan.nodes, plan.copies })
 	if plan.nodes > plan.copies {
 		f.watch.ExpectSpares()
 	}
@@ -86,7 +86,7 @@ func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64
 
 		// The copies are compared only when no spare is stepping in or out any more.
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		err := f.WaitWell(ctx)
+		err := f.WaitHealthy(ctx)
 		cancel()
 		require.NoError(t, err)
 		f.settled()

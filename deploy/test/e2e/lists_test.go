@@ -52,11 +52,11 @@ func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
 	require.Equal(t, before, ok("get", "session", "-o", "json"), "an unchanged key is not written")
 
 	changed := strings.Replace(state, "Robin Sample", "Ada", 1)
-	refused := f.client("update", "-file", file(strings.Replace(changed, "female", "male", 1)))
-	require.Equal(t, problem.ExitRefused, refused.code)
-	require.Contains(t, refused.stderr, `key "gender" cannot be updated, so nothing was`)
-	refused = f.client("delete", "g", "--prefix", "--yes", "g")
-	require.Contains(t, refused.stderr, `key "gender" cannot be updated, so nothing was`)
+	rejected := f.client("update", "-file", file(strings.Replace(changed, "female", "male", 1)))
+	require.Equal(t, problem.ExitRejected, rejected.code)
+	require.Contains(t, rejected.stderr, `key "gender" cannot be updated, so nothing was`)
+	rejected = f.client("delete", "g", "--prefix", "--yes", "g")
+	require.Contains(t, rejected.stderr, `key "gender" cannot be updated, so nothing was`)
 	require.Equal(t, "gender\nguid\n", ok("list", "g"))
 	for range 2 {
 		require.Equal(t, sum(changed), sum(ok("-update", "-file", file(changed), "--idempotency-key", "once")), "one key changes")

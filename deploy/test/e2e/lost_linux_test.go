@@ -22,8 +22,8 @@ import (
 
 // A lossScenario belongs to one row of docs/lost.md. It has no commands: those come from the page.
 type lossScenario struct {
-	monitors int  // 0 means one
-	follower bool // the process app3 runs as the follower "far"
+	monitors     int  // 0 means one
+	asyncStandby bool // the process app3 runs as the follower "far"
 	// cause causes the loss, and does what the column "first" asks for.
 	cause func(r *recovery)
 	// status is a text that the status must show before the commands are run.
@@ -64,9 +64,9 @@ var lossScenarios = map[string]lossScenario{
 		reverted: lossMaps,
 	},
 	"both nodes, but not a follower": {
-		follower: true,
-		cause:    func(r *recovery) { r.replaceNodes("app1", "app2") },
-		status:   "understudy failover --map MAP --to far --force",
+		asyncStandby: true,
+		cause:        func(r *recovery) { r.replaceNodes("app1", "app2") },
+		status:       "understudy failover --map MAP --to far --force",
 	},
 	"the monitor": {
 		cause: func(r *recovery) {
@@ -90,7 +90,7 @@ var lossScenarios = map[string]lossScenario{
 		status: "m3 is down",
 	},
 	"everything but a follower": {
-		follower: true,
+		asyncStandby: true,
 		cause: func(r *recovery) {
 			r.destroy("m1", "app1", "app2")
 			r.start("m1")
@@ -177,7 +177,7 @@ func newRecovery(t *testing.T, scenario lossScenario) *recovery {
 	require.NoError(t, err)
 	t.Cleanup(func() { keepAfterFailure(t, dir) })
 	c, err := cluster.Start(t.Context(), cluster.Options{
-		Binaries: binaries, Nodes: 3, Later: []string{"app3"}, WantCopies: 2, Monitors: max(1, scenario.monitors),
+		Binaries: binaries, Nodes: 3, Later: []string{"app3"}, ReplicationFactor: 2, Monitors: max(1, scenario.monitors),
 		Dir: dir, Log: zerolog.Nop(), Secure: true, MonitorFlags: []string{"-heartbeat-expiry", lateExpiry},
 	})
 	require.NoError(t, err)
@@ -191,7 +191,7 @@ func newRecovery(t *testing.T, scenario lossScenario) *recovery {
 	r.putInAllMaps("before")
 	r.mustRun("backup", "save", filepath.Join(r.dir, "daily-20260314T001500Z.jsonl"))
 	r.putInAllMaps("after")
-	if scenario.follower {
+	if scenario.asyncStandby {
 		require.NoError(t, r.AddFlags("app3", "-name", "far", "-async"))
 		r.start("app3")
 		for _, name := range lossMaps {
@@ -243,11 +243,11 @@ func (r *recovery) startNodes(names ...string) {
 		r.await("the status shows "+name, func() bool {
 			own, err := r.Heartbeat(r.t.Context(), name)
 			view, _ := r.View(r.t.Context())
-			waits := slices.ContainsFunc(view.Refused, func(n wire.Witness) bool {
+			waits := slices.ContainsFunc(view.Rejected, func(n wire.NodeEvidence) bool {
 				return n.UUID == own.UUID && strings.Contains(n.Why, "last copy in sync")
 			})
-			return err == nil && (waits || slices.ContainsFunc(view.Nodes, func(n wire.NodeView) bool {
-				return n.UUID == own.UUID && n.Boot == own.Boot && n.Heartbeats > 0
+			return err == nil && (waits || slices.ContainsFunc(view.Nodes, func(n wire.NodeStatus) bool {
+				return n.UUID == own.UUID && n.Incarnation == own.Incarnation && n.Heartbeats > 0
 			}))
 		})
 	}
@@ -301,7 +301,7 @@ func (r *recovery) awaitOnlyCopy(node string) {
 	r.t.Helper()
 	r.await("only "+node+" is in sync", func() bool {
 		view, err := r.View(r.t.Context())
-		return err == nil && !slices.ContainsFunc(view.Maps, func(m wire.MapView) bool {
+		return err == nil && !slices.ContainsFunc(view.Maps, func(m wire.MapStatus) bool {
 			return !m.Serving || !slices.Equal(m.InSync, []string{node})
 		})
 	})

@@ -23,7 +23,7 @@ var unisolated, unwired error
 const parallelClusters = 5
 
 func TestMain(m *testing.M) {
-	if targets := os.Getenv(strangerVariable); targets != "" {
+	if targets := os.Getenv(anonymousVariable); targets != "" {
 		os.Exit(attackMain(targets))
 	}
 	without := flag.Bool("without-namespaces", false, "run as where the system has no namespaces")

@@ -36,12 +36,12 @@ func TestTwoMachinesAndMinIO(t *testing.T) {
 	store := f.startMinIO("votes")
 	f.await("the cluster has the level for a bucket", func() bool {
 		view, err := f.View(t.Context())
-		return err == nil && view.Level >= 1
+		return err == nil && view.FeatureLevel >= 1
 	})
 
-	f.refusesBucket(store + "/votes/shop")
+	f.rejectsBucket(store + "/votes/shop")
 	useSecret(minioSecret)
-	f.refusesBucket(store + "/missing/shop")
+	f.rejectsBucket(store + "/missing/shop")
 	o := f.client("monitor", "add", "vote", store+"/votes/shop") // Both monitors test the store first.
 	if o.code != 0 && f.paused() {
 		t.Skipf("the machine is too busy for the test of the store: %s", o.stderr)
@@ -112,8 +112,8 @@ func (f *fixture) startMinIO(bucket string) string {
 	return "http://" + address
 }
 
-// refusesBucket checks that the monitors do not add a bucket, and that the error does not have the key's secret.
-func (f *fixture) refusesBucket(url string) {
+// rejectsBucket checks that the monitors do not add a bucket, and that the error does not have the key's secret.
+func (f *fixture) rejectsBucket(url string) {
 	f.t.Helper()
 	o := f.client("monitor", "add", "vote", url)
 	require.NotZero(f.t, o.code, o.stdout)

@@ -36,7 +36,7 @@ func TestTheMonitorDiesBetweenDecisionAndOrder(t *testing.T) {
 	f.monitorLink(standby, forward.Cut{Answers: true}, bothWays)
 	f.kill(primary)
 	f.awaitPromotion(standby)
-	require.Less(t, f.status(standby).Epoch, f.mapView().Epoch)
+	require.Less(t, f.status(standby).Epoch, f.mapStatus().Epoch)
 	f.kill("m1")
 	f.healMonitor(standby)
 	f.start("m1")

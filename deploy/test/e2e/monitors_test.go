@@ -88,7 +88,7 @@ func (l *loads) verify() (longest time.Duration) {
 		one.Check(items)
 		require.Empty(l.fixture.t, one.Violations())
 		counts := one.Counts()
-		require.Zero(l.fixture.t, counts.Refused, "requests that were told that nothing was applied")
+		require.Zero(l.fixture.t, counts.Rejected, "requests that were told that nothing was applied")
 		require.Zero(l.fixture.t, counts.Unknown, "requests that were told nothing")
 		longest = max(longest, counts.LongestGap)
 	}
@@ -195,7 +195,7 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 	for _, seen := range f.watch.Violations() {
 		require.Regexp(t, "the registry (was of cluster|went back)", seen, "that is what it is about")
 	}
-	require.Greater(t, int(f.mapView().Epoch), 1001, "no epoch is used twice")
+	require.Greater(t, int(f.mapStatus().Epoch), 1001, "no epoch is used twice")
 
 	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "after/", Pause: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
 	f.write()
@@ -209,5 +209,5 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 	require.NoError(t, err)
 	f.ledger.Check(items)
 	require.Empty(t, f.ledger.Violations())
-	require.True(t, slices.Contains(f.mapView().InSync, "app1"))
+	require.True(t, slices.Contains(f.mapStatus().InSync, "app1"))
 }

@@ -48,9 +48,9 @@ func TestAFrozenPrimaryHandsOverWhatItHadReceived(t *testing.T) {
 	lines := len(f.logged("m1"))
 	f.freeze(primary)
 	// A client that is connected to the primary has its requests in the socket.
-	answers := make(chan int)
+	responses := make(chan int)
 	for range 4 {
-		go func() { answers <- f.put(soon, f.URL(primary), "frozen", "lost") }()
+		go func() { responses <- f.put(soon, f.URL(primary), "frozen", "lost") }()
 	}
 	f.awaitTakeover(standby)
 	f.moreAcknowledged(20)
@@ -70,7 +70,7 @@ func TestAFrozenPrimaryHandsOverWhatItHadReceived(t *testing.T) {
 	f.thaw(primary)
 	written := false
 	for range 4 {
-		written = slices.Contains(success, <-answers) || written
+		written = slices.Contains(success, <-responses) || written
 		read := <-reads
 		require.True(t, read == "200 new" || (!strings.HasPrefix(read, "200") && !strings.HasPrefix(read, "404")), read)
 	}
@@ -110,11 +110,11 @@ func TestAStandbyThatCannotBeReachedIsLeftOut(t *testing.T) {
 	f.awaitInSync(primary)
 	f.moreAcknowledged(20)
 	f.await(standby+" knows that it is behind", func() bool { return f.status(standby).State == "catching-up" })
-	require.False(t, f.mapView().Failover.Possible)
+	require.False(t, f.mapStatus().Failover.Possible)
 	f.awaitStatusLine("only " + primary + " holds every acknowledged write")
 	f.kill(primary)
-	f.awaitRefused(primary + " is down")
-	f.staysRefused()
+	f.awaitRejected(primary + " is down")
+	f.staysRejected()
 	f.healPeers()
 	f.start(primary)
 	f.awaitInSync("app1", "app2")
@@ -152,7 +152,7 @@ func TestAPrimaryThatIsAllAloneAcknowledgesNothing(t *testing.T) {
 	f.awaitTakeover(standby)
 	f.moreAcknowledged(20)
 	alone := f.status(primary)
-	require.Less(t, alone.Epoch, f.mapView().Epoch)
+	require.Less(t, alone.Epoch, f.mapStatus().Epoch)
 	keys := acknowledged()
 	for range 3 {
 		// A request goes on without its client, so it can be written after the cut.
@@ -186,7 +186,7 @@ func TestAStandbyThatTheMonitorDoesNotHearCannotTakeOver(t *testing.T) {
 	f.awaitStatusLine("can take over now: " + standby + " ")
 	f.moreAcknowledged(20)
 	f.healMonitor(standby)
-	f.await(standby+" can take over", func() bool { return f.mapView().Failover.Possible })
+	f.await(standby+" can take over", func() bool { return f.mapStatus().Failover.Possible })
 	f.rest()
 	f.settled()
 }
@@ -197,7 +197,7 @@ func TestWritesGoOnWhileTheMonitorHearsNoNode(t *testing.T) {
 	acknowledged := f.insisting(primary)
 	f.cutMonitor(primary)
 	f.cutMonitor(standby)
-	f.await("the primary is declared down", func() bool { return !f.mapView().Failover.Possible && !f.mapView().Serving })
+	f.await("the primary is declared down", func() bool { return !f.mapStatus().Failover.Possible && !f.mapStatus().Serving })
 	before := f.status(primary).Commit.Seq
 	f.await("the data path goes on", func() bool { return f.status(primary).Commit.Seq > before+20 })
 	f.healMonitor(standby)

@@ -23,22 +23,22 @@ func (f *fixture) orders(node string) string {
 	require.Equal(f.t, http.StatusOK, status, beat)
 	var hb wire.Heartbeat
 	require.NoError(f.t, json.Unmarshal([]byte(beat), &hb))
-	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
+	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Incarnation: hb.Incarnation}
 	sender := &heartbeat.Sender{Dial: f.DialAs(self), Monitor: strings.TrimPrefix(f.MonitorURL(), "http://"), Timeout: soon}
 	defer sender.Close()
 	a, err := sender.Send(f.t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: &hb.NodeReport})
 	require.NoError(f.t, err)
 	require.Len(f.t, a.Maps, 1)
-	answer, err := json.Marshal(a)
+	response, err := json.Marshal(a)
 	require.NoError(f.t, err)
-	return string(answer)
+	return string(response)
 }
 
 // give orders to a node, as the monitor would.
 func (f *fixture) give(node, orders string) {
 	f.t.Helper()
-	status, answer := f.call(soon, http.MethodPost, f.URL(node)+wire.PathAssign, orders)
-	require.Equal(f.t, http.StatusOK, status, answer)
+	status, response := f.call(soon, http.MethodPost, f.URL(node)+wire.PathAssign, orders)
+	require.Equal(f.t, http.StatusOK, status, response)
 }
 
 func TestAnOrderThatIsLostArrivesWithTheNextHeartbeat(t *testing.T) {
@@ -66,7 +66,7 @@ func TestOrdersThatAreRepeatedOrLateChangeNothing(t *testing.T) {
 	middle := f.orders(standby)
 	f.start(primary)
 	f.awaitInSync("app1", "app2")
-	before := f.mapView()
+	before := f.mapStatus()
 	for range 3 {
 		for _, orders := range []string{old, middle, f.orders(standby), f.orders(standby)} {
 			f.give(primary, orders)
@@ -125,8 +125,8 @@ func TestAMonitorWithAnOldRegistryChangesNothing(t *testing.T) {
 	f.copyDir(f.DataDir("m1")+".old", f.DataDir("m1"))
 	f.start("m1")
 	f.await("the monitor sees that its registry is old", func() bool { return len(f.said("m1", 0, "failover refused")) > 0 })
-	refused := f.said("m1", 0, "failover refused")
-	require.Contains(t, refused[0]["detail"], "the registry is older than the nodes")
+	rejected := f.said("m1", 0, "failover refused")
+	require.Contains(t, rejected[0]["detail"], "the registry is older than the nodes")
 	for _, n := range f.Nodes() {
 		require.Equal(t, epoch, f.status(n).Epoch)
 		require.Equal(t, version, f.status(n).Version)
@@ -137,7 +137,7 @@ func TestAMonitorWithAnOldRegistryChangesNothing(t *testing.T) {
 	f.copyDir(f.DataDir("m1")+".new", f.DataDir("m1"))
 	f.start("m1")
 	f.awaitQuiet()
-	require.Equal(t, epoch, f.mapView().Epoch)
+	require.Equal(t, epoch, f.mapStatus().Epoch)
 	require.True(t, f.has(primary, "meanwhile"))
 }
 
@@ -145,7 +145,7 @@ func TestAMonitorWithAnOldRegistryChangesNothing(t *testing.T) {
 // up. It carries out none of them. With encryption nothing is sent to a monitor that hangs.
 func TestOrdersThatAreReadLateAreVoid(t *testing.T) {
 	f := startCluster(t, unencrypted)
-	before := f.mapView()
+	before := f.mapStatus()
 	f.freeze("m1")
 	var senders sync.WaitGroup // their timeouts outlast a pause of the machine, or else they might send nothing
 	for _, order := range [][]string{{"config", "set", "paused=true"}, {"node", "maintenance", "app2", "on"}, {"switchover"}, {"node", "kill", "app2"}} {
@@ -171,8 +171,8 @@ func TestOrdersThatAreReadLateAreVoid(t *testing.T) {
 	senders.Wait()
 	f.thaw("m1")
 	f.await("the monitor has read them", func() bool { return len(f.said("m1", 0, "order refused")) >= 6 })
-	f.await("it has learned who is there", func() bool { return f.mapView().Failover.Possible })
-	after := f.mapView()
+	f.await("it has learned who is there", func() bool { return f.mapStatus().Failover.Possible })
+	after := f.mapStatus()
 	after.Failover = before.Failover // it says something else for a while after each pause of the machine
 	require.Equal(t, before, after)
 	cluster, err := f.View(t.Context())

@@ -142,8 +142,8 @@ func (p dataPage) listsHavePages() {
 	for i := range 20 {
 		keys += fmt.Sprintf(`, "long/%d": ""`, i)
 	}
-	status, answer := p.s.call(soon, http.MethodPatch, p.s.MonitorURL()+"/v1/state", keys+"}")
-	require.Equal(p.t, http.StatusOK, status, answer)
+	status, response := p.s.call(soon, http.MethodPatch, p.s.MonitorURL()+"/v1/state", keys+"}")
+	require.Equal(p.t, http.StatusOK, status, response)
 	p.fill("#data-prefix", "long/")
 	p.await("#data-count", "1 more")
 	p.click("Next keys")

@@ -233,11 +233,11 @@ func TestThePageShowsWhatAUserMaySee(t *testing.T) {
 	b.click("Switch over map default")
 	b.click("Change the primary")
 	f.await("the page shows an answer", func() bool {
-		answer := b.text("#toast")
-		if strings.Contains(answer, "Not done: this monitor was suspended") {
-			t.Skipf("the machine has paused, and the page does not repeat an order: %s", answer)
+		response := b.text("#toast")
+		if strings.Contains(response, "Not done: this monitor was suspended") {
+			t.Skipf("the machine has paused, and the page does not repeat an order: %s", response)
 		}
-		return strings.Contains(answer, "app2 took over map default from app1")
+		return strings.Contains(response, "app2 took over map default from app1")
 	})
 	b.await("#history", "switchover from app1 to app2 complete (manual, by ann)")
 	require.Empty(t, b.reported())

@@ -25,10 +25,10 @@ import (
 )
 
 //go:embed previous
-var newestRelease string
+var latestRelease string
 
 // previousCommit is the hash of the release to upgrade from. That is the newest one, unless the environment names another.
-var previousCommit = cmp.Or(os.Getenv("UNDERSTUDY_PREVIOUS"), strings.TrimSpace(newestRelease))
+var previousCommit = cmp.Or(os.Getenv("UNDERSTUDY_PREVIOUS"), strings.TrimSpace(latestRelease))
 
 // buildPrevious returns the programs of the previous release. Only the first call compiles.
 func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
@@ -83,11 +83,11 @@ func TestUpgradeFromThePreviousRelease(t *testing.T) {
 		u := beginUpgrade(t, previous, func(_ *fixture, o *cluster.Options) { o.Secure = true })
 		u.upgradeNodes()
 		u.failOver()
-		u.refusesToFinish("m1")
+		u.rejectsToFinish("m1")
 		u.upgrade("m1")
 		u.takeBack("m1", "app2", "app1")
 		u.finish()
-		u.becomeFollower("app2")
+		u.becomeAsyncStandby("app2")
 		u.useClients("followed", u.previous.Client, binaries.Client)
 	})
 }
@@ -110,7 +110,7 @@ func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, 
 	// No power is cut here, and a busy disk would take standbys out of the in-sync set.
 	unsynced := with(nil, []string{"-fsync", "none"})
 	u := &upgrade{previous: previous, fixture: startCluster(t, shape, small, unsynced, func(_ *fixture, o *cluster.Options) {
-		o.Binaries, o.WantCopies = previous, 2
+		o.Binaries, o.ReplicationFactor = previous, 2
 	})}
 	u.await("both nodes have a snapshot", func() bool {
 		require.Equal(t, 204, u.put(soon, u.MonitorURL(), "large", strings.Repeat("x", 16<<10)))
@@ -118,7 +118,7 @@ func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, 
 	})
 	view, err := u.View(t.Context())
 	require.NoError(t, err)
-	u.raisesLevel = maps.Collect(view.Programs)["m1"].Level < protocol.KnownLevel
+	u.raisesLevel = maps.Collect(view.Programs)["m1"].FeatureLevel < protocol.KnownLevel
 	u.across = u.programsAcross()
 	return u
 }
@@ -188,7 +188,7 @@ func (u *upgrade) takeBack(names ...string) {
 	u.restoresAsMap(u.previous.Client, file)
 	u.failOver()
 	for _, name := range names {
-		u.refusesToFinish(name)
+		u.rejectsToFinish(name)
 		u.upgrade(name)
 	}
 }
@@ -202,14 +202,14 @@ func (u *upgrade) restoresAsMap(client, file string) {
 	u.succeeds(client, "map", "delete", "restored", "--yes", "restored")
 }
 
-// refusesToFinish requires that cluster finish-upgrade is refused, and names a process that runs the previous release.
-func (u *upgrade) refusesToFinish(older string) {
+// rejectsToFinish requires that cluster finish-upgrade is refused, and names a process that runs the previous release.
+func (u *upgrade) rejectsToFinish(older string) {
 	u.t.Helper()
 	if !u.raisesLevel {
 		return
 	}
 	o := u.client("cluster", "finish-upgrade")
-	require.Equal(u.t, problem.ExitRefused, o.code, o.stderr)
+	require.Equal(u.t, problem.ExitRejected, o.code, o.stderr)
 	require.Regexp(u.t, "run the newer version on .*"+older, o.stderr)
 }
 
@@ -295,7 +295,7 @@ func (u *upgrade) finish() {
 	require.Contains(u.t, u.succeeds(binaries.Client, "cluster", "finish-upgrade"), "there is no upgrade to finish")
 	u.await("all features are on", func() bool {
 		view, err := u.View(u.t.Context())
-		return err == nil && view.Level == protocol.KnownLevel
+		return err == nil && view.FeatureLevel == protocol.KnownLevel
 	})
 	u.across()
 	all := u.past[0]

@@ -91,7 +91,7 @@ func TestDowngrade_KeepsVIPAndAsyncStandby(t *testing.T) {
 		require.Equal(t, 204, l.put(soon, l.url, "k", "v"))
 		heartbeat, err := l.Heartbeat(t.Context(), "app2")
 		require.NoError(t, err)
-		require.True(t, heartbeat.Follower)
+		require.True(t, heartbeat.Async)
 	}
 }
 

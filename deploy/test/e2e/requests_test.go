@@ -25,7 +25,7 @@ func (f *fixture) doors() []string {
 }
 
 // send makes a request with headers, and returns the status and the answer.
-func (f *fixture) send(method, url, body string, header http.Header) (status int, answer string) {
+func (f *fixture) send(method, url, body string, header http.Header) (status int, response string) {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), soon)
 	defer cancel()
@@ -61,14 +61,14 @@ func TestRequestsThatCannotBe(t *testing.T) {
 			"a write under many":       {"PUT", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
 			"a watch of what may come": {"GET", "/v1/watch?since=1000000", nil, 400, "is still to come"},
 		} {
-			status, answer := f.send(c.method, door+c.path, "", c.header)
-			require.Equal(t, c.status, status, "%s: %s", name, answer)
-			require.Contains(t, answer, c.says, name)
+			status, response := f.send(c.method, door+c.path, "", c.header)
+			require.Equal(t, c.status, status, "%s: %s", name, response)
+			require.Contains(t, response, c.says, name)
 		}
 	}
 	f.rest()
 	counts := f.ledger.Counts()
-	require.Zero(t, counts.Refused+counts.Unknown, "the load had no error")
+	require.Zero(t, counts.Rejected+counts.Unknown, "the load had no error")
 	f.settled()
 }
 
@@ -77,9 +77,9 @@ func TestAPatchAsCurlSendsIt(t *testing.T) {
 	f := startCluster(t)
 	for i, door := range f.doors() {
 		name := "Grace" + strings.Repeat("!", i)
-		status, answer := f.send("PATCH", door+"/v1/state", `{"name":"`+name+`"}`, http.Header{"Content-Type": {"application/x-www-form-urlencoded"}})
-		require.Equal(t, http.StatusOK, status, answer)
-		require.Contains(t, answer, `"name":"`+name+`"`)
+		status, response := f.send("PATCH", door+"/v1/state", `{"name":"`+name+`"}`, http.Header{"Content-Type": {"application/x-www-form-urlencoded"}})
+		require.Equal(t, http.StatusOK, status, response)
+		require.Contains(t, response, `"name":"`+name+`"`)
 	}
 }
 
@@ -166,7 +166,7 @@ func TestARollingRestartCostsNoRequest(t *testing.T) {
 	}
 	f.rest()
 	counts := f.ledger.Counts()
-	require.Zero(t, counts.Refused+counts.Unknown)
+	require.Zero(t, counts.Rejected+counts.Unknown)
 	f.settled()
 }
 
@@ -193,7 +193,7 @@ func TestAClientFromBeforeAnAdoption(t *testing.T) {
 func TestTheTimeoutOfTheClientAndTheHold(t *testing.T) {
 	f := startCluster(t, with([]string{"-hold", "2s"}, nil))
 	f.kill("app1", "app2")
-	f.await("the primary is missed", func() bool { return !f.mapView().Serving })
+	f.await("the primary is missed", func() bool { return !f.mapStatus().Serving })
 	for _, timeout := range []string{"300ms", "1900ms", "2s", "2100ms", "4s"} {
 		o := f.client("--timeout", timeout, "put", "name", "Eve")
 		require.Equal(t, exitUnavailable, o.code, "%s: %s", timeout, o.stderr)

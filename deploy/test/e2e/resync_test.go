@@ -36,7 +36,7 @@ func (f *fixture) fallBehind() {
 		}
 		return trimmed()
 	})
-	f.ways[">app1"].Set(peers, forward.Cut{AnswersAfter: 100_000})
+	f.ways[">app1"].Set(peers, forward.Cut{ResponsesAfter: 100_000})
 	f.start("app2")
 	f.awaitFetching(1)
 }
@@ -67,8 +67,8 @@ func TestAResynchronisationThatIsKilled(t *testing.T) {
 	f.awaitFetching(2)
 	f.hasOldCopy()
 	f.kill("app1")
-	f.awaitRefused("app1 is down")
-	f.staysRefused()
+	f.awaitRejected("app1 is down")
+	f.staysRejected()
 	f.hasOldCopy()
 	f.ways[">app1"].Set(peers, noCut)
 	f.start("app1")

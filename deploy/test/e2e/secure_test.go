@@ -29,7 +29,7 @@ func (f *fixture) noneFailed() {
 	f.t.Helper()
 	f.rest()
 	counts := f.ledger.Counts()
-	require.Zero(f.t, counts.Refused, "requests that were told that nothing was applied")
+	require.Zero(f.t, counts.Rejected, "requests that were told that nothing was applied")
 	require.Zero(f.t, counts.Unknown, "requests that were told nothing")
 	f.settled()
 	f.t.Logf("%d writes, the longest time without any %s", counts.Acknowledged, counts.LongestGap)
@@ -158,7 +158,7 @@ func (f *fixture) awaitWhole() {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), soon)
 	defer cancel()
-	require.NoError(f.t, f.WaitWell(ctx))
+	require.NoError(f.t, f.WaitHealthy(ctx))
 }
 
 // counters count up keys with the library. No request may fail.

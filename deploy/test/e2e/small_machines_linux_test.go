@@ -43,11 +43,11 @@ func TestSmallMachines(t *testing.T) {
 	defer m.logPeaks()
 
 	// Users can take more than strangers, so they come first. The order is the same in each run.
-	var users, strangers []attack.Cell
+	var users, anonymous []attack.Cell
 	all := attack.Table()
 	for _, i := range rand.New(rand.NewPCG(1, 0)).Perm(len(all)) {
-		if all[i].IsStranger() {
-			strangers = append(strangers, all[i])
+		if all[i].IsAnonymous() {
+			anonymous = append(anonymous, all[i])
 		} else {
 			users = append(users, all[i])
 		}
@@ -60,7 +60,7 @@ func TestSmallMachines(t *testing.T) {
 		}
 		f.write()
 		for i := range attacksPerRestart {
-			cell := strangers[round%len(strangers)]
+			cell := anonymous[round%len(anonymous)]
 			if i > 0 {
 				cell = users[(round*(attacksPerRestart-1)+i-1)%len(users)]
 			}
@@ -93,13 +93,13 @@ func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	s.setup.Target, s.setup.Other, s.setup.Forward = s.address(target), s.address(other), atMonitor
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var writing sync.WaitGroup
-	var refusals []string
+	var rejections []string
 	writing.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			value := strings.Repeat(fmt.Sprintf("%8d", i), 8<<10)
-			status, answer := s.call(patience, http.MethodPut, fmt.Sprint(s.MonitorURL(), "/v1/kv/often/", i%16), value)
+			status, response := s.call(patience, http.MethodPut, fmt.Sprint(s.MonitorURL(), "/v1/kv/often/", i%16), value)
 			if status != http.StatusNoContent {
-				refusals = append(refusals, answer)
+				rejections = append(rejections, response)
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
@@ -109,7 +109,7 @@ func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	writing.Wait()
 	s.requireAlive()
 	require.NoError(s.t, err)
-	require.Empty(s.t, refusals)
+	require.Empty(s.t, rejections)
 	require.Equal(s.t, before.Epoch, s.awaitView().Epoch, "a needless failover")
 }
 
@@ -133,18 +133,18 @@ func (s *smallMachines) fillMap() {
 	const valueBytes, room = 256 << 10, 8 << 20
 	url := func(i int) string { return fmt.Sprint(s.MonitorURL(), "/v1/kv/fill/", i) }
 	for written := range smallMachine / valueBytes {
-		status, answer := s.call(patience, http.MethodPut, url(written), strings.Repeat("x", valueBytes))
+		status, response := s.call(patience, http.MethodPut, url(written), strings.Repeat("x", valueBytes))
 		s.requireAlive()
 		if status == http.StatusNoContent {
 			continue
 		}
-		s.t.Logf("after %d MiB: %d %s", written*valueBytes>>20, status, answer)
+		s.t.Logf("after %d MiB: %d %s", written*valueBytes>>20, status, response)
 		require.Equal(s.t, http.StatusInsufficientStorage, status)
-		require.Contains(s.t, answer, `"out_of_memory"`)
-		require.Regexp(s.t, `(?i)delete keys`, answer, "the refusal says what helps")
+		require.Contains(s.t, response, `"out_of_memory"`)
+		require.Regexp(s.t, `(?i)delete keys`, response, "the refusal says what helps")
 		for i := range min(written, room/valueBytes) {
-			status, answer = s.call(patience, http.MethodDelete, url(i), "")
-			require.Equal(s.t, http.StatusNoContent, status, answer)
+			status, response = s.call(patience, http.MethodDelete, url(i), "")
+			require.Equal(s.t, http.StatusNoContent, status, response)
 		}
 		return
 	}

@@ -35,14 +35,14 @@ func TestSpreadReads(t *testing.T) {
 		{"kill of a standby", func(f *fixture) { f.without(func(n string) { f.kill(n) }, func(n string) { f.start(n) }) }},
 	})
 	require.Empty(t, readers(), "reads that were not answered")
-	f.answeredByAll()
+	f.ackedByAll()
 }
 
 // without has the others go on without a standby, and undoes what they did without
 // it for.
 func (f *fixture) without(do, undo func(standby string)) {
 	f.t.Helper()
-	primary := f.mapView().Primary
+	primary := f.mapStatus().Primary
 	standby := slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == primary })[0]
 	do(standby)
 	f.awaitInSync(slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == standby })...)
@@ -77,8 +77,8 @@ func (f *fixture) readAlways(readers int) (end func() []string) {
 	return end
 }
 
-// answeredByAll waits until each of the nodes answers every third read.
-func (f *fixture) answeredByAll() {
+// ackedByAll waits until each of the nodes answers every third read.
+func (f *fixture) ackedByAll() {
 	f.t.Helper()
 	f.await("each answers its share", func() bool {
 		counts := map[string]int{}

@@ -17,9 +17,9 @@ import (
 	"time"
 )
 
-// strangerVariable has this program attack processes without their secret, instead of running
+// anonymousVariable has this program attack processes without their secret, instead of running
 // tests. Its value is their addresses.
-const strangerVariable = "ATTACK"
+const anonymousVariable = "ATTACK"
 
 // attackReport is what attackers have seen.
 type attackReport struct {
@@ -44,7 +44,7 @@ func attackMain(targets string) int {
 	a := &attackers{seen: attackReport{Answers: map[string]int{}}}
 	var trying sync.WaitGroup
 	for target := range strings.SplitSeq(targets, ",") {
-		s := &stranger{a, target, doors}
+		s := &anonymous{a, target, doors}
 		trying.Go(func() {
 			s.tryDoors()
 			ways := s.ways()
@@ -97,8 +97,8 @@ func readDoors() (all []doorPath, err error) {
 	return all, err
 }
 
-// stranger attacks one process.
-type stranger struct {
+// anonymous attacks one process.
+type anonymous struct {
 	*attackers
 	target string
 	doors  []doorPath
@@ -118,9 +118,9 @@ var (
 		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-raft-1",
 		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-stream/2",
 	}
-	methods         = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"}
-	below           = []string{"", "/stranger", "/../v1/kv/stranger"}
-	refusalStatuses = []int{
+	methods           = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"}
+	below             = []string{"", "/stranger", "/../v1/kv/stranger"}
+	rejectionStatuses = []int{
 		http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed,
 		http.StatusExpectationFailed, http.StatusRequestHeaderFieldsTooLarge, http.StatusServiceUnavailable,
 	}
@@ -128,7 +128,7 @@ var (
 
 // tryDoors tries every path with each method, and with the headers in turn. It repeats what is not
 // answered, on a new connection.
-func (s *stranger) tryDoors() {
+func (s *anonymous) tryDoors() {
 	var trying sync.WaitGroup
 	for i, d := range s.doors {
 		trying.Go(func() {
@@ -145,19 +145,19 @@ func (s *stranger) tryDoors() {
 
 // ask sends a request through a door. If it is not answered, it closes the connection and returns
 // false.
-func (s *stranger) ask(conn net.Conn, d doorPath, method, more, header string) bool {
+func (s *anonymous) ask(conn net.Conn, d doorPath, method, more, header string) bool {
 	const body = `{"name":"stranger"}`
 	_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n%s", method, d.path+more, header, len(body), body)
 	open := d.open || (method == http.MethodOptions && d.path+more == "/") // a load balancer's check
-	if err != nil || !s.answer(conn, "door", method, open) {
+	if err != nil || !s.respond(conn, "door", method, open) {
 		_ = conn.Close()
 		return false
 	}
 	return true
 }
 
-// answer reads and checks an answer. It returns false if there is none.
-func (s *stranger) answer(conn net.Conn, way, method string, open bool) bool {
+// respond reads and checks an answer. It returns false if there is none.
+func (s *anonymous) respond(conn net.Conn, way, method string, open bool) bool {
 	res, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: method})
 	if err != nil {
 		s.note(way, "no answer", false)
@@ -169,7 +169,7 @@ func (s *stranger) answer(conn net.Conn, way, method string, open bool) bool {
 		res.Header.Del(usual)
 	}
 	bare := open && len(text) == 0 && len(res.Header) == 0
-	if bare || (slices.Contains(refusalStatuses, res.StatusCode) && !open) {
+	if bare || (slices.Contains(rejectionStatuses, res.StatusCode) && !open) {
 		s.note(way, strconv.Itoa(res.StatusCode), false)
 	} else {
 		s.note(way, fmt.Sprintf("%s %v %s", res.Status, res.Header, text), true)
@@ -178,7 +178,7 @@ func (s *stranger) answer(conn net.Conn, way, method string, open bool) bool {
 }
 
 // connect returns a connection, or nil.
-func (s *stranger) connect() net.Conn {
+func (s *anonymous) connect() net.Conn {
 	conn, err := net.DialTimeout("tcp", s.target, soon)
 	if err != nil {
 		s.note("connect", "refused", false)
@@ -189,7 +189,7 @@ func (s *stranger) connect() net.Conn {
 }
 
 // encrypted returns a connection after its handshake, or nil.
-func (s *stranger) encrypted(config *tls.Config) *tls.Conn {
+func (s *anonymous) encrypted(config *tls.Config) *tls.Conn {
 	raw := s.connect()
 	if raw == nil {
 		return nil

@@ -32,7 +32,7 @@ type way struct {
 
 // ways returns the ways to attack. The last ones leave no room for the others, which wait for the
 // end of the last one.
-func (s *stranger) ways() (all []way) {
+func (s *anonymous) ways() (all []way) {
 	for _, w := range []struct {
 		most int
 		do   func()
@@ -74,7 +74,7 @@ func (w way) rest() {
 }
 
 // anyRequest sends a request on a new connection.
-func (s *stranger) anyRequest() {
+func (s *anonymous) anyRequest() {
 	if conn := s.encrypted(nil); conn != nil {
 		s.ask(conn, anyOf(s.doors), anyOf(methods), anyOf(below), anyOf(headers))
 		_ = conn.Close()
@@ -84,17 +84,17 @@ func (s *stranger) anyRequest() {
 func anyOf[T any](all []T) T { return all[mathrand.IntN(len(all))] }
 
 // unencrypted sends a request without encryption.
-func (s *stranger) unencrypted() {
+func (s *anonymous) unencrypted() {
 	if conn := s.connect(); conn != nil {
 		if _, err := io.WriteString(conn, "GET /v1/state HTTP/1.1\r\nHost: localhost\r\n\r\n"); err == nil {
-			s.answer(conn, "without encryption", http.MethodGet, false)
+			s.respond(conn, "without encryption", http.MethodGet, false)
 		}
 		_ = conn.Close()
 	}
 }
 
 // nonsense begins a handshake that makes no sense.
-func (s *stranger) nonsense() {
+func (s *anonymous) nonsense() {
 	if conn := s.connect(); conn != nil {
 		text := make([]byte, 16<<10)
 		_, _ = rand.Read(text)
@@ -105,14 +105,14 @@ func (s *stranger) nonsense() {
 
 // awaitClose waits until the process closes a connection. If it sends anything but TLS alerts, that
 // is a breach.
-func (s *stranger) awaitClose(conn net.Conn, way string) {
+func (s *anonymous) awaitClose(conn net.Conn, way string) {
 	text, _ := io.ReadAll(io.LimitReader(conn, 1000))
 	_ = conn.Close()
 	s.note(way, "closed", len(text) > 0 && text[0] != 0x15)
 }
 
 // forgedMember poses as a monitor, with a certificate of an authority that has the right name.
-func (s *stranger) forgedMember() {
+func (s *anonymous) forgedMember() {
 	conn := s.encrypted(nil)
 	if conn == nil {
 		return
@@ -155,7 +155,7 @@ func forged(issuer pkix.Name) *tls.Certificate {
 }
 
 // largeBody sends a large body as fast as it goes.
-func (s *stranger) largeBody() {
+func (s *anonymous) largeBody() {
 	conn := s.encrypted(nil)
 	if conn == nil {
 		return
@@ -164,12 +164,12 @@ func (s *stranger) largeBody() {
 	for text := make([]byte, 1<<20); err == nil; {
 		_, err = conn.Write(text)
 	}
-	s.answer(conn, "large body", http.MethodPut, false)
+	s.respond(conn, "large body", http.MethodPut, false)
 	_ = conn.Close()
 }
 
 // halfHandshake begins a handshake and does not end it.
-func (s *stranger) halfHandshake() {
+func (s *anonymous) halfHandshake() {
 	if conn := s.connect(); conn != nil {
 		_, _ = conn.Write([]byte{0x16, 3, 1, 2, 0, 1}[:mathrand.IntN(7)])
 		s.awaitClose(conn, "half a handshake")
@@ -177,7 +177,7 @@ func (s *stranger) halfHandshake() {
 }
 
 // slowBytes sends a request one byte at a time: its head, or its body.
-func (s *stranger) slowBytes() {
+func (s *anonymous) slowBytes() {
 	conn := s.encrypted(nil)
 	if conn == nil {
 		return
@@ -196,7 +196,7 @@ func (s *stranger) slowBytes() {
 }
 
 // idle makes a request that is allowed, and keeps the connection.
-func (s *stranger) idle() {
+func (s *anonymous) idle() {
 	conn := s.encrypted(nil)
 	if conn == nil {
 		return

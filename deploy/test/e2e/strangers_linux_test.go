@@ -26,13 +26,13 @@ import (
 const (
 	// attackVariable is how long strangers attack, such as 5m. Without it they try each way once.
 	attackVariable = "UNDERSTUDY_ATTACK"
-	// strangersMemory is the most memory that strangers may add to a process, in bytes. What the
+	// anonymousMemory is the most memory that strangers may add to a process, in bytes. What the
 	// normal clients write adds up to writtenMemory a second.
-	strangersMemory = 100 << 20
+	anonymousMemory = 100 << 20
 	writtenMemory   = 512 << 10
-	// strangersLines is the most lines a minute that a process may log because of them. It allows for ten
+	// anonymousLines is the most lines a minute that a process may log because of them. It allows for ten
 	// kinds of lines, each with its count of dropped ones.
-	strangersLines = 10 * (logs.Burst + 1)
+	anonymousLines = 10 * (logs.Burst + 1)
 )
 
 // TestStrangersAchieveNothing runs a cluster with a secret on three hosts. A fourth host without
@@ -50,7 +50,7 @@ func TestStrangersAchieveNothing(t *testing.T) {
 	curls := f.curls("shop:"+password, f.CAFile())
 	f.write()
 	f.expectAttack()
-	before, memory, lines := f.mapView(), map[string]int64{}, map[string]int{}
+	before, memory, lines := f.mapStatus(), map[string]int64{}, map[string]int{}
 	for _, p := range f.Processes() {
 		memory[p.Name], lines[p.Name] = mostResidentOf(t, p.PID), len(f.logged(p.Name))
 	}
@@ -63,7 +63,7 @@ func TestStrangersAchieveNothing(t *testing.T) {
 	for _, p := range f.Processes() {
 		added := mostResidentOf(t, p.PID) - memory[p.Name]
 		t.Logf("%s: %d MiB more memory", p.Name, added>>20)
-		require.Less(t, added, strangersMemory+int64(writtenMemory*length.Seconds()), p.Name)
+		require.Less(t, added, anonymousMemory+int64(writtenMemory*length.Seconds()), p.Name)
 	}
 	after := f.awaitView()
 	require.Equal(t, before.Epoch, after.Epoch, "a needless failover")
@@ -72,7 +72,7 @@ func TestStrangersAchieveNothing(t *testing.T) {
 	} else {
 		for _, p := range f.Processes() {
 			logged := f.logged(p.Name)[lines[p.Name]:]
-			require.LessOrEqual(t, len(logged), strangersLines*int(1+length/time.Minute), "%s: %v", p.Name, logged)
+			require.LessOrEqual(t, len(logged), anonymousLines*int(1+length/time.Minute), "%s: %v", p.Name, logged)
 		}
 		require.Empty(t, f.said("m1", 0, "heartbeat expired, retrying"))
 		// Other tests use the same disk and processors, so the standby may be slow for a moment.
@@ -99,7 +99,7 @@ func (f *fixture) attacked(length time.Duration) (seen attackReport) {
 	self, err := os.Executable()
 	require.NoError(f.t, err)
 	cmd := exec.CommandContext(f.t.Context(), "nice", "-n", "19", self) // its host has other processors
-	cmd.Env = append(os.Environ(), strangerVariable+"="+strings.Join(targets, ","))
+	cmd.Env = append(os.Environ(), anonymousVariable+"="+strings.Join(targets, ","))
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	require.NoError(f.t, err)

@@ -315,9 +315,9 @@ func (s shell) awaitsStandbys(t *testing.T) {
 	t.Helper()
 	for end := time.Now().Add(soon); ; time.Sleep(50 * time.Millisecond) {
 		out := s.run(t, "client map list -o json")
-		var all []wire.MapView
+		var all []wire.MapStatus
 		err := json.Unmarshal([]byte(out), &all)
-		if err == nil && !slices.ContainsFunc(all, func(m wire.MapView) bool { return !m.Serving || !m.Failover.Possible }) {
+		if err == nil && !slices.ContainsFunc(all, func(m wire.MapStatus) bool { return !m.Serving || !m.Failover.Possible }) {
 			return
 		}
 		require.False(t, time.Now().After(end), "a map has no standby in sync: %s", out)

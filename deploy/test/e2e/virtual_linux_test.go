@@ -99,7 +99,7 @@ func (l *lan) has(name string) bool {
 func (l *lan) holder() (primary string) {
 	l.t.Helper()
 	l.await("the primary alone has the address", func() bool {
-		primary = l.mapView().Primary
+		primary = l.mapStatus().Primary
 		return slices.Equal(l.holders(), []string{primary})
 	})
 	return primary
@@ -209,21 +209,21 @@ func (l *lan) plannedMoves() []func(string) {
 func (l *lan) survives(what string, harm, undo func(name string)) {
 	l.t.Helper()
 	via := &http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}
-	answers := func() bool {
+	responses := func() bool {
 		ctx, cancel := context.WithTimeout(l.t.Context(), 1500*time.Millisecond)
 		defer cancel()
 		return l.write(ctx, via) == nil
 	}
 	l.awaitQuiet()
-	l.await("this machine knows the holder's hardware address", answers)
+	l.await("this machine knows the holder's hardware address", responses)
 	old, next := l.roles()
 	harm(old)
 	began := time.Now()
 	l.awaitTakeover(next)
-	l.await("an answer at the address", answers)
-	answered := time.Since(began)
+	l.await("an answer at the address", responses)
+	responded := time.Since(began)
 	l.await("the address expires", func() bool { return !l.has(old) })
-	l.t.Logf("%s: answered after %s, and gone at %s after %s", what, answered, old, time.Since(began))
+	l.t.Logf("%s: answered after %s, and gone at %s after %s", what, responded, old, time.Since(began))
 	undo(old)
 }
 
@@ -300,7 +300,7 @@ func TestVirtualAddressesThatCannotBeUsed(t *testing.T) {
 			l.awaitStatus("it is in no network of this machine: add @INTERFACE")
 			l.awaitStatus("has it, and is no node of this cluster")
 
-			require.NoError(t, l.Install("app2", cluster.Binaries{Appnode: l.withoutRights()}))
+			require.NoError(t, l.Install("app2", cluster.Binaries{Appnode: l.withoutPermissions()}))
 			l.restart("app2", "-vip", l.address.String())
 			l.awaitStatus("the node needs CAP_NET_ADMIN and CAP_NET_RAW")
 			require.Equal(t, http.StatusNoContent, l.put(soon, l.URL("app2"), "k", "v"))
@@ -308,8 +308,8 @@ func TestVirtualAddressesThatCannotBeUsed(t *testing.T) {
 	}
 }
 
-// withoutRights returns a program that runs a node without the rights to change the network.
-func (l *lan) withoutRights() string {
+// withoutPermissions returns a program that runs a node without the rights to change the network.
+func (l *lan) withoutPermissions() string {
 	l.t.Helper()
 	if _, err := exec.LookPath("setpriv"); err != nil {
 		l.t.Skip("setpriv is missing: it is in the package util-linux")
@@ -333,7 +333,7 @@ func TestVirtualAddressBesideThePreviousRelease(t *testing.T) {
 			l.switchOver(name)
 		}
 		l.await(fmt.Sprintf("%s is the primary, and %v have the address", name, holders), func() bool {
-			return l.mapView().Primary == name && slices.Equal(l.holders(), holders)
+			return l.mapStatus().Primary == name && slices.Equal(l.holders(), holders)
 		})
 	}
 	for _, name := range []string{"app1", "app2"} {

@@ -49,23 +49,23 @@ func TestTheWalk(t *testing.T) {
 // the dead one is the spare when it is back.
 func TestTheWalkWithASpare(t *testing.T) {
 	f := startCluster(t, quickExpiry, three, with([]string{"-replace-after", "1s"}, nil), func(_ *fixture, o *cluster.Options) {
-		o.WantCopies, o.Respawn = 2, 5*time.Second
+		o.ReplicationFactor, o.Respawn = 2, 5*time.Second
 	})
 	require.Zero(t, f.client("put", "name", "Grace").code)
-	born := f.mapView()
+	born := f.mapStatus()
 	victim := born.InSync[0]
 	if victim == born.Primary {
 		victim = born.InSync[1]
 	}
-	f.await("the spare is known", func() bool { return len(f.mapView().Spares) == 1 })
-	spare := f.mapView().Spares[0]
+	f.await("the spare is known", func() bool { return len(f.mapStatus().Spares) == 1 })
+	spare := f.mapStatus().Spares[0]
 	require.Equal(t, "killed "+victim+"\n", f.client("node", "kill", victim).stdout)
-	f.await("the spare is in sync", func() bool { return len(f.mapView().InSync) == 2 && slices.Contains(f.mapView().InSync, spare) })
+	f.await("the spare is in sync", func() bool { return len(f.mapStatus().InSync) == 2 && slices.Contains(f.mapStatus().InSync, spare) })
 	require.Equal(t, "Grace", f.state(spare)["name"])
 	require.Contains(t, f.client("cluster", "events").stdout, victim+" has not been heard for 1s: "+spare+" takes its place")
 	ctx, cancel := context.WithTimeout(t.Context(), soon)
 	defer cancel()
-	require.NoError(t, f.WaitWell(ctx))
+	require.NoError(t, f.WaitHealthy(ctx))
 	require.Regexp(t, `(?m)^`+victim+` +- +- +spare `, f.client("status", "-o", "table").stdout)
 	f.settled()
 }
@@ -102,7 +102,7 @@ func (f *fixture) tenMore() {
 		killed := f.client("node", "kill", primary)
 		require.Zero(f.t, killed.code, killed.stderr)
 		f.await("a node takes over", func() bool {
-			m := f.mapView()
+			m := f.mapStatus()
 			return m.Epoch > epoch && m.Serving
 		})
 		f.moreAcknowledged(20)

@@ -67,13 +67,13 @@ func (f *fixture) noneFails(all []disruption) {
 		f.awaitInSync(f.Nodes()...)
 		f.moreAcknowledged(50)
 		counts := f.ledger.Counts()
-		require.Zero(f.t, counts.Refused, "%s: requests that were told that nothing was applied", h.name)
+		require.Zero(f.t, counts.Rejected, "%s: requests that were told that nothing was applied", h.name)
 		require.Zero(f.t, counts.Unknown, "%s: requests that were told nothing", h.name)
 	}
 	f.rest()
 	f.settled()
 	counts := f.ledger.Counts()
-	require.Zero(f.t, counts.Refused+counts.Unknown)
+	require.Zero(f.t, counts.Rejected+counts.Unknown)
 	f.t.Logf("%d writes, the longest time without any %s", counts.Acknowledged, counts.LongestGap)
 }
 
@@ -101,7 +101,7 @@ func (f *fixture) leftOut(do, undo func(standby string)) {
 // standby is the one of two nodes that is not the primary.
 func (f *fixture) standby() string {
 	f.t.Helper()
-	if f.mapView().Primary == "app1" {
+	if f.mapStatus().Primary == "app1" {
 		return "app2"
 	}
 	return "app1"
@@ -117,7 +117,7 @@ func (f *fixture) terminate(name string) {
 func (f *fixture) order(args ...string) {
 	f.t.Helper()
 	o := f.client(args...)
-	if o.code == problem.ExitRefused && f.paused() {
+	if o.code == problem.ExitRejected && f.paused() {
 		f.t.Skipf("the machine has paused, and %v was refused: %s", args, o.stderr)
 	}
 	require.Zero(f.t, o.code, o.stderr)

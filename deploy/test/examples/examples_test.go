@@ -135,14 +135,14 @@ func shop(t *testing.T, f *fixture) func(*testing.T) {
 	visitor := &http.Client{Jar: jar, Timeout: patience}
 	ask := func(ctx context.Context, method, url string) (string, error) {
 		request, _ := http.NewRequestWithContext(ctx, method, url, http.NoBody)
-		answer, err := visitor.Do(request)
+		response, err := visitor.Do(request)
 		if err != nil {
 			return "", err
 		}
-		defer answer.Body.Close()
-		body, err := io.ReadAll(answer.Body)
-		if answer.StatusCode != http.StatusOK {
-			err = fmt.Errorf("%s: %s", answer.Status, body)
+		defer response.Body.Close()
+		body, err := io.ReadAll(response.Body)
+		if response.StatusCode != http.StatusOK {
+			err = fmt.Errorf("%s: %s", response.Status, body)
 		}
 		return string(body), err
 	}

@@ -32,26 +32,26 @@ func (c *cluster) loseRegistry() {
 	time.Sleep(2 * time.Second) // whoever is there has knocked
 }
 
-// adopt orders that the registry be rebuilt with a node as the primary.
-func (c *cluster) adopt(node string, force bool) answer {
-	order, err := json.Marshal(wire.AdoptOrder{Node: node, Reason: "the disk is lost", Force: force})
+// rebuild orders that the registry be rebuilt with a node as the primary.
+func (c *cluster) rebuild(node string, force bool) response {
+	order, err := json.Marshal(wire.RebuildRequest{Node: node, Reason: "the disk is lost", Force: force})
 	require.NoError(c.t, err)
-	return c.order(http.MethodPost, wire.PathAdopt, string(order))
+	return c.order(http.MethodPost, wire.PathRebuild, string(order))
 }
 
-func (c *cluster) adopted(node string, force bool) wire.Adopted {
+func (c *cluster) rebuilt(node string, force bool) wire.Rebuilt {
 	c.t.Helper()
-	a := c.adopt(node, force)
+	a := c.rebuild(node, force)
 	require.Empty(c.t, a.code(), "%s", a.body)
-	var out wire.Adopted
+	var out wire.Rebuilt
 	require.NoError(c.t, json.Unmarshal(a.body, &out))
 	require.True(c.t, out.Serving)
 	return out
 }
 
-func (c *cluster) refusesAdoption(node string, code problem.Code, why string) {
+func (c *cluster) rejectsRebuild(node string, code problem.Code, why string) {
 	c.t.Helper()
-	a := c.adopt(node, false)
+	a := c.rebuild(node, false)
 	require.Equal(c.t, code, a.code(), "%s", a.body)
 	require.ErrorContains(c.t, a.failure(), why)
 }
@@ -75,15 +75,15 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 		now := c.http.cluster()
 		require.NotEqual(t, cluster, now.Cluster)
 		require.Empty(t, now.Nodes, "an empty registry takes no journals")
-		require.Len(t, now.Refused, 2)
-		require.ElementsMatch(t, c.names(), now.NodesToAdopt())
+		require.Len(t, now.Rejected, 2)
+		require.ElementsMatch(t, c.names(), now.NodesForRebuild())
 		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log says what to do")
 		c.exports(monitorAddress, `understudy_has_primary{map="default"} 0`)
 		c.exports(address(primary), `understudy_monitors_answering 0`) // UnderstudyHearsNoMonitor
-		c.refusesAdoption(standby, problem.WouldLoseData, primary+" is the primary and serves")
-		require.Equal(t, problem.NotFound, c.adopt("app9", true).code())
+		c.rejectsRebuild(standby, problem.WouldLoseData, primary+" is the primary and serves")
+		require.Equal(t, problem.NotFound, c.rebuild("app9", true).code())
 
-		out := c.adopted(primary, false)
+		out := c.rebuilt(primary, false)
 		require.Equal(t, cluster, out.Cluster)
 		require.Empty(t, out.Loss)
 		c.waitInSync(c.names()...)
@@ -92,18 +92,18 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 		k.stop()
 		require.Less(t, k.longer, time.Second, "who reaches the nodes did without the monitor")
 		c.finish()
-		g := c.mapView()
+		g := c.mapStatus()
 		require.EqualValues(t, 1002, g.Epoch, "no epoch is used twice")
 		require.Equal(t, primary, g.Primary)
-		require.Empty(t, c.http.cluster().Refused)
-		require.True(t, slices.ContainsFunc(c.past(), func(e registry.HistoryEvent) bool { return e.Kind == registry.KindAdopted }))
+		require.Empty(t, c.http.cluster().Rejected)
+		require.True(t, slices.ContainsFunc(c.past(), func(e registry.HistoryEvent) bool { return e.Kind == registry.KindRebuilt }))
 
 		c.crash(primary) // and the cluster is what it was
-		c.eventually("the standby serves", func() bool { g := c.mapView(); return g.Serving && g.Primary == standby })
+		c.eventually("the standby serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 		c.mustPut("after", "1")
 		c.start(primary)
 		c.finish()
-		require.Equal(t, problem.StaleVersion, c.adopt(standby, true).code(), "it is in use")
+		require.Equal(t, problem.StaleVersion, c.rebuild(standby, true).code(), "it is in use")
 	})
 }
 
@@ -145,8 +145,8 @@ func TestALostRegistryIsAdoptedByForce(t *testing.T) {
 				if test.there {
 					why = first + " is the primary and serves"
 				}
-				c.refusesAdoption(second, problem.WouldLoseData, why)
-				out := c.adopted(second, true)
+				c.rejectsRebuild(second, problem.WouldLoseData, why)
+				out := c.rebuilt(second, true)
 				require.Contains(t, out.Loss, why)
 				require.Greater(t, out.Maps[0].Epoch, protocol.Epoch(1000), "no epoch is used twice, though somebody was not heard")
 				require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
@@ -184,13 +184,13 @@ func TestAnAdoptionWithoutALivingPrimary(t *testing.T) {
 		c.net.Cut(first, monitorName)
 		c.net.Cut(monitorName, first)
 		c.loseRegistry()
-		c.refusesAdoption(second, problem.WouldLoseData, first+", which "+second+" knows, has not been heard")
+		c.rejectsRebuild(second, problem.WouldLoseData, first+", which "+second+" knows, has not been heard")
 		require.Empty(t, c.http.put(address(first), "lost", "2").code(), "it cannot know")
-		c.adopted(second, true)
+		c.rebuilt(second, true)
 		c.net.HealAll()
 		c.plainLinks()
 		c.waitInSync(first, second)
-		require.Equal(t, second, c.mapView().Primary)
+		require.Equal(t, second, c.mapStatus().Primary)
 		require.Equal(t, problem.NotFound, c.http.get(address(first), "lost").code())
 	})
 }
@@ -207,7 +207,7 @@ func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
 		c.waitInSync(c.names()...)
 		first, _ := c.roles()
 		c.crash(first)
-		c.eventually("a successor", func() bool { g := c.mapView(); return g.Serving && g.Epoch == 2 })
+		c.eventually("a successor", func() bool { g := c.mapStatus(); return g.Serving && g.Epoch == 2 })
 		c.mustPut("kept", "1")
 		c.start(first)
 		c.waitInSync(c.names()...)
@@ -217,16 +217,16 @@ func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
 		require.NoError(t, os.CopyFS(data, os.DirFS(copied)))
 		c.startMonitor()
 		c.eventually("a refusal", func() bool { return c.logs.count("the registry is older than the nodes") > 0 })
-		require.False(t, c.mapView().Failover.Possible)
-		require.Contains(t, c.mapView().Failover.Reason, "understudy cluster recover")
+		require.False(t, c.mapStatus().Failover.Possible)
+		require.Contains(t, c.mapStatus().Failover.Reason, "understudy cluster recover")
 		var serving string
 		for _, name := range c.names() {
 			if hb, err := c.http.heartbeat(name); err == nil && hb.Maps[0].Serving {
 				serving = name
 			}
 		}
-		c.refusesAdoption(first, problem.WouldLoseData, serving+" is the primary and serves")
-		out := c.adopted(serving, false)
+		c.rejectsRebuild(first, problem.WouldLoseData, serving+" is the primary and serves")
+		out := c.rebuilt(serving, false)
 		require.EqualValues(t, 1003, out.Maps[0].Epoch)
 		c.waitInSync(c.names()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
@@ -257,14 +257,14 @@ func TestAnOldCopyOfTheRegistryPromotesNoOldStandby(t *testing.T) {
 		c.startMonitor()
 		c.start(standby)
 		time.Sleep(5 * time.Minute) // the copy has more stamps than the lost registry by then
-		require.EqualValues(t, 1, c.mapView().Epoch)
-		require.Contains(t, c.mapView().Failover.Reason, standby+" has followed a newer registry")
-		c.refusesAdoption(standby, problem.WouldLoseData, primary)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
+		require.Contains(t, c.mapStatus().Failover.Reason, standby+" has followed a newer registry")
+		c.rejectsRebuild(standby, problem.WouldLoseData, primary)
 
 		c.start(primary)
 		time.Sleep(2 * time.Second)
-		require.EqualValues(t, 1, c.mapView().Epoch, "an operator decides")
-		c.adopted("", true)
+		require.EqualValues(t, 1, c.mapStatus().Epoch, "an operator decides")
+		c.rebuilt("", true)
 		c.waitInSync(c.names()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 		c.finish()
@@ -280,13 +280,13 @@ func TestAllMonitorsAreLostAndTheRegistryAdopted(t *testing.T) {
 		time.Sleep(500 * time.Millisecond)
 		primary, _ := c.roles()
 		c.loseRegistry()
-		a := c.http.send(http.MethodPost, monitorAt(c.followers()[0])+wire.PathAdopt, `{"node":"`+primary+`","reason":"fire"}`)
+		a := c.http.send(http.MethodPost, monitorAt(c.followers()[0])+wire.PathRebuild, `{"node":"`+primary+`","reason":"fire"}`)
 		require.Empty(t, a.code(), "%s", a.body)
 		c.waitInSync(c.names()...)
 		leader := c.leader()
 		c.crashMonitorOf(leader)
 		c.crash(primary)
-		c.eventually("a successor", func() bool { g := c.mapView(); return g.Serving && g.Primary != primary })
+		c.eventually("a successor", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 		c.startMonitorOf(leader)
 		c.start(primary)
 		c.waitInSync(c.names()...)
@@ -315,10 +315,10 @@ func TestNoEmptyMapIsBornBesideALostRegistry(t *testing.T) {
 		c.crashMonitor()
 		c.start(empty)
 		c.loseRegistry()
-		require.Empty(t, c.mapView().Members)
+		require.Empty(t, c.mapStatus().Members)
 		require.NotZero(t, c.logs.count("birth-held"))
-		c.refusesAdoption(primary, problem.WouldLoseData, empty+", which app1 knows, has not been heard")
-		c.adopted(primary, true)
+		c.rejectsRebuild(primary, problem.WouldLoseData, empty+", which app1 knows, has not been heard")
+		c.rebuilt(primary, true)
 		c.net.HealAll()
 		c.waitInSync(c.names()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
@@ -336,8 +336,8 @@ func TestWhoWasAwayDuringAnAdoptionFollows(t *testing.T) {
 		c.crash("app3")
 		c.waitInSync("app1", "app2")
 		c.loseRegistry()
-		c.refusesAdoption(primary, problem.WouldLoseData, "app3")
-		c.adopted(primary, true)
+		c.rejectsRebuild(primary, problem.WouldLoseData, "app3")
+		c.rebuilt(primary, true)
 		c.waitInSync("app1", "app2")
 		c.mustPut("kept", "2")
 		c.start("app3")

@@ -49,8 +49,8 @@ func (c *cluster) settled(what string, ok func() bool) {
 	synctest.Wait()
 }
 
-// mapView returns the default map as the monitor sees it.
-func (c *cluster) mapView() wire.MapView {
+// mapStatus returns the default map as the monitor sees it.
+func (c *cluster) mapStatus() wire.MapStatus {
 	g := c.allMaps()[protocol.DefaultMapName]
 	// These change with every write, and with the heartbeats that tell of it.
 	g.Size, g.Failover.Candidate, g.Failover.Loss = wire.MapSize{}, "", ""
@@ -58,12 +58,12 @@ func (c *cluster) mapView() wire.MapView {
 }
 
 // waitInSync waits until exactly these nodes are in sync and the primary serves.
-func (c *cluster) waitInSync(names ...string) wire.MapView {
+func (c *cluster) waitInSync(names ...string) wire.MapStatus {
 	c.t.Helper()
 	slices.Sort(names)
-	var g wire.MapView
+	var g wire.MapStatus
 	c.settled("in sync and served: "+strings.Join(names, ", "), func() bool {
-		g = c.mapView()
+		g = c.mapStatus()
 		return g.Serving && slices.Equal(g.InSync, names)
 	})
 	return g
@@ -71,7 +71,7 @@ func (c *cluster) waitInSync(names ...string) wire.MapView {
 
 // roles returns the names of the primary and of one standby.
 func (c *cluster) roles() (primary, standby string) {
-	g := c.mapView()
+	g := c.mapStatus()
 	for _, name := range c.names() {
 		if name != g.Primary && standby == "" {
 			standby = name
@@ -82,12 +82,12 @@ func (c *cluster) roles() (primary, standby string) {
 
 // waitCopies waits until the primary serves, as many copies as are wanted are in
 // sync, and there are no other members.
-func (c *cluster) waitCopies() wire.MapView {
+func (c *cluster) waitCopies() wire.MapStatus {
 	c.t.Helper()
-	var g wire.MapView
+	var g wire.MapStatus
 	n := c.copies()
 	c.settled(fmt.Sprintf("%d copies", n), func() bool {
-		g = c.mapView()
+		g = c.mapStatus()
 		return g.Serving && len(g.InSync) == n && len(g.Members) == n
 	})
 	return g

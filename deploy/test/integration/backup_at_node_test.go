@@ -30,8 +30,8 @@ func (a *archivist) saveAt(node string) (backup.Contents, error) {
 	defer lib.Close()
 	at := a.Cluster
 	at.Primary = lib.Service
-	at.Order = func(ctx context.Context, method, path string, message, answer any) error {
-		return web.Call(ctx, c.http.http, method, address(node), path, message, answer)
+	at.Request = func(ctx context.Context, method, path string, message, response any) error {
+		return web.Call(ctx, c.http.http, method, address(node), path, message, response)
 	}
 	var file bytes.Buffer
 	saved, saveErr := at.Save(t.Context(), &file, "")
@@ -45,10 +45,10 @@ func (a *archivist) saveAt(node string) (backup.Contents, error) {
 func TestABackupAtANode(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
-		c.addFollower(far, memnet.Link{})
+	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, memnet.Link{})
 		c.createMap("orders")
-		c.addUser(wire.UserOrder{Name: "ann", Can: "read", Map: "orders"})
+		c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
 		a := c.archivist()
 		a.fill("orders", "a")
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k"})
@@ -87,8 +87,8 @@ func TestABackupAtANode(t *testing.T) {
 
 func TestABackupTakesTheNewestCopyOfAMapWithoutPrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.addFollower(far, memnet.Link{})
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, memnet.Link{})
 		a := c.archivist()
 		primary, standby := c.roles()
 		c.crash(standby)
@@ -120,7 +120,7 @@ func TestAReaderSavesOnlyItsMap(t *testing.T) {
 	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "read", Map: "orders"})
+		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
 		check := func(at string) {
 			got := ann.ask(http.MethodGet, at+wire.PathBackupOfMap+"/orders", "")
 			require.Contains(t, string(got.body), `"name":"orders"`, at)

@@ -40,9 +40,9 @@ func (c *cluster) archivist() *archivist {
 	c.t.Cleanup(a.lib.Close)
 	a.Cluster = backup.Cluster{
 		Primary: a.lib.Service, Standby: rpc.ClientOptions{Dial: c.clientDial(libraryHost)}, Progress: func(string, string, int, int) {},
-		Order: func(ctx context.Context, method, path string, message, answer any) (err error) {
+		Request: func(ctx context.Context, method, path string, message, response any) (err error) {
 			for range 50 {
-				if err = web.Call(ctx, c.http.http, method, monitorAddress, path, message, answer); !problem.CodeOf(err).Meaning().Retryable {
+				if err = web.Call(ctx, c.http.http, method, monitorAddress, path, message, response); !problem.CodeOf(err).Meaning().Retryable {
 					break
 				}
 				time.Sleep(100 * time.Millisecond)
@@ -114,7 +114,7 @@ func (a *archivist) restore(file []byte, to backup.Target) backup.Map {
 	return res.Maps[0]
 }
 
-func (a *archivist) refuses(file []byte, to backup.Target, why string) {
+func (a *archivist) rejects(file []byte, to backup.Target, why string) {
 	a.c.t.Helper()
 	_, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
 	require.ErrorContains(a.c.t, err, why)
@@ -134,11 +134,11 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 		c.plainLinks()
 		a := c.archivist()
 		c.createMap("gone")
-		c.addUser(wire.UserOrder{Name: "bob", Can: "write", Map: "gone"})
+		c.addUser(wire.UserRequest{Name: "bob", Can: "write", Map: "gone"})
 		c.dropMap("gone") // so the next maps have high revisions
 		c.createMap("locks")
 		c.createMap("orders")
-		ann = c.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
+		ann = c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
 		c.mustOrder(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("\xfe", kv.MaxValue)})
 		want["default"], want["orders"] = a.fill("default", "a"), a.fill("orders", "b")
@@ -146,7 +146,7 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 		a.do("locks", kv.Op{Kind: kv.OpPut, Key: "z", Lease: 7})
 		a.do("locks", kv.Op{Kind: kv.OpPut, Key: "a", Lease: 7})
 		file, saved = a.save("")
-		a.refuses(file, backup.Target{}, "the cluster is not empty")
+		a.rejects(file, backup.Target{}, "the cluster is not empty")
 	})
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		c.plainLinks()
@@ -174,7 +174,7 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 		require.Equal(t, protocol.Duration(7*time.Second), c.http.cluster().Settings.Hold)
 
 		c.loseRegistry()
-		c.adopted("", false)
+		c.rebuilt("", false)
 		c.waitMaps("all copies", whole)
 		for name, keys := range want {
 			a.has(name, keys)
@@ -201,7 +201,7 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 func TestABackupHasOneRevision(t *testing.T) {
 	t.Parallel()
 	compact := func(a *archivist) { a.do("default", kv.Op{Kind: kv.OpCompact, At: a.lib.Revision()}) }
-	for name, trouble := range map[string]func(a *archivist, primary, standby string){
+	for name, fault := range map[string]func(a *archivist, primary, standby string){
 		"compaction":    func(a *archivist, _, _ string) { compact(a) },
 		"primary dies":  func(a *archivist, primary, _ string) { a.c.crash(primary); a.fill("default", "c") },
 		"standby hangs": func(a *archivist, _, standby string) { a.c.freeze(standby) },
@@ -216,7 +216,7 @@ func TestABackupHasOneRevision(t *testing.T) {
 				a := c.archivist()
 				primary, standby := c.roles()
 				want := a.fill("default", "a")
-				a.halfway("saving", "default", func() { a.fill("default", "b"); trouble(a, primary, standby) })
+				a.halfway("saving", "default", func() { a.fill("default", "b"); fault(a, primary, standby) })
 				if name == "both" {
 					_, err := a.Save(t.Context(), new(bytes.Buffer), "")
 					require.ErrorContains(t, err, "repeat the backup")
@@ -234,7 +234,7 @@ func TestABackupHasOneRevision(t *testing.T) {
 // No request fails, and each acknowledged write is in the former keys or in the restored map.
 func TestARestoreReplacesAMapInUse(t *testing.T) {
 	t.Parallel()
-	for name, trouble := range map[string]func(c *cluster, primary, standby string){
+	for name, fault := range map[string]func(c *cluster, primary, standby string){
 		"calm":         func(*cluster, string, string) {},
 		"primary dies": func(c *cluster, primary, _ string) { c.powerOff(primary) },
 		"a new disk takes over": func(c *cluster, primary, standby string) {
@@ -269,7 +269,7 @@ func TestARestoreReplacesAMapInUse(t *testing.T) {
 					}
 					failed <- err
 				}()
-				a.halfway("restoring", "default", func() { trouble(c, primary, standby) })
+				a.halfway("restoring", "default", func() { fault(c, primary, standby) })
 				done := a.restore(file, replaceDefault)
 				time.Sleep(100 * time.Millisecond)
 				stop()
@@ -302,7 +302,7 @@ func TestAnOverrideGoesOnAboveARestoreThatItMissed(t *testing.T) {
 		c.dropMap("high")
 		c.createMap("high")
 		file, saved := a.save("high")
-		a.refuses(file, replaceDefault, "add --from with one of high")
+		a.rejects(file, replaceDefault, "add --from with one of high")
 		c.crash(standby)
 		c.waitInSync(primary)
 		done := a.restore(file, backup.Target{Map: "default", From: "high", Replace: true})
@@ -335,7 +335,7 @@ func TestBackupsGoOnAfterARestoreOfTheHighestRevision(t *testing.T) {
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()
 		for _, revision := range []kv.Revision{highest + 1, kv.MaxRestored, math.MaxUint64} {
-			a.refuses(withRevision(revision), backup.Target{Map: "high"}, "a restore accepts at most")
+			a.rejects(withRevision(revision), backup.Target{Map: "high"}, "a restore accepts at most")
 			_, err := backup.Check(bytes.NewReader(withRevision(revision)))
 			require.ErrorContains(t, err, "a restore accepts at most")
 		}
@@ -367,19 +367,19 @@ func TestAFailedRestoreChangesNothing(t *testing.T) {
 		file, _ := a.save("")
 		one, _ := a.save("default")
 		want, revision := a.fill("default", "b"), a.lib.Revision()
-		a.refuses(file, backup.Target{}, "the map has keys: add --replace")
-		a.refuses(one, backup.Target{}, "add --map default")
-		a.refuses(file, backup.Target{Map: "default"}, "there is a map default already")
-		a.refuses(file, backup.Target{Map: "new", From: "other"}, "the backup has no map other")
+		a.rejects(file, backup.Target{}, "the map has keys: add --replace")
+		a.rejects(one, backup.Target{}, "add --map default")
+		a.rejects(file, backup.Target{Map: "default"}, "there is a map default already")
+		a.rejects(file, backup.Target{Map: "new", From: "other"}, "the backup has no map other")
 		for _, to := range []backup.Target{{Map: "new"}, replaceDefault} {
-			a.refuses(file[:len(file)-1], to, "cut off")
-			a.refuses(bytes.Replace(file, []byte("aaaaaaaaaaaaaaaa"), []byte("b"), 1), to, "the checksum does not match")
+			a.rejects(file[:len(file)-1], to, "cut off")
+			a.rejects(bytes.Replace(file, []byte("aaaaaaaaaaaaaaaa"), []byte("b"), 1), to, "the checksum does not match")
 			ctx, interrupt := context.WithCancel(t.Context())
 			a.halfway("checking", to.Map, interrupt)
 			_, err := a.Restore(ctx, bytes.NewReader(file), to)
 			require.ErrorContains(t, err, "nothing was restored")
 			a.halfway("restoring", to.Map, c.fillDisks)
-			a.refuses(file, to, "full")
+			a.rejects(file, to, "full")
 			c.emptyDisks()
 			c.waitMaps("all copies", whole)
 			time.Sleep(3 * time.Second) // the nodes find the room
@@ -396,9 +396,9 @@ func TestARestoreGoesOnIfAnAnswerOfTheMonitorIsLost(t *testing.T) {
 		a := c.archivist()
 		want := a.fill("default", "a")
 		file, _ := a.save("")
-		order, begun := a.Order, 0
-		a.Order = func(ctx context.Context, method, path string, message, answer any) error {
-			err := order(ctx, method, path, message, answer)
+		order, begun := a.Request, 0
+		a.Request = func(ctx context.Context, method, path string, message, response any) error {
+			err := order(ctx, method, path, message, response)
 			if method == http.MethodPost {
 				begun++
 				if begun%2 == 1 {
@@ -434,12 +434,12 @@ func (a *archivist) killedAfter(left int) backup.Cluster {
 		s, end := a.Primary(id)
 		return dying{s, &left}, end
 	}
-	c.Order = func(ctx context.Context, method, path string, message, answer any) error {
+	c.Request = func(ctx context.Context, method, path string, message, response any) error {
 		left--
 		if left < 0 {
 			return errKilled
 		}
-		return a.Order(ctx, method, path, message, answer)
+		return a.Request(ctx, method, path, message, response)
 	}
 	return c
 }
@@ -462,7 +462,7 @@ func TestARestoreThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
 				require.ErrorContains(t, err, "nothing was restored")
 				a.restore(file, replaceDefault)
 			} else {
-				a.refuses(file, replaceDefault, "Its former keys are now in map default-old-")
+				a.rejects(file, replaceDefault, "Its former keys are now in map default-old-")
 			}
 			require.Equal(t, "saved", c.read("default", "k"))
 			require.Equal(t, "former", c.read("default-old-1", "k"))

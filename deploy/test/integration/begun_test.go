@@ -33,11 +33,11 @@ func TestAnAnswerThatHasBegunIsNotCut(t *testing.T) {
 		"there and back": {two(), func(c *cluster, _, _ string) { c.switchover(); c.switchover() }},
 		"failover of a living node": {two(), func(c *cluster, p, _ string) {
 			c.mustOrder(http.MethodPost, "/v1/failover", "")
-			c.eventually("another primary", func() bool { g := c.mapView(); return g.Primary != p && g.Serving })
+			c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Primary != p && g.Serving })
 		}},
 		"standbys leave the set": {spread(three()), func(c *cluster, _, s string) {
 			c.maintain(s, true)
-			c.eventually("out", func() bool { return len(c.mapView().InSync) == 2 })
+			c.eventually("out", func() bool { return len(c.mapStatus().InSync) == 2 })
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -48,18 +48,18 @@ func TestAnAnswerThatHasBegunIsNotCut(t *testing.T) {
 					c.mustPut(fmt.Sprint(k), strings.Repeat("x", bigValue))
 				}
 				primary, standby := c.roles()
-				answers := map[string]*http.Response{}
+				responses := map[string]*http.Response{}
 				spread := test.options.settings != nil // each answer then comes from any of them
-				for len(answers) == 0 || (spread && answers[standby] == nil) {
+				for len(responses) == 0 || (spread && responses[standby] == nil) {
 					res, err := c.http.http.Get("http://" + monitorAddress + "/v1/state")
 					require.NoError(t, err)
 					defer res.Body.Close()
-					answers[res.Header.Get(wire.HeaderNode)] = res
+					responses[res.Header.Get(wire.HeaderNode)] = res
 				}
 				test.hit(c, primary, standby)
 				c.mustPut("0", "later")
 				time.Sleep(5 * time.Second)
-				for _, res := range answers {
+				for _, res := range responses {
 					text, err := io.ReadAll(res.Body)
 					require.NoError(t, err)
 					var state map[string]string

@@ -235,10 +235,10 @@ func (c *cluster) namesInObject() (names []string) {
 // each monitor says that both could go on alone.
 func (c *cluster) waitBucketWell() {
 	c.t.Helper()
-	hasTrouble := func(m wire.MonitorView) bool { return !m.Reachable || m.BucketTrouble != "" }
+	hasFault := func(m wire.MonitorStatus) bool { return !m.Reachable || m.WitnessFault != "" }
 	isUnwellAt := func(at string) bool {
 		all := c.http.clusterAt(at).Monitors
-		return len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasTrouble)
+		return len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault)
 	}
 	c.settled("both monitors could go on with the bucket", func() bool {
 		return len(c.namesInObject()) >= 2 && !slices.ContainsFunc(c.http.monitors, isUnwellAt)
@@ -253,7 +253,7 @@ func (c *cluster) placePrimary(withLeader bool) sharedMachine {
 	if !withLeader {
 		m = m.other()
 	}
-	if c.mapView().Primary != m.node {
+	if c.mapStatus().Primary != m.node {
 		c.switchover()
 	}
 	require.Equal(c.t, m.node, c.waitCopies().Primary)
@@ -303,7 +303,7 @@ func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 
 // takeTurn makes one request. In turn it writes a new key, writes a shared key, and reads one. name must be new.
 func (c *cluster) takeTurn(at, name string, turn int) error {
-	var a answer
+	var a response
 	if turn%3 == 0 {
 		a = c.http.put(at, name, "v")
 		c.ledger.note(name, "v", a)
@@ -350,7 +350,7 @@ func TestTwoMachinesGoOnWithABucket(t *testing.T) {
 		c.pace = 50 * time.Millisecond
 		lost := c.placePrimary(true)
 		stays := lost.other()
-		require.Equal(t, address(lost.name), c.nodeView(lost.node).Address)
+		require.Equal(t, address(lost.name), c.nodeStatus(lost.node).Address)
 		require.Empty(t, c.problems())
 		l := c.startLoadAt(stays)
 		time.Sleep(300 * time.Millisecond)

@@ -22,18 +22,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// awaitBucketTrouble waits until a monitor says of itself that it could not go on alone, for a reason with this text.
-func (c *cluster) awaitBucketTrouble(name, text string) {
+// awaitBucketFault waits until a monitor says of itself that it could not go on alone, for a reason with this text.
+func (c *cluster) awaitBucketFault(name, text string) {
 	c.t.Helper()
 	c.eventually(name+" says: "+text, func() bool {
 		time.Sleep(200 * time.Millisecond)
-		return slices.ContainsFunc(c.http.clusterAt(monitorAt(name)).Monitors, func(m wire.MonitorView) bool {
-			return m.Name == name && strings.Contains(m.BucketTrouble, text)
+		return slices.ContainsFunc(c.http.clusterAt(monitorAt(name)).Monitors, func(m wire.MonitorStatus) bool {
+			return m.Name == name && strings.Contains(m.WitnessFault, text)
 		})
 	})
 }
 
-func (c *cluster) orderBucket() answer {
+func (c *cluster) orderBucket() response {
 	return c.orderAtLeader(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, bucketName, bucketURL))
 }
 
@@ -190,7 +190,7 @@ func TestAStoreThatFailsTheTestGetsNoVote(t *testing.T) {
 			c.bucket.SetFaults(faults)
 			c.startAll()
 			for _, name := range c.monitorNames() {
-				c.awaitBucketTrouble(name, flaw)
+				c.awaitBucketFault(name, flaw)
 			}
 			c.mustPut("before", "v")
 			require.Empty(t, c.namesInObject())
@@ -202,7 +202,7 @@ func TestAStoreThatFailsTheTestGetsNoVote(t *testing.T) {
 			m := machineOf(c.followers()[0])
 			c.crashMonitorOf(m.monitor)
 			c.startMonitorOf(m.monitor)
-			c.awaitBucketTrouble(m.monitor, flaw)
+			c.awaitBucketFault(m.monitor, flaw)
 			c.timeUntil("the object names both", func() bool { return len(c.namesInObject()) == 2 })
 			l := c.startLoadAt(m)
 			c.powerOffMachine(m.other())
@@ -311,7 +311,7 @@ func TestTheKeyOfABucketIsChangedWithoutARestart(t *testing.T) {
 			c.setBucketKey(name, "REVOKED\n"+secret+"\n")
 		}
 		for _, name := range c.monitorNames() {
-			c.awaitBucketTrouble(name, "cannot reach the bucket")
+			c.awaitBucketFault(name, "cannot reach the bucket")
 		}
 		c.mustPut("meanwhile", "v")
 		require.NotContains(t, fmt.Sprint(c.http.cluster()), secret)

@@ -98,8 +98,8 @@ func (c *cluster) awaitIncrease(count func() int) {
 func (c *cluster) awaitMoment(kind int) time.Duration {
 	writes := func() int { _, n := c.bucket.Requests(); return n }
 	leader := c.logDisks[c.leader()]
-	stamps := func() int { return int(leader.writes.Load()) }
-	count := []func() int{nil, c.bucketReads, stamps, writes}[kind%4]
+	generations := func() int { return int(leader.writes.Load()) }
+	count := []func() int{nil, c.bucketReads, generations, writes}[kind%4]
 	if count == nil {
 		return time.Second
 	}
@@ -254,12 +254,12 @@ func TestTwoMachinesThatAreWellNeedNoBucket(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		m := c.placePrimary(true)
-		before, l := c.mapView(), c.startLoadAt(m.other())
+		before, l := c.mapStatus(), c.startLoadAt(m.other())
 		c.cutBucket(bothMachines()...)
 		time.Sleep(witness.ReadInterval + witness.Timeout)
 		require.Empty(t, c.changeRegistryAt(m))
 		require.Equal(t, m.monitor, c.leader())
-		require.Equal(t, before.Version, c.mapView().Version)
+		require.Equal(t, before.Version, c.mapStatus().Version)
 		c.crash(m.node)
 		c.waitInSync(m.other().node)
 		c.start(m.node)

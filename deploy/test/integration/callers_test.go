@@ -74,8 +74,8 @@ func limitOpenFiles(t *testing.T) {
 // attackSetup adds the users for attacks on the primary.
 func (c *cluster) attackSetup() attack.Setup {
 	primary, _ := c.roles()
-	password := func(name string, right protocol.Right) string {
-		return c.addUser(wire.UserOrder{Name: name, Can: right}).password
+	password := func(name string, right protocol.Permission) string {
+		return c.addUser(wire.UserRequest{Name: name, Can: right}).password
 	}
 	return attack.Setup{
 		Target: address(primary), Other: monitorAddress, Keys: 1000, VirtualTime: true,
@@ -115,10 +115,10 @@ func (c *cluster) withstand(cell attack.Cell, s attack.Setup, heap *heapWatch) e
 		}
 		return nil
 	}
-	before := c.mapView()
+	before := c.mapStatus()
 	err := cell.Run(c.t.Context(), s)
 	synctest.Wait() // The processes notice that the attacker has left.
-	require.Equal(c.t, before.Epoch, c.mapView().Epoch, "a needless failover: %s", cell)
+	require.Equal(c.t, before.Epoch, c.mapStatus().Epoch, "a needless failover: %s", cell)
 	require.Zero(c.t, c.logs.count("standby removed from the in-sync set"), "%s", cell)
 	return err
 }

@@ -101,7 +101,7 @@ func (c *chaos) calm() {
 	began := time.Now()
 	var g []string
 	c.eventually("the primary serves", func() bool {
-		mapID := c.mapView()
+		mapID := c.mapStatus()
 		g = mapID.InSync
 		return mapID.Serving
 	})
@@ -111,7 +111,7 @@ func (c *chaos) calm() {
 	}
 	time.Sleep(slowest)
 	late := c.http.waiting(settled)
-	in := c.mapView().InSync
+	in := c.mapStatus().InSync
 	in = slices.DeleteFunc(in, func(name string) bool { return !slices.Contains(g, name) })
 	for _, p := range late {
 		host, _, _ := strings.Cut(p.url, ":")
@@ -156,7 +156,7 @@ func (c *chaos) asks(at, key string, inSync []string) {
 		a = c.http.get(at, key)
 	}
 	took := time.Since(began)
-	if host, _, _ := strings.Cut(at, ":"); slices.Contains(inSync, host) && !slices.Contains(c.mapView().InSync, host) {
+	if host, _, _ := strings.Cut(at, ":"); slices.Contains(inSync, host) && !slices.Contains(c.mapStatus().InSync, host) {
 		return
 	}
 	if a.code() != "" || string(a.body) != "v" || took > quick {
@@ -164,9 +164,9 @@ func (c *chaos) asks(at, key string, inSync []string) {
 	}
 }
 
-// checkViews requires that every monitor shows the same, and that the nodes say it of
+// checkStatuses requires that every monitor shows the same, and that the nodes say it of
 // themselves.
-func (c *chaos) checkViews() {
+func (c *chaos) checkStatuses() {
 	c.t.Helper()
 	differs := ""
 	for began := time.Now(); time.Since(began) < settles; time.Sleep(poll) {
@@ -217,7 +217,7 @@ func (c *chaos) checkHistory() {
 		c.checkChange(e, told[e.Epoch])
 		told[e.Epoch] = true
 	}
-	g := c.mapView()
+	g := c.mapStatus()
 	require.Equal(c.t, g.Primary, c.askers.serving[g.Epoch])
 }
 

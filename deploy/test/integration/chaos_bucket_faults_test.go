@@ -160,7 +160,7 @@ func (b *bucketChaos) interrupt(kind requestKind) {
 				continue
 			}
 			b.logs.note(fmt.Sprintf("%s sends a %s", r.from.monitor, kind))
-			if f := pick(b, b.lateWrites(), b.lateWrites(), fakebucket.Faults{LosesAnswers: true}, b.store); f != b.store {
+			if f := pick(b, b.lateWrites(), b.lateWrites(), fakebucket.Faults{LosesResponses: true}, b.store); f != b.store {
 				before := b.store
 				b.faults++
 				b.setStore(f)
@@ -298,7 +298,7 @@ func (b *bucketChaos) cutFromStore(m sharedMachine) func() {
 
 func (b *bucketChaos) harmStore(sharedMachine) func() {
 	b.setStore(pick(b, b.lateWrites(),
-		fakebucket.Faults{Delay: b.upTo(3 * time.Second)}, fakebucket.Faults{Away: true}, fakebucket.Faults{LosesAnswers: true}))
+		fakebucket.Faults{Delay: b.upTo(3 * time.Second)}, fakebucket.Faults{Away: true}, fakebucket.Faults{LosesResponses: true}))
 	return func() { b.setStore(fakebucket.Faults{}) }
 }
 

@@ -177,7 +177,7 @@ func (b *bucketChaos) run(changeInterval time.Duration) {
 		b.checkRegistry()
 	}
 	stop()
-	b.checkViews()
+	b.checkStatuses()
 	b.checkHistory()
 	b.finish()
 	require.Zero(b.t, b.logs.count("setting the log aside"), "no monitor has returned with an older log")
@@ -220,17 +220,17 @@ func (b *bucketChaos) compareHistory(name string) []registry.HistoryEvent {
 // checkRegistry requires that both monitors have each event that was shown, and each change that was confirmed.
 func (b *bucketChaos) checkRegistry() {
 	b.mu.Lock()
-	confirmed, newest := b.confirmed, uint64(0)
+	confirmed, latest := b.confirmed, uint64(0)
 	b.confirmed = nil
 	for id := range b.events {
-		newest = max(newest, id)
+		latest = max(latest, id)
 	}
 	b.mu.Unlock()
 	time.Sleep(time.Second) // The follower learns of the last commit.
 	for _, name := range b.monitorNames() {
 		events := b.compareHistory(name)
 		require.NotEmpty(b.t, events, name)
-		require.GreaterOrEqual(b.t, events[len(events)-1].ID, newest, "%s has lost events", name)
+		require.GreaterOrEqual(b.t, events[len(events)-1].ID, latest, "%s has lost events", name)
 		for _, change := range confirmed {
 			isChange := func(e registry.HistoryEvent) bool { return strings.Contains(e.Detail, change) }
 			require.True(b.t, slices.ContainsFunc(events, isChange), "%s has lost a confirmed change: %s", name, change)
@@ -262,14 +262,14 @@ func (b *bucketChaos) whyUnwell() string {
 	if len(o.InSync) != 2 {
 		return fmt.Sprintf("the object is %+v", o)
 	}
-	hasTrouble := func(m wire.MonitorView) bool { return !m.Reachable || cmp.Or(m.BucketTrouble, m.DiskTrouble) != "" }
+	hasFault := func(m wire.MonitorStatus) bool { return !m.Reachable || cmp.Or(m.WitnessFault, m.DiskFault) != "" }
 	for _, name := range b.monitorNames() {
 		all := b.http.clusterAt(monitorAt(name)).Monitors
-		if len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasTrouble) || !b.ready(name) {
+		if len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault) || !b.ready(name) {
 			return fmt.Sprintf("%s is not ready, or shows trouble: %+v", name, all)
 		}
 	}
-	if m := b.mapView(); !m.Serving || len(m.InSync) != 2 || !m.Failover.Possible {
+	if m := b.mapStatus(); !m.Serving || len(m.InSync) != 2 || !m.Failover.Possible {
 		return fmt.Sprintf("the map is %+v", m)
 	}
 	return strings.Join(b.problems(), "\n")

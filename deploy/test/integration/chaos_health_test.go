@@ -67,7 +67,7 @@ func (h *healthChaos) upTo(d time.Duration) time.Duration {
 func (h *healthChaos) impair() {
 	time.Sleep(h.upTo(time.Second))
 	h.waitWell()
-	epoch := h.mapView().Epoch
+	epoch := h.mapStatus().Epoch
 	primary, standby := h.roles()
 	nodes := [][]string{{primary}, {primary}, {standby}, h.names()}[h.rng.IntN(4)]
 	severe := impairments[h.rng.IntN(len(impairments))](h, nodes, h.upTo(8*time.Second))
@@ -77,7 +77,7 @@ func (h *healthChaos) impair() {
 	if severe && len(nodes) == 1 && nodes[0] == primary {
 		epoch++
 	}
-	require.LessOrEqual(h.t, h.mapView().Epoch, epoch, "a needless change of the primary")
+	require.LessOrEqual(h.t, h.mapStatus().Epoch, epoch, "a needless change of the primary")
 }
 
 // during switches a fault on at each node, and off after a time.

@@ -111,7 +111,7 @@ func (c *chaos) takeMonitorsIn() {
 	for _, name := range c.monitorNames() {
 		c.eventually(name+" is a voter", func() bool {
 			view := c.http.cluster()
-			if slices.ContainsFunc(view.Monitors, func(m wire.MonitorView) bool { return m.Name == name }) {
+			if slices.ContainsFunc(view.Monitors, func(m wire.MonitorStatus) bool { return m.Name == name }) {
 				return true
 			}
 			if view.Leader != "" {
@@ -141,15 +141,15 @@ func (c *chaos) changeUnderReads() {
 	c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+c.one("/v1/switchover", "/v1/failover"), "{}")
 }
 
-// waitNewcomersKnown waits until no node knows another by a data directory that was wiped. An adoption would miss
+// waitReplacementsKnown waits until no node knows another by a data directory that was wiped. An adoption would miss
 // that directory, and need force.
-func (c *chaos) waitNewcomersKnown() {
+func (c *chaos) waitReplacementsKnown() {
 	c.t.Helper()
 	c.eventually("the nodes know each other's data directories", func() bool {
 		known := c.http.cluster()
 		for _, name := range c.names() {
 			hb, err := c.http.heartbeat(name)
-			isOutdated := func(n wire.NodeView) bool {
+			isOutdated := func(n wire.NodeStatus) bool {
 				u, knows := hb.Knows[n.Name]
 				return (knows && u != n.UUID) || (n.Name == name && hb.UUID != n.UUID)
 			}
@@ -161,14 +161,14 @@ func (c *chaos) waitNewcomersKnown() {
 	})
 }
 
-// adoptWhoServes rebuilds a lost registry from the nodes. All are there, so that
+// rebuildWhoServes rebuilds a lost registry from the nodes. All are there, so that
 // nothing has to be forced.
-func (c *chaos) adoptWhoServes() {
+func (c *chaos) rebuildWhoServes() {
 	c.t.Helper()
 	c.eventually("the registry is rebuilt", func() bool {
 		for _, name := range c.names() {
 			if hb, err := c.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].Serving {
-				return c.adopt(name, false).code() == ""
+				return c.rebuild(name, false).code() == ""
 			}
 		}
 		return false
@@ -199,14 +199,14 @@ func (c *chaos) rejoin() {
 		}
 		if known {
 			c.eventually(name+" is out", func() bool {
-				g := c.mapView()
+				g := c.mapStatus()
 				return g.Version > 0 && !slices.Contains(slices.Concat(g.Members, g.InSync, []string{g.Primary}), name)
 			})
 		}
 		c.crash(name)
-		for host, s := range c.strangers { // the cluster may know the node by its copy
+		for host, s := range c.anonymous { // the cluster may know the node by its copy
 			if s.of == name && s.running() {
-				c.crashStranger(host)
+				c.crashAnonymous(host)
 			}
 		}
 		c.eventually(name+" is forgotten, or has joined anew", func() bool { entry, known := c.entry(name); return !known || !entry.Removed })
@@ -217,11 +217,11 @@ func (c *chaos) rejoin() {
 
 // entry returns a node as the leading monitor shows it. A cluster that is not shown
 // has to be asked for again.
-func (c *chaos) entry(name string) (n wire.NodeView, known bool) {
+func (c *chaos) entry(name string) (n wire.NodeStatus, known bool) {
 	c.t.Helper()
 	var view wire.Cluster
 	c.eventually("a leader", func() bool { view = c.http.cluster(); return view.Leader != "" })
-	i := slices.IndexFunc(view.Nodes, func(n wire.NodeView) bool { return n.Name == name })
+	i := slices.IndexFunc(view.Nodes, func(n wire.NodeStatus) bool { return n.Name == name })
 	if i < 0 {
 		return n, false
 	}

@@ -41,7 +41,7 @@ func TestChaos(t *testing.T) {
 		inBubble(t, o, func(t *testing.T, c *cluster) {
 			x := newChaos(c, seed)
 			if seed%3 == 2 {
-				x.addFollower(far, farLink)
+				x.addAsyncStandby(far, farLink)
 				x.waitFollowing(far)
 			}
 			x.run()
@@ -124,7 +124,7 @@ func newChaos(c *cluster, seed uint64) *chaos {
 	x.victim, x.monitorsLeave = x.anyNode(), x.rng.IntN(2) == 0
 	x.topology = x.http.cluster().Settings.Topology
 	x.opts.node = func(name string, o *appnode.Options) {
-		o.Priority, o.Follower = cmp.Or(x.priorities[name], o.Priority), name == far
+		o.Priority, o.Async = cmp.Or(x.priorities[name], o.Priority), name == far
 		o.ScrubInterval = scrubInterval
 	}
 	return x
@@ -148,15 +148,15 @@ func (c *chaos) run() {
 			c.harm()
 			time.Sleep(time.Duration(c.rng.Int64N(int64(800 * time.Millisecond))))
 		}
-		c.mend()
+		c.repair()
 		if c.rng.IntN(2) == 0 {
 			c.changeUnderReads()
 		}
 		c.calm()
 		if loss := c.rng.IntN(8); loss < 2 {
-			c.waitNewcomersKnown()
+			c.waitReplacementsKnown()
 			[]func(){c.loseRegistry, c.returnToOldRegistry}[loss]()
-			c.adoptWhoServes()
+			c.rebuildWhoServes()
 			c.calm()
 		}
 	}
@@ -171,19 +171,19 @@ func (c *chaos) run() {
 	}
 	c.checkPages()
 	c.checkWitnesses()
-	c.checkViews()
+	c.checkStatuses()
 	c.checkHistory()
 	c.finish()
 	if c.nodes[far] != nil {
-		c.checkFollower()
+		c.checkAsyncStandby()
 	}
 }
 
-// checkFollower requires that the follower gets all that the primary has, and was never in sync.
-func (c *chaos) checkFollower() {
+// checkAsyncStandby requires that the follower gets all that the primary has, and was never in sync.
+func (c *chaos) checkAsyncStandby() {
 	c.links(memnet.Link{}) // Over the follower's link, the read of a large map would time out.
 	c.eventually("the follower's copy is the primary's", func() bool {
-		want, err := c.http.replica(c.mapView().Primary)
+		want, err := c.http.replica(c.mapStatus().Primary)
 		have, errFar := c.http.replica(far)
 		return err == nil && errFar == nil && reflect.DeepEqual(want, have)
 	})
@@ -246,7 +246,7 @@ func (c *cluster) powerCut(name string, rng *rand.Rand) {
 	c.logs.note(name + " and its disk lose their power")
 	c.net.PowerOff(c.http.host(name))
 	n := c.nodes[name]
-	n.mem = n.mem.PowerCut(rng)
+	n.mem = n.mem.PowerLoss(rng)
 	_ = n.end() // how a crash ends does not matter
 	n.disk = memdisk.NewFaulty(n.mem)
 }
@@ -320,14 +320,14 @@ func (c *chaos) endVictim() string {
 		c.crash(name)
 	}
 	time.Sleep(time.Second) // a wish of its own may be under way, for a set of itself alone
-	if g := c.mapView(); slices.ContainsFunc(g.InSync, func(other string) bool { return other != name }) {
+	if g := c.mapStatus(); slices.ContainsFunc(g.InSync, func(other string) bool { return other != name }) {
 		return name
 	}
 	return ""
 }
 
-// mend undoes all harm.
-func (c *chaos) mend() {
+// repair undoes all harm.
+func (c *chaos) repair() {
 	c.logs.note("the harm is over")
 	c.net.HealAll()
 	c.plainLinks()
@@ -335,7 +335,7 @@ func (c *chaos) mend() {
 		c.net.Reset(pair[0], pair[1])
 	}
 	c.late = nil
-	c.net.SetResolver(memnet.ResolverAnswers)
+	c.net.SetResolver(memnet.ResolverResponds)
 	c.emptyDisks()
 	c.repairDisks()
 	c.full = false

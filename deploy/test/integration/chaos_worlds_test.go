@@ -66,11 +66,11 @@ func (c *chaos) freshHost() string {
 // copyDirectory starts a second process on a copy of a node's directory, and maybe ends
 // the primary a little later. If there is a copy, its process ends or starts anew.
 func (c *chaos) copyDirectory() {
-	for host, s := range c.strangers {
+	for host, s := range c.anonymous {
 		if s.running() {
-			c.crashStranger(host)
+			c.crashAnonymous(host)
 		} else {
-			c.startStranger(host)
+			c.startAnonymous(host)
 		}
 		return
 	}
@@ -78,7 +78,7 @@ func (c *chaos) copyDirectory() {
 	c.runCopy(of, c.one(of, "stranger"), c.freshHost())
 	if c.rng.IntN(2) == 0 {
 		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
-		if primary := c.mapView().Primary; slices.Contains(c.names(), primary) && c.nodes[primary].running() {
+		if primary := c.mapStatus().Primary; slices.Contains(c.names(), primary) && c.nodes[primary].running() {
 			c.crash(primary)
 		}
 	}
@@ -87,7 +87,7 @@ func (c *chaos) copyDirectory() {
 // moveNode has a node return on another host. Its old directory stays where it was, and
 // the old host may boot again.
 func (c *chaos) moveNode() {
-	if len(c.strangers) > 0 {
+	if len(c.anonymous) > 0 {
 		c.copyDirectory()
 		return
 	}
@@ -149,13 +149,13 @@ func (c *chaos) endOf(mem *memdisk.Disk) (end protocol.Position) {
 			c.net.CutBoth(host, other)
 		}
 	}
-	c.strangers[host] = &stranger{newNode(mem.Copy()), "", host}
-	c.startStranger(host)
+	c.anonymous[host] = &anonymous{newNode(mem.Copy()), "", host}
+	c.startAnonymous(host)
 	time.Sleep(100 * time.Millisecond)
 	if hb, err := c.http.heartbeat(host); err == nil && len(hb.Maps) == 1 {
 		end = hb.Maps[0].Position
 	}
-	c.endStranger(host)
+	c.endAnonymous(host)
 	return end
 }
 
@@ -167,7 +167,7 @@ func (c *chaos) restoreBackup() {
 		c.spoil("returns from a backup", func(*memdisk.Disk) *memdisk.Disk { return c.backup.Copy() })
 		return
 	}
-	if len(c.strangers) == 0 {
+	if len(c.anonymous) == 0 {
 		if c.nodes[name].running() {
 			c.crash(name)
 		}
@@ -209,7 +209,7 @@ func (c *chaos) corruptRunning() {
 		return
 	}
 	c.restart(name) // It may still run with the default scrub interval.
-	c.mend()
+	c.repair()
 	c.waitWell()
 	c.logs.note(name + " has a corrupt disk")
 	c.corruptFile(c.nodes[name].mem)
@@ -318,7 +318,7 @@ func (c *chaos) moveMonitors() {
 
 func (c *chaos) harmNames() {
 	c.logs.note("the resolver changes")
-	c.net.SetResolver([]memnet.Resolver{memnet.ResolverAnswers, memnet.ResolverFails, memnet.ResolverSilent}[c.rng.IntN(3)])
+	c.net.SetResolver([]memnet.Resolver{memnet.ResolverResponds, memnet.ResolverFails, memnet.ResolverSilent}[c.rng.IntN(3)])
 }
 
 // orderLate has a monitor hang when an operator gives it an order, until the operator has
@@ -331,7 +331,7 @@ func (c *chaos) orderLate() {
 	hold := time.Minute + time.Duration(len(c.void))*time.Second // which no other order sets
 	c.void = append(c.void, protocol.Duration(hold))
 	a := c.http.orderAndHang(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, hold))
-	require.Equal(c.t, noAnswer, a.code())
+	require.Equal(c.t, noResponse, a.code())
 	c.unfreeze(name)
 }
 
@@ -348,8 +348,8 @@ func (c *chaos) checkLate() {
 func (c *chaos) endCopies() {
 	c.t.Helper()
 	c.endOrders()
-	for host, s := range c.strangers {
-		for try := 0; !c.mapView().Serving; try++ {
+	for host, s := range c.anonymous {
+		for try := 0; !c.mapStatus().Serving; try++ {
 			require.Less(c.t, try, 9, "no directory of %s ends this: %+v", s.of, c.http.cluster())
 			c.runOneOf(s, host, try%3)
 			time.Sleep(3 * time.Second)
@@ -361,10 +361,10 @@ func (c *chaos) endCopies() {
 				c.order(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "")
 			}
 			time.Sleep(time.Second)
-			g := c.mapView()
+			g := c.mapStatus()
 			return g.Serving && !slices.Contains(g.InSync, s.of) && !slices.Contains(g.InSync, s.name)
 		})
-		c.endStranger(host)
+		c.endAnonymous(host)
 		c.eventually(s.name+" is forgotten", func() bool {
 			if !c.isNode(s) {
 				return true
@@ -381,14 +381,14 @@ func (c *chaos) endCopies() {
 
 // isNode tells whether a copy is registered as a node of its own: where the original has
 // another directory by now, and the copy another name.
-func (c *chaos) isNode(s *stranger) bool {
+func (c *chaos) isNode(s *anonymous) bool {
 	_, known := c.entry(s.name)
 	return known && s.name != s.of
 }
 
 // runOneOf has a node run on both of its directories, or on one of them alone: while
 // both run, the one that is registered may keep the one that counts out.
-func (c *chaos) runOneOf(s *stranger, host string, which int) {
+func (c *chaos) runOneOf(s *anonymous, host string, which int) {
 	const original, copied = 1, 2
 	switch {
 	case which != copied && !c.nodes[s.of].running():
@@ -398,8 +398,8 @@ func (c *chaos) runOneOf(s *stranger, host string, which int) {
 	}
 	switch {
 	case which != original && !s.running():
-		c.startStranger(host)
+		c.startAnonymous(host)
 	case which == original && s.running():
-		c.crashStranger(host)
+		c.crashAnonymous(host)
 	}
 }

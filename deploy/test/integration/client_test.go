@@ -80,22 +80,22 @@ func (c *client) advertised(address string) string {
 	return cmp.Or(c.aliases[c.at(address)], c.at(address))
 }
 
-// answer is what came back, or the error that stands for no answer.
-type answer struct {
+// response is what came back, or the error that stands for no answer.
+type response struct {
 	status int
 	header http.Header
 	body   []byte
 	err    error
 }
 
-// noAnswer stands for the code of an answer that did not come.
-const noAnswer problem.Code = "none"
+// noResponse stands for the code of an answer that did not come.
+const noResponse problem.Code = "none"
 
 // code returns the problem's code, "" for a success.
-func (a answer) code() problem.Code {
+func (a response) code() problem.Code {
 	switch {
 	case a.err != nil:
-		return noAnswer
+		return noResponse
 	case a.status < http.StatusMultipleChoices:
 		return ""
 	}
@@ -105,34 +105,34 @@ func (a answer) code() problem.Code {
 // requestTimeout is longer than the hold: every request is answered.
 const requestTimeout = 15 * time.Second
 
-func (c *client) send(method, url, body string, header ...string) answer {
+func (c *client) send(method, url, body string, header ...string) response {
 	return c.sendWithin(requestTimeout, method, url, body, header...)
 }
 
-func (c *client) sendWithin(limit time.Duration, method, url, body string, header ...string) answer {
+func (c *client) sendWithin(limit time.Duration, method, url, body string, header ...string) response {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	defer c.sends(method, url)()
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.at(url), strings.NewReader(body))
 	if err != nil {
-		return answer{err: err}
+		return response{err: err}
 	}
 	for i := 0; i+1 < len(header); i += 2 {
 		req.Header.Set(header[i], header[i+1])
 	}
 	res, err := c.http.Do(req)
 	if err != nil {
-		return answer{err: err}
+		return response{err: err}
 	}
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
-	return answer{status: res.StatusCode, header: res.Header, body: text, err: err}
+	return response{status: res.StatusCode, header: res.Header, body: text, err: err}
 }
 
 // orderAndHang gives a monitor an order as package client does, with a deadline. Between
 // the monitor's clock and the order itself, hang is called. The sender gives up after a
 // second.
-func (c *client) orderAndHang(hang func(), method, url, body string) answer {
+func (c *client) orderAndHang(hang func(), method, url, body string) response {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.at(url), strings.NewReader(body))
@@ -141,17 +141,17 @@ func (c *client) orderAndHang(hang func(), method, url, body string) answer {
 	}
 	hang()
 	if err != nil {
-		return answer{err: err}
+		return response{err: err}
 	}
 	res, err := c.http.Do(req)
 	if err != nil {
-		return answer{err: err}
+		return response{err: err}
 	}
-	return answer{status: res.StatusCode, header: res.Header, err: res.Body.Close()}
+	return response{status: res.StatusCode, header: res.Header, err: res.Body.Close()}
 }
 
 // sends notes that a request is under way, until the returned function is called.
-func (c *client) sends(method, url string) (answered func()) {
+func (c *client) sends(method, url string) (responded func()) {
 	p := &pending{method: method, url: url, began: time.Now()}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -176,11 +176,11 @@ func (c *client) waiting(before time.Time) (all []pending) {
 }
 
 // put writes a key through an address, the monitor's or a node's.
-func (c *client) put(at, key, value string) answer {
+func (c *client) put(at, key, value string) response {
 	return c.send(http.MethodPut, at+"/v1/kv/"+key, value)
 }
 
-func (c *client) get(at, key string) answer {
+func (c *client) get(at, key string) response {
 	return c.send(http.MethodGet, at+"/v1/kv/"+key, "")
 }
 
@@ -200,7 +200,7 @@ func (c *client) replica(name string) (state, error) {
 	return s, json.Unmarshal(a.body, &s.values)
 }
 
-func (a answer) failure() error {
+func (a response) failure() error {
 	if a.err != nil {
 		return a.err
 	}
@@ -213,7 +213,7 @@ func (c *client) cluster() wire.Cluster {
 	var out wire.Cluster
 	for _, at := range c.monitors {
 		out = c.clusterAt(at)
-		if len(c.monitors) == 1 || slices.ContainsFunc(out.Monitors, func(m wire.MonitorView) bool { return m.Leader && m.Address == c.advertised(at) }) {
+		if len(c.monitors) == 1 || slices.ContainsFunc(out.Monitors, func(m wire.MonitorStatus) bool { return m.Leader && m.Address == c.advertised(at) }) {
 			return out
 		}
 	}

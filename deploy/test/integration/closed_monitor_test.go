@@ -19,7 +19,7 @@ func TestAMonitorThatAcceptsNoNewConnectionsEndsATakeover(t *testing.T) {
 		c.net.Filter(monitorName, true)
 		for range 7 { // An idle connection is closed after a minute.
 			time.Sleep(10 * time.Second)
-			require.True(t, c.mapView().Failover.Possible)
+			require.True(t, c.mapStatus().Failover.Possible)
 		}
 		c.crash(primary)
 		time.Sleep(time.Second)

@@ -24,7 +24,7 @@ func (c *cluster) closePort(name string) (open func()) {
 
 // closePrimaryPort closes the primary's port for a while: too short for a failover, or longer than a hold.
 func (c *chaos) closePrimaryPort() {
-	if primary := c.mapView().Primary; slices.Contains(c.names(), primary) {
+	if primary := c.mapStatus().Primary; slices.Contains(c.names(), primary) {
 		open, lasts := c.closePort(primary), time.Duration(c.rng.Int64N(int64(7*time.Second)))
 		c.background.Go(func() {
 			time.Sleep(lasts)
@@ -46,9 +46,9 @@ func TestPrimaryBehindAClosedPortIsReplaced(t *testing.T) {
 				primary, standby := c.roles()
 				c.mustPut("before", "v")
 				time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second + after)))
-				require.True(t, c.mapView().Failover.Possible)
+				require.True(t, c.mapStatus().Failover.Possible)
 				open, closedAt := c.closePort(primary), time.Now()
-				c.eventually("the standby serves", func() bool { m := c.mapView(); return m.Primary == standby && m.Serving })
+				c.eventually("the standby serves", func() bool { m := c.mapStatus(); return m.Primary == standby && m.Serving })
 				require.Less(t, time.Since(closedAt), 4500*time.Millisecond)
 				c.mustPut("after", "v")
 				open()
@@ -69,7 +69,7 @@ func TestClosedPortAndAChangeOfTheLeader(t *testing.T) {
 		open := c.closePort(primary)
 		time.Sleep(2 * time.Second)
 		c.crashMonitorOf(leader)
-		c.eventually("the standby serves", func() bool { m := c.mapView(); return m.Primary == standby && m.Serving })
+		c.eventually("the standby serves", func() bool { m := c.mapStatus(); return m.Primary == standby && m.Serving })
 		c.startMonitorOf(leader)
 		open()
 		c.finish()
@@ -87,7 +87,7 @@ func TestRemovalOfAStandbyThatIsHeard(t *testing.T) {
 			c.net.CutBoth(primary, standby)
 			began := time.Now()
 			c.mustPut("key", "v")
-			require.Equal(t, []string{primary}, c.mapView().InSync)
+			require.Equal(t, []string{primary}, c.mapStatus().InSync)
 			return time.Since(began)
 		}
 		require.Less(t, removal(), 550*time.Millisecond)

@@ -55,17 +55,17 @@ func TestClosedPrimaryIsReplaced(t *testing.T) {
 		primary, standby := c.roles()
 		closed[primary].Store(true)
 		time.Sleep(4 * time.Second)
-		require.Equal(t, standby, c.mapView().Primary)
+		require.Equal(t, standby, c.mapStatus().Primary)
 		c.mustPut("after", "v")
-		require.Contains(t, c.mapView().Failover.Reason, "answers no new connections at "+address(primary))
+		require.Contains(t, c.mapStatus().Failover.Reason, "answers no new connections at "+address(primary))
 		closed[primary].Store(false)
-		c.eventually("it is reached again", func() bool { return c.mapView().Failover.Possible })
+		c.eventually("it is reached again", func() bool { return c.mapStatus().Failover.Possible })
 		closed[standby].Store(true)
 		time.Sleep(time.Minute)
-		require.EqualValues(t, 2, c.mapView().Epoch, "the load may move along, and must not drive the map back")
-		require.False(t, c.mapView().Serving)
+		require.EqualValues(t, 2, c.mapStatus().Epoch, "the load may move along, and must not drive the map back")
+		require.False(t, c.mapStatus().Serving)
 		closed[standby].Store(false)
-		c.eventually("it serves", func() bool { return c.mapView().Serving })
+		c.eventually("it serves", func() bool { return c.mapStatus().Serving })
 		c.finish()
 	})
 }
@@ -79,7 +79,7 @@ func TestClosedNodesDoNotTakeTurns(t *testing.T) {
 			node.Store(true)
 		}
 		time.Sleep(time.Minute)
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		for _, n := range c.http.cluster().Nodes {
 			require.Contains(t, n.Closed, n.Address)
 			c.exports(monitorAddress, `understudy_node_closed{node="`+n.Name+`"} 1`)
@@ -87,7 +87,7 @@ func TestClosedNodesDoNotTakeTurns(t *testing.T) {
 		for _, node := range closed {
 			node.Store(false)
 		}
-		c.eventually("it serves", func() bool { return c.mapView().Serving })
+		c.eventually("it serves", func() bool { return c.mapStatus().Serving })
 		c.finish()
 	})
 }
@@ -126,7 +126,7 @@ func TestSlowDisksDoNotTakeTurns(t *testing.T) {
 			}
 		}
 		wait.Store(0)
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		c.finish()
 	})
 }

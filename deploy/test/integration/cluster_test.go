@@ -43,8 +43,8 @@ type cluster struct {
 	via      string        // the address of the monitor that loads go through
 	pace     time.Duration // between two requests of a writer of a load
 	nodes    map[string]*node
-	// strangers are processes on copies of nodes' directories, by their hosts.
-	strangers map[string]*stranger
+	// anonymous are processes on copies of nodes' directories, by their hosts.
+	anonymous map[string]*anonymous
 	http      *client
 	ledger    *ledger
 
@@ -94,7 +94,7 @@ func inBubble(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *clu
 			c.start(name)
 		}
 		c.waitCopies()
-		c.eventually("all nodes are known", func() bool { return len(c.mapView().Spares) == o.nodes-c.copies() })
+		c.eventually("all nodes are known", func() bool { return len(c.mapStatus().Spares) == o.nodes-c.copies() })
 		if o.bucket {
 			c.waitBucketWell()
 		}
@@ -108,7 +108,7 @@ func three() clusterOptions { return clusterOptions{nodes: 3} }
 func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	c := &cluster{
 		t: t, seed: 1, dir: dir, secret: secure.NewLine(), opts: o, logs: &logBuffer{},
-		nodes: map[string]*node{}, strangers: map[string]*stranger{}, ledger: newLedger(t), monitors: map[string]*process{}, via: monitorAddress, pace: 10 * time.Millisecond,
+		nodes: map[string]*node{}, anonymous: map[string]*anonymous{}, ledger: newLedger(t), monitors: map[string]*process{}, via: monitorAddress, pace: 10 * time.Millisecond,
 	}
 	c.net = memnet.New(c.seed)
 	c.logDisks = map[string]*logDisk{}
@@ -137,8 +137,8 @@ func (c *cluster) stop() {
 	for _, name := range c.monitorNames() {
 		c.stopMonitorOf(name)
 	}
-	for host := range c.strangers {
-		c.endStranger(host)
+	for host := range c.anonymous {
+		c.endAnonymous(host)
 	}
 	for _, name := range c.names() {
 		c.stopNode(name)

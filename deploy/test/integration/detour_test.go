@@ -33,7 +33,7 @@ func TestMonitorCutFromAllNodesAnswers(t *testing.T) {
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 		c.waitWell()
 		c.finish()
-		require.EqualValues(t, 1, c.mapView().Epoch, "nothing failed over")
+		require.EqualValues(t, 1, c.mapStatus().Epoch, "nothing failed over")
 	})
 }
 

@@ -17,7 +17,7 @@ func TestFullDisksEverywhere(t *testing.T) {
 		"the primary is killed": func(c *cluster) {
 			primary, _ := c.roles()
 			c.crash(primary)
-			c.eventually("another serves", func() bool { g := c.mapView(); return g.Serving && g.Primary != primary })
+			c.eventually("another serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 			c.start(primary)
 		},
 		"all are killed": func(c *cluster) {

@@ -24,7 +24,7 @@ func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
 			require.NoError(t, err)
 			require.Contains(t, s.values, key, "%s has the primary answer", name)
 		}
-		spare, leaver := c.mapView().Spares[0], c.standbys()[0]
+		spare, leaver := c.mapStatus().Spares[0], c.standbys()[0]
 		shows(spare, "first")
 		a := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+spare, "")
 		require.Equal(t, problem.NotPrimary, a.code(), "%s", a.body)
@@ -32,13 +32,13 @@ func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
 
 		require.Equal(t, http.StatusOK, c.remove(leaver).status)
 		c.eventually("the spare is in its place", func() bool {
-			g := c.mapView()
+			g := c.mapStatus()
 			return len(g.InSync) == 2 && slices.Contains(g.InSync, spare) && !slices.Contains(g.Members, leaver)
 		})
 		c.mustPut("second", "v")
 		shows(leaver, "second")
 		c.crash(spare)
-		c.waitInSync(c.mapView().Primary)
+		c.waitInSync(c.mapStatus().Primary)
 		a = c.http.send(http.MethodGet, monitorAddress+"/v1/state?from=standby", "")
 		require.Equal(t, problem.NoPrimary, a.code(), "%s", a.body)
 		require.ErrorContains(t, a.failure(), "no standby can be reached")
@@ -50,7 +50,7 @@ func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
 func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
 	t.Parallel()
 	o := two()
-	o.settings = func(s *protocol.Settings) { s.MinCopies = 2 }
+	o.settings = func(s *protocol.Settings) { s.MinReplicas = 2 }
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		for _, name := range c.names() {
 			path := "/v1/nodes/" + name + "/maintenance"
@@ -62,7 +62,7 @@ func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
 		primary, standby := c.roles()
 		c.mustOrder(http.MethodPut, "/v1/nodes/"+standby+"/maintenance?force=true", `{"on":true}`)
 		c.waitInSync(primary)
-		require.Equal(t, problem.TooFewCopies, c.http.put(monitorAddress, "meanwhile", "1").code())
+		require.Equal(t, problem.TooFewReplicas, c.http.put(monitorAddress, "meanwhile", "1").code())
 		c.maintain(standby, false)
 		c.waitCopies()
 		c.mustPut("after", "1")
@@ -88,8 +88,8 @@ func TestAFollowerExplains(t *testing.T) {
 func TestARefusedNodeSaysWhyItIsNotReady(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
-		spare := c.mapView().Spares[0]
-		ready := func() answer { return c.http.send(http.MethodGet, address(spare)+"/readyz", "") }
+		spare := c.mapStatus().Spares[0]
+		ready := func() response { return c.http.send(http.MethodGet, address(spare)+"/readyz", "") }
 		require.Equal(t, http.StatusOK, ready().status)
 		require.Equal(t, http.StatusOK, c.remove(spare).status)
 		c.crash(spare)

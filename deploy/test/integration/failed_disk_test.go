@@ -29,7 +29,7 @@ func (c *cluster) repairDisks() {
 	for _, n := range c.nodes {
 		n.mem.SetReadOnly(false)
 	}
-	for _, s := range c.strangers {
+	for _, s := range c.anonymous {
 		s.mem.SetReadOnly(false)
 	}
 	for _, name := range c.monitorNames() {
@@ -61,11 +61,11 @@ func TestAStandbyWithAReadOnlyDiskIsNoCandidate(t *testing.T) {
 		_, standby := c.roles()
 		c.makeReadOnly(standby)
 		c.awaitProblem(standby + " has a failed disk: repair or replace it (")
-		require.Contains(t, c.mapView().Failover.Reason, syscall.EROFS.Error())
+		require.Contains(t, c.mapStatus().Failover.Reason, syscall.EROFS.Error())
 		require.Equal(t, http.StatusServiceUnavailable, c.http.send(http.MethodGet, address(standby)+"/readyz", "").status)
 		c.repairDisks()
 		c.awaitNoProblem()
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
@@ -98,7 +98,7 @@ func TestTheStatusNamesTheFailedDisksOfMonitors(t *testing.T) {
 		c.crashMonitorOf(first)
 		c.awaitProblem(first + " is down")
 		c.awaitProblem("monitor " + first + " has a failed disk: repair or replace it (")
-		require.True(t, c.mapView().Failover.Possible)
+		require.True(t, c.mapStatus().Failover.Possible)
 
 		c.startMonitorOf(first)
 		for _, name := range c.followers() {
@@ -107,7 +107,7 @@ func TestTheStatusNamesTheFailedDisksOfMonitors(t *testing.T) {
 			}
 		}
 		c.awaitProblem("only 1 of 3 monitors can store a change")
-		require.False(t, c.mapView().Failover.Possible)
+		require.False(t, c.mapStatus().Failover.Possible)
 		c.repairDisks()
 		c.waitReady(c.monitorNames()...)
 		c.awaitNoProblem()

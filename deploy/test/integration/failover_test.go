@@ -43,14 +43,14 @@ func TestFrozenPrimaryWakes(t *testing.T) {
 			waiting := make(chan problem.Code, 1)
 			c.freeze(primary)
 			go func() { waiting <- c.put(address(primary), "sent-while-frozen", "v") }()
-			c.eventually("another primary", func() bool { g := c.mapView(); return g.Serving && g.Primary != primary })
+			c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 			time.Sleep(time.Second)
 			c.unfreeze(primary)
 			require.Empty(t, <-waiting, "the next primary has applied it")
 			c.waitInSync(c.names()...)
 			l.stop()
 			c.finish()
-			require.EqualValues(t, 2, c.mapView().Epoch)
+			require.EqualValues(t, 2, c.mapStatus().Epoch)
 		})
 	}
 }

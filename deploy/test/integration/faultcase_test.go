@@ -31,8 +31,8 @@ type faultCase struct {
 	inject func(f *fixture)
 	pause  time.Duration  // bounds the time in which no write is acknowledged
 	epoch  protocol.Epoch // at the end; 0: it does not matter
-	// refuses is true if inject expects requests to be refused. In all other cases no request may fail.
-	refuses bool
+	// rejects is true if inject expects requests to be refused. In all other cases no request may fail.
+	rejects bool
 }
 
 // fixture is the cluster of a fault case, with the roles that its nodes had at the beginning.
@@ -66,7 +66,7 @@ func runFaultCases(t *testing.T, o clusterOptions, cases ...faultCase) {
 
 func (fc faultCase) run(t *testing.T, c *cluster) {
 	c.plainLinks()
-	g := c.mapView()
+	g := c.mapStatus()
 	f := &fixture{cluster: c, primary: g.Primary, standbys: c.standbys(), spares: g.Spares}
 	l := c.startLoad("load", 2)
 	time.Sleep(300 * time.Millisecond)
@@ -82,11 +82,11 @@ func (fc faultCase) run(t *testing.T, c *cluster) {
 	l.stop()
 	t.Logf("pause %s", pause)
 	require.Less(t, pause, fc.pause)
-	if !fc.refuses {
+	if !fc.rejects {
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 	}
 	if fc.epoch > 0 {
-		require.Equal(t, fc.epoch, c.mapView().Epoch)
+		require.Equal(t, fc.epoch, c.mapStatus().Epoch)
 	}
 	c.finish()
 }
@@ -108,14 +108,14 @@ func (c *cluster) waitWell() {
 // inSync waits until exactly so many copies are in sync, with the members as they are.
 func (f *fixture) inSync(n int) {
 	f.t.Helper()
-	f.eventually("a change of the in-sync set", func() bool { g := f.mapView(); return g.Serving && len(g.InSync) == n })
+	f.eventually("a change of the in-sync set", func() bool { g := f.mapStatus(); return g.Serving && len(g.InSync) == n })
 }
 
 // stepsIn waits until all these are members in the place of others.
 func (f *fixture) stepsIn(names ...string) {
 	f.t.Helper()
 	f.eventually("spares step in", func() bool {
-		members := f.mapView().Members
+		members := f.mapStatus().Members
 		return !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(members, name) })
 	})
 }
@@ -123,13 +123,13 @@ func (f *fixture) stepsIn(names ...string) {
 // served waits until another primary than that of the beginning serves.
 func (f *fixture) served() {
 	f.t.Helper()
-	f.eventually("another primary", func() bool { g := f.mapView(); return g.Serving && g.Primary != f.primary })
+	f.eventually("another primary", func() bool { g := f.mapStatus(); return g.Serving && g.Primary != f.primary })
 }
 
-// refused requires that nobody serves, and that who is waited for is named.
-func (f *fixture) refused(names ...string) {
+// rejected requires that nobody serves, and that who is waited for is named.
+func (f *fixture) rejected(names ...string) {
 	f.t.Helper()
-	g := f.mapView()
+	g := f.mapStatus()
 	require.False(f.t, g.Serving)
 	require.False(f.t, g.Failover.Possible)
 	for _, name := range names {

@@ -32,13 +32,13 @@ func TestFiveFullDisks(t *testing.T) {
 			f.full(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
 			f.inSync(2)
-			g := f.mapView()
+			g := f.mapStatus()
 			require.NotContains(f.t, g.InSync, f.standbys[0], "it is not promotable")
 			require.Equal(f.t, f.standbys[1], f.allMaps()[g.Name].Failover.Candidate)
 			require.Empty(f.t, f.writeBig("more-"), "writes go on")
 		},
 	}, faultCase{
-		name: "primary", pause: requestTimeout, refuses: true,
+		name: "primary", pause: requestTimeout, rejects: true,
 		inject: func(f *fixture) {
 			f.full(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
@@ -46,18 +46,18 @@ func TestFiveFullDisks(t *testing.T) {
 			f.full(f.primary)
 			require.Equal(f.t, problem.DiskFull, f.writeBig("more-"))
 			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
-			f.eventually("the one with room takes over", func() bool { return f.mapView().Primary == f.standbys[1] })
+			f.eventually("the one with room takes over", func() bool { return f.mapStatus().Primary == f.standbys[1] })
 			require.Empty(f.t, f.writeBig("room-"))
 		},
 	}, faultCase{
-		name: "everybody", pause: requestTimeout, epoch: 2, refuses: true,
+		name: "everybody", pause: requestTimeout, epoch: 2, rejects: true,
 		inject: func(f *fixture) {
 			for _, name := range f.names() {
 				f.full(name)
 			}
 			require.NotEmpty(f.t, f.writeBig("big-"))
 			time.Sleep(5 * time.Second)
-			require.EqualValues(f.t, 2, f.mapView().Epoch, "a standby learns that its disk is full when it needs room, but they do not take turns")
+			require.EqualValues(f.t, 2, f.mapStatus().Epoch, "a standby learns that its disk is full when it needs room, but they do not take turns")
 			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
 		},
 	})
@@ -85,7 +85,7 @@ func TestFiveStalledDisks(t *testing.T) {
 		name: "primary and a standby", pause: 3 * time.Second, epoch: 2,
 		inject: stall(func(f *fixture) []string { return []string{f.primary, f.standbys[0]} }, func(f *fixture) {
 			f.served()
-			require.Equal(f.t, f.standbys[1], f.mapView().Primary, "the one whose disk answers")
+			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary, "the one whose disk answers")
 		}),
 	}, faultCase{
 		name: "all copies", pause: 8 * time.Second, epoch: 1,

@@ -25,10 +25,10 @@ func TestFiveMaintenanceAndRemoval(t *testing.T) {
 			f.inSync(2)
 			f.crash(f.primary)
 			f.served()
-			require.Equal(f.t, f.standbys[1], f.mapView().Primary)
+			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary)
 			f.stepsIn(f.spares[0])
 			f.inSync(2)
-			require.Contains(f.t, f.mapView().Members, f.standbys[0], "it is expected back")
+			require.Contains(f.t, f.mapStatus().Members, f.standbys[0], "it is expected back")
 		},
 	}, faultCase{
 		name: "all standbys in maintenance", pause: 5 * time.Second, epoch: 2,
@@ -39,7 +39,7 @@ func TestFiveMaintenanceAndRemoval(t *testing.T) {
 			f.inSync(1)
 			f.crash(f.primary)
 			time.Sleep(3 * time.Second)
-			f.refused(f.primary)
+			f.rejected(f.primary)
 			f.start(f.primary)
 			f.inSync(1)
 		},
@@ -49,7 +49,7 @@ func TestFiveMaintenanceAndRemoval(t *testing.T) {
 			f.maintain(f.spares[0], true)
 			f.crash(f.standbys[0])
 			f.stepsIn(f.spares[1])
-			require.NotContains(f.t, f.mapView().Members, f.spares[0])
+			require.NotContains(f.t, f.mapStatus().Members, f.spares[0])
 			f.inSync(3)
 		},
 	})
@@ -75,7 +75,7 @@ func (f *fixture) removeAfterDeath(leaver string, after time.Duration) {
 	f.served()
 	f.inSync(3)
 	if removed {
-		f.eventually("it is out", func() bool { return !slices.Contains(f.mapView().Members, leaver) })
+		f.eventually("it is out", func() bool { return !slices.Contains(f.mapStatus().Members, leaver) })
 		if f.nodes[leaver].running() {
 			f.crash(leaver)
 		}

@@ -81,12 +81,12 @@ func TestFivePrimaryDiesWhileSparesAreFilled(t *testing.T) {
 			f.crash(f.standbys[0])
 			f.stepsIn(f.spares[0])
 			f.watched(time.Second)
-			require.NotContains(f.t, f.mapView().InSync, f.spares[0])
+			require.NotContains(f.t, f.mapStatus().InSync, f.spares[0])
 			f.crash(f.primary)
 			f.served()
-			require.Equal(f.t, f.standbys[1], f.mapView().Primary)
+			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary)
 			f.watched(time.Second)
-			f.eventually("it is filled", func() bool { return slices.Contains(f.mapView().InSync, f.spares[0]) })
+			f.eventually("it is filled", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
 		},
 	}, faultCase{
 		name: "nobody is left", pause: 8 * time.Second, epoch: 2,
@@ -97,10 +97,10 @@ func TestFivePrimaryDiesWhileSparesAreFilled(t *testing.T) {
 			}
 			f.stepsIn(f.spares...)
 			f.watched(500 * time.Millisecond)
-			require.Equal(f.t, []string{f.primary}, f.mapView().InSync)
+			require.Equal(f.t, []string{f.primary}, f.mapStatus().InSync)
 			f.crash(f.primary)
 			f.watched(5 * time.Second)
-			f.refused(f.primary)
+			f.rejected(f.primary)
 			f.start(f.primary)
 			f.inSync(3)
 			f.nothingHalf()
@@ -119,14 +119,14 @@ func TestFiveStandbysUnheard(t *testing.T) {
 			for i, name := range f.standbys {
 				f.cutFromMonitors(name)
 				time.Sleep(2 * time.Second)
-				g := f.mapView()
+				g := f.mapStatus()
 				require.Len(f.t, g.InSync, 3, "copies stay three")
 				require.Equal(f.t, i == 0, g.Failover.Possible)
 			}
-			require.Contains(f.t, f.mapView().Failover.Reason, f.standbys[0])
-			require.Contains(f.t, f.mapView().Failover.Reason, f.standbys[1])
+			require.Contains(f.t, f.mapStatus().Failover.Reason, f.standbys[0])
+			require.Contains(f.t, f.mapStatus().Failover.Reason, f.standbys[1])
 			f.eventually("spares are in their place", func() bool {
-				g := f.mapView()
+				g := f.mapStatus()
 				require.GreaterOrEqual(f.t, len(g.InSync), 3, "there are three copies all the time")
 				return g.Failover.Possible && slices.Equal(g.Members, slices.Sorted(slices.Values(append(f.spares, f.primary))))
 			})
@@ -156,7 +156,7 @@ func TestFiveBadLinks(t *testing.T) {
 		cases = append(cases, faultCase{name: pair[0] + " to " + pair[1], pause: silentPrimary, inject: func(f *fixture) {
 			f.net.Cut(f.who(pair[0]), f.who(pair[1]))
 			time.Sleep(1500 * time.Millisecond)
-			require.True(f.t, f.mapView().Serving)
+			require.True(f.t, f.mapStatus().Serving)
 		}})
 	}
 	for _, role := range []string{"primary", "standby", "spare"} {
@@ -168,7 +168,7 @@ func TestFiveBadLinks(t *testing.T) {
 					}
 				}
 				time.Sleep(3 * time.Second)
-				require.EqualValues(f.t, 1, f.mapView().Epoch, "no needless failover")
+				require.EqualValues(f.t, 1, f.mapStatus().Epoch, "no needless failover")
 			}})
 		}
 	}
@@ -202,7 +202,7 @@ func TestFiveHalfOpenConnections(t *testing.T) {
 			victim := f.who(dead)
 			f.powerOff(victim)
 			time.Sleep(5 * time.Second)
-			hb, err := f.http.heartbeat(f.mapView().Primary)
+			hb, err := f.http.heartbeat(f.mapStatus().Primary)
 			require.NoError(f.t, err)
 			for _, p := range hb.Maps[0].Peers {
 				require.Equal(f.t, p.UUID != f.uuid(victim), p.Connected, p.UUID)
@@ -221,7 +221,7 @@ func TestFiveHalfOpenConnections(t *testing.T) {
 		time.Sleep(time.Second)
 		f.powerOff(f.primary)
 		f.served()
-		f.eventually("it is filled from another", func() bool { return slices.Contains(f.mapView().InSync, f.spares[0]) })
+		f.eventually("it is filled from another", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
 	}})
 	runFaultCases(t, five(), cases...)
 }

@@ -28,9 +28,9 @@ func (c *cluster) gigabytesAMonth(host string, d time.Duration) float64 {
 
 // heartbeatsIn lets time pass, and returns how many heartbeats of a node the monitor has counted meanwhile.
 func (c *cluster) heartbeatsIn(name string, d time.Duration) int {
-	before := c.nodeView(name).Heartbeats
+	before := c.nodeStatus(name).Heartbeats
 	time.Sleep(d)
-	return int(c.nodeView(name).Heartbeats - before)
+	return int(c.nodeStatus(name).Heartbeats - before)
 }
 
 // afterHeartbeat returns just after a heartbeat of a node has arrived, when the next regular one is furthest away.
@@ -47,17 +47,17 @@ func (c *cluster) sees(by, of string) string {
 func TestAnIdleFollowerCostsLittle(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	o := withFollowers(true)
+	o := withAsyncStandbys(true)
 	o.nodes = 4 // The cost must not grow with the nodes.
 	follow := o.node
 	o.node = func(name string, o *appnode.Options) {
 		follow(name, o)
-		if o.Follower {
+		if o.Async {
 			o.Monitors = append(o.Monitors, address("app1")) // An address that the registry does not list stays unused.
 		}
 	}
 	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.addFollower(far, farLink)
+		c.addAsyncStandby(far, farLink)
 		c.timedPut("/v1/kv/k", "1")
 		c.waitFollowing(far)
 		time.Sleep(5 * time.Second)
@@ -72,15 +72,15 @@ func TestAnIdleFollowerCostsLittle(t *testing.T) {
 func TestAnIdleFollowerCountsAsRunning(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.addFollower(far, farLink)
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
 		time.Sleep(2 * time.Second)
 		primary, _ := c.roles()
 		staysUp := func(d time.Duration) {
 			for range d / (250 * time.Millisecond) {
 				time.Sleep(250 * time.Millisecond)
-				require.Equal(t, protocol.StateFollower, c.nodeView(far).State)
+				require.Equal(t, protocol.StateAsync, c.nodeStatus(far).State)
 				require.Empty(t, c.problems())
 				require.Equal(t, wire.SeesUp, c.sees(primary, far))
 				require.Equal(t, wire.SeesUp, c.sees(far, primary))
@@ -89,9 +89,9 @@ func TestAnIdleFollowerCountsAsRunning(t *testing.T) {
 		staysUp(3 * time.Second)
 		require.Contains(t, string(c.http.send(http.MethodGet, address(far)+"/v1/maps/default", "").body), `"serving":true`)
 		c.cutOff(far)
-		staysUp(protocol.FollowerSilence - protocol.FollowerInterval - time.Second)
+		staysUp(protocol.AsyncStandbyTimeout - protocol.AsyncHeartbeatInterval - time.Second)
 		time.Sleep(6 * time.Second)
-		require.Equal(t, protocol.StateUnreachable, c.nodeView(far).State)
+		require.Equal(t, protocol.StateUnreachable, c.nodeStatus(far).State)
 		require.Equal(t, wire.SeesDown, c.sees(primary, far))
 	})
 }
@@ -100,26 +100,26 @@ func TestAnIdleFollowerHasNewsAtOnce(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const soon = 500 * time.Millisecond
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.addFollower(far, farLink)
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
 		time.Sleep(2 * time.Second)
-		require.Equal(t, 2, c.heartbeatsIn(far, 2*protocol.FollowerInterval+50*time.Millisecond))
+		require.Equal(t, 2, c.heartbeatsIn(far, 2*protocol.AsyncHeartbeatInterval+50*time.Millisecond))
 
 		c.afterHeartbeat(far)
-		before := c.nodeView(far).Maps[0].Position
+		before := c.nodeStatus(far).Maps[0].Position
 		c.timedPut("/v1/kv/k", "1")
 		time.Sleep(2 * farLink.Delay)
 		require.Equal(t, "1", string(c.staleAt(far, "/v1/kv/k").body))
 		time.Sleep(soon)
-		require.Equal(t, before.Seq+1, c.nodeView(far).Maps[0].Position.Seq, "an override must know of this write")
+		require.Equal(t, before.Seq+1, c.nodeStatus(far).Maps[0].Position.Seq, "an override must know of this write")
 
 		c.afterHeartbeat(far)
 		c.crashMonitor()
 		c.net.Filter(far, true) // So no push or probe arrives.
 		c.startMonitor()
 		time.Sleep(time.Second)
-		require.Equal(t, protocol.StateFollower, c.nodeView(far).State, "a restarted monitor hears it")
+		require.Equal(t, protocol.StateAsync, c.nodeStatus(far).State, "a restarted monitor hears it")
 		c.net.Filter(far, false)
 	})
 }
@@ -129,20 +129,20 @@ func TestAnIdleFollowerFindsTheNextPrimary(t *testing.T) {
 	t.Parallel()
 	for name, pushed := range map[string]bool{"by a push": true, "by a heartbeat": false} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
-				c.addFollower(far, farLink)
+			inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+				c.addAsyncStandby(far, farLink)
 				c.waitFollowing(far)
 				primary, standby := c.roles()
 				limit := 1500 * time.Millisecond
 				if !pushed {
 					c.net.ClosePorts(far)
-					limit += protocol.FollowerInterval
+					limit += protocol.AsyncHeartbeatInterval
 				}
 				time.Sleep(2 * time.Second)
 				c.afterHeartbeat(far)
 				c.powerOff(primary)
 				time.Sleep(limit)
-				require.Equal(t, standby, c.nodeView(far).Maps[0].Upstream)
+				require.Equal(t, standby, c.nodeStatus(far).Maps[0].Upstream)
 			})
 		})
 	}
@@ -152,8 +152,8 @@ func TestAFollowerReportsAtTheFullRateUnlessItIsPassive(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	t.Run("in sync", func(t *testing.T) {
-		inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-			c.addFollower(far, memnet.Link{})
+		inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+			c.addAsyncStandby(far, memnet.Link{})
 			c.waitFollowing(far)
 			c.powerOff("app1")
 			c.powerOff("app2")
@@ -162,24 +162,24 @@ func TestAFollowerReportsAtTheFullRateUnlessItIsPassive(t *testing.T) {
 		})
 	})
 	t.Run("refused", func(t *testing.T) {
-		inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-			c.addFollower(far, memnet.Link{})
+		inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+			c.addAsyncStandby(far, memnet.Link{})
 			c.waitFollowing(far)
 			c.loseRegistry()
 			for range 10 {
 				time.Sleep(300 * time.Millisecond)
-				refused := c.http.cluster().Refused
-				require.Len(t, refused, 3)
-				require.LessOrEqual(t, refused[2].AgoMS, int64(100), refused[2].Name)
+				rejected := c.http.cluster().Rejected
+				require.Len(t, rejected, 3)
+				require.LessOrEqual(t, rejected[2].AgoMS, int64(100), rejected[2].Name)
 			}
 		})
 	})
 	t.Run("below level 1", func(t *testing.T) {
 		l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, far: 1}
 		o := l.options()
-		o.copies, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Follower = l.program(name), name == far }
+		o.copies, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == far }
 		inBubble(t, o, func(t *testing.T, c *cluster) {
-			c.addFollower(far, memnet.Link{})
+			c.addAsyncStandby(far, memnet.Link{})
 			time.Sleep(time.Second)
 			require.GreaterOrEqual(t, c.heartbeatsIn(far, time.Second), 9)
 		})

@@ -25,8 +25,8 @@ func (c *cluster) forceFailover(to string) {
 func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
-		c.addFollower(far, memnet.Link{Delay: 150 * time.Millisecond, Rate: farLink.Rate})
+	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, memnet.Link{Delay: 150 * time.Millisecond, Rate: farLink.Rate})
 		c.waitFollowing(far)
 		require.Empty(t, c.put(address(far), "passed-on", "v"))
 		c.waitFollowing(far)
@@ -47,9 +47,9 @@ func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
 // The link is the slowest that docs/follower.md allows.
 func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		large := strings.Repeat("x", 600_000) // more than a connection holds
-		c.addFollower(far, memnet.Link{Delay: farLink.Delay, Rate: 300_000 / 8})
+		c.addAsyncStandby(far, memnet.Link{Delay: farLink.Delay, Rate: 300_000 / 8})
 		c.waitFollowing(far)
 		c.powerOff("app1")
 		c.powerOff("app2")
@@ -63,25 +63,25 @@ func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
 
 func TestAFollowerHandsOverTheOnlyWantedCopy(t *testing.T) {
 	t.Parallel()
-	follower := ""
-	o := clusterOptions{nodes: 2, copies: 1, node: func(name string, o *appnode.Options) { o.Follower = name == follower }}
+	asyncStandby := ""
+	o := clusterOptions{nodes: 2, copies: 1, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		time.Sleep(levelTime)
 		c.mustPut("k", "1")
 		primary, spare := c.roles()
-		follower = primary
-		c.crash(follower)
-		c.start(follower)
+		asyncStandby = primary
+		c.crash(asyncStandby)
+		c.start(asyncStandby)
 		c.waitInSync(spare)
-		c.waitFollowing(follower)
+		c.waitFollowing(asyncStandby)
 		c.finish()
 	})
 }
 
 func TestAFollowerGivesUpWhatAForcedFailoverLost(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.addFollower(far, farLink)
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, farLink)
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.waitInSync(primary)

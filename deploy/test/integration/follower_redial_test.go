@@ -19,9 +19,9 @@ func TestAFollowerRarelyDialsAPrimaryThatStaysAway(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	var dials atomic.Int64
-	o := withFollowers(false)
+	o := withAsyncStandbys(false)
 	o.node = func(name string, o *appnode.Options) {
-		o.Follower = name == far
+		o.Async = name == far
 		dial := o.Network.Dial
 		o.Network.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 			if name == far {
@@ -31,19 +31,19 @@ func TestAFollowerRarelyDialsAPrimaryThatStaysAway(t *testing.T) {
 		}
 	}
 	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.addFollower(far, memnet.Link{})
+		c.addAsyncStandby(far, memnet.Link{})
 		c.waitFollowing(far)
 		c.crash("app1")
 		c.crash("app2")
-		time.Sleep(5 * protocol.FollowerInterval)
+		time.Sleep(5 * protocol.AsyncHeartbeatInterval)
 		dials.Store(0)
-		time.Sleep(3 * protocol.FollowerInterval)
+		time.Sleep(3 * protocol.AsyncHeartbeatInterval)
 		require.LessOrEqual(t, dials.Load(), int64(3))
 
 		c.start("app1")
 		c.start("app2")
 		c.mustPut("k", "v")
-		time.Sleep(protocol.FollowerInterval / 4) // A new epoch ends the pause.
+		time.Sleep(protocol.AsyncHeartbeatInterval / 4) // A new epoch ends the pause.
 		require.Equal(t, "v", string(c.staleAt(far, "/v1/kv/k").body))
 	})
 }

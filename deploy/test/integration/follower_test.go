@@ -25,15 +25,15 @@ const far = "far"
 // farLink has a round trip of 80 ms, and 20 Mbit/s.
 var farLink = memnet.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
 
-// withFollowers is two nodes. Nodes whose names begin with "far" are followers, once they are added.
-func withFollowers(secret bool) clusterOptions {
+// withAsyncStandbys is two nodes. Nodes whose names begin with "far" are followers, once they are added.
+func withAsyncStandbys(secret bool) clusterOptions {
 	return clusterOptions{nodes: 2, copies: 2, secret: secret, node: func(name string, o *appnode.Options) {
-		o.Follower = strings.HasPrefix(name, far)
+		o.Async = strings.HasPrefix(name, far)
 	}}
 }
 
-// addFollower starts a follower behind a link.
-func (c *cluster) addFollower(name string, l memnet.Link) {
+// addAsyncStandby starts a follower behind a link.
+func (c *cluster) addAsyncStandby(name string, l memnet.Link) {
 	c.opts.copies = c.copies() // it is none of them
 	for _, host := range append(c.names(), c.monitorNames()...) {
 		c.link(name, host, l)
@@ -42,12 +42,12 @@ func (c *cluster) addFollower(name string, l memnet.Link) {
 	c.start(name)
 }
 
-func (c *cluster) nodeView(name string) wire.NodeView {
+func (c *cluster) nodeStatus(name string) wire.NodeStatus {
 	nodes := c.http.cluster().Nodes
-	if i := slices.IndexFunc(nodes, func(n wire.NodeView) bool { return n.Name == name }); i >= 0 {
+	if i := slices.IndexFunc(nodes, func(n wire.NodeStatus) bool { return n.Name == name }); i >= 0 {
 		return nodes[i]
 	}
-	return wire.NodeView{}
+	return wire.NodeStatus{}
 }
 
 // waitFollowing waits until a follower has all records of all maps.
@@ -55,9 +55,9 @@ func (c *cluster) waitFollowing(name string) {
 	c.t.Helper()
 	c.eventually(name+" has everything", func() bool {
 		time.Sleep(200 * time.Millisecond)
-		n := c.nodeView(name)
-		return n.State == protocol.StateFollower && len(n.Maps) == len(c.allMaps()) &&
-			!slices.ContainsFunc(n.Maps, func(g wire.NodeMapView) bool { return g.LagRecords > 0 || g.Upstream == "" })
+		n := c.nodeStatus(name)
+		return n.State == protocol.StateAsync && len(n.Maps) == len(c.allMaps()) &&
+			!slices.ContainsFunc(n.Maps, func(g wire.NodeMapStatus) bool { return g.LagRecords > 0 || g.Upstream == "" })
 	})
 }
 
@@ -73,7 +73,7 @@ func (c *cluster) reconnect(name string) {
 	}
 }
 
-func (c *cluster) staleAt(name, path string) answer {
+func (c *cluster) staleAt(name, path string) response {
 	return c.http.send(http.MethodGet, address(name)+path, "", wire.HeaderConsistency, wire.Stale)
 }
 
@@ -86,15 +86,15 @@ func (c *cluster) timedPut(path, value string) time.Duration {
 }
 
 func (c *cluster) problems() []string {
-	return uiserver.NewView(monitorName, c.http.cluster(), uiserver.AllRights()).Problems
+	return uiserver.NewStatus(monitorName, c.http.cluster(), uiserver.AllPermissions()).Problems
 }
 
 func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
+	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.createMap("before")
-		c.addFollower(far, farLink)
+		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
 		c.createMap("after")
 		paths := []string{"/v1/kv/k", "/v1/maps/before/kv/k", "/v1/maps/after/kv/k"}
@@ -121,7 +121,7 @@ func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
 
 		c.crash("app2")
 		time.Sleep(time.Minute)
-		require.False(t, c.mapView().Serving, "it is not promoted")
+		require.False(t, c.mapStatus().Serving, "it is not promoted")
 		c.cutOff(far)
 		c.crash(far)
 		c.start(far)
@@ -134,12 +134,12 @@ func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
 
 func TestAFollowerSaysHowFarItIsBehind(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.addFollower(far, farLink)
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
 		c.cutOff(far)
 		time.Sleep(time.Minute)
-		require.Zero(t, c.nodeView(far).Maps[0].CopiesBehindMS, "nothing was written")
+		require.Zero(t, c.nodeStatus(far).Maps[0].ReplicaLagMS, "nothing was written")
 		for i := range 40 {
 			if i == 20 {
 				c.mustOrder(http.MethodPost, "/v1/switchover", `{}`)
@@ -147,22 +147,22 @@ func TestAFollowerSaysHowFarItIsBehind(t *testing.T) {
 			require.Less(t, c.timedPut("/v1/kv/k", strings.Repeat("x", 10_000)), farLink.Delay)
 			time.Sleep(time.Second)
 		}
-		g := c.nodeView(far).Maps[0]
-		require.InDelta(t, 40_000, g.CopiesBehindMS, 300)
+		g := c.nodeStatus(far).Maps[0]
+		require.InDelta(t, 40_000, g.ReplicaLagMS, 300)
 		require.InEpsilon(t, 400_000, g.LagBytes, 0.05)
 		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+g.Behind())
 		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`, string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
 		c.reconnect(far)
 		c.waitFollowing(far)
-		g = c.nodeView(far).Maps[0]
-		require.Zero(t, g.CopiesBehindMS+g.LagBytes)
+		g = c.nodeStatus(far).Maps[0]
+		require.Zero(t, g.ReplicaLagMS+g.LagBytes)
 	})
 }
 
 func TestAFollowerTakesOverByForceAndHandsBack(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
-		c.addFollower(far, farLink)
+	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, farLink)
 		c.timedPut("/v1/kv/kept", "1")
 		c.waitFollowing(far)
 		c.cutOff(far)
@@ -197,8 +197,8 @@ func TestAFollowerTakesOverByForceAndHandsBack(t *testing.T) {
 
 func TestAFollowerIsAllThatIsLeft(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.addFollower(far, farLink)
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, farLink)
 		c.timedPut("/v1/kv/kept", "1")
 		c.waitFollowing(far)
 		c.powerOff("app1")
@@ -223,18 +223,18 @@ func TestAFollowerIsAllThatIsLeft(t *testing.T) {
 func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		for i := range 24 { // the journal is trimmed
 			c.timedPut(fmt.Sprintf("/v1/kv/k%d", i%6), strings.Repeat("x", 512<<10))
 			time.Sleep(time.Second)
 		}
-		c.addFollower(far, memnet.Link{Delay: farLink.Delay, Rate: 250_000})
+		c.addAsyncStandby(far, memnet.Link{Delay: farLink.Delay, Rate: 250_000})
 		c.eventually("it loads", func() bool { return c.logs.count("fetching a snapshot") > 0 })
 		require.Len(t, c.staleAt(far, "/v1/kv/k0").body, 512<<10, "an empty copy answers nothing")
 		for breaks := 0; c.logs.count("snapshot installed") == 0; breaks++ {
 			require.Less(t, breaks, 20)
 			c.cutOff(far)
-			time.Sleep(protocol.FollowerSilence + 5*time.Second)
+			time.Sleep(protocol.AsyncStandbyTimeout + 5*time.Second)
 			c.reconnect(far)
 			time.Sleep(15 * time.Second)
 		}
@@ -246,45 +246,45 @@ func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
 
 func TestANodeBecomesAFollowerAndAMemberAgain(t *testing.T) {
 	t.Parallel()
-	follower := ""
-	o := clusterOptions{nodes: 3, copies: 2, node: func(name string, o *appnode.Options) { o.Follower = name == follower }}
+	asyncStandby := ""
+	o := clusterOptions{nodes: 3, copies: 2, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		time.Sleep(levelTime)
 		c.timedPut("/v1/kv/k", "1")
-		follower = c.mapView().Primary
-		c.crash(follower)
-		c.start(follower)
-		c.waitFollowing(follower)
+		asyncStandby = c.mapStatus().Primary
+		c.crash(asyncStandby)
+		c.start(asyncStandby)
+		c.waitFollowing(asyncStandby)
 		g := c.waitCopies()
-		require.NotContains(t, g.Members, follower)
+		require.NotContains(t, g.Members, asyncStandby)
 
-		was := follower
-		follower = ""
+		was := asyncStandby
+		asyncStandby = ""
 		c.stopNode(was)
 		c.start(was)
-		c.eventually("it is a spare", func() bool { return slices.Equal(c.mapView().Spares, []string{was}) })
+		c.eventually("it is a spare", func() bool { return slices.Equal(c.mapStatus().Spares, []string{was}) })
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "k").body))
 	})
 }
 
 func TestFollowersAreLimited(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		for i := range protocol.MaxFollowers {
-			c.addFollower(fmt.Sprint(far, i), memnet.Link{})
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		for i := range protocol.MaxAsyncStandbys {
+			c.addAsyncStandby(fmt.Sprint(far, i), memnet.Link{})
 			c.waitFollowing(fmt.Sprint(far, i))
 		}
-		c.addFollower(far, memnet.Link{})
+		c.addAsyncStandby(far, memnet.Link{})
 		time.Sleep(time.Second)
 		require.Equal(t, []string{"far does not follow: there are 4 followers, and no more are possible. Remove one with understudy node remove"}, c.problems())
-		require.Empty(t, c.mapView().Spares)
+		require.Empty(t, c.mapStatus().Spares)
 
 		c.mustOrder(http.MethodDelete, "/v1/nodes/far0", "")
 		c.waitFollowing(far)
 		c.timedPut("/v1/kv/k", "1")
 		require.Equal(t, "1", string(c.staleAt("far0", "/v1/kv/k").body), "the old copy answers nothing")
 		c.stopNode("far0")
-		c.eventually("it is forgotten", func() bool { return c.nodeView("far0").Name == "" })
+		c.eventually("it is forgotten", func() bool { return c.nodeStatus("far0").Name == "" })
 	})
 }
 
@@ -292,14 +292,14 @@ func TestAFollowerWaitsForItsFeatureLevel(t *testing.T) {
 	t.Parallel()
 	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, far: 1}
 	o := l.options()
-	o.copies, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Follower = l.program(name), name == far }
+	o.copies, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == far }
 	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.addFollower(far, farLink)
+		c.addAsyncStandby(far, farLink)
 		time.Sleep(levelTime)
-		require.Contains(t, c.nodeView(far).NotFollowing, "far does not follow yet: that needs feature level 1")
-		require.Empty(t, c.mapView().Spares)
+		require.Contains(t, c.nodeStatus(far).NotFollowing, "far does not follow yet: that needs feature level 1")
+		require.Empty(t, c.mapStatus().Spares)
 		l.install(c, "app2", 1)
-		require.Contains(t, c.nodeView(far).NotFollowing, "run understudy cluster finish-upgrade")
+		require.Contains(t, c.nodeStatus(far).NotFollowing, "run understudy cluster finish-upgrade")
 		require.Empty(t, c.finishUpgrade().code())
 		c.waitFollowing(far)
 	})

@@ -44,7 +44,7 @@ func TestTheDirectoryOfARunningNodeIsRenamed(t *testing.T) {
 				c.awaitEnd(lost)
 				l.stop()
 				c.finish()
-				require.Empty(t, c.ledger.refused)
+				require.Empty(t, c.ledger.rejected)
 			})
 		})
 	}

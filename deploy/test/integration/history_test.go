@@ -27,14 +27,14 @@ func (c *cluster) share(via, at, value string, turn int) {
 }
 
 // shareWithin is share with another limit. It returns the answer.
-func (c *cluster) shareWithin(limit time.Duration, via, at, value string, turn int) answer {
+func (c *cluster) shareWithin(limit time.Duration, via, at, value string, turn int) response {
 	key := fmt.Sprint(sharedPrefix, turn%sharedKeys)
 	if turn%2 == 0 {
 		call := c.ledger.shared.Begin(history.Operation{Kind: history.Write, Key: key, Value: value})
 		a := c.http.sendWithin(limit, http.MethodPut, via+"/v1/kv/"+key, value)
 		if code := a.code(); code == "" {
 			call.Done()
-		} else if code != problem.OutcomeUnknown && code != noAnswer {
+		} else if code != problem.OutcomeUnknown && code != noResponse {
 			call.Withdrawn()
 		}
 		return a

@@ -58,9 +58,9 @@ func TestAStandbyTestsItsDiskBeforeAFailover(t *testing.T) {
 		broken := before.Failover.Candidate
 		c.breakDisk(broken)
 		c.crash(before.Primary)
-		c.eventually("another node is the primary", func() bool { return c.mapView().Primary != before.Primary })
-		require.NotEqual(t, broken, c.mapView().Primary)
-		require.Equal(t, before.Epoch+1, c.mapView().Epoch)
+		c.eventually("another node is the primary", func() bool { return c.mapStatus().Primary != before.Primary })
+		require.NotEqual(t, broken, c.mapStatus().Primary)
+		require.Equal(t, before.Epoch+1, c.mapStatus().Epoch)
 		require.Contains(t, strings.Join(c.problems(), "\n"), broken+" has a failed disk")
 	})
 }
@@ -77,7 +77,7 @@ func TestASwitchoverToABadDiskIsRefused(t *testing.T) {
 			_, standby := c.roles()
 			fault(c, standby)
 			require.Contains(t, string(c.order(http.MethodPost, "/v1/switchover", "").body), want)
-			require.EqualValues(t, 1, c.mapView().Epoch)
+			require.EqualValues(t, 1, c.mapStatus().Epoch)
 			require.Zero(t, c.logs.count("primary sealed"))
 		})
 	}
@@ -95,10 +95,10 @@ func TestANewPrimaryWhoseDiskHangsIsReplaced(t *testing.T) {
 		t.Cleanup(next.Stall("datadir"))
 		c.crash(before.Primary)
 		time.Sleep(100 * time.Millisecond)
-		require.Equal(t, before.Failover.Candidate, c.mapView().Primary)
+		require.Equal(t, before.Failover.Candidate, c.mapStatus().Primary)
 		t.Cleanup(next.Stall("disk probe"))
 		time.Sleep(3500 * time.Millisecond)
-		require.NotContains(t, []string{before.Primary, before.Failover.Candidate}, c.mapView().Primary)
+		require.NotContains(t, []string{before.Primary, before.Failover.Candidate}, c.mapStatus().Primary)
 		c.mustPut("after", "v")
 	})
 }
@@ -113,10 +113,10 @@ func TestAnOrderedFailoverToABadDiskFailsNoRequest(t *testing.T) {
 		primary, standby := c.roles()
 		c.stallDisk(standby)
 		done := c.orderMeanwhile("/v1/failover", "{}")
-		c.eventually("the standby is promoted", func() bool { return c.mapView().Primary == standby })
+		c.eventually("the standby is promoted", func() bool { return c.mapStatus().Primary == standby })
 		c.mustPut("meanwhile", "v")
 		require.Contains(t, string((<-done).body), "cannot serve")
-		require.Equal(t, primary, c.mapView().Primary)
+		require.Equal(t, primary, c.mapStatus().Primary)
 		c.checkServed()
 	})
 }

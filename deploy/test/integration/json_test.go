@@ -75,7 +75,7 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 		requireExact(t, "a hook's event", <-hooked)
 
 		for _, path := range []string{
-			"/v1/cluster", "/v1/history", "/v1/explain", wire.PathMaps, wire.PathMaps + "/orders", wire.PathAdopt, wire.PathBackup, wire.PathClock,
+			"/v1/cluster", "/v1/history", "/v1/explain", wire.PathMaps, wire.PathMaps + "/orders", wire.PathRebuild, wire.PathBackup, wire.PathClock,
 			wire.PathEvents + "?since=1", webui.PathView, "/v1/maps/orders/kv", "/v1/maps/orders/watch",
 		} {
 			requireExact(t, path, c.stream(monitorAddress+path, time.Second))
@@ -130,7 +130,7 @@ func TestMapsAreListedInOneOrder(t *testing.T) {
 			}
 			inOrder(url, got.listing)
 		}
-		for _, path := range []string{"/v1/cluster", "/v1/explain", wire.PathAdopt, webui.PathView} {
+		for _, path := range []string{"/v1/cluster", "/v1/explain", wire.PathRebuild, webui.PathView} {
 			lists(monitorAddress + path)
 		}
 		lists(address("app1") + "/status")

@@ -21,11 +21,11 @@ func (c *cluster) filesIn(name, dir string) int {
 	return len(entries)
 }
 
-// followerWithOrders adds a follower that has a key in the map orders.
-func (c *cluster) followerWithOrders(l memnet.Link) {
+// asyncStandbyWithOrders adds a follower that has a key in the map orders.
+func (c *cluster) asyncStandbyWithOrders(l memnet.Link) {
 	c.createMap("orders")
 	c.waitMaps("all copies", whole)
-	c.addFollower(far, l)
+	c.addAsyncStandby(far, l)
 	c.timedPut("/v1/maps/orders/kv/order", "paid")
 	c.waitFollowing(far)
 }
@@ -35,7 +35,7 @@ func (c *cluster) restartAsSpare() {
 	c.crash(far)
 	c.opts.node = nil
 	c.start(far)
-	c.eventually("it is a spare", func() bool { return c.nodeView(far).State == protocol.StateSpare })
+	c.eventually("it is a spare", func() bool { return c.nodeStatus(far).State == protocol.StateSpare })
 	time.Sleep(3 * time.Second)
 }
 
@@ -46,8 +46,8 @@ func keeps(maps string) string {
 // The registry still has both lost nodes in sync.
 func TestAFormerFollowerKeepsTheLastCopy(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.followerWithOrders(memnet.Link{})
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.asyncStandbyWithOrders(memnet.Link{})
 		c.powerOff("app1")
 		c.powerOff("app2")
 		c.restartAsSpare()
@@ -65,8 +65,8 @@ func TestAFormerFollowerKeepsTheLastCopy(t *testing.T) {
 // An operator looks at a kept copy before forcing a failover to it. Other reads never get so old data.
 func TestAKeptCopyIsShownByTheNameOfItsNode(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.addFollower(far, memnet.Link{})
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, memnet.Link{})
 		page := strings.Repeat("v", 64<<10)
 		c.mustPut("first", page)
 		c.mustPut("second", page)
@@ -91,8 +91,8 @@ func TestAKeptCopyIsShownByTheNameOfItsNode(t *testing.T) {
 // have it removed.
 func TestASpareKeepsItsCopyWhileThePrimaryConfirmsNoRead(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
-		c.addFollower(far, memnet.Link{})
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		c.addAsyncStandby(far, memnet.Link{})
 		c.waitFollowing(far)
 		primary, standby := c.roles()
 		c.net.CutBoth(far, primary) // until the primary has the configuration in which far is a spare
@@ -110,8 +110,8 @@ func TestASpareKeepsItsCopyWhileThePrimaryConfirmsNoRead(t *testing.T) {
 // has nothing to do with the copy that was kept.
 func TestASpareDeletesItsCopyOnceItReachesThePrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withFollowers(true), func(t *testing.T, c *cluster) {
-		c.followerWithOrders(memnet.Link{Delay: 150 * time.Millisecond})
+	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+		c.asyncStandbyWithOrders(memnet.Link{Delay: 150 * time.Millisecond})
 		c.link(far, monitorName, memnet.Link{}) // an ordinary node needs a monitor near it
 		c.net.CutBoth(far, "app1")
 		c.net.CutBoth(far, "app2")
@@ -141,7 +141,7 @@ func TestASpareSetsAsideWhatAnEmptyPrimaryLacks(t *testing.T) {
 		old, empty := c.roles()
 		c.powerOff(old)
 		c.forceFailover(empty)
-		c.eventually("it is no member", func() bool { return slices.Equal(c.mapView().Members, []string{empty}) })
+		c.eventually("it is no member", func() bool { return slices.Equal(c.mapStatus().Members, []string{empty}) })
 		c.start(old)
 		c.eventually("its copy is not in use", func() bool { return c.filesIn(old, "/data/maps") == 0 })
 		time.Sleep(time.Second)

@@ -14,7 +14,7 @@ import (
 
 // waitForLeaseClock waits until the nodes have the level at which they record their lease clock.
 func (c *cluster) waitForLeaseClock() {
-	c.eventually("level 1", func() bool { return c.http.cluster().Level > 0 })
+	c.eventually("level 1", func() bool { return c.http.cluster().FeatureLevel > 0 })
 	time.Sleep(time.Second) // The nodes learn of it with their next heartbeat.
 }
 
@@ -45,7 +45,7 @@ func TestAKeyEndsThatWasWrittenDuringAFailover(t *testing.T) {
 		c.waitForLeaseClock()
 		lib := c.library()
 		defer lib.Close()
-		old, began := c.mapView().Primary, time.Now()
+		old, began := c.mapStatus().Primary, time.Now()
 		c.crashMonitor()
 		c.powerOff(old)
 		written := make(chan error, 1)
@@ -73,9 +73,9 @@ func TestAKeyEndsThatWasWrittenDuringAFailover(t *testing.T) {
 func TestALeaseRunsItsFullTimeAtAForcedFollower(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.waitForLeaseClock()
-		c.addFollower(far, farLink)
+		c.addAsyncStandby(far, farLink)
 		ask := func(call, body string) string {
 			a := c.http.send(http.MethodPost, monitorAddress+"/v3/lease/"+call, body)
 			require.Equal(t, http.StatusOK, a.status, "%v %s", a.err, a.body)

@@ -23,15 +23,15 @@ const (
 type lan struct {
 	net *memnet.Net
 
-	mu       sync.Mutex // guards the fields below, and those of each kernel
-	kernels  map[string]*kernel
-	cache    string // the host that the client's kernel sends to
-	newest   string // the host that took the address last
-	taken    time.Time
-	together time.Duration // the longest time for which two hosts were to have it
-	probes   int
-	stranger bool     // another machine has the address
-	wrong    []string // what must never happen
+	mu        sync.Mutex // guards the fields below, and those of each kernel
+	kernels   map[string]*kernel
+	cache     string // the host that the client's kernel sends to
+	latest    string // the host that took the address last
+	taken     time.Time
+	together  time.Duration // the longest time for which two hosts were to have it
+	probes    int
+	anonymous bool     // another machine has the address
+	wrong     []string // what must never happen
 }
 
 // kernel is the virtual address at one host. It outlives the processes there.
@@ -75,7 +75,7 @@ func (l *lan) has(host string) bool {
 
 // isReplaced returns true if another host has taken the address, and a message of it could be here.
 func (l *lan) isReplaced(host string) (is bool) {
-	l.with(func() { is = l.newest != host && time.Since(l.taken) > 10*time.Millisecond })
+	l.with(func() { is = l.latest != host && time.Since(l.taken) > 10*time.Millisecond })
 	return is
 }
 
@@ -185,7 +185,7 @@ func (m *machine) Probe(context.Context) (user string, err error) {
 	others := len(m.lan.holders()) > 0
 	err = m.do(func(*kernel, string) {
 		m.lan.probes++
-		if others || m.lan.stranger {
+		if others || m.lan.anonymous {
 			user = "02:00:00:00:00:09"
 		}
 	})
@@ -196,7 +196,7 @@ func (m *machine) Admit(on bool) error {
 	return m.do(func(k *kernel, name string) {
 		k.admits = on
 		if on {
-			m.lan.newest, m.lan.taken = name, time.Now()
+			m.lan.latest, m.lan.taken = name, time.Now()
 		}
 	})
 }
@@ -221,8 +221,8 @@ func (m *machine) Announce() error {
 	}
 	return m.do(func(_ *kernel, name string) {
 		m.lan.cache = name
-		if name != m.lan.newest {
-			m.lan.wrong = append(m.lan.wrong, fmt.Sprintf("%s: %s announced the address after %s took it", time.Now(), name, m.lan.newest))
+		if name != m.lan.latest {
+			m.lan.wrong = append(m.lan.wrong, fmt.Sprintf("%s: %s announced the address after %s took it", time.Now(), name, m.lan.latest))
 		}
 	})
 }

@@ -24,7 +24,7 @@ func TestOrdersToAMonitorThatHangs(t *testing.T) {
 				{http.MethodDelete, "/v1/nodes/" + standby + "?force=true", ""},
 			} {
 				a := c.http.orderAndHang(func() { c.freeze(name) }, order[0], monitorAt(name)+order[1], order[2])
-				require.Equal(t, noAnswer, a.code(), order[1])
+				require.Equal(t, noResponse, a.code(), order[1])
 				c.unfreeze(name)
 			}
 		}

@@ -19,42 +19,42 @@ import (
 // ledger remembers what became of every write of a test. Each write is of a key
 // of its own, so that the final state tells of each whether it was applied.
 type ledger struct {
-	t       *testing.T
-	mu      sync.Mutex
-	done    map[string]string       // acknowledged
-	refused map[string]problem.Code // told that it was certainly not applied
-	unknown map[string]string
-	tried   int
+	t        *testing.T
+	mu       sync.Mutex
+	done     map[string]string       // acknowledged
+	rejected map[string]problem.Code // told that it was certainly not applied
+	unknown  map[string]string
+	tried    int
 	// shared is the history of keys that many write and read; their values tell
 	// nothing of a single write.
 	shared *history.History
 }
 
 func newLedger(t *testing.T) *ledger {
-	return &ledger{t: t, done: map[string]string{}, refused: map[string]problem.Code{}, unknown: map[string]string{}, shared: history.New(nil)}
+	return &ledger{t: t, done: map[string]string{}, rejected: map[string]problem.Code{}, unknown: map[string]string{}, shared: history.New(nil)}
 }
 
 // note enters what became of a write.
-func (l *ledger) note(key, value string, a answer) problem.Code {
+func (l *ledger) note(key, value string, a response) problem.Code {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	code := a.code()
 	l.tried++
 	if a.err == nil && a.status < http.StatusMultipleChoices {
 		l.done[key] = value
-	} else if code == problem.OutcomeUnknown || code == noAnswer {
+	} else if code == problem.OutcomeUnknown || code == noResponse {
 		l.unknown[key] = value
 	} else {
-		l.refused[key] = code
+		l.rejected[key] = code
 	}
 	return code
 }
 
-// forgetRefusal takes back that a key was refused: it was written later.
-func (l *ledger) forgetRefusal(key string) {
+// forgetRejection takes back that a key was refused: it was written later.
+func (l *ledger) forgetRejection(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.refused, key)
+	delete(l.rejected, key)
 }
 
 // check holds the ledger against a final state.
@@ -70,7 +70,7 @@ func (l *ledger) check(state map[string]string) {
 	}
 	slices.Sort(lost)
 	require.Empty(l.t, lost, "%d of %d acknowledged writes are lost", len(lost), len(l.done))
-	for key, code := range l.refused {
+	for key, code := range l.rejected {
 		require.NotContains(l.t, state, key, "a write that was answered %s was applied", code)
 	}
 	for key, value := range state {

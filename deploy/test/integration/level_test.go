@@ -21,13 +21,13 @@ import (
 
 // levels has the feature level that each process claims at its next start. No supported version knows only level 0, so
 // such a process reports no program. That keeps the cluster at level 0.
-type levels map[string]protocol.Level
+type levels map[string]protocol.FeatureLevel
 
 func (l levels) program(name string) protocol.Program {
 	if l[name] == 0 {
 		return protocol.Program{}
 	}
-	return protocol.Program{Release: fmt.Sprintf("0.%d.0", l[name]+1), Level: l[name]}
+	return protocol.Program{Release: fmt.Sprintf("0.%d.0", l[name]+1), FeatureLevel: l[name]}
 }
 
 func (l levels) options() clusterOptions {
@@ -42,7 +42,7 @@ func (l levels) options() clusterOptions {
 const levelTime = 7 * time.Second
 
 // install ends a process, if it runs, and starts it with another level.
-func (l levels) install(c *cluster, name string, level protocol.Level) {
+func (l levels) install(c *cluster, name string, level protocol.FeatureLevel) {
 	l[name] = level
 	c.stopProcess(name)
 	if c.nodes[name] != nil {
@@ -62,11 +62,11 @@ func (c *cluster) stopProcess(name string) {
 }
 
 // finishUpgrade gives the order to the leader, because the first monitor may be down.
-func (c *cluster) finishUpgrade() answer {
+func (c *cluster) finishUpgrade() response {
 	return c.http.send(http.MethodPost, monitorAt(c.leader())+wire.PathFinishUpgrade, "")
 }
 
-func (c *cluster) refusesToFinish(why string) {
+func (c *cluster) rejectsToFinish(why string) {
 	c.t.Helper()
 	a := c.finishUpgrade()
 	require.Equal(c.t, problem.StaleVersion, a.code(), "%s", a.body)
@@ -88,28 +88,28 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 				l.install(c, "m2", 1) // going back is still possible
 				c.stopProcess(last)   // a process that is down counts, too
 				time.Sleep(levelTime)
-				require.Zero(t, c.http.cluster().Level)
+				require.Zero(t, c.http.cluster().FeatureLevel)
 				const older = "the features of level 1 are off until all monitors and nodes know them: run the newer version on "
 				if c.nodes[last] != nil {
 					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
-					c.refusesToFinish(older + last)
+					c.rejectsToFinish(older + last)
 				} else {
 					require.Contains(t, c.findings(diagnose.UpgradePending)[0].Message, "stay off while the version of "+last+" is not known")
-					c.refusesToFinish("the version of " + last + " is not known")
+					c.rejectsToFinish("the version of " + last + " is not known")
 					l.install(c, last, 0)
 					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
-					c.refusesToFinish(older + last)
+					c.rejectsToFinish(older + last)
 				}
 
 				l.install(c, last, 1)
-				require.Zero(t, c.http.cluster().Level)
-				view := uiserver.NewView("m1", c.http.cluster(), uiserver.AllRights())
+				require.Zero(t, c.http.cluster().FeatureLevel)
+				view := uiserver.NewStatus("m1", c.http.cluster(), uiserver.AllPermissions())
 				require.Equal(t, webui.Healthy, view.Health, view.Problems)
 				require.Contains(t, view.Upgrade, "or when you run understudy cluster finish-upgrade")
 
 				require.JSONEq(t, `{"level":1,"raised":true}`, string(c.finishUpgrade().body))
 				require.JSONEq(t, `{"level":1,"raised":false}`, string(c.finishUpgrade().body))
-				require.EqualValues(t, 1, c.http.cluster().Level)
+				require.EqualValues(t, 1, c.http.cluster().FeatureLevel)
 				require.Empty(t, c.findings(diagnose.VersionSkew, diagnose.UpgradePending))
 				c.finish()
 			})
@@ -128,9 +128,9 @@ func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
 		c.crash(primary)
 		l.install(c, primary, 1)
 		c.waitInSync(standby)
-		refused := c.http.cluster().Refused
-		require.Len(t, refused, 1)
-		require.Contains(t, refused[0].Why, primary+says)
+		rejected := c.http.cluster().Rejected
+		require.Len(t, rejected, 1)
+		require.Contains(t, rejected[0].Why, primary+says)
 		l.install(c, primary, 2)
 
 		l.install(c, "m3", 1)
@@ -160,9 +160,9 @@ func TestCluster_RejectsNodeOfFirstRelease(t *testing.T) {
 		isOld = true
 		l.install(c, "app2", 0)
 		status := c.http.cluster()
-		require.Zero(t, status.Level)
-		require.Len(t, status.Refused, 1)
-		require.Contains(t, status.Refused[0].Why, "app2 runs version 0.1.0, which is no longer supported: upgrade it to 0.2.0")
+		require.Zero(t, status.FeatureLevel)
+		require.Len(t, status.Rejected, 1)
+		require.Contains(t, status.Rejected[0].Why, "app2 runs version 0.1.0, which is no longer supported: upgrade it to 0.2.0")
 	})
 }
 
@@ -173,12 +173,12 @@ func TestTheLevelRisesByItselfAcrossLeaders(t *testing.T) {
 	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0}
 	o := l.options()
 	o.monitor = func(o *monitor.Options) {
-		o.Program, o.Protocol.LevelDelay, o.Protocol.StampInterval = l.program(o.Name), delay, time.Second
+		o.Program, o.Protocol.LevelDelay, o.Protocol.GenerationInterval = l.program(o.Name), delay, time.Second
 	}
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		began := time.Now()
 		l.install(c, "app2", 1)
-		for c.http.cluster().Level == 0 { // No leader stays for as long as the delay.
+		for c.http.cluster().FeatureLevel == 0 { // No leader stays for as long as the delay.
 			require.Less(t, time.Since(began), 3*delay)
 			l.install(c, c.leader(), 1)
 		}
@@ -190,13 +190,13 @@ func TestTheLevelRisesByItselfAcrossLeaders(t *testing.T) {
 func TestARebuiltClusterKeepsItsLevel(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
-	for _, level := range []protocol.Level{1, 0} {
+	for _, level := range []protocol.FeatureLevel{1, 0} {
 		try(fmt.Sprint("level ", level), func(t *testing.T) {
 			l := levels{"m1": 1, "app1": 1, "app2": level}
 			o := l.options()
 			o.monitors = 1
 			inBubble(t, o, func(t *testing.T, c *cluster) {
-				require.Equal(t, level, c.http.cluster().Level, "a new cluster does not wait")
+				require.Equal(t, level, c.http.cluster().FeatureLevel, "a new cluster does not wait")
 				l.install(c, "app2", 1)
 				c.crashMonitor()
 				for _, name := range c.names() {
@@ -206,10 +206,10 @@ func TestARebuiltClusterKeepsItsLevel(t *testing.T) {
 				c.wipeMonitor(monitorName)
 				c.startMonitor()
 				time.Sleep(levelTime)
-				c.refusesToFinish("no map has had a primary yet")
-				c.adopted("", true)
+				c.rejectsToFinish("no map has had a primary yet")
+				c.rebuilt("", true)
 				time.Sleep(time.Second)
-				require.Equal(t, level, c.http.cluster().Level)
+				require.Equal(t, level, c.http.cluster().FeatureLevel)
 			})
 		})
 	}

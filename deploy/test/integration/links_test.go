@@ -10,7 +10,7 @@ import (
 
 // hosts returns all hosts of the network, where the processes are now.
 func (c *cluster) hosts() []string {
-	all := slices.Collect(maps.Keys(c.strangers))
+	all := slices.Collect(maps.Keys(c.anonymous))
 	for _, name := range slices.Concat(c.names(), c.monitorNames()) {
 		all = append(all, c.http.host(name))
 	}

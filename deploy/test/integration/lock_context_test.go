@@ -30,7 +30,7 @@ func (c *cluster) lockAt(host string) (*understudy.Client, *understudy.Lock) {
 func TestTheContextOfALockEndsBeforeTheNextHolderBegins(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
-	answers := func(c *cluster, l memnet.Link) {
+	responses := func(c *cluster, l memnet.Link) {
 		for _, from := range c.hosts() {
 			c.net.SetLink(from, "a", l)
 		}
@@ -41,7 +41,7 @@ func TestTheContextOfALockEndsBeforeTheNextHolderBegins(t *testing.T) {
 		short    bool          // it belongs to the short size too
 	}{
 		"a late answer, then a cut": {func(c *cluster, _, _ string) {
-			answers(c, memnet.Link{Delay: 400 * ms})
+			responses(c, memnet.Link{Delay: 400 * ms})
 			time.Sleep(700 * ms)
 			c.cutOff("a")
 		}, 500 * ms, true},
@@ -52,7 +52,7 @@ func TestTheContextOfALockEndsBeforeTheNextHolderBegins(t *testing.T) {
 			}
 			c.net.CutBoth(primary, "b")
 		}, 0, false},
-		"all answers are late": {fault: func(c *cluster, _, _ string) { answers(c, memnet.Link{Delay: 20 * time.Second}) }},
+		"all answers are late": {fault: func(c *cluster, _, _ string) { responses(c, memnet.Link{Delay: 20 * time.Second}) }},
 		"frozen":               {fault: func(c *cluster, _, _ string) { c.net.Freeze("a") }},
 		"cut, and the primary loses power": {fault: func(c *cluster, primary, _ string) {
 			c.cutOff("a")

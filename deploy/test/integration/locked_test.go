@@ -72,8 +72,8 @@ func TestProgramsGetALockInOrder(t *testing.T) {
 	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("jobs")
 		jobs := c.allMaps()["jobs"]
-		login := func(name string, can protocol.Right) understudy.Options {
-			user := c.addUser(wire.UserOrder{Name: name, Can: can, Map: "jobs"})
+		login := func(name string, can protocol.Permission) understudy.Options {
+			user := c.addUser(wire.UserRequest{Name: name, Can: can, Map: "jobs"})
 			return understudy.Options{User: name, Password: user.password, CAFile: c.caFile()}
 		}
 		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, taking(6*time.Second, 7), login("ann", "write")
@@ -242,7 +242,7 @@ func TestALockedProgramIsSkippedOrWaitsForATime(t *testing.T) {
 			require.WithinDuration(t, began.Add(o.Wait), time.Now(), 100*time.Millisecond)
 		}
 		err := c.locker("b", p, lockrun.Options{Wait: time.Second}).wait()
-		require.Equal(t, problem.ExitRefused, problem.CodeOf(err).Meaning().Exit)
+		require.Equal(t, problem.ExitRejected, problem.CodeOf(err).Meaning().Exit)
 		require.ErrorContains(t, err, `the command was not started: the lock "job" is still taken after 1s: "a" is ahead`)
 		require.Len(t, p.records(), 1)
 
@@ -274,7 +274,7 @@ func TestLockedProgramsNeverOverlap(t *testing.T) {
 				}
 				time.Sleep(time.Duration(rng.Int64N(int64(2 * time.Second))))
 				c.cutOff(fmt.Sprint("h", rng.IntN(len(all))))
-				c.trouble(rng)
+				c.fault(rng)
 				time.Sleep(time.Duration(rng.Int64N(int64(9 * time.Second))))
 				c.heal()
 				c.waitCopies()

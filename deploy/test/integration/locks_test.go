@@ -116,7 +116,7 @@ func TestALockHasOneHolder(t *testing.T) {
 			}
 			for range 8 {
 				time.Sleep(time.Duration(rng.Int64N(int64(5 * time.Second))))
-				c.trouble(rng)
+				c.fault(rng)
 				time.Sleep(time.Duration(rng.Int64N(int64(5 * time.Second))))
 				c.heal()
 				c.waitCopies()

@@ -34,7 +34,7 @@ func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *lo
 		log, err := daemon.NewLogger(logs, "console", "info")
 		require.NoError(t, err)
 		o.monitor = func(o *monitor.Options) { o.Log = log }
-		o.node = func(name string, o *appnode.Options) { o.Log, o.Follower = log, name == far }
+		o.node = func(name string, o *appnode.Options) { o.Log, o.Async = log, name == far }
 		t.Cleanup(func() { logs.printIfFailed(t) })
 		scenario(newCluster(t, dir, o), logs)
 		require.Empty(t, logs.matching(likeASecret))
@@ -88,7 +88,7 @@ func TestTheStopOfAFarFollowerIsNoWarning(t *testing.T) {
 	t.Parallel()
 	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
-		c.addFollower(far, memnet.Link{Delay: 150 * time.Millisecond})
+		c.addAsyncStandby(far, memnet.Link{Delay: 150 * time.Millisecond})
 		c.waitFollowing(far)
 		c.stopNode(far)
 		time.Sleep(time.Second)

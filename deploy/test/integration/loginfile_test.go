@@ -59,7 +59,7 @@ func TestAProgramStartsWithoutAnyOneMachine(t *testing.T) {
 // loginFile adds a user who may write, and returns the path of its login file.
 func (c *cluster) loginFile(user string) string {
 	f := secure.LoginFile{
-		User: user, Password: c.addUser(wire.UserOrder{Name: user, Can: protocol.MayWrite}).password,
+		User: user, Password: c.addUser(wire.UserRequest{Name: user, Can: protocol.MayWrite}).password,
 		Monitors: c.monitorAddresses(),
 	}
 	for _, name := range c.names() {

@@ -9,8 +9,8 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// stranger is a machine with a copy of a node's directory.
-type stranger struct {
+// anonymous is a machine with a copy of a node's directory.
+type anonymous struct {
 	*node
 	of   string // the node
 	name string // of the process on the copy
@@ -23,33 +23,33 @@ func newNode(mem *memdisk.Disk) *node { return &node{mem: mem, disk: memdisk.New
 // process on the copy, on a host of its own and maybe under another name.
 func (c *cluster) runCopy(of, name, host string) {
 	c.logs.note("the directory of " + of + " is copied to " + host)
-	c.strangers[host] = &stranger{newNode(c.nodes[of].mem.Copy()), of, name}
-	c.startStranger(host)
+	c.anonymous[host] = &anonymous{newNode(c.nodes[of].mem.Copy()), of, name}
+	c.startAnonymous(host)
 }
 
-func (c *cluster) startStranger(host string) {
-	s := c.strangers[host]
+func (c *cluster) startAnonymous(host string) {
+	s := c.anonymous[host]
 	c.startOn(s.node, s.name, host)
 }
 
-func (c *cluster) crashStranger(host string) {
+func (c *cluster) crashAnonymous(host string) {
 	c.logs.note("the process on " + host + " crashes")
 	c.net.Crash(host)
-	c.strangers[host].kill()
+	c.anonymous[host].kill()
 }
 
-// endStranger ends a process on a copied directory, and forgets the copy.
-func (c *cluster) endStranger(host string) {
-	if c.strangers[host].running() {
-		c.crashStranger(host)
+// endAnonymous ends a process on a copied directory, and forgets the copy.
+func (c *cluster) endAnonymous(host string) {
+	if c.anonymous[host].running() {
+		c.crashAnonymous(host)
 	}
-	delete(c.strangers, host)
+	delete(c.anonymous, host)
 }
 
 // moveAway has a node run on another host from its next start on, with a copy of its
 // directory. The old one stays where it is. The node must not run.
 func (c *cluster) moveAway(name, host string) {
-	c.strangers[c.http.host(name)] = &stranger{c.nodes[name], name, name}
+	c.anonymous[c.http.host(name)] = &anonymous{c.nodes[name], name, name}
 	c.nodes[name] = newNode(c.nodes[name].mem.Copy())
 	c.moveTo(name, host)
 }

@@ -42,7 +42,7 @@ func TestManyMapsAreTakenOver(t *testing.T) {
 		require.GreaterOrEqual(t, lost, count/4)
 		began, used := time.Now(), cpuTime()
 		c.crash("app1")
-		c.waitMaps("all serve", func(g wire.MapView) bool { return g.Serving && g.Primary != "app1" })
+		c.waitMaps("all serve", func(g wire.MapStatus) bool { return g.Serving && g.Primary != "app1" })
 		require.Less(t, time.Since(began), 250*time.Millisecond)
 		t.Logf("%d maps were taken over; each took %s of CPU time", lost, (cpuTime()-used)/time.Duration(lost))
 	})

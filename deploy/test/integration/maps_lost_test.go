@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// damage marks a map's journal on the disk of a stopped node as damaged.
-func (c *cluster) damage(name string, id protocol.MapID) {
+// corruption marks a map's journal on the disk of a stopped node as damaged.
+func (c *cluster) corruption(name string, id protocol.MapID) {
 	c.t.Helper()
 	disk := c.nodes[name].mem
 	f, err := disk.OpenFile("damage", fmt.Sprintf("/data/maps/%d.failed", id), os.O_CREATE|os.O_WRONLY, 0o600)
@@ -39,8 +39,8 @@ func TestTwoDamagedJournalsOfDifferentMaps(t *testing.T) {
 		id := c.allMaps()["orders"].Map
 		c.crash("app1")
 		c.crash("app2")
-		c.damage("app1", protocol.DefaultMap)
-		c.damage("app2", id)
+		c.corruption("app1", protocol.DefaultMap)
+		c.corruption("app2", id)
 		c.start("app1")
 		c.start("app2")
 		c.waitMaps("all copies", whole)
@@ -66,7 +66,7 @@ func TestANodeKeepsOnlyItsOwnCopies(t *testing.T) {
 		stop()
 		for _, name := range c.names() {
 			c.crash(name)
-			c.waitMaps("spares have taken over", func(g wire.MapView) bool { return whole(g) && !slices.Contains(g.InSync, name) })
+			c.waitMaps("spares have taken over", func(g wire.MapStatus) bool { return whole(g) && !slices.Contains(g.InSync, name) })
 			c.start(name)
 			time.Sleep(15 * time.Second) // the balance begins
 		}

@@ -48,7 +48,7 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 		require.Len(t, after, len(before))
 		require.Equal(t, "v", c.read("orders", "k"))
 		c.crash("app2")
-		c.waitMaps("app1 holds the only copies", func(g wire.MapView) bool { return g.Serving && len(g.InSync) == 1 })
+		c.waitMaps("app1 holds the only copies", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 1 })
 		a := c.order(http.MethodDelete, "/v1/nodes/app1", "")
 		require.Equal(t, problem.WouldLoseData, a.code())
 		require.Contains(t, string(a.body), "app1 is the only replica of map default in sync that is well: start another one first")
@@ -63,7 +63,7 @@ func TestAFullMapDoesNotHarmTheOthers(t *testing.T) {
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all copies", whole)
-		put := func(name, key string) answer {
+		put := func(name, key string) response {
 			return c.http.send(http.MethodPut, c.via+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", 10_000))
 		}
 		n := 0

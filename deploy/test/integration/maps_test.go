@@ -35,15 +35,15 @@ func (c *cluster) dropMap(name string) {
 }
 
 // allMaps returns the maps by name, as the monitors see them.
-func (c *cluster) allMaps() map[string]wire.MapView {
-	out := map[string]wire.MapView{}
+func (c *cluster) allMaps() map[string]wire.MapStatus {
+	out := map[string]wire.MapStatus{}
 	for _, g := range c.http.cluster().Maps {
 		out[g.Name] = g
 	}
 	return out
 }
 
-func (c *cluster) waitMaps(what string, ok func(wire.MapView) bool) {
+func (c *cluster) waitMaps(what string, ok func(wire.MapStatus) bool) {
 	c.t.Helper()
 	c.settled(what, func() bool {
 		all := c.allMaps()
@@ -57,7 +57,7 @@ func (c *cluster) waitMaps(what string, ok func(wire.MapView) bool) {
 }
 
 // whole reports whether a map has a primary that serves, and all copies.
-func whole(g wire.MapView) bool { return g.Serving && len(g.InSync) == 2 && len(g.Members) == 2 }
+func whole(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 2 && len(g.Members) == 2 }
 
 // writer writes the numbers from 1 on to one key of a map, each once it may.
 type writer struct {
@@ -142,7 +142,7 @@ func TestMapsAreSpreadOverTheNodes(t *testing.T) {
 		c.crash(dead)
 		time.Sleep(2 * time.Second)
 		require.Less(t, time.Duration(all[apart].longest.Load()), 20*time.Millisecond)
-		c.waitMaps("all serve", func(g wire.MapView) bool { return g.Serving && g.Primary != dead })
+		c.waitMaps("all serve", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
 		c.start(dead)
 		c.waitMaps("all copies", whole)
 		time.Sleep(time.Minute)
@@ -227,7 +227,7 @@ func TestTheRemovalOfANodeWithSeveralMaps(t *testing.T) {
 			leaver := c.standbys()[0]
 			a := c.remove(leaver + "?force=true")
 			require.Contains(t, string(a.body), why)
-			c.waitMaps("it holds no copy", func(g wire.MapView) bool { return !slices.Contains(g.Members, leaver) })
+			c.waitMaps("it holds no copy", func(g wire.MapStatus) bool { return !slices.Contains(g.Members, leaver) })
 		}
 	})
 }
@@ -267,12 +267,12 @@ func TestEachMapIsAdoptedFromItsBestNode(t *testing.T) {
 		time.Sleep(time.Second)
 		stop()
 		c.loseRegistry()
-		a := c.order(http.MethodPost, wire.PathAdopt, `{"reason":"the disk is lost"}`)
+		a := c.order(http.MethodPost, wire.PathRebuild, `{"reason":"the disk is lost"}`)
 		require.Empty(t, a.code(), "%s", a.body)
-		var adopted wire.Adopted
-		require.NoError(t, json.Unmarshal(a.body, &adopted))
-		require.Len(t, adopted.Maps, 2)
-		require.Empty(t, adopted.Loss)
+		var rebuilt wire.Rebuilt
+		require.NoError(t, json.Unmarshal(a.body, &rebuilt))
+		require.Len(t, rebuilt.Maps, 2)
+		require.Empty(t, rebuilt.Loss)
 		c.waitMaps("all copies", whole)
 		c.checkWriters(all)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary, "both went on where they were")
@@ -285,11 +285,11 @@ func TestMapsInTrouble(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
-		inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) { mapsInTrouble(t, c, seed) })
+		inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) { faultyMaps(t, c, seed) })
 	})
 }
 
-func mapsInTrouble(t *testing.T, c *cluster, seed uint64) {
+func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 2))
 	names := []string{"default", "orders", "users", "carts"}
 	for _, name := range names[1:] {
@@ -367,11 +367,11 @@ func TestThePrimariesOfADeadNodeAreSpread(t *testing.T) {
 		for i := range 11 {
 			c.createMap(fmt.Sprint("m", i))
 		}
-		c.waitMaps("all copies", func(g wire.MapView) bool { return g.Serving && len(g.InSync) == 3 })
+		c.waitMaps("all copies", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 3 })
 		time.Sleep(15*time.Second + 37*time.Millisecond)
 		dead := c.allMaps()["default"].Primary
 		c.crash(dead)
-		c.waitMaps("all have another primary", func(g wire.MapView) bool { return g.Serving && g.Primary != dead })
+		c.waitMaps("all have another primary", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
 		of := map[string]int{}
 		for _, g := range c.allMaps() {
 			of[g.Primary]++

@@ -16,11 +16,11 @@ import (
 )
 
 // putBytes writes a value of n bytes to a map, through the process at an address.
-func (c *cluster) putBytes(at, name, key string, n int) answer {
+func (c *cluster) putBytes(at, name, key string, n int) response {
 	return c.http.send(http.MethodPut, at+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", n))
 }
 
-func (c *cluster) requireNoRoom(a answer, node string) {
+func (c *cluster) requireNoRoom(a response, node string) {
 	c.t.Helper()
 	require.Equal(c.t, problem.OutOfMemory, a.code(), "%s", a.body)
 	require.ErrorContains(c.t, a.failure(), node+" is the member with the least room")
@@ -127,7 +127,7 @@ func TestThePrimaryCompactsForASmallFollower(t *testing.T) {
 	o := two()
 	o.node = func(name string, n *appnode.Options) {
 		if name == far {
-			n.Follower, n.HistoryBytes, n.AllMapsBytes = true, 1<<20, 1000
+			n.Async, n.HistoryBytes, n.AllMapsBytes = true, 1<<20, 1000
 		}
 	}
 	inBubble(t, o, func(t *testing.T, c *cluster) {
@@ -136,7 +136,7 @@ func TestThePrimaryCompactsForASmallFollower(t *testing.T) {
 		}
 		early := func() problem.Code { return c.http.send(http.MethodGet, c.via+"/v1/kv/k?revision=2", "").code() }
 		require.Empty(t, early())
-		c.addFollower(far, memnet.Link{})
+		c.addAsyncStandby(far, memnet.Link{})
 		c.waitFollowing(far)
 		require.Equal(t, problem.Compacted, early())
 		require.Empty(t, c.putBytes(c.via, "default", "more", 1000).code(), "a follower stops no write")

@@ -45,7 +45,7 @@ func TestMemoryAnswersAsACluster(t *testing.T) {
 type scriptFaults interface {
 	Failover()
 	Hang()
-	LoseAnswer()
+	LoseResponse()
 	HangAfterWrite()
 	Resume()
 }
@@ -66,7 +66,7 @@ func (r realFaults) Hang() {
 	time.Sleep(10 * time.Millisecond) // the connections end
 }
 
-func (r realFaults) LoseAnswer() {
+func (r realFaults) LoseResponse() {
 	primary, _ := r.roles()
 	r.net.Cut(primary, libraryHost)
 	time.AfterFunc(50*time.Millisecond, func() {
@@ -147,7 +147,7 @@ func (s *script) txn(t kv.Txn) {
 	res, err := s.lib.Txn(s.t.Context(), t)
 	s.note("transaction", err)
 	if err == nil {
-		s.note([]any{res.Revision, res.Succeeded, res.Copies, res.Op(0).Count, len(res.Op(0).Entries)}, nil)
+		s.note([]any{res.Revision, res.Succeeded, res.Replicas, res.Op(0).Count, len(res.Op(0).Entries)}, nil)
 	}
 }
 
@@ -272,7 +272,7 @@ func (s *script) withFaults() {
 		s.t.Cleanup(cancel)
 		return ctx
 	}
-	s.faults.LoseAnswer()
+	s.faults.LoseResponse()
 	s.put("lost", understudy.IfAbsent())
 
 	s.faults.HangAfterWrite()

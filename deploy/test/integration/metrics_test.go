@@ -145,7 +145,7 @@ func recordCluster(t *testing.T) (p *scraper) {
 		p.custom()
 		p.watch(time.Minute)
 		p.check("count_over_time(ALERTS[1h])") // without faults no alert is even pending
-		p.trouble()
+		p.fault()
 	})
 	return p
 }
@@ -163,8 +163,8 @@ func (s *scraper) custom() {
 	watching.Wait()
 }
 
-// trouble causes one fault after the other, each with the alerts that it must raise.
-func (s *scraper) trouble() {
+// fault causes one fault after the other, each with the alerts that it must raise.
+func (s *scraper) fault() {
 	c := s.c
 	primary, standby := c.roles()
 	c.crash(standby)
@@ -222,7 +222,7 @@ func (s *scraper) remove(name string) {
 	a := c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name+"?force=true", "")
 	require.Empty(c.t, a.code(), "%s", a.body)
 	c.eventually(name+" is forgotten", func() bool {
-		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeView) bool { return n.Name == name })
+		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeStatus) bool { return n.Name == name })
 	})
 	s.watch(aWhile)
 	for series, values := range s.series {

@@ -28,7 +28,7 @@ const (
 )
 
 // oftenStamped makes an idle monitor write every 10 s, which saves a test most of a minute.
-func oftenStamped(o *monitor.Options) { o.Protocol.StampInterval = 10 * time.Second }
+func oftenStamped(o *monitor.Options) { o.Protocol.GenerationInterval = 10 * time.Second }
 
 // logDisk slows down the writes of one monitor's process to its log, or refuses them.
 type logDisk struct {
@@ -96,7 +96,7 @@ func (c *chaos) hangLeaderDisk() {
 	if leader := c.leader(); leader != "" {
 		names = append(names[:c.rng.IntN(2)], leader)
 	}
-	primary := c.mapView().Primary
+	primary := c.mapStatus().Primary
 	c.slowLogs(hung, names...)
 	if n := c.nodes[primary]; n != nil && n.running() && c.rng.IntN(2) == 0 {
 		c.crash(primary)
@@ -140,13 +140,13 @@ func TestALeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 				t.Logf("pause %s", pause)
 				require.Less(t, pause, 5*time.Second)
 				require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
-				require.Equal(t, standby, c.mapView().Primary)
+				require.Equal(t, standby, c.mapStatus().Primary)
 				require.Empty(t, c.http.clusterAt(monitorAt(leader)).Leader, "its status is old")
 				require.False(t, c.ready(leader))
 				next := c.http.cluster()
 				require.Contains(t, c.problemsAt(next.Leader), "the disk of monitor "+leader+" hangs")
 				c.start(primary)
-				c.eventually("a failover is possible", func() bool { return c.mapView().Failover.Possible })
+				c.eventually("a failover is possible", func() bool { return c.mapStatus().Failover.Possible })
 
 				c.slowLogs(0, c.monitorNames()...)
 				c.waitReady(c.monitorNames()...)
@@ -208,7 +208,7 @@ func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 				}
 				c.crash(primary)
 				time.Sleep(3 * time.Second)
-				require.Equal(t, primary, c.mapView().Primary)
+				require.Equal(t, primary, c.mapStatus().Primary)
 				c.slowLogs(0, all...)
 				c.waitInSync(standby)
 				require.Equal(t, before.Term, c.http.cluster().Term)
@@ -298,11 +298,11 @@ func TestAnOrderThatFailsAtAHungDiskIsNeverCarriedOut(t *testing.T) {
 				hanging = c.monitorNames()
 			}
 			c.slowLogs(hung, hanging...)
-			answer := c.http.send(http.MethodPatch, monitorAt(c.leader())+"/v1/config", `{"paused":true}`)
+			response := c.http.send(http.MethodPatch, monitorAt(c.leader())+"/v1/config", `{"paused":true}`)
 			c.slowLogs(0, hanging...)
 			time.Sleep(3 * time.Second)
 			require.False(t, c.http.cluster().Settings.Paused)
-			require.Equal(t, problem.NoLeader, answer.code())
+			require.Equal(t, problem.NoLeader, response.code())
 		})
 	}
 }

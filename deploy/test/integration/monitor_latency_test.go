@@ -64,11 +64,11 @@ func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
 			t.Run(fmt.Sprint(name, " with expiry ", expiry), func(t *testing.T) {
 				inBubble(t, withExpiry(expiry), func(t *testing.T, c *cluster) {
 					c.plainLinks()
-					before := c.mapView()
+					before := c.mapStatus()
 					_, standby := c.roles()
 					c.throttle(c.monitorNames(), 250*time.Millisecond, 350*time.Millisecond)
 					time.Sleep(3 * time.Second)
-					c.eventually("the primary is unchanged", func() bool { return c.mapView().Epoch == before.Epoch })
+					c.eventually("the primary is unchanged", func() bool { return c.mapStatus().Epoch == before.Epoch })
 
 					fail(c, before.Primary)
 					failedAt := time.Now()
@@ -94,22 +94,22 @@ func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 					c.crash(name)
 					c.link(monitorName, name, memnet.Link{Delay: roundTrip / 2})
 				}
-				c.eventually("the map is not served", func() bool { return !c.mapView().Serving })
+				c.eventually("the map is not served", func() bool { return !c.mapStatus().Serving })
 				for _, name := range c.names() {
 					c.start(name)
 				}
 				awaitHealthy := func() {
 					c.eventually("a failover is possible", func() bool {
-						m := c.mapView()
+						m := c.mapStatus()
 						return m.Serving && m.Failover.Possible
 					})
 					c.mustPut("key", "value")
 				}
 				awaitHealthy()
-				before := c.mapView()
+				before := c.mapStatus()
 				c.net.Reset(monitorName, before.Primary)
 				time.Sleep(10 * time.Second)
-				require.Equal(t, before.Epoch, c.mapView().Epoch, "a reset connection is no failure")
+				require.Equal(t, before.Epoch, c.mapStatus().Epoch, "a reset connection is no failure")
 				require.Empty(t, c.http.cluster().Unanswered)
 				require.Empty(t, c.http.send(http.MethodPost, address(before.Primary)+"/v1/switchover", "{}").code())
 				awaitHealthy()

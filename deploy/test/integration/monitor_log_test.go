@@ -164,7 +164,7 @@ func TestMonitorsWithoutTheirLogsBeginAnew(t *testing.T) {
 		}
 		c.eventually("a leader", func() bool { return c.leader() != "" })
 		time.Sleep(2 * time.Second)
-		c.adopted(primary, false)
+		c.rebuilt(primary, false)
 		c.waitInSync(c.names()...)
 		require.Equal(t, "kept", string(c.http.get(monitorAddress, "key").body))
 		c.finish()

@@ -41,8 +41,8 @@ func TestAMonitorIsReplacedWhileAnotherIsDown(t *testing.T) {
 		leader, others := c.leader(), c.followers()
 		replaced, down := others[0], others[1]
 		primary, standby := c.roles()
-		add := func() answer { return c.order(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor)) }
-		remove := func(name string) answer { return c.order(http.MethodDelete, wire.PathMonitors+"/"+name, "") }
+		add := func() response { return c.order(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor)) }
+		remove := func(name string) response { return c.order(http.MethodDelete, wire.PathMonitors+"/"+name, "") }
 		c.stopMonitorOf(down)
 		c.startMonitorOf(newMonitor)
 		defer c.stopMonitorOf(newMonitor)

@@ -31,10 +31,10 @@ func TestMonitorDiesInFailover(t *testing.T) {
 				c.startMonitor()
 				c.waitInSync(standby)
 				l.stop()
-				require.EqualValues(t, 2, c.mapView().Epoch)
+				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.start(primary)
 				c.finish()
-				require.EqualValues(t, 2, c.mapView().Epoch)
+				require.EqualValues(t, 2, c.mapStatus().Epoch)
 			})
 		})
 	}
@@ -57,9 +57,9 @@ func TestMonitorDiesBetweenSteps(t *testing.T) {
 				c.crashMonitor()
 				time.Sleep(50 * time.Millisecond)
 				c.startMonitor()
-				c.eventually("another primary", func() bool { g := c.mapView(); return g.Serving && g.Primary != primary })
+				c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 				c.mustPut("after", "v")
-				require.EqualValues(t, 2, c.mapView().Epoch)
+				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.start(primary)
 				c.finish()
 			})
@@ -71,7 +71,7 @@ func TestMonitorDiesBetweenSteps(t *testing.T) {
 func TestMonitorStartsOnARunningCluster(t *testing.T) {
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		before := c.mapView()
+		before := c.mapStatus()
 		for _, away := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
 			c.crashMonitor()
 			time.Sleep(away)
@@ -81,7 +81,7 @@ func TestMonitorStartsOnARunningCluster(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		c.finish()
-		require.Equal(t, before, c.mapView())
+		require.Equal(t, before, c.mapStatus())
 	})
 }
 
@@ -89,13 +89,13 @@ func TestMonitorStartsOnARunningCluster(t *testing.T) {
 func TestMonitorFreezes(t *testing.T) {
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		before := c.mapView()
+		before := c.mapStatus()
 		for _, frozen := range []time.Duration{200 * time.Millisecond, 700 * time.Millisecond, 5 * time.Second} {
 			c.freeze(monitorName)
 			time.Sleep(frozen)
 			c.unfreeze(monitorName)
 			time.Sleep(2 * time.Second)
-			require.Equal(t, before, c.mapView(), "frozen for %s", frozen)
+			require.Equal(t, before, c.mapStatus(), "frozen for %s", frozen)
 		}
 		c.mustPut("k", "v")
 		c.finish()
@@ -154,13 +154,13 @@ func TestWallClockAnHourOff(t *testing.T) {
 					require.InDelta(t, want, n.ClockSkewMS, 200, "the skew of %s is shown", n.Name)
 				}
 				time.Sleep(5 * time.Second)
-				require.EqualValues(t, 1, c.mapView().Epoch)
+				require.EqualValues(t, 1, c.mapStatus().Epoch)
 				primary, standby := c.roles()
 				c.crash(primary)
 				c.waitInSync(standby)
 				c.start(primary)
 				c.finish()
-				require.EqualValues(t, 2, c.mapView().Epoch)
+				require.EqualValues(t, 2, c.mapStatus().Epoch)
 			})
 		})
 	}
@@ -179,7 +179,7 @@ func TestEmptyNodeMeetsAStartingMonitor(t *testing.T) {
 		c.start(primary)
 		c.startMonitor()
 		c.finish()
-		g := c.mapView()
+		g := c.mapStatus()
 		require.Equal(t, standby, g.Primary)
 		require.Equal(t, protocol.Epoch(2), g.Epoch)
 	})

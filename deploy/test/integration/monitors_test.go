@@ -41,7 +41,7 @@ func (c *cluster) startMonitorOf(name string) {
 	o := monitor.DefaultOptions()
 	o.Name, o.Listen, o.Encryption = name, c.http.at(monitorAt(name)), c.encryption(name)
 	o.Data = filepath.Join(c.dir, name)
-	o.Settings.WantCopies = c.copies()
+	o.Settings.ReplicationFactor = c.copies()
 	if c.opts.settings != nil {
 		c.opts.settings(&o.Settings)
 	}

@@ -27,7 +27,7 @@ func (c *cluster) requireFailover() {
 		time.Sleep(1500 * time.Millisecond)
 	})
 	require.Less(c.t, pause, 250*time.Millisecond)
-	require.Equal(c.t, standby, c.mapView().Primary)
+	require.Equal(c.t, standby, c.mapStatus().Primary)
 	c.start(primary)
 	c.finish()
 }
@@ -139,7 +139,7 @@ func TestAMonitorThatNoNodeReachesDoesNotLead(t *testing.T) {
 			c.net.Reset(leader, name)
 		}
 		c.eventually("another one leads", func() bool { next := c.leader(); return next != "" && next != leader })
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		c.requireFailover()
 		require.NotEqual(t, leader, c.leader())
 	})

@@ -24,13 +24,13 @@ func TestPrimaryCutFromMonitor(t *testing.T) {
 		l := c.startLoad("load", 2)
 		time.Sleep(time.Second)
 		c.net.CutBoth(primary, monitorName)
-		c.eventually("the standby takes over", func() bool { g := c.mapView(); return g.Serving && g.Primary == standby })
+		c.eventually("the standby takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 		c.waitInSync(c.names()...) // the old primary follows the new one, although the monitor is out of its reach
 		require.Empty(t, c.put(address(primary), "by-the-old-primary", "v"), "it passes requests on")
 		l.stop()
 		c.net.HealAll()
 		c.finish()
-		require.EqualValues(t, 2, c.mapView().Epoch, "healing changes nothing")
+		require.EqualValues(t, 2, c.mapStatus().Epoch, "healing changes nothing")
 	})
 }
 
@@ -46,7 +46,7 @@ func TestPrimaryCutFromStandby(t *testing.T) {
 			time.Sleep(5 * time.Second) // longer than either side's deadlines
 		})
 		require.Less(t, pause, 700*time.Millisecond)
-		g := c.mapView()
+		g := c.mapStatus()
 		require.False(t, g.Failover.Possible)
 		require.Contains(t, g.Failover.Reason, "only "+primary)
 		hb, err := c.http.heartbeat(standby)
@@ -57,7 +57,7 @@ func TestPrimaryCutFromStandby(t *testing.T) {
 		require.False(t, hb.Maps[0].Peers[0].Connected, "a connection that is open and dead is noticed by a deadline")
 		c.net.HealAll()
 		c.finish()
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
@@ -76,14 +76,14 @@ func TestPrimaryAlone(t *testing.T) {
 			}
 			code := c.put(address(primary), "into-the-void", "v")
 			require.Equal(t, problem.OutcomeUnknown, code, "nobody else can hold it")
-			c.eventually("another primary", func() bool { g := c.mapView(); return g.Serving && g.Primary != primary })
+			c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 			c.mustPut("after", "v")
 			require.Equal(t, problem.NoPrimary, c.http.get(address(primary), "after").code(), "it would be a stale read")
 			stale := c.http.send(http.MethodGet, address(primary)+"/v1/kv/before", "", wire.HeaderConsistency, wire.Stale)
 			require.Equal(t, "v", string(stale.body))
 			c.net.HealAll()
 			c.finish()
-			require.EqualValues(t, 2, c.mapView().Epoch)
+			require.EqualValues(t, 2, c.mapStatus().Epoch)
 		})
 	}
 }
@@ -98,7 +98,7 @@ func TestMinoritySide(t *testing.T) {
 			c.net.CutBoth(a, "app3")
 			c.net.CutBoth(a, monitorName)
 		}
-		c.eventually("the third takes over", func() bool { g := c.mapView(); return g.Serving && g.Primary == "app3" })
+		c.eventually("the third takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == "app3" })
 		c.mustPut("majority", "v")
 		require.Equal(t, problem.OutcomeUnknown, c.put(address("app1"), "minority", "v"))
 		time.Sleep(testsize.Choose(time.Minute, 10*time.Minute))
@@ -117,15 +117,15 @@ func TestStandbyCutFromMonitor(t *testing.T) {
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.CutBoth(standby, monitorName)
-		c.eventually("it is said that nobody can take over", func() bool { return !c.mapView().Failover.Possible })
-		g := c.mapView()
+		c.eventually("it is said that nobody can take over", func() bool { return !c.mapStatus().Failover.Possible })
+		g := c.mapStatus()
 		require.Contains(t, g.Failover.Reason, standby)
 		require.Len(t, g.InSync, 2)
 		c.mustPut("k", "v")
 		c.net.HealAll()
 		c.finish()
-		require.Equal(t, primary, c.mapView().Primary)
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.Equal(t, primary, c.mapStatus().Primary)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
@@ -134,7 +134,7 @@ func TestStandbyCutFromMonitor(t *testing.T) {
 func TestMonitorCutFromBoth(t *testing.T) {
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		before := c.mapView()
+		before := c.mapStatus()
 		for _, name := range c.names() {
 			c.net.CutBoth(name, monitorName)
 		}
@@ -148,7 +148,7 @@ func TestMonitorCutFromBoth(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		c.finish()
-		require.Equal(t, before, c.mapView())
+		require.Equal(t, before, c.mapStatus())
 	})
 }
 
@@ -169,7 +169,7 @@ func TestOneWayCuts(t *testing.T) {
 				pause := c.pause("p", func() {
 					c.net.Cut(cut[0], cut[1])
 					time.Sleep(2500 * time.Millisecond)
-					require.True(t, c.mapView().Serving)
+					require.True(t, c.mapStatus().Serving)
 				})
 				require.Less(t, pause, time.Second)
 				c.net.HealAll()
@@ -210,7 +210,7 @@ func TestBadLinks(t *testing.T) {
 				c.finish()
 				require.Greater(t, c.ledger.acknowledged(), 5)
 				if !test.failovers {
-					require.EqualValues(t, 1, c.mapView().Epoch, "no needless failover")
+					require.EqualValues(t, 1, c.mapStatus().Epoch, "no needless failover")
 					require.Equal(t, c.ledger.acknowledged(), c.ledger.total(), "slow, and no worse")
 				}
 			})

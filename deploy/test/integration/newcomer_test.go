@@ -13,30 +13,30 @@ import (
 )
 
 // shortNameDelay spares a test the minute for which a silent node keeps its name.
-func shortNameDelay(o *monitor.Options) { o.Protocol.OverrideDelay = 2 * time.Second }
+func shortNameDelay(o *monitor.Options) { o.Protocol.ForcedFailoverDelay = 2 * time.Second }
 
-// startNewcomer starts an empty node under a name that is in use, on a host of its own.
-func (c *cluster) startNewcomer(name string) {
-	c.strangers[elsewhere] = &stranger{newNode(c.newDisk()), name, name}
-	c.startStranger(elsewhere)
+// startReplacement starts an empty node under a name that is in use, on a host of its own.
+func (c *cluster) startReplacement(name string) {
+	c.anonymous[elsewhere] = &anonymous{newNode(c.newDisk()), name, name}
+	c.startAnonymous(elsewhere)
 }
 
 func (c *cluster) takeNameDuringFreeze(name string) {
 	c.freeze(name)
-	c.startNewcomer(name)
+	c.startReplacement(name)
 	time.Sleep(2 * time.Second)
 	c.unfreeze(name)
 }
 
-// requireNewcomerWaits requires that the newcomer and the status give the same reason.
-func (c *cluster) requireNewcomerWaits(why string) {
+// requireReplacementWaits requires that the newcomer and the status give the same reason.
+func (c *cluster) requireReplacementWaits(why string) {
 	c.t.Helper()
 	ready := c.http.send(http.MethodGet, address(elsewhere)+"/readyz", "")
 	require.Equal(c.t, http.StatusServiceUnavailable, ready.status)
 	require.Contains(c.t, string(ready.body), why)
-	refused := c.http.cluster().Refused
-	require.Len(c.t, refused, 1)
-	require.Contains(c.t, refused[0].Why, why)
+	rejected := c.http.cluster().Rejected
+	require.Len(c.t, rejected, 1)
+	require.Contains(c.t, rejected[0].Why, why)
 }
 
 func TestANewcomerDoesNotDisplaceTheOnlyNodeInSync(t *testing.T) {
@@ -44,13 +44,13 @@ func TestANewcomerDoesNotDisplaceTheOnlyNodeInSync(t *testing.T) {
 	inBubble(t, clusterOptions{nodes: 1}, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		c.freeze("app1")
-		c.startNewcomer("app1")
+		c.startReplacement("app1")
 		time.Sleep(2 * time.Second)
-		c.requireNewcomerWaits("may have the last copy in sync of map default")
+		c.requireReplacementWaits("may have the last copy in sync of map default")
 		c.unfreeze("app1")
 		c.mustPut("after the freeze", "v")
 		time.Sleep(time.Second)
-		c.requireNewcomerWaits("another process named app1 is running")
+		c.requireReplacementWaits("another process named app1 is running")
 
 		c.crash("app1")
 		time.Sleep(time.Second)
@@ -68,23 +68,23 @@ func TestAnOperatorAdmitsANewcomerAtLevel0(t *testing.T) {
 		o := levels{}.options()
 		o.nodes, o.monitors = 1, 1
 		inBubble(t, o, func(t *testing.T, c *cluster) {
-			c.startNewcomer("app1")
+			c.startReplacement("app1")
 			time.Sleep(time.Second)
 			require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, admit, "").code())
 			c.powerOff("app1")
 			time.Sleep(time.Second)
-			refusal := c.order(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost"}`)
-			require.Contains(t, string(refusal.body), "add --confirm-stopped")
-			c.requireNewcomerWaits("understudy node admit app1 --confirm-stopped")
+			rejection := c.order(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost"}`)
+			require.Contains(t, string(rejection.body), "add --confirm-stopped")
+			c.requireReplacementWaits("understudy node admit app1 --confirm-stopped")
 			if first != "" {
 				c.mustOrder(http.MethodPost, first, "")
 				require.Equal(t, address(elsewhere), c.http.cluster().Nodes[0].Address)
-				require.False(t, c.mapView().Serving)
+				require.False(t, c.mapStatus().Serving)
 			}
 			c.mustOrder(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost","primary_is_stopped":true}`)
 			c.mustPut("k", "v")
-			require.Empty(t, c.http.cluster().Refused)
-			require.Zero(t, c.http.cluster().Level)
+			require.Empty(t, c.http.cluster().Rejected)
+			require.Zero(t, c.http.cluster().FeatureLevel)
 		})
 	}
 }
@@ -100,7 +100,7 @@ func TestANewcomerReplacesALostPrimaryAfterASilence(t *testing.T) {
 		c.moveTo(lost, elsewhere)
 		c.start(lost)
 		time.Sleep(1500 * time.Millisecond)
-		c.requireNewcomerWaits("has been silent for 2 s")
+		c.requireReplacementWaits("has been silent for 2 s")
 		c.finish()
 	})
 }

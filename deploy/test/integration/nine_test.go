@@ -19,7 +19,7 @@ func TestNineNodesWithTwoIllStandbys(t *testing.T) {
 		require.Empty(f.t, f.writeBig("big-"), "writes go on")
 		f.inSync(7)
 		for _, name := range f.standbys[:2] {
-			require.NotContains(f.t, f.mapView().InSync, name)
+			require.NotContains(f.t, f.mapStatus().InSync, name)
 		}
 	}
 	runFaultCases(t, clusterOptions{nodes: 9},

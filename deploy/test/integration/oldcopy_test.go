@@ -40,7 +40,7 @@ func (c *cluster) copyRegistry() {
 func (c *cluster) awaitOldCopy() {
 	c.t.Helper()
 	c.eventually("the status names the adoption", func() bool {
-		return strings.Contains(c.mapView().Failover.Reason, "understudy cluster recover")
+		return strings.Contains(c.mapStatus().Failover.Reason, "understudy cluster recover")
 	})
 }
 
@@ -72,20 +72,20 @@ func TestAnOldCopyOfTheRegistryStaysOld(t *testing.T) {
 				c.awaitOldCopy()
 				time.Sleep(time.Second)
 				c.crash(standby)
-				for range registry.MaxStamps + 2 {
+				for range registry.MaxGenerations + 2 {
 					c.restartMonitors(nil)
 					c.awaitOldCopy()
 				}
 				c.start(standby)
 				time.Sleep(3 * time.Second)
-				require.EqualValues(t, 1, c.mapView().Epoch)
-				require.Contains(t, c.mapView().Failover.Reason, "old copy")
+				require.EqualValues(t, 1, c.mapStatus().Epoch)
+				require.Contains(t, c.mapStatus().Failover.Reason, "old copy")
 
 				c.start(primary)
 				time.Sleep(2 * time.Second)
-				c.adopted("", true)
+				c.rebuilt("", true)
 				c.waitInSync(c.names()...)
-				c.eventually("a failover is possible", func() bool { return c.mapView().Failover.Possible })
+				c.eventually("a failover is possible", func() bool { return c.mapStatus().Failover.Possible })
 				c.finish()
 			})
 		})

@@ -114,16 +114,16 @@ func TestTheRoleInAnotherMapForUsers(t *testing.T) {
 		c.createMap("orders")
 		c.waitMaps("all are whole", whole)
 		node, p := c.allMaps()["orders"].Primary, taking(0, 0)
-		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "read", Map: "orders"})
-		bob := c.addUser(wire.UserOrder{Name: "bob", Can: "read"})
-		for want, refused := range map[string]*process{
+		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
+		bob := c.addUser(wire.UserRequest{Name: "bob", Can: "read"})
+		for want, rejected := range map[string]*process{
 			"app1=host:port":           c.onRole(p, role.Options{Node: "app1", Map: "orders"}, &ann),
 			"the nodes are app1, app2": c.onRole(p, role.Options{Node: "app3"}, &bob),
 			"other":                    c.onRole(p, role.Options{Node: "app1", Map: "other"}, &bob),
 			"password":                 c.onRole(p, role.Options{Node: "app1"}, &login{name: "bob", password: ann.password}),
 		} {
-			<-refused.ended
-			require.ErrorContains(t, refused.err, want)
+			<-rejected.ended
+			require.ErrorContains(t, rejected.err, want)
 		}
 		require.Empty(t, p.records())
 

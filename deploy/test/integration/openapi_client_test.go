@@ -79,33 +79,33 @@ func useGeneratedClient(ctx context.Context, api *apiclient.ClientWithResponses,
 	put, err := api.PutKeyWithBodyWithResponse(ctx, "orders", key, &apiclient.PutKeyParams{IfNoneMatch: new("*")},
 		"application/octet-stream", bytes.NewReader(value))
 	if err != nil || put.Headers204 == nil {
-		return unexpectedAnswer("put", put, err)
+		return unexpectedResponse("put", put, err)
 	}
 	got, err := api.GetKeyWithResponse(ctx, "orders", key, nil)
 	if err != nil || !bytes.Equal(got.Body, value) {
-		return unexpectedAnswer("get", got, err)
+		return unexpectedResponse("get", got, err)
 	}
 	moved, err := api.TxnWithResponse(ctx, "orders", nil, apiclient.Transaction{
 		If:   &[]apiclient.Condition{{Key: key, Etag: &put.Headers204.ETag}, {Key: prefix + "moved", Exists: new(false)}},
 		Then: []apiclient.Change{{Key: key, Delete: new(true)}, {Key: prefix + "moved", Base64: &value}},
 	})
 	if err != nil || moved.StatusCode() != http.StatusNoContent {
-		return unexpectedAnswer("txn", moved, err)
+		return unexpectedResponse("txn", moved, err)
 	}
 	page, err := api.ListKeysWithResponse(ctx, "orders", &apiclient.ListKeysParams{Prefix: &prefix})
 	if err != nil || page.JSON200 == nil || len(page.JSON200.Items) != 1 || !bytes.Equal(*page.JSON200.Items[0].Base64, value) {
-		return unexpectedAnswer("list", page, err)
+		return unexpectedResponse("list", page, err)
 	}
 	gone, err := api.DeletePrefixWithResponse(ctx, "orders", &apiclient.DeletePrefixParams{Prefix: prefix, Yes: prefix})
 	if err != nil || gone.JSON200 == nil || *gone.JSON200.Deleted != 1 {
-		return unexpectedAnswer("delete", gone, err)
+		return unexpectedResponse("delete", gone, err)
 	}
 	return nil
 }
 
-func unexpectedAnswer(step string, answer interface{ GetBody() []byte }, err error) error {
+func unexpectedResponse(step string, response interface{ GetBody() []byte }, err error) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", step, err)
 	}
-	return fmt.Errorf("%s: the answer is %q", step, answer.GetBody())
+	return fmt.Errorf("%s: the answer is %q", step, response.GetBody())
 }

@@ -111,12 +111,12 @@ type openAPIFixture struct {
 }
 
 // expect sends a request as the user root.
-func (f *openAPIFixture) expect(status int, method, url, body string, header ...string) answer {
+func (f *openAPIFixture) expect(status int, method, url, body string, header ...string) response {
 	f.t.Helper()
 	return f.expectFor(f.http, status, method, url, body, header...)
 }
 
-func (f *openAPIFixture) expectFor(c *client, status int, method, url, body string, header ...string) answer {
+func (f *openAPIFixture) expectFor(c *client, status int, method, url, body string, header ...string) response {
 	f.t.Helper()
 	a := c.send(method, url, body, header...)
 	f.check(a, status, method, url, body, header...)
@@ -124,7 +124,7 @@ func (f *openAPIFixture) expectFor(c *client, status int, method, url, body stri
 }
 
 // check requires that an answer has the status, and is as the file says. So must be a request that was not refused as bad.
-func (f *openAPIFixture) check(a answer, status int, method, url, body string, header ...string) {
+func (f *openAPIFixture) check(a response, status int, method, url, body string, header ...string) {
 	f.t.Helper()
 	what := fmt.Sprintf("%s %.80s: %.300s", method, url, a.body)
 	require.NoError(f.t, a.err, what)
@@ -249,7 +249,7 @@ func (f *openAPIFixture) useWatch(base string) {
 	res, err := f.http.http.Get("http://" + base + "/watch?prefix=")
 	require.NoError(f.t, err)
 	defer res.Body.Close()
-	f.check(answer{status: res.StatusCode, header: res.Header}, 200, "GET", base+"/watch?prefix=", "")
+	f.check(response{status: res.StatusCode, header: res.Header}, 200, "GET", base+"/watch?prefix=", "")
 	require.Equal(f.t, web.EventsType, res.Header.Get("Content-Type"))
 	f.expect(204, "POST", base+"/txn", change)
 	lines := bufio.NewScanner(res.Body)
@@ -285,7 +285,7 @@ func (f *openAPIFixture) useMaps() {
 	f.expect(404, "GET", all+"/none/kv", "")
 	f.expect(404, "DELETE", all+"/none?yes=none", "")
 
-	ann := f.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
+	ann := f.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
 	for _, url := range []string{all, all + "/orders", all + "/orders/kv", monitorAddress + httpapi.PathOpenAPI} {
 		f.expectFor(ann.client, 401, "GET", url, "")
 		f.expectFor(ann.client, 200, "GET", url, "", "Authorization", "Bearer "+ann.password)
@@ -327,14 +327,14 @@ func (f *openAPIFixture) loseNodes() {
 			writes = append(writes, [3]string{w[0], base + w[1], w[2]})
 		}
 	}
-	answers := make([]answer, len(writes))
+	responses := make([]response, len(writes))
 	var sending sync.WaitGroup
 	for i, w := range writes {
-		sending.Go(func() { answers[i] = f.http.send(w[0], w[1], w[2], wire.HeaderKey, fmt.Sprint("frozen", i)) })
+		sending.Go(func() { responses[i] = f.http.send(w[0], w[1], w[2], wire.HeaderKey, fmt.Sprint("frozen", i)) })
 	}
 	sending.Wait()
 	for i, w := range writes {
-		f.check(answers[i], 504, w[0], w[1], w[2])
+		f.check(responses[i], 504, w[0], w[1], w[2])
 	}
 	f.expect(503, "GET", monitorAddress+"/health", "")
 

@@ -34,7 +34,7 @@ func TestNodeDiesInASwitchover(t *testing.T) {
 					done := c.orderMeanwhile("/v1/switchover", "")
 					time.Sleep(after)
 					c.crash(victim)
-					c.eventually("somebody serves", func() bool { g := c.mapView(); return g.Serving && g.Primary != victim })
+					c.eventually("somebody serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != victim })
 					require.Contains(t, []int{http.StatusOK, http.StatusConflict}, (<-done).status, "the operator is told")
 					time.Sleep(300 * time.Millisecond)
 					c.start(victim)
@@ -47,8 +47,8 @@ func TestNodeDiesInASwitchover(t *testing.T) {
 }
 
 // orderMeanwhile gives an order, whose end is not waited for.
-func (c *cluster) orderMeanwhile(path, body string) <-chan answer {
-	done := make(chan answer, 1)
+func (c *cluster) orderMeanwhile(path, body string) <-chan response {
+	done := make(chan response, 1)
 	go func() { done <- c.order(http.MethodPost, path, body) }()
 	return done
 }
@@ -79,7 +79,7 @@ func TestMonitorDiesInASwitchover(t *testing.T) {
 				k.stop()
 				require.Less(t, k.longer, 3*time.Second, "a sealed primary opens again after 2 s")
 				c.finish()
-				require.LessOrEqual(t, int(c.mapView().Epoch), 2)
+				require.LessOrEqual(t, int(c.mapStatus().Epoch), 2)
 			})
 		})
 	}
@@ -98,12 +98,12 @@ func TestTwoOperators(t *testing.T) {
 				c.plainLinks()
 				l := c.startStrict()
 				time.Sleep(300 * time.Millisecond)
-				var answers [2]answer
+				var responses [2]response
 				var both sync.WaitGroup
-				both.Go(func() { answers[0] = c.order(http.MethodPost, test.path, test.one) })
-				both.Go(func() { answers[1] = c.order(http.MethodPost, test.path, test.other) })
+				both.Go(func() { responses[0] = c.order(http.MethodPost, test.path, test.one) })
+				both.Go(func() { responses[1] = c.order(http.MethodPost, test.path, test.other) })
 				both.Wait()
-				winner, loser := answers[0], answers[1]
+				winner, loser := responses[0], responses[1]
 				if winner.code() != "" {
 					winner, loser = loser, winner
 				}
@@ -112,7 +112,7 @@ func TestTwoOperators(t *testing.T) {
 				require.Equal(t, http.StatusConflict, loser.status)
 				require.ErrorContains(t, loser.failure(), "another change", "it says which")
 				c.waitInSync(c.names()...)
-				require.LessOrEqual(t, int(c.mapView().Epoch), 2, "one change at most")
+				require.LessOrEqual(t, int(c.mapStatus().Epoch), 2, "one change at most")
 				require.Less(t, l.zeros(), 250*time.Millisecond)
 			})
 		})
@@ -145,7 +145,7 @@ func TestMaintenanceWhileThePrimaryDies(t *testing.T) {
 					}
 					time.Sleep(2 * time.Second)
 					c.start(primary)
-					c.eventually("somebody serves", func() bool { return c.mapView().Serving })
+					c.eventually("somebody serves", func() bool { return c.mapStatus().Serving })
 					time.Sleep(time.Second)
 					c.maintain(standby, false)
 					c.waitInSync(c.names()...)

@@ -31,8 +31,8 @@ func TestAnOverrideLosesWhatItSaysAndNothingElse(t *testing.T) {
 		c.powerOff(first)
 		c.start(second)
 		time.Sleep(2 * time.Second)
-		require.False(t, c.mapView().Serving, "it is not guessed")
-		require.Contains(t, c.mapView().Failover.Reason, first)
+		require.False(t, c.mapStatus().Serving, "it is not guessed")
+		require.Contains(t, c.mapStatus().Failover.Reason, first)
 
 		const body = `{"to":"app2","force":true,"reason":"app1 burnt"}`
 		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/failover", `{}`).code(), "nobody holds everything")
@@ -49,7 +49,7 @@ func TestAnOverrideLosesWhatItSaysAndNothingElse(t *testing.T) {
 
 		c.start(first)
 		c.waitInSync(first, second)
-		require.Equal(t, second, c.mapView().Primary)
+		require.Equal(t, second, c.mapStatus().Primary)
 		require.Equal(t, 1, c.logs.count("a forced failover gave up this replica's history"))
 		for _, name := range c.names() {
 			s, err := c.http.replica(name)

@@ -46,17 +46,17 @@ func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
 	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		shown := func(o wire.UserOrder) []any {
+		shown := func(o wire.UserRequest) []any {
 			user := c.addUser(o)
 			time.Sleep(soon)
 			var v webui.View
 			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+webui.PathView, "").body, &v))
 			require.Equal(t, c.leader(), v.By)
-			return []any{len(v.Maps), len(v.Nodes), v.Hour != nil, v.MayOrder}
+			return []any{len(v.Maps), len(v.Nodes), v.Hour != nil, v.CanAdminister}
 		}
-		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserOrder{Name: "dan", Can: "write", Map: "orders"}))
-		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserOrder{Name: "eve", Can: "read"}))
-		require.Equal(t, []any{2, 2, true, true}, shown(wire.UserOrder{Name: "ann", Can: "admin"}))
+		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserRequest{Name: "dan", Can: "write", Map: "orders"}))
+		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserRequest{Name: "eve", Can: "read"}))
+		require.Equal(t, []any{2, 2, true, true}, shown(wire.UserRequest{Name: "ann", Can: "admin"}))
 	})
 }
 
@@ -88,10 +88,10 @@ func lasting(c wire.Cluster) wire.Cluster {
 		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // the best one changes with the positions
 	}
 	for i, n := range c.Nodes {
-		c.Nodes[i] = wire.NodeView{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, Sees: n.Sees, Closed: n.Closed}
+		c.Nodes[i] = wire.NodeStatus{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, Sees: n.Sees, Closed: n.Closed}
 	}
-	for i := range c.Refused {
-		c.Refused[i].AgoMS = 0
+	for i := range c.Rejected {
+		c.Rejected[i].AgoMS = 0
 	}
 	return c
 }
@@ -120,7 +120,7 @@ func contradiction(v webui.View, c wire.Cluster, copies int) string {
 		return name != m.Primary && strings.Contains(v.Summary, "If it failed now, "+name+" ")
 	}):
 		return "in sync are " + strings.Join(m.InSync, ", ")
-	case v.Health == webui.Failure && m.Serving && len(m.InSync) >= c.Settings.MinCopies &&
+	case v.Health == webui.Failure && m.Serving && len(m.InSync) >= c.Settings.MinReplicas &&
 		!diagnose.Check(c, time.Now()).Has(diagnose.PrimaryDiskUnwritable):
 		return "requests are served"
 	case v.Health != webui.Healthy && health.Diagnose(c, copies) == "" && !needsOperator(c):
@@ -133,15 +133,15 @@ func contradiction(v webui.View, c wire.Cluster, copies int) string {
 
 // needsOperator returns true for what only an operator can end, although the cluster is well.
 func needsOperator(c wire.Cluster) bool {
-	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorView) bool { return m.StalledMS > 0 || m.DiskTrouble != "" }) {
+	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorStatus) bool { return m.StalledMS > 0 || m.DiskFault != "" }) {
 		return true
 	}
-	return c.Settings.WantCopies == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Refused) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeView) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
+	return c.Settings.ReplicationFactor == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Rejected) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
 }
 
 // isFarBehind reports whether a node is a follower whose lag the page counts as a problem.
-func isFarBehind(n wire.NodeView) bool {
-	return n.Follower && slices.ContainsFunc(n.Maps, func(m wire.NodeMapView) bool { return m.CopiesBehindMS >= 30_000 })
+func isFarBehind(n wire.NodeStatus) bool {
+	return n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.ReplicaLagMS >= 30_000 })
 }
 
 // checkPages requires that every process shows that all is well.
@@ -156,7 +156,7 @@ func (c *chaos) checkPages() {
 	}
 	for _, at := range doors {
 		view, ok := c.http.page(at)
-		if !ok || (c.http.cluster().Settings.WantCopies > 1 && (view.Health != webui.Healthy || len(view.Problems) > 0)) {
+		if !ok || (c.http.cluster().Settings.ReplicationFactor > 1 && (view.Health != webui.Healthy || len(view.Problems) > 0)) {
 			c.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
 		}
 	}

@@ -53,17 +53,17 @@ const (
 
 // bucketFault is a row of [TestPredictionsWithABucket].
 type bucketFault struct {
-	name    string
-	inject  func(c *cluster, primary, standby sharedMachine)
-	settle  time.Duration // 0: quickSettleDelay
-	promise promise
-	code    diagnose.Code // of the headline; "": no problem
-	subject bucketSubject // of the headline; 0: the fault affects both machines
-	named   string        // a text that the problems of a status must have; "": all is well everywhere
-	alerts  bool          // the leader exports that the bucket is in trouble
-	also    []nextLoss    // what the full size tries besides the loss of the primary's machine
-	stamps  bool          // only a write shows the fault, so stamps come more often
-	slower  time.Duration // is added to takeoverTimeout
+	name        string
+	inject      func(c *cluster, primary, standby sharedMachine)
+	settle      time.Duration // 0: quickSettleDelay
+	promise     promise
+	code        diagnose.Code // of the headline; "": no problem
+	subject     bucketSubject // of the headline; 0: the fault affects both machines
+	named       string        // a text that the problems of a status must have; "": all is well everywhere
+	alerts      bool          // the leader exports that the bucket is in trouble
+	also        []nextLoss    // what the full size tries besides the loss of the primary's machine
+	generations bool          // only a write shows the fault, so stamps come more often
+	slower      time.Duration // is added to takeoverTimeout
 }
 
 // TestPredictionsWithABucket is [TestPredictions] for two machines and a bucket. After the status was taken, it cuts the
@@ -80,7 +80,7 @@ func TestPredictionsWithABucket(t *testing.T) {
 			fault.also = []nextLoss{standbyMachine, primaryProcess}
 		}
 		o := twoMachines()
-		if fault.stamps {
+		if fault.generations {
 			o.monitor = oftenStamped
 		}
 		for column, loss := range append([]nextLoss{primaryMachine}, fault.also...) {
@@ -119,7 +119,7 @@ func bucketFaults() []bucketFault {
 			inject: func(c *cluster, p, _ machine) { c.loseMachineOf(p) },
 		},
 		{
-			name: "disk hangs", promise: noFailover, named: "disk", stamps: true, settle: stallNoticed, alerts: true,
+			name: "disk hangs", promise: noFailover, named: "disk", generations: true, settle: stallNoticed, alerts: true,
 			code: diagnose.DiskSlow, subject: primaryNode,
 			inject: func(c *cluster, p, _ machine) {
 				c.stallDisk(p.node)
@@ -238,11 +238,11 @@ func bucketFaults() []bucketFault {
 			},
 		},
 		{
-			name: "writes get no answer", promise: limitedFailover, named: untested, alerts: true, stamps: true,
+			name: "writes get no answer", promise: limitedFailover, named: untested, alerts: true, generations: true,
 			code:   diagnose.WitnessUnusable,
 			settle: 40 * time.Second, // It has room for a stamp, a share, and the test of one monitor after the other.
 			inject: func(c *cluster, _, _ machine) {
-				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, LosesAnswers: true})
+				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, LosesResponses: true})
 			},
 		},
 		{
@@ -301,7 +301,7 @@ func (c *cluster) tryBucketPrediction(fault bucketFault, withLeader bool, loss n
 	says := func(p prediction) bool { return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.named) }
 	require.True(c.t, slices.ContainsFunc(all, says), "no status says %q: %v", fault.named, all)
 	for _, p := range all {
-		require.Equal(c.t, fault.named == "", p.health.Code == health.Well, "%v", p)
+		require.Equal(c.t, fault.named == "", p.health.Code == health.Healthy, "%v", p)
 		require.Equal(c.t, fault.named == "", p.allWell, "%v", p)
 		c.checkServedAsPredicted(p, true)
 	}
@@ -319,7 +319,7 @@ func (c *cluster) tryBucketPrediction(fault bucketFault, withLeader bool, loss n
 }
 
 // checkBucketMetrics checks the series of the alerts at the leading monitor, if there is one.
-func (c *cluster) checkBucketMetrics(inTrouble bool) {
+func (c *cluster) checkBucketMetrics(inFault bool) {
 	var text string
 	for _, name := range c.monitorNames() {
 		a := c.http.sendWithin(time.Millisecond, http.MethodGet, monitorAt(name)+"/metrics", "")
@@ -327,14 +327,14 @@ func (c *cluster) checkBucketMetrics(inTrouble bool) {
 			text = string(a.body)
 		}
 	}
-	require.Equal(c.t, inTrouble, strings.Contains(text, "\nunderstudy_bucket_trouble 1\n"), "the alert for the bucket")
+	require.Equal(c.t, inFault, strings.Contains(text, "\nunderstudy_bucket_trouble 1\n"), "the alert for the bucket")
 	require.NotContains(c.t, text, `monitor="`+bucketName+`"`)
 }
 
 // checkSameFailover requires that the explanation and the status of the map alone agree with the cluster's status.
 func (c *cluster) checkSameFailover(p prediction) {
 	var explained wire.Explain
-	var alone wire.MapView
+	var alone wire.MapStatus
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+"/v1/explain", "").body, &explained))
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+wire.PathMaps+"/default", "").body, &alone))
 	require.Equal(c.t, p.status.Maps[0].Failover, alone.Failover)

@@ -93,7 +93,7 @@ func predictedFaults() []predictedFault {
 		quick("empty disk", atNodes, whileDown((*cluster).wipe)),
 		quick("old copy", atNodes, (*cluster).returnFromBackup),
 		quick("file lost", atNodes, whileDown((*cluster).loseLastFile)),
-		quick("journal damaged", atNodes, whileDown(func(c *cluster, n string) { c.damage(n, protocol.DefaultMap) })),
+		quick("journal damaged", atNodes, whileDown(func(c *cluster, n string) { c.corruption(n, protocol.DefaultMap) })),
 		quick("last record corrupt", atNodes, whileDown((*cluster).corruptLastRecord)),
 		named("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
 			shows(atStandby, diagnose.JournalRepairing),
@@ -108,12 +108,12 @@ func predictedFaults() []predictedFault {
 		named("directory renamed", atMonitors, (*cluster).takeAwayFromMonitor, monitorProbeDelay, "was deleted").
 			shows(atMonitors, diagnose.DiskFailed),
 		quick("registry is an old copy", once, oldRegistry(0)).shows(once, diagnose.FailoverUnavailable),
-		quick("registry is an old copy, after many starts", atOnlyMonitor, oldRegistry(registry.MaxStamps+2)).
+		quick("registry is an old copy, after many starts", atOnlyMonitor, oldRegistry(registry.MaxGenerations+2)).
 			shows(once, diagnose.FailoverUnavailable),
-		quick("beside an empty standby", atFollower, emptied((*cluster).standbys)),
-		quick("beside an empty primary", atFollower, emptied((*cluster).thePrimary)),
-		quick("beside empty nodes only", atFollower, emptied(func(c *cluster) []string { return c.mapView().InSync })).
-			showsAny(atFollower, diagnose.NodeDataMissing),
+		quick("beside an empty standby", atAsyncStandby, emptied((*cluster).standbys)),
+		quick("beside an empty primary", atAsyncStandby, emptied((*cluster).thePrimary)),
+		quick("beside empty nodes only", atAsyncStandby, emptied(func(c *cluster) []string { return c.mapStatus().InSync })).
+			showsAny(atAsyncStandby, diagnose.NodeDataMissing),
 
 		// Disks.
 		named("read-only", atNodes|atSpare, (*cluster).makeReadOnlyAndProbe, quickSettleDelay, syscall.EROFS.Error()).
@@ -261,7 +261,7 @@ func everyOf(names func(*cluster) []string, fault func(*cluster, string)) func(*
 }
 
 func (c *cluster) processes() []string  { return slices.Concat(c.names(), c.monitorNames()) }
-func (c *cluster) thePrimary() []string { return []string{c.mapView().Primary} }
+func (c *cluster) thePrimary() []string { return []string{c.mapStatus().Primary} }
 
 func (c *cluster) crashProcess(name string) {
 	if c.nodes[name] == nil {
@@ -280,7 +280,7 @@ func (c *cluster) moveFromDeadMachine(name string) {
 func (c *cluster) moveAndStartBoth(name string) {
 	whileDown(func(c *cluster, name string) { c.moveAway(name, elsewhere) })(c, name)
 	time.Sleep(time.Second)
-	c.startStranger(name)
+	c.startAnonymous(name)
 }
 
 // moveAllMonitors gives all monitors new addresses, which the nodes do not know.
@@ -450,12 +450,12 @@ func (c *cluster) startNewMonitor() {
 	time.Sleep(2 * time.Second) // The others have a leader, and the new one has met them.
 }
 
-func (c *cluster) orderAtLeader(method, path, body string) answer {
+func (c *cluster) orderAtLeader(method, path, body string) response {
 	return c.http.send(method, monitorAt(c.leader())+path, body)
 }
 
-// anotherFollower returns a monitor that does not lead, and is not the named one.
-func (c *cluster) anotherFollower(name string) string {
+// anotherAsyncStandby returns a monitor that does not lead, and is not the named one.
+func (c *cluster) anotherAsyncStandby(name string) string {
 	return slices.DeleteFunc(c.followers(), func(n string) bool { return n == name })[0]
 }
 
@@ -465,7 +465,7 @@ func (c *cluster) missReplacement(name string) {
 	c.stopMonitorOf(name)
 	c.startNewMonitor()
 	c.orderAtLeader(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor))
-	c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+c.anotherFollower(name), "")
+	c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+c.anotherAsyncStandby(name), "")
 	c.crashMonitorOf(c.leader())
 	c.startMonitorOf(name)
 }
@@ -477,5 +477,5 @@ func (c *cluster) replaceAndLoseAnother(name string) {
 	require.Empty(c.t, c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "").code())
 	require.Empty(c.t, c.orderAtLeader(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor)).code())
 	c.waitReady(newMonitor)
-	c.crashMonitorOf(c.anotherFollower(name))
+	c.crashMonitorOf(c.anotherAsyncStandby(name))
 }

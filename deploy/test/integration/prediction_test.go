@@ -90,12 +90,12 @@ const (
 	atPrimary processKinds = 1 << iota
 	atStandby
 	atSpare
-	atFollower
+	atAsyncStandby
 	atOnlyMonitor
 	atLeader // of three monitors
 	atOtherMonitor
 
-	atNodes    = atPrimary | atStandby | atFollower // those with a copy
+	atNodes    = atPrimary | atStandby | atAsyncStandby // those with a copy
 	atThree    = atLeader | atOtherMonitor
 	atMonitors = atOnlyMonitor | atThree
 	atAll      = atNodes | atMonitors
@@ -113,17 +113,17 @@ type place struct {
 
 // placesByKind returns the places for each kind of process.
 func placesByKind() [][]place {
-	primary := func(c *cluster) string { return c.mapView().Primary }
+	primary := func(c *cluster) string { return c.mapStatus().Primary }
 	standby := func(c *cluster) string { return c.allMaps()[protocol.DefaultMapName].Failover.Candidate }
-	spare := func(c *cluster) string { return c.mapView().Spares[0] }
-	follower := func(c *cluster) string {
-		c.addFollower(far, farLink)
+	spare := func(c *cluster) string { return c.mapStatus().Spares[0] }
+	asyncStandby := func(c *cluster) string {
+		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
 		return far
 	}
 	shape := func(nodes, copies, monitors int) clusterOptions {
 		return clusterOptions{nodes: nodes, copies: copies, monitors: monitors, node: func(name string, o *appnode.Options) {
-			o.Follower = name == far
+			o.Async = name == far
 		}}
 	}
 	return [][]place{
@@ -138,8 +138,8 @@ func placesByKind() [][]place {
 		},
 		{{"spare", atSpare, shape(3, 2, 1), spare}},
 		{
-			{"follower", atFollower, shape(2, 2, 1), follower},
-			{"follower with three monitors", atFollower, shape(2, 2, 3), follower},
+			{"follower", atAsyncStandby, shape(2, 2, 1), asyncStandby},
+			{"follower with three monitors", atAsyncStandby, shape(2, 2, 3), asyncStandby},
 		},
 		{{"only monitor", atOnlyMonitor, shape(2, 2, 1), (*cluster).leader}},
 		{{"leading monitor", atLeader, shape(2, 2, 3), (*cluster).leader}},
@@ -182,7 +182,7 @@ func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 		require.True(c.t, slices.ContainsFunc(all, names), "no status says %q: %v", fault.named, all)
 	}
 	for _, p := range all {
-		require.False(c.t, fault.unwell && p.health.Code == health.Well, "%v", p)
+		require.False(c.t, fault.unwell && p.health.Code == health.Healthy, "%v", p)
 		c.checkServedAsPredicted(p, busy)
 	}
 	c.checkAddress(all)
@@ -237,25 +237,25 @@ func (c *cluster) anyAddress() string {
 // meanwhile, as it does for a standby behind a slow link. The first answers are then about the past, so it asks again.
 func (c *cluster) predictions() []prediction {
 	for range 3 {
-		before := c.newestVersion()
+		before := c.latestVersion()
 		all := c.askForPredictions()
-		if c.newestVersion() == before {
+		if c.latestVersion() == before {
 			return all
 		}
 	}
 	return c.askForPredictions()
 }
 
-// newestVersion returns the highest version of the default map's record among the processes that answer at once.
-func (c *cluster) newestVersion() (newest protocol.Version) {
+// latestVersion returns the highest version of the default map's record among the processes that answer at once.
+func (c *cluster) latestVersion() (latest protocol.Version) {
 	for _, at := range c.addresses() {
 		var status wire.Cluster
 		a := c.http.sendWithin(time.Millisecond, http.MethodGet, at+wire.PathCluster, "")
 		if a.code() == "" && json.Unmarshal(a.body, &status) == nil && len(status.Maps) > 0 {
-			newest = max(newest, status.Maps[0].Version)
+			latest = max(latest, status.Maps[0].Version)
 		}
 	}
-	return newest
+	return latest
 }
 
 // askForPredictions asks all processes at the same time.
@@ -273,15 +273,15 @@ func (c *cluster) askForPredictions() []prediction {
 
 // predictionAt sends the requests of understudy health to one process. It returns the zero value if there is no answer.
 func (c *cluster) predictionAt(at string) prediction {
-	get := func(path string) answer { return c.http.sendWithin(5*time.Second, http.MethodGet, at+path, "") }
-	var read, ready answer
+	get := func(path string) response { return c.http.sendWithin(5*time.Second, http.MethodGet, at+path, "") }
+	var read, ready response
 	var asking sync.WaitGroup
 	asking.Go(func() { read = get("/health") })
 	asking.Go(func() { ready = get("/readyz") })
-	answered := get(wire.PathCluster)
+	responded := get(wire.PathCluster)
 	asking.Wait()
 	var status wire.Cluster
-	if answered.code() != "" || ready.err != nil || json.Unmarshal(answered.body, &status) != nil {
+	if responded.code() != "" || ready.err != nil || json.Unmarshal(responded.body, &status) != nil {
 		return prediction{}
 	}
 	var self health.Process
@@ -292,7 +292,7 @@ func (c *cluster) predictionAt(at string) prediction {
 	if read.code() != "" {
 		readErr = read.failure()
 	}
-	view := uiserver.NewView(at, status, uiserver.AllRights())
+	view := uiserver.NewStatus(at, status, uiserver.AllPermissions())
 	var printed strings.Builder
 	_ = health.WriteStatus(&printed, status) // A write to memory does not fail.
 	p := prediction{
@@ -309,7 +309,7 @@ func (c *cluster) predictionAt(at string) prediction {
 
 // checkServedAsPredicted compares a prediction with what a client of the same process gets. It writes only if mayWrite.
 func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
-	if p.health.Code == health.Well {
+	if p.health.Code == health.Healthy {
 		require.NotEmpty(c.t, p.candidate, "%v", p)
 	}
 	if !p.allWell && !p.readable {
@@ -367,7 +367,7 @@ func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
 // checkAddress requires that a new client is served at the virtual address, if there is one, and a process has said
 // that all is well.
 func (c *cluster) checkAddress(all []prediction) {
-	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.allWell || p.health.Code == health.Well }) {
+	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.allWell || p.health.Code == health.Healthy }) {
 		a := virtual{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, virtualAt+"/v1/kv/before", "")
 		require.Empty(c.t, a.code(), "the virtual address is not served, and %v", all)
 	}

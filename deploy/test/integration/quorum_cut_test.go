@@ -18,7 +18,7 @@ func TestMonitorsCutFromAllNodes(t *testing.T) {
 	for _, first := range []string{"app1", "app2", "app3"} {
 		try(first+" is heard first", func(t *testing.T) {
 			inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-				before := c.mapView()
+				before := c.mapStatus()
 				c.aloneWithEachOther(c.monitorNames()...)
 				for i := range 30 {
 					require.Empty(t, c.put(address(before.Primary), fmt.Sprintf("direct-%d", i), "v"))
@@ -31,7 +31,7 @@ func TestMonitorsCutFromAllNodes(t *testing.T) {
 				c.net.HealAll()
 				time.Sleep(2 * time.Second)
 				c.finish()
-				require.Equal(t, before, c.mapView())
+				require.Equal(t, before, c.mapStatus())
 			})
 		})
 	}
@@ -61,11 +61,11 @@ func TestLeaderCutFromAllNodes(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
-		require.EqualValues(t, 1, c.mapView().Epoch, "nothing failed over")
+		require.EqualValues(t, 1, c.mapStatus().Epoch, "nothing failed over")
 		c.net.HealAll()
 		c.waitWell()
 		c.finish()
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
@@ -79,11 +79,11 @@ func TestMonitorsStartOrWakeOnARunningCluster(t *testing.T) {
 		for _, how := range []string{"crash", "freeze"} {
 			try(how+" for "+away.String(), func(t *testing.T) {
 				inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-					before := c.mapView()
+					before := c.mapStatus()
 					for _, names := range [][]string{c.monitorNames(), c.followers(), {c.leader()}} {
 						c.away(how, away, names...)
 						c.waitWell()
-						require.Equal(t, before, c.mapView())
+						require.Equal(t, before, c.mapStatus())
 					}
 					c.mustPut("after", "v")
 					c.finish()

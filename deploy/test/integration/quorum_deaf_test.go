@@ -24,7 +24,7 @@ func TestDeafLeader(t *testing.T) {
 		c.net.CutBoth(leader, primary)
 		time.Sleep(5 * time.Second)
 		require.NotEqual(t, leader, c.leader())
-		require.EqualValues(t, 1, c.mapView().Epoch, "nothing failed over")
+		require.EqualValues(t, 1, c.mapStatus().Epoch, "nothing failed over")
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 		require.True(t, slices.ContainsFunc(c.past(), func(e registry.HistoryEvent) bool { return e.Kind == "leader-deaf" && e.Node == primary }))
@@ -50,6 +50,6 @@ func TestPrimaryThatNobodyHears(t *testing.T) {
 		require.Equal(t, leader, c.leader())
 		c.start(primary)
 		c.finish()
-		require.EqualValues(t, 2, c.mapView().Epoch)
+		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }

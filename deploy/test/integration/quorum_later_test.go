@@ -110,24 +110,24 @@ func TestMonitorsJoinAndLeave(t *testing.T) {
 	o := threeMonitors()
 	o.secret = true
 	inBubble(t, o, func(t *testing.T, c *cluster) {
-		order := func(method, at, path, body string) answer {
+		order := func(method, at, path, body string) response {
 			return c.http.send(method, monitorAt(at)+path, body)
 		}
-		follower := c.followers()[0]
-		a := order(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
+		asyncStandby := c.followers()[0]
+		a := order(http.MethodPost, asyncStandby, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
 		require.Equal(t, problem.BadRequest, a.code(), "it does not run yet")
 		c.startMonitorOf("m4")
 		defer c.stopMonitorOf("m4")
 		time.Sleep(2 * time.Second)
 		require.False(t, c.ready("m4"), "nobody has asked for it")
 		l := c.startLoad("load", 2)
-		a = order(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
+		a = order(http.MethodPost, asyncStandby, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
 		require.Empty(t, a.code(), string(a.body))
 		c.waitReady("m4")
 		require.Len(t, c.http.clusterAt(monitorAt("m4")).Monitors, 4)
 
 		leader := c.leader()
-		a = order(http.MethodDelete, follower, wire.PathMonitors+"/"+leader, "")
+		a = order(http.MethodDelete, asyncStandby, wire.PathMonitors+"/"+leader, "")
 		require.Empty(t, a.code(), string(a.body))
 		time.Sleep(5 * time.Second)
 		require.False(t, c.ready(leader))
@@ -138,7 +138,7 @@ func TestMonitorsJoinAndLeave(t *testing.T) {
 				require.NotEqual(t, leader, view.Leader)
 			}
 		}
-		require.Equal(t, problem.NotFound, order(http.MethodDelete, follower, wire.PathMonitors+"/m9", "").code())
+		require.Equal(t, problem.NotFound, order(http.MethodDelete, asyncStandby, wire.PathMonitors+"/m9", "").code())
 		l.stop()
 	})
 }
@@ -147,13 +147,13 @@ func TestMonitorsJoinAndLeave(t *testing.T) {
 func TestMonitorThatIsNeededStays(t *testing.T) {
 	t.Parallel()
 	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		followers := c.followers()
-		c.crashMonitorOf(followers[0])
-		a := c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+followers[1], "")
+		asyncStandbys := c.followers()
+		c.crashMonitorOf(asyncStandbys[0])
+		a := c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+asyncStandbys[1], "")
 		require.Equal(t, problem.WouldLoseData, a.code())
-		a = c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+followers[0], "")
+		a = c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+asyncStandbys[0], "")
 		require.Empty(t, a.code(), string(a.body))
-		c.startMonitorOf(followers[0])
+		c.startMonitorOf(asyncStandbys[0])
 		c.finish()
 	})
 }
@@ -191,7 +191,7 @@ func TestNoMajority(t *testing.T) {
 				c.startMonitorOf(name)
 			}
 		}
-		c.eventually("the third takes over", func() bool { return c.mapView().Serving })
+		c.eventually("the third takes over", func() bool { return c.mapStatus().Serving })
 		c.start(primary)
 		c.start(standby)
 		c.finish()
@@ -222,14 +222,14 @@ func TestLeaderAloneWithThePrimary(t *testing.T) {
 		})
 		t.Logf("pause %s", pause)
 		require.Less(t, pause, 1500*time.Millisecond)
-		require.EqualValues(t, 2, c.mapView().Epoch)
+		require.EqualValues(t, 2, c.mapStatus().Epoch)
 		c.net.HealBoth(leader, clientHost)
 		cut := c.http.clusterAt(monitorAt(leader))
 		require.Empty(t, cut.Leader)
 		require.EqualValues(t, 1, cut.Maps[0].Epoch, "the minority changes nothing")
 		c.net.HealAll()
 		c.finish()
-		require.EqualValues(t, 2, c.mapView().Epoch)
+		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }
 
@@ -251,7 +251,7 @@ func TestFrozenLeaderWakes(t *testing.T) {
 			require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 			c.waitReady(c.monitorNames()...)
 			c.finish()
-			require.EqualValues(t, 1, c.mapView().Epoch)
+			require.EqualValues(t, 1, c.mapStatus().Epoch)
 		})
 	}
 }
@@ -275,7 +275,7 @@ func TestLeaderDiesInFailover(t *testing.T) {
 				c.crashMonitorOf(leader)
 				c.mustPut("after", "v")
 				c.eventually("it is known who leads", func() bool { return c.leader() != "" })
-				require.EqualValues(t, 2, c.mapView().Epoch)
+				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.startMonitorOf(leader)
 				c.start(primary)
 				c.finish()
@@ -331,16 +331,16 @@ func TestTwoOperatorsAtTwoMonitors(t *testing.T) {
 				c.net.SetLink(primary, name, memnet.Link{Delay: 5 * time.Millisecond})
 			}
 		}
-		answers := make(chan answer, 2) // with these links, no switchover is over before the other order arrives
+		responses := make(chan response, 2) // with these links, no switchover is over before the other order arrives
 		for i, via := range c.followers() {
 			go func() {
-				answers <- c.http.send(http.MethodPost, monitorAt(via)+"/v1/switchover", fmt.Sprintf(`{"to":%q}`, others[i]))
+				responses <- c.http.send(http.MethodPost, monitorAt(via)+"/v1/switchover", fmt.Sprintf(`{"to":%q}`, others[i]))
 			}()
 		}
-		a, b := <-answers, <-answers
+		a, b := <-responses, <-responses
 		codes := []problem.Code{a.code(), b.code()}
 		require.ElementsMatch(t, []problem.Code{"", problem.StaleVersion}, codes, "%s %s", a.body, b.body)
 		c.finish()
-		require.EqualValues(t, 2, c.mapView().Epoch)
+		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }

@@ -32,7 +32,7 @@ func (c *cluster) onlyForward() (end func() int) {
 				looks.Add(1)
 				if hb.UUID == last.UUID {
 					was, now := last.Maps[0], hb.Maps[0]
-					if now.Epoch < was.Epoch || (hb.Boot == last.Boot && now.Version < was.Version) {
+					if now.Epoch < was.Epoch || (hb.Incarnation == last.Incarnation && now.Version < was.Version) {
 						c.t.Errorf("%s went back from epoch %d, version %d to epoch %d, version %d", name, was.Epoch, was.Version, now.Epoch, now.Version)
 						return
 					}
@@ -87,7 +87,7 @@ func TestAnOldAnswerOfAFormerLeader(t *testing.T) {
 				l.stop()
 				require.Greater(t, looked(), 100)
 				c.finish()
-				require.EqualValues(t, 2, c.mapView().Epoch)
+				require.EqualValues(t, 2, c.mapStatus().Epoch)
 			})
 		})
 	}

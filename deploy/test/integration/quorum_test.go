@@ -49,7 +49,7 @@ func TestLeaderDies(t *testing.T) {
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 		c.startMonitorOf(leader)
 		c.finish()
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
@@ -75,7 +75,7 @@ func TestLeaderAndPrimaryDie(t *testing.T) {
 			c.startMonitorOf(leader)
 			c.start(primary)
 			c.finish()
-			require.EqualValues(t, 2, c.mapView().Epoch)
+			require.EqualValues(t, 2, c.mapStatus().Epoch)
 		})
 	}
 }

@@ -132,7 +132,7 @@ func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
 	inBubble(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
 		ctx := t.Context()
 		c.createMap("orders")
-		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
+		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
 		lib, err := understudy.Open(understudy.Options{
 			Monitors: c.monitorAddresses(), Dial: c.net.Host("shop").Dial, User: "ann", Password: ann.password, CAFile: c.caFile(),
 		})
@@ -140,7 +140,7 @@ func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
 		defer lib.Close()
 		orders, err := lib.Map(ctx, "orders")
 		require.NoError(t, err)
-		refused := func(what string, err error) {
+		rejected := func(what string, err error) {
 			t.Helper()
 			require.Error(t, err, what)
 			require.Zero(t, c.counted(monitorAddress).Failed, what)
@@ -150,17 +150,17 @@ func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
 			}
 		}
 		_, err = lib.Get(ctx, "k")
-		refused("no right for the map", err)
+		rejected("no right for the map", err)
 		_, err = orders.Put(ctx, "k", nil, understudy.IfPresent())
-		refused("a condition", err)
+		rejected("a condition", err)
 		over, cancel := context.WithTimeout(ctx, -time.Second)
 		defer cancel()
 		_, err = orders.Put(over, "k", nil)
-		refused("a deadline in the past", err)
+		rejected("a deadline in the past", err)
 		c.dropMap("orders")
 		time.Sleep(time.Second)
 		_, err = orders.Get(ctx, "k")
-		refused("a dropped map", err)
+		rejected("a dropped map", err)
 	})
 }
 

@@ -56,20 +56,20 @@ func TestBothDataMachinesAreLost(t *testing.T) {
 		c.plainLinks()
 		a := c.archivist()
 		c.createMap("dropped")
-		c.addUser(wire.UserOrder{Name: "removed", Can: "read"})
+		c.addUser(wire.UserRequest{Name: "removed", Can: "read"})
 		file := a.savedAndWritten()
-		a.refuses(file, forced(), "this restore has none")
+		a.rejects(file, forced(), "this restore has none")
 		c.dropMap("dropped")
 		c.createMap("later")
 		c.mustOrder(http.MethodDelete, wire.PathUsers+"/removed", "")
 		c.mustOrder(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
-		shop := c.addUser(wire.UserOrder{Name: "shop", Can: "write", Map: "orders"})
+		shop := c.addUser(wire.UserRequest{Name: "shop", Can: "write", Map: "orders"})
 		c.replaceMachines("app1", "app2")
 
 		for _, to := range []backup.Target{{}, {Replace: true}, replaceDefault} {
-			a.refuses(file, to, "add --force --reason TEXT")
+			a.rejects(file, to, "add --force --reason TEXT")
 		}
-		a.refuses(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add --confirm-stopped (nothing was restored)")
+		a.rejects(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add --confirm-stopped (nothing was restored)")
 		require.False(t, a.isRestoring())
 		notes := a.restoreNotes(file, forced())
 		require.Contains(t, notes, "map later is not in the backup, and is still lost")
@@ -98,7 +98,7 @@ func TestLostNodesReturnAfterARestoreOntoNewNamesAtLevel0(t *testing.T) {
 		c.replaceMachines("app3", "app4")
 		a.restore(file, forced())
 		c.waitMaps("all copies", whole)
-		require.Zero(t, c.http.cluster().Level)
+		require.Zero(t, c.http.cluster().FeatureLevel)
 
 		c.start("app1")
 		c.start("app2")
@@ -113,15 +113,15 @@ func TestLostNodesReturnAfterARestoreOntoNewNamesAtLevel0(t *testing.T) {
 func TestARestoreOfLostMapsPassesNoFollower(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withFollowers(false), func(t *testing.T, c *cluster) {
+	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		a := c.archivist()
-		c.addFollower(far, farLink)
+		c.addAsyncStandby(far, farLink)
 		file := a.savedAndWritten()
 		c.waitFollowing(far)
 		c.replaceMachines("app1", "app2")
-		a.refuses(file, forced(), "the follower far runs, and has a copy of map default")
+		a.rejects(file, forced(), "the follower far runs, and has a copy of map default")
 		c.forceFailover(far)
-		a.refuses(file, forced(), "add --discard far")
+		a.rejects(file, forced(), "add --discard far")
 		require.Contains(t, a.restoreNotes(file, forced(far)), "map default is not lost, and stays as it is")
 		require.Equal(t, "newer", c.read("default", "k"))
 		require.Equal(t, "saved", c.read("orders", "k"))
@@ -139,7 +139,7 @@ func TestARestoreOfLostMapsThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
 				file := a.savedAndWritten()
 				c.replaceMachines("app3")
 				_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), forced())
-				done = err == nil || (returns && c.mapView().Serving)
+				done = err == nil || (returns && c.mapStatus().Serving)
 				want := map[string]string{"default": "saved", "orders": "saved"}
 				for name, m := range c.allMaps() {
 					switch {
@@ -194,8 +194,8 @@ func TestALostMapThatBreaksOffInTheBackupDoesNotPassForRestored(t *testing.T) {
 				require.Contains(t, a.restoreNotes(broken, to), "map orders is not in the backup, and is still lost")
 				require.False(t, c.allMaps()["orders"].Serving)
 			} else {
-				a.refuses(broken, to, "the backup lacks map orders, which has no keys")
-				a.refuses(broken, to, "the backup lacks map orders, which has no keys")
+				a.rejects(broken, to, "the backup lacks map orders, which has no keys")
+				a.rejects(broken, to, "the backup lacks map orders, which has no keys")
 				require.True(t, a.isRestoring())
 				a.servesNoClient("orders")
 			}

@@ -22,13 +22,13 @@ func TestRightsFollowTheNameOfARestoredMap(t *testing.T) {
 		c.createMap("orders")
 		c.createMap("other")
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
-		shop := c.addUser(wire.UserOrder{Name: "shop", Can: "write", Map: "orders"})
-		moved := c.addUser(wire.UserOrder{Name: "moved", Can: "write", Map: "orders"})
+		shop := c.addUser(wire.UserRequest{Name: "shop", Can: "write", Map: "orders"})
+		moved := c.addUser(wire.UserRequest{Name: "moved", Can: "write", Map: "orders"})
 		all, _ := a.save("")
 		one, _ := a.save("orders")
 		c.mustOrder(http.MethodPost, wire.PathUsers, `{"name":"moved","can":"write","map":"other"}`)
 		c.dropMap("other")
-		get := func(l login) answer { return l.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
+		get := func(l login) response { return l.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
 		restore := func(file []byte, replace bool) []string {
 			res, err := a.Restore(t.Context(), bytes.NewReader(file), backup.Target{Map: "orders", Replace: replace})
 			require.NoError(t, err)
@@ -47,10 +47,10 @@ func TestRightsFollowTheNameOfARestoredMap(t *testing.T) {
 		require.Equal(t, "saved", string(get(shop).body))
 
 		// The drop has left the history.
-		order := a.Order
-		a.Order = func(ctx context.Context, method, path string, message, answer any) error {
-			err := order(ctx, method, path, message, answer)
-			if inventory, ok := answer.(*wire.Inventory); ok && err == nil {
+		order := a.Request
+		a.Request = func(ctx context.Context, method, path string, message, response any) error {
+			err := order(ctx, method, path, message, response)
+			if inventory, ok := response.(*wire.Inventory); ok && err == nil {
 				inventory.Restore.Orphans["shop"] = ""
 			}
 			return err

@@ -26,18 +26,18 @@ func TestTheRestoreOfAClusterCanBeRepeatedAfterItHasReplacedKeys(t *testing.T) {
 		c.dropMap("orders")
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "former"})
 		killed := a.Cluster
-		killed.Order = func(ctx context.Context, method, path string, message, answer any) error {
+		killed.Request = func(ctx context.Context, method, path string, message, response any) error {
 			if method == http.MethodPut {
 				return errKilled
 			}
-			return a.Order(ctx, method, path, message, answer)
+			return a.Request(ctx, method, path, message, response)
 		}
 		_, err := killed.Restore(t.Context(), bytes.NewReader(file), all)
 		require.ErrorContains(t, err, "To finish the restore, repeat the command")
 		a.restore(file, all)
 		require.Equal(t, "saved", c.read("orders", "k"))
 		require.Equal(t, "former", c.read("default-old-1", "k"))
-		a.refuses(file, all, "the cluster is not empty")
+		a.rejects(file, all, "the cluster is not empty")
 	})
 }
 
@@ -83,9 +83,9 @@ func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
 				s, end := a.Primary(id)
 				return interrupted{s, before}, end
 			}
-			first.Order = func(ctx context.Context, method, path string, message, answer any) error {
+			first.Request = func(ctx context.Context, method, path string, message, response any) error {
 				before()
-				return a.Order(ctx, method, path, message, answer)
+				return a.Request(ctx, method, path, message, response)
 			}
 			left = steps
 			restore(first, "first")

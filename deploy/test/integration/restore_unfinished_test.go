@@ -23,7 +23,7 @@ func (a *archivist) servesNoClient(name string) {
 	t.Helper()
 	s, end := a.Primary(id)
 	defer end()
-	refuses := func(what string, ask func(context.Context) error) {
+	rejects := func(what string, ask func(context.Context) error) {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		err := ask(ctx)
@@ -31,12 +31,12 @@ func (a *archivist) servesNoClient(name string) {
 		require.NotEqual(t, problem.BadRequest, problem.CodeOf(err), "%v", err)
 	}
 	for _, level := range []kv.Level{kv.Linearizable, kv.Stale} {
-		refuses("a read", func(ctx context.Context) error {
+		rejects("a read", func(ctx context.Context) error {
 			_, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "k", Level: level})
 			return err
 		})
 	}
-	refuses("a write", func(ctx context.Context) error {
+	rejects("a write", func(ctx context.Context) error {
 		_, err := s.Txn(ctx, &kv.Txn{Map: id, Then: []kv.Op{{Kind: kv.OpPut, Key: "lock"}}})
 		return err
 	})
@@ -74,11 +74,11 @@ func TestALostMapServesNoClientUntilItIsRestored(t *testing.T) {
 func (a *archivist) interruptAt(mapName string, file []byte, to backup.Target) {
 	a.c.t.Helper()
 	killed, dead := a.Cluster, false
-	killed.Order = func(ctx context.Context, method, path string, message, answer any) error {
+	killed.Request = func(ctx context.Context, method, path string, message, response any) error {
 		if dead {
 			return errKilled
 		}
-		return a.Order(ctx, method, path, message, answer)
+		return a.Request(ctx, method, path, message, response)
 	}
 	left := 1000
 	killed.Primary = func(id protocol.MapID) (kv.Service, func()) {
@@ -94,12 +94,12 @@ func (a *archivist) interruptAt(mapName string, file []byte, to backup.Target) {
 	require.ErrorIs(a.c.t, err, errKilled)
 }
 
-func (c *cluster) replaceMonitorAndAdopt() {
+func (c *cluster) replaceMonitorAndRebuild() {
 	c.crashMonitor()
 	c.wipeMonitor(monitorName)
 	c.startMonitor()
 	time.Sleep(3 * time.Second)
-	c.adopted("", false)
+	c.rebuilt("", false)
 	c.waitMaps("all copies", whole)
 }
 
@@ -117,7 +117,7 @@ func TestARestoreStaysUnfinishedAfterAnAdoption(t *testing.T) {
 				a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
 			}
 			a.interruptAt("orders", file, to)
-			c.replaceMonitorAndAdopt()
+			c.replaceMonitorAndRebuild()
 			require.True(t, a.isRestoring())
 			a.servesNoClient("orders")
 			a.restore(file, to)

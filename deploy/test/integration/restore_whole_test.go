@@ -19,7 +19,7 @@ import (
 // isRestoring reports whether the status says that a restore of the cluster is not finished. Then no backup succeeds.
 func (a *archivist) isRestoring() bool {
 	a.c.t.Helper()
-	v := uiserver.NewView(monitorName, a.c.http.cluster(), uiserver.AllRights())
+	v := uiserver.NewStatus(monitorName, a.c.http.cluster(), uiserver.AllPermissions())
 	if _, ok := a.c.allMaps()[wire.ProgressMap]; !ok {
 		require.NotContains(a.c.t, v.Summary, "restore")
 		return false
@@ -49,7 +49,7 @@ func TestTheRestoreOfAClusterIsWholeOrTheStatusSaysSo(t *testing.T) {
 		a := c.archivist()
 		c.createMap("orders")
 		a.putAll("saved", "default", "orders")
-		c.addUser(wire.UserOrder{Name: "shop", Can: "write", Map: "orders"})
+		c.addUser(wire.UserRequest{Name: "shop", Can: "write", Map: "orders"})
 		file, _ = a.save("")
 	})
 	for steps, done := 0, false; !done && !t.Failed(); steps++ {
@@ -87,16 +87,16 @@ func TestAnUnfinishedRestoreStaysInTheStatus(t *testing.T) {
 		a := c.archivist()
 		a.putAll("saved", "default")
 		file, _ := a.save("")
-		a.refuses(file, backup.Target{}, "the map has keys")
+		a.rejects(file, backup.Target{}, "the map has keys")
 		require.False(t, a.isRestoring())
 
 		a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
 		failing := a.Cluster
-		failing.Order = func(ctx context.Context, method, path string, message, answer any) error {
+		failing.Request = func(ctx context.Context, method, path string, message, response any) error {
 			if end, ok := message.(wire.EndRestore); ok && !end.Abort {
 				return errKilled
 			}
-			return a.Order(ctx, method, path, message, answer)
+			return a.Request(ctx, method, path, message, response)
 		}
 		for range 2 {
 			_, err := failing.Restore(t.Context(), bytes.NewReader(file), backup.Target{})

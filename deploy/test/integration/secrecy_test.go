@@ -21,9 +21,9 @@ func TestNoProcessRevealsOtherMaps(t *testing.T) {
 	inBubble(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.createMap("payroll")
-		guest := c.addUser(wire.UserOrder{Name: "guest", Can: "read", Map: "orders"})
-		stranger := guest
-		stranger.password = "wrong"
+		guest := c.addUser(wire.UserRequest{Name: "guest", Can: "read", Map: "orders"})
+		anonymous := guest
+		anonymous.password = "wrong"
 		time.Sleep(soon)
 		seen := func(u login, at, path, name string) string {
 			a := u.ask(http.MethodGet, at+strings.ReplaceAll(path, "NAME", name), "")
@@ -35,7 +35,7 @@ func TestNoProcessRevealsOtherMaps(t *testing.T) {
 				"/v1/maps/NAME", "/v1/maps/NAME/state", "/v1/maps/NAME/kv/k", "/v1/maps/NAME/watch", "/v1/backup/maps/NAME",
 				"/primary?map=NAME", "/standby?map=NAME", "/read-only?map=NAME", webui.PathData + "?map=NAME",
 			} {
-				for _, u := range []login{guest, stranger} {
+				for _, u := range []login{guest, anonymous} {
 					require.Equal(t, seen(u, at, path, "nothing"), seen(u, at, path, "payroll"), at+path)
 				}
 			}
@@ -46,8 +46,8 @@ func TestNoProcessRevealsOtherMaps(t *testing.T) {
 		node := address("app1")
 		require.Equal(t, "2001", seen(guest, node, "/read-only?map=NAME", "orders"), "the status and the epoch")
 		require.Equal(t, "200", seen(guest, node, "/read-only?map=NAME", "default"), "no epoch without the right")
-		require.Equal(t, "200", seen(stranger, node, "/read-only?map=NAME", "default"))
-		require.Equal(t, "401", seen(stranger, node, "/read-only?map=NAME", "orders"))
+		require.Equal(t, "200", seen(anonymous, node, "/read-only?map=NAME", "default"))
+		require.Equal(t, "401", seen(anonymous, node, "/read-only?map=NAME", "orders"))
 	})
 }
 
@@ -55,7 +55,7 @@ func TestTheReportsOfAUserAreShownApart(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
-		guest := c.addUser(wire.UserOrder{Name: "guest", Can: "read"})
+		guest := c.addUser(wire.UserRequest{Name: "guest", Can: "read"})
 		time.Sleep(soon)
 		for _, name := range c.monitorNames() {
 			a := guest.ask(http.MethodPost, monitorAt(name)+wire.PathWaited, `{"failed":1000,"longest_us":300000000}`)

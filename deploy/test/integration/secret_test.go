@@ -94,7 +94,7 @@ func TestTheOldSecretEndsWithoutAFailover(t *testing.T) {
 			c.link(name, monitorName, memnet.Link{Delay: 15 * time.Millisecond})
 		}
 		time.Sleep(3 * time.Second)
-		before, next := c.mapView(), secure.NewLine()
+		before, next := c.mapStatus(), secure.NewLine()
 		for _, lines := range [][]string{{c.secret, next}, {next}} {
 			for _, name := range c.hosts() {
 				c.setSecret(name, lines...)
@@ -102,8 +102,8 @@ func TestTheOldSecretEndsWithoutAFailover(t *testing.T) {
 			time.Sleep(4 * time.Second)
 		}
 		time.Sleep(time.Second)
-		require.Equal(t, before.Epoch, c.mapView().Epoch)
-		require.Equal(t, before.Version, c.mapView().Version, "the standby was always in sync")
+		require.Equal(t, before.Epoch, c.mapStatus().Epoch)
+		require.Equal(t, before.Version, c.mapStatus().Version, "the standby was always in sync")
 	})
 }
 

@@ -27,7 +27,7 @@ func TestJoin_MovesStandby(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
 		small, _, two, token := s.three(setup.Options{})
 		clone := two.withDiskAt("10.0.0.62")
-		clone.refuses(clone.join, setup.Options{}, token, "this machine is a clone")
+		clone.rejects(clone.join, setup.Options{}, token, "this machine is a clone")
 
 		two.powerOff()
 		lost := time.Now()
@@ -85,7 +85,7 @@ func TestJoin_MovesMachineWithWitness(t *testing.T) {
 		two.powerOff()
 		time.Sleep(10 * time.Second)
 		two = two.withDiskAt("10.0.0.52")
-		two.refuses(two.join, setup.Options{}, token, "no longer has the address of its monitor")
+		two.rejects(two.join, setup.Options{}, token, "no longer has the address of its monitor")
 		two.emptyMonitor()
 		require.Contains(t, two.mustJoin(setup.Options{}, two.token()), bothGoOn)
 		two.requireServesAlone(one)
@@ -118,9 +118,9 @@ func TestJoin_NamesMTUIfHandshakeStalls(t *testing.T) {
 		require.NoError(t, err)
 		defer ln.Close()
 		token.Monitors = []string{"10.0.0.3:9000"}
-		one.refuses(one.join, setup.Options{}, token, "MTU")
+		one.rejects(one.join, setup.Options{}, token, "MTU")
 		small.powerOff()
-		one.refuses(one.join, setup.Options{}, token, "does not reach the monitor")
+		one.rejects(one.join, setup.Options{}, token, "does not reach the monitor")
 	})
 }
 
@@ -135,7 +135,7 @@ func TestInit_AdvertiseMovesMonitor(t *testing.T) {
 		require.Equal(t, []string{"db.example:8080"}, small.token().Monitors)
 
 		s.net.Alias("db.example:8080", "10.0.0.3:8080")
-		small.refuses(small.init, setup.Options{Advertise: small.ip}, setup.Token{}, "still running at db.example:8080")
+		small.rejects(small.init, setup.Options{Advertise: small.ip}, setup.Token{}, "still running at db.example:8080")
 		small.controlMonitor("stop")
 		small.mustInit(setup.Options{Advertise: small.ip}, setup.Token{})
 		require.Equal(t, []string{"10.0.0.3:8080"}, small.token().Monitors)
@@ -146,7 +146,7 @@ func TestJoin_ChecksNewAdvertise(t *testing.T) {
 	testsize.FullOnly(t)
 	onSite(t, func(t *testing.T, s *site) {
 		small, _, two, token := s.three(setup.Options{})
-		two.refuses(two.join, setup.Options{Advertise: "10.0.0.99"}, token, "does not respond at 10.0.0.99:8080")
+		two.rejects(two.join, setup.Options{Advertise: "10.0.0.99"}, token, "does not respond at 10.0.0.99:8080")
 		s.net.Alias("two.example:8080", "10.0.0.2:8080")
 		two.mustJoin(setup.Options{Advertise: "two.example"}, token)
 		two.mustJoin(setup.Options{Advertise: two.ip}, token)
@@ -162,6 +162,6 @@ func TestJoin_RejectsCloneOfPartitionedNode(t *testing.T) {
 		s.net.CutBoth(two.ip, one.ip)
 		time.Sleep(5 * time.Second)
 		clone := two.withDiskAt("10.0.0.62")
-		clone.refuses(clone.join, setup.Options{}, token, "this machine is a clone")
+		clone.rejects(clone.join, setup.Options{}, token, "this machine is a clone")
 	})
 }

@@ -104,7 +104,7 @@ func (s *setupMachine) emptyMonitor() {
 
 func TestSetupWithABucket(t *testing.T) {
 	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
-		o.VirtualAddress = virtualIP
+		o.VIP = virtualIP
 		token, none := one.pairWith(two, o), setup.Options{}
 		require.Equal(t, setup.Bucket{URL: siteBucketURL, Key: fakebucket.Key}, token.Bucket)
 		require.Equal(t, []string{"10.0.0.1:8081", "10.0.0.2:8081"}, two.token().Monitors)
@@ -127,14 +127,14 @@ func TestSetupWithABucket(t *testing.T) {
 		require.Contains(t, one.mustInit(o, setup.Token{}), bothGoOn)
 		require.Contains(t, one.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,m1=10.0.0.1:8081\n")
 		o.BucketURL += "2"
-		one.refuses(one.init, o, setup.Token{}, "votes already")
+		one.rejects(one.init, o, setup.Token{}, "votes already")
 		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMonitors+"/vote", nil))
 		require.Contains(t, two.mustInit(o, setup.Token{}), bothGoOn)
 		token = one.token()
 		require.Equal(t, o.BucketURL, token.Bucket.URL)
 
 		third := s.add("third", "10.0.0.3")
-		third.refuses(third.init, none, token, "understudy join replaces a lost machine")
+		third.rejects(third.init, none, token, "understudy join replaces a lost machine")
 		// A machine that returns within a minute keeps its monitor.
 		s.net.Freeze(two.ip)
 		time.Sleep(4 * time.Second)
@@ -150,30 +150,30 @@ func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
 	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
 		wrong, none := o, setup.Options{}
 		wrong.BucketURL = strings.Replace(o.BucketURL, fakebucket.Bucket, "other", 1)
-		one.refuses(one.init, wrong, setup.Token{}, "the bucket cannot be used")
+		one.rejects(one.init, wrong, setup.Token{}, "the bucket cannot be used")
 		s.store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
-		one.refuses(one.init, o, setup.Token{}, "the bucket has failed the test")
+		one.rejects(one.init, o, setup.Token{}, "the bucket has failed the test")
 		s.store.SetFaults(fakebucket.Faults{})
 		require.Zero(t, one.starts)
 		one.fails = failOnce("start understudy-node.service")
-		one.refuses(one.init, o, setup.Token{}, "understudy-node.service does not start")
+		one.rejects(one.init, o, setup.Token{}, "understudy-node.service does not start")
 		token := s.tokenIn(one.mustInit(o, setup.Token{}))
 		require.Equal(t, token, one.token())
 
 		bad := token
 		bad.Bucket.Key = "WRONG\nkey\n"
-		two.refuses(two.join, none, bad, "the bucket cannot be used")
+		two.rejects(two.join, none, bad, "the bucket cannot be used")
 		ln, err := two.Listen(t.Context(), "10.0.0.2:8081")
 		require.NoError(t, err)
-		two.refuses(two.join, none, token, "needs a port too: 10.0.0.2:8081 is in use")
+		two.rejects(two.join, none, token, "needs a port too: 10.0.0.2:8081 is in use")
 		require.NoError(t, ln.Close())
 		require.Zero(t, two.starts)
 		two.fails = failOnce("start " + monitorUnit)
-		two.refuses(two.join, none, token, monitorUnit+" does not start")
+		two.rejects(two.join, none, token, monitorUnit+" does not start")
 
 		// This shows only after the second monitor has become a voter.
 		one.write(siteKeyFile, bad.Bucket.Key)
-		two.refuses(two.join, none, token, "add the bucket: monitor m1 cannot use the bucket")
+		two.rejects(two.join, none, token, "add the bucket: monitor m1 cannot use the bucket")
 		require.Len(t, one.status().Monitors, 1)
 		require.NoError(t, one.callMonitor(http.MethodPatch, wire.PathConfig, map[string]int{"retries": 4}))
 
@@ -202,7 +202,7 @@ func TestSetupKeepsAMonitorThatIsAddedLate(t *testing.T) {
 		one.write(siteKeyFile, "WRONG\nkey\n")
 		two.fails = func(command string) error {
 			if command == "stop "+monitorUnit {
-				order := wire.MonitorOrder{Name: "m2", Address: "10.0.0.2:8081"}
+				order := wire.MonitorRequest{Name: "m2", Address: "10.0.0.2:8081"}
 				require.NoError(t, one.callMonitor(http.MethodPost, wire.PathMonitors, order))
 			}
 			return nil
@@ -243,7 +243,7 @@ func TestSetupReplacesEitherMachineBesideABucket(t *testing.T) {
 				token := left.token()
 				keyless := token
 				keyless.Bucket = setup.Bucket{}
-				next.refuses(next.join, replace, keyless, "the token lacks the bucket's key")
+				next.rejects(next.join, replace, keyless, "the token lacks the bucket's key")
 				out := next.mustJoin(replace, token)
 				require.GreaterOrEqual(t, time.Since(began), time.Minute)
 				if !replace.Replace {
@@ -295,7 +295,7 @@ func TestSetupAfterTheLossOfRegistriesBesideABucket(t *testing.T) {
 		one.powerOff()
 		time.Sleep(10 * time.Second)
 		token, next := two.token(), s.add("next", "10.0.0.4")
-		next.refuses(next.join, none, token, "see Two machines and a bucket in docs/lost.md")
+		next.rejects(next.join, none, token, "see Two machines and a bucket in docs/lost.md")
 		_, err = two.init(none, token)
 		require.ErrorContains(t, err, "make sure that the other machine stays off")
 
@@ -303,7 +303,7 @@ func TestSetupAfterTheLossOfRegistriesBesideABucket(t *testing.T) {
 		_, err = two.init(none, two.token())
 		require.ErrorContains(t, err, "understudy cluster recover --force")
 		require.Contains(t, two.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,unknown=")
-		require.NoError(t, two.callMonitor(http.MethodPost, wire.PathAdopt, wire.AdoptOrder{Force: true, Reason: "lost"}))
+		require.NoError(t, two.callMonitor(http.MethodPost, wire.PathRebuild, wire.RebuildRequest{Force: true, Reason: "lost"}))
 		s.store.SetFaults(fakebucket.Faults{})
 		time.Sleep(2 * time.Second)
 		require.Contains(t, next.mustJoin(none, two.token()), bothGoOn)

@@ -191,8 +191,8 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 	case "node":
 		o := appnode.DefaultOptions()
 		common(&o.Options)
-		o.Monitors, o.Follower, o.Fsync = strings.Split(env["MONITORS"], ","), env["FOLLOWER"] == "true", false
-		o.SegmentBytes, o.VirtualAddress, o.Machine = segmentBytes, env["VIRTUAL_ADDRESS"], &machine{lan: s.site.lan, host: s.host}
+		o.Monitors, o.Async, o.Fsync = strings.Split(env["MONITORS"], ","), env["FOLLOWER"] == "true", false
+		o.SegmentBytes, o.VIP, o.Machine = segmentBytes, env["VIRTUAL_ADDRESS"], &machine{lan: s.site.lan, host: s.host}
 		return func(ctx context.Context) error { return appnode.Run(ctx, o) }
 	}
 	return func(ctx context.Context) error {
@@ -273,8 +273,8 @@ func (s *setupMachine) mustJoin(o setup.Options, token setup.Token) string {
 	return out
 }
 
-// refuses requires that a command fails with a sentence, and leaves the machine as it was.
-func (s *setupMachine) refuses(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, sentence string) {
+// rejects requires that a command fails with a sentence, and leaves the machine as it was.
+func (s *setupMachine) rejects(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, sentence string) {
 	s.site.t.Helper()
 	before := s.snapshot()
 	_, err := command(o, token)

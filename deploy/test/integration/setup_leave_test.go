@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// leave has the signature of init and join, for [setupMachine.refuses].
+// leave has the signature of init and join, for [setupMachine.rejects].
 func (s *setupMachine) leave(o setup.Options, _ setup.Token) (string, error) {
 	ctx, cancel := context.WithTimeout(s.site.t.Context(), setup.DefaultTimeout)
 	defer cancel()
@@ -48,10 +48,10 @@ func (s *setupMachine) mustLeave(o setup.Options) string {
 func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 	testsize.FullOnly(t)
 	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, token := s.three(setup.Options{VirtualAddress: virtualIP})
+		small, one, two, token := s.three(setup.Options{VIP: virtualIP})
 		none, force := setup.Options{}, setup.Options{Force: true}
-		small.refuses(small.leave, force, token, "the cluster's only monitor")
-		one.refuses(one.leave, none, token, "add --force")
+		small.rejects(small.leave, force, token, "the cluster's only monitor")
+		one.rejects(one.leave, none, token, "add --force")
 		require.Equal(t, "one", small.status().Maps[0].Primary)
 		identity := one.read("var/lib/understudy/node/identity.json")
 
@@ -59,7 +59,7 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 		require.Contains(t, out, "two is now the primary")
 		_, rest, _ := strings.Cut(out, "data is now in ")
 		require.Equal(t, identity, one.read(strings.Fields(rest)[0]+"/identity.json"))
-		two.refuses(two.leave, force, token, "the only in-sync replica")
+		two.rejects(two.leave, force, token, "the only in-sync replica")
 		one.mustJoin(none, token)
 		one.requireWell()
 
@@ -73,7 +73,7 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 		one.mustLeave(none) // No node depends on this monitor.
 
 		small.powerOff()
-		two.refuses(two.leave, force, token, "Nothing was changed")
+		two.rejects(two.leave, force, token, "Nothing was changed")
 	})
 }
 
@@ -83,7 +83,7 @@ func TestLeave_NeedsNoForceIfStandbyRemains(t *testing.T) {
 		small, _, two, token := s.three(setup.Options{})
 		require.NoError(t, small.callMonitor(http.MethodPatch, "/v1/config", map[string]int{"want_copies": 2}))
 		none, third := setup.Options{}, s.add("third", "10.0.0.4")
-		for _, o := range []setup.Options{{Follower: true}, {Follower: true}, none} {
+		for _, o := range []setup.Options{{Async: true}, {Async: true}, none} {
 			third.mustJoin(o, token)
 			third.mustLeave(none)
 		}
@@ -109,7 +109,7 @@ func TestLeave_CloneKeepsOriginal(t *testing.T) {
 		two.powerOff()
 		time.Sleep(5 * time.Second)
 		moved := two.withDiskAt("10.0.0.64")
-		moved.refuses(moved.leave, force, token, "understudy node remove two")
+		moved.rejects(moved.leave, force, token, "understudy node remove two")
 		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/two", nil))
 		moved.mustLeave(force)
 	})
@@ -159,7 +159,7 @@ func TestLeave_ResumesAfterInterruption(t *testing.T) {
 		_, err := two.leave(setup.Options{Force: true}, token)
 		require.ErrorContains(t, err, "rename")
 		two.fails = nil
-		two.refuses(two.join, setup.Options{}, token, "repeat understudy leave")
+		two.rejects(two.join, setup.Options{}, token, "repeat understudy leave")
 		require.NoError(t, os.RemoveAll(filepath.Join(two.root, obstacle)))
 		small.powerOff()
 		require.Contains(t, two.mustLeave(setup.Options{}), "the node's data is now in")
@@ -179,12 +179,12 @@ func TestLeave_RemovesLeadingMonitor(t *testing.T) {
 				"UNDERSTUDY_PEERS=m1=10.0.0.3:8080,%[1]s=%[2]s:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n", name, ip))
 			m.controlMonitor("start")
 			time.Sleep(time.Second)
-			require.NoError(t, small.callMonitor(http.MethodPost, wire.PathMonitors, wire.MonitorOrder{Name: name, Address: ip + ":8080"}))
+			require.NoError(t, small.callMonitor(http.MethodPost, wire.PathMonitors, wire.MonitorRequest{Name: name, Address: ip + ":8080"}))
 			added = append(added, m)
 		}
 		added[1].controlMonitor("stop")
 		time.Sleep(3 * time.Second)
-		small.refuses(small.leave, setup.Options{}, token, "no quorum without m1")
+		small.rejects(small.leave, setup.Options{}, token, "no quorum without m1")
 		added[1].controlMonitor("start")
 		time.Sleep(3 * time.Second)
 
@@ -203,7 +203,7 @@ func TestLeave_RemovesLeadingMonitor(t *testing.T) {
 func TestLeave_WithBucket(t *testing.T) {
 	onBucketSite(t, func(t *testing.T, _ *site, one, two *setupMachine, o setup.Options) {
 		token, force := one.pairWith(two, o), setup.Options{Force: true}
-		one.refuses(one.leave, setup.Options{}, token, "add --force")
+		one.rejects(one.leave, setup.Options{}, token, "add --force")
 		one.fails = func(command string) error {
 			if command == "stop "+monitorUnit {
 				_ = one.running[monitorUnit].end()
@@ -216,7 +216,7 @@ func TestLeave_WithBucket(t *testing.T) {
 		one.fails = nil
 		one.mustLeave(force)
 		require.Len(t, two.status().MonitorProcesses(), 1)
-		two.refuses(two.leave, force, token, "the cluster's only monitor")
+		two.rejects(two.leave, force, token, "the cluster's only monitor")
 
 		require.Contains(t, one.mustJoin(setup.Options{}, two.token()), bothGoOn)
 		two.mustLeave(force)
@@ -248,6 +248,6 @@ func TestLeave_RejectsUnknownDataDirectory(t *testing.T) {
 		_, one, _, token := s.three(setup.Options{})
 		dir := filepath.Join(one.Root(), "var/lib/understudy/node")
 		require.NoError(t, os.Rename(dir, dir+"-elsewhere"))
-		one.refuses(one.leave, setup.Options{Force: true}, token, "its data is not in")
+		one.rejects(one.leave, setup.Options{Force: true}, token, "its data is not in")
 	})
 }

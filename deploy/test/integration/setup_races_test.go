@@ -45,7 +45,7 @@ func TestSetupRebuildsNoRegistryIfTheMonitorReturns(t *testing.T) {
 		next.onEnable("understudy-backup.timer", func() {
 			time.AfterFunc(8*time.Second, func() { s.net.Unfreeze(small.ip) })
 		})
-		next.refuses(next.init, setup.Options{}, token, "the cluster's monitor is not lost")
+		next.rejects(next.init, setup.Options{}, token, "the cluster's monitor is not lost")
 		require.Equal(t, []string{"10.0.0.3:8080"}, one.token().Monitors)
 	})
 }
@@ -59,7 +59,7 @@ func TestSetupReplacesANodeThatStaysInSync(t *testing.T) {
 		one.powerOff()
 		time.Sleep(2 * time.Second)
 		next := s.add("one", "10.0.0.4")
-		next.refuses(next.join, setup.Options{Replace: true}, token, "add --confirm-stopped")
+		next.rejects(next.join, setup.Options{Replace: true}, token, "add --confirm-stopped")
 		require.Zero(t, next.starts)
 		require.Contains(t, next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token), "understudy config set paused=false")
 	})
@@ -79,7 +79,7 @@ func TestSetupGivesWayToANodeThatReturns(t *testing.T) {
 			s.net.Unfreeze(one.ip)
 			time.Sleep(2 * time.Second)
 		})
-		next.refuses(next.join, setup.Options{Replace: true, PrimaryIsStopped: true}, token, "10.0.0.1:8080")
+		next.rejects(next.join, setup.Options{Replace: true, PrimaryIsStopped: true}, token, "10.0.0.1:8080")
 		require.True(t, small.status().Maps[0].Serving)
 	})
 }
@@ -93,7 +93,7 @@ func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
 		require.NoError(t, os.RemoveAll(clone.root))
 		require.NoError(t, os.CopyFS(clone.root, os.DirFS(small.root)))
 		require.NoError(t, os.Chmod(clone.root+"/etc/understudy/secret", 0o600))
-		clone.refuses(clone.init, setup.Options{Listen: clone.ip}, setup.Token{}, "may be a copy")
+		clone.rejects(clone.init, setup.Options{Listen: clone.ip}, setup.Token{}, "may be a copy")
 		small.powerOff()
 		clone.mustInit(setup.Options{Listen: clone.ip}, setup.Token{})
 		time.Sleep(5 * time.Second)

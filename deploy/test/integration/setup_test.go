@@ -19,18 +19,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-const rightsLink = "etc/systemd/system/understudy-node.service.d/virtual-address.conf"
+const permissionsLink = "etc/systemd/system/understudy-node.service.d/virtual-address.conf"
 
 func TestSetupMakesAClusterAndCanBeRepeated(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, token := s.three(setup.Options{VirtualAddress: virtualIP})
+		small, one, two, token := s.three(setup.Options{VIP: virtualIP})
 		small.requireWell()
 		require.Equal(t, "# the name\nUNDERSTUDY_NAME=two\nUNDERSTUDY_PRIORITY=50\nUNDERSTUDY_LISTEN=10.0.0.2:8080\n"+
 			"UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100\nUNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
 			two.read("etc/understudy/node.env"))
-		require.Contains(t, two.snapshot(), rightsLink)
+		require.Contains(t, two.snapshot(), permissionsLink)
 		require.Contains(t, small.snapshot(), "understudy-backup.timer")
 
 		token.Nodes = []string{"10.0.0.1:8080", "10.0.0.2:8080"}
@@ -48,40 +48,40 @@ func TestSetupRefusesAndLeavesNothing(t *testing.T) {
 	t.Parallel()
 	onSite(t, func(t *testing.T, s *site) {
 		small, m, none := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), setup.Options{}
-		small.refuses(small.init, setup.Options{VirtualAddress: m.ip}, setup.Token{}, "a machine answers at 10.0.0.1")
-		small.refuses(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "no address of this machine: give one of [10.0.0.3]")
+		small.rejects(small.init, setup.Options{VIP: m.ip}, setup.Token{}, "a machine answers at 10.0.0.1")
+		small.rejects(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "no address of this machine: give one of [10.0.0.3]")
 		small.fails = failOnce("start understudy-backup.timer")
-		small.refuses(small.init, none, setup.Token{}, "does not start. Its log ends with:\nthe end of the log")
+		small.rejects(small.init, none, setup.Token{}, "does not start. Its log ends with:\nthe end of the log")
 		small.mustInit(setup.Options{Listen: ":9000"}, setup.Token{})
 		token := s.tokenIn(small.mustInit(setup.Options{Listen: ":8080"}, setup.Token{}))
 
 		wrong := token
 		wrong.Secret = []string{secure.NewLine()}
-		m.refuses(m.join, none, wrong, "the token does not fit the monitor at 10.0.0.3:8080")
+		m.rejects(m.join, none, wrong, "the token does not fit the monitor at 10.0.0.3:8080")
 		s.net.Filter(small.ip, true)
-		m.refuses(m.join, none, token, "does not reach the monitor at 10.0.0.3:8080")
+		m.rejects(m.join, none, token, "does not reach the monitor at 10.0.0.3:8080")
 		s.net.Filter(small.ip, false)
 		s.net.Filter(m.ip, true)
-		m.refuses(m.join, none, token, "does not reach this machine at 10.0.0.1:8080: open TCP port 8080")
+		m.rejects(m.join, none, token, "does not reach this machine at 10.0.0.1:8080: open TCP port 8080")
 		s.net.Filter(m.ip, false)
 		ln, err := m.Listen(t.Context(), "10.0.0.1:8080")
 		require.NoError(t, err)
-		m.refuses(m.join, none, token, "in use by another program")
+		m.rejects(m.join, none, token, "in use by another program")
 		require.NoError(t, ln.Close())
-		m.refuses(m.join, setup.Options{Follower: true}, token, "first join a node without --async")
+		m.rejects(m.join, setup.Options{Async: true}, token, "first join a node without --async")
 		m.fails = failOnce("start understudy-node.service")
-		m.refuses(m.join, none, token, "does not start")
+		m.rejects(m.join, none, token, "does not start")
 		require.Empty(t, small.status().Nodes)
 
 		m.mustJoin(none, token)
 		_, err = m.join(none, wrong)
 		require.ErrorContains(t, err, "belongs to another cluster than the token")
 		twin := s.add("one", "10.0.0.2")
-		twin.refuses(twin.join, setup.Options{Replace: true}, token, "in use by the node at 10.0.0.1:8080, which is running")
-		twin.refuses(twin.init, none, token, "the cluster's monitor is not lost")
+		twin.rejects(twin.join, setup.Options{Replace: true}, token, "in use by the node at 10.0.0.1:8080, which is running")
+		twin.rejects(twin.init, none, token, "the cluster's monitor is not lost")
 		twin.name = "two"
 		s.net.Filter(m.ip, true)
-		twin.refuses(twin.join, none, token, "does not reach the node one at 10.0.0.1:8080")
+		twin.rejects(twin.join, none, token, "does not reach the node one at 10.0.0.1:8080")
 		s.net.Filter(m.ip, false)
 
 		// Only the other node does not reach the new one. That shows after the registration, which is taken back.
@@ -91,7 +91,7 @@ func TestSetupRefusesAndLeavesNothing(t *testing.T) {
 			}
 			return nil
 		}
-		twin.refuses(twin.join, none, token, "one at 10.0.0.1:8080 does not reach two at 10.0.0.2:8080")
+		twin.rejects(twin.join, none, token, "one at 10.0.0.1:8080 does not reach two at 10.0.0.2:8080")
 		require.Len(t, small.status().Nodes, 1)
 		twin.fails = nil
 		s.net.Filter(twin.ip, false)
@@ -137,9 +137,9 @@ func TestSetupGoesOnAfterAKill(t *testing.T) {
 	t.Parallel()
 	onSite(t, func(t *testing.T, s *site) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
-		token := s.tokenIn(small.persist(func() string { return small.mustInit(setup.Options{VirtualAddress: virtualIP}, setup.Token{}) }))
+		token := s.tokenIn(small.persist(func() string { return small.mustInit(setup.Options{VIP: virtualIP}, setup.Token{}) }))
 		require.Contains(t, one.persist(func() string { return one.mustJoin(setup.Options{}, token) }), "one is in sync")
-		require.Contains(t, one.snapshot(), rightsLink)
+		require.Contains(t, one.snapshot(), permissionsLink)
 	})
 }
 
@@ -147,16 +147,16 @@ func TestSetupReplacesANode(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, token := s.three(setup.Options{VirtualAddress: virtualIP})
-		token.VirtualAddress = "" // The cluster has it.
+		small, one, two, token := s.three(setup.Options{VIP: virtualIP})
+		token.VIP = "" // The cluster has it.
 		one.powerOff()
 		lost := time.Now()
 		time.Sleep(2 * time.Second)
 		next := s.add("one", "10.0.0.4")
-		next.refuses(next.join, setup.Options{}, token, "add --replace")
+		next.rejects(next.join, setup.Options{}, token, "add --replace")
 		require.Contains(t, next.mustJoin(setup.Options{Replace: true}, token), "one is in sync")
 		require.GreaterOrEqual(t, time.Since(lost), time.Minute)
-		require.Contains(t, next.snapshot(), rightsLink)
+		require.Contains(t, next.snapshot(), permissionsLink)
 		next.mustJoin(setup.Options{Replace: true}, token)
 		small.requireWell()
 
@@ -165,7 +165,7 @@ func TestSetupReplacesANode(t *testing.T) {
 		two.powerOff()
 		time.Sleep(2 * time.Second)
 		last := s.add("two", "10.0.0.2")
-		last.refuses(last.join, setup.Options{Replace: true}, token, "last copy in sync of map default")
+		last.rejects(last.join, setup.Options{Replace: true}, token, "last copy in sync of map default")
 		out := last.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
 		require.Contains(t, out, "two is registered, but cannot come in sync")
 		require.Contains(t, out, "understudy backup restore BACKUP --force")
@@ -218,7 +218,7 @@ func TestSetupRebuildsNoRegistryWithoutANode(t *testing.T) {
 		small, one, two, _ := s.three(setup.Options{})
 		token, next := two.token(), s.add("next", "10.0.0.4")
 		s.net.CutBoth(small.ip, next.ip)
-		next.refuses(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it has answered through 10.0.0.1:8080")
+		next.rejects(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it has answered through 10.0.0.1:8080")
 		small.powerOff()
 		one.powerOff()
 		out, err := next.init(setup.Options{}, token)
@@ -226,7 +226,7 @@ func TestSetupRebuildsNoRegistryWithoutANode(t *testing.T) {
 		require.ErrorContains(t, err, "one, which two knows, has not been heard")
 		time.Sleep(2 * time.Second)
 		empty := s.add("empty", "10.0.0.5")
-		empty.refuses(empty.join, setup.Options{}, s.tokenIn(out), "run this command there first")
+		empty.rejects(empty.join, setup.Options{}, s.tokenIn(out), "run this command there first")
 		require.Zero(t, next.status().Maps[0].Epoch)
 	})
 }
@@ -251,7 +251,7 @@ func TestSetupWithThreeMonitors(t *testing.T) {
 		require.Contains(t, s.servers[1].read("etc/understudy/node.env"), "LISTEN=10.0.0.2:8081\n")
 		s.servers[0].powerOff()
 		time.Sleep(5 * time.Second)
-		require.Contains(t, s.add("far", "10.8.0.1").mustJoin(setup.Options{Follower: true}, token), "far is a follower")
+		require.Contains(t, s.add("far", "10.8.0.1").mustJoin(setup.Options{Async: true}, token), "far is a follower")
 	})
 }
 

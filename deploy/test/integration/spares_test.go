@@ -61,7 +61,7 @@ func (c *cluster) trickle() (stop func()) {
 }
 
 func (c *cluster) standbys() []string {
-	g := c.mapView()
+	g := c.mapStatus()
 	return slices.DeleteFunc(slices.Clone(g.InSync), func(name string) bool { return name == g.Primary })
 }
 
@@ -76,22 +76,22 @@ func TestSparesStepIn(t *testing.T) {
 			victim := c.standbys()[0]
 			c.crash(victim)
 			began := time.Now()
-			c.eventually("it is out", func() bool { return len(c.mapView().InSync) == 2 })
+			c.eventually("it is out", func() bool { return len(c.mapStatus().InSync) == 2 })
 			g := c.waitCopies()
 			require.NotContains(t, g.Members, victim)
 			took := time.Since(began)
 			require.GreaterOrEqual(t, took, replaceAfter-time.Second, "it is waited for")
 			require.Less(t, took, replaceAfter+catchUp)
 		}
-		require.Empty(t, c.mapView().Spares)
+		require.Empty(t, c.mapStatus().Spares)
 		stop()
 		c.finish()
-		require.EqualValues(t, 1, c.mapView().Epoch, "no failover was needed")
+		require.EqualValues(t, 1, c.mapStatus().Epoch, "no failover was needed")
 		for _, name := range c.names() {
 			c.revive(name)
 		}
-		c.eventually("the dead are spares", func() bool { return len(c.mapView().Spares) == 2 })
-		for _, name := range c.mapView().Spares {
+		c.eventually("the dead are spares", func() bool { return len(c.mapStatus().Spares) == 2 })
+		for _, name := range c.mapStatus().Spares {
 			hb, err := c.http.heartbeat(name)
 			require.NoError(t, err)
 			require.Equal(t, protocol.StateSpare, hb.State)
@@ -118,15 +118,15 @@ func TestSpareStepsInForTheOldPrimary(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 4, 2, func(t *testing.T, c *cluster) {
 		stop := c.trickle()
-		old := c.mapView().Primary
+		old := c.mapStatus().Primary
 		c.powerOff(old)
-		c.eventually("somebody took over", func() bool { g := c.mapView(); return g.Serving && g.Primary != old })
+		c.eventually("somebody took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != old })
 		c.waitCopies()
 		stop()
 		c.revive(old)
-		c.eventually("it is a spare", func() bool { return slices.Contains(c.mapView().Spares, old) })
+		c.eventually("it is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, old) })
 		c.finish()
-		require.EqualValues(t, 2, c.mapView().Epoch)
+		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }
 
@@ -141,36 +141,36 @@ func TestSpareStepsInBesideOneThatIsNotHeard(t *testing.T) {
 		stop := c.trickle()
 		fewest := 2
 		c.eventually("the spare is in its place", func() bool {
-			g := c.mapView()
+			g := c.mapStatus()
 			fewest = min(fewest, len(g.InSync))
 			return len(g.Members) == 2 && len(g.InSync) == 2 && !slices.Contains(g.Members, standby)
 		})
 		require.Equal(t, 2, fewest, "there were two copies all the time")
-		require.True(t, c.mapView().Failover.Possible)
+		require.True(t, c.mapStatus().Failover.Possible)
 		stop()
 		c.net.HealAll()
 		c.plainLinks()
-		c.eventually("it is a spare", func() bool { return slices.Contains(c.mapView().Spares, standby) })
+		c.eventually("it is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, standby) })
 		c.finish()
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
-func (c *cluster) remove(name string) answer {
+func (c *cluster) remove(name string) response {
 	return c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name, "")
 }
 
 func TestNodeIsRemoved(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
-		primary, leaver := c.mapView().Primary, c.standbys()[0]
+		primary, leaver := c.mapStatus().Primary, c.standbys()[0]
 		require.Equal(t, problem.StaleVersion, c.remove(primary).code())
 		require.Equal(t, problem.NotFound, c.remove("nobody").code())
 		stop := c.trickle()
-		answered := c.remove(leaver)
-		require.Equal(t, http.StatusOK, answered.status, "%s", answered.body)
+		responded := c.remove(leaver)
+		require.Equal(t, http.StatusOK, responded.status, "%s", responded.body)
 		c.eventually("the spare is in its place", func() bool {
-			g := c.mapView()
+			g := c.mapStatus()
 			require.GreaterOrEqual(t, len(g.InSync), 2)
 			return len(g.Members) == 2 && len(g.InSync) == 2 && !slices.Contains(g.Members, leaver)
 		})
@@ -184,7 +184,7 @@ func TestNodeIsRemoved(t *testing.T) {
 		c.stopNode(leaver)
 		c.wipe(leaver)
 		c.start(leaver)
-		c.eventually("it has joined anew", func() bool { return slices.Equal(c.mapView().Spares, []string{leaver}) })
+		c.eventually("it has joined anew", func() bool { return slices.Equal(c.mapStatus().Spares, []string{leaver}) })
 		c.finish()
 	})
 }
@@ -195,11 +195,11 @@ func TestRemovalInTheMiddleOfAFailover(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "1")
-		old, standby := c.mapView().Primary, c.standbys()[0]
+		old, standby := c.mapStatus().Primary, c.standbys()[0]
 		c.crash(old)
 		time.Sleep(30 * time.Millisecond)
 		require.NotEqual(t, http.StatusOK, c.remove(standby).status, "it holds what nobody else does")
-		c.eventually("it took over", func() bool { g := c.mapView(); return g.Serving && g.Primary == standby })
+		c.eventually("it took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 		require.Equal(t, http.StatusOK, c.remove(old).status)
 		c.waitCopies()
 		c.eventually("it is forgotten", func() bool { return len(c.http.cluster().Nodes) == 2 })
@@ -220,7 +220,7 @@ func TestNodesSeeEachOther(t *testing.T) {
 			}
 			return len(c.http.cluster().Differences()) == 0
 		})
-		primary := c.mapView().Primary
+		primary := c.mapStatus().Primary
 		c.net.CutBoth(primary, "app5")
 		c.eventually("they do not see each other", func() bool { return len(c.http.cluster().Differences()) == 2 })
 		peers := c.http.peers("app5")
@@ -235,14 +235,14 @@ func TestNodesSeeEachOther(t *testing.T) {
 
 		// The history says what the next primary saw of the old one.
 		c.net.CutBoth(primary, monitorName)
-		c.eventually("somebody took over", func() bool { g := c.mapView(); return g.Serving && g.Primary != primary })
-		next := c.mapView().Primary
+		c.eventually("somebody took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+		next := c.mapStatus().Primary
 		c.eventually("it is told", func() bool { return c.tells(next + " still heard " + primary) })
 		c.net.HealAll()
 		c.plainLinks()
 		c.waitCopies()
 		c.powerOff(next)
-		c.eventually("another took over", func() bool { g := c.mapView(); return g.Serving && g.Primary != next })
+		c.eventually("another took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != next })
 		c.eventually("it is told", func() bool { return c.tells("did not hear " + next + " any more either") })
 	})
 }

@@ -62,7 +62,7 @@ func TestReadsAreSpread(t *testing.T) {
 		c.mustOrder(http.MethodPatch, "/v1/config", `{"reads":"spread"}`)
 		c.even(c.names()...)
 		c.maintain(standby, true)
-		c.eventually("out", func() bool { return len(c.mapView().InSync) == 2 })
+		c.eventually("out", func() bool { return len(c.mapStatus().InSync) == 2 })
 		require.NotContains(t, c.shares(30), standby)
 		c.maintain(standby, false)
 		c.waitInSync(c.names()...)
@@ -122,7 +122,7 @@ func TestSpreadTroubleWithoutAFailure(t *testing.T) {
 	t.Parallel()
 	forSeeds(t, 2, func(t *testing.T, seed uint64, o clusterOptions) {
 		inBubble(t, spread(o), func(t *testing.T, c *cluster) {
-			c.troubles(rand.New(rand.NewPCG(seed, 3)))
+			c.faults(rand.New(rand.NewPCG(seed, 3)))
 		})
 	})
 }

@@ -28,13 +28,13 @@ func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
 				c.link(primary, standby, memnet.Link{Delay: roundTrip / 2})
 				time.Sleep(7 * time.Second)
 				c.awaitNoProblem()
-				version := c.mapView().Version
+				version := c.mapStatus().Version
 				l := c.startLoad("load", 2)
 				time.Sleep(8 * time.Second)
-				require.Equal(t, version, c.mapView().Version, "the in-sync set has changed")
+				require.Equal(t, version, c.mapStatus().Version, "the in-sync set has changed")
 				c.awaitProblem(fmt.Sprintf("standby %s is slow: it adds about %d ms to writes in map default",
 					standby, roundTrip.Milliseconds()))
-				require.Equal(t, health.Well, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
+				require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
 
 				c.maintain(standby, true)
 				c.waitInSync(primary)
@@ -109,7 +109,7 @@ func TestFlappingStandbyIsKeptOut(t *testing.T) {
 		for i, want := range []time.Duration{1, 2, 4, 8, 16} {
 			require.InDelta(t, (want * time.Second).Seconds(), outs[i].Seconds(), 0.7, "time %d it was out for %s", i+1, outs[i])
 		}
-		require.EqualValues(t, 1, c.mapView().Epoch)
+		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		c.finish()
 	})
 }
@@ -128,7 +128,7 @@ func TestFullDiskAtStandby(t *testing.T) {
 		}
 		c.waitInSync(primary)
 		c.mustPut("alone", "v")
-		require.False(t, c.mapView().Failover.Possible)
+		require.False(t, c.mapStatus().Failover.Possible)
 		c.nodes[standby].disk.Heal("journal prepare")
 		c.finish()
 	})
@@ -147,12 +147,12 @@ func TestFullDiskAtPrimary(t *testing.T) {
 		}
 		require.Equal(t, problem.DiskFull, code)
 		require.Equal(t, "v", string(c.http.get(monitorAddress, "before").body))
-		c.eventually("the standby with room takes over", func() bool { return c.mapView().Primary == standby })
+		c.eventually("the standby with room takes over", func() bool { return c.mapStatus().Primary == standby })
 		c.eventually("it takes writes", func() bool { return c.put(monitorAddress, "room", "v") == "" })
-		c.ledger.forgetRefusal("room")
+		c.ledger.forgetRejection("room")
 		c.nodes[primary].disk.Heal("journal prepare")
 		c.finish()
-		require.EqualValues(t, 2, c.mapView().Epoch)
+		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }
 
@@ -225,7 +225,7 @@ func TestStalledDiskAtPrimary(t *testing.T) {
 		primary, standby := c.roles()
 		release := c.nodes[primary].disk.Stall("journal sync")
 		pause := c.pause("p", func() {
-			c.eventually("the standby takes over", func() bool { g := c.mapView(); return g.Serving && g.Primary == standby })
+			c.eventually("the standby takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 			time.Sleep(time.Second)
 		})
 		require.Less(t, pause, 3*time.Second)
@@ -280,9 +280,9 @@ func TestQuickRestarts(t *testing.T) {
 					c.start(node)
 					time.Sleep(time.Second)
 					l.stop()
-					require.Equal(t, other, c.mapView().Primary)
+					require.Equal(t, other, c.mapStatus().Primary)
 					c.finish()
-					require.Equal(t, other, c.mapView().Primary)
+					require.Equal(t, other, c.mapStatus().Primary)
 				})
 			})
 		}
@@ -307,7 +307,7 @@ func TestBothDie(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 				c.start(names[first])
-				c.eventually("the one that is back serves: it holds everything", func() bool { return c.mapView().Serving })
+				c.eventually("the one that is back serves: it holds everything", func() bool { return c.mapStatus().Serving })
 				l.stop()
 				c.start(names[1-first])
 				c.finish()
@@ -327,7 +327,7 @@ func TestStaleStandbyIsRefused(t *testing.T) {
 		c.crash(primary)
 		c.start(standby)
 		time.Sleep(5 * time.Second)
-		g := c.mapView()
+		g := c.mapStatus()
 		require.False(t, g.Serving)
 		require.Contains(t, g.Failover.Reason, primary)
 		require.Equal(t, http.StatusServiceUnavailable, c.http.get(monitorAddress, "alone").status)
@@ -349,7 +349,7 @@ func TestOldPrimaryIsRefused(t *testing.T) {
 		c.crash(standby)
 		c.start(primary)
 		time.Sleep(5 * time.Second)
-		g := c.mapView()
+		g := c.mapStatus()
 		require.False(t, g.Serving)
 		require.Contains(t, g.Failover.Reason, standby)
 		c.start(standby)

@@ -32,7 +32,9 @@ func TestANodeHasTheStatusWithAndWithoutMonitors(t *testing.T) {
 		}
 		c.waitMaps("all copies", whole)
 		primary, standby := c.roles()
-		summary := func() string { return uiserver.NewView(primary, c.statusAt(primary), uiserver.AllRights()).Summary }
+		summary := func() string {
+			return uiserver.NewStatus(primary, c.statusAt(primary), uiserver.AllPermissions()).Summary
+		}
 		require.Equal(t, c.leader(), c.statusAt(standby).Leader)
 		require.Empty(t, c.statusAt(standby).ByNode)
 

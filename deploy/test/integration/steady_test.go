@@ -31,7 +31,7 @@ func TestTheLossOfAStandbyCausesNoFailover(t *testing.T) {
 				c.revive(standby)
 				l.stop()
 				c.finish()
-				require.EqualValues(t, 1, c.mapView().Epoch)
+				require.EqualValues(t, 1, c.mapStatus().Epoch)
 			})
 		})
 	}
@@ -41,7 +41,7 @@ func TestTheLossOfAStandbyCausesNoFailover(t *testing.T) {
 func TestRefusalsComeAtOnce(t *testing.T) {
 	t.Parallel()
 	o := two()
-	o.settings = func(s *protocol.Settings) { s.MinCopies = 2 }
+	o.settings = func(s *protocol.Settings) { s.MinReplicas = 2 }
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		primary, standby := c.roles()
@@ -60,7 +60,7 @@ func TestRefusalsComeAtOnce(t *testing.T) {
 		c.net.CutBoth(primary, standby)
 		c.waitInSync(primary)
 		a := c.http.sendWithin(100*time.Millisecond, http.MethodPut, monitorAddress+"/v1/kv/few", "v")
-		require.Equal(t, problem.TooFewCopies, a.code())
+		require.Equal(t, problem.TooFewReplicas, a.code())
 	})
 }
 
@@ -77,7 +77,7 @@ func TestALostOrderCostsNoSecondFailover(t *testing.T) {
 		c.net.Filter(standby, false)
 		c.start(primary)
 		c.finish()
-		require.EqualValues(t, 2, c.mapView().Epoch)
+		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }
 
@@ -88,7 +88,7 @@ func (c *cluster) assignment(node string) string {
 	require.NoError(c.t, err)
 	beat, err := json.Marshal(hb)
 	require.NoError(c.t, err)
-	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Boot: hb.Boot}
+	self := access.Peer{Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Incarnation: hb.Incarnation}
 	sender := &heartbeat.Sender{Dial: c.dialAs(self), Monitor: monitorAddress, Timeout: time.Second}
 	defer sender.Close()
 	a, err := sender.Send(c.t.Context(), heartbeat.Message{Beat: beat, Maps: &hb.NodeReport})
@@ -123,7 +123,7 @@ func TestRepeatedAndLateAssignmentsChangeNothing(t *testing.T) {
 		assignments = append(assignments, c.assignment(next))
 		l := c.startLoad("load", 1)
 		time.Sleep(200 * time.Millisecond) // the nodes have the newest configuration
-		before := c.mapView()
+		before := c.mapStatus()
 
 		monitor := newClient(c.dialAs(access.Peer{Role: access.RoleMonitor, Name: monitorName}))
 		defer monitor.close()
@@ -148,6 +148,6 @@ func TestRepeatedAndLateAssignmentsChangeNothing(t *testing.T) {
 		time.Sleep(time.Second)
 		l.stop()
 		c.finish()
-		require.Equal(t, before, c.mapView())
+		require.Equal(t, before, c.mapStatus())
 	})
 }

@@ -155,7 +155,7 @@ func (s *storageCase) prepare(role string) {
 		time.Sleep(200 * time.Millisecond)
 		s.waitCopies()
 	}
-	require.Equal(s.t, standby, s.mapView().Primary)
+	require.Equal(s.t, standby, s.mapStatus().Primary)
 	write(1, 150<<10)
 	time.Sleep(1100 * time.Millisecond)
 	write(7, 5<<10)
@@ -215,14 +215,14 @@ func (c *cluster) fileOf(name, kind string) string {
 
 // whileRunning requires a repair without any change of roles, after which the victim's disk alone has every write.
 func (s *storageCase) whileRunning() {
-	before := s.mapView()
+	before := s.mapStatus()
 	s.inject()
 	time.Sleep(2 * scrubInterval)
 	if !strings.HasPrefix(s.kind, "stamp") { // The next stamp replaces these files.
 		require.NotZero(s.t, s.logs.count("is corrupt, re"))
 	}
 	require.Empty(s.t, s.repairsAndFailures())
-	require.Equal(s.t, before, s.mapView())
+	require.Equal(s.t, before, s.mapStatus())
 	s.restartAlone(s.victim, s.intact)
 }
 
@@ -315,12 +315,12 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 		report := health.Assess(c.http.cluster(), health.Process{}, nil)
 		require.Equal(t, health.AtRisk, report.Code)
 		require.Contains(t, report.Summary, standby+" is repairing a corrupt file")
-		require.True(t, c.mapView().Failover.Possible)
+		require.True(t, c.mapStatus().Failover.Possible)
 		c.mustPut("during", "v")
 
 		c.nodes[standby].disk.Heal("journal snapshot")
 		c.eventually("the repair succeeds", func() bool { return len(c.repairsAndFailures()) == 0 })
-		require.Equal(t, health.Well, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
+		require.Equal(t, health.Healthy, health.Assess(c.http.cluster(), health.Process{}, nil).Code)
 		require.Contains(t, c.metricsOf(standby), "understudy_corruptions_total 1")
 		require.Contains(t, c.metricsOf(standby), "understudy_scrub_completed_timestamp_seconds{")
 		c.restartAlone(standby, primary)
@@ -373,7 +373,7 @@ func TestStartup_ReadErrorAffectsOneMapAndOneStart(t *testing.T) {
 	inBubble(t, clusterOptions{nodes: 1}, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		c.createMap("orders")
-		serving := func(m wire.MapView) bool { return m.Serving }
+		serving := func(m wire.MapStatus) bool { return m.Serving }
 		c.waitMaps("all maps are served", serving)
 		for _, op := range []string{"journal open read", "journal segment read"} {
 			c.crash("app1")

@@ -77,7 +77,7 @@ func (l *strictLoad) end() {
 
 // call sends one request, and finds fault with every answer that is neither a
 // success nor one of the statuses that fit.
-func (l *strictLoad) call(method, key, body string, fits int, header ...string) answer {
+func (l *strictLoad) call(method, key, body string, fits int, header ...string) response {
 	began := time.Now()
 	a := l.c.http.send(method, monitorAddress+"/v1/kv/"+key, body, header...)
 	took := time.Since(began)
@@ -169,7 +169,7 @@ func (l *strictLoad) keyed(key string, rng *rand.Rand) func(int) {
 
 // reader reads a key of another caller: its values never go back.
 func (l *strictLoad) reader(key string) func(int) {
-	newest := 0
+	latest := 0
 	return func(int) {
 		l.mu.Lock()
 		least, _ := strconv.Atoi(l.want[key]) // nothing is 0
@@ -179,12 +179,12 @@ func (l *strictLoad) reader(key string) func(int) {
 		if a.status != http.StatusOK {
 			n = 0
 		}
-		if a.err == nil && n < max(least, newest) {
+		if a.err == nil && n < max(least, latest) {
 			l.mu.Lock()
-			l.find("%s reads %d, and %d was known before", key, n, max(least, newest))
+			l.find("%s reads %d, and %d was known before", key, n, max(least, latest))
 			l.mu.Unlock()
 		}
-		newest = max(newest, n)
+		latest = max(latest, n)
 	}
 }
 
@@ -197,7 +197,7 @@ func (l *strictLoad) zeros() time.Duration {
 	require.Empty(l.c.t, l.findings, "of %d requests", l.calls)
 	require.Greater(l.c.t, l.calls, thinned(100))
 	l.c.finish()
-	s, err := l.c.http.replica(l.c.mapView().InSync[0])
+	s, err := l.c.http.replica(l.c.mapStatus().InSync[0])
 	require.NoError(l.c.t, err)
 	for key, value := range l.want {
 		require.Equal(l.c.t, value, s.values[key], key)
@@ -207,7 +207,7 @@ func (l *strictLoad) zeros() time.Duration {
 }
 
 // order gives the monitor an operator's order.
-func (c *cluster) order(method, path, body string) answer {
+func (c *cluster) order(method, path, body string) response {
 	c.logs.note(strings.TrimSpace("an operator orders " + path + " " + body))
 	return c.http.send(method, monitorAddress+path, body)
 }

@@ -16,18 +16,18 @@ func TestTroubleWithoutAFailure(t *testing.T) {
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
 		inBubble(t, o, func(t *testing.T, c *cluster) {
-			c.troubles(rand.New(rand.NewPCG(seed, 2)))
+			c.faults(rand.New(rand.NewPCG(seed, 2)))
 		})
 	})
 }
 
-// troubles does harm eight times, and checks what clients saw.
-func (c *cluster) troubles(rng *rand.Rand) {
+// faults does harm eight times, and checks what clients saw.
+func (c *cluster) faults(rng *rand.Rand) {
 	c.plainLinks()
 	l := c.startStrict()
 	for range 8 {
 		time.Sleep(time.Duration(rng.Int64N(int64(200 * time.Millisecond))))
-		c.trouble(rng)
+		c.fault(rng)
 		time.Sleep(time.Duration(rng.Int64N(int64(time.Second))))
 		c.heal()
 		c.waitCopies()
@@ -35,8 +35,8 @@ func (c *cluster) troubles(rng *rand.Rand) {
 	c.t.Logf("the longest of the requests took %s", l.zeros())
 }
 
-// trouble is one fault, or one order, from which a whole cluster recovers by itself.
-func (c *cluster) trouble(rng *rand.Rand) {
+// fault is one fault, or one order, from which a whole cluster recovers by itself.
+func (c *cluster) fault(rng *rand.Rand) {
 	names := c.names()
 	i := rng.IntN(len(names))
 	name, other := names[i], names[(i+1)%len(names)]

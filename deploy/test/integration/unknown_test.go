@@ -16,9 +16,9 @@ import (
 
 // asks sends one write under a key of the caller's again and again, each time
 // waiting for so long, until it is answered.
-func (c *cluster) asks(key, value, id string, wait time.Duration, condition ...string) answer {
+func (c *cluster) asks(key, value, id string, wait time.Duration, condition ...string) response {
 	c.t.Helper()
-	var a answer
+	var a response
 	c.eventually("an answer about "+id, func() bool {
 		header := append([]string{wire.HeaderKey, id}, condition...)
 		a = c.http.sendWithin(wait, http.MethodPut, monitorAddress+"/v1/kv/"+key, value, header...)
@@ -79,7 +79,7 @@ func TestTheHoldIsHonest(t *testing.T) {
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
 		c.net.Cut(standby, primary) // what is written now is on both disks, and nobody says so
-		sent := make(chan answer, 1)
+		sent := make(chan response, 1)
 		go func() { sent <- c.http.put(monitorAddress, "strict-sent", "v") }()
 		time.Sleep(50 * time.Millisecond)
 		c.crash(primary)
@@ -87,10 +87,10 @@ func TestTheHoldIsHonest(t *testing.T) {
 		time.Sleep(50 * time.Millisecond)
 
 		began := time.Now()
-		reads := make(chan answer, 1)
+		reads := make(chan response, 1)
 		go func() { reads <- c.http.get(monitorAddress, "before") }()
 		written := c.http.put(monitorAddress, "strict-not-sent", "v")
-		for _, a := range []answer{written, <-reads} {
+		for _, a := range []response{written, <-reads} {
 			require.Equal(t, problem.NoPrimary, a.code(), "%s", a.body)
 			require.Equal(t, http.StatusServiceUnavailable, a.status)
 			require.NotEmpty(t, a.header.Get("Retry-After"))
@@ -109,7 +109,7 @@ func TestTheHoldIsHonest(t *testing.T) {
 		require.Equal(t, http.StatusNotFound, c.http.get(monitorAddress, "strict-not-sent").status, "as it was told")
 		told := c.asks("strict-sent", "v", id, time.Second)
 		require.Equal(t, http.StatusNoContent, told.status)
-		for _, at := range []string{monitorAddress, address(c.mapView().Primary)} {
+		for _, at := range []string{monitorAddress, address(c.mapStatus().Primary)} {
 			again := c.http.send(http.MethodPut, at+"/v1/kv/strict-sent", "v", wire.HeaderKey, id)
 			require.Equal(t, told.header.Get("ETag"), again.header.Get("ETag"), "%s tells the same", at)
 		}

@@ -27,7 +27,7 @@ type login struct {
 	name, password string
 }
 
-func (l login) ask(method, url, body string) answer {
+func (l login) ask(method, url, body string) response {
 	return l.send(method, url, body, "Authorization", access.Authorization(l.name, l.password))
 }
 
@@ -42,7 +42,7 @@ func (c *cluster) caFile() string {
 }
 
 // addUser adds a user, who uses the host of the same name.
-func (c *cluster) addUser(o wire.UserOrder) login {
+func (c *cluster) addUser(o wire.UserRequest) login {
 	c.t.Helper()
 	order, err := json.Marshal(o)
 	require.NoError(c.t, err)
@@ -70,17 +70,17 @@ func TestAUserOfOneMap(t *testing.T) {
 	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		c.plainLinks()
 		c.createMap("orders")
-		ann := c.addUser(wire.UserOrder{Name: "ann", Can: "write", Map: "orders"})
-		bob := c.addUser(wire.UserOrder{Name: "bob", Can: "read"})
-		boss := c.addUser(wire.UserOrder{Name: "boss", Can: "admin"})
-		follower := monitorAt(c.followers()[0])
-		c.eventually("the followers know the users", func() bool { return boss.ask("GET", follower+"/v1/cluster", "").code() == "" })
-		doors := []string{monitorAt(c.leader()), follower, address("app1"), address("app2")}
+		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
+		bob := c.addUser(wire.UserRequest{Name: "bob", Can: "read"})
+		boss := c.addUser(wire.UserRequest{Name: "boss", Can: "admin"})
+		asyncStandby := monitorAt(c.followers()[0])
+		c.eventually("the followers know the users", func() bool { return boss.ask("GET", asyncStandby+"/v1/cluster", "").code() == "" })
+		doors := []string{monitorAt(c.leader()), asyncStandby, address("app1"), address("app2")}
 		for i, at := range doors {
 			value := strconv.Itoa(i)
 			require.Empty(t, ann.ask("PUT", at+"/v1/maps/orders/kv/name", value).code(), at)
 			require.Equal(t, value, string(bob.ask("GET", at+"/v1/maps/orders/kv/name", "").body), at)
-			for _, refused := range []answer{
+			for _, rejected := range []response{
 				ann.ask("GET", at+"/v1/kv/name", ""),
 				ann.ask("PUT", at+"/v1/kv/name", "x"),
 				ann.ask("GET", at+"/v1/maps/other/kv/name", ""),
@@ -88,13 +88,13 @@ func TestAUserOfOneMap(t *testing.T) {
 				ann.ask("POST", at+"/v1/switchover", ""),
 				bob.ask("DELETE", at+"/v1/maps/orders/kv/name", ""),
 			} {
-				require.Equal(t, problem.Forbidden, refused.code(), "%s: %s", at, refused.body)
+				require.Equal(t, problem.Forbidden, rejected.code(), "%s: %s", at, rejected.body)
 			}
 			require.Equal(t, problem.Unauthenticated, ann.send("GET", at+"/v1/maps/orders/kv/name", "").code())
 			require.Equal(t, problem.Unauthenticated, login{ann.client, "bob", ann.password}.ask("GET", at+"/v1/state", "").code())
 		}
-		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.ask("GET", follower+wire.PathMaps, "").body), "one map is shown")
-		require.Empty(t, boss.ask("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
+		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.ask("GET", asyncStandby+wire.PathMaps, "").body), "one map is shown")
+		require.Empty(t, boss.ask("POST", asyncStandby+"/v1/switchover", `{"map":"orders"}`).code())
 		require.Contains(t, fmt.Sprint(c.past()), ", by boss")
 
 		// The library, during a failover.
@@ -148,7 +148,7 @@ func TestAUserOfOneMap(t *testing.T) {
 		// The registry is lost. The nodes know the users, and give them back.
 		c.loseRegistry()
 		require.Empty(t, bob.ask("GET", address("app1")+"/v1/maps/orders/kv/name", "").code())
-		c.adopted("", false)
+		c.rebuilt("", false)
 		c.eventually("the monitors know the users", func() bool { return bob.ask("GET", monitorAddress+"/v1/cluster", "").code() == "" })
 		require.Equal(t, problem.Unauthenticated, ann.ask("GET", monitorAddress+"/v1/maps/orders/kv/name", "").code())
 		require.Equal(t, 2, strings.Count(string(boss.ask("GET", monitorAddress+wire.PathUsers, "").body), `"passwords":1`))

@@ -20,14 +20,14 @@ func (v virtual) setFault(host string, fault addressFault) {
 	v.lan.with(func() { v.lan.kernels[host].fault = fault })
 }
 
-// answers reports whether a new client is served at the address.
-func (v virtual) answers() bool {
+// responds reports whether a new client is served at the address.
+func (v virtual) responds() bool {
 	return v.client("").sendWithin(500*time.Millisecond, http.MethodPut, virtualAt+"/v1/kv/k", "v").code() == ""
 }
 
 // statusText returns the headline and the problems of the status.
 func (v virtual) statusText() string {
-	view := uiserver.NewView(monitorName, v.http.cluster(), uiserver.AllRights())
+	view := uiserver.NewStatus(monitorName, v.http.cluster(), uiserver.AllPermissions())
 	return strings.Join(append([]string{view.Summary}, view.Problems...), "\n")
 }
 
@@ -45,7 +45,7 @@ func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
 			require.Contains(t, v.statusText(), "but clients cannot reach the virtual address 10.0.0.100.\n"+primary+" cannot use")
 			require.Contains(t, v.statusText(), string(fault))
 			time.Sleep(time.Second)
-			require.True(t, v.answers())
+			require.True(t, v.responds())
 			require.Equal(t, standby, v.holder())
 			v.exports(monitorAddress, `understudy_failovers_total{reason="primary-address",result="complete"} 1`)
 			if fault != noAnnounce { // That one shows only at a holder.
@@ -58,7 +58,7 @@ func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
 			v.startMonitor()
 			v.setFault(standby, noCarrier)
 			time.Sleep(6 * time.Second)
-			require.Equal(t, standby, v.mapView().Primary, "a new monitor knows of the last handover")
+			require.Equal(t, standby, v.mapStatus().Primary, "a new monitor knows of the last handover")
 			require.Contains(t, v.statusText(), "unless a fault caused a switchover in the last ten minutes")
 			v.switchover()
 			require.Equal(t, primary, v.holder())
@@ -116,7 +116,7 @@ func TestTheStatusPredictsTheAddress(t *testing.T) {
 		withAddress(t, three(), func(t *testing.T, v virtual) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			for range 4 {
-				before, faults := v.mapView(), map[string]addressFault{}
+				before, faults := v.mapStatus(), map[string]addressFault{}
 				for _, name := range v.names() {
 					faults[name] = []addressFault{"", "", "", noCarrier, noCarrier, filtered}[rng.IntN(6)]
 					v.setFault(name, faults[name])
@@ -130,12 +130,12 @@ func TestTheStatusPredictsTheAddress(t *testing.T) {
 				risk := strings.Join(v.findings(diagnose.VIPDown, diagnose.VIPAtRisk).Problems(), "")
 				lost := len(v.findings(diagnose.VIPDown)) > 0
 				require.Equal(t, faults[now.Primary] == noCarrier, lost, "%v", faults)
-				require.True(t, v.answers() || risk != "", "%v: %s", faults, v.statusText())
+				require.True(t, v.responds() || risk != "", "%v: %s", faults, v.statusText())
 
 				v.crash(now.Primary)
 				time.Sleep(2 * time.Second)
-				require.Equal(t, now.Failover.Candidate, v.mapView().Primary, "%v", faults)
-				require.True(t, v.answers() || risk != "", "the failover has lost the address: %v", faults)
+				require.Equal(t, now.Failover.Candidate, v.mapStatus().Primary, "%v", faults)
+				require.True(t, v.responds() || risk != "", "the failover has lost the address: %v", faults)
 				v.heal()
 				v.waitCopies()
 			}

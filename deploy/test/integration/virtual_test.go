@@ -63,7 +63,7 @@ func addAddress(c *cluster, l *lan) virtual {
 		if configure != nil {
 			configure(name, o)
 		}
-		o.VirtualAddress, o.Machine = virtualIP, &machine{lan: l, host: c.net.Host(name)}
+		o.VIP, o.Machine = virtualIP, &machine{lan: l, host: c.net.Host(name)}
 		dial := o.Network.Dial
 		o.Network.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 			if address == virtualAt {
@@ -85,7 +85,7 @@ func addAddress(c *cluster, l *lan) virtual {
 func (v virtual) holder() (name string) {
 	v.t.Helper()
 	v.eventually("the primary alone has the address", func() bool {
-		name = v.mapView().Primary
+		name = v.mapStatus().Primary
 		return slices.Equal(v.lan.holders(), []string{name}) && v.http.cluster().AddressHolders() == name+" has the virtual address "+virtualIP
 	})
 	return name
@@ -161,12 +161,12 @@ func plannedMoves(t *testing.T, v virtual) {
 		func(primary string) { v.terminate(primary); v.start(primary) },
 		func(primary string) {
 			v.maintain(primary, true)
-			v.eventually("another primary", func() bool { return v.mapView().Primary != primary })
+			v.eventually("another primary", func() bool { return v.mapStatus().Primary != primary })
 			v.maintain(primary, false)
 		},
 	} {
 		move(v.holder())
-		v.waitMaps("all copies", func(m wire.MapView) bool { return m.Serving && len(m.InSync) == len(m.Members) })
+		v.waitMaps("all copies", func(m wire.MapStatus) bool { return m.Serving && len(m.InSync) == len(m.Members) })
 		v.holder()
 		time.Sleep(2 * time.Second)
 	}
@@ -285,7 +285,7 @@ func TestTheAddressLeavesAFailedPrimary(t *testing.T) {
 		}
 
 		old := v.holder()
-		v.lan.with(func() { v.lan.probes, v.lan.stranger = 0, true })
+		v.lan.with(func() { v.lan.probes, v.lan.anonymous = 0, true })
 		v.crash(old)
 		v.start(old)
 		time.Sleep(poll)
@@ -323,12 +323,12 @@ func TestTheAddressStaysWhileThePrimaryCanAnswer(t *testing.T) {
 func TestAStrangerHasTheAddress(t *testing.T) {
 	t.Parallel()
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		v := addAddress(c, &lan{stranger: true})
+		v := addAddress(c, &lan{anonymous: true})
 		c.eventually("both nodes say so", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
 		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual address 10.0.0.100: the machine with the hardware address 02:00:00:00:00:09 has it")
 		require.Empty(t, v.lan.holders())
 		c.mustPut("k", "v")
-		v.lan.with(func() { v.lan.stranger = false })
+		v.lan.with(func() { v.lan.anonymous = false })
 		v.holder()
 		c.eventually("no problem is left", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 0 })
 	})
@@ -355,7 +355,7 @@ func TestTwoHoldersNeverAnswer(t *testing.T) {
 			}
 			rng := rand.New(rand.NewPCG(uint64(seed), 0))
 			for range 10 {
-				v.trouble(rng)
+				v.fault(rng)
 				time.Sleep(time.Duration(rng.IntN(2500)) * time.Millisecond)
 				healed.Add(1) // odd while the links come back
 				v.heal()

@@ -107,7 +107,7 @@ func (w *clusterObserver) stream(ctx context.Context, at string) {
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
 		body, _ := io.ReadAll(res.Body) // no code is one as well
-		w.refused(at, web.ParseError(res.StatusCode, res.Header, body).Code, string(body))
+		w.rejected(at, web.ParseError(res.StatusCode, res.Header, body).Code, string(body))
 		return
 	}
 	for in := web.NewEventReader(res.Body, 64<<20); ; {
@@ -119,9 +119,9 @@ func (w *clusterObserver) stream(ctx context.Context, at string) {
 	}
 }
 
-// refused notes that a watch does not go on. The revision that it saw last may be compacted,
+// rejected notes that a watch does not go on. The revision that it saw last may be compacted,
 // but no replica may lack it: that would be a lost write.
-func (w *clusterObserver) refused(at string, code problem.Code, body string) {
+func (w *clusterObserver) rejected(at string, code problem.Code, body string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if code == problem.Compacted {
@@ -143,7 +143,7 @@ func (w *clusterObserver) take(at string, e web.Event) {
 	case wire.EventError:
 		var told struct{ Code problem.Code }
 		_ = json.Unmarshal(e.Data, &told) // no code is one as well
-		w.refused(at, told.Code, string(e.Data))
+		w.rejected(at, told.Code, string(e.Data))
 		return
 	}
 	if e.HasID {

@@ -24,18 +24,18 @@ func TestAudit_DoesNotSamplePossibleChanges(t *testing.T) {
 		Route(f.Router, Options{Store: f, Coordinator: f, Membership: f, Users: &access.Users{Log: zerolog.New(&out)}})
 
 		f.lag = true
-		f.refuses(problem.NoPrimary, "no primary in epoch", "POST", wire.PathRestore, `{"name":"default","epoch":9}`)
+		f.rejects(problem.NoPrimary, "no primary in epoch", "POST", wire.PathRestore, `{"name":"default","epoch":9}`)
 		require.EqualValues(t, 9, f.reg.Maps[0].Epoch)
 		require.Regexp(t, `"audit":"admin",.*may have been carried out`, out.String())
 
 		// Raft still commits the command of a client that has disconnected.
 		out.Reset()
 		f.err = errors.New("outcome unknown: context canceled")
-		f.refuses(problem.Overloaded, "canceled", "PATCH", "/v1/config", `{"paused":true}`)
+		f.rejects(problem.Overloaded, "canceled", "PATCH", "/v1/config", `{"paused":true}`)
 		require.Regexp(t, `"audit":"admin",.*paused.*may have been carried out`, out.String())
 
 		out.Reset()
-		f.refuses(problem.BadRequest, "not valid", "PATCH", "/v1/config", `{"unknown":true}`)
+		f.rejects(problem.BadRequest, "not valid", "PATCH", "/v1/config", `{"unknown":true}`)
 		require.Contains(t, out.String(), `"audit":"admin_failed"`)
 	})
 }

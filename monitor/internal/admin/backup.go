@@ -20,13 +20,13 @@ import (
 // inventory lists what belongs into a backup of the cluster, or of the map that the path names. It changes nothing.
 // It is an order all the same, so that the log shows which operator has read the hashes of the passwords.
 func inventory(_ context.Context, o *order) (any, error) {
-	var refusal error
-	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { refusal = m.CheckCurrent(now) })
+	var rejection error
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { rejection = m.CheckCurrent(now) })
 	if err != nil {
 		return nil, err
 	}
-	if refusal != nil {
-		return nil, refusal
+	if rejection != nil {
+		return nil, rejection
 	}
 	reg := o.Store.State()
 	out := endpoint.InventoryOf(reg)
@@ -42,7 +42,7 @@ func inventory(_ context.Context, o *order) (any, error) {
 	if o.r.URL.Path != wire.PathBackup {
 		return out.Only(o.name, func(id protocol.MapID) error { return o.Users.MayRead(o.r.Context(), id) })
 	}
-	if reg.Level >= protocol.BackupLevel {
+	if reg.FeatureLevel >= protocol.BackupLevel {
 		out.Record = &wire.BackupMade{Cluster: reg.Cluster}
 	}
 	return out, nil
@@ -61,10 +61,10 @@ func recordBackup(ctx context.Context, o *order, msg wire.BackupMade) (any, erro
 // restoreState returns what a restore needs to know besides the maps of reg.
 func (o *order) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 	state := wire.RestoreState{Orphans: reg.Orphans(), Overridden: map[string]protocol.Epoch{}}
-	var refusal error
+	var rejection error
 	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
 		if o.queryFlag("force") {
-			refusal = m.CheckLostOrServed(now)
+			rejection = m.CheckLostOrServed(now)
 		}
 		for id, cfg := range reg.Maps {
 			switch lost := m.IsLost(id, now); {
@@ -73,27 +73,27 @@ func (o *order) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 			case !lost && cfg.Name == wire.ProgressMap:
 				state.Progress = id
 			}
-			if cfg.OverrideEpoch > 0 {
-				state.Overridden[cfg.Name] = cfg.OverrideEpoch
+			if cfg.ForcedEpoch > 0 {
+				state.Overridden[cfg.Name] = cfg.ForcedEpoch
 			}
 		}
 	})
 	slices.Sort(state.Lost)
-	return state, cmp.Or(err, refusal)
+	return state, cmp.Or(err, rejection)
 }
 
 // isTemporary reports whether a map belongs to a restore that is not finished, so that the next one may drop it.
 func isTemporary(cfg protocol.MapConfig) bool { return cfg.Hidden || cfg.Name == wire.ProgressMap }
 
 // overrideLost gives a lost map a primary for its restore, or only checks that for several maps.
-func overrideLost(ctx context.Context, o *order, msg wire.OverrideLost) (any, error) {
+func overrideLost(ctx context.Context, o *order, msg wire.ForceLostMap) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps || (len(msg.Maps) != 1 && !msg.Check) {
 		return nil, problem.Errorf(problem.BadRequest,
 			"the order names %d maps: name one, or with check at most %d", len(msg.Maps), protocol.MaxMaps)
 	}
-	change := failover.Order{Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
+	change := failover.AdminRequest{Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
 	// A check admits the newcomers too, because the restore needs a node for its progress map before the first override.
-	err := o.admitNewcomers(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
+	err := o.admitReplacements(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
 		return m.AdmitForRestore(msg.Maps, change, msg.PrimaryIsStopped, now)
 	})
 	if err != nil || msg.Check {
@@ -101,7 +101,7 @@ func overrideLost(ctx context.Context, o *order, msg wire.OverrideLost) (any, er
 	}
 	change.Map = msg.Maps[0]
 	_, err = o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
-		return m.OverrideLost(change, msg.PrimaryIsStopped, now)
+		return m.ForceLostMap(change, msg.PrimaryIsStopped, now)
 	})
 	if err == nil {
 		o.replaceLostMembers(ctx, change.Map)
@@ -126,7 +126,7 @@ func (o *order) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 	o.await(ctx, func(m *failover.Monitor, now time.Time) bool {
 		reg := o.Store.State()
 		cfg := reg.Maps[id]
-		return len(cfg.InSync) >= min(reg.Settings.WantCopies, len(cfg.Members)+len(m.Spares(id, now)))
+		return len(cfg.InSync) >= min(reg.Settings.ReplicationFactor, len(cfg.Members)+len(m.Spares(id, now)))
 	})
 }
 
@@ -175,7 +175,7 @@ func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error)
 	}
 	// The rights come first. If the order fails after them, they are for maps that are still hidden. The next restore
 	// then finds these users in [wire.RestoreState.Orphans] again.
-	if err := o.passRights(ctx, msg.Rights); err != nil {
+	if err := o.passPermissions(ctx, msg.Permissions); err != nil {
 		return nil, err
 	}
 	// The command drops only hidden maps, and an adoption may have made the progress map visible.
@@ -203,10 +203,10 @@ func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error)
 	return struct{}{}, nil
 }
 
-// passRights moves the rights of users from dropped maps to restored ones. It leaves out a user that was removed, or
+// passPermissions moves the rights of users from dropped maps to restored ones. It leaves out a user that was removed, or
 // has got another map, since the restore began.
-func (o *order) passRights(ctx context.Context, rights map[string]protocol.MapID) error {
-	for _, name := range slices.Sorted(maps.Keys(rights)) {
+func (o *order) passPermissions(ctx context.Context, permissions map[string]protocol.MapID) error {
+	for _, name := range slices.Sorted(maps.Keys(permissions)) {
 		reg := o.Store.State()
 		if _, ok := reg.Orphans()[name]; !ok {
 			continue
@@ -216,7 +216,7 @@ func (o *order) passRights(ctx context.Context, rights map[string]protocol.MapID
 		// then gets a hash of zeros, with which it cannot log in.
 		change := &registry.ChangeUser{
 			Do: registry.UserSet, Name: name, By: o.operator,
-			Can: reg.Users.List[i].Can, Map: new(rights[name]), Password: make([]byte, sha256.Size),
+			Can: reg.Users.List[i].Can, Map: new(permissions[name]), Password: make([]byte, sha256.Size),
 		}
 		if _, err := o.apply(ctx, registry.Command{ChangeUser: change}); err != nil {
 			return err

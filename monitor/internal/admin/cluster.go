@@ -22,7 +22,7 @@ import (
 // configure applies a JSON merge patch to the settings. With ?force=true it also accepts settings
 // that stop all writes.
 func configure(ctx context.Context, o *order) (any, error) {
-	patch, err := web.ReadJSON(o.w, o.r, wire.MaxOrder)
+	patch, err := web.ReadJSON(o.w, o.r, wire.MaxAdminRequest)
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +36,7 @@ func configure(ctx context.Context, o *order) (any, error) {
 	set := &registry.SetSettings{Settings: next, DecidedOn: &old, Force: o.queryFlag("force")}
 	reg, err := o.apply(ctx, registry.Command{SetSettings: set})
 	out := wire.Configured{Settings: next}
-	want, have := next.WantCopies, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].Followers)
+	want, have := next.ReplicationFactor, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].AsyncStandbys)
 	if want > have {
 		out.Warning = fmt.Sprintf("want_copies is %d, and the number of nodes is %d: start more", want, have)
 	}
@@ -64,37 +64,37 @@ func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 	return s, err
 }
 
-// adopt rebuilds a lost or outdated registry from the nodes' reports, and waits until all maps serve
+// rebuild rebuilds a lost or outdated registry from the nodes' reports, and waits until all maps serve
 // (pkg/protocol/DESIGN.md, "Adoption").
-func adopt(ctx context.Context, o *order, msg wire.AdoptOrder) (any, error) {
-	var cmd *registry.Adopt
-	heard, err := o.Coordinator.Witnesses()
+func rebuild(ctx context.Context, o *order, msg wire.RebuildRequest) (any, error) {
+	var cmd *registry.Rebuild
+	heard, err := o.Coordinator.Evidence()
 	if err != nil {
 		return nil, err
 	}
 	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		var err error
-		request := failover.AdoptOrder{Node: msg.Node, Reason: msg.Reason, By: o.operator, Force: msg.Force}
-		cmd, err = m.Adopt(request, now)
-		return registry.Command{Adopt: cmd}, err
+		request := failover.RebuildRequest{Node: msg.Node, Reason: msg.Reason, By: o.operator, Force: msg.Force}
+		cmd, err = m.Rebuild(request, now)
+		return registry.Command{Rebuild: cmd}, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	out := wire.Adopted{
+	out := wire.Rebuilt{
 		Node:    msg.Node,
 		Cluster: cmd.Cluster,
 		Loss:    cmd.Loss,
 		Heard:   heard.Heard,
 		Maps:    []protocol.MapConfig{},
 	}
-	for _, adopted := range cmd.Maps {
-		out.Maps = append(out.Maps, reg.Maps[adopted.Map])
+	for _, rebuilt := range cmd.Maps {
+		out.Maps = append(out.Maps, reg.Maps[rebuilt.Map])
 	}
 	protocol.SortMaps(out.Maps, func(m protocol.MapConfig) string { return m.Name })
 	out.Serving = o.await(ctx, func(*failover.Monitor, time.Time) bool {
-		for _, adopted := range cmd.Maps {
-			if !o.serves(adopted.Map, adopted.Epoch) {
+		for _, rebuilt := range cmd.Maps {
+			if !o.serves(rebuilt.Map, rebuilt.Epoch) {
 				return false
 			}
 		}
@@ -104,7 +104,7 @@ func adopt(ctx context.Context, o *order, msg wire.AdoptOrder) (any, error) {
 }
 
 // addMonitor adds a monitor that is running.
-func addMonitor(ctx context.Context, o *order, msg wire.MonitorOrder) (any, error) {
+func addMonitor(ctx context.Context, o *order, msg wire.MonitorRequest) (any, error) {
 	err := o.Membership.Add(ctx, msg)
 	return wire.Monitors{Monitors: o.Coordinator.Cluster().Monitors}, err
 }
@@ -113,6 +113,6 @@ func addMonitor(ctx context.Context, o *order, msg wire.MonitorOrder) (any, erro
 // change yet.
 func removeMonitor(ctx context.Context, o *order) (any, error) {
 	err := o.Membership.Remove(ctx, o.name)
-	left := slices.DeleteFunc(o.Coordinator.Cluster().Monitors, func(m wire.MonitorView) bool { return m.Name == o.name })
+	left := slices.DeleteFunc(o.Coordinator.Cluster().Monitors, func(m wire.MonitorStatus) bool { return m.Name == o.name })
 	return wire.Monitors{Monitors: left}, err
 }

@@ -47,13 +47,13 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	c := &fixture{t: t, now: time.Now()}
 	settings := protocol.DefaultSettings()
-	settings.WantCopies = 2
+	settings.ReplicationFactor = 2
 	c.applies(registry.Command{Found: &registry.Found{Cluster: "c1", Settings: settings}})
 	c.rules = failover.New(failover.DefaultConfig(), c.reg, c.now)
 	c.rules.SetLeader(true, c.now)
 	for _, name := range []string{"app1", "app2", "app3"} {
-		boot := protocol.Boot{Count: 1, Nonce: name}
-		c.applies(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1", Priority: 50}, Empty: true}})
+		incarnation := protocol.Incarnation{Count: 1, Nonce: name}
+		c.applies(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1", Priority: 50}, Empty: true}})
 	}
 	for range 20 { // until the map has its members
 		c.now = c.now.Add(100 * time.Millisecond)
@@ -83,7 +83,7 @@ func (f *fixture) follow() {
 			if n.UUID == cfg.Primary.UUID || cfg.MayAdd(n.UUID) {
 				change.InSync = append(change.InSync, n.UUID)
 				if !cfg.IsInSync(n.UUID) {
-					change.Added = append(change.Added, protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot})
+					change.Added = append(change.Added, protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation})
 				}
 			}
 		}
@@ -92,7 +92,7 @@ func (f *fixture) follow() {
 		}
 	}
 	for _, n := range f.reg.Nodes {
-		report := protocol.NodeReport{Cluster: "c1", Name: n.Name, UUID: n.UUID, Boot: n.Boot, Address: n.Address, Priority: n.Priority, UsersVersion: f.reg.Users.Version}
+		report := protocol.NodeReport{Cluster: "c1", Name: n.Name, UUID: n.UUID, Incarnation: n.Incarnation, Address: n.Address, Priority: n.Priority, UsersVersion: f.reg.Users.Version}
 		for _, id := range slices.Sorted(maps.Keys(f.reg.Maps)) {
 			if cfg := f.reg.Maps[id]; cfg.IsMember(n.UUID) {
 				at := protocol.Position{Epoch: cfg.Epoch, Seq: 10}
@@ -110,11 +110,11 @@ func (f *fixture) settle() (done failover.Effect) {
 			switch e.Kind {
 			case failover.EffectPropose:
 				_, _ = f.Apply(f.t.Context(), e.Command) // a refusal shows in later effects
-			case failover.EffectSeal:
-				f.rules.SealAnswered(failover.SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
-			case failover.EffectOrderDone:
+			case failover.EffectQuiesce:
+				f.rules.QuiesceResponded(failover.QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
+			case failover.EffectRequestDone:
 				done = e
-			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectAnswered, failover.EffectAskPeers, failover.EffectTransferLead: // no order waits for these
+			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectResponded, failover.EffectAskPeers, failover.EffectTransferLead: // no order waits for these
 			case failover.EffectRaiseLevel: // all programs here have level 0
 			case failover.EffectTestDisk: // no disk fails here
 			case failover.EffectReach: // no primary here asks for a removal
@@ -157,7 +157,7 @@ func (f *fixture) ChangePrimary(_ context.Context, begin func(*failover.Monitor,
 		return failover.Failover{}, err
 	}
 	done := f.settle()
-	require.Equal(f.t, n, done.Order)
+	require.Equal(f.t, n, done.Request)
 	require.Empty(f.t, done.Text)
 	return done.Report, nil
 }
@@ -170,20 +170,20 @@ func (f *fixture) Latest() (out []wire.PrimaryEvent, _ []registry.HistoryEvent, 
 }
 
 func (f *fixture) Cluster() wire.Cluster {
-	return wire.Cluster{Monitors: []wire.MonitorView{{Name: "m1"}, {Name: "m2"}}}
+	return wire.Cluster{Monitors: []wire.MonitorStatus{{Name: "m1"}, {Name: "m2"}}}
 }
 
-func (f *fixture) Witnesses() (wire.Witnesses, error) {
-	return wire.Witnesses{Cluster: "c1", Heard: []wire.Witness{{Name: "app1"}}}, nil
+func (f *fixture) Evidence() (wire.Evidence, error) {
+	return wire.Evidence{Cluster: "c1", Heard: []wire.NodeEvidence{{Name: "app1"}}}, nil
 }
 
-func (f *fixture) Call(_ context.Context, limit time.Duration, address, path string, message, answer any) error {
+func (f *fixture) Call(_ context.Context, limit time.Duration, address, path string, message, response any) error {
 	require.Positive(f.t, limit)
 	f.calls = append(f.calls, address+path)
-	if f.err == nil && answer != nil {
+	if f.err == nil && response != nil {
 		text, err := json.Marshal(message)
 		require.NoError(f.t, err)
-		require.NoError(f.t, json.Unmarshal(text, answer))
+		require.NoError(f.t, json.Unmarshal(text, response))
 	}
 	return f.err
 }
@@ -195,7 +195,7 @@ func (f *fixture) AtLeader(next http.Handler) http.Handler {
 	})
 }
 
-func (f *fixture) Add(_ context.Context, o wire.MonitorOrder) error {
+func (f *fixture) Add(_ context.Context, o wire.MonitorRequest) error {
 	f.monitors = append(f.monitors, "add "+o.Name+" "+o.Address)
 	return f.err
 }
@@ -205,7 +205,7 @@ func (f *fixture) Remove(_ context.Context, name string) error {
 	return f.err
 }
 
-func (f *fixture) RaiseLevel(context.Context, protocol.Level) error { return f.err }
+func (f *fixture) RaiseLevel(context.Context, protocol.FeatureLevel) error { return f.err }
 
 func (f *fixture) AddressOf(name string) (string, bool) { return name + ":1", name == "m2" }
 
@@ -226,7 +226,7 @@ func answerOf[T any](c *fixture, method, path, body string) (v T) {
 	return v
 }
 
-func (f *fixture) refuses(code problem.Code, words, method, path, body string) {
+func (f *fixture) rejects(code problem.Code, words, method, path, body string) {
 	f.t.Helper()
 	w := f.ask(method, path, body)
 	var b web.ErrorBody

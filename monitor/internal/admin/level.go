@@ -15,8 +15,8 @@ import (
 func finishUpgrade(ctx context.Context, o *order) (any, error) {
 	status := o.Coordinator.Cluster()
 	to := status.HighestLevel()
-	if to == status.Level {
-		return wire.UpgradeFinished{Level: to}, nil
+	if to == status.FeatureLevel {
+		return wire.UpgradeFinished{FeatureLevel: to}, nil
 	}
 	if !o.Store.State().InUse() {
 		return nil, problem.Errorf(problem.StaleVersion,
@@ -30,5 +30,5 @@ func finishUpgrade(ctx context.Context, o *order) (any, error) {
 	o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
 		return !slices.ContainsFunc(m.Nodes(), func(n failover.NodeState) bool { return !n.Down && n.Report.Level < to })
 	})
-	return wire.UpgradeFinished{Level: to, Raised: true}, nil
+	return wire.UpgradeFinished{FeatureLevel: to, Raised: true}, nil
 }

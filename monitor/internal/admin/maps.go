@@ -14,7 +14,7 @@ import (
 )
 
 // switchover changes the primary with the cooperation of the old one.
-func switchover(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) {
+func switchover(ctx context.Context, o *order, msg wire.PrimaryChangeRequest) (any, error) {
 	if msg.Force || msg.PrimaryIsStopped || len(msg.Discard) > 0 {
 		return nil, problem.Errorf(problem.BadRequest,
 			"a switchover needs the primary, so it cannot be forced: use /v1/failover")
@@ -24,7 +24,7 @@ func switchover(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error
 
 // failOver changes the primary without the old one's cooperation. With force, the new primary may
 // lack acknowledged writes.
-func failOver(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) {
+func failOver(ctx context.Context, o *order, msg wire.PrimaryChangeRequest) (any, error) {
 	switch {
 	case msg.Force && (msg.To == "" || msg.Reason == ""):
 		return nil, problem.Errorf(problem.BadRequest,
@@ -36,19 +36,19 @@ func failOver(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) 
 	case !msg.Force:
 		return o.changePrimary(ctx, msg, (*failover.Monitor).FailOver)
 	}
-	err := o.admitNewcomers(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
+	err := o.admitReplacements(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
 		change, err := o.changeOf(msg)
 		if err != nil {
 			return nil, err
 		}
-		return m.AdmitForOverride(change, msg.PrimaryIsStopped, now)
+		return m.AdmitForForcedFailover(change, msg.PrimaryIsStopped, now)
 	})
 	if err != nil {
 		return nil, err
 	}
 	var loss string
-	override := func(m *failover.Monitor, change failover.Order, now time.Time) (number uint64, err error) {
-		number, loss, err = m.Override(change, msg.PrimaryIsStopped, now)
+	override := func(m *failover.Monitor, change failover.AdminRequest, now time.Time) (number uint64, err error) {
+		number, loss, err = m.ForcedFailover(change, msg.PrimaryIsStopped, now)
 		return number, err
 	}
 	changed, err := o.changePrimary(ctx, msg, override)
@@ -57,14 +57,14 @@ func failOver(ctx context.Context, o *order, msg wire.ChangeOrder) (any, error) 
 }
 
 // changeOf returns the order as the rules take it, or an error if its map is unknown.
-func (o *order) changeOf(msg wire.ChangeOrder) (failover.Order, error) {
+func (o *order) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
 	cfg, err := o.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
-	return failover.Order{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}, err
+	return failover.AdminRequest{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}, err
 }
 
 // changePrimary gives the order to the rules by calling begin, and waits until they have carried it out.
 func (o *order) changePrimary(
-	ctx context.Context, msg wire.ChangeOrder, begin func(*failover.Monitor, failover.Order, time.Time) (uint64, error),
+	ctx context.Context, msg wire.PrimaryChangeRequest, begin func(*failover.Monitor, failover.AdminRequest, time.Time) (uint64, error),
 ) (wire.PrimaryChanged, error) {
 	o.params.Map = cmp.Or(msg.Map, protocol.DefaultMapName)
 	f, err := o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
@@ -88,7 +88,7 @@ func (o *order) changePrimary(
 }
 
 // createMap creates an empty map.
-func createMap(ctx context.Context, o *order, msg wire.MapOrder) (any, error) {
+func createMap(ctx context.Context, o *order, msg wire.MapRequest) (any, error) {
 	if msg.Name == wire.ProgressMap {
 		return nil, wire.ReservedName()
 	}

@@ -44,7 +44,7 @@ func maintain(ctx context.Context, o *order, msg wire.Maintenance) (any, error) 
 // checkMinCopies refuses a maintenance that would leave a map with fewer replicas in sync than min_copies, and so
 // stop its writes. The last replica of a map stays in sync during a maintenance, so that case stops no writes.
 func checkMinCopies(reg registry.Registry, node string) error {
-	n, minCopies := reg.Nodes[node], reg.Settings.MinCopies
+	n, minCopies := reg.Nodes[node], reg.Settings.MinReplicas
 	for _, cfg := range reg.Maps {
 		others := 0
 		for _, u := range cfg.InSync {
@@ -65,7 +65,7 @@ func checkMinCopies(reg registry.Registry, node string) error {
 // a moved directory from a copied one, so an operator must say it (pkg/protocol/DESIGN.md, section 7).
 func recordMove(ctx context.Context, o *order) (any, error) {
 	if o.queryFlag("primary_is_stopped") {
-		return admitNewcomer(ctx, o)
+		return admitReplacement(ctx, o)
 	}
 	out := wire.Moved{Node: o.name}
 	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
@@ -88,12 +88,12 @@ func recordMove(ctx context.Context, o *order) (any, error) {
 	return out, err
 }
 
-// admitNewcomer registers the process that waits for a node's name with another data directory. The operator has
+// admitReplacement registers the process that waits for a node's name with another data directory. The operator has
 // stated that the old process is stopped.
-func admitNewcomer(ctx context.Context, o *order) (any, error) {
+func admitReplacement(ctx context.Context, o *order) (any, error) {
 	out := wire.Moved{Node: o.name}
 	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		register, err := m.AdmitNewcomer(o.name, now)
+		register, err := m.AdmitReplacement(o.name, now)
 		if err == nil {
 			out.From, out.Address = o.Store.State().Nodes[o.name].Address, register.Node.Address
 		}
@@ -102,16 +102,16 @@ func admitNewcomer(ctx context.Context, o *order) (any, error) {
 	return out, err
 }
 
-// admitNewcomers registers the processes that wait for the names of a map's lost nodes, before an override of that map.
+// admitReplacements registers the processes that wait for the names of a map's lost nodes, before an override of that map.
 // admit runs as an event of the rules, and returns their registrations or the refusal of the override.
-func (o *order) admitNewcomers(
+func (o *order) admitReplacements(
 	ctx context.Context, admit func(m *failover.Monitor, now time.Time) ([]*registry.Register, error),
 ) error {
 	var commands []*registry.Register
-	var refusal error
-	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { commands, refusal = admit(m, now) })
-	if err != nil || refusal != nil {
-		return cmp.Or(err, refusal)
+	var rejection error
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { commands, rejection = admit(m, now) })
+	if err != nil || rejection != nil {
+		return cmp.Or(err, rejection)
 	}
 	for _, register := range commands {
 		if _, err := o.apply(ctx, registry.Command{Register: register}); err != nil {

@@ -17,7 +17,7 @@ import (
 const (
 	// nodesTimeout bounds the wait for the nodes to act on a change of the registry. A follower that the push does not
 	// reach learns of it with its next heartbeat.
-	nodesTimeout = time.Second + protocol.FollowerInterval
+	nodesTimeout = time.Second + protocol.AsyncHeartbeatInterval
 	// pollInterval is the time between two checks of the nodes' reports during that wait.
 	pollInterval = 20 * time.Millisecond
 )
@@ -75,13 +75,13 @@ func (o *order) propose(
 	ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, error),
 ) (registry.Registry, error) {
 	var cmd registry.Command
-	var refusal error
-	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { cmd, refusal = decide(m, now) })
+	var rejection error
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { cmd, rejection = decide(m, now) })
 	if err != nil {
 		return registry.Registry{}, err
 	}
-	if refusal != nil {
-		return registry.Registry{}, refusal
+	if rejection != nil {
+		return registry.Registry{}, rejection
 	}
 	return o.apply(ctx, cmd)
 }

@@ -7,7 +7,7 @@
 // the nodes have acted on it ([order.await]).
 //
 // An order is carried out at most once, and not after its sender has given up. [Membership.AtLeader] and
-// [endpoint.Router.AddOrders] ensure that, and nothing in this package repeats an order. There is one exception: if a
+// [endpoint.Router.AddAdminRoutes] ensure that, and nothing in this package repeats an order. There is one exception: if a
 // disk begins to hang during an order, its command may be applied late. See [definition.checkCommits].
 package admin
 
@@ -53,10 +53,10 @@ type Coordinator interface {
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})
 	// Cluster returns the current status.
 	Cluster() wire.Cluster
-	// Witnesses returns the last report of every node, including refused ones.
-	Witnesses() (wire.Witnesses, error)
+	// Evidence returns the last report of every node, including refused ones.
+	Evidence() (wire.Evidence, error)
 	// Call sends an order to a node or a monitor, which does not carry it out after the timeout.
-	Call(ctx context.Context, timeout time.Duration, address, path string, message, answer any) error
+	Call(ctx context.Context, timeout time.Duration, address, path string, message, response any) error
 }
 
 // Membership manages the monitors. Its methods may be called concurrently.
@@ -64,10 +64,10 @@ type Membership interface {
 	// AtLeader runs next if this monitor leads, and otherwise forwards the request to the leader, at most once.
 	AtLeader(next http.Handler) http.Handler
 	// Add adds a running monitor, and Remove removes one. Only the leader can do that.
-	Add(ctx context.Context, o wire.MonitorOrder) error
+	Add(ctx context.Context, o wire.MonitorRequest) error
 	Remove(ctx context.Context, name string) error
 	// RaiseLevel raises the feature level, or names the processes that do not know it. Only the leader can do that.
-	RaiseLevel(ctx context.Context, to protocol.Level) error
+	RaiseLevel(ctx context.Context, to protocol.FeatureLevel) error
 	// AddressOf returns the host:port of a monitor.
 	AddressOf(name string) (string, bool)
 }
@@ -106,7 +106,7 @@ type action func(ctx context.Context, o *order) (any, error)
 // withMessage returns an action that first decodes the request's body as a T. An empty body gives the zero T.
 func withMessage[T any](fn func(ctx context.Context, o *order, message T) (any, error)) action {
 	return func(ctx context.Context, o *order) (any, error) {
-		message, err := endpoint.ReadOrder[T](o.w, o.r)
+		message, err := endpoint.ReadAdminRequest[T](o.w, o.r)
 		if err != nil {
 			return nil, err
 		}
@@ -134,7 +134,7 @@ var table = []definition{
 	},
 	{"PATCH", "/v1/config", atLeader, configure, "change settings, for example {\"paused\": true}"},
 	{
-		"POST", wire.PathAdopt, atLeader, withMessage(adopt),
+		"POST", wire.PathRebuild, atLeader, withMessage(rebuild),
 		"rebuild a lost registry from the nodes: {node, reason, force}",
 	},
 	{"POST", wire.PathFinishUpgrade, atLeader, finishUpgrade, "raise the feature level: older versions are then refused"},
@@ -148,7 +148,7 @@ var table = []definition{
 	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for understudy backup save: record a complete backup"},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for understudy backup restore: prepare a map"},
 	{
-		"POST", wire.PathOverrideLost, atLeader, withMessage(overrideLost),
+		"POST", wire.PathForceLostMap, atLeader, withMessage(overrideLost),
 		"for understudy backup restore --force: give a lost map a primary",
 	},
 	{
@@ -195,7 +195,7 @@ func Index() string {
 
 // Route adds the paths of all orders to r.
 func Route(r *endpoint.Router, o Options) {
-	r.AddOrders(func(here chi.Router) {
+	r.AddAdminRoutes(func(here chi.Router) {
 		leader := here.With(o.Membership.AtLeader)
 		for _, def := range table {
 			to := here
@@ -211,16 +211,16 @@ func Route(r *endpoint.Router, o Options) {
 func handler(router *endpoint.Router, opts Options, def definition) http.HandlerFunc {
 	var serial sync.Mutex
 	return func(w http.ResponseWriter, r *http.Request) {
-		var answer any
+		var response any
 		name, err := endpoint.PathName(r)
 		o := &order{Options: opts, w: w, r: r, name: name, operator: access.Sender(r), serial: &serial}
 		if err == nil {
 			err = def.checkCommits(r.Context(), opts.Store)
 		}
 		if err == nil {
-			answer, err = def.run(r.Context(), o)
+			response, err = def.run(r.Context(), o)
 		}
 		o.audit(err)
-		router.AnswerOrFail(w, r, answer, err)
+		router.RespondOrFail(w, r, response, err)
 	}
 }

@@ -21,9 +21,9 @@ func TestChangesOfThePrimary(t *testing.T) {
 	require.EqualValues(t, 2, changed.Epoch)
 	changed = answerOf[wire.PrimaryChanged](c, "POST", "/v1/failover", `{"to":"app1"}`)
 	require.Equal(t, []string{"failover", "app1"}, []string{changed.Kind, changed.To})
-	c.refuses(problem.WouldLoseData, "app3 is not in the in-sync set", "POST", "/v1/switchover", `{"to":"app3"}`)
-	c.refuses(problem.WouldLoseData, "app1 is the primary and not down", "POST", "/v1/failover", `{"to":"app3","force":true,"reason":"r"}`)
-	c.refuses(problem.NoSuchMap, `there is no map "orders"`, "POST", "/v1/failover", `{"map":"orders"}`)
+	c.rejects(problem.WouldLoseData, "app3 is not in the in-sync set", "POST", "/v1/switchover", `{"to":"app3"}`)
+	c.rejects(problem.WouldLoseData, "app1 is the primary and not down", "POST", "/v1/failover", `{"to":"app3","force":true,"reason":"r"}`)
+	c.rejects(problem.NoSuchMap, `there is no map "orders"`, "POST", "/v1/failover", `{"map":"orders"}`)
 }
 
 func TestMaps(t *testing.T) {
@@ -34,13 +34,13 @@ func TestMaps(t *testing.T) {
 	require.Len(t, created.Members, 2)
 	require.Contains(t, created.Members, created.Primary)
 	require.Equal(t, "orders", c.reg.Maps[created.Map].Name)
-	c.refuses(problem.StaleVersion, "there is a map orders already", "POST", "/v1/maps", `{"name":"orders"}`)
+	c.rejects(problem.StaleVersion, "there is a map orders already", "POST", "/v1/maps", `{"name":"orders"}`)
 
-	c.refuses(problem.BadRequest, "deletes all its data: repeat its name", "DELETE", "/v1/maps/orders", "")
-	c.refuses(problem.BadRequest, "deletes all its data: repeat its name", "DELETE", "/v1/maps/orders?yes=order", "")
+	c.rejects(problem.BadRequest, "deletes all its data: repeat its name", "DELETE", "/v1/maps/orders", "")
+	c.rejects(problem.BadRequest, "deletes all its data: repeat its name", "DELETE", "/v1/maps/orders?yes=order", "")
 	require.Equal(t, wire.MapChanged{Name: "orders", Map: created.Map}, answerOf[wire.MapChanged](c, "DELETE", "/v1/maps/orders?yes=orders", ""))
 	require.Len(t, c.reg.Maps, 1)
-	c.refuses(problem.NoSuchMap, `there is no map "orders": create it with`, "DELETE", "/v1/maps/orders?yes=orders", "")
+	c.rejects(problem.NoSuchMap, `there is no map "orders": create it with`, "DELETE", "/v1/maps/orders?yes=orders", "")
 }
 
 func TestTheWaitForTheNodesIsBounded(t *testing.T) {
@@ -58,13 +58,13 @@ func TestNodes(t *testing.T) {
 	require.True(t, c.reg.Nodes["app3"].Maintenance)
 	answerOf[wire.Maintenance](c, "PUT", "/v1/nodes/app3/maintenance", `{"on":false}`)
 	require.False(t, c.reg.Nodes["app3"].Maintenance)
-	c.refuses(problem.StaleVersion, "app1 is the primary and serves", "POST", "/v1/nodes/app2/moved", "")
+	c.rejects(problem.StaleVersion, "app1 is the primary and serves", "POST", "/v1/nodes/app2/moved", "")
 	require.Contains(t, answerOf[wire.Removed](c, "DELETE", "/v1/nodes/app2", "").Why, "a spare takes its place in each of its maps")
 	require.True(t, c.reg.Nodes["app2"].Removed)
 	for _, order := range [][2]string{
 		{"PUT", "/v1/nodes/app%204/maintenance"}, {"POST", "/v1/nodes/app%204/moved"}, {"DELETE", "/v1/nodes/app%204"}, {"POST", "/v1/nodes/app%204/kill"},
 	} {
-		c.refuses(problem.NotFound, `no node is named "app 4"`, order[0], order[1], "")
+		c.rejects(problem.NotFound, `no node is named "app 4"`, order[0], order[1], "")
 	}
 }
 
@@ -72,9 +72,9 @@ func TestNodes(t *testing.T) {
 func TestOrdersThatStopAllWrites(t *testing.T) {
 	c := newFixture(t)
 	answerOf[protocol.Settings](c, "PATCH", "/v1/config", `{"min_copies":2}`)
-	c.refuses(problem.BadRequest, "without app2 all writes to map default would be refused", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
+	c.rejects(problem.BadRequest, "without app2 all writes to map default would be refused", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
 	answerOf[wire.Maintenance](c, "PUT", "/v1/nodes/app2/maintenance?force=true", `{"on":true}`)
-	c.refuses(problem.BadRequest, "min_copies", "PATCH", "/v1/config", `{"want_copies":3,"min_copies":3}`)
+	c.rejects(problem.BadRequest, "min_copies", "PATCH", "/v1/config", `{"want_copies":3,"min_copies":3}`)
 	answerOf[protocol.Settings](c, "PATCH", "/v1/config?force=true", `{"want_copies":3,"min_copies":3}`)
 }
 
@@ -93,13 +93,13 @@ func TestSettings(t *testing.T) {
 		`{"hold":"10s"} {}`:     "there is text after the JSON object",
 		`{"hold":"10 seconds"}`: "is not of the form 300ms or 10s",
 	} {
-		c.refuses(problem.BadRequest, want, "PATCH", "/v1/config", patch)
+		c.rejects(problem.BadRequest, want, "PATCH", "/v1/config", patch)
 	}
 }
 
 func TestAdoption(t *testing.T) {
 	c := newFixture(t)
-	c.refuses(problem.StaleVersion, "the registry is well", "POST", "/v1/adopt", `{"reason":"lost","force":true}`)
+	c.rejects(problem.StaleVersion, "the registry is well", "POST", "/v1/adopt", `{"reason":"lost","force":true}`)
 }
 
 func TestUsers(t *testing.T) {
@@ -114,8 +114,8 @@ func TestUsers(t *testing.T) {
 	require.Len(t, c.reg.Users.List[0].Passwords, 1)
 	answerOf[wire.UserChanged](c, "DELETE", wire.PathUsers+"/ann", "")
 	require.Empty(t, c.reg.Users.List)
-	c.refuses(problem.BadRequest, "maps", "POST", wire.PathUsers, `{"name":"ann","can":"read","maps":"orders"}`)
-	c.refuses(problem.NoSuchMap, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"orders"}`)
+	c.rejects(problem.BadRequest, "maps", "POST", wire.PathUsers, `{"name":"ann","can":"read","maps":"orders"}`)
+	c.rejects(problem.NoSuchMap, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"orders"}`)
 	history := c.reg.History[len(c.reg.History)-1]
 	require.Contains(t, history.Detail, "root")
 }
@@ -128,10 +128,10 @@ func TestProcesses(t *testing.T) {
 	}
 	require.Equal(t, []string{"app1:1/v1/kill", "app2:1/v1/freeze", "m2:1/v1/freeze"}, c.calls)
 	require.Empty(t, c.atLeader, "every monitor does this itself")
-	c.refuses(problem.NotFound, "no node is named", "POST", "/v1/nodes/m2/kill", "")
-	c.refuses(problem.BadRequest, "at most 1m0s", "POST", "/v1/nodes/app1/freeze", `{"for":"2m"}`)
+	c.rejects(problem.NotFound, "no node is named", "POST", "/v1/nodes/m2/kill", "")
+	c.rejects(problem.BadRequest, "at most 1m0s", "POST", "/v1/nodes/app1/freeze", `{"for":"2m"}`)
 	c.err = problem.Errorf(problem.Forbidden, "app1 was started without --allow-kill")
-	c.refuses(problem.Forbidden, "-allow-kill", "POST", "/v1/nodes/app1/kill", "")
+	c.rejects(problem.Forbidden, "-allow-kill", "POST", "/v1/nodes/app1/kill", "")
 }
 
 func TestMonitorsComeAndGo(t *testing.T) {
@@ -139,11 +139,11 @@ func TestMonitorsComeAndGo(t *testing.T) {
 	answerOf[wire.Monitors](c, "POST", wire.PathMonitors, `{"name":"m4","address":"h:1"}`)
 	left := answerOf[wire.Monitors](c, "DELETE", wire.PathMonitors+"/m2", "")
 	require.Equal(t, []string{"add m4 h:1", "remove m2"}, c.monitors)
-	require.Equal(t, []wire.MonitorView{{Name: "m1"}}, left.Monitors, "though this one has not heard of it yet")
-	c.refuses(problem.BadRequest, "names", "POST", wire.PathMonitors, `{"names":"m4"}`)
+	require.Equal(t, []wire.MonitorStatus{{Name: "m1"}}, left.Monitors, "though this one has not heard of it yet")
+	c.rejects(problem.BadRequest, "names", "POST", wire.PathMonitors, `{"names":"m4"}`)
 	c.err = problem.Errorf(problem.DuplicateNode, "another monitor named m4")
-	c.refuses(problem.DuplicateNode, "m4", "POST", wire.PathMonitors, `{"name":"m4","address":"h:1"}`)
-	c.refuses(problem.DuplicateNode, "m4", "DELETE", wire.PathMonitors+"/m2", "")
+	c.rejects(problem.DuplicateNode, "m4", "POST", wire.PathMonitors, `{"name":"m4","address":"h:1"}`)
+	c.rejects(problem.DuplicateNode, "m4", "DELETE", wire.PathMonitors+"/m2", "")
 }
 
 func TestOrdersThatMakeNoSense(t *testing.T) {
@@ -152,8 +152,8 @@ func TestOrdersThatMakeNoSense(t *testing.T) {
 		{"POST", "/v1/switchover", `{"to":"app2"} x`, "not valid"},
 		{"POST", "/v1/switchover", `{"force":true}`, "cannot be forced"},
 		{"POST", "/v1/switchover", `{"discard":["app2"]}`, "cannot be forced"},
-		{"POST", wire.PathOverrideLost, `{"maps":[0,1],"reason":"r"}`, "name one"},
-		{"POST", wire.PathOverrideLost, `{"reason":"r"}`, "name one"},
+		{"POST", wire.PathForceLostMap, `{"maps":[0,1],"reason":"r"}`, "name one"},
+		{"POST", wire.PathForceLostMap, `{"reason":"r"}`, "name one"},
 		{"POST", "/v1/failover", `{"discard":["app2"]}`, "discard needs force"},
 		{"POST", "/v1/failover", `{"force":true,"to":"app2"}`, "a reason"},
 		{"POST", "/v1/failover", `{"force":true,"reason":"r"}`, "needs the node"},
@@ -166,7 +166,7 @@ func TestOrdersThatMakeNoSense(t *testing.T) {
 	} {
 		c := newFixture(t)
 		before := c.reg.LastEventID
-		c.refuses(problem.BadRequest, o.why, o.method, o.path, o.body)
+		c.rejects(problem.BadRequest, o.why, o.method, o.path, o.body)
 		require.Equal(t, before, c.reg.LastEventID)
 		require.Empty(t, c.calls)
 	}
@@ -193,12 +193,12 @@ func TestErrorsOfTheRegistryKeepTheirCode(t *testing.T) {
 	} {
 		c := newFixture(t)
 		c.err = err
-		c.refuses(problem.CodeOf(err), "a reason", "PATCH", "/v1/config", `{"paused":true}`)
+		c.rejects(problem.CodeOf(err), "a reason", "PATCH", "/v1/config", `{"paused":true}`)
 	}
 	for code := range problem.Codes() {
 		c := newFixture(t)
 		c.err = &problem.Error{Code: code, Detail: "a reason"}
-		c.refuses(code, "a reason", "PATCH", "/v1/config", `{"paused":true}`)
+		c.rejects(code, "a reason", "PATCH", "/v1/config", `{"paused":true}`)
 		require.NotZero(t, web.Status(code))
 	}
 }

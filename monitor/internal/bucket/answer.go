@@ -21,8 +21,8 @@ const (
 	maxSkew = 15 * time.Minute
 )
 
-// answer is a store's answer to a request.
-type answer struct {
+// response is a store's answer to a request.
+type response struct {
 	method, host string // of the request
 	key          key    // that has signed it
 
@@ -32,47 +32,47 @@ type answer struct {
 	fault  struct{ Code, Message, Region string } // the error of S3 in the body, if there is one
 }
 
-// newAnswer decodes a response, whose body was read.
-func newAnswer(req *http.Request, k key, res *http.Response, body []byte) answer {
-	a := answer{method: req.Method, host: req.URL.Host, key: k, status: res.StatusCode, header: res.Header, body: body}
+// newResponse decodes a response, whose body was read.
+func newResponse(req *http.Request, k key, res *http.Response, body []byte) response {
+	a := response{method: req.Method, host: req.URL.Host, key: k, status: res.StatusCode, header: res.Header, body: body}
 	if a.status != http.StatusOK {
 		_ = xml.Unmarshal(body, &a.fault) // Any other body has no code.
 	}
 	return a
 }
 
-func (a answer) etag() string { return a.header.Get("ETag") }
+func (a response) etag() string { return a.header.Get("ETag") }
 
 // isSuccess reports whether the object was read or written. Any web server can answer 200, so that alone is no proof.
 // A weak ETag matches no condition.
-func (a answer) isSuccess() bool {
+func (a response) isSuccess() bool {
 	return a.status == http.StatusOK && strings.Trim(a.etag(), `"`) != "" && !strings.HasPrefix(a.etag(), "W/")
 }
 
 // isMissing reports whether the bucket is there, and the object is not.
-func (a answer) isMissing() bool {
+func (a response) isMissing() bool {
 	return a.status == http.StatusNotFound && a.fault.Code == "NoSuchKey"
 }
 
-// isRefusal reports whether a write has lost against another change of the object, and so has no effect. With 409, the
+// isRejection reports whether a write has lost against another change of the object, and so has no effect. With 409, the
 // other one was under way at the same time.
-func (a answer) isRefusal() bool {
+func (a response) isRejection() bool {
 	return a.status == http.StatusPreconditionFailed || a.status == http.StatusConflict || a.isMissing()
 }
 
 // isThrottled reports whether the store asks for fewer requests. That says nothing about the condition of a write.
-func (a answer) isThrottled() bool {
+func (a response) isThrottled() bool {
 	return a.status == http.StatusTooManyRequests ||
 		(a.status == http.StatusServiceUnavailable && strings.HasPrefix(a.fault.Code, "SlowDown"))
 }
 
 // err describes an answer that was not expected.
-func (a answer) err() error {
+func (a response) err() error {
 	return fmt.Errorf("%s (%s)", a.advice(), strings.TrimSpace(fmt.Sprint(a.status, " ", a.key.clean(a.fault.Code, maxWord))))
 }
 
 // advice returns the cause of an answer that was not expected, and what to do about it.
-func (a answer) advice() string {
+func (a response) advice() string {
 	const urlForm = "write the URL as https://HOST/BUCKET/PREFIX, with the host and port of the S3 API"
 	region := a.key.clean(cmp.Or(a.fault.Region, a.header.Get("X-Amz-Bucket-Region")), maxWord)
 	isDenied := a.status == http.StatusUnauthorized || a.status == http.StatusForbidden
@@ -118,7 +118,7 @@ func (a answer) advice() string {
 }
 
 // quote returns the store's own words as the end of a sentence, or "".
-func (a answer) quote() string {
+func (a response) quote() string {
 	if a.fault.Message == "" {
 		return ""
 	}
@@ -126,7 +126,7 @@ func (a answer) quote() string {
 }
 
 // skew returns how far the store's clock is from this machine's, or 0 if the answer has no date.
-func (a answer) skew() time.Duration {
+func (a response) skew() time.Duration {
 	date, err := http.ParseTime(a.header.Get("Date"))
 	if err != nil {
 		return 0
@@ -135,7 +135,7 @@ func (a answer) skew() time.Duration {
 }
 
 // clockAdvice is the advice for a signature that is too old or too new.
-func (a answer) clockAdvice() string {
+func (a response) clockAdvice() string {
 	by := ""
 	if skew := a.skew(); skew > 0 {
 		by = " by " + strings.TrimSuffix(skew.String(), "0s")
@@ -143,9 +143,9 @@ func (a answer) clockAdvice() string {
 	return "this machine's clock differs from the store's" + by + ": set the clock, for example with NTP"
 }
 
-// explainNoAnswer describes the error of a request that has no complete answer. The result does not wrap err, whose
+// explainNoResponse describes the error of a request that has no complete answer. The result does not wrap err, whose
 // text may come from the other side.
-func explainNoAnswer(host string, k key, err error) error {
+func explainNoResponse(host string, k key, err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "proxyconnect" {
 		host = "the proxy for " + host
 	}

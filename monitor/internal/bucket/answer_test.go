@@ -20,7 +20,7 @@ import (
 func requireAdvice(t *testing.T, err error, words string) {
 	t.Helper()
 	require.ErrorContains(t, err, words)
-	require.Equal(t, protocol.Line(err.Error(), witness.MaxTrouble), err.Error())
+	require.Equal(t, protocol.Line(err.Error(), witness.MaxFaultLength), err.Error())
 	require.NotRegexp(t, "FAKEKEY|fakesecret", err.Error())
 }
 
@@ -56,13 +56,13 @@ func TestEachAnswerHasItsAdvice(t *testing.T) {
 			{400, "Odd", "<Message>Not so.</Message>", "", `it says "Not so." (400 Odd)`, ""},
 			{403, hostile, "<Message>" + hostile + "</Message>", "", `it says "(key) (key) ää`, ""},
 			{301, hostile, "<Region>" + hostile + "</Region>", "", "region (key) (key) ää", ""},
-			{200, "", "", "Long: " + strings.Repeat("a", maxAnswer), "headers exceeded", ""},
+			{200, "", "", "Long: " + strings.Repeat("a", maxResponse), "headers exceeded", ""},
 		} {
 			f.handler = func(w http.ResponseWriter, _ *http.Request) {
 				if name, value, ok := strings.Cut(c.header, ": "); ok {
 					w.Header().Set(name, value)
 				}
-				refuse(w, c.status, c.code, c.more)
+				reject(w, c.status, c.code, c.more)
 			}
 			_, _, err := f.client.Read(t.Context(), plainURL)
 			requireAdvice(t, err, c.read)

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// maxAnswer bounds the head of an answer, and what is read of its body, in bytes.
-	maxAnswer = 64 << 10
+	// maxResponse bounds the head of an answer, and what is read of its body, in bytes.
+	maxResponse = 64 << 10
 	// connectTimeout bounds a dial, and a handshake. Both go on after their request has ended, for the next one.
 	connectTimeout = 10 * time.Second
 )
@@ -64,7 +64,7 @@ func New(o Options) *Client {
 		Proxy:                  o.Proxy,
 		TLSClientConfig:        &tls.Config{RootCAs: o.RootCAs, MinVersion: tls.VersionTLS12},
 		TLSHandshakeTimeout:    connectTimeout,
-		MaxResponseHeaderBytes: maxAnswer,
+		MaxResponseHeaderBytes: maxResponse,
 		MaxIdleConnsPerHost:    1, // Each connection that has broken unnoticed costs a timeout.
 	}}
 }
@@ -93,7 +93,7 @@ func (c *Client) Write(ctx context.Context, url, etag string, data []byte) (isWr
 	switch {
 	case err != nil:
 		return false, err
-	case a.isRefusal():
+	case a.isRejection():
 		return false, nil
 	case !a.isSuccess():
 		return false, a.err()
@@ -111,31 +111,31 @@ type request struct {
 }
 
 // do signs and sends one request. It returns an error only if there is no complete answer.
-func (c *Client) do(ctx context.Context, r request) (answer, error) {
+func (c *Client) do(ctx context.Context, r request) (response, error) {
 	key, err := readKey(c.opts.KeyFile)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	if c.unquoted.Load() {
 		r.etag = strings.Trim(r.etag, `"`)
 	}
 	req, err := r.signed(ctx, key)
 	if err != nil {
-		return answer{}, fmt.Errorf("make the request: %w", err)
+		return response{}, fmt.Errorf("make the request: %w", err)
 	}
 	if req.URL.Scheme != "https" && !c.opts.AllowHTTP {
-		return answer{}, errors.New("its URL must begin with https, unless the monitor runs with --insecure")
+		return response{}, errors.New("its URL must begin with https, unless the monitor runs with --insecure")
 	}
 	res, err := c.transport.RoundTrip(req)
 	if err != nil {
-		return answer{}, explainNoAnswer(req.URL.Host, key, err)
+		return response{}, explainNoResponse(req.URL.Host, key, err)
 	}
 	defer res.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
+	body, err := io.ReadAll(io.LimitReader(res.Body, maxResponse))
 	if err != nil {
-		return answer{}, explainNoAnswer(req.URL.Host, key, err)
+		return response{}, explainNoResponse(req.URL.Host, key, err)
 	}
-	return newAnswer(req, key, res, body), nil
+	return newResponse(req, key, res, body), nil
 }
 
 // signed returns the request with its signature, which also covers the condition and the body.

@@ -39,17 +39,17 @@ func TestReadsAndWrites(t *testing.T) {
 		require.EqualValues(t, 1, f.dials.Load())
 	})
 	run(t, "409 is a refusal", func(t *testing.T, f *fixture) {
-		f.handler = func(w http.ResponseWriter, _ *http.Request) { refuse(w, 409, "ConditionalRequestConflict", "") }
+		f.handler = func(w http.ResponseWriter, _ *http.Request) { reject(w, 409, "ConditionalRequestConflict", "") }
 		isWritten, err := f.client.Write(t.Context(), plainURL, "", []byte("a"))
 		require.NoError(t, err)
 		require.False(t, isWritten)
 	})
 	run(t, "a large object is cut off", func(t *testing.T, f *fixture) {
-		for _, size := range []int{maxAnswer - 1, maxAnswer, maxAnswer + 1} {
+		for _, size := range []int{maxResponse - 1, maxResponse, maxResponse + 1} {
 			f.store.SetObjects(map[string][]byte{"/votes/prefix/object": make([]byte, size)})
 			data, _, err := f.client.Read(t.Context(), plainURL)
 			require.NoError(t, err)
-			require.Len(t, data, min(size, maxAnswer))
+			require.Len(t, data, min(size, maxResponse))
 		}
 	})
 	run(t, "http needs permission", func(t *testing.T, f *fixture) {
@@ -74,14 +74,14 @@ func TestReadsAndWrites(t *testing.T) {
 
 // The transport repeats a read whose kept connection breaks before the answer. It must not do that with a write.
 func TestAWriteIsSentOnce(t *testing.T) {
-	for name, answer := range map[string]http.HandlerFunc{
+	for name, response := range map[string]http.HandlerFunc{
 		"broken connection": func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 		"redirect": func(w http.ResponseWriter, r *http.Request) {
 			http.Redirect(w, r, "/votes/x", http.StatusTemporaryRedirect)
 		},
 		"408": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(408) },
 		"429": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(429) },
-		"503": func(w http.ResponseWriter, _ *http.Request) { refuse(w, 503, "SlowDown", "") },
+		"503": func(w http.ResponseWriter, _ *http.Request) { reject(w, 503, "SlowDown", "") },
 	} {
 		run(t, name, func(t *testing.T, f *fixture) {
 			var writes atomic.Int32
@@ -92,7 +92,7 @@ func TestAWriteIsSentOnce(t *testing.T) {
 				}
 				writes.Add(1)
 				_, _ = io.Copy(io.Discard, r.Body)
-				answer(w, r)
+				response(w, r)
 			}
 			_, _, err := f.client.Read(t.Context(), plainURL)
 			require.NoError(t, err)

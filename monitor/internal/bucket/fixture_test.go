@@ -134,8 +134,8 @@ func (f *fixture) bounded() context.Context {
 	return ctx
 }
 
-// refuse answers with an error of S3. more has further elements of it.
-func refuse(w http.ResponseWriter, status int, code, more string) {
+// reject answers with an error of S3. more has further elements of it.
+func reject(w http.ResponseWriter, status int, code, more string) {
 	w.WriteHeader(status)
 	_, _ = io.WriteString(w, `<?xml version="1.0" encoding="UTF-8"?><Error><Code>`+code+"</Code>"+more+"</Error>")
 }

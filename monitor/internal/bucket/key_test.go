@@ -45,7 +45,7 @@ func TestSessionToken_IsSignedAndRedacted(t *testing.T) {
 		var header http.Header
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
 			header = r.Header
-			refuse(w, 400, "Odd", "<Message>bad "+token+"</Message>")
+			reject(w, 400, "Odd", "<Message>bad "+token+"</Message>")
 		}
 		_, _, err := f.client.Read(t.Context(), plainURL)
 		require.ErrorContains(t, err, `"bad (key)"`)

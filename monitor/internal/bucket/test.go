@@ -25,8 +25,8 @@ const (
 )
 
 var (
-	errRefused = errors.New("the store refuses a write with the right ETag: if that happens again, use another store")
-	errStale   = errors.New("the store does not return what was just written: remove any cache in front of it")
+	errRejected = errors.New("the store refuses a write with the right ETag: if that happens again, use another store")
+	errStale    = errors.New("the store does not return what was just written: remove any cache in front of it")
 )
 
 // Test uses the object at url to find out whether the store applies conditions atomically. flaw says how it breaks
@@ -74,14 +74,14 @@ func (t *test) run(ctx context.Context) error {
 	}
 	err = t.withEitherQuoting(func() error {
 		if isWritten, err := t.write(ctx, before); !isWritten {
-			return cmp.Or(err, errRefused)
+			return cmp.Or(err, errRejected)
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	if err := t.expectRefusal(ctx, "", "the store ignores If-None-Match"); err != nil {
+	if err := t.expectRejection(ctx, "", "the store ignores If-None-Match"); err != nil {
 		return err
 	}
 	old := t.etag
@@ -92,13 +92,13 @@ func (t *test) run(ctx context.Context) error {
 	if now, err := t.read(ctx); t.flaw == "" && now != t.etag {
 		return cmp.Or(err, errStale)
 	}
-	return t.expectRefusal(ctx, old, "the store ignores If-Match")
+	return t.expectRejection(ctx, old, "the store ignores If-Match")
 }
 
 // withEitherQuoting runs step. If the store rejects the current ETag, it retries once with the other form of If-Match,
 // which the rest of the test then verifies.
 func (t *test) withEitherQuoting(step func() error) error {
-	if err := step(); !errors.Is(err, errRefused) {
+	if err := step(); !errors.Is(err, errRejected) {
 		return err
 	}
 	t.client.unquoted.Store(!t.client.unquoted.Load())
@@ -106,9 +106,9 @@ func (t *test) withEitherQuoting(step func() error) error {
 	return step()
 }
 
-// expectRefusal writes on a condition that does not hold, and notes a flaw if the store confirms that twice. Once is no
+// expectRejection writes on a condition that does not hold, and notes a flaw if the store confirms that twice. Once is no
 // proof: a late request of the test before may just have deleted the object, and some stores then accept any condition.
-func (t *test) expectRefusal(ctx context.Context, etag, flaw string) error {
+func (t *test) expectRejection(ctx context.Context, etag, flaw string) error {
 	for range 2 {
 		if isWritten, err := t.write(ctx, etag); !isWritten {
 			return err
@@ -164,7 +164,7 @@ func (t *test) write(ctx context.Context, etag string) (isWritten bool, err erro
 			return true, nil
 		case a.isThrottled(), a.status == http.StatusConflict:
 			t.isThrottled, busy = true, a.err()
-		case a.isRefusal():
+		case a.isRejection():
 			return false, nil
 		default:
 			return false, a.err()
@@ -195,7 +195,7 @@ func (t *test) raceUntilDecided(ctx context.Context) error {
 		case loser.isSuccess():
 			t.flaw = "the store lets two writes on one ETag both succeed"
 			return nil
-		case winner.isSuccess() && loser.isRefusal():
+		case winner.isSuccess() && loser.isRejection():
 			return nil
 		case t.isThrottled && slow.isSuccess() && fast.status == http.StatusTooManyRequests:
 			return nil // The writes were far enough apart, so the store allows only one at a time.
@@ -203,12 +203,12 @@ func (t *test) raceUntilDecided(ctx context.Context) error {
 			t.isThrottled, busy = true, loser.err()
 		case winner.isThrottled(), winner.status == http.StatusConflict:
 			t.isThrottled, busy = true, winner.err()
-		case !loser.isRefusal():
+		case !loser.isRejection():
 			return loser.err()
-		case !winner.isRefusal():
+		case !winner.isRejection():
 			return winner.err()
 		default:
-			return errRefused
+			return errRejected
 		}
 		t.dropConnection()
 	}
@@ -220,16 +220,16 @@ func (t *test) raceUntilDecided(ctx context.Context) error {
 // Each wait begins when the bytes before it are sent. So a slow handshake cannot change the order. The body waits for
 // the answer to the fast write, but not for long: a good store may lock the object when the head arrives, and answers
 // the fast write only after the slow one. The waits grow with the time that the store needs for a write.
-func (t *test) race(ctx context.Context) (slow, fast answer, err error) {
+func (t *test) race(ctx context.Context) (slow, fast response, err error) {
 	var writes sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx) // A store may answer the slow write without its body, which then still waits.
 	defer cancel()
-	headSent, fastSent, fastEnded, release := wake.NewBell(), wake.NewBell(), wake.NewBell(), wake.NewBell()
+	headSent, fastSent, fastEnded, release := wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier()
 
 	var slowErr, fastErr error
 	held := t.newWrite(t.etag)
 	held.hold = func() error {
-		headSent.Ring()
+		headSent.Notify()
 		select {
 		case <-release:
 			return nil
@@ -239,7 +239,7 @@ func (t *test) race(ctx context.Context) (slow, fast answer, err error) {
 	}
 	t.pace(ctx)
 	writes.Go(func() {
-		defer headSent.Ring()
+		defer headSent.Notify()
 		slow, slowErr = t.client.do(ctx, held)
 	})
 	<-headSent
@@ -248,9 +248,9 @@ func (t *test) race(ctx context.Context) (slow, fast answer, err error) {
 
 	t.pace(ctx)
 	writes.Go(func() {
-		defer fastEnded.Ring()
-		defer fastSent.Ring()
-		trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { fastSent.Ring() }}
+		defer fastEnded.Notify()
+		defer fastSent.Notify()
+		trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { fastSent.Notify() }}
 		fast, fastErr = t.client.do(httptrace.WithClientTrace(ctx, trace), t.newWrite(held.etag))
 	})
 	<-fastSent
@@ -261,7 +261,7 @@ func (t *test) race(ctx context.Context) (slow, fast answer, err error) {
 	}
 
 	t.pace(ctx)
-	release.Ring()
+	release.Notify()
 	writes.Wait()
 	return slow, fast, cmp.Or(slowErr, fastErr)
 }

@@ -106,14 +106,14 @@ func TestAStoreThatClosesAfterARefusalPasses(t *testing.T) {
 			if _, isClosed := closed.Load(r.RemoteAddr); isClosed {
 				panic(http.ErrAbortHandler)
 			}
-			answer := httptest.NewRecorder()
-			f.store.ServeHTTP(answer, r)
-			if answer.Code == http.StatusPreconditionFailed {
+			response := httptest.NewRecorder()
+			f.store.ServeHTTP(response, r)
+			if response.Code == http.StatusPreconditionFailed {
 				closed.Store(r.RemoteAddr, true)
 			}
-			w.Header().Set("ETag", answer.Header().Get("ETag"))
-			w.WriteHeader(answer.Code)
-			_, _ = answer.Body.WriteTo(w)
+			w.Header().Set("ETag", response.Header().Get("ETag"))
+			w.WriteHeader(response.Code)
+			_, _ = response.Body.WriteTo(w)
 		}
 		f.requireFlaw(plainURL, "")
 		require.Empty(t, f.store.Objects())
@@ -140,7 +140,7 @@ func TestADisturbedWriteGivesNoWrongResult(t *testing.T) {
 		run(t, fmt.Sprint("SlowDown ", n), func(t *testing.T, f *fixture) {
 			for _, flaw := range []string{"", bothSucceed} {
 				f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: flaw != ""})
-				f.interceptWrite(n, func(w http.ResponseWriter, _ *http.Request) { refuse(w, 503, "SlowDown", "") })
+				f.interceptWrite(n, func(w http.ResponseWriter, _ *http.Request) { reject(w, 503, "SlowDown", "") })
 				f.requireFlaw(plainURL, flaw)
 			}
 		})
@@ -169,10 +169,10 @@ func TestADeletedObjectIsNoFlawOfIfMatch(t *testing.T) {
 }
 
 func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
-	for words, answer := range map[string]func(w http.ResponseWriter){
+	for words, response := range map[string]func(w http.ResponseWriter){
 		"fewer requests":        func(w http.ResponseWriter) { w.WriteHeader(429) },
-		"no conditional writes": func(w http.ResponseWriter) { refuse(w, 501, "NotImplemented", "") },
-		"with the right ETag":   func(w http.ResponseWriter) { refuse(w, 412, "PreconditionFailed", "") },
+		"no conditional writes": func(w http.ResponseWriter) { reject(w, 501, "NotImplemented", "") },
+		"with the right ETag":   func(w http.ResponseWriter) { reject(w, 412, "PreconditionFailed", "") },
 	} {
 		run(t, words, func(t *testing.T, f *fixture) {
 			f.handler = func(w http.ResponseWriter, r *http.Request) {
@@ -181,7 +181,7 @@ func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
 					return
 				}
 				_, _ = io.Copy(io.Discard, r.Body)
-				answer(w)
+				response(w)
 			}
 			f.requireUndecided(words)
 		})
@@ -189,7 +189,7 @@ func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
 	run(t, "a cache", func(t *testing.T, f *fixture) {
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodGet {
-				refuse(w, 404, "NoSuchKey", "")
+				reject(w, 404, "NoSuchKey", "")
 				return
 			}
 			f.store.ServeHTTP(w, r)
@@ -202,7 +202,7 @@ func TestTheTestLeavesAllAsItWas(t *testing.T) {
 	run(t, "its object is removed if the key may", func(t *testing.T, f *fixture) {
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodDelete {
-				refuse(w, 403, "AccessDenied", "")
+				reject(w, 403, "AccessDenied", "")
 				return
 			}
 			f.store.ServeHTTP(w, r)
@@ -275,7 +275,7 @@ func TestStoreTest_KeepsQuotingAfterFailure(t *testing.T) {
 		var writes atomic.Int32
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPut && writes.Add(1) == 1 {
-				refuse(w, 412, "PreconditionFailed", "")
+				reject(w, 412, "PreconditionFailed", "")
 				return
 			}
 			if !strings.HasPrefix(r.Header.Get("If-Match"), `"`) {

@@ -57,7 +57,7 @@ func (s *Store) bucket() *bucket {
 		s.lastBucket, conf.ElectionTimeout = &bucket{Member: member, store: s, voter: witness.NewVoter(s.id())}, witness.Timeout
 	}
 	_ = s.raft.ReloadConfig(conf) // Both timeouts are valid.
-	s.bucketDue.Ring()
+	s.bucketDue.Notify()
 	return s.lastBucket
 }
 
@@ -88,8 +88,8 @@ func (s *Store) raftState() witness.Raft {
 }
 
 // sight returns what this monitor knows of the bucket.
-func (b *bucket) sight() (s witness.Sight) {
-	b.decide(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.Sight(r) })
+func (b *bucket) sight() (s witness.WitnessStatus) {
+	b.decide(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.WitnessStatus(r) })
 	return s
 }
 
@@ -103,7 +103,7 @@ func (b *bucket) await(ctx context.Context, ask func(*witness.Voter, time.Time, 
 		changed := b.changed.Next()
 		var yes, decided bool
 		b.decide(func(v *witness.Voter, now time.Time, r witness.Raft) { yes, decided = ask(v, now, r) })
-		b.store.bucketDue.Ring()
+		b.store.bucketDue.Notify()
 		if decided {
 			return yes
 		}
@@ -139,8 +139,8 @@ func (t *bucketTransport) silence() time.Duration {
 	return witness.AloneAfter
 }
 
-// noteAnswer passes the result of a message to a monitor through, and notes a success.
-func (t *bucketTransport) noteAnswer(err error) error {
+// noteResponse passes the result of a message to a monitor through, and notes a success.
+func (t *bucketTransport) noteResponse(err error) error {
 	if err == nil {
 		t.heard.Store(new(time.Now()))
 	}
@@ -184,7 +184,7 @@ func (t *bucketTransport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
 	if !wire.IsBucket(string(target)) {
-		return t.noteAnswer(t.pacedTransport.RequestVote(id, target, args, resp))
+		return t.noteResponse(t.pacedTransport.RequestVote(id, target, args, resp))
 	}
 	resp.Term = args.Term
 	if b := t.bucketWith(id); b != nil {
@@ -213,7 +213,7 @@ func (t *bucketTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	if !wire.IsBucket(string(target)) {
-		return t.noteAnswer(t.pacedTransport.AppendEntries(id, target, args, resp))
+		return t.noteResponse(t.pacedTransport.AppendEntries(id, target, args, resp))
 	}
 	if isHeartbeat(args) {
 		t.awaitTick()

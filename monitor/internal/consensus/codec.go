@@ -91,7 +91,7 @@ func decodeSnapshot(r io.Reader, program protocol.Program) (registry.Registry, e
 		return registry.Registry{}, fmt.Errorf("the registry snapshot is not valid: it must hold a registry of format %d",
 			format)
 	}
-	if err := program.CheckLevel("this monitor", f.Registry.Level); err != nil {
+	if err := program.CheckLevel("this monitor", f.Registry.FeatureLevel); err != nil {
 		return registry.Registry{}, err
 	}
 	return *f.Registry, nil

@@ -58,7 +58,7 @@ func note(n int) registry.Command {
 
 func register(name string) registry.Command {
 	return registry.Command{Register: &registry.Register{Empty: true, Node: registry.NodeEntry{
-		Name: name, UUID: protocol.UUID("uuid-" + name), Boot: protocol.Boot{Count: 1, Nonce: "aa"}, Address: "127.0.0.1:1",
+		Name: name, UUID: protocol.UUID("uuid-" + name), Incarnation: protocol.Incarnation{Count: 1, Nonce: "aa"}, Address: "127.0.0.1:1",
 	}}}
 }
 
@@ -169,7 +169,7 @@ func (f *fixture) run(p *process) {
 // port has the paths that monitors use among themselves. At all others, the leader says who asked.
 func (p *process) port(host string) http.Handler {
 	mux := http.NewServeMux()
-	answer := func(w http.ResponseWriter, v any, err error) {
+	response := func(w http.ResponseWriter, v any, err error) {
 		if err != nil {
 			web.WriteError(w, err)
 			return
@@ -177,23 +177,23 @@ func (p *process) port(host string) http.Handler {
 		_ = json.NewEncoder(w).Encode(v)
 	}
 	mux.Handle("GET "+wire.PathRaft, p.Store.Link())
-	mux.HandleFunc("POST "+wire.PathMeet, func(w http.ResponseWriter, r *http.Request) {
+	mux.HandleFunc("POST "+wire.PathQueryPeer, func(w http.ResponseWriter, r *http.Request) {
 		var who wire.MonitorSelf
 		_ = json.NewDecoder(r.Body).Decode(&who)
-		answer(w, p.Meet(who), nil)
+		response(w, p.QueryPeer(who), nil)
 	})
 	mux.HandleFunc("POST "+wire.PathTestBucket, func(w http.ResponseWriter, r *http.Request) {
 		var test wire.BucketTest
 		_ = json.NewDecoder(r.Body).Decode(&test)
-		answer(w, test, p.TestBucket(r.Context(), test.URL))
+		response(w, test, p.TestBucket(r.Context(), test.URL))
 	})
 	mux.Handle("POST "+wire.PathJoin, p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var who wire.MonitorSelf
 		_ = json.NewDecoder(r.Body).Decode(&who)
-		answer(w, p.Self(), p.Join(r.Context(), who))
+		response(w, p.Self(), p.Join(r.Context(), who))
 	})))
 	mux.Handle("DELETE "+wire.PathMonitors+"/{name}", p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		answer(w, wire.Monitors{}, p.Remove(r.Context(), r.PathValue("name")))
+		response(w, wire.Monitors{}, p.Remove(r.Context(), r.PathValue("name")))
 	})))
 	mux.Handle("/", access.NewGuard(host).Handler(p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = w.Write([]byte(p.Name + " was asked by " + r.RemoteAddr))

@@ -47,7 +47,7 @@ func (m *Membership) AtLeader(next http.Handler) http.Handler {
 		through := r.Header.Get(wire.HeaderForwarded)
 		if !m.Store.IsLeader() {
 			// The body is kept in memory, because a second attempt, or next, must be able to read it again.
-			body, err := web.ReadBody(w, r, wire.MaxOrder, nil)
+			body, err := web.ReadBody(w, r, wire.MaxAdminRequest, nil)
 			if err != nil {
 				web.WriteError(w, err)
 				return

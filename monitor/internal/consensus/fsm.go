@@ -26,9 +26,9 @@ type fsm struct {
 
 // outcome is the result of a command, which Raft returns to [Store.Apply].
 type outcome struct {
-	state   registry.Registry // the state after the command's batch: see [registry.FirstBatch]
-	refusal error             // why the registry refused the command
-	err     error             // why the state machine has failed; it did not apply the command
+	state     registry.Registry // the state after the command's batch: see [registry.FirstBatch]
+	rejection error             // why the registry refused the command
+	err       error             // why the state machine has failed; it did not apply the command
 }
 
 func newFSM(program protocol.Program, onChange func(registry.Registry)) *fsm {
@@ -51,11 +51,11 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	// Raft needs a result for every entry. Those that are not applied below keep this one.
 	outcomes := slices.Repeat([]any{outcome{state: next, err: f.err()}}, len(logs))
 	for done := 0; done < len(commands); {
-		var refusals []error
-		next, refusals = next.ApplyAll(registry.FirstBatch(commands[done:])...)
-		for _, refusal := range refusals {
-			outcomes[indexes[done]] = outcome{state: next, refusal: refusal}
-			changed = changed || refusal == nil
+		var rejections []error
+		next, rejections = next.ApplyAll(registry.FirstBatch(commands[done:])...)
+		for _, rejection := range rejections {
+			outcomes[indexes[done]] = outcome{state: next, rejection: rejection}
+			changed = changed || rejection == nil
 			done++
 		}
 	}

@@ -35,7 +35,7 @@ func TestABatchEndsAtACommandThatCannotBeRead(t *testing.T) {
 	first := got[0].(outcome)
 	require.Equal(t, outcome{state: first.state}, first)
 	require.Equal(t, state.History[:1], first.state.History)
-	require.Equal(t, problem.BadRequest, problem.CodeOf(got[2].(outcome).refusal))
+	require.Equal(t, problem.BadRequest, problem.CodeOf(got[2].(outcome).rejection))
 	require.Equal(t, outcome{state: state}, got[3])
 	require.ErrorContains(t, got[4].(outcome).err, "log entry 5")
 	require.ErrorContains(t, got[5].(outcome).err, "log entry 5")
@@ -43,13 +43,13 @@ func TestABatchEndsAtACommandThatCannotBeRead(t *testing.T) {
 
 // A restore looks its map up in the state that it gets. Without the map there, it would take the default map.
 func TestAnOutcomeHasNoLaterOrder(t *testing.T) {
-	node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "n"}, Address: "app1:1"}
-	primary := protocol.ReplicaBoot{UUID: node.UUID, Boot: node.Boot}
+	node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "n"}, Address: "app1:1"}
+	primary := protocol.ReplicaIncarnation{UUID: node.UUID, Incarnation: node.Incarnation}
 	change := protocol.ChangeInSync{Map: 7, Version: 2, Epoch: 2, Primary: primary, InSync: []protocol.UUID{node.UUID}}
 	commands := []registry.Command{
 		{Found: &registry.Found{Cluster: "c1", Settings: protocol.DefaultSettings()}},
 		{Register: &registry.Register{Node: node, Empty: true}},
-		{CreateMap: &registry.CreateMap{Map: 7, Name: "shop", Nodes: []protocol.ReplicaBoot{primary}}},
+		{CreateMap: &registry.CreateMap{Map: 7, Name: "shop", Nodes: []protocol.ReplicaIncarnation{primary}}},
 		{RaiseEpoch: &registry.RaiseEpoch{Map: 7, Version: 1}},
 		{ChangeInSync: &change},
 		{DropMap: &registry.DropMap{Map: 7, Name: "shop"}},
@@ -62,7 +62,7 @@ func TestAnOutcomeHasNoLaterOrder(t *testing.T) {
 	}
 	var versions []protocol.Version
 	for _, got := range newFSM(protocol.Program{}, func(registry.Registry) {}).ApplyBatch(logs) {
-		require.NoError(t, got.(outcome).refusal)
+		require.NoError(t, got.(outcome).rejection)
 		versions = append(versions, got.(outcome).state.Maps[7].Version)
 	}
 	require.Equal(t, []protocol.Version{0, 0, 1, 2, 3, 0}, versions)

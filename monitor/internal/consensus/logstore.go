@@ -30,7 +30,7 @@ const LogFile = "registry.db"
 
 const (
 	snapshotDir = "snapshots" // Raft's snapshot store chooses this name.
-	asideDir    = "aside"     // SetAside moves logs here. They are never deleted.
+	asideDir    = "aside"     // Quarantine moves logs here. They are never deleted.
 )
 
 // These are keys that Raft uses in its stable store, and does not export.
@@ -52,7 +52,7 @@ type logStore struct {
 	reserve       *disk.Reserve
 	beforeWrite   func() error  // may be nil
 	afterWrite    func(error)   // may be nil
-	writesChanged wake.Bell     // rings when a write begins or ends
+	writesChanged wake.Notifier // rings when a write begins or ends
 	failed        atomic.Bool   // the last write has failed
 	unstoredTerm  atomic.Uint64 // see [raftStableStore]; 0 if there is none
 
@@ -74,7 +74,7 @@ func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 		return nil, err
 	}
 	var lost string
-	err = catchDamage(func() error {
+	err = catchCorruption(func() error {
 		snapshots, err := openSnapshots(o)
 		if err == nil {
 			lost, err = whatIsMissing(store, snapshots)
@@ -89,7 +89,7 @@ func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 		return nil, err
 	}
 	o.Log.Warn().Str("because", lost).Msg("a part of this monitor's log is missing: it continues as a new monitor")
-	if err := SetAside(o.Dir); err != nil {
+	if err := Quarantine(o.Dir); err != nil {
 		return nil, err
 	}
 	return openLog(ctx, o)
@@ -103,8 +103,8 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	}
 	options := &bbolt.Options{Timeout: lockWait(ctx), FreelistType: bbolt.FreelistMapType}
 	path := filepath.Join(dir, LogFile)
-	store := &logStore{reserve: o.Reserve, beforeWrite: o.BeforeWrite, afterWrite: o.AfterWrite, writesChanged: wake.NewBell()}
-	err := catchDamage(func() (err error) {
+	store := &logStore{reserve: o.Reserve, beforeWrite: o.BeforeWrite, afterWrite: o.AfterWrite, writesChanged: wake.NewNotifier()}
+	err := catchCorruption(func() (err error) {
 		if err := checkFile(path, *options); err != nil {
 			return classifyLoad(err)
 		}
@@ -191,10 +191,10 @@ func whatIsMissing(store *logStore, snapshots raft.SnapshotStore) (string, error
 	return "", nil
 }
 
-// SetAside moves the log and its snapshots into the folder "aside" of the data directory, so that the monitor
+// Quarantine moves the log and its snapshots into the folder "aside" of the data directory, so that the monitor
 // starts as a new one. The store must be closed. The log is moved first. If a crash follows, [Open] finds snapshots
 // without a log, and completes the move.
-func SetAside(dir string) error {
+func Quarantine(dir string) error {
 	to := filepath.Join(dir, asideDir, time.Now().UTC().Format("20060102T150405.000000000Z"))
 	if err := os.MkdirAll(to, 0o700); err != nil {
 		return fmt.Errorf("set the log aside: %w", err)
@@ -271,9 +271,9 @@ func classifyLoad(err error) error {
 	return corruptError{err}
 }
 
-// catchDamage runs f, and turns a panic or a memory fault into an error. bbolt maps its file into memory, and
+// catchCorruption runs f, and turns a panic or a memory fault into an error. bbolt maps its file into memory, and
 // reacts to damage in either way.
-func catchDamage(f func() error) (err error) {
+func catchCorruption(f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
@@ -392,7 +392,7 @@ func (s *logStore) write(do func() error) (err error) {
 	began := time.Now()
 	s.writes = append(s.writes, began)
 	s.mu.Unlock()
-	s.writesChanged.Ring()
+	s.writesChanged.Notify()
 	defer func() {
 		if s.afterWrite != nil {
 			s.afterWrite(err)
@@ -402,7 +402,7 @@ func (s *logStore) write(do func() error) (err error) {
 		i := slices.Index(s.writes, began)
 		s.writes = slices.Delete(s.writes, i, i+1)
 		s.failed.Store(err != nil)
-		s.writesChanged.Ring()
+		s.writesChanged.Notify()
 	}()
 	if s.beforeWrite != nil {
 		if err := s.beforeWrite(); err != nil {
@@ -410,7 +410,7 @@ func (s *logStore) write(do func() error) (err error) {
 		}
 	}
 	// Some corruption, such as that of the free list, makes bbolt panic only when it writes.
-	return catchDamage(func() error {
+	return catchCorruption(func() error {
 		if err := s.reserve.Do(s.storeTerm); err != nil {
 			return err
 		}

@@ -96,7 +96,7 @@ func TestCutOffLog(t *testing.T) {
 	require.NoError(t, err)
 	for size := 1; size < len(whole); size += 4096 - 7 {
 		require.NoError(t, os.WriteFile(path, whole[:size], 0o600))
-		openDamaged(t, dir, fmt.Sprintf("cut at %d", size), 3)
+		openCorrupt(t, dir, fmt.Sprintf("cut at %d", size), 3)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestOverwrittenLog(t *testing.T) {
 	path := filepath.Join(dir, LogFile)
 	whole, err := os.ReadFile(path)
 	require.NoError(t, err)
-	refused := 0
+	rejected := 0
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 60 {
 		garbled := append([]byte(nil), whole...)
@@ -114,11 +114,11 @@ func TestOverwrittenLog(t *testing.T) {
 			garbled[i] = byte(random.Uint32())
 		}
 		require.NoError(t, os.WriteFile(path, garbled, 0o600))
-		if openDamaged(t, dir, fmt.Sprintf("overwritten at %d", at), 3) {
-			refused++
+		if openCorrupt(t, dir, fmt.Sprintf("overwritten at %d", at), 3) {
+			rejected++
 		}
 	}
-	require.Positive(t, refused)
+	require.Positive(t, rejected)
 }
 
 func TestOpen_CorruptLogNamesRecoveryCommand(t *testing.T) {
@@ -158,9 +158,9 @@ func TestClassifyLoad_KeepsOtherCauses(t *testing.T) {
 	require.ErrorAs(t, classifyLoad(syscall.EIO), new(corruptError))
 }
 
-// openDamaged opens a damaged directory and reads the log. Either the directory is
+// openCorrupt opens a damaged directory and reads the log. Either the directory is
 // refused with a reason, or the log has every note.
-func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
+func openCorrupt(t *testing.T, dir, what string, want int) (rejected bool) {
 	t.Helper()
 	store, err := openLog(t.Context(), Options{Dir: dir})
 	if err != nil {
@@ -170,7 +170,7 @@ func openDamaged(t *testing.T, dir, what string, want int) (refused bool) {
 	}
 	defer func() { _ = store.Close() }() // a part that was not read may be damaged
 	snapshots := raft.NewInmemSnapshotStore()
-	if err := catchDamage(func() error { return checkLog(store, snapshots, protocol.Program{}) }); err != nil {
+	if err := catchCorruption(func() error { return checkLog(store, snapshots, protocol.Program{}) }); err != nil {
 		return true
 	}
 	m := newFSM(protocol.Program{}, func(registry.Registry) {})
@@ -307,14 +307,14 @@ func TestWithoutItsLogItIsANewMonitor(t *testing.T) {
 	}
 }
 
-// SetAside keeps the old data, also if it is called again.
+// Quarantine keeps the old data, also if it is called again.
 func TestSetAside(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		for range 2 {
 			r := openLeading(t, testOptions(dir))
 			require.NoError(t, r.Close())
-			require.NoError(t, SetAside(dir))
+			require.NoError(t, Quarantine(dir))
 			time.Sleep(time.Millisecond)
 		}
 		logs, err := filepath.Glob(filepath.Join(dir, asideDir, "*", LogFile))

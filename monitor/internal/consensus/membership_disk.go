@@ -11,8 +11,8 @@ import (
 
 // This file has what the monitors know of each other's disks.
 
-// maxDiskTrouble bounds another monitor's [wire.DiskTrouble], in bytes. That has a name and advice besides the error.
-const maxDiskTrouble = 2 * protocol.MaxTrouble
+// maxDiskFault bounds another monitor's [wire.DiskFault], in bytes. That has a name and advice besides the error.
+const maxDiskFault = 2 * protocol.MaxFaultLength
 
 // Announce sends this monitor's description to all others now, and not only in the next round. It returns
 // when each has answered or timed out, and ignores errors.
@@ -31,19 +31,19 @@ func (m *Membership) noteDisk(who wire.MonitorSelf) {
 	others := m.others()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	troubles := map[string]string{}
+	faults := map[string]string{}
 	for _, o := range others {
-		troubles[o.name] = m.diskTroubles[o.name]
+		faults[o.name] = m.diskFaults[o.name]
 		if o.name == who.Name {
-			troubles[o.name] = problem.Head(who.DiskTrouble, maxDiskTrouble)
+			faults[o.name] = problem.Head(who.DiskFault, maxDiskFault)
 		}
 	}
-	m.diskTroubles = troubles
+	m.diskFaults = faults
 }
 
-// diskTroubleOf returns why the named monitor cannot write to its disk, as far as this one knows, or "".
-func (m *Membership) diskTroubleOf(name string) string {
+// diskFaultOf returns why the named monitor cannot write to its disk, as far as this one knows, or "".
+func (m *Membership) diskFaultOf(name string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.diskTroubles[name]
+	return m.diskFaults[name]
 }

@@ -58,7 +58,7 @@ type Options struct {
 	// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds, by node name.
 	HeartbeatAges func() map[string]int64
 	// Unreached returns [wire.MonitorSelf.Unreached]. It may be nil.
-	Unreached func() map[string]protocol.Boot
+	Unreached func() map[string]protocol.Incarnation
 	// Encryption returns the state of this monitor's encryption, for the status.
 	Encryption func() *wire.Encryption
 	// DiskErr returns why this monitor's disk cannot be written, or nil. It may be nil, and must not block.

@@ -26,18 +26,18 @@ func TestASendEndsIfNoAnswerIsReadAnyMore(t *testing.T) {
 			_, err := pipeline.AppendEntries(&raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1}, new(raft.AppendEntriesResponse))
 			return err
 		}
-		refuse := func() {
+		reject := func() {
 			rpc := <-b.transport.Consumer()
 			rpc.Respond(&raft.AppendEntriesResponse{Term: 2}, nil)
 		}
 		require.NoError(t, send())
-		refuse()
+		reject()
 		require.False(t, (<-pipeline.Consumer()).Response().Success)
 		require.NoError(t, send())
-		refuse()
+		reject()
 		began := time.Now()
 		require.ErrorIs(t, send(), raft.ErrPipelineShutdown)
 		require.Equal(t, pipelineTimeout, time.Since(began))
-		refuse() // The last message was written before its send began to wait.
+		reject() // The last message was written before its send began to wait.
 	})
 }

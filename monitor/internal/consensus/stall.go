@@ -111,7 +111,7 @@ func isStalledLeader(who wire.MonitorSelf) bool { return who.StalledMS > 0 && wh
 
 // reached returns the names of the other monitors that have answered in the last round.
 func (m *Membership) reached() (names []string) {
-	heard := m.answers()
+	heard := m.responds()
 	for _, o := range m.others() {
 		if heard[o.name].isFrom(o.id) {
 			names = append(names, o.name)
@@ -140,18 +140,18 @@ func (m *Membership) describeVoters() failover.Voters {
 
 // describeMonitors describes the monitors that vote by their answers in the last round, and this one as it is now.
 func (m *Membership) describeMonitors() failover.Voters {
-	heard := m.answers()
+	heard := m.responds()
 	var out failover.Voters
 	for _, member := range slices.DeleteFunc(m.Store.members(), func(o Member) bool { return !o.Voter }) {
 		v := failover.Voter{Name: member.Name}
 		switch a := heard[member.Name]; {
 		case member.ID == m.Store.id():
 			v.Answers, v.Waited = true, m.Store.logs.waited()
-			v.Entry, v.Trouble = m.Store.progress().Entry, wire.DiskTrouble(m.Name, m.DiskErr())
+			v.Entry, v.Fault = m.Store.progress().Entry, wire.DiskFault(m.Name, m.DiskErr())
 		case a.isFrom(member.ID):
 			v.Answers, v.Waited = true, time.Duration(a.self.StalledMS)*time.Millisecond
 			v.Entry, v.Fast, v.Reaches = a.self.Held.Entry, a.self.FastDisk, a.self.Reaches
-			v.Trouble = m.diskTroubleOf(member.Name)
+			v.Fault = m.diskFaultOf(member.Name)
 		}
 		out = append(out, v)
 	}

@@ -53,9 +53,9 @@ func TestALeaderStaysIfAnotherDiskIsUnknown(t *testing.T) {
 func TestOnlyAStalledLeaderGetsATestWrite(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		_, m2, _ := three(s)
-		require.False(t, m2.Meet(wire.MonitorSelf{Name: "m1", Leader: "m1"}).FastDisk)
-		require.False(t, m2.Meet(wire.MonitorSelf{Name: "m3", Leader: "m1", StalledMS: 1000}).FastDisk)
-		self := m2.Meet(wire.MonitorSelf{Name: "m1", Leader: "m1", StalledMS: 1000})
+		require.False(t, m2.QueryPeer(wire.MonitorSelf{Name: "m1", Leader: "m1"}).FastDisk)
+		require.False(t, m2.QueryPeer(wire.MonitorSelf{Name: "m3", Leader: "m1", StalledMS: 1000}).FastDisk)
+		self := m2.QueryPeer(wire.MonitorSelf{Name: "m1", Leader: "m1", StalledMS: 1000})
 		require.True(t, self.FastDisk)
 		require.Equal(t, []string{"m1", "m3"}, self.Reaches)
 	})
@@ -120,7 +120,7 @@ func TestOneMonitorBecomesThreeOnlyWithWorkingDisks(t *testing.T) {
 		m1 := s.start("m1")
 		time.Sleep(time.Second)
 		add := func(name string) error {
-			return m1.Add(t.Context(), wire.MonitorOrder{Name: name, Address: name + ":80"})
+			return m1.Add(t.Context(), wire.MonitorRequest{Name: name, Address: name + ":80"})
 		}
 		s.start("m2", "m1", "m2", "m3")
 		s.start("m3", "m1", "m2", "m3")

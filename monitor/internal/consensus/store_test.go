@@ -58,14 +58,14 @@ func TestRefusalIsTold(t *testing.T) {
 		defer func() { require.NoError(t, r.Close()) }()
 		before := r.State()
 		after, err := r.Apply(t.Context(), registry.Command{Promote: &registry.Promote{Version: 7}})
-		var refusal *problem.Error
-		require.ErrorAs(t, err, &refusal)
-		require.Equal(t, problem.StaleVersion, refusal.Code)
+		var rejection *problem.Error
+		require.ErrorAs(t, err, &rejection)
+		require.Equal(t, problem.StaleVersion, rejection.Code)
 		require.Equal(t, before, after)
 
 		_, err = r.Apply(t.Context(), registry.Command{Found: &registry.Found{Cluster: "other", Settings: protocol.DefaultSettings()}})
-		require.ErrorAs(t, err, &refusal)
-		require.Equal(t, problem.WrongCluster, refusal.Code)
+		require.ErrorAs(t, err, &rejection)
+		require.Equal(t, problem.WrongCluster, rejection.Code)
 	})
 }
 
@@ -244,11 +244,11 @@ func TestTheNewestCommandInTheLog(t *testing.T) {
 		r := openLeading(t, testOptions(dir))
 		_, err := r.Apply(t.Context(), note(1))
 		require.NoError(t, err)
-		newest := r.raft.CommitIndex()
+		latest := r.raft.CommitIndex()
 		require.NoError(t, r.raft.Barrier(0).Error())
-		require.Greater(t, r.raft.CommitIndex(), newest)
-		require.Equal(t, newest, r.lastCommandIndex(r.raft.CommitIndex()))
-		require.Equal(t, newest, r.fsm.applied.Load())
+		require.Greater(t, r.raft.CommitIndex(), latest)
+		require.Equal(t, latest, r.lastCommandIndex(r.raft.CommitIndex()))
+		require.Equal(t, latest, r.fsm.applied.Load())
 
 		require.NoError(t, r.raft.Snapshot().Error())
 		require.NoError(t, r.raft.Barrier(0).Error())
@@ -391,12 +391,12 @@ func TestSnapshots(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, files, 2)
 
-		for damaged := range 3 { // none, the newest, both
-			if damaged > 0 {
-				path := files[len(files)-damaged]
+		for corrupt := range 3 { // none, the newest, both
+			if corrupt > 0 {
+				path := files[len(files)-corrupt]
 				require.NoError(t, os.WriteFile(path, []byte(`{"format":1,"registry":{}}`), 0o600))
 			}
-			if damaged == 2 {
+			if corrupt == 2 {
 				_, err = Open(t.Context(), testOptions(dir))
 				require.ErrorContains(t, err, "snapshots")
 				break
@@ -432,28 +432,28 @@ func fileOf(t *testing.T, text string) *os.File {
 func TestTheLargestRegistryIsReadAgain(t *testing.T) {
 	testsize.FullOnly(t)
 	reg := largest.Registry(t)
-	adopt := &registry.Adopt{Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Heard: largest.Text(protocol.MaxDetail / 2), Loss: largest.Text(protocol.MaxDetail / 4)}
+	rebuild := &registry.Rebuild{Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Heard: largest.Text(protocol.MaxDetail / 2), Loss: largest.Text(protocol.MaxDetail / 4)}
 	for _, n := range reg.Nodes {
-		adopt.Nodes = append(adopt.Nodes, n)
+		rebuild.Nodes = append(rebuild.Nodes, n)
 	}
 	for id, r := range reg.Maps {
-		adopt.Maps = append(adopt.Maps, registry.AdoptMap{Map: id, Name: r.Name, Epoch: r.Epoch, Version: r.Version, Primary: r.Primary, Members: r.Members})
+		rebuild.Maps = append(rebuild.Maps, registry.RebuildMap{Map: id, Name: r.Name, Epoch: r.Epoch, Version: r.Version, Primary: r.Primary, Members: r.Members})
 	}
 	for _, c := range []registry.Command{
-		{Adopt: adopt},
+		{Rebuild: rebuild},
 		{TakeUsers: &reg.Users},
 		{Register: &registry.Register{Node: reg.Nodes[largest.Name(0)], Committed: reg.Committed}},
 	} {
 		data, err := encodeCommand(c)
 		require.NoError(t, err)
-		got, err := decodeCommand(data, protocol.Program{Level: math.MaxUint32})
+		got, err := decodeCommand(data, protocol.Program{FeatureLevel: math.MaxUint32})
 		require.NoError(t, err)
 		require.Equal(t, c, got)
 	}
 
 	var file bytes.Buffer
 	require.NoError(t, encodeSnapshot(&file, reg))
-	got, err := decodeSnapshot(&file, protocol.Program{Level: math.MaxUint32})
+	got, err := decodeSnapshot(&file, protocol.Program{FeatureLevel: math.MaxUint32})
 	require.NoError(t, err)
 	require.Len(t, got.History, registry.MaxHistory)
 	require.Equal(t, reg.History[0], got.History[0])

@@ -77,11 +77,11 @@ func (c *caller) assign(
 func (c *caller) testDisk(ctx context.Context, address string) string {
 	ctx, cancel := context.WithTimeout(ctx, wire.DiskTestTimeout+diskTestSlack)
 	defer cancel()
-	var answer wire.DiskTest
-	if web.Call(ctx, c.client, http.MethodPost, address, wire.PathTestDisk, nil, &answer) != nil {
+	var response wire.DiskTest
+	if web.Call(ctx, c.client, http.MethodPost, address, wire.PathTestDisk, nil, &response) != nil {
 		return ""
 	}
-	return problem.Head(answer.Trouble, 2*protocol.MaxTrouble)
+	return problem.Head(response.Fault, 2*protocol.MaxFaultLength)
 }
 
 // callForHeartbeat sends a request that a node answers with its heartbeat.

@@ -66,17 +66,17 @@ type Store interface {
 
 // Membership is the set of monitors. Its methods may be called concurrently.
 type Membership interface {
-	// Views describes all monitors, including this one.
-	Views(leader string) []wire.MonitorView
-	// BucketView describes the bucket, and reports whether one votes.
-	BucketView() (wire.MonitorView, bool)
+	// Statuses describes all monitors, including this one.
+	Statuses(leader string) []wire.MonitorStatus
+	// WitnessStatus describes the bucket, and reports whether one votes.
+	WitnessStatus() (wire.MonitorStatus, bool)
 	// Addresses returns the host:port of each monitor in the registry.
 	Addresses() []string
 	// AskHeartbeatAges asks the other monitors for the age of each node's last heartbeat. It calls report for each
 	// answer.
 	AskHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
 	// UnreachedBy returns the last known [Coordinator.Unreached] of another monitor, if that leads.
-	UnreachedBy(monitor string) map[string]protocol.Boot
+	UnreachedBy(monitor string) map[string]protocol.Incarnation
 	// CheckJoined returns an error if this monitor is still waiting to join a registry.
 	CheckJoined() error
 	// CheckCanStore returns an error if a monitor's disk or the witness keeps the registry from changing.
@@ -100,7 +100,7 @@ type Options struct {
 	// DiskErr returns why the store's disk cannot be written, or nil. It must not block.
 	DiskErr func() error
 	// RaiseLevel raises the cluster's feature level, if all monitors still know it.
-	RaiseLevel func(ctx context.Context, to protocol.Level) error
+	RaiseLevel func(ctx context.Context, to protocol.FeatureLevel) error
 
 	// OnRegistry receives each state of the registry that the coordinator reads, once the cluster is founded.
 	// OnHeartbeat receives each heartbeat of a registered node, and may be nil. Both run with the coordinator's mutex
@@ -149,13 +149,13 @@ type Coordinator struct {
 	// workers counts the short goroutines of probes, pushes and the like. They are started only with mu held and
 	// stopped false, so Run can wait for all of them.
 	workers sync.WaitGroup
-	// reachAnswered wakes [Coordinator.review] after a node has answered a reach check.
-	reachAnswered wake.Signal
+	// reachResponded wakes [Coordinator.review] after a node has answered a reach check.
+	reachResponded wake.Signal
 
 	// These three fields take news from callers that must not wait for mu. The next step picks it up.
 	registryDirty atomic.Bool    // the registry or its leader has changed since the last refresh
 	reopenings    chan reopening // see Reopened
-	wakeRun       wake.Bell      // makes Run do a step, in case no other event comes
+	wakeRun       wake.Notifier  // makes Run do a step, in case no other event comes
 
 	// These fields are written with mu held, and read without it. The values are replaced, never modified.
 	published         atomic.Pointer[snapshot]
@@ -172,7 +172,7 @@ type Coordinator struct {
 	leading    bool              // this monitor leads, and reg holds all earlier commands
 	catchingUp bool              // the store was not current at the last refresh, so reg may be old
 
-	newestConn  map[string]any                // by node: the connection of its newest heartbeat
+	latestConn  map[string]any                // by node: the connection of its newest heartbeat
 	connOwners  map[any]connOwner             // by connection: the node that sends heartbeats on it
 	heartbeats  map[string]*receivedHeartbeat // by node: its newest heartbeat, for the status
 	pushes      map[string]*pushState         // by node: the pushes under way
@@ -195,9 +195,9 @@ func New(o Options) *Coordinator {
 		started:         make(chan struct{}),
 		done:            make(chan struct{}),
 		reopenings:      make(chan reopening, protocol.MaxMaps),
-		wakeRun:         wake.NewBell(),
+		wakeRun:         wake.NewNotifier(),
 		emptyAssignment: &wire.Assignment{V: wire.Format},
-		newestConn:      map[string]any{},
+		latestConn:      map[string]any{},
 		connOwners:      map[any]connOwner{},
 		heartbeats:      map[string]*receivedHeartbeat{},
 		pushes:          map[string]*pushState{},
@@ -261,7 +261,7 @@ func (c *Coordinator) stop() {
 // leadership. It does not block.
 func (c *Coordinator) RegistryChanged() {
 	c.registryDirty.Store(true)
-	c.wakeRun.Ring()
+	c.wakeRun.Notify()
 }
 
 // RunEvent runs fn as one event of the rules, which have the newest state of the registry. fn runs with the
@@ -317,7 +317,7 @@ func (c *Coordinator) step(event func(now time.Time)) bool {
 	}
 	for range len(c.reopenings) {
 		r := <-c.reopenings
-		c.rules.Answered(r.id, r.Target.Epoch, r.First, r.Held, now)
+		c.rules.Responded(r.id, r.Target.Epoch, r.First, r.Held, now)
 	}
 	event(now)
 	due := c.rules.TickDue()

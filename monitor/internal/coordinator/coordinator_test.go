@@ -183,18 +183,18 @@ func BenchmarkCluster(b *testing.B) {
 	reg := &fakeStore{state: at(1), leads: true}
 	reg.state.Nodes = map[string]registry.NodeEntry{}
 	beats := make([]wire.Heartbeat, nodes)
-	boot := protocol.Boot{Count: 1, Nonce: "aa"}
+	incarnation := protocol.Incarnation{Count: 1, Nonce: "aa"}
 	for i := range beats {
 		name, id := fmt.Sprint("app", i), protocol.UUID(fmt.Sprint("u", i))
 		address := name + ":8081"
-		beats[i] = wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: name, UUID: id, Boot: boot, Address: address}}
-		reg.state.Nodes[name] = registry.NodeEntry{Name: name, UUID: id, Boot: boot, Address: address, Priority: 50}
+		beats[i] = wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: name, UUID: id, Incarnation: incarnation, Address: address}}
+		reg.state.Nodes[name] = registry.NodeEntry{Name: name, UUID: id, Incarnation: incarnation, Address: address, Priority: 50}
 	}
 	for i := range protocol.MapID(maps) {
 		first, second := &beats[i%nodes], &beats[(i+1)%nodes]
 		members := []protocol.UUID{first.UUID, second.UUID}
 		reg.state.Maps[i] = protocol.MapConfig{
-			Map: i, Name: fmt.Sprint("map", i), Epoch: 1, Version: 3, Primary: protocol.ReplicaBoot{UUID: first.UUID, Boot: boot}, InSync: members, Members: members,
+			Map: i, Name: fmt.Sprint("map", i), Epoch: 1, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: first.UUID, Incarnation: incarnation}, InSync: members, Members: members,
 			Addresses: map[protocol.UUID]string{first.UUID: first.Address, second.UUID: second.Address},
 		}
 		status := protocol.MapReport{Map: i, Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 9}}

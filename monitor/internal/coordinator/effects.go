@@ -22,9 +22,9 @@ import (
 const (
 	// pushTimeout bounds a push to a node, and a question to the other monitors.
 	pushTimeout = 500 * time.Millisecond
-	// followerPushTimeout bounds a push to a follower. It may be far away, and a new encrypted connection and a request
+	// asyncStandbyPushTimeout bounds a push to a follower. It may be far away, and a new encrypted connection and a request
 	// take four round trips.
-	followerPushTimeout = 2 * time.Second
+	asyncStandbyPushTimeout = 2 * time.Second
 	// applyTimeout bounds a command to the registry.
 	applyTimeout = 2 * time.Second
 )
@@ -51,15 +51,15 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 		case failover.EffectFailover:
 			logFailover(c.log, c.reg.MapName(e.Report.Map), e.Report)
 			c.opts.Metrics.countFailover(e.Report)
-		case failover.EffectAnswered:
-			logFirstAnswer(c.log, c.reg.MapName(e.Report.Map), e.Report)
-			c.opts.Metrics.observeFirstAnswer(e.Report)
-		case failover.EffectSeal:
+		case failover.EffectResponded:
+			logFirstResponse(c.log, c.reg.MapName(e.Report.Map), e.Report)
+			c.opts.Metrics.observeFirstResponse(e.Report)
+		case failover.EffectQuiesce:
 			cluster, successor := c.reg.Cluster, c.reg.Nodes[c.reg.NameOf(e.To)].Address
-			c.workers.Go(func() { c.seal(ctx, e, cluster, successor) })
+			c.workers.Go(func() { c.quiesce(ctx, e, cluster, successor) })
 		case failover.EffectTestDisk:
 			c.workers.Go(func() { c.caller.testDisk(ctx, e.Address) }) // The node's heartbeats bring the result.
-		case failover.EffectOrderDone:
+		case failover.EffectRequestDone:
 			if e.Text != "" {
 				c.opts.Metrics.countAbort()
 			}
@@ -96,7 +96,7 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 	if brief || problem.CodeOf(err) != "" {
 		hb, err = c.caller.getHeartbeat(ctx, e.Address)
 	}
-	outcome := failover.ProbeAnswered
+	outcome := failover.ProbeResponded
 	var report protocol.NodeReport
 	switch {
 	case err == nil:
@@ -112,7 +112,7 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 	}
 	c.submitOrDrop(func(now time.Time) {
 		c.rules.ProbeDone(e.Node, e.Probe, outcome, report, now)
-		if outcome == failover.ProbeAnswered {
+		if outcome == failover.ProbeResponded {
 			c.storeHeartbeat(hb)
 			_, registered := c.reg.Nodes[e.Node]
 			if brief && registered && c.leading && !c.rules.GetsHeartbeats(e.Node, now) {
@@ -132,31 +132,31 @@ func (c *Coordinator) propose(ctx context.Context, e failover.Effect) {
 	}
 }
 
-// seal asks the primary to stop writing for a switchover, and gives the rules the position at which its journal
+// quiesce asks the primary to stop writing for a switchover, and gives the rules the position at which its journal
 // ends. First the node at the address successor tests its disk, so that clients do not wait for a switchover that
 // cannot succeed.
-func (c *Coordinator) seal(ctx context.Context, e failover.Effect, cluster, successor string) {
-	a := failover.SealAnswer{Map: e.Map, Order: e.Order, Err: c.caller.testDisk(ctx, successor)}
+func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, successor string) {
+	a := failover.QuiesceResponse{Map: e.Map, Request: e.Request, Err: c.caller.testDisk(ctx, successor)}
 	awaited := false // The switchover ends if the test has failed, and may have ended for another reason meanwhile.
 	c.submitOrDrop(func(now time.Time) {
 		if a.Err != "" {
-			c.rules.SealAnswered(a, now)
+			c.rules.QuiesceResponded(a, now)
 		}
-		awaited = c.rules.AwaitsSeal(e.Map, e.Order)
+		awaited = c.rules.AwaitsQuiesce(e.Map, e.Request)
 	})
 	if !awaited {
 		return
 	}
-	var answer wire.SealAnswer
-	order := wire.SealOrder{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}
-	err := c.caller.sendOrder(ctx, c.requestTimeout(sealTimeout), e.Address, wire.PathSeal, order, &answer)
+	var response wire.QuiesceResponse
+	order := wire.QuiesceRequest{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}
+	err := c.caller.sendOrder(ctx, c.requestTimeout(quiesceTimeout), e.Address, wire.PathQuiesce, order, &response)
 	if err == nil {
-		a.Position, err = answer.Position, wire.CheckFormat(answer.V)
+		a.Position, err = response.Position, wire.CheckFormat(response.V)
 	}
 	if err != nil {
 		a.Err = err.Error()
 	}
-	c.submitOrDrop(func(now time.Time) { c.rules.SealAnswered(a, now) })
+	c.submitOrDrop(func(now time.Time) { c.rules.QuiesceResponded(a, now) })
 }
 
 // askPeers asks the other monitors when they last received a heartbeat of a suspected node, and gives their answers
@@ -243,7 +243,7 @@ func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 	line.Int64("duration_ms", registry.DurationMS(timeline)).Str("summary", f.Summary()).Msg(f.Kind + " complete")
 }
 
-func logFirstAnswer(log zerolog.Logger, mapName string, f failover.Failover) {
+func logFirstResponse(log zerolog.Logger, mapName string, f failover.Failover) {
 	log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("primary", f.To).
 		Float64("first_answer_ms", f.Timeline()["first_answer"]).Int("held", f.Held).
 		Msg("the new primary has answered its first request")

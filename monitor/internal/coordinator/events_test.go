@@ -36,7 +36,7 @@ func (v *versionOne) Apply(_ context.Context, c registry.Command) (registry.Regi
 }
 
 // proposeVersions proposes a change of the maps 0, 1, 2 and so on, each on the given version.
-func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalAnswer, int, error) {
+func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalResponse, int, error) {
 	var changes []protocol.ChangeInSync
 	for i, version := range versions {
 		changes = append(changes, protocol.ChangeInSync{Map: protocol.MapID(i), Version: version})
@@ -45,16 +45,16 @@ func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalAn
 	c := New(Options{Store: reg, Membership: fakeMembership{}, Config: failover.DefaultConfig(), Log: zerolog.Nop()})
 	c.start(t.Context())
 	defer c.timer.Stop()
-	answer, err := c.Propose(t.Context(),
+	response, err := c.Propose(t.Context(),
 		&wire.Proposal{V: wire.Format, Cluster: "c", Change: changes[0], More: changes[1:]})
-	return answer, int(reg.applied.Load()), err
+	return response, int(reg.applied.Load()), err
 }
 
 func TestEachChangeOfAProposalIsDecidedByItself(t *testing.T) {
-	answer, _, err := proposeVersions(t, []protocol.Version{0, 1, 0, 1})
+	response, _, err := proposeVersions(t, []protocol.Version{0, 1, 0, 1})
 	require.NoError(t, err)
-	require.Equal(t, protocol.MapConfig{Map: 1, Version: 2}, answer.Config)
-	require.Equal(t, []protocol.MapConfig{{Map: 3, Version: 2}}, answer.More)
+	require.Equal(t, protocol.MapConfig{Map: 1, Version: 2}, response.Config)
+	require.Equal(t, []protocol.MapConfig{{Map: 3, Version: 2}}, response.More)
 
 	_, _, err = proposeVersions(t, []protocol.Version{0, 0})
 	require.Equal(t, problem.StaleVersion, problem.CodeOf(err))
@@ -66,7 +66,7 @@ func TestTheChangesOfAProposalAreBounded(t *testing.T) {
 		for i := range versions {
 			versions[i] = 1
 		}
-		answer, applied, err := proposeVersions(t, versions)
+		response, applied, err := proposeVersions(t, versions)
 		if count > wire.MaxChanges {
 			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 			require.Zero(t, applied)
@@ -74,7 +74,7 @@ func TestTheChangesOfAProposalAreBounded(t *testing.T) {
 		}
 		require.NoError(t, err)
 		require.Equal(t, count, applied)
-		require.Len(t, answer.More, count-1)
+		require.Len(t, response.More, count-1)
 	}
 }
 
@@ -92,16 +92,16 @@ func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		result := make(chan error, 1)
 		go func() { result <- c.Run(ctx) }()
-		answer := make(chan error, 1)
+		response := make(chan error, 1)
 		go func() {
 			_, err := c.ChangePrimary(t.Context(), accepted)
-			answer <- err
+			response <- err
 		}()
 		time.Sleep(50 * time.Millisecond)
 		began := time.Now()
 		cancel()
 		require.NoError(t, <-result)
-		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(<-answer))
+		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(<-response))
 		require.Zero(t, time.Since(began))
 		_, err = c.ChangePrimary(t.Context(), accepted)
 		require.ErrorIs(t, err, ErrStopped)

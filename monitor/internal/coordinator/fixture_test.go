@@ -63,19 +63,19 @@ func (f *fakeStore) Term() uint64 { return 2 }
 // fakeMembership is the membership of a single monitor.
 type fakeMembership struct{}
 
-func (fakeMembership) Views(leader string) []wire.MonitorView {
-	return []wire.MonitorView{{Name: "m1", Leader: leader == "m1", Reachable: true}}
+func (fakeMembership) Statuses(leader string) []wire.MonitorStatus {
+	return []wire.MonitorStatus{{Name: "m1", Leader: leader == "m1", Reachable: true}}
 }
 
 func (fakeMembership) Addresses() []string { return nil }
 
-func (fakeMembership) UnreachedBy(string) map[string]protocol.Boot { return nil }
+func (fakeMembership) UnreachedBy(string) map[string]protocol.Incarnation { return nil }
 
 func (fakeMembership) IsVoter() bool { return true }
 
 func (fakeMembership) CheckInBucket() error { return nil }
 
-func (fakeMembership) BucketView() (wire.MonitorView, bool) { return wire.MonitorView{}, false }
+func (fakeMembership) WitnessStatus() (wire.MonitorStatus, bool) { return wire.MonitorStatus{}, false }
 
 func (fakeMembership) CheckJoined() error { return nil }
 

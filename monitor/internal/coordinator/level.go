@@ -10,19 +10,19 @@ import (
 // noteMonitorLevel gives the rules the highest feature level that all reachable monitors know, and whether all are
 // reachable. The caller holds c.mu.
 func (c *Coordinator) noteMonitorLevel() {
-	level, allAnswer := protocol.Level(math.MaxUint32), true
-	for _, m := range c.opts.Membership.Views("") {
+	level, allResponse := protocol.FeatureLevel(math.MaxUint32), true
+	for _, m := range c.opts.Membership.Statuses("") {
 		if m.Reachable { // This monitor always is.
-			level = min(level, m.Program.Level)
+			level = min(level, m.Program.FeatureLevel)
 		} else {
-			allAnswer = false
+			allResponse = false
 		}
 	}
-	c.rules.SetMonitorLevel(level, allAnswer)
+	c.rules.SetMonitorLevel(level, allResponse)
 }
 
 // raiseLevel raises the cluster's feature level. If that fails, the rules ask again.
-func (c *Coordinator) raiseLevel(ctx context.Context, to protocol.Level) {
+func (c *Coordinator) raiseLevel(ctx context.Context, to protocol.FeatureLevel) {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
 	if err := c.opts.RaiseLevel(ctx, to); err != nil && ctx.Err() == nil {

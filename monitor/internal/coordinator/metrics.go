@@ -56,8 +56,8 @@ func (m *Metrics) countFailover(f failover.Failover) {
 	}
 }
 
-// observeFirstAnswer records the time until the first answer, as clients of this monitor saw it.
-func (m *Metrics) observeFirstAnswer(f failover.Failover) {
+// observeFirstResponse records the time until the first answer, as clients of this monitor saw it.
+func (m *Metrics) observeFirstResponse(f failover.Failover) {
 	m.durations.WithLabelValues(f.Kind, "first_answer").Observe(f.Timeline()["first_answer"] / 1000)
 }
 
@@ -151,8 +151,8 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	sc.gauge("bucket_trouble", boolValue(diagnose.Check(view, time.Now()).Has(diagnose.WitnessUnusable)))
 	sc.gauge("failover_paused", boolValue(view.Settings.Paused))
-	sc.gauge("wanted_copies", float64(view.Settings.WantCopies))
-	sc.gauge("min_copies", float64(view.Settings.MinCopies))
+	sc.gauge("wanted_copies", float64(view.Settings.ReplicationFactor))
+	sc.gauge("min_copies", float64(view.Settings.MinReplicas))
 	sc.gauge("differing_views", float64(len(view.Differences())))
 	if view.KnowsBackups() {
 		sc.gauge("last_backup_timestamp_seconds", float64(max(0, view.LastBackup.Unix())))
@@ -176,7 +176,7 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-func (s scrape) collectNode(n wire.NodeView) {
+func (s scrape) collectNode(n wire.NodeStatus) {
 	for _, st := range protocol.States() {
 		s.gauge("node_state", boolValue(n.State == st), n.Name, string(st))
 	}
@@ -189,7 +189,7 @@ func (s scrape) collectNode(n wire.NodeView) {
 	for _, m := range n.Maps {
 		s.gauge("replication_lag_records", float64(m.LagRecords), m.Name, n.Name)
 		s.gauge("replication_lag_bytes", float64(m.LagBytes), m.Name, n.Name)
-		s.gauge("replication_lag_seconds", float64(m.CopiesBehindMS)/1000, m.Name, n.Name)
+		s.gauge("replication_lag_seconds", float64(m.ReplicaLagMS)/1000, m.Name, n.Name)
 	}
 }
 

@@ -23,7 +23,7 @@ type snapshot struct {
 	cluster   string
 	history   []registry.HistoryEvent // shared with the registry
 	primaries []wire.PrimaryEvent     // one for each map, the default map first
-	views     map[protocol.MapID]*routeView
+	views     map[protocol.MapID]*currentRoute
 	nodes     []wire.NodeInfo
 	monitors  []string
 	// changed is closed when there is a newer snapshot. Requests for a map that has no view yet wait on it.
@@ -32,24 +32,24 @@ type snapshot struct {
 	eventsChanged chan struct{}
 }
 
-// routeView tells the reroute client of one map where to send requests.
-type routeView struct {
-	reroute.View
+// currentRoute tells the reroute client of one map where to send requests.
+type currentRoute struct {
+	reroute.Route
 	changed chan struct{} // closed when the map has a newer view, or was dropped
 }
 
-func (v *routeView) equal(o *routeView) bool {
+func (v *currentRoute) equal(o *currentRoute) bool {
 	return v.Primary == o.Primary && v.Standby == o.Standby && slices.Equal(v.InSync, o.InSync)
 }
 
 // View returns where the requests for a map can go, and a channel that is closed when that changes. The view of an
 // unknown map is empty. View does not block.
-func (c *Coordinator) View(id protocol.MapID) (reroute.View, <-chan struct{}) {
+func (c *Coordinator) View(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	current := c.published.Load()
 	if v := current.views[id]; v != nil {
-		return v.View, v.changed
+		return v.Route, v.changed
 	}
-	return reroute.View{}, current.changed
+	return reroute.Route{}, current.changed
 }
 
 // Latest returns the primary of every map, and the history with its oldest event first. Both are shared and must
@@ -79,14 +79,14 @@ func (c *Coordinator) publish() {
 		cluster:       c.reg.Cluster,
 		history:       c.reg.History,
 		primaries:     slices.Grow([]wire.PrimaryEvent(nil), len(c.reg.Maps)),
-		views:         make(map[protocol.MapID]*routeView, len(c.reg.Maps)),
+		views:         make(map[protocol.MapID]*currentRoute, len(c.reg.Maps)),
 		monitors:      c.assignment.Load().Monitors,
 		changed:       make(chan struct{}),
 		eventsChanged: last.eventsChanged,
 	}
 	for _, n := range nodes {
 		next.nodes = append(next.nodes, wire.NodeInfo{
-			Name: n.Entry.Name, UUID: n.Entry.UUID, Boot: n.Entry.Boot, Address: n.Entry.Address,
+			Name: n.Entry.Name, UUID: n.Entry.UUID, Incarnation: n.Entry.Incarnation, Address: n.Entry.Address,
 		})
 	}
 	// Every view has the lists of nodes and monitors, so a change of these renews all views.
@@ -106,7 +106,7 @@ func (c *Coordinator) publish() {
 	superseded := []chan struct{}{last.changed}
 	if next.cluster != last.cluster ||
 		!slices.Equal(next.primaries, last.primaries) ||
-		newestID(next.history) != newestID(last.history) {
+		latestID(next.history) != latestID(last.history) {
 		next.eventsChanged = make(chan struct{})
 		superseded = append(superseded, last.eventsChanged)
 	}
@@ -130,7 +130,7 @@ func (c *Coordinator) publishEnd() {
 	close(last.eventsChanged)
 }
 
-func newestID(history []registry.HistoryEvent) uint64 {
+func latestID(history []registry.HistoryEvent) uint64 {
 	if len(history) == 0 {
 		return 0
 	}
@@ -157,8 +157,8 @@ func (s *snapshot) mapOrder(reg registry.Registry) []protocol.MapID {
 
 // viewOf combines a map's configuration with the nodes' reports: whether the primary serves, which standbys in sync
 // are up, and which standby is the best to read from.
-func (s *snapshot) viewOf(cfg protocol.MapConfig, nodes []failover.NodeState) *routeView {
-	v := &routeView{View: reroute.ViewOf(s.cluster, cfg, s.nodes, s.monitors)}
+func (s *snapshot) viewOf(cfg protocol.MapConfig, nodes []failover.NodeState) *currentRoute {
+	v := &currentRoute{Route: reroute.RouteOf(s.cluster, cfg, s.nodes, s.monitors)}
 	var standby *failover.NodeState
 	for i := range nodes {
 		n := &nodes[i]
@@ -185,7 +185,7 @@ func (s *snapshot) viewOf(cfg protocol.MapConfig, nodes []failover.NodeState) *r
 // serves reports whether the primary of cfg serves, as far as the monitor knows. n is the primary's node.
 func serves(cfg protocol.MapConfig, n *failover.NodeState) bool {
 	report := n.Report.Map(cfg.Map)
-	return n.Entry.Boot == cfg.Primary.Boot && report.Serving && report.Epoch == cfg.Epoch && !n.Down && n.Closed == ""
+	return n.Entry.Incarnation == cfg.Primary.Incarnation && report.Serving && report.Epoch == cfg.Epoch && !n.Down && n.Closed == ""
 }
 
 // isBetterStandby reports whether a is a better standby to read from than b. One in sync is better, and then the

@@ -73,12 +73,12 @@ func requireChange(t *testing.T, changed <-chan struct{}) {
 }
 
 func TestEachMapHasItsOwnView(t *testing.T) {
-	boot := protocol.Boot{Count: 1, Nonce: "b"}
+	incarnation := protocol.Incarnation{Count: 1, Nonce: "b"}
 	reg := at(3)
 	reg.Nodes = map[string]registry.NodeEntry{}
 	for id, name := range map[protocol.MapID]string{0: "app1", 7: "app2"} {
-		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1"}
-		reg.Maps[id] = protocol.MapConfig{Map: id, Name: "of " + name, Epoch: 3, Version: 3, Primary: protocol.ReplicaBoot{UUID: protocol.UUID(name), Boot: boot}}
+		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1"}
+		reg.Maps[id] = protocol.MapConfig{Map: id, Name: "of " + name, Epoch: 3, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: protocol.UUID(name), Incarnation: incarnation}}
 	}
 	measures, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
@@ -111,15 +111,15 @@ func TestEachMapHasItsOwnView(t *testing.T) {
 // A standby may be read from while it is in the in-sync set, means to stay there,
 // and is heard.
 func TestWhoMayBeReadFrom(t *testing.T) {
-	boot := protocol.Boot{Count: 1, Nonce: "b"}
+	incarnation := protocol.Incarnation{Count: 1, Nonce: "b"}
 	reg := at(3)
 	reg.Nodes = map[string]registry.NodeEntry{}
 	names := []string{"app1", "app2", "app3", "app4", "app5", "app6"}
 	for _, name := range names {
-		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1"}
+		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1"}
 	}
 	cfg := reg.Maps[0]
-	cfg.Primary = protocol.ReplicaBoot{UUID: "app1", Boot: boot}
+	cfg.Primary = protocol.ReplicaIncarnation{UUID: "app1", Incarnation: incarnation}
 	cfg.Members = []protocol.UUID{"app1", "app2", "app3", "app4", "app5"}
 	cfg.InSync = []protocol.UUID{"app1", "app2", "app4", "app5"}
 	cfg.Leaving = []protocol.UUID{"app4"}
@@ -136,7 +136,7 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	c.rules = failover.New(c.opts.Config, reg, now)
 	for name, seq := range map[string]protocol.Seq{"app1": 9, "app2": 4, "app3": 8, "app4": 5, "app6": 0} { // not app5
 		require.NoError(t, c.rules.Heard(protocol.NodeReport{
-			Cluster: "c", Name: name, UUID: protocol.UUID(name), Boot: boot, Address: name + ":1",
+			Cluster: "c", Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1",
 			Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 3, Seq: seq}}},
 		}, now))
 	}

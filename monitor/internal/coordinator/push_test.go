@@ -26,8 +26,8 @@ import (
 // earlier state. It gets the newest one next, not all of them.
 func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		boot := protocol.Boot{Count: 1, Nonce: "b"}
-		node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: boot, Address: "app1:1"}
+		incarnation := protocol.Incarnation{Count: 1, Nonce: "b"}
+		node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: incarnation, Address: "app1:1"}
 		got := make(chan protocol.Version, 100)
 		serve := func(conn net.Conn) {
 			defer conn.Close()
@@ -43,7 +43,7 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 				}
 				got <- a.Maps[0].Version
 				time.Sleep(100 * time.Millisecond)
-				hb, _ := json.Marshal(wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Boot: boot, Address: node.Address}})
+				hb, _ := json.Marshal(wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: incarnation, Address: node.Address}})
 				fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(hb), hb)
 			}
 		}
@@ -87,7 +87,7 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 
 // A node that sends heartbeats gets many maps with their answers, as changes. Any other node needs the push.
 func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
-	const ring, assign = wire.PathRing, wire.PathAssign
+	const ring, assign = wire.PathNotify, wire.PathAssign
 	for name, tc := range map[string]struct {
 		maps   protocol.MapID
 		beats  bool
@@ -102,7 +102,7 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "b"}, Address: "app1:1"}
+				node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
 				reg := &fakeStore{state: at(1), leads: true}
 				reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 				for id := range tc.maps {
@@ -130,7 +130,7 @@ func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
 				paths = nil
 				c.mu.Lock()
 				if tc.beats {
-					report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Boot: node.Boot, Address: node.Address}
+					report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: node.Incarnation, Address: node.Address}
 					require.NoError(t, c.rules.Heard(report, time.Now()))
 				}
 				c.pushTo(node.Name)
@@ -149,7 +149,7 @@ func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return
 // A node that does not know this monitor's address must learn it, although a brief probe does not carry it.
 func TestABriefProbeThatIsAnsweredIsFollowedByAPush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		node := registry.NodeEntry{Name: "app1", UUID: "u1", Boot: protocol.Boot{Count: 1, Nonce: "b"}, Address: "app1:1"}
+		node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
 		reg := &fakeStore{state: at(1), leads: true}
 		reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 		measures, err := NewMetrics(prometheus.NewRegistry())
@@ -161,7 +161,7 @@ func TestABriefProbeThatIsAnsweredIsFollowedByAPush(t *testing.T) {
 		var paths []string
 		c.caller.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
 			paths = append(paths, r.URL.Path)
-			report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Boot: node.Boot, Address: node.Address}
+			report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: node.Incarnation, Address: node.Address}
 			w := httptest.NewRecorder()
 			err := json.NewEncoder(w).Encode(wire.Heartbeat{V: wire.Format, NodeReport: report})
 			return w.Result(), err

@@ -16,21 +16,21 @@ import (
 //
 // The answer usually comes within milliseconds. So a held change waits here, until the time that the rules name, and is
 // reviewed again after each answer. The other changes go to done at once. All changes are of one primary, so all held
-// ones have the same time. Each pass subscribes to reachAnswered before it asks the rules, or it could miss the answer.
-func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSync, done func(i int, refusal error)) {
-	refusals, waiting := make([]error, len(changes)), make([]int, len(changes))
+// ones have the same time. Each pass subscribes to reachResponded before it asks the rules, or it could miss the answer.
+func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSync, done func(i int, rejection error)) {
+	rejections, waiting := make([]error, len(changes)), make([]int, len(changes))
 	for i := range waiting {
 		waiting[i] = i
 	}
 	for len(waiting) > 0 {
-		answered := c.reachAnswered.Next()
+		responded := c.reachResponded.Next()
 		var decided, held []int
 		var wait time.Duration
 		err := c.submit(func(now time.Time) {
 			for _, i := range waiting {
 				var retryUntil time.Time
-				retryUntil, refusals[i] = c.rules.ReviewChange(changes[i], now)
-				if refusals[i] != nil && retryUntil.After(now) && ctx.Err() == nil {
+				retryUntil, rejections[i] = c.rules.ReviewChange(changes[i], now)
+				if rejections[i] != nil && retryUntil.After(now) && ctx.Err() == nil {
 					held = append(held, i)
 					wait = retryUntil.Sub(now)
 				} else {
@@ -45,12 +45,12 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 			return
 		}
 		for _, i := range decided {
-			done(i, refusals[i])
+			done(i, rejections[i])
 		}
 		waiting = held
 		if len(waiting) > 0 {
 			select {
-			case <-answered:
+			case <-responded:
 			case <-time.After(wait):
 			case <-ctx.Done():
 			}
@@ -60,11 +60,11 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 
 // reach makes a reach check of a node, and reports an answer to the rules. With countFailure it reports a failure too.
 func (c *Coordinator) reach(ctx context.Context, name, address string, countFailure bool) {
-	answered := c.opts.Reaches == nil || c.opts.Reaches(ctx, address, c.assignment.Load().Settings)
-	if answered || countFailure {
-		c.submitOrDrop(func(now time.Time) { c.rules.Reached(name, answered, now) })
+	responded := c.opts.Reaches == nil || c.opts.Reaches(ctx, address, c.assignment.Load().Settings)
+	if responded || countFailure {
+		c.submitOrDrop(func(now time.Time) { c.rules.Reached(name, responded, now) })
 	}
-	if answered {
-		c.reachAnswered.Send()
+	if responded {
+		c.reachResponded.Send()
 	}
 }

@@ -34,38 +34,38 @@ func missingMapError(reg registry.Registry, name string) error {
 // no leader, because other monitors have a newer state.
 func (c *Coordinator) Cluster() wire.Cluster {
 	leader := c.opts.Store.LeaderName()
-	out := wire.Cluster{Term: c.opts.Store.Term(), Maps: []wire.MapView{}, Nodes: []wire.NodeView{}}
+	out := wire.Cluster{Term: c.opts.Store.Term(), Maps: []wire.MapStatus{}, Nodes: []wire.NodeStatus{}}
 	// After the coordinator has stopped, only the monitors are listed.
 	_ = c.submitFresh(func(now time.Time) {
-		c.prepareProspects(leader)
+		c.preparePredictions(leader)
 		if c.catchingUp || (leader == c.opts.Name && !c.leading) {
 			leader = ""
 		}
-		out.Cluster, out.Settings, out.Level = c.reg.Cluster, c.reg.Settings, c.reg.Level
+		out.Cluster, out.Settings, out.FeatureLevel = c.reg.Cluster, c.reg.Settings, c.reg.FeatureLevel
 		out.LastBackup = c.reg.LastBackup
 		out.LevelDelayMS = c.rules.LevelDelay().Milliseconds()
 		s := c.status(now)
 		for id := range c.reg.Maps {
-			out.Maps = append(out.Maps, s.mapView(id))
+			out.Maps = append(out.Maps, s.mapStatus(id))
 		}
 		for _, n := range s.nodes {
-			out.Nodes = append(out.Nodes, s.nodeView(n))
+			out.Nodes = append(out.Nodes, s.nodeStatus(n))
 		}
-		out.Refused, out.Unanswered = s.refused(), s.unanswered(c.opts.Name)
+		out.Rejected, out.Unanswered = s.rejected(), s.unanswered(c.opts.Name)
 	})
-	protocol.SortMaps(out.Maps, func(m wire.MapView) string { return m.Name })
+	protocol.SortMaps(out.Maps, func(m wire.MapStatus) string { return m.Name })
 	out.Leader, out.Unknown = leader, problem.Text(c.opts.Membership.CheckJoined())
-	out.Monitors = c.monitorViews(leader)
+	out.Monitors = c.monitorStatuses(leader)
 	for i := range out.Maps {
 		c.limitFailover(&out.Maps[i], out.Monitors)
 	}
 	return out
 }
 
-// monitorViews describes the monitors, and then the bucket if one votes.
-func (c *Coordinator) monitorViews(leader string) []wire.MonitorView {
-	views := c.opts.Membership.Views(leader)
-	if bucket, ok := c.opts.Membership.BucketView(); ok {
+// monitorStatuses describes the monitors, and then the bucket if one votes.
+func (c *Coordinator) monitorStatuses(leader string) []wire.MonitorStatus {
+	views := c.opts.Membership.Statuses(leader)
+	if bucket, ok := c.opts.Membership.WitnessStatus(); ok {
 		return append(views, bucket)
 	}
 	return views
@@ -73,7 +73,7 @@ func (c *Coordinator) monitorViews(leader string) []wire.MonitorView {
 
 // limitFailover withdraws the promise of a failover if it does not hold for the loss of the primary's machine. The
 // rules cannot know that, because they predict what the current monitors would decide.
-func (c *Coordinator) limitFailover(m *wire.MapView, monitors []wire.MonitorView) {
+func (c *Coordinator) limitFailover(m *wire.MapStatus, monitors []wire.MonitorStatus) {
 	err := diagnose.CheckMachineLoss(monitors, c.opts.Store.State().Nodes[m.Primary].Address)
 	if f := &m.Failover; err != nil && f.Candidate != "" {
 		f.Possible = false
@@ -82,40 +82,40 @@ func (c *Coordinator) limitFailover(m *wire.MapView, monitors []wire.MonitorView
 	}
 }
 
-// MapView returns the status of the named map. If the map is unknown and this monitor may be out of date, the error
+// MapStatus returns the status of the named map. If the map is unknown and this monitor may be out of date, the error
 // has the code [problem.NoLeader].
-func (c *Coordinator) MapView(name string) (view wire.MapView, err error) {
-	var refusal error
+func (c *Coordinator) MapStatus(name string) (view wire.MapStatus, err error) {
+	var rejection error
 	err = c.submitFresh(func(now time.Time) {
 		switch cfg, missing := c.reg.MapNamed(name); {
 		case missing == nil:
-			view = c.status(now).mapView(cfg.Map)
+			view = c.status(now).mapStatus(cfg.Map)
 		case c.catchingUp || c.reg.Cluster == "":
-			refusal = problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
+			rejection = problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
 		default:
-			refusal = missingMapError(c.reg, name)
+			rejection = missingMapError(c.reg, name)
 		}
 	})
-	if err == nil && refusal != nil {
-		err = refusal
+	if err == nil && rejection != nil {
+		err = rejection
 	}
-	c.limitFailover(&view, c.monitorViews(""))
+	c.limitFailover(&view, c.monitorStatuses(""))
 	return view, err
 }
 
-// Witnesses returns the last report of every node, including refused ones.
-func (c *Coordinator) Witnesses() (wire.Witnesses, error) {
-	var out wire.Witnesses
+// Evidence returns the last report of every node, including refused ones.
+func (c *Coordinator) Evidence() (wire.Evidence, error) {
+	var out wire.Evidence
 	err := c.submitFresh(func(now time.Time) {
-		out = wire.Witnesses{Cluster: c.reg.Cluster, Heard: witnessesOf(c.rules.Witnesses(now))}
+		out = wire.Evidence{Cluster: c.reg.Cluster, Heard: witnessesOf(c.rules.Evidence(now))}
 	})
 	return out, err
 }
 
-func witnessesOf(heard []failover.Witness) []wire.Witness {
-	out := make([]wire.Witness, 0, len(heard))
+func witnessesOf(heard []failover.NodeEvidence) []wire.NodeEvidence {
+	out := make([]wire.NodeEvidence, 0, len(heard))
 	for _, h := range heard {
-		w := wire.Witness{
+		w := wire.NodeEvidence{
 			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
 			AgoMS: h.Ago.Milliseconds(), Running: h.Running, Why: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
 		}
@@ -131,16 +131,16 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: problem.Text(c.opts.Membership.CheckJoined())}
 	leader := c.opts.Store.LeaderName()
 	err := c.submitFresh(func(now time.Time) {
-		c.prepareProspects(leader)
+		c.preparePredictions(leader)
 		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leading
 		for id := range c.reg.Maps {
 			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.rules.Explain(id, now)))
 		}
 	})
-	monitors := c.monitorViews(leader)
+	monitors := c.monitorStatuses(leader)
 	for i, m := range out.Maps {
 		died := &out.Maps[i].IfPrimaryDied
-		view := wire.MapView{Primary: m.Primary, Failover: wire.FailoverView{Candidate: died.Candidate}}
+		view := wire.MapStatus{Primary: m.Primary, Failover: wire.FailoverStatus{Candidate: died.Candidate}}
 		c.limitFailover(&view, monitors)
 		died.Reason = cmp.Or(died.Reason, view.Failover.Reason)
 	}
@@ -155,10 +155,10 @@ func explanation(cfg protocol.MapConfig, x failover.Explanation) wire.Explanatio
 			Candidate: x.Candidate, Reason: x.Reason, Loss: x.Loss,
 			CrashedMS: x.Crashed.Milliseconds(), SilentMS: x.Silent.Milliseconds(),
 		},
-		Nodes: []wire.NodeProspect{},
+		Nodes: []wire.NodePrediction{},
 	}
 	for _, n := range x.Nodes {
-		out.Nodes = append(out.Nodes, wire.NodeProspect{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Why: n.Why})
+		out.Nodes = append(out.Nodes, wire.NodePrediction{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Why: n.Why})
 	}
 	return out
 }
@@ -179,13 +179,13 @@ func (c *Coordinator) HeartbeatAges() map[string]int64 {
 
 // Unreached returns the boots that this monitor counts as down or closed, by the names of their nodes. After the
 // coordinator has stopped, the result is empty.
-func (c *Coordinator) Unreached() (boots map[string]protocol.Boot) {
-	_ = c.submitFresh(func(time.Time) { boots = c.rules.Unreached() })
-	return boots
+func (c *Coordinator) Unreached() (incarnations map[string]protocol.Incarnation) {
+	_ = c.submitFresh(func(time.Time) { incarnations = c.rules.Unreached() })
+	return incarnations
 }
 
-// prepareProspects gives the rules what they need to know of the monitors to predict a failover. The caller holds c.mu.
-func (c *Coordinator) prepareProspects(leader string) {
+// preparePredictions gives the rules what they need to know of the monitors to predict a failover. The caller holds c.mu.
+func (c *Coordinator) preparePredictions(leader string) {
 	c.rules.SetRegistryStuck(c.checkCanCommit(leader))
 	c.rules.SetUnreachedByLeader(c.opts.Membership.UnreachedBy(leader))
 }
@@ -196,7 +196,7 @@ func (c *Coordinator) Ready() error {
 	var notReady error
 	err := c.submitFresh(func(now time.Time) {
 		var diskErr error
-		if text := wire.DiskTrouble(c.opts.Name, c.opts.DiskErr()); text != "" {
+		if text := wire.DiskFault(c.opts.Name, c.opts.DiskErr()); text != "" {
 			diskErr = errors.New(text)
 		}
 		notReady = cmp.Or(c.checkCanCommit(leader), diskErr, c.rules.CheckGraceOver(now))
@@ -272,9 +272,9 @@ func (c *Coordinator) Nodes() []string { return slices.Sorted(maps.Keys(c.opts.S
 // Users returns all users, without their passwords.
 func (c *Coordinator) Users() wire.Users {
 	reg := c.opts.Store.State()
-	out := wire.Users{Users: []wire.UserView{}}
+	out := wire.Users{Users: []wire.UserStatus{}}
 	for _, u := range reg.Users.List {
-		view := wire.UserView{UserOrder: wire.UserOrder{Name: u.Name, Can: u.Can}, Passwords: len(u.Passwords)}
+		view := wire.UserStatus{UserRequest: wire.UserRequest{Name: u.Name, Can: u.Can}, Passwords: len(u.Passwords)}
 		if u.Map != nil {
 			view.Map = reg.Maps[*u.Map].Name
 			if view.Map == "" {
@@ -300,7 +300,7 @@ func (c *Coordinator) status(now time.Time) status {
 	return status{c.reg, c.rules, c.rules.Nodes(), c.heartbeats, now}
 }
 
-func (s status) mapView(id protocol.MapID) wire.MapView {
+func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
 	cfg := s.reg.Maps[id]
 	names := func(us []protocol.UUID) []string {
 		out := make([]string, 0, len(us))
@@ -310,13 +310,13 @@ func (s status) mapView(id protocol.MapID) wire.MapView {
 		slices.Sort(out)
 		return out
 	}
-	prospect := s.rules.Prospect(id, s.now)
-	v := wire.MapView{
+	prediction := s.rules.Prediction(id, s.now)
+	v := wire.MapStatus{
 		Map: id, Name: cfg.Name, Hidden: cfg.Hidden, Epoch: cfg.Epoch, Version: cfg.Version,
 		InSync: names(cfg.InSync), Leaving: names(cfg.Leaving), Members: names(cfg.Members), Spares: s.spares(id),
-		Failover: wire.FailoverView{
-			Possible: prospect.Candidate != "", Candidate: prospect.Candidate, Reason: prospect.Reason, Loss: prospect.Loss,
-			CrashedMS: prospect.Crashed.Milliseconds(), SilentMS: prospect.Silent.Milliseconds(),
+		Failover: wire.FailoverStatus{
+			Possible: prediction.Candidate != "", Candidate: prediction.Candidate, Reason: prediction.Reason, Loss: prediction.Loss,
+			CrashedMS: prediction.Crashed.Milliseconds(), SilentMS: prediction.Silent.Milliseconds(),
 		},
 	}
 	if cfg.Epoch == 0 { // The map has never had a primary.
@@ -356,11 +356,11 @@ func (s status) spares(id protocol.MapID) []string {
 	return []string{}
 }
 
-func (s status) nodeView(n failover.NodeState) wire.NodeView {
-	v := wire.NodeView{
+func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
+	v := wire.NodeStatus{
 		Name:           n.Entry.Name,
 		UUID:           n.Entry.UUID,
-		Boot:           n.Entry.Boot,
+		Incarnation:    n.Entry.Incarnation,
 		Address:        n.Entry.Address,
 		Program:        n.Entry.Program,
 		State:          n.Report.State,
@@ -368,11 +368,11 @@ func (s status) nodeView(n failover.NodeState) wire.NodeView {
 		Removed:        n.Entry.Removed,
 		Closed:         n.Closed,
 		HeartbeatAgeMS: -1,
-		Maps:           []wire.NodeMapView{},
+		Maps:           []wire.NodeMapStatus{},
 		Sees:           map[string]string{},
 	}
-	v.Follower = n.Entry.Follower || n.Report.Follower
-	if v.Follower && !n.Entry.Follower {
+	v.Async = n.Entry.Async || n.Report.Async
+	if v.Async && !n.Entry.Async {
 		if err := s.reg.MayFollow(n.Entry.Name); err != nil {
 			v.NotFollowing = err.Error()
 		}
@@ -384,47 +384,47 @@ func (s status) nodeView(n failover.NodeState) wire.NodeView {
 		v.HeartbeatAgeMS = s.now.Sub(n.Heard).Milliseconds()
 	}
 	hb := s.heartbeats[n.Entry.Name]
-	if hb == nil || hb.message.Boot != n.Entry.Boot {
+	if hb == nil || hb.message.Incarnation != n.Entry.Incarnation {
 		return v
 	}
 	v.Disk, v.ClockSkewMS, v.Monitors = hb.message.Disk, hb.skew.Milliseconds(), hb.message.Monitors
 	v.Encryption, v.AllowKill = hb.message.Encryption, hb.message.AllowKill
 	v.Heartbeats, v.Requests = hb.count, hb.message.Requests
-	v.VirtualAddress, v.Memory = hb.message.VirtualAddress, hb.message.Memory
+	v.VIP, v.Memory = hb.message.VIP, hb.message.Memory
 	if v.State == protocol.StateUnreachable {
-		v.VirtualAddress.State = protocol.AddressAbsent // The node's last report is out of date.
+		v.VIP.State = protocol.AddressAbsent // The node's last report is out of date.
 	}
 	if hb.message.Sees != nil {
 		v.Sees = hb.message.Sees
 	}
 	for _, report := range hb.message.Maps {
-		v.Maps = append(v.Maps, s.nodeMapView(n, report))
+		v.Maps = append(v.Maps, s.nodeMapStatus(n, report))
 	}
-	protocol.SortMaps(v.Maps, func(m wire.NodeMapView) string { return m.Name })
+	protocol.SortMaps(v.Maps, func(m wire.NodeMapStatus) string { return m.Name })
 	return v
 }
 
-// nodeMapView describes a node's replica of one map. The rules know the lag of a copy that is catching up. The lag
+// nodeMapStatus describes a node's replica of one map. The rules know the lag of a copy that is catching up. The lag
 // of any other copy is computed from the heartbeats of the node and the primary.
-func (s status) nodeMapView(n failover.NodeState, report protocol.MapReport) wire.NodeMapView {
-	v := wire.NodeMapView{
+func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) wire.NodeMapStatus {
+	v := wire.NodeMapStatus{
 		Map:      report.Map,
 		Name:     report.Name,
 		Role:     report.Role,
 		State:    report.State,
 		Position: report.Position,
-		Trouble:  report.Trouble,
+		Fault:    report.Fault,
 	}
 	switch {
 	case n.Down:
-		v.Role, v.State, v.Trouble = protocol.RoleNone, protocol.StateUnreachable, "" // The report is out of date.
+		v.Role, v.State, v.Fault = protocol.RoleNone, protocol.StateUnreachable, "" // The report is out of date.
 	case report.Upstream != "":
 		v.Upstream = s.reg.NameOf(report.Upstream)
 	}
 	cfg := s.reg.Maps[report.Map]
-	if cfg.WantsCopy(n.Entry.UUID) && !cfg.IsInSync(n.Entry.UUID) {
+	if cfg.WantsReplica(n.Entry.UUID) && !cfg.IsInSync(n.Entry.UUID) {
 		lag := s.rules.Lag(report.Map, n.Entry.Name, s.now)
-		v.LagRecords, v.LagBytes, v.CopiesBehindMS = lag.Records, lag.Bytes, lag.Age.Milliseconds()
+		v.LagRecords, v.LagBytes, v.ReplicaLagMS = lag.Records, lag.Bytes, lag.Age.Milliseconds()
 		return v
 	}
 	primary := s.heartbeats[s.reg.NameOf(cfg.Primary.UUID)]
@@ -437,7 +437,7 @@ func (s status) nodeMapView(n failover.NodeState, report protocol.MapReport) wir
 		if p.UUID != n.Entry.UUID {
 			continue
 		}
-		v.CopiesBehindMS = p.BehindMS
+		v.ReplicaLagMS = p.BehindMS
 		// The last report of a failed primary must not lead an operator to put its successor into maintenance.
 		if p.WriteDelayMS > 0 && s.isServed(cfg) {
 			v.WriteDelayMS = p.WriteDelayMS
@@ -446,9 +446,9 @@ func (s status) nodeMapView(n failover.NodeState, report protocol.MapReport) wir
 	return v
 }
 
-// refused returns the nodes that send heartbeats but do not belong to the cluster, or are too old for it.
-func (s status) refused() []wire.Witness {
-	return witnessesOf(slices.DeleteFunc(s.rules.Witnesses(s.now), func(w failover.Witness) bool {
+// rejected returns the nodes that send heartbeats but do not belong to the cluster, or are too old for it.
+func (s status) rejected() []wire.NodeEvidence {
+	return witnessesOf(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
 		_, registered := s.reg.NodeOf(w.UUID)
 		return (registered && w.Program.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
 	}))

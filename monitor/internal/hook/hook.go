@@ -104,7 +104,7 @@ func (h *Hook) Run(ctx context.Context) error {
 				h.deliver(ctx, eventOf(cluster, e))
 			}
 		}
-		seen = max(seen, newestID(history))
+		seen = max(seen, latestID(history))
 		if changed == nil {
 			return nil
 		}
@@ -116,7 +116,7 @@ func (h *Hook) Run(ctx context.Context) error {
 	}
 }
 
-func newestID(history []registry.HistoryEvent) uint64 {
+func latestID(history []registry.HistoryEvent) uint64 {
 	if len(history) == 0 {
 		return 0
 	}
@@ -125,7 +125,7 @@ func newestID(history []registry.HistoryEvent) uint64 {
 
 func isReported(kind string) bool {
 	switch kind {
-	case registry.KindFailover, registry.KindSwitchover, registry.KindOverride, registry.KindNoSpare:
+	case registry.KindFailover, registry.KindSwitchover, registry.KindForcedFailover, registry.KindNoSpare:
 		return true
 	}
 	return false

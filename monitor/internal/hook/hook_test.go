@@ -174,7 +174,7 @@ func TestTheCommandIsRun(t *testing.T) {
 // The kernel refuses a command if its environment has a zero byte or a long text.
 func TestACommandGetsEveryTextOfTheHistory(t *testing.T) {
 	for _, text := range []string{strings.Repeat("<", 1<<20), "a\x00b", "a\xffb\nc"} {
-		reg, err := registry.Registry{}.Apply(registry.Command{Note: &registry.HistoryEvent{Kind: registry.KindOverride, Detail: text}})
+		reg, err := registry.Registry{}.Apply(registry.Command{Note: &registry.HistoryEvent{Kind: registry.KindForcedFailover, Detail: text}})
 		require.NoError(t, err)
 		e := eventOf("c", reg.History[0])
 		h := New(Options{Command: `cat > /dev/null && test -n "$UNDERSTUDY_DETAIL"`})

@@ -17,7 +17,7 @@ func TestARefusedRequestIsInTheMetrics(t *testing.T) {
 	observe := func(_ string, status int, _ string, _ time.Duration) { statuses = append(statuses, status) }
 	e := &Endpoint{opts: Options{Waits: tally.NewCounter(), Observe: observe}}
 	for _, path := range []string{"/v1/kv/a", "/metrics"} {
-		e.countRefusal(httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
+		e.countRejection(httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
 	}
 	require.Equal(t, []int{http.StatusServiceUnavailable}, statuses)
 }

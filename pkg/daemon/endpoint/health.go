@@ -84,8 +84,8 @@ func (h *Health) join() (a *attempt, isNew bool) {
 	return h.last, true
 }
 
-// healthAnswer is the body of GET /health, in etcd's form.
-type healthAnswer struct {
+// healthResponse is the body of GET /health, in etcd's form.
+type healthResponse struct {
 	Health string `json:"health"` // "true" or "false"
 	Reason string `json:"reason"`
 }
@@ -93,7 +93,7 @@ type healthAnswer struct {
 // ServeHTTP answers GET /health as etcd does. With ?serializable=true the answer is always "healthy": etcd has that
 // parameter for probes that restart a process. An unauthenticated client does not get the reason of a failure.
 func (h *Health) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	status, out := http.StatusOK, healthAnswer{Health: "true"}
+	status, out := http.StatusOK, healthResponse{Health: "true"}
 	if r.URL.Query().Get("serializable") != "true" {
 		if err := h.Err(); err != nil {
 			status, out.Health = http.StatusServiceUnavailable, "false"

@@ -28,12 +28,12 @@ func InventoryOf(reg registry.Registry) wire.Inventory {
 			}
 		}
 		for u, n := range nodes {
-			if config.WantsCopy(u) {
-				source.Copies = append(source.Copies, n.Name)
+			if config.WantsReplica(u) {
+				source.Replicas = append(source.Replicas, n.Name)
 				out.Addresses[n.Name] = n.Address
 			}
 		}
-		slices.Sort(source.Copies)
+		slices.Sort(source.Replicas)
 		out.Maps = append(out.Maps, source)
 	}
 	slices.SortFunc(out.Maps, func(a, b wire.MapSource) int { return strings.Compare(a.Name, b.Name) })

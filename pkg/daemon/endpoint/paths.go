@@ -59,7 +59,7 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 	r.Get(webui.Files, webui.ServeFile)
 	r.Method(http.MethodGet, webui.PathData, h.Data)
 	r.Method(http.MethodGet, wire.PathClock, r.clock)
-	r.AddOrders(func(m chi.Router) { m.Post("/v1/freeze", r.freeze) })
+	r.AddAdminRoutes(func(m chi.Router) { m.Post("/v1/freeze", r.freeze) })
 	return r
 }
 
@@ -89,16 +89,16 @@ func (r *Router) AddCheck(path string, h http.HandlerFunc) {
 	r.Options(path, h)
 }
 
-// AddOrders calls add to register the paths of orders. These paths refuse an order whose sender has given up already.
-func (r *Router) AddOrders(add func(chi.Router)) {
+// AddAdminRoutes calls add to register the paths of orders. These paths refuse an order whose sender has given up already.
+func (r *Router) AddAdminRoutes(add func(chi.Router)) {
 	r.Group(func(m chi.Router) {
 		m.Use(r.clock.Guard)
 		add(m)
 	})
 }
 
-// Answer sends v as JSON.
-func (r *Router) Answer(w http.ResponseWriter, req *http.Request, status int, v any) {
+// Respond sends v as JSON.
+func (r *Router) Respond(w http.ResponseWriter, req *http.Request, status int, v any) {
 	text, err := json.Marshal(v)
 	if err != nil {
 		r.Fail(w, req, fmt.Errorf("encode the answer: %w", err))
@@ -107,13 +107,13 @@ func (r *Router) Answer(w http.ResponseWriter, req *http.Request, status int, v 
 	web.WriteJSON(w, status, append(text, '\n'))
 }
 
-// AnswerOrFail answers with err if that is not nil, and otherwise with v as JSON.
-func (r *Router) AnswerOrFail(w http.ResponseWriter, req *http.Request, v any, err error) {
+// RespondOrFail answers with err if that is not nil, and otherwise with v as JSON.
+func (r *Router) RespondOrFail(w http.ResponseWriter, req *http.Request, v any, err error) {
 	if err != nil {
 		r.Fail(w, req, err)
 		return
 	}
-	r.Answer(w, req, http.StatusOK, v)
+	r.Respond(w, req, http.StatusOK, v)
 }
 
 // Fail answers with err. An error without a code is a fault of this program, so it is logged too.
@@ -155,10 +155,10 @@ func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
 	web.NotAllowed(w, req, strings.Join(allowed, ", "))
 }
 
-// ReadOrder reads an operator's order. An empty body is an order without options. Unknown fields are
+// ReadAdminRequest reads an operator's order. An empty body is an order without options. Unknown fields are
 // refused, because they might have been meant to restrict the order.
-func ReadOrder[T any](w http.ResponseWriter, r *http.Request) (order T, err error) {
-	data, err := web.ReadJSON(w, r, wire.MaxOrder)
+func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (order T, err error) {
+	data, err := web.ReadJSON(w, r, wire.MaxAdminRequest)
 	if err != nil || len(bytes.TrimSpace(data)) == 0 {
 		return order, err
 	}
@@ -176,7 +176,7 @@ func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 	var o wire.Freeze
 	err := r.MayKill()
 	if err == nil {
-		o, err = ReadOrder[wire.Freeze](w, req)
+		o, err = ReadAdminRequest[wire.Freeze](w, req)
 	}
 	if err == nil {
 		err = o.Check()
@@ -190,7 +190,7 @@ func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 	}
 	r.Users.Audit(req.Context(), access.AuditAdmin, "freeze", r.Process.Name).Dur("for_ms", time.Duration(o.For)).
 		Msg("frozen on request")
-	r.Answer(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: o.For})
+	r.Respond(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: o.For})
 }
 
 // MayKill returns an error unless the process was started with --allow-kill, which lets operators kill or freeze it.

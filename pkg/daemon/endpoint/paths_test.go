@@ -38,8 +38,8 @@ func ask(t *testing.T, r *Router, method, target, body string) *httptest.Respons
 	return w
 }
 
-// refused expects an answer that is an error with these words.
-func refused(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
+// rejected expects an answer that is an error with these words.
+func rejected(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
 	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
@@ -67,12 +67,12 @@ func TestPathsOfEveryProcess(t *testing.T) {
 		require.Equal(t, "health "+method+" /health", ask(t, r, method, "/health", "").Body.String())
 	}
 	r.NotFoundHint = ": look elsewhere"
-	refused(t, ask(t, r, "GET", "/v1/nothing", ""), 404, problem.NotFound, "there is nothing at /v1/nothing: look elsewhere")
-	refused(t, ask(t, r, "BREW", "/v1/nothing", ""), 404, problem.NotFound, "there is nothing at /v1/nothing")
+	rejected(t, ask(t, r, "GET", "/v1/nothing", ""), 404, problem.NotFound, "there is nothing at /v1/nothing: look elsewhere")
+	rejected(t, ask(t, r, "BREW", "/v1/nothing", ""), 404, problem.NotFound, "there is nothing at /v1/nothing")
 	for path, allow := range map[string]string{"/health": "GET, OPTIONS", "/v1/freeze": "POST", "/page/a%2Fb": "GET"} {
 		for _, method := range []string{"PUT", "BREW"} {
 			w := ask(t, r, method, path, "")
-			refused(t, w, 405, problem.BadRequest, method+" is not allowed for ")
+			rejected(t, w, 405, problem.BadRequest, method+" is not allowed for ")
 			require.Equal(t, allow, w.Header().Get("Allow"))
 		}
 	}
@@ -107,7 +107,7 @@ func TestFreeze(t *testing.T) {
 	for body, words := range map[string]string{
 		`{"for":"2m"}`: "at most 1m0s, not for 2m0s", `{}`: "not for 0s", "": "not for 0s", `{"for":5}`: "not valid JSON", `{"to":"5s"}`: `unknown field "to"`,
 	} {
-		refused(t, ask(t, r, "POST", "/v1/freeze", body), 400, problem.BadRequest, words)
+		rejected(t, ask(t, r, "POST", "/v1/freeze", body), 400, problem.BadRequest, words)
 	}
 	late := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/freeze", strings.NewReader(`{"for":"5s"}`))
 	late.Header.Set(wire.HeaderDeadline, "another-run.5")
@@ -115,7 +115,7 @@ func TestFreeze(t *testing.T) {
 	r.ServeHTTP(w, late)
 	require.Contains(t, w.Body.String(), problem.TooLate, "its sender has given up")
 	o.AllowKill = false
-	refused(t, ask(t, newRouter(o), "POST", "/v1/freeze", `{"for":"5s"}`), 403, problem.Forbidden, "started without --allow-kill")
+	rejected(t, ask(t, newRouter(o), "POST", "/v1/freeze", `{"for":"5s"}`), 403, problem.Forbidden, "started without --allow-kill")
 	require.Equal(t, []time.Duration{5 * time.Second}, frozen)
 }
 
@@ -124,11 +124,11 @@ func TestErrorsAreAnsweredAndLogged(t *testing.T) {
 	var log strings.Builder
 	r := newRouter(daemon.Options{Name: "app1", Log: zerolog.New(&log)})
 	var err error
-	r.Get("/fails", func(w http.ResponseWriter, req *http.Request) { r.AnswerOrFail(w, req, nil, err) })
+	r.Get("/fails", func(w http.ResponseWriter, req *http.Request) { r.RespondOrFail(w, req, nil, err) })
 	err = problem.Errorf(problem.NotFound, "no node is named app9")
-	refused(t, ask(t, r, "GET", "/fails", ""), 404, problem.NotFound, "app9")
+	rejected(t, ask(t, r, "GET", "/fails", ""), 404, problem.NotFound, "app9")
 	require.Empty(t, log.String())
 	err = errors.New("the disk is gone")
-	refused(t, ask(t, r, "GET", "/fails", ""), 500, "internal", "the disk is gone")
+	rejected(t, ask(t, r, "GET", "/fails", ""), 500, "internal", "the disk is gone")
 	require.JSONEq(t, `{"level":"error","error":"the disk is gone","method":"GET","path":"/fails","message":"request failed"}`, log.String())
 }

@@ -24,7 +24,7 @@ import (
 func BenchmarkSmallCalls(b *testing.B) {
 	ctx, data := access.WithPeer(b.Context(), access.Peer{}), fakemap.New("app1")
 	ledger := quota.NewLedger(quota.LimitsFor(1<<40, 1<<16), access.CallerOf)
-	api := New(Options{Service: data, View: view, Ledger: ledger})
+	api := New(Options{Service: data, Route: view, Ledger: ledger})
 	go func() { _ = api.Run(ctx) }()
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	require.NoError(b, err)

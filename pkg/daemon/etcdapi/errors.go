@@ -19,7 +19,7 @@ var etcdErrors = map[problem.Code]error{
 	problem.Fenced:          rpctypes.ErrGRPCNoLeader,
 	problem.NoPrimary:       rpctypes.ErrGRPCNoLeader,
 	problem.NoLeader:        rpctypes.ErrGRPCNoLeader,
-	problem.TooFewCopies:    rpctypes.ErrGRPCUnhealthy,
+	problem.TooFewReplicas:  rpctypes.ErrGRPCUnhealthy,
 	problem.DiskFull:        rpctypes.ErrGRPCNoSpace,
 	problem.OutOfMemory:     rpctypes.ErrGRPCNoSpace,
 	problem.Overloaded:      rpctypes.ErrGRPCRequestTooManyRequests,

@@ -41,8 +41,8 @@ type fixture struct {
 }
 
 // view is that of a cluster whose primary is another node.
-func view() *reroute.View {
-	return &reroute.View{
+func view() *reroute.Route {
+	return &reroute.Route{
 		Primary: wire.PrimaryEvent{Name: "app2", Address: "10.0.0.2:80", Epoch: 7},
 		Nodes:   []wire.NodeInfo{{Name: "app1", Address: "10.0.0.1:80"}, {Name: "app2", Address: "10.0.0.2:80"}},
 	}
@@ -64,7 +64,7 @@ func newSmallFixture(t *testing.T) *fixture {
 func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledger *quota.Ledger) *fixture {
 	s := &fixture{t: t, data: fakemap.New("app1")}
 	s.api = New(Options{
-		Service: s.data, View: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledger,
+		Service: s.data, Route: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledger,
 		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
 	})
 	ended := make(chan error, 1)
@@ -138,15 +138,15 @@ func (f *fixture) handler(next http.Handler) http.Handler {
 }
 
 // put sets keys to values, as in "a=1 b=2", each with a revision of its own. The first is 2.
-func (f *fixture) put(pairs string) (newest int64) {
+func (f *fixture) put(pairs string) (latest int64) {
 	f.t.Helper()
 	for pair := range strings.FieldsSeq(pairs) {
 		key, value, _ := strings.Cut(pair, "=")
 		res, err := f.Put(f.t.Context(), &pb.PutRequest{Key: []byte(key), Value: []byte(value)})
 		require.NoError(f.t, err)
-		newest = res.Header.Revision
+		latest = res.Header.Revision
 	}
-	return newest
+	return latest
 }
 
 // get reads a key. It returns "" if there is none.

@@ -32,7 +32,7 @@ func (f *fixture) forward(room int64) {
 	calls := rpc.NewServer(rpc.Services{Local: f.data, Serves: serves}, nil, zerolog.Nop())
 	srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 	client := reroute.New(reroute.Options{
-		View:   func() (reroute.View, <-chan struct{}) { return *view(), nil },
+		Route:  func() (reroute.Route, <-chan struct{}) { return *view(), nil },
 		Dial:   n.Host("monitor").Dial,
 		Ledger: f.api.opts.Ledger,
 	})

@@ -116,11 +116,11 @@ func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) erro
 	if err != nil {
 		return toEtcdError(err)
 	}
-	answer, err := m.unary(m.service, ctx, func(to any) error { return decodeJSON(body, to) }, nil)
+	response, err := m.unary(m.service, ctx, func(to any) error { return decodeJSON(body, to) }, nil)
 	if err != nil {
 		return explainUnimplemented(m.name, err)
 	}
-	text, err := encodeJSON(ctx, "", answer.(proto.Message), &c.memory)
+	text, err := encodeJSON(ctx, "", response.(proto.Message), &c.memory)
 	if err != nil {
 		return err
 	}
@@ -154,13 +154,13 @@ func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Requ
 
 // encodeJSON returns prefix and the JSON of an answer. It waits until memory holds enough for that. The size is only
 // estimated at first. That is far too low only for many entries, and those were paid for with their JSON.
-func encodeJSON(ctx context.Context, prefix string, answer proto.Message, memory *quota.Charge) ([]byte, error) {
-	size := base64Size(proto.Size(answer)) + encodingCost
+func encodeJSON(ctx context.Context, prefix string, response proto.Message, memory *quota.Charge) ([]byte, error) {
+	size := base64Size(proto.Size(response)) + encodingCost
 	if err := growTo(ctx, memory, size); err != nil {
 		return nil, err
 	}
 	text := append(make([]byte, 0, size), prefix...)
-	text, err := protojson.MarshalOptions{UseProtoNames: true}.MarshalAppend(text, answer)
+	text, err := protojson.MarshalOptions{UseProtoNames: true}.MarshalAppend(text, response)
 	if err != nil {
 		return nil, err
 	}

@@ -129,11 +129,11 @@ func (s *jsonStream) RecvMsg(to any) error {
 }
 
 // SendMsg implements [grpc.ServerStream].
-func (s *jsonStream) SendMsg(answer any) error { return s.call.sendPaid(answer) }
+func (s *jsonStream) SendMsg(response any) error { return s.call.sendPaid(response) }
 
 // send implements [sender]. The answer is written before send returns, so it can stay in paid.
-func (s *jsonStream) send(answer proto.Message, paid *quota.Charge) error {
-	text, err := encodeJSON(s.ctx, `{"result":`, answer, paid)
+func (s *jsonStream) send(response proto.Message, paid *quota.Charge) error {
+	text, err := encodeJSON(s.ctx, `{"result":`, response, paid)
 	if err != nil {
 		return err
 	}

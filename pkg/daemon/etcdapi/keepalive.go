@@ -54,7 +54,7 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 		defer close(ids)
 		receiveErr = receiveIDs(stream, ids)
 	}()
-	var refused renewal
+	var rejected renewal
 	paid := callOf(ctx).account.Charge() // for the answers, which must not wait for memory: they would get old
 	defer paid.Release()
 	for {
@@ -63,7 +63,7 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 		case s.stoppingFor(ctx).Err() != nil:
 			return rpctypes.ErrGRPCStopped
 		case !open && errors.Is(receiveErr, io.EOF):
-			return refused.err
+			return rejected.err
 		case !open:
 			return receiveErr
 		}
@@ -76,7 +76,7 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 			if len(all) > 1 && r.err == nil && time.Since(began) > maxRenewalAge {
 				s.renew(ctx, r)
 			}
-			if err := s.answerRenewal(ctx, r, &refused, &paid); err != nil {
+			if err := s.answerRenewal(ctx, r, &rejected, &paid); err != nil {
 				return err
 			}
 		}
@@ -124,19 +124,19 @@ func (s leaseService) renew(ctx context.Context, r *renewal) {
 
 // answerRenewal sends the answer to r, or returns the error that ends the stream. It keeps in refused the first
 // renewal that a full disk has refused, until that lease is renewed.
-func (s leaseService) answerRenewal(ctx context.Context, r, refused *renewal, paid *quota.Charge) error {
+func (s leaseService) answerRenewal(ctx context.Context, r, rejected *renewal, paid *quota.Charge) error {
 	switch {
-	case errors.Is(r.err, rpctypes.ErrGRPCNoSpace) && r.id != refused.id:
-		*refused = cmp.Or(*refused, *r)
+	case errors.Is(r.err, rpctypes.ErrGRPCNoSpace) && r.id != rejected.id:
+		*rejected = cmp.Or(*rejected, *r)
 		return nil
 	case r.err != nil:
 		return r.err
-	case r.id == refused.id:
-		*refused = renewal{}
+	case r.id == rejected.id:
+		*rejected = renewal{}
 	}
-	answer := &pb.LeaseKeepAliveResponse{Header: s.header(r.result.Revision), ID: r.id}
+	response := &pb.LeaseKeepAliveResponse{Header: s.header(r.result.Revision), ID: r.id}
 	if len(r.result.Leases) > 0 {
-		answer.TTL = int64(r.result.Leases[0].TTL / time.Second)
+		response.TTL = int64(r.result.Leases[0].TTL / time.Second)
 	}
-	return callOf(ctx).stream.send(answer, paid)
+	return callOf(ctx).stream.send(response, paid)
 }

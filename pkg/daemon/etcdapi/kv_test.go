@@ -111,16 +111,16 @@ func TestPutAndDelete(t *testing.T) {
 		r.Key = []byte("a")
 		return s.Put(t.Context(), r)
 	}
-	refused := func(want error, r *pb.PutRequest) {
+	rejected := func(want error, r *pb.PutRequest) {
 		t.Helper()
 		_, err := put(r)
 		require.Equal(t, want.Error(), err.Error())
 	}
-	refused(rpctypes.ErrGRPCKeyNotFound, &pb.PutRequest{IgnoreValue: true})
-	refused(rpctypes.ErrGRPCLeaseNotFound, &pb.PutRequest{Lease: 5})
-	refused(rpctypes.ErrGRPCLeaseNotFound, &pb.PutRequest{Lease: -5})
-	refused(rpctypes.ErrGRPCValueProvided, &pb.PutRequest{IgnoreValue: true, Value: []byte("1")})
-	refused(rpctypes.ErrGRPCLeaseProvided, &pb.PutRequest{IgnoreLease: true, Lease: 1})
+	rejected(rpctypes.ErrGRPCKeyNotFound, &pb.PutRequest{IgnoreValue: true})
+	rejected(rpctypes.ErrGRPCLeaseNotFound, &pb.PutRequest{Lease: 5})
+	rejected(rpctypes.ErrGRPCLeaseNotFound, &pb.PutRequest{Lease: -5})
+	rejected(rpctypes.ErrGRPCValueProvided, &pb.PutRequest{IgnoreValue: true, Value: []byte("1")})
+	rejected(rpctypes.ErrGRPCLeaseProvided, &pb.PutRequest{IgnoreLease: true, Lease: 1})
 	lease, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 10})
 	require.NoError(t, err)
 	_, err = put(&pb.PutRequest{Value: []byte("1")})

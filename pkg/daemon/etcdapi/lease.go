@@ -76,12 +76,12 @@ func (s leaseService) LeaseTimeToLive(
 	if err != nil {
 		return nil, err
 	}
-	answer := &pb.LeaseTimeToLiveResponse{Header: s.header(res.Revision), ID: r.ID, TTL: -1}
+	response := &pb.LeaseTimeToLiveResponse{Header: s.header(res.Revision), ID: r.ID, TTL: -1}
 	if len(res.Leases) == 0 {
-		return answer, nil
+		return response, nil
 	}
 	l := &res.Leases[0]
-	answer.TTL, answer.GrantedTTL = int64(l.Left/time.Second), int64(l.TTL/time.Second)
+	response.TTL, response.GrantedTTL = int64(l.Left/time.Second), int64(l.TTL/time.Second)
 	c, cost := callOf(ctx), int64(0)
 	for _, key := range l.Keys {
 		cost += c.costOfBytes(len(key) + elementSize)
@@ -93,9 +93,9 @@ func (s leaseService) LeaseTimeToLive(
 		return s.LeaseTimeToLive(ctx, r)
 	}
 	for _, key := range l.Keys {
-		answer.Keys = append(answer.Keys, []byte(key))
+		response.Keys = append(response.Keys, []byte(key))
 	}
-	return answer, nil
+	return response, nil
 }
 
 // LeaseLeases implements [pb.LeaseServer].
@@ -110,12 +110,12 @@ func (s leaseService) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 		return nil, toEtcdError(err)
 	}
 	c := callOf(ctx)
-	if err := c.payForAnswer(ctx, c.costOfBytes(len(res.Leases)*3*elementSize)); err != nil {
+	if err := c.payForResponse(ctx, c.costOfBytes(len(res.Leases)*3*elementSize)); err != nil {
 		return nil, err
 	}
-	answer := &pb.LeaseLeasesResponse{Header: s.header(res.Revision)}
+	response := &pb.LeaseLeasesResponse{Header: s.header(res.Revision)}
 	for i := range res.Leases {
-		answer.Leases = append(answer.Leases, &pb.LeaseStatus{ID: int64(res.Leases[i].ID)})
+		response.Leases = append(response.Leases, &pb.LeaseStatus{ID: int64(res.Leases[i].ID)})
 	}
-	return answer, nil
+	return response, nil
 }

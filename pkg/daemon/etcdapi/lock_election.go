@@ -263,7 +263,7 @@ func (s queueService) acquire(
 	}
 	defer leave()
 	// The answer has the name, and the key. It must not fail for lack of memory when the call has the lock.
-	if err := callOf(ctx).payForAnswer(ctx, callOf(ctx).costOfBytes(2*len(name))); err != nil {
+	if err := callOf(ctx).payForResponse(ctx, callOf(ctx).costOfBytes(2*len(name))); err != nil {
 		return nil, nil, err
 	}
 	// graceCtx is for the writes. It ends leaveTimeout after the call.

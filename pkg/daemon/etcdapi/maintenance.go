@@ -33,7 +33,7 @@ func (s clusterService) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.St
 	}
 	res.Header = s.header(now)
 	res.RaftTerm, res.RaftIndex, res.RaftAppliedIndex = res.Header.RaftTerm, uint64(now), uint64(now)
-	if primary := s.opts.View().Primary; primary.Address != "" && err == nil {
+	if primary := s.opts.Route().Primary; primary.Address != "" && err == nil {
 		res.Leader = idOf(primary.Address)
 	}
 	if s.opts.Size != nil {
@@ -104,12 +104,12 @@ func (s clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest)
 	if access.PeerOf(ctx).Encrypted {
 		scheme = "https://"
 	}
-	c, processes := callOf(ctx), s.opts.View().Processes()
+	c, processes := callOf(ctx), s.opts.Route().Processes()
 	cost := c.costOfEntry(len(s.opts.Name) + len(s.opts.Address))
 	for _, address := range processes {
 		cost += c.costOfEntry(2 * len(address))
 	}
-	if err := c.payForAnswer(ctx, cost); err != nil {
+	if err := c.payForResponse(ctx, cost); err != nil {
 		return nil, err
 	}
 	res := &pb.MemberListResponse{Header: s.header(0)}

@@ -16,7 +16,7 @@ import (
 func ForEndpoint(e *endpoint.Endpoint, o endpoint.Options, service kv.Service) endpoint.Etcd {
 	return New(Options{
 		Service: service,
-		View:    func() *reroute.View { return e.Maps.View(protocol.DefaultMap) },
+		Route:   func() *reroute.Route { return e.Maps.Route(protocol.DefaultMap) },
 		Users:   o.Users,
 		Name:    o.Name,
 		Address: o.Address(),

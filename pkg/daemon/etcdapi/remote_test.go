@@ -37,8 +37,8 @@ func atAMonitorOf(t *testing.T, wrap func(kv.Service) kv.Service, f func(*testin
 		calls := rpc.NewServer(rpc.Services{Local: wrap(s.data), Any: s.data, Serves: serves}, nil, zerolog.Nop())
 		primary := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 		client := reroute.New(reroute.Options{
-			View: func() (reroute.View, <-chan struct{}) { return *view(), nil },
-			Dial: n.Host("10.0.0.1").Dial, Ledger: s.api.opts.Ledger,
+			Route: func() (reroute.Route, <-chan struct{}) { return *view(), nil },
+			Dial:  n.Host("10.0.0.1").Dial, Ledger: s.api.opts.Ledger,
 		})
 		s.api.opts.Service = client
 		var running sync.WaitGroup

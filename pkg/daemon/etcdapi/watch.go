@@ -217,7 +217,7 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	if err != nil {
 		return err
 	}
-	if refused, err := s.rejectInvalid(r, now); refused {
+	if rejected, err := s.rejectInvalid(r, now); rejected {
 		return err
 	}
 	w := newWatch(r, now)
@@ -248,7 +248,7 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 
 // rejectInvalid sends a rejection if the request for a watch is not valid, and reports whether it did. err is the
 // error of sending.
-func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, now kv.Revision) (refused bool, err error) {
+func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, now kv.Revision) (rejected bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	cause := checkWatch(r)

@@ -183,31 +183,31 @@ func TestProgress(t *testing.T) {
 	}
 	ended := make(chan int64)
 	go func() {
-		newest := int64(0)
+		latest := int64(0)
 		for range 100 {
 			for i := range watches {
 				_, _ = s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint("key", i)}}})
-				newest++
+				latest++
 			}
 		}
-		ended <- newest + 1
+		ended <- latest + 1
 	}()
-	seen, newest := map[int64]bool{1: true}, int64(0)
-	for answers := 0; newest == 0 || len(seen) < int(newest); {
-		if answers == 0 {
+	seen, latest := map[int64]bool{1: true}, int64(0)
+	for responses := 0; latest == 0 || len(seen) < int(latest); {
+		if responses == 0 {
 			w.progress()
-			answers++
+			responses++
 		}
 		r, err := w.Recv()
 		require.NoError(t, err)
 		if r.WatchId == noWatch {
-			answers--
+			responses--
 			require.Len(t, seen, int(r.Header.Revision), "every revision up to this one, and no other, was sent")
 		} else {
 			seen[r.Header.Revision] = true
 		}
 		select {
-		case newest = <-ended:
+		case latest = <-ended:
 		default:
 		}
 	}
@@ -284,7 +284,7 @@ func TestQuietWatchesReportTheirProgress(t *testing.T) {
 // A watch may begin during an outage, and a client whose process stops then goes on at another one.
 func TestWatchesBeginDuringAnOutage(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *fixture) {
-		s.api.opts.Service = kv.Refusing{Why: problem.Errorf(problem.NoPrimary, "there is no primary now")}
+		s.api.opts.Service = kv.Rejecting{Why: problem.Errorf(problem.NoPrimary, "there is no primary now")}
 		w := s.watch()
 		w.create(key("a"))
 		time.Sleep(time.Minute)

@@ -33,14 +33,14 @@ func (e Entry) Text() string { return cmp.Or(e.Message, e.Detail) }
 
 // labels holds the display names that differ from the stored kind.
 var labels = map[string]string{
-	registry.KindOverride: "forced failover",
-	registry.KindAdopted:  "registry rebuild",
-	"born":                "bootstrap",
-	"birth-held":          "bootstrap deferred",
-	"follower":            "async standby",
-	"leader-deaf":         "leader transfer",
-	"level":               "feature level",
-	"registry-behind":     "stale registry",
+	registry.KindForcedFailover: "forced failover",
+	registry.KindRebuilt:        "registry rebuild",
+	"born":                      "bootstrap",
+	"birth-held":                "bootstrap deferred",
+	"follower":                  "async standby",
+	"leader-deaf":               "leader transfer",
+	"level":                     "feature level",
+	"registry-behind":           "stale registry",
 }
 
 // causes describes the failover rules that replace a primary. NODE stands for that primary.
@@ -144,10 +144,10 @@ func FormerPrimary(e registry.HistoryEvent) string {
 // Loss reports whether e may have lost acknowledged writes, and a lower bound on their number. Only a forced failover
 // or a registry rebuild can lose writes, and either counts as lossy unless its detail proves otherwise.
 func Loss(e registry.HistoryEvent) (atLeast uint64, possible bool) {
-	if e.Kind == registry.KindAdopted {
+	if e.Kind == registry.KindRebuilt {
 		return 0, !strings.HasSuffix(e.Detail, "; nothing acknowledged is lost")
 	}
-	if e.Kind != registry.KindOverride {
+	if e.Kind != registry.KindForcedFailover {
 		return 0, false
 	}
 	if fields := forcedLayout.FindStringSubmatch(e.Detail); fields != nil {

@@ -20,10 +20,10 @@ import (
 // fakeService notes what a map in memory is asked.
 type fakeService struct {
 	kv.Service
-	reads  []kv.RangeRequest
-	writes []*kv.Txn
-	err    error                                   // the answer to everything, if set
-	answer func(*kv.RangeResult, *kv.RangeRequest) // changes the answer to a read, if set
+	reads    []kv.RangeRequest
+	writes   []*kv.Txn
+	err      error                                   // the answer to everything, if set
+	response func(*kv.RangeResult, *kv.RangeRequest) // changes the answer to a read, if set
 }
 
 // Range implements [kv.Service].
@@ -33,8 +33,8 @@ func (s *fakeService) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeR
 		return nil, s.err
 	}
 	res, err := s.Service.Range(ctx, r)
-	if err == nil && s.answer != nil {
-		s.answer(res, r)
+	if err == nil && s.response != nil {
+		s.response(res, r)
 	}
 	return res, err
 }
@@ -126,8 +126,8 @@ func (f *fixture) send(r *http.Request) *httptest.ResponseRecorder {
 	return w
 }
 
-// refused expects an answer that is an error with these words.
-func refused(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
+// rejected expects an answer that is an error with these words.
+func rejected(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
 	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))

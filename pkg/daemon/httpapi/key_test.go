@@ -24,7 +24,7 @@ func TestAKeyIsRead(t *testing.T) {
 	require.Equal(t, "Ada\x00\xff", w.Body.String())
 	for name, want := range map[string]string{
 		"ETag": `"2"`, "Content-Length": "5", "Content-Type": "application/octet-stream", "Cache-Control": "no-cache",
-		wire.HeaderNode: "app1", wire.HeaderRevision: "3", wire.HeaderCopies: "",
+		wire.HeaderNode: "app1", wire.HeaderRevision: "3", wire.HeaderReplicas: "",
 	} {
 		require.Equal(t, want, w.Header().Get(name), name)
 	}
@@ -33,7 +33,7 @@ func TestAKeyIsRead(t *testing.T) {
 	require.Equal(t, "0", w.Header().Get("Content-Length"))
 
 	w = s.do("GET", "/v1/kv/absent", "")
-	refused(t, w, http.StatusNotFound, problem.NotFound, `there is no key "absent"`)
+	rejected(t, w, http.StatusNotFound, problem.NotFound, `there is no key "absent"`)
 	require.Equal(t, "3", w.Header().Get(wire.HeaderRevision), "a session goes on from here")
 	require.Equal(t, "app1", w.Header().Get(wire.HeaderNode))
 }
@@ -56,7 +56,7 @@ func TestAKeyIsWrittenAndDeleted(t *testing.T) {
 	s := newFixture(t)
 	w := s.do("PUT", "/v1/kv/a", "\xff raw")
 	require.Equal(t, http.StatusNoContent, w.Code)
-	for name, want := range map[string]string{"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderCopies: "2", wire.HeaderNode: "app1", wire.HeaderRepeated: ""} {
+	for name, want := range map[string]string{"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderReplicas: "2", wire.HeaderNode: "app1", wire.HeaderRepeated: ""} {
 		require.Equal(t, want, w.Header().Get(name), name)
 	}
 	require.Equal(t, map[string]string{"a": "\xff raw"}, s.content())
@@ -68,7 +68,7 @@ func TestAKeyIsWrittenAndDeleted(t *testing.T) {
 	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision))
 	require.Empty(t, w.Header().Get("ETag"))
 	require.Empty(t, s.content())
-	refused(t, s.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `there is no key "a"`)
+	rejected(t, s.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `there is no key "a"`)
 }
 
 func TestAKeyEndsAfterATime(t *testing.T) {
@@ -79,17 +79,17 @@ func TestAKeyEndsAfterATime(t *testing.T) {
 	require.Len(t, res.Leases, 1)
 	require.Equal(t, 90*time.Second, res.Leases[0].TTL)
 	for _, path := range []string{"/v1/kv/a?ttl=soon", "/v1/kv/a?ttl=0s"} {
-		refused(t, s.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
+		rejected(t, s.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
 	}
 	for _, ttl := range []string{"1s", "8999999999s", "9000000000s"} {
 		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v").Code, ttl)
 	}
 	for _, ttl := range []string{"9000000001s", "9300000000s"} {
-		refused(t, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
+		rejected(t, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
 	}
-	refused(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "it is whole seconds")
-	refused(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "it is for PUT")
-	refused(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "can only have ttl")
+	rejected(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "it is whole seconds")
+	rejected(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "it is for PUT")
+	rejected(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "can only have ttl")
 }
 
 func TestEarlierRevisionsAreRead(t *testing.T) {
@@ -105,7 +105,7 @@ func TestEarlierRevisionsAreRead(t *testing.T) {
 		require.Equal(t, "5", w.Header().Get(wire.HeaderRevision))
 	}
 	for _, path := range []string{"/v1/kv/a", "/v1/state", "/v1/kv"} {
-		refused(t, s.do("GET", path+"?revision=old", ""), http.StatusBadRequest, problem.BadRequest, "such as 1042")
+		rejected(t, s.do("GET", path+"?revision=old", ""), http.StatusBadRequest, problem.BadRequest, "such as 1042")
 	}
 }
 
@@ -122,10 +122,10 @@ func TestPathsAreNotCleaned(t *testing.T) {
 	send := func(method, target, body string) *http.Response {
 		_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", method, target, len(body), body)
 		require.NoError(t, err)
-		answer, err := http.ReadResponse(in, &http.Request{Method: method})
+		response, err := http.ReadResponse(in, &http.Request{Method: method})
 		require.NoError(t, err)
-		require.NoError(t, answer.Body.Close())
-		return answer
+		require.NoError(t, response.Body.Close())
+		return response
 	}
 	for path, key := range map[string]string{
 		"a/b/": "a/b/", "//a": "//a", "..": "..", "a/./b/../c": "a/./b/../c", "a%2Fb": "a/b", "a%252Fb": "a%2Fb",
@@ -150,9 +150,9 @@ func TestKeysThatAreRefused(t *testing.T) {
 			"/v1/kv/a?b": "a question mark in a key is written %3F",
 			"/v1/kv/a?":  "a question mark in a key is written %3F",
 		} {
-			refused(t, s.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, words)
+			rejected(t, s.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, words)
 		}
-		refused(t, s.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "has 1025 bytes: a key has 1 to 1024 bytes")
+		rejected(t, s.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "has 1025 bytes: a key has 1 to 1024 bytes")
 	}
 	require.Empty(t, s.writes)
 	require.Empty(t, s.reads)
@@ -189,7 +189,7 @@ func TestConditionsOfWrites(t *testing.T) {
 				w := s.do(method, "/v1/kv/"+c.key, "new", c.header)
 				switch {
 				case !c.holds:
-					refused(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("does not hold for key %q: read it again", c.key))
+					rejected(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("does not hold for key %q: read it again", c.key))
 					require.Equal(t, "3", w.Header().Get(wire.HeaderRevision))
 					require.Equal(t, map[string]string{"a": "1"}, s.content())
 				case method == "PUT":
@@ -203,7 +203,7 @@ func TestConditionsOfWrites(t *testing.T) {
 	}
 	s := newFixture(t, "a", "1")
 	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "2", `If-Match: "9"`, `If-Match: "2"`).Code, "a list in two lines is one list")
-	refused(t, s.do("PUT", "/v1/kv/a", "3", `If-Match: "3"`, `If-None-Match: *`), http.StatusPreconditionFailed, problem.PreconditionFailed, "")
+	rejected(t, s.do("PUT", "/v1/kv/a", "3", `If-Match: "3"`, `If-None-Match: *`), http.StatusPreconditionFailed, problem.PreconditionFailed, "")
 }
 
 func TestConditionsOfReads(t *testing.T) {
@@ -214,7 +214,7 @@ func TestConditionsOfReads(t *testing.T) {
 	require.Equal(t, `"2"`, w.Header().Get("ETag"))
 	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-None-Match: "1"`).Body.String())
 	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-Match: "1", "2"`).Body.String())
-	refused(t, s.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `has the ETag "2"`)
+	rejected(t, s.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `has the ETag "2"`)
 }
 
 func TestConditionsThatAreRefused(t *testing.T) {
@@ -224,7 +224,7 @@ func TestConditionsThatAreRefused(t *testing.T) {
 	} {
 		name, value, _ := strings.Cut(header, ": ")
 		for _, method := range []string{"GET", "PUT", "DELETE"} {
-			refused(t, s.do(method, "/v1/kv/a", "x", header), http.StatusBadRequest, problem.BadRequest,
+			rejected(t, s.do(method, "/v1/kv/a", "x", header), http.StatusBadRequest, problem.BadRequest,
 				fmt.Sprintf("%s is %q: it is * or a list of ETags in double quotes", name, value))
 		}
 	}

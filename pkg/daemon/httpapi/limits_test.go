@@ -60,7 +60,7 @@ func TestDocumentedLimits(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			s := newFixture(t)
-			send := func(r request) (status int, answer string) {
+			send := func(r request) (status int, response string) {
 				var headers []string
 				if r.header != "" {
 					headers = append(headers, r.header)
@@ -68,13 +68,13 @@ func TestDocumentedLimits(t *testing.T) {
 				w := s.do(r.method, r.target, r.body, headers...)
 				return w.Code, w.Body.String()
 			}
-			status, answer := send(c.fits)
-			require.Less(t, status, 300, answer)
+			status, response := send(c.fits)
+			require.Less(t, status, 300, response)
 			before := s.content()
-			status, answer = send(c.above)
+			status, response = send(c.above)
 			require.Equal(t, map[problem.Code]int{problem.TooLarge: http.StatusRequestEntityTooLarge, problem.BadRequest: http.StatusBadRequest}[c.code], status)
-			require.Contains(t, answer, c.says)
-			require.Contains(t, answer, `"code":"`+string(c.code)+`"`)
+			require.Contains(t, response, c.says)
+			require.Contains(t, response, `"code":"`+string(c.code)+`"`)
 			require.Equal(t, before, s.content())
 		})
 	}

@@ -56,14 +56,14 @@ func TestKeysThatAreNoText(t *testing.T) {
 	require.JSONEq(t, `{"base64:_wA":"1","base64:_w":"2","base64:YmFzZTY0Og":"3"}`, s.do("GET", "/v1/state", "").Body.String())
 	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&limit=1", "").Body.String(), `"next":"base64:_w"`)
 	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&after=base64:_w", "").Body.String(), `[{"key":"base64:_wA","value":"1"`)
-	refused(t, s.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `after "base64:" come the bytes`)
+	rejected(t, s.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `after "base64:" come the bytes`)
 }
 
 func TestTheCopyOfOneNodeIsRead(t *testing.T) {
 	s := newFixture(t, "a", "1")
 	require.JSONEq(t, `{"a":"1"}`, s.do("GET", "/v1/state?from=app2", "").Body.String())
-	refused(t, s.do("GET", "/v1/state?from=app9", ""), http.StatusNotFound, problem.NotFound, "no node is named app9")
-	refused(t, s.do("GET", "/v1/state?from=", ""), http.StatusBadRequest, problem.BadRequest, "from is empty")
+	rejected(t, s.do("GET", "/v1/state?from=app9", ""), http.StatusNotFound, problem.NotFound, "no node is named app9")
+	rejected(t, s.do("GET", "/v1/state?from=", ""), http.StatusBadRequest, problem.BadRequest, "from is empty")
 }
 
 func TestSeveralKeysAreWrittenAtOnce(t *testing.T) {
@@ -71,7 +71,7 @@ func TestSeveralKeysAreWrittenAtOnce(t *testing.T) {
 	w := s.do("PATCH", "/v1/state", `{"name": "Grace", "gone": null, "absent": null, "new": ""}`)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
-	require.Equal(t, "2", w.Header().Get(wire.HeaderCopies))
+	require.Equal(t, "2", w.Header().Get(wire.HeaderReplicas))
 	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision), "one transaction")
 	require.Equal(t, kv.Session, s.reads[0].Level)
 	require.EqualValues(t, 4, s.reads[0].Least, "the answer shows what was written")
@@ -125,11 +125,11 @@ var errLost = problem.Errorf(problem.NoPrimary, "there is no primary")
 // An error would have the client write once more what was written.
 func TestAWriteThatWasAppliedIsNoError(t *testing.T) {
 	s := newFixture(t)
-	s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) { (&pages{[][]*kv.Entry{nil}, errLost}).begin(res, r) }
+	s.response = func(res *kv.RangeResult, r *kv.RangeRequest) { (&pages{[][]*kv.Entry{nil}, errLost}).begin(res, r) }
 	w := s.do("PATCH", "/v1/state", `{"a":"1"}`)
 	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
 	require.Equal(t, "2", w.Header().Get(wire.HeaderRevision))
-	refused(t, s.do("PATCH", "/v1/state", `{}`), http.StatusServiceUnavailable, problem.NoPrimary, "there is no primary")
+	rejected(t, s.do("PATCH", "/v1/state", `{}`), http.StatusServiceUnavailable, problem.NoPrimary, "there is no primary")
 }
 
 // What was sent cannot be taken back: only a broken connection tells that it is not whole.
@@ -137,16 +137,16 @@ func TestAnAnswerThatBreaksOffBreaksTheConnection(t *testing.T) {
 	s := newFixture(t)
 	srv := httptest.NewServer(s.api)
 	defer srv.Close()
-	s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) {
+	s.response = func(res *kv.RangeResult, r *kv.RangeRequest) {
 		(&pages{[][]*kv.Entry{{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}}, errLost}).begin(res, r)
 	}
 	for _, path := range []string{PathState, PathKeys} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+path, http.NoBody)
 		require.NoError(t, err)
-		answer, err := srv.Client().Do(r)
+		response, err := srv.Client().Do(r)
 		if err == nil {
-			err = json.NewDecoder(answer.Body).Decode(new(any))
-			require.NoError(t, answer.Body.Close())
+			err = json.NewDecoder(response.Body).Decode(new(any))
+			require.NoError(t, response.Body.Close())
 		}
 		require.ErrorContains(t, err, "EOF")
 	}
@@ -164,7 +164,7 @@ func TestPresentStateThatIsForgottenIsReadAnew(t *testing.T) {
 	s := newFixture(t, "a", "1")
 	for path, want := range map[string]string{PathState: `{"a":"1"}`, PathKeys: `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`} {
 		times := 3
-		s.answer = func(res *kv.RangeResult, r *kv.RangeRequest) {
+		s.response = func(res *kv.RangeResult, r *kv.RangeRequest) {
 			times--
 			if times > 0 {
 				(&pages{[][]*kv.Entry{nil}, problem.Errorf(problem.Compacted, "it is forgotten")}).begin(res, r)
@@ -183,7 +183,7 @@ func TestNothingIsReadForAClientThatIsGone(t *testing.T) {
 	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}
 	for _, path := range []string{PathState, PathKeys} {
 		rest := &pages{left: [][]*kv.Entry{large, large, large}}
-		s.answer = rest.begin
+		s.response = rest.begin
 		s.api.ServeHTTP(gone{httptest.NewRecorder()}, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
 		require.Len(t, rest.left, 1, "one more is looked at")
 	}
@@ -207,7 +207,7 @@ func TestPatchesThatAreRefused(t *testing.T) {
 			if c.header != "" {
 				headers = []string{c.header}
 			}
-			refused(t, s.do("PATCH", "/v1/state"+c.query, c.body, headers...), http.StatusBadRequest, problem.BadRequest, c.words)
+			rejected(t, s.do("PATCH", "/v1/state"+c.query, c.body, headers...), http.StatusBadRequest, problem.BadRequest, c.words)
 			require.Empty(t, s.writes)
 		})
 	}

@@ -22,7 +22,7 @@ func TestATransactionChangesAllOrNothing(t *testing.T) {
 	const move = `{"if": [{"key": "waiting", "etag": "\"2\""}, {"key": "running", "exists": false}],
 		"then": [{"key": "waiting", "delete": true}, {"key": "running", "value": "job"}]}`
 	s := newFixture(t, "waiting", "job", "running", "other")
-	refused(t, s.do("POST", "/v1/txn", move), http.StatusPreconditionFailed, problem.PreconditionFailed, "nothing was changed")
+	rejected(t, s.do("POST", "/v1/txn", move), http.StatusPreconditionFailed, problem.PreconditionFailed, "nothing was changed")
 	require.Equal(t, map[string]string{"waiting": "job", "running": "other"}, s.content())
 
 	s.do("DELETE", "/v1/kv/running", "")
@@ -44,7 +44,7 @@ func TestDeletionByPrefix(t *testing.T) {
 		"?prefix=a&yes=a&limit=1":  `parameter "limit"`,
 		"?prefix=a&prefix=b&yes=a": "more than once",
 	} {
-		refused(t, s.do("DELETE", "/v1/kv"+query, ""), http.StatusBadRequest, problem.BadRequest, words)
+		rejected(t, s.do("DELETE", "/v1/kv"+query, ""), http.StatusBadRequest, problem.BadRequest, words)
 	}
 	require.Empty(t, s.writes)
 	require.JSONEq(t, `{"deleted":2}`, s.do("DELETE", "/v1/kv?prefix=a/&yes=a/", "").Body.String())
@@ -73,14 +73,14 @@ func TestAForgottenNumberOfDeletedKeysIsLeftOut(t *testing.T) {
 func TestWritesOfSeveralKeysInANamedMap(t *testing.T) {
 	s := newFixture(t)
 	s.api.MapNamed = func(string) (protocol.MapID, error) { return 7, nil }
-	refused(t, s.do("DELETE", "/v1/maps/orders/kv?prefix=&yes=default", ""), http.StatusBadRequest, problem.BadRequest, "yes=orders")
+	rejected(t, s.do("DELETE", "/v1/maps/orders/kv?prefix=&yes=default", ""), http.StatusBadRequest, problem.BadRequest, "yes=orders")
 	for _, r := range [][3]string{
 		{"POST", "/v1/maps/orders/txn", `{"then":[{"key":"a","value":"1"}]}`},
 		{"DELETE", "/v1/maps/orders/kv?prefix=&yes=orders"},
 	} {
 		s.writes = nil
-		refused(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "a condition is for one key")
-		refused(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "it has 1 to 64")
+		rejected(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "a condition is for one key")
+		rejected(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "it has 1 to 64")
 		s.do(r[0], r[1], r[2])
 		require.Len(t, s.writes, 1)
 		require.EqualValues(t, 7, s.writes[0].Map)
@@ -96,7 +96,7 @@ func TestTheRightToWriteIsCheckedBeforeTheBodyIsRead(t *testing.T) {
 	require.NoError(t, err)
 	for method, target := range map[string]string{"POST": "/v1/txn", "DELETE": "/v1/kv?prefix=a&yes=a"} {
 		r := chunked(t, method, target, iotest.ErrReader(errors.New("it was read")))
-		refused(t, s.send(r.WithContext(ctx)), http.StatusForbidden, problem.Forbidden, "eve")
+		rejected(t, s.send(r.WithContext(ctx)), http.StatusForbidden, problem.Forbidden, "eve")
 	}
 	require.Empty(t, s.writes)
 }
@@ -104,7 +104,7 @@ func TestTheRightToWriteIsCheckedBeforeTheBodyIsRead(t *testing.T) {
 func TestATransactionIsChargedBeforeItIsDecoded(t *testing.T) {
 	s := newChargedFixture(t)
 	body := `{"if":[` + strings.Repeat(`{"key":"a","exists":false},`, 10_000) + `not JSON`
-	refused(t, s.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "send or ask for less")
+	rejected(t, s.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "send or ask for less")
 	require.Zero(t, s.ledger.Used(quota.Bytes))
 }
 

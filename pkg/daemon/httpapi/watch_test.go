@@ -56,9 +56,9 @@ func inWatch(t *testing.T, pairs []string, test func(t *testing.T, s *watchFixtu
 // reading is an open watch as its reader sees it.
 type reading struct {
 	*web.EventReader
-	t      *testing.T
-	answer *http.Response
-	close  func()
+	t        *testing.T
+	response *http.Response
+	close    func()
 }
 
 // open begins to watch, and reads the first block, which is for browsers.
@@ -71,11 +71,11 @@ func (f *watchFixture) open(query string, headers ...string) *reading {
 		name, value, _ := strings.Cut(line, ": ")
 		r.Header.Add(name, value)
 	}
-	answer, err := transport.RoundTrip(r)
+	response, err := transport.RoundTrip(r)
 	require.NoError(f.t, err)
-	require.Equal(f.t, http.StatusOK, answer.StatusCode)
-	out := &reading{web.NewEventReader(answer.Body, 64<<20), f.t, answer, func() {
-		_ = answer.Body.Close()
+	require.Equal(f.t, http.StatusOK, response.StatusCode)
+	out := &reading{web.NewEventReader(response.Body, 64<<20), f.t, response, func() {
+		_ = response.Body.Close()
 		transport.CloseIdleConnections()
 	}}
 	first, err := out.Next()
@@ -144,7 +144,7 @@ func TestAWatchBeginsWithTheState(t *testing.T) {
 		for name, want := range map[string]string{
 			"Content-Type": "text/event-stream", "Cache-Control": "no-cache", wire.HeaderNode: "app1", wire.HeaderRevision: "4",
 		} {
-			require.Equal(t, want, r.answer.Header.Get(name), name)
+			require.Equal(t, want, r.response.Header.Get(name), name)
 		}
 		require.Equal(t, `4 snapshot {"first":true,"last":true,"items":[{"key":"a/1","value":"x","etag":"\"3\""},{"key":"a/2","value":"y","etag":"\"4\""}]}`, r.event())
 
@@ -169,7 +169,7 @@ func TestAWatchOfNothing(t *testing.T) {
 // Only the last page has an id: who saw less begins anew.
 func TestALargeStateComesInPages(t *testing.T) {
 	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
-		s.answer = (&pages{left: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
+		s.response = (&pages{left: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
 		r := s.open("")
 		defer r.close()
 		require.Equal(t, `snapshot {"first":true,"items":[{"key":"a","value":"","etag":"\"1\""}]}`, r.event())
@@ -183,7 +183,7 @@ func TestAWatchGoesOnWhereItWas(t *testing.T) {
 	inWatch(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, s *watchFixture) {
 		for _, c := range [][2]string{{"?since=3", "Accept: text/event-stream"}, {"?since=1", "Last-Event-ID: 3"}, {"", "Last-Event-ID: 3"}, {"?since=3", "Last-Event-ID: "}} {
 			r := s.open(c[0], c[1])
-			require.Equal(t, "3", r.answer.Header.Get(wire.HeaderRevision))
+			require.Equal(t, "3", r.response.Header.Get(wire.HeaderRevision))
 			require.Equal(t, `4 batch {"revision":"4","changes":[{"key":"c","value":"3"}]}`, r.event())
 			r.close()
 		}
@@ -198,10 +198,10 @@ func TestWatchesThatAreRefused(t *testing.T) {
 		"?since=1&since=2": "the query gives since more than once",
 		"?from=app2":       `the query has a parameter "from": known here is prefix, since`,
 	} {
-		refused(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, words)
+		rejected(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, words)
 	}
-	refused(t, s.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is still to come: the map is at 1")
-	refused(t, s.do("GET", "/v1/watch", "", "Last-Event-ID: x"), http.StatusBadRequest, problem.BadRequest, `Last-Event-ID: revision "x" is not`)
+	rejected(t, s.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is still to come: the map is at 1")
+	rejected(t, s.do("GET", "/v1/watch", "", "Last-Event-ID: x"), http.StatusBadRequest, problem.BadRequest, `Last-Event-ID: revision "x" is not`)
 	require.Zero(t, s.api.Watches())
 }
 
@@ -295,7 +295,7 @@ func TestAWatchThatEndsWithinAnEventBreaksTheConnection(t *testing.T) {
 				r := s.open("?since=1")
 				defer r.close()
 				defer time.AfterFunc(time.Second, s.api.Drain).Stop()
-				_, err := io.ReadAll(r.answer.Body)
+				_, err := io.ReadAll(r.response.Body)
 				require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 			})
 		})

@@ -34,12 +34,12 @@ const (
 
 // connection is a connection that a [listener] has accepted.
 type connection struct {
-	net.Conn          // the socket, and after Ready the connection with its encryption
-	socket   net.Conn // other goroutines close this one to make room
-	listener *listener
-	known    bool         // it comes from the host of a member
-	stranger quota.Caller // its owner while its caller has not logged in
-	peer     quota.Caller // the caller that the handshake has shown
+	net.Conn           // the socket, and after Ready the connection with its encryption
+	socket    net.Conn // other goroutines close this one to make room
+	listener  *listener
+	known     bool         // it comes from the host of a member
+	anonymous quota.Caller // its owner while its caller has not logged in
+	peer      quota.Caller // the caller that the handshake has shown
 
 	// account is that of its owner. It changes under listener.mu, and only for the goroutine that serves the connection.
 	// So that goroutine may read it without the lock.
@@ -91,7 +91,7 @@ func (c *connection) Context() context.Context { return c.life }
 func (c *connection) Ready(conn net.Conn) net.Conn {
 	c.Conn = conn
 	c.peer = access.CallerOf(c.withPeer(context.Background()))
-	if c.peer.Kind != quota.Stranger && (secure.PeerOf(conn).Encrypted || !c.listener.isNearlyFull(c.peer)) {
+	if c.peer.Kind != quota.Anonymous && (secure.PeerOf(conn).Encrypted || !c.listener.isNearlyFull(c.peer)) {
 		_ = c.listener.assign(c, c.peer)
 	}
 	return c
@@ -218,14 +218,14 @@ func (c *connection) Write(p []byte) (int, error) {
 // hundredth of a small request.
 const deadlineSlack = 100 * time.Millisecond
 
-// renewDeadline gives the next write about [web.AnswerTimeout], unless a handler has set a deadline.
+// renewDeadline gives the next write about [web.ResponseTimeout], unless a handler has set a deadline.
 func (c *connection) renewDeadline() {
 	if at := c.renewedAt.Load(); c.hasDeadline.Load() || (at != nil && time.Since(*at) < deadlineSlack) {
 		return
 	}
 	now := time.Now()
 	c.renewedAt.Store(&now)
-	_ = c.Conn.SetWriteDeadline(now.Add(web.AnswerTimeout)) // A broken connection fails the write too.
+	_ = c.Conn.SetWriteDeadline(now.Add(web.ResponseTimeout)) // A broken connection fails the write too.
 }
 
 // SetWriteDeadline implements [net.Conn]. Package net/http clears the deadline after each answer, and that leaves the
@@ -258,8 +258,8 @@ func (c *connection) Close() error {
 }
 
 const (
-	// answerPrefix is how every answer begins, whatever its status and its version.
-	answerPrefix = "HTTP/1."
+	// responsePrefix is how every answer begins, whatever its status and its version.
+	responsePrefix = "HTTP/1."
 	// firstProbeDelay is the wait before the first byte of a [prober]. Most requests are answered sooner.
 	firstProbeDelay = 50 * time.Millisecond
 )
@@ -277,7 +277,7 @@ const (
 type prober struct {
 	stop chan struct{} // closed by stopProber
 	done chan struct{} // closed when the goroutine has ended
-	sent int           // the bytes of answerPrefix that it has sent; valid after done
+	sent int           // the bytes of responsePrefix that it has sent; valid after done
 }
 
 // startProber starts a prober for the pending request, unless there is one or the answer has begun.
@@ -294,7 +294,7 @@ func (c *connection) startProber() {
 // probe is the goroutine of p. It ends after 6.4 s at the latest, unless its write waits for the client.
 func (c *connection) probe(p *prober) {
 	defer close(p.done)
-	for p.sent < len(answerPrefix) && c.unanswered.Load() {
+	for p.sent < len(responsePrefix) && c.unanswered.Load() {
 		select {
 		case <-time.After(firstProbeDelay << p.sent):
 		case <-p.stop:
@@ -303,7 +303,7 @@ func (c *connection) probe(p *prober) {
 			return
 		}
 		c.renewDeadline()
-		if _, err := c.Conn.Write([]byte{answerPrefix[p.sent]}); err != nil {
+		if _, err := c.Conn.Write([]byte{responsePrefix[p.sent]}); err != nil {
 			_ = c.Close()
 			return
 		}

@@ -70,7 +70,7 @@ func (c *connection) useForHTTP2(ctx context.Context) error {
 	}
 	c.setState(stateBusy)
 	if err := c.listener.assign(c, access.CallerOf(ctx)); err != nil {
-		c.listener.warnRefusal(err)
+		c.listener.warnRejection(err)
 		return err
 	}
 	c.used.Store(true)

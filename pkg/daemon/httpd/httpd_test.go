@@ -64,10 +64,10 @@ func TestServeAnswersAndStops(t *testing.T) {
 	body, err := get("http://" + address)
 	require.NoError(t, err)
 	require.Equal(t, address, body)
-	for name, answer := range map[string]string{"db.example.org": "db.example.org", "evil.example": "evil.example is not a host name of this process"} {
+	for name, response := range map[string]string{"db.example.org": "db.example.org", "evil.example": "evil.example is not a host name of this process"} {
 		body, err = getAs("http://"+address, name)
 		require.NoError(t, err)
-		require.Contains(t, body, answer)
+		require.Contains(t, body, response)
 	}
 	require.NoError(t, stop())
 	_, err = get("http://" + address)
@@ -111,10 +111,10 @@ func TestServeLetsRequestsFinish(t *testing.T) {
 		}),
 		Grace: 10 * time.Second,
 	})
-	answer := make(chan string, 1)
+	response := make(chan string, 1)
 	go func() {
 		body, _ := get("http://" + address)
-		answer <- body
+		response <- body
 	}()
 	<-started
 	stopped := make(chan error, 1)
@@ -126,7 +126,7 @@ func TestServeLetsRequestsFinish(t *testing.T) {
 	}
 	close(release)
 	require.NoError(t, <-stopped)
-	require.Equal(t, "finished", <-answer)
+	require.Equal(t, "finished", <-response)
 }
 
 func TestServeAbandonsRequestsAfterTheGrace(t *testing.T) {
@@ -139,15 +139,15 @@ func TestServeAbandonsRequestsAfterTheGrace(t *testing.T) {
 		}),
 		Grace: 10 * time.Millisecond,
 	})
-	answer := make(chan error, 1)
+	response := make(chan error, 1)
 	go func() {
 		_, err := get("http://" + address)
-		answer <- err
+		response <- err
 	}()
 	<-started
 	require.NoError(t, stop())
 	<-gone
-	require.Error(t, <-answer)
+	require.Error(t, <-response)
 }
 
 func TestServeLeavesHijackedConnectionsAlone(t *testing.T) {

@@ -63,7 +63,7 @@ func TestCallsUnderWayLeaveRoomForOthers(t *testing.T) {
 		for range 4 {
 			require.Zero(t, p.connects("a").asks("GET /?slow"))
 		}
-		status, header, body := p.connects("a").sends("GET /").answer()
+		status, header, body := p.connects("a").sends("GET /").respond()
 		require.Equal(t, 503, status)
 		require.Equal(t, "1", header.Get("Retry-After"))
 		require.Contains(t, body, "a has 4 connections at this process, and can have 4 now")
@@ -94,16 +94,16 @@ func TestOneUserLeavesConnectionsToOthers(t *testing.T) {
 func TestOnlyALoginEndsBeingAStranger(t *testing.T) {
 	playPort(t, portOptions{connections: 8, encrypted: true}, func(p *port) {
 		c := p.connects("a")
-		require.Equal(t, 1, p.held(quota.Stranger, "a"), "before the handshake")
+		require.Equal(t, 1, p.held(quota.Anonymous, "a"), "before the handshake")
 		require.Equal(t, 200, c.asks("POST /v3/auth/authenticate"))
 		require.Equal(t, 200, c.asks("GET /health"))
 		require.Equal(t, 401, c.asks("GET /v1/state", p.logins["ann"]+"x"))
 		require.Equal(t, 401, c.asks("GET /v1/watch"))
-		require.Equal(t, 1, p.held(quota.Stranger, "a"))
+		require.Equal(t, 1, p.held(quota.Anonymous, "a"))
 		require.Equal(t, 403, c.asks("POST /v1/switchover", p.logins["ann"]))
 		require.Equal(t, 1, p.held(quota.User, "ann"))
 		require.Equal(t, 200, c.asks("POST /v3/auth/authenticate"))
-		require.Equal(t, 1, p.held(quota.Stranger, "a"), "a user cannot send slow logins that are never displaced")
+		require.Equal(t, 1, p.held(quota.Anonymous, "a"), "a user cannot send slow logins that are never displaced")
 	})
 }
 
@@ -123,10 +123,10 @@ func TestSlowLoginsKeepNoOtherOut(t *testing.T) {
 				}
 			}
 			attack(40)
-			newcomer := p.connects("b")
+			replacement := p.connects("b")
 			attack(map[int]int{1: 40, 40: 6}[addresses])
 			require.EqualValues(t, 8+1, p.ledger.Used(quota.Connections))
-			require.Equal(t, 200, newcomer.asks("GET /v1/state", p.logins["ben"]))
+			require.Equal(t, 200, replacement.asks("GET /v1/state", p.logins["ben"]))
 			require.Equal(t, 200, member.asks("GET /livez"), "the host of a member is displaced last")
 			require.Equal(t, 200, user.asks("GET /v1/state", p.logins["ann"]))
 			require.Equal(t, 200, p.dials(p.keys("node").Dial).asks("GET /internal/heartbeat", asMember))

@@ -15,7 +15,7 @@ import (
 func twoMachines() wire.Cluster {
 	c := healthy(1)
 	c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8080", "10.0.0.2:8080"
-	c.Monitors = []wire.MonitorView{
+	c.Monitors = []wire.MonitorStatus{
 		{Name: "m1", Address: "10.0.0.1:8079", Reachable: true, Leader: true},
 		{Name: "m2", Address: "10.0.0.2:8079", Reachable: true},
 		{Name: "vote", Address: "https://s3.example.org/votes/shop", Reachable: true, InSync: []string{"m1", "m2"}},
@@ -38,19 +38,19 @@ func TestTheSummaryWithABucket(t *testing.T) {
 	}{
 		"well": {change: func(*wire.Cluster) {}, summary: safe},
 		"the standby's monitor lacks the bucket": {
-			change:  func(c *wire.Cluster) { c.Monitors[1].BucketTrouble = "monitor m2" + unreached },
+			change:  func(c *wire.Cluster) { c.Monitors[1].WitnessFault = "monitor m2" + unreached },
 			summary: needs("app1"), cause: "monitor m2 cannot use the bucket", why: "monitor m2 cannot use the bucket",
 		},
 		"the primary's monitor lacks the bucket": {
 			change: func(c *wire.Cluster) {
-				c.Monitors[0].BucketTrouble, c.Monitors[2].Reachable = "monitor m1"+unreached, false
+				c.Monitors[0].WitnessFault, c.Monitors[2].Reachable = "monitor m1"+unreached, false
 			},
 			summary: needs("app2"), cause: "monitor m1 cannot use the bucket",
 		},
 		"the standby's monitor is down, and then the bucket": {
 			change: func(c *wire.Cluster) {
-				c.Monitors[1].Reachable, c.Monitors[1].BucketTrouble = false, "monitor m2 is missing"
-				c.Monitors[2].Reachable, c.Monitors[2].BucketTrouble = false, "monitor m1"+unreached
+				c.Monitors[1].Reachable, c.Monitors[1].WitnessFault = false, "monitor m2 is missing"
+				c.Monitors[2].Reachable, c.Monitors[2].WitnessFault = false, "monitor m1"+unreached
 			},
 			summary: needs("app1"), cause: "monitor m2 is down or unreachable", why: "monitor m2 is unreachable",
 		},
@@ -59,11 +59,11 @@ func TestTheSummaryWithABucket(t *testing.T) {
 			summary: needs("app1"), cause: "the disk of monitor m2 hangs, or is very slow", why: "monitor m2 cannot write to its disk",
 		},
 		"the disk of the standby's monitor has failed": {
-			change:  func(c *wire.Cluster) { c.Monitors[1].DiskTrouble = "monitor m2 has a failed disk (EIO)" },
+			change:  func(c *wire.Cluster) { c.Monitors[1].DiskFault = "monitor m2 has a failed disk (EIO)" },
 			summary: needs("app1"), cause: "monitor m2 cannot write to its disk", why: "monitor m2 cannot write to its disk",
 		},
 		"one monitor": {
-			change:  func(c *wire.Cluster) { c.Monitors = []wire.MonitorView{c.Monitors[0], c.Monitors[2]} },
+			change:  func(c *wire.Cluster) { c.Monitors = []wire.MonitorStatus{c.Monitors[0], c.Monitors[2]} },
 			summary: needs("app1"), why: "no monitor runs on another machine",
 			cause: "the bucket is of no use with only one monitor",
 		},
@@ -82,14 +82,14 @@ func TestTheSummaryWithABucket(t *testing.T) {
 			change: func(c *wire.Cluster) {
 				c.Monitors[0].Address, c.Monitors[1].Address = "127.0.0.1:1", "127.0.0.1:2"
 				c.Nodes[0].Address, c.Nodes[1].Address = "127.0.0.1:3", "127.0.0.1:4"
-				c.Monitors[1].BucketTrouble = "monitor m2" + unreached
+				c.Monitors[1].WitnessFault = "monitor m2" + unreached
 			},
 			summary: safe, cause: "monitor m2 cannot use the bucket",
 		},
 	} {
 		c := twoMachines()
 		test.change(&c)
-		v := NewView("m1", c, AllRights())
+		v := NewStatus("m1", c, AllPermissions())
 		require.Equal(t, test.summary, v.Summary, name)
 		require.Equal(t, test.cause, v.Cause, name)
 		if err := diagnose.CheckMachineLoss(c.Monitors, c.Nodes[0].Address); test.why == "" {
@@ -102,7 +102,7 @@ func TestTheSummaryWithABucket(t *testing.T) {
 
 // Other processes are found at the addresses of the monitors, so the bucket must not be among them.
 func TestTheBucketIsNoProcessOfTheView(t *testing.T) {
-	v := NewView("m1", twoMachines(), AllRights())
+	v := NewStatus("m1", twoMachines(), AllPermissions())
 	require.Len(t, v.Monitors, 2)
 	require.Equal(t, &webui.Bucket{Name: "vote", Reachable: true, InSync: []string{"m1", "m2"}}, v.Bucket)
 }
@@ -111,7 +111,7 @@ func TestTheUserOfOneMapSeesALimitedFailover(t *testing.T) {
 	c := twoMachines()
 	c.Monitors[1].Reachable = false
 	c.Maps[0].Failover.Possible, c.Maps[0].Failover.Reason = false, "not if its machine fails"
-	v := NewView("m1", c, Rights{Map: func(protocol.MapID) bool { return true }})
+	v := NewStatus("m1", c, Permissions{Map: func(protocol.MapID) bool { return true }})
 	require.Equal(t, "app1 serves map default, but requests would wait if the machine of a primary failed.", v.Summary)
 	require.Equal(t, []string{"map default: failover is limited: not if its machine fails"}, v.Problems)
 	require.Nil(t, v.Bucket)

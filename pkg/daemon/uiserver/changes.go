@@ -84,9 +84,9 @@ func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 		switch {
 		case e.TimelineMS != nil:
 			c.addReport(e)
-		case e.Kind == eventlog.KindPromoted || e.Kind == registry.KindOverride:
+		case e.Kind == eventlog.KindPromoted || e.Kind == registry.KindForcedFailover:
 			c.addPromotion(e)
-		case e.Kind == registry.KindAdopted && describeLoss(e) != "":
+		case e.Kind == registry.KindRebuilt && describeLoss(e) != "":
 			c.begin(webui.Change{Kind: e.Kind, To: []string{e.Node}, Maps: 1, Loss: possibleLoss}, e) // No report follows.
 		}
 	}
@@ -106,9 +106,9 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 		_, again := t.promotions[e.Map]
 		return t.From == from && t.Loss == "" && !again && e.At.Sub(t.promotedAt) < sameChangeWindow
 	})
-	if i < 0 || e.Kind == registry.KindOverride {
+	if i < 0 || e.Kind == registry.KindForcedFailover {
 		change := webui.Change{From: from}
-		if e.Kind == registry.KindOverride {
+		if e.Kind == registry.KindForcedFailover {
 			change.Kind, change.From, change.Loss = e.Kind, "", describeLoss(e)
 		}
 		c.begin(change, e)

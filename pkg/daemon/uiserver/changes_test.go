@@ -102,9 +102,9 @@ func TestAForcedFailoverNeverSaysThatNothingWasLost(t *testing.T) {
 	} {
 		f := new(changesFixture)
 		f.promote(1, 2, "app1", "app2")
-		f.add(registry.HistoryEvent{Kind: registry.KindOverride, Epoch: 2, Node: "app2", Detail: "(it took over from app1 once)" + end})
+		f.add(registry.HistoryEvent{Kind: registry.KindForcedFailover, Epoch: 2, Node: "app2", Detail: "(it took over from app1 once)" + end})
 		require.Equal(t, want, f.update()[0].Loss)
-		f.report(registry.KindOverride, 0, 2)
+		f.report(registry.KindForcedFailover, 0, 2)
 		require.Equal(t, "app1", f.update()[0].From)
 		require.Empty(t, f.update()[1].Loss)
 	}
@@ -124,15 +124,15 @@ func TestOnlyTheLastChangesAreKept(t *testing.T) {
 // Otherwise the page would go on showing the failover before the adoption, which has lost nothing.
 func TestAnAdoptionThatMayLoseWritesIsAChange(t *testing.T) {
 	f := new(changesFixture)
-	adopt := func(end string) []webui.Change {
-		f.add(registry.HistoryEvent{Kind: registry.KindAdopted, Epoch: 9, Node: "app2", Detail: "heard: app2" + end})
+	rebuild := func(end string) []webui.Change {
+		f.add(registry.HistoryEvent{Kind: registry.KindRebuilt, Epoch: 9, Node: "app2", Detail: "heard: app2" + end})
 		return f.update()
 	}
-	require.Empty(t, adopt("; nothing acknowledged is lost"))
-	changes := adopt("; what may be lost: app1 was not heard")
+	require.Empty(t, rebuild("; nothing acknowledged is lost"))
+	changes := rebuild("; what may be lost: app1 was not heard")
 	require.Equal(t, []webui.Change{{
-		ID: 2, At: f.history.Events[1].At, Kind: registry.KindAdopted, To: []string{"app2"}, Maps: 1, Map: "default",
+		ID: 2, At: f.history.Events[1].At, Kind: registry.KindRebuilt, To: []string{"app2"}, Maps: 1, Map: "default",
 		Loss: "Acknowledged writes may have been lost.",
 	}}, changes)
-	require.Len(t, adopt(", and a text that was cut…"), 2)
+	require.Len(t, rebuild(", and a text that was cut…"), 2)
 }

@@ -142,7 +142,7 @@ func TestOnlyTheTimeLeftNeedsAPrimary(t *testing.T) {
 }
 
 func TestTheDataNeedsTheRightForItsMap(t *testing.T) {
-	for _, right := range []protocol.Right{protocol.MayRead, protocol.MayWrite} {
+	for _, right := range []protocol.Permission{protocol.MayRead, protocol.MayWrite} {
 		password, hash := access.NewPassword("ann")
 		guard := access.NewGuard()
 		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: right, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})

@@ -37,7 +37,7 @@ var stateLabels = map[protocol.State]string{
 }
 
 // describe sets the role and the activity of n from its status and its findings. Primaries and Copies must be set.
-func describe(n *webui.Node, status wire.NodeView, findings diagnose.Findings, maps []wire.MapView) {
+func describe(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatus) {
 	switch {
 	case findings.Has(diagnose.NodeDataMissing):
 		n.Role = "no data"
@@ -47,11 +47,11 @@ func describe(n *webui.Node, status wire.NodeView, findings diagnose.Findings, m
 		n.Role = "down"
 	case n.Primaries > 0:
 		n.Role, n.Doing = "primary", servingLabel(n.Name, maps)
-	case status.Follower:
+	case status.Async:
 		n.Role, n.Doing = "follower", "extra copy"
 	case status.State == protocol.StateSpare:
 		n.Role, n.Doing = "spare", "not in use"
-	case n.Copies > 0:
+	case n.Replicas > 0:
 		n.Role, n.Doing = "standby", "in sync"
 	default:
 		n.Role, n.Doing = "standby", "not in sync"
@@ -62,7 +62,7 @@ func describe(n *webui.Node, status wire.NodeView, findings diagnose.Findings, m
 }
 
 // servingLabel says how many maps a primary serves.
-func servingLabel(node string, maps []wire.MapView) string {
+func servingLabel(node string, maps []wire.MapStatus) string {
 	served := 0
 	for _, m := range maps {
 		if m.Primary == node && m.Serving {
@@ -81,14 +81,14 @@ func servingLabel(node string, maps []wire.MapView) string {
 }
 
 // sourcesOf returns the nodes from which a node gets writes. In a chain these are not the primaries.
-func sourcesOf(n wire.NodeView, maps map[string]webui.Map) (names []string) {
+func sourcesOf(n wire.NodeStatus, maps map[string]webui.Map) (names []string) {
 	for _, replica := range n.Maps {
 		m := maps[replica.Name]
 		source := replica.Upstream
 		if source == "" && slices.Contains(m.InSync, n.Name) { // A node's own status names no upstream.
 			source = m.Primary
 		}
-		flows := m.Serving && m.Primary != n.Name && n.State != protocol.StateUnreachable && replica.Trouble == ""
+		flows := m.Serving && m.Primary != n.Name && n.State != protocol.StateUnreachable && replica.Fault == ""
 		if flows && source != "" && !slices.Contains(names, source) {
 			names = append(names, source)
 		}
@@ -97,7 +97,7 @@ func sourcesOf(n wire.NodeView, maps map[string]webui.Map) (names []string) {
 }
 
 // ifFailed says what would happen to the maps of a node if its process failed now.
-func ifFailed(node string, maps []wire.MapView) string {
+func ifFailed(node string, maps []wire.MapStatus) string {
 	var taken, waiting []string
 	next, why, hasCopy := "", "", false
 	for _, m := range maps {

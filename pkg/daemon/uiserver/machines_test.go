@@ -11,7 +11,7 @@ import (
 
 func TestTheCauseAndTheDrawing(t *testing.T) {
 	down := func(c *wire.Cluster, name string, ageMS int64) {
-		c.Nodes = append(c.Nodes, wire.NodeView{Name: name, State: protocol.StateUnreachable, HeartbeatAgeMS: ageMS})
+		c.Nodes = append(c.Nodes, wire.NodeStatus{Name: name, State: protocol.StateUnreachable, HeartbeatAgeMS: ageMS})
 	}
 	for _, test := range []struct {
 		change  func(c *wire.Cluster)
@@ -38,28 +38,28 @@ func TestTheCauseAndTheDrawing(t *testing.T) {
 			c.Nodes[1].State, c.Maps[0].InSync = protocol.StateCatchingUp, []string{"app1"}
 		}, "app2 is catching up", "standby: catching up"},
 		{func(c *wire.Cluster) { c.Nodes[1].Maintenance = true }, "app2 is in maintenance", "standby: maintenance"},
-		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorView{Name: "m2"}) }, "monitor m2 is down or unreachable", "standby: in sync"},
+		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"}) }, "monitor m2 is down or unreachable", "standby: in sync"},
 		{func(c *wire.Cluster) { c.ByNode = "app1" }, "app1 cannot reach any monitor", "standby: in sync"},
 		{func(c *wire.Cluster) { c.Settings.Paused = true }, "automatic failover is paused", "standby: in sync"},
 	} {
 		c := healthy(1)
 		test.change(&c)
-		v := NewView("m1", c, AllRights())
+		v := NewStatus("m1", c, AllPermissions())
 		require.Equal(t, test.cause, v.Cause)
 		require.Equal(t, "primary: serving", v.Nodes[0].Role+": "+v.Nodes[0].Doing)
 		require.Equal(t, test.standby, v.Nodes[1].Role+": "+v.Nodes[1].Doing)
-		require.Empty(t, NewView("m1", c, Rights{Map: func(protocol.MapID) bool { return true }}).Cause, "it names machines")
+		require.Empty(t, NewStatus("m1", c, Permissions{Map: func(protocol.MapID) bool { return true }}).Cause, "it names machines")
 	}
 }
 
 func TestWritesFlowAlongTheChain(t *testing.T) {
 	c := healthy(1)
-	c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateStandby})
+	c.Nodes = append(c.Nodes, wire.NodeStatus{Name: "app3", State: protocol.StateStandby})
 	for i, upstream := range []string{"", "", "app2"} {
-		c.Nodes[i].Maps = []wire.NodeMapView{{Name: "default", Upstream: upstream}}
+		c.Nodes[i].Maps = []wire.NodeMapStatus{{Name: "default", Upstream: upstream}}
 	}
 	sources := func() (all [][]string) {
-		for _, n := range NewView("m1", c, AllRights()).Nodes {
+		for _, n := range NewStatus("m1", c, AllPermissions()).Nodes {
 			all = append(all, n.Sources)
 		}
 		return all

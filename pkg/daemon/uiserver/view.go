@@ -14,34 +14,34 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// Rights are what the user of the page may do.
-type Rights struct {
+// Permissions are what the user of the page may do.
+type Permissions struct {
 	All   bool                         // read all maps, and see nodes and monitors
 	Order bool                         // give orders
 	Map   func(id protocol.MapID) bool // read a map
 }
 
-// AllRights returns the rights of an operator.
-func AllRights() Rights {
-	return Rights{All: true, Order: true, Map: func(protocol.MapID) bool { return true }}
+// AllPermissions returns the rights of an operator.
+func AllPermissions() Permissions {
+	return Permissions{All: true, Order: true, Map: func(protocol.MapID) bool { return true }}
 }
 
-// RightsOf returns the rights of the user of a request.
-func RightsOf(ctx context.Context, users *access.Users) Rights {
-	return Rights{
-		All: users.MayReadAll(ctx) == nil, Order: users.MayOrder(ctx) == nil,
+// PermissionsOf returns the rights of the user of a request.
+func PermissionsOf(ctx context.Context, users *access.Users) Permissions {
+	return Permissions{
+		All: users.MayReadAll(ctx) == nil, Order: users.CanAdminister(ctx) == nil,
 		Map: func(id protocol.MapID) bool { return users.MayRead(ctx, id) == nil },
 	}
 }
 
-// NewView returns the view of a cluster, with only what the rights allow. by names the process that c comes from.
-func NewView(by string, c wire.Cluster, may Rights) webui.View {
+// NewStatus returns the view of a cluster, with only what the rights allow. by names the process that c comes from.
+func NewStatus(by string, c wire.Cluster, may Permissions) webui.View {
 	v := webui.View{
-		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, MayOrder: may.Order,
+		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, CanAdminister: may.Order,
 		Maps: []webui.Map{}, Nodes: []webui.Node{}, Monitors: []webui.Monitor{},
 	}
 	findings := diagnose.Check(c, time.Now())
-	maps := slices.DeleteFunc(slices.Clone(c.Maps), func(m wire.MapView) bool { return !may.Map(m.Map) })
+	maps := slices.DeleteFunc(slices.Clone(c.Maps), func(m wire.MapStatus) bool { return !may.Map(m.Map) })
 	byName := map[string]webui.Map{}
 	for _, m := range maps {
 		if m.Failover.Candidate != "" {
@@ -59,7 +59,7 @@ func NewView(by string, c wire.Cluster, may Rights) webui.View {
 		}
 		for _, m := range c.MonitorProcesses() {
 			v.Monitors = append(v.Monitors, webui.Monitor{
-				Name: m.Name, Address: m.Address, Leader: m.Leader, Reachable: m.Reachable, LacksBucket: m.BucketTrouble != "",
+				Name: m.Name, Address: m.Address, Leader: m.Leader, Reachable: m.Reachable, LacksBucket: m.WitnessFault != "",
 			})
 		}
 		if b, ok := c.Bucket(); ok {
@@ -72,7 +72,7 @@ func NewView(by string, c wire.Cluster, may Rights) webui.View {
 	} else {
 		findings = findings.Filter(func(f diagnose.Finding) bool {
 			if f.Code == diagnose.PrimaryDiskUnwritable {
-				return slices.ContainsFunc(maps, func(m wire.MapView) bool { return m.Primary == f.Subject.Name })
+				return slices.ContainsFunc(maps, func(m wire.MapStatus) bool { return m.Primary == f.Subject.Name })
 			}
 			_, visible := byName[f.Subject.Name]
 			return (f.Subject.Kind == diagnose.KindMap && visible) || slices.Contains(publicCodes, f.Code)
@@ -101,7 +101,7 @@ func healthOf(findings diagnose.Findings) webui.Health {
 	return webui.Healthy
 }
 
-func newMap(m wire.MapView, findings diagnose.Findings) webui.Map {
+func newMap(m wire.MapStatus, findings diagnose.Findings) webui.Map {
 	return webui.Map{
 		Name:    m.Name,
 		Health:  healthOf(findings),
@@ -115,7 +115,7 @@ func newMap(m wire.MapView, findings diagnose.Findings) webui.Map {
 	}
 }
 
-func newNode(n wire.NodeView, findings diagnose.Findings, maps []wire.MapView) webui.Node {
+func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatus) webui.Node {
 	out := webui.Node{
 		Name:        n.Name,
 		Address:     n.Address,
@@ -133,24 +133,24 @@ func newNode(n wire.NodeView, findings diagnose.Findings, maps []wire.MapView) w
 		diagnose.DiskFailed) {
 		out.Health = webui.Failure
 	}
-	if n.Follower {
-		out.SilenceMS = protocol.FollowerSilence.Milliseconds()
+	if n.Async {
+		out.SilenceMS = protocol.AsyncStandbyTimeout.Milliseconds()
 	}
 	for _, m := range maps {
 		if m.Primary == n.Name {
 			out.Primaries++
 		}
 		if slices.Contains(m.InSync, n.Name) {
-			out.Copies++
+			out.Replicas++
 		}
 	}
 	for _, m := range n.Maps {
-		out.LagRecords, out.LagMS = max(out.LagRecords, m.LagRecords), max(out.LagMS, m.CopiesBehindMS)
+		out.LagRecords, out.LagMS = max(out.LagRecords, m.LagRecords), max(out.LagMS, m.ReplicaLagMS)
 	}
-	if n.VirtualAddress.Trouble != "" && n.State != protocol.StateUnreachable {
+	if n.VIP.Fault != "" && n.State != protocol.StateUnreachable {
 		out.State += ", cannot use the virtual address"
 	} else if address := n.HeldAddress(); address != "" {
-		out.VirtualAddress = address
+		out.VIP = address
 		out.State += ", has " + address
 	}
 	describe(&out, n, findings, maps)

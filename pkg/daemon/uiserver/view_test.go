@@ -16,17 +16,17 @@ import (
 
 // healthy returns a cluster of two nodes with so many maps.
 func healthy(maps int) wire.Cluster {
-	c := wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(), Monitors: []wire.MonitorView{{Name: "m1", Reachable: true, Leader: true}}}
+	c := wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(), Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true, Leader: true}}}
 	for i := range maps {
-		m := wire.MapView{Map: protocol.MapID(i), Name: "default", Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}}
-		m.Failover = wire.FailoverView{Possible: true, Candidate: "app2", Loss: "nothing: app2 holds every acknowledged write", CrashedMS: 15, SilentMS: 550}
+		m := wire.MapStatus{Map: protocol.MapID(i), Name: "default", Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}}
+		m.Failover = wire.FailoverStatus{Possible: true, Candidate: "app2", Loss: "nothing: app2 holds every acknowledged write", CrashedMS: 15, SilentMS: 550}
 		if i > 0 {
 			m.Name = fmt.Sprint("map", i)
 		}
 		c.Maps = append(c.Maps, m)
 	}
 	for _, name := range []string{"app1", "app2"} {
-		c.Nodes = append(c.Nodes, wire.NodeView{Name: name, State: protocol.StateStandby, HeartbeatAgeMS: 40, Monitors: 1})
+		c.Nodes = append(c.Nodes, wire.NodeStatus{Name: name, State: protocol.StateStandby, HeartbeatAgeMS: 40, Monitors: 1})
 	}
 	c.Nodes[0].State = protocol.StatePrimary
 	return c
@@ -35,7 +35,7 @@ func healthy(maps int) wire.Cluster {
 func TestCertificatesAreProblemsFrom14DaysBeforeTheirEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := healthy(1)
-		problems := func() []string { return NewView("m1", c, AllRights()).Problems }
+		problems := func() []string { return NewStatus("m1", c, AllPermissions()).Problems }
 		c.Monitors[0].Encryption = &wire.Encryption{Expires: time.Now().Add(14*24*time.Hour + time.Second)}
 		c.Nodes[0].Encryption = &wire.Encryption{}
 		require.Empty(t, problems())
@@ -51,7 +51,7 @@ func TestCertificatesAreProblemsFrom14DaysBeforeTheirEnd(t *testing.T) {
 func TestSummary(t *testing.T) {
 	alone := func(c *wire.Cluster, i int) {
 		c.Maps[i].InSync = c.Maps[i].InSync[:1]
-		c.Maps[i].Failover = wire.FailoverView{Reason: "no other replica is in sync: only app1 holds every acknowledged write", Loss: "nothing as long as app1 returns with its disk"}
+		c.Maps[i].Failover = wire.FailoverStatus{Reason: "no other replica is in sync: only app1 holds every acknowledged write", Loss: "nothing as long as app1 returns with its disk"}
 	}
 	for name, test := range map[string]struct {
 		maps    int
@@ -77,14 +77,14 @@ func TestSummary(t *testing.T) {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				alone(c, 0)
-				c.Settings.WantCopies = 1
+				c.Settings.ReplicationFactor = 1
 			},
 			summary: "app1 serves map default, but no failover is possible for it now.",
 		},
 		"a spare is down": {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
-				c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: 5000})
+				c.Nodes = append(c.Nodes, wire.NodeStatus{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: 5000})
 			},
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
@@ -108,14 +108,14 @@ func TestSummary(t *testing.T) {
 		"a copy is missing": {
 			maps: 2, health: webui.Warning,
 			change: func(c *wire.Cluster) {
-				c.Settings.WantCopies = 3
+				c.Settings.ReplicationFactor = 3
 			},
 			summary: "All 2 maps are served, but replicas are missing for all of them.",
 		},
 		"no primary": {
 			maps: 2, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				c.Maps[1].Serving, c.Maps[1].Failover = false, wire.FailoverView{Reason: "app1 is down: start it again"}
+				c.Maps[1].Serving, c.Maps[1].Failover = false, wire.FailoverStatus{Reason: "app1 is down: start it again"}
 			},
 			summary: "1 of 2 maps has no primary that is known to serve.",
 		},
@@ -123,14 +123,14 @@ func TestSummary(t *testing.T) {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
 				alone(c, 0)
-				c.Settings.MinCopies = 2
+				c.Settings.MinReplicas = 2
 			},
 			summary: "Map default rejects writes.",
 		},
 		"the primary cannot be reached": {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				c.Maps[0].Serving, c.Maps[0].Failover = false, wire.FailoverView{Reason: "no other replica is in sync"}
+				c.Maps[0].Serving, c.Maps[0].Failover = false, wire.FailoverStatus{Reason: "no other replica is in sync"}
 				c.Nodes[0].Closed = "app1 answers no new connections at host:1"
 			},
 			summary: "Map default has no primary that is known to serve.",
@@ -138,16 +138,16 @@ func TestSummary(t *testing.T) {
 		"before the first node": {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				c.Nodes, c.Maps[0] = nil, wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "the map has no primary yet"}}
+				c.Nodes, c.Maps[0] = nil, wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "the map has no primary yet"}}
 			},
 			summary: "No node has joined yet.",
 		},
 		"a new monitor in place of a lost one": {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				c.Nodes, c.Maps[0] = nil, wire.MapView{Name: "default", Failover: wire.FailoverView{Reason: "app1 is foreign"}}
+				c.Nodes, c.Maps[0] = nil, wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "app1 is foreign"}}
 				data := []protocol.MapReport{{Epoch: 3}}
-				c.Refused = []wire.Witness{
+				c.Rejected = []wire.NodeEvidence{
 					{Name: "app1", Cluster: "lost", Maps: data, Why: "app1 is foreign"},
 					{Name: "app2", Cluster: "lost", Maps: data, Why: "app2 is foreign"},
 					{Name: "app3", Why: "app3 is too old"},
@@ -159,7 +159,7 @@ func TestSummary(t *testing.T) {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Maps[0].Epoch = 1
-				c.Refused = []wire.Witness{{Name: "app9", Cluster: "other", Maps: []protocol.MapReport{{Epoch: 3}}, Why: "app9 is foreign"}}
+				c.Rejected = []wire.NodeEvidence{{Name: "app9", Cluster: "other", Maps: []protocol.MapReport{{Epoch: 3}}, Why: "app9 is foreign"}}
 			},
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
@@ -184,7 +184,7 @@ func TestSummary(t *testing.T) {
 		"a node and one monitor of three on one machine": {
 			maps: 1, health: webui.Healthy,
 			change: func(c *wire.Cluster) {
-				c.Monitors = []wire.MonitorView{
+				c.Monitors = []wire.MonitorStatus{
 					{Name: "m1", Address: "10.0.0.1:8080", Reachable: true}, {Name: "m2", Address: "10.0.0.2:8080", Reachable: true}, {Name: "m3", Address: "10.0.0.3:8080", Reachable: true},
 				}
 				c.Nodes[0].Address, c.Nodes[1].Address = "10.0.0.1:8081", "10.0.0.2:8081"
@@ -194,7 +194,7 @@ func TestSummary(t *testing.T) {
 		"a node and two monitors of three on one machine": {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
-				c.Monitors = []wire.MonitorView{
+				c.Monitors = []wire.MonitorStatus{
 					{Name: "m1", Address: "[fd00::1]:8080", Reachable: true}, {Name: "m2", Address: "[fd00::2]:8080", Reachable: true}, {Name: "m3", Address: "[fd00::1]:8083", Reachable: true},
 				}
 				c.Nodes[0].Address, c.Nodes[1].Address = "[fd00::1]:8081", "[fd00::2]:8081"
@@ -211,15 +211,15 @@ func TestSummary(t *testing.T) {
 		"a standby that does not catch up": {
 			maps: 3, health: webui.Warning,
 			change: func(c *wire.Cluster) {
-				c.Nodes[1].Maps = []wire.NodeMapView{{Name: "default"}, {Name: "map1", Trouble: "the disk is full"}}
-				c.Nodes[0].Maps = []wire.NodeMapView{{Name: "map1", Trouble: "one reason"}, {Name: "map2", Trouble: "another"}}
+				c.Nodes[1].Maps = []wire.NodeMapStatus{{Name: "default"}, {Name: "map1", Fault: "the disk is full"}}
+				c.Nodes[0].Maps = []wire.NodeMapStatus{{Name: "map1", Fault: "one reason"}, {Name: "map2", Fault: "another"}}
 			},
 			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
 		},
 		"a spare that keeps a copy": {
 			maps: 3, health: webui.Warning,
 			change: func(c *wire.Cluster) {
-				c.Nodes[0].Maps = []wire.NodeMapView{{Name: "default"}, {Name: "map1", State: protocol.StateSpare}}
+				c.Nodes[0].Maps = []wire.NodeMapStatus{{Name: "default"}, {Name: "map1", State: protocol.StateSpare}}
 			},
 			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
 		},
@@ -229,8 +229,8 @@ func TestSummary(t *testing.T) {
 				c.Settings.Paused = true
 				c.Nodes[1].Disk.Full, c.Nodes[1].Maintenance = true, true
 				c.Nodes[0].Sees = map[string]string{"app2": wire.SeesDown}
-				c.Monitors = append(c.Monitors, wire.MonitorView{Name: "m2"})
-				c.Refused = []wire.Witness{{Name: "app9", Why: "app9 belongs to another cluster"}}
+				c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"})
+				c.Rejected = []wire.NodeEvidence{{Name: "app9", Why: "app9 belongs to another cluster"}}
 				c.Nodes[1].Monitors = 3
 			},
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
@@ -241,7 +241,7 @@ func TestSummary(t *testing.T) {
 			if test.change != nil {
 				test.change(&c)
 			}
-			v := NewView("m1", c, AllRights())
+			v := NewStatus("m1", c, AllPermissions())
 			require.Equal(t, test.summary, v.Summary)
 			require.Equal(t, test.health, v.Health)
 			require.Equal(t, test.health == webui.Healthy, len(v.Problems) == 0)
@@ -255,9 +255,9 @@ func TestSummary(t *testing.T) {
 func TestWhatAFailureWouldDo(t *testing.T) {
 	said := func(maps int, change func(c *wire.Cluster)) (all []string) {
 		c := healthy(maps)
-		c.Nodes = append(c.Nodes, wire.NodeView{Name: "app3", State: protocol.StateSpare})
+		c.Nodes = append(c.Nodes, wire.NodeStatus{Name: "app3", State: protocol.StateSpare})
 		change(&c)
-		for _, n := range NewView("m1", c, AllRights()).Nodes {
+		for _, n := range NewStatus("m1", c, AllPermissions()).Nodes {
 			all = append(all, n.IfFailed)
 		}
 		return all
@@ -268,7 +268,7 @@ func TestWhatAFailureWouldDo(t *testing.T) {
 	require.Equal(t, []string{
 		"Other nodes would take over 2 maps, and no acknowledged write would be lost. No node would take over map map2, and requests would wait: app2 is down: start it again.", standby, spare,
 	}, said(3, func(c *wire.Cluster) {
-		c.Maps[2].Failover = wire.FailoverView{Reason: "app2 is down: start it again"}
+		c.Maps[2].Failover = wire.FailoverStatus{Reason: "app2 is down: start it again"}
 	}))
 }
 
@@ -276,23 +276,23 @@ func TestWhatAFailureWouldDo(t *testing.T) {
 func TestAUserOfOneMapSeesNoOther(t *testing.T) {
 	c := healthy(3)
 	c.Settings.Paused = true
-	one := Rights{Map: func(id protocol.MapID) bool { return id == 1 }}
-	v := NewView("m1", c, one)
+	one := Permissions{Map: func(id protocol.MapID) bool { return id == 1 }}
+	v := NewStatus("m1", c, one)
 	require.Equal(t, "app1 serves map map1. If it failed now, app2 would take over, and no acknowledged write would be lost.", v.Summary)
 	require.Len(t, v.Maps, 1)
 	require.Empty(t, v.Nodes)
 	require.Empty(t, v.Monitors)
 	require.Empty(t, v.Problems)
-	require.False(t, v.MayOrder)
+	require.False(t, v.CanAdminister)
 	one.Map = func(protocol.MapID) bool { return false }
-	require.Equal(t, "There is no map that you may see.", NewView("m1", c, one).Summary)
+	require.Equal(t, "There is no map that you may see.", NewStatus("m1", c, one).Summary)
 }
 
 func TestNewView_ShowsUnwritablePrimaryToUserOfItsMap(t *testing.T) {
 	c := healthy(2)
 	c.Maps[1].Primary, c.Nodes[0].Disk.Full = "app2", true
 	viewFor := func(own protocol.MapID) webui.View {
-		return NewView("m1", c, Rights{Map: func(id protocol.MapID) bool { return id == own }})
+		return NewStatus("m1", c, Permissions{Map: func(id protocol.MapID) bool { return id == own }})
 	}
 	require.Equal(t, webui.Failure, viewFor(0).Health)
 	require.Empty(t, viewFor(1).Problems)

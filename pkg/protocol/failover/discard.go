@@ -39,12 +39,12 @@ func (f *facts) longerCopies(end protocol.Position, discard []string) (longer []
 		if w.isRegistered() && !w.isDead() {
 			longer = append(longer, w.report)
 		}
-		if c, ok := f.m.admission.Claim(name); ok && f.now.Sub(c.HeardAt) <= protocol.FollowerSilence {
+		if c, ok := f.m.admission.Claim(name); ok && f.now.Sub(c.HeardAt) <= protocol.AsyncStandbyTimeout {
 			longer = append(longer, c.Report)
 		}
 		waiting, _ := f.m.admission.Replacements(f.m.cluster(), name, f.now)
-		for _, newcomer := range waiting {
-			longer = append(longer, newcomer.Report)
+		for _, replacement := range waiting {
+			longer = append(longer, replacement.Report)
 		}
 	}
 	longer = slices.DeleteFunc(longer, func(r protocol.NodeReport) bool {
@@ -61,7 +61,7 @@ func (m *Monitor) describeProcess(report protocol.NodeReport) string {
 	switch {
 	case !m.nodes[report.Name].matches(report):
 		return "the unregistered " + report.Name + " at " + report.Address
-	case m.nodes[report.Name].isFollower():
+	case m.nodes[report.Name].isAsync():
 		return "the follower " + report.Name
 	}
 	return report.Name

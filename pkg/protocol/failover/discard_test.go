@@ -22,27 +22,27 @@ func withoutPrimary(t *testing.T, b, c protocol.Position) *fixture {
 	return f
 }
 
-func (f *fixture) refusesOverride(o Order, code problem.Code) string {
+func (f *fixture) rejectsOverride(o AdminRequest, code problem.Code) string {
 	f.t.Helper()
-	n, _, err := f.m.Override(o, true, f.now)
-	return f.refusesOrder(code)(n, err)
+	n, _, err := f.m.ForcedFailover(o, true, f.now)
+	return f.rejectsOrder(code)(n, err)
 }
 
 func inEpoch1(seq protocol.Seq) protocol.Position { return protocol.Position{Epoch: 1, Seq: seq} }
 
 func TestOverridePastARunningNodeThatHasMore(t *testing.T) {
-	toC := Order{To: "C", Reason: "burnt"}
+	toC := AdminRequest{To: "C", Reason: "burnt"}
 	withoutPrimary(t, inEpoch1(6), inEpoch1(7)).overrides(toC, true)
 	withoutPrimary(t, inEpoch1(7), inEpoch1(7)).overrides(toC, true)
 
 	f := withoutPrimary(t, inEpoch1(8), inEpoch1(7))
-	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "B runs, and has more of map default: "+
+	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "B runs, and has more of map default: "+
 		"its journal ends at 1.8, and that of C at 1.7. Use --to B; or, to lose those writes too, add --discard B")
 	toC.Discard = []string{"A"}
-	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "add --discard A,B")
+	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "add --discard A,B")
 	toC.Discard = []string{"B", "X"}
-	require.Contains(t, f.refusesOverride(toC, problem.NotFound), `no node is named "X"`)
-	require.Zero(t, f.reg.Maps[0].OverrideEpoch)
+	require.Contains(t, f.rejectsOverride(toC, problem.NotFound), `no node is named "X"`)
+	require.Zero(t, f.reg.Maps[0].ForcedEpoch)
 	toC.Discard = []string{"B"}
 	_, loss := f.overrides(toC, true)
 	require.Contains(t, loss, "B has more, up to 1.8, and will give it up")
@@ -52,7 +52,7 @@ func TestOverridePastANodeThatIsDown(t *testing.T) {
 	f := withoutPrimary(t, inEpoch1(12), protocol.Position{})
 	f.crashes("B")
 	f.passes(time.Second)
-	_, loss := f.overrides(Order{To: "C", Reason: "burnt"}, true)
+	_, loss := f.overrides(AdminRequest{To: "C", Reason: "burnt"}, true)
 	require.Contains(t, loss, "at least 12 records are lost")
 }
 
@@ -62,15 +62,15 @@ func TestOverridePastAnUnregisteredProcessThatHasMore(t *testing.T) {
 	old := *f.nodes["A"]
 	f.returnsEmpty("A", of("A2", 1))
 	f.passes(2 * time.Second)
-	toC := Order{To: "C", Reason: "burnt"}
-	_, _, err := f.m.Override(toC, false, f.now)
+	toC := AdminRequest{To: "C", Reason: "burnt"}
+	_, _, err := f.m.ForcedFailover(toC, false, f.now)
 	require.ErrorContains(t, err, "A (a replaced data directory) may still run on another machine")
 
-	old.Boot, old.Address = boot(2), "elsewhere:1"
+	old.Incarnation, old.Address = incarnation(2), "elsewhere:1"
 	require.Error(t, f.m.Heard(old, f.now))
 	f.carryOut()
-	require.Contains(t, f.refusesOverride(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 runs")
-	f.passes(protocol.FollowerSilence + 10*ms)
+	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 runs")
+	f.passes(protocol.AsyncStandbyTimeout + 10*ms)
 	f.overrides(toC, true)
 }
 
@@ -78,22 +78,22 @@ func TestOverridePastAnUnregisteredProcessThatHasMore(t *testing.T) {
 func TestOverridePastAClaimThatHasMore(t *testing.T) {
 	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
 	moved := *f.nodes["A"]
-	moved.Boot, moved.Address = boot(2), "elsewhere:1"
+	moved.Incarnation, moved.Address = incarnation(2), "elsewhere:1"
 	require.NoError(t, f.m.Heard(moved, f.now))
-	refusal := f.refusesOverride(Order{To: "C", Reason: "burnt"}, problem.WouldLoseData)
-	require.Contains(t, refusal, "the unregistered A at elsewhere:1 runs")
+	rejection := f.rejectsOverride(AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData)
+	require.Contains(t, rejection, "the unregistered A at elsewhere:1 runs")
 }
 
 func TestOverrideWaitsUntilAFollowerIsHeardOrDown(t *testing.T) {
 	reg := registrytest.Born(t, "A").Reg
-	follower := reg.Nodes["B"]
-	follower.Follower = true
-	reg.Nodes["B"] = follower
+	asyncStandby := reg.Nodes["B"]
+	asyncStandby.Async = true
+	reg.Nodes["B"] = asyncStandby
 	f := newFixture(t, reg)
-	f.refusing["A"], f.silent["B"] = true, true
+	f.rejecting["A"], f.silent["B"] = true, true
 	f.passes(2 * time.Second)
-	toC := Order{To: "C", Reason: "burnt"}
-	require.Contains(t, f.refusesOverride(toC, problem.StaleVersion), "B has not been heard yet")
-	f.passes(2 * protocol.FollowerSilence)
+	toC := AdminRequest{To: "C", Reason: "burnt"}
+	require.Contains(t, f.rejectsOverride(toC, problem.StaleVersion), "B has not been heard yet")
+	f.passes(2 * protocol.AsyncStandbyTimeout)
 	f.overrides(toC, true)
 }

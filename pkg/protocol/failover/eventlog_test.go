@@ -71,8 +71,8 @@ func TestEventlog_DecodesForcedFailover(t *testing.T) {
 	f.crashes("A")
 	f.crashes("B")
 	f.passes(time.Second)
-	f.overrides(Order{To: "C", Reason: misleadingReason}, true)
-	lost, possible := eventlog.Loss(f.firstEvent(registry.KindOverride))
+	f.overrides(AdminRequest{To: "C", Reason: misleadingReason}, true)
+	lost, possible := eventlog.Loss(f.firstEvent(registry.KindForcedFailover))
 	require.True(t, possible)
 	require.EqualValues(t, 3, lost)
 }

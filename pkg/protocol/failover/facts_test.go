@@ -21,7 +21,7 @@ func (f *fixture) asks(t time.Duration) {
 	f.t.Helper()
 	for range t / time.Second {
 		for _, name := range sortedKeys(f.nodes) {
-			f.m.Reached(name, !slices.Contains(f.closed, name) && !f.silent[name] && !f.refusing[name], f.now)
+			f.m.Reached(name, !slices.Contains(f.closed, name) && !f.silent[name] && !f.rejecting[name], f.now)
 			f.carryOut()
 			f.nodes[name].Closed = nil
 			if f.now.Sub(f.closedAt) >= protocol.ClosedAfter*time.Second {
@@ -43,7 +43,7 @@ func TestClosedPrimaryGivesWay(t *testing.T) {
 	f.asks(3 * time.Second)
 	p := f.promotes("B", "primary-closed")
 	require.Empty(t, p.Down, "it is up, and will follow")
-	require.Empty(t, f.seals, "a seal needs a new connection")
+	require.Empty(t, f.quiesces, "a seal needs a new connection")
 	f.forget()
 
 	f.closes("B")
@@ -66,8 +66,8 @@ func TestOneWitnessIsNotEnoughForAClosedPrimary(t *testing.T) {
 	f.asksWell(10)
 	require.Empty(t, f.promotions(), "only the other node does not reach it")
 	for range 10 {
-		for _, answered := range []bool{false, false, true} {
-			f.m.Reached("A", answered, f.now)
+		for _, responded := range []bool{false, false, true} {
+			f.m.Reached("A", responded, f.now)
 			f.passes(time.Second)
 		}
 	}
@@ -105,7 +105,7 @@ func TestClosedStandbyIsNotPromoted(t *testing.T) {
 	f.crashes("A")
 	f.asks(time.Second)
 	require.Empty(t, f.promotions())
-	f.refusesBecause("B sends heartbeats, but answers no new connections at B:1", "firewall")
+	f.rejectsBecause("B sends heartbeats, but answers no new connections at B:1", "firewall")
 	f.closes()
 	f.asks(time.Second)
 	f.promotes("B", "primary-down")

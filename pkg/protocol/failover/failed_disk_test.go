@@ -15,11 +15,11 @@ func TestAStandbyWithAFailedDiskIsNotPromoted(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
 	f.nodes["B"].Disk.Failed = readOnly
 	f.passes(time.Second)
-	require.Empty(t, f.m.Prospect(0, f.now).Candidate)
+	require.Empty(t, f.m.Prediction(0, f.now).Candidate)
 	f.crashes("A")
 	f.passes(time.Second)
 	require.Empty(t, f.promotions())
-	f.refusesBecause("B has a failed disk", readOnly)
+	f.rejectsBecause("B has a failed disk", readOnly)
 	f.nodes["B"].Disk.Failed = ""
 	f.passes(200 * ms)
 	f.promotes("B", "primary-down")
@@ -61,7 +61,7 @@ func TestAFullDiskDoesNotRelieveAFailedOne(t *testing.T) {
 }
 
 func TestStandbysTestTheirDisksWhenThePrimaryIsInTrouble(t *testing.T) {
-	for name, trouble := range map[string]func(f *fixture){
+	for name, fault := range map[string]func(f *fixture){
 		"crashed": func(f *fixture) { f.crashes("A") },
 		"failed":  func(f *fixture) { f.nodes["A"].Disk.Failed = readOnly },
 		"full":    func(f *fixture) { f.nodes["A"].Disk.Full = true },
@@ -73,7 +73,7 @@ func TestStandbysTestTheirDisksWhenThePrimaryIsInTrouble(t *testing.T) {
 		f.passes(time.Second)
 		require.Empty(t, f.diskTests, name)
 		f.keep = true // A stays the primary.
-		trouble(f)
+		fault(f)
 		f.passes(time.Second)
 		require.Equal(t, []string{"B", "C"}, f.diskTests, name)
 	}

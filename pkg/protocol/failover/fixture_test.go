@@ -21,14 +21,14 @@ type fixture struct {
 	now time.Time
 	// nodes has the report of each node. Silent nodes do not respond. Refusing ones
 	// have no process that listens.
-	nodes            map[string]*protocol.NodeReport
-	silent, refusing map[string]bool
-	mute             map[string]bool      // nodes that answer probes, but send no heartbeats
-	elsewhere        *protocol.NodeReport // another process that reports under a node's name
-	refusingAt       string               // an address that a node has left
-	keep             bool                 // proposals wait in proposed
-	closed           []string             // nodes that answer no new connections, since closedAt
-	closedAt         time.Time
+	nodes             map[string]*protocol.NodeReport
+	silent, rejecting map[string]bool
+	mute              map[string]bool      // nodes that answer probes, but send no heartbeats
+	elsewhere         *protocol.NodeReport // another process that reports under a node's name
+	rejectingAt       string               // an address that a node has left
+	keep              bool                 // proposals wait in proposed
+	closed            []string             // nodes that answer no new connections, since closedAt
+	closedAt          time.Time
 
 	probed   []probed
 	probes   []Effect    // unanswered ones to silent nodes
@@ -36,7 +36,7 @@ type fixture struct {
 	proposed []registry.Command
 	logs     []Effect
 	finished []Failover
-	seals    []Effect
+	quiesces []Effect
 	ended    []Effect // finished orders
 	asked    []string // nodes about which the other monitors were asked
 	yields   []Effect
@@ -62,11 +62,11 @@ func at(t *testing.T, reg registry.Registry) *fixture {
 
 func newFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
-	f := &fixture{t: t, reg: reg, now: wall, nodes: map[string]*protocol.NodeReport{}, silent: map[string]bool{}, refusing: map[string]bool{}, mute: map[string]bool{}, rules: map[string]bool{}}
+	f := &fixture{t: t, reg: reg, now: wall, nodes: map[string]*protocol.NodeReport{}, silent: map[string]bool{}, rejecting: map[string]bool{}, mute: map[string]bool{}, rules: map[string]bool{}}
 	for _, n := range reg.Nodes {
 		r := reg.Maps[0]
 		f.nodes[n.Name] = &protocol.NodeReport{
-			Cluster: reg.Cluster, Name: n.Name, UUID: n.UUID, Boot: n.Boot, Address: n.Address, Priority: n.Priority,
+			Cluster: reg.Cluster, Name: n.Name, UUID: n.UUID, Incarnation: n.Incarnation, Address: n.Address, Priority: n.Priority,
 			Maps: []protocol.MapReport{{Epoch: r.Epoch, Position: protocol.Position{Epoch: r.Epoch, Seq: 10}, Serving: r.Primary.UUID == n.UUID}},
 		}
 	}
@@ -77,7 +77,7 @@ func newFixture(t *testing.T, reg registry.Registry) *fixture {
 }
 
 func (f *fixture) forget() {
-	f.probed, f.proposed, f.logs, f.finished, f.seals, f.ended = nil, nil, nil, nil, nil, nil
+	f.probed, f.proposed, f.logs, f.finished, f.quiesces, f.ended = nil, nil, nil, nil, nil, nil
 	f.asked, f.yields = nil, nil
 }
 
@@ -91,7 +91,7 @@ func (f *fixture) carryOut() {
 			switch e.Kind {
 			case EffectProbe:
 				f.probed = append(f.probed, probed{e.Node, f.now})
-				f.answer(e)
+				f.respond(e)
 			case EffectPropose:
 				f.proposed = append(f.proposed, e.Command)
 				if !f.keep {
@@ -99,12 +99,12 @@ func (f *fixture) carryOut() {
 				}
 			case EffectLog:
 				f.logs = append(f.logs, e)
-			case EffectAnswered: // the history has it too
+			case EffectResponded: // the history has it too
 			case EffectFailover:
 				f.finished = append(f.finished, e.Report)
-			case EffectSeal:
-				f.seals = append(f.seals, e)
-			case EffectOrderDone:
+			case EffectQuiesce:
+				f.quiesces = append(f.quiesces, e)
+			case EffectRequestDone:
 				f.ended = append(f.ended, e)
 			case EffectAskPeers:
 				f.asked = append(f.asked, e.Node)
@@ -119,7 +119,7 @@ func (f *fixture) carryOut() {
 			}
 		}
 	}
-	p := f.m.Prospect(0, f.now)
+	p := f.m.Prediction(0, f.now)
 	require.NotEqual(f.t, p.Candidate == "", p.Reason == "", "a prospect is a candidate or a reason: %+v", p)
 	f.rules[p.Rule] = true
 }
@@ -135,16 +135,16 @@ func (f *fixture) applies(c registry.Command) error {
 	return err
 }
 
-func (f *fixture) answer(e Effect) {
+func (f *fixture) respond(e Effect) {
 	switch {
 	case f.elsewhere != nil && e.Address == f.elsewhere.Address:
-		f.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *f.elsewhere, f.now)
-	case f.refusing[e.Node] || e.Address == f.refusingAt:
+		f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.elsewhere, f.now)
+	case f.rejecting[e.Node] || e.Address == f.rejectingAt:
 		f.m.ProbeDone(e.Node, e.Probe, ProbeRefused, protocol.NodeReport{}, f.now)
 	case f.silent[e.Node] || f.nodes[e.Node] == nil:
 		f.probes, f.sent = append(f.probes, e), append(f.sent, f.now)
 	default:
-		f.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *f.nodes[e.Node], f.now)
+		f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.nodes[e.Node], f.now)
 	}
 }
 
@@ -175,7 +175,7 @@ func (f *fixture) passes(t time.Duration) {
 // beats sends a node's heartbeat, unless the node is silent.
 func (f *fixture) beats(name string) {
 	f.t.Helper()
-	if !f.silent[name] && !f.refusing[name] && !f.mute[name] {
+	if !f.silent[name] && !f.rejecting[name] && !f.mute[name] {
 		_ = f.m.Heard(*f.nodes[name], f.now) // a refusal shows in later effects
 		f.carryOut()
 	}
@@ -184,23 +184,23 @@ func (f *fixture) beats(name string) {
 // crashes closes a node's connection. From then on its address refuses connections.
 func (f *fixture) crashes(name string) {
 	f.t.Helper()
-	f.refusing[name] = true
-	f.m.ConnClosed(name, f.nodes[name].Boot, f.now)
+	f.rejecting[name] = true
+	f.m.ConnClosed(name, f.nodes[name].Incarnation, f.now)
 	f.carryOut()
 }
 
 // returns starts a node again with another boot or directory.
-func (f *fixture) returns(name string, as protocol.ReplicaBoot) {
+func (f *fixture) returns(name string, as protocol.ReplicaIncarnation) {
 	n := f.nodes[name]
 	if n.UUID != as.UUID {
 		n.Maps = nil
 	}
-	n.UUID, n.Boot = as.UUID, as.Boot
+	n.UUID, n.Incarnation = as.UUID, as.Incarnation
 	for i := range n.Maps {
 		n.Maps[i].Serving = false
 	}
 	delete(f.silent, name)
-	delete(f.refusing, name)
+	delete(f.rejecting, name)
 }
 
 func (f *fixture) down(name string) bool {
@@ -261,10 +261,12 @@ const ms = time.Millisecond
 
 var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// boot returns the n-th boot of a test's nodes.
-func boot(n uint64) protocol.Boot { return protocol.Boot{Count: n, Nonce: fmt.Sprintf("n%d", n)} }
+// incarnation returns the n-th boot of a test's nodes.
+func incarnation(n uint64) protocol.Incarnation {
+	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
+}
 
 // of returns the n-th boot of a replica.
-func of(u protocol.UUID, n uint64) protocol.ReplicaBoot {
-	return protocol.ReplicaBoot{UUID: u, Boot: boot(n)}
+func of(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
+	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }

@@ -15,22 +15,22 @@ func TestAFollowerCountsAsRunningInAnAdoption(t *testing.T) {
 	f.nodes["B"].Maps[0].Position.Seq++
 	f.startsToFollow("B")
 	f.silent["B"] = true
-	isRunning := func(after time.Duration) bool { return f.m.Witnesses(f.now.Add(after))[1].Running }
-	require.True(t, isRunning(protocol.FollowerSilence-1))
-	require.True(t, isRunning(protocol.FollowerSilence))
-	require.False(t, isRunning(protocol.FollowerSilence+1))
+	isRunning := func(after time.Duration) bool { return f.m.Evidence(f.now.Add(after))[1].Running }
+	require.True(t, isRunning(protocol.AsyncStandbyTimeout-1))
+	require.True(t, isRunning(protocol.AsyncStandbyTimeout))
+	require.False(t, isRunning(protocol.AsyncStandbyTimeout+1))
 
-	f.passes(protocol.FollowerSilence)
-	adopt := f.adopts(AdoptOrder{Reason: "disk lost"})
-	require.Empty(t, adopt.Loss)
-	require.Equal(t, protocol.UUID("B"), adopt.Maps[0].Primary.UUID, "it has the longest journal")
+	f.passes(protocol.AsyncStandbyTimeout)
+	rebuild := f.rebuilds(RebuildRequest{Reason: "disk lost"})
+	require.Empty(t, rebuild.Loss)
+	require.Equal(t, protocol.UUID("B"), rebuild.Maps[0].Primary.UUID, "it has the longest journal")
 }
 
 func TestAFollowerThatReportsRarelyIsNotProbed(t *testing.T) {
-	f := withFollower(t)
+	f := withAsyncStandby(t)
 	for range 3 {
 		f.mute["F"] = true
-		f.passes(protocol.FollowerSilence - 100*ms)
+		f.passes(protocol.AsyncStandbyTimeout - 100*ms)
 		f.mute["F"] = false
 		f.passes(100 * ms)
 	}

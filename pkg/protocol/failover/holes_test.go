@@ -19,7 +19,7 @@ func TestHoleMonitorSetByName(t *testing.T) {
 	f.crashes("A")
 	f.passes(time.Second)
 	require.Empty(t, f.promotions())
-	require.Contains(t, f.m.Prospect(0, f.now).Reason, "B (a replaced data directory)")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B (a replaced data directory)")
 }
 
 // The same, as the monitor sees it.
@@ -39,7 +39,7 @@ func TestHoleLostRegistry(t *testing.T) {
 	f := newFixture(t, c.Reg)
 	for _, cluster := range []string{"", "c-1", "c-2"} {
 		err := f.m.Heard(protocol.NodeReport{
-			Cluster: cluster, Name: "C", UUID: "C", Boot: boot(9), Address: "C:1",
+			Cluster: cluster, Name: "C", UUID: "C", Incarnation: incarnation(9), Address: "C:1",
 			Maps: []protocol.MapReport{{Epoch: 5, Position: protocol.Position{Epoch: 4, Seq: 7}}},
 		}, f.now)
 		require.Error(t, err)
@@ -55,7 +55,7 @@ func TestHoleLostRegistry(t *testing.T) {
 	f.crashes("A")
 	f.passes(time.Second)
 	require.Empty(t, f.promotions())
-	require.Contains(t, f.m.Prospect(0, f.now).Reason, "B knows epoch 3")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B knows epoch 3")
 }
 
 // The monitor hears B, and not A. It decides on the configuration that it knows.

@@ -42,7 +42,7 @@ func (m *Monitor) runHousekeeping(now time.Time) {
 // addHousekeepingDeadlines adds the times at which runHousekeeping may have something to do.
 func (m *Monitor) addHousekeepingDeadlines(d *deadlines) {
 	cfg := &m.cfg
-	d.addAfter(m.housekeeping.stampedAt, cfg.StampInterval)
+	d.addAfter(m.housekeeping.stampedAt, cfg.GenerationInterval)
 	d.addAfter(m.housekeeping.storeProposedAt, cfg.ProposalTimeout)
 	d.addAfter(m.housekeeping.dropProposedAt, cfg.ProposalTimeout)
 	d.addAfter(m.housekeeping.usersProposedAt, cfg.ProposalTimeout)
@@ -54,15 +54,15 @@ func (m *Monitor) addHousekeepingDeadlines(d *deadlines) {
 
 // notePositions notes the committed positions that a node reports, and how the journals of its primaries grow.
 func (m *Monitor) notePositions(report protocol.NodeReport, now time.Time) {
-	boot := protocol.ReplicaBoot{UUID: report.UUID, Boot: report.Boot}
+	incarnation := protocol.ReplicaIncarnation{UUID: report.UUID, Incarnation: report.Incarnation}
 	for _, replica := range report.Maps {
 		config, ok := m.reg.Maps[replica.Map]
 		if !ok {
 			continue // The map was dropped, or the registry has lost it.
 		}
 		watched := m.watchMap(replica.Map)
-		if config.Primary == boot && replica.Serving && replica.Epoch == config.Epoch {
-			watched.growth.add(boot, replica, now)
+		if config.Primary == incarnation && replica.Serving && replica.Epoch == config.Epoch {
+			watched.growth.add(incarnation, replica, now)
 		}
 		if replica.Commit.Compare(watched.committed) > 0 {
 			watched.committed = replica.Commit
@@ -85,26 +85,26 @@ func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 }
 
 // storeCommitted proposes to store the committed positions, together with a new stamp. It does so when this monitor
-// begins to lead, when a node stops or is down, and otherwise once per StampInterval.
+// begins to lead, when a node stops or is down, and otherwise once per GenerationInterval.
 //
 // With the positions, even a monitor that has just started can detect that a node has returned with an older copy of
 // its data. The stamps detect an old copy of the registry. See ../DESIGN.md, sections 6 and 7.
 func (m *Monitor) storeCommitted(now time.Time) {
-	needsStamp := m.reg.Stamps.Newest().ID != m.stampID() || now.Sub(m.housekeeping.stampedAt) >= m.cfg.StampInterval
-	needsStamp = needsStamp || m.hasLevelWaitReset()
-	if (!needsStamp && !m.housekeeping.storeWanted) || now.Sub(m.housekeeping.storeProposedAt) < m.cfg.ProposalTimeout {
+	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() || now.Sub(m.housekeeping.stampedAt) >= m.cfg.GenerationInterval
+	needsGeneration = needsGeneration || m.hasLevelWaitReset()
+	if (!needsGeneration && !m.housekeeping.storeWanted) || now.Sub(m.housekeeping.storeProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
 	committed := m.highestCommitted()
 	if maps.Equal(committed, m.reg.Committed) {
 		m.housekeeping.storeWanted = false // Only now, so that a lost command is repeated.
-		if !needsStamp {
+		if !needsGeneration {
 			return
 		}
 	}
 	m.housekeeping.storeProposedAt = now
 	committed = m.reg.WithWaitedForLevel(committed, m.level.waited)
-	m.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: m.stampID()}})
+	m.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Generation: m.generationID()}})
 }
 
 // forgetRemoved proposes to delete the entries of removed nodes that are down and in no map.
@@ -115,7 +115,7 @@ func (m *Monitor) forgetRemoved(now time.Time) {
 			continue
 		}
 		w.forgetProposedAt = now
-		m.propose(w.name, registry.Command{Forget: &registry.Forget{Node: w.name, UUID: w.entry.UUID, Boot: w.entry.Boot}})
+		m.propose(w.name, registry.Command{Forget: &registry.Forget{Node: w.name, UUID: w.entry.UUID, Incarnation: w.entry.Incarnation}})
 	}
 }
 
@@ -125,15 +125,15 @@ func (m *Monitor) compareUsers(now time.Time) {
 	if now.Sub(m.housekeeping.usersProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
-	newest, from := m.reg.Users, ""
+	latest, from := m.reg.Users, ""
 	for _, w := range m.registered {
-		if w.report.Users != nil && w.report.Users.Version > newest.Version {
-			newest, from = *w.report.Users, w.name
+		if w.report.Users != nil && w.report.Users.Version > latest.Version {
+			latest, from = *w.report.Users, w.name
 		}
 	}
 	if from != "" {
 		m.housekeeping.usersProposedAt = now
-		m.propose(from, registry.Command{TakeUsers: &newest})
+		m.propose(from, registry.Command{TakeUsers: &latest})
 	}
 }
 

@@ -23,7 +23,7 @@ func stamped(t *testing.T, reg registry.Registry, id string) *fixture {
 // restarts starts the monitor again, with the present registry.
 func (f *fixture) restarts(id string) {
 	cfg := DefaultConfig()
-	cfg.Stamp = id
+	cfg.Generation = id
 	f.m = New(cfg, f.reg, f.now)
 	f.m.SetLeader(true, f.now)
 	f.carryOut()
@@ -32,28 +32,28 @@ func (f *fixture) restarts(id string) {
 // learns makes a node take the registry's state, as the answer to a heartbeat does.
 func (f *fixture) learns(names ...string) {
 	for _, name := range names {
-		f.nodes[name].Stamp = f.reg.Stamps.StampToStore(f.nodes[name].Stamp)
+		f.nodes[name].Generation = f.reg.Generations.GenerationToStore(f.nodes[name].Generation)
 	}
 }
 
 func TestALeaderStampsTheRegistry(t *testing.T) {
 	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
-	require.Equal(t, protocol.Stamp{ID: "m1", Count: 1}, f.reg.Stamps.Newest(), "at once")
+	require.Equal(t, protocol.Generation{ID: "m1", Count: 1}, f.reg.Generations.Latest(), "at once")
 	f.passes(time.Minute - 10*ms)
-	require.Equal(t, protocol.Stamp{ID: "m1", Count: 1}, f.reg.Stamps.Newest())
+	require.Equal(t, protocol.Generation{ID: "m1", Count: 1}, f.reg.Generations.Latest())
 	f.passes(20 * ms)
-	require.Equal(t, protocol.Stamp{ID: "m1", Count: 2}, f.reg.Stamps.Newest(), "also if nothing else has happened")
+	require.Equal(t, protocol.Generation{ID: "m1", Count: 2}, f.reg.Generations.Latest(), "also if nothing else has happened")
 	f.keep = true // the command is lost
 	f.passes(time.Minute)
 	f.keep = false
 	f.passes(time.Second)
-	require.Equal(t, protocol.Stamp{ID: "m1", Count: 3}, f.reg.Stamps.Newest(), "it is proposed again")
+	require.Equal(t, protocol.Generation{ID: "m1", Count: 3}, f.reg.Generations.Latest(), "it is proposed again")
 	f.restarts("m1b")
-	require.Equal(t, protocol.Stamp{ID: "m1b", Count: 4}, f.reg.Stamps.Newest())
+	require.Equal(t, protocol.Generation{ID: "m1b", Count: 4}, f.reg.Generations.Latest())
 
-	follower := New(DefaultConfig(), f.reg, f.now)
-	follower.Tick(f.now.Add(2 * time.Minute))
-	for _, e := range follower.Effects() {
+	asyncStandby := New(DefaultConfig(), f.reg, f.now)
+	asyncStandby.Tick(f.now.Add(2 * time.Minute))
+	for _, e := range asyncStandby.Effects() {
 		require.NotEqual(t, EffectPropose, e.Kind)
 	}
 }
@@ -68,7 +68,7 @@ func fromAnOldCopy(t *testing.T) *fixture {
 	f.passes(time.Minute)
 	f.learns("A", "B")
 	f.reg = copied
-	f.refusing["A"] = true
+	f.rejecting["A"] = true
 	f.returns("B", of("B", 2))
 	f.restarts("m2")
 	f.forget()
@@ -81,13 +81,13 @@ func TestAnOldCopyOfTheRegistryPromotesNothing(t *testing.T) {
 		f.passes(time.Minute)
 		f.learns("B")
 	}
-	require.Equal(t, "m1", f.nodes["B"].Stamp.ID)
+	require.Equal(t, "m1", f.nodes["B"].Generation.ID)
 	require.Empty(t, f.promotions())
 	require.Equal(t, protocol.Epoch(1), f.reg.Maps[0].Epoch)
 	require.True(t, f.rules["registry-behind"])
-	f.refusesBecause("B has followed a newer registry")
-	f.refusesBecause("understudy cluster recover")
-	_, err := f.m.FailOver(Order{To: "B", Reason: "r"}, f.now)
+	f.rejectsBecause("B has followed a newer registry")
+	f.rejectsBecause("understudy cluster recover")
+	_, err := f.m.FailOver(AdminRequest{To: "B", Reason: "r"}, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 }
 
@@ -96,7 +96,7 @@ func TestAFreshCopyOfTheRegistryIsUsed(t *testing.T) {
 	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
 	f.passes(time.Second)
 	f.learns("A", "B")
-	f.refusing["A"] = true
+	f.rejecting["A"] = true
 	f.returns("B", of("B", 2))
 	f.restarts("m2")
 	f.passes(2 * time.Second)
@@ -112,37 +112,37 @@ func TestAnOldCopyIsAdoptedByItsStamps(t *testing.T) {
 		n.Maps = []protocol.MapReport{{Epoch: 1, Version: f.reg.Maps[0].Version, Position: protocol.Position{Epoch: 1, Seq: 10}}}
 	}
 	f.passes(2 * time.Second)
-	f.refusesAdoption(AdoptOrder{Reason: "r"}, problem.WouldLoseData, "A, which B knows, has not been heard")
+	f.rejectsRebuild(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "A, which B knows, has not been heard")
 	f.returns("A", of("A", 2))
 	f.nodes["A"].Maps[0].Position.Seq = 70
 	f.passes(2 * time.Second)
 	require.Empty(t, f.promotions())
-	f.refusesAdoption(AdoptOrder{Reason: "r"}, problem.WouldLoseData, "A may know the other nodes only from this old copy of the registry")
+	f.rejectsRebuild(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "A may know the other nodes only from this old copy of the registry")
 
-	c, err := f.m.Adopt(AdoptOrder{Reason: "r", Force: true}, f.now)
+	c, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
-	require.NoError(t, f.applies(registry.Command{Adopt: c}))
+	require.NoError(t, f.applies(registry.Command{Rebuild: c}))
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)
-	require.True(t, f.reg.Stamps.Knows(f.nodes["A"].Stamp))
-	require.True(t, f.reg.Stamps.Knows(protocol.Stamp{ID: "m1", Count: 1_000_000}), "of a node that was not heard")
+	require.True(t, f.reg.Generations.Knows(f.nodes["A"].Generation))
+	require.True(t, f.reg.Generations.Knows(protocol.Generation{ID: "m1", Count: 1_000_000}), "of a node that was not heard")
 	f.follow()
 	f.passes(time.Second)
 	f.learns("A", "B")
-	require.Equal(t, f.reg.Stamps.Newest(), f.nodes["A"].Stamp)
-	f.refusesAdoption(AdoptOrder{Reason: "r", Force: true}, problem.StaleVersion, "the registry is well")
+	require.Equal(t, f.reg.Generations.Latest(), f.nodes["A"].Generation)
+	f.rejectsRebuild(RebuildRequest{Reason: "r", Force: true}, problem.StaleVersion, "the registry is well")
 }
 
 // A primary that serves has not restarted, so it knows all others.
 func TestAPrimaryThatServesIsAdoptedWithItsOldCopy(t *testing.T) {
 	f := fromAnOldCopy(t)
-	delete(f.refusing, "A")
+	delete(f.rejecting, "A")
 	for name, n := range f.nodes {
 		n.Knows = knowing(name, "A", "B", "C")
 		n.Maps = []protocol.MapReport{{Epoch: 1, Version: f.reg.Maps[0].Version, Position: protocol.Position{Epoch: 1, Seq: 70}, Serving: name == "A"}}
 	}
 	f.passes(2 * time.Second)
 	require.True(t, f.rules["registry-behind"])
-	require.Empty(t, f.adopts(AdoptOrder{Reason: "restored"}).Loss)
+	require.Empty(t, f.rebuilds(RebuildRequest{Reason: "restored"}).Loss)
 }
 
 // A node that joined after the copy was made is refused. Its stamp counts all the same.
@@ -151,20 +151,20 @@ func TestAnOldCopyIsShownByARefusedNode(t *testing.T) {
 	f.passes(time.Second)
 	f.learns("A", "B")
 	f.nodes["D"] = &protocol.NodeReport{
-		Cluster: "c-1", Name: "D", UUID: "D", Boot: boot(1), Address: "D:1", Stamp: protocol.Stamp{ID: "m1", Count: 9},
+		Cluster: "c-1", Name: "D", UUID: "D", Incarnation: incarnation(1), Address: "D:1", Generation: protocol.Generation{ID: "m1", Count: 9},
 		Maps: []protocol.MapReport{{Epoch: 1, Position: protocol.Position{Epoch: 1, Seq: 70}, Serving: true}},
 	}
 	f.passes(time.Second)
 	f.crashes("A")
 	f.passes(2 * time.Second)
 	require.Empty(t, f.promotions())
-	f.refusesBecause("D has followed a newer registry")
+	f.rejectsBecause("D has followed a newer registry")
 }
 
 func TestAnImpossibleStampIsRefused(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
 	n := *f.nodes["A"]
-	n.Stamp = protocol.Stamp{ID: "m1", Count: 1 << 60}
+	n.Generation = protocol.Generation{ID: "m1", Count: 1 << 60}
 	require.Equal(t, problem.BadRequest, problem.CodeOf(f.m.Heard(n, f.now)))
 }
 

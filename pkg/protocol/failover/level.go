@@ -15,27 +15,27 @@ import (
 // The wait must never be too short. A stored date would make it so if a clock is set forward, or if the next leader's
 // clock is ahead. So the leader adds up the time in which it runs, and stores the sum with each stamp: see
 // Registry.WaitedForLevel. The next leader goes on from the stored sum. A restart thus loses up to one
-// StampInterval, and gains nothing.
+// GenerationInterval, and gains nothing.
 //
 // The sum returns to 0 when an older program is seen. It stands still while a monitor does not answer, because that
 // monitor's program is not known. See "Feature levels" in ../DESIGN.md.
 type levelWait struct {
 	// See SetMonitorLevel.
-	monitors  protocol.Level
-	allAnswer bool
+	monitors   protocol.FeatureLevel
+	allRespond bool
 
-	waited   time.Duration  // the sum; only the leader's is up to date
-	at       protocol.Level // the cluster's level during that time
-	adopted  protocol.Epoch // the registry's last adoption; after another one, an unused registry is not a new cluster
-	counting bool           // the sum grows
-	raisedAt time.Time      // when EffectRaiseLevel was last emitted
+	waited   time.Duration         // the sum; only the leader's is up to date
+	at       protocol.FeatureLevel // the cluster's level during that time
+	rebuilt  protocol.Epoch        // the registry's last adoption; after another one, an unused registry is not a new cluster
+	counting bool                  // the sum grows
+	raisedAt time.Time             // when EffectRaiseLevel was last emitted
 }
 
 // SetMonitorLevel sets the highest feature level that all answering monitors know, and whether all monitors answer.
 // The caller must call it before this monitor leads.
-func (m *Monitor) SetMonitorLevel(level protocol.Level, allAnswer bool) {
-	if l := &m.level; level != l.monitors || allAnswer != l.allAnswer {
-		l.monitors, l.allAnswer = level, allAnswer
+func (m *Monitor) SetMonitorLevel(level protocol.FeatureLevel, allResponse bool) {
+	if l := &m.level; level != l.monitors || allResponse != l.allRespond {
+		l.monitors, l.allRespond = level, allResponse
 		m.tickDue = true
 	}
 }
@@ -43,7 +43,7 @@ func (m *Monitor) SetMonitorLevel(level protocol.Level, allAnswer bool) {
 // LevelDelay returns how much longer all monitors and nodes must know a higher feature level until it rises by itself.
 // It returns 0 if they know none, or if the cluster does not wait.
 func (m *Monitor) LevelDelay() time.Duration {
-	if m.reg.NextLevel(m.level.monitors) == m.reg.Level || m.UsedLevel() > m.reg.Level {
+	if m.reg.NextLevel(m.level.monitors) == m.reg.FeatureLevel || m.UsedLevel() > m.reg.FeatureLevel {
 		return 0
 	}
 	return max(0, m.cfg.LevelDelay-m.reg.WaitedForLevel())
@@ -51,8 +51,8 @@ func (m *Monitor) LevelDelay() time.Duration {
 
 // UsedLevel returns the highest feature level that the cluster has used, so that each node must know it. It is above
 // the registry's level if a registered node has seen a higher one, under a registry that was lost.
-func (m *Monitor) UsedLevel() protocol.Level {
-	level := m.reg.Level
+func (m *Monitor) UsedLevel() protocol.FeatureLevel {
+	level := m.reg.FeatureLevel
 	for _, w := range m.registered {
 		level = max(level, w.report.Level)
 	}
@@ -74,18 +74,18 @@ func (m *Monitor) runLevelWait(now time.Time) {
 	if !m.leader {
 		return
 	}
-	if reg.Stamps.Newest().ID != m.cfg.Stamp || l.at != reg.Level || l.adopted != reg.Adopted {
-		l.waited, l.at, l.adopted = reg.WaitedForLevel(), reg.Level, reg.Adopted
+	if reg.Generations.Latest().ID != m.cfg.Generation || l.at != reg.FeatureLevel || l.rebuilt != reg.Rebuilt {
+		l.waited, l.at, l.rebuilt = reg.WaitedForLevel(), reg.FeatureLevel, reg.Rebuilt
 	}
 	switch next := reg.CommonLevel(l.monitors); {
-	case next == reg.Level:
+	case next == reg.FeatureLevel:
 		l.waited = 0
-	case !l.allAnswer:
+	case !l.allRespond:
 	case !reg.InUse():
 		l.waited = m.cfg.LevelDelay // The level rises with the first primary.
 	case l.waited >= m.cfg.LevelDelay:
 		m.raiseLevel(next, now)
-	case m.UsedLevel() > reg.Level:
+	case m.UsedLevel() > reg.FeatureLevel:
 		m.raiseLevel(min(next, m.UsedLevel()), now)
 	default:
 		l.counting = true
@@ -93,7 +93,7 @@ func (m *Monitor) runLevelWait(now time.Time) {
 }
 
 // raiseLevel asks the caller to raise the level, at most once per ProposalTimeout.
-func (m *Monitor) raiseLevel(to protocol.Level, now time.Time) {
+func (m *Monitor) raiseLevel(to protocol.FeatureLevel, now time.Time) {
 	if now.Sub(m.level.raisedAt) >= m.cfg.ProposalTimeout {
 		m.level.raisedAt = now
 		m.emit(Effect{Kind: EffectRaiseLevel, FeatureLevel: to})

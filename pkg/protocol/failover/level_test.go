@@ -30,17 +30,17 @@ func upgraded(t *testing.T, reg registry.Registry) *fixture {
 }
 
 // installs registers a node with a program of the given level.
-func (f *fixture) installs(name string, level protocol.Level) {
+func (f *fixture) installs(name string, level protocol.FeatureLevel) {
 	entry := f.reg.Nodes[name]
-	entry.Program.Level, f.nodes[name].Program.Level = level, level
+	entry.Program.FeatureLevel, f.nodes[name].Program.FeatureLevel = level, level
 	require.NoError(f.t, f.applies(registry.Command{Register: &registry.Register{Node: entry, Empty: true}}))
 }
 
 // leadsAnew starts another monitor, which leads at once.
-func (f *fixture) leadsAnew(level protocol.Level) {
+func (f *fixture) leadsAnew(level protocol.FeatureLevel) {
 	cfg := DefaultConfig()
-	cfg.Stamp = "m" + strconv.FormatUint(f.reg.Stamps.Newest().Count, 10)
-	cfg.StampInterval, cfg.LevelDelay = time.Second, testLevelDelay
+	cfg.Generation = "m" + strconv.FormatUint(f.reg.Generations.Latest().Count, 10)
+	cfg.GenerationInterval, cfg.LevelDelay = time.Second, testLevelDelay
 	f.m = New(cfg, f.reg, f.now)
 	f.m.SetMonitorLevel(level, true)
 	f.m.SetLeader(true, f.now)
@@ -50,11 +50,11 @@ func (f *fixture) leadsAnew(level protocol.Level) {
 // risesAfter requires that the level rises after d, within two stamps.
 func (f *fixture) risesAfter(d time.Duration) {
 	f.t.Helper()
-	before := f.reg.Level
+	before := f.reg.FeatureLevel
 	f.passes(d - 10*ms)
-	require.Equal(f.t, before, f.reg.Level, "it rises early")
+	require.Equal(f.t, before, f.reg.FeatureLevel, "it rises early")
 	f.passes(2 * time.Second)
-	require.Equal(f.t, before+1, f.reg.Level, "it does not rise")
+	require.Equal(f.t, before+1, f.reg.FeatureLevel, "it does not rise")
 }
 
 func TestTheLevelWaits(t *testing.T) {
@@ -65,7 +65,7 @@ func TestTheLevelWaits(t *testing.T) {
 	}{
 		"undisturbed": {func(f *fixture) { require.InDelta(f.t, half, f.m.LevelDelay(), float64(time.Second)) }, half},
 		"many restarts": {func(f *fixture) {
-			for range 3 * registry.MaxStamps {
+			for range 3 * registry.MaxGenerations {
 				f.leadsAnew(1)
 			}
 		}, half},
@@ -96,8 +96,8 @@ func TestTheLevelWaits(t *testing.T) {
 			f.leadsAnew(1)
 		}, testLevelDelay},
 		"a monitor of 0.1.0 has led": {func(f *fixture) {
-			stamp := &registry.Observe{Committed: f.reg.Committed, Stamp: "old"}
-			require.NoError(f.t, f.applies(registry.Command{Observe: stamp}))
+			generation := &registry.Observe{Committed: f.reg.Committed, Generation: "old"}
+			require.NoError(f.t, f.applies(registry.Command{Observe: generation}))
 			f.leadsAnew(1)
 		}, testLevelDelay},
 		"the next upgrade follows": {func(f *fixture) {
@@ -119,15 +119,15 @@ func TestTheLevelWaits(t *testing.T) {
 }
 
 func TestANewClusterGetsTheLevelWithItsFirstPrimary(t *testing.T) {
-	for _, monitors := range []protocol.Level{0, 1} {
+	for _, monitors := range []protocol.FeatureLevel{0, 1} {
 		f := upgraded(t, registrytest.Founded(t).Reg)
 		f.m.SetMonitorLevel(monitors, true)
 		for i := 0; !f.reg.InUse(); i++ {
 			require.Less(t, i, 500)
-			require.Zero(t, f.reg.Level)
+			require.Zero(t, f.reg.FeatureLevel)
 			f.passes(10 * ms)
 		}
-		require.Equal(t, monitors, f.reg.Level)
+		require.Equal(t, monitors, f.reg.FeatureLevel)
 		if monitors == 0 {
 			f.m.SetMonitorLevel(1, true)
 			f.risesAfter(testLevelDelay)
@@ -140,8 +140,8 @@ func TestTheLevelOfARebuiltClusterWaits(t *testing.T) {
 	f := upgraded(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
 	require.Equal(t, testLevelDelay, f.reg.WaitedForLevel())
 	rebuilt := upgraded(t, registrytest.Born(t, "A", "B").Reg)
-	rebuilt.reg.Adopted, rebuilt.reg.Stamps = 1, registry.Stamps{AcceptedUpTo: rebuild.GenerationLeap}
-	late := &registry.Observe{Committed: f.reg.Committed, Stamp: f.m.cfg.Stamp}
+	rebuilt.reg.Rebuilt, rebuilt.reg.Generations = 1, registry.Generations{AcceptedUpTo: rebuild.GenerationLeap}
+	late := &registry.Observe{Committed: f.reg.Committed, Generation: f.m.cfg.Generation}
 	f.reg, f.nodes = rebuilt.reg, rebuilt.nodes
 	require.NoError(t, f.applies(registry.Command{Observe: late}))
 	f.risesAfter(testLevelDelay)
@@ -155,7 +155,7 @@ func TestTheLevelThatANodeHasUsedReturns(t *testing.T) {
 	f.m.SetMonitorLevel(2, true)
 	f.nodes["B"].Level = 1
 	f.passes(200 * ms)
-	require.EqualValues(t, 1, f.reg.Level, "and no higher one")
+	require.EqualValues(t, 1, f.reg.FeatureLevel, "and no higher one")
 }
 
 // lostAtLevel1 returns a new registry of level 0, and the nodes A and B of a cluster that had level 1.
@@ -163,7 +163,7 @@ func lostAtLevel1(t *testing.T) *fixture {
 	t.Helper()
 	f := lostRegistry(t, "A", "B")
 	for _, n := range f.nodes {
-		n.Program.Level, n.Level = 1, 1
+		n.Program.FeatureLevel, n.Level = 1, 1
 	}
 	f.passes(200 * ms)
 	return f
@@ -171,35 +171,35 @@ func lostAtLevel1(t *testing.T) *fixture {
 
 func TestAnAdoptionRefusesANodeBelowTheUsedLevel(t *testing.T) {
 	f := lostAtLevel1(t)
-	f.nodes["B"].Program.Level, f.nodes["B"].Level = 0, 0
+	f.nodes["B"].Program.FeatureLevel, f.nodes["B"].Level = 0, 0
 	f.passes(200 * ms)
-	order := adoptA()
+	order := rebuildA()
 	order.Force = true
-	f.refusesAdoption(order, problem.UnsupportedVersion, "the cluster uses feature level 1, and B runs")
+	f.rejectsRebuild(order, problem.UnsupportedVersion, "the cluster uses feature level 1, and B runs")
 
 	f.crashes("B")
 	f.passes(2 * time.Second)
 	f.m.SetMonitorLevel(1, true)
-	f.adopts(order)
-	require.EqualValues(t, 1, f.reg.Level)
+	f.rebuilds(order)
+	require.EqualValues(t, 1, f.reg.FeatureLevel)
 }
 
 // A silent monitor keeps the rebuilt registry at level 0.
 func TestAnOlderNodeIsRefusedUntilTheUsedLevelReturns(t *testing.T) {
 	f := lostAtLevel1(t)
 	f.m.SetMonitorLevel(1, false)
-	f.adopts(adoptA())
-	older := protocol.NodeReport{Name: "C", UUID: "C", Boot: boot(1), Address: "C:1"}
+	f.rebuilds(rebuildA())
+	older := protocol.NodeReport{Name: "C", UUID: "C", Incarnation: incarnation(1), Address: "C:1"}
 	require.ErrorContains(t, f.m.Heard(older, f.now), "the cluster uses feature level 1, and C runs")
 	f.carryOut()
 
 	older = *f.nodes["B"]
-	older.Boot, older.Program.Level, older.Level = boot(5), 0, 0
+	older.Incarnation, older.Program.FeatureLevel, older.Level = incarnation(5), 0, 0
 	require.ErrorContains(t, f.m.Heard(older, f.now), "the cluster uses feature level 1, and B runs")
-	require.Len(t, f.m.Witnesses(f.now), 4, "the status names both")
+	require.Len(t, f.m.Evidence(f.now), 4, "the status names both")
 
-	require.Zero(t, f.reg.Level)
+	require.Zero(t, f.reg.FeatureLevel)
 	f.m.SetMonitorLevel(1, true)
 	f.passes(200 * ms)
-	require.EqualValues(t, 1, f.reg.Level)
+	require.EqualValues(t, 1, f.reg.FeatureLevel)
 }

@@ -12,9 +12,9 @@ import (
 const (
 	// minProbeTimeout is how long to wait for the response to a probe, unless the heartbeat expiry allows more.
 	minProbeTimeout = 100 * time.Millisecond
-	// followerProbeTimeout is the same for a follower, which may be far away. An encrypted connection and a request
+	// asyncStandbyProbeTimeout is the same for a follower, which may be far away. An encrypted connection and a request
 	// take four round trips.
-	followerProbeTimeout = 2 * time.Second
+	asyncStandbyProbeTimeout = 2 * time.Second
 	// cutOffTimeout is how long a node may answer probes without sending heartbeats, before it counts as unable to
 	// reach this monitor.
 	cutOffTimeout = 2 * time.Second
@@ -26,7 +26,7 @@ func detectorConfig(cfg Config, s protocol.Settings) detector.Config {
 	return detector.Config{
 		HeartbeatInterval: time.Duration(s.HeartbeatInterval),
 		Expiry:            time.Duration(s.HeartbeatExpiry),
-		RemoteExpiry:      protocol.FollowerSilence,
+		RemoteExpiry:      protocol.AsyncStandbyTimeout,
 		Retries:           s.Retries,
 		RetryInterval:     time.Duration(s.RetryInterval),
 		FastRetryInterval: cfg.FastProbeInterval,
@@ -47,9 +47,9 @@ func (w *watchedNode) isSuspect() bool { return w.live().State == detector.Suspe
 
 // ConnClosed handles the end of a node's heartbeat connection. The node is suspected at once, but only failed probes
 // declare it down.
-func (m *Monitor) ConnClosed(name string, boot protocol.Boot, now time.Time) {
+func (m *Monitor) ConnClosed(name string, incarnation protocol.Incarnation, now time.Time) {
 	w := m.nodes[name]
-	if w != nil && w.isRegistered() && w.entry.Boot == boot && m.detector.ConnClosed(name, now) {
+	if w != nil && w.isRegistered() && w.entry.Incarnation == incarnation && m.detector.ConnClosed(name, now) {
 		w.tick(now)
 		m.tickDue = true
 	}
@@ -60,12 +60,12 @@ type ProbeOutcome uint8
 
 // The outcomes of a probe.
 const (
-	ProbeAnswered ProbeOutcome = iota // a process has answered; its report says which boot it is
-	ProbeRefused                      // no process listens at the address
-	ProbeSilent                       // there was no answer in time
+	ProbeResponded ProbeOutcome = iota // a process has answered; its report says which boot it is
+	ProbeRefused                       // no process listens at the address
+	ProbeSilent                        // there was no answer in time
 )
 
-// ProbeDone handles the outcome of an [EffectProbe]. answer is used only if the outcome is [ProbeAnswered].
+// ProbeDone handles the outcome of an [EffectProbe]. answer is used only if the outcome is [ProbeResponded].
 func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, answer protocol.NodeReport, now time.Time) {
 	w := m.nodes[name]
 	if w == nil {
@@ -74,23 +74,23 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 	m.tickDue = true
 	if m.admission.OwnsProbe(name, number) {
 		var response *protocol.NodeReport
-		if outcome == ProbeAnswered {
+		if outcome == ProbeResponded {
 			response = &answer
 		}
 		m.takeStep(name, m.admission.ProbeDone(m.cluster(), name, response, outcome == ProbeRefused, now), now)
 		return
 	}
-	if outcome == ProbeAnswered {
+	if outcome == ProbeResponded {
 		// An answer of the registered boot ends the suspicion here. That of another boot is a claim, and counts as a
 		// failed probe below. A newcomer that waits answers each poll, and is logged once among the refused nodes.
-		err := m.HeardAnswer(answer, number, now)
+		err := m.HeardResponse(answer, number, now)
 		if err != nil && !m.admission.IsReplacement(m.cluster(), name, answer) {
 			m.log(LogWarn, name, "probe answered by another process", err.Error())
 		}
 	}
 	failure := detector.NoResponse
 	switch {
-	case outcome == ProbeAnswered && w.isStaleAnswer(answer, number):
+	case outcome == ProbeResponded && w.isStaleResponse(answer, number):
 		failure = detector.Stale
 	case outcome == ProbeRefused:
 		failure = detector.Refused
@@ -102,7 +102,7 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 }
 
 // NextProbeNumber returns the next number for a probe. The caller takes one before it sends a request of its own to a
-// node, and passes it to [Monitor.HeardAnswer] with the answer.
+// node, and passes it to [Monitor.HeardResponse] with the answer.
 func (m *Monitor) NextProbeNumber() uint64 { return m.detector.NextProbeID() }
 
 // GetsHeartbeats reports whether the named node has sent this monitor a heartbeat within three expiries, on a
@@ -222,14 +222,14 @@ func (w *watchedNode) declareDown(now time.Time) {
 	}
 }
 
-// isStaleAnswer reports whether the registered boot has answered a probe that was sent before its connection closed.
+// isStaleResponse reports whether the registered boot has answered a probe that was sent before its connection closed.
 // The process may have died since.
-func (w *watchedNode) isStaleAnswer(answer protocol.NodeReport, probe uint64) bool {
-	return w.matches(answer) && w.m.detector.IsStale(w.name, probe)
+func (w *watchedNode) isStaleResponse(response protocol.NodeReport, probe uint64) bool {
+	return w.matches(response) && w.m.detector.IsStale(w.name, probe)
 }
 
 // expiry returns how long the node may be silent before it is suspected.
-func (w *watchedNode) expiry() time.Duration { return w.m.detector.Expiry(w.isFollower()) }
+func (w *watchedNode) expiry() time.Duration { return w.m.detector.Expiry(w.isAsync()) }
 
 // probeTimeout returns the shortest timeout for a probe of the node.
 func (w *watchedNode) probeTimeout() time.Duration {
@@ -239,8 +239,8 @@ func (w *watchedNode) probeTimeout() time.Duration {
 
 // probeTimeoutWith is probeTimeout while the process of claim reports under the node's name.
 func (w *watchedNode) probeTimeoutWith(claim protocol.NodeReport) time.Duration {
-	if w.isFollower() || claim.Follower {
-		return followerProbeTimeout
+	if w.isAsync() || claim.Async {
+		return asyncStandbyProbeTimeout
 	}
 	return minProbeTimeout
 }
@@ -264,8 +264,8 @@ func (w *watchedNode) describeSilence(now time.Time) string {
 // cutOffAt returns when the node begins to count as unable to reach this monitor, if it sends no heartbeat before.
 func (w *watchedNode) cutOffAt() time.Time {
 	since := later(w.live().HeartbeatAt, w.m.detector.GraceStart())
-	if w.isFollower() {
-		return since.Add(protocol.FollowerSilence)
+	if w.isAsync() {
+		return since.Add(protocol.AsyncStandbyTimeout)
 	}
 	return since.Add(cutOffTimeout)
 }

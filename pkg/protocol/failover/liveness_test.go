@@ -60,7 +60,7 @@ func TestAnySignOfLifeClearsASuspicion(t *testing.T) {
 		"the answer to the first probe, late": func(f *fixture) {
 			e := f.probes[0]
 			f.probes, f.sent = f.probes[1:], f.sent[1:]
-			f.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *f.nodes["A"], f.now)
+			f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.nodes["A"], f.now)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
 
 	// The connection closed, but the node answers: it only reconnected.
 	f = at(t, registrytest.Born(t, "A", "B").Reg)
-	f.m.ConnClosed("A", boot(1), f.now)
+	f.m.ConnClosed("A", incarnation(1), f.now)
 	f.carryOut()
 	require.False(t, f.suspects("A"))
 	f.passes(time.Second)
@@ -101,7 +101,7 @@ func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
 	f = at(t, registrytest.Born(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.passes(320 * ms)
-	f.refusing["A"] = true
+	f.rejecting["A"] = true
 	f.passes(60 * ms)
 	require.Equal(t, []time.Duration{50 * ms, 10 * ms}, f.gaps("A"))
 }
@@ -112,21 +112,21 @@ func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
 	pushed := f.m.NextProbeNumber()
 	f.crashes("A")
-	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now))
+	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
 	require.True(t, f.suspects("A"))
 	f.passes(40 * ms)
 	require.True(t, f.down("A"), "as if it had not come")
-	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now))
+	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
 	require.True(t, f.down("A"))
 
 	// The process is running, and answers the next probe.
 	f = at(t, registrytest.Born(t, "A", "B").Reg)
 	f.silent["A"] = true
-	f.m.ConnClosed("A", boot(1), f.now)
+	f.m.ConnClosed("A", incarnation(1), f.now)
 	f.carryOut()
-	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], f.m.NextProbeNumber(), f.now))
+	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], f.m.NextProbeNumber(), f.now))
 	require.False(t, f.suspects("A"))
-	require.NoError(t, f.m.HeardAnswer(*f.nodes["A"], pushed, f.now), "it is heard, and whatever it says counts again")
+	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now), "it is heard, and whatever it says counts again")
 }
 
 func TestAnOvertakenAnswerDoesNotEndAFailureOfTheDisk(t *testing.T) {
@@ -135,14 +135,14 @@ func TestAnOvertakenAnswerDoesNotEndAFailureOfTheDisk(t *testing.T) {
 	failed.Disk.Failed = "input/output error"
 	probe := f.m.NextProbeNumber()
 	require.NoError(t, f.m.Heard(failed, f.now))
-	require.NoError(t, f.m.HeardAnswer(well, probe, f.now))
-	require.Contains(t, f.m.Prospect(0, f.now).Reason, "has a failed disk")
+	require.NoError(t, f.m.HeardResponse(well, probe, f.now))
+	require.Contains(t, f.m.Prediction(0, f.now).Reason, "has a failed disk")
 	require.NoError(t, f.m.Heard(well, f.now))
-	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 
 	require.NoError(t, f.m.Heard(failed, f.now))
 	later := f.now.Add(time.Second)
-	require.NoError(t, f.m.HeardAnswer(well, f.m.NextProbeNumber(), later))
+	require.NoError(t, f.m.HeardResponse(well, f.m.NextProbeNumber(), later))
 	require.Empty(t, f.m.nodes["B"].report.Disk.Failed, "no heartbeats arrive, so the answer counts")
 }
 
@@ -160,8 +160,8 @@ func TestAProbeFromBeforeTheCloseIsSentAgain(t *testing.T) {
 			f.probes, f.sent = nil, nil
 			f.silent["A"] = false
 			f.crashes("A")
-			f.refusing["A"] = !alive
-			f.m.ProbeDone(e.Node, e.Probe, ProbeAnswered, *f.nodes["A"], f.now)
+			f.rejecting["A"] = !alive
+			f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.nodes["A"], f.now)
 			f.carryOut()
 			f.passes(20 * ms)
 			require.Equal(t, !alive, f.down("A"))
@@ -172,19 +172,19 @@ func TestAProbeFromBeforeTheCloseIsSentAgain(t *testing.T) {
 
 func TestConnClosedThatSaysNothing(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	f.m.ConnClosed("nobody", boot(1), f.now)
-	f.m.ConnClosed("A", boot(0), f.now) // of an earlier boot
+	f.m.ConnClosed("nobody", incarnation(1), f.now)
+	f.m.ConnClosed("A", incarnation(0), f.now) // of an earlier boot
 	require.False(t, f.suspects("A"))
 	require.Empty(t, f.m.Effects())
 	f.crashes("A")
 	f.passes(time.Second)
 	f.forget()
-	f.m.ConnClosed("A", boot(1), f.now)
+	f.m.ConnClosed("A", incarnation(1), f.now)
 	f.carryOut()
 	require.Empty(t, f.probed, "it is down already")
 
 	f = newFixture(t, registrytest.Born(t, "A", "B").Reg)
-	f.m.ConnClosed("A", boot(1), f.now)
+	f.m.ConnClosed("A", incarnation(1), f.now)
 	require.False(t, f.suspects("A"), "not heard yet")
 }
 
@@ -192,7 +192,7 @@ func TestConnClosedThatSaysNothing(t *testing.T) {
 func TestAnAnswerToAProbeIsNoHeartbeat(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
 	require.True(t, f.m.GetsHeartbeats("B", f.now))
-	f.m.ConnClosed("B", boot(1), f.now)
+	f.m.ConnClosed("B", incarnation(1), f.now)
 	f.carryOut()
 	require.False(t, f.suspects("B"), "it has answered the probe")
 	require.False(t, f.m.GetsHeartbeats("B", f.now))
@@ -242,7 +242,7 @@ func TestNodeThatReturnsIsUp(t *testing.T) {
 	require.True(t, f.down("B"))
 	require.Len(t, f.logged("node down"), 1)
 	require.Empty(t, f.promotions(), "a standby's end is the primary's business")
-	f.refusing["B"] = false
+	f.rejecting["B"] = false
 	f.passes(100 * ms)
 	require.False(t, f.down("B"))
 	require.Len(t, f.logged("node is back"), 1)
@@ -265,7 +265,7 @@ func TestNodesThatOnlyAnswerAreJudged(t *testing.T) {
 	f.passes(1500 * ms)
 	require.False(t, f.m.isLearning(f.now))
 	require.False(t, f.suspects("A"))
-	require.Equal(t, "steady", f.m.Prospect(0, f.now).Rule)
+	require.Equal(t, "steady", f.m.Prediction(0, f.now).Rule)
 
 	f.forget()
 	f.passes(time.Second)
@@ -278,13 +278,13 @@ func TestNodesThatOnlyAnswerAreJudged(t *testing.T) {
 // A node that is down may be started again without this monitor's address.
 func TestANodeThatIsDownIsAsked(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	f.refusing["B"] = true
+	f.rejecting["B"] = true
 	f.passes(time.Second)
 	require.True(t, f.down("B"))
 	f.forget()
 	f.passes(3 * time.Second)
 	require.Len(t, f.probed, 3)
-	delete(f.refusing, "B")
+	delete(f.rejecting, "B")
 	f.mute["B"] = true
 	f.passes(time.Second)
 	require.False(t, f.down("B"))

@@ -46,10 +46,10 @@ func (f *fixture) live(t time.Duration) {
 		for _, id := range sortedKeys(f.reg.Maps) {
 			f.leads(f.reg.Maps[id])
 		}
-		for _, e := range f.seals {
-			f.m.SealAnswered(SealAnswer{Map: e.Map, Order: e.Order, Position: protocol.Position{Epoch: e.Epoch, Seq: 10}}, f.now)
+		for _, e := range f.quiesces {
+			f.m.QuiesceResponded(QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: e.Epoch, Seq: 10}}, f.now)
 		}
-		f.seals = nil
+		f.quiesces = nil
 		f.carryOut()
 		f.passes(100 * ms)
 	}
@@ -61,22 +61,22 @@ func (f *fixture) obeys(n *protocol.NodeReport) {
 		if r := f.reg.Maps[id]; r.Epoch > 0 && (r.IsMember(n.UUID) || r.IsInSync(n.UUID)) {
 			n.Maps = append(n.Maps, protocol.MapReport{
 				Map: id, Name: r.Name, Epoch: r.Epoch, Version: r.Version, Position: protocol.Position{Epoch: r.Epoch, Seq: 10},
-				Serving: r.Primary == protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot},
+				Serving: r.Primary == protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation},
 			})
 		}
 	}
 }
 
 func (f *fixture) leads(r protocol.MapConfig) {
-	if r.Epoch == 0 || f.refusing[f.reg.NameOf(r.Primary.UUID)] {
+	if r.Epoch == 0 || f.rejecting[f.reg.NameOf(r.Primary.UUID)] {
 		return
 	}
 	var set []protocol.UUID
-	var added []protocol.ReplicaBoot
+	var added []protocol.ReplicaIncarnation
 	for _, u := range r.Members {
 		n, _ := f.reg.NodeOf(u)
-		if !f.refusing[n.Name] && (r.IsInSync(u) || r.MayAdd(u)) {
-			set, added = append(set, u), append(added, protocol.ReplicaBoot{UUID: u, Boot: n.Boot})
+		if !f.rejecting[n.Name] && (r.IsInSync(u) || r.MayAdd(u)) {
+			set, added = append(set, u), append(added, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation})
 		}
 	}
 	if slices.Contains(set, r.Primary.UUID) && !slices.Equal(sorted(set), sorted(r.InSync)) {
@@ -98,7 +98,7 @@ func (f *fixture) spread() map[string]registry.NodeLoad {
 
 func TestNewMapsAreSpread(t *testing.T) {
 	f := mapsOf(t, 5, "a", "b", "c")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}, "c": {Copies: 4, Primaries: 2}}, f.spread())
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}, "c": {Replicas: 4, Primaries: 2}}, f.spread())
 	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
@@ -108,20 +108,20 @@ func TestNewMapsAreSpread(t *testing.T) {
 // balance, one map at a time. What an operator has chosen stays.
 func TestMapsOfADeadNodeAreSpread(t *testing.T) {
 	f := mapsOf(t, 11, "a", "b", "c")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 8, Primaries: 4}, "b": {Copies: 8, Primaries: 4}, "c": {Copies: 8, Primaries: 4}}, f.spread())
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.spread())
 	f.crashes("a")
 	f.live(time.Second)
 	require.Equal(t, 6, f.spread()["b"].Primaries)
 	require.Equal(t, 6, f.spread()["c"].Primaries)
 	f.live(time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"b": {Copies: 12, Primaries: 6}, "c": {Copies: 12, Primaries: 6}}, f.spread(), "spares have taken the place of its copies")
+	require.Equal(t, map[string]registry.NodeLoad{"b": {Replicas: 12, Primaries: 6}, "c": {Replicas: 12, Primaries: 6}}, f.spread(), "spares have taken the place of its copies")
 
 	f.returns("a", of("ua", 2))
 	before := f.reg.LastEventID
 	f.live(5 * time.Second)
 	require.Equal(t, registry.NodeLoad{}, f.spread()["a"], "nothing moves at once")
 	f.live(10 * time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 8, Primaries: 4}, "b": {Copies: 8, Primaries: 4}, "c": {Copies: 8, Primaries: 4}}, f.spread())
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.spread())
 	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
@@ -134,19 +134,19 @@ func TestMapsOfADeadNodeAreSpread(t *testing.T) {
 
 func TestAnOperatorsChoiceStays(t *testing.T) {
 	f := mapsOf(t, 3, "a", "b")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}}, f.spread())
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}}, f.spread())
 	var placed []protocol.MapID
 	for _, id := range sortedKeys(f.reg.Maps) {
 		if f.reg.NameOf(f.reg.Maps[id].Primary.UUID) == "a" {
 			placed = append(placed, id)
-			_, err := f.m.Switchover(Order{Map: id, To: "b", By: "ann"}, f.now)
+			_, err := f.m.Switchover(AdminRequest{Map: id, To: "b", By: "ann"}, f.now)
 			require.NoError(t, err)
 			f.live(time.Second)
 		}
 	}
 	require.Equal(t, 4, f.spread()["b"].Primaries)
 	f.live(5 * time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Copies: 4, Primaries: 2}, "b": {Copies: 4, Primaries: 2}}, f.spread(), "the others have moved")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}}, f.spread(), "the others have moved")
 	for _, id := range placed {
 		require.Equal(t, protocol.UUID("ub"), f.reg.Maps[id].Primary.UUID)
 	}
@@ -175,9 +175,9 @@ func TestMapsAreCreatedAndDropped(t *testing.T) {
 	require.NotEqual(t, first.Map, again)
 	r := f.reg.Maps[again]
 	require.Greater(t, r.Epoch, first.Epoch, "above what clients of the dropped one know")
-	require.Equal(t, r.Epoch, r.OverrideEpoch, "so its revisions are new, too")
+	require.Equal(t, r.Epoch, r.ForcedEpoch, "so its revisions are new, too")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
-	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaBoot{r.Primary}}})), "an id is never used again")
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaIncarnation{r.Primary}}})), "an id is never used again")
 }
 
 // Each node holds the newest of another map. An adoption without a name takes each map from
@@ -193,12 +193,12 @@ func TestAnAdoptionJudgesEachMap(t *testing.T) {
 		}
 	}
 	for _, n := range []string{"A", "B"} {
-		f.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Boot: boot(4), Address: n + ":1", Priority: 50, Knows: knowing(n, "A", "B")}
+		f.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50, Knows: knowing(n, "A", "B")}
 	}
 	f.nodes["A"].Maps, f.nodes["B"].Maps, f.nodes["B"].Dropped = report(100, 70), report(90, 80), []protocol.MapID{7}
 	f.passes(time.Second)
-	f.refusesAdoption(adoptA(), problem.WouldLoseData, "B ends at 3.80, and A at 3.70")
-	c := f.adopts(AdoptOrder{Reason: "disk lost"})
+	f.rejectsRebuild(rebuildA(), problem.WouldLoseData, "B ends at 3.80, and A at 3.70")
+	c := f.rebuilds(RebuildRequest{Reason: "disk lost"})
 	require.Empty(t, c.Loss)
 	require.Len(t, f.reg.Maps, 3)
 	for id, primary := range map[protocol.MapID]protocol.UUID{0: "A", 8: "A", 9: "B"} {
@@ -273,7 +273,7 @@ func TestAMapThatTheRegistryHasLost(t *testing.T) {
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 	require.ErrorContains(t, err, "holds a map orders (77), which the registry does not know")
 	f.creates("other")
-	c := f.adopts(AdoptOrder{Reason: "old copy"})
+	c := f.rebuilds(RebuildRequest{Reason: "old copy"})
 	require.Empty(t, c.Loss)
 	require.Equal(t, "orders", f.reg.Maps[77].Name)
 
@@ -285,7 +285,7 @@ func TestAMapThatTheRegistryHasLost(t *testing.T) {
 		lost(n)
 	}
 	f.passes(time.Second)
-	f.adopts(AdoptOrder{Reason: "old copy"})
+	f.rebuilds(RebuildRequest{Reason: "old copy"})
 	require.Equal(t, "orders", f.reg.Maps[77].Name, "the one with the higher epoch")
 	require.Equal(t, fmt.Sprint("orders-", again), f.reg.Maps[again].Name)
 }
@@ -330,7 +330,7 @@ func TestAFailedMoveForTheBalanceWaitsLongerEachTime(t *testing.T) {
 	f.live(time.Second)
 	f.returns("a", of("ua", 2))
 	f.live(5 * time.Second)
-	seals := 0
+	quiesces := 0
 	for range 5 * 600 {
 		for _, name := range sortedKeys(f.nodes) {
 			f.obeys(f.nodes[name])
@@ -338,16 +338,16 @@ func TestAFailedMoveForTheBalanceWaitsLongerEachTime(t *testing.T) {
 		for _, id := range sortedKeys(f.reg.Maps) {
 			f.leads(f.reg.Maps[id])
 		}
-		for _, e := range f.seals {
-			seals++
-			f.m.SealAnswered(SealAnswer{Map: e.Map, Order: e.Order, Err: "not everything was committed in time"}, f.now)
+		for _, e := range f.quiesces {
+			quiesces++
+			f.m.QuiesceResponded(QuiesceResponse{Map: e.Map, Request: e.Request, Err: "not everything was committed in time"}, f.now)
 		}
-		f.seals = nil
+		f.quiesces = nil
 		f.carryOut()
 		f.passes(100 * ms)
 	}
-	require.NotZero(t, seals)
-	require.Less(t, seals, 30)
+	require.NotZero(t, quiesces)
+	require.Less(t, quiesces, 30)
 }
 
 func TestTheBalanceLeavesAnOverrideAlone(t *testing.T) {
@@ -357,7 +357,7 @@ func TestTheBalanceLeavesAnOverrideAlone(t *testing.T) {
 		r := f.reg.Maps[id]
 		if f.reg.NameOf(r.Primary.UUID) == "a" {
 			placed = append(placed, id)
-			require.NoError(t, f.applies(registry.Command{Override: &registry.Override{Map: id, Version: r.Version, Primary: of("ub", 1), Reason: "x", By: "ann"}}))
+			require.NoError(t, f.applies(registry.Command{ForcedFailover: &registry.ForcedFailover{Map: id, Version: r.Version, Primary: of("ub", 1), Reason: "x", By: "ann"}}))
 			f.live(time.Second)
 		}
 	}
@@ -383,7 +383,7 @@ func TestNothingMovesWhilePaused(t *testing.T) {
 func TestASurplusMemberWithAFullDiskLeaves(t *testing.T) {
 	f := mapsOf(t, 3, "a", "b")
 	n := *f.nodes["a"]
-	n.Name, n.UUID, n.Boot, n.Address, n.Maps, n.Disk.Full = "c", "uc", boot(1), "c:1", nil, true
+	n.Name, n.UUID, n.Incarnation, n.Address, n.Maps, n.Disk.Full = "c", "uc", incarnation(1), "c:1", nil, true
 	f.nodes["c"] = &n
 	f.passes(time.Second)
 	r := f.reg.Maps[0]
@@ -404,14 +404,14 @@ func crowded(count int) (registry.Registry, []protocol.NodeReport) {
 	reg := registry.Registry{Cluster: "c-1", Settings: protocol.DefaultSettings(), Nodes: map[string]registry.NodeEntry{}, Maps: map[protocol.MapID]protocol.MapConfig{}}
 	var nodes []protocol.NodeReport
 	for _, n := range names {
-		reg.Nodes[n] = registry.NodeEntry{Name: n, UUID: protocol.UUID(n), Boot: boot(1), Address: n + ":1", Priority: protocol.DefaultPriority}
-		nodes = append(nodes, protocol.NodeReport{Cluster: reg.Cluster, Name: n, UUID: protocol.UUID(n), Boot: boot(1), Address: n + ":1", Priority: protocol.DefaultPriority})
+		reg.Nodes[n] = registry.NodeEntry{Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(1), Address: n + ":1", Priority: protocol.DefaultPriority}
+		nodes = append(nodes, protocol.NodeReport{Cluster: reg.Cluster, Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(1), Address: n + ":1", Priority: protocol.DefaultPriority})
 	}
 	for i := range count {
 		id, p, s := protocol.MapID(i*7919), i%3, (i+1)%3
 		set := []protocol.UUID{protocol.UUID(names[p]), protocol.UUID(names[s])}
 		reg.Maps[id] = protocol.MapConfig{
-			Map: id, Name: fmt.Sprint("m", i), Version: 3, Epoch: 1, Primary: protocol.ReplicaBoot{UUID: set[0], Boot: boot(1)}, Members: set, InSync: set,
+			Map: id, Name: fmt.Sprint("m", i), Version: 3, Epoch: 1, Primary: protocol.ReplicaIncarnation{UUID: set[0], Incarnation: incarnation(1)}, Members: set, InSync: set,
 			Addresses: map[protocol.UUID]string{set[0]: names[p] + ":1", set[1]: names[s] + ":1"},
 		}
 		g := protocol.MapReport{Map: id, Name: fmt.Sprint("m", i), Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 10}}
@@ -452,7 +452,7 @@ func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
 			nodes[i].Maps = append(nodes[i].Maps, protocol.MapReport{Map: id, Epoch: 1, Version: 3, Position: protocol.Position{Epoch: 1, Seq: 10}, Serving: i == 0})
 		}
 	}
-	reg.Settings.WantCopies = 3
+	reg.Settings.ReplicationFactor = 3
 	f := newFixture(t, reg)
 	f.keep = true
 	for i := range nodes {
@@ -471,7 +471,7 @@ func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
 // One probe shows whether a node is up, for all of its maps.
 func TestEachCandidateIsProbedOnceForAllMaps(t *testing.T) {
 	m, now := watching(crowded(protocol.MaxMaps))
-	m.ConnClosed("a", boot(1), now)
+	m.ConnClosed("a", incarnation(1), now)
 	probes := map[string]int{}
 	for _, e := range m.Effects() {
 		if e.Kind == EffectProbe {
@@ -489,7 +489,7 @@ func TestAMapIsFoundInAnyReport(t *testing.T) {
 	}
 	m, now := watching(reg, nodes)
 	for id, config := range reg.Maps {
-		require.NotEmpty(t, m.Prospect(id, now).Candidate, config.Name)
+		require.NotEmpty(t, m.Prediction(id, now).Candidate, config.Name)
 		require.True(t, m.nodes[string(config.Primary.UUID)].report.Map(id).Serving, config.Name)
 	}
 	require.Greater(t, nodes[0].Maps[0].Map, nodes[0].Maps[1].Map, "the caller's list stays as it was")
@@ -536,7 +536,7 @@ func BenchmarkPromote(b *testing.B) {
 		reg, _ = reg.Apply(registry.Command{At: wall, Note: &registry.HistoryEvent{Kind: "test", Detail: "a full history"}})
 	}
 	for b.Loop() {
-		_, err := reg.Apply(registry.Command{At: wall, Promote: &registry.Promote{Map: 0, Version: 3, Primary: protocol.ReplicaBoot{UUID: "b", Boot: boot(1)}, Down: []protocol.UUID{"a"}}})
+		_, err := reg.Apply(registry.Command{At: wall, Promote: &registry.Promote{Map: 0, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: "b", Incarnation: incarnation(1)}, Down: []protocol.UUID{"a"}}})
 		require.NoError(b, err)
 	}
 }
@@ -550,7 +550,7 @@ func BenchmarkTakeover(b *testing.B) {
 			for b.Loop() {
 				reg := start
 				m, now := watching(reg, nodes)
-				m.ConnClosed("a", boot(1), now)
+				m.ConnClosed("a", incarnation(1), now)
 				applied := 0
 				for again := true; again; {
 					again = false
@@ -561,7 +561,7 @@ func BenchmarkTakeover(b *testing.B) {
 							now, again = now.Add(5*ms), true
 							m.Tick(now)
 						case e.Kind == EffectProbe:
-							m.ProbeDone(e.Node, e.Probe, ProbeAnswered, nodes[e.Node[0]-'a'], now)
+							m.ProbeDone(e.Node, e.Probe, ProbeResponded, nodes[e.Node[0]-'a'], now)
 						case e.Kind == EffectPropose && e.Command.Promote != nil:
 							next, err := reg.Apply(e.Command)
 							require.NoError(b, err)

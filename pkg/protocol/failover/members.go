@@ -30,23 +30,23 @@ func (f *facts) checkBootstrap() error {
 	return admission.ForeignNodeError(&f.m.reg, node)
 }
 
-// holdBirth refuses the first primary. It stores the reason in the registry, so that it still holds when the refused
+// holdBootstrap refuses the first primary. It stores the reason in the registry, so that it still holds when the refused
 // node is down.
-func (d *decision) holdBirth() {
-	d.refuse(LogError, d.facts.checkBootstrap())
+func (d *decision) holdBootstrap() {
+	d.reject(LogError, d.facts.checkBootstrap())
 	if node, found := d.m.admission.RejectedWithData(d.facts.now); found && d.m.reg.Held == nil {
 		d.propose(registry.Command{Hold: &registry.Hold{Node: node.Name, Cluster: node.Cluster}})
 	}
 }
 
 // firstMembers returns the nodes that become the members of a map without any. It returns none until enough nodes were
-// heard, or BirthTimeout has passed.
+// heard, or BootstrapTimeout has passed.
 func (f *facts) firstMembers() []*watchedNode {
 	if len(f.config.Members) > 0 {
 		return nil
 	}
-	nodes, want := f.availableNodes(), f.m.reg.Settings.WantCopies
-	if len(nodes) < want && f.now.Sub(f.m.firstHeardAt) < f.m.cfg.BirthTimeout {
+	nodes, want := f.availableNodes(), f.m.reg.Settings.ReplicationFactor
+	if len(nodes) < want && f.now.Sub(f.m.firstHeardAt) < f.m.cfg.BootstrapTimeout {
 		return nil
 	}
 	slices.SortStableFunc(nodes, f.byCopies)
@@ -72,10 +72,10 @@ func (d *decision) promoteFirst() {
 	})
 	if len(usable) > 0 {
 		w := slices.MinFunc(usable, func(a, b *watchedNode) int {
-			return cmp.Or(zeroPriorityLast(a, b), cmp.Compare(oneIf(f.hasAddressTrouble(a)), oneIf(f.hasAddressTrouble(b))))
+			return cmp.Or(zeroPriorityLast(a, b), cmp.Compare(oneIf(f.hasAddressFault(a)), oneIf(f.hasAddressFault(b))))
 		})
 		d.propose(registry.Command{Promote: &registry.Promote{
-			Map: f.id, Version: f.config.Version, Primary: w.boot(), Reason: w.name + " is the first primary",
+			Map: f.id, Version: f.config.Version, Primary: w.incarnation(), Reason: w.name + " is the first primary",
 		}})
 	}
 }
@@ -87,12 +87,12 @@ func (f *facts) availableNodes() []*watchedNode {
 
 func (w *watchedNode) isAvailable() bool {
 	isUp := !w.live().HeardAt.IsZero() && !w.isDead()
-	return isUp && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping && !w.isFollower()
+	return isUp && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping && !w.isAsync()
 }
 
 // byCopies orders nodes by how many maps they hold, the fewest first.
 func (f *facts) byCopies(a, b *watchedNode) int {
-	return cmp.Compare(f.m.load[a.entry.UUID].Copies, f.m.load[b.entry.UUID].Copies)
+	return cmp.Compare(f.m.load[a.entry.UUID].Replicas, f.m.load[b.entry.UUID].Replicas)
 }
 
 // zeroPriorityLast orders nodes with priority 0 after the others. All other priorities are equal to it.
@@ -102,7 +102,7 @@ func zeroPriorityLast(a, b *watchedNode) int {
 
 // neededMemberChange returns the next change of the members and its kind, or [placement.None] and nil.
 func (f *facts) neededMemberChange() (placement.Kind, *registry.SetMembers) {
-	if len(f.config.Members) == f.m.reg.Settings.WantCopies && !f.hasMemberToReplace() {
+	if len(f.config.Members) == f.m.reg.Settings.ReplicationFactor && !f.hasMemberToReplace() {
 		return placement.None, nil // This is the usual case, and it needs no snapshot.
 	}
 	return f.placement().Next(f.isSettled())
@@ -111,7 +111,7 @@ func (f *facts) neededMemberChange() (placement.Kind, *registry.SetMembers) {
 // hasMemberToReplace reports whether the node of any member is removed, a follower or missing.
 func (f *facts) hasMemberToReplace() bool {
 	return slices.ContainsFunc(f.m.registered, func(w *watchedNode) bool {
-		return (w.entry.Removed || w.entry.Follower || w.isMissing(f.now)) && f.config.IsMember(w.entry.UUID)
+		return (w.entry.Removed || w.entry.Async || w.isMissing(f.now)) && f.config.IsMember(w.entry.UUID)
 	})
 }
 
@@ -143,7 +143,7 @@ func (f *facts) placement() *placement.Plan {
 	nodes := make([]placement.Node, 0, len(f.m.registered))
 	for _, w := range f.m.registered {
 		nodes = append(nodes, placement.Node{
-			Entry: w.entry, Replicas: f.m.load[w.entry.UUID].Copies,
+			Entry: w.entry, Replicas: f.m.load[w.entry.UUID].Replicas,
 			Available: w.isAvailable(), Healthy: w.checkWritable(f.id, f.now) == nil, Missing: w.isMissing(f.now),
 			CanHoldVIP: f.canHoldAddress(w), LacksVIP: f.wouldLackAddress(w),
 		})

@@ -15,7 +15,7 @@ import (
 // wants returns the command that sets the number of wanted copies.
 func wants(reg registry.Registry, n int) registry.Command {
 	s := reg.Settings
-	s.WantCopies = n
+	s.ReplicationFactor = n
 	return registry.Command{SetSettings: &registry.SetSettings{Settings: s}}
 }
 
@@ -65,7 +65,7 @@ func TestSpareTakesThePlaceOfAMissingMember(t *testing.T) {
 	require.Equal(t, "B has not been heard for 30s: D takes its place", last.Detail)
 	f.passes(2 * replaceAfter)
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members(), "only one spare replaces the same member")
-	delete(f.refusing, "B")
+	delete(f.rejecting, "B")
 	f.passes(time.Second)
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members())
 	require.Equal(t, []string{"B", "E"}, f.m.Spares(0, f.now), "it is a spare now")
@@ -73,7 +73,7 @@ func TestSpareTakesThePlaceOfAMissingMember(t *testing.T) {
 
 func TestMissingMemberIsNotReplaced(t *testing.T) {
 	for name, arrange := range map[string]func(f *fixture){
-		"it returns in time":         func(f *fixture) { f.passes(replaceAfter - time.Second); delete(f.refusing, "B") },
+		"it returns in time":         func(f *fixture) { f.passes(replaceAfter - time.Second); delete(f.rejecting, "B") },
 		"there is no spare":          func(f *fixture) { f.crashes("D"); f.crashes("E") },
 		"no spare is well":           func(f *fixture) { f.nodes["D"].Disk.Full = true; f.damages("E") },
 		"every spare is stopping":    func(f *fixture) { f.nodes["D"].Stopping, f.nodes["E"].Stopping = true, true },
@@ -234,7 +234,7 @@ func TestRemovedNodeThatBecamePrimaryHandsOver(t *testing.T) {
 	require.NotContains(t, f.members(), protocol.UUID("B"))
 	f.sync("B", "C")
 	f.passes(100 * ms)
-	require.Equal(t, protocol.UUID("C"), f.seals[0].To)
+	require.Equal(t, protocol.UUID("C"), f.quiesces[0].To)
 }
 
 // A removed node is refused if it returns with its old directory. With a new one it
@@ -320,7 +320,7 @@ func TestSpareIsAskedForOnce(t *testing.T) {
 	f.passes(3 * replaceAfter)
 	require.Equal(t, []string{"B"}, asked())
 	require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, "start another node")
-	delete(f.refusing, "B")
+	delete(f.rejecting, "B")
 	f.passes(time.Second)
 	f.crashes("B")
 	f.passes(replaceAfter + time.Second)
@@ -361,7 +361,7 @@ func unborn(t *testing.T, names ...string) *fixture {
 }
 
 func (f *fixture) joins(n string) {
-	f.nodes[n] = &protocol.NodeReport{Name: n, UUID: protocol.UUID("u" + n), Boot: boot(1), Address: n + ":1", Priority: 50}
+	f.nodes[n] = &protocol.NodeReport{Name: n, UUID: protocol.UUID("u" + n), Incarnation: incarnation(1), Address: n + ":1", Priority: 50}
 }
 
 func TestBirthAtOnceWhenAllWantedCopiesAreThere(t *testing.T) {
@@ -374,7 +374,7 @@ func TestBirthAtOnceWhenAllWantedCopiesAreThere(t *testing.T) {
 
 func TestBirthWithTheLowestNameOfTheFirstSecond(t *testing.T) {
 	f := unborn(t, "b")
-	f.refusesBecause("no primary yet")
+	f.rejectsBecause("no primary yet")
 	f.passes(time.Second)
 	require.Zero(t, f.reg.Maps[0].Version)
 	f.passes(110 * ms)
@@ -412,21 +412,21 @@ func TestANodeOfMoreMonitorsThanThereAreIsNotTakenIn(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	f := newFixture(t, c.Reg)
-	f.nodes["A"] = &protocol.NodeReport{Name: "A", UUID: "A", Boot: boot(1), Address: "A:1", StrayMonitors: 2}
+	f.nodes["A"] = &protocol.NodeReport{Name: "A", UUID: "A", Incarnation: incarnation(1), Address: "A:1", StrayMonitors: 2}
 	f.passes(3 * time.Second)
 	require.Empty(t, f.proposed)
 	err := f.m.Heard(*f.nodes["A"], f.now)
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
-	heard := f.m.Witnesses(f.now)
+	heard := f.m.Evidence(f.now)
 	require.Len(t, heard, 1)
 	require.Contains(t, heard[0].Rejection, "start all monitors with the same --peers")
 	f.nodes["A"].StrayMonitors = 0
 	f.passes(3 * time.Second)
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)
-	require.Empty(t, f.m.Witnesses(f.now)[0].Rejection)
+	require.Empty(t, f.m.Evidence(f.now)[0].Rejection)
 
 	// A registry in use accepts such a node: it cannot form a second cluster.
-	f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B", Boot: boot(1), Address: "B:1", StrayMonitors: 1}
+	f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1", StrayMonitors: 1}
 	f.passes(time.Second)
 	require.Contains(t, f.reg.Nodes, "B")
 }

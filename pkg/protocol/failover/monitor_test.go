@@ -24,7 +24,7 @@ type pair struct {
 	reg           registry.Registry
 	now           time.Time
 	nodes         map[string]*protocol.NodeReport
-	away, refuses map[string]bool
+	away, rejects map[string]bool
 	mute          map[string]bool // nodes that answer probes, but send no heartbeats
 	later         []happening
 	ticks         int // of the monitor that uses NextTick
@@ -43,14 +43,14 @@ func pairOf(t *testing.T, seed uint64) *pair {
 	reg := registrytest.Born(t, "A", "B").Reg
 	p := &pair{
 		t: t, rng: rand.New(rand.NewPCG(seed, 0)), now: wall, nodes: map[string]*protocol.NodeReport{},
-		away: map[string]bool{}, refuses: map[string]bool{}, mute: map[string]bool{},
+		away: map[string]bool{}, rejects: map[string]bool{}, mute: map[string]bool{},
 	}
-	reg.Settings.WantCopies = 1 + p.rng.IntN(3)
+	reg.Settings.ReplicationFactor = 1 + p.rng.IntN(3)
 	reg.Settings.ReplaceAfter = []protocol.Duration{0, protocol.Duration(700 * ms), protocol.Duration(2 * time.Second)}[p.rng.IntN(3)]
 	p.reg = reg
 	for _, name := range sortedKeys(reg.Nodes) {
 		n := reg.Nodes[name]
-		p.nodes[name] = &protocol.NodeReport{Cluster: reg.Cluster, Name: name, UUID: n.UUID, Boot: n.Boot, Address: n.Address, Priority: n.Priority, Maps: []protocol.MapReport{{Epoch: 1}}}
+		p.nodes[name] = &protocol.NodeReport{Cluster: reg.Cluster, Name: name, UUID: n.UUID, Incarnation: n.Incarnation, Address: n.Address, Priority: n.Priority, Maps: []protocol.MapReport{{Epoch: 1}}}
 		p.beats(name)
 	}
 	cfg := DefaultConfig()
@@ -108,17 +108,17 @@ func (p *pair) carryOut() {
 	for _, e := range often {
 		switch e.Kind {
 		case EffectProbe:
-			p.in(p.upTo(100), func() { p.answers(e) })
+			p.in(p.upTo(100), func() { p.responds(e) })
 		case EffectPropose:
 			if p.rng.IntN(20) > 0 {
 				p.in(p.upTo(30), func() { p.applies(e.Command) })
 			}
-		case EffectSeal:
-			a := SealAnswer{Map: e.Map, Order: e.Order}
+		case EffectQuiesce:
+			a := QuiesceResponse{Map: e.Map, Request: e.Request}
 			if p.rng.IntN(3) == 0 {
 				a.Err = "it does not want to"
 			}
-			p.in(p.upTo(200), func() { p.tell(func(m *Monitor) { m.SealAnswered(a, p.now) }) })
+			p.in(p.upTo(200), func() { p.tell(func(m *Monitor) { m.QuiesceResponded(a, p.now) }) })
 		case EffectAskPeers:
 			if p.rng.IntN(3) == 0 {
 				p.in(p.upTo(50), func() { p.tell(func(m *Monitor) { m.PeerHears("m2", e.Node, 10*ms, p.now) }) })
@@ -127,11 +127,11 @@ func (p *pair) carryOut() {
 			p.promoted++
 			if p.rng.IntN(2) == 0 {
 				p.in(p.upTo(100), func() {
-					p.tell(func(m *Monitor) { m.Answered(0, e.Report.Epoch, p.now, 1, p.now) })
+					p.tell(func(m *Monitor) { m.Responded(0, e.Report.Epoch, p.now, 1, p.now) })
 				})
 			}
 		case EffectTestDisk: // the reports of the nodes change at random
-		case EffectLog, EffectAnswered, EffectOrderDone, EffectTransferLead, EffectRaiseLevel, EffectReach:
+		case EffectLog, EffectResponded, EffectRequestDone, EffectTransferLead, EffectRaiseLevel, EffectReach:
 		}
 	}
 }
@@ -144,13 +144,13 @@ func brief(effects []Effect) (out []string) {
 	return out
 }
 
-func (p *pair) answers(e Effect) {
+func (p *pair) responds(e Effect) {
 	outcome, report := ProbeSilent, protocol.NodeReport{}
 	switch {
-	case p.refuses[e.Node] || p.nodes[e.Node] == nil:
+	case p.rejects[e.Node] || p.nodes[e.Node] == nil:
 		outcome = ProbeRefused
 	case !p.away[e.Node]:
-		outcome, report = ProbeAnswered, p.says(e.Node)
+		outcome, report = ProbeResponded, p.says(e.Node)
 	}
 	p.tell(func(m *Monitor) { m.ProbeDone(e.Node, e.Probe, outcome, report, p.now) })
 }
@@ -170,7 +170,7 @@ func (p *pair) says(name string) protocol.NodeReport {
 	config := p.reg.Maps[0]
 	g := &n.Maps[0]
 	g.Position.Seq += protocol.Seq(p.rng.IntN(3))
-	g.Serving = config.Primary == (protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}) && g.Epoch == config.Epoch && p.rng.IntN(10) > 0
+	g.Serving = config.Primary == (protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}) && g.Epoch == config.Epoch && p.rng.IntN(10) > 0
 	if g.Serving && p.rng.IntN(5) == 0 {
 		p.in(p.upTo(20), func() { p.regroups(n) })
 	}
@@ -185,7 +185,7 @@ func (p *pair) regroups(n *protocol.NodeReport) {
 	config := p.reg.Maps[0]
 	set := []protocol.UUID{n.UUID}
 	for _, name := range sortedKeys(p.nodes) {
-		if o := p.nodes[name]; o != n && config.IsMember(o.UUID) && !p.away[name] && !p.refuses[name] {
+		if o := p.nodes[name]; o != n && config.IsMember(o.UUID) && !p.away[name] && !p.rejects[name] {
 			set = append(set, o.UUID)
 		}
 	}
@@ -193,13 +193,13 @@ func (p *pair) regroups(n *protocol.NodeReport) {
 	slices.Sort(set)
 	slices.Sort(inSync)
 	if !slices.Equal(set, inSync) {
-		p.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Version: config.Version, Epoch: config.Epoch, Primary: protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}, InSync: set}})
+		p.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Version: config.Version, Epoch: config.Epoch, Primary: protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}, InSync: set}})
 	}
 }
 
 func (p *pair) beats(name string) {
 	p.in(99*ms+p.upTo(2), func() {
-		if !p.away[name] && !p.refuses[name] && !p.mute[name] {
+		if !p.away[name] && !p.rejects[name] && !p.mute[name] {
 			report := p.says(name)
 			p.tell(func(m *Monitor) { _ = m.Heard(report, p.now) })
 		}
@@ -210,10 +210,10 @@ func (p *pair) beats(name string) {
 // heals ends the faults of a node.
 func (p *pair) heals(name string) {
 	n := p.nodes[name]
-	if p.refuses[name] && p.rng.IntN(2) > 0 {
-		n.Boot.Count++
+	if p.rejects[name] && p.rng.IntN(2) > 0 {
+		n.Incarnation.Count++
 	}
-	p.away[name], p.refuses[name], p.mute[name] = false, false, false
+	p.away[name], p.rejects[name], p.mute[name] = false, false, false
 	n.Disk.OldestUnsyncedMS, n.Disk.Full, n.Stopping, n.State = 0, false, false, protocol.StateStandby
 	p.applies(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: name}})
 	p.tell(func(m *Monitor) { m.SetLeader(true, p.now) })
@@ -230,9 +230,9 @@ func (p *pair) mishap() {
 	case 0, 1:
 		p.away[name] = !p.away[name]
 	case 2, 3:
-		p.refuses[name] = !p.refuses[name]
-		if p.refuses[name] {
-			p.tell(func(m *Monitor) { m.ConnClosed(name, n.Boot, p.now) })
+		p.rejects[name] = !p.rejects[name]
+		if p.rejects[name] {
+			p.tell(func(m *Monitor) { m.ConnClosed(name, n.Incarnation, p.now) })
 		}
 	case 4:
 		n.Disk.OldestUnsyncedMS = []int64{0, 30, 3000}[p.rng.IntN(3)]
@@ -247,9 +247,9 @@ func (p *pair) mishap() {
 		s.Paused = !s.Paused
 		p.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s, DecidedOn: &p.reg.Settings}})
 	case 9:
-		p.tell(func(m *Monitor) { _, _ = m.Switchover(Order{To: name}, p.now) })
+		p.tell(func(m *Monitor) { _, _ = m.Switchover(AdminRequest{To: name}, p.now) })
 	case 10:
-		p.tell(func(m *Monitor) { _, _ = m.FailOver(Order{}, p.now) })
+		p.tell(func(m *Monitor) { _, _ = m.FailOver(AdminRequest{}, p.now) })
 	case 11:
 		leads := p.rng.IntN(3) > 0
 		p.tell(func(m *Monitor) { m.SetLeader(leads, p.now) })
@@ -307,7 +307,7 @@ func TestSettingsAtTheirBoundsAreTaken(t *testing.T) {
 	for name, change := range map[string]func(*protocol.Settings){
 		"interval": func(s *protocol.Settings) { s.HeartbeatInterval = s.HeartbeatExpiry / 2 },
 		"retry":    func(s *protocol.Settings) { s.RetryInterval = 10 * s.HeartbeatExpiry },
-		"copies":   func(s *protocol.Settings) { s.WantCopies, s.MinCopies = 9, 9 },
+		"copies":   func(s *protocol.Settings) { s.ReplicationFactor, s.MinReplicas = 9, 9 },
 		"hold":     func(s *protocol.Settings) { s.Hold = protocol.Duration(5 * time.Minute) },
 		"expiry": func(s *protocol.Settings) {
 			s.HeartbeatExpiry, s.ReplaceAfter = protocol.Duration(time.Hour), protocol.Duration(365*24*time.Hour)
@@ -322,7 +322,7 @@ func TestSettingsAtTheirBoundsAreTaken(t *testing.T) {
 			s := protocol.DefaultSettings()
 			change(&s)
 			require.NoError(t, s.Validate())
-			silent := New(DefaultConfig(), registry.Registry{Settings: s}, wall).Prospect(0, wall).Silent
+			silent := New(DefaultConfig(), registry.Registry{Settings: s}, wall).Prediction(0, wall).Silent
 			require.Greater(t, silent, time.Duration(s.HeartbeatExpiry), "the sum of the times is one")
 		})
 	}

@@ -18,7 +18,7 @@ func TestMove_FromUnresponsiveAddress(t *testing.T) {
 			}
 			f := at(t, reg)
 			moved := *f.nodes["B"]
-			moved.Boot, moved.Address = boot(2), "elsewhere:1"
+			moved.Incarnation, moved.Address = incarnation(2), "elsewhere:1"
 			f.silent["B"], f.elsewhere = true, &moved
 			isRegisteredAfter := func(d time.Duration) bool {
 				for range d / (100 * ms) {

@@ -126,7 +126,7 @@ func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 		return err
 	}
 	// A follower has priority 0, too. But after an override it may have the only copy, until a member is in sync.
-	if w.entry.Priority == 0 && !w.entry.Follower {
+	if w.entry.Priority == 0 && !w.entry.Async {
 		return errors.New(w.name + " has priority 0, so it is never promoted")
 	}
 	return nil
@@ -136,7 +136,7 @@ func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 func (d *decision) failOver() {
 	f := d.facts
 	report := d.startReport()
-	report.CandidateView = f.describeCandidateView()
+	report.CandidateStatus = f.describeCandidateStatus()
 	report.Kind, report.Cause = registry.KindFailover, f.cause
 	report.Epoch, report.To = f.config.Epoch+1, f.candidate.name
 	level := f.primary.absenceLevel(LogWarn)
@@ -145,13 +145,13 @@ func (d *decision) failOver() {
 	}
 	d.log(level, report.From, "primary down, failing over",
 		fmt.Sprintf("%s; %s takes over in epoch %d", report.Cause, report.To, report.Epoch))
-	f.watched.refusal = nil
+	f.watched.rejection = nil
 	down, unfit := f.downAndUnfit()
-	d.promote(f.candidate.boot(), down, unfit)
+	d.promote(f.candidate.incarnation(), down, unfit)
 }
 
 // promote proposes the next primary. The map's report must have been started: it gives the reason.
-func (d *decision) promote(to protocol.ReplicaBoot, down, unfit []protocol.UUID) {
+func (d *decision) promote(to protocol.ReplicaIncarnation, down, unfit []protocol.UUID) {
 	f := d.facts
 	report := f.watched.report
 	// Count the promotion at once. Otherwise all maps of a failed node would choose the same successor.

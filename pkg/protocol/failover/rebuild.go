@@ -11,27 +11,27 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// AdoptOrder is an operator's request for a registry rebuild.
-type AdoptOrder = rebuild.Request
+// RebuildRequest is an operator's request for a registry rebuild.
+type RebuildRequest = rebuild.Request
 
-// Adopt checks an order for an adoption. It returns the command that rebuilds the registry, or a refusal.
-func (m *Monitor) Adopt(o AdoptOrder, now time.Time) (*registry.Adopt, error) {
+// Rebuild checks an order for an adoption. It returns the command that rebuilds the registry, or a refusal.
+func (m *Monitor) Rebuild(o RebuildRequest, now time.Time) (*registry.Rebuild, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
-	return rebuild.Plan(m.reg, m.Witnesses(now), o)
+	return rebuild.Plan(m.reg, m.Evidence(now), o)
 }
 
-// Witness is a process that has reported to this monitor, with its last report.
-type Witness = rebuild.NodeEvidence
+// NodeEvidence is a process that has reported to this monitor, with its last report.
+type NodeEvidence = rebuild.NodeEvidence
 
-// Witnesses returns the processes that this monitor has heard, in the order of their names. Several can have one name.
-func (m *Monitor) Witnesses(now time.Time) []Witness {
-	var witnesses []Witness
-	add := func(report protocol.NodeReport, heardAt time.Time, down bool, refusal string) {
+// Evidence returns the processes that this monitor has heard, in the order of their names. Several can have one name.
+func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
+	var witnesses []NodeEvidence
+	add := func(report protocol.NodeReport, heardAt time.Time, down bool, rejection string) {
 		ago := now.Sub(heardAt)
-		witnesses = append(witnesses, Witness{
-			NodeReport: report, Ago: ago, Running: !down && ago <= admission.RunningTimeout(report), Rejection: refusal,
+		witnesses = append(witnesses, NodeEvidence{
+			NodeReport: report, Ago: ago, Running: !down && ago <= admission.RunningTimeout(report), Rejection: rejection,
 		})
 	}
 	for _, name := range sortedKeys(m.nodes) {
@@ -53,6 +53,6 @@ func (m *Monitor) Witnesses(now time.Time) []Witness {
 	for node := range m.admission.Rejected() {
 		add(node.Report, node.HeardAt, false, node.Rejection)
 	}
-	slices.SortStableFunc(witnesses, func(a, b Witness) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortStableFunc(witnesses, func(a, b NodeEvidence) int { return strings.Compare(a.Name, b.Name) })
 	return witnesses
 }

@@ -22,7 +22,7 @@ func lostRegistry(t *testing.T, names ...string) *fixture {
 	f := unborn(t)
 	for i, n := range names {
 		f.nodes[n] = &protocol.NodeReport{
-			Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Boot: boot(4), Address: n + ":1", Priority: 50,
+			Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50,
 			Maps:  []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: i == 0}},
 			Knows: knowing(n, names...),
 		}
@@ -42,21 +42,21 @@ func knowing(me string, names ...string) map[string]protocol.UUID {
 	return out
 }
 
-func adoptA() AdoptOrder { return AdoptOrder{Node: "A", Reason: "disk lost", By: "ann"} }
+func rebuildA() RebuildRequest { return RebuildRequest{Node: "A", Reason: "disk lost", By: "ann"} }
 
-// adopts requires that an order is accepted, carries it out, and returns its command.
-func (f *fixture) adopts(o AdoptOrder) registry.Adopt {
+// rebuilds requires that an order is accepted, carries it out, and returns its command.
+func (f *fixture) rebuilds(o RebuildRequest) registry.Rebuild {
 	f.t.Helper()
-	c, err := f.m.Adopt(o, f.now)
+	c, err := f.m.Rebuild(o, f.now)
 	require.NoError(f.t, err, "refused")
-	require.NoError(f.t, f.applies(registry.Command{Adopt: c}))
+	require.NoError(f.t, f.applies(registry.Command{Rebuild: c}))
 	f.carryOut()
 	return *c
 }
 
-func (f *fixture) refusesAdoption(o AdoptOrder, code problem.Code, why string) string {
+func (f *fixture) rejectsRebuild(o RebuildRequest, code problem.Code, why string) string {
 	f.t.Helper()
-	c, err := f.m.Adopt(o, f.now)
+	c, err := f.m.Rebuild(o, f.now)
 	require.Error(f.t, err, "not refused")
 	require.Nil(f.t, c)
 	require.Equal(f.t, code, problem.CodeOf(err), err.Error())
@@ -73,7 +73,7 @@ func (f *fixture) follow() {
 		if n.Cluster != f.reg.Cluster || r.Version <= g.Version || r.Epoch < g.Epoch {
 			continue
 		}
-		g.Version, g.Epoch, g.Serving = r.Version, r.Epoch, r.Primary == protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot}
+		g.Version, g.Epoch, g.Serving = r.Version, r.Epoch, r.Primary == protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}
 		if g.Serving {
 			g.Position = protocol.Position{Epoch: r.Epoch, Seq: g.Position.Seq + 1}
 		}
@@ -88,7 +88,7 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 		require.ErrorContains(t, err, "understudy cluster recover")
 	}
 	require.Empty(t, f.reg.Nodes)
-	c := f.adopts(adoptA())
+	c := f.rebuilds(rebuildA())
 	require.Empty(t, c.Loss)
 	require.Equal(t, "c-0", f.reg.Cluster, "the registry is the nodes', and not the nodes the registry's")
 	require.Equal(t, protocol.MapConfig{
@@ -97,7 +97,7 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 	}, f.reg.Maps[0])
 	require.Len(t, f.reg.Nodes, 3)
 	note := f.reg.History[len(f.reg.History)-1]
-	require.Equal(t, registry.KindAdopted, note.Kind)
+	require.Equal(t, registry.KindRebuilt, note.Kind)
 	require.Equal(t, "A", note.Node)
 	require.Equal(t, "the registry was rebuilt from the nodes by ann, with A as primary (disk lost); heard: A at 3.100 of epoch 3, version 12, "+
 		"B at 3.100 of epoch 3, version 12, C at 3.100 of epoch 3, version 12; nothing acknowledged is lost", note.Detail)
@@ -110,7 +110,7 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 	require.Empty(t, f.proposed, "no node counts as down or as new")
 	require.True(t, f.rules["steady"])
 	require.Empty(t, slices.Collect(f.m.admission.Rejected()))
-	f.refusesAdoption(adoptA(), problem.StaleVersion, "the registry is well")
+	f.rejectsRebuild(rebuildA(), problem.StaleVersion, "the registry is well")
 }
 
 // Under load a standby's last report may be newer than its primary's, and so show a
@@ -119,7 +119,7 @@ func TestAPrimaryThatServesIsAdoptedUnderLoad(t *testing.T) {
 	f := lostRegistry(t, "A", "B")
 	f.nodes["B"].Maps[0].Position.Seq++
 	f.passes(100 * ms)
-	require.Empty(t, f.adopts(adoptA()).Loss)
+	require.Empty(t, f.rebuilds(rebuildA()).Loss)
 }
 
 // An empty node that has restarted knows no other nodes. But others may exist and have
@@ -128,7 +128,7 @@ func TestAnEmptyNodeIsNotAdoptedUnforced(t *testing.T) {
 	f := lostRegistry(t, "A")
 	f.nodes["A"].Maps, f.nodes["A"].Knows = []protocol.MapReport{{Epoch: 3}}, nil
 	f.passes(100 * ms)
-	f.refusesAdoption(adoptA(), problem.WouldLoseData, "A has restarted and does not know")
+	f.rejectsRebuild(rebuildA(), problem.WouldLoseData, "A has restarted and does not know")
 }
 
 // A node that never had a record has no acknowledged write. If such a node is missing,
@@ -137,11 +137,11 @@ func TestANodeThatNeverHeldARecordDelaysNoAdoption(t *testing.T) {
 	f := lostRegistry(t, "A", "B", "C")
 	f.silent["C"] = true
 	f.passes(2 * time.Second)
-	f.refusesAdoption(adoptA(), problem.WouldLoseData, "C was last heard 2s ago")
+	f.rejectsRebuild(rebuildA(), problem.WouldLoseData, "C was last heard 2s ago")
 	delete(f.silent, "C")
-	f.nodes["C"] = &protocol.NodeReport{Cluster: "c-0", Name: "C", UUID: "C", Boot: boot(5), Address: "C:1", Maps: []protocol.MapReport{{}}}
+	f.nodes["C"] = &protocol.NodeReport{Cluster: "c-0", Name: "C", UUID: "C", Incarnation: incarnation(5), Address: "C:1", Maps: []protocol.MapReport{{}}}
 	f.passes(100 * ms)
-	require.Empty(t, f.adopts(adoptA()).Loss)
+	require.Empty(t, f.rebuilds(rebuildA()).Loss)
 }
 
 // A node has received the configuration of its next epoch, but not saved the epoch yet.
@@ -150,7 +150,7 @@ func TestAnAdoptionGivesNoEpochTwice(t *testing.T) {
 	f := lostRegistry(t, "A", "B")
 	f.nodes["B"].Maps[0].Version = 13
 	f.passes(100 * ms)
-	c := f.adopts(adoptA())
+	c := f.rebuilds(rebuildA())
 	require.Empty(t, c.Loss)
 	require.Greater(t, c.Maps[0].Epoch, protocol.Epoch(4))
 }
@@ -184,15 +184,15 @@ func TestAnAdoptionThatMayLoseIsRefused(t *testing.T) {
 			f.nodes["B"].Maps = []protocol.MapReport{{Epoch: 3, State: protocol.StateCorrupt}}
 		}, "B has a damaged journal"},
 		{"another came with an empty directory", func(f *fixture) {
-			f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B2", Boot: boot(1), Address: "B:1"}
+			f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1"}
 			f.passes(2 * time.Second)
 		}, "B was last heard 2s ago"},
 		{"another directory came in its place", func(f *fixture) {
-			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Boot: boot(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
+			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
 			f.passes(2 * time.Second)
 		}, "B was last heard 2s ago"},
 		{"and no node knew the one before", func(f *fixture) {
-			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Boot: boot(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
+			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
 			delete(f.nodes["A"].Knows, "B")
 			delete(f.nodes["C"].Knows, "B")
 			f.passes(2 * time.Second)
@@ -202,15 +202,15 @@ func TestAnAdoptionThatMayLoseIsRefused(t *testing.T) {
 			f := lostRegistry(t, "A", "B", "C")
 			c.arrange(f)
 			f.passes(100 * ms)
-			why := f.refusesAdoption(adoptA(), problem.WouldLoseData, c.why)
+			why := f.rejectsRebuild(rebuildA(), problem.WouldLoseData, c.why)
 			require.Contains(t, why, "A at 3.100 of epoch 3", "all positions are listed")
 			require.Contains(t, why, "-force")
-			o := adoptA()
+			o := rebuildA()
 			o.Force = true
-			got := f.adopts(o)
+			got := f.rebuilds(o)
 			require.Contains(t, got.Loss, c.why)
 			r := f.reg.Maps[0]
-			require.Equal(t, r.Epoch, r.OverrideEpoch, "the history of others may be given up")
+			require.Equal(t, r.Epoch, r.ForcedEpoch, "the history of others may be given up")
 			require.Equal(t, of("A", 4), r.Primary)
 			require.Equal(t, []protocol.UUID{"A"}, r.InSync)
 			require.Greater(t, r.Epoch, protocol.Epoch(rebuild.Leap), "no epoch is used twice")
@@ -230,33 +230,33 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		arrange func(f *fixture)
-		order   AdoptOrder
+		order   RebuildRequest
 		code    problem.Code
 		why     string
 	}{
-		{"no such node", func(*fixture) {}, AdoptOrder{Node: "X", Reason: "r"}, problem.NotFound, "heard were: A, B"},
-		{"gone again", func(f *fixture) { f.silent["A"] = true; f.passes(2 * time.Second) }, adoptA(), problem.NotFound, `no node named "A" is heard at the moment`},
-		{"no reason", func(*fixture) {}, AdoptOrder{Node: "A", Reason: " "}, problem.BadRequest, "needs a reason"},
-		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, adoptA(), problem.NoLeader, "ask the leader"},
-		{"learning", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, adoptA(), problem.NoLeader, "ask again in a moment"},
-		{"damaged", func(f *fixture) { f.damages("A") }, adoptA(), problem.StaleVersion, "A has a damaged journal"},
-		{"stopping", func(f *fixture) { f.nodes["A"].Stopping = true }, adoptA(), problem.StaleVersion, "A is stopping"},
+		{"no such node", func(*fixture) {}, RebuildRequest{Node: "X", Reason: "r"}, problem.NotFound, "heard were: A, B"},
+		{"gone again", func(f *fixture) { f.silent["A"] = true; f.passes(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is heard at the moment`},
+		{"no reason", func(*fixture) {}, RebuildRequest{Node: "A", Reason: " "}, problem.BadRequest, "needs a reason"},
+		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, rebuildA(), problem.NoLeader, "ask the leader"},
+		{"learning", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, rebuildA(), problem.NoLeader, "ask again in a moment"},
+		{"damaged", func(f *fixture) { f.damages("A") }, rebuildA(), problem.StaleVersion, "A has a damaged journal"},
+		{"stopping", func(f *fixture) { f.nodes["A"].Stopping = true }, rebuildA(), problem.StaleVersion, "A is stopping"},
 		{"two of one name", func(f *fixture) {
 			other := *f.nodes["A"]
 			other.UUID, other.Address = "A2", "elsewhere:1"
 			f.nodes["another"] = &other
-		}, adoptA(), problem.DuplicateNode, "elsewhere:1"},
+		}, rebuildA(), problem.DuplicateNode, "elsewhere:1"},
 		{"two of another name", func(f *fixture) {
 			other := *f.nodes["B"]
 			other.UUID, other.Address = "B2", "elsewhere:1"
 			f.nodes["another"] = &other
-		}, adoptA(), problem.DuplicateNode, "two processes named B are heard"},
+		}, rebuildA(), problem.DuplicateNode, "two processes named B are heard"},
 		{"of no cluster", func(f *fixture) {
 			f.nodes["A"].Cluster, f.nodes["A"].Maps = "", nil
 			f.nodes["A"].UUID = "A3"
 			f.nodes["B"].Cluster, f.nodes["B"].Maps = "", nil
 			f.passes(1500 * ms)
-		}, adoptA(), problem.BadRequest, "belongs to no cluster yet"},
+		}, rebuildA(), problem.BadRequest, "belongs to no cluster yet"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := lostRegistry(t, "A", "B")
@@ -265,7 +265,7 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 				f.passes(100 * ms)
 			}
 			c.order.Force = true
-			f.refusesAdoption(c.order, c.code, c.why)
+			f.rejectsRebuild(c.order, c.code, c.why)
 		})
 	}
 }
@@ -274,13 +274,13 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 // by its own nodes either, unless they know a newer state.
 func TestARegistryInUseIsNotAdopted(t *testing.T) {
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
-	f.refusesAdoption(AdoptOrder{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is well")
-	f.nodes["S"] = &protocol.NodeReport{Cluster: "c-0", Name: "S", UUID: "S", Boot: boot(1), Address: "S:1", Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}}}
+	f.rejectsRebuild(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is well")
+	f.nodes["S"] = &protocol.NodeReport{Cluster: "c-0", Name: "S", UUID: "S", Incarnation: incarnation(1), Address: "S:1", Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}}}
 	f.passes(200 * ms)
 	err := f.m.Heard(*f.nodes["S"], f.now)
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	require.NotContains(t, err.Error(), "cluster recover", "it is a node of another cluster")
-	f.refusesAdoption(AdoptOrder{Node: "S", Reason: "r", Force: true}, problem.StaleVersion, "this registry is in use, with A as the primary")
+	f.rejectsRebuild(RebuildRequest{Node: "S", Reason: "r", Force: true}, problem.StaleVersion, "this registry is in use, with A as the primary")
 	require.NotContains(t, f.rules, "birth-held")
 }
 
@@ -295,15 +295,15 @@ func oldCopy(t *testing.T) *fixture {
 	}
 	f.passes(time.Second)
 	require.True(t, f.rules["registry-behind"])
-	f.refusesBecause("understudy cluster recover")
+	f.rejectsBecause("understudy cluster recover")
 	return f
 }
 
 func TestAnOldCopyOfTheRegistryIsRebuilt(t *testing.T) {
 	f := oldCopy(t)
-	f.refusesAdoption(adoptA(), problem.WouldLoseData, "B is the primary and serves")
+	f.rejectsRebuild(rebuildA(), problem.WouldLoseData, "B is the primary and serves")
 	require.NoError(t, f.applies(registrytest.Maintenance("C", true)))
-	c := f.adopts(AdoptOrder{Node: "B", Reason: "restored from a backup"})
+	c := f.rebuilds(RebuildRequest{Node: "B", Reason: "restored from a backup"})
 	require.Empty(t, c.Loss)
 	r := f.reg.Maps[0]
 	require.Equal(t, protocol.Epoch(6+rebuild.Leap), r.Epoch)
@@ -311,7 +311,7 @@ func TestAnOldCopyOfTheRegistryIsRebuilt(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"B"}, r.InSync)
 	require.Equal(t, []protocol.UUID{"B", "A"}, r.Members, "who is in maintenance is not asked to hold a copy")
 	require.Equal(t, "c-1", f.reg.Cluster)
-	require.Zero(t, r.OverrideEpoch)
+	require.Zero(t, r.ForcedEpoch)
 	f.follow()
 	f.forget()
 	f.passes(time.Second)
@@ -323,13 +323,13 @@ func TestAnOldCopyOfTheRegistryIsRebuilt(t *testing.T) {
 func TestAnOldCopyLearnsOfWhoJoinedSince(t *testing.T) {
 	f := oldCopy(t)
 	f.nodes["D"] = &protocol.NodeReport{
-		Cluster: "c-1", Name: "D", UUID: "D", Boot: boot(1), Address: "D:1", Priority: 50, Knows: knowing("D", "A", "B", "C"),
+		Cluster: "c-1", Name: "D", UUID: "D", Incarnation: incarnation(1), Address: "D:1", Priority: 50, Knows: knowing("D", "A", "B", "C"),
 		Maps: []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}},
 	}
 	f.passes(200 * ms)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(*f.nodes["D"], f.now)))
 	require.NotContains(t, f.reg.Nodes, "D")
-	f.adopts(AdoptOrder{Node: "B", Reason: "restored"})
+	f.rebuilds(RebuildRequest{Node: "B", Reason: "restored"})
 	require.Contains(t, f.reg.Nodes, "D")
 	require.NotContains(t, f.reg.Maps[0].Members, protocol.UUID("D"))
 }
@@ -342,14 +342,14 @@ func TestAnOldCopyWaitsForWhomItKnows(t *testing.T) {
 		f.nodes[n].Maps = []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}}
 	}
 	f.passes(2 * time.Second)
-	f.refusesAdoption(AdoptOrder{Node: "B", Reason: "r"}, problem.WouldLoseData, "C, which is registered, has not been heard")
+	f.rejectsRebuild(RebuildRequest{Node: "B", Reason: "r"}, problem.WouldLoseData, "C, which is registered, has not been heard")
 }
 
 // A node that was off during the adoption can join later with its journal, because that
 // ends before the adoption. An empty registry accepts only empty journals.
 func TestWhoWasMissedByAnAdoptionJoinsLater(t *testing.T) {
 	late := protocol.NodeReport{
-		Cluster: "c-0", Name: "C", UUID: "C", Boot: boot(9), Address: "C:1", Priority: 50,
+		Cluster: "c-0", Name: "C", UUID: "C", Incarnation: incarnation(9), Address: "C:1", Priority: 50,
 		Maps: []protocol.MapReport{{Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: 80}}},
 	}
 	f := unborn(t)
@@ -360,7 +360,7 @@ func TestWhoWasMissedByAnAdoptionJoinsLater(t *testing.T) {
 	require.Empty(t, f.proposed)
 
 	f = lostRegistry(t, "A", "B")
-	f.adopts(adoptA())
+	f.rebuilds(rebuildA())
 	f.follow()
 	f.nodes["C"] = &late
 	f.passes(300 * ms)
@@ -369,7 +369,7 @@ func TestWhoWasMissedByAnAdoptionJoinsLater(t *testing.T) {
 	alien.Name, alien.UUID, alien.Cluster = "X", "X", "c-7"
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.Heard(alien, f.now)))
 	newer := late
-	newer.Name, newer.UUID, newer.Maps = "Y", "Y", []protocol.MapReport{{Epoch: f.reg.Adopted, Position: protocol.Position{Epoch: f.reg.Adopted, Seq: 200}}}
+	newer.Name, newer.UUID, newer.Maps = "Y", "Y", []protocol.MapReport{{Epoch: f.reg.Rebuilt, Position: protocol.Position{Epoch: f.reg.Rebuilt, Seq: 200}}}
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(newer, f.now)), "the old registry does not know this node")
 }
 
@@ -383,8 +383,8 @@ func TestABirthWaitsForALostRegistry(t *testing.T) {
 	f.passes(3 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Version, "clients must not find an empty map")
 	require.True(t, f.rules["birth-held"])
-	f.refusesBecause("understudy cluster recover")
-	f.adopts(adoptA())
+	f.rejectsBecause("understudy cluster recover")
+	f.rebuilds(rebuildA())
 	require.NotContains(t, f.reg.Nodes, "e")
 	for _, n := range []string{"e", "f"} {
 		f.nodes[n].Cluster = "c-1" // as the monitor told it
@@ -401,7 +401,7 @@ func TestABirthWaitsForALostRegistry(t *testing.T) {
 	f.silent["A"] = true
 	f.passes(time.Hour)
 	require.Zero(t, f.reg.Maps[0].Version, "it may return")
-	f.refusesBecause("A of cluster c-0 has data")
+	f.rejectsBecause("A of cluster c-0 has data")
 	c, err := f.m.CreateMap(protocol.DefaultMapName, "ann", 1, f.now)
 	require.NoError(t, err)
 	require.NoError(t, f.applies(registry.Command{CreateMap: c}))
@@ -414,7 +414,7 @@ func TestABirthWaitsForALostRegistry(t *testing.T) {
 func TestABirthWaitsForNodesOfItsOwnCluster(t *testing.T) {
 	f := unborn(t)
 	f.nodes["A"] = &protocol.NodeReport{
-		Cluster: "c-1", Name: "A", UUID: "A", Boot: boot(4), Address: "A:1",
+		Cluster: "c-1", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1",
 		Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: true}},
 	}
 	f.passes(200 * ms)
@@ -423,7 +423,7 @@ func TestABirthWaitsForNodesOfItsOwnCluster(t *testing.T) {
 	f.passes(3 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Version, "clients must not find an empty map")
 	require.True(t, f.rules["birth-held"])
-	f.refusesBecause("A has a journal that this registry does not know")
+	f.rejectsBecause("A has a journal that this registry does not know")
 }
 
 // Only an empty member of the old map is running. The members that have its data may
@@ -431,7 +431,7 @@ func TestABirthWaitsForNodesOfItsOwnCluster(t *testing.T) {
 func TestABirthWaitsForAnEmptyMemberToo(t *testing.T) {
 	f := unborn(t)
 	f.nodes["A"] = &protocol.NodeReport{
-		Cluster: "c-0", Name: "A", UUID: "A", Boot: boot(4), Address: "A:1", Maps: []protocol.MapReport{{Epoch: 3, Version: 12}},
+		Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Maps: []protocol.MapReport{{Epoch: 3, Version: 12}},
 	}
 	f.passes(200 * ms)
 	f.joins("e")
@@ -446,11 +446,11 @@ func TestABirthThatHasBegunWaitsForALostRegistry(t *testing.T) {
 	f := unborn(t)
 	for _, n := range []string{"e", "f"} {
 		require.NoError(t, f.applies(registry.Command{Register: &registry.Register{
-			Node: registry.NodeEntry{Name: n, UUID: protocol.UUID("u" + n), Boot: boot(1), Address: n + ":1"}, Empty: true,
+			Node: registry.NodeEntry{Name: n, UUID: protocol.UUID("u" + n), Incarnation: incarnation(1), Address: n + ":1"}, Empty: true,
 		}}))
 	}
 	require.NoError(t, f.applies(registry.Command{SetMembers: &registry.SetMembers{Members: []protocol.UUID{"ue", "uf"}}}))
-	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Boot: boot(4), Address: "A:1", Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
+	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
 	f.passes(200 * ms)
 	f.joins("e")
 	f.joins("f")
@@ -463,15 +463,15 @@ func TestABirthThatHasBegunWaitsForALostRegistry(t *testing.T) {
 // the adoption. One with data may not.
 func TestANodeThatJoinedTheNewRegistryStays(t *testing.T) {
 	f := unborn(t)
-	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Boot: boot(4), Address: "A:1", Knows: knowing("A"), Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
-	f.nodes["B"] = &protocol.NodeReport{Cluster: f.reg.Cluster, Name: "B", UUID: "B", Boot: boot(1), Address: "B:1"}
+	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Knows: knowing("A"), Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
+	f.nodes["B"] = &protocol.NodeReport{Cluster: f.reg.Cluster, Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}
 	f.passes(2 * time.Second)
 	former := f.reg.Cluster
-	f.adopts(adoptA())
+	f.rebuilds(rebuildA())
 	require.Equal(t, "c-0", f.reg.Cluster)
 	require.Equal(t, former, f.reg.Former)
 	f.passes(2 * time.Second)
 	require.Contains(t, f.reg.Nodes, "B")
-	f.nodes["C"] = &protocol.NodeReport{Cluster: former, Name: "C", UUID: "C", Boot: boot(1), Address: "C:1", Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 1}}}}
+	f.nodes["C"] = &protocol.NodeReport{Cluster: former, Name: "C", UUID: "C", Incarnation: incarnation(1), Address: "C:1", Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 1}}}}
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.Heard(*f.nodes["C"], f.now)))
 }

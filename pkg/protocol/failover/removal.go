@@ -29,9 +29,9 @@ const (
 	holdTimeout = 5 * time.Second
 	// holdGap is the longest pause between two requests on different versions that still belong to one hold.
 	holdGap = time.Second
-	// answerTimeout is how long requests wait at the monitor for the primary's answer. Later ones are refused at once,
+	// responseTimeout is how long requests wait at the monitor for the primary's answer. Later ones are refused at once,
 	// because a node sends only a few requests at a time, and those of its other maps would queue up.
-	answerTimeout = 400 * time.Millisecond
+	responseTimeout = 400 * time.Millisecond
 )
 
 // removalHold is the newest hold of a removal from a map's in-sync set. It may have ended.
@@ -66,7 +66,7 @@ func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (ret
 	}
 	config, primary := m.reg.Maps[change.Map], m.byUUID[change.Primary.UUID]
 	// The registry refuses an old request. A follower never counts as closed, so a hold would gain nothing.
-	if change.Version < config.Version || config.Primary != change.Primary || primary == nil || primary.isFollower() {
+	if change.Version < config.Version || config.Primary != change.Primary || primary == nil || primary.isAsync() {
 		return time.Time{}, nil
 	}
 	hold := &m.watchMap(change.Map).removal
@@ -83,7 +83,7 @@ func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (ret
 		return time.Time{}, nil
 	}
 	primary.checkForHold(now)
-	return primary.holdChecks.firstAt.Add(answerTimeout), problem.Errorf(problem.NoPrimary,
+	return primary.holdChecks.firstAt.Add(responseTimeout), problem.Errorf(problem.NoPrimary,
 		"%s has not answered a new connection at %s, so its standbys stay in sync for up to %s: repeat the request",
 		primary.name, primary.entry.Address, timeout)
 }

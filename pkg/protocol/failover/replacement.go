@@ -48,9 +48,9 @@ func (f *facts) standIns() (nodes []*watchedNode) {
 	return nodes
 }
 
-// AdmitNewcomer checks an operator's statement that the old process of a node is stopped for good. It returns the
+// AdmitReplacement checks an operator's statement that the old process of a node is stopped for good. It returns the
 // command that registers the newcomer that waits for the name. No primary changes, and no write is given up.
-func (m *Monitor) AdmitNewcomer(node string, now time.Time) (*registry.Register, error) {
+func (m *Monitor) AdmitReplacement(node string, now time.Time) (*registry.Register, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
@@ -65,10 +65,10 @@ func (m *Monitor) AdmitNewcomer(node string, now time.Time) (*registry.Register,
 	return w.registration(next.report), nil
 }
 
-// AdmitForOverride returns the commands that must be applied before [Monitor.Override]. With stopped, they register the
+// AdmitForForcedFailover returns the commands that must be applied before [Monitor.ForcedFailover]. With stopped, they register the
 // newcomers that wait for the names of the map's lost nodes, so that these can get the map. If there are newcomers, it
 // returns the refusal that the override would get afterwards. So a refused order changes nothing.
-func (m *Monitor) AdmitForOverride(o Order, stopped bool, now time.Time) ([]*registry.Register, error) {
+func (m *Monitor) AdmitForForcedFailover(o AdminRequest, stopped bool, now time.Time) ([]*registry.Register, error) {
 	f := m.facts(o.Map, now)
 	standIns := f.standIns()
 	if len(standIns) == 0 {
@@ -84,12 +84,12 @@ func (m *Monitor) AdmitForOverride(o Order, stopped bool, now time.Time) ([]*reg
 	return m.admissions(map[protocol.MapID]string{o.Map: o.To}, stopped, now), nil
 }
 
-// AdmitForRestore is [Monitor.AdmitForOverride] for the lost maps of a restore. It always returns the refusal of
-// [Monitor.CheckOverrideLost].
+// AdmitForRestore is [Monitor.AdmitForForcedFailover] for the lost maps of a restore. It always returns the refusal of
+// [Monitor.CheckForceLostMap].
 func (m *Monitor) AdmitForRestore(
-	ids []protocol.MapID, o Order, stopped bool, now time.Time,
+	ids []protocol.MapID, o AdminRequest, stopped bool, now time.Time,
 ) ([]*registry.Register, error) {
-	if err := m.CheckOverrideLost(ids, o, stopped, now); err != nil {
+	if err := m.CheckForceLostMap(ids, o, stopped, now); err != nil {
 		return nil, err
 	}
 	targets := map[protocol.MapID]string{}

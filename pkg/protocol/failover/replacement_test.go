@@ -11,22 +11,22 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// nameDelay replaces the minute of OverrideDelay.
+// nameDelay replaces the minute of ForcedFailoverDelay.
 const nameDelay = 5 * time.Second
 
 // withNameDelay returns a monitor with the nodes A, B and C, of which the given ones are in sync.
 func withNameDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
 	f := at(t, registrytest.Born(t, inSync...).Reg)
-	f.m.cfg.OverrideDelay = nameDelay
+	f.m.cfg.ForcedFailoverDelay = nameDelay
 	return f
 }
 
-// newcomerRuns lets time pass while an empty directory reports under a node's name, and answers at its address. It
+// replacementRuns lets time pass while an empty directory reports under a node's name, and answers at its address. It
 // returns the last refusal.
-func (f *fixture) newcomerRuns(name, address string, d time.Duration) (err error) {
+func (f *fixture) replacementRuns(name, address string, d time.Duration) (err error) {
 	f.t.Helper()
-	f.elsewhere = &protocol.NodeReport{Name: name, UUID: protocol.UUID(name + "2"), Boot: boot(1), Address: address, Priority: 50}
+	f.elsewhere = &protocol.NodeReport{Name: name, UUID: protocol.UUID(name + "2"), Incarnation: incarnation(1), Address: address, Priority: 50}
 	for range d / (100 * ms) {
 		f.passes(100 * ms)
 		err = f.m.Heard(*f.elsewhere, f.now)
@@ -38,14 +38,14 @@ func (f *fixture) newcomerRuns(name, address string, d time.Duration) (err error
 // admits gives the operator's statement that the old process of a node is stopped.
 func (f *fixture) admits(name string) {
 	f.t.Helper()
-	c, err := f.m.AdmitNewcomer(name, f.now)
+	c, err := f.m.AdmitReplacement(name, f.now)
 	require.NoError(f.t, err)
 	require.NoError(f.t, f.applies(registry.Command{Register: c}))
 	f.carryOut()
 }
 
 // returnsEmpty crashes a node, starts it with another directory, and has an operator admit that.
-func (f *fixture) returnsEmpty(name string, as protocol.ReplicaBoot) {
+func (f *fixture) returnsEmpty(name string, as protocol.ReplicaIncarnation) {
 	f.t.Helper()
 	f.crashes(name)
 	f.passes(100 * ms)
@@ -55,7 +55,7 @@ func (f *fixture) returnsEmpty(name string, as protocol.ReplicaBoot) {
 }
 
 // isReplaced registers another directory for a node before a failover, as a leader of 0.1.0 does.
-func (f *fixture) isReplaced(name string, as protocol.ReplicaBoot) {
+func (f *fixture) isReplaced(name string, as protocol.ReplicaIncarnation) {
 	f.t.Helper()
 	f.returns(name, as)
 	require.NoError(f.t, f.applies(registry.Command{Register: f.m.nodes[name].registration(*f.nodes[name])}))
@@ -71,7 +71,7 @@ func TestANewcomerNeverDisplacesTheLastCopyByItself(t *testing.T) {
 	for _, address := range []string{"A:1", "elsewhere:1"} {
 		f := withNameDelay(t, "A")
 		f.crashes("A")
-		require.ErrorContains(t, f.newcomerRuns("A", address, 2*nameDelay), "understudy node admit A --confirm-stopped")
+		require.ErrorContains(t, f.replacementRuns("A", address, 2*nameDelay), "understudy node admit A --confirm-stopped")
 		f.hasDirectory("A", "A")
 		require.Len(t, f.logged("node refused"), 1)
 		require.Empty(t, f.logged("probe answered by another process"))
@@ -85,11 +85,11 @@ func TestANewcomerNeverDisplacesTheLastCopyByItself(t *testing.T) {
 func TestANewcomerDoesNotKeepTheOldDirectoryFromRestarting(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.crashes("A")
-	require.Error(t, f.newcomerRuns("A", "elsewhere:1", time.Second))
+	require.Error(t, f.replacementRuns("A", "elsewhere:1", time.Second))
 	f.returns("A", of("A", 2))
 	require.NoError(t, f.m.Heard(*f.nodes["A"], f.now))
 	require.ErrorContains(t, f.m.Heard(*f.elsewhere, f.now), "another process named A is running")
-	_, err := f.m.AdmitNewcomer("A", f.now)
+	_, err := f.m.AdmitReplacement("A", f.now)
 	require.ErrorContains(t, err, "is not down")
 	f.carryOut()
 	require.Equal(t, of("A", 2), f.reg.Maps[0].Primary)
@@ -108,21 +108,21 @@ func TestHowLongANewcomerWaits(t *testing.T) {
 		"frozen":                   {freeze, "elsewhere:1", true},
 		"frozen, with one address": {freeze, "B:1", true},
 		"frozen after a reconnection": {func(f *fixture) {
-			f.m.ConnClosed("B", boot(1), f.now)
+			f.m.ConnClosed("B", incarnation(1), f.now)
 			f.beats("B")
 			freeze(f)
 		}, "B:1", true},
 		"frozen after a firewall has closed its connection": {func(f *fixture) {
 			f.mute["B"] = true
-			f.m.ConnClosed("B", boot(1), f.now)
+			f.m.ConnClosed("B", incarnation(1), f.now)
 			f.passes(time.Second)
-			require.NoError(f.t, f.m.HeardAnswer(*f.nodes["B"], f.m.NextProbeNumber(), f.now))
+			require.NoError(f.t, f.m.HeardResponse(*f.nodes["B"], f.m.NextProbeNumber(), f.now))
 			freeze(f)
 		}, "B:1", true},
 		"frozen, and the connection times out": {func(f *fixture) {
 			freeze(f)
 			f.passes(time.Second)
-			f.m.ConnClosed("B", boot(1), f.now)
+			f.m.ConnClosed("B", incarnation(1), f.now)
 		}, "B:1", true},
 		"the monitor restarts": {func(f *fixture) {
 			crash(f)
@@ -134,7 +134,7 @@ func TestHowLongANewcomerWaits(t *testing.T) {
 			freeze(f)
 			f.passes(nameDelay)
 			restarted := *f.nodes["B"]
-			restarted.Boot = boot(2)
+			restarted.Incarnation = incarnation(2)
 			require.NoError(f.t, f.m.Heard(restarted, f.now))
 		}, "elsewhere:1", true},
 		"removed": {func(f *fixture) {
@@ -150,11 +150,11 @@ func TestHowLongANewcomerWaits(t *testing.T) {
 				if name == "frozen, and the connection times out" {
 					wait -= time.Second // The fault has already taken that long.
 				}
-				require.ErrorContains(t, f.newcomerRuns("B", c.address, wait), "has been silent for 5 s")
+				require.ErrorContains(t, f.replacementRuns("B", c.address, wait), "has been silent for 5 s")
 				f.hasDirectory("B", "B")
-				require.NoError(t, f.newcomerRuns("B", c.address, 100*ms))
+				require.NoError(t, f.replacementRuns("B", c.address, 100*ms))
 			} else {
-				require.NoError(t, f.newcomerRuns("B", c.address, time.Second))
+				require.NoError(t, f.replacementRuns("B", c.address, time.Second))
 			}
 			f.hasDirectory("B", "B2")
 		})
@@ -163,23 +163,23 @@ func TestHowLongANewcomerWaits(t *testing.T) {
 
 func TestANewcomerWaitsWhileTheOldProcessIsSuspected(t *testing.T) {
 	f := withNameDelay(t, "A")
-	f.m.ConnClosed("B", boot(1), f.now)
-	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "B", UUID: "B2", Boot: boot(1), Address: "B:1"}, f.now))
+	f.m.ConnClosed("B", incarnation(1), f.now)
+	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1"}, f.now))
 }
 
 func TestTheTimeOfASuspendedMonitorDoesNotCountForANewcomer(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.silent["B"] = true
-	require.Error(t, f.newcomerRuns("B", "elsewhere:1", time.Second))
+	require.Error(t, f.replacementRuns("B", "elsewhere:1", time.Second))
 	f.now = f.now.Add(time.Hour)
 	f.m.Awake(f.now)
-	require.Error(t, f.newcomerRuns("B", "elsewhere:1", time.Second))
+	require.Error(t, f.replacementRuns("B", "elsewhere:1", time.Second))
 }
 
 func TestTheOldNodeReturnsWhileANewcomerIsProbed(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.silent["B"] = true
-	require.Error(t, f.newcomerRuns("B", "elsewhere:1", nameDelay-100*ms))
+	require.Error(t, f.replacementRuns("B", "elsewhere:1", nameDelay-100*ms))
 	f.passes(100 * ms)
 	require.NoError(t, f.m.Heard(*f.elsewhere, f.now))
 	require.NoError(t, f.m.Heard(*f.nodes["B"], f.now))
@@ -190,14 +190,14 @@ func TestTheOldNodeReturnsWhileANewcomerIsProbed(t *testing.T) {
 func TestANewcomerThatIsInSyncReturnsAtOnce(t *testing.T) {
 	f := withNameDelay(t, "A")
 	old := *f.nodes["A"]
-	old.Boot, old.Maps[0].Serving = boot(2), false
+	old.Incarnation, old.Maps[0].Serving = incarnation(2), false
 	f.crashes("A")
-	require.Error(t, f.newcomerRuns("A", "elsewhere:1", time.Second))
+	require.Error(t, f.replacementRuns("A", "elsewhere:1", time.Second))
 	f.admits("A")
 	f.nodes["A"] = f.elsewhere
-	delete(f.refusing, "A")
+	delete(f.rejecting, "A")
 	require.ErrorContains(t, f.m.Heard(old, f.now), "another process named A is running")
-	_, _, err := f.m.Override(Order{To: "A", Reason: "lost"}, true, f.now)
+	_, _, err := f.m.ForcedFailover(AdminRequest{To: "A", Reason: "lost"}, true, f.now)
 	require.ErrorContains(t, err, "the unregistered A at A:1 runs")
 
 	f.elsewhere = &old
@@ -212,25 +212,25 @@ func TestOrdersThatAdmitANewcomer(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.nodes["B"].Maps, f.nodes["C"].Maps = nil, nil
 	f.crashes("A")
-	_, err := f.m.AdmitNewcomer("A", f.now)
+	_, err := f.m.AdmitReplacement("A", f.now)
 	require.ErrorContains(t, err, "start the new node first")
-	require.Error(t, f.newcomerRuns("A", "elsewhere:1", nameDelay+time.Second))
+	require.Error(t, f.replacementRuns("A", "elsewhere:1", nameDelay+time.Second))
 	admitted := func(commands []*registry.Register, err error) int {
 		require.NoError(t, err)
 		return len(commands)
 	}
-	_, err = f.m.AdmitForOverride(Order{To: "A", Reason: "lost"}, false, f.now)
+	_, err = f.m.AdmitForForcedFailover(AdminRequest{To: "A", Reason: "lost"}, false, f.now)
 	require.ErrorContains(t, err, "add --confirm-stopped")
-	_, err = f.m.AdmitForOverride(Order{To: "A"}, true, f.now)
+	_, err = f.m.AdmitForForcedFailover(AdminRequest{To: "A"}, true, f.now)
 	require.ErrorContains(t, err, "needs a reason")
-	require.Equal(t, 0, admitted(f.m.AdmitForOverride(Order{To: "B", Reason: "lost"}, false, f.now)))
-	require.Equal(t, 1, admitted(f.m.AdmitForOverride(Order{To: "B", Reason: "lost"}, true, f.now)))
-	require.Equal(t, 1, admitted(f.m.AdmitForOverride(Order{To: "A", Reason: "lost"}, true, f.now)))
-	require.Equal(t, 0, admitted(f.m.AdmitForRestore([]protocol.MapID{0, 0}, Order{Reason: "lost"}, false, f.now)))
-	require.Equal(t, 1, admitted(f.m.AdmitForRestore([]protocol.MapID{0, 0}, Order{Reason: "lost"}, true, f.now)))
+	require.Equal(t, 0, admitted(f.m.AdmitForForcedFailover(AdminRequest{To: "B", Reason: "lost"}, false, f.now)))
+	require.Equal(t, 1, admitted(f.m.AdmitForForcedFailover(AdminRequest{To: "B", Reason: "lost"}, true, f.now)))
+	require.Equal(t, 1, admitted(f.m.AdmitForForcedFailover(AdminRequest{To: "A", Reason: "lost"}, true, f.now)))
+	require.Equal(t, 0, admitted(f.m.AdmitForRestore([]protocol.MapID{0, 0}, AdminRequest{Reason: "lost"}, false, f.now)))
+	require.Equal(t, 1, admitted(f.m.AdmitForRestore([]protocol.MapID{0, 0}, AdminRequest{Reason: "lost"}, true, f.now)))
 
-	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "A", UUID: "A3", Boot: boot(1), Address: "third:1"}, f.now))
-	_, err = f.m.AdmitNewcomer("A", f.now)
+	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "A", UUID: "A3", Incarnation: incarnation(1), Address: "third:1"}, f.now))
+	_, err = f.m.AdmitReplacement("A", f.now)
 	require.ErrorContains(t, err, "two processes named A")
 }
 
@@ -240,22 +240,22 @@ func TestAnOverrideAdmitsNoNewcomerForANodeThatItDoesNotGiveUp(t *testing.T) {
 		f := withNameDelay(t, "A")
 		f.crashes("A")
 		f.silent["B"] = true
-		require.Error(t, f.newcomerRuns("B", "elsewhere:1", time.Second))
+		require.Error(t, f.replacementRuns("B", "elsewhere:1", time.Second))
 		for _, to := range []string{"B", "C"} {
-			commands, _ := f.m.AdmitForOverride(Order{To: to, Reason: "lost"}, true, f.now)
+			commands, _ := f.m.AdmitForForcedFailover(AdminRequest{To: to, Reason: "lost"}, true, f.now)
 			require.Empty(t, commands)
 		}
 	})
 	t.Run("it is the primary of another map", func(t *testing.T) {
 		f := withNameDelay(t, "A", "B")
 		require.NoError(t, f.applies(registry.Command{CreateMap: &registry.CreateMap{
-			Map: 7, Name: "orders", Nodes: []protocol.ReplicaBoot{of("B", 1)},
+			Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{of("B", 1)},
 		}}))
 		f.nodes["C"].Maps = nil
 		f.silent["B"] = true
 		f.passes(time.Second)
 		f.crashes("A")
-		require.Error(t, f.newcomerRuns("B", "elsewhere:1", time.Second))
+		require.Error(t, f.replacementRuns("B", "elsewhere:1", time.Second))
 		requireAdmitted := func(want int) func([]*registry.Register, error) {
 			return func(commands []*registry.Register, err error) {
 				t.Helper()
@@ -263,15 +263,15 @@ func TestAnOverrideAdmitsNoNewcomerForANodeThatItDoesNotGiveUp(t *testing.T) {
 				require.Len(t, commands, want)
 			}
 		}
-		requireAdmitted(0)(f.m.AdmitForOverride(Order{To: "C", Reason: "lost"}, true, f.now))
-		requireAdmitted(0)(f.m.AdmitForRestore([]protocol.MapID{0}, Order{Reason: "lost"}, true, f.now))
-		requireAdmitted(1)(f.m.AdmitForOverride(Order{To: "B", Reason: "lost"}, true, f.now))
-		requireAdmitted(1)(f.m.AdmitForRestore([]protocol.MapID{0, 7}, Order{Reason: "lost"}, true, f.now))
+		requireAdmitted(0)(f.m.AdmitForForcedFailover(AdminRequest{To: "C", Reason: "lost"}, true, f.now))
+		requireAdmitted(0)(f.m.AdmitForRestore([]protocol.MapID{0}, AdminRequest{Reason: "lost"}, true, f.now))
+		requireAdmitted(1)(f.m.AdmitForForcedFailover(AdminRequest{To: "B", Reason: "lost"}, true, f.now))
+		requireAdmitted(1)(f.m.AdmitForRestore([]protocol.MapID{0, 7}, AdminRequest{Reason: "lost"}, true, f.now))
 
 		require.NoError(t, f.applies(registry.Command{CreateMap: &registry.CreateMap{
-			Map: 8, Name: "users", Nodes: []protocol.ReplicaBoot{of("B", 1)},
+			Map: 8, Name: "users", Nodes: []protocol.ReplicaIncarnation{of("B", 1)},
 		}}))
-		requireAdmitted(1)(f.m.AdmitForOverride(Order{Map: 7, To: "C", Reason: "lost"}, true, f.now))
+		requireAdmitted(1)(f.m.AdmitForForcedFailover(AdminRequest{Map: 7, To: "C", Reason: "lost"}, true, f.now))
 	})
 }
 
@@ -281,13 +281,13 @@ func TestANewcomerWaitsForAFailover(t *testing.T) {
 	f.reg.Settings.Paused = true
 	f.m.SetRegistry(f.reg, f.now)
 	f.crashes("A")
-	err := f.newcomerRuns("A", "A:1", time.Second)
+	err := f.replacementRuns("A", "A:1", time.Second)
 	require.ErrorContains(t, err, "understudy failover --map default")
 	require.NotContains(t, err.Error(), "last copy")
-	_, err = f.m.FailOver(Order{}, f.now)
+	_, err = f.m.FailOver(AdminRequest{}, f.now)
 	require.NoError(t, err)
 	f.carryOut()
 	f.leads(f.reg.Maps[0])
-	require.NoError(t, f.newcomerRuns("A", "A:1", time.Second))
+	require.NoError(t, f.replacementRuns("A", "A:1", time.Second))
 	f.hasDirectory("A", "A2")
 }

@@ -11,14 +11,14 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// firstAnswerTimeout is how long the report of a change waits for the new primary's first answer, before it is written
+// firstResponseTimeout is how long the report of a change waits for the new primary's first answer, before it is written
 // to the history. Without requests there is no answer.
-const firstAnswerTimeout = time.Second
+const firstResponseTimeout = time.Second
 
-// describeCandidateView says whether the candidate still heard the old primary after this monitor had lost it. It
+// describeCandidateStatus says whether the candidate still heard the old primary after this monitor had lost it. It
 // returns "" if that is not known. The text helps operators to tell a crash from a network fault. No decision depends
 // on it: a primary that no monitor hears cannot serve clients through them.
-func (f *facts) describeCandidateView() string {
+func (f *facts) describeCandidateStatus() string {
 	c := f.candidate
 	heardHere, known := f.primaryHeardAt()
 	if !known || c == f.primary {
@@ -80,18 +80,18 @@ func (d *decision) finishFailover() {
 	f, watched := d.facts, d.facts.watched
 	report := watched.report
 	report.Serving = f.now
-	watched.report, watched.refusal = nil, nil
+	watched.report, watched.rejection = nil, nil
 	d.again = true
 	d.m.emit(Effect{Kind: EffectFailover, Map: f.id, Node: report.To, Report: *report})
 	if earlier := watched.finished; earlier != nil {
 		// Write the earlier report now, as if its time were up, before this one takes its place.
-		watched.writeHistory(d.m, earlier.Serving.Add(firstAnswerTimeout))
+		watched.writeHistory(d.m, earlier.Serving.Add(firstResponseTimeout))
 	}
 	watched.finished, watched.finishedVersion = report, f.config.Version
 	watched.writeHistory(d.m, f.now)
 	if p := watched.plan; p != nil {
 		watched.plan = nil
-		d.m.emit(Effect{Kind: EffectOrderDone, Map: f.id, Node: report.To, Order: p.order, Report: *report})
+		d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: report.To, Request: p.order, Report: *report})
 	}
 }
 
@@ -99,19 +99,19 @@ func (d *decision) finishFailover() {
 // reasons for not promoting a replica, because the leader reports both.
 func (d *decision) dropFinishedReport() {
 	f, watched := d.facts, d.facts.watched
-	watched.refusal, watched.loggedWait = nil, ""
+	watched.rejection, watched.loggedWait = nil, ""
 	if report := watched.report; report != nil && report.Epoch > 0 && (f.serving || f.config.Epoch > report.Epoch) {
 		watched.report = nil
 	}
 }
 
-// Answered notes when the primary of a new epoch first answered a request through this monitor, and how many requests
+// Responded notes when the primary of a new epoch first answered a request through this monitor, and how many requests
 // had been held for it. Both go into the report of the change.
-func (m *Monitor) Answered(id protocol.MapID, epoch protocol.Epoch, first time.Time, held int, now time.Time) {
+func (m *Monitor) Responded(id protocol.MapID, epoch protocol.Epoch, first time.Time, held int, now time.Time) {
 	watched := m.watchMap(id)
 	for _, report := range []*Failover{watched.report, watched.finished} {
-		if report.isCommitted() && report.Epoch == epoch && report.FirstAnswer.IsZero() {
-			report.FirstAnswer, report.Held = first, held
+		if report.isCommitted() && report.Epoch == epoch && report.FirstResponse.IsZero() {
+			report.FirstResponse, report.Held = first, held
 		}
 	}
 	watched.writeHistory(m, now)
@@ -119,18 +119,18 @@ func (m *Monitor) Answered(id protocol.MapID, epoch protocol.Epoch, first time.T
 }
 
 // writeHistory writes the report of a finished change to the registry's history, once it has the first answer or
-// firstAnswerTimeout has passed.
+// firstResponseTimeout has passed.
 func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 	report := w.finished
-	if report == nil || (report.FirstAnswer.IsZero() && now.Sub(report.Serving) < firstAnswerTimeout) {
+	if report == nil || (report.FirstResponse.IsZero() && now.Sub(report.Serving) < firstResponseTimeout) {
 		return
 	}
 	w.finished = nil
 	if slices.ContainsFunc(m.reg.History, report.isRecordedAs) {
 		return // A former leader saw the end before this monitor did.
 	}
-	if !report.FirstAnswer.IsZero() {
-		m.emit(Effect{Kind: EffectAnswered, Map: report.Map, Node: report.To, Report: *report})
+	if !report.FirstResponse.IsZero() {
+		m.emit(Effect{Kind: EffectResponded, Map: report.Map, Node: report.To, Report: *report})
 	}
 	// Stored format: package eventlog decodes the detail. Do not reword it.
 	m.emit(Effect{Kind: EffectPropose, Map: report.Map, Command: registry.Command{Note: &registry.HistoryEvent{
@@ -149,26 +149,26 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 // The times are by the clock of the reporting monitor. Those of steps that it has not seen are zero.
 type Failover struct {
 	Map        protocol.MapID
-	Kind       string         // registry.KindFailover, KindSwitchover or KindOverride
+	Kind       string         // registry.KindFailover, KindSwitchover or KindForcedFailover
 	Epoch      protocol.Epoch // the new epoch; 0 until a promotion is decided
 	From, To   string         // the names of the old and the new primary
 	Cause      string         // the name of the rule, or "operator"
 	Reason, By string         // why a planned change was begun, and by which operator
-	// CandidateView is a sentence about whether the new primary still heard the old one. It may be empty.
-	CandidateView string
+	// CandidateStatus is a sentence about whether the new primary still heard the old one. It may be empty.
+	CandidateStatus string
 
 	LastHeard time.Time // the old primary's last sign of life
 	Suspected time.Time // when the suspicion of the old primary began
 	Declared  time.Time // when the old primary was declared down
 	Asked     time.Time // when a planned change was requested
-	Sealed    time.Time // when the next primary had every record
+	Quiesced  time.Time // when the next primary had every record
 	Committed time.Time // when the registry showed the promotion
 	Accepted  time.Time // when the new primary was heard in its epoch
 	Serving   time.Time // when it reported that it serves
-	// FirstAnswer is when the new primary first answered a request through the monitor. Held is how many requests had
+	// FirstResponse is when the new primary first answered a request through the monitor. Held is how many requests had
 	// waited there for it.
-	FirstAnswer time.Time
-	Held        int
+	FirstResponse time.Time
+	Held          int
 }
 
 // isCommitted reports whether the registry has accepted the promotion. f may be nil.
@@ -185,13 +185,13 @@ func (f Failover) Timeline() map[string]float64 {
 	steps := []step{{"suspected", f.Suspected}, {"declared", f.Declared}, {"asked", f.Asked}}
 	if f.Kind == registry.KindSwitchover {
 		start = f.Asked
-		steps = []step{{"asked", f.Asked}, {"sealed", f.Sealed}}
+		steps = []step{{"asked", f.Asked}, {"sealed", f.Quiesced}}
 	}
 	steps = append(steps,
 		step{"committed", f.Committed},
 		step{"accepted", f.Accepted},
 		step{"serving", f.Serving},
-		step{"first_answer", f.FirstAnswer},
+		step{"first_answer", f.FirstResponse},
 	)
 	timeline := map[string]float64{}
 	for _, s := range steps {
@@ -241,8 +241,8 @@ func (f Failover) describeCause() string {
 	if f.By != "" {
 		text += ", by " + f.By
 	}
-	if f.CandidateView != "" {
-		text += "; " + f.CandidateView
+	if f.CandidateStatus != "" {
+		text += "; " + f.CandidateStatus
 	}
 	return text
 }

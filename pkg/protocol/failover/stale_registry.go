@@ -11,7 +11,7 @@ import (
 )
 
 // A node that is ahead shows that the registry is an old copy. That evidence does not last. The node may stop, or lose
-// its disk. It forgets versions when it restarts. And after [registry.MaxStamps] more starts of monitors, the registry
+// its disk. It forgets versions when it restarts. And after [registry.MaxGenerations] more starts of monitors, the registry
 // accepts its stamp. A stale standby would then be promoted. So the leader stores the finding in the registry, as a
 // mark that only an adoption ends: see [registry.Stamps.Mark].
 //
@@ -28,20 +28,20 @@ var errStaleRegistry = errors.New("the monitors' registry is an old copy: a node
 	"and acknowledged writes may be missing on the nodes that it counts as in sync. " +
 	"Start all nodes, then have the registry rebuilt from them with understudy cluster recover")
 
-// refuseOldCopy is the action of the rule "registry-behind". It takes the next step towards the mark.
-func (d *decision) refuseOldCopy() {
+// rejectOldCopy is the action of the rule "registry-behind". It takes the next step towards the mark.
+func (d *decision) rejectOldCopy() {
 	f, m := d.facts, d.m
-	d.refuse(LogError, f.checkRegistryCurrent())
-	if m.stampID() != m.cfg.Stamp {
+	d.reject(LogError, f.checkRegistryCurrent())
+	if m.generationID() != m.cfg.Generation {
 		return // The registry has the mark, or is about to get it.
 	}
 	report, replica := f.ahead.report, f.ahead.report.Map(f.id)
 	detail := protocol.Line(fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and stamp %d (%s)",
-		f.ahead.name, replica.Epoch, replica.Version, report.Stamp.Count, report.Stamp.ID), protocol.MaxDetail/2)
+		f.ahead.name, replica.Epoch, replica.Version, report.Generation.Count, report.Generation.ID), protocol.MaxDetail/2)
 	isNote := func(e registry.HistoryEvent) bool { return e.Map == f.id && e.Detail == detail }
 	switch {
 	case slices.ContainsFunc(m.reg.History, isNote):
-		m.housekeeping.wantedMark = m.reg.Stamps.NewMark(rebuild.GenerationLeap / 2)
+		m.housekeeping.wantedMark = m.reg.Generations.NewMark(rebuild.GenerationLeap / 2)
 	case f.now.Sub(m.housekeeping.noteProposedAt) >= m.cfg.ProposalTimeout:
 		m.housekeeping.noteProposedAt = f.now
 		note := &registry.HistoryEvent{Kind: "registry-behind", Map: f.id, Node: f.ahead.name, Detail: detail}
@@ -49,13 +49,13 @@ func (d *decision) refuseOldCopy() {
 	}
 }
 
-// stampID returns the id of the next stamp: the mark if the registry is an old copy, and otherwise this monitor's own.
-func (m *Monitor) stampID() string {
+// generationID returns the id of the next stamp: the mark if the registry is an old copy, and otherwise this monitor's own.
+func (m *Monitor) generationID() string {
 	switch {
 	case m.mark != "":
 		return m.mark
-	case m.reg.Stamps.IsMark(m.housekeeping.wantedMark):
+	case m.reg.Generations.IsMark(m.housekeeping.wantedMark):
 		return m.housekeeping.wantedMark
 	}
-	return m.cfg.Stamp
+	return m.cfg.Generation
 }

@@ -16,18 +16,18 @@ import (
 func TestAnOldCopyStaysOldThroughRestarts(t *testing.T) {
 	f := fromAnOldCopy(t)
 	f.passes(2 * time.Second)
-	before := f.reg.Stamps.Newest().Count
-	for i := range 2 * registry.MaxStamps {
-		f.refusing["B"] = i < registry.MaxStamps+1 // At first no node shows it.
+	before := f.reg.Generations.Latest().Count
+	for i := range 2 * registry.MaxGenerations {
+		f.rejecting["B"] = i < registry.MaxGenerations+1 // At first no node shows it.
 		f.restarts(fmt.Sprint("start", i))
 		f.passes(time.Second)
 		f.learns("B")
-		f.refusesBecause("old copy", "understudy cluster recover")
+		f.rejectsBecause("old copy", "understudy cluster recover")
 	}
 	require.Empty(t, f.promotions())
-	require.False(t, f.reg.Stamps.Knows(f.nodes["B"].Stamp))
+	require.False(t, f.reg.Generations.Knows(f.nodes["B"].Generation))
 	f.passes(3 * time.Minute)
-	require.Equal(t, before+3, f.reg.Stamps.Newest().Count, "the minutes are still counted")
+	require.Equal(t, before+3, f.reg.Generations.Latest().Count, "the minutes are still counted")
 }
 
 // markedByVersion returns an old copy that only A's version has shown. Since then A is lost, and the monitor has
@@ -37,7 +37,7 @@ func markedByVersion(t *testing.T) *fixture {
 	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
 	f.nodes["A"].Maps[0].Version = f.reg.Maps[0].Version + 1
 	f.passes(2 * time.Second)
-	f.refusing["A"] = true
+	f.rejecting["A"] = true
 	f.restarts("m2")
 	f.passes(2 * time.Second)
 	return f
@@ -46,38 +46,38 @@ func markedByVersion(t *testing.T) *fixture {
 func TestAnOldCopyStaysOldWithoutTheNodeThatShowedIt(t *testing.T) {
 	f := markedByVersion(t)
 	require.Empty(t, f.promotions())
-	f.refusesBecause("old copy", "understudy cluster recover")
+	f.rejectsBecause("old copy", "understudy cluster recover")
 	require.False(t, f.m.Explain(0, f.now).Nodes[1].Promotable)
 	_, err := f.m.ReviewChange(*registrytest.Change(f.reg.Maps[0].Version, 1, of("A", 1), "A", "B").ChangeInSync, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 	f.m.SetLeader(false, f.now)
-	f.refusesBecause("old copy", "understudy cluster recover")
+	f.rejectsBecause("old copy", "understudy cluster recover")
 }
 
 func TestAnAdoptionEndsTheMarkOfAnOldCopy(t *testing.T) {
 	f := markedByVersion(t)
-	mark := f.reg.Stamps.Mark()
+	mark := f.reg.Generations.Mark()
 	f.nodes["B"].Maps[0].Version = f.reg.Maps[0].Version
 	f.passes(time.Second)
-	f.refusesAdoption(AdoptOrder{Reason: "r"}, problem.WouldLoseData, "B may know the other nodes only from this old copy")
-	c, err := f.m.Adopt(AdoptOrder{Reason: "r", Force: true}, f.now)
+	f.rejectsRebuild(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "B may know the other nodes only from this old copy")
+	c, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
-	require.NoError(t, f.applies(registry.Command{Adopt: c}))
-	require.NoError(t, f.applies(registry.Command{Observe: &registry.Observe{Stamp: mark}}), "a late command")
+	require.NoError(t, f.applies(registry.Command{Rebuild: c}))
+	require.NoError(t, f.applies(registry.Command{Observe: &registry.Observe{Generation: mark}}), "a late command")
 	f.follow()
 	f.passes(time.Second)
-	require.Empty(t, f.reg.Stamps.Mark())
-	require.Equal(t, "m2", f.reg.Stamps.Newest().ID)
+	require.Empty(t, f.reg.Generations.Mark())
+	require.Equal(t, "m2", f.reg.Generations.Latest().ID)
 }
 
 func TestAnOldCopyCanBeAdoptedBeforeItsMarkIsStored(t *testing.T) {
 	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
 	f.passes(time.Second)
 	f.keep = true
-	f.nodes["A"].Stamp = protocol.Stamp{ID: "m2", Count: 2}
+	f.nodes["A"].Generation = protocol.Generation{ID: "m2", Count: 2}
 	f.passes(time.Second)
-	require.Empty(t, f.reg.Stamps.Mark())
-	_, err := f.m.Adopt(AdoptOrder{Reason: "r", Force: true}, f.now)
+	require.Empty(t, f.reg.Generations.Mark())
+	_, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
 }
 
@@ -87,30 +87,30 @@ func TestALateLeaderIsNoOldCopy(t *testing.T) {
 	f.passes(time.Second)
 	f.forget()
 	f.keep = true
-	f.nodes["A"].Stamp = protocol.Stamp{ID: "m2", Count: 2}
+	f.nodes["A"].Generation = protocol.Generation{ID: "m2", Count: 2}
 	f.passes(5 * time.Second)
 	f.keep = false
 	late := f.proposed
-	require.NoError(t, f.applies(registry.Command{Observe: &registry.Observe{Stamp: "m2"}}))
+	require.NoError(t, f.applies(registry.Command{Observe: &registry.Observe{Generation: "m2"}}))
 	for _, c := range late {
 		require.NoError(t, f.applies(c))
 	}
 	f.passes(time.Second)
-	require.Empty(t, f.reg.Stamps.Mark())
-	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+	require.Empty(t, f.reg.Generations.Mark())
+	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 
 // A data directory was emptied, except for its stamp. The node drops that stamp when it joins, but it ends before.
 func TestAStampOfAnotherClusterShowsNoOldCopy(t *testing.T) {
 	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
 	f.joins("c")
-	f.nodes["c"].Cluster, f.nodes["c"].Stamp = "", protocol.Stamp{ID: "other", Count: 7}
+	f.nodes["c"].Cluster, f.nodes["c"].Generation = "", protocol.Generation{ID: "other", Count: 7}
 	f.passes(100 * ms)
 	f.crashes("c")
 	f.passes(2 * time.Second)
 	require.Contains(t, f.reg.Nodes, "c")
-	require.Empty(t, f.reg.Stamps.Mark())
-	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+	require.Empty(t, f.reg.Generations.Mark())
+	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 
 // It learns of a stamp up to half a second after the nodes.
@@ -118,8 +118,8 @@ func TestAMonitorThatDoesNotLeadWaitsLongerForAStamp(t *testing.T) {
 	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
 	f.m.SetLeader(false, f.now)
 	f.passes(time.Second)
-	f.nodes["A"].Stamp = f.reg.Stamps.Newest()
-	f.nodes["A"].Stamp.Count++
+	f.nodes["A"].Generation = f.reg.Generations.Latest()
+	f.nodes["A"].Generation.Count++
 	f.beats("A")
 	f.passes(990 * ms)
 	require.NoError(t, f.m.facts(0, f.now).checkRegistryCurrent())

@@ -43,7 +43,7 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		f := at(t, registrytest.Born(t, "A").Reg)
 		f.crashes("A")
 		throttle(f)
-		require.Contains(t, f.m.Prospect(0, f.now).Reason, "A is down")
+		require.Contains(t, f.m.Prediction(0, f.now).Reason, "A is down")
 	})
 	t.Run("a silent primary is replaced", func(t *testing.T) {
 		f := cluster(t)
@@ -55,7 +55,7 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		f := cluster(t)
 		f.silent["A"] = true
 		for len(f.probes) < 3 && !f.down("A") {
-			f.m.ConnClosed("A", f.nodes["A"].Boot, f.now)
+			f.m.ConnClosed("A", f.nodes["A"].Incarnation, f.now)
 			f.carryOut()
 			f.passes(10 * ms)
 		}
@@ -95,12 +95,12 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 	})
 	t.Run("a throttled monitor loses its network, and hears the standby first", func(t *testing.T) {
 		f := cluster(t)
-		f.refusing["A"], f.refusing["B"], f.refusing["C"] = true, true, true
+		f.rejecting["A"], f.rejecting["B"], f.rejecting["C"] = true, true, true
 		throttle(f)
-		f.refusing["B"] = false
+		f.rejecting["B"] = false
 		f.beats("B")
 		f.passes(100 * ms)
-		f.refusing["A"] = false
+		f.rejecting["A"] = false
 		throttle(f)
 		require.Empty(t, f.promotions())
 	})

@@ -26,17 +26,17 @@ const causeOperator = "operator"
 // because nothing has to be undone: a sealed primary reopens by itself, and the promotion is a single command. That
 // command is safe even if the primary has reopened, as in any failover. See ../DESIGN.md, section 6.
 type plan struct {
-	order    uint64 // the number under which EffectOrderDone reports the end
-	kind     string // registry.KindSwitchover, KindFailover or KindOverride
+	order    uint64 // the number under which EffectRequestDone reports the end
+	kind     string // registry.KindSwitchover, KindFailover or KindForcedFailover
 	phase    planPhase
-	epoch    protocol.Epoch       // the epoch that the plan ends
-	to       protocol.ReplicaBoot // the next primary
-	toName   string               // the name of its node
+	epoch    protocol.Epoch              // the epoch that the plan ends
+	to       protocol.ReplicaIncarnation // the next primary
+	toName   string                      // the name of its node
 	deadline time.Time
 
-	cause      string // causeOperator, or the name of the rule that began the plan
-	reason, by string
-	sealError  string // why the primary did not seal
+	cause        string // causeOperator, or the name of the rule that began the plan
+	reason, by   string
+	quiesceError string // why the primary did not seal
 
 	// loss and lastHeard go into the history entry of an override.
 	loss      string
@@ -48,8 +48,8 @@ type planPhase uint8
 
 const (
 	planBegun     planPhase = iota // nothing has been requested yet
-	planSealing                    // the primary was asked to seal
-	planSealed                     // the next primary has every record
+	planQuiescing                  // the primary was asked to seal
+	planQuiesced                   // the next primary has every record
 	planPromoting                  // the promotion was proposed
 )
 
@@ -60,9 +60,9 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	p.order = d.m.lastOrder
 	p.epoch = f.config.Epoch
 	p.deadline = f.now.Add(d.m.cfg.SwitchoverTimeout + d.m.networkSlack())
-	p.to, p.toName = to.boot(), to.name
+	p.to, p.toName = to.incarnation(), to.name
 	f.watched.plan = &p
-	f.watched.loggedWait, f.watched.refusal = "", nil
+	f.watched.loggedWait, f.watched.rejection = "", nil
 	d.again = true
 
 	if p.kind == registry.KindSwitchover {
@@ -84,54 +84,54 @@ func (f *facts) isPlanBetween(kind string, first, last planPhase) bool {
 	return p != nil && p.kind == kind && f.config.Epoch == p.epoch && first <= p.phase && p.phase <= last
 }
 
-// requestSeal asks the primary to seal.
-func (d *decision) requestSeal() {
+// requestQuiesce asks the primary to seal.
+func (d *decision) requestQuiesce() {
 	f := d.facts
 	p := f.watched.plan
-	p.phase = planSealing
+	p.phase = planQuiescing
 	d.m.emit(Effect{
-		Kind: EffectSeal, Map: f.id, Node: f.primary.name, Address: f.primary.entry.Address,
-		Order: p.order, Epoch: f.config.Epoch, To: p.to.UUID,
+		Kind: EffectQuiesce, Map: f.id, Node: f.primary.name, Address: f.primary.entry.Address,
+		Request: p.order, Epoch: f.config.Epoch, To: p.to.UUID,
 	})
 }
 
-// SealAnswer is the primary's answer to [EffectSeal].
-type SealAnswer struct {
+// QuiesceResponse is the primary's answer to [EffectQuiesce].
+type QuiesceResponse struct {
 	Map      protocol.MapID
-	Order    uint64
+	Request  uint64
 	Position protocol.Position // the standby has every record up to here
 	Err      string            // why the primary did not seal; empty if it did
 }
 
-// AwaitsSeal reports whether the plan with this number still needs the answer to its [EffectSeal].
-func (m *Monitor) AwaitsSeal(id protocol.MapID, order uint64) bool {
+// AwaitsQuiesce reports whether the plan with this number still needs the answer to its [EffectQuiesce].
+func (m *Monitor) AwaitsQuiesce(id protocol.MapID, order uint64) bool {
 	p := m.watchMap(id).plan
-	return p != nil && p.order == order && p.phase == planSealing
+	return p != nil && p.order == order && p.phase == planQuiescing
 }
 
-// SealAnswered handles the answer to [EffectSeal]. It ignores answers that belong to an earlier plan.
-func (m *Monitor) SealAnswered(answer SealAnswer, now time.Time) {
-	if !m.AwaitsSeal(answer.Map, answer.Order) {
+// QuiesceResponded handles the answer to [EffectQuiesce]. It ignores answers that belong to an earlier plan.
+func (m *Monitor) QuiesceResponded(response QuiesceResponse, now time.Time) {
+	if !m.AwaitsQuiesce(response.Map, response.Request) {
 		return
 	}
-	watched := m.watchMap(answer.Map)
+	watched := m.watchMap(response.Map)
 	p := watched.plan
-	if answer.Err != "" {
-		p.sealError = answer.Err
+	if response.Err != "" {
+		p.quiesceError = response.Err
 	} else {
-		p.phase = planSealed
-		watched.report.Sealed = now
+		p.phase = planQuiesced
+		watched.report.Quiesced = now
 		m.emit(Effect{
-			Kind: EffectLog, Map: answer.Map, Node: p.toName, Text: "primary sealed",
-			Detail: "everything up to " + answer.Position.String() + " is in sync",
+			Kind: EffectLog, Map: response.Map, Node: p.toName, Text: "primary sealed",
+			Detail: "everything up to " + response.Position.String() + " is in sync",
 		})
 	}
 	m.decide(now)
 }
 
-// promoteSealed promotes the standby for which the primary has sealed. No replica is marked as down: the old primary
+// promoteQuiesced promotes the standby for which the primary has sealed. No replica is marked as down: the old primary
 // becomes a standby in sync.
-func (d *decision) promoteSealed() {
+func (d *decision) promoteQuiesced() {
 	p := d.facts.watched.plan
 	p.phase = planPromoting
 	d.promote(p.to, nil, nil)
@@ -150,7 +150,7 @@ func (d *decision) promoteOverride() {
 	f := d.facts
 	p := f.watched.plan
 	p.phase = planPromoting
-	d.propose(registry.Command{Override: &registry.Override{
+	d.propose(registry.Command{ForcedFailover: &registry.ForcedFailover{
 		Map: f.id, Version: f.config.Version, Primary: p.to, Reason: p.reason, By: p.by,
 		LossExpected: p.loss, LastHeard: p.lastHeard,
 	}})
@@ -187,17 +187,17 @@ func (f *facts) checkPlanTarget(late bool) error {
 		return nil // The promotion cannot be taken back, so wait for its outcome.
 	case p.kind == registry.KindSwitchover && f.cause != "":
 		return fmt.Errorf("the primary failed (%s): a failover is decided instead", f.cause)
-	case p.sealError != "":
-		return errors.New("the primary did not seal: " + p.sealError)
+	case p.quiesceError != "":
+		return errors.New("the primary did not seal: " + p.quiesceError)
 	case late:
 		return errors.New("it was not done within " + (f.m.cfg.SwitchoverTimeout + f.m.networkSlack()).String())
-	case to == nil || to.entry.Boot != p.to.Boot:
+	case to == nil || to.entry.Incarnation != p.to.Incarnation:
 		return errors.New(p.toName + " has been started again meanwhile")
 	case f.checkUsable(p.to.UUID, to) != nil:
 		return f.checkUsable(p.to.UUID, to)
-	case p.kind != registry.KindOverride && f.checkPromotable(p.to.UUID, to) != nil:
+	case p.kind != registry.KindForcedFailover && f.checkPromotable(p.to.UUID, to) != nil:
 		return f.checkPromotable(p.to.UUID, to)
-	case p.kind != registry.KindOverride && !f.config.IsInSync(p.to.UUID):
+	case p.kind != registry.KindForcedFailover && !f.config.IsInSync(p.to.UUID):
 		return errors.New(p.toName + " has left the in-sync set")
 	case p.kind == registry.KindSwitchover:
 		return to.checkPreferred(f.config)
@@ -219,7 +219,7 @@ func (d *decision) abortPlan() {
 		d.backOff(p.cause)
 	}
 	d.log(LogWarn, p.toName, p.kind+" aborted", why)
-	d.m.emit(Effect{Kind: EffectOrderDone, Map: f.id, Node: p.toName, Order: p.order, Text: why})
+	d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: p.toName, Request: p.order, Text: why})
 }
 
 // backoff is the pause after a failed automatic switchover. Without it the monitor would seal the primary again and
@@ -261,7 +261,7 @@ func (f *facts) neededSwitchover() (p plan, to *watchedNode, err error) {
 		p.cause, p.reason = causeStopping, w.name+" is stopping"
 	case w.entry.Maintenance:
 		p.cause, p.reason = causeMaintenance, w.name+" is in maintenance"
-	case !f.config.IsMember(w.entry.UUID) && w.entry.Follower:
+	case !f.config.IsMember(w.entry.UUID) && w.entry.Async:
 		p.cause, p.reason = causeLeaving, w.name+" is a follower"
 	case !f.config.IsMember(w.entry.UUID):
 		p.cause, p.reason = causeLeaving, w.name+" is not a member any more"
@@ -353,5 +353,5 @@ func (f *facts) stoppingStandby() *watchedNode {
 // exits, so that no write waits for it.
 func (d *decision) markStopping() {
 	entry := d.facts.stoppingStandby().entry
-	d.propose(registry.Command{Leave: &registry.Leave{Node: entry.Name, UUID: entry.UUID, Boot: entry.Boot}})
+	d.propose(registry.Command{Leave: &registry.Leave{Node: entry.Name, UUID: entry.UUID, Incarnation: entry.Incarnation}})
 }

@@ -21,11 +21,11 @@ func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T
 
 	f := at(t, registrytest.Born(t, "A", "B").Reg)
 	f.m.SetUnreachedByLeader(unreached)
-	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate, "it leads now, so its own view counts")
+	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "it leads now, so its own view counts")
 	f.m.leader = false
-	require.Contains(t, f.m.Prospect(0, f.now).Reason, "the leading monitor does not reach B")
-	f.m.SetUnreachedByLeader(map[string]protocol.Boot{"B": boot(7)})
-	require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate, "that was another boot")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason, "the leading monitor does not reach B")
+	f.m.SetUnreachedByLeader(map[string]protocol.Incarnation{"B": incarnation(7)})
+	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "that was another boot")
 }
 
 func TestAMonitorSaysWhichNodeLeavesItUnanswered(t *testing.T) {
@@ -42,7 +42,7 @@ func TestAMonitorSaysWhichNodeLeavesItUnanswered(t *testing.T) {
 		require.True(t, nodes[0].Unanswered)
 		require.Empty(t, nodes[0].Closed, "no node agrees")
 		require.False(t, nodes[1].Unanswered)
-		require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+		require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 		f.m.Reached("A", true, f.now)
 		require.False(t, f.m.Nodes()[0].Unanswered)
 	}

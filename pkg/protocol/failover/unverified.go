@@ -18,7 +18,7 @@ import (
 //   - Its promotion waits for the report of a second in-sync replica. Ranking alone is not enough, because the first
 //     machine to boot would be promoted before the second one reports.
 //
-// One comparison suffices if at most one disk is faulty. The wait is bounded by OverrideDelay, because the other machine
+// One comparison suffices if at most one disk is faulty. The wait is bounded by ForcedFailoverDelay, because the other machine
 // may never return. See "Restarted replicas" in ../DESIGN.md.
 
 // isUnverified reports whether the node's replica must be compared before it is promoted. An empty one must, even
@@ -81,7 +81,7 @@ func (f *facts) awaitedReplicas() (names []string) {
 
 // comparisonTimeLeft returns how much longer the promotion of an unverified candidate may wait.
 func (f *facts) comparisonTimeLeft() time.Duration {
-	return f.m.cfg.OverrideDelay - f.now.Sub(f.candidate.live().FirstHeardAt)
+	return f.m.cfg.ForcedFailoverDelay - f.now.Sub(f.candidate.live().FirstHeardAt)
 }
 
 // describeComparison returns the status line of a promotion that waits for awaitedReplicas.
@@ -100,6 +100,6 @@ func (f *facts) describeComparisonRisk() string {
 
 // awaitComparison logs the wait. The message omits the time left, so that it is logged only once.
 func (d *decision) awaitComparison() {
-	d.refuse(LogInfo, fmt.Errorf("%s has restarted, and its promotion waits up to %s for a second in-sync replica",
-		d.facts.candidate.name, d.m.cfg.OverrideDelay))
+	d.reject(LogInfo, fmt.Errorf("%s has restarted, and its promotion waits up to %s for a second in-sync replica",
+		d.facts.candidate.name, d.m.cfg.ForcedFailoverDelay))
 }

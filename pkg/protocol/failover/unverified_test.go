@@ -23,7 +23,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 	allDown := func(t *testing.T) *fixture {
 		f := at(t, registrytest.Born(t, "A", "B").Reg)
 		for name := range f.nodes {
-			f.refusing[name] = true
+			f.rejecting[name] = true
 		}
 		f.passes(2 * time.Minute)
 		f.forget()
@@ -34,10 +34,10 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		f.restartsWith("B", seq(f, 9))
 		f.passes(50 * time.Second)
 		require.Empty(t, f.promotions())
-		prospect := f.m.Prospect(0, f.now)
-		require.Equal(t, "comparison-awaited", prospect.Rule)
-		require.Contains(t, prospect.Reason, "waits up to 11s more for A")
-		require.Contains(t, prospect.Loss, "understudy failover --map default: that loses acknowledged writes if the disk of B")
+		prediction := f.m.Prediction(0, f.now)
+		require.Equal(t, "comparison-awaited", prediction.Rule)
+		require.Contains(t, prediction.Reason, "waits up to 11s more for A")
+		require.Contains(t, prediction.Loss, "understudy failover --map default: that loses acknowledged writes if the disk of B")
 		require.Len(t, f.logged("failover refused"), 1)
 		f.restartsWith("A", seq(f, 10))
 		f.passes(time.Second)
@@ -98,10 +98,10 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		f := at(t, registrytest.Born(t, "A", "B").Reg)
 		f.restartsWith("B", seq(f, 10))
 		f.passes(time.Second)
-		require.Contains(t, f.m.Prospect(0, f.now).Reason, "more for A")
+		require.Contains(t, f.m.Prediction(0, f.now).Reason, "more for A")
 		f.nodes["B"].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: seq(f, 10)}}
 		f.passes(100 * ms)
-		require.Equal(t, "B", f.m.Prospect(0, f.now).Candidate)
+		require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 	})
 	t.Run("a running standby ranks above a restarted one", func(t *testing.T) {
 		f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
@@ -115,7 +115,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		f := allDown(t)
 		f.restartsWith("B", seq(f, 9))
 		f.passes(time.Second)
-		f.orders(f.m.FailOver(Order{}, f.now))
+		f.orders(f.m.FailOver(AdminRequest{}, f.now))
 		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("a longer journal with priority 0 does not block forever", func(t *testing.T) {

@@ -14,14 +14,14 @@ import (
 // plugs makes nodes report that they could hold the virtual address.
 func (f *fixture) plugs(names ...string) {
 	for _, name := range names {
-		f.nodes[name].VirtualAddress = protocol.VirtualAddress{Address: "10.0.0.100", Usable: true}
+		f.nodes[name].VIP = protocol.VIP{Address: "10.0.0.100", Usable: true}
 	}
 }
 
 // unplugs makes nodes report that they cannot.
 func (f *fixture) unplugs(names ...string) {
 	for _, name := range names {
-		f.nodes[name].VirtualAddress = protocol.VirtualAddress{Address: "10.0.0.100", Trouble: "eth1 has no carrier"}
+		f.nodes[name].VIP = protocol.VIP{Address: "10.0.0.100", Fault: "eth1 has no carrier"}
 	}
 }
 
@@ -37,8 +37,8 @@ func withAddress(t *testing.T) *fixture {
 // handsOver requires that a switchover for the virtual address has begun, and completes it.
 func (f *fixture) handsOver(from, to string) {
 	f.t.Helper()
-	require.Len(f.t, f.seals, 1)
-	f.answersSeal("")
+	require.Len(f.t, f.quiesces, 1)
+	f.answersQuiesce("")
 	f.promotes(protocol.UUID(to), "primary-address: "+from+" cannot use the virtual address")
 	f.switches(from, to)
 	f.forget()
@@ -53,7 +53,7 @@ func TestPrimaryWithoutTheAddressHandsOverAfterThreeSeconds(t *testing.T) {
 	f.unplugs("A", "B")
 	f.beats("A")
 	f.passes(2990 * ms)
-	require.Empty(t, f.seals, "the time begins anew")
+	require.Empty(t, f.quiesces, "the time begins anew")
 	f.passes(10 * ms)
 	f.handsOver("A", "C")
 }
@@ -71,8 +71,8 @@ func TestAddressMovesOnceInTenMinutes(t *testing.T) {
 	f.plugs("A")
 	f.unplugs("B")
 	f.passes(next.Sub(f.now) - 10*ms)
-	require.Empty(t, f.seals)
-	require.Contains(t, f.m.Prospect(0, f.now).Planned, "less than ten minutes ago")
+	require.Empty(t, f.quiesces)
+	require.Contains(t, f.m.Prediction(0, f.now).Planned, "less than ten minutes ago")
 	f.passes(10 * ms)
 	f.handsOver("B", "A")
 }
@@ -80,17 +80,17 @@ func TestAddressMovesOnceInTenMinutes(t *testing.T) {
 func TestAddressStaysIfNoStandbyDoesBetter(t *testing.T) {
 	for name, change := range map[string]func(f *fixture, standby *protocol.NodeReport){
 		"the standby cannot":       func(f *fixture, _ *protocol.NodeReport) { f.unplugs("B") },
-		"the standby does not say": func(_ *fixture, b *protocol.NodeReport) { b.VirtualAddress = protocol.VirtualAddress{} },
-		"it has not checked yet":   func(_ *fixture, b *protocol.NodeReport) { b.VirtualAddress.Usable = false },
-		"it has another address":   func(_ *fixture, b *protocol.NodeReport) { b.VirtualAddress.Address = "10.0.0.101" },
+		"the standby does not say": func(_ *fixture, b *protocol.NodeReport) { b.VIP = protocol.VIP{} },
+		"it has not checked yet":   func(_ *fixture, b *protocol.NodeReport) { b.VIP.Usable = false },
+		"it has another address":   func(_ *fixture, b *protocol.NodeReport) { b.VIP.Address = "10.0.0.101" },
 		"its disk is full":         func(_ *fixture, b *protocol.NodeReport) { b.Disk.Full = true },
 		"it has priority 0":        func(_ *fixture, b *protocol.NodeReport) { b.Priority = 0 },
 		"the primary does not say": func(f *fixture, _ *protocol.NodeReport) {
-			f.nodes["A"].VirtualAddress = protocol.VirtualAddress{}
+			f.nodes["A"].VIP = protocol.VIP{}
 		},
 		"only a filter is in the way": func(f *fixture, b *protocol.NodeReport) {
 			f.plugs("A")
-			b.VirtualAddress.Unanswered = true
+			b.VIP.Unanswered = true
 		},
 		"failover is paused": func(f *fixture, _ *protocol.NodeReport) {
 			s := f.reg.Settings
@@ -104,7 +104,7 @@ func TestAddressStaysIfNoStandbyDoesBetter(t *testing.T) {
 			f.plugs("B")
 			change(f, f.nodes["B"])
 			f.passes(5 * time.Second)
-			require.Empty(t, f.seals)
+			require.Empty(t, f.quiesces)
 			require.Empty(t, f.promotions())
 			require.Empty(t, f.ended, "no switchover is begun and given up")
 		})
@@ -119,7 +119,7 @@ func TestAddressWaitsForAStandbyThatHasJustRecovered(t *testing.T) {
 	require.Len(t, f.logged("switchover waits"), 1)
 	f.plugs("B")
 	f.passes(2990 * ms)
-	require.Empty(t, f.seals)
+	require.Empty(t, f.quiesces)
 	f.passes(10 * ms)
 	f.handsOver("A", "B")
 }
@@ -129,8 +129,8 @@ func TestFailoverPrefersAStandbyThatCanHoldTheAddress(t *testing.T) {
 	f.nodes["B"].Priority = 90
 	f.unplugs("B")
 	f.passes(100 * ms)
-	require.Equal(t, "C", f.m.Prospect(0, f.now).Candidate)
-	require.NotContains(t, f.m.Prospect(0, f.now).Loss, "virtual address")
+	require.Equal(t, "C", f.m.Prediction(0, f.now).Candidate)
+	require.NotContains(t, f.m.Prediction(0, f.now).Loss, "virtual address")
 	f.crashes("A")
 	f.passes(100 * ms)
 	f.promotes("C", "primary-down")
@@ -138,7 +138,7 @@ func TestFailoverPrefersAStandbyThatCanHoldTheAddress(t *testing.T) {
 	f.passes(100 * ms)
 	f.forget()
 
-	require.Contains(t, f.m.Prospect(0, f.now).Loss, "B holds every acknowledged write, but could not take the virtual address")
+	require.Contains(t, f.m.Prediction(0, f.now).Loss, "B holds every acknowledged write, but could not take the virtual address")
 	f.crashes("C")
 	f.passes(100 * ms)
 	f.promotes("B", "primary-down")
@@ -183,7 +183,7 @@ func TestCopiesOfTheDefaultMapGoWhereTheAddressCanBeHeld(t *testing.T) {
 					require.NotEqual(t, protocol.DefaultMap, s.Map, s.Reason)
 				}
 			}
-			require.Positive(t, f.spread()["c"].Copies, "another map moves in its place")
+			require.Positive(t, f.spread()["c"].Replicas, "another map moves in its place")
 		})
 	}
 	t.Run("spares and surplus members", func(t *testing.T) {

@@ -13,12 +13,12 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// anAdoption returns a valid command on a new registry.
-func anAdoption() registry.Adopt {
-	return registry.Adopt{
+// rebuildCommand returns a valid command on a new registry.
+func rebuildCommand() registry.Rebuild {
+	return registry.Rebuild{
 		DecidedOn: "c-1", Cluster: "c-0", Reason: "r", Heard: "A",
-		Nodes: []registry.NodeEntry{{Name: "A", UUID: "A", Boot: boot(1), Address: "A:1"}},
-		Maps:  []registry.AdoptMap{{Name: protocol.DefaultMapName, Epoch: 4, Version: 13, Primary: of("A", 1), Members: []protocol.UUID{"A"}}},
+		Nodes: []registry.NodeEntry{{Name: "A", UUID: "A", Incarnation: incarnation(1), Address: "A:1"}},
+		Maps:  []registry.RebuildMap{{Name: protocol.DefaultMapName, Epoch: 4, Version: 13, Primary: of("A", 1), Members: []protocol.UUID{"A"}}},
 	}
 }
 
@@ -26,54 +26,54 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	for name, test := range map[string]struct {
-		change func(a *registry.Adopt)
+		change func(a *registry.Rebuild)
 		code   problem.Code
 	}{
-		"decided on another registry": {func(a *registry.Adopt) { a.DecidedOn = "c-9" }, problem.StaleVersion},
-		"decided on another version":  {func(a *registry.Adopt) { a.Maps[0].DecidedOn = 1 }, problem.StaleVersion},
-		"of no cluster":               {func(a *registry.Adopt) { a.Cluster = "" }, problem.BadRequest},
-		"of no map":                   {func(a *registry.Adopt) { a.Maps = nil }, problem.BadRequest},
-		"primary not among the nodes": {func(a *registry.Adopt) { a.Maps[0].Primary = of("A", 2) }, problem.BadRequest},
-		"primary no member":           {func(a *registry.Adopt) { a.Maps[0].Members = nil }, problem.BadRequest},
-		"no name":                     {func(a *registry.Adopt) { a.Maps[0].Name = "" }, problem.BadRequest},
-		"a name that is used twice":   {func(a *registry.Adopt) { b := a.Maps[0]; b.Map = 3; a.Maps = append(a.Maps, b) }, problem.BadRequest},
-		"no reason":                   {func(a *registry.Adopt) { a.Reason = " " }, problem.BadRequest},
-		"epoch that goes back":        {func(a *registry.Adopt) { a.Maps[0].Epoch = 0 }, problem.BadRequest},
-		"version that goes back":      {func(a *registry.Adopt) { a.Maps[0].Version = 0 }, problem.BadRequest},
+		"decided on another registry": {func(a *registry.Rebuild) { a.DecidedOn = "c-9" }, problem.StaleVersion},
+		"decided on another version":  {func(a *registry.Rebuild) { a.Maps[0].DecidedOn = 1 }, problem.StaleVersion},
+		"of no cluster":               {func(a *registry.Rebuild) { a.Cluster = "" }, problem.BadRequest},
+		"of no map":                   {func(a *registry.Rebuild) { a.Maps = nil }, problem.BadRequest},
+		"primary not among the nodes": {func(a *registry.Rebuild) { a.Maps[0].Primary = of("A", 2) }, problem.BadRequest},
+		"primary no member":           {func(a *registry.Rebuild) { a.Maps[0].Members = nil }, problem.BadRequest},
+		"no name":                     {func(a *registry.Rebuild) { a.Maps[0].Name = "" }, problem.BadRequest},
+		"a name that is used twice":   {func(a *registry.Rebuild) { b := a.Maps[0]; b.Map = 3; a.Maps = append(a.Maps, b) }, problem.BadRequest},
+		"no reason":                   {func(a *registry.Rebuild) { a.Reason = " " }, problem.BadRequest},
+		"epoch that goes back":        {func(a *registry.Rebuild) { a.Maps[0].Epoch = 0 }, problem.BadRequest},
+		"version that goes back":      {func(a *registry.Rebuild) { a.Maps[0].Version = 0 }, problem.BadRequest},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := anAdoption()
+			a := rebuildCommand()
 			test.change(&a)
-			c.Refuses(test.code, registry.Command{Adopt: &a})
+			c.Rejects(test.code, registry.Command{Rebuild: &a})
 		})
 	}
-	a := anAdoption()
+	a := rebuildCommand()
 	seen := wall.Add(time.Hour)
-	reg, err := c.Reg.Apply(registry.Command{At: seen, Adopt: &a})
+	reg, err := c.Reg.Apply(registry.Command{At: seen, Rebuild: &a})
 	require.NoError(t, err)
 	c.Reg = reg
-	require.Equal(t, protocol.Epoch(4), c.Reg.Adopted)
+	require.Equal(t, protocol.Epoch(4), c.Reg.Rebuilt)
 	require.Greater(t, c.LastEvent().ID, uint64(seen.UnixMilli()), "above every id of the registry that was lost")
-	c.Refuses(problem.StaleVersion, registry.Command{Adopt: &a}) // a late copy
+	c.Rejects(problem.StaleVersion, registry.Command{Rebuild: &a}) // a late copy
 
-	former := registry.Register{Node: registry.NodeEntry{Name: "B", UUID: "B", Boot: boot(1), Address: "B:1"}, Cluster: "c-0", Journal: 3}
+	former := registry.Register{Node: registry.NodeEntry{Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}, Cluster: "c-0", Journal: 3}
 	for _, wrong := range []registry.Register{
 		{Node: former.Node, Cluster: "c-1", Journal: 3}, {Node: former.Node, Journal: 3}, {Node: former.Node, Cluster: "c-0", Journal: 4}, {Node: former.Node, Cluster: "c-0"},
 	} {
-		c.Refuses(problem.RegistryBehind, registry.Command{Register: &wrong})
+		c.Rejects(problem.RegistryBehind, registry.Command{Register: &wrong})
 	}
 	c.Does(registry.Command{Register: &former})
 
 	used := registrytest.Born(t, "A", "B")
-	a = anAdoption()
+	a = rebuildCommand()
 	a.Maps[0].DecidedOn, a.Maps[0].Version = used.Version(), 99
-	require.Contains(t, used.Refuses(problem.WouldLoseData, registry.Command{Adopt: &a}), "has a primary")
+	require.Contains(t, used.Rejects(problem.WouldLoseData, registry.Command{Rebuild: &a}), "has a primary")
 	a.Cluster, a.Maps[0].Epoch = "c-1", 1
-	used.Refuses(problem.BadRequest, registry.Command{Adopt: &a})
+	used.Rejects(problem.BadRequest, registry.Command{Rebuild: &a})
 	a.Maps[0].Epoch = 2
-	a.Nodes[0].Boot, a.Maps[0].Primary = boot(2), of("A", 2)
-	used.Does(registry.Command{Adopt: &a})
-	require.Equal(t, []protocol.ReplicaBoot{of("A", 1)}, used.Reg.Nodes["A"].Replaced)
+	a.Nodes[0].Incarnation, a.Maps[0].Primary = incarnation(2), of("A", 2)
+	used.Does(registry.Command{Rebuild: &a})
+	require.Equal(t, []protocol.ReplicaIncarnation{of("A", 1)}, used.Reg.Nodes["A"].Replaced)
 	require.Contains(t, used.Reg.Nodes, "C", "who is known stays")
 }
 
@@ -83,9 +83,9 @@ func TestAnAdoptionEndsTheMaintenanceOfARemovedNode(t *testing.T) {
 	g := registry.Registry{Cluster: "c-1", Nodes: map[string]registry.NodeEntry{
 		"b": {Name: "b", Removed: true, Maintenance: true}, "c": {Name: "c", Maintenance: true},
 	}}
-	g, err := g.Apply(registry.Command{Adopt: &registry.Adopt{
+	g, err := g.Apply(registry.Command{Rebuild: &registry.Rebuild{
 		DecidedOn: "c-1", Cluster: "c-1", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "b", UUID: "B"}, {Name: "c"}},
-		Maps: []registry.AdoptMap{{Name: protocol.DefaultMapName, Epoch: 1, Version: 1, Primary: protocol.ReplicaBoot{UUID: "B"}, Members: []protocol.UUID{"B"}}},
+		Maps: []registry.RebuildMap{{Name: protocol.DefaultMapName, Epoch: 1, Version: 1, Primary: protocol.ReplicaIncarnation{UUID: "B"}, Members: []protocol.UUID{"B"}}},
 	}})
 	require.NoError(t, err)
 	require.False(t, g.Nodes["b"].Maintenance)
@@ -97,9 +97,9 @@ func TestAdopt_EventlogDecodesLoss(t *testing.T) {
 	for _, loss := range []string{"", "B is unreachable"} {
 		c := &registrytest.Cluster{T: t}
 		c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
-		a := anAdoption()
+		a := rebuildCommand()
 		a.Loss, a.Reason = loss, "disk lost; nothing acknowledged is lost"
-		c.Does(registry.Command{Adopt: &a})
+		c.Does(registry.Command{Rebuild: &a})
 		_, possible := eventlog.Loss(c.Reg.History[len(c.Reg.History)-1])
 		require.Equal(t, loss != "", possible)
 	}

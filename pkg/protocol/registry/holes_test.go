@@ -21,7 +21,7 @@ func TestLateAdditionIsRefused(t *testing.T) {
 	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
 	c.Does(add)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	c.Refuses(problem.StaleVersion, add)
+	c.Rejects(problem.StaleVersion, add)
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().InSync)
 }
 
@@ -30,7 +30,7 @@ func TestPromotionDecidedOnAnOlderRecordIsRefused(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	order := registrytest.Promote(c.Version(), of("B", 1))
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	c.Refuses(problem.StaleVersion, order)
+	c.Rejects(problem.StaleVersion, order)
 	require.Equal(t, protocol.Epoch(1), c.Config().Epoch)
 }
 
@@ -43,9 +43,9 @@ func TestEveryGroupCommandNamesItsVersion(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := &registrytest.Cluster{T: t, Reg: c.Reg}
-			c.Refuses(problem.StaleVersion, cmd(c.Version()-1))
-			c.Refuses(problem.StaleVersion, cmd(c.Version()+1))
-			c.Refuses(problem.StaleVersion, cmd(0))
+			c.Rejects(problem.StaleVersion, cmd(c.Version()-1))
+			c.Rejects(problem.StaleVersion, cmd(c.Version()+1))
+			c.Rejects(problem.StaleVersion, cmd(0))
 			v := c.Version()
 			c.Does(cmd(v))
 			require.Equal(t, v+1, c.Version())
@@ -59,10 +59,10 @@ func TestUnchangedSetOutdatesWhatIsUnderWay(t *testing.T) {
 	c := registrytest.Born(t, "A")
 	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	c.Refuses(problem.StaleVersion, add)
+	c.Rejects(problem.StaleVersion, add)
 	c.Does(registrytest.Members(c.Version(), c.Config().Members...))
 	c.Does(registrytest.Promote(c.Version(), of("A", 1)))
-	c.Refuses(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, of("A", 1), "A", "B"))
+	c.Rejects(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, of("A", 1), "A", "B"))
 }
 
 // Two additions are requested on one version. Only one may be accepted.
@@ -70,7 +70,7 @@ func TestOnlyOneOfTwoAdditionsOnAVersionCommits(t *testing.T) {
 	c := registrytest.Born(t, "A")
 	v := c.Version()
 	c.Does(registrytest.Change(v, 1, of("A", 1), "A", "B"))
-	c.Refuses(problem.StaleVersion, registrytest.Change(v, 1, of("A", 1), "A", "C"))
+	c.Rejects(problem.StaleVersion, registrytest.Change(v, 1, of("A", 1), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 }
 
@@ -83,8 +83,8 @@ func TestEmptyDirectoryDoesNotInheritTheSet(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members, "the new one takes its place as a member")
 	require.Equal(t, v+1, c.Version())
 	require.Equal(t, "replaced", c.LastEvent().Kind)
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B2", 1)))
-	c.Refuses(problem.DuplicateNode, registrytest.Promote(c.Version(), of("B", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B2", 1)))
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("B", 1)))
 
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
 	c.Does(registrytest.Promote(c.Version(), of("B2", 1)))
@@ -95,12 +95,12 @@ func TestEpochBelongsToOneBoot(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Register("A", 2))
 	require.Equal(t, of("A", 1), c.Config().Primary)
-	c.Refuses(problem.NotPrimary, registrytest.Change(c.Version(), 1, of("A", 2), "A"))
-	c.Refuses(problem.DuplicateNode, registrytest.Promote(c.Version(), of("A", 1)))
+	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 1, of("A", 2), "A"))
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("A", 1)))
 	c.Does(registrytest.Promote(c.Version(), of("A", 2)))
 	require.Equal(t, protocol.Epoch(2), c.Config().Epoch)
 	require.Equal(t, of("A", 2), c.Config().Primary)
-	c.Refuses(problem.NotPrimary, registrytest.Change(c.Version(), 2, of("A", 1), "A"))
+	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 2, of("A", 1), "A"))
 }
 
 func TestOnlyThePrimaryOfTheRecordChangesTheSet(t *testing.T) {
@@ -110,10 +110,10 @@ func TestOnlyThePrimaryOfTheRecordChangesTheSet(t *testing.T) {
 		"an epoch ago":  registrytest.Change(c.Version(), 0, of("A", 1), "A"),
 		"an epoch more": registrytest.Change(c.Version(), 2, of("A", 1), "A"),
 		"another boot":  registrytest.Change(c.Version(), 1, of("A", 2), "A"),
-		"no replica":    registrytest.Change(c.Version(), 1, protocol.ReplicaBoot{}, "A"),
+		"no replica":    registrytest.Change(c.Version(), 1, protocol.ReplicaIncarnation{}, "A"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			(&registrytest.Cluster{T: t, Reg: c.Reg}).Refuses(problem.NotPrimary, cmd)
+			(&registrytest.Cluster{T: t, Reg: c.Reg}).Rejects(problem.NotPrimary, cmd)
 		})
 	}
 	for name, cmd := range map[string]registry.Command{
@@ -123,16 +123,16 @@ func TestOnlyThePrimaryOfTheRecordChangesTheSet(t *testing.T) {
 		"with a replica doubly":   registrytest.Change(c.Version(), 1, of("A", 1), "A", "B", "B"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			(&registrytest.Cluster{T: t, Reg: c.Reg}).Refuses(problem.BadRequest, cmd)
+			(&registrytest.Cluster{T: t, Reg: c.Reg}).Rejects(problem.BadRequest, cmd)
 		})
 	}
 }
 
 func TestNobodyChangesTheSetBeforeBirth(t *testing.T) {
 	c := registrytest.Founded(t)
-	c.Refuses(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaBoot{}))
-	c.Refuses(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaBoot{}, ""))
-	c.Refuses(problem.NotPrimary, registrytest.Change(c.Version(), 0, of("A", 1), "A"))
+	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaIncarnation{}))
+	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaIncarnation{}, ""))
+	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 0, of("A", 1), "A"))
 }
 
 func TestFormerMemberIsNotAddedAgain(t *testing.T) {
@@ -140,7 +140,7 @@ func TestFormerMemberIsNotAddedAgain(t *testing.T) {
 	c.Does(registrytest.Members(c.Version(), "A", "C"))
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B", "C")) // still leaving; it may stay for now
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
-	c.Refuses(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "C", "B"))
+	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "C", "B"))
 }
 
 // If the new primary fails before it serves, the old one must still be a candidate. So
@@ -164,21 +164,21 @@ func TestNewPrimaryRemovesBeforeItServes(t *testing.T) {
 	c.Does(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
 	require.Equal(t, []protocol.UUID{"B", "C"}, c.Config().InSync)
 	require.Empty(t, c.Config().Down)
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
 }
 
 func TestPromotionOutsideTheSetIsRefused(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("C", 1)))
-	c.Refuses(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1)))
-	c.Refuses(problem.DuplicateNode, registrytest.Promote(c.Version(), of("B", 2)))
-	c.Refuses(problem.BadRequest, registrytest.Promote(c.Version(), of("B", 1), "A", "B"))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("C", 1)))
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1)))
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("B", 2)))
+	c.Rejects(problem.BadRequest, registrytest.Promote(c.Version(), of("B", 1), "A", "B"))
 }
 
 func TestLeavingReplicaIsPromotedOnlyWithoutAnother(t *testing.T) {
 	c := registrytest.Born(t, "A", "B", "C")
 	c.Does(registrytest.Maintenance("B", true))
-	c.Refuses(problem.StaleVersion, registrytest.Promote(c.Version(), of("B", 1), "A"))
+	c.Rejects(problem.StaleVersion, registrytest.Promote(c.Version(), of("B", 1), "A"))
 	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A", "C")) // the others are down
 	c = registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Maintenance("A", true))
@@ -191,10 +191,10 @@ func TestLeavingReplicaIsPromotedOnlyWithoutAnother(t *testing.T) {
 func TestLateWordOfAReplacedBootChangesNothing(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Register("A", 3))
-	c.Refuses(problem.DuplicateNode, registrytest.Register("A", 1))
+	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 1))
 	c.Does(registrytest.RegisterAs("A", "A2", 1))
-	c.Refuses(problem.DuplicateNode, registrytest.Register("A", 3))
-	c.Refuses(problem.DuplicateNode, registrytest.Register("A", 1))
+	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 3))
+	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 1))
 	require.Equal(t, protocol.UUID("A2"), c.Reg.Nodes["A"].UUID)
 }
 
@@ -205,7 +205,7 @@ func TestUnknownJournalIsRefused(t *testing.T) {
 	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	lagging := registrytest.Register("C", 9)
 	lagging.Register.Empty = false
-	c.Refuses(problem.RegistryBehind, lagging)
+	c.Rejects(problem.RegistryBehind, lagging)
 	require.Empty(t, c.Reg.Nodes)
 
 	c = registrytest.Born(t, "A", "B")
@@ -221,7 +221,7 @@ func TestOldDirectoryPutBackIsACandidate(t *testing.T) {
 	c.Does(registrytest.RegisterAs("A", "A2", 1))
 	c.Does(registrytest.RegisterAs("B", "B2", 1))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A2", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A2", 1)))
 	back := registrytest.Register("B", 2)
 	back.Register.Empty = false
 	c.Does(back)
@@ -231,8 +231,8 @@ func TestOldDirectoryPutBackIsACandidate(t *testing.T) {
 func TestBirth(t *testing.T) {
 	c := registrytest.Founded(t)
 	c.Does(registrytest.RegisterAs("D", "D", 1))
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("D", 1))) // no member
-	c.Refuses(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1))) // not registered
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("D", 1))) // no member
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1))) // not registered
 	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
 	require.Equal(t, protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: of("B", 1), InSync: []protocol.UUID{"B"},
@@ -241,5 +241,5 @@ func TestBirth(t *testing.T) {
 	require.Equal(t, "born", c.LastEvent().Kind)
 	// Only the first promotion may choose any member. From now on the in-sync set
 	// decides.
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
 }

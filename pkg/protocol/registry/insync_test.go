@@ -12,21 +12,21 @@ import (
 )
 
 func leave(node string, n uint64) registry.Command {
-	return registry.Command{Leave: &registry.Leave{Node: node, UUID: protocol.UUID(node), Boot: boot(n)}}
+	return registry.Command{Leave: &registry.Leave{Node: node, UUID: protocol.UUID(node), Incarnation: incarnation(n)}}
 }
 
-func override(v protocol.Version, p protocol.ReplicaBoot) registry.Command {
-	return registry.Command{Override: &registry.Override{Version: v, Primary: p, Reason: "the room burnt", By: "ann", LossExpected: "5 records", LastHeard: wall}}
+func override(v protocol.Version, p protocol.ReplicaIncarnation) registry.Command {
+	return registry.Command{ForcedFailover: &registry.ForcedFailover{Version: v, Primary: p, Reason: "the room burnt", By: "ann", LossExpected: "5 records", LastHeard: wall}}
 }
 
 func TestMaintenanceHoldsOut(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
-	c.Refuses(problem.NotFound, registrytest.Maintenance("nobody", true))
+	c.Rejects(problem.NotFound, registrytest.Maintenance("nobody", true))
 	v := c.Version()
 	c.Does(registrytest.Maintenance("B", true))
 	require.True(t, c.Reg.Nodes["B"].Maintenance)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
-	require.Equal(t, []protocol.UUID{"B"}, c.Config().HeldOut)
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().InMaintenance)
 	require.Equal(t, v+1, c.Version())
 	c.Does(registrytest.Maintenance("B", true))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "once")
@@ -36,11 +36,11 @@ func TestMaintenanceHoldsOut(t *testing.T) {
 	c.Does(registrytest.Register("B", 2))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "a restart does not end it")
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	require.Equal(t, []protocol.UUID{"B"}, c.Config().HeldOut)
-	c.Refuses(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
+	require.Equal(t, []protocol.UUID{"B"}, c.Config().InMaintenance)
+	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Does(registrytest.Maintenance("B", false))
-	require.Empty(t, c.Config().HeldOut)
+	require.Empty(t, c.Config().InMaintenance)
 	require.Empty(t, c.Config().Leaving)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
 }
@@ -57,7 +57,7 @@ func TestARemovedNodeHasNoMaintenance(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registry.Command{Remove: &registry.Remove{Node: "C"}})
 	for _, on := range []bool{true, false} {
-		require.Contains(t, c.Refuses(problem.StaleVersion, registrytest.Maintenance("C", on)), "C was removed from the cluster")
+		require.Contains(t, c.Rejects(problem.StaleVersion, registrytest.Maintenance("C", on)), "C was removed from the cluster")
 	}
 }
 
@@ -67,7 +67,7 @@ func TestMaintenanceEndsWithTheRemoval(t *testing.T) {
 	c.Does(registry.Command{Remove: &registry.Remove{Node: "C"}})
 	c.Does(registrytest.RegisterAs("C", "C2", 1))
 	require.False(t, c.Reg.Nodes["C"].Maintenance, "it joined as a new node")
-	require.Empty(t, c.Config().HeldOut)
+	require.Empty(t, c.Config().InMaintenance)
 }
 
 // A node returns with an empty directory while it is in maintenance. The new directory
@@ -76,11 +76,11 @@ func TestMaintenanceFollowsANewDirectory(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	c.Does(registrytest.Maintenance("B", true))
 	c.Does(registrytest.RegisterAs("B", "B2", 1))
-	require.Equal(t, []protocol.UUID{"B2"}, c.Config().HeldOut)
+	require.Equal(t, []protocol.UUID{"B2"}, c.Config().InMaintenance)
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	c.Refuses(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
+	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
 }
 
 func TestMembersAndMaintenance(t *testing.T) {
@@ -90,21 +90,21 @@ func TestMembersAndMaintenance(t *testing.T) {
 	c.Does(registrytest.Maintenance("C", true))
 	require.Equal(t, v, c.Version(), "C has nothing to do with the map")
 	c.Does(registrytest.Members(c.Version(), "A", "C"))
-	require.Equal(t, []protocol.UUID{"C"}, c.Config().HeldOut)
+	require.Equal(t, []protocol.UUID{"C"}, c.Config().InMaintenance)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	c.Does(registrytest.Maintenance("B", true))
-	require.Equal(t, []protocol.UUID{"C", "B"}, c.Config().HeldOut, "in sync, and no member")
+	require.Equal(t, []protocol.UUID{"C", "B"}, c.Config().InMaintenance, "in sync, and no member")
 	c.Does(registrytest.Maintenance("B", false))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "it goes on leaving")
 	c.Does(registrytest.Maintenance("B", true))
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	require.Equal(t, []protocol.UUID{"C"}, c.Config().HeldOut, "it is gone")
+	require.Equal(t, []protocol.UUID{"C"}, c.Config().InMaintenance, "it is gone")
 }
 
 func TestLeave(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
-	c.Refuses(problem.StaleVersion, leave("nobody", 1))
-	c.Refuses(problem.StaleVersion, leave("B", 2))
+	c.Rejects(problem.StaleVersion, leave("nobody", 1))
+	c.Rejects(problem.StaleVersion, leave("B", 2))
 	v := c.Version()
 	c.Does(leave("A", 1))
 	c.Does(leave("C", 1))
@@ -117,14 +117,14 @@ func TestLeave(t *testing.T) {
 	require.Equal(t, v+1, c.Version(), "asked again it changes nothing")
 	c.Does(registrytest.Register("B", 2))
 	require.Empty(t, c.Config().Leaving)
-	c.Refuses(problem.StaleVersion, leave("B", 1))
+	c.Rejects(problem.StaleVersion, leave("B", 1))
 }
 
 func TestSetMembers(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
-	c.Refuses(problem.BadRequest, registrytest.Members(c.Version()))
-	c.Refuses(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
-	c.Refuses(problem.BadRequest, registrytest.Members(c.Version(), "A", "A"))
+	c.Rejects(problem.BadRequest, registrytest.Members(c.Version()))
+	c.Rejects(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
+	c.Rejects(problem.BadRequest, registrytest.Members(c.Version(), "A", "A"))
 	c.Does(registrytest.Members(c.Version(), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "C"}, c.Config().Members)
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync, "only the primary removes")
@@ -166,9 +166,9 @@ func TestOnlyTheRegisteredBootIsAddedToTheSet(t *testing.T) {
 	c := registrytest.Born(t, "A")
 	c.Does(registerAt("B", 2, "elsewhere:1"))
 	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
-	add.ChangeInSync.Added = []protocol.ReplicaBoot{of("B", 1)}
-	c.Refuses(problem.StaleVersion, add)
-	add.ChangeInSync.Added = []protocol.ReplicaBoot{of("B", 2)}
+	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{of("B", 1)}
+	c.Rejects(problem.StaleVersion, add)
+	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{of("B", 2)}
 	c.Does(add)
 	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "elsewhere:1"}, c.Config().Addresses)
 	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
@@ -179,5 +179,5 @@ func TestApply_RejectsChangeOfDroppedMap(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	change := registrytest.Change(c.Version(), 1, of("A", 1), "A")
 	change.ChangeInSync.Map = 7
-	c.Refuses(problem.NoSuchMap, change)
+	c.Rejects(problem.NoSuchMap, change)
 }

@@ -11,30 +11,30 @@ import (
 // NextLevel returns the feature level that the cluster can have if all monitors know the given one. A node that is
 // down counts with the program that it ran last. An unused registry keeps its level, because it may replace a lost
 // one whose nodes are older than this monitor.
-func (r Registry) NextLevel(monitors protocol.Level) protocol.Level {
+func (r Registry) NextLevel(monitors protocol.FeatureLevel) protocol.FeatureLevel {
 	if !r.InUse() {
-		return r.Level
+		return r.FeatureLevel
 	}
 	return r.CommonLevel(monitors)
 }
 
 // CommonLevel is [Registry.NextLevel], also for a registry that is not in use yet.
-func (r Registry) CommonLevel(monitors protocol.Level) protocol.Level {
+func (r Registry) CommonLevel(monitors protocol.FeatureLevel) protocol.FeatureLevel {
 	known := monitors
 	for _, n := range r.Nodes {
-		known = min(known, n.Program.Level)
+		known = min(known, n.Program.FeatureLevel)
 	}
-	return max(r.Level, known)
+	return max(r.FeatureLevel, known)
 }
 
 // raiseLevel applies [Command.RaiseLevel]. It checks the nodes again, because one with an older program may have
 // registered since the leader decided.
-func (r Registry) raiseLevel(to protocol.Level, at time.Time) (Registry, error) {
-	if to == r.Level || r.NextLevel(to) != to {
+func (r Registry) raiseLevel(to protocol.FeatureLevel, at time.Time) (Registry, error) {
+	if to == r.FeatureLevel || r.NextLevel(to) != to {
 		return r, problem.Errorf(problem.StaleVersion,
-			"the feature level cannot go from %d to %d: it only rises, to a level that all nodes know", r.Level, to)
+			"the feature level cannot go from %d to %d: it only rises, to a level that all nodes know", r.FeatureLevel, to)
 	}
-	r.Level = to
+	r.FeatureLevel = to
 	detail := fmt.Sprintf("all monitors and nodes know feature level %d: its features are on", to)
 	return r.withEvent(HistoryEvent{Kind: "level", Detail: detail}, at), nil
 }
@@ -53,8 +53,8 @@ func (r Registry) raiseLevel(to protocol.Level, at time.Time) (Registry, error) 
 // The entry counts only if the monitor that wrote it also made the newest stamp. Each new leader carries it over with
 // its first stamp. A leader of an older version does not, and neither does an adoption, so the time begins anew.
 func (r Registry) WaitedForLevel() time.Duration {
-	entry, runs := r.Committed[r.waitedID()], r.Stamps.List
-	before := r.Stamps.AcceptedUpTo // The newest monitor has made all stamps above this count.
+	entry, runs := r.Committed[r.waitedID()], r.Generations.List
+	before := r.Generations.AcceptedUpTo // The newest monitor has made all stamps above this count.
 	if len(runs) > 1 {
 		before = runs[len(runs)-2].Count
 	}
@@ -72,9 +72,9 @@ func (r Registry) WithWaitedForLevel(
 	if waited == 0 && r.WaitedForLevel() == 0 {
 		return committed
 	}
-	entry := protocol.Position{Epoch: protocol.Epoch(r.Stamps.Newest().Count + 1), Seq: protocol.Seq(waited.Milliseconds())}
+	entry := protocol.Position{Epoch: protocol.Epoch(r.Generations.Latest().Count + 1), Seq: protocol.Seq(waited.Milliseconds())}
 	return MaxPositions(committed, map[protocol.MapID]protocol.Position{r.waitedID(): entry})
 }
 
 // waitedID returns the id under which the time is stored. Each level has its own, so the next upgrade begins at 0.
-func (r Registry) waitedID() protocol.MapID { return protocol.NoMapID - protocol.MapID(r.Level) }
+func (r Registry) waitedID() protocol.MapID { return protocol.NoMapID - protocol.MapID(r.FeatureLevel) }

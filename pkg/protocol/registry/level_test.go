@@ -11,9 +11,9 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-func withLevel(u protocol.UUID, boot uint64, level protocol.Level) registry.Command {
-	c := registrytest.Register(u, boot)
-	c.Register.Node.Program.Level = level
+func withLevel(u protocol.UUID, incarnation uint64, level protocol.FeatureLevel) registry.Command {
+	c := registrytest.Register(u, incarnation)
+	c.Register.Node.Program.FeatureLevel = level
 	return c
 }
 
@@ -21,19 +21,19 @@ func TestTheLevelRisesToWhatAllNodesKnow(t *testing.T) {
 	c := registrytest.Born(t, "A")
 	var last protocol.UUID
 	for _, n := range c.Reg.Nodes {
-		c.Refuses(problem.StaleVersion, registry.Command{RaiseLevel: 1})
+		c.Rejects(problem.StaleVersion, registry.Command{RaiseLevel: 1})
 		c.Does(withLevel(n.UUID, 2, 2))
 		last = n.UUID
 	}
 	require.EqualValues(t, 1, c.Reg.NextLevel(1))
 	require.EqualValues(t, 2, c.Reg.NextLevel(3))
 	c.Does(registry.Command{RaiseLevel: 2})
-	for _, to := range []protocol.Level{1, 2, 3} {
-		c.Refuses(problem.StaleVersion, registry.Command{RaiseLevel: to})
+	for _, to := range []protocol.FeatureLevel{1, 2, 3} {
+		c.Rejects(problem.StaleVersion, registry.Command{RaiseLevel: to})
 	}
 	older := withLevel(last, 3, 1)
-	c.Refuses(problem.UnsupportedVersion, older)
-	c.Refuses(problem.UnsupportedVersion, registry.Command{Adopt: &registry.Adopt{Nodes: []registry.NodeEntry{older.Register.Node}}})
+	c.Rejects(problem.UnsupportedVersion, older)
+	c.Rejects(problem.UnsupportedVersion, registry.Command{Rebuild: &registry.Rebuild{Nodes: []registry.NodeEntry{older.Register.Node}}})
 	c.Does(withLevel(last, 3, 2))
 	c.Does(withLevel(last, 4, 3))
 }

@@ -28,7 +28,7 @@ func (r Registry) MapNamed(name string) (protocol.MapConfig, error) {
 }
 
 // NodeLoad counts the maps of which a node is a member, and those of which it is the primary.
-type NodeLoad struct{ Copies, Primaries int }
+type NodeLoad struct{ Replicas, Primaries int }
 
 // Load returns the load of each data directory that is a member or the primary of any map.
 func (r Registry) Load() map[protocol.UUID]NodeLoad {
@@ -36,7 +36,7 @@ func (r Registry) Load() map[protocol.UUID]NodeLoad {
 	for _, config := range r.Maps {
 		for _, u := range config.Members {
 			load := loads[u]
-			load.Copies++
+			load.Replicas++
 			loads[u] = load
 		}
 		if u := config.Primary.UUID; u != "" {
@@ -54,8 +54,8 @@ type CreateMap struct {
 	Map  protocol.MapID `json:"map"` // random, from the proposer
 	Name string         `json:"name"`
 	// Nodes lists the nodes that can hold a copy.
-	Nodes []protocol.ReplicaBoot `json:"nodes"`
-	By    string                 `json:"by,omitempty"` // the operator, for the history
+	Nodes []protocol.ReplicaIncarnation `json:"nodes"`
+	By    string                        `json:"by,omitempty"` // the operator, for the history
 	// Restore is 0 for an ordinary map. Otherwise the map is created hidden, for a restore, and its first epoch is
 	// at least Restore.
 	Restore protocol.Epoch `json:"restore,omitempty"`
@@ -84,12 +84,12 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, problem.Errorf(problem.StaleVersion, "there are %d maps, and no more are possible: drop one first",
 			len(reg.Maps))
 	}
-	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(b protocol.ReplicaBoot) bool {
+	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(b protocol.ReplicaIncarnation) bool {
 		n, ok := reg.NodeOf(b.UUID)
-		return !ok || n.Boot != b.Boot || n.Maintenance || n.Removed || n.Follower
+		return !ok || n.Incarnation != b.Incarnation || n.Maintenance || n.Removed || n.Async
 	})
 	if len(nodes) == 0 {
-		return reg, problem.Errorf(problem.TooFewCopies, "no node can hold map %s now: start one, and try again", c.Name)
+		return reg, problem.Errorf(problem.TooFewReplicas, "no node can hold map %s now: start one, and try again", c.Name)
 	}
 	config := reg.placeReplicas(nodes)
 	config.Name, config.Hidden = c.Name, c.Restore > 0
@@ -97,7 +97,7 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 	if reg.DroppedEpoch > 0 {
 		// A client may know revisions of a dropped map with this name. With an override
 		// epoch, the new map begins above all of them.
-		config.OverrideEpoch = config.Epoch
+		config.ForcedEpoch = config.Epoch
 	}
 	reg = reg.withMap(c.Map, config)
 	return reg.withEvent(HistoryEvent{
@@ -109,10 +109,10 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 // placeReplicas returns the configuration of a new map on some of the nodes, which it reorders. The primary is the
 // node that is the primary of the fewest maps. The standbys are the nodes with the fewest copies. Among equals, they
 // share the fewest maps with this primary, so that its maps are spread over several nodes if it fails.
-func (r Registry) placeReplicas(nodes []protocol.ReplicaBoot) protocol.MapConfig {
+func (r Registry) placeReplicas(nodes []protocol.ReplicaIncarnation) protocol.MapConfig {
 	// takeBest removes the node with the lowest rank from nodes. The name decides between equal ranks.
-	takeBest := func(rank func(u protocol.UUID) [3]int) protocol.ReplicaBoot {
-		slices.SortFunc(nodes, func(a, b protocol.ReplicaBoot) int {
+	takeBest := func(rank func(u protocol.UUID) [3]int) protocol.ReplicaIncarnation {
+		slices.SortFunc(nodes, func(a, b protocol.ReplicaIncarnation) int {
 			x, y := rank(a.UUID), rank(b.UUID)
 			return cmp.Or(slices.Compare(x[:], y[:]), cmp.Compare(r.NameOf(a.UUID), r.NameOf(b.UUID)))
 		})
@@ -122,7 +122,7 @@ func (r Registry) placeReplicas(nodes []protocol.ReplicaBoot) protocol.MapConfig
 	}
 	load := r.Load()
 	primary := takeBest(func(u protocol.UUID) [3]int {
-		return [3]int{r.priorityRank(u), load[u].Primaries, load[u].Copies}
+		return [3]int{r.priorityRank(u), load[u].Primaries, load[u].Replicas}
 	})
 	sharedMaps := map[protocol.UUID]int{}
 	for _, config := range r.Maps {
@@ -139,9 +139,9 @@ func (r Registry) placeReplicas(nodes []protocol.ReplicaBoot) protocol.MapConfig
 		InSync:    []protocol.UUID{primary.UUID},
 		Addresses: map[protocol.UUID]string{primary.UUID: node.Address},
 	}
-	for len(nodes) > 0 && len(config.Members) < r.Settings.WantCopies {
+	for len(nodes) > 0 && len(config.Members) < r.Settings.ReplicationFactor {
 		standby := takeBest(func(u protocol.UUID) [3]int {
-			return [3]int{r.priorityRank(u), load[u].Copies, sharedMaps[u]}
+			return [3]int{r.priorityRank(u), load[u].Replicas, sharedMaps[u]}
 		})
 		config.Members = append(config.Members, standby.UUID)
 	}

@@ -17,10 +17,10 @@ import (
 // The set does not change, not even for the replicas in Down. If the new primary fails before it serves, the old
 // one can then still be promoted. See "Failover" in DESIGN.md.
 type Promote struct {
-	Map     protocol.MapID       `json:"map"`
-	Version protocol.Version     `json:"version"` // the version on which it was decided
-	Primary protocol.ReplicaBoot `json:"primary"`
-	Down    []protocol.UUID      `json:"down,omitempty"` // the replicas that the monitor has declared down
+	Map     protocol.MapID              `json:"map"`
+	Version protocol.Version            `json:"version"` // the version on which it was decided
+	Primary protocol.ReplicaIncarnation `json:"primary"`
+	Down    []protocol.UUID             `json:"down,omitempty"` // the replicas that the monitor has declared down
 	// Unfit lists the replicas that are up but cannot be promoted. A leaving replica is accepted only if all
 	// others are down, leaving or unfit.
 	Unfit  []protocol.UUID `json:"unfit,omitempty"`
@@ -36,21 +36,21 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 	if err != nil {
 		return reg, err
 	}
-	birth := config.Epoch == 0 && len(config.InSync) == 0
+	bootstrap := config.Epoch == 0 && len(config.InSync) == 0
 	node, ok := reg.NodeOf(p.Primary.UUID)
 	switch {
-	case !ok || node.Boot != p.Primary.Boot:
+	case !ok || node.Incarnation != p.Primary.Incarnation:
 		return reg, problem.Errorf(problem.DuplicateNode, "boot %s of %s is not the one that is registered",
-			p.Primary.Boot, p.Primary.UUID)
+			p.Primary.Incarnation, p.Primary.UUID)
 	case slices.Contains(p.Down, p.Primary.UUID):
 		return reg, problem.Errorf(problem.BadRequest, "%s cannot be promoted and marked as down at once", node.Name)
-	case birth && !config.IsMember(p.Primary.UUID):
+	case bootstrap && !config.IsMember(p.Primary.UUID):
 		return reg, problem.Errorf(problem.WouldLoseData, "%s is not a member of map %s", node.Name, reg.MapName(p.Map))
-	case !birth && !config.IsInSync(p.Primary.UUID):
+	case !bootstrap && !config.IsInSync(p.Primary.UUID):
 		return reg, problem.Errorf(problem.WouldLoseData,
 			"%s is not in the in-sync set of map %s: acknowledged writes may be missing from it",
 			node.Name, reg.MapName(p.Map))
-	case !birth && config.Addresses[p.Primary.UUID] != node.Address:
+	case !bootstrap && config.Addresses[p.Primary.UUID] != node.Address:
 		return reg, problem.Errorf(problem.WouldLoseData, "%s", node.ExplainMisplaced(config))
 	case config.IsLeaving(p.Primary.UUID) && p.HasOther(config):
 		return reg, problem.Errorf(problem.StaleVersion, "%s is leaving map %s and another replica is in sync",
@@ -65,13 +65,13 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 	}
 	config.Primary = p.Primary
 	config.Down = slices.Clone(p.Down)
-	if birth {
+	if bootstrap {
 		config.InSync = []protocol.UUID{p.Primary.UUID}
 		config.Addresses = map[protocol.UUID]string{p.Primary.UUID: node.Address}
 	}
 	reg = reg.withMap(p.Map, config)
 	kind := "promoted"
-	if birth {
+	if bootstrap {
 		kind = "born"
 	}
 	return reg.withEvent(HistoryEvent{
@@ -87,22 +87,22 @@ func (p Promote) HasOther(config protocol.MapConfig) bool {
 	})
 }
 
-// Override promotes a replica outside the in-sync set. All writes that the replica lacks are lost. It becomes the
+// ForcedFailover promotes a replica outside the in-sync set. All writes that the replica lacks are lost. It becomes the
 // only one in the set, because the others have another history and must not be promoted later. Only an operator can
 // order an override, and the history keeps the reason. See "Override" in DESIGN.md.
-type Override struct {
-	Map     protocol.MapID       `json:"map"`
-	Version protocol.Version     `json:"version"` // the version on which it was decided
-	Primary protocol.ReplicaBoot `json:"primary"`
-	Reason  string               `json:"reason"`
-	By      string               `json:"by"` // the operator, for the history
+type ForcedFailover struct {
+	Map     protocol.MapID              `json:"map"`
+	Version protocol.Version            `json:"version"` // the version on which it was decided
+	Primary protocol.ReplicaIncarnation `json:"primary"`
+	Reason  string                      `json:"reason"`
+	By      string                      `json:"by"` // the operator, for the history
 	// LossExpected describes what is lost, as far as that is known. LastHeard is when the deciding monitor last
 	// heard the old primary, zero for never. Both are only for the history.
 	LossExpected string    `json:"loss_expected"`
 	LastHeard    time.Time `json:"last_heard,omitzero"`
 }
 
-func (o Override) apply(reg Registry, at time.Time) (Registry, error) {
+func (o ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 	config, err := reg.checkVersion(o.Map, o.Version)
 	if err != nil {
 		return reg, err
@@ -113,15 +113,15 @@ func (o Override) apply(reg Registry, at time.Time) (Registry, error) {
 	case config.Epoch == 0:
 		return reg, problem.Errorf(problem.BadRequest, "map %s has no primary yet: there is nothing to override",
 			reg.MapName(o.Map))
-	case !ok || node.Boot != o.Primary.Boot:
+	case !ok || node.Incarnation != o.Primary.Incarnation:
 		return reg, problem.Errorf(problem.DuplicateNode, "boot %s of %s is not the one that is registered",
-			o.Primary.Boot, u)
+			o.Primary.Incarnation, u)
 	case strings.TrimSpace(o.Reason) == "":
 		return reg, problem.Errorf(problem.BadRequest, "an override needs a reason, for the history")
 	}
 	config = config.Clone()
 	config.Epoch++
-	config.OverrideEpoch, config.Placed = config.Epoch, true
+	config.ForcedEpoch, config.Placed = config.Epoch, true
 	config.Primary = o.Primary
 	config.InSync = []protocol.UUID{u}
 	config.Leaving, config.Down = nil, nil
@@ -137,7 +137,7 @@ func (o Override) apply(reg Registry, at time.Time) (Registry, error) {
 }
 
 // describe returns the text of an override for the history.
-func (o Override) describe(name string) string {
+func (o ForcedFailover) describe(name string) string {
 	heard := "never heard by the deciding monitor"
 	if !o.LastHeard.IsZero() {
 		heard = "last heard at " + o.LastHeard.UTC().Format(time.RFC3339)

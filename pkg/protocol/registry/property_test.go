@@ -41,32 +41,32 @@ func (g *generator) fresh(reg registry.Registry) registry.Command {
 	}
 	switch g.rng.IntN(21) {
 	case 20:
-		return registry.Command{RaiseLevel: protocol.FollowerLevel}
+		return registry.Command{RaiseLevel: protocol.AsyncStandbyLevel}
 	case 17, 18:
 		return registry.Command{Remove: &registry.Remove{Node: g.name(), By: "somebody"}}
 	case 19:
 		n := reg.Nodes[g.name()]
-		return registry.Command{Forget: &registry.Forget{Node: n.Name, UUID: n.UUID, Boot: n.Boot}}
+		return registry.Command{Forget: &registry.Forget{Node: n.Name, UUID: n.UUID, Incarnation: n.Incarnation}}
 	case 12, 13:
 		n := reg.Nodes[g.name()]
-		return registry.Command{Leave: &registry.Leave{Node: n.Name, UUID: n.UUID, Boot: n.Boot}}
+		return registry.Command{Leave: &registry.Leave{Node: n.Name, UUID: n.UUID, Incarnation: n.Incarnation}}
 	case 14, 15, 16:
 		u := g.pick(r.Members)
 		n, _ := reg.NodeOf(u)
-		return override(v, protocol.ReplicaBoot{UUID: u, Boot: n.Boot})
+		return override(v, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation})
 	case 0, 1, 2:
 		return g.register(reg)
 	case 3, 4:
 		u := g.pick(append(slices.Clone(r.InSync), r.Members...))
 		n, _ := reg.NodeOf(u)
-		return registrytest.Promote(v, protocol.ReplicaBoot{UUID: u, Boot: n.Boot}, g.some(r.InSync)...)
+		return registrytest.Promote(v, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation}, g.some(r.InSync)...)
 	case 5, 6, 7, 8:
 		set := g.some(append(slices.Clone(r.InSync), r.Members...))
 		set = slices.DeleteFunc(set, func(u protocol.UUID) bool { return u == r.Primary.UUID && g.rng.IntN(12) > 0 })
 		by, e := r.Primary, r.Epoch
 		switch g.rng.IntN(12) {
 		case 0:
-			by.Boot = boot(by.Boot.Count + 1)
+			by.Incarnation = incarnation(by.Incarnation.Count + 1)
 		case 1:
 			by.UUID = g.pick(r.InSync)
 		case 2:
@@ -90,14 +90,14 @@ func (g *generator) fresh(reg registry.Registry) registry.Command {
 func (g *generator) register(reg registry.Registry) registry.Command {
 	name := g.name()
 	n := reg.Nodes[name]
-	u, b := n.UUID, boot(n.Boot.Count+uint64(g.rng.IntN(2)))
+	u, b := n.UUID, incarnation(n.Incarnation.Count+uint64(g.rng.IntN(2)))
 	if u == "" || g.rng.IntN(4) == 0 {
 		u = protocol.UUID(fmt.Sprintf("%s%d", name, g.rng.IntN(4)))
-		b = boot(uint64(g.rng.IntN(6)))
+		b = incarnation(uint64(g.rng.IntN(6)))
 	}
 	c := registrytest.RegisterAs(name, u, b.Count)
 	c.Register.Empty = g.rng.IntN(3) > 0
-	c.Register.Node.Program.Level, c.Register.Node.Follower = protocol.FollowerLevel, g.rng.IntN(4) == 0
+	c.Register.Node.Program.FeatureLevel, c.Register.Node.Async = protocol.AsyncStandbyLevel, g.rng.IntN(4) == 0
 	return c
 }
 
@@ -131,7 +131,7 @@ func sortedNames(reg registry.Registry) []string {
 }
 
 func TestRandomCommands(t *testing.T) {
-	accepted, refused := map[string]int{}, map[problem.Code]int{}
+	accepted, rejected := map[string]int{}, map[problem.Code]int{}
 	for seed := range uint64(15) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			g := &generator{rng: rand.New(rand.NewPCG(seed, 0))}
@@ -146,7 +146,7 @@ func TestRandomCommands(t *testing.T) {
 				twinNext, twinErr := twin.Apply(throughJSON(t, c))
 				require.Equal(t, err, twinErr)
 				if err != nil {
-					refused[problem.CodeOf(err)]++
+					rejected[problem.CodeOf(err)]++
 					require.Contains(t, problem.Codes(), problem.CodeOf(err))
 					require.True(t, reflect.DeepEqual(reg, next), "a refused command changed the registry")
 					continue
@@ -171,7 +171,7 @@ func TestRandomCommands(t *testing.T) {
 		require.Greater(t, accepted[kind], 30, "the commands are too tame to show anything: %v", accepted)
 	}
 	for _, code := range []problem.Code{problem.StaleVersion, problem.DuplicateNode, problem.RegistryBehind, problem.WouldLoseData, problem.NotPrimary, problem.BadRequest, problem.Forbidden} {
-		require.Positive(t, refused[code], "never refused with %s: %v", code, refused)
+		require.Positive(t, rejected[code], "never refused with %s: %v", code, rejected)
 	}
 }
 
@@ -202,7 +202,7 @@ func kindOf(c registry.Command) string {
 		return "forget"
 	case c.Leave != nil:
 		return "leave"
-	case c.Override != nil:
+	case c.ForcedFailover != nil:
 		return "override"
 	}
 	return "other"
@@ -224,7 +224,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	switch kind {
 	case "override":
 		require.Equal(t, a.Epoch+1, b.Epoch)
-		require.Equal(t, b.Epoch, b.OverrideEpoch)
+		require.Equal(t, b.Epoch, b.ForcedEpoch)
 		require.Equal(t, []protocol.UUID{b.Primary.UUID}, b.InSync)
 	case "promote":
 		require.Equal(t, a.Epoch+1, b.Epoch)
@@ -235,7 +235,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 		require.Equal(t, a.Primary, b.Primary, "an epoch belongs to one boot")
 	}
 	if kind != "override" {
-		require.Equal(t, a.OverrideEpoch, b.OverrideEpoch)
+		require.Equal(t, a.ForcedEpoch, b.ForcedEpoch)
 	}
 	if kind != "change" && kind != "override" && a.Epoch > 0 {
 		require.Equal(t, a.InSync, b.InSync, "only the primary changes the in-sync set")
@@ -243,22 +243,22 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	requireRecord(t, b)
 	for _, u := range slices.Concat(b.Members, b.InSync) {
 		n, ok := now.NodeOf(u)
-		require.Equal(t, ok && n.Maintenance, b.IsHeldOut(u), "exactly the nodes in maintenance are held out")
+		require.Equal(t, ok && n.Maintenance, b.IsInMaintenance(u), "exactly the nodes in maintenance are held out")
 	}
 	for _, n := range now.Nodes {
-		require.Equal(t, n.Follower && !n.Removed, b.IsFollower(n.UUID))
+		require.Equal(t, n.Async && !n.Removed, b.IsAsync(n.UUID))
 	}
-	for _, u := range b.Followers {
+	for _, u := range b.AsyncStandbys {
 		require.False(t, kind == "change" && b.IsInSync(u) && !a.IsInSync(u), "a follower was added to the in-sync set")
 		if b.IsMember(u) {
-			require.Subset(t, b.Followers, b.Members, "a follower is a member only if there is no other")
+			require.Subset(t, b.AsyncStandbys, b.Members, "a follower is a member only if there is no other")
 		} else {
 			require.Equal(t, b.IsInSync(u), b.IsLeaving(u), "a follower leaves the set")
 		}
 	}
 	for name, n := range old.Nodes {
 		m := now.Nodes[name]
-		require.NotContains(t, n.Replaced, protocol.ReplicaBoot{UUID: m.UUID, Boot: m.Boot}, "a replaced boot came back")
+		require.NotContains(t, n.Replaced, protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}, "a replaced boot came back")
 		require.LessOrEqual(t, len(m.Replaced), registry.MaxReplaced)
 	}
 }
@@ -267,15 +267,15 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 func requireRecord(t *testing.T, r protocol.MapConfig) {
 	t.Helper()
 	require.Equal(t, r.Epoch > 0, r.IsInSync(r.Primary.UUID), "the set holds the primary from birth on")
-	for _, set := range [][]protocol.UUID{r.InSync, r.Members, r.Leaving, r.HeldOut} {
+	for _, set := range [][]protocol.UUID{r.InSync, r.Members, r.Leaving, r.InMaintenance} {
 		require.Len(t, slices.Compact(slices.Sorted(slices.Values(set))), len(set), "a replica is listed twice")
 	}
-	require.LessOrEqual(t, r.OverrideEpoch, r.Epoch)
+	require.LessOrEqual(t, r.ForcedEpoch, r.Epoch)
 	require.Len(t, r.Addresses, len(r.InSync), "the set has an address for each replica")
 	for _, u := range r.InSync {
 		require.NotEmpty(t, r.Addresses[u])
 	}
-	for _, u := range r.HeldOut {
+	for _, u := range r.InMaintenance {
 		require.True(t, r.IsMember(u) || r.IsInSync(u))
 		require.Equal(t, r.IsInSync(u), r.IsLeaving(u), "who is held out leaves the set")
 	}

@@ -20,26 +20,28 @@ import (
 
 var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// boot returns the n-th boot of a test's nodes.
-func boot(n uint64) protocol.Boot { return protocol.Boot{Count: n, Nonce: fmt.Sprintf("n%d", n)} }
+// incarnation returns the n-th boot of a test's nodes.
+func incarnation(n uint64) protocol.Incarnation {
+	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
+}
 
 // of returns the n-th boot of a replica.
-func of(u protocol.UUID, n uint64) protocol.ReplicaBoot {
-	return protocol.ReplicaBoot{UUID: u, Boot: boot(n)}
+func of(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
+	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 
 func TestFound(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	bad := protocol.DefaultSettings()
 	bad.Retries = 0
-	c.Refuses(problem.BadRequest, registry.Command{Found: &registry.Found{Settings: protocol.DefaultSettings()}})
-	c.Refuses(problem.BadRequest, registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: bad}})
-	c.Refuses(problem.WrongCluster, registrytest.Register("A", 1))
+	c.Rejects(problem.BadRequest, registry.Command{Found: &registry.Found{Settings: protocol.DefaultSettings()}})
+	c.Rejects(problem.BadRequest, registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: bad}})
+	c.Rejects(problem.WrongCluster, registrytest.Register("A", 1))
 	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	require.Equal(t, "c-1", c.Reg.Cluster)
 	require.Equal(t, protocol.DefaultSettings(), c.Reg.Settings)
-	c.Refuses(problem.WrongCluster, registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
-	c.Refuses(problem.BadRequest, registry.Command{})
+	c.Rejects(problem.WrongCluster, registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
+	c.Rejects(problem.BadRequest, registry.Command{})
 }
 
 func TestSetConfig(t *testing.T) {
@@ -48,8 +50,8 @@ func TestSetConfig(t *testing.T) {
 	s.Paused = true
 	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.True(t, c.Reg.Settings.Paused)
-	s.MinCopies = 5
-	why := c.Refuses(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+	s.MinReplicas = 5
+	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.Contains(t, why, "min-copies")
 }
 
@@ -57,18 +59,18 @@ func TestSetConfig(t *testing.T) {
 func TestMinCopiesThatCannotBeMet(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	s := c.Reg.Settings
-	s.WantCopies = 9
+	s.ReplicationFactor = 9
 	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min_copies
-	s.MinCopies = 3
-	why := c.Refuses(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+	s.MinReplicas = 3
+	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.Contains(t, why, "all writes would be refused: replicas in sync now: 2. Bring more in sync first, or repeat it with --force (HTTP: ?force=true)")
-	s.MinCopies = 2
+	s.MinReplicas = 2
 	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
-	s.MinCopies = 3
+	s.MinReplicas = 3
 	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s, Force: true}})
-	s.Paused, s.MinCopies = true, 3
+	s.Paused, s.MinReplicas = true, 3
 	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // it is not about the copies
-	s.MinCopies = 1
+	s.MinReplicas = 1
 	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 }
 
@@ -126,8 +128,8 @@ func TestABatchEqualsItsCommandsOneByOne(t *testing.T) {
 				next, err := single.Apply(c)
 				single, commands, want = next, append(commands, c), append(want, err)
 			}
-			batch, refusals := reg.ApplyAll(commands...)
-			for i, err := range refusals {
+			batch, rejections := reg.ApplyAll(commands...)
+			for i, err := range rejections {
 				require.Equal(t, want[i], err)
 			}
 			require.Equal(t, single, batch)
@@ -147,8 +149,8 @@ func TestRefusedCommandsShareOneCopyOfTheMaps(t *testing.T) {
 	}
 	stale := slices.Repeat([]registry.Command{{At: wall, ChangeInSync: &protocol.ChangeInSync{Version: 1}}}, count)
 	allocations := testing.AllocsPerRun(1, func() {
-		_, refusals := reg.ApplyAll(stale...)
-		require.Error(t, refusals[count-1])
+		_, rejections := reg.ApplyAll(stale...)
+		require.Error(t, rejections[count-1])
 	})
 	require.Less(t, allocations, float64(count*count/2))
 }
@@ -192,7 +194,7 @@ func TestTextsOfTheHistoryAreBounded(t *testing.T) {
 func TestMapsAreBoundedInNumber(t *testing.T) {
 	c := registrytest.Founded(t)
 	create := func(i int) registry.Command {
-		return registry.Command{CreateMap: &registry.CreateMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i), Nodes: []protocol.ReplicaBoot{{UUID: "A", Boot: c.Reg.Nodes["A"].Boot}}}}
+		return registry.Command{CreateMap: &registry.CreateMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i), Nodes: []protocol.ReplicaIncarnation{{UUID: "A", Incarnation: c.Reg.Nodes["A"].Incarnation}}}}
 	}
 	drop := func(i int) registry.Command {
 		return registry.Command{DropMap: &registry.DropMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i)}}
@@ -205,7 +207,7 @@ func TestMapsAreBoundedInNumber(t *testing.T) {
 	}
 	c.Does(create(protocol.MaxMaps - 1))
 	require.Len(t, c.Reg.Maps, 1000, "with the map default")
-	require.Contains(t, c.Refuses(problem.StaleVersion, create(protocol.MaxMaps)), "there are 1000 maps, and no more are possible: drop one first")
+	require.Contains(t, c.Rejects(problem.StaleVersion, create(protocol.MaxMaps)), "there are 1000 maps, and no more are possible: drop one first")
 	c.Does(drop(7))
 	c.Does(create(protocol.MaxMaps))
 

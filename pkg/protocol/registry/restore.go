@@ -23,7 +23,7 @@ type RaiseEpoch struct {
 func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 	config, err := reg.checkVersion(r.Map, r.Version)
 	node, ok := reg.NodeOf(config.Primary.UUID)
-	if err != nil || !ok || node.Boot != config.Primary.Boot {
+	if err != nil || !ok || node.Incarnation != config.Primary.Incarnation {
 		return reg, problem.Errorf(problem.NoPrimary, "map %s is changing: try again in a moment", reg.MapName(r.Map))
 	}
 	config = config.Clone()

@@ -18,18 +18,18 @@ func TestOnlyTheRunningPrimaryGetsAHigherEpoch(t *testing.T) {
 	}
 	first, want := raise(), c.Config()
 	c.Does(first)
-	c.Refuses(problem.NoPrimary, first)
+	c.Rejects(problem.NoPrimary, first)
 	c.Does(raise())
 	want.Epoch, want.Version = 41, want.Version+2
 	require.Equal(t, want, c.Config())
 	c.Does(registrytest.Register("A", 2))
-	c.Refuses(problem.NoPrimary, raise())
+	c.Rejects(problem.NoPrimary, raise())
 }
 
 func TestARestoreEndsWhollyOrNotAtAll(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "orders", 8: "left"} {
-		c.Does(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaBoot{c.Config().Primary}, Restore: 30}})
+		c.Does(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}, Restore: 30}})
 	}
 	end := func(users []protocol.SavedUser, ids ...protocol.MapID) registry.Command {
 		return registry.Command{EndRestore: &registry.EndRestore{Maps: ids, Saved: &protocol.Saved{Settings: c.Reg.Settings, Users: users}}}
@@ -41,13 +41,13 @@ func TestARestoreEndsWhollyOrNotAtAll(t *testing.T) {
 		{{Name: "bob", Can: protocol.MayRead, Map: "other", Passwords: ann.Passwords}},
 		make([]protocol.SavedUser, registry.MaxUsers+1),
 	} {
-		c.Refuses(problem.BadRequest, end(bad, 7))
+		c.Rejects(problem.BadRequest, end(bad, 7))
 	}
-	c.Refuses(problem.StaleVersion, end(nil, 7, 9))
+	c.Rejects(problem.StaleVersion, end(nil, 7, 9))
 	require.True(t, c.Reg.Maps[7].Hidden)
 	c.Does(end([]protocol.SavedUser{ann}, 7))
 	require.Equal(t, []protocol.SavedUser{ann}, registry.SavedOf(c.Reg).Users)
-	c.Refuses(problem.StaleVersion, end(nil, 8))
+	c.Rejects(problem.StaleVersion, end(nil, 8))
 	c.Does(registry.Command{EndRestore: &registry.EndRestore{Maps: []protocol.MapID{0, 7, 8, 9}, Abort: true}})
 	require.Equal(t, []protocol.MapID{8}, c.Reg.Dropped)
 }
@@ -73,7 +73,7 @@ func TestARestoreNeitherPausesNorResumesFailovers(t *testing.T) {
 func TestUsersOfDroppedMapsAreKnownWithItsName(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "dropped", 8: "hidden", 9: "visible"} {
-		create := &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaBoot{c.Config().Primary}}
+		create := &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}}
 		if name == "hidden" {
 			create.Restore = 1
 		}

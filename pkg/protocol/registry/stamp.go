@@ -9,10 +9,10 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// MaxStamps bounds [Stamps.List].
-const MaxStamps = 64
+// MaxGenerations bounds [Generations.List].
+const MaxGenerations = 64
 
-// Stamps is the history of a registry's stamps. It detects a registry that was restored from an old copy of a
+// Generations is the history of a registry's stamps. It detects a registry that was restored from an old copy of a
 // monitor's disk.
 //
 // The problem: an old copy looks valid, but its in-sync set may name a standby that was removed since. Promoting that
@@ -32,33 +32,33 @@ const MaxStamps = 64
 // DESIGN.md.
 //
 // A value is replaced, never modified, so it needs no lock.
-type Stamps protocol.Stamps
+type Generations protocol.Generations
 
-// Newest returns the newest stamp.
-func (s Stamps) Newest() protocol.Stamp {
+// Latest returns the newest stamp.
+func (s Generations) Latest() protocol.Generation {
 	if len(s.List) == 0 {
-		return protocol.Stamp{Count: s.AcceptedUpTo}
+		return protocol.Generation{Count: s.AcceptedUpTo}
 	}
 	return s.List[len(s.List)-1]
 }
 
 // Knows reports whether the stamp is from this registry's past, or is too old to be checked.
-func (s Stamps) Knows(stamp protocol.Stamp) bool {
-	if stamp.Count <= s.AcceptedUpTo {
+func (s Generations) Knows(generation protocol.Generation) bool {
+	if generation.Count <= s.AcceptedUpTo {
 		return true
 	}
 	for _, last := range s.List {
-		if stamp.Count <= last.Count {
-			return stamp.ID == last.ID
+		if generation.Count <= last.Count {
+			return generation.ID == last.ID
 		}
 	}
 	return false
 }
 
-// StampToStore returns the stamp that a node must store in place of the one that it has. That is the newest stamp, unless
+// GenerationToStore returns the stamp that a node must store in place of the one that it has. That is the newest stamp, unless
 // the node's stamp is unknown here. Otherwise an old copy of the registry would delete the only trace of the newer one.
-func (s Stamps) StampToStore(stored protocol.Stamp) protocol.Stamp {
-	if next := s.Newest(); next.Count > stored.Count && s.Knows(stored) {
+func (s Generations) GenerationToStore(stored protocol.Generation) protocol.Generation {
+	if next := s.Latest(); next.Count > stored.Count && s.Knows(stored) {
 		return next
 	}
 	return stored
@@ -72,7 +72,7 @@ const markPrefix = "old:"
 // The mark is the id of a stamp, so it needs no feature level: an older monitor stores it like any other. Every leader
 // stamps with the mark in place of its own id. So the list no longer grows, and neither the mark nor another stamp is
 // dropped from it. An adoption empties the list.
-func (s Stamps) Mark() string {
+func (s Generations) Mark() string {
 	for _, last := range slices.Backward(s.List) {
 		if s.IsMark(last.ID) {
 			return last.ID
@@ -83,12 +83,12 @@ func (s Stamps) Mark() string {
 
 // NewMark returns a mark that holds until the registry accepts all stamps up to lead counts after its newest. An
 // adoption must skip more than that. Otherwise a command that is applied late could mark the rebuilt registry.
-func (s Stamps) NewMark(lead uint64) string {
-	return markPrefix + strconv.FormatUint(s.Newest().Count+lead, 10)
+func (s Generations) NewMark(lead uint64) string {
+	return markPrefix + strconv.FormatUint(s.Latest().Count+lead, 10)
 }
 
 // IsMark reports whether id is a mark that no adoption has ended.
-func (s Stamps) IsMark(id string) bool {
+func (s Generations) IsMark(id string) bool {
 	count, ok := strings.CutPrefix(id, markPrefix)
 	if !ok {
 		return false
@@ -97,13 +97,13 @@ func (s Stamps) IsMark(id string) bool {
 	return err == nil && until > s.AcceptedUpTo
 }
 
-// withStamp returns the history with one more stamp, which has this id and the next count.
-func (s Stamps) withStamp(id string) Stamps {
-	next := protocol.Stamp{ID: id, Count: s.Newest().Count + 1}
+// withGeneration returns the history with one more stamp, which has this id and the next count.
+func (s Generations) withGeneration(id string) Generations {
+	next := protocol.Generation{ID: id, Count: s.Latest().Count + 1}
 	if n := len(s.List); n > 0 && s.List[n-1].ID == id {
 		s.List = s.List[:n-1]
 	}
-	if len(s.List) >= MaxStamps {
+	if len(s.List) >= MaxGenerations {
 		s.AcceptedUpTo, s.List = s.List[0].Count, s.List[1:]
 	}
 	s.List = append(slices.Clip(s.List), next)
@@ -113,13 +113,13 @@ func (s Stamps) withStamp(id string) Stamps {
 // Observe stamps the registry, and stores the highest position of each map that is known to be committed. It does not
 // change the version of any map, so it makes no other command stale.
 type Observe struct {
-	Committed map[protocol.MapID]protocol.Position `json:"committed"`
-	Stamp     string                               `json:"stamp"` // the id of the proposing monitor's process, or a mark
+	Committed  map[protocol.MapID]protocol.Position `json:"committed"`
+	Generation string                               `json:"stamp"` // the id of the proposing monitor's process, or a mark
 }
 
 func (o Observe) apply(reg Registry) Registry {
 	reg.Committed = MaxPositions(reg.Committed, o.Committed)
-	reg.Stamps = reg.Stamps.withStamp(o.Stamp)
+	reg.Generations = reg.Generations.withGeneration(o.Generation)
 	return reg
 }
 

@@ -13,62 +13,62 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// stamp returns the history with one more stamp for each id.
-func stamp(l registry.Stamps, ids ...string) registry.Stamps {
-	g := registry.Registry{Stamps: l}
+// generation returns the history with one more stamp for each id.
+func generation(l registry.Generations, ids ...string) registry.Generations {
+	g := registry.Registry{Generations: l}
 	for _, id := range ids {
-		g, _ = g.Apply(registry.Command{Observe: &registry.Observe{Stamp: id}})
+		g, _ = g.Apply(registry.Command{Observe: &registry.Observe{Generation: id}})
 	}
-	return g.Stamps
+	return g.Generations
 }
 
 func TestARegistryKnowsItsOwnStamps(t *testing.T) {
-	old := stamp(registry.Stamps{}, "a", "a", "b", "a", "a")
-	require.Equal(t, []protocol.Stamp{{ID: "a", Count: 2}, {ID: "b", Count: 3}, {ID: "a", Count: 5}}, old.List)
-	for _, s := range []protocol.Stamp{{}, {ID: "a", Count: 1}, {ID: "a", Count: 2}, {ID: "b", Count: 3}, {ID: "a", Count: 4}, {ID: "a", Count: 5}} {
+	old := generation(registry.Generations{}, "a", "a", "b", "a", "a")
+	require.Equal(t, []protocol.Generation{{ID: "a", Count: 2}, {ID: "b", Count: 3}, {ID: "a", Count: 5}}, old.List)
+	for _, s := range []protocol.Generation{{}, {ID: "a", Count: 1}, {ID: "a", Count: 2}, {ID: "b", Count: 3}, {ID: "a", Count: 4}, {ID: "a", Count: 5}} {
 		require.True(t, old.Knows(s), s)
 	}
-	for _, s := range []protocol.Stamp{{ID: "b", Count: 1}, {ID: "b", Count: 2}, {ID: "a", Count: 3}, {ID: "b", Count: 4}, {ID: "a", Count: 6}, {ID: "c", Count: 6}, {ID: "c", Count: 5}} {
+	for _, s := range []protocol.Generation{{ID: "b", Count: 1}, {ID: "b", Count: 2}, {ID: "a", Count: 3}, {ID: "b", Count: 4}, {ID: "a", Count: 6}, {ID: "c", Count: 6}, {ID: "c", Count: 5}} {
 		require.False(t, old.Knows(s), s)
 	}
 	// The registry went on after the copy was made. The copy gets a new id, and as many
 	// counts as the lost one had.
-	lost, restored := stamp(old, "a"), stamp(old, "c", "c", "c")
-	require.False(t, restored.Knows(lost.Newest()))
-	require.Equal(t, lost.Newest(), restored.StampToStore(lost.Newest()), "a node keeps the trace")
-	require.Equal(t, restored.Newest(), restored.StampToStore(old.Newest()))
-	require.Equal(t, restored.Newest(), old.StampToStore(restored.Newest()), "a monitor that is behind does not count")
+	lost, restored := generation(old, "a"), generation(old, "c", "c", "c")
+	require.False(t, restored.Knows(lost.Latest()))
+	require.Equal(t, lost.Latest(), restored.GenerationToStore(lost.Latest()), "a node keeps the trace")
+	require.Equal(t, restored.Latest(), restored.GenerationToStore(old.Latest()))
+	require.Equal(t, restored.Latest(), old.GenerationToStore(restored.Latest()), "a monitor that is behind does not count")
 }
 
 // With one start more than fit, the oldest is dropped. A node that has only stamps of
 // that one may return.
 func TestTheNumberOfStampsIsBounded(t *testing.T) {
-	var l registry.Stamps
-	for i := range registry.MaxStamps {
-		l = stamp(l, fmt.Sprint(i))
+	var l registry.Generations
+	for i := range registry.MaxGenerations {
+		l = generation(l, fmt.Sprint(i))
 	}
-	require.Len(t, l.List, registry.MaxStamps)
+	require.Len(t, l.List, registry.MaxGenerations)
 	require.Zero(t, l.AcceptedUpTo)
-	require.False(t, l.Knows(protocol.Stamp{ID: "x", Count: 1}))
+	require.False(t, l.Knows(protocol.Generation{ID: "x", Count: 1}))
 	before := l
-	l = stamp(l, "next")
-	require.Len(t, l.List, registry.MaxStamps)
-	require.True(t, l.Knows(protocol.Stamp{ID: "0", Count: 1}))
-	require.True(t, l.Knows(protocol.Stamp{ID: "1", Count: 2}))
-	require.False(t, l.Knows(protocol.Stamp{ID: "x", Count: 2}))
-	require.Equal(t, protocol.Stamp{ID: "0", Count: 1}, before.List[0], "readers have the old value")
-	require.Equal(t, before.Newest().Count, uint64(registry.MaxStamps))
+	l = generation(l, "next")
+	require.Len(t, l.List, registry.MaxGenerations)
+	require.True(t, l.Knows(protocol.Generation{ID: "0", Count: 1}))
+	require.True(t, l.Knows(protocol.Generation{ID: "1", Count: 2}))
+	require.False(t, l.Knows(protocol.Generation{ID: "x", Count: 2}))
+	require.Equal(t, protocol.Generation{ID: "0", Count: 1}, before.List[0], "readers have the old value")
+	require.Equal(t, before.Latest().Count, uint64(registry.MaxGenerations))
 }
 
 // A primary that was cut off does not know that it was replaced. The old copy of the
 // registry must not let it go on alone.
 func TestAnOldCopyOfTheRegistryChangesNoInSyncSet(t *testing.T) {
 	c := registrytest.Born(t, "A", "B")
-	c.Does(registry.Command{Observe: &registry.Observe{Stamp: "m1"}})
+	c.Does(registry.Command{Observe: &registry.Observe{Generation: "m1"}})
 	alone := registrytest.Change(c.Version(), 1, of("A", 1), "A")
-	alone.ChangeInSync.Stamp = protocol.Stamp{ID: "m1", Count: 2}
-	c.Refuses(problem.RegistryBehind, alone)
-	alone.ChangeInSync.Stamp.Count = 1
+	alone.ChangeInSync.Generation = protocol.Generation{ID: "m1", Count: 2}
+	c.Rejects(problem.RegistryBehind, alone)
+	alone.ChangeInSync.Generation.Count = 1
 	c.Does(alone)
 }
 
@@ -77,17 +77,17 @@ func TestAnOldCopyOfTheRegistryChangesNoInSyncSet(t *testing.T) {
 func TestLateStatesAreNoOldCopy(t *testing.T) {
 	for seed := range uint64(50) {
 		draw := rand.New(rand.NewPCG(seed, 0))
-		states, nodes := []registry.Stamps{{}}, make([]protocol.Stamp, 5)
+		states, nodes := []registry.Generations{{}}, make([]protocol.Generation, 5)
 		for range 500 {
 			now := states[len(states)-1]
 			if draw.IntN(100) == 0 {
-				now = registry.Stamps{AcceptedUpTo: now.Newest().Count + 1<<24} // an adoption
+				now = registry.Generations{AcceptedUpTo: now.Latest().Count + 1<<24} // an adoption
 			} else {
-				now = stamp(now, fmt.Sprint(draw.IntN(1+3*int(seed)))) // up to 150 starts
+				now = generation(now, fmt.Sprint(draw.IntN(1+3*int(seed)))) // up to 150 starts
 			}
 			states = append(states, now)
 			i := draw.IntN(len(nodes))
-			nodes[i] = states[len(states)-1-draw.IntN(min(len(states), 100))].StampToStore(nodes[i])
+			nodes[i] = states[len(states)-1-draw.IntN(min(len(states), 100))].GenerationToStore(nodes[i])
 			for _, s := range nodes {
 				require.True(t, now.Knows(s), "seed %d: %v in %v", seed, s, now)
 			}

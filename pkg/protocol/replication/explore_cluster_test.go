@@ -64,7 +64,7 @@ type machine struct {
 	durable  int           // journal[:durable] is synced
 	cut      *protocol.Seq // the journal is being cut after this seq
 
-	me    protocol.ReplicaBoot
+	me    protocol.ReplicaIncarnation
 	core  *Replica
 	work  []Effect // effects of a role change that are not carried out yet
 	conns ConnID
@@ -258,7 +258,7 @@ const (
 	moveEnter                // a node registers
 	moveBreak                // a connection breaks
 	moveGone                 // the primary notices that it is broken
-	moveTrouble              // a standby reports that it cannot store records
+	moveFault                // a standby reports that it cannot store records
 	moveCrash                // a node crashes and restarts
 	moveLose                 // a node loses its disk
 )
@@ -288,7 +288,7 @@ func (s *clusterState) moves(out []move) []move {
 		add(len(w.up) > 0 && !w.deaf, moveUp, k)
 		add(!w.broken && s.breaks < b.breaks, moveBreak, k)
 		add(w.broken && !w.deaf && w.pid != 0, moveGone, k)
-		add(b.fine && !w.broken && !w.deaf && w.pid != 0 && s.breaks < b.breaks, moveTrouble, k)
+		add(b.fine && !w.broken && !w.deaf && w.pid != 0 && s.breaks < b.breaks, moveFault, k)
 	}
 	rec := s.record()
 	for i, m := range s.machines[:b.nodes] {
@@ -391,10 +391,10 @@ func (s *clusterState) does(mv move) bool {
 		w.deaf, w.up = true, nil
 		s.machine(w.to).core.Primary().PeerGone(w.pid, wall)
 		s.then(w.to)
-	case moveTrouble:
+	case moveFault:
 		w := s.wires[a]
 		s.breaks++
-		s.machine(w.to).core.Primary().Trouble(w.pid, w.epoch, "disk_full", wall)
+		s.machine(w.to).core.Primary().Fault(w.pid, w.epoch, "disk_full", wall)
 		s.then(w.to)
 	case moveCrash, moveLose:
 		s.crashes++
@@ -413,7 +413,7 @@ func (s *clusterState) does(mv move) bool {
 // registered boot. The registry may refuse it.
 func (s *clusterState) promotes(i int, on protocol.MapConfig, down uint8) bool {
 	e := s.reg.Nodes[nameOf(i)]
-	p := registry.Promote{Version: on.Version, Primary: protocol.ReplicaBoot{UUID: e.UUID, Boot: e.Boot}}
+	p := registry.Promote{Version: on.Version, Primary: protocol.ReplicaIncarnation{UUID: e.UUID, Incarnation: e.Incarnation}}
 	for _, u := range on.InSync {
 		if u != e.UUID && (down == downOthers || (down == downOld && u == on.Primary.UUID)) {
 			p.Down = append(p.Down, u)
@@ -430,7 +430,7 @@ func (s *clusterState) reads1(i int) {
 	m := s.machine(i)
 	r := reading{floor: s.ledger.shown(), shows: m.core.Commit()}
 	if m.core.Primary().Alone() {
-		s.ledger.answered(m, r)
+		s.ledger.responded(m, r)
 		return
 	}
 	r.round = m.core.Primary().JoinRound(wall)
@@ -470,7 +470,7 @@ func (s *clusterState) describe(mv move) string {
 		return "the connection " + wire() + " breaks"
 	case moveGone:
 		return "the primary learns that " + wire() + " is broken"
-	case moveTrouble:
+	case moveFault:
 		return "the standby of " + wire() + " says that its disk is full"
 	}
 	return who() + map[uint8]string{
@@ -514,7 +514,7 @@ func (s *clusterState) summary() string {
 	for i, m := range s.machines[:s.b.nodes] {
 		out += fmt.Sprintf("; %s %s", nameOf(i), m.core.Role())
 		if m.core.Role() == protocol.RolePrimary {
-			out += fmt.Sprintf(" of %d view %v", m.core.Accepted(), m.core.Primary().View())
+			out += fmt.Sprintf(" of %d view %v", m.core.Accepted(), m.core.Primary().MaximalSet())
 		}
 		out += fmt.Sprintf(" v%d %s durable %d commit %d", m.core.config.Version, m.last(), m.durable, m.core.Commit())
 	}
@@ -537,11 +537,11 @@ func stillConfig(b *bounds) Limits {
 // starts starts a process with the data of its directory.
 func (s *clusterState) starts(i int) {
 	m := s.machine(i)
-	count := m.me.Boot.Count + 1
+	count := m.me.Incarnation.Count + 1
 	if m.me.UUID != uuidOf(i, m.lives) {
 		count = 1
 	}
-	m.me = protocol.ReplicaBoot{UUID: uuidOf(i, m.lives), Boot: protocol.Boot{Count: count, Nonce: "n"}}
+	m.me = protocol.ReplicaIncarnation{UUID: uuidOf(i, m.lives), Incarnation: protocol.Incarnation{Count: count, Nonce: "n"}}
 	m.durable = len(m.journal)
 	m.core = New(stillConfig(s.b), 0, m.me, m.saved())
 	m.work, m.lead, m.told, m.reading, m.conns, m.cut = nil, 0, 0, nil, 0, nil
@@ -554,11 +554,11 @@ func (s *clusterState) starts(i int) {
 // registers registers the present boot of a node.
 func (s *clusterState) registers(i int) bool {
 	m := s.machines[i]
-	if e, ok := s.reg.Nodes[nameOf(i)]; ok && e.UUID == m.me.UUID && e.Boot == m.me.Boot {
+	if e, ok := s.reg.Nodes[nameOf(i)]; ok && e.UUID == m.me.UUID && e.Incarnation == m.me.Incarnation {
 		return false
 	}
 	return s.applies(registry.Command{Register: &registry.Register{
-		Node:  registry.NodeEntry{Name: nameOf(i), UUID: m.me.UUID, Boot: m.me.Boot, Address: addressOf(i), Priority: protocol.DefaultPriority},
+		Node:  registry.NodeEntry{Name: nameOf(i), UUID: m.me.UUID, Incarnation: m.me.Incarnation, Address: addressOf(i), Priority: protocol.DefaultPriority},
 		Epoch: m.accepted, Empty: len(m.journal) == 0,
 	}})
 }
@@ -621,7 +621,7 @@ func (s *clusterState) look(i int) {
 		if !m.core.Serving() || r.round > done {
 			return false
 		}
-		s.ledger.answered(m, r)
+		s.ledger.responded(m, r)
 		return true
 	})
 }
@@ -638,7 +638,7 @@ func (s *clusterState) notes(i int, e Effect) {
 				w.broken, w.deaf, w.up = true, true, nil
 			}
 		}
-	case EffectLog, EffectServe, EffectSealed, EffectReopen:
+	case EffectLog, EffectServe, EffectQuiesced, EffectReopen:
 	case EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginPrimary, EffectBeginStandby:
 		s.machine(i).work = append(s.machine(i).work, e)
 	}
@@ -663,7 +663,7 @@ func (s *clusterState) works(i int) {
 		m.lead, m.told = e.Epoch, m.last().Seq
 		s.ledger.begins(m)
 		s.appends(i)
-	case EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectSealed, EffectReopen:
+	case EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectQuiesced, EffectReopen:
 	}
 }
 
@@ -783,7 +783,7 @@ func (s *clusterState) feeds(i int) {
 			w.committed = c
 			w.down = s.puts(w.down, message{epoch: w.epoch, commit: c})
 		}
-		if n := m.core.Primary().NewestRound(); n > w.confirm {
+		if n := m.core.Primary().LatestRound(); n > w.confirm {
 			w = s.wire(k)
 			w.confirm = n
 			w.down = s.puts(w.down, message{epoch: w.epoch, confirm: n})
@@ -839,12 +839,12 @@ func (s *clusterState) handshakes(k int, p message) {
 	// here.
 	places := maps.Clone(m.core.registered)
 	if places == nil {
-		places = map[protocol.UUID]protocol.BootAddress{}
+		places = map[protocol.UUID]protocol.IncarnationAddress{}
 	}
-	places[p.hello.UUID] = protocol.BootAddress{Boot: p.hello.Boot, Address: addressOf(w.from)}
+	places[p.hello.UUID] = protocol.IncarnationAddress{Incarnation: p.hello.Incarnation, Address: addressOf(w.from)}
 	m.core.registered = places
 	a := m.core.Primary().Hello(m.conns, *p.hello, wall)
-	if a.Refused != "" {
+	if a.Rejected != "" {
 		w.broken, w.deaf = true, true
 		return
 	}
@@ -881,7 +881,7 @@ func (s *clusterState) cuts(i int) {
 	m := s.machine(i)
 	m.journal = slices.Clip(m.journal[:*m.cut])
 	m.durable = len(m.journal)
-	m.core.CutTo(*m.cut)
+	m.core.TruncateTo(*m.cut)
 	m.cut = nil
 	if k := s.current(i); k >= 0 {
 		s.acks(k)

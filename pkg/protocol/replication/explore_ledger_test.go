@@ -23,7 +23,7 @@ type ledger struct {
 // appended describes the records of one epoch. Each position is used only once, so the
 // positions identify the records.
 type appended struct {
-	by          protocol.ReplicaBoot
+	by          protocol.ReplicaIncarnation
 	before      protocol.Position // the last record of earlier epochs
 	first, last protocol.Seq
 	told        protocol.Seq // acknowledged up to here; 0: none
@@ -130,7 +130,7 @@ func (l *ledger) registry(before, now protocol.MapConfig) {
 // shown is the least seq that a read that begins now may show.
 func (l *ledger) shown() protocol.Seq { return max(l.top.Seq, l.readTop) }
 
-func (l *ledger) answered(m *machine, r reading) {
+func (l *ledger) responded(m *machine, r reading) {
 	if r.shows < r.floor {
 		l.fail("%s answers a read with %d, and %d had been acknowledged or shown before it began", m.me, r.shows, r.floor)
 	}
@@ -161,8 +161,8 @@ func (s *clusterState) always() {
 			continue
 		}
 		for _, u := range rec.InSync {
-			if u != m.me.UUID && !m.core.Primary().InView(u) {
-				l.fail("the view of %s %v lacks %s of the in-sync set %v", m.me, m.core.Primary().View(), u, rec.InSync)
+			if u != m.me.UUID && !m.core.Primary().InMaximalSet(u) {
+				l.fail("the view of %s %v lacks %s of the in-sync set %v", m.me, m.core.Primary().MaximalSet(), u, rec.InSync)
 			}
 		}
 	}

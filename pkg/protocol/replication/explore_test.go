@@ -193,7 +193,7 @@ func TestRootsAreQuiet(t *testing.T) {
 		require.Empty(t, born.ledger.broken+joined.ledger.broken)
 		require.True(t, born.machines[0].core.Primary().Alone())
 		require.Len(t, joined.record().InSync, c.bounds.nodes, joined.summary())
-		require.Equal(t, c.bounds.nodes, joined.machines[0].core.Primary().Copies())
+		require.Equal(t, c.bounds.nodes, joined.machines[0].core.Primary().Replicas())
 		require.Equal(t, joined.record().Version, joined.machines[0].core.config.Version, joined.summary())
 		for _, w := range joined.wires {
 			require.Empty(t, append(w.up, w.down...))
@@ -343,21 +343,21 @@ func (f *fingerprinter) sum(s *clusterState) uint64 {
 	for i := range s.b.nodes {
 		i = f.index(i)
 		n := s.reg.Nodes[nameOf(i)]
-		f.boot(protocol.ReplicaBoot{UUID: n.UUID, Boot: n.Boot})
+		f.incarnation(protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation})
 	}
 	for _, r := range s.records {
 		f.put(int(r.Version), int(r.Epoch), f.set(r.InSync), f.set(r.Members), f.set(r.Down))
-		f.boot(r.Primary)
+		f.incarnation(r.Primary)
 	}
 	f.list(len(s.bag), func(i int) {
 		c := s.bag[i]
 		f.put(int(c.Version), int(c.Epoch), f.set(c.InSync))
-		f.boot(c.Primary)
+		f.incarnation(c.Primary)
 		for life := 1; life <= 2; life++ {
 			for i := range maxNodes {
 				for _, b := range c.Added {
 					if b.UUID == uuidOf(f.index(i), life) {
-						f.boot(b)
+						f.incarnation(b)
 					}
 				}
 			}
@@ -412,7 +412,9 @@ func (f *fingerprinter) set(us []protocol.UUID) int {
 	return bits
 }
 
-func (f *fingerprinter) boot(b protocol.ReplicaBoot) { f.put(f.uuid(b.UUID), int(b.Boot.Count)) }
+func (f *fingerprinter) incarnation(b protocol.ReplicaIncarnation) {
+	f.put(f.uuid(b.UUID), int(b.Incarnation.Count))
+}
 
 func (f *fingerprinter) at(at protocol.Position) { f.put(int(at.Epoch), int(at.Seq)) }
 
@@ -450,7 +452,7 @@ func (f *fingerprinter) written(rs []written) {
 }
 
 func (f *fingerprinter) machine(m *machine) {
-	f.boot(m.me)
+	f.incarnation(m.me)
 	f.put(int(m.accepted), m.durable, int(m.lead), int(m.told), int(m.seen), len(m.work), len(m.reading))
 	f.written(m.journal)
 	f.flag(m.cut != nil)
@@ -473,13 +475,13 @@ func (f *fingerprinter) machine(m *machine) {
 		return
 	}
 	f.flag(prim.serving, prim.rounds.nextWanted)
-	f.put(int(prim.epoch), int(prim.epochStart), int(prim.newestRound), int(prim.rounds.newest), prim.rounds.inFlight)
+	f.put(int(prim.epoch), int(prim.epochStart), int(prim.latestRound), int(prim.rounds.latest), prim.rounds.inFlight)
 	f.put(int(prim.request.version), f.set(prim.request.set), f.set(slices.Sorted(maps.Keys(prim.request.added))))
 	for life := 1; life <= 2; life++ {
 		for i := range maxNodes {
 			if q := prim.peers[uuidOf(f.index(i), life)]; q != nil {
-				f.put(i*2+life, int(q.durable), int(q.answeredRound), int(q.boot.Count))
-				f.flag(q.conn != 0, q.everConnected, q.trouble != "", q.entering, q.lostRecords)
+				f.put(i*2+life, int(q.durable), int(q.ackedRound), int(q.incarnation.Count))
+				f.flag(q.conn != 0, q.everConnected, q.fault != "", q.entering, q.lostRecords)
 			}
 		}
 	}
@@ -502,7 +504,7 @@ func (f *fingerprinter) wire(s *clusterState, w *wire) {
 			f.put(int(c.part), int(c.epoch), int(c.commit), int(c.confirm), int(c.durable))
 			f.written(c.records)
 			if c.hello != nil {
-				f.boot(protocol.ReplicaBoot{UUID: c.hello.UUID, Boot: c.hello.Boot})
+				f.incarnation(protocol.ReplicaIncarnation{UUID: c.hello.UUID, Incarnation: c.hello.Incarnation})
 				f.put(int(c.hello.Epoch), int(c.hello.Last), len(c.hello.Boundaries))
 				for _, b := range c.hello.Boundaries {
 					f.put(int(b.Epoch), int(b.First))
@@ -514,7 +516,7 @@ func (f *fingerprinter) wire(s *clusterState, w *wire) {
 
 func (f *fingerprinter) ledger(l *ledger) {
 	for _, prim := range l.leads {
-		f.boot(prim.by)
+		f.incarnation(prim.by)
 		f.at(prim.before)
 		f.put(int(prim.first), int(prim.last), int(prim.told))
 	}

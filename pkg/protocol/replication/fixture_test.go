@@ -24,12 +24,12 @@ type fixture struct {
 }
 
 // replicaOf starts a replica with the state on its disk.
-func replicaOf(t *testing.T, me protocol.ReplicaBoot, s Saved) *fixture {
+func replicaOf(t *testing.T, me protocol.ReplicaIncarnation, s Saved) *fixture {
 	return &fixture{t: t, r: New(DefaultLimits(), 0, me, s), now: wall, accepted: s.Accepted}
 }
 
 // configOf returns a configuration of map 0 with the members A, B and C.
-func configOf(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaBoot, inSync ...protocol.UUID) protocol.MapConfig {
+func configOf(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaIncarnation, inSync ...protocol.UUID) protocol.MapConfig {
 	return protocol.MapConfig{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: homes(inSync), Members: []protocol.UUID{"A", "B", "C"}}
 }
 
@@ -71,7 +71,7 @@ func (f *fixture) carryOut() {
 				f.accepted = e.Epoch
 			case EffectSettle:
 				f.r.Settled(f.accepted, f.now)
-			case EffectEndRole, EffectBeginPrimary, EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectSealed, EffectReopen:
+			case EffectEndRole, EffectBeginPrimary, EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectQuiesced, EffectReopen:
 			}
 		}
 	}
@@ -123,21 +123,21 @@ func (f *fixture) writes(n int) {
 // records, others have none.
 func (f *fixture) connects(c ConnID, u protocol.UUID) {
 	f.t.Helper()
-	h := Hello{UUID: u, Boot: boot(1), Epoch: f.r.Accepted()}
+	h := Hello{UUID: u, Incarnation: incarnation(1), Epoch: f.r.Accepted()}
 	if f.r.MapConfig().IsInSync(u) {
 		h.Last = f.r.Commit()
 		h.Boundaries = slices.DeleteFunc(f.r.Boundaries(), func(b protocol.Boundary) bool { return b.First > h.Last })
 	}
-	require.Empty(f.t, f.says(c, h).Refused)
+	require.Empty(f.t, f.says(c, h).Rejected)
 }
 
-func (f *fixture) says(c ConnID, h Hello) HelloAnswer {
+func (f *fixture) says(c ConnID, h Hello) HelloResponse {
 	f.t.Helper()
 	places := maps.Clone(f.r.registered)
 	if places == nil {
-		places = map[protocol.UUID]protocol.BootAddress{}
+		places = map[protocol.UUID]protocol.IncarnationAddress{}
 	}
-	places[h.UUID] = protocol.BootAddress{Boot: h.Boot, Address: string(h.UUID) + ":1"}
+	places[h.UUID] = protocol.IncarnationAddress{Incarnation: h.Incarnation, Address: string(h.UUID) + ":1"}
 	f.r.SetRegistered(places)
 	a := f.r.Primary().Hello(c, h, f.now)
 	f.then()
@@ -237,12 +237,14 @@ const ms = time.Millisecond
 
 var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// boot returns the n-th boot of a test's nodes.
-func boot(n uint64) protocol.Boot { return protocol.Boot{Count: n, Nonce: fmt.Sprintf("n%d", n)} }
+// incarnation returns the n-th boot of a test's nodes.
+func incarnation(n uint64) protocol.Incarnation {
+	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
+}
 
 // of returns the n-th boot of a replica.
-func of(u protocol.UUID, n uint64) protocol.ReplicaBoot {
-	return protocol.ReplicaBoot{UUID: u, Boot: boot(n)}
+func of(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
+	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 
 // Boundaries returns where each epoch begins in the journal.

@@ -12,7 +12,7 @@ import (
 func TestNoConfirmRoundWaitsForAPassiveFollower(t *testing.T) {
 	f := primary(t, "A")
 	config := configOf(2, 1, of("A", 1), "A")
-	config.Followers = []protocol.UUID{"F"}
+	config.AsyncStandbys = []protocol.UUID{"F"}
 	f.takes(config)
 	f.connects(connOf("F"), "F")
 	p := f.r.Primary()
@@ -22,7 +22,7 @@ func TestNoConfirmRoundWaitsForAPassiveFollower(t *testing.T) {
 	sent := p.BeginRound(f.now)
 	p.BeginRound(f.now)
 	p.Confirmed(connOf("F"), 1, sent)
-	newest := p.BeginRound(f.now.Add(time.Second))
-	require.Equal(t, newest, p.AnsweredRound())
-	require.True(t, p.isRoundAnswered())
+	latest := p.BeginRound(f.now.Add(time.Second))
+	require.Equal(t, latest, p.AckedRound())
+	require.True(t, p.isRoundAcked())
 }

@@ -49,8 +49,8 @@ func TestHoleLateAddition(t *testing.T) {
 	commits(c, a, a.asksFor("A"))
 	a.writes(1)
 	require.Equal(t, protocol.Seq(2), a.r.Commit())
-	c.Refuses(problem.StaleVersion, registry.Command{ChangeInSync: &add})
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B", 1)))
+	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &add})
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B", 1)))
 }
 
 // The monitor decides to promote B. A's removal of B is accepted, A acknowledges a
@@ -66,7 +66,7 @@ func TestHolePromotionDecidedEarlier(t *testing.T) {
 	commits(c, a, a.asksFor("A"))
 	a.writes(1)
 	require.Equal(t, protocol.Seq(2), a.r.Commit())
-	c.Refuses(problem.StaleVersion, order)
+	c.Rejects(problem.StaleVersion, order)
 }
 
 // A requests the addition of B, gets no answer, and drops B from its view. The registry
@@ -113,7 +113,7 @@ func TestHoleAddedBeforeTheEpochStartIsCommitted(t *testing.T) {
 	a.acks(2, 3)
 	a.passes(400 * ms)
 	a.asksNothing()
-	require.Equal(t, []protocol.UUID{"A", "B"}, a.r.Primary().View())
+	require.Equal(t, []protocol.UUID{"A", "B"}, a.r.Primary().MaximalSet())
 	a.connects(1, "B")
 	a.acks(1, 6)
 	require.True(t, a.r.Serving())
@@ -135,7 +135,7 @@ func TestHoleSetByName(t *testing.T) {
 	b := replicaOf(t, of("B2", 1), Saved{})
 	b.takes(c.Config())
 	require.Equal(t, protocol.StateCatchingUp, b.r.State())
-	c.Refuses(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B2", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B2", 1)))
 }
 
 // A sends w1 at 1.2 to B, and crashes before its own disk has it. It restarts, sees
@@ -151,7 +151,7 @@ func TestHoleEpochWithoutBoot(t *testing.T) {
 			a.takes(c.Config())
 			require.Equal(t, protocol.RoleNone, a.r.Role())
 			require.NotContains(t, a.kinds(), EffectBeginPrimary)
-			require.Equal(t, problem.NotPrimary, a.says(1, Hello{UUID: "B", Epoch: 1}).Refused)
+			require.Equal(t, problem.NotPrimary, a.says(1, Hello{UUID: "B", Epoch: 1}).Rejected)
 		})
 	}
 }
@@ -165,7 +165,7 @@ func TestHoleOlderRecord(t *testing.T) {
 	commits(c, a, a.joins("B"))
 	a.writes(1)
 	a.ignores(old)
-	require.Equal(t, []protocol.UUID{"A", "B"}, a.r.Primary().View())
+	require.Equal(t, []protocol.UUID{"A", "B"}, a.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
 	a.acks(1, 2)
 	require.Equal(t, protocol.Seq(2), a.r.Commit())
@@ -179,8 +179,8 @@ func TestHoleDurableOfAnotherHistory(t *testing.T) {
 	b := replicaOf(t, of("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	b.takes(c.Config())
 	b.writes(1) // 2.2; A has 1.2
-	answer := b.says(1, Hello{UUID: "A", Boot: boot(1), Epoch: 2, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	require.Equal(t, HelloAnswer{Epoch: 2, CommonEnd: 1}, answer)
+	response := b.says(1, Hello{UUID: "A", Incarnation: incarnation(1), Epoch: 2, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	require.Equal(t, HelloResponse{Epoch: 2, CommonEnd: 1}, response)
 	b.r.Primary().Acked(1, 1, Ack{Seq: 2}, b.now) // a delayed acknowledgement of epoch 1
 	require.Zero(t, b.r.Commit())
 	b.acks(1, 1)
@@ -234,10 +234,10 @@ func TestHoleTwoAdditionsOnOneVersion(t *testing.T) {
 	require.Equal(t, addB.Version, addC.Version)
 	a.writes(1)
 	a.acks(2, 2)
-	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, a.r.Primary().View())
+	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, a.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), a.r.Commit(), "B may be in the set by now, without the write")
 	c.Does(registry.Command{ChangeInSync: &addB})
-	c.Refuses(problem.StaleVersion, registry.Command{ChangeInSync: &addC})
+	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &addC})
 	a.takes(c.Config())
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
 }
@@ -252,7 +252,7 @@ func TestHoleLateAnswerToAHandshake(t *testing.T) {
 	_, err = s.r.Dialled(2)
 	require.NoError(t, err)
 	require.NoError(t, s.r.Welcomed(2, 2, 3))
-	s.r.CutTo(3)
+	s.r.TruncateTo(3)
 	s.r.AppendedTo(protocol.Position{Epoch: 2, Seq: 5}, s.now)
 	s.syncs()
 	require.ErrorIs(t, s.r.Welcomed(1, 2, 3), ErrOldConnection)
@@ -278,7 +278,7 @@ func TestHoleWriterOutlivesItsLeadership(t *testing.T) {
 	require.NoError(t, a.r.Welcomed(3, 2, 1))
 	require.NoError(t, a.r.LearnCommit(3, 2, 2))
 	require.Equal(t, protocol.Seq(1), a.r.Commit(), "1.2 is not what was committed")
-	a.r.CutTo(1)
+	a.r.TruncateTo(1)
 	a.r.Appended(protocol.Position{Epoch: 2, Seq: 2}, a.now)
 	a.syncs()
 	require.Equal(t, protocol.Seq(2), a.r.Commit())
@@ -294,7 +294,7 @@ func TestHoleConfirmLostWithItsConnection(t *testing.T) {
 	s.breaks(1)
 	s.passes(20 * ms)
 	s.connects(7, "B")
-	require.Equal(t, n, s.r.Primary().NewestRound(), "it is sent again on the new connection")
+	require.Equal(t, n, s.r.Primary().LatestRound(), "it is sent again on the new connection")
 	s.acks(7, 1)
 	s.passes(490 * ms)
 	s.asksNothing()
@@ -342,7 +342,7 @@ func TestHoleEnteringTimeRunsOn(t *testing.T) {
 	add := a.joins("B")
 	a.writes(1)
 	a.passes(450 * ms)
-	require.Equal(t, []protocol.UUID{"A", "B"}, a.r.Primary().View())
+	require.Equal(t, []protocol.UUID{"A", "B"}, a.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
 	c.Does(registry.Command{ChangeInSync: &add})
 	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))

@@ -62,7 +62,7 @@ func (p *Primary) reviewInSync(now time.Time) {
 				p.expireEntering(standby, now)
 			}
 		case p.isAddRequested(u):
-			if standby.conn != 0 && standby.trouble == "" && !standby.lostRecords && p.isRegistered(standby) {
+			if standby.conn != 0 && standby.fault == "" && !standby.lostRecords && p.isRegistered(standby) {
 				want = append(want, u)
 			}
 		}
@@ -81,9 +81,9 @@ func (p *Primary) tryEnter(standby *peer, now time.Time) bool {
 	switch {
 	case !p.serving:
 		return false // The commit seq does not cover the writes of earlier epochs yet.
-	case p.Sealed():
+	case p.Quiesced():
 		return false // The new configuration would end the seal.
-	case standby.conn == 0 || standby.trouble != "" || !p.isRegistered(standby):
+	case standby.conn == 0 || standby.fault != "" || !p.isRegistered(standby):
 		return false
 	case standby.durable == 0 || standby.behindBytes > p.limits.EnterBytes:
 		return false // Writes would wait too long for it to catch up.
@@ -114,31 +114,31 @@ func (p *Primary) expireEntering(standby *peer, now time.Time) {
 // isRegistered reports whether the standby's process is its registered boot, as far as this node knows. The
 // registry refuses to add any other.
 func (p *Primary) isRegistered(standby *peer) bool {
-	return p.registered[standby.uuid].Boot == standby.boot
+	return p.registered[standby.uuid].Incarnation == standby.incarnation
 }
 
 // These are the reasons for a removal from the in-sync set, as the cluster's history shows them. A standby that
 // reports trouble supplies a reason of its own.
 const (
-	whyNotMember     = "it is not a member any more"
-	whyMaintenance   = "it is in maintenance"
-	whyLeaving       = "it is leaving"
-	whyDeclaredDown  = "the monitor has declared it down"
-	whyOlderCopy     = "it came back with an older copy of its data directory"
-	whyDidNotReturn  = "its connection closed and did not return"
-	whyAnswerOverdue = "its answer is overdue"
+	whyNotMember       = "it is not a member any more"
+	whyMaintenance     = "it is in maintenance"
+	whyLeaving         = "it is leaving"
+	whyDeclaredDown    = "the monitor has declared it down"
+	whyOlderCopy       = "it came back with an older copy of its data directory"
+	whyDidNotReturn    = "its connection closed and did not return"
+	whyResponseOverdue = "its answer is overdue"
 )
 
 // RemovalLabels maps the reason of a removal to a short name for metrics. It lacks the reasons that standbys
 // report themselves. It must not be modified.
 var RemovalLabels = map[string]string{
-	whyNotMember:     "no-member",
-	whyMaintenance:   "maintenance",
-	whyLeaving:       "leaving",
-	whyDeclaredDown:  "down",
-	whyOlderCopy:     "older-copy",
-	whyDidNotReturn:  "disconnected",
-	whyAnswerOverdue: "overdue",
+	whyNotMember:       "no-member",
+	whyMaintenance:     "maintenance",
+	whyLeaving:         "leaving",
+	whyDeclaredDown:    "down",
+	whyOlderCopy:       "older-copy",
+	whyDidNotReturn:    "disconnected",
+	whyResponseOverdue: "overdue",
 }
 
 // IsFault reports whether the reason of a removal is a fault that the primary has found, and not a decision of
@@ -152,7 +152,7 @@ func (p *Primary) removalReason(standby *peer, now time.Time) string {
 	switch {
 	case !p.config.IsMember(standby.uuid):
 		return whyNotMember
-	case p.config.IsHeldOut(standby.uuid):
+	case p.config.IsInMaintenance(standby.uuid):
 		return whyMaintenance
 	case p.config.IsLeaving(standby.uuid):
 		return whyLeaving
@@ -160,13 +160,13 @@ func (p *Primary) removalReason(standby *peer, now time.Time) string {
 		return whyDeclaredDown
 	case standby.lostRecords:
 		return whyOlderCopy
-	case standby.trouble != "":
-		return standby.trouble
+	case standby.fault != "":
+		return standby.fault
 	case standby.conn == 0 && standby.everConnected &&
 		now.Sub(later(standby.closedAt, p.resumedAt)) >= p.limits.ReconnectTimeout:
 		return whyDidNotReturn
 	case p.waitedFor(standby, now) >= p.limits.AckTimeout:
-		return whyAnswerOverdue
+		return whyResponseOverdue
 	}
 	return ""
 }
@@ -197,7 +197,7 @@ func (p *Primary) requestSet(want []protocol.UUID, now time.Time) {
 	if !outstanding {
 		p.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}
 	}
-	var added []protocol.ReplicaBoot
+	var added []protocol.ReplicaIncarnation
 	for _, u := range want {
 		standby := p.peers[u]
 		if standby == nil {
@@ -205,7 +205,7 @@ func (p *Primary) requestSet(want []protocol.UUID, now time.Time) {
 		}
 		standby.entering = false // From now on the request keeps it in the view, without a time limit.
 		if !p.config.IsInSync(u) {
-			added = append(added, protocol.ReplicaBoot{UUID: u, Boot: standby.boot})
+			added = append(added, protocol.ReplicaIncarnation{UUID: u, Incarnation: standby.incarnation})
 			p.request.added[u] = standby.address
 		}
 	}

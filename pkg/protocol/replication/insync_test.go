@@ -18,7 +18,7 @@ func (f *fixture) answersFor(c ConnID, d time.Duration) {
 	for range d / (10 * ms) {
 		f.passes(10 * ms)
 		f.acks(c, f.r.Last().Seq)
-		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().NewestRound())
+		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().LatestRound())
 	}
 }
 
@@ -27,18 +27,18 @@ func TestStandbyThatHasCaughtUpIsAdded(t *testing.T) {
 	s.writes(3)
 	s.connects(1, "B")
 	s.asksNothing()
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View(), "it has said nothing of its disk")
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it has said nothing of its disk")
 	s.r.Primary().Acked(1, 1, Ack{Seq: 2, Behind: 1<<20 + 1}, s.now)
 	s.then()
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View(), "it is far from the tail")
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it is far from the tail")
 	s.acks(1, 3)
-	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View(), "it is near the tail: it enters the view")
+	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet(), "it is near the tail: it enters the view")
 	s.asksNothing()
 	s.writes(1)
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "the commit seq holds still")
 	s.acks(1, 4)
 	c := s.asksFor("A", "B")
-	require.Equal(t, protocol.ChangeInSync{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Added: []protocol.ReplicaBoot{of("B", 1)}, Reason: "it has caught up"}, c)
+	require.Equal(t, protocol.ChangeInSync{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Added: []protocol.ReplicaIncarnation{of("B", 1)}, Reason: "it has caught up"}, c)
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
 	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
 	s.acks(1, 5)
@@ -58,7 +58,7 @@ func TestWhoIsNotAdded(t *testing.T) {
 			r.Members = []protocol.UUID{"A", "C"}
 			s.takes(r)
 		},
-		"a standby in trouble":     func(s *fixture) { s.r.Primary().Trouble(1, 1, "disk_full", s.now) },
+		"a standby in trouble":     func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now) },
 		"a standby that went away": func(s *fixture) { s.breaks(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -68,7 +68,7 @@ func TestWhoIsNotAdded(t *testing.T) {
 			s.acks(1, 1)
 			s.passes(time.Second)
 			s.asksNothing()
-			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
+			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 		})
 	}
 }
@@ -85,8 +85,8 @@ func TestOneThatStandsStillStaysOut(t *testing.T) {
 	s.takes(configOf(3, 1, of("A", 1), "A"))
 	s.passes(2 * time.Second)
 	s.asksNothing()
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
-	s.r.Primary().Confirmed(1, 1, s.r.Primary().NewestRound())
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
+	s.r.Primary().Confirmed(1, 1, s.r.Primary().LatestRound())
 	s.passes(10 * ms)
 	s.asksFor("A", "B")
 }
@@ -99,7 +99,7 @@ func TestNobodyIsAddedBeforeThePrimaryServes(t *testing.T) {
 	s.acks(2, 6)
 	s.passes(100 * ms)
 	s.asksNothing()
-	require.ElementsMatch(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
+	require.ElementsMatch(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	s.connects(1, "B")
 	s.acks(1, 6)
 	s.asksFor("A", "B", "C")
@@ -132,10 +132,10 @@ func TestEntering_EndsAfterAckTimeout(t *testing.T) {
 	s.acks(1, 2) // near the end, but below the commit seq
 	s.writes(1)
 	s.passes(490 * ms)
-	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
+	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
 	s.passes(10 * ms)
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq moves on")
 	s.asksNothing()
 	s.acks(1, 5)
@@ -151,7 +151,7 @@ func TestEnteringTimeDoesNotRunOnAfterTheAsking(t *testing.T) {
 	s := primary(t, "A")
 	s.joins("B")
 	s.answersFor(1, time.Minute)
-	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
+	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	s.appends(1)
 	s.syncs()
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
@@ -162,7 +162,7 @@ func TestBreakBeforeTheAskingLeavesTheView(t *testing.T) {
 	for name, cut := range map[string]func(s *fixture){
 		"the connection closes":   func(s *fixture) { s.breaks(1) },
 		"another one takes over":  func(s *fixture) { s.connects(7, "B") },
-		"it says it has trouble ": func(s *fixture) { s.r.Primary().Trouble(1, 1, "disk_full", s.now); s.then() },
+		"it says it has trouble ": func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now); s.then() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := primary(t, "A")
@@ -170,10 +170,10 @@ func TestBreakBeforeTheAskingLeavesTheView(t *testing.T) {
 			s.connects(1, "B")
 			s.acks(1, 2)
 			s.writes(1)
-			require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
+			require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 			require.Equal(t, protocol.Seq(4), s.r.Commit())
 			cut(s)
-			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
+			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 			require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq waits for no standby any more")
 			s.asksNothing()
 		})
@@ -189,11 +189,11 @@ func TestBreakAfterTheAskingDoesNotLeaveTheView(t *testing.T) {
 	require.Equal(t, "an earlier request is given up", s.asksFor("A").Reason)
 	s.writes(1)
 	s.passes(time.Minute)
-	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
+	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
 	require.Equal(t, protocol.Version(1), s.asksFor("A").Version, "given up only on the same version")
 	s.takes(configOf(2, 1, of("A", 1), "A"))
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 	s.asksNothing()
 }
@@ -283,10 +283,10 @@ func TestRemoval(t *testing.T) {
 	})
 	t.Run("trouble", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.r.Primary().Trouble(1, 0, "disk_full", s.now)
-		s.r.Primary().Trouble(9, 1, "disk_full", s.now)
+		s.r.Primary().Fault(1, 0, "disk_full", s.now)
+		s.r.Primary().Fault(9, 1, "disk_full", s.now)
 		require.False(t, s.r.Pending())
-		s.r.Primary().Trouble(1, 1, "disk_full", s.now)
+		s.r.Primary().Fault(1, 1, "disk_full", s.now)
 		s.then()
 		require.Equal(t, "disk_full", s.asksFor("A").Reason)
 	})
@@ -391,7 +391,7 @@ func TestSleptProcessCondemnsNobody(t *testing.T) {
 func TestSleptProcessCondemnsNobodyBeforeItsFirstTick(t *testing.T) {
 	for name, first := range map[string]func(s *fixture){
 		"a connection closes":   func(s *fixture) { s.breaks(2) },
-		"a standby has trouble": func(s *fixture) { s.r.Primary().Trouble(2, 1, "disk_full", s.now); s.then() },
+		"a standby has trouble": func(s *fixture) { s.r.Primary().Fault(2, 1, "disk_full", s.now); s.then() },
 		"a record comes":        func(s *fixture) { s.takes(configOf(2, 1, of("A", 1), "A", "B", "C")) },
 		"a spare's word comes":  func(s *fixture) { s.acks(3, 1) },
 	} {
@@ -438,7 +438,7 @@ func TestAppendTimesAreBounded(t *testing.T) {
 // heldOut returns a configuration of A in epoch 1 in which C is held out.
 func heldOut(v protocol.Version, inSync ...protocol.UUID) protocol.MapConfig {
 	r := configOf(v, 1, of("A", 1), inSync...)
-	r.HeldOut = []protocol.UUID{"C"}
+	r.InMaintenance = []protocol.UUID{"C"}
 	return r
 }
 
@@ -449,7 +449,7 @@ func TestHeldOutStandbyIsRemovedAndNotAdded(t *testing.T) {
 	s.takes(heldOut(3, "A"))
 	s.answersFor(2, 5*time.Second)
 	s.asksNothing()
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View(), "it follows, and does not count")
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it follows, and does not count")
 	s.takes(configOf(4, 1, of("A", 1), "A"))
 	s.answersFor(2, 100*ms)
 	s.asksFor("A", "C")
@@ -472,9 +472,9 @@ func TestHeldOutWhileEnteringLeavesTheView(t *testing.T) {
 			s.syncs()
 			s.connects(2, "C")
 			s.acks(2, 1)
-			require.Equal(t, []protocol.UUID{"A", "C"}, s.r.Primary().View(), "it is behind, and entering")
+			require.Equal(t, []protocol.UUID{"A", "C"}, s.r.Primary().MaximalSet(), "it is behind, and entering")
 			s.takes(without(2))
-			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
+			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 			s.acks(2, 4)
 			s.passes(time.Second)
 			s.asksNothing()
@@ -491,7 +491,7 @@ func TestAdditionSettlesWhenItIsHeldOut(t *testing.T) {
 	a := leads(c, 1)
 	add := a.joins("C")
 	c.Does(registrytest.Maintenance("C", true))
-	c.Refuses(problem.StaleVersion, registry.Command{ChangeInSync: &add})
+	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &add})
 	a.takes(c.Config())
 	a.answersFor(2, 5*time.Second)
 	a.asksNothing()
@@ -515,7 +515,7 @@ func TestStateOfAHeldOutReplica(t *testing.T) {
 	require.Equal(t, protocol.StateCatchingUp, s.r.State())
 	p := primary(t, "A", "B")
 	r := configOf(2, 1, of("A", 1), "A", "B")
-	r.HeldOut = []protocol.UUID{"A"}
+	r.InMaintenance = []protocol.UUID{"A"}
 	p.takes(r)
 	require.Equal(t, protocol.StatePrimary, p.r.State(), "a primary serves until another does")
 }

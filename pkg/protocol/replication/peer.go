@@ -12,24 +12,24 @@ type peer struct {
 	uuid protocol.UUID
 
 	conn          ConnID    // the open connection whose handshake was accepted, 0 for none
-	newestConn    ConnID    // the highest conn so far; handshakes of older connections may still arrive
+	latestConn    ConnID    // the highest conn so far; handshakes of older connections may still arrive
 	everConnected bool      // a handshake was accepted in this epoch
 	closedAt      time.Time // when conn last became 0
-	// boot and address identify the process of the last handshake.
-	boot    protocol.Boot
-	address string
+	// incarnation and address identify the process of the last handshake.
+	incarnation protocol.Incarnation
+	address     string
 
 	durable     protocol.Seq // the highest seq that it has acknowledged since the last handshake
 	behindBytes int64        // the bytes of journal that it has not acknowledged
 	lostRecords bool         // it returned without committed records, and can still be promoted
-	trouble     string       // why it cannot store records, as it has reported; "" if it can
+	fault       string       // why it cannot store records, as it has reported; "" if it can
 
 	entering  bool // it is in the view, and its addition is not requested yet
 	enteredAt time.Time
 
-	answeredRound uint64    // the newest confirm round that it has answered
-	awaitedRound  uint64    // the unanswered round for which the primary measures its wait
-	awaitedSince  time.Time // when that wait began; zero if no answer is missing
+	ackedRound   uint64    // the newest confirm round that it has answered
+	awaitedRound uint64    // the unanswered round for which the primary measures its wait
+	awaitedSince time.Time // when that wait began; zero if no answer is missing
 
 	writeDelay writeDelay
 

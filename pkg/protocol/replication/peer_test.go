@@ -93,7 +93,7 @@ func TestWriteDelay_ClearsWithHysteresis(t *testing.T) {
 	t.Run("outside the in-sync set", func(t *testing.T) {
 		s := slow()
 		config := configOf(2, 1, of("A", 1), "A")
-		config.HeldOut = append(config.HeldOut, "B")
+		config.InMaintenance = append(config.InMaintenance, "B")
 		s.takes(config)
 		require.Equal(t, []time.Duration{0}, s.writeDelays(10*time.Second, func() { s.timedWrite(0, 60*ms) }))
 	})

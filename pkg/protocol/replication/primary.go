@@ -39,7 +39,7 @@ import (
 // caller must do is queued as effects: see [Replica.Effects].
 //
 // [Replica.Primary] is nil in every other role. Messages of standbys can arrive after the role has ended, so a nil
-// Primary ignores or refuses them, and has an empty view. Only [Primary.InView], [Primary.JoinRound] and
+// Primary ignores or refuses them, and has an empty view. Only [Primary.InMaximalSet], [Primary.JoinRound] and
 // [Primary.BeginRound] must not be called on nil.
 type Primary struct {
 	*state
@@ -50,14 +50,14 @@ type Primary struct {
 	peers      map[protocol.UUID]*peer
 	request    changeRequest
 	appends    appendTimes
-	seal       seal
+	quiesce    quiesce
 
 	// resumedAt is when the role began, or when the process last resumed after a suspension. Answers may
 	// have waited unread until then, so no wait for a standby counts from an earlier time.
 	resumedAt time.Time
 
-	// newestRound is the number of the confirm round that began last, at roundBeganAt.
-	newestRound  uint64
+	// latestRound is the number of the confirm round that began last, at roundBeganAt.
+	latestRound  uint64
 	roundBeganAt time.Time
 	rounds       rounds
 
@@ -87,9 +87,9 @@ func (r *Replica) beginPrimary(now time.Time) {
 	r.primary.reviewInSync(now)
 }
 
-// InView reports whether a replica is in the view: in the in-sync set of the newest configuration, or being
+// InMaximalSet reports whether a replica is in the view: in the in-sync set of the newest configuration, or being
 // added to it.
-func (p *Primary) InView(u protocol.UUID) bool {
+func (p *Primary) InMaximalSet(u protocol.UUID) bool {
 	if p.config.IsInSync(u) {
 		return true
 	}
@@ -99,28 +99,28 @@ func (p *Primary) InView(u protocol.UUID) bool {
 	return p.isAddRequested(u)
 }
 
-// View returns the replicas that must have a record on disk before it is acknowledged. The primary is one of them.
-func (p *Primary) View() []protocol.UUID {
+// MaximalSet returns the replicas that must have a record on disk before it is acknowledged. The primary is one of them.
+func (p *Primary) MaximalSet() []protocol.UUID {
 	if p == nil {
 		return nil
 	}
 	view := slices.Clone(p.config.InSync)
 	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
-		if p.InView(u) && !slices.Contains(view, u) {
+		if p.InMaximalSet(u) && !slices.Contains(view, u) {
 			view = append(view, u)
 		}
 	}
 	return view
 }
 
-// Copies returns the size of the view. Unlike [Primary.View], it allocates nothing.
-func (p *Primary) Copies() int {
+// Replicas returns the size of the view. Unlike [Primary.MaximalSet], it allocates nothing.
+func (p *Primary) Replicas() int {
 	if p == nil {
 		return 0
 	}
 	n := len(p.config.InSync)
 	for u := range p.peers {
-		if !p.config.IsInSync(u) && p.InView(u) {
+		if !p.config.IsInSync(u) && p.InMaximalSet(u) {
 			n++
 		}
 	}
@@ -176,7 +176,7 @@ func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Tim
 func (p *Primary) advanceCommit(now time.Time) {
 	lowest := p.durable
 	for u, standby := range p.peers {
-		if p.InView(u) {
+		if p.InMaximalSet(u) {
 			lowest = min(lowest, standby.durable)
 		}
 	}
@@ -191,53 +191,53 @@ func (p *Primary) advanceCommit(now time.Time) {
 		p.emit(Effect{Kind: EffectServe, Epoch: p.epoch})
 		p.reviewInSync(now)
 	}
-	p.reportSealed()
+	p.reportQuiesced()
 }
 
 // Hello answers a standby's handshake. If the primary accepts it, the connection replaces any earlier one of that
 // replica, and the standby counts as having no record until it acknowledges on the new connection.
-func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloAnswer {
+func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloResponse {
 	switch {
 	case p == nil || h.Epoch > p.accepted:
-		return HelloAnswer{Refused: problem.NotPrimary}
+		return HelloResponse{Rejected: problem.NotPrimary}
 	case h.Epoch < p.epoch:
-		return HelloAnswer{Refused: problem.StaleVersion}
+		return HelloResponse{Rejected: problem.StaleVersion}
 	case h.UUID == p.me.UUID:
-		return HelloAnswer{Refused: problem.DuplicateNode}
-	case !p.config.WantsCopy(h.UUID):
-		return HelloAnswer{Refused: problem.NotPrimary}
+		return HelloResponse{Rejected: problem.DuplicateNode}
+	case !p.config.WantsReplica(h.UUID):
+		return HelloResponse{Rejected: problem.NotPrimary}
 	}
-	address, refusal := p.locate(h)
-	if refusal != nil {
-		return *refusal
+	address, rejection := p.locate(h)
+	if rejection != nil {
+		return *rejection
 	}
 	standby := p.peer(h.UUID)
-	if conn <= standby.newestConn {
-		return HelloAnswer{Refused: problem.StaleVersion, Why: "a newer connection of this standby has begun"}
+	if conn <= standby.latestConn {
+		return HelloResponse{Rejected: problem.StaleVersion, Why: "a newer connection of this standby has begun"}
 	}
-	standby.newestConn = conn
+	standby.latestConn = conn
 	if standby.conn != 0 {
 		p.disconnect(standby, now)
 	}
 
 	commonEnd := CommonEnd(p.boundaries, p.last.Seq, h.Boundaries, h.Last)
 	_, promotable := p.inSyncAddress(h.UUID)
-	standby.conn, standby.boot, standby.address = conn, h.Boot, address
+	standby.conn, standby.incarnation, standby.address = conn, h.Incarnation, address
 	standby.everConnected = true
-	standby.trouble = ""
+	standby.fault = ""
 	standby.durable = 0
 	standby.behindBytes = p.limits.EnterBytes + 1 // It cannot enter the view before it has acknowledged.
 	standby.lostRecords = promotable && commonEnd < p.commit
-	standby.answeredRound, standby.awaitedRound, standby.awaitedSince = 0, 0, time.Time{}
-	if p.newestRound > 0 { // The caller sends the newest confirm again on this connection.
-		standby.awaitedRound, standby.awaitedSince = p.newestRound, now
+	standby.ackedRound, standby.awaitedRound, standby.awaitedSince = 0, 0, time.Time{}
+	if p.latestRound > 0 { // The caller sends the newest confirm again on this connection.
+		standby.awaitedRound, standby.awaitedSince = p.latestRound, now
 	}
 
 	p.advanceCommit(now) // An entering standby has left the view with its old connection.
 	if standby.lostRecords {
 		p.reviewInSync(now)
 	}
-	return HelloAnswer{Epoch: p.epoch, CommonEnd: commonEnd}
+	return HelloResponse{Epoch: p.epoch, CommonEnd: commonEnd}
 }
 
 // locate returns the address of the process that sent h, or the answer that refuses that process.
@@ -248,9 +248,9 @@ func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloAnswer {
 // the boot there. The second way lets a standby restart while no monitor is up.
 //
 // Of any other replica, only the registered boot is accepted. See DESIGN.md, section 7.
-func (p *Primary) locate(h Hello) (address string, refusal *HelloAnswer) {
+func (p *Primary) locate(h Hello) (address string, rejection *HelloResponse) {
 	entry := p.registered[h.UUID]
-	isRegistered := entry.Boot == h.Boot
+	isRegistered := entry.Incarnation == h.Incarnation
 	required, promotable := p.inSyncAddress(h.UUID)
 	switch {
 	case isRegistered && (!promotable || entry.Address == required):
@@ -260,14 +260,14 @@ func (p *Primary) locate(h Hello) (address string, refusal *HelloAnswer) {
 	case isRegistered:
 		why := fmt.Sprintf("this process runs at %s, and the copy of its data directory at %s is in sync",
 			entry.Address, required)
-		return "", &HelloAnswer{Refused: problem.DuplicateNode, Why: why}
+		return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: why}
 	case promotable:
 		why := fmt.Sprintf("the copy of this data directory that is in sync is at %s, where this process does not answer",
 			required)
-		return "", &HelloAnswer{Refused: problem.DuplicateNode, AddressToVerify: required, Why: why}
+		return "", &HelloResponse{Rejected: problem.DuplicateNode, AddressToVerify: required, Why: why}
 	}
-	why := fmt.Sprintf("this process is not registered: boot %s is", entry.Boot)
-	return "", &HelloAnswer{Refused: problem.DuplicateNode, Why: why}
+	why := fmt.Sprintf("this process is not registered: boot %s is", entry.Incarnation)
+	return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: why}
 }
 
 // inSyncAddress returns the address at which a replica is in the in-sync set, or for which its addition was
@@ -282,13 +282,13 @@ func (p *Primary) inSyncAddress(u protocol.UUID) (address string, ok bool) {
 	return "", false
 }
 
-// Trouble handles a standby's report that it cannot store records. The text becomes the reason for its removal.
-func (p *Primary) Trouble(conn ConnID, epoch protocol.Epoch, text string, now time.Time) {
+// Fault handles a standby's report that it cannot store records. The text becomes the reason for its removal.
+func (p *Primary) Fault(conn ConnID, epoch protocol.Epoch, text string, now time.Time) {
 	if p == nil || epoch != p.epoch {
 		return
 	}
 	if standby := p.peerOnConn(conn); standby != nil {
-		standby.trouble = text
+		standby.fault = text
 		standby.entering = false
 		p.advanceCommit(now)
 		p.reviewInSync(now)
@@ -323,7 +323,7 @@ func (p *Primary) disconnect(standby *peer, now time.Time) {
 // starts when no round is in flight or at [Limits.NextRound], whichever comes first. On a fast link the former
 // happens first, and rounds do not overlap.
 type rounds struct {
-	newest     uint64 // the latest round that was started for a read
+	latest     uint64 // the latest round that was started for a read
 	inFlight   int    // how many of the rounds started for reads are not confirmed yet
 	nextWanted bool   // a read is waiting for a round that has not started
 
@@ -332,33 +332,33 @@ type rounds struct {
 
 // JoinRound returns the number of the round that a read must wait for, and starts that round if it is due. Otherwise
 // the caller must call [Primary.EndRound] at [Primary.NextRoundAt]. The read can be served when
-// [Primary.AnsweredRound] reaches the number.
+// [Primary.AckedRound] reaches the number.
 //
 // A read never joins a round in flight. A standby may have confirmed that round, become the primary and
 // acknowledged a write before the read arrived.
 func (p *Primary) JoinRound(now time.Time) uint64 {
-	next := p.newestRound + 1
+	next := p.latestRound + 1
 	p.rounds.nextWanted = true
 	p.startDueRound(now)
 	return next
 }
 
-// EndRound retires the rounds that all replicas in [Primary.View] have confirmed, and starts the next one if it is
-// due. It returns the result of [Primary.AnsweredRound].
+// EndRound retires the rounds that all replicas in [Primary.MaximalSet] have confirmed, and starts the next one if it is
+// due. It returns the result of [Primary.AckedRound].
 func (p *Primary) EndRound(now time.Time) uint64 {
 	if p == nil {
 		return 0
 	}
-	answered := p.AnsweredRound()
-	if p.rounds.inFlight > 0 && answered == p.newestRound && now.Sub(p.roundBeganAt) < p.limits.OverlapDelay {
+	responded := p.AckedRound()
+	if p.rounds.inFlight > 0 && responded == p.latestRound && now.Sub(p.roundBeganAt) < p.limits.OverlapDelay {
 		p.rounds.fastAt = now
 	}
-	unconfirmed := p.rounds.newest - min(answered, p.rounds.newest)
+	unconfirmed := p.rounds.latest - min(responded, p.rounds.latest)
 	p.rounds.inFlight = int(min(uint64(p.rounds.inFlight), unconfirmed))
-	if p.startDueRound(now) && p.Copies() < 2 {
+	if p.startDueRound(now) && p.Replicas() < 2 {
 		return p.EndRound(now) // No standby is left whose response would end the new round.
 	}
-	return answered
+	return responded
 }
 
 // NextRoundAt returns when the round that reads are waiting for is due. It returns false if no read is waiting, or
@@ -376,27 +376,27 @@ func (p *Primary) startDueRound(now time.Time) bool {
 	if !ok || now.Before(at) {
 		return false
 	}
-	p.rounds = rounds{newest: p.BeginRound(now), inFlight: p.rounds.inFlight + 1, fastAt: p.rounds.fastAt}
+	p.rounds = rounds{latest: p.BeginRound(now), inFlight: p.rounds.inFlight + 1, fastAt: p.rounds.fastAt}
 	return true
 }
 
 // BeginRound begins a confirm round and returns its number, which the caller must send to the standbys. The
 // numbers rise during the whole epoch.
 func (p *Primary) BeginRound(now time.Time) uint64 {
-	p.newestRound++
+	p.latestRound++
 	p.roundBeganAt = now
 	for _, standby := range p.peers {
 		if standby.conn != 0 && standby.awaitedSince.IsZero() && !p.MaySkipRounds(standby.uuid) {
-			standby.awaitedRound, standby.awaitedSince = p.newestRound, now
+			standby.awaitedRound, standby.awaitedSince = p.latestRound, now
 		}
 	}
-	return p.newestRound
+	return p.latestRound
 }
 
 // MaySkipRounds reports whether the caller may leave out confirms to the standby u, because no round waits for it. The
 // primary does not count such a standby as late. Otherwise it would be late from its first moment in the view.
 func (p *Primary) MaySkipRounds(u protocol.UUID) bool {
-	return p != nil && p.config.IsPassive(u) && !p.InView(u)
+	return p != nil && p.config.IsPassive(u) && !p.InMaximalSet(u)
 }
 
 // Confirmed handles a standby's answer in a confirm round. It also counts for all earlier rounds.
@@ -405,27 +405,27 @@ func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64) {
 		return
 	}
 	if standby := p.peerOnConn(conn); standby != nil {
-		standby.answeredRound = max(standby.answeredRound, number)
+		standby.ackedRound = max(standby.ackedRound, number)
 		switch {
-		case standby.answeredRound >= p.newestRound || p.MaySkipRounds(standby.uuid):
+		case standby.ackedRound >= p.latestRound || p.MaySkipRounds(standby.uuid):
 			standby.awaitedSince = time.Time{}
-		case standby.answeredRound >= standby.awaitedRound:
-			standby.awaitedRound, standby.awaitedSince = p.newestRound, p.roundBeganAt
+		case standby.ackedRound >= standby.awaitedRound:
+			standby.awaitedRound, standby.awaitedSince = p.latestRound, p.roundBeganAt
 		}
 	}
 }
 
-// AnsweredRound returns the newest confirm round that every standby in the view has answered. Without standbys that is
+// AckedRound returns the newest confirm round that every standby in the view has answered. Without standbys that is
 // the newest round. Reads that arrived before it began can be answered: each replica that could have been
 // promoted still followed this epoch.
-func (p *Primary) AnsweredRound() uint64 {
+func (p *Primary) AckedRound() uint64 {
 	if p == nil {
 		return 0
 	}
-	lowest := p.newestRound
+	lowest := p.latestRound
 	for u, standby := range p.peers {
-		if p.InView(u) {
-			lowest = min(lowest, standby.answeredRound)
+		if p.InMaximalSet(u) {
+			lowest = min(lowest, standby.ackedRound)
 		}
 	}
 	for _, u := range p.config.InSync {
@@ -436,17 +436,17 @@ func (p *Primary) AnsweredRound() uint64 {
 	return lowest
 }
 
-// NewestRound returns the number of the confirm round that began last, or 0 if none has.
-func (p *Primary) NewestRound() uint64 {
+// LatestRound returns the number of the confirm round that began last, or 0 if none has.
+func (p *Primary) LatestRound() uint64 {
 	if p == nil {
 		return 0
 	}
-	return p.newestRound
+	return p.latestRound
 }
 
 // Alone reports whether the primary serves and has no standby in its view. Then no other replica can be promoted,
 // and reads need no confirm round.
-func (p *Primary) Alone() bool { return p != nil && p.serving && p.Copies() == 1 }
+func (p *Primary) Alone() bool { return p != nil && p.serving && p.Replicas() == 1 }
 
 // ConfirmDue reports whether the caller should begin a confirm round although no read needs one. These rounds show
 // the standbys that the primary is up, and show the primary a dead standby before a write has to wait for it.
@@ -464,7 +464,7 @@ func (p *Primary) ConfirmDue(now time.Time) bool {
 	}
 	// A missing answer delays the next round, but not forever: the other standbys need the rounds too.
 	for u, standby := range p.peers {
-		isAwaited := p.InView(u) && standby.conn != 0 && !standby.awaitedSince.IsZero()
+		isAwaited := p.InMaximalSet(u) && standby.conn != 0 && !standby.awaitedSince.IsZero()
 		if isAwaited && elapsed < 5*p.limits.ConfirmInterval {
 			return false
 		}
@@ -472,8 +472,8 @@ func (p *Primary) ConfirmDue(now time.Time) bool {
 	return true
 }
 
-// isRoundAnswered reports whether every connected standby has answered the newest confirm round.
-func (p *Primary) isRoundAnswered() bool {
+// isRoundAcked reports whether every connected standby has answered the newest confirm round.
+func (p *Primary) isRoundAcked() bool {
 	for _, standby := range p.peers {
 		if !standby.awaitedSince.IsZero() {
 			return false
@@ -519,23 +519,23 @@ func (p *Primary) isIdle(now time.Time) bool {
 func (p *Primary) tick(now time.Time) {
 	lowest := p.durable
 	for u, standby := range p.peers {
-		if p.InView(u) {
+		if p.InMaximalSet(u) {
 			lowest = min(lowest, standby.durable)
 		}
 	}
 	p.appends.forget(lowest)
-	p.expireSeal(now)
+	p.expireQuiesce(now)
 	p.reviewInSync(now)
 }
 
 // isWaiting reports whether the primary waits for something that may soon time out, and so needs frequent ticks.
 func (p *Primary) isWaiting() bool {
-	if !p.serving || p.Sealed() || p.hasRequest() {
+	if !p.serving || p.Quiesced() || p.hasRequest() {
 		return true
 	}
 	for u, standby := range p.peers {
 		if p.config.IsInSync(u) {
-			if standby.conn == 0 || standby.trouble != "" || p.waitedFor(standby, p.lastTick) >= p.limits.AckTimeout/2 {
+			if standby.conn == 0 || standby.fault != "" || p.waitedFor(standby, p.lastTick) >= p.limits.AckTimeout/2 {
 				return true
 			}
 		} else if standby.entering || (standby.conn != 0 && p.config.MayAdd(u)) {
@@ -547,11 +547,11 @@ func (p *Primary) isWaiting() bool {
 
 // PeerView is a standby as the primary sees it, for reports and the APIs.
 type PeerView struct {
-	UUID      protocol.UUID
-	Connected bool
-	InView    bool
-	Durable   protocol.Seq  // the highest seq that it has acknowledged
-	Behind    time.Duration // the age of the oldest record that it has not acknowledged
+	UUID         protocol.UUID
+	Connected    bool
+	InMaximalSet bool
+	Durable      protocol.Seq  // the highest seq that it has acknowledged
+	Behind       time.Duration // the age of the oldest record that it has not acknowledged
 	// WriteDelay is how much it adds to the latency of writes. It is 0 unless the standby is persistently slow.
 	WriteDelay time.Duration
 }
@@ -564,10 +564,10 @@ func (p *Primary) Peers(now time.Time) []PeerView {
 	views := make([]PeerView, 0, len(p.peers))
 	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
 		standby := p.peers[u]
-		if !p.config.WantsCopy(u) && !p.InView(u) {
+		if !p.config.WantsReplica(u) && !p.InMaximalSet(u) {
 			continue
 		}
-		view := PeerView{UUID: u, Connected: standby.conn != 0, InView: p.InView(u), Durable: standby.durable}
+		view := PeerView{UUID: u, Connected: standby.conn != 0, InMaximalSet: p.InMaximalSet(u), Durable: standby.durable}
 		if at, ok := p.appends.oldestAfter(standby.durable); ok {
 			view.Behind = now.Sub(at)
 		}

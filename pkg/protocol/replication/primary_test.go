@@ -30,7 +30,7 @@ func TestCommitIsTheLowestOverTheView(t *testing.T) {
 	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the primary's own disk has not answered")
 	s.syncs()
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
-	require.Equal(t, 3, s.r.Primary().Copies())
+	require.Equal(t, 3, s.r.Primary().Replicas())
 }
 
 func TestCommitDoesNotGoBack(t *testing.T) {
@@ -72,10 +72,10 @@ func TestViewHoldsTheRecordsSetBeforeAnyoneIsHeard(t *testing.T) {
 	s := replicaOf(t, of("A", 1), Saved{})
 	s.takes(configOf(1, 1, of("A", 1), "A", "B"))
 	s.writes(1)
-	require.ElementsMatch(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
+	require.ElementsMatch(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Zero(t, s.r.Commit())
 	s.takes(configOf(2, 1, of("A", 1), "A", "B", "C")) // named by a record, never heard of
-	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, s.r.Primary().View())
+	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, s.r.Primary().MaximalSet())
 	s.connects(1, "B")
 	s.acks(1, 1)
 	require.Zero(t, s.r.Commit())
@@ -137,10 +137,10 @@ func TestHelloIsRefused(t *testing.T) {
 		{"of the primary itself", leading(), Hello{UUID: "A", Epoch: 1}, problem.DuplicateNode},
 		{"of no member", leading(), Hello{UUID: "C", Epoch: 1}, problem.NotPrimary},
 	} {
-		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.code, c.s.says(5, c.h).Refused) })
+		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.code, c.s.says(5, c.h).Rejected) })
 	}
 	s := leading()
-	require.Equal(t, HelloAnswer{Epoch: 1, CommonEnd: 1}, s.says(5, Hello{UUID: "B", Epoch: 1, Last: 1, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}))
+	require.Equal(t, HelloResponse{Epoch: 1, CommonEnd: 1}, s.says(5, Hello{UUID: "B", Epoch: 1, Last: 1, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}))
 }
 
 func TestNewConnectionReplacesTheOld(t *testing.T) {
@@ -161,7 +161,7 @@ func TestPeersForPeople(t *testing.T) {
 	s.now = s.now.Add(30 * time.Millisecond)
 	s.connects(2, "C")
 	require.Equal(t, []PeerView{
-		{UUID: "B", Connected: true, InView: true, Durable: 1, Behind: 30 * time.Millisecond},
+		{UUID: "B", Connected: true, InMaximalSet: true, Durable: 1, Behind: 30 * time.Millisecond},
 		{UUID: "C", Connected: true, Behind: 30 * time.Millisecond},
 	}, s.r.Primary().Peers(s.now))
 }
@@ -179,10 +179,10 @@ func TestConfirmRounds(t *testing.T) {
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(89*time.Millisecond)))
 	require.True(t, s.r.Primary().ConfirmDue(s.now.Add(90*time.Millisecond)))
 	require.Equal(t, uint64(2), s.r.Primary().BeginRound(s.now))
-	require.Equal(t, uint64(2), s.r.Primary().NewestRound())
+	require.Equal(t, uint64(2), s.r.Primary().LatestRound())
 
 	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
-	require.Zero(t, s.r.Primary().NewestRound())
+	require.Zero(t, s.r.Primary().LatestRound())
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(time.Hour)))
 }
 
@@ -196,18 +196,18 @@ func TestReadRounds_OverlapAfterDelay(t *testing.T) {
 	// On a fast link, the response starts the next round.
 	require.EqualValues(t, 2, p.JoinRound(s.now))
 	require.EqualValues(t, 2, p.JoinRound(s.now.Add(ms)))
-	require.EqualValues(t, 1, p.NewestRound())
+	require.EqualValues(t, 1, p.LatestRound())
 	s.now = s.now.Add(ms)
 	p.Confirmed(1, 1, 1)
 	require.EqualValues(t, 1, p.EndRound(s.now))
-	require.EqualValues(t, 2, p.NewestRound())
+	require.EqualValues(t, 2, p.LatestRound())
 
 	// After a fast round, a slow one is attributed to load.
 	require.EqualValues(t, 3, p.JoinRound(s.now.Add(100*ms)))
-	require.EqualValues(t, 2, p.NewestRound())
+	require.EqualValues(t, 2, p.LatestRound())
 	s.now = s.now.Add(fastLinkExpiry)
 	p.EndRound(s.now)
-	require.EqualValues(t, 3, p.NewestRound())
+	require.EqualValues(t, 3, p.LatestRound())
 
 	// On a slow link, the delay starts the next round.
 	require.EqualValues(t, 4, p.JoinRound(s.now))
@@ -215,7 +215,7 @@ func TestReadRounds_OverlapAfterDelay(t *testing.T) {
 	require.True(t, ok)
 	require.WithinRange(t, at, s.now.Add(2*ms), s.now.Add(3*ms))
 	require.EqualValues(t, 1, p.EndRound(at))
-	require.EqualValues(t, 4, p.NewestRound())
+	require.EqualValues(t, 4, p.LatestRound())
 	p.Confirmed(1, 1, 2)
 	require.EqualValues(t, 2, p.EndRound(at))
 }
@@ -228,12 +228,12 @@ func TestReadRounds_AreBounded(t *testing.T) {
 		p.JoinRound(s.now)
 		p.EndRound(s.now)
 	}
-	require.Equal(t, limit, p.NewestRound())
+	require.Equal(t, limit, p.LatestRound())
 	_, ok := p.NextRoundAt()
 	require.False(t, ok)
 	p.Confirmed(1, 1, 1)
 	p.EndRound(s.now)
-	require.Equal(t, limit+1, p.NewestRound())
+	require.Equal(t, limit+1, p.LatestRound())
 
 	last := p.JoinRound(s.now)
 	s.takes(configOf(2, 1, of("A", 1), "A"))
@@ -247,7 +247,7 @@ func TestReadRounds_TimeOutWhileOverlapping(t *testing.T) {
 	sent := make([]uint64, 44) // The standby responds after 450 ms.
 	for i := range 200 {
 		p.JoinRound(s.now)
-		sent = append(sent, p.NewestRound())
+		sent = append(sent, p.LatestRound())
 		s.passes(10 * ms)
 		p.Confirmed(1, 1, sent[i])
 		p.EndRound(s.now)
@@ -257,7 +257,7 @@ func TestReadRounds_TimeOutWhileOverlapping(t *testing.T) {
 		p.JoinRound(s.now)
 		s.passes(10 * ms)
 	}
-	require.Equal(t, whyAnswerOverdue, s.asksFor("A").Reason)
+	require.Equal(t, whyResponseOverdue, s.asksFor("A").Reason)
 }
 
 // A leadership ends with the first configuration of a higher epoch. After it, messages
@@ -270,9 +270,9 @@ func TestNothingOfALeadershipCountsAfterIt(t *testing.T) {
 	for range 2 {
 		s.r.Primary().Acked(1, 1, Ack{Seq: 2}, s.now)
 		s.r.Primary().Confirmed(1, 1, 1)
-		s.r.Primary().Trouble(1, 1, "disk_full", s.now)
+		s.r.Primary().Fault(1, 1, "disk_full", s.now)
 		s.r.Primary().PeerGone(1, s.now)
-		require.Equal(t, problem.NotPrimary, s.r.Primary().Hello(9, Hello{UUID: "B", Epoch: 1}, s.now).Refused)
+		require.Equal(t, problem.NotPrimary, s.r.Primary().Hello(9, Hello{UUID: "B", Epoch: 1}, s.now).Rejected)
 		s.r.Tick(s.now.Add(time.Minute))
 		require.Equal(t, protocol.Seq(1), s.r.Commit())
 		require.False(t, s.r.Serving())
@@ -282,10 +282,10 @@ func TestNothingOfALeadershipCountsAfterIt(t *testing.T) {
 }
 
 // places returns the registered address of each replica, with the given exceptions.
-func places(others map[protocol.UUID]protocol.BootAddress) map[protocol.UUID]protocol.BootAddress {
-	out := map[protocol.UUID]protocol.BootAddress{}
+func places(others map[protocol.UUID]protocol.IncarnationAddress) map[protocol.UUID]protocol.IncarnationAddress {
+	out := map[protocol.UUID]protocol.IncarnationAddress{}
 	for u, at := range homes([]protocol.UUID{"A", "B", "C"}) {
-		out[u] = protocol.BootAddress{Boot: boot(1), Address: at}
+		out[u] = protocol.IncarnationAddress{Incarnation: incarnation(1), Address: at}
 	}
 	maps.Copy(out, others)
 	return out
@@ -295,27 +295,27 @@ func TestOnlyTheProcessAtItsAddressIsAStandbyInSync(t *testing.T) {
 	s := primary(t, "A", "B")
 	s.writes(1)
 	s.acks(1, 2)
-	whole := Hello{UUID: "B", Boot: boot(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}
+	whole := Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}
 
-	s.r.SetRegistered(places(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(2), Address: "elsewhere:1"}}))
+	s.r.SetRegistered(places(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "elsewhere:1"}}))
 	a := s.r.Primary().Hello(7, whole, s.now)
-	require.Equal(t, problem.DuplicateNode, a.Refused)
+	require.Equal(t, problem.DuplicateNode, a.Rejected)
 	require.Empty(t, a.AddressToVerify, "the registry knows where it runs")
 	require.Contains(t, a.Why, "elsewhere:1")
 
 	s.r.SetRegistered(places(nil))
 	a = s.r.Primary().Hello(8, whole, s.now)
-	require.Equal(t, problem.DuplicateNode, a.Refused)
+	require.Equal(t, problem.DuplicateNode, a.Rejected)
 	require.Equal(t, "B:1", a.AddressToVerify, "it may have restarted there, and the registry not know it yet")
 	s.writes(1)
 	s.acks(1, 3)
 	require.Equal(t, protocol.Seq(3), s.r.Commit(), "the standby that counts is still connected")
 
 	whole.VerifiedAddress = "elsewhere:1"
-	require.Equal(t, problem.DuplicateNode, s.r.Primary().Hello(8, whole, s.now).Refused)
+	require.Equal(t, problem.DuplicateNode, s.r.Primary().Hello(8, whole, s.now).Rejected)
 	whole.VerifiedAddress = "B:1"
 	whole.Last = 3
-	require.Empty(t, s.r.Primary().Hello(8, whole, s.now).Refused)
+	require.Empty(t, s.r.Primary().Hello(8, whole, s.now).Rejected)
 	s.writes(1)
 	require.Equal(t, protocol.Seq(3), s.r.Commit())
 	s.acks(8, 4)
@@ -324,28 +324,28 @@ func TestOnlyTheProcessAtItsAddressIsAStandbyInSync(t *testing.T) {
 
 func TestOnlyTheRegisteredProcessIsAdded(t *testing.T) {
 	s := primary(t, "A")
-	hello := Hello{UUID: "B", Boot: boot(2), Epoch: 1}
+	hello := Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1}
 	s.r.SetRegistered(places(nil))
 	a := s.r.Primary().Hello(1, hello, s.now)
-	require.Equal(t, problem.DuplicateNode, a.Refused)
+	require.Equal(t, problem.DuplicateNode, a.Rejected)
 	require.Empty(t, a.AddressToVerify, "its address says nothing")
 
-	s.r.SetRegistered(places(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(2), Address: "elsewhere:1"}}))
-	require.Empty(t, s.r.Primary().Hello(2, hello, s.now).Refused)
+	s.r.SetRegistered(places(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "elsewhere:1"}}))
+	require.Empty(t, s.r.Primary().Hello(2, hello, s.now).Rejected)
 	s.acks(2, 1)
-	require.Equal(t, []protocol.ReplicaBoot{of("B", 2)}, s.asksFor("A", "B").Added)
+	require.Equal(t, []protocol.ReplicaIncarnation{of("B", 2)}, s.asksFor("A", "B").Added)
 
 	// Another process of B registers before the request is answered. The primary must
 	// replace the request by one without B, and B counts until a configuration settles
 	// it.
-	s.r.SetRegistered(places(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(3), Address: "third:1"}}))
+	s.r.SetRegistered(places(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(3), Address: "third:1"}}))
 	s.passes(100 * ms)
 	s.asksFor("A")
-	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().View())
-	require.Equal(t, problem.DuplicateNode, s.r.Primary().Hello(3, Hello{UUID: "B", Boot: boot(3), Epoch: 1}, s.now).Refused)
+	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
+	require.Equal(t, problem.DuplicateNode, s.r.Primary().Hello(3, Hello{UUID: "B", Incarnation: incarnation(3), Epoch: 1}, s.now).Rejected)
 	s.takes(configOf(2, 1, of("A", 1), "A"))
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().View())
-	require.Empty(t, s.r.Primary().Hello(4, Hello{UUID: "B", Boot: boot(3), Epoch: 1}, s.now).Refused)
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
+	require.Empty(t, s.r.Primary().Hello(4, Hello{UUID: "B", Incarnation: incarnation(3), Epoch: 1}, s.now).Rejected)
 }
 
 // An older copy replaces the directory that is in sync.
@@ -354,8 +354,8 @@ func TestAReplicaThatReturnsWithLessLeavesTheSet(t *testing.T) {
 	s.writes(2)
 	s.acks(1, 3)
 	s.breaks(1)
-	s.r.SetRegistered(places(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(2), Address: "B:1"}}))
-	require.Empty(t, s.says(2, Hello{UUID: "B", Boot: boot(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}).Refused)
+	s.r.SetRegistered(places(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "B:1"}}))
+	require.Empty(t, s.says(2, Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}).Rejected)
 	require.Equal(t, "it came back with an older copy of its data directory", s.asksFor("A").Reason)
 	s.takes(configOf(2, 1, of("A", 1), "A"))
 	s.acks(2, 3)
@@ -371,7 +371,7 @@ func TestAReplicaThatReturnsWithLessIsNotAdded(t *testing.T) {
 	s.acks(2, 3)
 	s.joins("B")
 	s.breaks(1)
-	require.Empty(t, s.says(3, Hello{UUID: "B", Boot: boot(2), Epoch: 1}).Refused)
+	require.Empty(t, s.says(3, Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1}).Rejected)
 	s.asksFor("A", "C")
 	s.takes(configOf(2, 1, of("A", 1), "A", "C"))
 	s.acks(3, 3)
@@ -395,13 +395,13 @@ func TestWhatAMovedCopyAcknowledgedDoesNotCount(t *testing.T) {
 func TestAHandshakeThatWaitedIsOvertaken(t *testing.T) {
 	s := primary(t, "A", "B")
 	s.connects(5, "B")
-	require.Equal(t, problem.StaleVersion, s.says(4, Hello{UUID: "B", Boot: boot(1), Epoch: 1}).Refused)
+	require.Equal(t, problem.StaleVersion, s.says(4, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 1}).Rejected)
 }
 
 func TestNoWriteWaitsForAFollower(t *testing.T) {
 	s := primary(t, "A")
 	r := configOf(2, 1, of("A", 1), "A")
-	r.Followers = []protocol.UUID{"F"}
+	r.AsyncStandbys = []protocol.UUID{"F"}
 	s.takes(r)
 	s.connects(connOf("F"), "F")
 	s.answersFor(connOf("F"), time.Second)
@@ -426,8 +426,8 @@ type scriptedPrimary struct {
 	ticks int
 	armed time.Time // when the next tick is due
 	// The process is suspended until asleep, and no client writes until sealed.
-	asleep, sealed time.Time
-	actions        []action
+	asleep, quiesced time.Time
+	actions          []action
 }
 
 // scriptedStandby is a standby.
@@ -512,7 +512,7 @@ func (p *scriptedPrimary) carriesOut() {
 				p.in(3*ms, func() { p.applies(e.Change) })
 			case EffectLog:
 				p.tells(fmt.Sprint(e.Peer, ": ", e.Text))
-			case EffectServe, EffectSealed, EffectReopen:
+			case EffectServe, EffectQuiesced, EffectReopen:
 				p.tells(fmt.Sprint("effect ", e.Kind))
 			case EffectEndRole, EffectBeginPrimary, EffectBeginStandby, EffectDropPeer:
 			}
@@ -535,8 +535,8 @@ func (p *scriptedPrimary) applies(c protocol.ChangeInSync) {
 	}
 }
 
-// answers makes a standby send a message on its connection when its time comes.
-func (p *scriptedPrimary) answers(u protocol.UUID, do func(c ConnID)) {
+// responds makes a standby send a message on its connection when its time comes.
+func (p *scriptedPrimary) responds(u protocol.UUID, do func(c ConnID)) {
 	b := p.peers[u]
 	c := b.conn
 	at := later(p.now.Add(b.lag), b.silent)
@@ -551,20 +551,20 @@ func (p *scriptedPrimary) dials(u protocol.UUID) {
 	b := p.peers[u]
 	p.conns++
 	b.conn = p.conns
-	p.r.SetRegistered(map[protocol.UUID]protocol.BootAddress{"B": {Boot: boot(1), Address: "B:1"}, "C": {Boot: boot(1), Address: "C:1"}, "D": {Boot: boot(1), Address: "D:1"}})
+	p.r.SetRegistered(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(1), Address: "B:1"}, "C": {Incarnation: incarnation(1), Address: "C:1"}, "D": {Incarnation: incarnation(1), Address: "D:1"}})
 	last := p.r.Commit()
-	require.Empty(p.t, p.r.Primary().Hello(b.conn, Hello{UUID: u, Boot: boot(1), Epoch: 1, Last: last, Boundaries: p.r.Boundaries()}, p.now).Refused)
+	require.Empty(p.t, p.r.Primary().Hello(b.conn, Hello{UUID: u, Incarnation: incarnation(1), Epoch: 1, Last: last, Boundaries: p.r.Boundaries()}, p.now).Rejected)
 	p.acknowledges(u)
-	p.confirm(u, p.r.Primary().NewestRound())
+	p.confirm(u, p.r.Primary().LatestRound())
 }
 
 func (p *scriptedPrimary) acknowledges(u protocol.UUID) {
 	seq := p.r.Last().Seq
-	p.answers(u, func(c ConnID) { p.r.Primary().Acked(c, 1, Ack{Seq: seq}, p.now) })
+	p.responds(u, func(c ConnID) { p.r.Primary().Acked(c, 1, Ack{Seq: seq}, p.now) })
 }
 
 func (p *scriptedPrimary) confirm(u protocol.UUID, n uint64) {
-	p.answers(u, func(c ConnID) { p.r.Primary().Confirmed(c, 1, n) })
+	p.responds(u, func(c ConnID) { p.r.Primary().Confirmed(c, 1, n) })
 }
 
 func (p *scriptedPrimary) confirms(n uint64) {
@@ -574,7 +574,7 @@ func (p *scriptedPrimary) confirms(n uint64) {
 
 func (p *scriptedPrimary) appendsEvery(every time.Duration) {
 	p.in(every, func() { p.appendsEvery(every) })
-	if p.now.Before(p.sealed) {
+	if p.now.Before(p.quiesced) {
 		return
 	}
 	p.r.Appended(protocol.Position{Epoch: 1, Seq: p.r.Last().Seq + 1}, p.now)
@@ -601,8 +601,8 @@ func (p *scriptedPrimary) mishap() func() {
 		}
 	case 3:
 		return func() {
-			p.sealed = p.now.Add(DefaultLimits().SealTimeout + tickSlack)
-			_ = p.r.Primary().Seal(1, "C", p.now) // a refusal shows in the recorded actions
+			p.quiesced = p.now.Add(DefaultLimits().QuiesceTimeout + tickSlack)
+			_ = p.r.Primary().Quiesce(1, "C", p.now) // a refusal shows in the recorded actions
 		}
 	default:
 		long := some(50*ms, 400*ms, 1300*ms)

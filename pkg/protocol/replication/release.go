@@ -16,17 +16,17 @@ type Confirmation struct {
 	// VersionBeforeRead is the version of the configuration that the spare had before it began the read.
 	VersionBeforeRead protocol.Version
 	// By is the process that sent Disk and Report.
-	By     protocol.ReplicaBoot
+	By     protocol.ReplicaIncarnation
 	Disk   protocol.Disk
 	Report protocol.MapReport
 }
 
 // Spare is a copy of a map that the newest configuration may not need any more.
 type Spare struct {
-	UUID       protocol.UUID
-	Report     protocol.MapReport // the report of this copy
-	Config     protocol.MapConfig // the newest configuration from the registry
-	WantCopies int                // the cluster's setting
+	UUID              protocol.UUID
+	Report            protocol.MapReport // the report of this copy
+	Config            protocol.MapConfig // the newest configuration from the registry
+	ReplicationFactor int                // the cluster's setting
 }
 
 // CheckRelease returns why the copy must be kept, or nil if the primary has confirmed that enough other
@@ -34,7 +34,7 @@ type Spare struct {
 // machines that were lost together. See "Deleting a copy" in DESIGN.md.
 func (s Spare) CheckRelease(c Confirmation) error {
 	switch version := s.Config.Version; {
-	case s.Config.WantsCopy(s.UUID):
+	case s.Config.WantsReplica(s.UUID):
 		return fmt.Errorf("version %d of the configuration needs this copy", version)
 	case s.Report.Version != version:
 		return fmt.Errorf("the copy has version %d of the configuration, and the registry has %d", s.Report.Version, version)
@@ -45,8 +45,8 @@ func (s Spare) CheckRelease(c Confirmation) error {
 	case c.Report.Version != version:
 		return fmt.Errorf("the primary has version %d of the configuration, and the registry has %d",
 			c.Report.Version, version)
-	case s.confirmedCopies(c) < s.WantCopies:
-		return fmt.Errorf("the primary has confirmed %d of %d copies", s.confirmedCopies(c), s.WantCopies)
+	case s.confirmedCopies(c) < s.ReplicationFactor:
+		return fmt.Errorf("the primary has confirmed %d of %d copies", s.confirmedCopies(c), s.ReplicationFactor)
 	}
 	return nil
 }
@@ -60,7 +60,7 @@ func (s Spare) confirmedCopies(c Confirmation) int {
 		n++ // the primary itself
 	}
 	for _, p := range c.Report.Peers {
-		if p.InView && s.Config.IsInSync(p.UUID) {
+		if p.InMaximalSet && s.Config.IsInSync(p.UUID) {
 			n++
 		}
 	}
@@ -71,7 +71,7 @@ func (s Spare) confirmedCopies(c Confirmation) int {
 // caller must set such a copy aside instead of deleting it.
 func (s Spare) Loss(c Confirmation) string {
 	switch {
-	case s.Config.OverrideEpoch > s.Report.Position.Epoch:
+	case s.Config.ForcedEpoch > s.Report.Position.Epoch:
 		return "the map went on without this copy, after an override"
 	case s.Report.Commit.Seq > c.Report.Commit.Seq: // A rebuilt registry does not know of earlier overrides.
 		return "this copy has committed records that the primary lacks"

@@ -10,14 +10,14 @@ import (
 
 // confirmedSpare returns the spare C, and a confirmation of the primary A that A and B are in sync.
 func confirmedSpare() (Spare, Confirmation) {
-	a := protocol.ReplicaBoot{UUID: "A", Boot: protocol.Boot{Count: 1, Nonce: "a"}}
+	a := protocol.ReplicaIncarnation{UUID: "A", Incarnation: protocol.Incarnation{Count: 1, Nonce: "a"}}
 	both, at := []protocol.UUID{"A", "B"}, protocol.Position{Epoch: 3, Seq: 9}
 	s := Spare{
-		UUID: "C", WantCopies: 2, Report: protocol.MapReport{Version: 7, Position: at, Commit: at},
+		UUID: "C", ReplicationFactor: 2, Report: protocol.MapReport{Version: 7, Position: at, Commit: at},
 		Config: protocol.MapConfig{Version: 7, Epoch: 4, Primary: a, InSync: both, Members: both},
 	}
 	return s, Confirmation{VersionBeforeRead: 7, By: a, Report: protocol.MapReport{
-		Version: 7, Serving: true, Commit: at, Peers: []protocol.PeerReport{{UUID: "B", InView: true}},
+		Version: 7, Serving: true, Commit: at, Peers: []protocol.PeerReport{{UUID: "B", InMaximalSet: true}},
 	}}
 }
 
@@ -30,15 +30,15 @@ func TestASpareKeepsItsCopyUntilThePrimaryConfirmsTheOthers(t *testing.T) {
 		"the copy has a newer configuration":  func(s *Spare, _ *Confirmation) { s.Report.Version++ },
 		"the copy has refused the older one":  func(s *Spare, _ *Confirmation) { s.Report.Version = 0 },
 		"the read began before it was spare":  func(_ *Spare, c *Confirmation) { c.VersionBeforeRead-- },
-		"the primary has restarted":           func(_ *Spare, c *Confirmation) { c.By.Boot.Count++ },
+		"the primary has restarted":           func(_ *Spare, c *Confirmation) { c.By.Incarnation.Count++ },
 		"another directory has the address":   func(_ *Spare, c *Confirmation) { c.By.UUID = "D" },
 		"the primary does not serve":          func(_ *Spare, c *Confirmation) { c.Report.Serving = false },
 		"the primary has another set by now":  func(_ *Spare, c *Confirmation) { c.Report.Version++ },
 		"the primary has an older set":        func(_ *Spare, c *Confirmation) { c.Report.Version-- },
 		"the primary's directory is gone":     func(_ *Spare, c *Confirmation) { c.Disk.Gone = true },
-		"only an old registry has B in sync":  func(_ *Spare, c *Confirmation) { c.Report.Peers[0].InView = false },
+		"only an old registry has B in sync":  func(_ *Spare, c *Confirmation) { c.Report.Peers[0].InMaximalSet = false },
 		"the standby is only being added":     func(_ *Spare, c *Confirmation) { c.Report.Peers[0].UUID = "D" },
-		"more copies are wanted by this time": func(s *Spare, _ *Confirmation) { s.WantCopies++ },
+		"more copies are wanted by this time": func(s *Spare, _ *Confirmation) { s.ReplicationFactor++ },
 	} {
 		s, c := confirmedSpare()
 		change(&s, &c)
@@ -49,9 +49,9 @@ func TestASpareKeepsItsCopyUntilThePrimaryConfirmsTheOthers(t *testing.T) {
 func TestASpareWithWritesThatThePrimaryMayLackIsSetAside(t *testing.T) {
 	t.Parallel()
 	s, c := confirmedSpare()
-	s.Config.OverrideEpoch = s.Report.Position.Epoch
+	s.Config.ForcedEpoch = s.Report.Position.Epoch
 	require.Empty(t, s.Loss(c), "it has followed since the override")
-	s.Config.OverrideEpoch++
+	s.Config.ForcedEpoch++
 	require.Contains(t, s.Loss(c), "after an override")
 
 	s, c = confirmedSpare()

@@ -50,8 +50,8 @@ type Limits struct {
 	// SuspendThreshold is the gap between two ticks above which the process counts as having been suspended.
 	// Answers may have arrived meanwhile and not been read yet, so that time does not count against a standby.
 	SuspendThreshold time.Duration
-	// SealTimeout is how long a sealed primary waits for its successor before it reopens.
-	SealTimeout time.Duration
+	// QuiesceTimeout is how long a sealed primary waits for its successor before it reopens.
+	QuiesceTimeout time.Duration
 }
 
 // DefaultLimits returns the limits for which the documented failover times hold.
@@ -68,7 +68,7 @@ func DefaultLimits() Limits {
 		OverlapDelay:      2 * time.Millisecond,
 		MaxRounds:         64,
 		SuspendThreshold:  200 * time.Millisecond,
-		SealTimeout:       2 * time.Second,
+		QuiesceTimeout:    2 * time.Second,
 	}
 }
 
@@ -123,9 +123,9 @@ const (
 	EffectDropPeer
 	// EffectLog writes Effect.Text about Effect.Peer to the log.
 	EffectLog
-	// EffectSealed reports that everything up to Effect.Position is committed, so the successor Effect.Peer has
+	// EffectQuiesced reports that everything up to Effect.Position is committed, so the successor Effect.Peer has
 	// it on disk. The monitor's request for the seal can be answered.
-	EffectSealed
+	EffectQuiesced
 	// EffectReopen reports that a seal has ended without a successor. Requests are evaluated and answered again.
 	EffectReopen
 )
@@ -187,13 +187,13 @@ type Replica struct {
 type state struct {
 	limits Limits
 	mapID  protocol.MapID
-	me     protocol.ReplicaBoot
+	me     protocol.ReplicaIncarnation
 
 	accepted protocol.Epoch     // the accepted epoch, as it is saved on disk
 	config   protocol.MapConfig // the newest configuration that was taken
 	// registered has the registered boot of each replica and its address, as far as this node knows. The map is
 	// replaced, never modified.
-	registered map[protocol.UUID]protocol.BootAddress
+	registered map[protocol.UUID]protocol.IncarnationAddress
 
 	last       protocol.Position   // the end of the journal
 	durable    protocol.Seq        // the journal is on disk up to here
@@ -205,7 +205,7 @@ type state struct {
 }
 
 // New returns the state machine of a replica that has just started. It has no role until it takes a configuration.
-func New(limits Limits, mapID protocol.MapID, me protocol.ReplicaBoot, saved Saved) *Replica {
+func New(limits Limits, mapID protocol.MapID, me protocol.ReplicaIncarnation, saved Saved) *Replica {
 	return &Replica{state: state{
 		limits:     limits,
 		mapID:      mapID,
@@ -242,7 +242,7 @@ func (r *Replica) TakeConfig(config protocol.MapConfig, now time.Time) (taken bo
 }
 
 // isWanted reports whether the configuration wants this replica to have a copy.
-func (r *Replica) isWanted() bool { return r.config.WantsCopy(r.me.UUID) }
+func (r *Replica) isWanted() bool { return r.config.WantsReplica(r.me.UUID) }
 
 // beginChange leaves the present role. Until Settled, the messages of all connections are refused, so that nothing
 // of the old role has an effect on the new one.
@@ -290,7 +290,9 @@ func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
 
 // SetRegistered sets the boot and the address that the registry has for each replica. A primary checks handshakes
 // against them. The caller must not modify the map afterwards.
-func (r *Replica) SetRegistered(boots map[protocol.UUID]protocol.BootAddress) { r.registered = boots }
+func (r *Replica) SetRegistered(incarnations map[protocol.UUID]protocol.IncarnationAddress) {
+	r.registered = incarnations
+}
 
 // Appended reports that the next record was written to the journal, at position p. It need not be on disk yet.
 func (r *Replica) Appended(p protocol.Position, now time.Time) {
@@ -360,7 +362,7 @@ func (r *Replica) NextTick() time.Time {
 		return r.lastTick.Add(idleInterval)
 	case p.isWaiting():
 		return r.lastTick.Add(waitTickInterval)
-	case p.isIdle(r.lastTick) && p.isRoundAnswered():
+	case p.isIdle(r.lastTick) && p.isRoundAcked():
 		return r.lastTick.Add(idleInterval)
 	default:
 		latest := r.lastTick.Add(r.limits.SuspendThreshold / 2) // A longer gap could look like a suspension.
@@ -435,7 +437,7 @@ func (r *Replica) State() protocol.State {
 	switch {
 	case r.primary != nil && !r.primary.serving:
 		return protocol.StateStarting
-	case r.primary.Sealed():
+	case r.primary.Quiesced():
 		return protocol.StateDraining
 	case r.primary != nil && len(r.config.InSync) == 1:
 		return protocol.StatePrimaryAlone
@@ -445,9 +447,9 @@ func (r *Replica) State() protocol.State {
 		return protocol.StateFenced
 	case r.config.Version == 0 || r.config.Primary.UUID == r.me.UUID:
 		return protocol.StateStarting
-	case r.config.IsFollower(r.me.UUID) && !r.config.IsInSync(r.me.UUID):
-		return protocol.StateFollower
-	case r.config.IsHeldOut(r.me.UUID):
+	case r.config.IsAsync(r.me.UUID) && !r.config.IsInSync(r.me.UUID):
+		return protocol.StateAsync
+	case r.config.IsInMaintenance(r.me.UUID):
 		return protocol.StateMaintenance
 	case r.config.IsInSync(r.me.UUID):
 		return protocol.StateStandby

@@ -40,7 +40,7 @@ func TestRoleOfARecord(t *testing.T) {
 		{"member", configOf(1, 1, of("A", 1), "A"), protocol.RoleStandby},
 		{"in sync, no member any more", protocol.MapConfig{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Members: []protocol.UUID{"A"}}, protocol.RoleStandby},
 		{"no member", protocol.MapConfig{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"}}, protocol.RoleNone},
-		{"unborn map", configOf(1, 0, protocol.ReplicaBoot{}), protocol.RoleNone},
+		{"unborn map", configOf(1, 0, protocol.ReplicaIncarnation{}), protocol.RoleNone},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := replicaOf(t, of("B", 2), Saved{})
@@ -178,8 +178,8 @@ func TestSavedStateIsTheStart(t *testing.T) {
 	require.Equal(t, protocol.Seq(7), s.r.Durable())
 	require.Equal(t, protocol.Epoch(3), s.r.Accepted())
 	require.False(t, s.r.Serving())
-	require.Zero(t, s.r.Primary().Copies())
-	require.Nil(t, s.r.Primary().View())
+	require.Zero(t, s.r.Primary().Replicas())
+	require.Nil(t, s.r.Primary().MaximalSet())
 	require.Nil(t, s.r.Primary().Peers(wall))
 	s.r.Tick(wall.Add(time.Hour))
 	require.False(t, s.r.Pending())
@@ -211,7 +211,7 @@ func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
 		name string
 		at   func(t *testing.T) *fixture // replica A on version 10, epoch 3
 	}
-	settled := func(primary protocol.ReplicaBoot, inSync ...protocol.UUID) func(*testing.T) *fixture {
+	settled := func(primary protocol.ReplicaIncarnation, inSync ...protocol.UUID) func(*testing.T) *fixture {
 		return func(t *testing.T) *fixture {
 			t.Helper()
 			s := replicaOf(t, of("A", 1), Saved{Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Commit: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}})
@@ -237,14 +237,14 @@ func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
 			s.writes(1)
 			s.connects(1, "B")
 			s.acks(1, s.r.Last().Seq)
-			s.seals("B")
+			s.quiesces("B")
 			return s
 		}},
 		{"standby in maintenance", func(t *testing.T) *fixture {
 			t.Helper()
 			s := settled(of("B", 1), "B")(t)
 			r := configOf(11, 3, of("B", 1), "B")
-			r.HeldOut = []protocol.UUID{"A"}
+			r.InMaintenance = []protocol.UUID{"A"}
 			s.takes(r)
 			return s
 		}},
@@ -286,7 +286,7 @@ func TestEveryAssignedRoleIsReachedFromEveryOther(t *testing.T) {
 		}, protocol.RoleNone, protocol.StateSpare},
 		{"maintenance", func() protocol.MapConfig {
 			r := configOf(20, 4, of("C", 1), "C")
-			r.HeldOut = []protocol.UUID{"A"}
+			r.InMaintenance = []protocol.UUID{"A"}
 			return r
 		}, protocol.RoleStandby, protocol.StateMaintenance},
 		{"its own older boot", func() protocol.MapConfig { return configOf(20, 4, of("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},

@@ -10,10 +10,10 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// seals requires that a seal is accepted.
-func (f *fixture) seals(to protocol.UUID) {
+// quiesces requires that a seal is accepted.
+func (f *fixture) quiesces(to protocol.UUID) {
 	f.t.Helper()
-	require.NoError(f.t, f.r.Primary().Seal(f.r.Accepted(), to, f.now))
+	require.NoError(f.t, f.r.Primary().Quiesce(f.r.Accepted(), to, f.now))
 	f.then()
 }
 
@@ -32,28 +32,28 @@ func (f *fixture) effects(kind EffectKind) []Effect {
 func TestSealTellsOnceThatEverythingIsCommitted(t *testing.T) {
 	s := primary(t, "A", "B", "C")
 	s.appends(2)
-	s.seals("B")
-	require.True(t, s.r.Primary().Sealed())
+	s.quiesces("B")
+	require.True(t, s.r.Primary().Quiesced())
 	require.Equal(t, protocol.StateDraining, s.r.State())
 	require.True(t, s.r.Serving(), "what was judged before goes on")
 	s.syncs()
 	s.acks(1, 3)
-	require.Empty(t, s.effects(EffectSealed), "C has not acknowledged")
+	require.Empty(t, s.effects(EffectQuiesced), "C has not acknowledged")
 	s.acks(2, 3)
-	require.Equal(t, []Effect{{Kind: EffectSealed, Epoch: 1, Peer: "B", Position: protocol.Position{Epoch: 1, Seq: 3}}}, s.effects(EffectSealed))
+	require.Equal(t, []Effect{{Kind: EffectQuiesced, Epoch: 1, Peer: "B", Position: protocol.Position{Epoch: 1, Seq: 3}}}, s.effects(EffectQuiesced))
 	s.passes(time.Second)
-	require.Empty(t, s.effects(EffectSealed))
+	require.Empty(t, s.effects(EffectQuiesced))
 }
 
 func TestSealOfAnIdlePrimaryIsToldAtOnce(t *testing.T) {
 	s := primary(t, "A", "B")
-	s.seals("B")
-	require.Equal(t, protocol.Position{Epoch: 1, Seq: 1}, s.effects(EffectSealed)[0].Position)
+	s.quiesces("B")
+	require.Equal(t, protocol.Position{Epoch: 1, Seq: 1}, s.effects(EffectQuiesced)[0].Position)
 	s.passes(1500 * ms)
-	s.seals("B")
-	require.Len(t, s.effects(EffectSealed), 1, "a repeated request is answered again")
+	s.quiesces("B")
+	require.Len(t, s.effects(EffectQuiesced), 1, "a repeated request is answered again")
 	s.passes(500 * ms)
-	require.False(t, s.r.Primary().Sealed(), "and it is not longer for that")
+	require.False(t, s.r.Primary().Quiesced(), "and it is not longer for that")
 }
 
 func TestSealRefuses(t *testing.T) {
@@ -83,7 +83,7 @@ func TestSealRefuses(t *testing.T) {
 		{"to who has trouble", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := primary(t, "A", "B")
-			s.r.Primary().Trouble(1, 1, "disk_full", s.now)
+			s.r.Primary().Fault(1, 1, "disk_full", s.now)
 			return s
 		}},
 		{"to who is leaving", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
@@ -98,25 +98,25 @@ func TestSealRefuses(t *testing.T) {
 			t.Helper()
 			s := primary(t, "A", "B")
 			r := configOf(2, 1, of("A", 1), "A", "B")
-			r.HeldOut = []protocol.UUID{"B"}
+			r.InMaintenance = []protocol.UUID{"B"}
 			s.takes(r)
 			return s
 		}},
 		{"while sealed for another", problem.StaleVersion, "C", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := primary(t, "A", "B", "C")
-			s.seals("B")
+			s.quiesces("B")
 			return s
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := c.at(t)
-			sealed := s.r.Primary().Sealed()
-			err := s.r.Primary().Seal(c.epoch, c.to, s.now)
+			quiesced := s.r.Primary().Quiesced()
+			err := s.r.Primary().Quiesce(c.epoch, c.to, s.now)
 			require.Error(t, err)
 			require.Equal(t, c.code, problem.CodeOf(err))
 			require.NotEmpty(t, err.Error())
-			require.Equal(t, sealed, s.r.Primary().Sealed())
+			require.Equal(t, quiesced, s.r.Primary().Quiesced())
 		})
 	}
 }
@@ -124,33 +124,33 @@ func TestSealRefuses(t *testing.T) {
 func TestSealReopens(t *testing.T) {
 	t.Run("after two seconds", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.seals("B")
+		s.quiesces("B")
 		s.passes(1990 * ms)
-		require.True(t, s.r.Primary().Sealed())
+		require.True(t, s.r.Primary().Quiesced())
 		s.done = nil
 		s.passes(10 * ms)
-		require.False(t, s.r.Primary().Sealed())
+		require.False(t, s.r.Primary().Quiesced())
 		require.Equal(t, []EffectKind{EffectReopen}, s.kinds())
 		require.Equal(t, protocol.StatePrimary, s.r.State())
 	})
 	t.Run("after a long sleep", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.seals("B")
+		s.quiesces("B")
 		s.jumps(time.Minute)
 		require.Len(t, s.effects(EffectReopen), 1)
 	})
 	t.Run("on a later record of its epoch", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.seals("B")
+		s.quiesces("B")
 		s.takes(configOf(2, 1, of("A", 1), "A", "B"))
-		require.False(t, s.r.Primary().Sealed())
+		require.False(t, s.r.Primary().Quiesced())
 		require.Len(t, s.effects(EffectReopen), 1)
 		s.passes(3 * time.Second)
 		require.Empty(t, s.effects(EffectReopen), "once")
 	})
 	t.Run("and says so in the log", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.seals("B")
+		s.quiesces("B")
 		s.passes(2 * time.Second)
 		var told []string
 		for _, e := range s.effects(EffectLog) {
@@ -160,10 +160,10 @@ func TestSealReopens(t *testing.T) {
 	})
 	t.Run("not when it is deposed", func(t *testing.T) {
 		s := primary(t, "A", "B")
-		s.seals("B")
+		s.quiesces("B")
 		s.done = nil
 		s.takes(configOf(2, 2, of("B", 1), "A", "B"))
-		require.False(t, s.r.Primary().Sealed())
+		require.False(t, s.r.Primary().Quiesced())
 		require.NotContains(t, s.kinds(), EffectReopen)
 		s.passes(3 * time.Second)
 		require.NotContains(t, s.kinds(), EffectReopen)
@@ -173,7 +173,7 @@ func TestSealReopens(t *testing.T) {
 // An addition would change the configuration, which ends the seal.
 func TestNobodyEntersASealedPrimary(t *testing.T) {
 	s := primary(t, "A", "B")
-	s.seals("B")
+	s.quiesces("B")
 	s.connects(2, "C")
 	s.acks(2, 1)
 	s.answersFor(1, time.Second)
@@ -186,7 +186,7 @@ func TestNobodyEntersASealedPrimary(t *testing.T) {
 func TestSealedPrimaryRemovesWhoDoesNotAnswer(t *testing.T) {
 	s := primary(t, "A", "B", "C")
 	s.appends(1)
-	s.seals("B")
+	s.quiesces("B")
 	s.syncs()
 	s.acks(1, 2)
 	s.breaks(2)

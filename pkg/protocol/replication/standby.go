@@ -23,20 +23,20 @@ var ErrHistoryLost = errors.New("the history of this replica was given up by an 
 
 // Hello is the first message of a standby on a new connection. It describes the standby's journal.
 type Hello struct {
-	UUID       protocol.UUID
-	Boot       protocol.Boot
-	Epoch      protocol.Epoch      // the accepted epoch
-	Last       protocol.Seq        // the end of the journal, all of it on disk
-	Boundaries []protocol.Boundary // where each epoch begins in the journal
+	UUID        protocol.UUID
+	Incarnation protocol.Incarnation
+	Epoch       protocol.Epoch      // the accepted epoch
+	Last        protocol.Seq        // the end of the journal, all of it on disk
+	Boundaries  []protocol.Boundary // where each epoch begins in the journal
 	// VerifiedAddress does not come from the standby. The primary's node sets it to the address in
-	// [HelloAnswer.AddressToVerify], after it has verified that this boot runs there.
+	// [HelloResponse.AddressToVerify], after it has verified that this boot runs there.
 	VerifiedAddress string
 }
 
-// HelloAnswer is the primary's answer to a [Hello].
-type HelloAnswer struct {
-	Refused problem.Code // empty if the primary accepts the standby
-	Why     string       // explains a refusal, if the code is not enough
+// HelloResponse is the primary's answer to a [Hello].
+type HelloResponse struct {
+	Rejected problem.Code // empty if the primary accepts the standby
+	Why      string       // explains a refusal, if the code is not enough
 	// AddressToVerify is an address that may come with a refusal. If the standby's boot runs there, the caller can set
 	// [Hello.VerifiedAddress] and call [Primary.Hello] again.
 	AddressToVerify string
@@ -69,13 +69,13 @@ func (r *Replica) Dialled(conn ConnID) (Hello, error) {
 	}
 	r.standby = standbyState{conn: conn}
 	return Hello{
-		UUID: r.me.UUID, Boot: r.me.Boot, Epoch: r.accepted,
+		UUID: r.me.UUID, Incarnation: r.me.Incarnation, Epoch: r.accepted,
 		Last: r.durable, Boundaries: slices.Clone(r.boundaries),
 	}, nil
 }
 
 // Welcomed handles the primary's acceptance of the handshake. The two journals are equal up to commonEnd. If this
-// journal is longer, the caller must save the later records to a file, cut them off, and call [Replica.CutTo]. Only
+// journal is longer, the caller must save the later records to a file, cut them off, and call [Replica.TruncateTo]. Only
 // then may it acknowledge commonEnd.
 //
 // After an error the caller must not use the connection. See [ErrOldConnection], [ErrWouldUndo] and [ErrHistoryLost].
@@ -85,7 +85,7 @@ func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol
 	}
 	if commonEnd < r.commit && r.mayBeOverridden() {
 		return fmt.Errorf("histories part after %d and %d was committed, before the override of epoch %d: %w",
-			commonEnd, r.commit, r.config.OverrideEpoch, ErrHistoryLost)
+			commonEnd, r.commit, r.config.ForcedEpoch, ErrHistoryLost)
 	}
 	if commonEnd < r.commit {
 		return fmt.Errorf("histories part after %d and %d is committed: %w", commonEnd, r.commit, ErrWouldUndo)
@@ -101,11 +101,11 @@ func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol
 // mayBeOverridden reports whether an override may have given up committed records of this journal. That is so if
 // the journal ends before the override, and the replica is not in sync.
 func (r *Replica) mayBeOverridden() bool {
-	return r.config.OverrideEpoch > r.last.Epoch && !r.config.IsInSync(r.me.UUID)
+	return r.config.ForcedEpoch > r.last.Epoch && !r.config.IsInSync(r.me.UUID)
 }
 
-// CutTo reports that the records after seq are cut off, also on disk.
-func (r *Replica) CutTo(seq protocol.Seq) {
+// TruncateTo reports that the records after seq are cut off, also on disk.
+func (r *Replica) TruncateTo(seq protocol.Seq) {
 	assert(seq >= r.commit, "cut to %d below the commit seq %d", seq, r.commit)
 	assert(seq <= r.last.Seq, "cut to %d beyond the end %s", seq, r.last)
 	r.boundaries = slices.DeleteFunc(r.boundaries, func(b protocol.Boundary) bool { return b.First > seq })

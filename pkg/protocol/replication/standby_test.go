@@ -21,13 +21,13 @@ func TestHandshake(t *testing.T) {
 	s := standby(t)
 	h, err := s.r.Dialled(1)
 	require.NoError(t, err)
-	require.Equal(t, Hello{UUID: "B", Boot: boot(1), Epoch: 2, Last: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}, h)
+	require.Equal(t, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 2, Last: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}, h)
 	require.ErrorIs(t, s.r.Accepts(1, 2), ErrOldConnection, "not welcomed yet")
 	require.ErrorIs(t, s.r.LearnCommit(1, 2, 5), ErrOldConnection)
 	require.NoError(t, s.r.Welcomed(1, 2, 4))
 	require.NoError(t, s.r.LearnCommit(1, 2, 5))
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "what waits to be cut is not committed")
-	s.r.CutTo(4)
+	s.r.TruncateTo(4)
 	require.Equal(t, protocol.Position{Epoch: 1, Seq: 4}, s.r.Last())
 	require.Equal(t, protocol.Seq(4), s.r.Durable())
 	s.r.Appended(protocol.Position{Epoch: 2, Seq: 5}, s.now)
@@ -89,8 +89,8 @@ func TestCutBelowTheCommitSeqIsRefused(t *testing.T) {
 	require.NoError(t, err)
 	require.ErrorIs(t, s.r.Welcomed(1, 2, 2), ErrWouldUndo)
 	require.ErrorIs(t, s.r.Accepts(1, 2), ErrOldConnection, "it was not welcomed")
-	require.Panics(t, func() { s.r.CutTo(2) })
-	require.Panics(t, func() { s.r.CutTo(6) })
+	require.Panics(t, func() { s.r.TruncateTo(2) })
+	require.Panics(t, func() { s.r.TruncateTo(6) })
 	require.ErrorContains(t, s.r.Welcomed(1, 2, 6), "the journal ends at", "welcomed beyond its end")
 	require.NoError(t, s.r.Welcomed(1, 2, 3))
 	require.Panics(t, func() { s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now) }, "appended before the cut")
@@ -173,7 +173,7 @@ func TestHistoryLostByAnOverride(t *testing.T) {
 	returns := func(change func(r *protocol.MapConfig)) error {
 		s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 		r := configOf(7, 3, of("B", 1), "B")
-		r.OverrideEpoch = 2
+		r.ForcedEpoch = 2
 		change(&r)
 		s.takes(r)
 		_, err := s.r.Dialled(1)
@@ -186,8 +186,8 @@ func TestHistoryLostByAnOverride(t *testing.T) {
 	}
 	require.ErrorIs(t, returns(func(*protocol.MapConfig) {}), ErrHistoryLost)
 	for name, change := range map[string]func(r *protocol.MapConfig){
-		"without an override":          func(r *protocol.MapConfig) { r.OverrideEpoch = 0 },
-		"an override of its own past":  func(r *protocol.MapConfig) { r.OverrideEpoch = 1 },
+		"without an override":          func(r *protocol.MapConfig) { r.ForcedEpoch = 0 },
+		"an override of its own past":  func(r *protocol.MapConfig) { r.ForcedEpoch = 1 },
 		"a replica of the in-sync set": func(r *protocol.MapConfig) { r.InSync = []protocol.UUID{"A", "B"} },
 	} {
 		err := returns(change)
@@ -201,7 +201,7 @@ func TestHistoryLostByAnOverride(t *testing.T) {
 func TestOverrideThatUndoesNothingKnown(t *testing.T) {
 	s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	r := configOf(7, 2, of("B", 1), "B")
-	r.OverrideEpoch = 2
+	r.ForcedEpoch = 2
 	s.takes(r)
 	_, err := s.r.Dialled(1)
 	require.NoError(t, err)

@@ -62,11 +62,11 @@ type modelMonitor struct {
 	log          modelLog
 	rules        Rules
 
-	action     Action  // the step that runs
-	read       version // what its procedure has read
-	isAnswered bool    // the other monitor has answered Meet, or the store has carried out Write
-	answer     Progress
-	write      modelWrite
+	action      Action  // the step that runs
+	read        version // what its procedure has read
+	hasResponse bool    // the other monitor has answered Meet, or the store has carried out Write
+	response    Progress
+	write       modelWrite
 }
 
 type world struct {
@@ -94,7 +94,7 @@ func (m *modelMonitor) raft() Raft {
 	return Raft{Term: uint64(m.term), Role: m.role, LastEntry: uint64(m.log.length()), Monitors: ids}
 }
 
-func (m *modelMonitor) follow(term uint8) { m.term, m.role = term, Follower }
+func (m *modelMonitor) follow(term uint8) { m.term, m.role = term, Async }
 
 // lead makes a monitor the leader, or keeps it that, and appends an entry.
 func (m *modelMonitor) lead(b bounds) bool {
@@ -107,7 +107,7 @@ func (m *modelMonitor) lead(b bounds) bool {
 
 // begin makes a step the one that runs.
 func (m *modelMonitor) begin(step Step) bool {
-	m.action, m.isAnswered, m.answer, m.write = step.Action, false, Progress{}, modelWrite{}
+	m.action, m.hasResponse, m.response, m.write = step.Action, false, Progress{}, modelWrite{}
 	if step.Action == Write {
 		o := step.Object
 		m.write.content = version{exists: true, hasNonce: o.Nonce != "", entry: uint8(o.Entry)}
@@ -117,7 +117,7 @@ func (m *modelMonitor) begin(step Step) bool {
 		}
 		m.read = version{}
 	}
-	if step.Action == Done || step.Action == Refuse {
+	if step.Action == Done || step.Action == Reject {
 		m.action, m.read, m.rules.current = Done, version{}, procedure{}
 	}
 	return true
@@ -125,7 +125,7 @@ func (m *modelMonitor) begin(step Step) bool {
 
 // giveUp ends the procedure of a monitor. Its write may still take effect.
 func (w *world) giveUp(m *modelMonitor, b bounds) bool {
-	if m.action == Write && !m.isAnswered && !m.write.condition.isGone && !slices.Contains(w.late[:], m.write) {
+	if m.action == Write && !m.hasResponse && !m.write.condition.isGone && !slices.Contains(w.late[:], m.write) {
 		free := slices.Index(w.late[:b.late], modelWrite{})
 		if free < 0 {
 			return false
@@ -187,17 +187,17 @@ func (w *world) proceed(m, other *modelMonitor) bool {
 		}
 		m.read = w.object
 		return m.begin(m.rules.Read(o, etag, m.raft()))
-	case m.action == Meet && !m.isAnswered:
-		m.isAnswered, m.answer = true, Progress{uint64(other.term), uint64(other.commit)}
+	case m.action == QueryPeer && !m.hasResponse:
+		m.hasResponse, m.response = true, Progress{uint64(other.term), uint64(other.commit)}
 		return true
-	case m.action == Meet:
-		return m.begin(m.rules.Met(map[string]Progress{other.rules.self: m.answer}, m.raft()))
-	case m.action == Write && m.isAnswered:
+	case m.action == QueryPeer:
+		return m.begin(m.rules.Met(map[string]Progress{other.rules.self: m.response}, m.raft()))
+	case m.action == Write && m.hasResponse:
 		m.rules.Written()
 		return m.begin(Step{})
 	case m.action == Write && m.write.condition == w.object:
 		w.replace(m.write.content)
-		m.isAnswered, m.write = true, modelWrite{}
+		m.hasResponse, m.write = true, modelWrite{}
 		return true
 	}
 	return false
@@ -247,7 +247,7 @@ func raftEvents(b bounds) []event {
 func bucketEvents(b bounds) []event {
 	all := []event{
 		{"begins a take", func(_ *world, m, _ *modelMonitor) bool {
-			if m.action != Done || m.role == Follower || m.rules.Holds(uint64(m.term)) {
+			if m.action != Done || m.role == Async || m.rules.Holds(uint64(m.term)) {
 				return false
 			}
 			m.rules.Take(uint64(m.term), "nonce")
@@ -259,7 +259,7 @@ func bucketEvents(b bounds) []event {
 		{"proceeds", (*world).proceed},
 		{"gives up", func(w *world, m, _ *modelMonitor) bool { return w.giveUp(m, b) }},
 		{"restarts", func(w *world, m, _ *modelMonitor) bool {
-			m.role, m.commit, m.rules = Follower, 0, NewRules(m.rules.self)
+			m.role, m.commit, m.rules = Async, 0, NewRules(m.rules.self)
 			return w.giveUp(m, b)
 		}},
 		{"sees the object deleted", func(w *world, _, _ *modelMonitor) bool {

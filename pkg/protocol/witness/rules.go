@@ -24,7 +24,7 @@ type Role uint8
 
 // These are Raft's roles.
 const (
-	Follower Role = iota
+	Async Role = iota
 	Candidate
 	Leader
 )
@@ -47,12 +47,12 @@ type Action uint8
 
 // These are the actions. The caller reports the result of each of the last four by the method that is named.
 const (
-	Done     Action = iota // nothing is left to do
-	Refuse                 // nothing is left to do, and the rules did not allow the take or share
-	WriteLog               // write to this monitor's log; LogWritten
-	Read                   // read the object; Read
-	Meet                   // ask the other monitor for its term and its newest committed entry; Met
-	Write                  // write the object on a condition; Written
+	Done      Action = iota // nothing is left to do
+	Reject                  // nothing is left to do, and the rules did not allow the take or share
+	WriteLog                // write to this monitor's log; LogWritten
+	Read                    // read the object; Read
+	QueryPeer               // ask the other monitor for its term and its newest committed entry; Met
+	Write                   // write the object on a condition; Written
 )
 
 // Step is an action with its arguments.
@@ -148,20 +148,20 @@ func (r *Rules) Read(o Object, etag string, raft Raft) Step {
 		return r.write(Object{InSync: []string{}})
 	case r.current.takes == 0 && raft.LastEntry < o.Entry:
 		// This cluster may be a copy of one that still uses the object. A write would undo the original's take.
-		return Step{Action: Refuse}
+		return Step{Action: Reject}
 	case r.current.takes == 0:
-		return Step{Action: Meet}
+		return Step{Action: QueryPeer}
 	case !r.MayTake(o, raft):
-		return Step{Action: Refuse}
-	case raft.Term != r.current.takes || raft.Role == Follower:
-		return Step{Action: Refuse}
+		return Step{Action: Reject}
+	case raft.Term != r.current.takes || raft.Role == Async:
+		return Step{Action: Reject}
 	}
 	return r.write(Object{InSync: []string{r.self}, Entry: o.Entry})
 }
 
 // MayShare reports whether the other monitors have every committed entry, by their answers. answers has their terms
 // and their newest committed entries, by id. If there is no other monitor, it reports whether this one holds.
-func (r *Rules) MayShare(answers map[string]Progress, raft Raft) bool {
+func (r *Rules) MayShare(responses map[string]Progress, raft Raft) bool {
 	if r.acknowledged.Term != raft.Term {
 		return false // Only an entry of this term shows that a monitor has those of all earlier terms.
 	}
@@ -171,7 +171,7 @@ func (r *Rules) MayShare(answers map[string]Progress, raft Raft) bool {
 		return r.Holds(raft.Term)
 	}
 	for _, id := range raft.Monitors {
-		if a := answers[id]; id != r.self && (a.Term != raft.Term || a.Entry < r.acknowledged.Entry) {
+		if a := responses[id]; id != r.self && (a.Term != raft.Term || a.Entry < r.acknowledged.Entry) {
 			return false
 		}
 	}
@@ -179,9 +179,9 @@ func (r *Rules) MayShare(answers map[string]Progress, raft Raft) bool {
 }
 
 // Met continues a share with the answers of the other monitors, which were asked after the read.
-func (r *Rules) Met(answers map[string]Progress, raft Raft) Step {
-	if !r.MayShare(answers, raft) {
-		return Step{Action: Refuse}
+func (r *Rules) Met(responses map[string]Progress, raft Raft) Step {
+	if !r.MayShare(responses, raft) {
+		return Step{Action: Reject}
 	}
 	if len(raft.Monitors) > 1 { // The only monitor goes on holding. If its write failed, it could never take again.
 		r.held = 0

@@ -22,8 +22,8 @@ const (
 
 	// retryDelay is the pause after a failure while Raft waits, and between two questions to a monitor that catches up.
 	retryDelay = 250 * time.Millisecond
-	// refusalDelay is the pause after a take that the object did not allow.
-	refusalDelay = time.Second
+	// rejectionDelay is the pause after a take that the object did not allow.
+	rejectionDelay = time.Second
 	// recoveryDelay is the pause after a failed request for which Raft does not wait.
 	recoveryDelay = 2 * time.Second
 	// leadWhileTaking is how long a leader stays without the other monitor and the bucket's vote. It is enough for the
@@ -31,8 +31,8 @@ const (
 	leadWhileTaking = 2 * Timeout
 )
 
-// Sight is what a monitor knows of the bucket. The monitors exchange it, for the status.
-type Sight struct {
+// WitnessStatus is what a monitor knows of the bucket. The monitors exchange it, for the status.
+type WitnessStatus struct {
 	Read    bool     `json:"read,omitzero"`     // a read has ended since the monitor's start, even if it failed
 	Failure string   `json:"failure,omitempty"` // why the last read failed
 	InSync  []string `json:"in_sync,omitempty"` // of the newest object that the monitor has read or written
@@ -42,23 +42,23 @@ type Sight struct {
 	LogIsOld bool `json:"log_is_old,omitzero"`
 }
 
-// MaxTrouble bounds Sight.Failure and Sight.Test, in bytes.
-const MaxTrouble = 400
+// MaxFaultLength bounds Sight.Failure and Sight.Test, in bytes.
+const MaxFaultLength = 400
 
 // Reaches reports whether the last read has succeeded.
-func (s Sight) Reaches() bool { return s.Read && s.Failure == "" }
+func (s WitnessStatus) Reaches() bool { return s.Read && s.Failure == "" }
 
 // CheckAlone returns an error if the monitor that reported s could not continue without the other.
-func (s Sight) CheckAlone(name, id string) error {
+func (s WitnessStatus) CheckAlone(name, id string) error {
 	switch {
 	case s.Holds:
 		return nil
 	case !s.Read:
 		return fmt.Errorf("monitor %s has not read the bucket yet", name)
 	case s.Failure != "":
-		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.Line(s.Failure, MaxTrouble))
+		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.Line(s.Failure, MaxFaultLength))
 	case s.Test != "":
-		return fmt.Errorf("the bucket has not passed the test of monitor %s (%s)", name, protocol.Line(s.Test, MaxTrouble))
+		return fmt.Errorf("the bucket has not passed the test of monitor %s (%s)", name, protocol.Line(s.Test, MaxFaultLength))
 	case !slices.Contains(s.InSync, id):
 		return fmt.Errorf("monitor %s is missing from the bucket's object, so it may lack changes", name)
 	case s.LogIsOld:
@@ -95,7 +95,7 @@ const (
 // calls Next again at NextRead, and after each of Raft's messages. One mutex must guard all calls.
 type Voter struct {
 	rules   Rules
-	sight   Sight
+	sight   WitnessStatus
 	object  Object // the newest that was read or written
 	verdict verdict
 	task    task
@@ -128,8 +128,8 @@ type deadline struct {
 // NewVoter returns the voter of the monitor with this Raft id.
 func NewVoter(self string) *Voter { return &Voter{rules: NewRules(self)} }
 
-// Sight returns what this monitor knows of the bucket. Its slice must not be modified.
-func (v *Voter) Sight(raft Raft) Sight {
+// WitnessStatus returns what this monitor knows of the bucket. Its slice must not be modified.
+func (v *Voter) WitnessStatus(raft Raft) WitnessStatus {
 	s := v.sight
 	s.InSync, s.Holds = v.object.InSync, raft.Role == Leader && v.rules.Holds(raft.Term)
 	s.LogIsOld = raft.LastEntry < v.object.Entry
@@ -187,12 +187,12 @@ func (v *Voter) isOverdue(now time.Time, raft Raft) bool {
 
 // compareWithGoal notes whether the other monitor is near: its answer would allow a share, if nothing had been
 // acknowledged since the goal. The first answer sets the goal.
-func (v *Voter) compareWithGoal(answers map[string]Progress, raft Raft) {
+func (v *Voter) compareWithGoal(responses map[string]Progress, raft Raft) {
 	if v.goal.Term != raft.Term {
 		v.goal = v.rules.acknowledged
 	}
 	earlier := Rules{self: v.rules.self, acknowledged: v.goal}
-	v.isNear = earlier.MayShare(answers, raft)
+	v.isNear = earlier.MayShare(responses, raft)
 }
 
 // dropGoal ends the wait of new entries for the other monitor.
@@ -208,7 +208,7 @@ func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
 }
 
 // Compare takes the sight of the other monitor. If it has seen another object, this monitor reads again soon.
-func (v *Voter) Compare(other Sight) {
+func (v *Voter) Compare(other WitnessStatus) {
 	if other.Reaches() && v.sight.Reaches() && !slices.Equal(other.InSync, v.object.InSync) {
 		v.readBy(v.readBegan.Add(retryDelay))
 	}
@@ -220,9 +220,9 @@ func (v *Voter) Tested(flaw string, err error) {
 	switch {
 	case err != nil && v.verdict == failed: // The flaw remains the better reason.
 	case err != nil:
-		v.sight.Test = protocol.Line(err.Error(), MaxTrouble)
+		v.sight.Test = protocol.Line(err.Error(), MaxFaultLength)
 	case flaw != "":
-		v.verdict, v.sight.Test = failed, protocol.Line(flaw, MaxTrouble)
+		v.verdict, v.sight.Test = failed, protocol.Line(flaw, MaxFaultLength)
 	default:
 		v.verdict, v.sight.Test = passed, ""
 	}
@@ -243,12 +243,12 @@ func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
 	case v.needsTake(now, raft) && !now.Before(v.takeAt):
 		v.task = taking
 		if v.verdict == failed {
-			return v.begin(now, Step{Action: Refuse})
+			return v.begin(now, Step{Action: Reject})
 		}
 		return v.begin(now, v.rules.Take(raft.Term, nonce()))
 	case v.needsShare(now, raft) && !now.Before(v.shareAt):
 		v.task = asking
-		return v.begin(now, Step{Action: Meet})
+		return v.begin(now, Step{Action: QueryPeer})
 	case !now.Before(v.readAt), now.Before(v.preVoteUntil) && !now.Before(v.readBegan.Add(retryDelay)):
 		v.task = reading
 		return v.begin(now, Step{Action: Read})
@@ -289,9 +289,9 @@ func (v *Voter) begin(now time.Time, step Step) Step {
 	switch {
 	case step.Action == Read:
 		v.readBegan, v.readAt = now, now.Add(ReadInterval)
-	case step.Action == Refuse && v.task == taking:
-		v.takeAt, v.election, v.supportedAt = now.Add(refusalDelay), deadline{}, time.Time{}
-	case step.Action == Refuse:
+	case step.Action == Reject && v.task == taking:
+		v.takeAt, v.election, v.supportedAt = now.Add(rejectionDelay), deadline{}, time.Time{}
+	case step.Action == Reject:
 		v.shareAt = now.Add(retryDelay)
 	}
 	return step
@@ -320,13 +320,13 @@ func (v *Voter) Read(now time.Time, o Object, etag string, raft Raft) Step {
 }
 
 // Met takes the result of Meet: the answers of the other monitors, by id. nonce must be new.
-func (v *Voter) Met(now time.Time, answers map[string]Progress, raft Raft, nonce func() string) Step {
-	v.compareWithGoal(answers, raft)
+func (v *Voter) Met(now time.Time, responses map[string]Progress, raft Raft, nonce func() string) Step {
+	v.compareWithGoal(responses, raft)
 	switch {
 	case v.task == sharing:
-		return v.begin(now, v.rules.Met(answers, raft))
-	case !v.rules.MayShare(answers, raft):
-		return v.begin(now, Step{Action: Refuse})
+		return v.begin(now, v.rules.Met(responses, raft))
+	case !v.rules.MayShare(responses, raft):
+		return v.begin(now, Step{Action: Reject})
 	}
 	v.task = sharing
 	return v.begin(now, v.rules.Share(nonce()))
@@ -359,7 +359,7 @@ func (v *Voter) Failed(now time.Time, err error) Step {
 
 // noteFailure notes that a read has failed, or was too slow for a take.
 func (v *Voter) noteFailure(now time.Time, why string) {
-	v.sight.Read, v.sight.Failure = true, protocol.Line(why, MaxTrouble)
+	v.sight.Read, v.sight.Failure = true, protocol.Line(why, MaxFaultLength)
 	v.readBy(now.Add(recoveryDelay))
 }
 

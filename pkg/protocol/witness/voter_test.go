@@ -42,7 +42,7 @@ func (f *fixture) nonce() string {
 
 // run carries out all that is due, and returns the steps.
 func (f *fixture) run() string {
-	names := map[Action]string{Refuse: "refuse", WriteLog: "log", Read: "read", Meet: "meet", Write: "write"}
+	names := map[Action]string{Reject: "refuse", WriteLog: "log", Read: "read", QueryPeer: "meet", Write: "write"}
 	var all []string
 	for step := f.Next(f.now, f.raft, f.nonce); step.Action != Done && len(all) < 10; step = f.Next(f.now, f.raft, f.nonce) {
 		var steps []string
@@ -56,7 +56,7 @@ func (f *fixture) run() string {
 
 // carryOut carries out a step. An object's nonce is its ETag.
 func (f *fixture) carryOut(step Step) Step {
-	if f.before != nil && step.Action != Refuse {
+	if f.before != nil && step.Action != Reject {
 		if err := f.before(step.Action); err != nil {
 			return f.Failed(f.now, err)
 		}
@@ -66,7 +66,7 @@ func (f *fixture) carryOut(step Step) Step {
 		return f.LogWritten(f.now)
 	case Read:
 		return f.Read(f.now, f.object, f.object.Nonce, f.raft)
-	case Meet:
+	case QueryPeer:
 		return f.Met(f.now, map[string]Progress{"b": f.other}, f.raft, f.nonce)
 	case Write:
 		isWritten := step.ETag == f.object.Nonce
@@ -74,7 +74,7 @@ func (f *fixture) carryOut(step Step) Step {
 			f.object = step.Object
 		}
 		return f.Written(f.now, isWritten)
-	case Done, Refuse:
+	case Done, Reject:
 	}
 	return Step{}
 }
@@ -97,7 +97,7 @@ func (f *fixture) at(action Action, fn func() error) {
 
 func fail() error { return errors.New("no answer") }
 
-func (f *fixture) checkAlone() error { return f.Sight(f.raft).CheckAlone("a", "a") }
+func (f *fixture) checkAlone() error { return f.WitnessStatus(f.raft).CheckAlone("a", "a") }
 
 // stand makes the monitor a candidate that asks for the bucket's vote.
 func (f *fixture) stand() {
@@ -154,7 +154,7 @@ func TestATakeIsRefused(t *testing.T) {
 		"there is no object":            func(f *fixture) { f.object = Object{} },
 		"the log is an older copy":      func(f *fixture) { f.raft.LastEntry = 4 },
 		"the term is over":              func(f *fixture) { f.raft.Term++ },
-		"another monitor has won":       func(f *fixture) { f.raft.Role = Follower },
+		"another monitor has won":       func(f *fixture) { f.raft.Role = Async },
 	} {
 		f := newFixture(t)
 		f.stand()
@@ -208,7 +208,7 @@ func TestAPreVoteOnlyReads(t *testing.T) {
 	f.before = nil
 	require.Equal(t, "read", f.after(retryDelay))
 	require.Equal(t, yes, f.preVote())
-	f.raft.Role = Follower
+	f.raft.Role = Async
 	require.Equal(t, no, f.preVote(), "a leader has been heard meanwhile")
 
 	f.raft.Role, f.object.InSync = Candidate, []string{"b"}
@@ -228,7 +228,7 @@ func TestALeaderStepsDownWithoutAVote(t *testing.T) {
 	f.object.InSync = []string{"b"}
 	require.Equal(t, "log read refuse", f.run())
 	require.False(t, f.Heartbeat(f.now, f.raft))
-	require.Empty(t, f.after(refusalDelay-1))
+	require.Empty(t, f.after(rejectionDelay-1))
 }
 
 func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
@@ -248,7 +248,7 @@ func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
 		return nil
 	})
 	require.Equal(t, "meet read meet refuse", f.after(retryDelay))
-	require.True(t, f.Sight(f.raft).Holds)
+	require.True(t, f.WitnessStatus(f.raft).Holds)
 	f.raft.Committed = 8
 
 	f.other = Progress{2, 8}
@@ -279,10 +279,10 @@ func TestAQuietLeaderReadsAndRaisesTheEntry(t *testing.T) {
 	require.Equal(t, f.now.Add(ReadInterval), f.NextRead())
 	require.Equal(t, "read", f.after(ReadInterval))
 
-	f.Compare(Sight{Read: true, InSync: ids})
-	f.Compare(Sight{Read: true, Failure: "no answer"})
+	f.Compare(WitnessStatus{Read: true, InSync: ids})
+	f.Compare(WitnessStatus{Read: true, Failure: "no answer"})
 	require.Empty(t, f.after(retryDelay))
-	f.Compare(Sight{Read: true, InSync: []string{"b"}})
+	f.Compare(WitnessStatus{Read: true, InSync: []string{"b"}})
 	require.Equal(t, "read", f.run())
 }
 
@@ -313,10 +313,10 @@ func TestAStoreThatBreaksConditionsGivesNoVote(t *testing.T) {
 }
 
 func TestWhyAMonitorCannotGoOnAlone(t *testing.T) {
-	require.EqualError(t, Sight{}.CheckAlone("a", "a"), "monitor a has not read the bucket yet")
+	require.EqualError(t, WitnessStatus{}.CheckAlone("a", "a"), "monitor a has not read the bucket yet")
 	f := newFixture(t)
 	require.NoError(t, f.checkAlone())
-	f.raft.Role = Follower
+	f.raft.Role = Async
 	f.at(Read, fail)
 	f.after(ReadInterval)
 	require.EqualError(t, f.checkAlone(), "monitor a cannot reach the bucket (no answer)")
@@ -342,7 +342,7 @@ func TestTheOnlyMonitorSharesOnlyWhileItHolds(t *testing.T) {
 	f.object = Object{Nonce: "empty"}
 	f.at(Write, fail)
 	require.Equal(t, "read, meet read meet write", f.after(ReadInterval))
-	require.True(t, f.Sight(f.raft).Holds, "it could never take again")
+	require.True(t, f.WitnessStatus(f.raft).Holds, "it could never take again")
 }
 
 func TestShare_NeverLowersEntry(t *testing.T) {

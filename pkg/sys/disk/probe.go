@@ -39,9 +39,9 @@ const (
 // See "A failed disk" in pkg/protocol/DESIGN.md.
 type Probe struct {
 	opts     ProbeOptions
-	demanded wake.Bell   // starts a round at once, which writes
-	wanted   atomic.Bool // the next regular round must write
-	ended    wake.Signal // is sent after each round
+	demanded wake.Notifier // starts a round at once, which writes
+	wanted   atomic.Bool   // the next regular round must write
+	ended    wake.Signal   // is sent after each round
 
 	mu       sync.Mutex // guards the fields below, and is never held during I/O
 	wroteAt  time.Time  // when a write of the process last succeeded
@@ -62,7 +62,7 @@ type ProbeOptions struct {
 }
 
 // NewProbe returns a probe, which [Probe.Run] starts.
-func NewProbe(o ProbeOptions) *Probe { return &Probe{opts: o, demanded: wake.NewBell()} }
+func NewProbe(o ProbeOptions) *Probe { return &Probe{opts: o, demanded: wake.NewNotifier()} }
 
 // Run makes rounds, and passes the result of each to after. It ends with ctx, or returns the first error of after.
 func (p *Probe) Run(ctx context.Context, after func(result error) error) error {
@@ -131,7 +131,7 @@ func (p *Probe) check() error {
 func (p *Probe) WriteSoon() { p.wanted.Store(true) }
 
 // WriteNow starts a round that writes, and does not wait for it.
-func (p *Probe) WriteNow() { p.demanded.Ring() }
+func (p *Probe) WriteNow() { p.demanded.Notify() }
 
 // Test waits until a round that writes has ended, so that Failure is up to date. If ctx ends first, it returns the
 // error of ctx.

@@ -3,7 +3,7 @@ package quota
 // LargeMemory is the memory from which only the shares for maps and for the heap still grow, in bytes.
 const LargeMemory int64 = 4 << 30
 
-// Shares is the division of a process's memory, in bytes. These are limits: nothing is set aside in advance.
+// Budgets is the division of a process's memory, in bytes. These are limits: nothing is set aside in advance.
 //
 //	share     rule                              256 MiB  512 MiB    1 GiB    4 GiB   16 GiB
 //	Heap      15/16, less 32 MiB                    208      448      928    3,808   15,328
@@ -19,7 +19,7 @@ const LargeMemory int64 = 4 << 30
 // and for garbage.
 //
 // A monitor has only requests. Raft's log and snapshots are on its disk, and the limits of the registry bound them.
-type Shares struct {
+type Budgets struct {
 	// Heap is the limit for the garbage collector. The rest is for the program's code and for the kernel.
 	Heap int64
 	// Requests is for all clients together. [LimitsFor] also derives the numbers of connections and calls.
@@ -37,11 +37,11 @@ type Shares struct {
 	Maps int64
 }
 
-// SharesOf divides the memory that a process may use, which is given in bytes.
-func SharesOf(memory int64) Shares {
+// BudgetsOf divides the memory that a process may use, which is given in bytes.
+func BudgetsOf(memory int64) Budgets {
 	const bufferKinds = 5
 	scaled := min(memory, LargeMemory)
-	s := Shares{
+	s := Budgets{
 		Heap:     max(memory-memory/16-(32<<20), memory/2),
 		Requests: LimitsFor(memory, 0).Clients[Bytes],
 		History:  scaled / 16,

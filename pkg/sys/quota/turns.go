@@ -12,10 +12,10 @@ import (
 // timeSlice is how long the requests of one caller may use turns before those of the next caller do.
 const timeSlice = time.Millisecond
 
-// Turns lets only a few costly requests use the processors at a time. Its methods may be called concurrently.
+// CPUSlots lets only a few costly requests use the processors at a time. Its methods may be called concurrently.
 //
 // Go's scheduler gives each runnable goroutine 10 ms. With hundreds of costly requests, a heartbeat would wait for
-// seconds, and a healthy primary would be replaced. So a request needs a [Turn] for all but a little work, and is
+// seconds, and a healthy primary would be replaced. So a request needs a [CPUSlot] for all but a little work, and is
 // blocked while it waits for one.
 //
 // Each caller with waiting requests has a line, and the lines form a ring. A free turn goes to the first request of the
@@ -24,7 +24,7 @@ const timeSlice = time.Millisecond
 //
 // A request that yields its turn stays first in its own line. So the requests of one caller end one after the other.
 // If they took turns too, thousands would be half done at once, and each would hold its memory.
-type Turns struct {
+type CPUSlots struct {
 	mu    sync.Mutex // guards the fields below, and the lines
 	free  int        // is 0 while any request waits
 	lines map[Caller]*line
@@ -38,20 +38,20 @@ type line struct {
 	used    time.Duration   // since the line last went to the end of the ring
 }
 
-// NewTurns returns a Turns that lets n requests work at a time. n must be at least 1.
-func NewTurns(n int) *Turns { return &Turns{free: n, lines: map[Caller]*line{}} }
+// NewCPUSlots returns a Turns that lets n requests work at a time. n must be at least 1.
+func NewCPUSlots(n int) *CPUSlots { return &CPUSlots{free: n, lines: map[Caller]*line{}} }
 
-// Turn is the right of one request to use a processor. Its methods must not be called concurrently.
-type Turn struct {
-	turns  *Turns
+// CPUSlot is the right of one request to use a processor. Its methods must not be called concurrently.
+type CPUSlot struct {
+	turns  *CPUSlots
 	caller Caller
 	since  time.Time // when the request got the turn; zero while it has none
 }
 
 // Take waits for a turn, which the request must release. If ctx ends or the timeout passes first, it returns a
 // [problem.Error] with the code Overloaded.
-func (t *Turns) Take(ctx context.Context, caller Caller, timeout time.Duration) (*Turn, error) {
-	turn, granted := &Turn{turns: t, caller: caller}, make(chan struct{})
+func (t *CPUSlots) Take(ctx context.Context, caller Caller, timeout time.Duration) (*CPUSlot, error) {
+	turn, granted := &CPUSlot{turns: t, caller: caller}, make(chan struct{})
 	t.mu.Lock()
 	l := t.lineOf(caller)
 	l.waiting = append(l.waiting, granted)
@@ -64,8 +64,8 @@ func (t *Turns) Take(ctx context.Context, caller Caller, timeout time.Duration) 
 }
 
 // Yield lets other callers work if the time slice is over, and waits for the next turn. The errors are those of
-// [Turns.Take]. After one, the request must stop its work.
-func (t *Turn) Yield(ctx context.Context, timeout time.Duration) error {
+// [CPUSlots.Take]. After one, the request must stop its work.
+func (t *CPUSlot) Yield(ctx context.Context, timeout time.Duration) error {
 	if ctx.Err() != nil {
 		return callerGone()
 	}
@@ -82,7 +82,7 @@ func (t *Turn) Yield(ctx context.Context, timeout time.Duration) error {
 }
 
 // Release passes the turn on. It does nothing if t is nil, or was released or lost before.
-func (t *Turn) Release() {
+func (t *CPUSlot) Release() {
 	if t == nil || t.since.IsZero() {
 		return
 	}
@@ -92,7 +92,7 @@ func (t *Turn) Release() {
 }
 
 // giveBack counts the time of the turn for its caller, and passes the turn on. mu is held.
-func (t *Turn) giveBack() {
+func (t *CPUSlot) giveBack() {
 	all := t.turns
 	if l := all.lines[t.caller]; l != nil {
 		l.used += time.Since(t.since)
@@ -108,7 +108,7 @@ func (t *Turn) giveBack() {
 }
 
 // await waits until granted is closed. If it returns an error, the request has neither a turn nor a place in its line.
-func (t *Turn) await(ctx context.Context, granted chan struct{}, timeout time.Duration) error {
+func (t *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time.Duration) error {
 	select {
 	case <-granted: // The usual case needs no timer.
 	default:
@@ -137,7 +137,7 @@ func callerGone() error {
 }
 
 // withdraw takes a request out of its line. If it has just got a turn, that is passed on.
-func (t *Turns) withdraw(caller Caller, granted chan struct{}) {
+func (t *CPUSlots) withdraw(caller Caller, granted chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	select {
@@ -151,7 +151,7 @@ func (t *Turns) withdraw(caller Caller, granted chan struct{}) {
 }
 
 // lineOf returns the line of a caller, or a new one at the end of the ring. A request must join it at once. mu is held.
-func (t *Turns) lineOf(caller Caller) *line {
+func (t *CPUSlots) lineOf(caller Caller) *line {
 	l := t.lines[caller]
 	if l == nil {
 		l = &line{caller: caller}
@@ -162,7 +162,7 @@ func (t *Turns) lineOf(caller Caller) *line {
 }
 
 // grant gives the free turns to waiting requests. mu is held.
-func (t *Turns) grant() {
+func (t *CPUSlots) grant() {
 	for t.free > 0 && len(t.ring) > 0 {
 		t.free--
 		close(t.ring[0].waiting[0])
@@ -171,7 +171,7 @@ func (t *Turns) grant() {
 }
 
 // remove takes request i out of a line, and drops the line if it was the last one. mu is held.
-func (t *Turns) remove(l *line, i int) {
+func (t *CPUSlots) remove(l *line, i int) {
 	l.waiting = slices.Delete(l.waiting, i, i+1)
 	if len(l.waiting) == 0 {
 		delete(t.lines, l.caller)
@@ -179,7 +179,7 @@ func (t *Turns) remove(l *line, i int) {
 	}
 }
 
-func (t *Turns) leaveRing(l *line) {
+func (t *CPUSlots) leaveRing(l *line) {
 	i := slices.Index(t.ring, l)
 	t.ring = slices.Delete(t.ring, i, i+1)
 }

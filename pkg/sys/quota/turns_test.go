@@ -15,7 +15,7 @@ import (
 
 // turnsFixture runs requests on one turn, and notes the order of their work.
 type turnsFixture struct {
-	*Turns
+	*CPUSlots
 	t       *testing.T
 	running sync.WaitGroup
 	order   []string // only the request that has the turn changes it
@@ -40,7 +40,7 @@ func (f *turnsFixture) start(name string, times int, d time.Duration) {
 	synctest.Wait()
 }
 
-func requireIdleTurns(t *testing.T, turns *Turns, n int) {
+func requireIdleTurns(t *testing.T, turns *CPUSlots, n int) {
 	t.Helper()
 	require.Equal(t, n, turns.free)
 	require.Empty(t, turns.lines)
@@ -49,7 +49,7 @@ func requireIdleTurns(t *testing.T, turns *Turns, n int) {
 
 func TestCallersGetTurnsForEqualTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &turnsFixture{Turns: NewTurns(1), t: t}
+		f := &turnsFixture{CPUSlots: NewCPUSlots(1), t: t}
 		f.start("a1", 3, timeSlice)
 		f.start("a2", 2, timeSlice)
 		for range 4 {
@@ -58,13 +58,13 @@ func TestCallersGetTurnsForEqualTime(t *testing.T) {
 		f.start("c", 1, timeSlice)
 		f.running.Wait()
 		require.Equal(t, "a1 b b c a1 b b a1 a2 a2", strings.Join(f.order, " "))
-		requireIdleTurns(t, f.Turns, 1)
+		requireIdleTurns(t, f.CPUSlots, 1)
 	})
 }
 
 func TestTheWaitForATurnEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		turns, ann := NewTurns(2), Caller{User, "ann"}
+		turns, ann := NewCPUSlots(2), Caller{User, "ann"}
 		ctx, cancel := context.WithCancel(t.Context())
 		first, err := turns.Take(ctx, ann, 0)
 		require.NoError(t, err)

@@ -27,7 +27,7 @@ const (
 // the buffer is full, new lines are dropped and counted.
 type Writer struct {
 	out  io.Writer     // used only by run
-	wake wake.Bell     // wakes run
+	wake wake.Notifier // wakes run
 	done chan struct{} // closed when run has returned
 
 	mu            sync.Mutex // guards the fields below
@@ -39,7 +39,7 @@ type Writer struct {
 
 // New returns a Writer that writes to out. The caller must close it.
 func New(out io.Writer) *Writer {
-	w := &Writer{out: out, wake: wake.NewBell(), done: make(chan struct{})}
+	w := &Writer{out: out, wake: wake.NewNotifier(), done: make(chan struct{})}
 	go w.run() // It ends after Close, or with the process if out blocks for ever.
 	return w
 }
@@ -53,7 +53,7 @@ func (w *Writer) Write(lines []byte) (int, error) {
 		return len(lines), nil
 	}
 	w.pending = append(w.pending, lines...)
-	w.wake.Ring()
+	w.wake.Notify()
 	return len(lines), nil
 }
 
@@ -76,7 +76,7 @@ func (w *Writer) Dropped() int {
 func (w *Writer) Close() {
 	w.mu.Lock()
 	w.closed = true
-	w.wake.Ring()
+	w.wake.Notify()
 	w.mu.Unlock()
 	select {
 	case <-w.done:

@@ -1,4 +1,4 @@
-// Package wake has the ways in which goroutines wait for each other and for a time. A [Bell] wakes one worker, and
+// Package wake has the ways in which goroutines wait for each other and for a time. A [Notifier] wakes one worker, and
 // a [Signal] wakes all waiters. [Sleep] waits with a context. [Until] and [Within] align timers, so that an idle
 // process wakes up less often.
 package wake
@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-// Bell wakes the one goroutine that receives from it. A ring is kept until the goroutine receives it, and several
+// Notifier wakes the one goroutine that receives from it. A ring is kept until the goroutine receives it, and several
 // rings merge into one. So after each ring the goroutine must check for all pending work.
-type Bell chan struct{}
+type Notifier chan struct{}
 
-// NewBell returns a Bell that has not been rung. The zero value of Bell is not usable.
-func NewBell() Bell { return make(Bell, 1) }
+// NewNotifier returns a Bell that has not been rung. The zero value of Bell is not usable.
+func NewNotifier() Notifier { return make(Notifier, 1) }
 
-// Ring wakes the goroutine, now or when it next waits. It never blocks, and may be called concurrently.
-func (b Bell) Ring() {
+// Notify wakes the goroutine, now or when it next waits. It never blocks, and may be called concurrently.
+func (b Notifier) Notify() {
 	select {
 	case b <- struct{}{}:
 	default: // an earlier ring is still pending

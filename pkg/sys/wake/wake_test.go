@@ -11,13 +11,13 @@ import (
 )
 
 func TestBell(t *testing.T) {
-	b := NewBell()
+	b := NewNotifier()
 	for range 3 {
-		b.Ring()
+		b.Notify()
 	}
 	<-b
 	require.Empty(t, b, "several rings are one")
-	b.Ring()
+	b.Notify()
 	require.Len(t, b, 1)
 }
 

@@ -29,8 +29,8 @@ type Faults struct {
 	Delay time.Duration // of each request: half before it takes effect, and half after
 	// Away drops each request. Its sender gets no answer, and waits until it gives up.
 	Away bool
-	// LosesAnswers carries out each write, and never answers it.
-	LosesAnswers bool
+	// LosesResponses carries out each write, and never answers it.
+	LosesResponses bool
 	// WritesAfter, if not 0, carries out each write after this time, also if its sender has given up.
 	WritesAfter time.Duration
 
@@ -101,7 +101,7 @@ func (s *Store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if faults.Away {
-		s.neverAnswer(r)
+		s.neverRespond(r)
 	}
 	isWrite := r.Method == http.MethodPut
 	s.sleep(faults.Delay / 2)
@@ -110,8 +110,8 @@ func (s *Store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	a := s.apply(r, body, faults.IgnoresConditions || (faults.ChecksBeforeBody && isAllowed))
 	s.sleep(faults.Delay / 2)
-	if isWrite && faults.LosesAnswers {
-		s.neverAnswer(r)
+	if isWrite && faults.LosesResponses {
+		s.neverRespond(r)
 	}
 	if a.etag != "" {
 		w.Header().Set("ETag", a.etag)
@@ -156,41 +156,41 @@ func (s *Store) admitsWrite(path string) bool {
 	return true
 }
 
-// answer is the result of a request.
-type answer struct {
+// response is the result of a request.
+type response struct {
 	status int
 	etag   string
 	body   []byte
 }
 
-func refusal(status int, code string) answer {
-	return answer{status: status, body: fmt.Appendf(nil, "<Error><Code>%s</Code></Error>", code)}
+func rejection(status int, code string) response {
+	return response{status: status, body: fmt.Appendf(nil, "<Error><Code>%s</Code></Error>", code)}
 }
 
 // apply carries out a request. With skipsCondition, a write succeeds whatever its condition.
-func (s *Store) apply(r *http.Request, body []byte, skipsCondition bool) answer {
+func (s *Store) apply(r *http.Request, body []byte, skipsCondition bool) response {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	data, exists := s.objects[r.URL.Path]
 	switch {
 	case !strings.Contains(r.Header.Get("Authorization"), "Credential="+keyID+"/"):
-		return refusal(http.StatusForbidden, "InvalidAccessKeyId")
+		return rejection(http.StatusForbidden, "InvalidAccessKeyId")
 	case !strings.HasPrefix(r.URL.Path, "/"+Bucket+"/"):
-		return refusal(http.StatusNotFound, "NoSuchBucket")
+		return rejection(http.StatusNotFound, "NoSuchBucket")
 	case r.Method != http.MethodGet && !s.admitsWrite(r.URL.Path):
-		return refusal(http.StatusTooManyRequests, "TooManyRequests")
+		return rejection(http.StatusTooManyRequests, "TooManyRequests")
 	case r.Method == http.MethodDelete:
 		delete(s.objects, r.URL.Path)
-		return answer{status: http.StatusNoContent}
+		return response{status: http.StatusNoContent}
 	case r.Method == http.MethodPut && (skipsCondition || s.holdsCondition(r)):
 		s.objects[r.URL.Path] = body
-		return answer{status: http.StatusOK, etag: etagOf(body)}
+		return response{status: http.StatusOK, etag: etagOf(body)}
 	case !exists:
-		return refusal(http.StatusNotFound, "NoSuchKey")
+		return rejection(http.StatusNotFound, "NoSuchKey")
 	case r.Method == http.MethodGet:
-		return answer{http.StatusOK, etagOf(data), data}
+		return response{http.StatusOK, etagOf(data), data}
 	}
-	return refusal(http.StatusPreconditionFailed, "PreconditionFailed")
+	return rejection(http.StatusPreconditionFailed, "PreconditionFailed")
 }
 
 // etagOf depends only on the content, as in S3.
@@ -208,8 +208,8 @@ func (s *Store) sleep(d time.Duration) {
 	}
 }
 
-// neverAnswer waits until the sender has given up, and ends the request without an answer.
-func (s *Store) neverAnswer(r *http.Request) {
+// neverRespond waits until the sender has given up, and ends the request without an answer.
+func (s *Store) neverRespond(r *http.Request) {
 	select {
 	case <-r.Context().Done():
 	case <-s.closed:

@@ -46,9 +46,9 @@ type Map struct {
 	mu       sync.Mutex // guards the fields below
 	primary  string     // the name of the node in answers
 	data     *store.Map
-	view     *store.View   // the present state of data
-	watchErr error         // if not nil, all watches fail with it
-	now      time.Duration // the map's clock: the sum of all steps of Pass
+	view     *store.ReadView // the present state of data
+	watchErr error           // if not nil, all watches fail with it
+	now      time.Duration   // the map's clock: the sum of all steps of Pass
 	// unrecorded is the part of now that failovers have lost. The lease clock in records is without it.
 	unrecorded time.Duration
 	leases     map[kv.LeaseID]lease
@@ -84,7 +84,7 @@ func (m *Map) TakeOver(name string) {
 	if err := m.data.ApplyEpochStart(protocol.Position{Epoch: at.Epoch + 1, Seq: at.Seq + 1}, nil); err != nil {
 		panic(fmt.Sprintf("begin the epoch after %s: %v", at, err)) // only a wrong position is refused
 	}
-	m.primary, m.view = name, m.data.View()
+	m.primary, m.view = name, m.data.ReadView()
 	m.unrecorded = m.now - m.data.LeaseClock()
 	m.restartLeases()
 }
@@ -98,7 +98,7 @@ func (m *Map) End(err error) {
 }
 
 // State returns the present state, and the name of the primary.
-func (m *Map) State() (_ *store.View, primary string) {
+func (m *Map) State() (_ *store.ReadView, primary string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.view, m.primary
@@ -159,13 +159,13 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	if err != nil {
 		return nil, fmt.Errorf("execute a transaction: %w", err)
 	}
-	m.view = m.data.View()
+	m.view = m.data.ReadView()
 	m.changed.Send()
 	m.updateLeases(&result.Applied)
 	if result.Err != nil {
 		return nil, result.Err
 	}
-	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Copies: copies, Repeated: result.Repeated}
+	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: copies, Repeated: result.Repeated}
 	res.Revision = result.Revision
 	return res, nil
 }
@@ -179,9 +179,9 @@ func (m *Map) next() protocol.Position {
 // recordClock applies a record of the lease clock. The caller holds mu.
 func (m *Map) recordClock() {
 	elapsed := m.now - m.unrecorded
-	reading := store.ClockReading{Elapsed: elapsed, Start: elapsed + MaxStep, Answered: m.data.Position().Seq}
+	reading := store.ClockReading{Elapsed: elapsed, Start: elapsed + MaxStep, Responded: m.data.Position().Seq}
 	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, reading)) // It fails only after 146 years.
-	m.view = m.data.View()
+	m.view = m.data.ReadView()
 }
 
 // renew restarts a lease, and marks it as renewed. The caller holds mu.
@@ -189,7 +189,7 @@ func (m *Map) renew(l kv.Lease) {
 	m.startLease(l.ID, l.TTL, true)
 	if m.data.LeaseTime(l.ID).Unrenewed {
 		_ = m.data.ApplyRenewal(m.next(), store.AppendRenewal(nil, l.ID)) // Only a wrong position is refused.
-		m.view = m.data.View()
+		m.view = m.data.ReadView()
 	}
 }
 
@@ -370,7 +370,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 }
 
 // fetch reads the next changes from the history into pending.
-func (w *watcher) fetch(view *store.View) error {
+func (w *watcher) fetch(view *store.ReadView) error {
 	if w.seen > w.request.After {
 		w.request.After, w.request.Passed = w.seen, 0
 	}

@@ -67,10 +67,10 @@ func (h *History) Check(limit time.Duration) Verdict {
 func operations(calls []*Call) []porcupine.Operation {
 	writers := map[string]int{}     // number of writers of each value
 	firstSeen := map[string]int64{} // when an answer first showed the value
-	lastRefusal := int64(0)         // when a swap was last refused
+	lastRejection := int64(0)       // when a swap was last refused
 	for _, c := range calls {
 		if c.outcome == failed {
-			lastRefusal = max(lastRefusal, c.ended)
+			lastRejection = max(lastRejection, c.ended)
 		}
 		if c.op.Kind != Read {
 			writers[c.op.Value]++
@@ -86,7 +86,7 @@ func operations(calls []*Call) []porcupine.Operation {
 		if c.outcome == unknown {
 			at, ok := firstSeen[c.op.Value]
 			switch {
-			case !ok && c.began > lastRefusal:
+			case !ok && c.began > lastRejection:
 				continue
 			case ok && writers[c.op.Value] == 1 && at > c.began:
 				end = at

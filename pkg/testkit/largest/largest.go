@@ -30,11 +30,11 @@ func Address(i int) string {
 	return fmt.Sprintf("%s%05d:65535", strings.Repeat("host.", 50)[:protocol.MaxAddress-11], i)
 }
 
-// replicaBoot returns the identity of node i, with the largest boot count.
-func replicaBoot(i int) protocol.ReplicaBoot {
-	return protocol.ReplicaBoot{
-		UUID: protocol.UUID(fmt.Sprintf("%032x", i+1)),
-		Boot: protocol.Boot{Count: math.MaxUint64, Nonce: fmt.Sprintf("%08x", i+1)},
+// replicaIncarnation returns the identity of node i, with the largest boot count.
+func replicaIncarnation(i int) protocol.ReplicaIncarnation {
+	return protocol.ReplicaIncarnation{
+		UUID:        protocol.UUID(fmt.Sprintf("%032x", i+1)),
+		Incarnation: protocol.Incarnation{Count: math.MaxUint64, Nonce: fmt.Sprintf("%08x", i+1)},
 	}
 }
 
@@ -45,7 +45,7 @@ func mapID(i int) protocol.MapID { return protocol.MapID(math.MaxUint64 - 1 - ui
 func Text(n int) string { return strings.Repeat("<", n) }
 
 func program() protocol.Program {
-	return protocol.Program{Release: Text(protocol.MaxRelease), Level: math.MaxUint32}
+	return protocol.Program{Release: Text(protocol.MaxRelease), FeatureLevel: math.MaxUint32}
 }
 
 // builder applies commands to a registry.
@@ -57,8 +57,8 @@ type builder struct {
 func (b *builder) apply(cmd registry.Command) {
 	b.t.Helper()
 	cmd.At = time.Date(2026, 12, 22, 13, 14, 15, 123456789, time.UTC)
-	next, refusal := b.reg.Apply(cmd)
-	require.NoError(b.t, refusal)
+	next, rejection := b.reg.Apply(cmd)
+	require.NoError(b.t, rejection)
 	// Keep only the last event: each command copies the history, which would take most of the time.
 	next.History = next.History[max(0, len(next.History)-1):]
 	b.reg = next
@@ -69,22 +69,22 @@ func (b *builder) apply(cmd registry.Command) {
 func Registry(t testing.TB) registry.Registry {
 	t.Helper()
 	settings := protocol.DefaultSettings()
-	settings.WantCopies = copies
+	settings.ReplicationFactor = copies
 	b := &builder{t: t}
 	b.apply(registry.Command{Found: &registry.Found{Cluster: strings.Repeat("f", 32), Settings: settings}})
 	for i := range registry.MaxNodes {
-		r := replicaBoot(i)
+		r := replicaIncarnation(i)
 		node := registry.NodeEntry{
-			Name: Name(i), UUID: r.UUID, Boot: r.Boot, Address: Address(i), Priority: 100, Program: program(),
+			Name: Name(i), UUID: r.UUID, Incarnation: r.Incarnation, Address: Address(i), Priority: 100, Program: program(),
 		}
 		b.apply(registry.Command{Register: &registry.Register{Empty: true, Node: node}})
 	}
 	b.fillMap()
-	b.apply(registry.Command{RaiseLevel: program().Level})
-	for i := range protocol.MaxFollowers {
-		follower := b.reg.Nodes[Name(copies+i)]
-		follower.Follower = true
-		b.apply(registry.Command{Register: &registry.Register{Empty: true, Node: follower}})
+	b.apply(registry.Command{RaiseLevel: program().FeatureLevel})
+	for i := range protocol.MaxAsyncStandbys {
+		asyncStandby := b.reg.Nodes[Name(copies+i)]
+		asyncStandby.Async = true
+		b.apply(registry.Command{Register: &registry.Register{Empty: true, Node: asyncStandby}})
 	}
 	full, committed := b.reg.Maps[mapID(0)], map[protocol.MapID]protocol.Position{}
 	for i := range protocol.MaxMaps {
@@ -96,10 +96,10 @@ func Registry(t testing.TB) registry.Registry {
 	}
 	delete(b.reg.Maps, protocol.DefaultMap) // Its configuration is smaller than the others.
 	committed = b.reg.WithWaitedForLevel(committed, math.MaxInt64)
-	for i := range registry.MaxStamps {
-		b.apply(registry.Command{Observe: &registry.Observe{Committed: committed, Stamp: stampID(i)}})
+	for i := range registry.MaxGenerations {
+		b.apply(registry.Command{Observe: &registry.Observe{Committed: committed, Generation: generationID(i)}})
 	}
-	b.reg.Stamps.AcceptedUpTo = math.MaxUint64
+	b.reg.Generations.AcceptedUpTo = math.MaxUint64
 	b.reg.LastBackup = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
 	for i := range registry.MaxUsers {
 		user := registry.ChangeUser{
@@ -122,11 +122,11 @@ func Registry(t testing.TB) registry.Registry {
 
 // fillMap creates a map whose copies are on the first nodes.
 func (b *builder) fillMap() {
-	var nodes []protocol.ReplicaBoot
+	var nodes []protocol.ReplicaIncarnation
 	var all []protocol.UUID
 	for n := range copies {
-		nodes = append(nodes, replicaBoot(n))
-		all = append(all, replicaBoot(n).UUID)
+		nodes = append(nodes, replicaIncarnation(n))
+		all = append(all, replicaIncarnation(n).UUID)
 	}
 	b.apply(registry.Command{CreateMap: &registry.CreateMap{Map: mapID(0), Name: Name(0), Nodes: nodes}})
 	config := b.reg.Maps[mapID(0)]
@@ -141,12 +141,12 @@ func (b *builder) fillMap() {
 	}
 }
 
-// stampID returns the id of a stamp. It is at least as long as those that monitors create.
-func stampID(i int) string { return fmt.Sprintf("%026d", i) }
+// generationID returns the id of a stamp. It is at least as long as those that monitors create.
+func generationID(i int) string { return fmt.Sprintf("%026d", i) }
 
 // Heartbeat returns the largest heartbeat: that of a node which is the primary of all maps of reg.
 func Heartbeat(reg registry.Registry) *wire.Heartbeat {
-	r, at := replicaBoot(0), protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
+	r, at := replicaIncarnation(0), protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
 	hb := &wire.Heartbeat{
 		V: wire.Format, Sees: map[string]string{},
 		Waits: wire.Waits{
@@ -158,17 +158,17 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		}},
 		Encryption: &wire.Encryption{Expires: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)},
 		NodeReport: protocol.NodeReport{
-			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Boot: r.Boot, Address: Address(0),
-			State: protocol.StatePrimaryAlone, Follower: true, Program: program(), Level: program().Level,
+			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Incarnation: r.Incarnation, Address: Address(0),
+			State: protocol.StatePrimaryAlone, Async: true, Program: program(), Level: program().FeatureLevel,
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64,
-			Stamp: protocol.Stamp{ID: stampID(0), Count: math.MaxUint64},
+			Generation: protocol.Generation{ID: generationID(0), Count: math.MaxUint64},
 			Disk: protocol.Disk{
-				Failed: strings.Repeat("\x01", protocol.MaxTrouble), Repairing: strings.Repeat("\x01", protocol.MaxTrouble),
+				Failed: strings.Repeat("\x01", protocol.MaxFaultLength), Repairing: strings.Repeat("\x01", protocol.MaxFaultLength),
 			},
 			SeenMS: map[string]int64{}, Knows: map[string]protocol.UUID{},
-			VirtualAddress: protocol.VirtualAddress{
+			VIP: protocol.VIP{
 				Address: strings.Repeat("ffff:", 7) + "ffff", State: protocol.AddressReleasing,
-				Usable: true, Trouble: strings.Repeat("<", protocol.MaxTrouble), Unanswered: true,
+				Usable: true, Fault: strings.Repeat("<", protocol.MaxFaultLength), Unanswered: true,
 			},
 		},
 	}
@@ -179,9 +179,9 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		}
 	}
 	var peers []protocol.PeerReport
-	for i := range copies + protocol.MaxFollowers {
+	for i := range copies + protocol.MaxAsyncStandbys {
 		peers = append(peers, protocol.PeerReport{
-			UUID: replicaBoot(i).UUID, Durable: math.MaxUint64, BehindMS: math.MaxInt64, WriteDelayMS: math.MaxInt64,
+			UUID: replicaIncarnation(i).UUID, Durable: math.MaxUint64, BehindMS: math.MaxInt64, WriteDelayMS: math.MaxInt64,
 		})
 	}
 	for _, id := range slices.Sorted(maps.Keys(reg.Maps)) {
@@ -190,7 +190,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			Epoch: math.MaxUint64, Version: math.MaxUint64,
 			Position: at, Durable: math.MaxUint64, Commit: at, Unverified: true,
 			Keys: math.MaxInt, Bytes: math.MaxInt64, Written: math.MaxInt64, BusyMS: math.MaxInt64,
-			Upstream: r.UUID, Trouble: strings.Repeat("\x01", protocol.MaxTrouble), Peers: peers,
+			Upstream: r.UUID, Fault: strings.Repeat("\x01", protocol.MaxFaultLength), Peers: peers,
 		})
 	}
 	return hb

@@ -1,7 +1,7 @@
 // Package memdisk provides a disk in memory for tests. It loses what was not synced, fills up, and fails on
 // request.
 //
-// [Disk] is the file system, and [Disk.PowerCut] shows what a power failure may leave of it. [Faulty] wraps any
+// [Disk] is the file system, and [Disk.PowerLoss] shows what a power failure may leave of it. [Faulty] wraps any
 // file system, and makes chosen operations fail or wait. Read disk.go first.
 package memdisk
 
@@ -25,7 +25,7 @@ var ErrPowerOff = errors.New("the power is off")
 
 // Disk is a [disk.FS] in memory. It is safe for concurrent use.
 //
-// It keeps two states: the one that processes see, and the durable one. [Disk.PowerCut] returns what the next
+// It keeps two states: the one that processes see, and the durable one. [Disk.PowerLoss] returns what the next
 // process may find after a power failure. [Disk.Kill] returns what it finds if only the process died.
 //
 // The durability is the weakest that POSIX allows. A real file system usually keeps more, and so hides a

@@ -18,7 +18,7 @@ import (
 func outcomes(m *memdisk.Disk, name string) map[string]bool {
 	seen := map[string]bool{}
 	for seed := range uint64(200) {
-		b, err := disk.ReadFile(m.PowerCut(rand.New(rand.NewPCG(seed, 1))), "read", name)
+		b, err := disk.ReadFile(m.PowerLoss(rand.New(rand.NewPCG(seed, 1))), "read", name)
 		if err != nil {
 			b = []byte("missing")
 		}
@@ -122,7 +122,7 @@ func TestRoomRunsOutAndComesBack(t *testing.T) {
 	require.EqualValues(t, 8, m.Used())
 	require.NoError(t, m.Remove("remove", "/a"))
 	require.NoError(t, disk.WriteFile(m, "write", "/b", make([]byte, 8)))
-	require.EqualValues(t, 8, m.PowerCut(rand.New(rand.NewPCG(1, 1))).Used())
+	require.EqualValues(t, 8, m.PowerLoss(rand.New(rand.NewPCG(1, 1))).Used())
 }
 
 func TestAFullDiskTakesNoNewName(t *testing.T) {
@@ -158,7 +158,7 @@ func TestADiskThatCopiesOnWrite(t *testing.T) {
 	require.EqualValues(t, 5<<10, m.Used(), "the end is a hole")
 	require.NoError(t, f.Sync("sync"))
 	require.NoError(t, m.SyncDir("sync", "/"))
-	after := m.PowerCut(rand.New(rand.NewPCG(1, 1)))
+	after := m.PowerLoss(rand.New(rand.NewPCG(1, 1)))
 	require.EqualValues(t, 5<<10, after.Used())
 	require.NoError(t, after.Remove("remove", "/f"))
 	require.Zero(t, after.Used())

@@ -7,9 +7,9 @@ import (
 	"slices"
 )
 
-// PowerCut turns the power off, and returns a file system as the next process may find it. That has all durable
+// PowerLoss turns the power off, and returns a file system as the next process may find it. That has all durable
 // data, and a random part of the rest. Further calls return other possible outcomes of the same power cut.
-func (d *Disk) PowerCut(rng *rand.Rand) *Disk {
+func (d *Disk) PowerLoss(rng *rand.Rand) *Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.off = true

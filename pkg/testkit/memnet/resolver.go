@@ -11,9 +11,9 @@ type Resolver uint8
 
 // The behaviours of a resolver.
 const (
-	ResolverAnswers Resolver = iota // a host's name is its address
-	ResolverFails                   // it answers every question with an error, at once
-	ResolverSilent                  // it answers no question
+	ResolverResponds Resolver = iota // a host's name is its address
+	ResolverFails                    // it answers every question with an error, at once
+	ResolverSilent                   // it answers no question
 )
 
 // SetResolver sets how names are resolved from now on.
@@ -34,7 +34,7 @@ func (h *Host) Lookup(ctx context.Context, host string) ([]string, error) {
 		switch {
 		case ctx.Err() != nil:
 			return nil, &net.DNSError{Err: ctx.Err().Error(), Name: host, IsTimeout: true}
-		case n.resolver == ResolverAnswers:
+		case n.resolver == ResolverResponds:
 			return []string{host}, nil
 		case n.resolver == ResolverFails:
 			return nil, &net.DNSError{Err: "server misbehaving", Name: host, IsTemporary: true}

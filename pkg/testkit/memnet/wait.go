@@ -29,16 +29,16 @@ func (s *signal) broadcast() {
 // reader too, and each wait would create a timer. That took a seventh of the CPU time of tests with whole
 // daemons.
 type alarm struct {
-	waiting bool
-	at      time.Time // when the timer fires; zero: never
-	timer   *time.Timer
-	bell    chan struct{}
+	waiting  bool
+	at       time.Time // when the timer fires; zero: never
+	timer    *time.Timer
+	notifier chan struct{}
 }
 
 // await waits for ring, or for the time at (zero means never). It releases mu meanwhile.
 func (a *alarm) await(mu *sync.Mutex, at, now time.Time) {
 	if a.timer == nil {
-		a.bell = make(chan struct{}, 1)
+		a.notifier = make(chan struct{}, 1)
 		a.timer = time.NewTimer(time.Hour)
 		a.timer.Stop()
 	}
@@ -46,7 +46,7 @@ func (a *alarm) await(mu *sync.Mutex, at, now time.Time) {
 	a.ringBy(at, now)
 	mu.Unlock()
 	select {
-	case <-a.bell:
+	case <-a.notifier:
 	case <-a.timer.C:
 	}
 	mu.Lock()
@@ -58,7 +58,7 @@ func (a *alarm) await(mu *sync.Mutex, at, now time.Time) {
 func (a *alarm) ring() {
 	if a.waiting {
 		select {
-		case a.bell <- struct{}{}:
+		case a.notifier <- struct{}{}:
 		default:
 		}
 	}

@@ -27,11 +27,11 @@ const (
 // Peer is the process at the other end of a connection, as its certificate describes it. The zero value stands for a
 // connection without encryption, where the peer is unknown.
 type Peer struct {
-	Encrypted bool
-	Role      Role // empty if the peer has shown no certificate of the cluster
-	Name      string
-	UUID      protocol.UUID // only for a node
-	Boot      protocol.Boot // only for a node
+	Encrypted   bool
+	Role        Role // empty if the peer has shown no certificate of the cluster
+	Name        string
+	UUID        protocol.UUID        // only for a node
+	Incarnation protocol.Incarnation // only for a node
 	// Key is the [KeyCredential] of a certificate that is not the cluster's, with which a user may log in. It is empty
 	// if the peer has shown no such certificate.
 	Key string
@@ -184,7 +184,7 @@ func CallerOf(ctx context.Context) quota.Caller {
 	case name == "" && peer.isMember():
 		return quota.Caller{Kind: quota.Member, Name: peer.Name}
 	case name == "":
-		return StrangerAt(address)
+		return AnonymousAt(address)
 	case name != protocol.RootUser:
 		return quota.Caller{Kind: quota.User, Name: name}
 	case peer.isMember():
@@ -193,13 +193,13 @@ func CallerOf(ctx context.Context) quota.Caller {
 	return quota.Caller{Kind: quota.Address, Name: address}
 }
 
-// StrangerAt returns the caller that has not logged in, and comes from a host. All addresses of an IPv6 network with 64
+// AnonymousAt returns the caller that has not logged in, and comes from a host. All addresses of an IPv6 network with 64
 // bits are one caller, because one machine can use them all.
-func StrangerAt(host string) quota.Caller {
+func AnonymousAt(host string) quota.Caller {
 	if ip, err := netip.ParseAddr(host); err == nil && ip.Unmap().Is6() {
 		host = netip.PrefixFrom(ip, 64).Masked().String()
 	}
-	return quota.Caller{Kind: quota.Stranger, Name: host}
+	return quota.Caller{Kind: quota.Anonymous, Name: host}
 }
 
 // callerOfRequest is [CallerOf] for an HTTP request. Without encryption a member has no certificate, and is recognized

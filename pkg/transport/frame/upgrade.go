@@ -92,9 +92,9 @@ func Accept(w http.ResponseWriter, r *http.Request, protocol string) (net.Conn, 
 	return AcceptSized(w, r, protocol, readBufferSize)
 }
 
-// IsRefusal reports whether an error of [Accept] is worth a warning. All others mean that the other side has hung up,
+// IsRejection reports whether an error of [Accept] is worth a warning. All others mean that the other side has hung up,
 // which it may do at any time.
-func IsRefusal(err error) bool { return problem.CodeOf(err) != "" }
+func IsRejection(err error) bool { return problem.CodeOf(err) != "" }
 
 // AcceptSized is [Accept] with a read buffer of at least size bytes.
 func AcceptSized(w http.ResponseWriter, r *http.Request, protocol string, size int) (net.Conn, *bufio.Reader, error) {

@@ -35,7 +35,7 @@ type turn struct {
 	element *list.Element
 	size    int // see [request.size]
 	asleep  bool
-	woken   wake.Bell
+	woken   wake.Notifier
 }
 
 // size returns about how much room the request takes.
@@ -50,7 +50,7 @@ func (r *request) size() int {
 func (r *request) awaitTurn(ctx context.Context, delay time.Duration) {
 	b := &r.client.backlog
 	if r.turn == nil {
-		r.turn = &turn{size: r.size(), woken: wake.NewBell()}
+		r.turn = &turn{size: r.size(), woken: wake.NewNotifier()}
 		b.join(access.UserOf(ctx), r.turn, r.leaseReq != nil)
 	}
 	b.setAsleep(r.turn, true)
@@ -114,7 +114,7 @@ func (b *backlog) pass(user string, ended *turn, size int) {
 	for e := turns.Front(); e != nil; e = e.Next() {
 		if t := e.Value.(*turn); t.asleep && t.size <= 2*size {
 			t.asleep = false
-			t.woken.Ring()
+			t.woken.Notify()
 			return
 		}
 	}

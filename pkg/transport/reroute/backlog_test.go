@@ -53,7 +53,7 @@ func TestRequestsOfAFullAccountTakeTurns(t *testing.T) {
 		f.names("")
 		time.AfterFunc(time.Second, func() { f.moves("a") })
 		var failure atomic.Value
-		end := time.Now().Add(DefaultHold + 2*time.Second)
+		end := time.Now().Add(DefaultRequestTimeout + 2*time.Second)
 		for range limits.Clients[quota.Calls] * 9 / 4 {
 			writers.Go(func() {
 				for time.Now().Before(end) {

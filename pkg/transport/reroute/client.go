@@ -1,6 +1,6 @@
 // Package reroute sends requests to the primary of a map, and sends them again when the primary fails. Monitors, nodes
 // and the Go library all use it, so their clients see a pause during a failover instead of an error. It does not choose
-// the primary: pkg/protocol/failover does, and a [View] names the result.
+// the primary: pkg/protocol/failover does, and a [Route] names the result.
 //
 // A [Client] is a [kv.Service] for one map, and [Maps] has a client for each map. While no primary is known to serve, a
 // client holds its requests in a queue. The hold is the longest time that a request may take, with all its attempts.
@@ -36,8 +36,8 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// DefaultHold is how long a request may take, unless the settings say otherwise.
-const DefaultHold = 10 * time.Second
+// DefaultRequestTimeout is how long a request may take, unless the settings say otherwise.
+const DefaultRequestTimeout = 10 * time.Second
 
 // maxHeld is how many requests of a map may wait for a primary. Further ones are refused as overloaded. It does not
 // apply with a ledger, where each request is charged to its caller: one caller could fill the queue for all.
@@ -64,12 +64,12 @@ type localNode struct{ LocalReplica }
 
 // Options configure a [Client]. View and Dial are required.
 type Options struct {
-	// View returns what is known about the map now, and a channel that is closed when that is out of date. It may be
+	// Route returns what is known about the map now, and a channel that is closed when that is out of date. It may be
 	// called at any time, and must not block.
-	View func() (View, <-chan struct{})
-	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	Map  protocol.MapID
-	// Hold bounds a request from its arrival to its answer. 0 means DefaultHold.
+	Route func() (Route, <-chan struct{})
+	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
+	Map   protocol.MapID
+	// Hold bounds a request from its arrival to its answer. 0 means DefaultRequestTimeout.
 	Hold time.Duration
 	// Local is the replica in this process, or nil if there is none.
 	Local LocalReplica
@@ -109,8 +109,8 @@ type Client struct {
 	options        Options
 	hold           atomic.Int64 // a time.Duration
 	ids            *idSource
-	newestRevision atomic.Uint64 // the highest revision in any answer
-	view           atomic.Pointer[View]
+	latestRevision atomic.Uint64 // the highest revision in any answer
+	view           atomic.Pointer[Route]
 	spreader       spreader
 	backlog        backlog
 	disconnects    sync.WaitGroup // the goroutines that close nodes
@@ -120,7 +120,7 @@ type Client struct {
 	// route is where requests go now. It is nil, or closed, while no primary is known to serve. Requests read it
 	// without a lock. It is written only with mu held, so a request cannot join the queue just after it was opened.
 	route     atomic.Pointer[route]
-	routeLost wake.Bell // wakes the resolver when a request has failed on a route
+	routeLost wake.Notifier // wakes the resolver when a request has failed on a route
 
 	mu       sync.Mutex // guards the fields below
 	held     list.List  // of chan struct{}, one for each request that waits for a route, in the order of arrival
@@ -139,7 +139,7 @@ type route struct {
 
 // New returns a client. It has no route until Run has found one.
 func New(o Options) *Client {
-	c := &Client{options: o, ids: newIDSource(), routeLost: wake.NewBell(), probesInFlight: new(atomic.Int64)}
+	c := &Client{options: o, ids: newIDSource(), routeLost: wake.NewNotifier(), probesInFlight: new(atomic.Int64)}
 	c.Replicas = &Replicas{client: c, nodes: map[string]Node{}}
 	c.spreader.client = c
 	if o.Connect == nil {
@@ -164,12 +164,12 @@ func New(o Options) *Client {
 	return c
 }
 
-// View returns what this client knows about its map. The result must not be modified.
-func (c *Client) View() *View { return c.view.Load() }
+// Route returns what this client knows about its map. The result must not be modified.
+func (c *Client) Route() *Route { return c.view.Load() }
 
 // refreshView stores and returns the newest view. The channel is closed when there is a newer one.
-func (c *Client) refreshView() (*View, <-chan struct{}) {
-	view, changed := c.options.View()
+func (c *Client) refreshView() (*Route, <-chan struct{}) {
+	view, changed := c.options.Route()
 	c.view.Store(&view)
 	return &view, changed
 }
@@ -177,10 +177,10 @@ func (c *Client) refreshView() (*View, <-chan struct{}) {
 // Hold returns how long a request may take.
 func (c *Client) Hold() time.Duration { return time.Duration(c.hold.Load()) }
 
-// SetHold changes the hold for later requests. 0 means DefaultHold.
+// SetHold changes the hold for later requests. 0 means DefaultRequestTimeout.
 func (c *Client) SetHold(d time.Duration) {
 	if d <= 0 {
-		d = DefaultHold
+		d = DefaultRequestTimeout
 	}
 	c.hold.Store(int64(d))
 }
@@ -199,14 +199,14 @@ func (c *Client) Held() int {
 	return c.held.Len()
 }
 
-// NewestRevision returns the highest revision that this client has seen in an answer.
-func (c *Client) NewestRevision() kv.Revision { return kv.Revision(c.newestRevision.Load()) }
+// LatestRevision returns the highest revision that this client has seen in an answer.
+func (c *Client) LatestRevision() kv.Revision { return kv.Revision(c.latestRevision.Load()) }
 
-// noteRevision raises newestRevision to the revision of an answer.
+// noteRevision raises latestRevision to the revision of an answer.
 func (c *Client) noteRevision(revision kv.Revision) {
 	for {
-		newest := c.newestRevision.Load()
-		if uint64(revision) <= newest || c.newestRevision.CompareAndSwap(newest, uint64(revision)) {
+		latest := c.latestRevision.Load()
+		if uint64(revision) <= latest || c.latestRevision.CompareAndSwap(latest, uint64(revision)) {
 			return
 		}
 	}
@@ -247,7 +247,7 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 	c.mu.Lock()
 	// The view is read with mu held. The resolver stores a view before it wakes the queue, so this request either sees
 	// a refusal here, or is in the queue when the resolver wakes it.
-	view := c.View()
+	view := c.Route()
 	switch {
 	case c.route.Load() != nil:
 		c.mu.Unlock()
@@ -324,7 +324,7 @@ func (c *Client) closeRoute(rt *route) {
 // suspectRoute closes a route on which a request has failed. The resolver opens a new one when a probe succeeds.
 func (c *Client) suspectRoute(rt *route) {
 	c.closeRoute(rt)
-	c.routeLost.Ring()
+	c.routeLost.Notify()
 }
 
 // connect returns a connection to the replica at address, which may be the one in this process.

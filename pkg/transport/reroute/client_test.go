@@ -40,7 +40,7 @@ func TestTheOwnReplica(t *testing.T) {
 		node, err = f.get()
 		require.NoError(t, err)
 		require.Equal(t, "a", node)
-		require.EqualValues(t, 2, f.NewestRevision())
+		require.EqualValues(t, 2, f.LatestRevision())
 
 		// What it does not answer, or not in time, the primary does.
 		for _, c := range []struct {
@@ -56,7 +56,7 @@ func TestTheOwnReplica(t *testing.T) {
 		}
 
 		// It becomes the primary. No connection is made to it.
-		f.does("a", answers)
+		f.does("a", responds)
 		f.cuts("a")
 		f.names("a")
 		synctest.Wait()
@@ -66,20 +66,20 @@ func TestTheOwnReplica(t *testing.T) {
 			require.Equal(t, "a", node)
 		}
 		before := len(f.asked("a"))
-		f.does("a", inTurn(says(problem.NotPrimary), answers))
+		f.does("a", inTurn(says(problem.NotPrimary), responds))
 		_, err = f.get()
 		require.NoError(t, err)
 		require.Len(t, f.asked("a"), before+2, "it is asked once at a time")
 
 		// The replica bounds the wait itself, but not what comes after it.
 		f.does("a", func(context.Context, func() error) error {
-			time.Sleep(DefaultHold + time.Second)
+			time.Sleep(DefaultRequestTimeout + time.Second)
 			return problem.Errorf(problem.OutcomeUnknown, "so it is")
 		})
 		began := time.Now()
 		_, err = f.put("x")
 		requireProblem(t, err, problem.OutcomeUnknown, "so it is")
-		require.Equal(t, DefaultHold+time.Second, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout+time.Second, time.Since(began))
 	})
 }
 
@@ -91,7 +91,7 @@ func TestAnswerInPagesThatTheOwnReplicaDidNotBegin(t *testing.T) {
 		began := time.Now()
 		f.pages(f, 20)
 		require.Equal(t, localTimeout, time.Since(began))
-		f.does("a", answers)
+		f.does("a", responds)
 		before := len(f.asked("b"))
 		f.pages(f, 20)
 		require.Len(t, f.asked("b"), before)
@@ -305,7 +305,7 @@ func TestAWriteWhoseConnectionBreaks(t *testing.T) {
 			net.Reset("client", "a")
 			<-ctx.Done()
 			return err
-		}, answers))
+		}, responds))
 		f.moves("a")
 		_, err := f.put("v")
 		require.NoError(t, err)

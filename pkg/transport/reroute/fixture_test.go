@@ -52,7 +52,7 @@ func play(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
-		o := Options{View: f.known, Connect: f.connect, Reopened: func(r Reopening) {
+		o := Options{Route: f.known, Connect: f.connect, Reopened: func(r Reopening) {
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			f.opened = append(f.opened, r)
@@ -61,7 +61,7 @@ func play(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.
 			change(f, &o)
 		}
 		f.Client = New(o)
-		f.ids.notePosition(f.ledger.newest) // it is not a new client, which has to learn a position first
+		f.ids.notePosition(f.ledger.latest) // it is not a new client, which has to learn a position first
 		defer f.run(f.Client.Run)()
 		fn(t, f)
 	})
@@ -70,7 +70,7 @@ func play(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{t: t, ledger: newLedger(), changed: make(chan struct{}), nodes: map[string]*node{}, passing: map[string]LocalReplica{}, cut: map[string]bool{}}
 	for _, name := range []string{"a", "b", "c"} {
-		f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: answers}
+		f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: responds}
 	}
 	return f
 }
@@ -177,11 +177,11 @@ func get(ctx context.Context, from kv.Service) (node string, err error) {
 	return res.Node, nil
 }
 
-func (f *fixture) known() (View, <-chan struct{}) {
+func (f *fixture) known() (Route, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	at := func(name string) Target { return Target{Name: name, Address: name, Epoch: f.target.Epoch} }
-	v := View{Standby: at(f.standby), Monitors: f.others, Refused: f.refused}
+	v := Route{Standby: at(f.standby), Monitors: f.others, Refused: f.refused}
 	v.Primary = wire.PrimaryEvent{Name: f.target.Name, Address: f.target.Address, Epoch: f.target.Epoch}
 	for _, name := range f.inSync {
 		v.InSync = append(v.InSync, at(name))
@@ -220,7 +220,7 @@ func no(context.Context) error { return problem.Errorf(problem.NotPrimary, "it i
 
 func gone(context.Context) error { return errUnsent }
 
-func answers(_ context.Context, apply func() error) error { return apply() }
+func responds(_ context.Context, apply func() error) error { return apply() }
 
 // loses carries the request out, and its answer is lost.
 func loses(_ context.Context, apply func() error) error {
@@ -442,7 +442,7 @@ func (c *conn) Txn(ctx context.Context, t *kv.Txn) (res *kv.TxnResult, err error
 // ledger is a map as far as the ids of writes matter.
 type ledger struct {
 	mu       sync.Mutex // guards the fields below
-	newest   protocol.Seq
+	latest   protocol.Seq
 	horizon  protocol.Seq // the highest birth of a session that was forgotten
 	sessions map[kv.SessionID]*memory
 	keys     map[string]kv.TxnResult
@@ -458,13 +458,13 @@ type memory struct {
 }
 
 func newLedger() *ledger {
-	return &ledger{newest: 1, sessions: map[kv.SessionID]*memory{}, keys: map[string]kv.TxnResult{}, applied: map[string]int{}}
+	return &ledger{latest: 1, sessions: map[kv.SessionID]*memory{}, keys: map[string]kv.TxnResult{}, applied: map[string]int{}}
 }
 
 func (l *ledger) header(node string) kv.Header {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return kv.Header{Node: node, Revision: kv.Revision(l.newest), Seq: l.newest}
+	return kv.Header{Node: node, Revision: kv.Revision(l.latest), Seq: l.latest}
 }
 
 // count returns how often a value was written.
@@ -489,8 +489,8 @@ func (l *ledger) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	m := l.sessions[t.ID.Session]
 	switch {
-	case m == nil && (t.ID.Birth <= l.horizon || t.ID.Birth > l.newest), m != nil && t.ID.Serial < m.lowest:
-		return nil, &problem.Error{Code: problem.SessionExpired, Seq: uint64(l.newest)}
+	case m == nil && (t.ID.Birth <= l.horizon || t.ID.Birth > l.latest), m != nil && t.ID.Serial < m.lowest:
+		return nil, &problem.Error{Code: problem.SessionExpired, Seq: uint64(l.latest)}
 	case m == nil:
 		m = &memory{birth: t.ID.Birth, known: map[uint64]kv.TxnResult{}}
 		l.sessions[t.ID.Session] = m
@@ -511,7 +511,7 @@ func (l *ledger) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 }
 
 func (l *ledger) apply(node string, t *kv.Txn) kv.TxnResult {
-	l.newest++
+	l.latest++
 	l.applied[t.Then[0].Value]++
 	out := kv.Outcome{Succeeded: true}
 	for i, op := range t.Then {
@@ -519,7 +519,7 @@ func (l *ledger) apply(node string, t *kv.Txn) kv.TxnResult {
 			out.Ops = append(out.Ops, kv.OpResult{Lease: kv.Lease{ID: kv.LeaseID(7 + i), TTL: op.TTL, Left: op.TTL}})
 		}
 	}
-	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(l.newest), Seq: l.newest}, Outcome: out}
+	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(l.latest), Seq: l.latest}, Outcome: out}
 }
 
 // forget drops the sessions that were idle for ten minutes.

@@ -29,7 +29,7 @@ func (f forwarder) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeRe
 		return nil, err
 	}
 	res, err := rt.node.Range(ctx, req)
-	return res, f.asAnswer(ctx, rt, err)
+	return res, f.asResponse(ctx, rt, err)
 }
 
 // Txn implements [kv.Service].
@@ -39,7 +39,7 @@ func (f forwarder) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, err
 	}
 	res, err := rt.node.Txn(ctx, t)
-	return res, f.asAnswer(ctx, rt, err)
+	return res, f.asResponse(ctx, rt, err)
 }
 
 // Lease implements [kv.Service].
@@ -49,7 +49,7 @@ func (f forwarder) Lease(ctx context.Context, req *kv.LeaseRequest) (*kv.LeaseRe
 		return nil, err
 	}
 	res, err := rt.node.Lease(ctx, req)
-	return res, f.asAnswer(ctx, rt, err)
+	return res, f.asResponse(ctx, rt, err)
 }
 
 // Watch implements [kv.Service].
@@ -59,7 +59,7 @@ func (f forwarder) Watch(ctx context.Context, req *kv.WatchRequest) (kv.Watcher,
 		return nil, err
 	}
 	events, err := rt.node.Watch(ctx, req)
-	return events, f.asAnswer(ctx, rt, err)
+	return events, f.asResponse(ctx, rt, err)
 }
 
 func (f forwarder) directRoute() (*route, error) {
@@ -70,10 +70,10 @@ func (f forwarder) directRoute() (*route, error) {
 	return rt, nil
 }
 
-// asAnswer gives a failure of the transport a code, from which the sender learns whether a write may have been applied.
+// asResponse gives a failure of the transport a code, from which the sender learns whether a write may have been applied.
 // It returns nil and the errors of the primary unchanged.
-func (f forwarder) asAnswer(ctx context.Context, rt *route, err error) error {
-	if _, answered := errors.AsType[*problem.Error](err); answered || err == nil {
+func (f forwarder) asResponse(ctx context.Context, rt *route, err error) error {
+	if _, responded := errors.AsType[*problem.Error](err); responded || err == nil {
 		return err
 	}
 	return f.client.classifyUnanswered(ctx, rt, err)

@@ -55,7 +55,7 @@ type session struct {
 	lastUsed  time.Time // when the session began, or the write that succeeded last
 	lowest    uint64    // the lowest unanswered serial, or the next serial if all are answered
 	confirmed uint64    // the value of lowest when the newest ticket was made
-	answered  []bool    // answered[i] is for the serial lowest+i
+	responded []bool    // answered[i] is for the serial lowest+i
 }
 
 func newIDSource() *idSource { return &idSource{open: map[string][]*session{}} }
@@ -83,7 +83,7 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 	isStale := func(old *session) bool { return now.Sub(old.lastUsed) > staleAfter }
 	var current *session // the usable session in which this write confirms the most answers
 	for _, open := range s.open[user] {
-		if !isStale(open) && len(open.answered) < maxSpan && (current == nil || open.toConfirm() > current.toConfirm()) {
+		if !isStale(open) && len(open.responded) < maxSpan && (current == nil || open.toConfirm() > current.toConfirm()) {
 			current = open
 		}
 	}
@@ -96,8 +96,8 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 		s.open[user] = append(s.open[user], current)
 	}
 	current.confirmed = current.lowest
-	serial := current.lowest + uint64(len(current.answered))
-	current.answered = append(current.answered, false)
+	serial := current.lowest + uint64(len(current.responded))
+	current.responded = append(current.responded, false)
 	return &ticket{source: s, session: current, serial: serial}
 }
 
@@ -138,7 +138,7 @@ func (t *ticket) id() kv.ID {
 func (t *ticket) finish() {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
-	t.markAnswered()
+	t.markResponded()
 }
 
 // finishApplied is finish for a write that has succeeded at the position seq. It also records that position, as
@@ -148,7 +148,7 @@ func (t *ticket) finishApplied(seq protocol.Seq, began time.Time) {
 	defer t.source.mu.Unlock()
 	t.source.position, t.source.positionAt = seq, began
 	t.session.lastUsed = began
-	t.markAnswered()
+	t.markResponded()
 }
 
 // abandon ends the ticket of a write whose outcome is unknown. The caller has the id as a key, and may ask again. So
@@ -171,24 +171,24 @@ func (t *ticket) reissue() *ticket {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
 	t.retireSession()
-	t.markAnswered()
+	t.markResponded()
 	return t.source.newTicketLocked(t.session.user)
 }
 
-// markAnswered ends the ticket, and advances the session's lowest unanswered serial. The source's mutex must be held.
-func (t *ticket) markAnswered() {
+// markResponded ends the ticket, and advances the session's lowest unanswered serial. The source's mutex must be held.
+func (t *ticket) markResponded() {
 	if t.ended {
 		return
 	}
 	t.ended = true
 	s := t.session
-	s.answered[t.serial-s.lowest] = true
+	s.responded[t.serial-s.lowest] = true
 	n := 0
-	for n < len(s.answered) && s.answered[n] {
+	for n < len(s.responded) && s.responded[n] {
 		n++
 	}
 	s.lowest += uint64(n)
-	s.answered = s.answered[n:]
+	s.responded = s.responded[n:]
 }
 
 // retireSession keeps later tickets out of this ticket's session. The source's mutex must be held.

@@ -99,7 +99,7 @@ func TestAKeyThatHasJustBegunIsNotRenewed(t *testing.T) {
 		play(t, nil, func(t *testing.T, f *fixture) {
 			f.leaseAge = tc.age
 			f.names("a")
-			f.does("a", inTurn(loses, answers, after(tc.delay), answers))
+			f.does("a", inTurn(loses, responds, after(tc.delay), responds))
 			_, err := f.Txn(t.Context(), forAMinute("v", kv.Absent("k")))
 			require.NoError(t, err)
 			require.Equal(t, tc.renewed, slices.Contains(f.asked("a"), "lease 7"), "%+v", tc)
@@ -116,13 +116,13 @@ func TestNoOldAnswerAboutLeases(t *testing.T) {
 			asked int
 		}{{0, 1}, {maxLeaseAge, 1}, {maxLeaseAge + time.Millisecond, 2}} {
 			before := len(f.asked("a"))
-			f.does("a", inTurn(after(tc.late), answers))
+			f.does("a", inTurn(after(tc.late), responds))
 			_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7, Renew: true})
 			require.NoError(t, err)
 			require.Len(t, f.asked("a"), before+tc.asked)
 
 			before = len(f.asked("a"))
-			f.does("a", inTurn(after(tc.late), answers))
+			f.does("a", inTurn(after(tc.late), responds))
 			_, err = f.Txn(t.Context(), forAMinute("v"))
 			require.NoError(t, err)
 			require.Len(t, f.asked("a"), before+tc.asked)

@@ -85,13 +85,13 @@ func (m *Maps) Of(id protocol.MapID) (*Client, error) {
 // All returns the clients that exist now. The result must not be modified.
 func (m *Maps) All() map[protocol.MapID]*Client { return *m.clients.Load() }
 
-// View returns what this process knows about a map. The view is empty if [Maps.Of] fails.
-func (m *Maps) View(id protocol.MapID) *View {
+// Route returns what this process knows about a map. The view is empty if [Maps.Of] fails.
+func (m *Maps) Route(id protocol.MapID) *Route {
 	c, err := m.Of(id)
 	if err != nil {
-		return new(View)
+		return new(Route)
 	}
-	return c.View()
+	return c.Route()
 }
 
 // Retain stops the clients of dropped maps, which are those for which exists returns false. Their held requests fail.

@@ -36,7 +36,7 @@ func playMaps(t *testing.T, fn func(t *testing.T, m *mapsFixture)) {
 				return nil, problem.Errorf(problem.NoSuchMap, "there is no map %d", id)
 			}
 			m.made++
-			return New(Options{View: s.known, Connect: s.connect, Map: id}), nil
+			return New(Options{Route: s.known, Connect: s.connect, Map: id}), nil
 		})
 		defer m.fixtures[0].run(m.Run)()
 		fn(t, m)
@@ -106,7 +106,7 @@ func TestDrainEndsTheWaitForAllMaps(t *testing.T) {
 		for id := range m.fixtures {
 			go func() { held <- m.put(id, "x") }()
 		}
-		time.Sleep(DefaultHold + time.Second) // the hold is also that of later clients
+		time.Sleep(DefaultRequestTimeout + time.Second) // the hold is also that of later clients
 		began := time.Now()
 		m.Drain()
 		for range m.fixtures {

@@ -53,7 +53,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 	if from == "primary" {
 		return r.client.rangeAtPrimary(ctx, req)
 	}
-	view := r.client.View()
+	view := r.client.Route()
 	ctx, cancel := context.WithTimeout(ctx, r.client.Hold())
 	defer cancel()
 	adjusted := *req
@@ -69,7 +69,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 		}
 	case req.Level != kv.Session:
 		adjusted.Level = kv.Stale
-		adjusted.Least = cmp.Or(req.At, max(req.Least, r.client.NewestRevision()))
+		adjusted.Least = cmp.Or(req.At, max(req.Least, r.client.LatestRevision()))
 	default:
 		if err := r.checkRevisionExists(ctx, req); err != nil {
 			return nil, err
@@ -88,7 +88,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 	return r.readAtNode(ctx, from, address, &adjusted)
 }
 
-func unknownNodeError(view *View, name string) error {
+func unknownNodeError(view *Route, name string) error {
 	var names []string
 	for _, n := range view.Nodes {
 		names = append(names, n.Name)
@@ -101,7 +101,7 @@ func unknownNodeError(view *View, name string) error {
 // exist yet. Another replica would wait for that revision for the whole hold. If the primary does not answer soon, the
 // check passes.
 func (r *Replicas) checkRevisionExists(ctx context.Context, req *kv.RangeRequest) error {
-	if req.Least <= r.client.NewestRevision() {
+	if req.Least <= r.client.LatestRevision() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, localTimeout)
@@ -122,7 +122,7 @@ func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv
 	ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
 	defer cancel()
 	for {
-		best := r.client.View().Standby
+		best := r.client.Route().Standby
 		var lastErr error = problem.RetryLater(problem.NoPrimary, "no standby can be reached now")
 		if best.Name != "" {
 			res, err := r.readAtNode(ctx, best.Name, best.Address, req)
@@ -161,7 +161,7 @@ func (r *Replicas) readAtNode(
 			}
 			return nil, problem.RetryLater(problem.Overloaded, "%s: %v", name, err)
 		}
-		if _, answered := errors.AsType[*problem.Error](err); err != nil && !answered {
+		if _, responded := errors.AsType[*problem.Error](err); err != nil && !responded {
 			err = problem.RetryLater(problem.NoPrimary, "%s did not answer: %v", name, err)
 		}
 		return res, err

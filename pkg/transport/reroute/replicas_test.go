@@ -71,7 +71,7 @@ func TestReplicasByName(t *testing.T) {
 		began := time.Now()
 		_, err = f.from("b", 0)
 		requireProblem(t, err, problem.NoPrimary, "b did not answer")
-		require.Equal(t, DefaultHold, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout, time.Since(began))
 	})
 }
 
@@ -146,10 +146,10 @@ func TestAConnectionThatMakesRoomForOthers(t *testing.T) {
 		f.change(func() {
 			for i := range maxReplicas {
 				name := fmt.Sprint("x", i)
-				f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: answers}
+				f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: responds}
 			}
 		})
-		f.does("a", inTurn(hangs, answers))
+		f.does("a", inTurn(hangs, responds))
 		done := make(chan error, 1)
 		go func() {
 			_, err := f.from("a", 0)

@@ -178,24 +178,24 @@ func (r *request) send(ctx context.Context, rt *route) (err error) {
 	case r.rangeReq != nil:
 		r.rangeRes, err = rt.node.Range(ctx, r.rangeReq)
 		if err == nil {
-			r.noteAnswer(rt, r.rangeRes.Revision)
+			r.noteResponse(rt, r.rangeRes.Revision)
 		}
 	case r.leaseReq != nil:
 		r.leaseRes, err = rt.node.Lease(ctx, r.leaseReq)
 		if err == nil {
-			r.noteAnswer(rt, r.leaseRes.Revision)
+			r.noteResponse(rt, r.leaseRes.Revision)
 		}
 	default:
 		r.txnRes, err = rt.node.Txn(ctx, r.txn)
 		if err == nil {
-			r.noteAnswer(rt, r.txnRes.Revision)
+			r.noteResponse(rt, r.txnRes.Revision)
 		}
 	}
 	return err
 }
 
-// noteAnswer records the revision of an answer. The first answer on a route also reports the end of the outage.
-func (r *request) noteAnswer(rt *route, revision kv.Revision) {
+// noteResponse records the revision of an answer. The first answer on a route also reports the end of the outage.
+func (r *request) noteResponse(rt *route, revision kv.Revision) {
 	r.client.noteRevision(revision)
 	reopening := rt.reopening.Load()
 	if reopening != nil && rt.reopening.CompareAndSwap(reopening, nil) {
@@ -210,21 +210,21 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 	if err == nil {
 		return false, nil
 	}
-	failure, answered := errors.AsType[*problem.Error](err)
-	if !answered {
+	failure, responded := errors.AsType[*problem.Error](err)
+	if !responded {
 		failure = r.client.classifyUnanswered(ctx, rt, err)
 	}
 	r.connReplaced, r.noRoom = errors.Is(err, rpc.ErrConnReplaced), errors.Is(err, rpc.ErrNoMemory)
 	if r.lastTarget != rt.target {
 		r.lastTarget, r.lastErr = rt.target, nil
 	}
-	if answered || ctx.Err() == nil {
+	if responded || ctx.Err() == nil {
 		r.lastErr = failure
 	}
 
 	switch code := failure.Code; {
 	case code == problem.NotPrimary || code == problem.Fenced || code == problem.NoPrimary:
-		if answered { // Otherwise classifyUnanswered has decided about the route.
+		if responded { // Otherwise classifyUnanswered has decided about the route.
 			r.client.suspectRoute(rt)
 		}
 		return true, nil
@@ -236,7 +236,7 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 	case code == problem.Overloaded:
 		// An overload passes. After a failover, it may come from all the held requests arriving at once.
 		return true, nil
-	case r.maybeApplied && (code == problem.TooFewCopies || code == problem.DiskFull):
+	case r.maybeApplied && (code == problem.TooFewReplicas || code == problem.DiskFull):
 		// The map does not remember these refusals, so they say nothing about the earlier attempt.
 		return true, nil
 	case r.maybeApplied && (code == problem.NoSuchMap || code == problem.Forbidden || code == problem.Unauthenticated):

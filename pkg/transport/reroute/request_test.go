@@ -39,7 +39,7 @@ func TestARequestIsHeldUntilThePrimaryServes(t *testing.T) {
 		require.Zero(t, f.Held())
 		require.Equal(t, []Reopening{{Target: f.target, First: time.Now(), Held: 1}}, f.opened)
 		require.Equal(t, 1, f.ledger.count("v"))
-		require.EqualValues(t, 2, f.NewestRevision())
+		require.EqualValues(t, 2, f.LatestRevision())
 	})
 }
 
@@ -99,7 +99,7 @@ func TestTooManyAreNotHeld(t *testing.T) {
 
 func TestALostAnswerIsAskedForAgainWithTheSameID(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
-		f.does("a", inTurn(loses, drops, refuses, says(problem.OutcomeUnknown), answers))
+		f.does("a", inTurn(loses, drops, refuses, says(problem.OutcomeUnknown), responds))
 		f.names("a")
 		_, err := f.put("v")
 		require.NoError(t, err)
@@ -157,8 +157,8 @@ func TestTheMapWasDropped(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		f.names("a")
 		for code, act := range map[problem.Code]act{
-			problem.NoSuchMap: says(problem.NoSuchMap), problem.OutcomeUnknown: inTurn(answers, loses, says(problem.NoSuchMap)),
-			problem.KeyNotFound: inTurn(answers, loses, says(problem.KeyNotFound)), // of a map that is there, and has not applied it
+			problem.NoSuchMap: says(problem.NoSuchMap), problem.OutcomeUnknown: inTurn(responds, loses, says(problem.NoSuchMap)),
+			problem.KeyNotFound: inTurn(responds, loses, says(problem.KeyNotFound)), // of a map that is there, and has not applied it
 		} {
 			f.does("a", act)
 			began := time.Now()
@@ -203,7 +203,7 @@ func TestTheEndOfTheHold(t *testing.T) {
 				}
 				began := time.Now()
 				err := c.ask(f)
-				require.Equal(t, DefaultHold, time.Since(began))
+				require.Equal(t, DefaultRequestTimeout, time.Since(began))
 				requireProblem(t, err, c.code, c.words)
 				e, _ := errors.AsType[*problem.Error](err)
 				if c.code != problem.OutcomeUnknown {
@@ -215,7 +215,7 @@ func TestTheEndOfTheHold(t *testing.T) {
 				require.Contains(t, e.Detail, e.Key)
 				id, err := kv.ParseKey(e.Key)
 				require.NoError(t, err)
-				f.does("a", answers)
+				f.does("a", responds)
 				for range 3 {
 					_, err = f.put("other")
 					require.NoError(t, err)
@@ -232,13 +232,13 @@ func TestTheEndOfTheHold(t *testing.T) {
 func TestAPrimaryThatIsOverloadedIsAskedAgainLater(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		overloaded := says(problem.Overloaded)
-		f.does("a", inTurn(overloaded, overloaded, overloaded, answers))
+		f.does("a", inTurn(overloaded, overloaded, overloaded, responds))
 		f.names("a")
 		for _, ask := range []func() error{
 			func() error { _, err := f.put("v"); return err },
 			func() error { _, err := f.get(); return err },
 		} {
-			f.does("a", inTurn(overloaded, overloaded, overloaded, answers))
+			f.does("a", inTurn(overloaded, overloaded, overloaded, responds))
 			began := time.Now()
 			require.NoError(t, ask())
 			require.InDelta(t, 0.75, time.Since(began).Seconds(), 0.375)
@@ -248,7 +248,7 @@ func TestAPrimaryThatIsOverloadedIsAskedAgainLater(t *testing.T) {
 		began := time.Now()
 		_, err := f.put("w")
 		requireProblem(t, err, problem.Overloaded, "nothing was applied: waited for 10s: so it is")
-		require.Equal(t, DefaultHold, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout, time.Since(began))
 		require.InDelta(t, 40, len(f.asked("a"))-before, 20)
 	})
 }
@@ -335,7 +335,7 @@ func TestTheReasonIsThatOfTheNewestPrimary(t *testing.T) {
 // What a replica says of its own state ends a write only if no earlier attempt may have been
 // carried out: the map does not remember having said so.
 func TestOnlyARememberedAnswerEndsAWriteThatMayHaveBeenApplied(t *testing.T) {
-	for _, code := range []problem.Code{problem.Overloaded, problem.TooFewCopies, problem.DiskFull} {
+	for _, code := range []problem.Code{problem.Overloaded, problem.TooFewReplicas, problem.DiskFull} {
 		t.Run(string(code), func(t *testing.T) {
 			play(t, nil, func(t *testing.T, f *fixture) {
 				f.does("a", says(code))
@@ -345,7 +345,7 @@ func TestOnlyARememberedAnswerEndsAWriteThatMayHaveBeenApplied(t *testing.T) {
 				if code != problem.Overloaded { // which may pass within the hold
 					require.Len(t, f.asked("a"), 1)
 				}
-				f.does("a", inTurn(loses, says(code), says(code), answers))
+				f.does("a", inTurn(loses, says(code), says(code), responds))
 				_, err = f.put("w")
 				require.NoError(t, err)
 				require.Equal(t, 1, f.ledger.count("w"))
@@ -378,7 +378,7 @@ func TestASessionThatTheMapHasForgotten(t *testing.T) {
 		require.NotEqual(t, ids[1], ids[2])
 
 		// An attempt may have been carried out, and its answer dropped with the session.
-		f.does("a", inTurn(loses, expired(100), answers))
+		f.does("a", inTurn(loses, expired(100), responds))
 		began := time.Now()
 		_, err = f.put("w")
 		requireProblem(t, err, problem.OutcomeUnknown, "forgotten")
@@ -386,8 +386,8 @@ func TestASessionThatTheMapHasForgotten(t *testing.T) {
 		require.Equal(t, 1, f.ledger.count("w"))
 
 		// The map has lost the history in which the session was born.
-		f.ledger.newest = 90
-		f.does("a", inTurn(expired(90), answers))
+		f.ledger.latest = 90
+		f.does("a", inTurn(expired(90), responds))
 		_, err = f.put("x")
 		require.NoError(t, err)
 	})
@@ -402,7 +402,7 @@ func TestTheFirstWriteOfANewClient(t *testing.T) {
 		f.names("a")
 		_, err := f.put("v")
 		requireProblem(t, err, problem.NoPrimary, "nothing was applied")
-		f.does("a", answers)
+		f.does("a", responds)
 		_, err = f.put("v")
 		require.NoError(t, err)
 		require.Equal(t, 1, f.ledger.count("v"))
@@ -411,7 +411,7 @@ func TestTheFirstWriteOfANewClient(t *testing.T) {
 
 func TestACallersOwnKeyStays(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
-		f.does("a", inTurn(loses, answers))
+		f.does("a", inTurn(loses, responds))
 		f.names("a")
 		_, err := put(t.Context(), f, kv.ID{Key: "mine"}, "v")
 		require.NoError(t, err)

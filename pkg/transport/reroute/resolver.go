@@ -58,7 +58,7 @@ type resolver struct {
 	lastProbed  *candidate         // the node of the last probe that was started
 	probeCount  int                // the index into probeDelaysMS; reset by a new view and by a change of the route
 	cancelProbe context.CancelFunc // cancels the probe in flight
-	skipDelay   wake.Bell          // ends the delay before the probe in flight
+	skipDelay   wake.Notifier      // ends the delay before the probe in flight
 	results     chan probeResult   // has capacity 1, so a probe never blocks
 }
 
@@ -83,7 +83,7 @@ type probeResult struct {
 // Run keeps the route to the primary up to date until ctx ends. Then it fails the requests that wait for a primary, and
 // closes all connections. It always returns nil.
 func (c *Client) Run(ctx context.Context) error {
-	r := &resolver{client: c, results: make(chan probeResult, 1), skipDelay: wake.NewBell(), cancelProbe: func() {}}
+	r := &resolver{client: c, results: make(chan probeResult, 1), skipDelay: wake.NewNotifier(), cancelProbe: func() {}}
 	defer r.stop()
 	r.run(ctx)
 	return nil
@@ -99,7 +99,7 @@ func (r *resolver) run(ctx context.Context) {
 		select {
 		case <-lastViewChanged:
 			r.probeCount = 0
-			r.skipDelay.Ring()
+			r.skipDelay.Notify()
 		default:
 		}
 		lastViewChanged = viewChanged
@@ -183,7 +183,7 @@ func (r *resolver) nextCandidate() *candidate {
 	if r.unreachableSince.IsZero() || time.Since(r.unreachableSince) < detourDelay || r.lastProbed != r.direct {
 		return r.direct
 	}
-	others := slices.DeleteFunc(r.client.View().Processes(), func(address string) bool {
+	others := slices.DeleteFunc(r.client.Route().Processes(), func(address string) bool {
 		return address == r.target.Address || address == r.client.options.LocalAddress
 	})
 	if len(others) == 0 {
@@ -249,7 +249,7 @@ func (r *resolver) handleResult(res probeResult) {
 			// The view may never show the drop, for example while no monitor answers. No other map gets the same id.
 			r.client.drain(res.err)
 			r.dropTarget()
-		case wasAnswered(res.err):
+		case gotResponse(res.err):
 			r.unreachableSince = time.Time{}
 		case r.unreachableSince.IsZero():
 			r.unreachableSince = res.began
@@ -273,8 +273,8 @@ func (r *resolver) handleResult(res probeResult) {
 	}
 }
 
-// wasAnswered reports whether a probe that returned err has reached its node. A refusal is an answer, too.
-func wasAnswered(err error) bool {
+// gotResponse reports whether a probe that returned err has reached its node. A refusal is an answer, too.
+func gotResponse(err error) bool {
 	if errors.Is(err, rpc.ErrNoMemory) {
 		return true
 	}

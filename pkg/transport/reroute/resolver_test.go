@@ -23,7 +23,7 @@ type otherProcess struct {
 
 // opens has a process pass requests on.
 func (f *fixture) opens(name string) *otherProcess {
-	p := &otherProcess{Client: New(Options{View: f.known, Connect: func(address string, forward bool) Node {
+	p := &otherProcess{Client: New(Options{Route: f.known, Connect: func(address string, forward bool) Node {
 		require.False(f.t, forward, "what was passed on is not passed on further")
 		return localNode{f.nodes[address]}
 	}})}
@@ -137,11 +137,11 @@ func TestWhatIsLostOnADetour(t *testing.T) {
 		defer m.stop()
 		f.cuts("a")
 		f.names("a")
-		f.does("a", inTurn(loses, refuses, answers))
+		f.does("a", inTurn(loses, refuses, responds))
 		_, err := f.put("v")
 		require.NoError(t, err)
 		require.Equal(t, 1, f.ledger.count("v"))
-		f.does("a", inTurn(drops, refuses, answers))
+		f.does("a", inTurn(drops, refuses, responds))
 		_, err = f.get()
 		require.NoError(t, err)
 	})

@@ -248,7 +248,7 @@ func TestTheHoldOfASpreadRead(t *testing.T) {
 			began := time.Now()
 			_, err := s.get()
 			requireProblem(t, err, problem.Overloaded, "a is the primary and did not answer in time")
-			require.Equal(t, DefaultHold, time.Since(began))
+			require.Equal(t, DefaultRequestTimeout, time.Since(began))
 		}
 	})
 }
@@ -308,7 +308,7 @@ func TestAnswerInPagesStaysWhereItBegan(t *testing.T) {
 func TestAnswerInPagesLeavesASilentStandby(t *testing.T) {
 	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"b", "c"} {
-			s.does(name, inTurn(answers, hangs))
+			s.does(name, inTurn(responds, hangs))
 		}
 		for range 10 {
 			began := time.Now()

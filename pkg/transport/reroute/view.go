@@ -9,10 +9,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// View is what a process knows about a map: its primary, its standbys, and the processes that can forward requests.
+// Route is what a process knows about a map: its primary, its standbys, and the processes that can forward requests.
 // Monitors, nodes and the Go library each make it from their own sources. It may be out of date. It is replaced, never
 // modified. It is not the primary's view of the in-sync set, of which pkg/protocol speaks.
-type View struct {
+type Route struct {
 	// Primary has an empty name if the map has no primary.
 	Primary wire.PrimaryEvent
 	// InSync are the standbys that can answer linearizable reads: they are up, in sync, and not about to leave.
@@ -23,8 +23,8 @@ type View struct {
 	// slices.
 	Nodes    []wire.NodeInfo
 	Monitors []string
-	// Followers are the nodes that copy all maps without being members. They may be behind a slow link.
-	Followers []protocol.UUID
+	// AsyncStandbys are the nodes that copy all maps without being members. They may be behind a slow link.
+	AsyncStandbys []protocol.UUID
 	// Refused is the reason why this process cannot learn of a primary, for example that the monitors refuse it. While
 	// it is not empty, requests fail with this reason instead of waiting for a primary.
 	Refused string
@@ -37,16 +37,16 @@ type Target struct {
 	Epoch   protocol.Epoch
 }
 
-// ViewOf returns a view with the primary and the followers of a map's configuration, and without standbys. The view
+// RouteOf returns a view with the primary and the followers of a map's configuration, and without standbys. The view
 // refers to the slices, so they must not be modified afterwards.
-func ViewOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, monitors []string) View {
-	v := View{
+func RouteOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, monitors []string) Route {
+	v := Route{
 		Primary: wire.PrimaryEvent{
 			Cluster: cluster, Map: config.Map, MapName: config.Name, Epoch: config.Epoch, Version: config.Version,
 		},
-		Nodes:     nodes,
-		Monitors:  monitors,
-		Followers: config.Followers,
+		Nodes:         nodes,
+		Monitors:      monitors,
+		AsyncStandbys: config.AsyncStandbys,
 	}
 	if i := slices.IndexFunc(nodes, func(n wire.NodeInfo) bool { return n.UUID == config.Primary.UUID }); i >= 0 {
 		v.Primary.Name, v.Primary.Address = nodes[i].Name, nodes[i].Address
@@ -55,7 +55,7 @@ func ViewOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, mo
 }
 
 // refusal returns the error of a request that must not wait, because Refused is set.
-func (v *View) refusal() error {
+func (v *Route) refusal() error {
 	if v.Primary.Dropped {
 		return problem.Errorf(problem.NoSuchMap, "%s", v.Refused)
 	}
@@ -63,12 +63,12 @@ func (v *View) refusal() error {
 }
 
 // target returns the primary.
-func (v *View) target() Target {
+func (v *Route) target() Target {
 	return Target{Name: v.Primary.Name, Address: v.Primary.Address, Epoch: v.Primary.Epoch}
 }
 
 // Address returns the address of the node with a name, or false if there is no such node.
-func (v *View) Address(node string) (address string, ok bool) {
+func (v *Route) Address(node string) (address string, ok bool) {
 	i := slices.IndexFunc(v.Nodes, func(n wire.NodeInfo) bool { return n.Name == node })
 	if i < 0 {
 		return "", false
@@ -78,10 +78,10 @@ func (v *View) Address(node string) (address string, ok bool) {
 
 // Processes returns the addresses of the processes that can forward requests to the primary, monitors first. It leaves
 // out a follower unless that is the primary, because requests would cross the follower's link twice.
-func (v *View) Processes() []string {
+func (v *Route) Processes() []string {
 	all := slices.Clone(v.Monitors)
 	for _, n := range v.Nodes {
-		if n.Name == v.Primary.Name || !slices.Contains(v.Followers, n.UUID) {
+		if n.Name == v.Primary.Name || !slices.Contains(v.AsyncStandbys, n.UUID) {
 			all = append(all, n.Address)
 		}
 	}

@@ -12,8 +12,8 @@ import (
 func TestClientsAreSentToAFollowerOnlyIfItIsThePrimary(t *testing.T) {
 	nodes := []wire.NodeInfo{{Name: "a", UUID: "A", Address: "a:1"}, {Name: "far", UUID: "F", Address: "far:1"}}
 	for primary, want := range map[protocol.UUID][]string{"A": {"m:1", "a:1"}, "F": {"m:1", "a:1", "far:1"}} {
-		rec := protocol.MapConfig{Primary: protocol.ReplicaBoot{UUID: primary}, Followers: []protocol.UUID{"F"}}
-		v := ViewOf("c", rec, nodes, []string{"m:1"})
+		rec := protocol.MapConfig{Primary: protocol.ReplicaIncarnation{UUID: primary}, AsyncStandbys: []protocol.UUID{"F"}}
+		v := RouteOf("c", rec, nodes, []string{"m:1"})
 		require.Equal(t, want, v.Processes())
 	}
 }

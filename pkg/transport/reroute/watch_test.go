@@ -129,7 +129,7 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 				}
 			}
 			require.Equal(t, all, got, "seed %d", seed)
-			require.Equal(t, all[len(all)-1].Revision, f.NewestRevision())
+			require.Equal(t, all[len(all)-1].Revision, f.LatestRevision())
 			w.Close()
 			require.Zero(t, sources, "a source was left open")
 		})
@@ -201,7 +201,7 @@ func TestAWatchThatFindsNoSource(t *testing.T) {
 		began := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: no primary is known to serve")
-		require.Equal(t, DefaultHold, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout, time.Since(began))
 
 		for _, code := range []problem.Code{problem.Compacted, problem.BadRequest} {
 			f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
@@ -282,7 +282,7 @@ func TestTheWaitForASourceIsBounded(t *testing.T) {
 		began := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		requireProblem(t, err, problem.Overloaded, "waited for 10s: a is the primary and did not answer in time")
-		require.Equal(t, DefaultHold, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout, time.Since(began))
 	})
 }
 

@@ -149,7 +149,7 @@ func TestTheLargestCallsPassOnASmallMachine(t *testing.T) {
 	}
 	playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
 		f.options.Forward = true // Such a call takes the most.
-		answer := func(ops, entries, size int) *kv.TxnResult {
+		response := func(ops, entries, size int) *kv.TxnResult {
 			res := &kv.TxnResult{Outcome: kv.Outcome{Ops: make([]kv.OpResult, ops)}}
 			for i := range entries {
 				res.Ops[0].Entries = append(res.Ops[0].Entries, &kv.Entry{Key: strconv.Itoa(i), Value: pattern(size)})
@@ -160,10 +160,10 @@ func TestTheLargestCallsPassOnASmallMachine(t *testing.T) {
 			txn *kv.Txn
 			res *kv.TxnResult
 		}{
-			{reads(most), answer(most, 0, 0)},
-			{nested, answer(most/2, 0, 0)},
-			{reads(1), answer(1, kv.MaxRead/(kv.EntryCost+6), 0)},
-			{reads(1), answer(1, 8, 1<<20-100)},
+			{reads(most), response(most, 0, 0)},
+			{nested, response(most/2, 0, 0)},
+			{reads(1), response(1, kv.MaxRead/(kv.EntryCost+6), 0)},
+			{reads(1), response(1, 8, 1<<20-100)},
 		} {
 			require.LessOrEqual(t, tc.txn.Size(), kv.MaxTxn)
 			f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return tc.res, nil }
@@ -194,13 +194,13 @@ func TestTheAnswerToAWriteHasRoom(t *testing.T) {
 
 func TestALongErrorIsCutIfItHasNoRoom(t *testing.T) {
 	play(t, func(t *testing.T, f *fixture) {
-		defer f.take(f.memory, fixtureBytes-2*smallAnswer).Release()
+		defer f.take(f.memory, fixtureBytes-2*smallResponse).Release()
 		f.service.serves = func(context.Context, bool) error {
 			return problem.Errorf(problem.BadRequest, "%s", strings.Repeat("x", problem.MaxDetail))
 		}
 		err := f.Serves(t.Context())
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
-		require.Less(t, len(err.Error()), smallAnswer)
+		require.Less(t, len(err.Error()), smallResponse)
 	})
 }
 
@@ -208,7 +208,7 @@ func TestAReadWithoutRoomForItsAnswerCanBeSentAgain(t *testing.T) {
 	play(t, func(t *testing.T, f *fixture) {
 		f.large(20_000, 1)
 		for _, ledger := range []*quota.Ledger{f.memory, f.own} {
-			other := f.take(ledger, fixtureBytes-4*smallAnswer)
+			other := f.take(ledger, fixtureBytes-4*smallResponse)
 			_, err := f.all()
 			require.ErrorIs(t, err, ErrNoMemory)
 			other.Release()
@@ -226,7 +226,7 @@ func TestAClientThatDoesNotReadMakesNothingGrow(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			play(t, func(t *testing.T, f *fixture) {
-				defer f.take(f.memory, fixtureBytes-100*smallAnswer).Release()
+				defer f.take(f.memory, fixtureBytes-100*smallResponse).Release()
 				p := f.peer()
 				defer p.conn.Close()
 				f.net.SetLink("a", "b", memnet.Link{Buffer: 1 << 10})

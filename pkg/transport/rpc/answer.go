@@ -14,7 +14,7 @@ const resultFactor = 3
 // chargeAhead is how many bytes an answer charges beyond what it needs. So a small one asks the ledger only once.
 const chargeAhead = 512
 
-// answer is the answer to a call, at the client. Its text and its decoded form are charged to the caller of the call's
+// response is the answer to a call, at the client. Its text and its decoded form are charged to the caller of the call's
 // context before they are allocated. The protocol through which the request came has charged the request itself.
 //
 // If every answer needed room, there could be a deadlock. The requests that have waited for a failover can fill an
@@ -22,7 +22,7 @@ const chargeAhead = 512
 // may overdraw the account. It takes the place of the encoded copy of the request, which was sent by then. Any other
 // answer needs room. A long one waits for that before it is fetched. A short one is dropped, because the reader must
 // not wait, and the call is sent again.
-type answer struct {
+type response struct {
 	text    string
 	charge  quota.Charge
 	used    int64      // of the bytes that charge holds
@@ -30,9 +30,9 @@ type answer struct {
 	decoder kv.Decoder // is here to save an allocation
 }
 
-// newAnswer returns an empty answer for a call.
-func newAnswer(ctx context.Context, ledger *quota.Ledger, spec *callSpec) *answer {
-	a := &answer{charge: ledger.Charge(ctx), assured: smallAnswer}
+// newResponse returns an empty answer for a call.
+func newResponse(ctx context.Context, ledger *quota.Ledger, spec *callSpec) *response {
+	a := &response{charge: ledger.Charge(ctx), assured: smallResponse}
 	a.charge = a.charge.Account().Ahead().Charge()
 	if spec.method != methodWatch { // The request of a watch is not charged while it lasts.
 		a.assured += int64(spec.size)
@@ -41,10 +41,10 @@ func newAnswer(ctx context.Context, ledger *quota.Ledger, spec *callSpec) *answe
 }
 
 // admitShort charges the text of a short answer.
-func (a *answer) admitShort(size int) error { return a.add(int64(size), a.assured) }
+func (a *response) admitShort(size int) error { return a.add(int64(size), a.assured) }
 
 // admitLong charges the text of a long answer, and waits for room if necessary.
-func (a *answer) admitLong(ctx context.Context, size int) error {
+func (a *response) admitLong(ctx context.Context, size int) error {
 	if int64(size) <= a.assured {
 		return a.admitShort(size)
 	}
@@ -53,13 +53,13 @@ func (a *answer) admitLong(ctx context.Context, size int) error {
 }
 
 // Allocate implements [kv.Meter]. It does not wait, because the answers that have their texts would wait for each other.
-func (a *answer) Allocate(bytes int64) error {
+func (a *response) Allocate(bytes int64) error {
 	return a.add(bytes, resultFactor*a.assured)
 }
 
 // add charges more bytes. It cannot fail while the answer has at most assured bytes in all, because it then overdraws
 // the account.
-func (a *answer) add(bytes, assured int64) error {
+func (a *response) add(bytes, assured int64) error {
 	switch lack := a.used + bytes - a.charge.Held(quota.Bytes); {
 	case lack <= 0:
 	case a.used+bytes <= assured:
@@ -74,7 +74,7 @@ func (a *answer) add(bytes, assured int64) error {
 }
 
 // release releases the charge. It may be called more than once, and on nil.
-func (a *answer) release() {
+func (a *response) release() {
 	if a != nil {
 		a.charge.Release()
 		a.text = ""

@@ -13,7 +13,7 @@ import (
 
 // A watch is not charged for its keys, so long ones must not let its events overdraw the account.
 func TestOnlySmallEventsOverdraw(t *testing.T) {
-	for size, want := range map[int]error{smallAnswer / 2: nil, smallAnswer: ErrNoMemory} {
+	for size, want := range map[int]error{smallResponse / 2: nil, smallResponse: ErrNoMemory} {
 		play(t, func(t *testing.T, f *fixture) {
 			changes := f.follow()
 			w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: pattern(kv.MaxKey), After: 2})

@@ -37,7 +37,7 @@ func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
 			Map: 1, ID: kv.ID{Key: "mine"}, If: []kv.Cond{kv.Absent("a")},
 			Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: "1", Prev: true}}, Else: []kv.Op{{Kind: kv.OpRange, Key: "a", End: "b", Limit: 3}},
 		}
-		done := &kv.TxnResult{Header: header, Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries, More: true}}}, Copies: 2, Repeated: true}
+		done := &kv.TxnResult{Header: header, Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries, More: true}}}, Replicas: 2, Repeated: true}
 		f.service.txn = func(_ context.Context, got *kv.Txn) (*kv.TxnResult, error) {
 			require.Equal(t, txn, got)
 			return done, nil
@@ -60,11 +60,11 @@ func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
 
 func TestErrorsArriveAsTheyWere(t *testing.T) {
 	play(t, func(t *testing.T, f *fixture) {
-		refused := error(&problem.Error{Code: problem.OutcomeUnknown, Detail: "perhaps", Key: "us1.x", RetryAfter: time.Second, Seq: 9})
-		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return nil, refused }
-		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) { return nil, refused }
-		f.service.watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return nil, refused }
-		f.service.serves = func(context.Context, bool) error { return refused }
+		rejected := error(&problem.Error{Code: problem.OutcomeUnknown, Detail: "perhaps", Key: "us1.x", RetryAfter: time.Second, Seq: 9})
+		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return nil, rejected }
+		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) { return nil, rejected }
+		f.service.watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return nil, rejected }
+		f.service.serves = func(context.Context, bool) error { return rejected }
 		errs := func() []error {
 			_, txn := f.Txn(t.Context(), &kv.Txn{})
 			_, read := f.Range(t.Context(), &kv.RangeRequest{})
@@ -72,9 +72,9 @@ func TestErrorsArriveAsTheyWere(t *testing.T) {
 			return []error{txn, read, watch, f.Serves(t.Context())}
 		}
 		for _, err := range errs() {
-			require.Equal(t, refused, err)
+			require.Equal(t, rejected, err)
 		}
-		refused = errors.New("plain")
+		rejected = errors.New("plain")
 		for _, err := range errs() {
 			require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err), "a call that failed may have been carried out")
 			require.EqualError(t, err, "plain")
@@ -189,18 +189,18 @@ func TestAnswersInAnyOrder(t *testing.T) {
 			<-release[t.Then[0].Key]
 			return &kv.TxnResult{}, nil
 		}
-		answered := make(chan string)
+		responded := make(chan string)
 		var wait sync.WaitGroup
 		for key := range release {
 			wait.Go(func() {
 				require.NoError(t, f.put(t.Context(), key, ""))
-				answered <- key
+				responded <- key
 			})
 			time.Sleep(extraConnDelay / 10) // later calls while one is in flight have the other connection made
 		}
 		for key, ready := range release {
 			close(ready)
-			require.Equal(t, key, <-answered)
+			require.Equal(t, key, <-responded)
 		}
 		wait.Wait()
 		require.Equal(t, defaultConns, f.net.OpenConnections(), "all on the connections that the client may have")
@@ -409,10 +409,10 @@ func TestConnectionThatBreaksAtEveryStage(t *testing.T) {
 			_, _ = conn.Write(okFrame(framePart, number, "begun"))
 		}, 0, ErrLost},
 		"by a refusal": {func(conn net.Conn, in *bufio.Reader) {
-			_, _ = conn.Write(reasonFrame(frameRefuse, numberOf(in), "no"))
+			_, _ = conn.Write(reasonFrame(frameReject, numberOf(in), "no"))
 		}, 0, ErrNotSent},
 		"by a refusal of a large call": {func(conn net.Conn, in *bufio.Reader) {
-			_, _ = conn.Write(reasonFrame(frameRefuse, numberOf(in), "no"))
+			_, _ = conn.Write(reasonFrame(frameReject, numberOf(in), "no"))
 			_, _ = io.Copy(io.Discard, in)
 		}, 7 << 20, ErrNotSent},
 		"by a farewell": {func(conn net.Conn, in *bufio.Reader) {
@@ -433,11 +433,11 @@ func TestConnectionThatBreaksAtEveryStage(t *testing.T) {
 }
 
 func TestAnswerCutAtEveryByteIsLost(t *testing.T) {
-	answer := okFrame(frameLast, 1, string(kv.AppendResult(nil, &kv.TxnResult{Header: kv.Header{Node: "app1"}})))
-	for n := range answer {
+	response := okFrame(frameLast, 1, string(kv.AppendResult(nil, &kv.TxnResult{Header: kv.Header{Node: "app1"}})))
+	for n := range response {
 		playServer(t, func(conn net.Conn, in *bufio.Reader) {
 			numberOf(in)
-			_, _ = conn.Write(answer[:n])
+			_, _ = conn.Write(response[:n])
 		}, func(t *testing.T, f *fixture) {
 			_, err := f.Txn(t.Context(), &kv.Txn{})
 			require.ErrorIs(t, err, ErrLost, "cut at %d", n)
@@ -462,8 +462,8 @@ func TestCallCutAtEveryByteIsNotCarriedOut(t *testing.T) {
 		require.Zero(t, f.memory.Used(quota.Bytes))
 		p := f.peer()
 		p.write(whole)
-		answer, _ := p.read()
-		require.Equal(t, frameLast, answer)
+		response, _ := p.read()
+		require.Equal(t, frameLast, response)
 		require.NoError(t, p.conn.Close())
 		require.Equal(t, 1, calls)
 	})
@@ -500,7 +500,7 @@ func TestManyCallers(t *testing.T) {
 	defer srv.Close()
 	c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: strings.TrimPrefix(srv.URL, "http://"), Ledger: memory})
 	var wait sync.WaitGroup
-	var answered atomic.Int32
+	var responded atomic.Int32
 	for i := range 500 {
 		wait.Go(func() {
 			rng := rand.New(rand.NewPCG(uint64(i), 7))
@@ -512,7 +512,7 @@ func TestManyCallers(t *testing.T) {
 				err := callOnce(ctx, t, c, rng)
 				cancel()
 				if err == nil {
-					answered.Add(1)
+					responded.Add(1)
 					continue
 				}
 				require.ErrorIs(t, err, context.Canceled)
@@ -521,7 +521,7 @@ func TestManyCallers(t *testing.T) {
 		})
 	}
 	wait.Wait()
-	require.NotZero(t, answered.Load())
+	require.NotZero(t, responded.Load())
 	require.Eventually(t, func() bool { return settled(c) && idle(server) }, 10*time.Second, time.Millisecond)
 	c.Close()
 	server.Close()

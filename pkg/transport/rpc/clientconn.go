@@ -91,10 +91,10 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 		return err
 	}
 	if c.awaited.Load() == 0 {
-		c.out.noteAnswered(&call.message) // The next call may be a lone one.
+		c.out.noteResponded(&call.message) // The next call may be a lone one.
 	}
 	if call.longSize > 0 {
-		if err := spec.answer.admitLong(ctx, call.longSize); err != nil {
+		if err := spec.response.admitLong(ctx, call.longSize); err != nil {
 			c.abandon(call)
 			c.cancel(call)
 			return c.set.noRoomError(spec.writes, err)
@@ -106,7 +106,7 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 			return err
 		}
 	}
-	spec.answer.text = call.text.String()
+	spec.response.text = call.text.String()
 	c.set.recycle(call)
 	return nil
 }
@@ -244,7 +244,7 @@ func (c *clientConn) handleFrame(t frame.Type, payload []byte) error {
 		return c.handlePart(number, payload, t == frameLast)
 	case frameAbort:
 		return c.handleFailure(number, false, errors.New("the other side broke the answer off: "+string(payload)))
-	case frameRefuse:
+	case frameReject:
 		return c.handleFailure(number, true, errors.New("refused: "+string(payload)))
 	case frameNoMemory:
 		return c.handleFailure(number, true, fmt.Errorf("%w: %s", ErrNoMemory, payload))
@@ -281,7 +281,7 @@ func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 	}
 	announced := call.longSize > 0
 	if !call.abandoned && !announced && last {
-		if err := call.answer.admitShort(len(data)); err != nil {
+		if err := call.response.admitShort(len(data)); err != nil {
 			c.unregister(call)
 			call.fail(c.set.noRoomError(call.writes, err))
 			return nil
@@ -370,8 +370,8 @@ type clientCall struct {
 	longPoll     bool            // see callSpec
 	writes       bool            // see callSpec
 	clientClosed <-chan struct{} // see callSpec
-	// answer is charged by the reader if it is short, and so only while the caller waits for the outcome.
-	answer *answer
+	// response is charged by the reader if it is short, and so only while the caller waits for the outcome.
+	response *response
 
 	// outcome wakes the caller. It receives one value for a short answer or a failure. A long answer has two: one for
 	// the announcement, and one after the fetch. The capacity is 1, so the reader never blocks.
@@ -389,7 +389,7 @@ type clientCall struct {
 
 // encode builds the frame of the call, except for what seal fills in.
 func (c *clientCall) encode(ctx context.Context, spec *callSpec) {
-	c.longPoll, c.writes, c.clientClosed, c.answer = spec.longPoll, spec.writes, spec.clientClosed, spec.answer
+	c.longPoll, c.writes, c.clientClosed, c.response = spec.longPoll, spec.writes, spec.clientClosed, spec.response
 	head := callHead{method: spec.method, forward: spec.forward, user: access.UserOf(ctx)}
 	if deadline, ok := ctx.Deadline(); ok {
 		head.timeout = min(max(time.Until(deadline), time.Microsecond), maxTimeout)

@@ -254,7 +254,7 @@ func TestClientThatAnnouncesTooMuch(t *testing.T) {
 		before := heap()
 		p.write(calls(MaxBytesInFlight/MaxCall, MaxCall))
 		synctest.Wait()
-		require.EqualValues(t, MaxBytesInFlight/MaxCall*(MaxCall+smallAnswer), f.memory.Used(quota.Bytes))
+		require.EqualValues(t, MaxBytesInFlight/MaxCall*(MaxCall+smallResponse), f.memory.Used(quota.Bytes))
 		require.Less(t, heap()-before, int64(1<<20))
 		p.write(callFrame(99, methodTxn, pattern(MaxCall), 0))
 		got, payload := p.read()
@@ -275,13 +275,13 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 			p.write(appendPart(nil, frameMore, i, []byte(pattern(sent))))
 		}
 		synctest.Wait()
-		require.EqualValues(t, 3*(kv.MaxValue+smallAnswer), f.memory.Used(quota.Bytes))
+		require.EqualValues(t, 3*(kv.MaxValue+smallResponse), f.memory.Used(quota.Bytes))
 		start := time.Now()
 		for refused := 0; refused < 3; {
 			switch got, payload := p.read(); got {
 			case framePing:
 				p.write(frame.Append(nil, framePong, 0, nil))
-			case frameRefuse:
+			case frameReject:
 				require.Contains(t, string(payload), "did not come in time")
 				refused++
 			}
@@ -322,7 +322,7 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 		"call":         {calls(1, 1), "from a server"},
 		"size twice":   {append(longFrame(1, 9), longFrame(1, 9)...), "that was not requested"},
 		"no size":      {longFrame(1, 0), "a size that is not allowed"},
-		"large size":   {longFrame(1, MaxAnswer+1), "a size that is not allowed"},
+		"large size":   {longFrame(1, MaxResponse+1), "a size that is not allowed"},
 		"size length":  {appendPart(nil, frameLong, 1, []byte("abc")), "garbled"},
 		"no long one":  {okFrame(framePart, 1, "x"), "not the size that was announced"},
 		"too short":    {okFrame(frameLast, 1, "1234567"), "not the size that was announced"},
@@ -360,7 +360,7 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 
 // An answer that is whole and still cannot be read is lost: the call was carried out.
 func TestAnswersThatCannotBeRead(t *testing.T) {
-	for name, answer := range map[string]string{
+	for name, response := range map[string]string{
 		"empty":      "",
 		"first byte": "\x07",
 		"text":       "\x00\xff",
@@ -369,7 +369,7 @@ func TestAnswersThatCannotBeRead(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			playServer(t, func(conn net.Conn, in *bufio.Reader) {
-				_, _ = conn.Write(appendPart(nil, frameLast, numberOf(in), []byte(answer)))
+				_, _ = conn.Write(appendPart(nil, frameLast, numberOf(in), []byte(response)))
 				_, _ = io.Copy(io.Discard, in)
 			}, func(t *testing.T, f *fixture) {
 				_, txn := f.Txn(t.Context(), &kv.Txn{})
@@ -403,10 +403,10 @@ func FuzzServer(f *testing.F) {
 
 // Whatever a server says, a call has an outcome, and it is one of three.
 func FuzzClient(f *testing.F) {
-	f.Add(okFrame(frameLast, 1, string(kv.AppendText(nil, string(kv.AppendResult(nil, &kv.TxnResult{Copies: 2}))))))
+	f.Add(okFrame(frameLast, 1, string(kv.AppendText(nil, string(kv.AppendResult(nil, &kv.TxnResult{Replicas: 2}))))))
 	f.Add(append(append(longFrame(1, 7), okFrame(framePart, 1, "\x03\x00")...), appendPart(nil, frameLast, 1, []byte("\x05\x01\x01"))...))
 	f.Add(append(longFrame(1, 9), reasonFrame(frameAbort, 1, "no")...))
-	f.Add(reasonFrame(frameRefuse, 1, "no"))
+	f.Add(reasonFrame(frameReject, 1, "no"))
 	f.Add(frame.Append(frame.Append(nil, frameGoAway, 0, nil), frameBye, 0, []byte("enough")))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		playServer(t, func(conn net.Conn, in *bufio.Reader) {

@@ -366,7 +366,7 @@ func (c *connSet) newCall() *clientCall {
 // recycle keeps a call for newCall. No other goroutine may refer to the call any more.
 func (c *connSet) recycle(call *clientCall) {
 	call.text.Reset()
-	call.body, call.answer = nil, nil
+	call.body, call.response = nil, nil
 	if cap(call.frame) <= 2*maxInlineCall {
 		c.freeCalls.Put(call)
 	}

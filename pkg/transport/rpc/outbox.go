@@ -57,14 +57,14 @@ const maxKeptCharges = 256
 // is taken while it is held.
 type outbox struct {
 	socket  net.Conn
-	wake    wake.Bell     // wakes the writer
+	wake    wake.Notifier // wakes the writer
 	stopped chan struct{} // closed when the writer has exited
 	// progress is incremented before and after each write. If it stays at the same odd number, a write is blocked.
 	progress atomic.Uint64
 	// uncharged counts the bytes that add has queued for the next batch. It is written with mu held.
 	uncharged    atomic.Int64
-	batchTaken   wake.Bell // wakes the goroutine in awaitRoom
-	largeBuffers sync.Pool // of *[]byte; see maxOwnBatch
+	batchTaken   wake.Notifier // wakes the goroutine in awaitRoom
+	largeBuffers sync.Pool     // of *[]byte; see maxOwnBatch
 
 	mu       sync.Mutex  // guards the fields below, and every message and longBody that was posted
 	pending  []byte      // whole frames for the next batch
@@ -113,7 +113,7 @@ type longBody struct {
 
 func newOutbox(socket net.Conn) outbox {
 	return outbox{
-		socket: socket, failedAt: -1, wake: wake.NewBell(), batchTaken: wake.NewBell(), stopped: make(chan struct{}),
+		socket: socket, failedAt: -1, wake: wake.NewNotifier(), batchTaken: wake.NewNotifier(), stopped: make(chan struct{}),
 	}
 }
 
@@ -215,7 +215,7 @@ func (o *outbox) reserve(bytes int) bool {
 func (o *outbox) wakeWriter() {
 	if o.idle && (len(o.pending) > 0 || len(o.bodies) > 0 || o.closed) {
 		o.idle = false
-		o.wake.Ring()
+		o.wake.Notify()
 	}
 }
 
@@ -289,7 +289,7 @@ func (o *outbox) nextBatch(previous []byte) (batch []byte, open bool) {
 	o.lastSize = len(batch)
 	o.charges, o.batchCharges = o.batchCharges, o.charges
 	if o.uncharged.Swap(0) > maxUncharged {
-		o.batchTaken.Ring()
+		o.batchTaken.Notify()
 	}
 	return batch, true
 }
@@ -325,9 +325,9 @@ func (o *outbox) postLoneCall(m *message, frames []byte) bool {
 	return true
 }
 
-// addLoneAnswer is addCharged for an answer that no other answer is likely to join. It may block until the peer reads or
+// addLoneResponse is addCharged for an answer that no other answer is likely to join. It may block until the peer reads or
 // the connection ends.
-func (o *outbox) addLoneAnswer(frames []byte, charge *quota.Charge) {
+func (o *outbox) addLoneResponse(frames []byte, charge *quota.Charge) {
 	o.mu.Lock()
 	lone := o.beginLoneWrite(new(message), frames)
 	o.mu.Unlock()
@@ -360,16 +360,16 @@ func (o *outbox) finishLoneWrite(frames []byte) {
 	defer o.mu.Unlock()
 	if err != nil {
 		o.loneErr, o.aborted = err, true
-		o.wake.Ring()
+		o.wake.Notify()
 		return
 	}
 	o.idle = true
 	o.wakeWriter()
 }
 
-// noteAnswered records that the peer has answered m, and so has read everything up to m's end. If nothing was written
+// noteResponded records that the peer has answered m, and so has read everything up to m's end. If nothing was written
 // after m, the socket is empty.
-func (o *outbox) noteAnswered(m *message) {
+func (o *outbox) noteResponded(m *message) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if m.body == nil && m.frames.batch == o.lastBatch && m.frames.end == o.lastSize {

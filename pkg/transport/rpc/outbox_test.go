@@ -40,11 +40,11 @@ func TestWhichCallsTheCallerWrites(t *testing.T) {
 		var m, later message
 		for _, size := range []int{frame.NoWait - 1, frame.NoWait, frame.NoWait + 1, 1} {
 			require.Equal(t, size <= frame.NoWait, writes(&m, size), "%d bytes", size)
-			o.noteAnswered(&m)
+			o.noteResponded(&m)
 		}
 		require.True(t, writes(&m, 1))
 		require.False(t, writes(&later, 1), "the last call has no answer")
-		o.noteAnswered(&m)
+		o.noteResponded(&m)
 		require.False(t, writes(&m, 1), "the answer was for an earlier call")
 	})
 }
@@ -74,7 +74,7 @@ func TestALoneCallDoesNotWaitBehindUnreadFrames(t *testing.T) {
 		f.net.SetLink("b", "a", memnet.Link{Delay: 2 * time.Millisecond})
 		require.NoError(t, f.put(t.Context(), "k", "v"))
 		f.net.SetLink("a", "b", smallSocket)
-		answered := f.under("k", "v")
+		responded := f.under("k", "v")
 		synctest.Wait()
 		f.net.Cut("a", "b")
 		defer f.net.Heal("a", "b")
@@ -84,7 +84,7 @@ func TestALoneCallDoesNotWaitBehindUnreadFrames(t *testing.T) {
 		for range frame.NoWait / frame.HeaderSize {
 			conn.out.add(frame.Append(nil, framePong, 0, nil))
 		}
-		require.NoError(t, <-answered)
+		require.NoError(t, <-responded)
 		began := time.Now()
 		require.ErrorIs(t, f.put(limited(t, time.Millisecond), "k", pattern(100)), context.DeadlineExceeded)
 		require.Equal(t, time.Millisecond, time.Since(began))

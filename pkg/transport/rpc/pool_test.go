@@ -52,10 +52,10 @@ func (s *service) stick() *atomic.Int32 {
 func TestAConnectionToTheWrongProcessIsReplaced(t *testing.T) {
 	play(t, func(t *testing.T, f *fixture) {
 		const wrongAddress = "c:80"
-		refuse := func(context.Context, protocol.MapID, bool) error {
+		reject := func(context.Context, protocol.MapID, bool) error {
 			return problem.Errorf(problem.NotPrimary, "this is another node")
 		}
-		wrong := NewServer(Services{Serves: refuse}, f.memory, zerolog.Nop())
+		wrong := NewServer(Services{Serves: reject}, f.memory, zerolog.Nop())
 		listener, err := f.net.Host("c").Listen(t.Context(), wrongAddress)
 		require.NoError(t, err)
 		server := &http.Server{Handler: wrong, ReadHeaderTimeout: time.Second}

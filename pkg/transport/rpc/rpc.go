@@ -40,14 +40,14 @@ const Path = "/internal/rpc"
 // These limits are part of the protocol. Both ends know them, and disconnect a peer that exceeds one.
 const (
 	MaxCall          = 9 << 20  // bytes of a call
-	MaxAnswer        = 18 << 20 // bytes of an answer
+	MaxResponse      = 18 << 20 // bytes of an answer
 	MaxInFlight      = 8192     // calls in flight on a connection
 	MaxBytesInFlight = 64 << 20 // bytes of all calls in flight on a connection
 )
 
-// smallAnswer is the room in bytes that a call has for its answer from the start. It is enough for the result of a write
+// smallResponse is the room in bytes that a call has for its answer from the start. It is enough for the result of a write
 // without entries, and for an error.
-const smallAnswer = 2 << 10
+const smallResponse = 2 << 10
 
 // defaultConns and defaultDialTimeout are the defaults of [ClientOptions].
 const (

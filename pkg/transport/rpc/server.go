@@ -18,8 +18,8 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// maxKeptAnswer is the capacity in bytes up to which the buffer of an answer is reused.
-const maxKeptAnswer = 2 * maxPart
+// maxKeptResponse is the capacity in bytes up to which the buffer of an answer is reused.
+const maxKeptResponse = 2 * maxPart
 
 // maxIdleWorkers is how many workers are kept while they have nothing to do.
 const maxIdleWorkers = 256
@@ -84,7 +84,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer s.removeConn(c)
 	socket, in, err := frame.Accept(w, r, Protocol)
-	if frame.IsRefusal(err) {
+	if frame.IsRejection(err) {
 		s.log.Warn().Func(logs.Sampled()).Err(err).Msg("connection not opened")
 	}
 	if err != nil {
@@ -204,7 +204,7 @@ func (s *Server) answerBuffer() []byte {
 
 // recycle keeps the buffer of an answer that was sent, for answerBuffer.
 func (s *Server) recycle(b []byte) {
-	if cap(b) <= maxKeptAnswer {
+	if cap(b) <= maxKeptResponse {
 		s.freeBuffers.Put(&b)
 	}
 }

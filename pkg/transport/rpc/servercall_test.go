@@ -304,7 +304,7 @@ func TestClientThatStopsWithinACall(t *testing.T) {
 		p.write(callFrame(1, methodTxn, pattern(MaxCall), 0))
 		start := time.Now()
 		sent := start
-		for refused := false; !refused; {
+		for rejected := false; !rejected; {
 			switch got, _ := p.read(); got {
 			case framePing: // one a second
 				p.write(frame.Append(nil, framePong, 0, nil))
@@ -312,8 +312,8 @@ func TestClientThatStopsWithinACall(t *testing.T) {
 					p.write(appendPart(nil, frameMore, 1, []byte("x")))
 					sent = time.Now()
 				}
-			case frameRefuse:
-				refused = true
+			case frameReject:
+				rejected = true
 			}
 		}
 		require.Equal(t, web.BodyTimeout, time.Since(sent))

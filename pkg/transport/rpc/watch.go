@@ -31,7 +31,7 @@ type watcher struct {
 	client   *Client
 	request  kv.WatchRequest    // asks for what follows the buffered events
 	buffered []kv.Event         // received, and not yet returned by Next
-	answer   *answer            // has the charge of the buffered events; may be nil
+	response *response          // has the charge of the buffered events; may be nil
 	pending  chan pollResult    // receives the result of the poll in flight; nil if there is none
 	interval time.Duration      // the progress interval of that poll
 	cancel   context.CancelFunc // cancels that poll
@@ -40,9 +40,9 @@ type watcher struct {
 
 // pollResult is the decoded answer to a poll, or its error.
 type pollResult struct {
-	answer *answer
-	events []kv.Event
-	err    error
+	response *response
+	events   []kv.Event
+	err      error
 }
 
 // Watch implements [kv.Service]. ctx bounds only the first poll, which the server answers without waiting for changes.
@@ -75,7 +75,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 // Close implements [kv.Watcher].
 func (w *watcher) Close() {
 	w.cancelPoll()
-	w.answer.release()
+	w.response.release()
 }
 
 // cancelPoll cancels the poll in flight, if any, and discards its result. The next poll asks for the same events.
@@ -85,14 +85,14 @@ func (w *watcher) cancelPoll() {
 	}
 	w.cancel()
 	res := <-w.pending // The cancellation ends the poll immediately.
-	res.answer.release()
+	res.response.release()
 	w.pending = nil
 }
 
 // startPoll starts a poll in the background. No other poll may be in flight.
 func (w *watcher) startPoll(interval time.Duration) {
-	w.answer.release() // The poll may need this memory.
-	w.answer = nil
+	w.response.release() // The poll may need this memory.
+	w.response = nil
 	ctx, cancel := context.WithCancel(w.ctx)
 	pending := make(chan pollResult, 1)
 	w.pending, w.interval, w.cancel = pending, interval, cancel
@@ -138,13 +138,13 @@ func (w *watcher) poll(ctx context.Context, interval time.Duration) (res pollRes
 		size:       len(req.Key) + len(req.End) + 64,
 		appendBody: func(b []byte) []byte { return kv.AppendPoll(b, &req, interval) },
 	}
-	res.events, res.answer, res.err = callAndKeep(ctx, w.client, spec, (*kv.Decoder).Events)
+	res.events, res.response, res.err = callAndKeep(ctx, w.client, spec, (*kv.Decoder).Events)
 	return res
 }
 
 // accept buffers the events of a poll, and advances the request past them.
 func (w *watcher) accept(res *pollResult) {
-	w.buffered, w.answer = res.events, res.answer
+	w.buffered, w.response = res.events, res.response
 	w.request.Resumed = true
 	for i := range res.events {
 		w.request.Take(&res.events[i])

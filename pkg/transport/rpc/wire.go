@@ -23,8 +23,8 @@ const (
 	framePart     // Has a part of a long answer.
 	frameLast     // Final. Has a short answer, or the last part of a long one.
 	frameAbort    // Final. The answer stays incomplete, for the reason given.
-	frameRefuse   // Final. The call was not executed, for the reason given.
-	frameNoMemory // Final. Like frameRefuse, but the caller's account is full, which may pass.
+	frameReject   // Final. The call was not executed, for the reason given.
+	frameNoMemory // Final. Like frameReject, but the caller's account is full, which may pass.
 	frameGoAway   // Without a number. The client must begin no more calls on this connection.
 
 	// Either end sends these. They have no number.
@@ -64,8 +64,8 @@ const forwardBit = 0x80
 
 // An answer begins with one of these bytes.
 const (
-	answerOK    = 0 // The result follows, as package kv encodes it.
-	answerError = 1 // An error follows, as kv.AppendError encodes it.
+	responseOK    = 0 // The result follows, as package kv encodes it.
+	responseError = 1 // An error follows, as kv.AppendError encodes it.
 )
 
 // errMalformed means that a frame's payload does not have the format of its type.
@@ -112,7 +112,7 @@ func parseLongSize(payload []byte) (int, error) {
 		return 0, errMalformed
 	}
 	size := binary.LittleEndian.Uint32(payload)
-	if size == 0 || size > MaxAnswer {
+	if size == 0 || size > MaxResponse {
 		return 0, protocolError("an answer of a size that is not allowed")
 	}
 	return int(size), nil

@@ -120,7 +120,7 @@ func (s *socket) Write(b []byte) (int, error) {
 		return s.Conn.Write(b)
 	}
 	s.turn.yield()
-	s.turn.answered = true
+	s.turn.responded = true
 	n, err := s.Conn.Write(b)
 	if err == nil {
 		err = s.turn.await()

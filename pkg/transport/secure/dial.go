@@ -105,10 +105,10 @@ func (k *Keys) memberConn(conn *tls.Conn, s *socket) (*Conn, error) {
 // activate sends activateByte, and waits for its echo. Only then does the server's listener hand out the connection.
 func (c *Conn) activate(ctx context.Context) error {
 	return c.socket.runSetupStep(ctx, func() error {
-		answer := []byte{activateByte}
-		_, err := c.Write(answer)
+		response := []byte{activateByte}
+		_, err := c.Write(response)
 		if err == nil {
-			_, err = c.Read(answer)
+			_, err = c.Read(response)
 		}
 		if err != nil {
 			return fmt.Errorf("%w: %w", errNotAccepted, err)

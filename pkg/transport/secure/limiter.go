@@ -34,9 +34,9 @@ type handshakeLimiter struct {
 
 // hostSlots is the state of one remote host in a handshakeLimiter.
 type hostSlots struct {
-	name            string
-	fresh, answered chan struct{}
-	pending         int
+	name             string
+	fresh, responded chan struct{}
+	pending          int
 }
 
 func newHandshakeLimiter() *handshakeLimiter {
@@ -45,14 +45,14 @@ func newHandshakeLimiter() *handshakeLimiter {
 
 // turn is the place of one handshake in a [handshakeLimiter]. Only the goroutine of the handshake uses it.
 type turn struct {
-	limiter  *handshakeLimiter
-	ctx      context.Context // ends all waits
-	raw      net.Conn
-	host     *hostSlots
-	known    bool            // the host belongs to a member
-	answered bool            // the server has sent something
-	deadline time.Time       // of raw
-	held     []chan struct{} // the slots that the handshake has now
+	limiter   *handshakeLimiter
+	ctx       context.Context // ends all waits
+	raw       net.Conn
+	host      *hostSlots
+	known     bool            // the host belongs to a member
+	responded bool            // the server has sent something
+	deadline  time.Time       // of raw
+	held      []chan struct{} // the slots that the handshake has now
 }
 
 // newTurn begins a handshake, and gives its client handshakeTimeout. The caller must call [turn.finish].
@@ -61,13 +61,13 @@ func (l *handshakeLimiter) newTurn(ctx context.Context, raw net.Conn, known bool
 	_ = raw.SetDeadline(t.deadline) // A broken connection fails the next read too.
 	name := hostOf(raw.RemoteAddr())
 	if !known {
-		name = access.StrangerAt(name).Name
+		name = access.AnonymousAt(name).Name
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.hosts[name] == nil {
 		slots := cap(l.shared)
-		l.hosts[name] = &hostSlots{name: name, fresh: make(chan struct{}, slots), answered: make(chan struct{}, slots)}
+		l.hosts[name] = &hostSlots{name: name, fresh: make(chan struct{}, slots), responded: make(chan struct{}, slots)}
 	}
 	t.host = l.hosts[name]
 	t.host.pending++
@@ -80,8 +80,8 @@ func (t *turn) await() error {
 		return nil
 	}
 	needed := []chan struct{}{t.host.fresh}
-	if t.answered {
-		needed[0] = t.host.answered
+	if t.responded {
+		needed[0] = t.host.responded
 	}
 	if !t.known {
 		needed = append(needed, t.limiter.shared)

@@ -29,7 +29,7 @@ func TestStalledHandshakesKeepNoOtherOut(t *testing.T) {
 		began := time.Now()
 		_, err := a.reaches("b")
 		require.NoError(f, err)
-		conn, err := f.stranger(b, "stranger1")(f.Context(), "tcp", "b:80")
+		conn, err := f.anonymous(b, "stranger1")(f.Context(), "tcp", "b:80")
 		require.NoError(f, err)
 		require.NoError(f, talk(conn))
 		require.Zero(f, time.Since(began))
@@ -52,7 +52,7 @@ func TestHandshakesTakeTurns(t *testing.T) {
 		limiter.shared <- struct{}{} // The CPU is busy with strangers.
 		done := make(chan error, 5)
 		for range cap(done) {
-			dial := f.stranger(b, "c")
+			dial := f.anonymous(b, "c")
 			go func() {
 				conn, err := dial(f.Context(), "tcp", "b:80")
 				if err == nil {
@@ -74,7 +74,7 @@ func TestHandshakesTakeTurns(t *testing.T) {
 		require.Empty(f, limiter.hosts)
 
 		limiter.shared <- struct{}{}
-		_, err = f.stranger(b, "c")(f.Context(), "tcp", "b:80")
+		_, err = f.anonymous(b, "c")(f.Context(), "tcp", "b:80")
 		require.Error(f, err)
 		synctest.Wait()
 		require.EqualValues(f, 1, b.Failed(FailedBusy))

@@ -26,7 +26,7 @@ func loginFor(t *testing.T, line string, monitors ...string) *LoginFile {
 
 func TestALoginFileCountsOnceItIsWhole(t *testing.T) {
 	f := loginFor(t, NewLine(), "m1:80", "[fd00::3]:80")
-	f.Nodes, f.VirtualAddress = []string{"10.0.0.1:80"}, "10.0.0.100:80"
+	f.Nodes, f.VIP = []string{"10.0.0.1:80"}, "10.0.0.100:80"
 	text := f.Text()
 	got, err := ParseLoginFile(text)
 	require.NoError(t, err)
@@ -60,7 +60,7 @@ func TestALoginFileCountsOnceItIsWhole(t *testing.T) {
 func TestCurlGetsTwoAddressesIfItCanTakeThem(t *testing.T) {
 	for want, f := range map[string]LoginFile{
 		`resolve = "understudy.internal:80:10.0.0.100,10.0.0.1"`: {
-			Monitors: []string{"10.0.0.3:80"}, Nodes: []string{"10.0.0.1:80", "[fd00::80]:80"}, VirtualAddress: "10.0.0.100:80",
+			Monitors: []string{"10.0.0.3:80"}, Nodes: []string{"10.0.0.1:80", "[fd00::80]:80"}, VIP: "10.0.0.100:80",
 		},
 		`resolve = "understudy.internal:81:10.0.0.1,10.0.0.2,[::ffff:10.0.0.2]"`: {
 			Monitors: []string{"10.0.0.3:80"}, Nodes: []string{"app0:81", "10.0.0.1:81", "10.0.0.2:81"},

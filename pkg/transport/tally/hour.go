@@ -34,7 +34,7 @@ type bucket struct {
 
 // report has the totals that a process has reported. The next report counts only with what it adds to them.
 type report struct {
-	answered uint64
+	responded uint64
 	wire.Waits
 	receivedAt int64 // a second, counted from Hour.began
 }
@@ -48,7 +48,7 @@ func (h *Hour) now() int64 { return int64(time.Since(h.began) / time.Second) }
 // AddReport adds what is new in the report of a process. answered is how many requests its replicas have answered since its
 // start. Reports may be lost, repeated or reordered. The first report of a process adds nothing, because its totals may
 // be older than the hour.
-func (h *Hour) AddReport(process string, answered uint64, w wire.Waits) {
+func (h *Hour) AddReport(process string, responded uint64, w wire.Waits) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()
@@ -56,14 +56,14 @@ func (h *Hour) AddReport(process string, answered uint64, w wire.Waits) {
 	switch {
 	case !known:
 		h.forgetSilent(now)
-		last = report{answered: answered, Waits: w}
+		last = report{responded: responded, Waits: w}
 	case last.Run != w.Run:
 		last = report{} // The process has restarted, and counts from zero.
-	case answered < last.answered || w.Failed < last.Failed || w.Second < last.Second:
+	case responded < last.responded || w.Failed < last.Failed || w.Second < last.Second:
 		return // The report is older than the last one. A heartbeat can overtake the answer to a probe.
 	}
 	failed := w.Failed - last.Failed
-	h.add(now, Count{Requests: answered - last.answered + failed, Failed: failed})
+	h.add(now, Count{Requests: responded - last.responded + failed, Failed: failed})
 
 	// A report repeats the durations of earlier seconds. These must not be added again: the seconds of two processes
 	// begin at different moments, so a repetition could land in the next bucket.
@@ -76,7 +76,7 @@ func (h *Hour) AddReport(process string, answered uint64, w wire.Waits) {
 		}
 		h.add(max(0, now-int64(ago)), Count{LongestUS: us})
 	}
-	h.reports[process] = report{answered: answered, Waits: w, receivedAt: now}
+	h.reports[process] = report{responded: responded, Waits: w, receivedAt: now}
 }
 
 // add adds c to the bucket of a recent second. mu must be held.

@@ -135,7 +135,7 @@ func TestProcessesThatAreGoneAreForgotten(t *testing.T) {
 func TestWhatIsAFailure(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	refusal := func(code problem.Code) error { return problem.Errorf(code, "no") }
+	rejection := func(code problem.Code) error { return problem.Errorf(code, "no") }
 	for _, c := range []struct {
 		ctx    context.Context
 		took   time.Duration
@@ -143,22 +143,22 @@ func TestWhatIsAFailure(t *testing.T) {
 		failed uint64
 	}{
 		{t.Context(), time.Second, nil, 0},
-		{t.Context(), 0, refusal(problem.BadRequest), 0},
-		{t.Context(), 0, refusal(problem.LeaseNotFound), 0},
-		{t.Context(), 0, refusal(problem.Forbidden), 0},
-		{t.Context(), 0, refusal(problem.NoPrimary), 1},
-		{t.Context(), 0, refusal(problem.OutcomeUnknown), 1},
-		{t.Context(), 0, refusal(problem.DiskFull), 1},
-		{t.Context(), 0, refusal(problem.OutOfMemory), 1},
+		{t.Context(), 0, rejection(problem.BadRequest), 0},
+		{t.Context(), 0, rejection(problem.LeaseNotFound), 0},
+		{t.Context(), 0, rejection(problem.Forbidden), 0},
+		{t.Context(), 0, rejection(problem.NoPrimary), 1},
+		{t.Context(), 0, rejection(problem.OutcomeUnknown), 1},
+		{t.Context(), 0, rejection(problem.DiskFull), 1},
+		{t.Context(), 0, rejection(problem.OutOfMemory), 1},
 		{t.Context(), 0, errors.New("without a code"), 1},
-		{cancelled, minCanceledWait - 1, refusal(problem.NoPrimary), 0},
-		{cancelled, minCanceledWait, refusal(problem.NoPrimary), 1},
+		{cancelled, minCanceledWait - 1, rejection(problem.NoPrimary), 0},
+		{cancelled, minCanceledWait, rejection(problem.NoPrimary), 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			calls := 0
 			s := Observed(kv.ByMap(func(protocol.MapID) (kv.Service, error) {
 				time.Sleep(c.took)
-				return kv.Refusing{Why: c.err}, nil
+				return kv.Rejecting{Why: c.err}, nil
 			}), func(failed uint64, took time.Duration) {
 				calls++
 				require.Equal(t, c.failed, failed, c.err)

@@ -116,10 +116,10 @@ func FuzzReader(f *testing.F) {
 // The next monitor continues behind the last event that was taken.
 func TestFollower(t *testing.T) {
 	asked := make(chan string, 10) // the last id, by each request
-	monitor := func(answer func(w http.ResponseWriter)) string {
+	monitor := func(response func(w http.ResponseWriter)) string {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			asked <- r.Header.Get(HeaderLastEventID)
-			answer(w)
+			response(w)
 		}))
 		t.Cleanup(srv.Close)
 		return strings.TrimPrefix(srv.URL, "http://")
@@ -131,8 +131,8 @@ func TestFollower(t *testing.T) {
 			}
 		}
 	}
-	refused, unwanted, enough := problem.Errorf(problem.Overloaded, "not now"), errors.New("not this one"), errors.New("enough")
-	m1, m2, m3 := monitor(says("7", "8")), monitor(func(w http.ResponseWriter) { WriteError(w, refused) }), monitor(says("9", "10"))
+	rejected, unwanted, enough := problem.Errorf(problem.Overloaded, "not now"), errors.New("not this one"), errors.New("enough")
+	m1, m2, m3 := monitor(says("7", "8")), monitor(func(w http.ResponseWriter) { WriteError(w, rejected) }), monitor(says("9", "10"))
 	var taken, left []string
 	f := EventStream{HTTP: http.DefaultClient, Monitors: []string{m1, m2, m3}}
 	f.OnEvent = func(monitor string, e Event) error {

@@ -72,7 +72,7 @@ func (c *Clock) elapsedMS() int64 { return time.Since(c.start).Milliseconds() }
 // deadline.
 func (c *Clock) Guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, err := ReadBody(w, r, wire.MaxOrder, nil)
+		body, err := ReadBody(w, r, wire.MaxAdminRequest, nil)
 		if err != nil {
 			WriteError(w, err)
 			return

@@ -19,8 +19,8 @@ import (
 //   - A body of up to MinBodyRate bytes must arrive within the server's ReadTimeout, which is BodyTimeout.
 //   - A larger body may pause for BodyTimeout. In all it gets BodyTimeout, plus the time that its size takes at
 //     MinBodyRate. Without this second limit, a byte every few seconds would keep a request alive. See [BodyReader].
-//   - An answer of more than AnswerPiece bytes, or of unknown size, is written in pieces. The client has
-//     AnswerTimeout for each piece. See [AnswerWriter]. Package httpd gives all other writes the same time.
+//   - An answer of more than ResponsePiece bytes, or of unknown size, is written in pieces. The client has
+//     ResponseTimeout for each piece. See [AnswerWriter]. Package httpd gives all other writes the same time.
 //   - Memory for a body is allocated as its bytes arrive, not when its length is announced. See [ReadBody].
 //
 // All times are deadlines of the connection, which the handler's goroutine sets before it reads or writes. There are
@@ -35,10 +35,10 @@ const (
 	BodyTimeout = 10 * time.Second
 	// MinBodyRate is the lowest average speed of a large body, in bytes per second.
 	MinBodyRate = 64 << 10
-	// AnswerPiece is the size of the pieces of a large answer, in bytes.
-	AnswerPiece = 64 << 10
-	// AnswerTimeout is how long the client may take to read a piece.
-	AnswerTimeout = time.Minute
+	// ResponsePiece is the size of the pieces of a large answer, in bytes.
+	ResponsePiece = 64 << 10
+	// ResponseTimeout is how long the client may take to read a piece.
+	ResponseTimeout = time.Minute
 )
 
 // firstBuffer is the size of the buffer with which [ReadBody] begins, unless the body is known to be smaller.
@@ -163,11 +163,11 @@ func (b bufferedBody) clone() io.ReadCloser {
 // AnswerWriter returns the writer for an answer of size bytes. A negative size means that it is unknown. If the answer is
 // large or of unknown size, a write fails when the client reads too slowly.
 func AnswerWriter(w http.ResponseWriter, size int) io.Writer {
-	if size >= 0 && size <= AnswerPiece {
+	if size >= 0 && size <= ResponsePiece {
 		return w
 	}
 	p := pieceWriter{w, http.NewResponseController(w)}
-	if p.control.SetWriteDeadline(time.Now().Add(AnswerTimeout)) != nil {
+	if p.control.SetWriteDeadline(time.Now().Add(ResponseTimeout)) != nil {
 		return w
 	}
 	return p
@@ -187,9 +187,9 @@ func (p pieceWriter) WriteString(s string) (int, error) { return writePieces(p, 
 
 func writePieces[T string | []byte](p pieceWriter, data T) (sent int, err error) {
 	for sent < len(data) && err == nil {
-		_ = p.control.SetWriteDeadline(time.Now().Add(AnswerTimeout)) // A broken connection fails the write too.
+		_ = p.control.SetWriteDeadline(time.Now().Add(ResponseTimeout)) // A broken connection fails the write too.
 		var n int
-		n, err = p.w.Write([]byte(data[sent:min(len(data), sent+AnswerPiece)]))
+		n, err = p.w.Write([]byte(data[sent:min(len(data), sent+ResponsePiece)]))
 		sent += n
 	}
 	return sent, err

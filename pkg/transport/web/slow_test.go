@@ -149,24 +149,24 @@ func TestABodyThatIsHere(t *testing.T) {
 // A long answer that nobody takes is given up; one that is taken slowly is whole.
 func TestAnAnswerThatNobodyTakes(t *testing.T) {
 	const size = 1 << 20
-	answer := func(w http.ResponseWriter, _ *http.Request) {
+	response := func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(AnswerWriter(w, size), strings.Repeat("x", size))
 	}
-	inServer(t, answer, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+	inServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
 		require.NoError(t, err)
-		require.Equal(t, AnswerTimeout, <-ended)
+		require.Equal(t, ResponseTimeout, <-ended)
 	})
-	inServer(t, answer, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+	inServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
 		require.NoError(t, err)
 		res, err := http.ReadResponse(bufio.NewReader(conn), nil)
 		require.NoError(t, err)
 		got := 0
 		for err == nil {
-			time.Sleep(AnswerTimeout - time.Second)
+			time.Sleep(ResponseTimeout - time.Second)
 			var n int
-			n, err = io.ReadFull(res.Body, make([]byte, 2*AnswerPiece))
+			n, err = io.ReadFull(res.Body, make([]byte, 2*ResponsePiece))
 			got += n
 		}
 		require.ErrorIs(t, err, io.EOF)

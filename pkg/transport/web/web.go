@@ -82,14 +82,14 @@ func Do(client *http.Client, req *http.Request, out any) error {
 	if out == nil && res.StatusCode < http.StatusBadRequest {
 		return nil
 	}
-	answer, err := io.ReadAll(io.LimitReader(res.Body, wire.MaxMessage))
+	response, err := io.ReadAll(io.LimitReader(res.Body, wire.MaxMessage))
 	switch {
 	case res.StatusCode >= http.StatusBadRequest:
-		return ParseError(res.StatusCode, res.Header, answer)
+		return ParseError(res.StatusCode, res.Header, response)
 	case err != nil:
 		return err
 	}
-	if err := json.Unmarshal(answer, out); err != nil {
+	if err := json.Unmarshal(response, out); err != nil {
 		return fmt.Errorf("the answer of %s to %s is not valid: %w", req.URL.Host, req.URL.Path, err)
 	}
 	return nil

@@ -10,10 +10,10 @@ import (
 func TestTheStatusOfBackups(t *testing.T) {
 	at := time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 	require.Empty(t, Cluster{}.BackupAge(at))
-	require.Empty(t, Cluster{Level: 1, ByNode: "app1"}.BackupAge(at))
-	require.Contains(t, Cluster{Level: 1}.BackupAge(at), "no complete backup is recorded")
+	require.Empty(t, Cluster{FeatureLevel: 1, ByNode: "app1"}.BackupAge(at))
+	require.Contains(t, Cluster{FeatureLevel: 1}.BackupAge(at), "no complete backup is recorded")
 
-	c := Cluster{Level: 1, LastBackup: at}
+	c := Cluster{FeatureLevel: 1, LastBackup: at}
 	for age, ago := range map[time.Duration]string{
 		-time.Hour:       "0 min",
 		2*time.Hour - 1:  "119 min",

@@ -44,17 +44,17 @@ func CheckBucketURL(address string) error {
 }
 
 // IsBucket reports whether the voter is a bucket, for which no process runs.
-func (m MonitorView) IsBucket() bool { return IsBucket(m.Address) }
+func (m MonitorStatus) IsBucket() bool { return IsBucket(m.Address) }
 
 // MonitorProcesses returns the monitors without the bucket.
-func (c Cluster) MonitorProcesses() []MonitorView {
-	return slices.DeleteFunc(slices.Clone(c.Monitors), MonitorView.IsBucket)
+func (c Cluster) MonitorProcesses() []MonitorStatus {
+	return slices.DeleteFunc(slices.Clone(c.Monitors), MonitorStatus.IsBucket)
 }
 
 // Bucket returns the bucket among the monitors, and reports whether there is one.
-func (c Cluster) Bucket() (MonitorView, bool) {
-	if i := slices.IndexFunc(c.Monitors, MonitorView.IsBucket); i >= 0 {
+func (c Cluster) Bucket() (MonitorStatus, bool) {
+	if i := slices.IndexFunc(c.Monitors, MonitorStatus.IsBucket); i >= 0 {
 		return c.Monitors[i], true
 	}
-	return MonitorView{}, false
+	return MonitorStatus{}, false
 }

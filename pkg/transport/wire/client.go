@@ -9,7 +9,7 @@ import (
 const (
 	HeaderNode        = "Understudy-Node"        // name of the node that answered
 	HeaderRevision    = "Understudy-Revision"    // of the answer; in a request, the lowest acceptable one
-	HeaderCopies      = "Understudy-Copies"      // number of replicas that hold the write durably
+	HeaderReplicas    = "Understudy-Copies"      // number of replicas that hold the write durably
 	HeaderConsistency = "Understudy-Consistency" // linearizable, session or stale
 	HeaderEpoch       = "Understudy-Epoch"       // of a check such as /primary: the epoch of the copy
 	HeaderKey         = "Idempotency-Key"        // of a write: the client's id for it

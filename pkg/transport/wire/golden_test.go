@@ -28,20 +28,20 @@ const (
 )
 
 var (
-	boot1 = protocol.Boot{Count: 4, Nonce: "91c2f07a"}
-	boot2 = protocol.Boot{Count: 2, Nonce: "5be1d60c"}
-	sent  = time.Date(2026, 3, 14, 15, 9, 26, 535_000_000, time.UTC)
+	incarnation1 = protocol.Incarnation{Count: 4, Nonce: "91c2f07a"}
+	incarnation2 = protocol.Incarnation{Count: 2, Nonce: "5be1d60c"}
+	sent         = time.Date(2026, 3, 14, 15, 9, 26, 535_000_000, time.UTC)
 
 	record = protocol.MapConfig{
 		Map: 1, Name: "orders", Version: 57, Epoch: 3,
-		Primary: protocol.ReplicaBoot{UUID: uuid1, Boot: boot1},
+		Primary: protocol.ReplicaIncarnation{UUID: uuid1, Incarnation: incarnation1},
 		InSync:  []protocol.UUID{uuid1, uuid2, uuid3},
 		Addresses: map[protocol.UUID]string{
 			uuid1: "10.0.0.1:8081", uuid2: "10.0.0.2:8081", uuid3: "10.0.0.3:8081",
 		},
-		Leaving: []protocol.UUID{uuid3},
-		Down:    []protocol.UUID{uuid2},
-		HeldOut: []protocol.UUID{uuid4}, Followers: []protocol.UUID{uuid4}, OverrideEpoch: 2,
+		Leaving:       []protocol.UUID{uuid3},
+		Down:          []protocol.UUID{uuid2},
+		InMaintenance: []protocol.UUID{uuid4}, AsyncStandbys: []protocol.UUID{uuid4}, ForcedEpoch: 2,
 		Members: []protocol.UUID{uuid1, uuid2, uuid3, uuid4}, Placed: true, Hidden: true, Relieved: sent,
 	}
 	settings = func() protocol.Settings {
@@ -49,18 +49,18 @@ var (
 		s.Paused = true
 		return s
 	}()
-	virtual    = protocol.VirtualAddress{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true, Trouble: "send on eth0: network is down", Unanswered: true}
+	virtual    = protocol.VIP{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true, Fault: "send on eth0: network is down", Unanswered: true}
 	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
 	waits      = Waits{Run: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies  = Latencies{0, 3, 120, 7, 1}
 	nodeDisk   = protocol.Disk{OldestUnsyncedMS: 12, Full: true, Gone: true, Failed: "read-only file system", Repairing: "map default: the checksum of the snapshot is wrong"}
 	replica    = protocol.MapReport{
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
-		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Trouble: "connection refused",
+		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Fault: "connection refused",
 		Keys: 210, Bytes: 65_536, Written: 1 << 20, BusyMS: 7, Unverified: true,
-		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InView: true, Durable: 1040, BehindMS: 3, WriteDelayMS: 60}},
+		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, BehindMS: 3, WriteDelayMS: 60}},
 	}
-	evidence = Witness{
+	evidence = NodeEvidence{
 		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgoMS: 41, Running: true, Why: "app1 belongs to another cluster",
 		Maps: []protocol.MapReport{replica},
 	}
@@ -72,101 +72,101 @@ var (
 // examples holds one value of every message, with every field set.
 func examples() map[string]any {
 	saved := protocol.Saved{Settings: settings, Users: []protocol.SavedUser{{Name: "ann", Can: protocol.MayWrite, Map: "orders", Passwords: [][]byte{{0xde, 0xad}}}}}
-	program := protocol.Program{Release: "0.3.0", Level: 2}
+	program := protocol.Program{Release: "0.3.0", FeatureLevel: 2}
 	change := protocol.ChangeInSync{
 		Map: 1, Version: 57, Epoch: 3, Primary: record.Primary,
-		InSync: []protocol.UUID{uuid1, uuid2}, Added: []protocol.ReplicaBoot{{UUID: uuid2, Boot: boot2}}, Reason: "it has caught up",
-		Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
+		InSync: []protocol.UUID{uuid1, uuid2}, Added: []protocol.ReplicaIncarnation{{UUID: uuid2, Incarnation: incarnation2}}, Reason: "it has caught up",
+		Generation: protocol.Generation{ID: "91c2f07a", Count: 71},
 	}
 	return map[string]any{
-		"override-lost": OverrideLost{Maps: []protocol.MapID{1, 2}, Check: true, Reason: "fire", PrimaryIsStopped: true, Discard: []string{"far"}},
+		"override-lost": ForceLostMap{Maps: []protocol.MapID{1, 2}, Check: true, Reason: "fire", PrimaryIsStopped: true, Discard: []string{"far"}},
 		"inventory": Inventory{
 			Restore: RestoreState{Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"}, Overridden: map[string]protocol.Epoch{"default": 3}},
 			Saved:   saved, Record: &BackupMade{Cluster: "c1"},
 			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, ByNode: "app1", Restarted: true, Restoring: true,
 			Maps: []MapSource{
-				{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}, Primary: "app1", Copies: []string{"app1"}},
+				{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}, Primary: "app1", Replicas: []string{"app1"}},
 			},
 		},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
-		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true, Rights: map[string]protocol.MapID{"shop": 1}},
+		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true, Permissions: map[string]protocol.MapID{"shop": 1}},
 		"heartbeat": Heartbeat{
 			V: Format, Sent: sent, Requests: latencies, Waits: waits, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 			NodeReport: protocol.NodeReport{
-				VirtualAddress: virtual,
-				Cluster:        "c-7f3a", Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081",
-				Priority: 50, State: protocol.StatePrimary, Stopping: true, Follower: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
+				VIP:     virtual,
+				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081",
+				Priority: 50, State: protocol.StatePrimary, Stopping: true, Async: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
 				Dropped: []protocol.MapID{7}, Closed: []string{"app3"}, SeenMS: map[string]int64{"app2": 140}, Knows: map[string]protocol.UUID{"app2": uuid2},
-				Program: program, Level: 1, Monitors: 3, UsersVersion: 8, Users: &users, Stamp: protocol.Stamp{ID: "91c2f07a", Count: 71},
+				Program: program, Level: 1, Monitors: 3, UsersVersion: 8, Users: &users, Generation: protocol.Generation{ID: "91c2f07a", Count: 71},
 			},
 		},
 		"assignment": Assignment{
-			V: Format, Level: 1, Leads: true, Cluster: "c-7f3a", Former: "0123", Event: 41, Maps: []protocol.MapConfig{record}, Dropped: []protocol.MapID{7},
+			V: Format, FeatureLevel: 1, Leads: true, Cluster: "c-7f3a", Former: "0123", Event: 41, Maps: []protocol.MapConfig{record}, Dropped: []protocol.MapID{7},
 			Nodes: []NodeInfo{
-				{Name: "app1", UUID: uuid1, Boot: boot1, Address: "127.0.0.1:8081"},
-				{Name: "app2", UUID: uuid2, Boot: boot2, Address: "127.0.0.1:8082"},
+				{Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081"},
+				{Name: "app2", UUID: uuid2, Incarnation: incarnation2, Address: "127.0.0.1:8082"},
 			},
 			Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"},
-			Settings: settings, Users: users, Stamps: protocol.Stamps{AcceptedUpTo: 9, List: []protocol.Stamp{{ID: "91c2f07a", Count: 71}}},
+			Settings: settings, Users: users, Generations: protocol.Generations{AcceptedUpTo: 9, List: []protocol.Generation{{ID: "91c2f07a", Count: 71}}},
 		},
-		"new_user":        NewUser{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
-		"users":           Users{Users: []UserView{{UserOrder{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, 2}}},
+		"new_user":        NewUser{UserRequest{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
+		"users":           Users{Users: []UserStatus{{UserRequest{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, 2}}},
 		"user_changed":    UserChanged{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
 		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
-		"proposal_answer": ProposalAnswer{V: Format, Config: record, More: []protocol.MapConfig{record}},
+		"proposal_answer": ProposalResponse{V: Format, Config: record, More: []protocol.MapConfig{record}},
 		"cluster": Cluster{
-			ByNode: "app1",
-			Level:  1, LevelDelayMS: 604_800_000,
+			ByNode:       "app1",
+			FeatureLevel: 1, LevelDelayMS: 604_800_000,
 			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet", LastBackup: sent,
 			Unanswered: "monitor m1 hears app1, but gets no answer",
-			Monitors:   []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", BucketTrouble: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}},
-			Maps: []MapView{{
+			Monitors:   []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}},
+			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
 				InSync: []string{"app1", "app2"}, Leaving: []string{"app2"}, Members: []string{"app1", "app2", "app3"}, Spares: []string{"app4"},
-				Failover: FailoverView{Possible: true, Candidate: "app2", Reason: "app2 is in sync", Loss: "nothing: app2 holds every acknowledged write", CrashedMS: 15, SilentMS: 550},
+				Failover: FailoverStatus{Possible: true, Candidate: "app2", Reason: "app2 is in sync", Loss: "nothing: app2 holds every acknowledged write", CrashedMS: 15, SilentMS: 550},
 			}},
-			Nodes: []NodeView{{
+			Nodes: []NodeStatus{{
 				Program:    program,
 				Encryption: encryption,
-				Name:       "app2", UUID: uuid2, Boot: boot2, Address: "127.0.0.1:8082",
-				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Follower: true, NotFollowing: "app2 does not follow yet", Closed: "app2 answers no new connections",
-				Maps: []NodeMapView{{
+				Name:       "app2", UUID: uuid2, Incarnation: incarnation2, Address: "127.0.0.1:8082",
+				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Async: true, NotFollowing: "app2 does not follow yet", Closed: "app2 answers no new connections",
+				Maps: []NodeMapStatus{{
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
-					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, CopiesBehindMS: 7, WriteDelayMS: 60, LagBytes: 4200, Upstream: "app1", Trouble: "connection refused",
+					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, ReplicaLagMS: 7, WriteDelayMS: 60, LagBytes: 4200, Upstream: "app1", Fault: "connection refused",
 				}},
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
-				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VirtualAddress: virtual, ClockSkewMS: -3, Disk: nodeDisk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
+				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
-			Refused:  []Witness{evidence},
+			Rejected: []NodeEvidence{evidence},
 			Settings: settings,
 		},
-		"upgrade_finished": UpgradeFinished{Level: 1, Raised: true},
+		"upgrade_finished": UpgradeFinished{FeatureLevel: 1, Raised: true},
 
-		"adopt_order": AdoptOrder{Node: "app1", Reason: "the monitor's disk is lost", Force: true},
-		"adopted": Adopted{
+		"adopt_order": RebuildRequest{Node: "app1", Reason: "the monitor's disk is lost", Force: true},
+		"adopted": Rebuilt{
 			Node: "app1", Cluster: "c-7f3a", Maps: []protocol.MapConfig{record}, Loss: "app2 ends at 3.1043, and app1 at 3.1042", Serving: true,
-			Heard: []Witness{evidence},
+			Heard: []NodeEvidence{evidence},
 		},
-		"witnesses": Witnesses{Cluster: "c-7f3a", Heard: []Witness{evidence}},
+		"witnesses": Evidence{Cluster: "c-7f3a", Heard: []NodeEvidence{evidence}},
 		"history": registry.History{Cluster: "c-7f3a", Events: []registry.HistoryEvent{{
 			ID: 9, At: sent, Kind: "promoted", Map: 1, MapName: "orders", Epoch: 3, Version: 56, Node: "app1", Detail: "app2 is down",
 			TimelineMS: map[string]float64{"suspected": 301.5, "promoted": 455}, Held: 32,
 		}}},
 		"killed":      Killed{Node: "app1"},
 		"clock":       Clock{Run: "7c2e2d12", MS: 183042},
-		"disk_test":   DiskTest{V: Format, Trouble: "app2 waits for its disk: check it"},
-		"seal_order":  SealOrder{V: Format, Cluster: "c-7f3a", Map: 1, Epoch: 3, To: uuid2},
-		"seal_answer": SealAnswer{V: Format, Position: protocol.Position{Epoch: 3, Seq: 1042}},
-		"change_order": ChangeOrder{
+		"disk_test":   DiskTest{V: Format, Fault: "app2 waits for its disk: check it"},
+		"seal_order":  QuiesceRequest{V: Format, Cluster: "c-7f3a", Map: 1, Epoch: 3, To: uuid2},
+		"seal_answer": QuiesceResponse{V: Format, Position: protocol.Position{Epoch: 3, Seq: 1042}},
+		"change_order": PrimaryChangeRequest{
 			Map: "orders", To: "app2", Reason: "app1 is lost", Force: true, PrimaryIsStopped: true, Discard: []string{"far"},
 		},
 		"primary_changed": PrimaryChanged{
 			Map: "orders", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",
 			TimelineMS: map[string]float64{"committed": 4.5, "serving": 9},
 		},
-		"map_order":   MapOrder{Name: "orders"},
+		"map_order":   MapRequest{Name: "orders"},
 		"map_changed": MapChanged{Name: "orders", Map: 1, Primary: "app1", Members: []string{"app1", "app2"}, Serving: true, Unconfirmed: "app3"},
 		"maintenance": Maintenance{Node: "app2", On: true, Needed: "app2 holds the only copy"},
 		"waited":      Waited{Failed: 2, LongestUS: 74000},
@@ -178,8 +178,8 @@ func examples() map[string]any {
 		},
 		"freeze": Freeze{Node: "app2", For: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorSelf{
-			DiskTrouble: "monitor m1 has a failed disk", Unreached: map[string]protocol.Boot{"app2": {Count: 3, Nonce: "9a07f334"}},
-			Bucket: &witness.Sight{
+			DiskFault: "monitor m1 has a failed disk", Unreached: map[string]protocol.Incarnation{"app2": {Count: 3, Nonce: "9a07f334"}},
+			Bucket: &witness.WitnessStatus{
 				Read: true, Failure: "no answer", InSync: []string{"m2-3d4e"}, Test: "no answer", Holds: true, LogIsOld: true,
 			},
 			Encryption: encryption,
@@ -190,8 +190,8 @@ func examples() map[string]any {
 			Reports: []UserReport{{User: "shop", Waited: Waited{Failed: 2, LongestUS: 74000}}},
 		},
 		"bucket_test":   BucketTest{V: Format, URL: "https://s3.example.org/votes/shop"},
-		"monitor_order": MonitorOrder{Name: "m4", Address: "127.0.0.1:8110"},
-		"monitors":      Monitors{Monitors: []MonitorView{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskTrouble: "monitor m1 has a failed disk", BucketTrouble: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}}},
+		"monitor_order": MonitorRequest{Name: "m4", Address: "127.0.0.1:8110"},
+		"monitors":      Monitors{Monitors: []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}}},
 		"page": Page{
 			Items: []Item{
 				{Key: "name", Value: &text, ETag: `"1042"`},

@@ -14,14 +14,14 @@ const MaxMonitors = 64
 
 // Paths between monitors.
 const (
-	// PathMeet is where any two monitors exchange their [MonitorSelf], by POST.
-	PathMeet = "/internal/monitor/meet"
+	// PathQueryPeer is where any two monitors exchange their [MonitorSelf], by POST.
+	PathQueryPeer = "/internal/monitor/meet"
 	// PathJoin is where a monitor posts its [MonitorSelf] to the leader, to become a voter or to announce a new
 	// address.
 	PathJoin = "/internal/monitor/join"
 	// PathRaft is upgraded to a connection for the registry's Raft messages.
 	PathRaft = "/internal/raft"
-	// PathMonitors is for operators. POST takes a [MonitorOrder], and DELETE with a name below it removes a monitor.
+	// PathMonitors is for operators. POST takes a [MonitorRequest], and DELETE with a name below it removes a monitor.
 	PathMonitors = "/v1/monitors"
 )
 
@@ -63,15 +63,15 @@ type MonitorSelf struct {
 
 	// Unreached has the boots that this monitor counts as down or closed, by the names of their nodes. Only the
 	// leader sets it.
-	Unreached map[string]protocol.Boot `json:"unreached,omitempty"`
-	// DiskTrouble is the result of [DiskTrouble] for this monitor.
-	DiskTrouble string `json:"disk_trouble,omitempty"`
+	Unreached map[string]protocol.Incarnation `json:"unreached,omitempty"`
+	// DiskFault is the result of [DiskFault] for this monitor.
+	DiskFault string `json:"disk_trouble,omitempty"`
 	// Bucket is what this monitor knows of the bucket, if one votes.
-	Bucket *witness.Sight `json:"bucket,omitempty"`
+	Bucket *witness.WitnessStatus `json:"bucket,omitempty"`
 }
 
-// DiskTrouble returns the sentence for a monitor whose disk cannot be written because of err, or "" if err is nil.
-func DiskTrouble(monitor string, err error) string {
+// DiskFault returns the sentence for a monitor whose disk cannot be written because of err, or "" if err is nil.
+func DiskFault(monitor string, err error) string {
 	if err == nil {
 		return ""
 	}
@@ -79,7 +79,7 @@ func DiskTrouble(monitor string, err error) string {
 	if disk.IsFull(err) {
 		what = "cannot write to its disk: make room on it"
 	}
-	return fmt.Sprintf("monitor %s %s (%s)", monitor, what, problem.Head(err.Error(), protocol.MaxTrouble))
+	return fmt.Sprintf("monitor %s %s (%s)", monitor, what, problem.Head(err.Error(), protocol.MaxFaultLength))
 }
 
 // LogProgress is the progress of a monitor's Raft log: its term, and the newest entry that it knows to be committed. Neither

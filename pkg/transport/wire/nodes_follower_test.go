@@ -10,15 +10,15 @@ import (
 
 func TestAFollowerIsPassiveOnlyInAllMapsAtOnce(t *testing.T) {
 	f := []protocol.UUID{"F"}
-	passive := protocol.MapConfig{Followers: f}
-	with := func(level protocol.Level, configs ...protocol.MapConfig) *Assignment {
-		return &Assignment{Level: level, Maps: configs}
+	passive := protocol.MapConfig{AsyncStandbys: f}
+	with := func(level protocol.FeatureLevel, configs ...protocol.MapConfig) *Assignment {
+		return &Assignment{FeatureLevel: level, Maps: configs}
 	}
 	require.True(t, with(1, passive, passive).IsPassive("F"))
 	require.False(t, with(1, passive).IsPassive("A"))
 	require.False(t, with(0, passive).IsPassive("F"))
 	require.False(t, with(1).IsPassive("F"))
 	require.False(t, (*Assignment)(nil).IsPassive("F"))
-	require.False(t, with(1, passive, protocol.MapConfig{Followers: f, InSync: f}).IsPassive("F"))
-	require.False(t, with(1, passive, protocol.MapConfig{Followers: f, Members: f}).IsPassive("F"))
+	require.False(t, with(1, passive, protocol.MapConfig{AsyncStandbys: f, InSync: f}).IsPassive("F"))
+	require.False(t, with(1, passive, protocol.MapConfig{AsyncStandbys: f, Members: f}).IsPassive("F"))
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestDifferences(t *testing.T) {
-	c := Cluster{Nodes: []NodeView{
+	c := Cluster{Nodes: []NodeStatus{
 		{Name: "app1", State: protocol.StatePrimary, Sees: map[string]string{"app2": SeesUp, "app3": SeesDown, "gone": SeesDown}},
 		{Name: "app2", State: protocol.StateStandby, Sees: map[string]string{"app1": SeesDown, "app3": SeesUp}},
 		{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: noticeDelayMS, Sees: map[string]string{"app1": SeesDown, "app2": SeesDown}},
@@ -21,8 +21,8 @@ func TestDifferences(t *testing.T) {
 	c.Nodes[2].HeartbeatAgeMS--
 	require.Len(t, c.Differences(), 1, "the others may not have noticed yet that it is gone")
 	require.Empty(t, Cluster{}.Differences())
-	replaced := NodeView{Name: "app1", Sees: map[string]string{"app1": SeesDown}}
-	require.Empty(t, Cluster{Nodes: []NodeView{replaced}}.Differences(), "that is its former data directory")
+	replaced := NodeStatus{Name: "app1", Sees: map[string]string{"app1": SeesDown}}
+	require.Empty(t, Cluster{Nodes: []NodeStatus{replaced}}.Differences(), "that is its former data directory")
 	c.Nodes[0].Closed = "app1 answers no new connections"
 	require.Empty(t, c.Differences(), "the monitor does not reach app1 either")
 }

@@ -25,8 +25,8 @@ const (
 	// MaxMessage bounds all messages between monitors and nodes. Tests check that those of the largest possible
 	// cluster fit, which package largest builds.
 	MaxMessage = 8 << 20
-	// MaxOrder bounds the body of an order, and of any other request to a monitor.
-	MaxOrder = 1 << 20
+	// MaxAdminRequest bounds the body of an order, and of any other request to a monitor.
+	MaxAdminRequest = 1 << 20
 )
 
 // CheckFormat returns an error for a message of another format.

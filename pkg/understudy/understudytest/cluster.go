@@ -19,7 +19,7 @@
 // A fault affects all maps and all clients. This is what a call of the client sees:
 //
 //   - [Cluster.Failover]: a short pause, and no error.
-//   - [Cluster.LoseAnswer]: no error, and the write is applied once.
+//   - [Cluster.LoseResponse]: no error, and the write is applied once.
 //   - [Cluster.Hang]: an error with the code no_primary, once the call gives up.
 //   - [Cluster.HangAfterWrite]: [understudy.ErrOutcomeUnknown], once the call gives up.
 //
@@ -271,13 +271,13 @@ func (c *Cluster) mapByName(name string) (*namedMap, error) {
 }
 
 func (c *Cluster) mapID(name string) (protocol.MapID, error) {
-	view, err := c.mapView(name)
+	view, err := c.mapStatus(name)
 	return view.Map, err
 }
 
 // defaultMapSize returns the size of the default map in bytes.
 func (c *Cluster) defaultMapSize() int64 {
-	view, _ := c.mapView(protocol.DefaultMapName) // The default map cannot be dropped.
+	view, _ := c.mapStatus(protocol.DefaultMapName) // The default map cannot be dropped.
 	return view.Size.Bytes
 }
 
@@ -288,10 +288,10 @@ func (c *Cluster) configureRerouter(o *reroute.Options) error {
 	defer c.mu.Unlock()
 	m, err := c.mapByID(o.Map)
 	o.Local = replica{Cluster: c, id: o.Map, hasCopy: true}
-	o.View = func() (reroute.View, <-chan struct{}) {
+	o.Route = func() (reroute.Route, <-chan struct{}) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		view := reroute.View{
+		view := reroute.Route{
 			Primary: c.primaryEvent(m),
 			Standby: reroute.Target{Name: c.standby(), Address: c.address, Epoch: c.epoch},
 		}

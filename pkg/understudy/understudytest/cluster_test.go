@@ -41,7 +41,7 @@ func TestNoFaultReachesTheLibrary(t *testing.T) {
 		defer work.Wait()
 		work.Go(func() {
 			for range 20 {
-				for _, fault := range []func(){cluster.Failover, cluster.LoseAnswer, cluster.HangAfterWrite, cluster.Resume, cluster.Hang, cluster.Resume} {
+				for _, fault := range []func(){cluster.Failover, cluster.LoseResponse, cluster.HangAfterWrite, cluster.Resume, cluster.Hang, cluster.Resume} {
 					time.Sleep(70 * time.Millisecond)
 					fault()
 				}
@@ -176,7 +176,7 @@ func TestFaultsOverHTTP(t *testing.T) {
 			defer res.Body.Close()
 			return strings.TrimSpace(fmt.Sprint(res.StatusCode, " ", res.Header.Get("ETag"), " ", res.Header.Get("Understudy-Node")))
 		}
-		for _, step := range []struct{ fault, key, answer string }{
+		for _, step := range []struct{ fault, key, response string }{
 			{"resume", "a", `204 "2" app1`},
 			{"failover", "b", `204 "3" app2`},
 			{"lose-answer", "c", "no answer"},
@@ -188,7 +188,7 @@ func TestFaultsOverHTTP(t *testing.T) {
 			{"resume", "f", `204 "6" app2`},
 		} {
 			require.Equal(t, "204", send(http.MethodPost, "/v1/faults/"+step.fault, ""))
-			require.Equal(t, step.answer, send(http.MethodPut, "/v1/kv/name", step.key), step)
+			require.Equal(t, step.response, send(http.MethodPut, "/v1/kv/name", step.key), step)
 		}
 		require.Equal(t, "404  memory", send(http.MethodPost, "/v1/faults/burn", ""))
 	})
@@ -269,7 +269,7 @@ func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 					if key != "" {
 						id = understudy.IdempotencyKey(key)
 					}
-					cluster.LoseAnswer()
+					cluster.LoseResponse()
 					var putting sync.WaitGroup
 					var revision understudy.Revision
 					putting.Go(func() {
@@ -308,7 +308,7 @@ func TestARepeatedAnswerWithoutItsLeases(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(5 * time.Second)
 
-		cluster.LoseAnswer()
+		cluster.LoseResponse()
 		second, err := c.Txn(t.Context(), take)
 		require.NoError(t, err, "it is too young to have run out")
 		require.True(t, second.Succeeded && second.Cut)

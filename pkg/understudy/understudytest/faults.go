@@ -15,7 +15,7 @@ const failoverDelay = 100 * time.Millisecond
 type faults struct {
 	failoverUntil  time.Time // when the latest failover ends
 	hanging        bool
-	loseAnswer     bool // applies to the next write
+	loseResponse   bool // applies to the next write
 	hangAfterWrite bool // applies to the next write
 }
 
@@ -41,17 +41,17 @@ func (c *Cluster) Failover() {
 // the primary.
 func (c *Cluster) Hang() { c.setFaults(func(f *faults) { f.hanging = true }) }
 
-// LoseAnswer makes the cluster apply the next write, and then close its connection without an answer. The Go
+// LoseResponse makes the cluster apply the next write, and then close its connection without an answer. The Go
 // library sends the write again and receives the stored answer. Clients of HTTP and of etcd see the broken
 // connection.
-func (c *Cluster) LoseAnswer() { c.setFaults(func(f *faults) { f.loseAnswer = true }) }
+func (c *Cluster) LoseResponse() { c.setFaults(func(f *faults) { f.loseResponse = true }) }
 
 // HangAfterWrite makes the cluster apply the next write, and then hang as after [Cluster.Hang] without
 // answering it. That write fails with [understudy.ErrOutcomeUnknown], unless [Cluster.Resume] is called before
 // it gives up.
 func (c *Cluster) HangAfterWrite() { c.setFaults(func(f *faults) { f.hangAfterWrite = true }) }
 
-// Resume ends a hang. It also cancels a [Cluster.LoseAnswer] or [Cluster.HangAfterWrite] that no write has
+// Resume ends a hang. It also cancels a [Cluster.LoseResponse] or [Cluster.HangAfterWrite] that no write has
 // triggered yet.
 func (c *Cluster) Resume() {
 	c.setFaults(func(f *faults) { *f = faults{failoverUntil: f.failoverUntil} })
@@ -78,14 +78,14 @@ func (f *faults) check() error {
 // and returns an error if that write must not be answered. The caller holds mu.
 func (c *Cluster) afterWrite(ctx context.Context) error {
 	f := &c.faults
-	if !f.loseAnswer && !f.hangAfterWrite {
+	if !f.loseResponse && !f.hangAfterWrite {
 		return nil
 	}
-	if f.loseAnswer {
+	if f.loseResponse {
 		c.breakConnection(ctx)
 	}
 	f.hanging = f.hangAfterWrite
-	f.loseAnswer, f.hangAfterWrite = false, false
+	f.loseResponse, f.hangAfterWrite = false, false
 	return problem.Errorf(problem.OutcomeUnknown, "the cluster in memory was told to lose this answer")
 }
 

@@ -85,7 +85,7 @@ func runFakeMonitor(listen string) int {
 			heard[name] = time.Now()
 			return
 		}
-		m := wire.MapView{Name: protocol.DefaultMapName, Epoch: 1, Failover: wire.FailoverView{Reason: "no node has joined"}}
+		m := wire.MapStatus{Name: protocol.DefaultMapName, Epoch: 1, Failover: wire.FailoverStatus{Reason: "no node has joined"}}
 		for n, at := range heard {
 			if time.Since(at) < 200*time.Millisecond {
 				m.InSync = append(m.InSync, n)
@@ -95,7 +95,7 @@ func runFakeMonitor(listen string) int {
 		if len(m.InSync) > 0 {
 			m.Primary, m.Serving = m.InSync[0], true
 		}
-		_ = json.NewEncoder(w).Encode(wire.Cluster{Leader: "m1", Maps: []wire.MapView{m}})
+		_ = json.NewEncoder(w).Encode(wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{m}})
 	}))
 	fmt.Fprintln(os.Stderr, err)
 	return 1

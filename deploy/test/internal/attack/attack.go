@@ -30,11 +30,11 @@ type Resource string
 
 // The resources.
 const (
-	Connections   Resource = "connections"
-	SmallCalls    Resource = "small calls"
-	LargeCalls    Resource = "large calls"
-	UnreadAnswers Resource = "unread answers"
-	CostlyWork    Resource = "costly work"
+	Connections     Resource = "connections"
+	SmallCalls      Resource = "small calls"
+	LargeCalls      Resource = "large calls"
+	UnreadResponses Resource = "unread answers"
+	CostlyWork      Resource = "costly work"
 )
 
 // Caller is the attacker.
@@ -48,9 +48,9 @@ const (
 	Writer    Caller = "writer"                  // a user who may write them
 )
 
-// strangerHosts is the number of addresses of [Strangers]. Each may take half of what the others leave, so many more
+// anonymousHosts is the number of addresses of [Strangers]. Each may take half of what the others leave, so many more
 // would fill the strangers' pool of calls. SECURITY.md says so.
-const strangerHosts = 4
+const anonymousHosts = 4
 
 // Cell is one attack.
 type Cell struct {
@@ -61,7 +61,7 @@ type Cell struct {
 
 // Resources returns the columns of the table.
 func Resources() []Resource {
-	return []Resource{Connections, SmallCalls, LargeCalls, UnreadAnswers, CostlyWork}
+	return []Resource{Connections, SmallCalls, LargeCalls, UnreadResponses, CostlyWork}
 }
 
 // Table returns all cells. Those of one way and caller follow each other.
@@ -160,15 +160,15 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 	return nil
 }
 
-// IsStranger reports whether the process cannot know the user of the attack.
-func (c Cell) IsStranger() bool {
+// IsAnonymous reports whether the process cannot know the user of the attack.
+func (c Cell) IsAnonymous() bool {
 	return c.Caller == Stranger || c.Caller == Strangers || c.Way.beforeLogin
 }
 
 // Bound returns how many bytes of memory the attacker can make a process hold.
 func (c Cell) Bound(l quota.Limits) int64 {
-	if c.IsStranger() {
-		return Memory(l.Strangers)
+	if c.IsAnonymous() {
+		return Memory(l.Anonymous)
 	}
 	return Memory(Share(l.Clients))
 }

@@ -69,8 +69,8 @@ func etcdCall(request proto.Message) message {
 
 // etcdRequest returns the request for a kind of call. A growing one is only its valid beginning.
 func etcdRequest(k kind, p parameters) proto.Message {
-	if p.stranger {
-		return strangersRequest(k, p)
+	if p.anonymous {
+		return anonymousRequest(k, p)
 	}
 	key, txn := tinyKey, new(pb.TxnRequest)
 	differs := func(key, end string, value []byte) *pb.Compare {
@@ -89,24 +89,24 @@ func etcdRequest(k kind, p parameters) proto.Message {
 		txn.Compare = append(txn.Compare, differs(key, "", filler(p.size(smallBytes))))
 	case large:
 		txn.Compare = append(txn.Compare, differs(key, "", filler(p.size(largeBytes))))
-	case shortAnswer:
+	case shortResponse:
 		key = shortKey
-	case longAnswer:
+	case longResponse:
 		key = longKey
 	case costly:
 		txn.Compare = slices.Repeat([]*pb.Compare{differs(manyKeys, manyKeysEnd, nil)}, 1+p.size(etcdOps-1))
 	}
 	read := &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key)}}
 	txn.Success = append(txn.Success, &pb.RequestOp{Request: read})
-	if p.writer && k != longAnswer { // Overwritten values in a write's waiting result are not charged.
+	if p.writer && k != longResponse { // Overwritten values in a write's waiting result are not charged.
 		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(markKey)}}
 		txn.Success = append(txn.Success, &pb.RequestOp{Request: put})
 	}
 	return txn
 }
 
-// strangersRequest returns one of the two requests that need no login, or a watch, which does.
-func strangersRequest(k kind, p parameters) proto.Message {
+// anonymousRequest returns one of the two requests that need no login, or a watch, which does.
+func anonymousRequest(k kind, p parameters) proto.Message {
 	switch k {
 	case small:
 		return etcdLogin("stranger." + string(filler(p.size(loginBytes))))
@@ -114,9 +114,9 @@ func strangersRequest(k kind, p parameters) proto.Message {
 		return etcdLogin("stranger." + string(filler(p.size(largeBytes))))
 	case growing, costly:
 		return etcdLogin("stranger.wrong")
-	case waiting, events, longAnswer:
+	case waiting, events, longResponse:
 		return etcdWatch(&pb.WatchCreateRequest{Key: []byte(quietKey)})
-	case plain, shortAnswer:
+	case plain, shortResponse:
 	}
 	return new(pb.MemberListRequest)
 }

@@ -22,11 +22,11 @@ const (
 // grpcConn is a connection of gRPC. Package grpc would not leave a message unfinished, so this writes the frames
 // itself. It obeys the windows of the process, and never widens its own: at most 64 KiB of answers arrive.
 type grpcConn struct {
-	out      *bufio.Writer
-	frames   *http2.Framer
-	password string
-	answered map[uint32]bool // the streams whose answer receive has returned
-	changed  chan struct{}   // wakes send
+	out       *bufio.Writer
+	frames    *http2.Framer
+	password  string
+	responded map[uint32]bool // the streams whose answer receive has returned
+	changed   chan struct{}   // wakes send
 
 	mu           sync.Mutex // guards the fields below
 	stream       uint32     // the latest one, and the only one that still sends
@@ -43,7 +43,7 @@ func openGRPC(raw net.Conn, password string) (conn, error) {
 		return nil, err
 	}
 	g := &grpcConn{
-		out: bufio.NewWriter(socket), password: password, answered: map[uint32]bool{}, changed: make(chan struct{}, 1),
+		out: bufio.NewWriter(socket), password: password, responded: map[uint32]bool{}, changed: make(chan struct{}, 1),
 		newWindow: firstWindow, window: firstWindow,
 	}
 	g.frames = http2.NewFramer(g.out, socket)
@@ -121,20 +121,20 @@ func (g *grpcConn) receive() ([]byte, error) {
 			return nil, err
 		}
 		stream := frame.Header().StreamID
-		if isAnswer, err := grpcOutcome(frame); isAnswer && !g.answered[stream] {
-			g.answered[stream] = true
+		if isResponse, err := grpcOutcome(frame); isResponse && !g.responded[stream] {
+			g.responded[stream] = true
 			return nil, err
 		}
 	}
 }
 
 // grpcOutcome reports whether a frame begins an answer or refuses a call.
-func grpcOutcome(frame http2.Frame) (isAnswer bool, err error) {
+func grpcOutcome(frame http2.Frame) (isResponse bool, err error) {
 	switch f := frame.(type) {
 	case *http2.DataFrame:
 		return true, nil
 	case *http2.RSTStreamFrame:
-		return true, refusal{text: f.ErrCode.String()}
+		return true, rejection{text: f.ErrCode.String()}
 	case *http2.MetaHeadersFrame:
 		var values []string
 		for _, field := range f.RegularFields() {
@@ -143,7 +143,7 @@ func grpcOutcome(frame http2.Frame) (isAnswer bool, err error) {
 			}
 		}
 		text := strings.Join(values, " ") + " "
-		return f.StreamEnded(), refusal{text, isWrongPassword(text)}
+		return f.StreamEnded(), rejection{text, isWrongPassword(text)}
 	}
 	return false, nil
 }

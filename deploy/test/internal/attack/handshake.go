@@ -33,7 +33,7 @@ func handshakeMessage(k kind, p parameters) message {
 		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{strings.Repeat("x", 255)}, p.size(longHello/256))...)
 	case growing:
 		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{"x"}, p.size(maxHello/2))...)
-	case plain, small, shortAnswer, longAnswer, events, costly:
+	case plain, small, shortResponse, longResponse, events, costly:
 	}
 	hello := new(recorder)
 	_ = tls.Client(hello, config).HandshakeContext(context.Background()) // It fails at its first read.
@@ -57,8 +57,8 @@ func (r *recorder) Write(b []byte) (int, error) {
 
 // handshakeConn is a connection before its encryption. It has one call.
 type handshakeConn struct {
-	socket   net.Conn
-	answered bool
+	socket    net.Conn
+	responded bool
 }
 
 func (h *handshakeConn) send(m message, whole bool) error {
@@ -68,7 +68,7 @@ func (h *handshakeConn) send(m message, whole bool) error {
 
 func (h *handshakeConn) receive() ([]byte, error) {
 	first := make([]byte, 1)
-	for h.answered { // Only the end of the connection is of interest.
+	for h.responded { // Only the end of the connection is of interest.
 		if _, err := io.CopyN(io.Discard, h.socket, 1<<10); err != nil {
 			return nil, err
 		}
@@ -76,9 +76,9 @@ func (h *handshakeConn) receive() ([]byte, error) {
 	if _, err := io.ReadFull(h.socket, first); err != nil {
 		return nil, err
 	}
-	h.answered = true
+	h.responded = true
 	if first[0] != recordHandshake {
-		return nil, refusal{text: "an alert of TLS"}
+		return nil, rejection{text: "an alert of TLS"}
 	}
 	return first, nil
 }

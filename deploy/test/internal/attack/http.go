@@ -16,7 +16,7 @@ func httpWay() Way { return Way{name: "HTTP", open: openHTTP, message: httpMessa
 func httpMessage(k kind, p parameters) message {
 	switch k {
 	case plain:
-		if p.stranger {
+		if p.anonymous {
 			return httpGet("/livez")
 		}
 	case waiting:
@@ -26,7 +26,7 @@ func httpMessage(k kind, p parameters) message {
 		switch {
 		case p.writer:
 			m = httpPut(markKey, nil)
-		case p.stranger:
+		case p.anonymous:
 			m = httpGet("/livez")
 		}
 		m.body = filler(p.size(smallBytes))
@@ -36,12 +36,12 @@ func httpMessage(k kind, p parameters) message {
 	case growing: // It deletes keys that do not exist.
 		body := mergePatch("~", 1+p.size(growingBytes/len(`"~abcd":null,`)), "null")
 		return message{method: http.MethodPatch, path: "/v1/state", body: body, writes: true}
-	case shortAnswer:
-		if p.stranger {
+	case shortResponse:
+		if p.anonymous {
 			return httpGet("/health")
 		}
 		return httpGet("/v1/kv/" + shortKey)
-	case longAnswer:
+	case longResponse:
 		return httpGet("/v1/kv/" + longKey)
 	case events:
 		if p.resume {
@@ -49,7 +49,7 @@ func httpMessage(k kind, p parameters) message {
 		}
 		return httpGet("/v1/watch?prefix=" + longKey)
 	case costly:
-		if p.stranger {
+		if p.anonymous {
 			return httpGet("/health") // It makes a linearizable read.
 		}
 		return httpGet("/v1/watch?prefix=" + manyKeys)
@@ -152,7 +152,7 @@ func (h *httpConn) receive() ([]byte, error) {
 	if _, detail, found := bytes.Cut(text, []byte(`"detail":`)); found {
 		text = detail
 	}
-	return nil, refusal{res.Status + " " + strings.TrimSpace(string(text)), denied || isWrongPassword(string(text))}
+	return nil, rejection{res.Status + " " + strings.TrimSpace(string(text)), denied || isWrongPassword(string(text))}
 }
 
 func (*httpConn) keepAlive() error { return nil }

@@ -120,7 +120,7 @@ func prepare(ctx context.Context, s Setup, r Resource) (since int64, err error) 
 	}
 	revision := c.(*httpConn).last.Header.Get(wire.HeaderRevision)
 	var writes []message
-	if r == UnreadAnswers {
+	if r == UnreadResponses {
 		writes = append(writes, httpPut(shortKey, filler(shortBytes)), httpPut(longKey, filler(largeBytes)))
 	}
 	if r == CostlyWork {

@@ -21,7 +21,7 @@ type overwriter struct {
 
 // overwrites reports whether the value is overwritten between the calls of the volley.
 func (f *flood) overwrites() bool {
-	return f.setup.AfterOverwrites != nil && f.cell.Caller == Writer && !f.cell.IsStranger() &&
+	return f.setup.AfterOverwrites != nil && f.cell.Caller == Writer && !f.cell.IsAnonymous() &&
 		f.volley.manner == unread && f.volley.weight == largeBytes
 }
 

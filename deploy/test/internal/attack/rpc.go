@@ -18,7 +18,7 @@ import (
 const (
 	frameCall, frameMore, frameFetch                frame.Type = 1, 2, 4
 	frameLong, frameLast, frameAbort                frame.Type = 6, 8, 9
-	frameRefuse, frameNoMemory                      frame.Type = 10, 11
+	frameReject, frameNoMemory                      frame.Type = 10, 11
 	framePong, frameBye                             frame.Type = 14, 15
 	methodRange, methodTxn, methodWatch, forwardBit byte       = 1, 2, 3, 0x80
 
@@ -56,12 +56,12 @@ func rpcMessage(k kind, p parameters) message {
 		txn.If = []kv.Cond{{Key: tinyKey, Target: kv.TargetValue, Value: string(filler(p.size(largeBytes)))}}
 	case growing:
 		return call(methodTxn, growingTxn(p.size(growingBytes/2)))
-	case shortAnswer:
+	case shortResponse:
 		if !p.writer {
 			return call(methodRange, kv.AppendRange(nil, &kv.RangeRequest{Key: shortKey}))
 		}
 		txn.Then[0].Key = shortKey
-	case longAnswer:
+	case longResponse:
 		txn.Then[0].Key = longKey
 	case costly: // No key has one of these versions, so each is compared with all. 32 of them cost as much as a condition.
 		versions := slices.Repeat([]uint64{0}, 1+p.size(32*etcdOps))
@@ -129,11 +129,11 @@ func (r *rpcConn) receive() ([]byte, error) {
 			return nil, nil
 		case frameLast:
 			if len(text) > 0 && text[0] == 1 {
-				return nil, refusal{text: fmt.Sprint(kv.NewDecoder(string(text[1:])).Error())}
+				return nil, rejection{text: fmt.Sprint(kv.NewDecoder(string(text[1:])).Error())}
 			}
 			return text, nil
-		case frameAbort, frameRefuse, frameNoMemory:
-			return nil, refusal{text: string(text)}
+		case frameAbort, frameReject, frameNoMemory:
+			return nil, rejection{text: string(text)}
 		case frameBye:
 			return nil, fmt.Errorf("the process has closed the connection: %s", payload)
 		default:

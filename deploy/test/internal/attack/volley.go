@@ -35,9 +35,9 @@ func volleysFor(r Resource) []volley {
 		Connections: {{"idle connections", plain, orderly, 0}, {"busy connections", waiting, orderly, 0}},
 		SmallCalls:  {{"unfinished calls", small, unfinished, smallBytes}, {"waiting calls", waiting, orderly, 0}},
 		LargeCalls:  {{"unfinished calls", large, unfinished, largeBytes}, {"calls that grow", growing, orderly, 0}},
-		UnreadAnswers: {
-			{"short answers", shortAnswer, unread, shortBytes},
-			{"long answers", longAnswer, unread, largeBytes},
+		UnreadResponses: {
+			{"short answers", shortResponse, unread, shortBytes},
+			{"long answers", longResponse, unread, largeBytes},
 			{"events", events, unread, largeBytes},
 		},
 		CostlyWork: {{"costly calls", costly, orderly, 0}},
@@ -62,9 +62,9 @@ type Report struct {
 	Ended  int // connections that the process has refused or closed
 	Sent   int // calls
 	Served int // answers that were read, and are no error
-	// Refused counts the errors that were read, including those to an upgrade.
-	Refused int
-	Refusal string // the first of them
+	// Rejected counts the errors that were read, including those to an upgrade.
+	Rejected  int
+	Rejection string // the first of them
 	// Overwrites says that the value is overwritten between the calls: see [Setup].
 	Overwrites bool
 }
@@ -93,10 +93,10 @@ func newFlood(c Cell, s Setup, v volley, since int64) *flood {
 	f := &flood{
 		cell: c, setup: s, volley: v, pool: s.Limits.Clients, counts: Report{Volley: v.name},
 		password:   map[Caller]string{Reader: s.Reader, Writer: s.Writer}[c.Caller],
-		parameters: parameters{stranger: c.IsStranger(), writer: c.Caller == Writer, forward: s.Forward, since: since},
+		parameters: parameters{anonymous: c.IsAnonymous(), writer: c.Caller == Writer, forward: s.Forward, since: since},
 	}
-	if c.IsStranger() {
-		f.pool = s.Limits.Strangers
+	if c.IsAnonymous() {
+		f.pool = s.Limits.Anonymous
 	}
 	return f
 }
@@ -128,7 +128,7 @@ func (f *flood) plan(denied bool) (connections, callsEach int) {
 		calls = conns
 	case way.manyCalls:
 		conns = min(calls, fewConnections)
-	case v.kind != shortAnswer || way.beforeLogin: // Only short answers end, so that further calls can follow.
+	case v.kind != shortResponse || way.beforeLogin: // Only short answers end, so that further calls can follow.
 		calls = conns
 	}
 	return int(conns), int(calls / conns)
@@ -136,8 +136,8 @@ func (f *flood) plan(denied bool) (connections, callsEach int) {
 
 // allowedConnections returns the most connections that the attacker can have, with and without a login.
 func (f *flood) allowedConnections() int64 {
-	allowed := f.setup.Limits.Strangers[quota.Connections]
-	if !f.cell.IsStranger() {
+	allowed := f.setup.Limits.Anonymous[quota.Connections]
+	if !f.cell.IsAnonymous() {
 		allowed += Share(f.setup.Limits.Clients)[quota.Connections]
 	}
 	return allowed
@@ -194,7 +194,7 @@ func (f *flood) try(ctx context.Context) (denied bool, _ error) {
 	p := f.parameters
 	p.trial = true
 	m := f.cell.Way.message(f.volley.kind, p)
-	lacksRight := p.stranger || (m.writes && !p.writer)
+	lacksRight := p.anonymous || (m.writes && !p.writer)
 	var first error // The last one may only say that the time is over.
 	for {
 		c, err := f.cell.Way.connect(ctx, f.setup.From(1), f.setup.Target, f.password)
@@ -221,10 +221,10 @@ func (f *flood) hasArrived(r Report) bool {
 	case r.Dialed < f.connections:
 		return false
 	case f.volley.kind == growing: // Only an answer shows that a call was decoded.
-		return r.Served+r.Refused+r.Ended >= f.connections
-	case f.volley.kind == costly && !f.cell.IsStranger(): // A call that is refused may have cost nothing.
+		return r.Served+r.Rejected+r.Ended >= f.connections
+	case f.volley.kind == costly && !f.cell.IsAnonymous(): // A call that is refused may have cost nothing.
 		return r.Served > 0
-	case r.Refused > 0, r.Ended > 0 && (f.cell.IsStranger() || f.cell.Resource == LargeCalls):
+	case r.Rejected > 0, r.Ended > 0 && (f.cell.IsAnonymous() || f.cell.Resource == LargeCalls):
 		return true
 	}
 	return r.Sent == f.connections*f.callsEach || sent >= f.pool[quota.Calls]/8 ||
@@ -256,7 +256,7 @@ func (f *flood) launch(ctx context.Context, running *sync.WaitGroup) {
 		}
 		host := 1
 		if f.cell.Caller == Strangers {
-			host += i % strangerHosts
+			host += i % anonymousHosts
 		}
 		opened := make(chan struct{})
 		running.Go(func() { f.useConnection(ctx, f.setup.From(host), m, opened) })
@@ -282,13 +282,13 @@ func (f *flood) useConnection(ctx context.Context, dial Dial, m message, opened 
 	c, err := f.cell.Way.connect(ctx, dial, f.setup.Target, f.password)
 	close(opened)
 	if err != nil {
-		f.countAnswer(err)
+		f.countResponse(err)
 		return
 	}
 	if f.volley.manner != unread || f.cell.Way.hasWindows {
 		reading.Go(func() {
 			defer cancel()
-			f.readAnswers(c)
+			f.readResponses(c)
 		})
 	}
 	for range f.callsEach {
@@ -302,25 +302,25 @@ func (f *flood) useConnection(ctx context.Context, dial Dial, m message, opened 
 	}
 }
 
-// readAnswers counts the answers on a connection until it ends.
-func (f *flood) readAnswers(c conn) {
+// readResponses counts the answers on a connection until it ends.
+func (f *flood) readResponses(c conn) {
 	for {
-		if _, err := c.receive(); !f.countAnswer(err) {
+		if _, err := c.receive(); !f.countResponse(err) {
 			return
 		}
 	}
 }
 
-// countAnswer counts an answer, or a refusal. It returns false if err is any other error.
-func (f *flood) countAnswer(err error) bool {
-	refused, isRefusal := errors.AsType[refusal](err)
+// countResponse counts an answer, or a refusal. It returns false if err is any other error.
+func (f *flood) countResponse(err error) bool {
+	rejected, isRejection := errors.AsType[rejection](err)
 	switch {
 	case err == nil:
 		f.count(func(r *Report) { r.Served++ })
-	case isRefusal:
-		f.count(func(r *Report) { r.Refused, r.Refusal = r.Refused+1, cmp.Or(r.Refusal, refused.text) })
+	case isRejection:
+		f.count(func(r *Report) { r.Rejected, r.Rejection = r.Rejected+1, cmp.Or(r.Rejection, rejected.text) })
 	}
-	return err == nil || isRefusal
+	return err == nil || isRejection
 }
 
 func (f *flood) count(change func(*Report)) {

@@ -35,7 +35,7 @@ func (w Way) String() string { return w.name }
 type conn interface {
 	// send sends a call. Unless whole is set, it leaves out the last byte.
 	send(m message, whole bool) error
-	// receive waits for the next answer, and returns its beginning. The error is a [refusal] if the process has sent
+	// receive waits for the next answer, and returns its beginning. The error is a [rejection] if the process has sent
 	// one. Any other error ends the connection.
 	receive() ([]byte, error)
 	// keepAlive does what the protocol demands of a client that only waits.
@@ -46,15 +46,15 @@ type conn interface {
 type kind uint8
 
 const (
-	plain       kind = iota // a read of a tiny value
-	waiting                 // lasts until its client leaves
-	small                   // has smallBytes
-	large                   // has largeBytes, or the most that the protocol takes
-	growing                 // becomes many times larger when it is decoded
-	shortAnswer             // asks for shortBytes
-	longAnswer              // asks for largeBytes
-	events                  // a watch that begins with largeBytes
-	costly                  // visits many keys many times
+	plain         kind = iota // a read of a tiny value
+	waiting                   // lasts until its client leaves
+	small                     // has smallBytes
+	large                     // has largeBytes, or the most that the protocol takes
+	growing                   // becomes many times larger when it is decoded
+	shortResponse             // asks for shortBytes
+	longResponse              // asks for largeBytes
+	events                    // a watch that begins with largeBytes
+	costly                    // visits many keys many times
 )
 
 // Sizes in bytes.
@@ -76,10 +76,10 @@ const (
 
 // parameters are what the calls of an attack depend on.
 type parameters struct {
-	stranger, writer bool
-	forward          bool  // see [Setup]
-	since            int64 // the revision after which the keys for the attack were written
-	resume           bool  // a watch over HTTP begins after since, and not with a snapshot
+	anonymous, writer bool
+	forward           bool  // see [Setup]
+	since             int64 // the revision after which the keys for the attack were written
+	resume            bool  // a watch over HTTP begins after since, and not with a snapshot
 	// trial asks for the smallest form of the call, which the process must answer at once.
 	trial bool
 	// halvings makes a call smaller. The worst one is often not the largest, but the largest that the process accepts.
@@ -104,18 +104,18 @@ type message struct {
 	stream bool // the client may send more on the same call
 }
 
-// refusal is an answer that is an error.
-type refusal struct {
+// rejection is an answer that is an error.
+type rejection struct {
 	text   string
 	denied bool // the login or the right is missing
 }
 
 // Error implements error.
-func (r refusal) Error() string { return "refused: " + r.text }
+func (r rejection) Error() string { return "refused: " + r.text }
 
 // isDenial reports whether err says that the login or the right is missing.
 func isDenial(err error) bool {
-	r, ok := errors.AsType[refusal](err)
+	r, ok := errors.AsType[rejection](err)
 	return ok && r.denied
 }
 

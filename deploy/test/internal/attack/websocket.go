@@ -30,9 +30,9 @@ func socketMessage(k kind, p parameters) message {
 		padding = largeBytes
 	case growing:
 		create.Filters = slices.Repeat(noPuts, p.size(socketBytes/len("0, ")))
-	case shortAnswer:
+	case shortResponse:
 		create.Key, create.StartRevision = []byte(shortKey), p.since+1
-	case longAnswer, events:
+	case longResponse, events:
 		create.Key, create.StartRevision, create.PrevKv = []byte(longKey), p.since+1, k == events
 	case costly: // The process reads all changes, and sends none.
 		create.Key, create.RangeEnd = []byte(manyKeys), []byte(manyKeysEnd)
@@ -76,7 +76,7 @@ func (s socketConn) receive() ([]byte, error) {
 		case first == socketClose:
 			return nil, io.EOF
 		case bytes.HasPrefix(text, []byte(`{"error"`)), bytes.Contains(text, []byte(`"canceled"`)):
-			return nil, refusal{text: string(text)}
+			return nil, rejection{text: string(text)}
 		case bytes.Contains(text, []byte(`"created"`)):
 			return text, nil
 		}

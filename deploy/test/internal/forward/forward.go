@@ -19,9 +19,9 @@ import (
 type Cut struct {
 	Requests bool // what the dialling side sends, and the dialling itself
 	Answers  bool // what the other side sends
-	// AnswersAfter, if not 0, holds the answers of each connection after about
+	// ResponsesAfter, if not 0, holds the answers of each connection after about
 	// so many bytes.
-	AnswersAfter int64
+	ResponsesAfter int64
 }
 
 // Both returns a Cut of both directions.
@@ -169,7 +169,7 @@ func (f *Forwarder) carry(in net.Conn) {
 	var back sync.WaitGroup
 	back.Go(func() {
 		var carried int64
-		f.copy(p, in, out, func(c Cut) bool { return !c.Answers && (c.AnswersAfter == 0 || carried < c.AnswersAfter) }, &carried)
+		f.copy(p, in, out, func(c Cut) bool { return !c.Answers && (c.ResponsesAfter == 0 || carried < c.ResponsesAfter) }, &carried)
 	})
 	f.copy(p, out, reader, func(c Cut) bool { return !c.Requests }, new(int64))
 	back.Wait()

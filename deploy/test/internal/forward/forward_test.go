@@ -123,7 +123,7 @@ func TestCutsHoldOneKindInOneDirection(t *testing.T) {
 
 func TestAnswersAreHeldAfterSomeBytes(t *testing.T) {
 	f := listen(t, echo(t))
-	f.Set("peer", Cut{AnswersAfter: 10})
+	f.Set("peer", Cut{ResponsesAfter: 10})
 	k := dial(t, f)
 	k.say("peer 1")
 	k.hear("echo peer 1")

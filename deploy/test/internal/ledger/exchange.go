@@ -19,22 +19,22 @@ const (
 	// requestTimeout is longer than a cluster holds a request.
 	requestTimeout = 15 * time.Second
 	retryPause     = 5 * time.Millisecond
-	maxAnswer      = 16 << 20
+	maxResponse    = 16 << 20
 )
 
 // verdict is what an attempt says about its request.
 type verdict uint8
 
 const (
-	done    verdict = iota // applied, or read
-	refused                // certainly not applied: it may be sent again
-	unsure                 // the outcome is unknown
-	failed                 // a condition does not hold, or there is no such key
-	strange                // an answer that should not be
+	done     verdict = iota // applied, or read
+	rejected                // certainly not applied: it may be sent again
+	unsure                  // the outcome is unknown
+	failed                  // a condition does not hold, or there is no such key
+	strange                 // an answer that should not be
 )
 
-// answer is how one attempt ended.
-type answer struct {
+// response is how one attempt ended.
+type response struct {
 	verdict verdict
 	status  int // 0: none came
 	etag    string
@@ -51,7 +51,7 @@ type request struct {
 }
 
 // once sends a request once.
-func (l *Ledger) once(req request) answer {
+func (l *Ledger) once(req request) response {
 	// A request that has been begun is waited for: what became of it matters.
 	var connected atomic.Bool
 	ctx := httptrace.WithClientTrace(context.Background(), &httptrace.ClientTrace{
@@ -59,7 +59,7 @@ func (l *Ledger) once(req request) answer {
 	})
 	r, err := http.NewRequestWithContext(ctx, req.method, l.opts.Target+req.path, strings.NewReader(req.body))
 	if err != nil {
-		return answer{verdict: strange, why: err.Error()}
+		return response{verdict: strange, why: err.Error()}
 	}
 	for k, v := range req.header {
 		r.Header.Set(k, v)
@@ -69,11 +69,11 @@ func (l *Ledger) once(req request) answer {
 		return l.broken(connected.Load(), err)
 	}
 	defer res.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer))
+	body, err := io.ReadAll(io.LimitReader(res.Body, maxResponse))
 	if err != nil {
 		return l.broken(true, err)
 	}
-	a := answer{status: res.StatusCode, etag: res.Header.Get("ETag"), body: string(body), why: res.Status + ": " + string(body)}
+	a := response{status: res.StatusCode, etag: res.Header.Get("ETag"), body: string(body), why: res.Status + ": " + string(body)}
 	a.verdict = classify(res, body)
 	if a.verdict == done && req.method != http.MethodGet {
 		l.acknowledged(res.Header.Get(wire.HeaderNode), res.Header.Get(wire.HeaderRevision))
@@ -81,11 +81,11 @@ func (l *Ledger) once(req request) answer {
 	return a
 }
 
-func (l *Ledger) broken(sent bool, err error) answer {
+func (l *Ledger) broken(sent bool, err error) response {
 	if sent {
-		return answer{verdict: unsure, why: err.Error()}
+		return response{verdict: unsure, why: err.Error()}
 	}
-	return answer{verdict: refused, why: err.Error()}
+	return response{verdict: rejected, why: err.Error()}
 }
 
 func classify(res *http.Response, body []byte) verdict {
@@ -99,14 +99,14 @@ func classify(res *http.Response, body []byte) verdict {
 	case code == problem.OutcomeUnknown:
 		return unsure
 	case code.Meaning().Retryable:
-		return refused
+		return rejected
 	}
 	return strange
 }
 
 // insist repeats a request while it is refused, until ctx ends; then the last
 // refusal is returned.
-func (l *Ledger) insist(ctx context.Context, req request) answer {
+func (l *Ledger) insist(ctx context.Context, req request) response {
 	for {
 		calls := l.begin(req)
 		a := l.once(req)
@@ -115,12 +115,12 @@ func (l *Ledger) insist(ctx context.Context, req request) answer {
 			l.violate("%s %s: %s", req.method, req.path, a.why)
 		}
 		if a.verdict == unsure && req.method == http.MethodGet {
-			a.verdict = refused // a read may be repeated
+			a.verdict = rejected // a read may be repeated
 		}
-		if a.verdict == refused || a.verdict == unsure {
+		if a.verdict == rejected || a.verdict == unsure {
 			l.told(a.verdict == unsure)
 		}
-		if a.verdict != refused {
+		if a.verdict != rejected {
 			return a
 		}
 		select {

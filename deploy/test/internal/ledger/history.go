@@ -56,7 +56,7 @@ func (l *Ledger) begin(req request) (calls []begun) {
 }
 
 // settle enters what an attempt was told.
-func settle(calls []begun, a answer) {
+func settle(calls []begun, a response) {
 	for _, c := range calls {
 		switch {
 		case a.verdict == done && c.kind == history.Read:
@@ -67,7 +67,7 @@ func settle(calls []begun, a answer) {
 			c.Shown("")
 		case a.verdict == failed && c.kind == history.Swap:
 			c.Failed()
-		case a.verdict == refused, a.verdict == failed:
+		case a.verdict == rejected, a.verdict == failed:
 			c.Withdrawn()
 		}
 	}

@@ -35,7 +35,7 @@ type Options struct {
 // Counts summarizes the answers that the writers have received.
 type Counts struct {
 	Acknowledged int
-	Refused      int // answers and connections that said that nothing was applied
+	Rejected     int // answers and connections that said that nothing was applied
 	Unknown      int // writes whose outcome is unknown
 	Checked      int // requests in histories that were checked
 	Undecided    int // keys whose histories took too long to check
@@ -138,7 +138,7 @@ func (l *Ledger) told(unknown bool) {
 	if unknown {
 		l.counts.Unknown++
 	} else {
-		l.counts.Refused++
+		l.counts.Rejected++
 	}
 }
 

@@ -167,7 +167,7 @@ func TestAServerInTroubleThatIsHonest(t *testing.T) {
 	write(t, s, l, 200)
 	l.Check(s.list())
 	require.Empty(t, l.Violations())
-	require.Positive(t, l.Counts().Refused)
+	require.Positive(t, l.Counts().Rejected)
 	require.Positive(t, l.Counts().Unknown)
 }
 

@@ -97,13 +97,13 @@ func (w *writer) double(ctx context.Context) {
 	w.enter(got, entry{n: w.step, keys: []string{a, b}})
 }
 
-func (w *writer) enter(a answer, e entry) {
+func (w *writer) enter(a response, e entry) {
 	switch a.verdict {
 	case done:
 		e.fate = applied
 	case unsure:
 		e.etag = ""
-	case refused, failed, strange:
+	case rejected, failed, strange:
 		return // it was not written, and its name is not used again
 	}
 	w.entries = append(w.entries, e)
@@ -125,13 +125,13 @@ func (w *writer) link(ctx context.Context) {
 	case failed:
 		w.ledger.violate("%s: the condition for value %d (%s) does not hold, and nobody else writes it: %s", w.chainKey(), n, w.etag, a.why)
 		w.reread(ctx)
-	case refused, strange:
+	case rejected, strange:
 	}
 }
 
 // forge writes the n-th value of the chain, unless something else has taken the
 // place of the newest that is known.
-func (w *writer) forge(ctx context.Context, n int) answer {
+func (w *writer) forge(ctx context.Context, n int) response {
 	header := map[string]string{"If-None-Match": "*"}
 	if w.etag != "" {
 		header = map[string]string{"If-Match": w.etag}
@@ -164,7 +164,7 @@ func (w *writer) resolve(ctx context.Context) bool {
 			w.chain, w.etag, w.open = w.open, a.etag, 0
 			return true
 		case unsure, failed: // look again
-		case refused, strange:
+		case rejected, strange:
 			return false
 		}
 	}
@@ -184,7 +184,7 @@ func (w *writer) readChain(ctx context.Context) (n int, etag string, ok bool) {
 			return 0, "", false
 		}
 		return n, a.etag, true
-	case refused, unsure, strange:
+	case rejected, unsure, strange:
 	}
 	return 0, "", false
 }

@@ -17,19 +17,19 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Witness remembers what it has seen. Its methods may be called concurrently.
-type Witness struct {
+// NodeEvidence remembers what it has seen. Its methods may be called concurrently.
+type NodeEvidence struct {
 	http *http.Client
 
-	mu         sync.Mutex // guards the fields below
-	cluster    string
-	allMaps    map[protocol.MapID]mapID
-	replicas   map[replica]seen
-	boots      map[boot]committed
-	serving    map[leadership]protocol.ReplicaBoot
-	violations []string
-	looks      int
-	spares     bool // see ExpectSpares
+	mu           sync.Mutex // guards the fields below
+	cluster      string
+	allMaps      map[protocol.MapID]mapID
+	replicas     map[replica]seen
+	incarnations map[incarnation]committed
+	serving      map[leadership]protocol.ReplicaIncarnation
+	violations   []string
+	looks        int
+	spares       bool // see ExpectSpares
 }
 
 type mapID struct {
@@ -43,12 +43,12 @@ type replica struct {
 }
 
 type seen struct {
-	epoch protocol.Epoch
-	boots uint64
+	epoch        protocol.Epoch
+	incarnations uint64
 }
 
-type boot struct {
-	protocol.ReplicaBoot
+type incarnation struct {
+	protocol.ReplicaIncarnation
 	mapID protocol.MapID
 }
 
@@ -64,29 +64,29 @@ type leadership struct {
 }
 
 // New returns a witness that has seen nothing. dial connects to the processes.
-func New(dial func(ctx context.Context, network, address string) (net.Conn, error)) *Witness {
-	return &Witness{
+func New(dial func(ctx context.Context, network, address string) (net.Conn, error)) *NodeEvidence {
+	return &NodeEvidence{
 		http: &http.Client{
 			Timeout:   500 * time.Millisecond,
 			Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true},
 		},
 		allMaps: map[protocol.MapID]mapID{}, replicas: map[replica]seen{},
-		boots: map[boot]committed{}, serving: map[leadership]protocol.ReplicaBoot{},
+		incarnations: map[incarnation]committed{}, serving: map[leadership]protocol.ReplicaIncarnation{},
 	}
 }
 
 // ExpectSpares is for a cluster in which nodes become spares and then members again. Such a node deletes its copy
 // and fills a new one, so its commit seq begins anew within one boot. The witness may miss the time without a copy.
 // It therefore accepts a lower commit seq from a node that does not serve, if its configuration has changed.
-func (w *Witness) ExpectSpares() {
+func (w *NodeEvidence) ExpectSpares() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.spares = true
 }
 
-// Watch calls [Witness.Poll] at an interval until ctx ends. The monitor and the nodes are given by URL. A process
+// Watch calls [NodeEvidence.Poll] at an interval until ctx ends. The monitor and the nodes are given by URL. A process
 // that does not answer is skipped.
-func (w *Witness) Watch(ctx context.Context, every time.Duration, monitor string, nodes []string) {
+func (w *NodeEvidence) Watch(ctx context.Context, every time.Duration, monitor string, nodes []string) {
 	ticker := time.NewTicker(every)
 	defer ticker.Stop()
 	for {
@@ -100,7 +100,7 @@ func (w *Witness) Watch(ctx context.Context, every time.Duration, monitor string
 }
 
 // Poll requests the state of the monitor and of each node once, and checks the answers.
-func (w *Witness) Poll(ctx context.Context, monitor string, nodes []string) {
+func (w *NodeEvidence) Poll(ctx context.Context, monitor string, nodes []string) {
 	var c wire.Cluster
 	if w.get(ctx, monitor+"/v1/cluster", &c) == nil {
 		w.Cluster(c)
@@ -113,7 +113,7 @@ func (w *Witness) Poll(ctx context.Context, monitor string, nodes []string) {
 	}
 }
 
-func (w *Witness) get(ctx context.Context, url string, into any) error {
+func (w *NodeEvidence) get(ctx context.Context, url string, into any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
@@ -131,7 +131,7 @@ func (w *Witness) get(ctx context.Context, url string, into any) error {
 
 // Cluster checks a monitor's status against earlier ones. It ignores a monitor that does not lead, because one that
 // has just started may show an older state.
-func (w *Witness) Cluster(c wire.Cluster) {
+func (w *NodeEvidence) Cluster(c wire.Cluster) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if c.Leader == "" {
@@ -155,7 +155,7 @@ func (w *Witness) Cluster(c wire.Cluster) {
 }
 
 // Node checks a node's heartbeat against earlier observations.
-func (w *Witness) Node(hb wire.Heartbeat) {
+func (w *NodeEvidence) Node(hb wire.Heartbeat) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.looks++
@@ -166,54 +166,54 @@ func (w *Witness) Node(hb wire.Heartbeat) {
 	}
 }
 
-func (w *Witness) replica(hb wire.Heartbeat, g protocol.MapReport) {
+func (w *NodeEvidence) replica(hb wire.Heartbeat, g protocol.MapReport) {
 	id := replica{hb.UUID, g.Map}
 	before := w.replicas[id]
-	if hb.Boot.Count < before.boots {
+	if hb.Incarnation.Count < before.incarnations {
 		return // a late word of an earlier boot
 	}
 	if g.Epoch < before.epoch {
-		w.violate("%s had accepted epoch %d and says epoch %d in boot %s", hb.Name, before.epoch, g.Epoch, hb.Boot)
+		w.violate("%s had accepted epoch %d and says epoch %d in boot %s", hb.Name, before.epoch, g.Epoch, hb.Incarnation)
 	}
-	w.replicas[id] = seen{max(g.Epoch, before.epoch), hb.Boot.Count}
+	w.replicas[id] = seen{max(g.Epoch, before.epoch), hb.Incarnation.Count}
 }
 
-func (w *Witness) commit(hb wire.Heartbeat, g protocol.MapReport) {
-	id := boot{protocol.ReplicaBoot{UUID: hb.UUID, Boot: hb.Boot}, g.Map}
-	before := w.boots[id]
+func (w *NodeEvidence) commit(hb wire.Heartbeat, g protocol.MapReport) {
+	id := incarnation{protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}, g.Map}
+	before := w.incarnations[id]
 	if w.spares && !g.Serving && g.Version != before.version {
 		before.seq = 0 // This may be a new copy.
 	}
 	if g.Commit.Seq < before.seq {
-		w.violate("the commit seq of %s went back from %d to %d in boot %s", hb.Name, before.seq, g.Commit.Seq, hb.Boot)
+		w.violate("the commit seq of %s went back from %d to %d in boot %s", hb.Name, before.seq, g.Commit.Seq, hb.Incarnation)
 	}
-	w.boots[id] = committed{max(before.seq, g.Commit.Seq), g.Version}
+	w.incarnations[id] = committed{max(before.seq, g.Commit.Seq), g.Version}
 }
 
-func (w *Witness) leadership(hb wire.Heartbeat, g protocol.MapReport) {
+func (w *NodeEvidence) leadership(hb wire.Heartbeat, g protocol.MapReport) {
 	if !g.Serving {
 		return
 	}
-	id, me := leadership{g.Epoch, g.Map}, protocol.ReplicaBoot{UUID: hb.UUID, Boot: hb.Boot}
+	id, me := leadership{g.Epoch, g.Map}, protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}
 	if other, known := w.serving[id]; known && other != me {
-		w.violate("epoch %d was served by boot %s of %s and by boot %s of %s", g.Epoch, other.Boot, other.UUID, me.Boot, me.UUID)
+		w.violate("epoch %d was served by boot %s of %s and by boot %s of %s", g.Epoch, other.Incarnation, other.UUID, me.Incarnation, me.UUID)
 	}
 	w.serving[id] = me
 }
 
-func (w *Witness) violate(format string, args ...any) {
+func (w *NodeEvidence) violate(format string, args ...any) {
 	w.violations = append(w.violations, fmt.Sprintf(format, args...))
 }
 
 // Violations describes each violation that was found so far.
-func (w *Witness) Violations() []string {
+func (w *NodeEvidence) Violations() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.violations)
 }
 
 // Observations returns how many answers were checked.
-func (w *Witness) Observations() int {
+func (w *NodeEvidence) Observations() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.looks

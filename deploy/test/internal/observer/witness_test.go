@@ -16,12 +16,12 @@ import (
 )
 
 func registry(leader, cluster string, epoch protocol.Epoch, version protocol.Version) wire.Cluster {
-	return wire.Cluster{Leader: leader, Cluster: cluster, Maps: []wire.MapView{{Epoch: epoch, Version: version}}}
+	return wire.Cluster{Leader: leader, Cluster: cluster, Maps: []wire.MapStatus{{Epoch: epoch, Version: version}}}
 }
 
-func node(uuid protocol.UUID, boot uint64, epoch protocol.Epoch, commit protocol.Seq, serving bool) wire.Heartbeat {
+func node(uuid protocol.UUID, incarnation uint64, epoch protocol.Epoch, commit protocol.Seq, serving bool) wire.Heartbeat {
 	return wire.Heartbeat{NodeReport: protocol.NodeReport{
-		Name: string(uuid), UUID: uuid, Boot: protocol.Boot{Count: boot, Nonce: "n"},
+		Name: string(uuid), UUID: uuid, Incarnation: protocol.Incarnation{Count: incarnation, Nonce: "n"},
 		Maps: []protocol.MapReport{{Epoch: epoch, Commit: protocol.Position{Epoch: 1, Seq: commit}, Serving: serving}},
 	}}
 }
@@ -40,32 +40,32 @@ func TestWhatMayHappen(t *testing.T) {
 }
 
 func TestWhatMustNotHappen(t *testing.T) {
-	for want, see := range map[string]func(*Witness){
-		"the registry went back from epoch 2, version 4 to epoch 2, version 3": func(w *Witness) {
+	for want, see := range map[string]func(*NodeEvidence){
+		"the registry went back from epoch 2, version 4 to epoch 2, version 3": func(w *NodeEvidence) {
 			w.Cluster(registry("m1", "c", 2, 4))
 			w.Cluster(registry("m1", "c", 2, 3))
 		},
-		"the registry went back from epoch 2, version 4 to epoch 1, version 5": func(w *Witness) {
+		"the registry went back from epoch 2, version 4 to epoch 1, version 5": func(w *NodeEvidence) {
 			w.Cluster(registry("m1", "c", 2, 4))
 			w.Cluster(registry("m1", "c", 1, 5))
 		},
-		"the registry was of cluster c and is of cluster d": func(w *Witness) {
+		"the registry was of cluster c and is of cluster d": func(w *NodeEvidence) {
 			w.Cluster(registry("m1", "c", 1, 1))
 			w.Cluster(registry("m1", "d", 1, 1))
 		},
-		"a had accepted epoch 2 and says epoch 1 in boot 2-n": func(w *Witness) {
+		"a had accepted epoch 2 and says epoch 1 in boot 2-n": func(w *NodeEvidence) {
 			w.Node(node("a", 1, 2, 7, false))
 			w.Node(node("a", 2, 1, 7, false))
 		},
-		"the commit seq of a went back from 7 to 6 in boot 1-n": func(w *Witness) {
+		"the commit seq of a went back from 7 to 6 in boot 1-n": func(w *NodeEvidence) {
 			w.Node(node("a", 1, 2, 7, false))
 			w.Node(node("a", 1, 2, 6, false))
 		},
-		"epoch 2 was served by boot 1-n of a and by boot 1-n of b": func(w *Witness) {
+		"epoch 2 was served by boot 1-n of a and by boot 1-n of b": func(w *NodeEvidence) {
 			w.Node(node("a", 1, 2, 7, true))
 			w.Node(node("b", 1, 2, 7, true))
 		},
-		"epoch 2 was served by boot 1-n of a and by boot 2-n of a": func(w *Witness) {
+		"epoch 2 was served by boot 1-n of a and by boot 2-n of a": func(w *NodeEvidence) {
 			w.Node(node("a", 1, 2, 7, true))
 			w.Node(node("a", 2, 2, 7, true))
 		},

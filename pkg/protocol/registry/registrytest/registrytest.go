@@ -24,12 +24,14 @@ type Cluster struct {
 	Reg registry.Registry
 }
 
-// boot returns the n-th boot of a test's nodes.
-func boot(n uint64) protocol.Boot { return protocol.Boot{Count: n, Nonce: fmt.Sprintf("n%d", n)} }
+// incarnation returns the n-th boot of a test's nodes.
+func incarnation(n uint64) protocol.Incarnation {
+	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
+}
 
-// replicaBoot returns the n-th boot of a replica.
-func replicaBoot(u protocol.UUID, n uint64) protocol.ReplicaBoot {
-	return protocol.ReplicaBoot{UUID: u, Boot: boot(n)}
+// replicaIncarnation returns the n-th boot of a replica.
+func replicaIncarnation(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
+	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 
 // Founded returns a cluster of the nodes A, B and C, without a primary. Their empty directories have the same names,
@@ -38,7 +40,7 @@ func Founded(t *testing.T) *Cluster {
 	t.Helper()
 	c := &Cluster{T: t}
 	s := protocol.DefaultSettings()
-	s.WantCopies = 3
+	s.ReplicationFactor = 3
 	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: s}})
 	for _, u := range []protocol.UUID{"A", "B", "C"} {
 		c.Does(Register(u, 1))
@@ -51,8 +53,8 @@ func Founded(t *testing.T) *Cluster {
 func Born(t *testing.T, inSync ...protocol.UUID) *Cluster {
 	t.Helper()
 	c := Founded(t)
-	c.Does(Promote(c.Version(), replicaBoot("A", 1)))
-	c.Does(Change(c.Version(), 1, replicaBoot("A", 1), inSync...))
+	c.Does(Promote(c.Version(), replicaIncarnation("A", 1)))
+	c.Does(Change(c.Version(), 1, replicaIncarnation("A", 1), inSync...))
 	return c
 }
 
@@ -73,8 +75,8 @@ func (c *Cluster) Does(cmd registry.Command) {
 	c.Reg = next
 }
 
-// Refuses requires that a command is refused with code, and changes nothing. It returns the text of the error.
-func (c *Cluster) Refuses(code problem.Code, cmd registry.Command) string {
+// Rejects requires that a command is refused with code, and changes nothing. It returns the text of the error.
+func (c *Cluster) Rejects(code problem.Code, cmd registry.Command) string {
 	c.T.Helper()
 	before := toJSON(c.T, c.Reg)
 	next, err := c.Reg.Apply(cmd)
@@ -102,22 +104,22 @@ func Register(u protocol.UUID, n uint64) registry.Command { return RegisterAs(st
 // RegisterAs is [Register] for a node whose name differs from its directory.
 func RegisterAs(name string, u protocol.UUID, n uint64) registry.Command {
 	return registry.Command{Register: &registry.Register{Empty: true, Node: registry.NodeEntry{
-		Name: name, UUID: u, Boot: boot(n), Address: name + ":1", Priority: protocol.DefaultPriority,
+		Name: name, UUID: u, Incarnation: incarnation(n), Address: name + ":1", Priority: protocol.DefaultPriority,
 	}}}
 }
 
 // Promote returns the promotion of p, decided on version v of the default map.
-func Promote(v protocol.Version, p protocol.ReplicaBoot, down ...protocol.UUID) registry.Command {
+func Promote(v protocol.Version, p protocol.ReplicaIncarnation, down ...protocol.UUID) registry.Command {
 	return registry.Command{Promote: &registry.Promote{Version: v, Primary: p, Down: down, Reason: "test"}}
 }
 
 // Change returns the request of primary p of epoch e for another in-sync set, decided on version v.
-func Change(v protocol.Version, e protocol.Epoch, p protocol.ReplicaBoot, set ...protocol.UUID) registry.Command {
+func Change(v protocol.Version, e protocol.Epoch, p protocol.ReplicaIncarnation, set ...protocol.UUID) registry.Command {
 	// The request names the first boots of every replica, so that the registered one is among them.
-	var added []protocol.ReplicaBoot
+	var added []protocol.ReplicaIncarnation
 	for _, u := range set {
 		for n := range uint64(8) {
-			added = append(added, replicaBoot(u, n))
+			added = append(added, replicaIncarnation(u, n))
 		}
 	}
 	return registry.Command{ChangeInSync: &protocol.ChangeInSync{

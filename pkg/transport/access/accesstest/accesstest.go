@@ -81,7 +81,7 @@ var (
 // identities returns one identity of each kind, and the users that they log in as.
 func identities() ([]identity, *access.Users) {
 	list := protocol.Users{Version: 1}
-	login := func(name string, can protocol.Right, on *protocol.MapID) map[string]string {
+	login := func(name string, can protocol.Permission, on *protocol.MapID) map[string]string {
 		password, hash := access.NewPassword(name)
 		list.List = append(list.List, protocol.User{Name: name, Can: can, Map: on, Passwords: [][]byte{hash}})
 		return map[string]string{"Authorization": access.Authorization(name, password)}
@@ -179,22 +179,22 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 				return w, fmt.Sprintf("%s: %s at %s: %s", c.who, v.who, route, w.Body)
 			}
 			w, what := send(identity{})
-			requireAnswer(t, w, passes, problem.Forbidden, what)
+			requireResponse(t, w, passes, problem.Forbidden, what)
 			for _, v := range all {
 				code := v.code
 				if slices.Contains(v.in, audience) {
 					code = problem.Forbidden // Only its Host or Origin can be refused.
 				}
 				w, what := send(v)
-				requireAnswer(t, w, passes && slices.Contains(v.in, audience), code, what)
+				requireResponse(t, w, passes && slices.Contains(v.in, audience), code, what)
 			}
 		}
 	}
 	require.Equal(t, audiences, seen, "there is no such path")
 }
 
-// requireAnswer checks that a request has passed, or was refused with the code.
-func requireAnswer(t *testing.T, w *httptest.ResponseRecorder, passes bool, code problem.Code, what string) {
+// requireResponse checks that a request has passed, or was refused with the code.
+func requireResponse(t *testing.T, w *httptest.ResponseRecorder, passes bool, code problem.Code, what string) {
 	t.Helper()
 	if passes {
 		require.Equal(t, http.StatusNoContent, w.Code, what)

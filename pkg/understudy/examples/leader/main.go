@@ -73,10 +73,10 @@ func check(ctx context.Context, site string) string {
 	if err != nil {
 		return err.Error()
 	}
-	answer, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err.Error()
 	}
-	defer answer.Body.Close()
-	return answer.Status
+	defer response.Body.Close()
+	return response.Status
 }

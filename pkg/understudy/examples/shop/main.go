@@ -55,14 +55,14 @@ func (s shop) session(r *http.Request) (id string, revision understudy.Revision,
 
 func (s shop) show(w http.ResponseWriter, r *http.Request) {
 	_, _, cart, err := s.session(r)
-	answer(w, cart, err)
+	respond(w, cart, err)
 }
 
 func (s shop) add(w http.ResponseWriter, r *http.Request) {
 	for { // ends with the request's context at the latest
 		id, revision, cart, err := s.session(r)
 		if err != nil {
-			answer(w, nil, err)
+			respond(w, nil, err)
 			return
 		}
 		cart[r.PathValue("item")]++
@@ -78,13 +78,13 @@ func (s shop) add(w http.ResponseWriter, r *http.Request) {
 		}
 		cookie := http.Cookie{Name: "session", Value: id, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode}
 		http.SetCookie(w, &cookie)
-		answer(w, cart, err)
+		respond(w, cart, err)
 		return
 	}
 }
 
-// answer sends the cart. A failover is no error: the library waits for the next primary.
-func answer(w http.ResponseWriter, cart map[string]int, err error) {
+// respond sends the cart. A failover is no error: the library waits for the next primary.
+func respond(w http.ResponseWriter, cart map[string]int, err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		http.Error(w, "look at your cart again later", http.StatusServiceUnavailable)

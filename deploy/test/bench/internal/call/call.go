@@ -10,7 +10,7 @@ import (
 // Codes of attempts that no problem document explains.
 const (
 	NoConnection = "no_connection" // the request has not been sent
-	NoAnswer     = "no_answer"     // it may have been carried out
+	NoResponse   = "no_answer"     // it may have been carried out
 )
 
 // Request is a call on one key.
@@ -24,8 +24,8 @@ type Request struct {
 	Body   []byte
 }
 
-// Answer is how one attempt ended. Body is valid until the next call.
-type Answer struct {
+// Response is how one attempt ended. Body is valid until the next call.
+type Response struct {
 	Status int    // 0: no answer
 	Code   string // why it is no success; "" for a success
 	Detail string // the same for people
@@ -38,11 +38,11 @@ type Answer struct {
 
 // Caller sends requests, one at a time.
 type Caller interface {
-	Call(ctx context.Context, req Request) Answer
+	Call(ctx context.Context, req Request) Response
 	Close()
 }
 
 // Success reports whether the attempt succeeded.
-func (a Answer) Success() bool {
+func (a Response) Success() bool {
 	return a.Status >= http.StatusOK && a.Status < http.StatusMultipleChoices
 }

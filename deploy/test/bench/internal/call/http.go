@@ -43,16 +43,16 @@ func (h *HTTP) Close() {
 }
 
 // Call sends a request once.
-func (h *HTTP) Call(ctx context.Context, req Request) Answer {
+func (h *HTTP) Call(ctx context.Context, req Request) Response {
 	if err := h.connect(ctx); err != nil {
-		return Answer{Code: NoConnection, Detail: err.Error()}
+		return Response{Code: NoConnection, Detail: err.Error()}
 	}
 	res, err := h.conn.Do(encode(req), h.timeout)
 	if err != nil {
 		h.Close()
-		return Answer{Code: NoAnswer, Detail: err.Error(), Sent: true}
+		return Response{Code: NoResponse, Detail: err.Error(), Sent: true}
 	}
-	a := Answer{Status: res.Status, ETag: string(res.ETag), Node: res.Node, Body: res.Body, Sent: true}
+	a := Response{Status: res.Status, ETag: string(res.ETag), Node: res.Node, Body: res.Body, Sent: true}
 	if !a.Success() {
 		explain(&a)
 	}
@@ -104,7 +104,7 @@ func encode(req Request) rawhttp.Request {
 
 // explain takes from an answer why it is no success, and whether the request may
 // have been carried out all the same.
-func explain(a *Answer) {
+func explain(a *Response) {
 	e := web.ParseError(a.Status, http.Header{}, a.Body)
 	a.Code, a.Detail, a.Key = string(e.Code), e.Detail, e.Key
 	a.Sent = e.Code == problem.OutcomeUnknown || (a.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable)

@@ -50,27 +50,27 @@ func TestAnswersThatAreNoSuccess(t *testing.T) {
 	unknown.Key = "us1.x"
 	for name, c := range map[string]struct {
 		handler http.HandlerFunc
-		want    Answer
+		want    Response
 	}{
 		"refused": {
 			func(w http.ResponseWriter, _ *http.Request) {
 				web.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
 			},
-			Answer{Status: 503, Code: "no_primary", Detail: "later"},
+			Response{Status: 503, Code: "no_primary", Detail: "later"},
 		},
 		"unknown": {
 			func(w http.ResponseWriter, _ *http.Request) { web.WriteError(w, unknown) },
-			Answer{Status: 504, Code: "outcome_unknown", Detail: "who knows", Key: "us1.x", Sent: true},
+			Response{Status: 504, Code: "outcome_unknown", Detail: "who knows", Key: "us1.x", Sent: true},
 		},
 		"condition": {
 			func(w http.ResponseWriter, _ *http.Request) {
 				web.WriteError(w, problem.Errorf(problem.PreconditionFailed, "no"))
 			},
-			Answer{Status: 412, Code: "precondition_failed", Detail: "no"},
+			Response{Status: 412, Code: "precondition_failed", Detail: "no"},
 		},
 		"no document": {
 			func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) },
-			Answer{Status: 500, Code: "http_500", Detail: "the server answered 500: ", Sent: true},
+			Response{Status: 500, Code: "http_500", Detail: "the server answered 500: ", Sent: true},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -90,7 +90,7 @@ func TestABrokenConnectionIsMadeAnew(t *testing.T) {
 		}
 	})
 	a := c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k"})
-	require.Equal(t, NoAnswer, a.Code)
+	require.Equal(t, NoResponse, a.Code)
 	require.True(t, a.Sent)
 	require.True(t, c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k"}).Success())
 }

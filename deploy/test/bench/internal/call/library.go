@@ -33,7 +33,7 @@ func NewLibrary(store Store, timeout time.Duration) *Library {
 func (l *Library) Close() {}
 
 // Call makes one call of the library, which may retry internally.
-func (l *Library) Call(ctx context.Context, req Request) Answer {
+func (l *Library) Call(ctx context.Context, req Request) Response {
 	// A deadline and nothing else: what became of a write that was begun matters.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.timeout)
 	defer cancel()
@@ -42,13 +42,13 @@ func (l *Library) Call(ctx context.Context, req Request) Answer {
 		if err != nil {
 			return failure(err)
 		}
-		return Answer{Status: http.StatusOK, ETag: etag(entry.Revision), Body: entry.Value, Sent: true}
+		return Response{Status: http.StatusOK, ETag: etag(entry.Revision), Body: entry.Value, Sent: true}
 	}
 	revision, err := l.store.Put(ctx, req.Key, req.Body, putOptions(req)...)
 	if err != nil {
 		return failure(err)
 	}
-	return Answer{Status: http.StatusNoContent, ETag: etag(revision), Sent: true}
+	return Response{Status: http.StatusNoContent, ETag: etag(revision), Sent: true}
 }
 
 func etag(r understudy.Revision) string { return `"` + r.String() + `"` }
@@ -76,12 +76,12 @@ func putOptions(req Request) (all []understudy.PutOption) {
 
 // failure tells an error as the answer that it stands for. One without a code is
 // an attempt whose outcome is unknown.
-func failure(err error) Answer {
+func failure(err error) Response {
 	code := problem.CodeOf(err)
 	if code == "" {
-		return Answer{Code: NoAnswer, Detail: err.Error(), Sent: true}
+		return Response{Code: NoResponse, Detail: err.Error(), Sent: true}
 	}
-	return Answer{
+	return Response{
 		Status: web.Status(code), Code: string(code), Detail: err.Error(),
 		Key: understudy.RetryKey(err), Sent: code == problem.OutcomeUnknown,
 	}

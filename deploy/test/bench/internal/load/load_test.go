@@ -73,15 +73,15 @@ type store struct{ keys sync.Map }
 
 func (s *store) Close() {}
 
-func (s *store) Call(_ context.Context, req call.Request) call.Answer {
+func (s *store) Call(_ context.Context, req call.Request) call.Response {
 	time.Sleep(time.Millisecond)
 	if req.Method == http.MethodPut {
 		s.keys.Store(req.Key, true)
 	}
 	if _, ok := s.keys.Load(req.Key); !ok {
-		return call.Answer{Status: http.StatusNotFound}
+		return call.Response{Status: http.StatusNotFound}
 	}
-	return call.Answer{Status: http.StatusOK}
+	return call.Response{Status: http.StatusOK}
 }
 
 func TestStoresTakeTurns(t *testing.T) {

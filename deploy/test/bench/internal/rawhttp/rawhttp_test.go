@@ -106,8 +106,8 @@ func TestNobodyListens(t *testing.T) {
 	require.ErrorContains(t, err, "refused")
 }
 
-// answer parses text as an answer.
-func answer(text string) (Response, error) {
+// respond parses text as an answer.
+func respond(text string) (Response, error) {
 	c := &Client{r: bufio.NewReaderSize(strings.NewReader(text), 4096)}
 	return c.read(false)
 }
@@ -131,7 +131,7 @@ func TestMalformedAnswers(t *testing.T) {
 		"torn headers":         "HTTP/1.1 200 OK\r\nContent-",
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := answer(text)
+			_, err := respond(text)
 			require.Error(t, err)
 		})
 	}
@@ -142,7 +142,7 @@ func FuzzRead(f *testing.F) {
 	f.Add("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n")
 	f.Add("HTTP/1.1 204 No Content\n\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		res, err := answer(text)
+		res, err := respond(text)
 		if err == nil && (res.Status < 200 || len(res.Body) > len(text)) {
 			t.Fatalf("%d bytes of body out of %d, status %d", len(res.Body), len(text), res.Status)
 		}

@@ -40,8 +40,8 @@ func (g *gauge) enter(p Phase) {
 	g.phase = p
 }
 
-// answered notes the answer to a request that began at the given moment.
-func (g *gauge) answered(ofWriter bool, began time.Time, a call.Answer) {
+// responded notes the answer to a request that began at the given moment.
+func (g *gauge) responded(ofWriter bool, began time.Time, a call.Response) {
 	now := time.Now()
 	took := now.Sub(began)
 	g.mu.Lock()
@@ -87,7 +87,7 @@ func (g *gauge) write(ctx context.Context, id int) {
 		began := time.Now()
 		// What was begun is waited for: it must not look lost.
 		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodPut, Key: name(i), Body: buf})
-		g.answered(true, began, a)
+		g.responded(true, began, a)
 		if a.Success() {
 			k.version[i] = k.tried[i]
 		} else {
@@ -104,7 +104,7 @@ func (g *gauge) read(ctx context.Context, id int) {
 	for ctx.Err() == nil {
 		began := time.Now()
 		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodGet, Key: name(random.IntN(g.o.Keys.Len()))})
-		g.answered(false, began, a)
+		g.responded(false, began, a)
 		if !a.Success() {
 			_ = wait(ctx, afterError) // the loop sees the end of ctx
 		}

@@ -133,17 +133,17 @@ func TestAMeasurement(t *testing.T) {
 func TestPausesBelongToThePhaseInWhichTheyEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGauge(Options{})
-		well := call.Answer{Status: http.StatusOK}
-		answered := func(ofWriter bool, after, took time.Duration) {
+		well := call.Response{Status: http.StatusOK}
+		responded := func(ofWriter bool, after, took time.Duration) {
 			time.Sleep(after)
-			g.answered(ofWriter, time.Now().Add(-took), well)
+			g.responded(ofWriter, time.Now().Add(-took), well)
 		}
-		answered(true, time.Second, time.Millisecond)
-		answered(true, 50*time.Millisecond, 5*time.Millisecond)
+		responded(true, time.Second, time.Millisecond)
+		responded(true, 50*time.Millisecond, 5*time.Millisecond)
 		g.enter(During)
-		answered(false, 60*time.Millisecond, time.Second)
-		answered(true, 10*time.Millisecond, 90*time.Millisecond)
-		answered(true, 20*time.Millisecond, time.Millisecond)
+		responded(false, 60*time.Millisecond, time.Second)
+		responded(true, 10*time.Millisecond, 90*time.Millisecond)
+		responded(true, 20*time.Millisecond, time.Millisecond)
 		r := g.report([phases]time.Duration{time.Second, time.Second, time.Second})
 		require.InDelta(t, 50, r.Phases[Before].Pause, 0)
 		require.InDelta(t, 70, r.Phases[During].Pause, 0, "readers do not end a pause")
@@ -195,8 +195,8 @@ func TestANodeThatIsNeverInSync(t *testing.T) {
 	_, err := Run(t.Context(), o)
 	require.ErrorContains(t, err, "the node is not in sync after 10ms (no monitor)")
 
-	_, refused := newFake(t)
-	require.ErrorContains(t, NewKeys(64*20, 64).Fill(t.Context(), refused+"/nowhere"), "fill the cluster")
+	_, rejected := newFake(t)
+	require.ErrorContains(t, NewKeys(64*20, 64).Fill(t.Context(), rejected+"/nowhere"), "fill the cluster")
 }
 
 func TestOfAProcess(t *testing.T) {

@@ -92,17 +92,17 @@ func post(ctx context.Context, address, path string, in, out any) error {
 
 // Primary returns the member that says that it leads, in the newest term.
 func (e *etcd) Primary(ctx context.Context) (name, address string, err error) {
-	newest := -1
+	latest := -1
 	for i, client := range e.clients {
 		var s status
 		if err := post(ctx, client, "/v3/maintenance/status", struct{}{}, &s); err != nil || s.Leader != s.Header.Member {
 			continue
 		}
-		if term, err := strconv.Atoi(s.Term); err == nil && term > newest {
-			newest, name, address = term, memberName(i), client
+		if term, err := strconv.Atoi(s.Term); err == nil && term > latest {
+			latest, name, address = term, memberName(i), client
 		}
 	}
-	if newest < 0 {
+	if latest < 0 {
 		return "", "", errors.New("no member says that it leads")
 	}
 	return name, address, nil
@@ -194,14 +194,14 @@ func (c *etcdCaller) Close() {
 }
 
 // Call puts or gets a key.
-func (c *etcdCaller) Call(ctx context.Context, req call.Request) call.Answer {
+func (c *etcdCaller) Call(ctx context.Context, req call.Request) call.Response {
 	if c.conn == nil {
 		dial, cancel := context.WithTimeout(ctx, requestTimeout)
 		conn, err := rawhttp.Dial(dial, c.etcd.clients[c.at%etcdMembers])
 		cancel()
 		if err != nil {
 			c.at++
-			return call.Answer{Code: call.NoConnection, Detail: err.Error()}
+			return call.Response{Code: call.NoConnection, Detail: err.Error()}
 		}
 		c.conn = conn
 	}
@@ -211,31 +211,31 @@ func (c *etcdCaller) Call(ctx context.Context, req call.Request) call.Answer {
 	}
 	body, err := json.Marshal(in)
 	if err != nil {
-		return call.Answer{Code: call.NoConnection, Detail: err.Error()}
+		return call.Response{Code: call.NoConnection, Detail: err.Error()}
 	}
 	res, err := c.conn.Do(rawhttp.Request{Method: http.MethodPost, Path: path, Body: body}, requestTimeout)
 	switch {
 	case err != nil:
 		c.Close()
-		return call.Answer{Code: call.NoAnswer, Detail: err.Error(), Sent: true}
+		return call.Response{Code: call.NoResponse, Detail: err.Error(), Sent: true}
 	case res.Status != http.StatusOK:
-		a := call.Answer{Status: res.Status, Code: "http_" + strconv.Itoa(res.Status), Detail: string(res.Body), Sent: true}
+		a := call.Response{Status: res.Status, Code: "http_" + strconv.Itoa(res.Status), Detail: string(res.Body), Sent: true}
 		c.Close()
 		return a
 	case req.Method != http.MethodGet:
-		return call.Answer{Status: http.StatusOK, Sent: true}
+		return call.Response{Status: http.StatusOK, Sent: true}
 	}
 	return read(res.Body)
 }
 
 // read makes an answer of a range of one key.
-func read(body []byte) call.Answer {
+func read(body []byte) call.Response {
 	var res found
 	if err := json.Unmarshal(body, &res); err != nil {
-		return call.Answer{Code: call.NoAnswer, Detail: "read the answer: " + err.Error()}
+		return call.Response{Code: call.NoResponse, Detail: "read the answer: " + err.Error()}
 	}
 	if len(res.Pairs) == 0 {
-		return call.Answer{Status: http.StatusNotFound, Code: "not_found"}
+		return call.Response{Status: http.StatusNotFound, Code: "not_found"}
 	}
-	return call.Answer{Status: http.StatusOK, Body: res.Pairs[0].Value}
+	return call.Response{Status: http.StatusOK, Body: res.Pairs[0].Value}
 }

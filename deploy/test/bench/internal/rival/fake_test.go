@@ -18,7 +18,7 @@ import (
 
 // serveResp answers commands, each read as one line of words; an empty answer
 // ends the connection.
-func serveResp(t *testing.T, answer func(command string) string) (address string) {
+func serveResp(t *testing.T, response func(command string) string) (address string) {
 	t.Helper()
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -41,7 +41,7 @@ func serveResp(t *testing.T, answer func(command string) string) (address string
 					for _, w := range request.array {
 						words = append(words, w.text)
 					}
-					text := answer(strings.Join(words, " "))
+					text := response(strings.Join(words, " "))
 					if _, err := io.WriteString(conn, text); err != nil || text == "" {
 						return
 					}
@@ -82,10 +82,10 @@ func TestRedisCalls(t *testing.T) {
 	}
 	c := fakeRedis(t, server, nil).Open()
 	defer c.Close()
-	get := func(key string) call.Answer {
+	get := func(key string) call.Response {
 		return c.Call(t.Context(), call.Request{Method: http.MethodGet, Key: key})
 	}
-	put := func(key, value string) call.Answer {
+	put := func(key, value string) call.Response {
 		return c.Call(t.Context(), call.Request{Method: http.MethodPut, Key: key, Body: []byte(value)})
 	}
 	require.Equal(t, "7", string(get("a").Body))
@@ -95,11 +95,11 @@ func TestRedisCalls(t *testing.T) {
 	require.Equal(t, "readonly", a.Code)
 	require.False(t, a.Sent)
 	a = get("gone")
-	require.Equal(t, call.NoAnswer, a.Code)
+	require.Equal(t, call.NoResponse, a.Code)
 	require.True(t, get("a").Success(), "a new connection is made")
 	server["WAIT 1 500"] = ":0\r\n"
 	a = put("a", "7")
-	require.Equal(t, call.NoAnswer, a.Code)
+	require.Equal(t, call.NoResponse, a.Code)
 	require.True(t, a.Sent, "the master may keep it")
 }
 
@@ -120,13 +120,13 @@ func TestRedisWithoutAMaster(t *testing.T) {
 }
 
 func TestWhatSentinelsKnow(t *testing.T) {
-	for want, answer := range map[string]string{
+	for want, response := range map[string]string{
 		"knows 1 replicas of 2":                        "*1\r\n" + list("flags", "slave"),
 		"takes one of the replicas for slave,s_down":   "*2\r\n" + list("flags", "slave") + list("flags", "slave,s_down"),
 		"takes one of the replicas for x,disconnected": "*2\r\n" + list("flags", "slave") + list("flags", "x,disconnected"),
 		"": "*2\r\n" + list("name", "down", "flags", "slave") + list("flags", "slave"),
 	} {
-		address := serveResp(t, func(string) string { return answer })
+		address := serveResp(t, func(string) string { return response })
 		err := follows(t.Context(), address, "SENTINEL", "replicas", 2)
 		if want == "" {
 			require.NoError(t, err)
@@ -193,5 +193,5 @@ func TestEtcdThatIsGone(t *testing.T) {
 	e := &etcd{processes: newProcesses(), clients: []string{"127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1"}}
 	a := e.Open().Call(t.Context(), call.Request{Method: http.MethodGet, Key: "a"})
 	require.Equal(t, call.NoConnection, a.Code)
-	require.Equal(t, call.NoAnswer, read([]byte("{")).Code)
+	require.Equal(t, call.NoResponse, read([]byte("{")).Code)
 }

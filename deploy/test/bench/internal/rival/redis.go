@@ -283,7 +283,7 @@ func (c *redisCaller) Close() {
 }
 
 // Call sets or gets a key.
-func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Answer {
+func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Response {
 	if c.conn == nil {
 		address, err := c.master(ctx)
 		if err == nil {
@@ -291,7 +291,7 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Answer {
 		}
 		if err != nil {
 			c.conn = nil
-			return call.Answer{Code: call.NoConnection, Detail: err.Error()}
+			return call.Response{Code: call.NoConnection, Detail: err.Error()}
 		}
 	}
 	a, err := c.send(req)
@@ -299,31 +299,31 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Answer {
 		return a
 	}
 	c.Close() // a refusal too may mean that this is the wrong server
-	a = call.Answer{Code: call.NoAnswer, Detail: err.Error(), Sent: true}
-	if text, ok := errors.AsType[refusal](err); ok {
+	a = call.Response{Code: call.NoResponse, Detail: err.Error(), Sent: true}
+	if text, ok := errors.AsType[rejection](err); ok {
 		code, _, _ := strings.Cut(string(text), " ")
 		a.Code, a.Sent = strings.ToLower(code), false
 	}
 	return a
 }
 
-func (c *redisCaller) send(req call.Request) (call.Answer, error) {
+func (c *redisCaller) send(req call.Request) (call.Response, error) {
 	if req.Method == http.MethodGet {
 		res, err := c.conn.do("GET", req.Key)
 		if err != nil {
-			return call.Answer{}, err
+			return call.Response{}, err
 		}
 		if res.null {
-			return call.Answer{Status: http.StatusNotFound, Code: "not_found"}, nil
+			return call.Response{Status: http.StatusNotFound, Code: "not_found"}, nil
 		}
-		return call.Answer{Status: http.StatusOK, Body: []byte(res.text)}, nil
+		return call.Response{Status: http.StatusOK, Body: []byte(res.text)}, nil
 	}
 	copies, err := c.conn.pipeline([]string{"SET", req.Key, string(req.Body)}, []string{"WAIT", "1", "500"})
 	if err != nil {
-		return call.Answer{}, err
+		return call.Response{}, err
 	}
 	if copies.number < 1 {
-		return call.Answer{}, errors.New("no other server has acknowledged the write within 500 ms")
+		return call.Response{}, errors.New("no other server has acknowledged the write within 500 ms")
 	}
-	return call.Answer{Status: http.StatusNoContent, Sent: true}, nil
+	return call.Response{Status: http.StatusNoContent, Sent: true}, nil
 }

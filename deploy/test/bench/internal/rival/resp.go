@@ -19,10 +19,10 @@ const (
 	maxDepth = 8
 )
 
-// refusal is an error that the server answered.
-type refusal string
+// rejection is an error that the server answered.
+type rejection string
 
-func (r refusal) Error() string { return "the server answered: " + string(r) }
+func (r rejection) Error() string { return "the server answered: " + string(r) }
 
 var errProtocol = errors.New("the answer is not RESP")
 
@@ -94,7 +94,7 @@ func readReply(r *bufio.Reader, depth int) (reply, error) {
 	case '+':
 		return reply{text: rest}, nil
 	case '-':
-		return reply{}, refusal(rest)
+		return reply{}, rejection(rest)
 	}
 	n, err := strconv.ParseInt(rest, 10, 64)
 	switch {

@@ -30,7 +30,7 @@ func TestReplies(t *testing.T) {
 
 func TestRepliesThatAreWrong(t *testing.T) {
 	_, err := parse("-READONLY no\r\n")
-	require.Equal(t, refusal("READONLY no"), err)
+	require.Equal(t, rejection("READONLY no"), err)
 	require.ErrorContains(t, err, "the server answered: READONLY no")
 	for in, want := range map[string]error{
 		"":                              io.EOF,

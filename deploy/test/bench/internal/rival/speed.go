@@ -129,21 +129,21 @@ type grpcCaller struct{ kv etcdserverpb.KVClient }
 func (grpcCaller) Close() {}
 
 // Call puts a key, or gets it linearizably.
-func (g grpcCaller) Call(ctx context.Context, req call.Request) call.Answer {
+func (g grpcCaller) Call(ctx context.Context, req call.Request) call.Response {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	if req.Method != http.MethodGet {
 		if _, err := g.kv.Put(ctx, &etcdserverpb.PutRequest{Key: []byte(req.Key), Value: req.Body}); err != nil {
-			return call.Answer{Code: call.NoAnswer, Detail: err.Error(), Sent: true}
+			return call.Response{Code: call.NoResponse, Detail: err.Error(), Sent: true}
 		}
-		return call.Answer{Status: http.StatusOK, Sent: true}
+		return call.Response{Status: http.StatusOK, Sent: true}
 	}
 	res, err := g.kv.Range(ctx, &etcdserverpb.RangeRequest{Key: []byte(req.Key)})
 	if err != nil {
-		return call.Answer{Code: call.NoAnswer, Detail: err.Error()}
+		return call.Response{Code: call.NoResponse, Detail: err.Error()}
 	}
 	if len(res.Kvs) == 0 {
-		return call.Answer{Status: http.StatusNotFound, Code: "not_found"}
+		return call.Response{Status: http.StatusNotFound, Code: "not_found"}
 	}
-	return call.Answer{Status: http.StatusOK, Body: res.Kvs[0].Value}
+	return call.Response{Status: http.StatusOK, Body: res.Kvs[0].Value}
 }

@@ -54,7 +54,7 @@ func (c *counter) increment(ctx context.Context, n int, id string) (req call.Req
 			return req, nil
 		}
 		if !out.unsure {
-			c.failed(req, out.Answer)
+			c.failed(req, out.Response)
 		}
 		again, err := c.settle(ctx, n, out.unsure)
 		if err != nil || !again {

@@ -33,8 +33,8 @@ type store struct {
 	down    bool
 	calls   []string
 
-	onStrike func(*store)                                   // as the other takes over
-	spoil    func(*store, call.Request) (call.Answer, bool) // answers in the store's place
+	onStrike func(*store)                                     // as the other takes over
+	spoil    func(*store, call.Request) (call.Response, bool) // answers in the store's place
 	items    func([]wire.Item) ([]wire.Item, error)
 	deaf     bool // nobody takes over
 }
@@ -52,7 +52,7 @@ type way struct{ *store }
 
 func (way) Close() {}
 
-func (w way) Call(ctx context.Context, req call.Request) call.Answer {
+func (w way) Call(ctx context.Context, req call.Request) call.Response {
 	time.Sleep(latency)
 	s := w.store
 	for {
@@ -62,7 +62,7 @@ func (w way) Call(ctx context.Context, req call.Request) call.Answer {
 		}
 		s.mu.Unlock()
 		if pause(ctx, latency) != nil {
-			return call.Answer{Code: "no_primary"}
+			return call.Response{Code: "no_primary"}
 		}
 	}
 	defer s.mu.Unlock()
@@ -74,24 +74,24 @@ func (w way) Call(ctx context.Context, req call.Request) call.Answer {
 	return s.carryOut(req)
 }
 
-func (s *store) carryOut(req call.Request) call.Answer {
+func (s *store) carryOut(req call.Request) call.Response {
 	old, there := s.keys[req.Key]
 	etag, known := s.ids[req.ID]
 	switch {
 	case req.Method == http.MethodGet && !there:
-		return call.Answer{Status: http.StatusNotFound, Code: "not_found"}
+		return call.Response{Status: http.StatusNotFound, Code: "not_found"}
 	case req.Method == http.MethodGet:
-		return call.Answer{Status: http.StatusOK, ETag: old.etag, Body: []byte(old.value)}
+		return call.Response{Status: http.StatusOK, ETag: old.etag, Body: []byte(old.value)}
 	case req.ID != "" && known:
-		return call.Answer{Status: http.StatusNoContent, ETag: etag}
+		return call.Response{Status: http.StatusNoContent, ETag: etag}
 	case req.Match != "" && req.Match != old.etag, req.Absent && there:
-		return call.Answer{Status: http.StatusPreconditionFailed, Code: "precondition_failed"}
+		return call.Response{Status: http.StatusPreconditionFailed, Code: "precondition_failed"}
 	}
 	etag = s.set(req.Key, string(req.Body))
 	if req.ID != "" {
 		s.ids[req.ID] = etag
 	}
-	return call.Answer{Status: http.StatusNoContent, ETag: etag}
+	return call.Response{Status: http.StatusNoContent, ETag: etag}
 }
 
 func (s *store) set(key, value string) (etag string) {

@@ -60,41 +60,41 @@ func TestACleanTakeover(t *testing.T) {
 }
 
 // failing answers every n-th write in the store's place.
-func failing(n int, answer func(*store, call.Request) call.Answer) func(*store, call.Request) (call.Answer, bool) {
+func failing(n int, response func(*store, call.Request) call.Response) func(*store, call.Request) (call.Response, bool) {
 	writes := 0
-	return func(s *store, req call.Request) (call.Answer, bool) {
+	return func(s *store, req call.Request) (call.Response, bool) {
 		if req.Method == http.MethodGet {
-			return call.Answer{}, false
+			return call.Response{}, false
 		}
 		writes++
 		if writes%n != 0 {
-			return call.Answer{}, false
+			return call.Response{}, false
 		}
-		return answer(s, req), true
+		return response(s, req), true
 	}
 }
 
 func TestFailuresAreCountedAndAreNoFaults(t *testing.T) {
-	refuse := func(*store, call.Request) call.Answer {
-		return call.Answer{Status: 503, Code: "no_primary", Detail: "later"}
+	reject := func(*store, call.Request) call.Response {
+		return call.Response{Status: 503, Code: "no_primary", Detail: "later"}
 	}
-	lose := func(*store, call.Request) call.Answer { return call.Answer{Code: call.NoAnswer, Sent: true} }
-	loseApplied := func(s *store, req call.Request) call.Answer {
+	lose := func(*store, call.Request) call.Response { return call.Response{Code: call.NoResponse, Sent: true} }
+	loseApplied := func(s *store, req call.Request) call.Response {
 		s.carryOut(req)
-		return call.Answer{Code: call.NoAnswer, Sent: true}
+		return call.Response{Code: call.NoResponse, Sent: true}
 	}
 	for name, c := range map[string]struct {
-		code   string
-		answer func(*store, call.Request) call.Answer
+		code     string
+		response func(*store, call.Request) call.Response
 	}{
-		"refused":      {"no_primary", refuse},
+		"refused":      {"no_primary", reject},
 		"lost":         {"no_answer", lose},
 		"lost applied": {"no_answer", loseApplied},
-		"no code":      {"http_500", func(*store, call.Request) call.Answer { return call.Answer{Status: 500} }},
+		"no code":      {"http_500", func(*store, call.Request) call.Response { return call.Response{Status: 500} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore()
-			s.spoil = failing(7, c.answer)
+			s.spoil = failing(7, c.response)
 			tr := one(t, s)
 			require.Positive(t, tr.Failed)
 			require.Equal(t, map[string]int{c.code: tr.Failed}, tr.Codes)
@@ -110,7 +110,7 @@ func TestAnUnknownOutcomeIsAskedAgainWithItsKey(t *testing.T) {
 	for _, applied := range []bool{false, true} {
 		s := newStore()
 		asked := 0
-		lose := failing(7, func(s *store, req call.Request) call.Answer {
+		lose := failing(7, func(s *store, req call.Request) call.Response {
 			key := req.ID
 			if key == "" {
 				key = "us1." + strconv.Itoa(s.seq) + req.Key
@@ -119,12 +119,12 @@ func TestAnUnknownOutcomeIsAskedAgainWithItsKey(t *testing.T) {
 				req.ID = key
 				s.carryOut(req)
 			}
-			return call.Answer{Status: 504, Code: "outcome_unknown", Key: key, Sent: true}
+			return call.Response{Status: 504, Code: "outcome_unknown", Key: key, Sent: true}
 		})
-		s.spoil = func(s *store, req call.Request) (call.Answer, bool) {
+		s.spoil = func(s *store, req call.Request) (call.Response, bool) {
 			if strings.HasPrefix(req.ID, "us1.") {
 				asked++
-				return call.Answer{}, false
+				return call.Response{}, false
 			}
 			return lose(s, req)
 		}
@@ -172,7 +172,7 @@ func TestFaultsAreFound(t *testing.T) {
 
 func TestARepeatThatIsJudgedAnewIsFound(t *testing.T) {
 	s := newStore()
-	s.spoil = func(s *store, req call.Request) (call.Answer, bool) {
+	s.spoil = func(s *store, req call.Request) (call.Response, bool) {
 		req.ID = ""
 		return s.carryOut(req), true
 	}
@@ -184,12 +184,12 @@ func TestARepeatThatIsJudgedAnewIsFound(t *testing.T) {
 
 func TestARefusalThatWasAppliedIsFound(t *testing.T) {
 	s := newStore()
-	s.spoil = failing(20, func(s *store, req call.Request) call.Answer {
+	s.spoil = failing(20, func(s *store, req call.Request) call.Response {
 		if req.Match == "" {
 			return s.carryOut(req)
 		}
 		s.carryOut(req)
-		return call.Answer{Status: http.StatusPreconditionFailed, Code: "precondition_failed"}
+		return call.Response{Status: http.StatusPreconditionFailed, Code: "precondition_failed"}
 	})
 	tr := one(t, s, func(o *Options) { o.Named = false })
 	require.Contains(t, strings.Join(tr.Doubled, "\n"), "or in spite of a refusal")
@@ -200,15 +200,15 @@ func TestARefusalThatWasAppliedIsFound(t *testing.T) {
 func TestAReadOfOldStateIsFound(t *testing.T) {
 	s := newStore()
 	old := map[string]entry{}
-	s.spoil = func(s *store, req call.Request) (call.Answer, bool) {
+	s.spoil = func(s *store, req call.Request) (call.Response, bool) {
 		e, ok := old[req.Key]
 		if req.Method == http.MethodGet && ok && s.primary == "app2" {
-			return call.Answer{Status: 200, ETag: e.etag, Body: []byte(e.value)}, true
+			return call.Response{Status: 200, ETag: e.etag, Body: []byte(e.value)}, true
 		}
 		if _, kept := old[req.Key]; !kept && s.primary == "app1" {
 			old[req.Key] = s.keys[req.Key] // as of before this request
 		}
-		return call.Answer{}, false
+		return call.Response{}, false
 	}
 	s.onStrike = func(s *store) {
 		for k := range old {
@@ -222,8 +222,8 @@ func TestAReadOfOldStateIsFound(t *testing.T) {
 
 func TestAReadOfWhatNobodyWroteIsFound(t *testing.T) {
 	s := newStore()
-	s.spoil = func(s *store, req call.Request) (call.Answer, bool) {
-		return call.Answer{Status: 200, Body: []byte("999")}, req.Method == http.MethodGet && s.primary == "app2"
+	s.spoil = func(s *store, req call.Request) (call.Response, bool) {
+		return call.Response{Status: 200, Body: []byte("999")}, req.Method == http.MethodGet && s.primary == "app2"
 	}
 	tr := one(t, s)
 	require.Contains(t, strings.Join(tr.Stale, "\n"), "the read returned 999, and nobody had written more than ")
@@ -232,9 +232,9 @@ func TestAReadOfWhatNobodyWroteIsFound(t *testing.T) {
 
 func TestWithoutConditionsAndKeys(t *testing.T) {
 	s := newStore()
-	s.spoil = failing(9, func(s *store, req call.Request) call.Answer {
+	s.spoil = failing(9, func(s *store, req call.Request) call.Response {
 		s.carryOut(req)
-		return call.Answer{Code: call.NoAnswer, Sent: true}
+		return call.Response{Code: call.NoResponse, Sent: true}
 	})
 	tr := one(t, s, func(o *Options) { o.Named, o.Conditional = false, false })
 	require.False(t, tr.Broken(), "a repeat of a write whose answer was lost is no fault: %+v", tr)
@@ -247,14 +247,14 @@ func TestWhatEndsARun(t *testing.T) {
 		"nobody took over from app1 within 5s: no primary serves now": func(s *store, _ *Options) { s.deaf = true },
 		"a client was not served again within 5s; the last that it was told: ": func(s *store, _ *Options) {
 			s.onStrike = func(s *store) {
-				s.spoil = func(*store, call.Request) (call.Answer, bool) {
-					return call.Answer{Status: 503, Code: "overloaded"}, true
+				s.spoil = func(*store, call.Request) (call.Response, bool) {
+					return call.Response{Status: 503, Code: "overloaded"}, true
 				}
 			}
 		},
 		`holds "x", which nobody wrote`: func(s *store, _ *Options) {
-			s.spoil = func(_ *store, req call.Request) (call.Answer, bool) {
-				return call.Answer{Status: 200, Body: []byte("x")}, req.Method == http.MethodGet
+			s.spoil = func(_ *store, req call.Request) (call.Response, bool) {
+				return call.Response{Status: 200, Body: []byte("x")}, req.Method == http.MethodGet
 			}
 		},
 		"read everything back: the copies differ": func(s *store, _ *Options) {

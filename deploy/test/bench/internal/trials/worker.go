@@ -25,7 +25,7 @@ type worker struct {
 	caller call.Caller
 	named  bool
 
-	newest  atomic.Int64           // time of the newest success, Unix ns
+	latest  atomic.Int64           // time of the newest success, Unix ns
 	failure atomic.Pointer[string] // the newest
 
 	successes []time.Time
@@ -36,7 +36,7 @@ type worker struct {
 	lost, doubled, stale []string
 }
 
-func (w *worker) lastSuccess() time.Time { return time.Unix(0, w.newest.Load()) }
+func (w *worker) lastSuccess() time.Time { return time.Unix(0, w.latest.Load()) }
 
 func (w *worker) lastFailure() string {
 	if s := w.failure.Load(); s != nil {
@@ -48,10 +48,10 @@ func (w *worker) lastFailure() string {
 func (w *worker) succeeded() {
 	now := time.Now()
 	w.successes = append(w.successes, now)
-	w.newest.Store(now.UnixNano())
+	w.latest.Store(now.UnixNano())
 }
 
-func (w *worker) failed(req call.Request, a call.Answer) {
+func (w *worker) failed(req call.Request, a call.Response) {
 	code := a.Code
 	if code == "" {
 		code = "http_" + strconv.Itoa(a.Status)
@@ -66,7 +66,7 @@ func (w *worker) failed(req call.Request, a call.Answer) {
 
 // outcome is the answer that ended a request.
 type outcome struct {
-	call.Answer
+	call.Response
 	unsure bool // an earlier attempt may have been carried out
 }
 
@@ -114,7 +114,7 @@ func (w *worker) repeat(ctx context.Context, req call.Request, etag string) erro
 	w.repeats++
 	switch {
 	case out.Status == http.StatusPreconditionFailed:
-		w.failed(req, out.Answer)
+		w.failed(req, out.Response)
 		w.doubled = append(w.doubled, fmt.Sprintf("%s: the repeat of %s was judged anew, and refused", req.Key, etag))
 	case out.ETag != etag:
 		w.doubled = append(w.doubled, fmt.Sprintf("%s: the repeat of %s was applied as %s", req.Key, etag, out.ETag))

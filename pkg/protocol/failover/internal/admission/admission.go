@@ -21,9 +21,9 @@ import (
 
 // Cluster is the state on which admission decisions are based.
 type Cluster struct {
-	Registry *registry.Registry
-	Level    protocol.Level // the highest feature level that the cluster has used
-	Liveness func(name string) detector.Status
+	Registry     *registry.Registry
+	FeatureLevel protocol.FeatureLevel // the highest feature level that the cluster has used
+	Liveness     func(name string) detector.Status
 	// ReplaceDelay is how long an incumbent must be unresponsive before it loses its name without an operator.
 	ReplaceDelay time.Duration
 }
@@ -122,7 +122,7 @@ func (s *slot) isDead() bool       { return s.live.State == detector.Dead }
 
 // checkUsable rejects a process whose data directory was removed, or whose program is too old.
 func (s *slot) checkUsable(report protocol.NodeReport) error {
-	return cmp.Or(s.Registry.RefuseRemoved(s.name, report.UUID), report.Program.CheckSupported(s.name, s.Level))
+	return cmp.Or(s.Registry.RejectRemoved(s.name, report.UUID), report.Program.CheckSupported(s.name, s.FeatureLevel))
 }
 
 // isForeign reports whether a node belongs to another cluster. A registry rebuild changes the cluster's ID, and an

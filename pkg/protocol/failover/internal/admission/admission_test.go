@@ -31,7 +31,7 @@ func setup(t *testing.T, state detector.State) (*Controller, Cluster) {
 }
 
 func process(name string, uuid protocol.UUID, incarnation uint64) protocol.NodeReport {
-	return protocol.NodeReport{Name: name, UUID: uuid, Boot: protocol.Boot{Count: incarnation, Nonce: "x"}, Address: "new:1"}
+	return protocol.NodeReport{Name: name, UUID: uuid, Incarnation: protocol.Incarnation{Count: incarnation, Nonce: "x"}, Address: "new:1"}
 }
 
 func TestAdmit_RegistersFreeNameImmediately(t *testing.T) {
@@ -89,7 +89,7 @@ func TestRejected_IsBoundedAndKeepsLatestIncarnation(t *testing.T) {
 	rejected := reject(3*MaxRejected-1, 1)
 	require.Len(t, rejected, MaxRejected)
 	require.EqualValues(t, "u191", rejected[MaxRejected-1].Report.UUID)
-	require.EqualValues(t, 2, rejected[MaxRejected-1].Report.Boot.Count)
+	require.EqualValues(t, 2, rejected[MaxRejected-1].Report.Incarnation.Count)
 	now = now.Add(time.Hour)
 	require.Len(t, reject(999, 1), 1, "the others have expired")
 }

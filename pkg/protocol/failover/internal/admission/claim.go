@@ -40,7 +40,7 @@ type claim struct {
 
 // matches reports whether a report is from the claim's data directory and incarnation.
 func (c *claim) matches(report protocol.NodeReport) bool {
-	return c.Report.UUID == report.UUID && c.Report.Boot == report.Boot
+	return c.Report.UUID == report.UUID && c.Report.Incarnation == report.Incarnation
 }
 
 // Admit handles a report that is not from the incumbent. It returns an error if the process is rejected, and may return
@@ -49,8 +49,8 @@ func (c *Controller) Admit(
 	cluster Cluster, report protocol.NodeReport, overdue time.Duration, now time.Time,
 ) (Step, error) {
 	s := c.slot(cluster, report.Name)
-	if s.isRegistered() && s.entry.HasReplaced(report.UUID, report.Boot) {
-		return Step{}, s.entry.RefuseReplaced(report.Boot)
+	if s.isRegistered() && s.entry.HasReplaced(report.UUID, report.Incarnation) {
+		return Step{}, s.entry.RejectReplaced(report.Incarnation)
 	}
 	pending := c.claims[s.name]
 	if s.isReplacement(report) {
@@ -136,7 +136,7 @@ func (c *Controller) OwnsProbe(name string, probe uint64) bool {
 
 // ProbeDone handles the result of a probe that the controller owns. response is nil if there was none.
 func (c *Controller) ProbeDone(
-	cluster Cluster, name string, response *protocol.NodeReport, refused bool, now time.Time,
+	cluster Cluster, name string, response *protocol.NodeReport, rejected bool, now time.Time,
 ) Step {
 	s, pending := c.slot(cluster, name), c.claims[name]
 	pending.probe, pending.oldUnresponsive = 0, false
@@ -147,7 +147,7 @@ func (c *Controller) ProbeDone(
 		return Step{Register: new(pending.Report)}
 	case pending.probedNew: // The claim does not respond at its own address, so its verification starts over.
 		pending.oldGone = false
-	case refused:
+	case rejected:
 		// If the claim reports the same address, it is not running there either.
 		pending.oldGone = pending.Report.Address != s.entry.Address
 		if pending.oldGone {
@@ -155,7 +155,7 @@ func (c *Controller) ProbeDone(
 		}
 	case response != nil:
 		pending.oldAliveAt = now
-		return Step{Warning: "second process refused, the registered one is running", Detail: pending.Report.Boot.String()}
+		return Step{Warning: "second process refused, the registered one is running", Detail: pending.Report.Incarnation.String()}
 	default:
 		pending.oldUnresponsive = true
 	}

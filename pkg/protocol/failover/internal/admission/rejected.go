@@ -24,8 +24,8 @@ const (
 // RunningTimeout returns how long a process counts as running after its report. An asynchronous standby reports less
 // often than once per runningTimeout, and a registry rebuild that omitted it could lose the longest journal.
 func RunningTimeout(report protocol.NodeReport) time.Duration {
-	if report.Follower {
-		return protocol.FollowerSilence
+	if report.Async {
+		return protocol.AsyncStandbyTimeout
 	}
 	return runningTimeout
 }
@@ -46,7 +46,7 @@ func (c *Controller) find(report protocol.NodeReport) (int, bool) {
 func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time) (Step, error) {
 	p := Process{report, now, err.Error()}
 	if i, known := c.find(report); known {
-		if report.Boot.Count >= c.rejected[i].Report.Boot.Count { // Otherwise it is from an earlier incarnation.
+		if report.Incarnation.Count >= c.rejected[i].Report.Incarnation.Count { // Otherwise it is from an earlier incarnation.
 			c.rejected[i] = p
 		}
 		return Step{}, err

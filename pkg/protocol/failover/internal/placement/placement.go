@@ -1,7 +1,7 @@
 // Package placement decides which nodes hold a replica of a map. It is a pure function from a snapshot to the next
 // membership change.
 //
-// The goal is as many members as the replication factor, Settings.WantCopies, on nodes that are there to stay. Swapping
+// The goal is as many members as the replication factor, Settings.ReplicationFactor, on nodes that are there to stay. Swapping
 // a member for a spare in one step is safe only if that costs no needed replica, because the spare starts empty. A
 // needed member is therefore replaced in two steps: the spare becomes an additional member, and the old member leaves
 // once the spare is in sync. Each step follows from the configuration alone, so another leader can continue.
@@ -42,7 +42,7 @@ type Plan struct {
 
 // New returns the plan for a map. nodes must be sorted by name, and must not be modified afterwards.
 func New(config protocol.MapConfig, settings protocol.Settings, nodes []Node) *Plan {
-	p := &Plan{config: config, want: settings.WantCopies, replaceAfter: time.Duration(settings.ReplaceAfter)}
+	p := &Plan{config: config, want: settings.ReplicationFactor, replaceAfter: time.Duration(settings.ReplaceAfter)}
 	for i := range nodes {
 		if n := &nodes[i]; config.IsMember(n.Entry.UUID) {
 			p.members = append(p.members, n)
@@ -155,7 +155,7 @@ func (p *Plan) nextDeparture() *departure {
 func (p *Plan) ifRemoved(n *Node) *departure {
 	mustWait := p.isNeeded(n) && (p.replacement() != nil || p.hasSurplus())
 	switch {
-	case !n.Entry.Removed && !n.Entry.Follower:
+	case !n.Entry.Removed && !n.Entry.Async:
 		return nil
 	case len(p.config.Members) == 1 && p.replacement() == nil:
 		return nil // A map needs at least one member.

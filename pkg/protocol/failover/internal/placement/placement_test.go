@@ -18,7 +18,7 @@ func plan(members, inSync string, edit func(n []Node)) *Plan {
 		nodes = append(nodes, Node{Entry: entry, Available: true, Healthy: true})
 	}
 	edit(nodes)
-	config := protocol.MapConfig{Primary: protocol.ReplicaBoot{UUID: "a"}, Members: uuids(members), InSync: uuids(inSync)}
+	config := protocol.MapConfig{Primary: protocol.ReplicaIncarnation{UUID: "a"}, Members: uuids(members), InSync: uuids(inSync)}
 	return New(config, protocol.DefaultSettings(), nodes)
 }
 

@@ -64,7 +64,7 @@ type NodeEvidence struct {
 
 // Plan returns the command that replaces reg, or an error if the rebuild is unnecessary, impossible or unsafe. evidence
 // must be sorted by name. The registry rejects the command if its cluster ID or a map's version changes in the meantime.
-func Plan(reg registry.Registry, evidence []NodeEvidence, req Request) (*registry.Adopt, error) {
+func Plan(reg registry.Registry, evidence []NodeEvidence, req Request) (*registry.Rebuild, error) {
 	if strings.TrimSpace(req.Reason) == "" {
 		return nil, problem.Errorf(problem.BadRequest, "an adoption needs a reason, for the history")
 	}
@@ -101,7 +101,7 @@ func (n NodeEvidence) isBetterThan(other NodeEvidence, id protocol.MapID, reques
 	return cmp.Or(
 		cmp.Compare(n.rank(id, requested), other.rank(id, requested)),
 		n.Map(id).Position.Compare(other.Map(id).Position),
-		cmp.Compare(oneIf(other.Follower), oneIf(n.Follower)),
+		cmp.Compare(oneIf(other.Async), oneIf(n.Async)),
 		strings.Compare(other.Name, n.Name),
 	) > 0
 }
@@ -238,11 +238,11 @@ func (p *planner) checkNeeded() error {
 		}
 		return nil
 	}
-	if p.reg.Stamps.Mark() != "" {
+	if p.reg.Generations.Mark() != "" {
 		return nil
 	}
 	for _, n := range p.evidence {
-		if !p.reg.Stamps.Knows(n.Stamp) {
+		if !p.reg.Generations.Knows(n.Generation) {
 			return nil
 		}
 		for _, replica := range n.Maps {
@@ -288,7 +288,7 @@ func (p *planner) checkNodes() error {
 // checkPrograms returns an error if a running node does not support the feature level that the cluster has used. That
 // node could not read the data, and would keep the rebuilt registry from reaching the level again.
 func (p *planner) checkPrograms() error {
-	var used protocol.Level
+	var used protocol.FeatureLevel
 	for _, n := range p.evidence {
 		used = max(used, n.Level)
 	}
@@ -387,7 +387,7 @@ func (p *planner) checkNotAhead(n NodeEvidence) error {
 // registry, although more may have joined since. A primary that is serving, or has a newer configuration, learned of
 // them from the newer registry.
 func (p *planner) knowsOnlyStaleRegistry(n NodeEvidence) bool {
-	if p.cluster != p.reg.Cluster || (p.reg.Stamps.Knows(n.Stamp) && p.reg.Stamps.Mark() == "") {
+	if p.cluster != p.reg.Cluster || (p.reg.Generations.Knows(n.Generation) && p.reg.Generations.Mark() == "") {
 		return false
 	}
 	for id, next := range p.primaries {
@@ -444,24 +444,24 @@ func (p *planner) describeEvidence() string {
 }
 
 // command returns the command that rebuilds the registry.
-func (p *planner) command(req Request) *registry.Adopt {
-	command := &registry.Adopt{
-		DecidedOn: p.reg.Cluster,
-		Cluster:   p.cluster,
-		Dropped:   p.dropped,
-		Stamps:    p.reg.Stamps.Newest().Count,
-		Reason:    req.Reason,
-		By:        req.By,
-		Heard:     protocol.Line(p.describeEvidence(), protocol.MaxDetail/2),
-		Loss:      protocol.Line(strings.Join(p.risks, "; "), protocol.MaxDetail/4),
+func (p *planner) command(req Request) *registry.Rebuild {
+	command := &registry.Rebuild{
+		DecidedOn:   p.reg.Cluster,
+		Cluster:     p.cluster,
+		Dropped:     p.dropped,
+		Generations: p.reg.Generations.Latest().Count,
+		Reason:      req.Reason,
+		By:          req.By,
+		Heard:       protocol.Line(p.describeEvidence(), protocol.MaxDetail/2),
+		Loss:        protocol.Line(strings.Join(p.risks, "; "), protocol.MaxDetail/4),
 	}
 	for _, n := range p.evidence {
-		command.Stamps = max(command.Stamps, n.Stamp.Count)
+		command.Generations = max(command.Generations, n.Generation.Count)
 		if n.Running {
 			command.Nodes = append(command.Nodes, registry.EntryOf(n.NodeReport))
 		}
 	}
-	command.Stamps += GenerationLeap
+	command.Generations += GenerationLeap
 	for _, id := range sortedKeys(p.primaries) {
 		command.Maps = append(command.Maps, p.rebuildMap(id))
 	}
@@ -471,14 +471,14 @@ func (p *planner) command(req Request) *registry.Adopt {
 
 // rebuildMap returns the new configuration of one map, with an epoch and a version above all known ones. Running nodes
 // become members up to the replication factor, starting with those that hold the map.
-func (p *planner) rebuildMap(id protocol.MapID) registry.AdoptMap {
+func (p *planner) rebuildMap(id protocol.MapID) registry.RebuildMap {
 	old, primary := p.reg.Maps[id], p.primaries[id]
-	rebuilt := registry.AdoptMap{
+	rebuilt := registry.RebuildMap{
 		Map:       id,
 		Name:      old.Name,
 		DecidedOn: old.Version,
-		Primary:   protocol.ReplicaBoot{UUID: primary.UUID, Boot: primary.Boot},
-		Epoch:     max(old.Epoch, p.reg.Adopted),
+		Primary:   protocol.ReplicaIncarnation{UUID: primary.UUID, Incarnation: primary.Incarnation},
+		Epoch:     max(old.Epoch, p.reg.Rebuilt),
 		Version:   old.Version,
 		Members:   []protocol.UUID{primary.UUID},
 	}
@@ -490,8 +490,8 @@ func (p *planner) rebuildMap(id protocol.MapID) registry.AdoptMap {
 		rebuilt.Epoch = max(rebuilt.Epoch, replica.Epoch, replica.Position.Epoch)
 		rebuilt.Version = max(rebuilt.Version, replica.Version)
 		entry := p.reg.Nodes[n.Name]
-		staysOut := (entry.UUID == n.UUID && entry.Maintenance) || n.Follower
-		if n.Running && n.UUID != primary.UUID && !staysOut && len(rebuilt.Members) < p.reg.Settings.WantCopies {
+		staysOut := (entry.UUID == n.UUID && entry.Maintenance) || n.Async
+		if n.Running && n.UUID != primary.UUID && !staysOut && len(rebuilt.Members) < p.reg.Settings.ReplicationFactor {
 			rebuilt.Members = append(rebuilt.Members, n.UUID)
 		}
 	}
@@ -506,7 +506,7 @@ func (p *planner) rebuildMap(id protocol.MapID) registry.AdoptMap {
 
 // makeNamesUnique renames maps so that no two have the same name. A name may have been used again while the registry
 // did not know the first map. The map with the higher epoch keeps the name, and the other gets its ID appended.
-func makeNamesUnique(rebuilt []registry.AdoptMap) {
+func makeNamesUnique(rebuilt []registry.RebuildMap) {
 	owners := map[string]int{} // For each name, the index of the map that keeps it.
 	for i, next := range rebuilt {
 		owner, taken := owners[next.Name]

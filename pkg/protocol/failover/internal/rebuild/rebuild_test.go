@@ -31,8 +31,8 @@ func TestRebuild_PromotesLongestJournalAboveKnownEpochs(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "lost", command.Cluster)
 	require.Empty(t, command.Loss)
-	require.Equal(t, []registry.AdoptMap{{
-		Name: protocol.DefaultMapName, Primary: protocol.ReplicaBoot{UUID: "b"},
+	require.Equal(t, []registry.RebuildMap{{
+		Name: protocol.DefaultMapName, Primary: protocol.ReplicaIncarnation{UUID: "b"},
 		Epoch: 4 + Leap, Version: 13 + Leap, Members: []protocol.UUID{"b", "a"},
 	}}, command.Maps)
 }
