@@ -157,19 +157,19 @@ func TestASubscriberIsToldOfAllMaps(t *testing.T) {
 		has := func(others ...wire.PrimaryEvent) func(*fakeEvents) {
 			return func(n *fakeEvents) { n.primaries = append(n.primaries[:1:1], others...) }
 		}
-		orders, users := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}, wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
-		n.fake.now(has(orders))
+		adminRoutes, users := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}, wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
+		n.fake.now(has(adminRoutes))
 		s := n.subscribe("")
 		require.Equal(t, "3 primary "+app1, s.next())
 		require.Contains(t, s.next(), `"map":7,"map_name":"orders","name":"app2"`)
-		n.fake.now(has(orders, users))
+		n.fake.now(has(adminRoutes, users))
 		require.Contains(t, s.next(), `"map_name":"users"`)
-		orders.Epoch = 2
-		n.fake.now(has(orders, users))
+		adminRoutes.Epoch = 2
+		n.fake.now(has(adminRoutes, users))
 		require.Contains(t, s.next(), `"map_name":"orders","name":"app2","address":"","epoch":2`)
-		n.fake.now(has(orders)) // the registry was replaced by an older one, and then by a newer one
+		n.fake.now(has(adminRoutes)) // the registry was replaced by an older one, and then by a newer one
 		synctest.Wait()
-		n.fake.now(has(orders, users))
+		n.fake.now(has(adminRoutes, users))
 		n.fake.now(func(n *fakeEvents) {
 			n.history = append(slices.Clip(n.history), registry.HistoryEvent{ID: 4, Kind: "map-dropped", Map: 7, MapName: "orders"})
 			has(users)(n)

@@ -87,7 +87,7 @@ func newAPI(c *fakeCoordinator) *endpoint.Router {
 func route(process daemon.Options, o apiOptions) *endpoint.Router {
 	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
 	o.Admin, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorSelf { return nil })
-	addPaths(r, o)
+	addRoutes(r, o)
 	admin.Route(r, admin.Options{Membership: new(voters)}) // the tests call none
 	return r
 }

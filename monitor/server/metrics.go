@@ -13,13 +13,13 @@ import (
 
 // clientMetrics measure the clients' requests that this monitor answers. Its methods may be called concurrently.
 type clientMetrics struct {
-	requests *prometheus.CounterVec
-	duration *prometheus.HistogramVec
-	reads    *prometheus.CounterVec
-	resends  *prometheus.CounterVec
-	nodes    func() []string // returns the names of the cluster's nodes
-	series   sync.Map        // of *requestSeries; see seriesOf
-	counted  sync.Map        // its keys are the names of the nodes that have a series in reads or resends
+	requests  *prometheus.CounterVec
+	duration  *prometheus.HistogramVec
+	reads     *prometheus.CounterVec
+	fallbacks *prometheus.CounterVec
+	nodes     func() []string // returns the names of the cluster's nodes
+	series    sync.Map        // of *requestSeries; see seriesOf
+	counted   sync.Map        // its keys are the names of the nodes that have a series in reads or resends
 }
 
 func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientMetrics {
@@ -38,7 +38,7 @@ func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientM
 			Name: "understudy_proxy_reads_total",
 			Help: "Reads through this monitor, by the node that answered.",
 		}, []string{"node"}),
-		resends: prometheus.NewCounterVec(prometheus.CounterOpts{
+		fallbacks: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "understudy_proxy_reads_resent_total",
 			Help: "Reads that were repeated at the primary because a standby did not answer in time, by standby.",
 		}, []string{"node"}),
@@ -80,7 +80,7 @@ func (m *clientMetrics) seriesOf(op string, status int) *requestSeries {
 
 // resent counts a read that was sent to the primary because a standby did not answer in time.
 func (m *clientMetrics) resent(standby string) {
-	m.resends.WithLabelValues(standby).Inc()
+	m.fallbacks.WithLabelValues(standby).Inc()
 	m.markCounted(standby)
 }
 
@@ -96,7 +96,7 @@ func (m *clientMetrics) markCounted(node string) {
 // Describe implements prometheus.Collector, for the counters by node.
 func (m *clientMetrics) Describe(out chan<- *prometheus.Desc) {
 	m.reads.Describe(out)
-	m.resends.Describe(out)
+	m.fallbacks.Describe(out)
 }
 
 // Collect implements prometheus.Collector. It drops the counters of removed nodes.
@@ -109,12 +109,12 @@ func (m *clientMetrics) Collect(out chan<- prometheus.Metric) {
 		if !exists[name.(string)] {
 			m.counted.Delete(name)
 			m.reads.DeleteLabelValues(name.(string))
-			m.resends.DeleteLabelValues(name.(string))
+			m.fallbacks.DeleteLabelValues(name.(string))
 		}
 		return true
 	})
 	m.reads.Collect(out)
-	m.resends.Collect(out)
+	m.fallbacks.Collect(out)
 }
 
 // registerGauges registers the metrics that are read at each scrape.

@@ -70,7 +70,7 @@ func Run(ctx context.Context, o Options) error {
 			return fmt.Errorf("--bucket-key-file: %w", err)
 		}
 	}
-	outside := o.Network.Dial // Secure replaces Dial by one that works only within the cluster.
+	externalDial := o.Network.Dial // Secure replaces Dial by one that works only within the cluster.
 	limited, flushLog := logs.Limit(o.Log.With().Str("monitor", o.Name).Logger())
 	defer flushLog()
 	o.Advertise, o.Log = o.advertised(), limited
@@ -79,7 +79,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	o.LimitHeap()
 	for {
-		err := runOnce(ctx, o, outside)
+		err := runOnce(ctx, o, externalDial)
 		if !errors.Is(err, consensus.ErrLogRewound) {
 			return err
 		}
@@ -95,13 +95,13 @@ func Run(ctx context.Context, o Options) error {
 
 // runOnce opens the monitor's parts and runs their goroutines, until ctx ends or one of them fails. outside
 // connects to programs that are no part of the cluster.
-func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
+func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err error) {
 	log := o.Log
 	ln, err := o.Network.Listen(ctx, o.Listen)
 	if err != nil {
 		return err
 	}
-	buckets := o.newBucketClient(outside)
+	buckets := o.newBucketClient(externalDial)
 	defer buckets.Close()
 	m, err := open(ctx, o, buckets)
 	if err != nil {
@@ -112,17 +112,17 @@ func runOnce(ctx context.Context, o Options, outside secure.Dial) (err error) {
 
 	g := daemon.NewGroup(ctx, log)
 	g.Go("coordinator", m.coordinator.Run)
-	m.port.Start(g, ln)
+	m.endpoint.Start(g, ln)
 	g.Go("membership", m.membership.Run)
 	g.Go("requests", func(ctx context.Context) error { return m.requests.run(ctx, m.coordinator.History) })
 	g.Go("names", func(ctx context.Context) error { return m.resolveNames(ctx, o.Network.Learn) })
 	g.Go("health", func(ctx context.Context) error { return m.logHealth(ctx, o.Name, log) })
-	g.Go("hook", m.newHook(o, outside, log).Run)
+	g.Go("hook", m.newHook(o, externalDial, log).Run)
 	g.Go("disk probe", func(ctx context.Context) error {
 		return m.disk.Run(ctx, log, func() {
 			// The status of the other monitors must name the cause at once.
 			m.membership.Announce(ctx)
-			m.handOver(ctx, log)
+			m.transferLeadership(ctx, log)
 		})
 	})
 	g.Go("leadership", func(ctx context.Context) error {
@@ -152,7 +152,7 @@ type monitor struct {
 	coordinator *coordinator.Coordinator
 	hookMetrics *hook.Metrics
 
-	port          *endpoint.Endpoint
+	endpoint      *endpoint.Endpoint
 	users         *access.Users
 	clientMetrics *clientMetrics
 	requests      *requestTally
@@ -209,7 +209,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		return nil, errors.Join(err, m.store.Close())
 	}
 	m.membership = consensus.NewMembership(m.store)
-	m.requests = newRequestTally(m.membership.Responds)
+	m.requests = newRequestTally(m.membership.PeerReports)
 	var compared sync.Once
 	o.Protocol.Generation = rand.Text() // See pkg/protocol/DESIGN.md, "An old copy of the registry".
 	m.coordinator = coordinator.New(coordinator.Options{
@@ -231,8 +231,8 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		Metrics:     coordinatorMetrics,
 		Log:         log.With().Str("component", "coordinator").Logger(),
 	})
-	m.openPort(o, metrics)
-	addPaths(m.port.Router, apiOptions{
+	m.newEndpoint(o, metrics)
+	addRoutes(m.endpoint.Router, apiOptions{
 		Coordinator: m.coordinator,
 		Membership:  m.membership,
 		Raft:        m.store.Link(),
@@ -240,7 +240,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		Requests:    m.requests,
 		Admin:       admin.Index(),
 	})
-	admin.Route(m.port.Router, admin.Options{
+	admin.Route(m.endpoint.Router, admin.Options{
 		Store: m.store, Coordinator: m.coordinator, Membership: m.membership, Users: m.users,
 	})
 	if err := metrics.Register(coordinator.NewCollector(m.coordinator)); err != nil {
@@ -250,10 +250,10 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 	return m, nil
 }
 
-// openPort creates the endpoint that serves the clients' requests, and its metrics. It does not listen yet.
-func (m *monitor) openPort(o Options, metrics *prometheus.Registry) {
+// newEndpoint creates the endpoint that serves the clients' requests, and its metrics. It does not listen yet.
+func (m *monitor) newEndpoint(o Options, metrics *prometheus.Registry) {
 	m.clientMetrics = newClientMetrics(metrics, m.coordinator.Nodes)
-	m.port = endpoint.New(endpoint.Options{
+	m.endpoint = endpoint.New(endpoint.Options{
 		Options:         o.Options,
 		Users:           m.users,
 		Metrics:         metrics,
@@ -266,11 +266,11 @@ func (m *monitor) openPort(o Options, metrics *prometheus.Registry) {
 		Observe:         m.clientMetrics.observe,
 		Cluster:         func() string { return m.store.State().Cluster },
 		Size: func() int64 {
-			view, _ := m.coordinator.MapStatus(protocol.DefaultMapName) // After an error the size is 0.
-			return view.Size.Bytes
+			status, _ := m.coordinator.MapStatus(protocol.DefaultMapName) // After an error the size is 0.
+			return status.Size.Bytes
 		},
 	})
-	m.clientMetrics.registerGauges(metrics, m.port)
+	m.clientMetrics.registerGauges(metrics, m.endpoint)
 	m.applySettings(o.Settings)
 }
 
@@ -282,7 +282,7 @@ func (m *monitor) configureReroute(o *reroute.Options) error {
 	if !ok {
 		return m.coordinator.UnknownMapError(id)
 	}
-	o.Route = func() (reroute.Route, <-chan struct{}) { return m.coordinator.View(id) }
+	o.Route = func() (reroute.Route, <-chan struct{}) { return m.coordinator.Route(id) }
 	o.Log = o.Log.With().Str("map", name).Logger()
 	o.Reopened = func(r reroute.Reopening) { m.coordinator.Reopened(id, r) }
 	o.Resent = m.clientMetrics.resent
@@ -292,12 +292,12 @@ func (m *monitor) configureReroute(o *reroute.Options) error {
 // applySettings applies the cluster's settings to the endpoint, and closes the reroute clients of dropped maps. It
 // is called after each change of the registry, with the coordinator's mutex held.
 func (m *monitor) applySettings(s protocol.Settings) {
-	m.port.Maps.Retain(func(id protocol.MapID) bool {
+	m.endpoint.Maps.Retain(func(id protocol.MapID) bool {
 		_, exists := m.coordinator.MapName(id)
 		return exists
 	})
-	m.port.Maps.SetHold(time.Duration(s.Hold))
-	m.port.Maps.SetSpread(s.Reads == protocol.ReadsSpread)
+	m.endpoint.Maps.SetHold(time.Duration(s.Hold))
+	m.endpoint.Maps.SetSpread(s.Reads == protocol.ReadsSpread)
 	m.requests.heartbeatInterval.Store(int64(s.HeartbeatInterval))
 }
 
@@ -316,9 +316,9 @@ func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook
 	})
 }
 
-// handOver transfers the leadership to another monitor, if this one leads.
-func (m *monitor) handOver(ctx context.Context, log zerolog.Logger) {
-	if err := m.store.HandOver(ctx, ""); err != nil {
+// transferLeadership transfers the leadership to another monitor, if this one leads.
+func (m *monitor) transferLeadership(ctx context.Context, log zerolog.Logger) {
+	if err := m.store.TransferLeadership(ctx, ""); err != nil {
 		log.Debug().Err(err).Msg("leadership not handed over")
 	}
 }
@@ -346,10 +346,10 @@ func (m *monitor) resolveNames(ctx context.Context, learn func(address string)) 
 // process that is missing after a start or a stop, because that is normal for a while. This is the warning if it
 // stays away.
 func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger) error {
-	var unwell daemon.FaultLog
+	var unhealthy daemon.FaultLog
 	for wake.Sleep(ctx, wake.Until(healthInterval)) == nil {
 		if leader := m.store.LeaderName(); leader != name && leader != "" {
-			unwell.End() // The leader has the better view, and logs it.
+			unhealthy.End() // The leader has the better view, and logs it.
 			continue
 		}
 		status := m.coordinator.Cluster()
@@ -363,9 +363,9 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 				level = zerolog.ErrorLevel
 			}
 			// The texts of problems have times in them, so only their number makes a new line.
-			unwell.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
+			unhealthy.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
 				Strs("problems", v.Problems[:min(len(v.Problems), maxLoggedProblems)]).Msg("the cluster is not well")
-		case unwell.End():
+		case unhealthy.End():
 			log.Info().Str("summary", v.Summary).Msg("the cluster is well")
 		}
 	}

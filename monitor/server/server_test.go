@@ -60,7 +60,7 @@ func TestTheWatchdogEndsAMonitorWhoseRulesHang(t *testing.T) {
 	require.NoError(t, err)
 	g := daemon.NewGroup(t.Context(), o.Log)
 	g.Go("coordinator", m.coordinator.Run)
-	m.port.Start(g, port)
+	m.endpoint.Start(g, port)
 	defer func() {
 		g.Stop()
 		require.NoError(t, g.Wait())
@@ -96,7 +96,7 @@ func (f fakeStore) Apply(context.Context, registry.Command) (registry.Registry, 
 	return f.State(), nil
 }
 
-func (f fakeStore) HandOver(context.Context, string) error { return nil }
+func (f fakeStore) TransferLeadership(context.Context, string) error { return nil }
 
 func (f fakeStore) IsLeader() bool { return true }
 
@@ -111,20 +111,20 @@ func TestNothingIsKeptOfDroppedMaps(t *testing.T) {
 	known := fakeStore{0: {Name: "default"}, 7: {Map: 7, Name: "orders"}}
 	c := coordinator.New(coordinator.Options{Name: "m1", Store: known, Log: zerolog.Nop()})
 	m := &monitor{coordinator: c, requests: newRequestTally(nil)}
-	m.openPort(Options{Options: daemon.Options{Name: "m1", Network: daemon.TCP()}}, prometheus.NewRegistry())
+	m.newEndpoint(Options{Options: daemon.Options{Name: "m1", Network: daemon.TCP()}}, prometheus.NewRegistry())
 	ctx, cancel := context.WithCancel(t.Context())
 	defer func() {
 		cancel()
-		require.NoError(t, m.port.Maps.Run(ctx))
+		require.NoError(t, m.endpoint.Maps.Run(ctx))
 	}()
-	_, err := m.port.Maps.Of(7)
+	_, err := m.endpoint.Maps.Of(7)
 	require.NoError(t, err)
 	m.applySettings(protocol.DefaultSettings())
-	require.Len(t, m.port.Maps.All(), 1)
+	require.Len(t, m.endpoint.Maps.All(), 1)
 	delete(known, 7)
 	m.applySettings(protocol.DefaultSettings())
-	require.Empty(t, m.port.Maps.All())
-	_, err = m.port.Maps.Of(7)
+	require.Empty(t, m.endpoint.Maps.All())
+	_, err = m.endpoint.Maps.Of(7)
 	require.Equal(t, problem.NoPrimary, problem.CodeOf(err), "the registry does not list it as dropped")
 }
 

@@ -17,7 +17,7 @@ func rebuildMutants() []mutant.Mutant {
 		mutant.One("every node that a heard node knows must be heard", "failover/internal/rebuild/rebuild.go", "if runningDirs[u] {", "if runningDirs[u] || true {"),
 		mutant.One("another directory of the same name does not count as the known one", "failover/internal/rebuild/rebuild.go", "delete(present, name)", "_ = present"),
 		mutant.One("every registered node must be heard", "failover/internal/rebuild/rebuild.go", "for name := range p.reg.Nodes {", "for name := range map[string]bool{} {"),
-		mutant.One("every node that was heard must still be running", "failover/internal/rebuild/rebuild.go", `missing[n.Name] = fmt.Sprintf("%s was last heard`, `_ = fmt.Sprintf("%s was last heard`),
+		mutant.One("every node that was heard must still be running", "failover/internal/rebuild/rebuild.go", `missing[n.Name] = fmt.Sprintf("%s was last heard`, `_ = fmt.Sprintf("%s was last lastContact`),
 		mutant.One("a restarted node does not know the other nodes", "failover/internal/rebuild/rebuild.go", "if !n.IsUnusable() && n.Version() == 0 && (", "if false && ("),
 		mutant.One("the same for the named node, even if it is empty", "failover/internal/rebuild/rebuild.go", "(p.isNextPrimary(n.UUID) || !n.IsEmpty())", "!n.IsEmpty()"),
 		mutant.One("other empty nodes need not know the others", "failover/internal/rebuild/rebuild.go", "(p.isNextPrimary(n.UUID) || !n.IsEmpty())", "true"),

@@ -44,7 +44,7 @@ func TestAudit_DoesNotSamplePossibleChanges(t *testing.T) {
 func TestAudit_SamplesFailedBackup(t *testing.T) {
 	for _, method := range []string{"GET", "HEAD"} {
 		var out strings.Builder
-		o := &order{r: httptest.NewRequestWithContext(t.Context(), method, wire.PathBackupOfMap+"/default", nil)}
+		o := &request{r: httptest.NewRequestWithContext(t.Context(), method, wire.PathBackupOfMap+"/default", nil)}
 		o.Users = &access.Users{Log: zerolog.New(&out)}
 		o.audit(errors.New("the monitor is stopping"))
 		require.Contains(t, out.String(), `"audit":"admin_failed"`)

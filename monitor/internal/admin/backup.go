@@ -19,7 +19,7 @@ import (
 
 // inventory lists what belongs into a backup of the cluster, or of the map that the path names. It changes nothing.
 // It is an order all the same, so that the log shows which operator has read the hashes of the passwords.
-func inventory(_ context.Context, o *order) (any, error) {
+func inventory(_ context.Context, o *request) (any, error) {
 	var rejection error
 	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { rejection = m.CheckCurrent(now) })
 	if err != nil {
@@ -49,7 +49,7 @@ func inventory(_ context.Context, o *order) (any, error) {
 }
 
 // recordBackup stores the time of a complete backup, for the status.
-func recordBackup(ctx context.Context, o *order, msg wire.BackupMade) (any, error) {
+func recordBackup(ctx context.Context, o *request, msg wire.BackupMade) (any, error) {
 	record := registry.RecordBackup{Cluster: msg.Cluster}
 	if err := record.Check(o.Store.State()); err != nil {
 		return nil, err
@@ -59,7 +59,7 @@ func recordBackup(ctx context.Context, o *order, msg wire.BackupMade) (any, erro
 }
 
 // restoreState returns what a restore needs to know besides the maps of reg.
-func (o *order) restoreState(reg registry.Registry) (wire.RestoreState, error) {
+func (o *request) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 	state := wire.RestoreState{Orphans: reg.Orphans(), Overridden: map[string]protocol.Epoch{}}
 	var rejection error
 	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
@@ -85,8 +85,8 @@ func (o *order) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 // isTemporary reports whether a map belongs to a restore that is not finished, so that the next one may drop it.
 func isTemporary(cfg protocol.MapConfig) bool { return cfg.Hidden || cfg.Name == wire.ProgressMap }
 
-// overrideLost gives a lost map a primary for its restore, or only checks that for several maps.
-func overrideLost(ctx context.Context, o *order, msg wire.ForceLostMap) (any, error) {
+// forceLostMap gives a lost map a primary for its restore, or only checks that for several maps.
+func forceLostMap(ctx context.Context, o *request, msg wire.ForceLostMap) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps || (len(msg.Maps) != 1 && !msg.Check) {
 		return nil, problem.Errorf(problem.BadRequest,
 			"the order names %d maps: name one, or with check at most %d", len(msg.Maps), protocol.MaxMaps)
@@ -114,7 +114,7 @@ const memberAttempts = 3
 
 // replaceLostMembers gives a map its new members after an override, and waits briefly until they are in sync. It
 // ignores errors, because the rules do the same after Settings.ReplaceAfter.
-func (o *order) replaceLostMembers(ctx context.Context, id protocol.MapID) {
+func (o *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 	for range memberAttempts {
 		var change *registry.SetMembers
 		_ = o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { change = m.WithoutLostMembers(id, now) })
@@ -132,7 +132,7 @@ func (o *order) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 
 // beginRestore prepares a map for the data of a backup. It creates a hidden map, or begins a new epoch in an
 // existing one (pkg/protocol/DESIGN.md, "Restoring").
-func beginRestore(ctx context.Context, o *order, msg wire.BeginRestore) (any, error) {
+func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, error) {
 	if highest := kv.EpochAbove(kv.MaxRestored); msg.Epoch > highest {
 		return nil, problem.Errorf(problem.BadRequest,
 			"a restore cannot begin in epoch %d: the highest is %d", msg.Epoch, highest)
@@ -168,14 +168,14 @@ func beginRestore(ctx context.Context, o *order, msg wire.BeginRestore) (any, er
 // endRestore makes restored maps visible and sets the saved users and settings, or drops the hidden maps if the
 // restore is aborted. It waits until the nodes know the maps and the users, because they refuse requests for them
 // until then.
-func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error) {
+func endRestore(ctx context.Context, o *request, msg wire.EndRestore) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps {
 		return nil, problem.Errorf(problem.BadRequest,
 			"the order names %d maps: a cluster has at most %d", len(msg.Maps), protocol.MaxMaps)
 	}
 	// The rights come first. If the order fails after them, they are for maps that are still hidden. The next restore
 	// then finds these users in [wire.RestoreState.Orphans] again.
-	if err := o.passPermissions(ctx, msg.Permissions); err != nil {
+	if err := o.transferPermissions(ctx, msg.Permissions); err != nil {
 		return nil, err
 	}
 	// The command drops only hidden maps, and an adoption may have made the progress map visible.
@@ -203,9 +203,9 @@ func endRestore(ctx context.Context, o *order, msg wire.EndRestore) (any, error)
 	return struct{}{}, nil
 }
 
-// passPermissions moves the rights of users from dropped maps to restored ones. It leaves out a user that was removed, or
+// transferPermissions moves the rights of users from dropped maps to restored ones. It leaves out a user that was removed, or
 // has got another map, since the restore began.
-func (o *order) passPermissions(ctx context.Context, permissions map[string]protocol.MapID) error {
+func (o *request) transferPermissions(ctx context.Context, permissions map[string]protocol.MapID) error {
 	for _, name := range slices.Sorted(maps.Keys(permissions)) {
 		reg := o.Store.State()
 		if _, ok := reg.Orphans()[name]; !ok {

@@ -21,7 +21,7 @@ import (
 
 // configure applies a JSON merge patch to the settings. With ?force=true it also accepts settings
 // that stop all writes.
-func configure(ctx context.Context, o *order) (any, error) {
+func configure(ctx context.Context, o *request) (any, error) {
 	patch, err := web.ReadJSON(o.w, o.r, wire.MaxAdminRequest)
 	if err != nil {
 		return nil, err
@@ -49,14 +49,14 @@ func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 	dec := json.NewDecoder(bytes.NewReader(patch))
 	dec.DisallowUnknownFields()
 	err := dec.Decode(&s)
-	wrong, mistyped := errors.AsType[*json.UnmarshalTypeError](err)
+	typeErr, mistyped := errors.AsType[*json.UnmarshalTypeError](err)
 	switch {
 	case err == nil && dec.More():
 		err = errors.New("there is text after the JSON object")
 	case errors.Is(err, io.EOF):
 		err = errors.New("the request is empty")
 	case mistyped:
-		err = fmt.Errorf("%s cannot be a JSON %s", cmp.Or(wrong.Field, "what names them"), wrong.Value)
+		err = fmt.Errorf("%s cannot be a JSON %s", cmp.Or(typeErr.Field, "what names them"), typeErr.Value)
 	}
 	if err != nil {
 		err = problem.Errorf(problem.BadRequest, "the settings are not valid: %v; understudy config list shows all", err)
@@ -66,9 +66,9 @@ func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 
 // rebuild rebuilds a lost or outdated registry from the nodes' reports, and waits until all maps serve
 // (pkg/protocol/DESIGN.md, "Adoption").
-func rebuild(ctx context.Context, o *order, msg wire.RebuildRequest) (any, error) {
+func rebuild(ctx context.Context, o *request, msg wire.RebuildRequest) (any, error) {
 	var cmd *registry.Rebuild
-	heard, err := o.Coordinator.Evidence()
+	evidence, err := o.Coordinator.Evidence()
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func rebuild(ctx context.Context, o *order, msg wire.RebuildRequest) (any, error
 		Node:    msg.Node,
 		Cluster: cmd.Cluster,
 		Loss:    cmd.Loss,
-		Heard:   heard.Heard,
+		Heard:   evidence.Heard,
 		Maps:    []protocol.MapConfig{},
 	}
 	for _, rebuilt := range cmd.Maps {
@@ -104,14 +104,14 @@ func rebuild(ctx context.Context, o *order, msg wire.RebuildRequest) (any, error
 }
 
 // addMonitor adds a monitor that is running.
-func addMonitor(ctx context.Context, o *order, msg wire.MonitorRequest) (any, error) {
+func addMonitor(ctx context.Context, o *request, msg wire.MonitorRequest) (any, error) {
 	err := o.Membership.Add(ctx, msg)
 	return wire.Monitors{Monitors: o.Coordinator.Cluster().Monitors}, err
 }
 
 // removeMonitor removes a monitor. The answer leaves it out, even if this monitor has not seen the
 // change yet.
-func removeMonitor(ctx context.Context, o *order) (any, error) {
+func removeMonitor(ctx context.Context, o *request) (any, error) {
 	err := o.Membership.Remove(ctx, o.name)
 	left := slices.DeleteFunc(o.Coordinator.Cluster().Monitors, func(m wire.MonitorStatus) bool { return m.Name == o.name })
 	return wire.Monitors{Monitors: left}, err

@@ -12,7 +12,7 @@ import (
 
 // finishUpgrade raises the feature level to the highest one that any process knows. It changes nothing if the cluster
 // has that level, so it can be repeated.
-func finishUpgrade(ctx context.Context, o *order) (any, error) {
+func finishUpgrade(ctx context.Context, o *request) (any, error) {
 	status := o.Coordinator.Cluster()
 	to := status.HighestLevel()
 	if to == status.FeatureLevel {

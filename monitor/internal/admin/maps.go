@@ -14,7 +14,7 @@ import (
 )
 
 // switchover changes the primary with the cooperation of the old one.
-func switchover(ctx context.Context, o *order, msg wire.PrimaryChangeRequest) (any, error) {
+func switchover(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (any, error) {
 	if msg.Force || msg.PrimaryIsStopped || len(msg.Discard) > 0 {
 		return nil, problem.Errorf(problem.BadRequest,
 			"a switchover needs the primary, so it cannot be forced: use /v1/failover")
@@ -24,7 +24,7 @@ func switchover(ctx context.Context, o *order, msg wire.PrimaryChangeRequest) (a
 
 // failOver changes the primary without the old one's cooperation. With force, the new primary may
 // lack acknowledged writes.
-func failOver(ctx context.Context, o *order, msg wire.PrimaryChangeRequest) (any, error) {
+func failOver(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (any, error) {
 	switch {
 	case msg.Force && (msg.To == "" || msg.Reason == ""):
 		return nil, problem.Errorf(problem.BadRequest,
@@ -47,23 +47,23 @@ func failOver(ctx context.Context, o *order, msg wire.PrimaryChangeRequest) (any
 		return nil, err
 	}
 	var loss string
-	override := func(m *failover.Monitor, change failover.AdminRequest, now time.Time) (number uint64, err error) {
+	force := func(m *failover.Monitor, change failover.AdminRequest, now time.Time) (number uint64, err error) {
 		number, loss, err = m.ForcedFailover(change, msg.PrimaryIsStopped, now)
 		return number, err
 	}
-	changed, err := o.changePrimary(ctx, msg, override)
+	changed, err := o.changePrimary(ctx, msg, force)
 	changed.Loss = loss
 	return changed, err
 }
 
 // changeOf returns the order as the rules take it, or an error if its map is unknown.
-func (o *order) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
+func (o *request) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
 	cfg, err := o.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
 	return failover.AdminRequest{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}, err
 }
 
 // changePrimary gives the order to the rules by calling begin, and waits until they have carried it out.
-func (o *order) changePrimary(
+func (o *request) changePrimary(
 	ctx context.Context, msg wire.PrimaryChangeRequest, begin func(*failover.Monitor, failover.AdminRequest, time.Time) (uint64, error),
 ) (wire.PrimaryChanged, error) {
 	o.params.Map = cmp.Or(msg.Map, protocol.DefaultMapName)
@@ -88,7 +88,7 @@ func (o *order) changePrimary(
 }
 
 // createMap creates an empty map.
-func createMap(ctx context.Context, o *order, msg wire.MapRequest) (any, error) {
+func createMap(ctx context.Context, o *request, msg wire.MapRequest) (any, error) {
 	if msg.Name == wire.ProgressMap {
 		return nil, wire.ReservedName()
 	}
@@ -98,7 +98,7 @@ func createMap(ctx context.Context, o *order, msg wire.MapRequest) (any, error) 
 // createAndAwaitMap creates a map with a random id, on the nodes with the fewest copies. It waits until the map
 // serves and all its members are in sync: before that, it could not survive the loss of its primary. restore is 0
 // for an ordinary map. Otherwise the map is hidden for a restore: see [registry.CreateMap].
-func (o *order) createAndAwaitMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
+func (o *request) createAndAwaitMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
 	var id protocol.MapID
 	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		cmd, err := m.CreateMap(name, o.operator, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
@@ -125,7 +125,7 @@ func (o *order) createAndAwaitMap(ctx context.Context, name string, restore prot
 
 // dropMap deletes a map with all its data. It waits until the map's primary has confirmed the drop, because the
 // primary may acknowledge writes until then. If no confirmation comes, the answer names that node.
-func dropMap(ctx context.Context, o *order) (any, error) {
+func dropMap(ctx context.Context, o *request) (any, error) {
 	if o.r.URL.Query().Get("yes") != o.name {
 		return nil, problem.Errorf(problem.BadRequest,
 			"dropping map %[1]s deletes all its data: repeat its name, with understudy map delete %[1]s --yes %[1]s or ?yes=%[1]s",

@@ -16,11 +16,11 @@ import (
 // callTimeout bounds an order that is passed on to a node or another monitor.
 const callTimeout = time.Second
 
-// maintain begins or ends the maintenance of a node. When it begins, the answer waits until the node's copies are
+// setMaintenance begins or ends the maintenance of a node. When it begins, the answer waits until the node's copies are
 // no longer needed, or says why they still are. Only with ?force=true does it accept a maintenance that stops the
 // writes to a map.
-func maintain(ctx context.Context, o *order, msg wire.Maintenance) (any, error) {
-	if err := checkMinCopies(o.Store.State(), o.name); err != nil && msg.On && !o.queryFlag("force") {
+func setMaintenance(ctx context.Context, o *request, msg wire.Maintenance) (any, error) {
+	if err := checkMinReplicas(o.Store.State(), o.name); err != nil && msg.On && !o.queryFlag("force") {
 		return nil, err
 	}
 	cmd := registry.Command{SetMaintenance: &registry.SetMaintenance{Node: o.name, On: msg.On}}
@@ -41,10 +41,10 @@ func maintain(ctx context.Context, o *order, msg wire.Maintenance) (any, error) 
 	return set, nil
 }
 
-// checkMinCopies refuses a maintenance that would leave a map with fewer replicas in sync than min_copies, and so
+// checkMinReplicas refuses a maintenance that would leave a map with fewer replicas in sync than min_copies, and so
 // stop its writes. The last replica of a map stays in sync during a maintenance, so that case stops no writes.
-func checkMinCopies(reg registry.Registry, node string) error {
-	n, minCopies := reg.Nodes[node], reg.Settings.MinReplicas
+func checkMinReplicas(reg registry.Registry, node string) error {
+	n, minReplicas := reg.Nodes[node], reg.Settings.MinReplicas
 	for _, cfg := range reg.Maps {
 		others := 0
 		for _, u := range cfg.InSync {
@@ -52,10 +52,10 @@ func checkMinCopies(reg registry.Registry, node string) error {
 				others++
 			}
 		}
-		if cfg.IsInSync(n.UUID) && !cfg.IsLeaving(n.UUID) && 0 < others && others < minCopies {
+		if cfg.IsInSync(n.UUID) && !cfg.IsLeaving(n.UUID) && 0 < others && others < minReplicas {
 			return problem.Errorf(problem.BadRequest,
 				"without %s all writes to map %s would be refused: min_copies is %d, and other replicas in sync now: %d. Bring more in sync first, lower min_copies, or repeat it with --force (HTTP: ?force=true)",
-				node, cfg.Name, minCopies, others)
+				node, cfg.Name, minReplicas, others)
 		}
 	}
 	return nil
@@ -63,7 +63,7 @@ func checkMinCopies(reg registry.Registry, node string) error {
 
 // recordMove records that a node's data directory was moved to the node's current address. The monitor cannot tell
 // a moved directory from a copied one, so an operator must say it (pkg/protocol/DESIGN.md, section 7).
-func recordMove(ctx context.Context, o *order) (any, error) {
+func recordMove(ctx context.Context, o *request) (any, error) {
 	if o.queryFlag("primary_is_stopped") {
 		return admitReplacement(ctx, o)
 	}
@@ -90,7 +90,7 @@ func recordMove(ctx context.Context, o *order) (any, error) {
 
 // admitReplacement registers the process that waits for a node's name with another data directory. The operator has
 // stated that the old process is stopped.
-func admitReplacement(ctx context.Context, o *order) (any, error) {
+func admitReplacement(ctx context.Context, o *request) (any, error) {
 	out := wire.Moved{Node: o.name}
 	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		register, err := m.AdmitReplacement(o.name, now)
@@ -104,7 +104,7 @@ func admitReplacement(ctx context.Context, o *order) (any, error) {
 
 // admitReplacements registers the processes that wait for the names of a map's lost nodes, before an override of that map.
 // admit runs as an event of the rules, and returns their registrations or the refusal of the override.
-func (o *order) admitReplacements(
+func (o *request) admitReplacements(
 	ctx context.Context, admit func(m *failover.Monitor, now time.Time) ([]*registry.Register, error),
 ) error {
 	var commands []*registry.Register
@@ -123,7 +123,7 @@ func (o *order) admitReplacements(
 
 // removeNode removes a node from the cluster. The rules replace it in its maps by a spare, if there is
 // one, and delete its entry after it has stopped. Removing a map's last in-sync standby needs ?force=true.
-func removeNode(ctx context.Context, o *order) (any, error) {
+func removeNode(ctx context.Context, o *request) (any, error) {
 	// Two concurrent removals could each pass the check by counting on the other's node.
 	o.serial.Lock()
 	defer o.serial.Unlock()
@@ -161,7 +161,7 @@ func removeNode(ctx context.Context, o *order) (any, error) {
 }
 
 // kill ends a node's process at once, as a crash would.
-func kill(ctx context.Context, o *order) (any, error) {
+func kill(ctx context.Context, o *request) (any, error) {
 	n, ok := o.Store.State().Nodes[o.name]
 	if !ok {
 		return nil, unknownNode(o.name)
@@ -171,7 +171,7 @@ func kill(ctx context.Context, o *order) (any, error) {
 }
 
 // freeze stops the process of a node or a monitor for a while, as if it hung.
-func freeze(ctx context.Context, o *order, msg wire.Freeze) (any, error) {
+func freeze(ctx context.Context, o *request, msg wire.Freeze) (any, error) {
 	n, ok := o.Store.State().Nodes[o.name]
 	address := n.Address
 	if !ok {

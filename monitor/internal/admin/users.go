@@ -14,7 +14,7 @@ import (
 )
 
 // setUser adds a user, or changes the rights of an existing one.
-func setUser(ctx context.Context, o *order, msg wire.NewUser) (any, error) {
+func setUser(ctx context.Context, o *request, msg wire.NewUser) (any, error) {
 	if err := protocol.CheckUser(msg.Name, msg.Can, msg.Map != ""); err != nil {
 		return nil, err
 	}
@@ -37,8 +37,8 @@ func setUser(ctx context.Context, o *order, msg wire.NewUser) (any, error) {
 }
 
 // userAction returns the function that applies one kind of change to the user that the path names.
-func userAction(do registry.UserChange) func(context.Context, *order, wire.Login) (any, error) {
-	return func(ctx context.Context, o *order, login wire.Login) (any, error) {
+func userAction(do registry.UserChange) func(context.Context, *request, wire.Login) (any, error) {
+	return func(ctx context.Context, o *request, login wire.Login) (any, error) {
 		return o.changeUser(ctx, registry.ChangeUser{Do: do, Name: o.name, Password: login.Key})
 	}
 }
@@ -46,7 +46,7 @@ func userAction(do registry.UserChange) func(context.Context, *order, wire.Login
 // changeUser applies a change of the users, and waits until the nodes know it. Until then they could refuse a new
 // user, or answer a removed one. If the change needs a password and brings no certificate's key, one is generated.
 // Only the answer has that password: the registry stores its hash.
-func (o *order) changeUser(ctx context.Context, change registry.ChangeUser) (any, error) {
+func (o *request) changeUser(ctx context.Context, change registry.ChangeUser) (any, error) {
 	change.By = o.operator
 	var password string
 	if change.Password != nil && !access.IsKey(change.Password) {

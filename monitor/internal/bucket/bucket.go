@@ -106,8 +106,8 @@ type request struct {
 	method, url string
 	etag        string // the condition of a PUT, as in [Client.Write]
 	data        []byte
-	// hold, if not nil, is called after the head is sent. The body is sent when it returns, unless that is an error.
-	hold func() error
+	// beforeBody, if not nil, is called after the head is sent. The body is sent when it returns, unless that is an error.
+	beforeBody func() error
 }
 
 // do signs and sends one request. It returns an error only if there is no complete answer.
@@ -144,9 +144,9 @@ func (r request) signed(ctx context.Context, k key) (*http.Request, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.hold != nil {
+	if r.beforeBody != nil {
 		// The transport sends the head before it reads a body of a type that it does not know.
-		req.Body, req.GetBody = io.NopCloser(&heldBody{r.hold, req.Body}), nil
+		req.Body, req.GetBody = io.NopCloser(&delayedBody{r.beforeBody, req.Body}), nil
 	}
 	switch {
 	case r.etag != "":
@@ -169,16 +169,16 @@ func (r request) signed(ctx context.Context, k key) (*http.Request, error) {
 	return req, nil
 }
 
-// heldBody is the body of a request. Its first read calls hold.
-type heldBody struct {
-	hold func() error
+// delayedBody is the body of a request. Its first read calls hold.
+type delayedBody struct {
+	wait func() error
 	body io.Reader
 }
 
 // Read implements [io.Reader].
-func (b *heldBody) Read(p []byte) (int, error) {
-	if hold := b.hold; hold != nil {
-		b.hold = nil
+func (b *delayedBody) Read(p []byte) (int, error) {
+	if hold := b.wait; hold != nil {
+		b.wait = nil
 		if err := hold(); err != nil {
 			return 0, err
 		}

@@ -62,9 +62,9 @@ func readKey(file string) (key, error) {
 	return key{lines[1], lines[2], cmp.Or(lines[3], defaultRegion), lines[4]}, nil
 }
 
-// clean makes a text of a store fit for a log: one line of at most limit bytes, without the key. Stores quote the id,
+// sanitize makes a text of a store fit for a log: one line of at most limit bytes, without the key. Stores quote the id,
 // and that is the secret if the two lines of the file are swapped.
-func (k key) clean(text string, limit int) string {
+func (k key) sanitize(text string, limit int) string {
 	parts := []string{k.id, k.secret, k.token}
 	slices.SortFunc(parts, func(a, b string) int { return len(b) - len(a) }) // One may begin with another.
 	var pairs []string

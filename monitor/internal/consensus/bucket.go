@@ -18,8 +18,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// errNoBucketVote is the error of a message to the bucket, if its vote does not count for this monitor.
-var errNoBucketVote = errors.New("this monitor does not have the bucket's vote")
+// errWitnessNotHeld is the error of a message to the bucket, if its vote does not count for this monitor.
+var errWitnessNotHeld = errors.New("this monitor does not have the bucket's vote")
 
 // bucket is the voter in Raft's configuration whose address is a URL, with what this monitor knows of it. A bucket
 // that is added again has a new id, and so a new value of this type.
@@ -61,8 +61,8 @@ func (s *Store) bucket() *bucket {
 	return s.lastBucket
 }
 
-// decide calls the voter under its mutex, with the time and the state of Raft.
-func (b *bucket) decide(fn func(v *witness.Voter, now time.Time, r witness.Raft)) {
+// withVoter calls the voter under its mutex, with the time and the state of Raft.
+func (b *bucket) withVoter(fn func(v *witness.Voter, now time.Time, r witness.Raft)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	fn(b.voter, time.Now(), b.store.raftState())
@@ -70,7 +70,7 @@ func (b *bucket) decide(fn func(v *witness.Voter, now time.Time, r witness.Raft)
 
 // raftState describes Raft to the voter. None of these calls waits for Raft's goroutines.
 func (s *Store) raftState() witness.Raft {
-	r := witness.Raft{Term: s.raft.CurrentTerm(), Silence: s.transport.silence()}
+	r := witness.Raft{Term: s.raft.CurrentTerm(), SinceContact: s.transport.sinceContact()}
 	switch state := s.raft.State(); {
 	case !s.link.isOpen() || s.raft.CurrentTerm() != r.Term: // As a follower, this monitor neither takes nor shares.
 	case state == raft.Leader:
@@ -87,14 +87,14 @@ func (s *Store) raftState() witness.Raft {
 	return r
 }
 
-// sight returns what this monitor knows of the bucket.
-func (b *bucket) sight() (s witness.WitnessStatus) {
-	b.decide(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.WitnessStatus(r) })
+// status returns what this monitor knows of the bucket.
+func (b *bucket) status() (s witness.Status) {
+	b.withVoter(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.Status(r) })
 	return s
 }
 
-// names reports whether the object has a monitor, as far as this one knows.
-func (b *bucket) names(id string) bool { return slices.Contains(b.sight().InSync, id) }
+// lists reports whether the object has a monitor, as far as this one knows.
+func (b *bucket) lists(id string) bool { return slices.Contains(b.status().InSync, id) }
 
 // await asks the voter until it has decided, and returns its answer. It returns false if ctx ends first. Raft
 // announces neither commits nor its role, so it also asks at each heartbeat.
@@ -102,7 +102,7 @@ func (b *bucket) await(ctx context.Context, ask func(*witness.Voter, time.Time, 
 	for {
 		changed := b.changed.Next()
 		var yes, decided bool
-		b.decide(func(v *witness.Voter, now time.Time, r witness.Raft) { yes, decided = ask(v, now, r) })
+		b.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) { yes, decided = ask(v, now, r) })
 		b.store.bucketDue.Notify()
 		if decided {
 			return yes
@@ -116,39 +116,39 @@ func (b *bucket) await(ctx context.Context, ask func(*witness.Voter, time.Time, 
 	}
 }
 
-// bucketTransport is the transport that Raft uses. It passes messages for monitors on, and answers those for the
+// witnessTransport is the transport that Raft uses. It passes messages for monitors on, and answers those for the
 // bucket by itself, as [witness.Voter] decides.
 //
 // It makes no request to the bucket. Raft's goroutines only tell the voter what they wait for, and one goroutine of
-// the membership carries out all steps: see [Membership.keepBucket]. So one take or share runs at a time, and none
+// the membership carries out all steps: see [Membership.runWitness]. So one take or share runs at a time, and none
 // begins once the monitor stops. A monitor that took the vote just before its end would lock out the one that stays.
 //
 // The bucket answers only while the link is open. So a monitor whose log is not checked yet, or that has fallen
 // silent, has no vote of the bucket either. Each answer has the term of its request: the bucket has none of its own.
-type bucketTransport struct {
+type witnessTransport struct {
 	*pacedTransport
-	store *Store
-	heard atomic.Pointer[time.Time] // when another monitor has last answered
+	store       *Store
+	lastContact atomic.Pointer[time.Time] // when another monitor has last answered
 }
 
-// silence returns the time since another monitor has answered a vote request, a heartbeat or entries.
-func (t *bucketTransport) silence() time.Duration {
-	if heard := t.heard.Load(); heard != nil {
-		return time.Since(*heard)
+// sinceContact returns the time since another monitor has answered a vote request, a heartbeat or entries.
+func (t *witnessTransport) sinceContact() time.Duration {
+	if responses := t.lastContact.Load(); responses != nil {
+		return time.Since(*responses)
 	}
-	return witness.AloneAfter
+	return witness.PeerTimeout
 }
 
-// noteResponse passes the result of a message to a monitor through, and notes a success.
-func (t *bucketTransport) noteResponse(err error) error {
+// recordContact passes the result of a message to a monitor through, and notes a success.
+func (t *witnessTransport) recordContact(err error) error {
 	if err == nil {
-		t.heard.Store(new(time.Now()))
+		t.lastContact.Store(new(time.Now()))
 	}
 	return err
 }
 
-// bucketWith returns the bucket with this id, or nil if it was removed or the link is not open.
-func (t *bucketTransport) bucketWith(id raft.ServerID) *bucket {
+// bucketByID returns the bucket with this id, or nil if it was removed or the link is not open.
+func (t *witnessTransport) bucketByID(id raft.ServerID) *bucket {
 	if !t.store.link.isOpen() { // It opens only after Raft has started, so the store is complete below.
 		return nil
 	}
@@ -159,17 +159,17 @@ func (t *bucketTransport) bucketWith(id raft.ServerID) *bucket {
 }
 
 // RequestPreVote implements [raft.WithPreVote]. The bucket says yes if a read shows that a take could succeed.
-func (t *bucketTransport) RequestPreVote(
+func (t *witnessTransport) RequestPreVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
 	if !wire.IsBucket(string(target)) {
 		return t.pacedTransport.RequestPreVote(id, target, args, resp)
 	}
 	resp.Term = args.Term
-	if b := t.bucketWith(id); b != nil {
+	if b := t.bucketByID(id); b != nil {
 		ctx, cancel := context.WithTimeout(t.ctx, witness.PreVoteTimeout) // A later pre-vote prolongs the voter's own limit.
 		defer cancel()
-		b.decide(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.AskPreVote(now) })
+		b.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestPreVote(now) })
 		resp.Granted = b.await(ctx, (*witness.Voter).PreVote)
 	}
 	return nil
@@ -180,15 +180,15 @@ func (t *bucketTransport) RequestPreVote(
 // It says no to a candidate that has an entry of the term in which it stands, because that term has a leader. After a
 // transfer of the leadership, Raft lets a candidate accept such entries and go on standing. The leader may then share,
 // and the candidate's take would give the term a second leader.
-func (t *bucketTransport) RequestVote(
+func (t *witnessTransport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
 	if !wire.IsBucket(string(target)) {
-		return t.noteResponse(t.pacedTransport.RequestVote(id, target, args, resp))
+		return t.recordContact(t.pacedTransport.RequestVote(id, target, args, resp))
 	}
 	resp.Term = args.Term
-	if b := t.bucketWith(id); b != nil {
-		b.decide(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.AskVote(now, args.Term) })
+	if b := t.bucketByID(id); b != nil {
+		b.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestVote(now, args.Term) })
 		resp.Granted = b.await(t.ctx, func(v *witness.Voter, now time.Time, _ witness.Raft) (granted, decided bool) {
 			if t.store.lastLogTerm() >= args.Term {
 				return false, true
@@ -209,18 +209,18 @@ func (s *Store) lastLogTerm() uint64 {
 
 // AppendEntries implements [raft.Transport]. Entries for the bucket wait for as long as this monitor leads in their
 // term. After errors, Raft would pause for up to ten seconds, also when the bucket is back.
-func (t *bucketTransport) AppendEntries(
+func (t *witnessTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	if !wire.IsBucket(string(target)) {
-		return t.noteResponse(t.pacedTransport.AppendEntries(id, target, args, resp))
+		return t.recordContact(t.pacedTransport.AppendEntries(id, target, args, resp))
 	}
 	if isHeartbeat(args) {
 		t.awaitTick()
 	}
-	b := t.bucketWith(id)
+	b := t.bucketByID(id)
 	if b == nil {
-		return errNoBucketVote
+		return errWitnessNotHeld
 	}
 	resp.Term = args.Term
 	resp.Success = b.await(t.ctx, func(v *witness.Voter, now time.Time, r witness.Raft) (yes, decided bool) {
@@ -234,13 +234,13 @@ func (t *bucketTransport) AppendEntries(
 		return yes, yes
 	})
 	if !resp.Success {
-		return errNoBucketVote
+		return errWitnessNotHeld
 	}
 	return nil
 }
 
 // InstallSnapshot implements [raft.Transport]. The bucket acknowledges a snapshot, which has only committed entries.
-func (t *bucketTransport) InstallSnapshot(
+func (t *witnessTransport) InstallSnapshot(
 	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
 	data io.Reader,
 ) error {
@@ -252,7 +252,7 @@ func (t *bucketTransport) InstallSnapshot(
 }
 
 // AppendEntriesPipeline implements [raft.Transport]. The bucket has no pipeline.
-func (t *bucketTransport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
+func (t *witnessTransport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
 	if !wire.IsBucket(string(target)) {
 		return t.pacedTransport.AppendEntriesPipeline(id, target)
 	}
@@ -260,7 +260,7 @@ func (t *bucketTransport) AppendEntriesPipeline(id raft.ServerID, target raft.Se
 }
 
 // TimeoutNow implements [raft.Transport]. The leadership cannot be transferred to the bucket.
-func (t *bucketTransport) TimeoutNow(
+func (t *witnessTransport) TimeoutNow(
 	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
 ) error {
 	if !wire.IsBucket(string(target)) {

@@ -19,13 +19,13 @@ func TestAPreVoteWaitsForTheBucketUntilTheNextOne(t *testing.T) {
 			require.NoError(t, m2.Store.transport.RequestPreVote(raft.ServerID(b.ID), target, new(raft.RequestPreVoteRequest), resp))
 			return resp.Granted
 		}
-		began := time.Now()
+		start := time.Now()
 		require.False(t, isGranted(), "a follower could not take")
-		require.Less(t, time.Since(began), witness.Timeout/2)
+		require.Less(t, time.Since(start), witness.Timeout/2)
 
 		f.bucket.change(func() { f.bucket.isAway = true })
-		began = time.Now()
+		start = time.Now()
 		require.False(t, isGranted())
-		require.Equal(t, witness.PreVoteTimeout, time.Since(began))
+		require.Equal(t, witness.PreVoteTimeout, time.Since(start))
 	})
 }

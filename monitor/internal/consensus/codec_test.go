@@ -39,7 +39,7 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(good, []byte(`{"promote":{"map":0,"version":1,"primary":{"uuid":"u","boot":"1-a"}}}`))
 	f.Add([]byte{format}, []byte(`{"set_members":{"members":["u"]}}`))
 	f.Add([]byte("\x01\x00\x00\x00\x00{}"), good[entryHeader:])
-	founded, err := registry.Registry{}.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
+	bootstrapped, err := registry.Registry{}.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
 	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, raw, body []byte) {
 		for _, data := range [][]byte{raw, entry(t, format, string(body))} {
@@ -47,8 +47,8 @@ func FuzzDecodeCommand(f *testing.F) {
 			if err != nil {
 				continue
 			}
-			next, err := founded.Apply(c)
-			require.True(t, err == nil || next.LastEventID == founded.LastEventID, "a refused command changes nothing")
+			next, err := bootstrapped.Apply(c)
+			require.True(t, err == nil || next.LastEventID == bootstrapped.LastEventID, "a refused command changes nothing")
 		}
 	})
 }

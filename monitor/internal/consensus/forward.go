@@ -44,7 +44,7 @@ const (
 // request.
 func (m *Membership) AtLeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		through := r.Header.Get(wire.HeaderForwarded)
+		forwardedFor := r.Header.Get(wire.HeaderForwarded)
 		if !m.Store.IsLeader() {
 			// The body is kept in memory, because a second attempt, or next, must be able to read it again.
 			body, err := web.ReadBody(w, r, wire.MaxAdminRequest, nil)
@@ -53,12 +53,12 @@ func (m *Membership) AtLeader(next http.Handler) http.Handler {
 				return
 			}
 			r.Body = web.BufferedBody(body)
-			if done := m.forward(w, r, through); done {
+			if done := m.forward(w, r, forwardedFor); done {
 				return
 			}
 		}
-		if through != "" {
-			r.RemoteAddr = protocol.Line(through, maxSenderBytes) // Logs and the history name the original sender.
+		if forwardedFor != "" {
+			r.RemoteAddr = protocol.Line(forwardedFor, maxSenderBytes) // Logs and the history name the original sender.
 		}
 		next.ServeHTTP(w, r)
 	})
@@ -66,7 +66,7 @@ func (m *Membership) AtLeader(next http.Handler) http.Handler {
 
 // forward sends a request to the leader, and writes the answer or an error to w. through is the request's header
 // [wire.HeaderForwarded]. If this monitor becomes the leader meanwhile, forward writes nothing and returns false.
-func (m *Membership) forward(w http.ResponseWriter, r *http.Request, through string) (done bool) {
+func (m *Membership) forward(w http.ResponseWriter, r *http.Request, forwardedFor string) (done bool) {
 	out := r.Clone(r.Context())
 	out.Header.Set(wire.HeaderForwarded, r.RemoteAddr+" through "+m.Name)
 	ctx, cancel := context.WithTimeout(r.Context(), leaderTimeout)
@@ -84,7 +84,7 @@ func (m *Membership) forward(w http.ResponseWriter, r *http.Request, through str
 				cmp.Or(m.checkQuorumHasLogs(), m.checkElectable(),
 					errors.New("wait for an election, or make sure that a majority of the monitors runs and is connected"))))
 			return true
-		case through != "":
+		case forwardedFor != "":
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s no longer leads: send the request again", m.Name))
 			return true
 		}

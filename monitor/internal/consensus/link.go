@@ -39,8 +39,8 @@ const (
 // errLinkDisabled is the error of Dial while the link is disabled.
 var errLinkDisabled = errors.New("this monitor does not vote yet: it first checks its log with the other monitors")
 
-// errLinkSilent is the error of Dial while the link is silent.
-var errLinkSilent = errors.New("this monitor lets the others elect a leader, because its disk hangs")
+// errLinkIsolated is the error of Dial while the link is silent.
+var errLinkIsolated = errors.New("this monitor lets the others elect a leader, because its disk hangs")
 
 // link carries Raft's messages between monitors over their HTTP port, so that Raft needs no port, encryption or
 // login of its own. Each connection starts as an HTTP upgrade. link implements [http.Handler] for the upgrade, and
@@ -72,7 +72,7 @@ type link struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	stalled  func() bool // reports whether this monitor's disk is stalled
-	silent   atomic.Bool // changes only under mu; readers need no lock
+	isolated atomic.Bool // changes only under mu; readers need no lock
 
 	mu      sync.Mutex // guards the fields below
 	enabled bool
@@ -108,12 +108,12 @@ func (l *link) setEnabled(enabled bool) {
 	}
 }
 
-// setSilent begins or ends a silence, and reports whether that is a change. Its beginning closes all connections.
-func (l *link) setSilent(silent bool) (changed bool) {
+// setIsolated begins or ends a silence, and reports whether that is a change. Its beginning closes all connections.
+func (l *link) setIsolated(isolated bool) (changed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	changed = l.silent.Swap(silent) != silent
-	if silent {
+	changed = l.isolated.Swap(isolated) != isolated
+	if isolated {
 		l.closeAll()
 	}
 	return changed
@@ -123,7 +123,7 @@ func (l *link) setSilent(silent bool) (changed bool) {
 func (l *link) isOpen() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.enabled && !l.silent.Load() && l.ctx.Err() == nil
+	return l.enabled && !l.isolated.Load() && l.ctx.Err() == nil
 }
 
 // setMoved sets the current host:port, by id, of voters that have moved. The map must not be
@@ -146,8 +146,8 @@ func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 	if !enabled {
 		return nil, errLinkDisabled
 	}
-	if l.silent.Load() {
-		return nil, errLinkSilent
+	if l.isolated.Load() {
+		return nil, errLinkIsolated
 	}
 	ctx, cancel := context.WithTimeout(l.ctx, timeout)
 	defer cancel()
@@ -168,8 +168,8 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case !enabled || l.ctx.Err() != nil:
 		web.WriteError(w, problem.Errorf(problem.NoLeader, "this monitor is just starting or stopping"))
 		return
-	case l.silent.Load():
-		web.WriteError(w, problem.Errorf(problem.NoLeader, "%v", errLinkSilent))
+	case l.isolated.Load():
+		web.WriteError(w, problem.Errorf(problem.NoLeader, "%v", errLinkIsolated))
 		return
 	case open >= maxStalledConns && l.stalled():
 		web.WriteError(w, problem.Errorf(problem.Overloaded, "this monitor's disk hangs, and too many messages wait for it"))
@@ -209,7 +209,7 @@ func (l *link) Accept() (net.Conn, error) {
 func (l *link) track(c *conn) (*conn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.ctx.Err() != nil || !l.enabled || l.silent.Load() {
+	if l.ctx.Err() != nil || !l.enabled || l.isolated.Load() {
 		return nil, errors.Join(net.ErrClosed, c.Conn.Close())
 	}
 	c.link = l

@@ -222,10 +222,10 @@ func TestSilentVoterIsGivenUp(t *testing.T) {
 		defer a.close()
 		defer b.close()
 		n.CutBoth("a", "b")
-		began := time.Now()
+		start := time.Now()
 		_, err := askVote(a, "m2-b", raftAddress("m2-b", "b:80"), 1)
 		require.Error(t, err)
-		require.LessOrEqual(t, time.Since(began), rpcTimeout)
+		require.LessOrEqual(t, time.Since(start), rpcTimeout)
 	})
 }
 

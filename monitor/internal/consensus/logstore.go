@@ -29,8 +29,8 @@ import (
 const LogFile = "registry.db"
 
 const (
-	snapshotDir = "snapshots" // Raft's snapshot store chooses this name.
-	asideDir    = "aside"     // Quarantine moves logs here. They are never deleted.
+	snapshotDir   = "snapshots" // Raft's snapshot store chooses this name.
+	quarantineDir = "aside"     // Quarantine moves logs here. They are never deleted.
 )
 
 // These are keys that Raft uses in its stable store, and does not export.
@@ -77,7 +77,7 @@ func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 	err = catchCorruption(func() error {
 		snapshots, err := openSnapshots(o)
 		if err == nil {
-			lost, err = whatIsMissing(store, snapshots)
+			lost, err = describeGap(store, snapshots)
 			err = classifyLoad(err)
 		}
 		return err
@@ -165,8 +165,8 @@ func checkFile(path string, options bbolt.Options) (err error) {
 	})
 }
 
-// whatIsMissing describes the gap if the log and the snapshots do not fit together. Otherwise it returns "".
-func whatIsMissing(store *logStore, snapshots raft.SnapshotStore) (string, error) {
+// describeGap describes the gap if the log and the snapshots do not fit together. Otherwise it returns "".
+func describeGap(store *logStore, snapshots raft.SnapshotStore) (string, error) {
 	first, err := store.FirstIndex()
 	if err != nil {
 		return "", fmt.Errorf("read registry log: %w", err)
@@ -195,7 +195,7 @@ func whatIsMissing(store *logStore, snapshots raft.SnapshotStore) (string, error
 // starts as a new one. The store must be closed. The log is moved first. If a crash follows, [Open] finds snapshots
 // without a log, and completes the move.
 func Quarantine(dir string) error {
-	to := filepath.Join(dir, asideDir, time.Now().UTC().Format("20060102T150405.000000000Z"))
+	to := filepath.Join(dir, quarantineDir, time.Now().UTC().Format("20060102T150405.000000000Z"))
 	if err := os.MkdirAll(to, 0o700); err != nil {
 		return fmt.Errorf("set the log aside: %w", err)
 	}
@@ -389,8 +389,8 @@ func (s *logStore) storeTerm() error {
 // call do if that fails: see [raftStableStore].
 func (s *logStore) write(do func() error) (err error) {
 	s.mu.Lock()
-	began := time.Now()
-	s.writes = append(s.writes, began)
+	start := time.Now()
+	s.writes = append(s.writes, start)
 	s.mu.Unlock()
 	s.writesChanged.Notify()
 	defer func() {
@@ -399,7 +399,7 @@ func (s *logStore) write(do func() error) (err error) {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		i := slices.Index(s.writes, began)
+		i := slices.Index(s.writes, start)
 		s.writes = slices.Delete(s.writes, i, i+1)
 		s.failed.Store(err != nil)
 		s.writesChanged.Notify()

@@ -33,9 +33,9 @@ func TestOnlyAWriteRightAfterAnotherWaits(t *testing.T) {
 		defer store.Close()
 		store.pause = func() time.Duration { return 20 * time.Millisecond }
 		write := func(index uint64) time.Duration {
-			began := time.Now()
+			start := time.Now()
 			require.NoError(t, store.StoreLog(&raft.Log{Index: index}))
-			return time.Since(began)
+			return time.Since(start)
 		}
 		require.Zero(t, write(1))
 		time.Sleep(5 * time.Millisecond)
@@ -317,7 +317,7 @@ func TestSetAside(t *testing.T) {
 			require.NoError(t, Quarantine(dir))
 			time.Sleep(time.Millisecond)
 		}
-		logs, err := filepath.Glob(filepath.Join(dir, asideDir, "*", LogFile))
+		logs, err := filepath.Glob(filepath.Join(dir, quarantineDir, "*", LogFile))
 		require.NoError(t, err)
 		require.Len(t, logs, 2)
 		left, err := os.ReadDir(dir)
@@ -359,5 +359,5 @@ func TestANewerLogIsNotSetAside(t *testing.T) {
 	require.NoError(t, store.Close())
 	_, err = Open(t.Context(), o)
 	require.ErrorContains(t, err, "install the version that wrote it")
-	require.NoDirExists(t, filepath.Join(o.Dir, asideDir))
+	require.NoDirExists(t, filepath.Join(o.Dir, quarantineDir))
 }

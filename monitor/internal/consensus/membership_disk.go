@@ -24,10 +24,10 @@ func (m *Membership) Announce(ctx context.Context) {
 	sending.Wait()
 }
 
-// noteDisk keeps another monitor's report about its disk, until the next one arrives. The answers of the last round
+// recordDiskFault keeps another monitor's report about its disk, until the next one arrives. The answers of the last round
 // are not enough: a monitor with a failed disk cannot start again, and the status must still name the cause.
 // Only the entries of present members are kept, which bounds their number.
-func (m *Membership) noteDisk(who wire.MonitorSelf) {
+func (m *Membership) recordDiskFault(who wire.MonitorSelf) {
 	others := m.others()
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -35,9 +35,9 @@ func TestASendEndsIfNoAnswerIsReadAnyMore(t *testing.T) {
 		require.False(t, (<-pipeline.Consumer()).Response().Success)
 		require.NoError(t, send())
 		reject()
-		began := time.Now()
+		start := time.Now()
 		require.ErrorIs(t, send(), raft.ErrPipelineShutdown)
-		require.Equal(t, pipelineTimeout, time.Since(began))
+		require.Equal(t, pipelineTimeout, time.Since(start))
 		reject() // The last message was written before its send began to wait.
 	})
 }

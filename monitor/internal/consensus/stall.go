@@ -13,9 +13,9 @@ import (
 const (
 	// stallRoundInterval is the time between two rounds of a leader whose disk is stalled, until it falls silent.
 	stallRoundInterval = 500 * time.Millisecond
-	// minSilence is the least time of a silence. It is long enough for the others to elect a leader, also if the
+	// minIsolation is the least time of a silence. It is long enough for the others to elect a leader, also if the
 	// write ends just after the silence has begun.
-	minSilence = time.Second
+	minIsolation = time.Second
 	// keyTest is the key in Raft's stable store that a test write sets. Nothing reads it.
 	keyTest = "Test"
 )
@@ -41,10 +41,10 @@ func (m *Membership) watchStalls(ctx context.Context) {
 	for {
 		var again <-chan time.Time
 		switch waited := logs.waited(); {
-		case waited < failover.LogStallTimeout && m.Store.isSilentLeader():
+		case waited < failover.LogStallTimeout && m.Store.isIsolatedLeader():
 			again = time.After(heartbeatInterval) // The disk writes again, but Raft has not stepped down yet.
 		case waited < failover.LogStallTimeout:
-			m.Store.setSilent(false)
+			m.Store.setIsolated(false)
 			if waited > 0 {
 				again = time.After(failover.LogStallTimeout - waited)
 			}
@@ -56,8 +56,8 @@ func (m *Membership) watchStalls(ctx context.Context) {
 				_ = wake.Sleep(ctx, failover.FastLogWrite)
 			}
 			if m.describeVoters().FallsSilent(m.Name) {
-				m.Store.setSilent(true)
-				_ = wake.Sleep(ctx, minSilence) // The select below notices the end of ctx.
+				m.Store.setIsolated(true)
+				_ = wake.Sleep(ctx, minIsolation) // The select below notices the end of ctx.
 			}
 			again = time.After(stallRoundInterval)
 		}
@@ -111,9 +111,9 @@ func isStalledLeader(who wire.MonitorSelf) bool { return who.StalledMS > 0 && wh
 
 // reached returns the names of the other monitors that have answered in the last round.
 func (m *Membership) reached() (names []string) {
-	heard := m.responds()
+	responses := m.lastResponses()
 	for _, o := range m.others() {
-		if heard[o.name].isFrom(o.id) {
+		if responses[o.name].isFrom(o.id) {
 			names = append(names, o.name)
 		}
 	}
@@ -140,11 +140,11 @@ func (m *Membership) describeVoters() failover.Voters {
 
 // describeMonitors describes the monitors that vote by their answers in the last round, and this one as it is now.
 func (m *Membership) describeMonitors() failover.Voters {
-	heard := m.responds()
+	responses := m.lastResponses()
 	var out failover.Voters
 	for _, member := range slices.DeleteFunc(m.Store.members(), func(o Member) bool { return !o.Voter }) {
 		v := failover.Voter{Name: member.Name}
-		switch a := heard[member.Name]; {
+		switch a := responses[member.Name]; {
 		case member.ID == m.Store.id():
 			v.Answers, v.Waited = true, m.Store.logs.waited()
 			v.Entry, v.Fault = m.Store.progress().Entry, wire.DiskFault(m.Name, m.DiskErr())

@@ -90,7 +90,7 @@ func TestAMonitorWhoseDiskHangsBoundsItsConnections(t *testing.T) {
 		m1, m2, m3 := three(s)
 		repair := s.hang("m3")
 		defer repair()
-		require.NoError(t, m1.Store.HandOver(t.Context(), "m2")) // Now each heartbeat waits to store the new term.
+		require.NoError(t, m1.Store.TransferLeadership(t.Context(), "m2")) // Now each heartbeat waits to store the new term.
 		time.Sleep(time.Minute)
 		m3.Store.link.mu.Lock()
 		open := len(m3.Store.link.conns)

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// handOverTimeout bounds a transfer of the leadership.
-const handOverTimeout = time.Second
+// transferTimeout bounds a transfer of the leadership.
+const transferTimeout = time.Second
 
 // keyProgress is the key in Raft's stable store under which [Store.saveProgress] writes.
 const keyProgress = "Known"
@@ -224,9 +224,9 @@ func (s *Store) addHistory(ctx context.Context, kind, detail string) error {
 	return err
 }
 
-// HandOver transfers the leadership to the named voter, or to the most advanced one if to is "". It waits for the
+// TransferLeadership transfers the leadership to the named voter, or to the most advanced one if to is "". It waits for the
 // transfer for up to a second. It does nothing if this monitor does not lead.
-func (s *Store) HandOver(ctx context.Context, to string) error {
+func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 	if s.raft.State() != raft.Leader {
 		return nil
 	}
@@ -236,7 +236,7 @@ func (s *Store) HandOver(ctx context.Context, to string) error {
 	if len(voters) == 0 {
 		return errors.New("no other voter can lead")
 	}
-	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
+	ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 	defer cancel()
 	err := s.await(ctx, func(time.Duration) raft.Future {
 		if to == "" && len(voters) > 1 { // With one, Raft might choose a bucket instead.
@@ -254,7 +254,7 @@ func (s *Store) HandOver(ctx context.Context, to string) error {
 // Resign ends the leadership of a monitor that stops. If the transfer fails, it closes all of Raft's connections for
 // good. [Store.Close] waits for a disk that hangs, and Raft's heartbeats would prevent every election meanwhile.
 func (s *Store) Resign(ctx context.Context) {
-	if err := s.HandOver(ctx, ""); err != nil {
+	if err := s.TransferLeadership(ctx, ""); err != nil {
 		s.opts.Log.Debug().Err(err).Msg("leadership not handed over")
 		s.link.setEnabled(false)
 	}
@@ -281,12 +281,12 @@ func (s *Store) hasReached(h wire.LogProgress) bool {
 // modified.
 func (s *Store) seenProgress() map[string]wire.LogProgress { return *s.seen.Load() }
 
-// noteProgress adds to seenProgress what other members have reported. It keeps the maximum for each member, and
+// recordProgress adds to seenProgress what other members have reported. It keeps the maximum for each member, and
 // drops former members. It does not wait for the disk. Only one call may run at a time.
-func (s *Store) noteProgress(heard map[string]wire.LogProgress) {
+func (s *Store) recordProgress(responses map[string]wire.LogProgress) {
 	before, members := s.seenProgress(), s.members()
 	next := map[string]wire.LogProgress{}
-	for _, all := range []map[string]wire.LogProgress{before, heard} {
+	for _, all := range []map[string]wire.LogProgress{before, responses} {
 		for id, h := range all {
 			if id != s.id() && slices.ContainsFunc(members, func(m Member) bool { return m.ID == id }) {
 				next[id] = wire.LogProgress{Term: max(next[id].Term, h.Term), Entry: max(next[id].Entry, h.Entry)}

@@ -88,7 +88,7 @@ func TestNobodyToHandOverTo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := openLeading(t, testOptions(t.TempDir()))
 		defer func() { require.NoError(t, r.Close()) }()
-		require.ErrorContains(t, r.HandOver(t.Context(), ""), "no other voter")
+		require.ErrorContains(t, r.TransferLeadership(t.Context(), ""), "no other voter")
 		require.True(t, r.IsLeader())
 	})
 }
@@ -120,11 +120,11 @@ func TestWhatOthersHeld(t *testing.T) {
 		r := several(t, dir)
 		require.NoError(t, r.bootstrap([]Member{self(r), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
 		require.Empty(t, r.seenProgress())
-		r.noteProgress(map[string]wire.LogProgress{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}})
-		r.noteProgress(map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 5}})
+		r.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}})
+		r.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 5}})
 		require.NoError(t, r.saveProgress())
 		require.NoError(t, r.Close())
-		r.noteProgress(map[string]wire.LogProgress{"m2-x": {Term: 4}})
+		r.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 4}})
 		require.ErrorIs(t, r.saveProgress(), ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {

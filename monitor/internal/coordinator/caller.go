@@ -95,9 +95,9 @@ func callForHeartbeat(
 	return hb, wire.CheckFormat(hb.V)
 }
 
-// sendOrder implements [Coordinator.Call]. It first gives the order a deadline on the receiver's clock. If that
+// sendAdminRequest implements [Coordinator.Call]. It first gives the order a deadline on the receiver's clock. If that
 // fails, nothing has been sent. If the order itself gets no answer, its outcome is unknown.
-func (c *caller) sendOrder(ctx context.Context, timeout time.Duration, address, path string, message, out any) error {
+func (c *caller) sendAdminRequest(ctx context.Context, timeout time.Duration, address, path string, message, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	req, err := web.NewRequest(ctx, http.MethodPost, address, path, message)

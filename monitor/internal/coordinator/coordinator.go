@@ -60,8 +60,8 @@ type Store interface {
 	LeaderName() string
 	// Term returns Raft's current term.
 	Term() uint64
-	// HandOver transfers the leadership to the named monitor.
-	HandOver(ctx context.Context, to string) error
+	// TransferLeadership transfers the leadership to the named monitor.
+	TransferLeadership(ctx context.Context, to string) error
 }
 
 // Membership is the set of monitors. Its methods may be called concurrently.
@@ -72,9 +72,9 @@ type Membership interface {
 	WitnessStatus() (wire.MonitorStatus, bool)
 	// Addresses returns the host:port of each monitor in the registry.
 	Addresses() []string
-	// AskHeartbeatAges asks the other monitors for the age of each node's last heartbeat. It calls report for each
+	// QueryHeartbeatAges asks the other monitors for the age of each node's last heartbeat. It calls report for each
 	// answer.
-	AskHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
+	QueryHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
 	// UnreachedBy returns the last known [Coordinator.Unreached] of another monitor, if that leads.
 	UnreachedBy(monitor string) map[string]protocol.Incarnation
 	// CheckJoined returns an error if this monitor is still waiting to join a registry.
@@ -172,12 +172,12 @@ type Coordinator struct {
 	leading    bool              // this monitor leads, and reg holds all earlier commands
 	catchingUp bool              // the store was not current at the last refresh, so reg may be old
 
-	latestConn  map[string]any                // by node: the connection of its newest heartbeat
-	connOwners  map[any]connOwner             // by connection: the node that sends heartbeats on it
-	heartbeats  map[string]*receivedHeartbeat // by node: its newest heartbeat, for the status
-	pushes      map[string]*pushState         // by node: the pushes under way
-	orders      map[uint64]chan orderResult   // by order number: where ChangePrimary waits
-	nextChecked string                        // the node with which the next checkNodes begins
+	latestConn    map[string]any                // by node: the connection of its newest heartbeat
+	connOwners    map[any]connOwner             // by connection: the node that sends heartbeats on it
+	heartbeats    map[string]*receivedHeartbeat // by node: its newest heartbeat, for the status
+	pushes        map[string]*pushState         // by node: the pushes under way
+	adminRequests map[uint64]chan adminResult   // by order number: where ChangePrimary waits
+	nextChecked   string                        // the node with which the next checkNodes begins
 
 	timer        *time.Timer // makes Run tick
 	timerAt      time.Time   // when the timer fires
@@ -201,7 +201,7 @@ func New(o Options) *Coordinator {
 		connOwners:      map[any]connOwner{},
 		heartbeats:      map[string]*receivedHeartbeat{},
 		pushes:          map[string]*pushState{},
-		orders:          map[uint64]chan orderResult{},
+		adminRequests:   map[uint64]chan adminResult{},
 	}
 	c.published.Store(&snapshot{changed: make(chan struct{}), eventsChanged: make(chan struct{})})
 	c.assignment.Store(c.emptyAssignment)
@@ -231,7 +231,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 			c.step(c.tick)
 		case <-check.C:
 			c.step(c.checkNodes)
-			c.step(func(time.Time) { c.noteMonitorLevel() })
+			c.step(func(time.Time) { c.updateMonitorLevel() })
 			check.Reset(wake.Until(failover.ReachInterval))
 		}
 	}
@@ -401,7 +401,7 @@ func (c *Coordinator) refresh(now time.Time) {
 	relayed.Leads = false
 	c.relayedAssignment.Store(&relayed)
 	c.needsPublish = true
-	c.noteMonitorLevel()
+	c.updateMonitorLevel()
 	c.rules.SetRegistry(c.reg, now)
 	c.rules.SetLeader(c.leading, now)
 	push := (c.leading && !wasLeading) ||

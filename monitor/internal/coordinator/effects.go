@@ -63,9 +63,9 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 			if e.Text != "" {
 				c.opts.Metrics.countAbort()
 			}
-			c.orderDone(e)
+			c.adminRequestDone(e)
 		case failover.EffectAskPeers:
-			c.workers.Go(func() { c.askPeers(ctx, e.Node) })
+			c.workers.Go(func() { c.queryPeers(ctx, e.Node) })
 		case failover.EffectTransferLead:
 			c.workers.Go(func() { c.yield(ctx, e) })
 		case failover.EffectReach:
@@ -148,8 +148,8 @@ func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, s
 		return
 	}
 	var response wire.QuiesceResponse
-	order := wire.QuiesceRequest{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}
-	err := c.caller.sendOrder(ctx, c.requestTimeout(quiesceTimeout), e.Address, wire.PathQuiesce, order, &response)
+	request := wire.QuiesceRequest{V: wire.Format, Cluster: cluster, Map: e.Map, Epoch: e.Epoch, To: e.To}
+	err := c.caller.sendAdminRequest(ctx, c.requestTimeout(quiesceTimeout), e.Address, wire.PathQuiesce, request, &response)
 	if err == nil {
 		a.Position, err = response.Position, wire.CheckFormat(response.V)
 	}
@@ -159,14 +159,14 @@ func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, s
 	c.submitOrDrop(func(now time.Time) { c.rules.QuiesceResponded(a, now) })
 }
 
-// askPeers asks the other monitors when they last received a heartbeat of a suspected node, and gives their answers
+// queryPeers asks the other monitors when they last received a heartbeat of a suspected node, and gives their answers
 // to the rules.
-func (c *Coordinator) askPeers(ctx context.Context, node string) {
+func (c *Coordinator) queryPeers(ctx context.Context, node string) {
 	ctx, cancel := context.WithTimeout(ctx, pushTimeout)
 	defer cancel()
-	c.opts.Membership.AskHeartbeatAges(ctx, func(peer string, ago map[string]time.Duration) {
-		if heard, ok := ago[node]; ok {
-			c.submitOrDrop(func(now time.Time) { c.rules.PeerHears(peer, node, heard, now) })
+	c.opts.Membership.QueryHeartbeatAges(ctx, func(peer string, ago map[string]time.Duration) {
+		if evidence, ok := ago[node]; ok {
+			c.submitOrDrop(func(now time.Time) { c.rules.PeerHears(peer, node, evidence, now) })
 		}
 	})
 }
@@ -175,7 +175,7 @@ func (c *Coordinator) askPeers(ctx context.Context, node string) {
 // history, which only a leader can do.
 func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 	c.propose(ctx, e)
-	if err := c.opts.Store.HandOver(ctx, e.Peer); err != nil {
+	if err := c.opts.Store.TransferLeadership(ctx, e.Peer); err != nil {
 		c.log.Warn().Err(err).Str("to", e.Peer).Msg("leadership not handed over")
 	}
 }

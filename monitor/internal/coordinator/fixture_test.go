@@ -54,7 +54,7 @@ func (f *fakeStore) Apply(context.Context, registry.Command) (registry.Registry,
 	return f.State(), nil
 }
 
-func (f *fakeStore) HandOver(context.Context, string) error { return nil }
+func (f *fakeStore) TransferLeadership(context.Context, string) error { return nil }
 
 func (f *fakeStore) CaughtUpWithLeader() bool { return false }
 
@@ -81,7 +81,7 @@ func (fakeMembership) CheckJoined() error { return nil }
 
 func (fakeMembership) CheckCanStore(string) error { return nil }
 
-func (fakeMembership) AskHeartbeatAges(context.Context, func(string, map[string]time.Duration)) {}
+func (fakeMembership) QueryHeartbeatAges(context.Context, func(string, map[string]time.Duration)) {}
 
 func at(epoch protocol.Epoch) registry.Registry {
 	return registry.Registry{

@@ -7,18 +7,18 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// noteMonitorLevel gives the rules the highest feature level that all reachable monitors know, and whether all are
+// updateMonitorLevel gives the rules the highest feature level that all reachable monitors know, and whether all are
 // reachable. The caller holds c.mu.
-func (c *Coordinator) noteMonitorLevel() {
-	level, allResponse := protocol.FeatureLevel(math.MaxUint32), true
+func (c *Coordinator) updateMonitorLevel() {
+	level, allReachable := protocol.FeatureLevel(math.MaxUint32), true
 	for _, m := range c.opts.Membership.Statuses("") {
 		if m.Reachable { // This monitor always is.
 			level = min(level, m.Program.FeatureLevel)
 		} else {
-			allResponse = false
+			allReachable = false
 		}
 	}
-	c.rules.SetMonitorLevel(level, allResponse)
+	c.rules.SetMonitorLevel(level, allReachable)
 }
 
 // raiseLevel raises the cluster's feature level. If that fails, the rules ask again.

@@ -136,34 +136,34 @@ func (s scrape) gauge(name string, v float64, labels ...string) {
 
 // Collect implements prometheus.Collector.
 func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
-	sc, view := scrape{s, out}, s.c.Cluster()
-	sc.gauge("is_leader", boolValue(view.Leader == s.c.opts.Name))
-	if view.Leader == s.c.opts.Name {
-		counts := diagnose.Check(view, time.Now()).Counts()
+	sc, status := scrape{s, out}, s.c.Cluster()
+	sc.gauge("is_leader", boolValue(status.Leader == s.c.opts.Name))
+	if status.Leader == s.c.opts.Name {
+		counts := diagnose.Check(status, time.Now()).Counts()
 		for _, d := range diagnose.Codes {
 			sc.gauge("finding", float64(counts[d.Code]), string(d.Code), d.Severity.String())
 		}
 	}
-	sc.gauge("has_leader", boolValue(view.Leader != ""))
-	sc.gauge("registry_term", float64(view.Term))
-	for _, m := range view.MonitorProcesses() {
+	sc.gauge("has_leader", boolValue(status.Leader != ""))
+	sc.gauge("registry_term", float64(status.Term))
+	for _, m := range status.MonitorProcesses() {
 		sc.gauge("monitor_reachable", boolValue(m.Reachable), m.Name)
 	}
-	sc.gauge("bucket_trouble", boolValue(diagnose.Check(view, time.Now()).Has(diagnose.WitnessUnusable)))
-	sc.gauge("failover_paused", boolValue(view.Settings.Paused))
-	sc.gauge("wanted_copies", float64(view.Settings.ReplicationFactor))
-	sc.gauge("min_copies", float64(view.Settings.MinReplicas))
-	sc.gauge("differing_views", float64(len(view.Differences())))
-	if view.KnowsBackups() {
-		sc.gauge("last_backup_timestamp_seconds", float64(max(0, view.LastBackup.Unix())))
+	sc.gauge("bucket_trouble", boolValue(diagnose.Check(status, time.Now()).Has(diagnose.WitnessUnusable)))
+	sc.gauge("failover_paused", boolValue(status.Settings.Paused))
+	sc.gauge("wanted_copies", float64(status.Settings.ReplicationFactor))
+	sc.gauge("min_copies", float64(status.Settings.MinReplicas))
+	sc.gauge("differing_views", float64(len(status.Differences())))
+	if status.KnowsBackups() {
+		sc.gauge("last_backup_timestamp_seconds", float64(max(0, status.LastBackup.Unix())))
 	}
-	addressRisk := diagnose.Check(view, time.Now()).Has(diagnose.VIPDown, diagnose.VIPAtRisk)
+	addressRisk := diagnose.Check(status, time.Now()).Has(diagnose.VIPDown, diagnose.VIPAtRisk)
 	sc.gauge("virtual_address_at_risk", boolValue(addressRisk))
-	if len(view.Maps) == 0 { // No node has joined, or the registry was lost. Alerts need a series all the same.
+	if len(status.Maps) == 0 { // No node has joined, or the registry was lost. Alerts need a series all the same.
 		sc.gauge("has_primary", 0, protocol.DefaultMapName)
 		sc.gauge("failover_possible", 0, protocol.DefaultMapName)
 	}
-	for _, m := range view.Maps {
+	for _, m := range status.Maps {
 		sc.gauge("has_primary", boolValue(m.Serving), m.Name)
 		sc.gauge("failover_possible", boolValue(m.Failover.Possible), m.Name)
 		sc.gauge("epoch", float64(m.Epoch), m.Name)
@@ -171,7 +171,7 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 		sc.gauge("members", float64(len(m.Members)), m.Name)
 		sc.gauge("spares", float64(len(m.Spares)), m.Name)
 	}
-	for _, n := range view.Nodes {
+	for _, n := range status.Nodes {
 		sc.collectNode(n)
 	}
 }

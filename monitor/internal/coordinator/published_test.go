@@ -88,9 +88,9 @@ func TestEachMapHasItsOwnView(t *testing.T) {
 	})
 	c.reg, c.rules = reg, failover.New(c.opts.Config, reg, time.Now())
 	c.publish()
-	first, unchanged := c.View(0)
+	first, unchanged := c.Route(0)
 	require.Equal(t, wire.PrimaryEvent{Cluster: "c", MapName: "of app1", Name: "app1", Address: "app1:1", Epoch: 3, Version: 3}, first.Primary)
-	second, changed := c.View(7)
+	second, changed := c.Route(7)
 	require.Equal(t, "app2:1", second.Primary.Address)
 	primaries, _, _ := c.Latest()
 	require.Len(t, primaries, 2)
@@ -99,7 +99,7 @@ func TestEachMapHasItsOwnView(t *testing.T) {
 	delete(reg.Maps, 7)
 	c.publish()
 	requireChange(t, changed)
-	second, _ = c.View(7)
+	second, _ = c.Route(7)
 	require.Zero(t, second)
 	select {
 	case <-unchanged:
@@ -141,7 +141,7 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 		}, now))
 	}
 	c.publish()
-	first, changed := c.View(protocol.DefaultMap)
+	first, changed := c.Route(protocol.DefaultMap)
 	require.Equal(t, []reroute.Target{{Name: "app2", Address: "app2:1", Epoch: 3}}, first.InSync)
 	require.Equal(t, reroute.Target{Name: "app4", Address: "app4:1", Epoch: 3}, first.Standby, "the most advanced of those in sync")
 	require.Equal(t, names, c.Nodes())
@@ -152,12 +152,12 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	c.reg = reg
 	c.publish()
 	requireChange(t, changed)
-	second, _ := c.View(protocol.DefaultMap)
+	second, _ := c.Route(protocol.DefaultMap)
 	require.Equal(t, []reroute.Target{{Name: "app2", Address: "app2:1", Epoch: 3}, {Name: "app4", Address: "app4:1", Epoch: 3}}, second.InSync)
 
 	cfg.Members, cfg.InSync, cfg.Version = []protocol.UUID{"app1", "app6"}, []protocol.UUID{"app1"}, 5
 	reg.Maps[0] = cfg
 	c.publish()
-	third, _ := c.View(protocol.DefaultMap)
+	third, _ := c.Route(protocol.DefaultMap)
 	require.Zero(t, third.Standby, "app6 is empty, and the others are no members")
 }

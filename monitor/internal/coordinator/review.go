@@ -24,14 +24,14 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 	}
 	for len(waiting) > 0 {
 		responded := c.reachResponded.Next()
-		var decided, held []int
+		var decided, deferred []int
 		var wait time.Duration
 		err := c.submit(func(now time.Time) {
 			for _, i := range waiting {
 				var retryUntil time.Time
 				retryUntil, rejections[i] = c.rules.ReviewChange(changes[i], now)
 				if rejections[i] != nil && retryUntil.After(now) && ctx.Err() == nil {
-					held = append(held, i)
+					deferred = append(deferred, i)
 					wait = retryUntil.Sub(now)
 				} else {
 					decided = append(decided, i)
@@ -47,7 +47,7 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 		for _, i := range decided {
 			done(i, rejections[i])
 		}
-		waiting = held
+		waiting = deferred
 		if len(waiting) > 0 {
 			select {
 			case <-responded:

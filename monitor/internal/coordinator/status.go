@@ -64,11 +64,11 @@ func (c *Coordinator) Cluster() wire.Cluster {
 
 // monitorStatuses describes the monitors, and then the bucket if one votes.
 func (c *Coordinator) monitorStatuses(leader string) []wire.MonitorStatus {
-	views := c.opts.Membership.Statuses(leader)
+	statuses := c.opts.Membership.Statuses(leader)
 	if bucket, ok := c.opts.Membership.WitnessStatus(); ok {
-		return append(views, bucket)
+		return append(statuses, bucket)
 	}
-	return views
+	return statuses
 }
 
 // limitFailover withdraws the promise of a failover if it does not hold for the loss of the primary's machine. The
@@ -84,12 +84,12 @@ func (c *Coordinator) limitFailover(m *wire.MapStatus, monitors []wire.MonitorSt
 
 // MapStatus returns the status of the named map. If the map is unknown and this monitor may be out of date, the error
 // has the code [problem.NoLeader].
-func (c *Coordinator) MapStatus(name string) (view wire.MapStatus, err error) {
+func (c *Coordinator) MapStatus(name string) (status wire.MapStatus, err error) {
 	var rejection error
 	err = c.submitFresh(func(now time.Time) {
 		switch cfg, missing := c.reg.MapNamed(name); {
 		case missing == nil:
-			view = c.status(now).mapStatus(cfg.Map)
+			status = c.status(now).mapStatus(cfg.Map)
 		case c.catchingUp || c.reg.Cluster == "":
 			rejection = problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
 		default:
@@ -99,22 +99,22 @@ func (c *Coordinator) MapStatus(name string) (view wire.MapStatus, err error) {
 	if err == nil && rejection != nil {
 		err = rejection
 	}
-	c.limitFailover(&view, c.monitorStatuses(""))
-	return view, err
+	c.limitFailover(&status, c.monitorStatuses(""))
+	return status, err
 }
 
 // Evidence returns the last report of every node, including refused ones.
 func (c *Coordinator) Evidence() (wire.Evidence, error) {
 	var out wire.Evidence
 	err := c.submitFresh(func(now time.Time) {
-		out = wire.Evidence{Cluster: c.reg.Cluster, Heard: witnessesOf(c.rules.Evidence(now))}
+		out = wire.Evidence{Cluster: c.reg.Cluster, Heard: evidenceOf(c.rules.Evidence(now))}
 	})
 	return out, err
 }
 
-func witnessesOf(heard []failover.NodeEvidence) []wire.NodeEvidence {
-	out := make([]wire.NodeEvidence, 0, len(heard))
-	for _, h := range heard {
+func evidenceOf(evidence []failover.NodeEvidence) []wire.NodeEvidence {
+	out := make([]wire.NodeEvidence, 0, len(evidence))
+	for _, h := range evidence {
 		w := wire.NodeEvidence{
 			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
 			AgoMS: h.Ago.Milliseconds(), Running: h.Running, Why: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
@@ -140,9 +140,9 @@ func (c *Coordinator) Explain() (wire.Explain, error) {
 	monitors := c.monitorStatuses(leader)
 	for i, m := range out.Maps {
 		died := &out.Maps[i].IfPrimaryDied
-		view := wire.MapStatus{Primary: m.Primary, Failover: wire.FailoverStatus{Candidate: died.Candidate}}
-		c.limitFailover(&view, monitors)
-		died.Reason = cmp.Or(died.Reason, view.Failover.Reason)
+		status := wire.MapStatus{Primary: m.Primary, Failover: wire.FailoverStatus{Candidate: died.Candidate}}
+		c.limitFailover(&status, monitors)
+		died.Reason = cmp.Or(died.Reason, status.Failover.Reason)
 	}
 	protocol.SortMaps(out.Maps, func(m wire.Explanation) string { return m.Name })
 	return out, err
@@ -166,15 +166,15 @@ func explanation(cfg protocol.MapConfig, x failover.Explanation) wire.Explanatio
 // HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds. It leaves out nodes
 // that are down. After the coordinator has stopped, the result is empty.
 func (c *Coordinator) HeartbeatAges() map[string]int64 {
-	heard := map[string]int64{}
+	evidence := map[string]int64{}
 	_ = c.submitFresh(func(now time.Time) {
 		for _, n := range c.rules.Nodes() {
 			if !n.Down && !n.LastHeartbeat.IsZero() {
-				heard[n.Entry.Name] = now.Sub(n.LastHeartbeat).Milliseconds()
+				evidence[n.Entry.Name] = now.Sub(n.LastHeartbeat).Milliseconds()
 			}
 		}
 	})
-	return heard
+	return evidence
 }
 
 // Unreached returns the boots that this monitor counts as down or closed, by the names of their nodes. After the
@@ -274,14 +274,14 @@ func (c *Coordinator) Users() wire.Users {
 	reg := c.opts.Store.State()
 	out := wire.Users{Users: []wire.UserStatus{}}
 	for _, u := range reg.Users.List {
-		view := wire.UserStatus{UserRequest: wire.UserRequest{Name: u.Name, Can: u.Can}, Passwords: len(u.Passwords)}
+		status := wire.UserStatus{UserRequest: wire.UserRequest{Name: u.Name, Can: u.Can}, Passwords: len(u.Passwords)}
 		if u.Map != nil {
-			view.Map = reg.Maps[*u.Map].Name
-			if view.Map == "" {
-				view.Map = fmt.Sprintf("%d (dropped)", *u.Map)
+			status.Map = reg.Maps[*u.Map].Name
+			if status.Map == "" {
+				status.Map = fmt.Sprintf("%d (dropped)", *u.Map)
 			}
 		}
-		out.Users = append(out.Users, view)
+		out.Users = append(out.Users, status)
 	}
 	return out
 }
@@ -448,7 +448,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 
 // rejected returns the nodes that send heartbeats but do not belong to the cluster, or are too old for it.
 func (s status) rejected() []wire.NodeEvidence {
-	return witnessesOf(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
+	return evidenceOf(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
 		_, registered := s.reg.NodeOf(w.UUID)
 		return (registered && w.Program.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
 	}))

@@ -94,7 +94,7 @@ func (m *modelMonitor) raft() Raft {
 	return Raft{Term: uint64(m.term), Role: m.role, LastEntry: uint64(m.log.length()), Monitors: ids}
 }
 
-func (m *modelMonitor) follow(term uint8) { m.term, m.role = term, Async }
+func (m *modelMonitor) follow(term uint8) { m.term, m.role = term, Follower }
 
 // lead makes a monitor the leader, or keeps it that, and appends an entry.
 func (m *modelMonitor) lead(b bounds) bool {
@@ -118,7 +118,7 @@ func (m *modelMonitor) begin(step Step) bool {
 		m.read = version{}
 	}
 	if step.Action == Done || step.Action == Reject {
-		m.action, m.read, m.rules.current = Done, version{}, procedure{}
+		m.action, m.read, m.rules.current = Done, version{}, operation{}
 	}
 	return true
 }
@@ -191,7 +191,7 @@ func (w *world) proceed(m, other *modelMonitor) bool {
 		m.hasResponse, m.response = true, Progress{uint64(other.term), uint64(other.commit)}
 		return true
 	case m.action == QueryPeer:
-		return m.begin(m.rules.Met(map[string]Progress{other.rules.self: m.response}, m.raft()))
+		return m.begin(m.rules.PeersQueried(map[string]Progress{other.rules.self: m.response}, m.raft()))
 	case m.action == Write && m.hasResponse:
 		m.rules.Written()
 		return m.begin(Step{})
@@ -247,19 +247,19 @@ func raftEvents(b bounds) []event {
 func bucketEvents(b bounds) []event {
 	all := []event{
 		{"begins a take", func(_ *world, m, _ *modelMonitor) bool {
-			if m.action != Done || m.role == Async || m.rules.Holds(uint64(m.term)) {
+			if m.action != Done || m.role == Follower || m.rules.Holds(uint64(m.term)) {
 				return false
 			}
-			m.rules.Take(uint64(m.term), "nonce")
+			m.rules.Acquire(uint64(m.term), "nonce")
 			return m.begin(m.rules.LogWritten())
 		}},
 		{"begins a share", func(_ *world, m, _ *modelMonitor) bool {
-			return m.action == Done && m.role == Leader && m.begin(m.rules.Share("nonce"))
+			return m.action == Done && m.role == Leader && m.begin(m.rules.Release("nonce"))
 		}},
 		{"proceeds", (*world).proceed},
 		{"gives up", func(w *world, m, _ *modelMonitor) bool { return w.giveUp(m, b) }},
 		{"restarts", func(w *world, m, _ *modelMonitor) bool {
-			m.role, m.commit, m.rules = Async, 0, NewRules(m.rules.self)
+			m.role, m.commit, m.rules = Follower, 0, NewRules(m.rules.self)
 			return w.giveUp(m, b)
 		}},
 		{"sees the object deleted", func(w *world, _, _ *modelMonitor) bool {

@@ -24,19 +24,19 @@ type Role uint8
 
 // These are Raft's roles.
 const (
-	Async Role = iota
+	Follower Role = iota
 	Candidate
 	Leader
 )
 
 // Raft is the state of this monitor's Raft at one moment.
 type Raft struct {
-	Term      uint64
-	Role      Role
-	LastEntry uint64        // the newest entry of the log
-	Committed uint64        // the newest entry that is known to be committed
-	Monitors  []string      // the ids of the monitors that vote, including this one
-	Silence   time.Duration // the time since another monitor has answered a message of Raft
+	Term         uint64
+	Role         Role
+	LastEntry    uint64        // the newest entry of the log
+	Committed    uint64        // the newest entry that is known to be committed
+	Monitors     []string      // the ids of the monitors that vote, including this one
+	SinceContact time.Duration // the time since another monitor has answered a message of Raft
 }
 
 // Progress is a term, and an entry of the log.
@@ -90,14 +90,14 @@ type Rules struct {
 	self         string   // this monitor's Raft id
 	held         uint64   // the term for which this monitor holds the vote, or 0
 	acknowledged Progress // the newest entry that was acknowledged for the bucket, and the term in which
-	current      procedure
+	current      operation
 }
 
-// procedure is the take or share that runs.
-type procedure struct {
-	takes uint64 // the term of a take; 0 for a share
-	nonce string // of its one write
-	etag  string // that its read has returned
+// operation is the take or share that runs.
+type operation struct {
+	acquireTerm uint64 // the term of a take; 0 for a share
+	nonce       string // of its one write
+	etag        string // that its read has returned
 }
 
 // NewRules returns the rules of the monitor with this Raft id.
@@ -118,24 +118,24 @@ func (r *Rules) Acknowledge(term, entry, committed uint64) bool {
 	return true
 }
 
-// Take begins a take for a term. nonce must be new. The first step is a write to the log: a monitor whose disk hangs
+// Acquire begins a take for a term. nonce must be new. The first step is a write to the log: a monitor whose disk hangs
 // or is full must not lock out the healthy one.
-func (r *Rules) Take(term uint64, nonce string) Step {
-	r.current = procedure{takes: term, nonce: nonce}
+func (r *Rules) Acquire(term uint64, nonce string) Step {
+	r.current = operation{acquireTerm: term, nonce: nonce}
 	return Step{Action: WriteLog}
 }
 
 // LogWritten continues a take after the write to the log.
 func (r *Rules) LogWritten() Step { return Step{Action: Read} }
 
-// Share begins a share. nonce must be new.
-func (r *Rules) Share(nonce string) Step {
-	r.current = procedure{nonce: nonce}
+// Release begins a share. nonce must be new.
+func (r *Rules) Release(nonce string) Step {
+	r.current = operation{nonce: nonce}
 	return Step{Action: Read}
 }
 
-// MayTake reports whether an object allows this monitor to take.
-func (r *Rules) MayTake(o Object, raft Raft) bool {
+// CanAcquire reports whether an object allows this monitor to take.
+func (r *Rules) CanAcquire(o Object, raft Raft) bool {
 	return slices.Contains(o.InSync, r.self) && raft.LastEntry >= o.Entry
 }
 
@@ -143,25 +143,25 @@ func (r *Rules) MayTake(o Object, raft Raft) bool {
 func (r *Rules) Read(o Object, etag string, raft Raft) Step {
 	r.current.etag = etag
 	switch {
-	case r.current.takes == 0 && etag == "":
+	case r.current.acquireTerm == 0 && etag == "":
 		// The monitors are left to the next share. Since this read, an object may have been created, taken and deleted.
 		return r.write(Object{InSync: []string{}})
-	case r.current.takes == 0 && raft.LastEntry < o.Entry:
+	case r.current.acquireTerm == 0 && raft.LastEntry < o.Entry:
 		// This cluster may be a copy of one that still uses the object. A write would undo the original's take.
 		return Step{Action: Reject}
-	case r.current.takes == 0:
+	case r.current.acquireTerm == 0:
 		return Step{Action: QueryPeer}
-	case !r.MayTake(o, raft):
+	case !r.CanAcquire(o, raft):
 		return Step{Action: Reject}
-	case raft.Term != r.current.takes || raft.Role == Async:
+	case raft.Term != r.current.acquireTerm || raft.Role == Follower:
 		return Step{Action: Reject}
 	}
 	return r.write(Object{InSync: []string{r.self}, Entry: o.Entry})
 }
 
-// MayShare reports whether the other monitors have every committed entry, by their answers. answers has their terms
+// CanRelease reports whether the other monitors have every committed entry, by their answers. answers has their terms
 // and their newest committed entries, by id. If there is no other monitor, it reports whether this one holds.
-func (r *Rules) MayShare(responses map[string]Progress, raft Raft) bool {
+func (r *Rules) CanRelease(responses map[string]Progress, raft Raft) bool {
 	if r.acknowledged.Term != raft.Term {
 		return false // Only an entry of this term shows that a monitor has those of all earlier terms.
 	}
@@ -178,9 +178,9 @@ func (r *Rules) MayShare(responses map[string]Progress, raft Raft) bool {
 	return true
 }
 
-// Met continues a share with the answers of the other monitors, which were asked after the read.
-func (r *Rules) Met(responses map[string]Progress, raft Raft) Step {
-	if !r.MayShare(responses, raft) {
+// PeersQueried continues a share with the answers of the other monitors, which were asked after the read.
+func (r *Rules) PeersQueried(responses map[string]Progress, raft Raft) Step {
+	if !r.CanRelease(responses, raft) {
 		return Step{Action: Reject}
 	}
 	if len(raft.Monitors) > 1 { // The only monitor goes on holding. If its write failed, it could never take again.
@@ -197,14 +197,14 @@ func (r *Rules) write(o Object) Step {
 
 // Written ends a take or share whose write the store has confirmed.
 func (r *Rules) Written() {
-	if r.current.takes != 0 {
-		r.held = r.current.takes
+	if r.current.acquireTerm != 0 {
+		r.held = r.current.acquireTerm
 	}
 }
 
-// Saw is called with each object that was read. It ends the hold if the object names another monitor, which only an
+// Observe is called with each object that was read. It ends the hold if the object names another monitor, which only an
 // older version that was put back can do. The next take then repairs the object, if it comes before the other's.
-func (r *Rules) Saw(o Object) {
+func (r *Rules) Observe(o Object) {
 	if slices.ContainsFunc(o.InSync, func(id string) bool { return id != r.self }) {
 		r.held = 0
 	}

@@ -14,8 +14,8 @@ const (
 	// PreVoteTimeout bounds the reads for a pre-vote. Raft repeats one only after up to twice its election timeout, and
 	// a bucket that is back must not wait for that.
 	PreVoteTimeout = 2 * Timeout
-	// AloneAfter is how long the other monitor may be silent, or an entry may wait for it, before the leader takes.
-	AloneAfter = 300 * time.Millisecond
+	// PeerTimeout is how long the other monitor may be silent, or an entry may wait for it, before the leader takes.
+	PeerTimeout = 300 * time.Millisecond
 	// ReadInterval is the time between two reads while all is well. They keep the connection open and the status true.
 	// It is also the least time between two shares that only raise the object's entry.
 	ReadInterval = 10 * time.Second
@@ -26,13 +26,13 @@ const (
 	rejectionDelay = time.Second
 	// recoveryDelay is the pause after a failed request for which Raft does not wait.
 	recoveryDelay = 2 * time.Second
-	// leadWhileTaking is how long a leader stays without the other monitor and the bucket's vote. It is enough for the
+	// acquireGracePeriod is how long a leader stays without the other monitor and the bucket's vote. It is enough for the
 	// procedure that runs, and for a take.
-	leadWhileTaking = 2 * Timeout
+	acquireGracePeriod = 2 * Timeout
 )
 
-// WitnessStatus is what a monitor knows of the bucket. The monitors exchange it, for the status.
-type WitnessStatus struct {
+// Status is what a monitor knows of the bucket. The monitors exchange it, for the status.
+type Status struct {
 	Read    bool     `json:"read,omitzero"`     // a read has ended since the monitor's start, even if it failed
 	Failure string   `json:"failure,omitempty"` // why the last read failed
 	InSync  []string `json:"in_sync,omitempty"` // of the newest object that the monitor has read or written
@@ -46,10 +46,10 @@ type WitnessStatus struct {
 const MaxFaultLength = 400
 
 // Reaches reports whether the last read has succeeded.
-func (s WitnessStatus) Reaches() bool { return s.Read && s.Failure == "" }
+func (s Status) Reaches() bool { return s.Read && s.Failure == "" }
 
 // CheckAlone returns an error if the monitor that reported s could not continue without the other.
-func (s WitnessStatus) CheckAlone(name, id string) error {
+func (s Status) CheckAlone(name, id string) error {
 	switch {
 	case s.Holds:
 		return nil
@@ -74,9 +74,9 @@ type task uint8
 
 const (
 	reading task = iota
-	taking
-	asking // whether a share could succeed: a monitor that cannot catch up then causes no requests to the bucket
-	sharing
+	acquiring
+	querying // whether a share could succeed: a monitor that cannot catch up then causes no requests to the bucket
+	releasing
 )
 
 // verdict is the result of the last test of the store that came to an end.
@@ -95,7 +95,7 @@ const (
 // calls Next again at NextRead, and after each of Raft's messages. One mutex must guard all calls.
 type Voter struct {
 	rules   Rules
-	sight   WitnessStatus
+	status  Status
 	object  Object // the newest that was read or written
 	verdict verdict
 	task    task
@@ -108,15 +108,15 @@ type Voter struct {
 	waitingSince time.Time
 
 	// These two let a share succeed while entries keep coming: see Acknowledge.
-	goal   Progress // what was acknowledged when the leader began to ask the other monitor
-	isNear bool     // the other monitor has reached goal
+	goal       Progress // what was acknowledged when the leader began to ask the other monitor
+	peerAtGoal bool     // the other monitor has reached goal
 
-	supportedAt time.Time // the last heartbeat at which the leader had the other monitor or the bucket's vote
-	isUnsure    bool      // a write has failed, and may still change the object
-	readBegan   time.Time
-	writtenAt   time.Time
+	supportedAt  time.Time // the last heartbeat at which the leader had the other monitor or the bucket's vote
+	writeInDoubt bool      // a write has failed, and may still change the object
+	readStarted  time.Time
+	writtenAt    time.Time
 	// Nothing of its kind begins before these times.
-	takeAt, shareAt, readAt time.Time
+	acquireAt, releaseAt, readAt time.Time
 }
 
 // deadline is a term, and a time until which it counts.
@@ -128,29 +128,31 @@ type deadline struct {
 // NewVoter returns the voter of the monitor with this Raft id.
 func NewVoter(self string) *Voter { return &Voter{rules: NewRules(self)} }
 
-// WitnessStatus returns what this monitor knows of the bucket. Its slice must not be modified.
-func (v *Voter) WitnessStatus(raft Raft) WitnessStatus {
-	s := v.sight
+// Status returns what this monitor knows of the bucket. Its slice must not be modified.
+func (v *Voter) Status(raft Raft) Status {
+	s := v.status
 	s.InSync, s.Holds = v.object.InSync, raft.Role == Leader && v.rules.Holds(raft.Term)
 	s.LogIsOld = raft.LastEntry < v.object.Entry
 	return s
 }
 
-// AskPreVote begins a pre-vote, which needs a new read.
-func (v *Voter) AskPreVote(now time.Time) { v.preVoteUntil = now.Add(PreVoteTimeout) }
+// RequestPreVote begins a pre-vote, which needs a new read.
+func (v *Voter) RequestPreVote(now time.Time) { v.preVoteUntil = now.Add(PreVoteTimeout) }
 
-// PreVote returns the answer to the last AskPreVote, once it is decided: whether a take could succeed.
+// PreVote returns the answer to the last RequestPreVote, once it is decided: whether a take could succeed.
 func (v *Voter) PreVote(now time.Time, raft Raft) (granted, decided bool) {
 	if !v.preVoteUntil.IsZero() {
 		return false, !now.Before(v.preVoteUntil)
 	}
-	return raft.Role == Candidate && v.verdict != failed && v.rules.MayTake(v.object, raft), true
+	return raft.Role == Candidate && v.verdict != failed && v.rules.CanAcquire(v.object, raft), true
 }
 
-// AskVote asks for the vote in a term, which needs a take.
-func (v *Voter) AskVote(now time.Time, term uint64) { v.election = deadline{term, now.Add(Timeout)} }
+// RequestVote asks for the vote in a term, which needs a take.
+func (v *Voter) RequestVote(now time.Time, term uint64) {
+	v.election = deadline{term, now.Add(Timeout)}
+}
 
-// Vote returns the answer to AskVote, once it is decided.
+// Vote returns the answer to RequestVote, once it is decided.
 func (v *Voter) Vote(now time.Time, term uint64) (granted, decided bool) {
 	if v.rules.Holds(term) {
 		return true, true
@@ -168,10 +170,10 @@ func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
 	if v.goal.Term != term || v.isOverdue(now, raft) {
 		v.dropGoal()
 	}
-	if v.isNear && entry <= raft.Committed {
+	if v.peerAtGoal && entry <= raft.Committed {
 		return true // This answer commits nothing. The rules would note the entry, and the share would wait for it.
 	}
-	if !v.isNear && v.rules.Acknowledge(term, entry, raft.Committed) {
+	if !v.peerAtGoal && v.rules.Acknowledge(term, entry, raft.Committed) {
 		return true
 	}
 	if p := (Progress{term, entry}); v.waiting != p {
@@ -182,7 +184,7 @@ func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
 
 // isOverdue reports whether an entry has waited too long for the other monitor.
 func (v *Voter) isOverdue(now time.Time, raft Raft) bool {
-	return v.waiting.Term == raft.Term && v.waiting.Entry > raft.Committed && now.Sub(v.waitingSince) >= AloneAfter
+	return v.waiting.Term == raft.Term && v.waiting.Entry > raft.Committed && now.Sub(v.waitingSince) >= PeerTimeout
 }
 
 // compareWithGoal notes whether the other monitor is near: its answer would allow a share, if nothing had been
@@ -192,25 +194,25 @@ func (v *Voter) compareWithGoal(responses map[string]Progress, raft Raft) {
 		v.goal = v.rules.acknowledged
 	}
 	earlier := Rules{self: v.rules.self, acknowledged: v.goal}
-	v.isNear = earlier.MayShare(responses, raft)
+	v.peerAtGoal = earlier.CanRelease(responses, raft)
 }
 
 // dropGoal ends the wait of new entries for the other monitor.
-func (v *Voter) dropGoal() { v.goal, v.isNear = Progress{}, false }
+func (v *Voter) dropGoal() { v.goal, v.peerAtGoal = Progress{}, false }
 
 // Heartbeat reports whether the bucket answers a heartbeat of this leader. It does while the leader has the other
 // monitor or the bucket's vote, or may still get that vote. Otherwise Raft makes the leader step down.
 func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
-	if v.rules.Holds(raft.Term) || raft.Silence < AloneAfter {
+	if v.rules.Holds(raft.Term) || raft.SinceContact < PeerTimeout {
 		v.supportedAt = now
 	}
-	return now.Before(v.supportedAt.Add(leadWhileTaking))
+	return now.Before(v.supportedAt.Add(acquireGracePeriod))
 }
 
 // Compare takes the sight of the other monitor. If it has seen another object, this monitor reads again soon.
-func (v *Voter) Compare(other WitnessStatus) {
-	if other.Reaches() && v.sight.Reaches() && !slices.Equal(other.InSync, v.object.InSync) {
-		v.readBy(v.readBegan.Add(retryDelay))
+func (v *Voter) Compare(other Status) {
+	if other.Reaches() && v.status.Reaches() && !slices.Equal(other.InSync, v.object.InSync) {
+		v.readBy(v.readStarted.Add(retryDelay))
 	}
 }
 
@@ -220,11 +222,11 @@ func (v *Voter) Tested(flaw string, err error) {
 	switch {
 	case err != nil && v.verdict == failed: // The flaw remains the better reason.
 	case err != nil:
-		v.sight.Test = protocol.Line(err.Error(), MaxFaultLength)
+		v.status.Test = protocol.Line(err.Error(), MaxFaultLength)
 	case flaw != "":
-		v.verdict, v.sight.Test = failed, protocol.Line(flaw, MaxFaultLength)
+		v.verdict, v.status.Test = failed, protocol.Line(flaw, MaxFaultLength)
 	default:
-		v.verdict, v.sight.Test = passed, ""
+		v.verdict, v.status.Test = passed, ""
 	}
 }
 
@@ -236,51 +238,51 @@ func (v *Voter) WrittenAt() time.Time { return v.writtenAt }
 
 // Next returns the first step of what is due, or Done. nonce must be new.
 func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
-	if !v.needsShare(now, raft) {
+	if !v.needsRelease(now, raft) {
 		v.dropGoal()
 	}
 	switch {
-	case v.needsTake(now, raft) && !now.Before(v.takeAt):
-		v.task = taking
+	case v.needsAcquire(now, raft) && !now.Before(v.acquireAt):
+		v.task = acquiring
 		if v.verdict == failed {
 			return v.begin(now, Step{Action: Reject})
 		}
-		return v.begin(now, v.rules.Take(raft.Term, nonce()))
-	case v.needsShare(now, raft) && !now.Before(v.shareAt):
-		v.task = asking
+		return v.begin(now, v.rules.Acquire(raft.Term, nonce()))
+	case v.needsRelease(now, raft) && !now.Before(v.releaseAt):
+		v.task = querying
 		return v.begin(now, Step{Action: QueryPeer})
-	case !now.Before(v.readAt), now.Before(v.preVoteUntil) && !now.Before(v.readBegan.Add(retryDelay)):
+	case !now.Before(v.readAt), now.Before(v.preVoteUntil) && !now.Before(v.readStarted.Add(retryDelay)):
 		v.task = reading
 		return v.begin(now, Step{Action: Read})
 	}
 	return Step{}
 }
 
-// needsTake reports whether Raft cannot go on without the bucket's vote.
-func (v *Voter) needsTake(now time.Time, raft Raft) bool {
+// needsAcquire reports whether Raft cannot go on without the bucket's vote.
+func (v *Voter) needsAcquire(now time.Time, raft Raft) bool {
 	switch {
 	case v.rules.Holds(raft.Term):
 		return false
 	case raft.Role == Candidate:
 		return v.election.term == raft.Term && now.Before(v.election.until)
 	}
-	return raft.Role == Leader && (raft.Silence >= AloneAfter || v.isOverdue(now, raft))
+	return raft.Role == Leader && (raft.SinceContact >= PeerTimeout || v.isOverdue(now, raft))
 }
 
-// needsShare reports whether the leader should try to write the object with all monitors.
-func (v *Voter) needsShare(now time.Time, raft Raft) bool {
+// needsRelease reports whether the leader should try to write the object with all monitors.
+func (v *Voter) needsRelease(now time.Time, raft Raft) bool {
 	switch {
-	case raft.Role != Leader || v.verdict != passed || !v.sight.Reaches():
+	case raft.Role != Leader || v.verdict != passed || !v.status.Reaches():
 		return false
 	case raft.LastEntry < v.object.Entry: // The rules would reject each attempt, after another read.
 		return false
 	case len(raft.Monitors) == 1: // The other monitor was removed. Only a deleted object needs a share.
 		return !slices.Contains(v.object.InSync, v.rules.self)
-	case raft.Silence >= AloneAfter:
+	case raft.SinceContact >= PeerTimeout:
 		return false
 	}
 	isBehind := v.object.Entry < v.rules.acknowledged.Entry && now.Sub(v.writtenAt) >= ReadInterval
-	return isBehind || v.isUnsure || !slices.Equal(v.object.InSync, raft.Monitors)
+	return isBehind || v.writeInDoubt || !slices.Equal(v.object.InSync, raft.Monitors)
 }
 
 // begin notes that a step begins, and returns it.
@@ -288,11 +290,11 @@ func (v *Voter) begin(now time.Time, step Step) Step {
 	v.step = step
 	switch {
 	case step.Action == Read:
-		v.readBegan, v.readAt = now, now.Add(ReadInterval)
-	case step.Action == Reject && v.task == taking:
-		v.takeAt, v.election, v.supportedAt = now.Add(rejectionDelay), deadline{}, time.Time{}
+		v.readStarted, v.readAt = now, now.Add(ReadInterval)
+	case step.Action == Reject && v.task == acquiring:
+		v.acquireAt, v.election, v.supportedAt = now.Add(rejectionDelay), deadline{}, time.Time{}
 	case step.Action == Reject:
-		v.shareAt = now.Add(retryDelay)
+		v.releaseAt = now.Add(retryDelay)
 	}
 	return step
 }
@@ -302,34 +304,34 @@ func (v *Voter) LogWritten(now time.Time) Step { return v.begin(now, v.rules.Log
 
 // Read takes the result of Read. An empty ETag means that there is no object.
 func (v *Voter) Read(now time.Time, o Object, etag string, raft Raft) Step {
-	v.rules.Saw(o)
+	v.rules.Observe(o)
 	v.object, v.preVoteUntil = o, time.Time{}
-	v.sight.Read, v.sight.Failure = true, ""
-	if took := now.Sub(v.readBegan); took > Timeout/2 {
-		v.noteFailure(now, fmt.Sprintf("a read took %s, and two requests must end within %s",
+	v.status.Read, v.status.Failure = true, ""
+	if took := now.Sub(v.readStarted); took > Timeout/2 {
+		v.recordFailure(now, fmt.Sprintf("a read took %s, and two requests must end within %s",
 			took.Round(100*time.Millisecond), Timeout))
 	}
 	if v.task == reading {
 		return Step{}
 	}
 	step := v.rules.Read(o, etag, raft)
-	if v.task == taking && step.Action == Write && !v.needsTake(now, raft) {
+	if v.task == acquiring && step.Action == Write && !v.needsAcquire(now, raft) {
 		return Step{} // The other monitor has answered meanwhile. A take would lock it out until the next share.
 	}
 	return v.begin(now, step)
 }
 
-// Met takes the result of Meet: the answers of the other monitors, by id. nonce must be new.
-func (v *Voter) Met(now time.Time, responses map[string]Progress, raft Raft, nonce func() string) Step {
+// PeersQueried takes the result of Meet: the answers of the other monitors, by id. nonce must be new.
+func (v *Voter) PeersQueried(now time.Time, responses map[string]Progress, raft Raft, nonce func() string) Step {
 	v.compareWithGoal(responses, raft)
 	switch {
-	case v.task == sharing:
-		return v.begin(now, v.rules.Met(responses, raft))
-	case !v.rules.MayShare(responses, raft):
+	case v.task == releasing:
+		return v.begin(now, v.rules.PeersQueried(responses, raft))
+	case !v.rules.CanRelease(responses, raft):
 		return v.begin(now, Step{Action: Reject})
 	}
-	v.task = sharing
-	return v.begin(now, v.rules.Share(nonce()))
+	v.task = releasing
+	return v.begin(now, v.rules.Release(nonce()))
 }
 
 // Written takes the answer to Write. isWritten is false if the store has refused it because of its condition.
@@ -340,36 +342,36 @@ func (v *Voter) Written(now time.Time, isWritten bool) Step {
 		return Step{}
 	}
 	v.rules.Written()
-	v.object, v.writtenAt, v.isUnsure = v.step.Object, now, false
+	v.object, v.writtenAt, v.writeInDoubt = v.step.Object, now, false
 	return Step{}
 }
 
 // Failed takes the error of a step. It ends the take, share or read.
 func (v *Voter) Failed(now time.Time, err error) Step {
 	if v.step.Action == Read {
-		v.noteFailure(now, err.Error())
+		v.recordFailure(now, err.Error())
 	}
 	if v.step.Action == Write {
-		v.isUnsure = true
+		v.writeInDoubt = true
 		v.readBy(now.Add(retryDelay))
 	}
 	v.pause(now, recoveryDelay)
 	return Step{}
 }
 
-// noteFailure notes that a read has failed, or was too slow for a take.
-func (v *Voter) noteFailure(now time.Time, why string) {
-	v.sight.Read, v.sight.Failure = true, protocol.Line(why, MaxFaultLength)
+// recordFailure notes that a read has failed, or was too slow for a take.
+func (v *Voter) recordFailure(now time.Time, why string) {
+	v.status.Read, v.status.Failure = true, protocol.Line(why, MaxFaultLength)
 	v.readBy(now.Add(recoveryDelay))
 }
 
-// pause delays the next attempt of the current task: a take by retryDelay, and a share by shareDelay.
-func (v *Voter) pause(now time.Time, shareDelay time.Duration) {
-	if v.task == taking {
-		v.takeAt = now.Add(retryDelay)
+// pause delays the next attempt of the current task: a take by retryDelay, and a share by releaseDelay.
+func (v *Voter) pause(now time.Time, releaseDelay time.Duration) {
+	if v.task == acquiring {
+		v.acquireAt = now.Add(retryDelay)
 	}
-	if v.task == sharing {
-		v.shareAt = now.Add(shareDelay)
+	if v.task == releasing {
+		v.releaseAt = now.Add(releaseDelay)
 	}
 }
 

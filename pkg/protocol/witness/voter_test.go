@@ -67,7 +67,7 @@ func (f *fixture) carryOut(step Step) Step {
 	case Read:
 		return f.Read(f.now, f.object, f.object.Nonce, f.raft)
 	case QueryPeer:
-		return f.Met(f.now, map[string]Progress{"b": f.other}, f.raft, f.nonce)
+		return f.PeersQueried(f.now, map[string]Progress{"b": f.other}, f.raft, f.nonce)
 	case Write:
 		isWritten := step.ETag == f.object.Nonce
 		if isWritten {
@@ -97,12 +97,12 @@ func (f *fixture) at(action Action, fn func() error) {
 
 func fail() error { return errors.New("no answer") }
 
-func (f *fixture) checkAlone() error { return f.WitnessStatus(f.raft).CheckAlone("a", "a") }
+func (f *fixture) checkAlone() error { return f.Status(f.raft).CheckAlone("a", "a") }
 
 // stand makes the monitor a candidate that asks for the bucket's vote.
 func (f *fixture) stand() {
 	f.raft.Term, f.raft.Role = f.raft.Term+1, Candidate
-	f.AskVote(f.now, f.raft.Term)
+	f.RequestVote(f.now, f.raft.Term)
 }
 
 func (f *fixture) vote() [2]bool {
@@ -119,9 +119,9 @@ var yes, no, undecided = [2]bool{true, true}, [2]bool{false, true}, [2]bool{}
 
 func TestALeaderTakesWhenTheOtherIsSilent(t *testing.T) {
 	f := newFixture(t)
-	f.raft.Silence = AloneAfter - 1
+	f.raft.SinceContact = PeerTimeout - 1
 	require.Empty(t, f.run())
-	f.raft.Silence = AloneAfter
+	f.raft.SinceContact = PeerTimeout
 	require.Equal(t, "log read write", f.run())
 	require.Equal(t, Object{InSync: []string{"a"}, Entry: 5, Nonce: "3"}, f.object)
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
@@ -136,7 +136,7 @@ func TestALeaderTakesWhenTheOtherIsSilent(t *testing.T) {
 func TestALeaderTakesForAnEntryThatWaits(t *testing.T) {
 	f := newFixture(t)
 	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
-	require.Empty(t, f.after(AloneAfter-1))
+	require.Empty(t, f.after(PeerTimeout-1))
 	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.other = Progress{}
 	require.Equal(t, "log read write, meet refuse", f.after(1))
@@ -145,7 +145,7 @@ func TestALeaderTakesForAnEntryThatWaits(t *testing.T) {
 	f = newFixture(t)
 	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.raft.Committed = 6
-	require.Empty(t, f.after(AloneAfter), "the other monitor has stored it")
+	require.Empty(t, f.after(PeerTimeout), "the other monitor has stored it")
 }
 
 func TestATakeIsRefused(t *testing.T) {
@@ -154,7 +154,7 @@ func TestATakeIsRefused(t *testing.T) {
 		"there is no object":            func(f *fixture) { f.object = Object{} },
 		"the log is an older copy":      func(f *fixture) { f.raft.LastEntry = 4 },
 		"the term is over":              func(f *fixture) { f.raft.Term++ },
-		"another monitor has won":       func(f *fixture) { f.raft.Role = Async },
+		"another monitor has won":       func(f *fixture) { f.raft.Role = Follower },
 	} {
 		f := newFixture(t)
 		f.stand()
@@ -201,30 +201,30 @@ func TestATakeEndsIfTheOtherVotesMeanwhile(t *testing.T) {
 func TestAPreVoteOnlyReads(t *testing.T) {
 	f := newFixture(t)
 	f.raft.Role = Candidate
-	f.AskPreVote(f.now)
+	f.RequestPreVote(f.now)
 	f.at(Read, fail)
 	require.Equal(t, "read", f.after(retryDelay))
 	require.Equal(t, undecided, f.preVote())
 	f.before = nil
 	require.Equal(t, "read", f.after(retryDelay))
 	require.Equal(t, yes, f.preVote())
-	f.raft.Role = Async
+	f.raft.Role = Follower
 	require.Equal(t, no, f.preVote(), "a leader has been heard meanwhile")
 
 	f.raft.Role, f.object.InSync = Candidate, []string{"b"}
-	f.AskPreVote(f.now)
+	f.RequestPreVote(f.now)
 	require.Equal(t, "read", f.after(retryDelay))
 	require.Equal(t, no, f.preVote())
-	f.AskPreVote(f.now)
+	f.RequestPreVote(f.now)
 	f.now = f.now.Add(PreVoteTimeout)
 	require.Equal(t, no, f.preVote())
 }
 
 func TestALeaderStepsDownWithoutAVote(t *testing.T) {
 	f := newFixture(t)
-	f.raft.Silence = AloneAfter
-	require.True(t, f.Heartbeat(f.now.Add(leadWhileTaking-1), f.raft))
-	require.False(t, f.Heartbeat(f.now.Add(leadWhileTaking), f.raft))
+	f.raft.SinceContact = PeerTimeout
+	require.True(t, f.Heartbeat(f.now.Add(acquireGracePeriod-1), f.raft))
+	require.False(t, f.Heartbeat(f.now.Add(acquireGracePeriod), f.raft))
 	f.object.InSync = []string{"b"}
 	require.Equal(t, "log read refuse", f.run())
 	require.False(t, f.Heartbeat(f.now, f.raft))
@@ -233,22 +233,22 @@ func TestALeaderStepsDownWithoutAVote(t *testing.T) {
 
 func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
 	f := newFixture(t)
-	f.raft.Silence = AloneAfter
+	f.raft.SinceContact = PeerTimeout
 	f.run()
 	require.True(t, f.Acknowledge(f.now, 2, 7, f.raft))
 	require.True(t, f.Acknowledge(f.now, 1, 5, f.raft), "a message of an earlier term changes nothing")
-	f.raft.Silence = 0
+	f.raft.SinceContact = 0
 	for _, f.other = range []Progress{{}, {2, 6}, {1, 7}, {3, 7}} {
 		require.Equal(t, "meet refuse", f.after(retryDelay))
 	}
 	f.other = Progress{2, 7}
 	f.at(Read, func() error {
 		require.False(t, f.Acknowledge(f.now, 2, 8, f.raft), "a new entry waits for a monitor that is near")
-		require.True(t, f.Acknowledge(f.now.Add(AloneAfter), 2, 8, f.raft))
+		require.True(t, f.Acknowledge(f.now.Add(PeerTimeout), 2, 8, f.raft))
 		return nil
 	})
 	require.Equal(t, "meet read meet refuse", f.after(retryDelay))
-	require.True(t, f.WitnessStatus(f.raft).Holds)
+	require.True(t, f.Status(f.raft).Holds)
 	f.raft.Committed = 8
 
 	f.other = Progress{2, 8}
@@ -262,10 +262,10 @@ func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
 
 func TestAWriteThatMayStillArriveIsMadeVoid(t *testing.T) {
 	f := newFixture(t)
-	f.raft.Silence = AloneAfter
+	f.raft.SinceContact = PeerTimeout
 	f.at(Write, fail)
 	require.Equal(t, "log read write", f.run())
-	f.before, f.raft.Silence = nil, 0
+	f.before, f.raft.SinceContact = nil, 0
 	require.Equal(t, "meet read meet write", f.run())
 }
 
@@ -279,17 +279,17 @@ func TestAQuietLeaderReadsAndRaisesTheEntry(t *testing.T) {
 	require.Equal(t, f.now.Add(ReadInterval), f.NextRead())
 	require.Equal(t, "read", f.after(ReadInterval))
 
-	f.Compare(WitnessStatus{Read: true, InSync: ids})
-	f.Compare(WitnessStatus{Read: true, Failure: "no answer"})
+	f.Compare(Status{Read: true, InSync: ids})
+	f.Compare(Status{Read: true, Failure: "no answer"})
 	require.Empty(t, f.after(retryDelay))
-	f.Compare(WitnessStatus{Read: true, InSync: []string{"b"}})
+	f.Compare(Status{Read: true, InSync: []string{"b"}})
 	require.Equal(t, "read", f.run())
 }
 
 func TestAHolderRepairsAnOlderObject(t *testing.T) {
 	f := newFixture(t)
 	older := f.object
-	f.raft.Silence = AloneAfter
+	f.raft.SinceContact = PeerTimeout
 	f.run()
 	f.object = older
 	require.Equal(t, "read, log read write", f.after(ReadInterval))
@@ -313,10 +313,10 @@ func TestAStoreThatBreaksConditionsGivesNoVote(t *testing.T) {
 }
 
 func TestWhyAMonitorCannotGoOnAlone(t *testing.T) {
-	require.EqualError(t, WitnessStatus{}.CheckAlone("a", "a"), "monitor a has not read the bucket yet")
+	require.EqualError(t, Status{}.CheckAlone("a", "a"), "monitor a has not read the bucket yet")
 	f := newFixture(t)
 	require.NoError(t, f.checkAlone())
-	f.raft.Role = Async
+	f.raft.Role = Follower
 	f.at(Read, fail)
 	f.after(ReadInterval)
 	require.EqualError(t, f.checkAlone(), "monitor a cannot reach the bucket (no answer)")
@@ -337,12 +337,12 @@ func TestTheOnlyMonitorSharesOnlyWhileItHolds(t *testing.T) {
 	require.Equal(t, "read, meet refuse", f.after(ReadInterval), "its removal of b may be uncommitted")
 
 	f = newFixture(t)
-	f.raft.Monitors, f.raft.Silence = []string{"a"}, AloneAfter
+	f.raft.Monitors, f.raft.SinceContact = []string{"a"}, PeerTimeout
 	require.Equal(t, "log read write", f.run())
 	f.object = Object{Nonce: "empty"}
 	f.at(Write, fail)
 	require.Equal(t, "read, meet read meet write", f.after(ReadInterval))
-	require.True(t, f.WitnessStatus(f.raft).Holds, "it could never take again")
+	require.True(t, f.Status(f.raft).Holds, "it could never take again")
 }
 
 func TestShare_NeverLowersEntry(t *testing.T) {

@@ -179,7 +179,7 @@ func examples() map[string]any {
 		"freeze": Freeze{Node: "app2", For: protocol.Duration(5 * time.Second)},
 		"monitor_self": MonitorSelf{
 			DiskFault: "monitor m1 has a failed disk", Unreached: map[string]protocol.Incarnation{"app2": {Count: 3, Nonce: "9a07f334"}},
-			Bucket: &witness.WitnessStatus{
+			Bucket: &witness.Status{
 				Read: true, Failure: "no answer", InSync: []string{"m2-3d4e"}, Test: "no answer", Holds: true, LogIsOld: true,
 			},
 			Encryption: encryption,

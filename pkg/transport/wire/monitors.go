@@ -67,7 +67,7 @@ type MonitorSelf struct {
 	// DiskFault is the result of [DiskFault] for this monitor.
 	DiskFault string `json:"disk_trouble,omitempty"`
 	// Bucket is what this monitor knows of the bucket, if one votes.
-	Bucket *witness.WitnessStatus `json:"bucket,omitempty"`
+	Bucket *witness.Status `json:"bucket,omitempty"`
 }
 
 // DiskFault returns the sentence for a monitor whose disk cannot be written because of err, or "" if err is nil.

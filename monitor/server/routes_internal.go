@@ -69,8 +69,8 @@ func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 	return a.coordinator.Propose(r.Context(), p)
 }
 
-// meet exchanges descriptions with another monitor.
-func (a *api) meet(w http.ResponseWriter, r *http.Request) (any, error) {
+// queryPeer exchanges descriptions with another monitor.
+func (a *api) queryPeer(w http.ResponseWriter, r *http.Request) (any, error) {
 	var who wire.MonitorSelf
 	if err := readMessage(w, r, &who, &who.V); err != nil {
 		return nil, err

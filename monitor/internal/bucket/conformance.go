@@ -36,7 +36,7 @@ var (
 //
 // A successful test also selects the form of If-Match for later writes, so a client serves one store at a time.
 func (c *Client) Test(ctx context.Context, url string) (flaw string, err error) {
-	t := test{client: New(c.opts), url: url}
+	t := conformanceTest{client: New(c.opts), url: url}
 	defer t.client.Close()
 	t.client.unquoted.Store(c.unquoted.Load())
 	err = t.run(ctx)
@@ -50,12 +50,12 @@ func (c *Client) Test(ctx context.Context, url string) (flaw string, err error) 
 	return "", err
 }
 
-// test is one test of a store.
+// conformanceTest is one test of a store.
 //
 // A flaw stops a monitor from taking the vote, so it needs proof: the store has confirmed a write that it had to
 // refuse. Each write has new content, so an ETag never returns. A pass needs proof too: each write that had to lose
 // was refused. All else is an error, such as a lost answer, or another test that uses the same object.
-type test struct {
+type conformanceTest struct {
 	client *Client
 	url    string
 
@@ -67,7 +67,7 @@ type test struct {
 }
 
 // run makes the requests. There are few, because a slow store must pass within the time of an order.
-func (t *test) run(ctx context.Context) error {
+func (t *conformanceTest) run(ctx context.Context) error {
 	before, err := t.read(ctx) // It also shows whether the key may learn that an object is missing.
 	if err != nil {
 		return err
@@ -97,7 +97,7 @@ func (t *test) run(ctx context.Context) error {
 
 // withEitherQuoting runs step. If the store rejects the current ETag, it retries once with the other form of If-Match,
 // which the rest of the test then verifies.
-func (t *test) withEitherQuoting(step func() error) error {
+func (t *conformanceTest) withEitherQuoting(step func() error) error {
 	if err := step(); !errors.Is(err, errRejected) {
 		return err
 	}
@@ -108,7 +108,7 @@ func (t *test) withEitherQuoting(step func() error) error {
 
 // expectRejection writes on a condition that does not hold, and notes a flaw if the store confirms that twice. Once is no
 // proof: a late request of the test before may just have deleted the object, and some stores then accept any condition.
-func (t *test) expectRejection(ctx context.Context, etag, flaw string) error {
+func (t *conformanceTest) expectRejection(ctx context.Context, etag, flaw string) error {
 	for range 2 {
 		if isWritten, err := t.write(ctx, etag); !isWritten {
 			return err
@@ -119,7 +119,7 @@ func (t *test) expectRejection(ctx context.Context, etag, flaw string) error {
 }
 
 // read returns the ETag of the object, or "" if there is none. It repeats a request that was throttled.
-func (t *test) read(ctx context.Context) (etag string, err error) {
+func (t *conformanceTest) read(ctx context.Context) (etag string, err error) {
 	for {
 		a, err := t.client.do(ctx, request{method: http.MethodGet, url: t.url})
 		switch {
@@ -134,12 +134,12 @@ func (t *test) read(ctx context.Context) (etag string, err error) {
 }
 
 // newWrite returns a write of new content on a condition.
-func (t *test) newWrite(etag string) request {
+func (t *conformanceTest) newWrite(etag string) request {
 	return request{method: http.MethodPut, url: t.url, etag: etag, data: []byte(rand.Text())}
 }
 
 // pace waits until the next write is due. If ctx ends first, that write reports it.
-func (t *test) pace(ctx context.Context) {
+func (t *conformanceTest) pace(ctx context.Context) {
 	if t.isThrottled {
 		_ = wake.Sleep(ctx, time.Until(t.wroteAt.Add(writeInterval)))
 	}
@@ -147,7 +147,7 @@ func (t *test) pace(ctx context.Context) {
 }
 
 // write makes writes on a condition, until the store has evaluated that.
-func (t *test) write(ctx context.Context, etag string) (isWritten bool, err error) {
+func (t *conformanceTest) write(ctx context.Context, etag string) (isWritten bool, err error) {
 	var busy error
 	for {
 		t.pace(ctx)
@@ -174,10 +174,10 @@ func (t *test) write(ctx context.Context, etag string) (isWritten bool, err erro
 
 // dropConnection is called between a write that has not succeeded and the next write. MinIO closes the connection
 // after a refusal, and does not say so in its answer. A read would be repeated on a new one, but a write would fail.
-func (t *test) dropConnection() { t.client.Close() }
+func (t *conformanceTest) dropConnection() { t.client.Close() }
 
 // raceUntilDecided repeats the race until its result says something about the store's conditions.
-func (t *test) raceUntilDecided(ctx context.Context) error {
+func (t *conformanceTest) raceUntilDecided(ctx context.Context) error {
 	var busy error
 	for {
 		slow, fast, err := t.race(ctx)
@@ -220,7 +220,7 @@ func (t *test) raceUntilDecided(ctx context.Context) error {
 // Each wait begins when the bytes before it are sent. So a slow handshake cannot change the order. The body waits for
 // the answer to the fast write, but not for long: a good store may lock the object when the head arrives, and answers
 // the fast write only after the slow one. The waits grow with the time that the store needs for a write.
-func (t *test) race(ctx context.Context) (slow, fast response, err error) {
+func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err error) {
 	var writes sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx) // A store may answer the slow write without its body, which then still waits.
 	defer cancel()
@@ -228,7 +228,7 @@ func (t *test) race(ctx context.Context) (slow, fast response, err error) {
 
 	var slowErr, fastErr error
 	held := t.newWrite(t.etag)
-	held.hold = func() error {
+	held.beforeBody = func() error {
 		headSent.Notify()
 		select {
 		case <-release:
@@ -267,7 +267,7 @@ func (t *test) race(ctx context.Context) (slow, fast response, err error) {
 }
 
 // remove deletes the object, if the test has written it. The key need not have that right.
-func (t *test) remove(ctx context.Context) {
+func (t *conformanceTest) remove(ctx context.Context) {
 	if t.etag == "" {
 		return
 	}

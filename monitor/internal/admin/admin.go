@@ -3,8 +3,8 @@
 // their subject, in the other files.
 //
 // Most orders change the registry in three steps, for which order.go has the helpers. The monitor's rules check the
-// order and build a command, the monitors commit the command ([order.propose]), and the answer waits briefly until
-// the nodes have acted on it ([order.await]).
+// order and build a command, the monitors commit the command ([request.propose]), and the answer waits briefly until
+// the nodes have acted on it ([request.await]).
 //
 // An order is carried out at most once, and not after its sender has given up. [Membership.AtLeader] and
 // [endpoint.Router.AddAdminRoutes] ensure that, and nothing in this package repeats an order. There is one exception: if a
@@ -101,11 +101,11 @@ func (d definition) checkCommits(ctx context.Context, store Store) error {
 }
 
 // action carries out an order. Its result is sent as JSON, unless there is an error.
-type action func(ctx context.Context, o *order) (any, error)
+type action func(ctx context.Context, o *request) (any, error)
 
 // withMessage returns an action that first decodes the request's body as a T. An empty body gives the zero T.
-func withMessage[T any](fn func(ctx context.Context, o *order, message T) (any, error)) action {
-	return func(ctx context.Context, o *order) (any, error) {
+func withMessage[T any](fn func(ctx context.Context, o *request, message T) (any, error)) action {
+	return func(ctx context.Context, o *request) (any, error) {
 		message, err := endpoint.ReadAdminRequest[T](o.w, o.r)
 		if err != nil {
 			return nil, err
@@ -148,7 +148,7 @@ var table = []definition{
 	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for understudy backup save: record a complete backup"},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for understudy backup restore: prepare a map"},
 	{
-		"POST", wire.PathForceLostMap, atLeader, withMessage(overrideLost),
+		"POST", wire.PathForceLostMap, atLeader, withMessage(forceLostMap),
 		"for understudy backup restore --force: give a lost map a primary",
 	},
 	{
@@ -156,7 +156,7 @@ var table = []definition{
 		"for understudy backup restore: make maps visible, set users and settings",
 	},
 	{
-		"PUT", "/v1/nodes/{name}/maintenance", atLeader, withMessage(maintain),
+		"PUT", "/v1/nodes/{name}/maintenance", atLeader, withMessage(setMaintenance),
 		"take a node out of the in-sync sets: {on}",
 	},
 	{
@@ -213,7 +213,7 @@ func handler(router *endpoint.Router, opts Options, def definition) http.Handler
 	return func(w http.ResponseWriter, r *http.Request) {
 		var response any
 		name, err := endpoint.PathName(r)
-		o := &order{Options: opts, w: w, r: r, name: name, operator: access.Sender(r), serial: &serial}
+		o := &request{Options: opts, w: w, r: r, name: name, operator: access.Sender(r), serial: &serial}
 		if err == nil {
 			err = def.checkCommits(r.Context(), opts.Store)
 		}

@@ -68,13 +68,13 @@ func (a response) isThrottled() bool {
 
 // err describes an answer that was not expected.
 func (a response) err() error {
-	return fmt.Errorf("%s (%s)", a.advice(), strings.TrimSpace(fmt.Sprint(a.status, " ", a.key.clean(a.fault.Code, maxWord))))
+	return fmt.Errorf("%s (%s)", a.explain(), strings.TrimSpace(fmt.Sprint(a.status, " ", a.key.sanitize(a.fault.Code, maxWord))))
 }
 
-// advice returns the cause of an answer that was not expected, and what to do about it.
-func (a response) advice() string {
+// explain returns the cause of an answer that was not expected, and what to do about it.
+func (a response) explain() string {
 	const urlForm = "write the URL as https://HOST/BUCKET/PREFIX, with the host and port of the S3 API"
-	region := a.key.clean(cmp.Or(a.fault.Region, a.header.Get("X-Amz-Bucket-Region")), maxWord)
+	region := a.key.sanitize(cmp.Or(a.fault.Region, a.header.Get("X-Amz-Bucket-Region")), maxWord)
 	isDenied := a.status == http.StatusUnauthorized || a.status == http.StatusForbidden
 	switch code := a.fault.Code; {
 	case a.status == http.StatusOK && strings.Trim(a.etag(), `"`) == "":
@@ -91,7 +91,7 @@ func (a response) advice() string {
 	case code == "ExpiredToken", code == "InvalidToken", code == "InvalidTokenId":
 		return "the session token is missing, invalid or expired: write current credentials to the key file"
 	case code == "RequestTimeTooSkewed", (isDenied || a.status == http.StatusBadRequest) && a.skew() >= maxSkew:
-		return a.clockAdvice()
+		return a.explainClockSkew()
 	case code == "SignatureDoesNotMatch":
 		return "the key's secret is wrong: check the second line of the key file"
 	case code == "NoSuchBucket":
@@ -122,7 +122,7 @@ func (a response) quote() string {
 	if a.fault.Message == "" {
 		return ""
 	}
-	return `; it says "` + a.key.clean(a.fault.Message, maxText) + `"`
+	return `; it says "` + a.key.sanitize(a.fault.Message, maxText) + `"`
 }
 
 // skew returns how far the store's clock is from this machine's, or 0 if the answer has no date.
@@ -134,8 +134,8 @@ func (a response) skew() time.Duration {
 	return time.Since(date).Abs().Round(time.Minute)
 }
 
-// clockAdvice is the advice for a signature that is too old or too new.
-func (a response) clockAdvice() string {
+// explainClockSkew is the advice for a signature that is too old or too new.
+func (a response) explainClockSkew() string {
 	by := ""
 	if skew := a.skew(); skew > 0 {
 		by = " by " + strings.TrimSuffix(skew.String(), "0s")
@@ -156,7 +156,7 @@ func explainNoResponse(host string, k key, err error) error {
 	switch {
 	case errors.As(err, &name):
 		return fmt.Errorf("the name of %s does not resolve (%s): check the URL, and this machine's resolver",
-			host, k.clean(name.Err, maxText))
+			host, k.sanitize(name.Err, maxText))
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("%s does not answer in time", host)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
@@ -172,5 +172,5 @@ func explainNoResponse(host string, k key, err error) error {
 	for op := new(net.OpError); errors.As(err, &op); {
 		err = op.Err // Without the port of this connection, the same fault has the same text each time.
 	}
-	return fmt.Errorf("the connection to %s has failed: %s", host, k.clean(err.Error(), maxText))
+	return fmt.Errorf("the connection to %s has failed: %s", host, k.sanitize(err.Error(), maxText))
 }

@@ -23,7 +23,7 @@ type snapshot struct {
 	cluster   string
 	history   []registry.HistoryEvent // shared with the registry
 	primaries []wire.PrimaryEvent     // one for each map, the default map first
-	views     map[protocol.MapID]*currentRoute
+	routes    map[protocol.MapID]*currentRoute
 	nodes     []wire.NodeInfo
 	monitors  []string
 	// changed is closed when there is a newer snapshot. Requests for a map that has no view yet wait on it.
@@ -42,11 +42,11 @@ func (v *currentRoute) equal(o *currentRoute) bool {
 	return v.Primary == o.Primary && v.Standby == o.Standby && slices.Equal(v.InSync, o.InSync)
 }
 
-// View returns where the requests for a map can go, and a channel that is closed when that changes. The view of an
+// Route returns where the requests for a map can go, and a channel that is closed when that changes. The view of an
 // unknown map is empty. View does not block.
-func (c *Coordinator) View(id protocol.MapID) (reroute.Route, <-chan struct{}) {
+func (c *Coordinator) Route(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	current := c.published.Load()
-	if v := current.views[id]; v != nil {
+	if v := current.routes[id]; v != nil {
 		return v.Route, v.changed
 	}
 	return reroute.Route{}, current.changed
@@ -79,7 +79,7 @@ func (c *Coordinator) publish() {
 		cluster:       c.reg.Cluster,
 		history:       c.reg.History,
 		primaries:     slices.Grow([]wire.PrimaryEvent(nil), len(c.reg.Maps)),
-		views:         make(map[protocol.MapID]*currentRoute, len(c.reg.Maps)),
+		routes:        make(map[protocol.MapID]*currentRoute, len(c.reg.Maps)),
 		monitors:      c.assignment.Load().Monitors,
 		changed:       make(chan struct{}),
 		eventsChanged: last.eventsChanged,
@@ -92,13 +92,13 @@ func (c *Coordinator) publish() {
 	// Every view has the lists of nodes and monitors, so a change of these renews all views.
 	moved := !slices.Equal(next.nodes, last.nodes) || !slices.Equal(next.monitors, last.monitors)
 	for _, id := range last.mapOrder(c.reg) {
-		v, before := next.viewOf(c.reg.Maps[id], nodes), last.views[id]
+		v, before := next.routeOf(c.reg.Maps[id], nodes), last.routes[id]
 		if before != nil && !moved && v.equal(before) {
 			v = before
 		} else {
 			v.changed = make(chan struct{})
 		}
-		next.views[id] = v
+		next.routes[id] = v
 		next.primaries = append(next.primaries, v.Primary)
 	}
 	protocol.SortMaps(next.primaries, func(p wire.PrimaryEvent) string { return p.MapName })
@@ -110,8 +110,8 @@ func (c *Coordinator) publish() {
 		next.eventsChanged = make(chan struct{})
 		superseded = append(superseded, last.eventsChanged)
 	}
-	for id, before := range last.views {
-		if next.views[id] != before {
+	for id, before := range last.routes {
+		if next.routes[id] != before {
 			superseded = append(superseded, before.changed)
 		}
 	}
@@ -148,16 +148,16 @@ func (s *snapshot) mapOrder(reg registry.Registry) []protocol.MapID {
 		}
 	}
 	for id := range reg.Maps {
-		if s.views[id] == nil {
+		if s.routes[id] == nil {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-// viewOf combines a map's configuration with the nodes' reports: whether the primary serves, which standbys in sync
+// routeOf combines a map's configuration with the nodes' reports: whether the primary serves, which standbys in sync
 // are up, and which standby is the best to read from.
-func (s *snapshot) viewOf(cfg protocol.MapConfig, nodes []failover.NodeState) *currentRoute {
+func (s *snapshot) routeOf(cfg protocol.MapConfig, nodes []failover.NodeState) *currentRoute {
 	v := &currentRoute{Route: reroute.RouteOf(s.cluster, cfg, s.nodes, s.monitors)}
 	var standby *failover.NodeState
 	for i := range nodes {

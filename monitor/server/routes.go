@@ -63,7 +63,7 @@ type apiMembership interface {
 	TestBucket(ctx context.Context, url string) error
 }
 
-// apiOptions are what [addPaths] needs.
+// apiOptions are what [addRoutes] needs.
 type apiOptions struct {
 	Coordinator apiCoordinator
 	Membership  apiMembership
@@ -84,9 +84,9 @@ type api struct {
 	receiver    heartbeat.Receiver
 }
 
-// addPaths adds a monitor's paths to r, except the orders. A new path also needs a line in indexEntries, and its
+// addRoutes adds a monitor's paths to r, except the orders. A new path also needs a line in indexEntries, and its
 // permission in pkg/transport/access/permissions.go.
-func addPaths(r *endpoint.Router, o apiOptions) {
+func addRoutes(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
 	r.NotFoundHint = ": GET / lists all paths"
 	r.Get(wire.PathHeartbeat, a.heartbeats)
@@ -97,7 +97,7 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	r.Get(wire.PathUsers, serveValue(a, a.coordinator.Users))
 	r.Get(wire.PathEvents, a.events)
 	r.Post(wire.PathWaited, a.reply(a.waited))
-	r.Post(wire.PathQueryPeer, a.reply(a.meet))
+	r.Post(wire.PathQueryPeer, a.reply(a.queryPeer))
 	r.Post(wire.PathTestBucket, a.reply(a.testBucket))
 	r.Method(http.MethodGet, wire.PathRaft, o.Raft)
 	r.Group(func(r chi.Router) {
@@ -111,11 +111,11 @@ func addPaths(r *endpoint.Router, o apiOptions) {
 	r.AddCheck("/livez", live)
 	r.AddCheck("/readyz", a.ready)
 	for _, path := range []string{"/primary", "/replica", "/standby", "/read-only"} {
-		r.AddCheck(path, a.noCopy)
+		r.AddCheck(path, a.noReplica)
 	}
 	r.Options("/", live)
 	r.Get(uiserver.Path, uiserver.Index(a.users, index(o.Admin)))
-	r.Get(webui.PathView, a.view)
+	r.Get(webui.PathView, a.uiStatus)
 }
 
 // reply returns a handler that answers with the result of get as JSON, or with its error.
@@ -150,37 +150,37 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	view, err := a.visibleMap(name)
+	status, err := a.visibleMap(name)
 	if problem.CodeOf(err) == problem.NoSuchMap && a.users.MayRead(r.Context(), protocol.NoMapID) == nil {
 		if err = a.membership.RefreshMap(r.Context(), name); err == nil {
-			view, err = a.visibleMap(name)
+			status, err = a.visibleMap(name)
 		}
 	}
-	id := view.Map
+	id := status.Map
 	if code := problem.CodeOf(err); code == problem.NoSuchMap || code == problem.NoLeader {
 		id = protocol.NoMapID
 	}
 	if rejection := a.users.MayRead(r.Context(), id); rejection != nil && (err == nil || id == protocol.NoMapID) {
 		return nil, rejection
 	}
-	return view, err
+	return status, err
 }
 
 // visibleMap returns the status of a map, unless it is hidden during a restore.
 func (a *api) visibleMap(name string) (wire.MapStatus, error) {
-	view, err := a.coordinator.MapStatus(name)
+	status, err := a.coordinator.MapStatus(name)
 	if err != nil {
-		return view, err
+		return status, err
 	}
-	return view, protocol.MapConfig{Name: name, Hidden: view.Hidden}.CheckVisible()
+	return status, protocol.MapConfig{Name: name, Hidden: status.Hidden}.CheckVisible()
 }
 
-// view answers with what the browser page shows. The leader has the best view, so the request is forwarded to it.
+// uiStatus answers with what the browser page shows. The leader has the best view, so the request is forwarded to it.
 // While no leader is known, this monitor answers with its own view: the page matters most then.
-func (a *api) view(w http.ResponseWriter, r *http.Request) {
+func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 	status := a.coordinator.Cluster()
 	if status.Leader != a.Process.Name && status.Leader != "" && r.Header.Get(wire.HeaderForwarded) == "" {
-		a.membership.AtLeader(http.HandlerFunc(a.view)).ServeHTTP(w, r)
+		a.membership.AtLeader(http.HandlerFunc(a.uiStatus)).ServeHTTP(w, r)
 		return
 	}
 	may := uiserver.PermissionsOf(r.Context(), a.users)
@@ -204,16 +204,16 @@ func (a *api) ready(w http.ResponseWriter, _ *http.Request) {
 	writeText(w, http.StatusOK, "ready")
 }
 
-// noCopy answers a load balancer that looks for a primary or a standby. A monitor is neither.
-func (a *api) noCopy(w http.ResponseWriter, _ *http.Request) {
+// noReplica answers a load balancer that looks for a primary or a standby. A monitor is neither.
+func (a *api) noReplica(w http.ResponseWriter, _ *http.Request) {
 	writeText(w, http.StatusServiceUnavailable, a.Process.Name+" is a monitor: it has no copy, but passes requests on")
 }
 
-func writeText(w http.ResponseWriter, status int, sentence string) {
+func writeText(w http.ResponseWriter, status int, text string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_, _ = fmt.Fprintln(w, sentence) // An error means that the client has disconnected.
+	_, _ = fmt.Fprintln(w, text) // An error means that the client has disconnected.
 }
 
 // waited receives the Go library's report of its failed and slow requests.
@@ -274,13 +274,13 @@ func indexEntries() []indexEntry {
 }
 
 // index returns the handler that lists all paths as text. orders has the lines for the operators' orders.
-func index(orders string) http.HandlerFunc {
+func index(adminRoutes string) http.HandlerFunc {
 	var b strings.Builder
 	b.WriteString("Understudy monitor\n\n")
 	for _, e := range indexEntries() {
 		fmt.Fprintf(&b, "%-15s %-29s %s\n", e.methods, e.path, e.summary)
 	}
-	b.WriteString("\nOrders\n\n" + orders)
+	b.WriteString("\nOrders\n\n" + adminRoutes)
 	return func(w http.ResponseWriter, _ *http.Request) {
 		writeText(w, http.StatusOK, strings.TrimSuffix(b.String(), "\n"))
 	}

@@ -22,8 +22,8 @@ const (
 	pollInterval = 20 * time.Millisecond
 )
 
-// order is one request of an operator, while it is carried out.
-type order struct {
+// request is one request of an operator, while it is carried out.
+type request struct {
 	Options
 	w        http.ResponseWriter
 	r        *http.Request
@@ -48,7 +48,7 @@ type auditParams struct {
 
 // audit logs the request with its outcome. A request that may have changed something is never sampled. That includes
 // retryable errors, which are also returned if a commit or a later wait was interrupted.
-func (o *order) audit(err error) {
+func (o *request) audit(err error) {
 	kind, result := access.AuditAdmin, "order carried out"
 	switch code, reads := problem.CodeOf(err), o.r.Method == http.MethodGet || o.r.Method == http.MethodHead; {
 	case code == problem.Forbidden:
@@ -66,12 +66,12 @@ func (o *order) audit(err error) {
 }
 
 // queryFlag reports whether the query has name=true.
-func (o *order) queryFlag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
+func (o *request) queryFlag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
 
 // propose runs decide as an event of the rules, applies the command that it returns, and returns the new registry.
 // If decide returns an error, nothing is applied. The command is committed after the event, so other commands may
 // come in between.
-func (o *order) propose(
+func (o *request) propose(
 	ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, error),
 ) (registry.Registry, error) {
 	var cmd registry.Command
@@ -87,7 +87,7 @@ func (o *order) propose(
 }
 
 // apply commits a command without asking the rules, and returns the new registry. Every error has a code.
-func (o *order) apply(ctx context.Context, cmd registry.Command) (registry.Registry, error) {
+func (o *request) apply(ctx context.Context, cmd registry.Command) (registry.Registry, error) {
 	reg, err := o.Store.Apply(ctx, cmd)
 	if err == nil || problem.CodeOf(err) != "" {
 		return reg, err
@@ -100,7 +100,7 @@ func (o *order) apply(ctx context.Context, cmd registry.Command) (registry.Regis
 //
 // done runs as an event of the rules, so it must not block. It runs after each change of a primary or of the
 // history. Other news in the nodes' reports wakes no subscriber, so it also runs every pollInterval.
-func (o *order) await(ctx context.Context, done func(m *failover.Monitor, now time.Time) bool) (ok bool) {
+func (o *request) await(ctx context.Context, done func(m *failover.Monitor, now time.Time) bool) (ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, nodesTimeout)
 	defer cancel()
 	for {
@@ -119,7 +119,7 @@ func (o *order) await(ctx context.Context, done func(m *failover.Monitor, now ti
 }
 
 // serves reports whether a map has a primary that serves in the given epoch, or in a later one.
-func (o *order) serves(id protocol.MapID, epoch protocol.Epoch) bool {
+func (o *request) serves(id protocol.MapID, epoch protocol.Epoch) bool {
 	primaries, _, _ := o.Coordinator.Latest()
 	for _, p := range primaries {
 		if p.Map == id {
