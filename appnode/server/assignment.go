@@ -25,7 +25,7 @@ import (
 // nodes, the monitors, the users and the settings.
 //
 // Assignments arrive in the answers to heartbeats, as pushes of the leading monitor, and from primaries
-// ([node.informMembers]). So several goroutines apply them at the same time, and they come late, twice or out of
+// ([node.pushToMembers]). So several goroutines apply them at the same time, and they come late, twice or out of
 // order. The cached assignment never goes back: the registry's event number orders them, and the comparison and
 // the store happen under node.registryMu. The configurations are passed to the replicas after that mutex is
 // released, so a replica can get them out of order. That is safe, because it ignores older versions itself.
@@ -34,10 +34,10 @@ import (
 // it. See "What is stored where" in pkg/protocol/DESIGN.md.
 
 const (
-	// informInterval is how often a primary sends the registry's state to members that do not follow it.
-	informInterval = 500 * time.Millisecond
-	// informTimeout bounds the request to one such member.
-	informTimeout = 200 * time.Millisecond
+	// pushInterval is how often a primary sends the registry's state to members that do not follow it.
+	pushInterval = 500 * time.Millisecond
+	// pushTimeout bounds the request to one such member.
+	pushTimeout = 200 * time.Millisecond
 )
 
 // applyAssignment checks an assignment, caches it, and passes it on to the copies. A node that belongs to no
@@ -52,7 +52,7 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	if a.Cluster == "" {
 		return nil // the registry has not been created
 	}
-	if err := checkPossible(a, time.Now()); err != nil {
+	if err := checkPlausible(a, time.Now()); err != nil {
 		return err
 	}
 	if err := n.opts.Program.CheckLevel(n.opts.Name, a.FeatureLevel); err != nil {
@@ -76,13 +76,13 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	}
 	// Until the registry has registered this boot, its configurations may rely on the data of an earlier boot.
 	me, _ := n.registry.node(n.dir.UUID())
-	n.copies.Assign(a, fromLeader && me.Incarnation == n.dir.Incarnation())
+	n.replicas.Assign(a, fromLeader && me.Incarnation == n.dir.Incarnation())
 	return nil
 }
 
-// checkPossible refuses an assignment with impossibly high numbers. These numbers only grow, so such an
+// checkPlausible refuses an assignment with impossibly high numbers. These numbers only grow, so such an
 // assignment would count as the newest forever.
-func checkPossible(a *wire.Assignment, now time.Time) error {
+func checkPlausible(a *wire.Assignment, now time.Time) error {
 	for _, config := range a.Maps {
 		if err := config.CheckPossible(now); err != nil {
 			return problem.Errorf(problem.BadRequest, "%s", err)
@@ -107,8 +107,8 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		return false
 	}
 	n.registry.Store(a)
-	n.notePromotion()
-	defer n.viewChanged.Send()
+	n.recordPromotion()
+	defer n.routeChanged.Send()
 	n.monitors.setListed(a.Monitors, time.Duration(a.Settings.HeartbeatInterval))
 	if a.Users.Version > n.users.List().Version {
 		n.users.Set(a.Users)
@@ -123,22 +123,22 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		n.usedLevel.Store(uint32(a.FeatureLevel))
 		n.monitors.changed.Notify() // sendHeartbeats saves the level to disk
 	}
-	n.port.Maps.SetHold(time.Duration(a.Settings.Hold))
-	n.port.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
+	n.endpoint.Maps.SetHold(time.Duration(a.Settings.Hold))
+	n.endpoint.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
 	// Each new boot of a node and each change of the settings is an event, so the same event has nothing new.
 	if previous == nil || previous.Event != a.Event {
 		n.diskProbe.WriteSoon() // This node may have a new role. A write at once would delay that of the new epoch.
-		for _, r := range n.copies.Replicas() {
-			passClusterState(r, a)
+		for _, r := range n.replicas.Replicas() {
+			applyClusterState(r, a)
 		}
 	}
 	return true
 }
 
-// informMembers sends the cached assignment to the members that do not follow a primary on this node, until ctx
+// pushToMembers sends the cached assignment to the members that do not follow a primary on this node, until ctx
 // ends. Such a member may be an earlier primary that cannot reach any monitor. Without this message it would not
 // learn that it has been replaced.
-func (n *node) informMembers(ctx context.Context) error {
+func (n *node) pushToMembers(ctx context.Context) error {
 	for {
 		serving := n.servingChanged
 		if a := n.registry.Load(); a != nil && a.HasManyMaps() {
@@ -149,22 +149,22 @@ func (n *node) informMembers(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(wake.Until(informInterval)):
+		case <-time.After(wake.Until(pushInterval)):
 		case <-serving:
 		}
-		n.informMembersOnce(ctx)
-		_ = wake.Sleep(ctx, informInterval/2) // limits the rate if the status changes often
+		n.pushToMembersOnce(ctx)
+		_ = wake.Sleep(ctx, pushInterval/2) // limits the rate if the status changes often
 	}
 }
 
-// informMembersOnce sends the assignment to each member that does not follow, one after the other.
-func (n *node) informMembersOnce(ctx context.Context) {
+// pushToMembersOnce sends the assignment to each member that does not follow, one after the other.
+func (n *node) pushToMembersOnce(ctx context.Context) {
 	assignment := n.registry.Load()
 	if assignment == nil {
 		return
 	}
 	behind := map[protocol.UUID]bool{}
-	for _, r := range n.copies.Replicas() {
+	for _, r := range n.replicas.Replicas() {
 		r.AddDisconnected(behind)
 	}
 	for u := range behind {
@@ -172,7 +172,7 @@ func (n *node) informMembersOnce(ctx context.Context) {
 		if !ok || u == n.dir.UUID() {
 			continue
 		}
-		attempt, cancel := context.WithTimeout(ctx, informTimeout)
+		attempt, cancel := context.WithTimeout(ctx, pushTimeout)
 		err := web.Call(attempt, n.client, http.MethodPost, address, wire.PathAssign, assignment, new(wire.Heartbeat))
 		cancel()
 		if err != nil {
@@ -350,7 +350,7 @@ func (f *registryFiles) save(monitors []string, users protocol.Users, level prot
 	if users.Version != f.usersVersion && f.checkStored("users", f.dir.SetUsers(users)) {
 		f.usersVersion = users.Version
 	}
-	if level != f.level && f.checkStored("level", f.dir.SetLevel(level)) {
+	if level != f.level && f.checkStored("level", f.dir.SetFeatureLevel(level)) {
 		f.level = level
 	}
 }

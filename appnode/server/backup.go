@@ -25,10 +25,10 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	code := problem.CodeOf(err)
 	rejected := code != "" && code != problem.RegistryBehind && !code.Meaning().Retryable
 	if err == nil || rejected {
-		a.port.RespondOrFail(w, r, out, err)
+		a.endpoint.RespondOrFail(w, r, out, err)
 		return
 	}
-	out, err = a.ownInventory()
+	out, err = a.localInventory()
 	if err == nil && r.URL.Path != wire.PathBackup {
 		out, err = out.Only(chi.URLParam(r, "name"), func(id protocol.MapID) error {
 			return a.users.MayRead(r.Context(), id)
@@ -37,23 +37,23 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		a.users.Audit(r.Context(), access.AuditBackup, r.Method, r.URL.Path).Msg("a backup begins without a monitor")
 	}
-	a.port.RespondOrFail(w, r, out, err)
+	a.endpoint.RespondOrFail(w, r, out, err)
 }
 
 // monitorsInventory repeats a request at one monitor that answers heartbeats. That one passes it on to the leader.
 func (n *node) monitorsInventory(r *http.Request) (out wire.Inventory, err error) {
 	monitors := n.monitors.byPreference()
-	if n.monitorsAnswering.Load() == 0 || len(monitors) == 0 {
+	if n.responsiveMonitors.Load() == 0 || len(monitors) == 0 {
 		return out, problem.Errorf(problem.NoLeader, "%s reaches no monitor", n.opts.Name)
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), n.settings().RequestTimeout(allStatusTimeout))
+	ctx, cancel := context.WithTimeout(r.Context(), n.settings().RequestTimeout(totalStatusTimeout))
 	defer cancel()
 	err = web.Call(ctx, n.client, http.MethodGet, monitors[0], r.URL.EscapedPath(), nil, &out)
 	return out, err
 }
 
-// ownInventory makes an inventory from the last assignment. Without one, it lists the copies of this node.
-func (n *node) ownInventory() (wire.Inventory, error) {
+// localInventory makes an inventory from the last assignment. Without one, it lists the copies of this node.
+func (n *node) localInventory() (wire.Inventory, error) {
 	reg := registry.Registry{
 		Settings: protocol.DefaultSettings(),
 		Users:    n.users.List(),
@@ -70,7 +70,7 @@ func (n *node) ownInventory() (wire.Inventory, error) {
 			reg.Nodes[i.Name] = registry.NodeEntry{Name: i.Name, UUID: i.UUID, Address: i.Address}
 		}
 	} else {
-		for _, c := range n.copies.All() {
+		for _, c := range n.replicas.All() {
 			reg.Maps[c.ID] = protocol.MapConfig{Name: c.Name}
 		}
 	}
@@ -82,7 +82,7 @@ func (n *node) ownInventory() (wire.Inventory, error) {
 	out.Addresses[n.opts.Name] = n.registry.self.Address
 	for i, m := range out.Maps {
 		// A spare may have the last copy of a map.
-		if n.copies.Get(m.Map) != nil && !slices.Contains(m.Replicas, n.opts.Name) {
+		if n.replicas.Get(m.Map) != nil && !slices.Contains(m.Replicas, n.opts.Name) {
 			out.Maps[i].Replicas = append(out.Maps[i].Replicas, n.opts.Name)
 		}
 	}

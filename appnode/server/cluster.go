@@ -31,17 +31,17 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 		status.Monitors = append(status.Monitors, wire.MonitorStatus{Name: address, Address: address})
 	}
 
-	heartbeats := n.peers.recentHeartbeats(n.port.Stopping, assignment.Nodes)
+	heartbeats := n.peers.recentHeartbeats(n.endpoint.Stopping, assignment.Nodes)
 	heartbeats[own.UUID] = own
-	isSilent := func(u protocol.UUID) bool {
-		_, heard := heartbeats[u]
-		return !heard
+	isUnresponsive := func(u protocol.UUID) bool {
+		_, seen := heartbeats[u]
+		return !seen
 	}
 	ends := map[protocol.MapID]protocol.Seq{}
 	for _, config := range assignment.Maps {
 		m := n.mapStatus(config, heartbeats[config.Primary.UUID])
 		// Only a monitor can remove a standby that is gone. Until then the primary commits no write.
-		m.Serving = m.Serving && !slices.ContainsFunc(config.InSync, isSilent)
+		m.Serving = m.Serving && !slices.ContainsFunc(config.InSync, isUnresponsive)
 		m.Failover.Reason = "it needs a monitor, and none answers " + n.opts.Name
 		status.Maps = append(status.Maps, m)
 		ends[m.Map] = m.Size.Writes
@@ -50,7 +50,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 
 	for _, info := range assignment.Nodes {
 		v := wire.NodeStatus{State: protocol.StateUnreachable, HeartbeatAgeMS: -1}
-		if !isSilent(info.UUID) {
+		if !isUnresponsive(info.UUID) {
 			v = nodeStatus(heartbeats[info.UUID], ends)
 		}
 		v.Name, v.UUID, v.Incarnation, v.Address = info.Name, info.UUID, info.Incarnation, info.Address
@@ -110,17 +110,17 @@ func (n *node) primaryHeartbeat(config protocol.MapConfig) wire.Heartbeat {
 	if u == n.dir.UUID() {
 		return n.Status()
 	}
-	if hb := n.peers.askUnpolled(u); hb != nil {
+	if hb := n.peers.fetchUnpolled(u); hb != nil {
 		return *hb
 	}
-	for _, peer := range n.peers.snapshot(n.copies.Replicas()) {
+	for _, peer := range n.peers.snapshot(n.replicas.Replicas()) {
 		if peer.info.UUID != u || peer.heartbeat == nil || peer.failure != "" {
 			continue
 		}
 		if config.Map == protocol.DefaultMap || !n.registry.Load().HasManyMaps() {
 			return *peer.heartbeat
 		}
-		if hb, err := peer.wholeHeartbeat(); err == nil && hb.UUID == u {
+		if hb, err := peer.fullHeartbeat(); err == nil && hb.UUID == u {
 			return *hb
 		}
 	}

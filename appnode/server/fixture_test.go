@@ -32,9 +32,9 @@ func newTestNode(t *testing.T) *node {
 	dir, err := datadir.Open(fs, "/node", rand.Reader)
 	require.NoError(t, err)
 	n := newNode(Options{Options: daemon.Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop()}, Files: fs}, dir)
-	n.copies, err = openCopies(copyOptions{Dir: dir, Files: fs, Changed: func() {}, Log: zerolog.Nop()})
+	n.replicas, err = openReplicas(replicaManagerOptions{Dir: dir, Files: fs, Changed: func() {}, Log: zerolog.Nop()})
 	require.NoError(t, err)
-	n.createPort(prometheus.NewRegistry())
+	n.createEndpoint(prometheus.NewRegistry())
 	return n
 }
 
@@ -90,7 +90,7 @@ func (n *fakeNode) handler() http.Handler {
 	r := endpoint.NewRouter(n.opts, endpoint.Handlers{
 		Clients: text("clients"), Calls: text("calls"), Health: text("health"), Metrics: text("metrics"), Data: text("data"),
 	})
-	addStatusPaths(r, nil, n)
+	addStatusRoutes(r, nil, n)
 	return r
 }
 

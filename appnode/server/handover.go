@@ -48,7 +48,7 @@ func (n *node) stopAfterHandOver(ctx context.Context, g *daemon.Group) func(cont
 		case <-groupCtx.Done():
 		case <-ctx.Done():
 			n.handOverRoles(groupCtx)
-			n.virtual.Leave()
+			n.vip.Leave()
 			g.Stop()
 		}
 		return nil
@@ -58,11 +58,11 @@ func (n *node) stopAfterHandOver(ctx context.Context, g *daemon.Group) func(cont
 // handOverRoles reports to the monitors that this node is stopping, and waits until it may exit. It gives up after
 // [Options.HandOff], or when no monitor answers.
 func (n *node) handOverRoles(ctx context.Context) {
-	began := time.Now()
+	start := time.Now()
 	if n.opts.HandOff == 0 {
 		return
 	}
-	needed := !n.mayExit(began)
+	needed := !n.mayExit(start)
 	n.stopping.Store(true)
 	n.heartbeatNow()
 	timeout := n.settings().ProbeTimeout(announceTimeout)
@@ -70,18 +70,18 @@ func (n *node) handOverRoles(ctx context.Context) {
 		timeout = asyncStandbyAnnounceTimeout
 	}
 	// Even a node without roles waits here. A monitor that does not know of the stop would warn of a crash.
-	for n.monitorsInformed.Load() < n.monitorsAnswering.Load() && time.Since(began) < timeout && ctx.Err() == nil {
+	for n.notifiedMonitors.Load() < n.responsiveMonitors.Load() && time.Since(start) < timeout && ctx.Err() == nil {
 		time.Sleep(handOverPollInterval)
 	}
-	if !needed && n.mayExit(began) {
+	if !needed && n.mayExit(start) {
 		return
 	}
 	n.log.Info().Msg("stopping: handing over first")
 	ticker := time.NewTicker(handOverPollInterval)
 	defer ticker.Stop()
-	for !n.mayExit(began) {
-		switch waited := time.Since(began); {
-		case n.monitorsAnswering.Load() == 0:
+	for !n.mayExit(start) {
+		switch waited := time.Since(start); {
+		case n.responsiveMonitors.Load() == 0:
 			n.log.Info().Msg("stopping without a hand-over: no monitor answers")
 			return
 		case waited >= n.opts.HandOff && !n.hasInSyncPeer():
@@ -97,7 +97,7 @@ func (n *node) handOverRoles(ctx context.Context) {
 		case <-ticker.C:
 		}
 	}
-	n.log.Info().Dur("took_ms", time.Since(began)).Msg("handed over")
+	n.log.Info().Dur("took_ms", time.Since(start)).Msg("handed over")
 }
 
 // mayExit reports whether this node, which began to stop at a certain time, can exit without making clients wait.
@@ -105,19 +105,19 @@ func (n *node) handOverRoles(ctx context.Context) {
 // It must have left every in-sync set that has other replicas. It also stays while it is the only replica in sync
 // of a map, and another member was up recently: that member is probably restarting, and can take over soon. So two
 // nodes that are restarted at the same moment stop one after the other.
-func (n *node) mayExit(began time.Time) bool {
+func (n *node) mayExit(start time.Time) bool {
 	awaitsMember := func(r *replica.Replica) bool {
 		config := r.MapConfig()
 		isAlone := config.Primary.UUID == n.dir.UUID() && len(config.InSync) == 1
-		return isAlone && n.peers.anyHeardSince(began.Add(-n.opts.HandOff), config.Members)
+		return isAlone && n.peers.anySeenSince(start.Add(-n.opts.HandOff), config.Members)
 	}
-	return n.copies.MayExit() && !slices.ContainsFunc(n.copies.Replicas(), awaitsMember)
+	return n.replicas.MayExit() && !slices.ContainsFunc(n.replicas.Replicas(), awaitsMember)
 }
 
 // hasInSyncPeer reports whether a map has both this node and another one in sync. If not, as for the last node of a
 // cluster that is shut down, a failed hand-over is no reason for a warning.
 func (n *node) hasInSyncPeer() bool {
-	return slices.ContainsFunc(n.copies.Replicas(), func(r *replica.Replica) bool {
+	return slices.ContainsFunc(n.replicas.Replicas(), func(r *replica.Replica) bool {
 		inSync := r.MapConfig().InSync
 		return len(inSync) > 1 && slices.Contains(inSync, n.dir.UUID())
 	})

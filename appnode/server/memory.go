@@ -18,12 +18,12 @@ const FromMemory int64 = math.MinInt64
 
 // memoryLimits returns the node's limits: those that the options set, and the shares of its memory for the others.
 func (o Options) memoryLimits() wire.MemoryLimits {
-	shares := quota.BudgetsOf(o.UsableMemory())
+	budgets := quota.BudgetsOf(o.UsableMemory())
 	limits := wire.MemoryLimits{
 		Total:   o.UsableMemory(),
-		Maps:    max(shares.Maps, o.MaxBytes), // A default must not refuse what a flag allows.
-		History: shares.History,
-		Buffers: shares.Buffers,
+		Maps:    max(budgets.Maps, o.MaxBytes), // A default must not refuse what a flag allows.
+		History: budgets.History,
+		Buffers: budgets.Buffers,
 	}
 	if o.AllMapsBytes != FromMemory {
 		limits.Maps, limits.Explicit = o.AllMapsBytes, true

@@ -137,7 +137,7 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 		s.gauge("all_maps_limit_bytes", float64(hb.Memory.Maps))
 	}
 	s.gauge("monitors", float64(s.n.monitors.countUsed()))
-	s.gauge("monitors_answering", float64(s.n.monitorsAnswering.Load()))
+	s.gauge("monitors_answering", float64(s.n.responsiveMonitors.Load()))
 	for name, sees := range hb.Sees {
 		s.gauge("peer_up", boolValue(sees == wire.SeesUp), name)
 	}

@@ -31,7 +31,7 @@ type monitorList struct {
 	mu        sync.Mutex                 // guards the fields below
 	interval  time.Duration              // between two heartbeats
 	listed    []string                   // the registry's addresses; replaced, never modified
-	answers   map[string]monitorResponse // the last answer from each address
+	responses map[string]monitorResponse // the last answer from each address
 	notifiers map[string]wake.Notifier   // wake the heartbeat loop of each address
 }
 
@@ -48,7 +48,7 @@ func newMonitorList(fromFlag, listed []string) *monitorList {
 		fromFlag:  fromFlag,
 		listed:    listed,
 		changed:   wake.NewNotifier(),
-		answers:   map[string]monitorResponse{},
+		responses: map[string]monitorResponse{},
 		notifiers: map[string]wake.Notifier{},
 	}
 }
@@ -87,7 +87,7 @@ func (m *monitorList) isUsed(address string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	leadsNow := func(listed string) bool {
-		response := m.answers[listed]
+		response := m.responses[listed]
 		return response.leads && time.Since(response.at) < electionTimeout+m.interval
 	}
 	return slices.Contains(m.listed, address) || !slices.ContainsFunc(m.listed, leadsNow)
@@ -99,11 +99,11 @@ func (m *monitorList) countUsed() int {
 	return len(slices.DeleteFunc(all, func(a string) bool { return !m.isUsed(a) }))
 }
 
-// noteResponse notes that a monitor has just answered a heartbeat, and whether it leads.
-func (m *monitorList) noteResponse(address string, leads bool) {
+// recordResponse notes that a monitor has just answered a heartbeat, and whether it leads.
+func (m *monitorList) recordResponse(address string, leads bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.answers[address] = monitorResponse{time.Now(), leads}
+	m.responses[address] = monitorResponse{time.Now(), leads}
 }
 
 // byPreference returns all addresses in the order in which a request should try them: the leader, then the other
@@ -113,7 +113,7 @@ func (m *monitorList) byPreference() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	rank := func(address string) int {
-		switch response := m.answers[address]; {
+		switch response := m.responses[address]; {
 		case time.Since(response.at) > maxResponseAge:
 			return 2
 		case response.leads:
@@ -139,7 +139,7 @@ func (m *monitorList) unregister(address string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.notifiers, address)
-	delete(m.answers, address)
+	delete(m.responses, address)
 }
 
 // heartbeatNow wakes all heartbeat loops. They may send the cached heartbeat, so call [node.heartbeatNow] instead

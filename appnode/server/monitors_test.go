@@ -16,11 +16,11 @@ func TestAWishGoesToTheOneThatDecides(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMonitorList([]string{"m1", "m2", "m3"}, nil)
 		require.Equal(t, []string{"m1", "m2", "m3"}, m.byPreference(), "nothing is known yet")
-		m.noteResponse("m2", false)
-		m.noteResponse("m3", true)
+		m.recordResponse("m2", false)
+		m.recordResponse("m3", true)
 		require.Equal(t, []string{"m3", "m2", "m1"}, m.byPreference())
 		time.Sleep(maxResponseAge + 1)
-		m.noteResponse("m2", false)
+		m.recordResponse("m2", false)
 		require.Equal(t, []string{"m2", "m1", "m3"}, m.byPreference(), "the leader is silent")
 	})
 }
@@ -36,7 +36,7 @@ func TestTheRegistryListsTheMonitors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMonitorList([]string{"old", "m1"}, nil)
 		require.Equal(t, []string{"old", "m1"}, inUse(m))
-		m.noteResponse("m1", true)
+		m.recordResponse("m1", true)
 		m.setListed([]string{"m3", "m1", "m2", "m1"}, 2*time.Second)
 		<-m.changed
 		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m))
@@ -47,11 +47,11 @@ func TestTheRegistryListsTheMonitors(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m), "the next heartbeat is not due yet")
 		time.Sleep(electionTimeout)
-		m.noteResponse("m2", false)
-		m.noteResponse("old", true)
+		m.recordResponse("m2", false)
+		m.recordResponse("old", true)
 		require.Equal(t, []string{"m1", "m2", "m3", "old"}, inUse(m), "the leader is known by another address")
 		require.Equal(t, 4, m.countUsed())
-		m.noteResponse("m2", true)
+		m.recordResponse("m2", true)
 		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m))
 	})
 }

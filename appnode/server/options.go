@@ -116,12 +116,12 @@ func (o Options) Validate() error {
 	if err := o.Options.Validate("node"); err != nil {
 		return err
 	}
-	return o.checkVirtual()
+	return o.checkVIP()
 }
 
-// checkVirtual returns an error for a virtual address that cannot be right on any machine. Package vip checks
+// checkVIP returns an error for a virtual address that cannot be right on any machine. Package vip checks
 // later whether it fits this one.
-func (o Options) checkVirtual() error {
+func (o Options) checkVIP() error {
 	if o.VIP == "" {
 		return nil
 	}

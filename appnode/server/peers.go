@@ -29,9 +29,9 @@ const (
 	peerReconnectTimeout = peerInterval - 10*time.Millisecond
 	// fetchAllInterval is the shortest pause between two rounds of [peerWatcher.recentHeartbeats].
 	fetchAllInterval = 100 * time.Millisecond
-	// maxStreamSilence is how long a primary counts as up after the last message of its replication stream. A
+	// streamLivenessTimeout is how long a primary counts as up after the last message of its replication stream. A
 	// primary sends a message at least every 100 ms.
-	maxStreamSilence = 300 * time.Millisecond
+	streamLivenessTimeout = 300 * time.Millisecond
 	// maxDialTargets is how many other nodes this one checks on new connections.
 	maxDialTargets = 3
 )
@@ -48,7 +48,7 @@ const (
 //     a full table refuses new ones, so polls do not show that clients are locked out. Each node has the same few
 //     targets in each round, because failures count only in a row, and new connections are expensive.
 //
-// Between a passive follower and another node, only the stream is used: see peers_follower.go.
+// Between a passive follower and another node, only the stream is used: see peers_async.go.
 //
 // The goroutine [peerWatcher.Run] makes all requests of a round at the same time, so that a dead node does not
 // delay the others, and waits for them before the next round. The mutex guards the results, and is never held
@@ -61,8 +61,8 @@ type peerWatcher struct {
 	monitors *monitorList
 	network  daemon.Network
 	client   *http.Client
-	// monitorsAnswering is the field of that name in [node].
-	monitorsAnswering *atomic.Int32
+	// responsiveMonitors is the field of that name in [node].
+	responsiveMonitors *atomic.Int32
 	// lastFetch holds one value, which [peerWatcher.recentHeartbeats] takes out and puts back. So it is also a lock.
 	lastFetch chan fetchedHeartbeats
 
@@ -76,25 +76,25 @@ type peerWatcher struct {
 
 // fetchedHeartbeats is a result of [peerWatcher.fetchAll].
 type fetchedHeartbeats struct {
-	byNode map[protocol.UUID]wire.Heartbeat
-	ended  time.Time
+	byNode     map[protocol.UUID]wire.Heartbeat
+	finishedAt time.Time
 }
 
 func newPeerWatcher(
 	registry *registryCache, monitors *monitorList, network daemon.Network, client *http.Client,
-	monitorsAnswering *atomic.Int32,
+	responsiveMonitors *atomic.Int32,
 ) *peerWatcher {
 	lastFetch := make(chan fetchedHeartbeats, 1)
 	lastFetch <- fetchedHeartbeats{}
 	return &peerWatcher{
-		registry:          registry,
-		monitors:          monitors,
-		network:           network,
-		client:            client,
-		monitorsAnswering: monitorsAnswering,
-		lastFetch:         lastFetch,
-		states:            map[protocol.UUID]peerState{},
-		dialFailures:      map[protocol.UUID]int{},
+		registry:           registry,
+		monitors:           monitors,
+		network:            network,
+		client:             client,
+		responsiveMonitors: responsiveMonitors,
+		lastFetch:          lastFetch,
+		states:             map[protocol.UUID]peerState{},
+		dialFailures:       map[protocol.UUID]int{},
 	}
 }
 
@@ -151,7 +151,7 @@ func (p *peerWatcher) pollAll(ctx context.Context) {
 		requests.Go(func() {
 			responded := p.network.Reaches(ctx, info.Address)
 			if ctx.Err() == nil {
-				p.noteDial(info.UUID, responded)
+				p.recordDial(info.UUID, responded)
 			}
 		})
 	}
@@ -167,7 +167,7 @@ func (p *peerWatcher) poll(ctx context.Context, info wire.NodeInfo) {
 		err = fmt.Errorf("node %s uses this address", hb.Name)
 	}
 	if ctx.Err() == nil {
-		p.notePoll(info, hb, err)
+		p.recordPoll(info, hb, err)
 	}
 }
 
@@ -189,7 +189,7 @@ func (p *peerWatcher) fetchHeartbeat(
 ) (*wire.Heartbeat, error) {
 	path := wire.PathProbe
 	if a := p.registry.Load(); a != nil && a.HasManyMaps() {
-		path += "?only=default" // see [peerState.wholeHeartbeat] for the other maps
+		path += "?only=default" // see [peerState.fullHeartbeat] for the other maps
 	}
 	return p.fetch(ctx, address, path, timeout)
 }
@@ -199,9 +199,9 @@ func (p *peerWatcher) fetchHeartbeat(
 // its reports of all maps.
 func (p *peerWatcher) recentHeartbeats(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
 	last := <-p.lastFetch
-	if time.Since(last.ended) >= fetchAllInterval {
+	if time.Since(last.finishedAt) >= fetchAllInterval {
 		last.byNode = p.fetchAll(ctx, nodes)
-		last.ended = time.Now()
+		last.finishedAt = time.Now()
 	}
 	p.lastFetch <- last
 	return maps.Clone(last.byNode)
@@ -244,15 +244,15 @@ func (p *peerWatcher) fetch(ctx context.Context, address, path string, timeout t
 	return hb, wire.CheckFormat(hb.V)
 }
 
-// notePoll stores the result of a poll. After a failure the node's last heartbeat is kept.
-func (p *peerWatcher) notePoll(info wire.NodeInfo, hb *wire.Heartbeat, err error) {
+// recordPoll stores the result of a poll. After a failure the node's last heartbeat is kept.
+func (p *peerWatcher) recordPoll(info wire.NodeInfo, hb *wire.Heartbeat, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.states[info.UUID]
 	s.info = info
 	if err == nil {
-		s.lastHeard, s.heartbeat, s.failure = time.Now(), hb, ""
-		s.wholeHeartbeat = sync.OnceValues(func() (*wire.Heartbeat, error) {
+		s.lastSeen, s.heartbeat, s.failure = time.Now(), hb, ""
+		s.fullHeartbeat = sync.OnceValues(func() (*wire.Heartbeat, error) {
 			return p.fetch(context.Background(), info.Address, wire.PathProbe, peerTimeout) // Several requests share it.
 		})
 	} else {
@@ -294,8 +294,8 @@ func (p *peerWatcher) retainDialFailures(targets []wire.NodeInfo) {
 	})
 }
 
-// noteDial stores the result of a request on a new connection.
-func (p *peerWatcher) noteDial(u protocol.UUID, responded bool) {
+// recordDial stores the result of a request on a new connection.
+func (p *peerWatcher) recordDial(u protocol.UUID, responded bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if responded {
@@ -305,8 +305,8 @@ func (p *peerWatcher) noteDial(u protocol.UUID, responded bool) {
 	}
 }
 
-// closedNames returns the sorted names of the nodes that do not answer on new connections.
-func (p *peerWatcher) closedNames() (names []string) {
+// unreachableNames returns the sorted names of the nodes that do not answer on new connections.
+func (p *peerWatcher) unreachableNames() (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for u, failures := range p.dialFailures {
@@ -318,16 +318,16 @@ func (p *peerWatcher) closedNames() (names []string) {
 	return names
 }
 
-// anyHeardSince reports whether one of these nodes has answered a poll after a certain time. This node itself never
+// anySeenSince reports whether one of these nodes has answered a poll after a certain time. This node itself never
 // counts.
-func (p *peerWatcher) anyHeardSince(then time.Time, among []protocol.UUID) bool {
+func (p *peerWatcher) anySeenSince(then time.Time, among []protocol.UUID) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.ContainsFunc(among, func(u protocol.UUID) bool { return p.states[u].lastHeard.After(then) })
+	return slices.ContainsFunc(among, func(u protocol.UUID) bool { return p.states[u].lastSeen.After(then) })
 }
 
-// bootAt asks the node at an address which boot of which data directory it is.
-func (p *peerWatcher) bootAt(ctx context.Context, address string) (protocol.ReplicaIncarnation, error) {
+// incarnationAt asks the node at an address which boot of which data directory it is.
+func (p *peerWatcher) incarnationAt(ctx context.Context, address string) (protocol.ReplicaIncarnation, error) {
 	hb, err := p.fetchHeartbeat(ctx, address, peerTimeout)
 	if err != nil {
 		return protocol.ReplicaIncarnation{}, err
@@ -345,14 +345,14 @@ func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
 			}
 		}
 	}
-	hb.Closed = p.closedNames()
+	hb.Closed = p.unreachableNames()
 	for _, s := range p.snapshot(replicas) {
 		if hb.Sees == nil {
 			hb.Sees, hb.SeenMS = map[string]string{}, map[string]int64{}
 		}
 		hb.Sees[s.info.Name] = s.reachability()
-		if !s.lastHeard.IsZero() {
-			hb.SeenMS[s.info.Name] = time.Since(s.lastHeard).Milliseconds()
+		if !s.lastSeen.IsZero() {
+			hb.SeenMS[s.info.Name] = time.Since(s.lastSeen).Milliseconds()
 		}
 	}
 }
@@ -364,8 +364,8 @@ func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 	out := slices.Collect(maps.Values(p.states))
 	p.mu.Unlock()
 	for _, r := range replicas {
-		if primary, heard := r.PrimaryHeard(); !heard.IsZero() {
-			out = withStream(out, primary, heard, p.registry.node)
+		if primary, seen := r.PrimaryHeard(); !seen.IsZero() {
+			out = withStream(out, primary, seen, p.registry.node)
 		}
 	}
 	out = p.withAsyncStandbys(out, replicas)
@@ -376,7 +376,7 @@ func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 // withStream updates the state of a primary with the time of the last message on its stream. It adds the primary
 // to states if it has not been polled yet, and infoOf knows it.
 func withStream(
-	states []peerState, primary protocol.UUID, heard time.Time, infoOf func(protocol.UUID) (wire.NodeInfo, bool),
+	states []peerState, primary protocol.UUID, seen time.Time, infoOf func(protocol.UUID) (wire.NodeInfo, bool),
 ) []peerState {
 	i := slices.IndexFunc(states, func(s peerState) bool { return s.info.UUID == primary })
 	if i < 0 {
@@ -388,10 +388,10 @@ func withStream(
 		states = append(states, peerState{info: info, failure: "not asked yet"})
 	}
 	s := &states[i]
-	if heard.After(s.lastHeard) {
-		s.lastHeard = heard
+	if seen.After(s.lastSeen) {
+		s.lastSeen = seen
 	}
-	if time.Since(heard) < maxStreamSilence {
+	if time.Since(seen) < streamLivenessTimeout {
 		s.failure = ""
 	}
 	return states
@@ -400,12 +400,12 @@ func withStream(
 // peerState is what this node has seen of another one. It is passed by value, and its heartbeat is never modified.
 type peerState struct {
 	info      wire.NodeInfo
-	lastHeard time.Time       // zero if the node has never answered
+	lastSeen  time.Time       // zero if the node has never answered
 	heartbeat *wire.Heartbeat // its last answer to a poll, or nil
 	failure   string          // why the last poll failed; empty if the node counts as up
-	// wholeHeartbeat fetches a heartbeat with all maps, which a poll lacks if there are many. It sends at most one
+	// fullHeartbeat fetches a heartbeat with all maps, which a poll lacks if there are many. It sends at most one
 	// request for each poll, and is nil if heartbeat is.
-	wholeHeartbeat func() (*wire.Heartbeat, error)
+	fullHeartbeat func() (*wire.Heartbeat, error)
 }
 
 // reachability returns [wire.SeesUp] or [wire.SeesDown].
@@ -427,8 +427,8 @@ func (p peerState) toWire(latest map[protocol.MapID]protocol.Position) wire.Peer
 		AgeMS:   -1,
 		Why:     p.failure,
 	}
-	if !p.lastHeard.IsZero() {
-		out.AgeMS = time.Since(p.lastHeard).Milliseconds()
+	if !p.lastSeen.IsZero() {
+		out.AgeMS = time.Since(p.lastSeen).Milliseconds()
 	}
 	if p.heartbeat == nil {
 		return out
@@ -446,7 +446,7 @@ func (p peerState) toWire(latest map[protocol.MapID]protocol.Position) wire.Peer
 
 // Peers implements [statusSource].
 func (n *node) Peers() []wire.Peer {
-	seen := n.peers.snapshot(n.copies.Replicas())
+	seen := n.peers.snapshot(n.replicas.Replicas())
 	latest := latestPositions(n.Status().Maps, seen)
 	out := make([]wire.Peer, 0, len(seen))
 	for _, s := range seen {

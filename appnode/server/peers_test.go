@@ -31,8 +31,8 @@ func said(name string, seq protocol.Seq) *wire.Heartbeat {
 func TestPeersAreSeenUpAndDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &peerWatcher{states: map[protocol.UUID]peerState{}}
-		p.notePoll(info("app2"), said("app2", 40), nil)
-		p.notePoll(info("app3"), nil, errors.New("connection refused"))
+		p.recordPoll(info("app2"), said("app2", 40), nil)
+		p.recordPoll(info("app3"), nil, errors.New("connection refused"))
 		time.Sleep(1500 * time.Millisecond)
 		latest := func(seq protocol.Seq) map[protocol.MapID]protocol.Position {
 			return latestPositions(said("app1", seq).Maps, nil)
@@ -46,9 +46,9 @@ func TestPeersAreSeenUpAndDown(t *testing.T) {
 		require.Equal(t, wire.Peer{Name: "app3", UUID: "u-app3", Address: "app3:8081", Sees: wire.SeesDown, AgeMS: -1, Why: "connection refused"},
 			three.toWire(nil))
 
-		p.notePoll(info("app2"), nil, errors.New("timeout"))
+		p.recordPoll(info("app2"), nil, errors.New("timeout"))
 		require.Equal(t, wire.SeesDown, p.states["u-app2"].reachability())
-		require.Equal(t, two.lastHeard, p.states["u-app2"].lastHeard, "what it said last is kept")
+		require.Equal(t, two.lastSeen, p.states["u-app2"].lastSeen, "what it said last is kept")
 		p.retainStates(map[protocol.UUID]bool{"u-app2": true})
 		require.Len(t, p.states, 1)
 	})
@@ -78,30 +78,30 @@ func TestTheLagIsCountedWithinEachMap(t *testing.T) {
 func TestOnlyNodesThatAreAskedCountAsClosed(t *testing.T) {
 	nodes := []wire.NodeInfo{info("a"), info("b"), info("d"), info("e"), info("f")}
 	p := &peerWatcher{states: map[protocol.UUID]peerState{}, dialFailures: map[protocol.UUID]int{}}
-	p.notePoll(info("e"), said("e", 1), nil)
+	p.recordPoll(info("e"), said("e", 1), nil)
 	p.retainDialFailures(dialTargets(nodes, "u-a"))
 	for range protocol.ClosedAfter {
-		p.noteDial("u-e", false)
+		p.recordDial("u-e", false)
 	}
 	p.retainDialFailures(dialTargets(nodes, "u-a"))
-	require.Equal(t, []string{"e"}, p.closedNames())
+	require.Equal(t, []string{"e"}, p.unreachableNames())
 	p.retainDialFailures(dialTargets(append(nodes, info("c")), "u-a"))
-	require.Empty(t, p.closedNames())
+	require.Empty(t, p.unreachableNames())
 }
 
 // The stream from the primary is looked at more closely than once a second.
 func TestAStreamSaysMoreThanAQuestion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		known := func(u protocol.UUID) (wire.NodeInfo, bool) { return info("app1"), u == "u-app1" }
-		began := time.Now()
+		start := time.Now()
 		time.Sleep(time.Second)
-		asked := []peerState{{info: info("app1"), lastHeard: began, failure: "timeout"}}
-		fresh := withStream(asked, "u-app1", time.Now(), known)
+		param := []peerState{{info: info("app1"), lastSeen: start, failure: "timeout"}}
+		fresh := withStream(param, "u-app1", time.Now(), known)
 		require.Equal(t, wire.SeesUp, fresh[0].reachability())
-		require.Equal(t, time.Now(), fresh[0].lastHeard)
-		old := withStream([]peerState{{info: info("app1"), lastHeard: began, failure: "timeout"}}, "u-app1", began.Add(time.Millisecond), known)
+		require.Equal(t, time.Now(), fresh[0].lastSeen)
+		old := withStream([]peerState{{info: info("app1"), lastSeen: start, failure: "timeout"}}, "u-app1", start.Add(time.Millisecond), known)
 		require.Equal(t, wire.SeesDown, old[0].reachability())
-		require.Equal(t, began.Add(time.Millisecond), old[0].lastHeard)
+		require.Equal(t, start.Add(time.Millisecond), old[0].lastSeen)
 		require.Len(t, withStream(nil, "u-app1", time.Now(), known), 1, "also before it was asked")
 		require.Empty(t, withStream(nil, "u-app9", time.Now(), known))
 	})

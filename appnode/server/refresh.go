@@ -18,7 +18,7 @@ const refreshTimeout = 500 * time.Millisecond
 // the node was cut off. So it sends a heartbeat, and waits for the leading monitor's answer. Concurrent calls share
 // that heartbeat.
 func (n *node) refreshAssignment(ctx context.Context) error {
-	if n.monitorsAnswering.Load() > 0 {
+	if n.responsiveMonitors.Load() > 0 {
 		ctx, cancel := context.WithTimeout(ctx, n.settings().ProbeTimeout(refreshTimeout))
 		defer cancel()
 		number := n.refreshes.request()

@@ -18,15 +18,15 @@ import (
 )
 
 // This file releases spare copies. A copy is spare if its map still exists, but the configuration no longer wants
-// it on this node. [copyManager.release] is the only place that deletes a copy of a map that still exists.
+// it on this node. [replicaManager.release] is the only place that deletes a copy of a map that still exists.
 //
 // The invariant is that a copy is deleted only if the wanted number of other replicas was up and in sync after
 // the copy became spare. The configuration alone cannot show that. If the machines of all replicas in sync are
 // lost together, no primary is left to change the in-sync set, and the spare copy is the last one. So the node
 // asks the primary:
 //
-//  1. The goroutine [node.confirmSpares] makes a linearizable read at the primary, and then fetches its report. If
-//     both confirm the other replicas, it stores a confirmation in the mapCopy and wakes [copyManager.Run].
+//  1. The goroutine [node.confirmStrays] makes a linearizable read at the primary, and then fetches its report. If
+//     both confirm the other replicas, it stores a confirmation in the localReplica and wakes [replicaManager.Run].
 //  2. Run, which alone stops and deletes copies, checks the confirmation against the newest assignment.
 //  3. Run stops the replica and checks again, because a running replica can get in sync at any moment.
 //  4. Run deletes the data. It sets the data aside instead if the copy may have writes that the primary lacks.
@@ -46,46 +46,46 @@ const (
 	confirmTimeout = protocol.AsyncStandbyTimeout
 )
 
-// confirmSpares asks the primaries about the spare copies, until ctx ends. While there is such a copy, each answer
+// confirmStrays asks the primaries about the spare copies, until ctx ends. While there is such a copy, each answer
 // of the leading monitor starts another round.
-func (n *node) confirmSpares(ctx context.Context) error {
-	m := n.copies
+func (n *node) confirmStrays(ctx context.Context) error {
+	m := n.replicas
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-m.sparesFound:
+		case <-m.straysFound:
 		}
 		a := m.assignment() // not nil: Assign stores one when it rings
-		byPrimary := map[protocol.UUID][]*mapCopy{}
+		byPrimary := map[protocol.UUID][]*localReplica{}
 		for _, config := range a.Maps {
-			if c := m.Get(config.Map); c != nil && c.Replica != nil && m.isSpare(config, a) {
+			if c := m.Get(config.Map); c != nil && c.Replica != nil && m.isStray(config, a) {
 				byPrimary[config.Primary.UUID] = append(byPrimary[config.Primary.UUID], c)
 			}
 		}
-		var asking sync.WaitGroup
-		for primary, copies := range byPrimary {
-			asking.Go(func() { n.confirmAt(ctx, primary, copies, a) })
+		var wg sync.WaitGroup
+		for primary, strays := range byPrimary {
+			wg.Go(func() { n.confirmAt(ctx, primary, strays, a) })
 		}
-		asking.Wait()
+		wg.Wait()
 		_ = wake.Sleep(ctx, confirmInterval)
 	}
 }
 
 // confirmAt asks one node about the spare copies of the maps whose primary it is in the assignment. It fetches the
 // node's report once, after all reads, because the report has all maps of that node.
-func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, copies []*mapCopy, a *wire.Assignment) {
+func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, strays []*localReplica, a *wire.Assignment) {
 	address, _ := n.registry.addressOf(primary) // without an address the reads fail
-	errs := n.readAt(ctx, address, copies)
+	errs := n.readAt(ctx, address, strays)
 	report := sync.OnceValues(func() (*wire.Heartbeat, error) { return n.reportAt(ctx, address) })
-	for i, c := range copies {
+	for i, c := range strays {
 		err := errs[i]
 		var hb *wire.Heartbeat
 		if err == nil {
 			hb, err = report()
 		}
 		if err == nil {
-			err = n.copies.acceptConfirmation(c, a, hb)
+			err = n.replicas.acceptConfirmation(c, a, hb)
 		}
 		if err != nil && ctx.Err() == nil && !c.loggedKept {
 			c.loggedKept = true
@@ -98,14 +98,14 @@ func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, copies []*m
 // readAt makes a linearizable read of each map at an address, and returns the errors in the order of the copies. An
 // empty transaction is such a read. The reads run at the same time, so that a map whose confirm round hangs does
 // not hold up the others.
-func (n *node) readAt(ctx context.Context, address string, copies []*mapCopy) []error {
+func (n *node) readAt(ctx context.Context, address string, strays []*localReplica) []error {
 	ctx, cancel := context.WithTimeout(access.WithPeer(ctx, access.Peer{}), confirmTimeout)
 	defer cancel()
 	client := rpc.NewClient(rpc.ClientOptions{Dial: n.opts.Network.Dial, Address: address, Conns: 1})
 	defer client.Close()
-	errs := make([]error, len(copies))
+	errs := make([]error, len(strays))
 	var reading sync.WaitGroup
-	for i, c := range copies {
+	for i, c := range strays {
 		reading.Go(func() { _, errs[i] = client.Txn(ctx, &kv.Txn{Map: c.ID}) })
 	}
 	reading.Wait()
@@ -123,17 +123,17 @@ func (n *node) reportAt(ctx context.Context, address string) (*wire.Heartbeat, e
 	return hb, wire.CheckFormat(hb.V)
 }
 
-// isSpare reports whether the configuration wants no copy on this node, and has enough others in sync.
+// isStray reports whether the configuration wants no copy on this node, and has enough others in sync.
 //
 // The copies of a follower are never spare. After an adoption a follower is in no configuration for a moment, and
 // it might need hours to load its copies again.
-func (m *copyManager) isSpare(config protocol.MapConfig, a *wire.Assignment) bool {
+func (m *replicaManager) isStray(config protocol.MapConfig, a *wire.Assignment) bool {
 	o := m.opts.Replica
-	return !o.Async && !needsCopy(config, o.Me.UUID) && len(config.InSync) >= a.Settings.ReplicationFactor
+	return !o.Async && !needsReplica(config, o.Me.UUID) && len(config.InSync) >= a.Settings.ReplicationFactor
 }
 
-// spareOf returns what the rules need to know about a copy.
-func (m *copyManager) spareOf(c *mapCopy, a *wire.Assignment) replication.Spare {
+// strayOf returns what the rules need to know about a copy.
+func (m *replicaManager) strayOf(c *localReplica, a *wire.Assignment) replication.Spare {
 	return replication.Spare{
 		UUID:              m.opts.Replica.Me.UUID,
 		Report:            c.Replica.Status(),
@@ -145,8 +145,8 @@ func (m *copyManager) spareOf(c *mapCopy, a *wire.Assignment) replication.Spare 
 // acceptConfirmation asks Run to release a copy, or returns why the copy must be kept. The order of the evidence
 // matters: the caller had the assignment before it began the read, and fetched the primary's report after the
 // read was answered.
-func (m *copyManager) acceptConfirmation(c *mapCopy, a *wire.Assignment, primary *wire.Heartbeat) error {
-	s := m.spareOf(c, a)
+func (m *replicaManager) acceptConfirmation(c *localReplica, a *wire.Assignment, primary *wire.Heartbeat) error {
+	s := m.strayOf(c, a)
 	confirmation := replication.Confirmation{
 		VersionBeforeRead: s.Config.Version,
 		By:                protocol.ReplicaIncarnation{UUID: primary.UUID, Incarnation: primary.Incarnation},
@@ -163,7 +163,7 @@ func (m *copyManager) acceptConfirmation(c *mapCopy, a *wire.Assignment, primary
 
 // release deletes a copy if it has a confirmation that is still valid. If the copy may have acknowledged writes that
 // the other replicas lack, it is set aside for the operator instead. Only Run calls it.
-func (m *copyManager) release(c *mapCopy) error {
+func (m *replicaManager) release(c *localReplica) error {
 	confirmation := c.confirmation.Swap(nil)
 	if confirmation == nil {
 		return nil
@@ -179,18 +179,18 @@ func (m *copyManager) release(c *mapCopy) error {
 	if !ok {
 		return nil // reconcile opens the copy again
 	}
-	if why := s.Loss(*confirmation); why != "" {
-		m.opts.Log.Warn().Str("map", c.Name).Str("reason", why).
+	if reason := s.Loss(*confirmation); reason != "" {
+		m.opts.Log.Warn().Str("map", c.Name).Str("reason", reason).
 			Msg("other nodes hold all copies of the map, setting this one aside")
-		return m.opts.Dir.Quarantine(c.ID, why, s.Config.Epoch)
+		return m.opts.Dir.Quarantine(c.ID, reason, s.Config.Epoch)
 	}
 	m.opts.Log.Info().Str("map", c.Name).Msg("other nodes hold all copies of the map, deleting this one")
 	return m.opts.Dir.Release(c.ID, s.Config.Epoch)
 }
 
 // recheck reports whether a confirmation is still valid for the newest assignment.
-func (m *copyManager) recheck(c *mapCopy, confirmation replication.Confirmation) (replication.Spare, bool) {
+func (m *replicaManager) recheck(c *localReplica, confirmation replication.Confirmation) (replication.Spare, bool) {
 	a := m.assignment()
-	s := m.spareOf(c, a)
+	s := m.strayOf(c, a)
 	return s, s.CheckRelease(confirmation) == nil
 }

@@ -75,7 +75,7 @@ func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Ass
 }
 
 // newTestMaps returns the maps of a node that reaches no other process. The test calls reconcile in place of Run.
-func newTestMaps(t *testing.T) *copyManager {
+func newTestMaps(t *testing.T) *replicaManager {
 	t.Helper()
 	o := DefaultOptions()
 	o.Name, o.Listen, o.Data, o.Files, o.Log = "app1", "app1:8081", "/node", memdisk.New(), zerolog.Nop()
@@ -86,9 +86,9 @@ func newTestMaps(t *testing.T) *copyManager {
 	n := newNode(o, dir)
 	require.NoError(t, n.open())
 	t.Cleanup(func() {
-		for _, h := range n.copies.All() {
-			require.NoError(t, n.copies.stopAndClose(h))
+		for _, h := range n.replicas.All() {
+			require.NoError(t, n.replicas.stopAndClose(h))
 		}
 	})
-	return n.copies
+	return n.replicas
 }

@@ -17,7 +17,7 @@ func TestANodeFindsTheOthers(t *testing.T) {
 	n.monitors = newMonitorList([]string{"m1:8080"}, nil)
 	n.registry.self.Address = "app1:8081"
 	me := n.dir.UUID()
-	none, changed := n.view(protocol.DefaultMap)
+	none, changed := n.route(protocol.DefaultMap)
 	require.Zero(t, none.Primary)
 	require.Equal(t, []string{"m1:8080", "app1:8081"}, none.Processes(), "a monitor may know more")
 	require.Zero(t, none.Standby)
@@ -32,25 +32,25 @@ func TestANodeFindsTheOthers(t *testing.T) {
 	}
 	learn()
 	<-changed
-	view, changed := n.view(protocol.DefaultMap)
-	require.Equal(t, wire.PrimaryEvent{Name: "app2", Address: "app2:8081", Epoch: 2, Version: 3}, view.Primary)
-	require.Equal(t, []string{"m1:8080", "app1:8081", "app2:8081", "app3:8081"}, view.Processes())
-	require.Equal(t, reroute.Target{Name: "app3", Address: "app3:8081", Epoch: 2}, view.Standby, "this one is not in sync")
+	route, changed := n.route(protocol.DefaultMap)
+	require.Equal(t, wire.PrimaryEvent{Name: "app2", Address: "app2:8081", Epoch: 2, Version: 3}, route.Primary)
+	require.Equal(t, []string{"m1:8080", "app1:8081", "app2:8081", "app3:8081"}, route.Processes())
+	require.Equal(t, reroute.Target{Name: "app3", Address: "app3:8081", Epoch: 2}, route.Standby, "this one is not in sync")
 
 	config.Version, config.InSync = 4, []protocol.UUID{"u2", "u3", me}
 	learn()
 	<-changed
-	view, _ = n.view(protocol.DefaultMap)
-	require.Equal(t, "app1", view.Standby.Name, "nothing is nearer")
+	route, _ = n.route(protocol.DefaultMap)
+	require.Equal(t, "app1", route.Standby.Name, "nothing is nearer")
 
 	config.Version, config.Epoch, config.Primary = 5, 3, protocol.ReplicaIncarnation{UUID: me, Incarnation: n.dir.Incarnation()}
 	learn()
 	nodes = append(nodes, wire.NodeInfo{Name: "app1", UUID: me, Address: "app1:80"}) // before this node moved
 	learn()
-	view, _ = n.view(protocol.DefaultMap)
-	require.Equal(t, wire.PrimaryEvent{Name: "app1", Address: "app1:8081", Epoch: 3, Version: 5}, view.Primary)
+	route, _ = n.route(protocol.DefaultMap)
+	require.Equal(t, wire.PrimaryEvent{Name: "app1", Address: "app1:8081", Epoch: 3, Version: 5}, route.Primary)
 	for name, want := range map[string]string{"app1": "app1:8081", "app2": "app2:8081", "app9": ""} {
-		address, ok := view.Address(name)
+		address, ok := route.Address(name)
 		require.Equal(t, want, address)
 		require.Equal(t, want != "", ok)
 	}
@@ -61,7 +61,7 @@ func TestWhatANodeSaysOfAMapThatItDoesNotHold(t *testing.T) {
 	n := newTestNode(t)
 	requireCode := func(code problem.Code, id protocol.MapID, words string) {
 		t.Helper()
-		_, byPrimary := n.port.Maps.Of(id)
+		_, byPrimary := n.endpoint.Maps.Of(id)
 		for _, err := range []error{byPrimary, localService{n, id}.Serves(t.Context())} {
 			require.Equal(t, code, problem.CodeOf(err))
 			require.ErrorContains(t, err, words)
@@ -71,7 +71,7 @@ func TestWhatANodeSaysOfAMapThatItDoesNotHold(t *testing.T) {
 	_, err := n.registry.mapNamed("orders")
 	require.EqualError(t, err, unsure)
 	requireCode(problem.NoPrimary, 7, unsure)
-	require.Empty(t, n.port.Maps.All(), "a client would stay for as long as the node runs")
+	require.Empty(t, n.endpoint.Maps.All(), "a client would stay for as long as the node runs")
 
 	n.cacheAssignment(&wire.Assignment{Maps: []protocol.MapConfig{{Map: 7, Name: "orders"}}, Dropped: []protocol.MapID{8}})
 	id, err := n.registry.mapNamed("orders")

@@ -6,14 +6,14 @@
 //
 //   - assignment.go receives the registry's state, caches it, and passes it on.
 //   - copies.go opens, runs and closes the replicas. release.go deletes copies that are no longer needed.
-//   - heartbeat.go reports to the monitors, whose addresses are in monitors.go. heartbeat_follower.go says which
+//   - heartbeat.go reports to the monitors, whose addresses are in monitors.go. heartbeat_async.go says which
 //     heartbeats a follower leaves out.
 //   - proposals.go sends the primaries' requests to change an in-sync set.
-//   - peers.go watches the other nodes. peers_follower.go says what differs for a passive follower.
+//   - peers.go watches the other nodes. peers_async.go says what differs for a passive follower.
 //   - memory.go has the limits for the maps, of this node and of the others.
 //   - disk.go probes the disk, stores the stamp, and scrubs the small files.
 //   - requests.go connects the requests of clients with the replicas.
-//   - paths.go and paths_status.go have the HTTP paths that a node adds to those of package endpoint.
+//   - paths.go and handlers_status.go have the HTTP paths that a node adds to those of package endpoint.
 //   - cluster.go and backup.go answer for the status and for a backup, also while no monitor does.
 //   - refresh.go gets a new assignment before the node answers that a map does not exist.
 //   - handover.go hands the node's roles over before it stops.
@@ -60,13 +60,13 @@ const dataGoneInterval = 100 * time.Millisecond
 // return, and passes the configuration of each map to the replica of that map. [Run] starts these goroutines
 // besides those of the port, and the first error of one of them stops all:
 //
-//	replicas         copyManager.Run         opens, runs and deletes the copies of maps
-//	spares           node.confirmSpares      asks primaries whether a copy here may be deleted
+//	replicas         replicaManager.Run         opens, runs and deletes the copies of maps
+//	spares           node.confirmStrays      asks primaries whether a copy here may be deleted
 //	heartbeats       node.sendHeartbeats     reports to each monitor, and applies the answers
 //	proposer         node.sendProposals      sends requests to change an in-sync set
 //	peers            peerWatcher.Run         polls the other nodes
 //	memory           node.trackMemoryLimits  learns and stores the limits of the other nodes
-//	members          node.informMembers      sends the registry's state to members that do not follow
+//	members          node.pushToMembers      sends the registry's state to members that do not follow
 //	disk probe       node.probeDisk          detects a stalled or failed disk, or a deleted data directory
 //	scrubber         node.scrubFiles         verifies and rewrites the small files of the data directory
 //	virtual address  vip.Holder.Run          takes and releases the virtual address, if there is one
@@ -88,19 +88,19 @@ type node struct {
 	started   time.Time
 	dir       *datadir.Dir
 	diskProbe *disk.Probe
-	port      *endpoint.Endpoint // serves clients, monitors and other nodes
+	endpoint  *endpoint.Endpoint // serves clients, monitors and other nodes
 	client    *http.Client       // for requests to monitors and other nodes
 	// statusClient asks a monitor for the status, always on a new connection. A promoted standby may need a new
 	// connection to a monitor before it can serve. Over an old connection, a monitor that accepts no new ones would still
 	// answer, and predict a takeover that could never end.
 	statusClient *http.Client
 
-	copies    *copyManager
+	replicas  *replicaManager
 	siblings  *replica.Siblings // what all replicas here share
 	monitors  *monitorList
 	peers     *peerWatcher
 	proposals proposalQueue
-	virtual   *vip.Holder // nil without a virtual address
+	vip       *vip.Holder // nil without a virtual address
 
 	// registryMu serializes [node.cacheAssignment], which replaces the next five fields. Readers do not take it.
 	registryMu sync.Mutex
@@ -108,16 +108,16 @@ type node struct {
 	users      *access.Users
 	generation atomic.Pointer[protocol.Generation] // the newest stamp of the registry that this node has seen
 	usedLevel  atomic.Uint32                       // the highest feature level that this node has seen in an assignment
-	promotion  atomic.Pointer[protocol.MapConfig]  // see [node.notePromotion]
+	promotion  atomic.Pointer[protocol.MapConfig]  // see [node.recordPromotion]
 	// registryFiles belongs to the goroutine [node.sendHeartbeats].
 	registryFiles *registryFiles
 
 	heartbeatCache heartbeatCache
 	refreshes      refreshes
-	// monitorsAnswering counts the monitors that answered the last heartbeat.
-	monitorsAnswering atomic.Int32
-	// monitorsInformed counts the monitors that have answered a heartbeat which said that this node is stopping.
-	monitorsInformed atomic.Int32
+	// responsiveMonitors counts the monitors that answered the last heartbeat.
+	responsiveMonitors atomic.Int32
+	// notifiedMonitors counts the monitors that have answered a heartbeat which said that this node is stopping.
+	notifiedMonitors atomic.Int32
 	// rejection is the monitors' last refusal of a heartbeat. It is nil again once the leader accepts one.
 	rejection atomic.Pointer[problem.Error]
 
@@ -128,9 +128,9 @@ type node struct {
 	// corruptFile is why a small file of the data directory is being repaired, or nil.
 	corruptFile atomic.Pointer[error]
 
-	// viewChanged signals that [node.view] may return something new for a map.
-	viewChanged wake.Signal
-	// servingChanged wakes [node.informMembers], because this node may have become a serving primary.
+	// routeChanged signals that [node.route] may return something new for a map.
+	routeChanged wake.Signal
+	// servingChanged wakes [node.pushToMembers], because this node may have become a serving primary.
 	servingChanged wake.Notifier
 
 	latencies latencyHistogram // of the requests that the replicas here have answered
@@ -152,7 +152,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	limited, flushLog := logs.Limit(o.Log.With().Str("node", o.Name).Logger())
 	defer flushLog()
 	o.Log = limited
-	virtual, err := o.openVirtual()
+	holder, err := o.openVIP()
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func Run(ctx context.Context, o Options) (err error) {
 		return err
 	}
 	n := newNode(o, dir)
-	n.virtual = virtual
+	n.vip = holder
 	log := n.log
 	log.Info().Str("uuid", string(dir.UUID())).Stringer("boot", dir.Incarnation()).
 		Str("address", o.Address()).Str("data", o.Data).Msg("node starting")
@@ -170,7 +170,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	if err := n.open(); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, n.copies.Close()) }()
+	defer func() { err = errors.Join(err, n.replicas.Close()) }()
 	ln, err := o.Network.Listen(ctx, o.Listen)
 	if err != nil {
 		return err
@@ -179,18 +179,18 @@ func Run(ctx context.Context, o Options) (err error) {
 	// The goroutines must outlive ctx, because the hand-over needs them.
 	g := daemon.NewGroup(context.WithoutCancel(ctx), log)
 	g.Go("end", n.stopAfterHandOver(ctx, g))
-	n.port.Start(g, ln)
-	g.Go("replicas", n.copies.Run)
-	g.Go("spares", n.confirmSpares)
+	n.endpoint.Start(g, ln)
+	g.Go("replicas", n.replicas.Run)
+	g.Go("spares", n.confirmStrays)
 	g.Go("heartbeats", n.sendHeartbeats)
 	g.Go("proposer", n.sendProposals)
 	g.Go("peers", n.peers.Run)
 	g.Go("memory", func(ctx context.Context) error { return n.trackMemoryLimits(ctx, storedLimits) })
-	g.Go("members", n.informMembers)
+	g.Go("members", n.pushToMembers)
 	g.Go("disk probe", n.probeDisk)
 	g.Go("scrubber", n.scrubFiles)
-	if virtual != nil {
-		g.Go("virtual address", func(ctx context.Context) error { return virtual.Run(ctx, vipNode{n}) })
+	if holder != nil {
+		g.Go("virtual address", func(ctx context.Context) error { return holder.Run(ctx, vipNode{n}) })
 	}
 	err = g.Wait()
 	n.client.CloseIdleConnections()
@@ -231,7 +231,7 @@ func newNode(o Options, dir *datadir.Dir) *node {
 	n.users.Set(users)
 	n.openDiskProbe()
 	n.usedLevel.Store(uint32(n.registryFiles.level))
-	n.peers = newPeerWatcher(&n.registry, n.monitors, o.Network, n.client, &n.monitorsAnswering)
+	n.peers = newPeerWatcher(&n.registry, n.monitors, o.Network, n.client, &n.responsiveMonitors)
 	return n
 }
 
@@ -242,7 +242,7 @@ func (n *node) open() error {
 	if err := errors.Join(err, replicaErr, metrics.Register(newStatusCollector(n))); err != nil {
 		return fmt.Errorf("register metrics: %w", err)
 	}
-	n.copies, err = openCopies(copyOptions{
+	n.replicas, err = openReplicas(replicaManagerOptions{
 		Dir:          n.dir,
 		Files:        n.opts.Files,
 		NoSync:       !n.opts.Fsync,
@@ -262,7 +262,7 @@ func (n *node) open() error {
 			Async:         n.opts.Async,
 			Dial:          n.opts.Network.Dial,
 			Address:       n.registry.addressOf,
-			BootAt:        n.peers.bootAt,
+			BootAt:        n.peers.incarnationAt,
 			NameOf:        n.registry.nameOf,
 			Propose:       n.proposals.add,
 			Changed:       n.statusChanged,
@@ -274,14 +274,14 @@ func (n *node) open() error {
 	if err != nil {
 		return err
 	}
-	n.createPort(metrics)
+	n.createEndpoint(metrics)
 	return nil
 }
 
-// createPort creates the port with all its paths. Package endpoint provides the client API, which is the same at
+// createEndpoint creates the port with all its paths. Package endpoint provides the client API, which is the same at
 // every process and in every role.
-func (n *node) createPort(metrics *prometheus.Registry) {
-	n.port = endpoint.New(endpoint.Options{
+func (n *node) createEndpoint(metrics *prometheus.Registry) {
+	n.endpoint = endpoint.New(endpoint.Options{
 		Options:         n.opts.Options,
 		Users:           n.users,
 		Metrics:         metrics,
@@ -295,22 +295,22 @@ func (n *node) createPort(metrics *prometheus.Registry) {
 		Size:            n.defaultMapSize,
 		Cluster:         n.dir.Cluster,
 	})
-	addStatusPaths(n.port.Router, n.users, n)
-	nodeAPI{n}.addPaths()
+	addStatusRoutes(n.endpoint.Router, n.users, n)
+	nodeAPI{n}.addRoutes()
 }
 
 // statusChanged is called when the status of a replica or the set of copies has changed. It wakes the goroutines
 // that depend on them, so that a failover does not wait for the next interval of any of them.
 func (n *node) statusChanged() {
 	n.heartbeatNow()
-	n.viewChanged.Send()
+	n.routeChanged.Send()
 	n.servingChanged.Notify()
 }
 
 // replicaOf returns this node's replica of a map. The error has the code [problem.NotPrimary] if there is no copy
 // here, or if its journal is corrupt.
 func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
-	switch c := n.copies.Get(id); {
+	switch c := n.replicas.Get(id); {
 	case c == nil:
 		return nil, problem.Errorf(problem.NotPrimary, "%s holds no copy of map %s", n.opts.Name, n.registry.mapName(id))
 	case c.Replica == nil:
@@ -334,7 +334,7 @@ func (n *node) stopAfterDataLoss(ctx context.Context, err error) error {
 	n.heartbeatNow()
 	for {
 		needed := false
-		for _, r := range n.copies.Replicas() {
+		for _, r := range n.replicas.Replicas() {
 			r.MarkGone()
 			needed = needed || r.MapConfig().IsInSync(n.dir.UUID())
 		}

@@ -37,13 +37,13 @@ import (
 )
 
 const (
-	op           = "datadir"
-	format       = 1
-	identityName = "identity.json"
-	lockName     = "lock"
-	reserveName  = "reserve"
-	reserveBytes = 1 << 20
-	asideName    = "aside"
+	op             = "datadir"
+	format         = 1
+	identityName   = "identity.json"
+	lockName       = "lock"
+	reserveName    = "reserve"
+	reserveBytes   = 1 << 20
+	quarantineName = "aside"
 )
 
 // ErrOtherCluster means that the data directory belongs to another cluster.
@@ -97,9 +97,9 @@ type Dir struct {
 	// mu. It is a channel, because tests stall the disk in virtual time, which does not advance while a goroutine
 	// waits for a mutex.
 	writeLock chan struct{}
-	// unmarked lists the failed maps whose marks must be stored before accepted.json is next written. writeLock
+	// pendingMarkers lists the failed maps whose marks must be stored before accepted.json is next written. writeLock
 	// guards it.
-	unmarked []protocol.MapID
+	pendingMarkers []protocol.MapID
 
 	// mu guards the fields below, and is never held during I/O. A change of the first three also needs writeLock,
 	// so its holder may read them without mu.
@@ -205,7 +205,7 @@ func (d *Dir) newIdentity() error {
 		return err
 	}
 	for _, n := range names {
-		if n.Name() == mapsName || n.Name() == acceptedName || n.Name() == asideName {
+		if n.Name() == mapsName || n.Name() == acceptedName || n.Name() == quarantineName {
 			return fmt.Errorf("%s is missing, and %s shows that there was one: "+
 				"restore it, or start the node on an empty directory", identityName, n.Name())
 		}

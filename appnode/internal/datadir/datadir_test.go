@@ -211,9 +211,9 @@ func TestDamagedAcceptedEpochsAreCorruption(t *testing.T) {
 			require.NoError(t, d.Close())
 			corruption(fs)
 			d = open(t, fs)
-			why, ok := d.Failed(3)
+			reason, ok := d.Failed(3)
 			require.True(t, ok)
-			require.Contains(t, why, "accepted.json")
+			require.Contains(t, reason, "accepted.json")
 			require.NoError(t, d.SetAcceptedEpoch(3, 9), "a corrupt replica still takes records")
 			d = open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, 1))))
 			_, ok = d.Failed(3)
@@ -229,9 +229,9 @@ func TestAFailureIsRememberedUntilTheDataIsSetAside(t *testing.T) {
 	require.False(t, ok)
 	require.NoError(t, d.MarkFailed(0, "sync records from 9: input/output error"))
 	for range 2 {
-		why, ok := d.Failed(0)
+		reason, ok := d.Failed(0)
 		require.True(t, ok)
-		require.Equal(t, "sync records from 9: input/output error", why)
+		require.Equal(t, "sync records from 9: input/output error", reason)
 		_, ok = d.Failed(1)
 		require.False(t, ok)
 		fs = fs.PowerLoss(mathrand.New(mathrand.NewPCG(4, 4)))
@@ -249,9 +249,9 @@ func TestAMarkThatCouldNotBeWrittenInFullStillCounts(t *testing.T) {
 	f.FailAlways("datadir write", syscall.EIO)
 	require.ErrorIs(t, d.MarkFailed(0, "the disk is dying"), syscall.EIO)
 	d = open(t, mem.PowerLoss(mathrand.New(mathrand.NewPCG(1, 2))))
-	why, ok := d.Failed(0)
+	reason, ok := d.Failed(0)
 	require.True(t, ok)
-	require.Contains(t, why, "could not write down why")
+	require.Contains(t, reason, "could not write down why")
 }
 
 func precious(t *testing.T, fs disk.FS, d *datadir.Dir) {
@@ -395,9 +395,9 @@ func TestAFullDiskKeepsWhatMustNotBeForgotten(t *testing.T) {
 			require.EqualValues(t, 5, d.Incarnation().Count)
 			require.NoError(t, d.MarkFailed(0, "its sync failed"))
 			d = open(t, fs.Kill())
-			why, _ := d.Failed(0)
-			require.Equal(t, "its sync failed", why)
-			require.NoError(t, d.Quarantine(0, why, 0))
+			reason, _ := d.Failed(0)
+			require.Equal(t, "its sync failed", reason)
+			require.NoError(t, d.Quarantine(0, reason, 0))
 			require.Empty(t, d.Maps())
 		})
 	}

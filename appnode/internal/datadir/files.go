@@ -23,7 +23,7 @@ const levelName = "level.json"
 
 const memoryName = "memory.json"
 
-const virtualName = "virtual-address.json"
+const vipName = "virtual-address.json"
 
 // monitorsFile is the content of monitors.json.
 type monitorsFile struct {
@@ -72,7 +72,7 @@ type levelFile struct {
 	FeatureLevel protocol.FeatureLevel `json:"level"`
 }
 
-// FeatureLevel reads the feature level that [Dir.SetLevel] stored last. It returns 0 if there is none.
+// FeatureLevel reads the feature level that [Dir.SetFeatureLevel] stored last. It returns 0 if there is none.
 func (d *Dir) FeatureLevel() (protocol.FeatureLevel, error) {
 	var f levelFile
 	if err := d.readOptional(levelName, &f); err != nil {
@@ -81,8 +81,8 @@ func (d *Dir) FeatureLevel() (protocol.FeatureLevel, error) {
 	return f.FeatureLevel, nil
 }
 
-// SetLevel stores the cluster's feature level. It must not be called concurrently.
-func (d *Dir) SetLevel(level protocol.FeatureLevel) error {
+// SetFeatureLevel stores the cluster's feature level. It must not be called concurrently.
+func (d *Dir) SetFeatureLevel(level protocol.FeatureLevel) error {
 	return d.writeJSON(levelName, &levelFile{FeatureLevel: level})
 }
 
@@ -106,16 +106,16 @@ func (d *Dir) SetMemoryLimits(nodes map[protocol.UUID]wire.MemoryLimits) error {
 	return d.writeJSON(memoryName, &memoryFile{Nodes: nodes})
 }
 
-// virtualFile is the content of virtual-address.json.
-type virtualFile struct {
+// vipFile is the content of virtual-address.json.
+type vipFile struct {
 	fileHeader
 	Address string `json:"address"`
 }
 
 // VIP reads the address that [Dir.SetVIP] stored last. It returns "" if there is none.
 func (d *Dir) VIP() (string, error) {
-	var f virtualFile
-	if err := d.readOptional(virtualName, &f); err != nil {
+	var f vipFile
+	if err := d.readOptional(vipName, &f); err != nil {
 		return "", err
 	}
 	return f.Address, nil
@@ -124,7 +124,7 @@ func (d *Dir) VIP() (string, error) {
 // SetVIP stores that no other machine was found to use a virtual address, so that the next
 // start need not check it again. It must not be called concurrently.
 func (d *Dir) SetVIP(address string) error {
-	return d.writeJSON(virtualName, &virtualFile{Address: address})
+	return d.writeJSON(vipName, &vipFile{Address: address})
 }
 
 // checkFormats returns an error if any small file has a newer format. It runs before any of them is written, so an
@@ -133,7 +133,7 @@ func (d *Dir) SetVIP(address string) error {
 func (d *Dir) checkFormats() error {
 	for _, name := range []string{
 		identityName, acceptedName, monitorsName, usersName, generationName, secondGenerationName, levelName, memoryName,
-		virtualName,
+		vipName,
 	} {
 		path := filepath.Join(d.dir, name)
 		b, err := disk.ReadFile(d.fs, op, path)

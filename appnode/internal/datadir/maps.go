@@ -86,14 +86,14 @@ func (d *Dir) loadAccepted() error {
 	if err != nil {
 		// Without the accepted epoch, a replica could acknowledge records of a replaced
 		// primary. So no replica may be used until it has been set aside.
-		why := fmt.Sprintf("the accepted epochs are not known: %s: %v", acceptedName, err)
+		reason := fmt.Sprintf("the accepted epochs are not known: %s: %v", acceptedName, err)
 		for id := range d.identity.Maps {
-			d.failed[id], d.unmarked = why, append(d.unmarked, id)
+			d.failed[id], d.pendingMarkers = reason, append(d.pendingMarkers, id)
 		}
 		if unreadable {
 			return nil // The error may be transient, so the next start retries unless the file was replaced.
 		}
-		return d.storeMarks()
+		return d.flushMarkers()
 	}
 	if file.Epochs != nil {
 		d.accepted, d.pendingEpochs = file.Epochs, maps.Clone(file.Epochs)
@@ -101,16 +101,16 @@ func (d *Dir) loadAccepted() error {
 	return nil
 }
 
-// storeMarks makes the marks of the maps in d.unmarked durable. The caller holds writeLock.
-func (d *Dir) storeMarks() error {
-	for _, id := range d.unmarked {
-		if why, failed := d.Failed(id); failed {
-			if err := d.markFailed(id, why); err != nil {
+// flushMarkers makes the marks of the maps in d.unmarked durable. The caller holds writeLock.
+func (d *Dir) flushMarkers() error {
+	for _, id := range d.pendingMarkers {
+		if reason, failed := d.Failed(id); failed {
+			if err := d.markFailed(id, reason); err != nil {
 				return err
 			}
 		}
 	}
-	d.unmarked = nil
+	d.pendingMarkers = nil
 	return nil
 }
 
@@ -194,15 +194,15 @@ func (d *Dir) SetAcceptedEpoch(id protocol.MapID, epoch protocol.Epoch) error {
 }
 
 // writeAccepted stores the pending epochs of all maps. An error begins with what. The caller holds writeLock.
-func (d *Dir) writeAccepted(what string) error {
-	if err := d.storeMarks(); err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+func (d *Dir) writeAccepted(action string) error {
+	if err := d.flushMarkers(); err != nil {
+		return fmt.Errorf("%s: %w", action, err)
 	}
 	d.mu.Lock()
 	next := maps.Clone(d.pendingEpochs)
 	d.mu.Unlock()
 	if err := d.writeJSON(acceptedName, &acceptedFile{Epochs: next}); err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+		return fmt.Errorf("%s: %w", action, err)
 	}
 	d.mu.Lock()
 	d.accepted = next
@@ -211,43 +211,43 @@ func (d *Dir) writeAccepted(what string) error {
 }
 
 // Failed returns why the map's data was marked as failed, and false if it was not.
-func (d *Dir) Failed(id protocol.MapID) (why string, ok bool) {
+func (d *Dir) Failed(id protocol.MapID) (reason string, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	why, ok = d.failed[id]
-	return why, ok
+	reason, ok = d.failed[id]
+	return reason, ok
 }
 
 // MarkFailed marks the map's data as unusable, for this and every later start, until it is set aside. A broken disk
 // may be the reason, so writing the mark can fail too. After an error the mark holds for this process, but may not
 // be durable.
-func (d *Dir) MarkFailed(id protocol.MapID, why string) error {
+func (d *Dir) MarkFailed(id protocol.MapID, reason string) error {
 	defer d.lockWrites()()
-	return d.markFailed(id, why)
+	return d.markFailed(id, reason)
 }
 
 // markFailed is MarkFailed for callers that hold writeLock.
-func (d *Dir) markFailed(id protocol.MapID, why string) error {
-	why = cleanReason(why)
+func (d *Dir) markFailed(id protocol.MapID, reason string) error {
+	reason = cleanReason(reason)
 	d.mu.Lock()
-	d.failed[id] = why
+	d.failed[id] = reason
 	d.mu.Unlock()
-	if err := d.reserve.Do(func() error { return d.writeFailedMark(id, why) }); err != nil {
+	if err := d.reserve.Do(func() error { return d.writeFailureMarker(id, reason) }); err != nil {
 		return fmt.Errorf("mark map %d as failed: %w", id, err)
 	}
 	return nil
 }
 
-// writeFailedMark creates the file maps/ID.failed. The existence of the file is the mark, and its text is only an
+// writeFailureMarker creates the file maps/ID.failed. The existence of the file is the mark, and its text is only an
 // explanation. So it uses no temporary file, and makes the name durable first: a failing disk may still manage that
 // much.
-func (d *Dir) writeFailedMark(id protocol.MapID, why string) error {
+func (d *Dir) writeFailureMarker(id protocol.MapID, reason string) error {
 	f, err := d.fs.OpenFile(op, d.mapPath(id, failedSuffix), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	err = d.fs.SyncDir(op, filepath.Join(d.dir, mapsName))
-	_, werr := f.Write([]byte(why + "\n"))
+	_, werr := f.Write([]byte(reason + "\n"))
 	return errors.Join(err, werr, f.Sync(op), f.Close())
 }
 
@@ -270,9 +270,9 @@ func cleanReason(s string) string {
 //
 // After a crash or an error the map may still be marked as failed, or be listed without its data. It must then be
 // set aside again.
-func (d *Dir) Quarantine(id protocol.MapID, why string, epoch protocol.Epoch) error {
+func (d *Dir) Quarantine(id protocol.MapID, reason string, epoch protocol.Epoch) error {
 	defer d.lockWrites()()
-	_, err := d.setAside(id, why, epoch)
+	_, err := d.quarantine(id, reason, epoch)
 	return err
 }
 
@@ -280,23 +280,23 @@ func (d *Dir) Quarantine(id protocol.MapID, why string, epoch protocol.Epoch) er
 // caller has closed the map's files.
 func (d *Dir) Release(id protocol.MapID, epoch protocol.Epoch) error {
 	defer d.lockWrites()()
-	aside, err := d.setAside(id, "other nodes hold the map now", epoch)
-	if err != nil || aside == "" {
+	quarantined, err := d.quarantine(id, "other nodes hold the map now", epoch)
+	if err != nil || quarantined == "" {
 		return err
 	}
-	return d.removeAll(aside)
+	return d.removeAll(quarantined)
 }
 
-// setAside does the work of Quarantine, and returns the new path of the data, or "" if there was none. The map is
+// quarantine does the work of Quarantine, and returns the new path of the data, or "" if there was none. The map is
 // marked as failed first and unmarked last, so no start uses a state in between. The caller holds writeLock.
-func (d *Dir) setAside(id protocol.MapID, why string, epoch protocol.Epoch) (aside string, err error) {
-	if err := d.markFailed(id, why); err != nil {
+func (d *Dir) quarantine(id protocol.MapID, reason string, epoch protocol.Epoch) (quarantined string, err error) {
+	if err := d.markFailed(id, reason); err != nil {
 		return "", err
 	}
 	if _, err := d.fs.Stat(op, d.MapDir(id)); err == nil {
-		err = d.writeFile(filepath.Join(d.MapDir(id), "reason"), []byte(why+"\n"))
+		err = d.writeFile(filepath.Join(d.MapDir(id), "reason"), []byte(reason+"\n"))
 		if err == nil || disk.IsCorrupt(err) { // A corrupt directory may still be renamed.
-			aside, err = d.moveAside(id)
+			quarantined, err = d.moveToQuarantine(id)
 		}
 		if err != nil {
 			return "", fmt.Errorf("set map %d aside: %w", id, err)
@@ -308,17 +308,17 @@ func (d *Dir) setAside(id protocol.MapID, why string, epoch protocol.Epoch) (asi
 	if err := d.writeAccepted(fmt.Sprintf("set map %d aside", id)); err != nil {
 		return "", err
 	}
-	return aside, d.forget(id)
+	return quarantined, d.forget(id)
 }
 
-// moveAside durably renames the map's directory to an unused name under aside/, and returns the new path.
-func (d *Dir) moveAside(id protocol.MapID) (to string, err error) {
-	aside := filepath.Join(d.dir, asideName)
-	if err := d.makeDir(aside); err != nil {
+// moveToQuarantine durably renames the map's directory to an unused name under aside/, and returns the new path.
+func (d *Dir) moveToQuarantine(id protocol.MapID) (to string, err error) {
+	quarantined := filepath.Join(d.dir, quarantineName)
+	if err := d.makeDir(quarantined); err != nil {
 		return "", err
 	}
 	for i := 1; ; i++ {
-		to = filepath.Join(aside, fmt.Sprintf("map-%d-%d", id, i))
+		to = filepath.Join(quarantined, fmt.Sprintf("map-%d-%d", id, i))
 		_, err := d.fs.Stat(op, to)
 		if err == nil {
 			continue
@@ -329,7 +329,7 @@ func (d *Dir) moveAside(id protocol.MapID) (to string, err error) {
 		if err := d.fs.Rename(op, d.MapDir(id), to); err != nil {
 			return "", err
 		}
-		return to, errors.Join(d.fs.SyncDir(op, aside), d.fs.SyncDir(op, filepath.Join(d.dir, mapsName)))
+		return to, errors.Join(d.fs.SyncDir(op, quarantined), d.fs.SyncDir(op, filepath.Join(d.dir, mapsName)))
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 )
 
 // scrubbedNames lists the small files that [Dir.Scrub] verifies. The stamps are rewritten every minute anyway.
-var scrubbedNames = []string{identityName, acceptedName, monitorsName, usersName, levelName, memoryName, virtualName}
+var scrubbedNames = []string{identityName, acceptedName, monitorsName, usersName, levelName, memoryName, vipName}
 
 // scrubbedFile holds the expected content of a small file.
 type scrubbedFile struct {

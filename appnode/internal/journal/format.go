@@ -35,9 +35,9 @@ func corruptionReason(err error) (string, bool) {
 
 // formatError returns the error for an intact file of another format version. It is not a corruption: another
 // version of the program can read the file, so the data must not be given up.
-func formatError(name string, has uint32) error {
+func formatError(name string, got uint32) error {
 	return fmt.Errorf("%s is of format %d, and this program reads format %d: use the program that wrote it",
-		name, has, format)
+		name, got, format)
 }
 
 const (
@@ -97,12 +97,12 @@ func (h segmentHeader) seed() uint32 { return crc32.Checksum(h.salt[:], castagno
 // records. The journal writes the batch's mark there.
 const BatchHeaderSize = 24
 
-const markMagic = 0x4b524d55 // "UMRK"
+const batchMagic = 0x4b524d55 // "UMRK"
 
-// mark begins every batch on disk. Recovery takes a valid mark as proof that everything before it was synced; see
+// batchHeader begins every batch on disk. Recovery takes a valid mark as proof that everything before it was synced; see
 // recovery.go. Its checksum covers the segment's random salt and the mark's own offset. So neither a value that a
 // client stored nor an old copy of a batch can pass for a mark.
-type mark struct {
+type batchHeader struct {
 	first  protocol.Seq // of the first record
 	length uint32       // bytes of the records after it
 	count  uint32       // number of records
@@ -110,21 +110,21 @@ type mark struct {
 
 // encode writes the mark to the start of b, for offset at of the segment with this seed. The layout is magic u32,
 // checksum u32, first u64, length u32, count u32.
-func (m mark) encode(b []byte, seed uint32, at int64) {
-	binary.LittleEndian.PutUint32(b, markMagic)
+func (m batchHeader) encode(b []byte, seed uint32, at int64) {
+	binary.LittleEndian.PutUint32(b, batchMagic)
 	binary.LittleEndian.PutUint64(b[8:], uint64(m.first))
 	binary.LittleEndian.PutUint32(b[16:], m.length)
 	binary.LittleEndian.PutUint32(b[20:], m.count)
-	binary.LittleEndian.PutUint32(b[4:], markChecksum(b, seed, at))
+	binary.LittleEndian.PutUint32(b[4:], batchHeaderChecksum(b, seed, at))
 }
 
-// parseMark returns the mark at the start of b, if there is a valid one. at is the
+// parseBatchHeader returns the mark at the start of b, if there is a valid one. at is the
 // offset of b in its segment.
-func parseMark(b []byte, seed uint32, at int64) (m mark, ok bool) {
-	if len(b) < BatchHeaderSize || binary.LittleEndian.Uint32(b) != markMagic {
+func parseBatchHeader(b []byte, seed uint32, at int64) (m batchHeader, ok bool) {
+	if len(b) < BatchHeaderSize || binary.LittleEndian.Uint32(b) != batchMagic {
 		return m, false
 	}
-	if binary.LittleEndian.Uint32(b[4:]) != markChecksum(b, seed, at) {
+	if binary.LittleEndian.Uint32(b[4:]) != batchHeaderChecksum(b, seed, at) {
 		return m, false
 	}
 	m.first = protocol.Seq(binary.LittleEndian.Uint64(b[8:]))
@@ -133,9 +133,9 @@ func parseMark(b []byte, seed uint32, at int64) (m mark, ok bool) {
 	return m, m.first > 0 && m.count > 0
 }
 
-// markChecksum returns the checksum of the encoded mark in b. It covers the seed, the offset at, and the mark's
+// batchHeaderChecksum returns the checksum of the encoded mark in b. It covers the seed, the offset at, and the mark's
 // fields.
-func markChecksum(b []byte, seed uint32, at int64) uint32 {
+func batchHeaderChecksum(b []byte, seed uint32, at int64) uint32 {
 	var offset [8]byte
 	binary.LittleEndian.PutUint64(offset[:], uint64(at))
 	return crc32.Update(crc32.Update(seed, castagnoli, offset[:]), castagnoli, b[8:BatchHeaderSize])

@@ -13,7 +13,7 @@
 //
 //	write.go      how a batch becomes durable, and what happens on a full disk
 //	recovery.go   what Open does after a crash: a torn last batch, or a damaged journal?
-//	cut.go        how the newest records are removed
+//	truncate.go        how the newest records are removed
 //	snapshot.go   how snapshots are written, sent and installed
 //	segment.go    segment files, and their creation in the background
 //	read.go       how records are read while the journal changes
@@ -141,8 +141,8 @@ type Journal struct {
 	openedAt time.Time
 	stop     chan struct{} // closed by Close
 
-	// writeBegan is when the running write began, in nanoseconds since openedAt, plus 1. It is 0 if there is none.
-	writeBegan atomic.Int64
+	// writeStart is when the running write began, in nanoseconds since openedAt, plus 1. It is 0 if there is none.
+	writeStart atomic.Int64
 	// snapshotAwaited is set while Close or InstallSnapshot waits for snapshotLock. WriteSnapshot then stops
 	// pausing.
 	snapshotAwaited atomic.Bool
@@ -282,11 +282,11 @@ func (j *Journal) BytesAfter(seq protocol.Seq) int64 {
 // Unsynced returns how long the running Write or [Journal.EnsureSpace] has been waiting for the disk, or 0 if none is
 // running. It takes no lock, so it can report a disk that hangs.
 func (j *Journal) Unsynced(now time.Time) time.Duration {
-	began := j.writeBegan.Load()
-	if began == 0 {
+	start := j.writeStart.Load()
+	if start == 0 {
 		return 0
 	}
-	return max(0, now.Sub(j.openedAt)-time.Duration(began-1))
+	return max(0, now.Sub(j.openedAt)-time.Duration(start-1))
 }
 
 // CheckPath returns an error that wraps disk.ErrGone if the active segment's file was deleted, renamed or replaced

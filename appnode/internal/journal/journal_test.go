@@ -30,9 +30,9 @@ func TestAnEmptyJournal(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoSnapshot)
 	_, ok := j.EpochAt(1)
 	require.False(t, ok)
-	aside, err := j.Truncate(0)
+	quarantined, err := j.Truncate(0)
 	require.NoError(t, err)
-	require.Zero(t, aside)
+	require.Zero(t, quarantined)
 	require.NoError(t, j.Trim(9))
 }
 
@@ -255,12 +255,12 @@ func TestCutSetsTheTailAside(t *testing.T) {
 		write(t, j, 1, 4, 6, 1)
 		write(t, j, 2, 1, 9, 9)
 		all := epochs(t, j, 1000)
-		aside, err := j.Truncate(after)
+		quarantined, err := j.Truncate(after)
 		require.NoError(t, err)
-		require.Equal(t, 30-int(after), aside.Records)
-		b, err := disk.ReadFile(fs, "test", aside.File)
+		require.Equal(t, 30-int(after), quarantined.Records)
+		b, err := disk.ReadFile(fs, "test", quarantined.File)
 		require.NoError(t, err)
-		require.Len(t, b, int(aside.Bytes))
+		require.Len(t, b, int(quarantined.Bytes))
 		next := after + 1
 		require.NoError(t, EachRecord(b, func(r Record, _ []byte) error {
 			require.Equal(t, protocol.Position{Epoch: all[next-1], Seq: next}, r.Position())
@@ -275,7 +275,7 @@ func TestCutSetsTheTailAside(t *testing.T) {
 		require.Equal(t, want, epochs(t, j, 1000))
 		again, err := j.Truncate(after)
 		require.NoError(t, err)
-		require.NotEqual(t, aside.File, again.File, "nothing that was set aside is replaced")
+		require.NotEqual(t, quarantined.File, again.File, "nothing that was set aside is replaced")
 		write(t, j, 3, 9)
 		boundaries := j.Boundaries()
 		j, _ = reopen(t, fs.Kill())
@@ -349,7 +349,7 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 		require.NoError(t, j.Err())
 		require.Equal(t, all, epochs(t, j, 1000))
 		require.Equal(t, boundaries, j.Boundaries())
-		if left, err := fs.ReadDir("test", filepath.Join(testDir, asideDir)); err == nil {
+		if left, err := fs.ReadDir("test", filepath.Join(testDir, quarantineDir)); err == nil {
 			require.Empty(t, left)
 		}
 		fs.SetCapacity(0)
@@ -358,9 +358,9 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 			require.Equal(t, all, epochs(t, j, 1000))
 			return
 		}
-		aside, err := j.Truncate(7)
+		quarantined, err := j.Truncate(7)
 		require.NoError(t, err)
-		require.Equal(t, 23, aside.Records)
+		require.Equal(t, 23, quarantined.Records)
 		time.Sleep(fullRetryDelay)
 		write(t, j, 3, 2)
 		require.Len(t, epochs(t, j, 1000), 9)

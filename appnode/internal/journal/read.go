@@ -93,7 +93,7 @@ func (e extent) read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol
 func extractRecords(b []byte, seed uint32, at int64, from protocol.Seq, limit int) ([]byte, protocol.Seq, error) {
 	out, last := b[:0], from-1
 	for pos := 0; len(b)-pos >= BatchHeaderSize; {
-		m, ok := parseMark(b[pos:], seed, at+int64(pos))
+		m, ok := parseBatchHeader(b[pos:], seed, at+int64(pos))
 		if !ok {
 			return nil, 0, fmt.Errorf("%w: no mark at byte %d of the segment", ErrCorrupt, at+int64(pos))
 		}

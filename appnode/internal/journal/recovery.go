@@ -40,7 +40,7 @@ import (
 // damage within the very last batch cannot be told from a torn write, and is cut off.
 //
 // Recovery runs in the goroutine that calls Open, before the Journal is shared, and takes no locks. It may itself
-// crash at any point: scanning changes nothing, and the repair is an ordinary cut (cut.go). See "Opening: the end,
+// crash at any point: scanning changes nothing, and the repair is an ordinary cut (truncate.go). See "Opening: the end,
 // or damage?" in DESIGN.md.
 
 // recoverJournal does the work of Open. If the files are damaged, the error is a *corruption.
@@ -53,7 +53,7 @@ func (d directory) recoverJournal() (*Journal, Opened, error) {
 	if err := d.FS.SyncDir("journal open", d.Dir); err != nil {
 		return nil, Opened{}, err
 	}
-	if err := d.finishCut(); err != nil {
+	if err := d.finishTruncation(); err != nil {
 		return nil, Opened{}, err
 	}
 	s, err := scanDir(d)
@@ -199,7 +199,7 @@ func (s *scan) readSegments(indexes []uint64) error {
 		if tailSeen && seg.content.hasBatch() {
 			return corrupt("records after %s are damaged, and %s was written later", before, seg.name)
 		}
-		if seg.content.hasLaterMark {
+		if seg.content.hasLaterHeader {
 			return corrupt("records after %s are damaged, and later ones in %s are not", s.history.last, seg.name)
 		}
 		s.segments = append(s.segments, seg)
@@ -249,12 +249,12 @@ type segmentContent struct {
 	end     int64   // the offset after the last whole batch
 	// hasTail means that bytes other than zeros follow the last whole batch.
 	hasTail bool
-	// hasLaterMark means that a valid mark follows the point where reading stopped. That mark was written after
+	// hasLaterHeader means that a valid mark follows the point where reading stopped. That mark was written after
 	// everything before it had been synced. So the tail is damage, and not a torn write.
-	hasLaterMark bool
+	hasLaterHeader bool
 	// kept describes the records before the first bad one, if the tail begins with the valid mark of an incomplete
 	// batch. Otherwise it is zero.
-	kept mark
+	kept batchHeader
 	// tornCommit is the highest commit seq in the records behind the first bad one of that batch.
 	tornCommit protocol.Seq
 	// versionErr is set if reading stopped at an intact record that this program does not understand.
@@ -262,12 +262,12 @@ type segmentContent struct {
 }
 
 // hasBatch reports whether the segment has a valid mark, even that of an incomplete batch.
-func (s *segmentContent) hasBatch() bool { return s.first() > 0 || s.hasLaterMark }
+func (s *segmentContent) hasBatch() bool { return s.first() > 0 || s.hasLaterHeader }
 
 // first returns the first seq of the segment's first batch, or 0 if it has none.
 func (s *segmentContent) first() protocol.Seq {
 	if len(s.batches) > 0 {
-		return s.batches[0].mark.first
+		return s.batches[0].header.first
 	}
 	return s.kept.first
 }
@@ -277,17 +277,17 @@ func (s *segmentContent) first() protocol.Seq {
 func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 	content := segmentContent{end: segmentHeaderSize}
 	for {
-		m, ok := parseMark(b[content.end:], seed, content.end)
+		m, ok := parseBatchHeader(b[content.end:], seed, content.end)
 		if !ok || !h.expects(m.first) {
 			// No batch continues here. A valid mark with the wrong seq counts as a later mark.
 			content.hasTail = !isZero(b[content.end:])
-			content.hasLaterMark = hasMark(b, seed, content.end)
+			content.hasLaterHeader = hasBatchHeader(b, seed, content.end)
 			return content
 		}
 		start := content.end + BatchHeaderSize
 		stop := min(start+int64(m.length), int64(len(b)))
-		kept, whole := h.addBatch(b[start:stop], m)
-		if !whole {
+		kept, complete := h.addBatch(b[start:stop], m)
+		if !complete {
 			// The mark is valid, but a record is not. The search for a later mark begins behind this one.
 			content.hasTail, content.kept = true, kept
 			rest := b[start+int64(kept.length) : stop]
@@ -295,7 +295,7 @@ func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 				content.versionErr = err
 			}
 			content.tornCommit = highestCommitIn(rest, h)
-			content.hasLaterMark = hasMark(b, seed, content.end+1)
+			content.hasLaterHeader = hasBatchHeader(b, seed, content.end+1)
 			return content
 		}
 		content.batches = append(content.batches, batch{m, content.end})
@@ -303,17 +303,17 @@ func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 	}
 }
 
-// hasMark reports whether the segment b has a valid mark at or after offset from. It tries every offset, because
+// hasBatchHeader reports whether the segment b has a valid mark at or after offset from. It tries every offset, because
 // lengths cannot be trusted behind bad bytes.
-func hasMark(b []byte, seed uint32, from int64) bool {
-	magic := binary.LittleEndian.AppendUint32(nil, markMagic)
+func hasBatchHeader(b []byte, seed uint32, from int64) bool {
+	magic := binary.LittleEndian.AppendUint32(nil, batchMagic)
 	for from < int64(len(b)) {
 		i := bytes.Index(b[from:], magic)
 		if i < 0 {
 			return false
 		}
 		from += int64(i)
-		if _, ok := parseMark(b[from:], seed, from); ok {
+		if _, ok := parseBatchHeader(b[from:], seed, from); ok {
 			return true
 		}
 		from++
@@ -374,7 +374,7 @@ func (h *history) expects(seq protocol.Seq) bool {
 
 // addBatch adds the records in b, which follow the mark m, up to the first bad one. It returns a mark for the added
 // records, and whether they are the whole batch.
-func (h *history) addBatch(b []byte, m mark) (kept mark, whole bool) {
+func (h *history) addBatch(b []byte, m batchHeader) (kept batchHeader, complete bool) {
 	if h.last == (protocol.Position{}) {
 		h.startAt(m.first)
 	}
@@ -423,39 +423,39 @@ func (h *history) lastEpoch() protocol.Epoch {
 // repair copies the torn batch to the directory aside, and cuts it off behind its last valid record. It returns the
 // copy's description, and a new scan of the repaired files.
 func (s *scan) repair() (Quarantined, *scan, error) {
-	aside, err := s.copyTornAside()
+	quarantined, err := s.quarantineTornBatch()
 	if disk.IsFull(err) {
 		// The node must be able to start on a full disk, so the batch is dropped without a copy. A torn batch was
 		// never acknowledged. If it is a damaged one instead, other replicas have its records.
 		s.dir.Log.Error().Err(err).Stringer("after", s.history.last).
 			Msg("an unfinished batch is dropped, there is no room to set it aside")
-		aside, err = Quarantined{}, nil
+		quarantined, err = Quarantined{}, nil
 	}
 	if err != nil {
-		return aside, nil, err
+		return quarantined, nil, err
 	}
 	seg := s.segments[s.lastUsed]
-	intent := cutIntent{generation: s.generation, index: seg.header.index, offset: seg.content.end}
+	intent := truncateIntent{generation: s.generation, index: seg.header.index, offset: seg.content.end}
 	if kept := seg.content.kept; kept.count > 0 {
 		intent.keepPrefix(kept, seg.header.seed(), seg.content.end)
 	}
-	if err := s.dir.cutDuringRecovery(intent); err != nil {
-		return aside, nil, err
+	if err := s.dir.truncateDuringRecovery(intent); err != nil {
+		return quarantined, nil, err
 	}
 	rescan, err := scanDir(s.dir)
 	if err != nil {
-		return aside, nil, err
+		return quarantined, nil, err
 	}
 	if rescan.torn || rescan.history.last != s.history.last {
-		return aside, nil, fmt.Errorf("%s cannot be repaired: what was written to it is not what it reads",
+		return quarantined, nil, fmt.Errorf("%s cannot be repaired: what was written to it is not what it reads",
 			seg.name)
 	}
-	return aside, rescan, nil
+	return quarantined, rescan, nil
 }
 
-// copyTornAside copies the bytes after the last whole batch to a new file in the directory aside. It leaves out the
+// quarantineTornBatch copies the bytes after the last whole batch to a new file in the directory aside. It leaves out the
 // zeros at the end of each segment.
-func (s *scan) copyTornAside() (Quarantined, error) {
+func (s *scan) quarantineTornBatch() (Quarantined, error) {
 	var a Quarantined
 	var tail []byte
 	for _, seg := range s.segments[s.lastUsed:] {
@@ -466,7 +466,7 @@ func (s *scan) copyTornAside() (Quarantined, error) {
 		tail = append(tail, trimZeros(b[seg.content.end:])...)
 	}
 	name := fmt.Sprintf("torn-after-%s", s.history.last)
-	err := s.dir.writeAside(&a, name, int64(len(tail)), func(w io.Writer) error {
+	err := s.dir.writeQuarantine(&a, name, int64(len(tail)), func(w io.Writer) error {
 		_, err := w.Write(tail)
 		return err
 	})
@@ -524,12 +524,12 @@ func (s *scan) openSegments(j *Journal) error {
 			return err
 		}
 		if i > s.lastUsed {
-			j.preparer.next = preparedAlready(seg)
+			j.preparer.next = finishedPreparation(seg)
 			continue
 		}
 		j.segments = append(j.segments, seg)
 		for _, b := range scanned.content.batches {
-			seg.addBatch(b.mark, b.at)
+			seg.addBatch(b.header, b.at)
 		}
 		// The earlier process may have died between a write and its sync. Its records would then be only in the
 		// file cache, and this process is about to report them as durable.

@@ -27,7 +27,7 @@ func small(t *testing.T) (all map[string][]byte, want []protocol.Epoch, ends, ba
 	all = files(t, fs)
 	b := all[segmentName(1, 1)]
 	for at := int64(segmentHeaderSize); ; {
-		m, ok := parseMark(b[at:], s.seed, at)
+		m, ok := parseBatchHeader(b[at:], s.seed, at)
 		if !ok {
 			break
 		}
@@ -59,10 +59,10 @@ func TestCutAtEveryByteOpensAtTheLastWholeRecord(t *testing.T) {
 		if isZero(all[last][k:]) && k%32 != 0 {
 			continue // there is nothing left to cut
 		}
-		whole := before
+		complete := before
 		for _, end := range ends {
 			if end <= int64(k) {
-				whole++
+				complete++
 			}
 		}
 		zeroed, shorter := cloneFiles(all), cloneFiles(all)
@@ -82,7 +82,7 @@ func TestCutAtEveryByteOpensAtTheLastWholeRecord(t *testing.T) {
 				continue
 			}
 			require.Empty(t, opened.Corrupt, "%s at %d", how, k)
-			require.Equal(t, want[:whole], epochs(t, j, 1000), "%s at %d", how, k)
+			require.Equal(t, want[:complete], epochs(t, j, 1000), "%s at %d", how, k)
 			torn := !isZero(corrupt[last][tornStart(batches, k):])
 			require.Equal(t, torn, opened.Torn.Bytes > 0 && opened.Torn.File != "", "%s at %d", how, k)
 			if k%3 != 0 {
@@ -93,7 +93,7 @@ func TestCutAtEveryByteOpensAtTheLastWholeRecord(t *testing.T) {
 			require.NoError(t, j.Close())
 			j, opened = reopen(t, fs)
 			require.Zero(t, opened.Torn)
-			require.Equal(t, append(want[:whole:whole], 3, 3, 3), epochs(t, j, 1000), "%s at %d", how, k)
+			require.Equal(t, append(want[:complete:complete], 3, 3, 3), epochs(t, j, 1000), "%s at %d", how, k)
 			require.NoError(t, j.Close())
 		}
 	}
@@ -186,10 +186,10 @@ func TestUserDataCannotPassForAMark(t *testing.T) {
 		b := make([]byte, BatchHeaderSize)
 		for _, seed := range []uint32{0, segmentHeader{}.seed(), s.seed + 1} {
 			here := s.end + BatchHeaderSize + RecordHeader + int64(len(payload))
-			mark{first: seq, length: 50, count: 1}.encode(b, seed, here)
+			batchHeader{first: seq, length: 50, count: 1}.encode(b, seed, here)
 			payload = append(payload, b...)
 		}
-		mark{first: seq, length: 50, count: 1}.encode(b, s.seed, 7)
+		batchHeader{first: seq, length: 50, count: 1}.encode(b, s.seed, 7)
 		payload = append(payload, b...)
 	}
 	at := s.end
@@ -287,7 +287,7 @@ func FuzzWalk(f *testing.F) {
 		require.LessOrEqual(t, found.end, int64(len(b)))
 		var count protocol.Seq
 		for _, f := range found.batches {
-			count += protocol.Seq(f.mark.count)
+			count += protocol.Seq(f.header.count)
 		}
 		count += protocol.Seq(found.kept.count)
 		if first := found.first(); first > 0 {
@@ -297,11 +297,11 @@ func FuzzWalk(f *testing.F) {
 }
 
 func FuzzCutIntent(f *testing.F) {
-	f.Add(cutIntent{generation: 1, index: 2, offset: 300, markAt: 64}.encode())
-	f.Add(cutIntent{}.encode())
+	f.Add(truncateIntent{generation: 1, index: 2, offset: 300, headerAt: 64}.encode())
+	f.Add(truncateIntent{}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if c, err := parseCutIntent("fuzzed", b); err == nil {
-			again, err := parseCutIntent("fuzzed", c.encode())
+		if c, err := parseTruncateIntent("fuzzed", b); err == nil {
+			again, err := parseTruncateIntent("fuzzed", c.encode())
 			require.NoError(t, err)
 			require.Equal(t, c, again)
 		}

@@ -65,8 +65,8 @@ type indexEntry struct {
 
 // batch is a batch in a segment: its mark, and the offset of that mark.
 type batch struct {
-	mark mark
-	at   int64
+	header batchHeader
+	at     int64
 }
 
 // segmentName returns the file name of a segment. The names sort by generation, then by index.
@@ -142,7 +142,7 @@ func (d directory) openSegment(h segmentHeader, size int64) (*segment, error) {
 func (s *segment) free() int64 { return s.size - s.end - BatchHeaderSize }
 
 // addBatch adds the durable batch at offset at to the segment's state in memory.
-func (s *segment) addBatch(m mark, at int64) {
+func (s *segment) addBatch(m batchHeader, at int64) {
 	if s.first == 0 {
 		s.first = m.first
 	}
@@ -238,14 +238,14 @@ type preparer struct {
 
 // preparation is one attempt to create the next segment. Its other fields may be read after done is closed.
 type preparation struct {
-	done    chan struct{}
-	segment *segment
-	err     error
-	endedAt time.Time
+	done       chan struct{}
+	segment    *segment
+	err        error
+	finishedAt time.Time
 }
 
-// preparedAlready returns a finished preparation for a segment that exists.
-func preparedAlready(s *segment) *preparation {
+// finishedPreparation returns a finished preparation for a segment that exists.
+func finishedPreparation(s *segment) *preparation {
 	p := &preparation{done: make(chan struct{}), segment: s}
 	close(p.done)
 	return p
@@ -264,7 +264,7 @@ func (p *preparer) start(last *segment, n int64) {
 		if next.err == nil {
 			next.segment, next.err = p.dir.createSegment("journal prepare", generation, index, size, p.stop)
 		}
-		next.endedAt = time.Now()
+		next.finishedAt = time.Now()
 	})
 }
 
@@ -278,7 +278,7 @@ func (p *preparer) awaitNext(last *segment, n int64) error {
 		switch {
 		case next.err == nil && next.segment.size-segmentHeaderSize-BatchHeaderSize >= n:
 			return nil
-		case disk.IsFull(next.err) && time.Since(next.endedAt) < fullRetryDelay:
+		case disk.IsFull(next.err) && time.Since(next.finishedAt) < fullRetryDelay:
 			return next.err
 		}
 		if err := p.dropNext(); err != nil {
@@ -313,7 +313,7 @@ func (p *preparer) createSmallNext(last *segment) error {
 	if err != nil {
 		return err
 	}
-	p.next = preparedAlready(s)
+	p.next = finishedPreparation(s)
 	return nil
 }
 

@@ -354,33 +354,33 @@ func (d directory) writeTemp(op, temp string, awaited *atomic.Bool, fill func(io
 }
 
 const (
-	// pieceBytes is how much of a snapshot file is written between two syncs. The sync of a batch waits for about
+	// bytesPerSync is how much of a snapshot file is written between two syncs. The sync of a batch waits for about
 	// that much at most.
-	pieceBytes = 1 << 20
-	// minPiecePause is the shortest pause after a piece. It limits a snapshot to 125 MiB a second.
-	minPiecePause = 8 * time.Millisecond
-	// maxPiecePause is the longest pause after a piece, so that a snapshot also ends on a slow disk.
-	maxPiecePause = 100 * time.Millisecond
+	bytesPerSync = 1 << 20
+	// minSyncPause is the shortest pause after a piece. It limits a snapshot to 125 MiB a second.
+	minSyncPause = 8 * time.Millisecond
+	// maxSyncPause is the longest pause after a piece, so that a snapshot also ends on a slow disk.
+	maxSyncPause = 100 * time.Millisecond
 )
 
 // pacedWriter writes a long file without delaying the syncs of batches for long. It syncs each piece before it
-// writes the next. It can also pause after each piece for as long as the piece took, within minPiecePause and
-// maxPiecePause. Other writes then have at least half of the disk's time, unless the disk is overloaded.
+// writes the next. It can also pause after each piece for as long as the piece took, within minSyncPause and
+// maxSyncPause. Other writes then have at least half of the disk's time, unless the disk is overloaded.
 type pacedWriter struct {
 	file     disk.File
 	op       string
 	awaited  *atomic.Bool // the writer pauses only if this is not nil and not set
 	unsynced int          // bytes that are not synced yet
-	began    time.Time    // when the present piece began
+	start    time.Time    // when the present piece began
 }
 
 func (p *pacedWriter) Write(b []byte) (int, error) {
 	if p.unsynced == 0 {
-		p.began = time.Now()
+		p.start = time.Now()
 	}
 	n, err := p.file.Write(b)
 	p.unsynced += n
-	if err != nil || p.unsynced < pieceBytes {
+	if err != nil || p.unsynced < bytesPerSync {
 		return n, err
 	}
 	p.unsynced = 0
@@ -388,7 +388,7 @@ func (p *pacedWriter) Write(b []byte) (int, error) {
 		return n, fmt.Errorf("sync a part: %w", err)
 	}
 	if p.awaited != nil && !p.awaited.Load() {
-		time.Sleep(min(max(time.Since(p.began), minPiecePause), maxPiecePause))
+		time.Sleep(min(max(time.Since(p.start), minSyncPause), maxSyncPause))
 	}
 	return n, nil
 }

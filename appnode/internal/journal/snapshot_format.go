@@ -169,7 +169,7 @@ type decoder struct {
 	meta       Meta
 	sum        uint32 // the checksum so far
 	total      uint64 // bytes of state so far
-	left       int    // bytes left in the present chunk
+	remaining  int    // bytes left in the present chunk
 	err        error  // what every further Read returns; io.EOF after a valid trailer
 }
 
@@ -207,16 +207,16 @@ func (d *decoder) readHead() error {
 // Read implements io.Reader. It returns io.EOF only if the snapshot was complete and
 // valid.
 func (d *decoder) Read(p []byte) (int, error) {
-	if d.left == 0 && d.err == nil {
+	if d.remaining == 0 && d.err == nil {
 		d.err = d.nextChunk()
 	}
 	if d.err != nil {
 		return 0, d.err
 	}
-	n, err := d.r.Read(p[:min(len(p), d.left)])
+	n, err := d.r.Read(p[:min(len(p), d.remaining)])
 	d.sum = crc32.Update(d.sum, castagnoli, p[:n])
 	d.total += uint64(n)
-	d.left -= n
+	d.remaining -= n
 	if err != nil && (n == 0 || !errors.Is(err, io.EOF)) {
 		d.err = eofAsCorruption(err)
 		return n, d.err
@@ -235,7 +235,7 @@ func (d *decoder) nextChunk() error {
 	if n > chunkSize {
 		return corrupt("a chunk of the snapshot claims %d bytes, and at most %d are written", n, chunkSize)
 	}
-	d.left = int(n)
+	d.remaining = int(n)
 	if n > 0 {
 		return nil
 	}

@@ -376,7 +376,7 @@ func TestLittleOfASnapshotWaitsForTheDiskOrIsInMemory(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		require.NoError(t, does(), name)
 		runtime.ReadMemStats(&after)
-		require.LessOrEqual(t, d.maxUnsynced, pieceBytes+slack, name)
+		require.LessOrEqual(t, d.maxUnsynced, bytesPerSync+slack, name)
 		require.GreaterOrEqual(t, d.pieces, 7, name)
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4<<20), "%s: it goes through in pieces", name)
 	}
@@ -389,14 +389,14 @@ func TestASnapshotLeavesTheDiskToOthersHalfTheTime(t *testing.T) {
 		j, _ := reopen(t, d)
 		write(t, j, 1, 5)
 		p := j.Last()
-		began := time.Now()
+		start := time.Now()
 		require.NoError(t, j.WriteSnapshot(meta(p), pour(pieces<<20)))
-		require.GreaterOrEqual(t, time.Since(began), 2*pieces*takes)
+		require.GreaterOrEqual(t, time.Since(start), 2*pieces*takes)
 
 		d.takes = 10 * time.Second
-		began = time.Now()
+		start = time.Now()
 		require.NoError(t, j.WriteSnapshot(meta(p), pour(pieces<<20)))
-		require.LessOrEqual(t, time.Since(began), pieces*(d.takes+maxPiecePause), "a pause is bounded")
+		require.LessOrEqual(t, time.Since(start), pieces*(d.takes+maxSyncPause), "a pause is bounded")
 	})
 }
 
@@ -418,11 +418,11 @@ func TestASnapshotIsWrittenFastWhileSomebodyWaitsForIt(t *testing.T) {
 				p := j.Last()
 				written := make(chan error, 1)
 				go func() { written <- j.WriteSnapshot(meta(p), pour(pieces<<20)) }()
-				time.Sleep(pieces / 4 * minPiecePause)
-				began := time.Now()
+				time.Sleep(pieces / 4 * minSyncPause)
+				start := time.Now()
 				require.NoError(t, waits(j))
 				require.NoError(t, <-written)
-				require.LessOrEqual(t, time.Since(began), 2*minPiecePause)
+				require.LessOrEqual(t, time.Since(start), 2*minSyncPause)
 			})
 		})
 	}

@@ -55,16 +55,16 @@ func (j *Journal) Write(batch []byte, written func() error) error {
 		return err
 	}
 	defer j.trackWrite()()
-	if err := j.ensureSegment(int64(checked.mark.length), checked.epochStart); err != nil {
+	if err := j.ensureSegment(int64(checked.header.length), checked.epochStart); err != nil {
 		return err
 	}
-	if j.active().free() < int64(checked.mark.length) {
+	if j.active().free() < int64(checked.header.length) {
 		j.rollOver()
 	}
 	s := j.active()
-	checked.mark.encode(batch, s.seed, s.end)
+	checked.header.encode(batch, s.seed, s.end)
 	if err := j.writeAtEnd(batch, checked.epochStart); err != nil {
-		return fmt.Errorf("write records from %d: %w", checked.mark.first, err)
+		return fmt.Errorf("write records from %d: %w", checked.header.first, err)
 	}
 	if written != nil {
 		if err := written(); err != nil {
@@ -79,7 +79,7 @@ func (j *Journal) Write(batch []byte, written func() error) error {
 
 // checkedBatch describes a valid batch that is not durable yet.
 type checkedBatch struct {
-	mark       mark
+	header     batchHeader
 	last       protocol.Position
 	boundaries []protocol.Boundary // of the epochs that begin in the batch
 	epochStart bool                // all records of the batch are epoch-start records
@@ -92,7 +92,7 @@ func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 	last := j.last
 	j.mu.RUnlock()
 	checked := checkedBatch{
-		mark:       mark{first: last.Seq + 1, length: uint32(len(records))},
+		header:     batchHeader{first: last.Seq + 1, length: uint32(len(records))},
 		last:       last,
 		epochStart: true,
 	}
@@ -104,7 +104,7 @@ func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 			checked.boundaries = append(checked.boundaries, protocol.Boundary{Epoch: r.Epoch, First: r.Seq})
 		}
 		checked.last = r.Position()
-		checked.mark.count++
+		checked.header.count++
 		checked.epochStart = checked.epochStart && r.Kind == EpochStart
 		return nil
 	})
@@ -127,8 +127,8 @@ func checkFollows(r *Record, mapID protocol.MapID, last protocol.Position) error
 
 // trackWrite makes Unsynced count from now, until end is called.
 func (j *Journal) trackWrite() (end func()) {
-	j.writeBegan.Store(int64(time.Since(j.openedAt)) + 1)
-	return func() { j.writeBegan.Store(0) }
+	j.writeStart.Store(int64(time.Since(j.openedAt)) + 1)
+	return func() { j.writeStart.Store(0) }
 }
 
 // rollOver makes the prepared segment the active one, and starts to prepare the next. ensureSegment must have
@@ -188,17 +188,17 @@ func (j *Journal) writeAtEnd(b []byte, epochStart bool) error {
 func (j *Journal) syncBatch(checked checkedBatch) error {
 	s := j.active()
 	if !j.opts.NoSync {
-		began := time.Now()
+		start := time.Now()
 		if err := s.file.Datasync("journal sync"); err != nil {
-			return j.fail(fmt.Errorf("sync records from %d: %w: %w", checked.mark.first, ErrAtRisk, err))
+			return j.fail(fmt.Errorf("sync records from %d: %w: %w", checked.header.first, ErrAtRisk, err))
 		}
 		if j.opts.OnSync != nil {
-			j.opts.OnSync(time.Since(began))
+			j.opts.OnSync(time.Since(start))
 		}
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	s.addBatch(checked.mark, s.end)
+	s.addBatch(checked.header, s.end)
 	j.last = checked.last
 	if len(checked.boundaries) > 0 {
 		j.boundaries = append(slices.Clip(j.boundaries), checked.boundaries...)

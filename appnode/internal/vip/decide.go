@@ -48,9 +48,9 @@ type facts struct {
 	// The newest answered confirm round was asked for in confirmedEpoch, at the time confirmedAt.
 	confirmedEpoch protocol.Epoch
 	confirmedAt    time.Time
-	// claim is the highest claim of the other nodes. They were asked for it at the time askedAt.
-	claim   Claim
-	askedAt time.Time
+	// claim is the highest claim of the other nodes. They were asked for it at the time queriedAt.
+	claim     Claim
+	queriedAt time.Time
 	// drained is true if the address is being released, and no connection to it is left.
 	drained bool
 }
@@ -124,7 +124,7 @@ func (s *state) step(f facts, now time.Time) effects {
 // await takes the address once no other node claims it. Only a question that was sent after the confirm round counts.
 // By then the other nodes have left their epochs, so they cannot take the address after their answer.
 func (s *state) await(f facts, now time.Time) effects {
-	free := f.claim == ClaimNone && !f.askedAt.Before(s.since)
+	free := f.claim == ClaimNone && !f.queriedAt.Before(s.since)
 	switch {
 	case f.epoch != s.epoch:
 		*s = state{}
@@ -162,10 +162,10 @@ func (s *state) hold(f facts, now time.Time) effects {
 // round. So it renews the address only while a recent answer shows that no other node has taken it.
 func (s *state) release(f facts, now time.Time) effects {
 	elapsed := now.Sub(s.since)
-	responded := !f.askedAt.Before(s.since) // an answer from before the release says nothing about the next holder
+	responded := !f.queriedAt.Before(s.since) // an answer from before the release says nothing about the next holder
 	drainEnded := (f.drained && elapsed >= minDrainDelay) || elapsed >= drainTimeout
 	takenOver := responded && f.claim == ClaimHeld
-	stillFree := responded && f.claim < ClaimUnknown && now.Sub(f.askedAt) < maxResponseAge
+	stillFree := responded && f.claim < ClaimUnknown && now.Sub(f.queriedAt) < maxResponseAge
 	switch {
 	case drainEnded, takenOver, !s.isLive(now):
 		*s = state{}

@@ -44,7 +44,7 @@ func (f *fixture) confirm() *fixture {
 }
 
 func (f *fixture) hear(o Claim) *fixture {
-	f.claim, f.askedAt = o, f.now
+	f.claim, f.queriedAt = o, f.now
 	return f
 }
 
@@ -62,7 +62,7 @@ func TestTheWaitForTheOldHolder(t *testing.T) {
 		require.True(t, f.after(1).admit, "it is bounded")
 	}
 	f := awaiting(t)
-	f.askedAt = f.now.Add(-1)
+	f.queriedAt = f.now.Add(-1)
 	require.Zero(t, f.after(0), "the answer is older than the wait")
 	require.Zero(t, f.hear(ClaimNone).after(maxResponseAge), "the round is old")
 	f.facts.epoch = 2

@@ -37,8 +37,8 @@ const (
 	checkInterval = time.Second
 	// recheckInterval replaces it at a holder whose check has failed. The monitor measures how long that lasts.
 	recheckInterval = 100 * time.Millisecond
-	// reachInterval is the time between two requests of a standby to the address.
-	reachInterval = time.Second
+	// reachabilityInterval is the time between two requests of a standby to the address.
+	reachabilityInterval = time.Second
 	// conflictDelay is how long another machine must answer for the address before that is reported as a conflict.
 	// Until then it may be a node that is not known here yet, or one whose address is about to expire.
 	conflictDelay = 4 * time.Second
@@ -51,13 +51,13 @@ type Node interface {
 	Epoch() (protocol.Epoch, <-chan struct{})
 	// Confirm waits for a new confirm round of the default map, and returns nil if it is answered.
 	Confirm(ctx context.Context) error
-	// AskPeers asks the other nodes that could have the address or wait for it, and returns their highest claim.
-	AskPeers(ctx context.Context) Claim
+	// QueryPeers asks the other nodes that could have the address or wait for it, and returns their highest claim.
+	QueryPeers(ctx context.Context) Claim
 	// PeerHasAddress reports whether another node of the cluster was just seen with a claim to the address.
 	PeerHasAddress() bool
-	// MissesHolder sends a request to the address on a new connection, if this node is a standby in sync and the
+	// HolderUnreachable sends a request to the address on a new connection, if this node is a standby in sync and the
 	// primary holds the address without trouble. It returns true if it has sent one, and got no answer.
-	MissesHolder(ctx context.Context) bool
+	HolderUnreachable(ctx context.Context) bool
 	// CheckedAddress returns the address that SetCheckedAddress has stored, at this start or an earlier one.
 	CheckedAddress() string
 	// SetCheckedAddress stores on disk that no machine outside the cluster was found with this address.
@@ -95,8 +95,8 @@ type Machine interface {
 //
 // It has four goroutines. The one that calls [Holder.Run] owns the [state], makes the decisions, and alone changes
 // the machine and the status. It must release the address promptly, so it leaves the waits for other nodes to the
-// others: confirmLoop runs confirm rounds, and askLoop asks for the other nodes' claims. They store their
-// results in facts, under the mutex, and wake the first goroutine. reachLoop serves only the status.
+// others: confirmLoop runs confirm rounds, and queryLoop asks for the other nodes' claims. They store their
+// results in facts, under the mutex, and wake the first goroutine. reachabilityLoop serves only the status.
 //
 // Each result carries the time at which its question was sent, not the time of the answer. Otherwise an answer that
 // waited in a frozen process would look fresh. decide.go has the rules that depend on these times.
@@ -107,7 +107,7 @@ type Holder struct {
 	log     zerolog.Logger
 	status  atomic.Pointer[protocol.VIP] // only Run replaces it
 
-	unanswered atomic.Bool // the result of reachLoop
+	unreachable atomic.Bool // the result of reachabilityLoop
 
 	// These belong to the goroutine of Run. The errors are kept apart, because a renewal succeeds without a carrier.
 	checkErr  error // of the last check
@@ -119,7 +119,7 @@ type Holder struct {
 	left    chan struct{} // is closed when Run has given up the address for good
 
 	factsChanged wake.Notifier // wakes decideLoop
-	askNeeded    wake.Notifier // wakes askLoop
+	queryNeeded  wake.Notifier // wakes queryLoop
 
 	mu    sync.Mutex // guards facts
 	facts facts
@@ -134,7 +134,7 @@ func New(a Address, m Machine, log zerolog.Logger) *Holder {
 		log:          log.With().Stringer("virtual_address", a.IP).Logger(),
 		left:         make(chan struct{}),
 		factsChanged: wake.NewNotifier(),
-		askNeeded:    wake.NewNotifier(),
+		queryNeeded:  wake.NewNotifier(),
 	}
 	h.leaving, h.leave = context.WithCancel(context.Background())
 	h.status.Store(&protocol.VIP{Address: a.IP.String()})
@@ -148,7 +148,7 @@ func (h *Holder) Status() protocol.VIP {
 		return protocol.VIP{}
 	}
 	status := *h.status.Load()
-	status.Unanswered = h.unanswered.Load()
+	status.Unanswered = h.unreachable.Load()
 	return status
 }
 
@@ -172,8 +172,8 @@ func (h *Holder) Run(ctx context.Context, n Node) error {
 	defer cancel()
 	if h.prepare(ctx, n) {
 		loops.Go(func() { h.confirmLoop(ctx, n) })
-		loops.Go(func() { h.askLoop(ctx, n) })
-		loops.Go(func() { h.reachLoop(ctx, n) })
+		loops.Go(func() { h.queryLoop(ctx, n) })
+		loops.Go(func() { h.reachabilityLoop(ctx, n) })
 		h.decideLoop(ctx, n)
 	}
 	return nil
@@ -184,7 +184,7 @@ func (h *Holder) prepare(ctx context.Context, n Node) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(h.leaving, cancel)()
-	began := time.Now()
+	start := time.Now()
 	for {
 		owner, err := h.checkMachine(ctx, n)
 		switch {
@@ -195,7 +195,7 @@ func (h *Holder) prepare(ctx context.Context, n Node) bool {
 			return true
 		case err != nil:
 			h.publishFault(err)
-		case time.Since(began) >= conflictDelay:
+		case time.Since(start) >= conflictDelay:
 			h.publishFault(fmt.Errorf("the machine with the hardware address %s has it, and is no node of this cluster: "+
 				"remove the address there, or choose another one", owner))
 		}
@@ -255,7 +255,7 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 		case s.phase != previous:
 			continue // the same facts may allow a step in the new phase
 		case s.isMoving():
-			h.askNeeded.Notify()
+			h.queryNeeded.Notify()
 			wait = pollInterval
 		case s.isLive(time.Now()):
 			wait = min(wait, lifetime-time.Since(s.setAt)) // so that the status shows when the address expires
@@ -369,20 +369,20 @@ func (h *Holder) updateFacts(change func(*facts)) facts {
 // a new epoch, and after a failed round, it does not wait for the interval if the node's state changes.
 func (h *Holder) confirmLoop(ctx context.Context, n Node) {
 	var confirmedEpoch protocol.Epoch // of the last round; 0 if that failed
-	var began time.Time
+	var start time.Time
 	for ctx.Err() == nil {
 		epoch, changed := n.Epoch()
-		if epoch != 0 && (epoch != confirmedEpoch || time.Since(began) >= renewInterval) {
-			confirmedEpoch, began = 0, time.Now()
+		if epoch != 0 && (epoch != confirmedEpoch || time.Since(start) >= renewInterval) {
+			confirmedEpoch, start = 0, time.Now()
 			if n.Confirm(ctx) == nil {
 				confirmedEpoch = epoch
-				h.updateFacts(func(f *facts) { f.confirmedEpoch, f.confirmedAt = epoch, began })
+				h.updateFacts(func(f *facts) { f.confirmedEpoch, f.confirmedAt = epoch, start })
 				h.factsChanged.Notify()
 			}
 		}
 		var timer <-chan time.Time
 		if epoch != 0 {
-			timer = time.After(renewInterval - time.Since(began))
+			timer = time.After(renewInterval - time.Since(start))
 		}
 		select {
 		case <-ctx.Done():
@@ -392,32 +392,32 @@ func (h *Holder) confirmLoop(ctx context.Context, n Node) {
 	}
 }
 
-// askLoop asks the other nodes for their claims when decideLoop needs them, at most once in each pollInterval.
-func (h *Holder) askLoop(ctx context.Context, n Node) {
+// queryLoop asks the other nodes for their claims when decideLoop needs them, at most once in each pollInterval.
+func (h *Holder) queryLoop(ctx context.Context, n Node) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-h.askNeeded:
+		case <-h.queryNeeded:
 		}
-		asked := time.Now()
-		claim := n.AskPeers(ctx)
-		h.updateFacts(func(f *facts) { f.claim, f.askedAt = claim, asked })
+		sentAt := time.Now()
+		claim := n.QueryPeers(ctx)
+		h.updateFacts(func(f *facts) { f.claim, f.queriedAt = claim, sentAt })
 		h.factsChanged.Notify()
 		_ = wake.Sleep(ctx, pollInterval) // the select above handles the end of ctx
 	}
 }
 
-// reachLoop finds out whether the address answers this node while another node holds it. A firewall in front of the
+// reachabilityLoop finds out whether the address answers this node while another node holds it. A firewall in front of the
 // address shows in no check of the holder's machine. A node that cannot use the address itself does not ask.
-func (h *Holder) reachLoop(ctx context.Context, n Node) {
+func (h *Holder) reachabilityLoop(ctx context.Context, n Node) {
 	misses := 0
-	for wake.Sleep(ctx, wake.Until(reachInterval)) == nil {
-		if h.Status().Usable && n.MissesHolder(ctx) {
+	for wake.Sleep(ctx, wake.Until(reachabilityInterval)) == nil {
+		if h.Status().Usable && n.HolderUnreachable(ctx) {
 			misses++
 		} else {
 			misses = 0
 		}
-		h.unanswered.Store(misses >= protocol.ClosedAfter)
+		h.unreachable.Store(misses >= protocol.ClosedAfter)
 	}
 }

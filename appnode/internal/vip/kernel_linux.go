@@ -55,9 +55,9 @@ func (k *kernel) Prepare() error {
 
 // Check implements [Machine]. It does not repeat the checks of Prepare, because a process keeps its rights.
 func (k *kernel) Check() error {
-	link, err := k.lookUpLink()
+	link, err := k.lookupLink()
 	if errors.Is(err, netlink.ErrDumpInterrupted) { // Some address of the machine has changed meanwhile.
-		link, err = k.lookUpLink()
+		link, err = k.lookupLink()
 	}
 	if err != nil {
 		return err // k.link stays, so that Remove still finds the address.
@@ -82,12 +82,12 @@ func isIPv6Disabled(name string) bool {
 
 // findLink stores the interface of the address. After an error, k.link is nil.
 func (k *kernel) findLink() (err error) {
-	k.link, err = k.lookUpLink()
+	k.link, err = k.lookupLink()
 	return err
 }
 
-// lookUpLink returns the interface of the address.
-func (k *kernel) lookUpLink() (netlink.Link, error) {
+// lookupLink returns the interface of the address.
+func (k *kernel) lookupLink() (netlink.Link, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
 		return nil, wrapError("list the interfaces", err)
@@ -354,13 +354,13 @@ func (k *kernel) send(file *os.File, p packet) error {
 
 // wrapError adds to an error what was being done. If rights are missing, it says how to grant them instead. That
 // includes EAFNOSUPPORT, because a systemd unit without the drop-in does not allow these kinds of sockets either.
-func wrapError(doing string, err error) error {
+func wrapError(op string, err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EAFNOSUPPORT):
 		return fmt.Errorf("no right to %s: the node needs CAP_NET_ADMIN and CAP_NET_RAW. "+
-			"For systemd, add the drop-in /usr/share/understudy/virtual-address.conf", doing)
+			"For systemd, add the drop-in /usr/share/understudy/virtual-address.conf", op)
 	}
-	return fmt.Errorf("%s: %w", doing, err)
+	return fmt.Errorf("%s: %w", op, err)
 }

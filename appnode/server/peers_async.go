@@ -33,7 +33,7 @@ func (p *peerWatcher) isPassive(u protocol.UUID) bool { return p.registry.Load()
 
 // skipsPolls reports whether this node does not poll the node u now.
 func (p *peerWatcher) skipsPolls(u protocol.UUID) bool {
-	return (p.isPassive(u) || p.isPassive(p.registry.self.UUID)) && p.monitorsAnswering.Load() > 0
+	return (p.isPassive(u) || p.isPassive(p.registry.self.UUID)) && p.responsiveMonitors.Load() > 0
 }
 
 // fetchTimeout returns how long a request for the status waits for the heartbeat of the node u.
@@ -44,7 +44,7 @@ func (p *peerWatcher) fetchTimeout(u protocol.UUID) time.Duration {
 	return peerTimeout
 }
 
-// setUnpolled stores the nodes that a round leaves out. The requests of [peerWatcher.askUnpolled] end with ctx.
+// setUnpolled stores the nodes that a round leaves out. The requests of [peerWatcher.fetchUnpolled] end with ctx.
 func (p *peerWatcher) setUnpolled(ctx context.Context, nodes []wire.NodeInfo) {
 	unpolled := map[protocol.UUID]func() (*wire.Heartbeat, error){}
 	for _, info := range nodes {
@@ -57,9 +57,9 @@ func (p *peerWatcher) setUnpolled(ctx context.Context, nodes []wire.NodeInfo) {
 	p.unpolled = unpolled
 }
 
-// askUnpolled returns the heartbeat of the node u, or nil if that node is polled or does not answer. The callers of one
+// fetchUnpolled returns the heartbeat of the node u, or nil if that node is polled or does not answer. The callers of one
 // round share a request. The result must not be modified.
-func (p *peerWatcher) askUnpolled(u protocol.UUID) *wire.Heartbeat {
+func (p *peerWatcher) fetchUnpolled(u protocol.UUID) *wire.Heartbeat {
 	p.mu.Lock()
 	fetch := p.unpolled[u]
 	p.mu.Unlock()
@@ -84,15 +84,15 @@ func (p *peerWatcher) withAsyncStandbys(states []peerState, replicas []*replica.
 		return states
 	}
 	for _, r := range replicas {
-		for u, heard := range r.AsyncStandbysHeard() {
-			states = withStream(states, u, heard, p.registry.node)
+		for u, seen := range r.AsyncStandbysHeard() {
+			states = withStream(states, u, seen, p.registry.node)
 		}
 	}
 	for i := range states {
 		s := &states[i]
 		unpolled := p.skipsPolls(s.info.UUID)
 		switch {
-		case (unpolled || config.IsAsync(s.info.UUID)) && time.Since(s.lastHeard) <= protocol.AsyncStandbyTimeout:
+		case (unpolled || config.IsAsync(s.info.UUID)) && time.Since(s.lastSeen) <= protocol.AsyncStandbyTimeout:
 			s.failure = ""
 		case unpolled:
 			s.failure = "its stream has been silent for " + protocol.AsyncStandbyTimeout.String()

@@ -27,13 +27,13 @@ const (
 	// statusTimeout bounds the wait for one monitor's status, or its view for the browser page. A monitor answers these
 	// at once.
 	statusTimeout = time.Second
-	// allStatusTimeout bounds that wait for all monitors together. So a node answers from what it knows itself before
+	// totalStatusTimeout bounds that wait for all monitors together. So a node answers from what it knows itself before
 	// the client's default timeout of 5 s ends, however many monitors are silent.
-	allStatusTimeout = 2 * statusTimeout
-	// silentStatusTimeout replaces it while no monitor answers heartbeats. It is not zero, because a monitor that
+	totalStatusTimeout = 2 * statusTimeout
+	// noMonitorStatusTimeout replaces it while no monitor answers heartbeats. It is not zero, because a monitor that
 	// refuses them still has a status. With peerTimeout it stays below the second that a client gives to each of
 	// several addresses.
-	silentStatusTimeout = 400 * time.Millisecond
+	noMonitorStatusTimeout = 400 * time.Millisecond
 	// keepAliveInterval is the longest time without data on a stream of [nodeAPI.serveLocalEvents]. Clients try
 	// another process after a second of silence.
 	keepAliveInterval = 300 * time.Millisecond
@@ -45,17 +45,17 @@ const (
 // request can come back. Without this header it would go in circles, and take another connection in each round.
 const headerThroughNode = "Understudy-Through-Node"
 
-// nodeAPI has the handlers of a node's HTTP paths, except those for status and health in paths_status.go. Package
+// nodeAPI has the handlers of a node's HTTP paths, except those for status and health in handlers_status.go. Package
 // endpoint has the paths that all processes share, and package access checks the caller before any handler runs.
 type nodeAPI struct{ *node }
 
-// addPaths adds the paths to the node's port. A new path also needs an entry in pkg/transport/access.
-func (a nodeAPI) addPaths() {
-	r := a.port.Router
+// addRoutes adds the paths to the node's port. A new path also needs an entry in pkg/transport/access.
+func (a nodeAPI) addRoutes() {
+	r := a.endpoint.Router
 
 	// Monitors and other nodes call these paths.
 	r.Post(wire.PathAssign, a.serveAssign)
-	r.Post(wire.PathNotify, a.serveRing)
+	r.Post(wire.PathNotify, a.serveNotify)
 	r.Post(wire.PathTestDisk, a.serveTestDisk)
 	r.Get(wire.PathStream, a.withReplica((*replica.Replica).ServeStream))
 	r.Get(wire.PathSnapshot, a.withReplica((*replica.Replica).ServeSnapshot))
@@ -86,12 +86,12 @@ func (a nodeAPI) serveAssign(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		err = a.applyAssignment(&assignment, false)
 	}
-	a.port.RespondOrFail(w, r, a.Status(), err)
+	a.endpoint.RespondOrFail(w, r, a.Status(), err)
 }
 
-// serveRing makes the node send its heartbeats at once. With many maps the leading monitor asks for that instead of
+// serveNotify makes the node send its heartbeats at once. With many maps the leading monitor asks for that instead of
 // pushing an assignment, because the answer to a heartbeat has only the changes.
-func (a nodeAPI) serveRing(w http.ResponseWriter, _ *http.Request) {
+func (a nodeAPI) serveNotify(w http.ResponseWriter, _ *http.Request) {
 	a.monitors.heartbeatNow()
 	w.WriteHeader(http.StatusNoContent)
 }
@@ -99,15 +99,15 @@ func (a nodeAPI) serveRing(w http.ResponseWriter, _ *http.Request) {
 // withReplica returns a handler that passes a request to the replica of the map whose id is in the query.
 func (a nodeAPI) withReplica(handle func(*replica.Replica, http.ResponseWriter, *http.Request)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		asked := r.URL.Query().Get("map")
-		id, err := strconv.ParseUint(asked, 10, 64)
+		param := r.URL.Query().Get("map")
+		id, err := strconv.ParseUint(param, 10, 64)
 		if err != nil {
-			a.port.Fail(w, r, problem.Errorf(problem.BadRequest, "map %q is no id of a map", asked))
+			a.endpoint.Fail(w, r, problem.Errorf(problem.BadRequest, "map %q is no id of a map", param))
 			return
 		}
 		local, err := a.replicaOf(protocol.MapID(id))
 		if err != nil {
-			a.port.Fail(w, r, err)
+			a.endpoint.Fail(w, r, err)
 			return
 		}
 		handle(local, w, r)
@@ -132,7 +132,7 @@ func (a nodeAPI) serveQuiesce(w http.ResponseWriter, r *http.Request) {
 		defer cancel()
 		response.Position, err = primary.Quiesce(ctx, o.Epoch, o.To)
 	}
-	a.port.RespondOrFail(w, r, response, err)
+	a.endpoint.RespondOrFail(w, r, response, err)
 }
 
 // checkQuiesce refuses an order in an unknown format, or from another cluster.
@@ -167,7 +167,7 @@ func readMessage(w http.ResponseWriter, r *http.Request, message any) error {
 func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	self := string(a.dir.UUID())
 	if slices.Contains(r.Header.Values(headerThroughNode), self) {
-		a.answerWithoutMonitor(w, r, errors.New("its --monitors names a node: name only monitors there"))
+		a.respondWithoutMonitor(w, r, errors.New("its --monitors names a node: name only monitors there"))
 		return
 	}
 	r = r.Clone(r.Context())
@@ -175,11 +175,11 @@ func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	defer context.AfterFunc(a.port.Stopping, cancel)()
-	if asksForStatus(r) {
-		timeout := a.settings().RequestTimeout(allStatusTimeout)
-		if a.monitorsAnswering.Load() == 0 {
-			timeout = silentStatusTimeout
+	defer context.AfterFunc(a.endpoint.Stopping, cancel)()
+	if isStatusRequest(r) {
+		timeout := a.settings().RequestTimeout(totalStatusTimeout)
+		if a.responsiveMonitors.Load() == 0 {
+			timeout = noMonitorStatusTimeout
 		}
 		defer time.AfterFunc(timeout, cancel).Stop()
 	}
@@ -189,18 +189,18 @@ func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	a.answerWithoutMonitor(w, r, err)
+	a.respondWithoutMonitor(w, r, err)
 }
 
-// asksForStatus reports whether a request is for the cluster's status, as JSON or for the browser page.
-func asksForStatus(r *http.Request) bool {
+// isStatusRequest reports whether a request is for the cluster's status, as JSON or for the browser page.
+func isStatusRequest(r *http.Request) bool {
 	return r.URL.Path == wire.PathCluster || r.URL.Path == webui.PathView
 }
 
 // forwardTo forwards a request to one monitor. After an error, nothing has been written to w.
 func (a nodeAPI) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Request, address string) error {
 	client := a.client
-	if asksForStatus(r) {
+	if isStatusRequest(r) {
 		client = a.statusClient
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, a.settings().ProbeTimeout(statusTimeout))
@@ -209,20 +209,20 @@ func (a nodeAPI) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.R
 	return web.Forward(client, w, r.WithContext(ctx), address, a.settings().RequestTimeout(web.ClockTimeout))
 }
 
-// answerWithoutMonitor answers a request that could not be forwarded to any monitor. Requests for the status get what
+// respondWithoutMonitor answers a request that could not be forwarded to any monitor. Requests for the status get what
 // this node can find out itself. All others get an error.
-func (a nodeAPI) answerWithoutMonitor(w http.ResponseWriter, r *http.Request, err error) {
+func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case problem.CodeOf(err) != "":
-		a.port.Fail(w, r, err)
+		a.endpoint.Fail(w, r, err)
 	case r.URL.Path == wire.PathCluster:
-		a.port.Respond(w, r, http.StatusOK, a.statusWithoutMonitor())
+		a.endpoint.Respond(w, r, http.StatusOK, a.statusWithoutMonitor())
 	case r.URL.Path == webui.PathView && a.registry.Load() != nil:
 		may := uiserver.PermissionsOf(r.Context(), a.users)
 		may.Order = false // orders need a monitor
-		a.port.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), may))
+		a.endpoint.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), may))
 	default:
-		a.port.Fail(w, r, problem.Errorf(problem.NoLeader, "%s reaches no monitor: %v", a.opts.Name, err))
+		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s reaches no monitor: %v", a.opts.Name, err))
 	}
 }
 
@@ -230,27 +230,27 @@ func (a nodeAPI) answerWithoutMonitor(w http.ResponseWriter, r *http.Request, er
 // does not know.
 func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 	if a.registry.Load() == nil {
-		a.port.Fail(w, r, problem.Errorf(problem.NoLeader, "%s has not reached a monitor since it started", a.opts.Name))
+		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s has not reached a monitor since it started", a.opts.Name))
 		return
 	}
-	id, err := a.port.Clients.FindMap(r.Context(), chi.URLParam(r, "map"))
+	id, err := a.endpoint.Clients.FindMap(r.Context(), chi.URLParam(r, "map"))
 	// A user with rights for one map must not learn which others exist.
 	if err := cmp.Or(a.users.MayRead(r.Context(), id), err); err != nil {
-		a.port.Fail(w, r, err)
+		a.endpoint.Fail(w, r, err)
 		return
 	}
 	config := a.registry.config(id)
 	if config.Name == "" {
-		a.port.Fail(w, r, protocol.MapDropped())
+		a.endpoint.Fail(w, r, protocol.MapDropped())
 		return
 	}
-	a.port.Respond(w, r, http.StatusOK, a.mapStatus(config, a.primaryHeartbeat(config)))
+	a.endpoint.Respond(w, r, http.StatusOK, a.mapStatus(config, a.primaryHeartbeat(config)))
 }
 
 // serveEvents answers GET /v1/events. It forwards a monitor's stream, unless no monitor answers and this node has an
 // assignment to make events from.
 func (a nodeAPI) serveEvents(w http.ResponseWriter, r *http.Request) {
-	if a.registry.Load() == nil || a.monitorsAnswering.Load() > 0 {
+	if a.registry.Load() == nil || a.responsiveMonitors.Load() > 0 {
 		a.forwardToMonitor(w, r)
 		return
 	}
@@ -265,8 +265,8 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Connection", "close") // the write deadline would affect later requests
 	out := web.AnswerWriter(w, -1)
 	sent := map[protocol.MapID]wire.PrimaryEvent{}
-	for first := true; first || a.monitorsAnswering.Load() == 0; first = false {
-		changed := a.viewChanged.Next() // before the state is read, so that no change is missed
+	for first := true; first || a.responsiveMonitors.Load() == 0; first = false {
+		changed := a.routeChanged.Next() // before the state is read, so that no change is missed
 		events := a.appendPrimaries(r.Context(), web.AppendComment(nil, "no monitor answers "+a.opts.Name), sent)
 		if web.ChargeOf(r.Context()).Hold(r.Context(), int64(cap(events)+sentCost*len(sent))) != nil {
 			return // The client connects again.
@@ -277,7 +277,7 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-r.Context().Done():
 			return
-		case <-a.port.Stopping.Done():
+		case <-a.endpoint.Stopping.Done():
 			return
 		case <-changed:
 		case <-time.After(keepAliveInterval):
@@ -291,8 +291,8 @@ func (a nodeAPI) appendPrimaries(ctx context.Context, dst []byte, sent map[proto
 	all := slices.Clone(a.registry.Load().Maps)
 	protocol.SortMaps(all, func(m protocol.MapConfig) string { return m.Name })
 	for _, m := range all {
-		view, _ := a.view(m.Map)
-		e := view.Primary
+		route, _ := a.route(m.Map)
+		e := route.Primary
 		if e == sent[m.Map] || a.users.MayRead(ctx, m.Map) != nil {
 			continue
 		}

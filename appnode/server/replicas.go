@@ -25,8 +25,8 @@ import (
 // maxConcurrentOpens bounds the journals that are opened at the same time.
 const maxConcurrentOpens = 16
 
-// copyOptions are the settings of a [copyManager].
-type copyOptions struct {
+// replicaManagerOptions are the settings of a [replicaManager].
+type replicaManagerOptions struct {
 	Dir          *datadir.Dir
 	Files        disk.FS
 	NoSync       bool  // the journals do not sync their writes
@@ -40,9 +40,9 @@ type copyOptions struct {
 	Log     zerolog.Logger
 }
 
-// mapCopy is this node's copy of one map: its journal, and the replica that runs on it. A copy whose journal cannot
-// be used has neither. The exported fields do not change once the copy is in a [copyManager].
-type mapCopy struct {
+// localReplica is this node's copy of one map: its journal, and the replica that runs on it. A copy whose journal cannot
+// be used has neither. The exported fields do not change once the copy is in a [replicaManager].
+type localReplica struct {
 	ID   protocol.MapID
 	Name string
 	// Replica is nil if the journal cannot be used. Corrupt then says why.
@@ -50,29 +50,29 @@ type mapCopy struct {
 	Corrupt string
 
 	journal *journal.Journal
-	stop    context.CancelFunc // stops the replica; only [copyManager.Run] uses it
-	ended   chan struct{}      // is closed when the replica has ended
+	stop    context.CancelFunc // stops the replica; only [replicaManager.Run] uses it
+	done    chan struct{}      // is closed when the replica has ended
 
 	// A corrupt copy has no replica that could follow its configurations. latestVersion is the highest version
 	// that has arrived for it. excluded becomes true when the in-sync set no longer contains it.
 	latestVersion atomic.Uint64
 	excluded      atomic.Bool
 
-	// confirmation is the primary's evidence that other nodes have the map. [node.confirmSpares] stores it, and
-	// [copyManager.release] takes it.
+	// confirmation is the primary's evidence that other nodes have the map. [node.confirmStrays] stores it, and
+	// [replicaManager.release] takes it.
 	confirmation atomic.Pointer[replication.Confirmation]
 	// loggedKept is true once the log has said why a spare copy is kept. Only [node.confirmAt] uses it.
 	loggedKept bool
 }
 
-func (c *mapCopy) close() error {
+func (c *localReplica) close() error {
 	if c.journal == nil {
 		return nil
 	}
 	return c.journal.Close()
 }
 
-// copyManager owns the set of copies on this node, and runs one replica for each. Its methods may be called
+// replicaManager owns the set of copies on this node, and runs one replica for each. Its methods may be called
 // concurrently, except where they say otherwise.
 //
 // A copy is opened at the start if the data directory has it, and later when a configuration wants one here. The
@@ -85,24 +85,24 @@ func (c *mapCopy) close() error {
 //   - The journal is corrupt, and the leading monitor's in-sync set no longer contains this node. The data is set
 //     aside, and the copy starts empty. If it did so earlier, one power cut could empty all copies in sync.
 //
-// Only the goroutine [copyManager.Run] changes the set after [openCopies], so opening, stopping and deleting never
+// Only the goroutine [replicaManager.Run] changes the set after [openReplicas], so opening, stopping and deleting never
 // overlap for one map. It publishes each change as a new Go map in byID, which requests read without a lock. A
 // reader may therefore hold a copy whose replica has just been stopped.
 //
-// [copyManager.Assign] runs on the goroutine that received an assignment. It passes the configurations straight to
+// [replicaManager.Assign] runs on the goroutine that received an assignment. It passes the configurations straight to
 // the running replicas, so that a failover of one map does not wait while Run opens the journal of another. For
 // all other work it stores the assignment and wakes Run, which compares the set with the newest assignment. The
 // mutex guards only that pointer, and is never held while the disk is used.
 //
 // See "Which copy counts" and "Creating and dropping" in pkg/protocol/DESIGN.md.
-type copyManager struct {
-	opts copyOptions
-	byID atomic.Pointer[map[protocol.MapID]*mapCopy] // replaced, never modified
+type replicaManager struct {
+	opts replicaManagerOptions
+	byID atomic.Pointer[map[protocol.MapID]*localReplica] // replaced, never modified
 
 	// reconcileNeeded wakes Run, because there may be copies to open, stop or delete.
 	reconcileNeeded wake.Notifier
-	// sparesFound wakes [node.confirmSpares], because there are copies that the registry does not need.
-	sparesFound wake.Notifier
+	// straysFound wakes [node.confirmStrays], because there are copies that the registry does not need.
+	straysFound wake.Notifier
 	// fatal carries the first error of a replica to Run, which stops the node. Its capacity is 1.
 	fatal chan error
 
@@ -110,12 +110,12 @@ type copyManager struct {
 	latest *wire.Assignment // nil until the first one arrives
 }
 
-// openCopies reads the journals of all maps in the data directory. [copyManager.Run] starts their replicas.
-func openCopies(o copyOptions) (*copyManager, error) {
-	m := &copyManager{opts: o, reconcileNeeded: wake.NewNotifier(), sparesFound: wake.NewNotifier(), fatal: make(chan error, 1)}
-	m.byID.Store(&map[protocol.MapID]*mapCopy{})
+// openReplicas reads the journals of all maps in the data directory. [replicaManager.Run] starts their replicas.
+func openReplicas(o replicaManagerOptions) (*replicaManager, error) {
+	m := &replicaManager{opts: o, reconcileNeeded: wake.NewNotifier(), straysFound: wake.NewNotifier(), fatal: make(chan error, 1)}
+	m.byID.Store(&map[protocol.MapID]*localReplica{})
 	ids := slices.Sorted(maps.Keys(o.Dir.Maps()))
-	opened, err := openEach(ids, func(id protocol.MapID) (*mapCopy, error) {
+	opened, err := openEach(ids, func(id protocol.MapID) (*localReplica, error) {
 		return m.open(id, o.Dir.Maps()[id], true)
 	})
 	for _, c := range opened {
@@ -131,10 +131,10 @@ func openCopies(o copyOptions) (*copyManager, error) {
 
 // openEach calls open for several items at the same time, and returns the copies in the order of the items. The
 // copy of an item that failed is nil. The caller must close the others even if there is an error.
-func openEach[T any](items []T, open func(T) (*mapCopy, error)) ([]*mapCopy, error) {
+func openEach[T any](items []T, open func(T) (*localReplica, error)) ([]*localReplica, error) {
 	var running sync.WaitGroup
 	slots := make(chan struct{}, maxConcurrentOpens)
-	opened, errs := make([]*mapCopy, len(items)), make([]error, len(items))
+	opened, errs := make([]*localReplica, len(items)), make([]error, len(items))
 	for i, item := range items {
 		slots <- struct{}{}
 		running.Go(func() {
@@ -149,9 +149,9 @@ func openEach[T any](items []T, open func(T) (*mapCopy, error)) ([]*mapCopy, err
 // open opens the journal of a map, and creates its replica without starting it. existing is true if the data
 // directory lists the map, so that its journal must be there. A corrupt journal is no error: the copy then has no
 // replica.
-func (m *copyManager) open(id protocol.MapID, name string, existing bool) (*mapCopy, error) {
+func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*localReplica, error) {
 	o, log := m.opts, m.opts.Log.With().Str("map", name).Logger()
-	c := &mapCopy{ID: id, Name: name, ended: make(chan struct{})}
+	c := &localReplica{ID: id, Name: name, done: make(chan struct{})}
 	failed, _ := o.Dir.Failed(id)
 	j, opened, err := journal.Open(journal.Options{
 		FS:           o.Files,
@@ -200,7 +200,7 @@ func (m *copyManager) open(id protocol.MapID, name string, existing bool) (*mapC
 }
 
 // markCorrupt records why the journal of c could not be opened, and returns c.
-func (m *copyManager) markCorrupt(c *mapCopy, reason string) *mapCopy {
+func (m *replicaManager) markCorrupt(c *localReplica, reason string) *localReplica {
 	m.opts.Log.Error().Str("map", c.Name).Str("reason", reason).
 		Msg("the journal is corrupt, waiting until this replica is removed from the in-sync set")
 	m.opts.Replica.Metrics.CountCorruption()
@@ -209,7 +209,7 @@ func (m *copyManager) markCorrupt(c *mapCopy, reason string) *mapCopy {
 }
 
 // Close closes the journals of all copies. Run must have returned, or never have been called.
-func (m *copyManager) Close() error {
+func (m *replicaManager) Close() error {
 	var err error
 	for _, c := range m.All() {
 		err = errors.Join(err, c.close())
@@ -218,15 +218,15 @@ func (m *copyManager) Close() error {
 }
 
 // Get returns the copy of a map, or nil if this node has none.
-func (m *copyManager) Get(id protocol.MapID) *mapCopy { return (*m.byID.Load())[id] }
+func (m *replicaManager) Get(id protocol.MapID) *localReplica { return (*m.byID.Load())[id] }
 
 // All returns all copies, in the order of their maps' ids.
-func (m *copyManager) All() []*mapCopy {
-	return slices.SortedFunc(maps.Values(*m.byID.Load()), func(a, b *mapCopy) int { return cmp.Compare(a.ID, b.ID) })
+func (m *replicaManager) All() []*localReplica {
+	return slices.SortedFunc(maps.Values(*m.byID.Load()), func(a, b *localReplica) int { return cmp.Compare(a.ID, b.ID) })
 }
 
 // Replicas returns the replicas that run here, in no particular order. A corrupt copy has none.
-func (m *copyManager) Replicas() (all []*replica.Replica) {
+func (m *replicaManager) Replicas() (all []*replica.Replica) {
 	for _, c := range *m.byID.Load() {
 		if c.Replica != nil {
 			all = append(all, c.Replica)
@@ -236,7 +236,7 @@ func (m *copyManager) Replicas() (all []*replica.Replica) {
 }
 
 // Alive returns an error if the control loop of a replica hangs.
-func (m *copyManager) Alive() error {
+func (m *replicaManager) Alive() error {
 	for _, c := range m.All() {
 		if c.Replica == nil {
 			continue // a corrupt copy has no goroutine
@@ -249,13 +249,13 @@ func (m *copyManager) Alive() error {
 }
 
 // MayExit reports whether no replica has anything left to hand over.
-func (m *copyManager) MayExit() bool {
+func (m *replicaManager) MayExit() bool {
 	return !slices.ContainsFunc(m.Replicas(), func(r *replica.Replica) bool { return !r.MayExit() })
 }
 
 // CheckDataExists returns an error that wraps [disk.ErrGone] if the next start would not find the data directory,
 // or one of the journals.
-func (m *copyManager) CheckDataExists() error {
+func (m *replicaManager) CheckDataExists() error {
 	err := m.opts.Dir.CheckPath()
 	for _, r := range m.Replicas() {
 		if err == nil {
@@ -270,17 +270,17 @@ func (m *copyManager) CheckDataExists() error {
 //
 // authoritative is true if the leading monitor sent the assignment, and has registered this boot. Only such an
 // assignment can exclude a corrupt copy, or start the questions about spare ones.
-func (m *copyManager) Assign(a *wire.Assignment, authoritative bool) {
+func (m *replicaManager) Assign(a *wire.Assignment, authoritative bool) {
 	me, all := m.opts.Replica.Me.UUID, *m.byID.Load()
-	missing, spare := false, false
+	missing, stray := false, false
 	for _, config := range a.Maps {
 		c := all[config.Map]
 		switch {
 		case c == nil:
-			missing = missing || needsCopy(config, me)
+			missing = missing || needsReplica(config, me)
 		case c.Replica != nil:
 			c.Replica.Assign(config)
-			spare = spare || m.isSpare(config, a)
+			stray = stray || m.isStray(config, a)
 		case authoritative && m.checkExcluded(c, config):
 			c.excluded.Store(true)
 			missing = true // an empty copy may have to replace it
@@ -294,21 +294,21 @@ func (m *copyManager) Assign(a *wire.Assignment, authoritative bool) {
 	if missing || m.latest == nil || !slices.Equal(a.Dropped, m.latest.Dropped) {
 		m.reconcileNeeded.Notify()
 	}
-	if spare && authoritative {
-		m.sparesFound.Notify()
+	if stray && authoritative {
+		m.straysFound.Notify()
 	}
 	m.latest = a
 }
 
 // assignment returns the newest assignment, or nil if none has arrived.
-func (m *copyManager) assignment() *wire.Assignment {
+func (m *replicaManager) assignment() *wire.Assignment {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.latest
 }
 
-// needsCopy reports whether a configuration requires a copy of its map on a node.
-func needsCopy(config protocol.MapConfig, u protocol.UUID) bool {
+// needsReplica reports whether a configuration requires a copy of its map on a node.
+func needsReplica(config protocol.MapConfig, u protocol.UUID) bool {
 	return config.WantsReplica(u) || config.Primary.UUID == u
 }
 
@@ -317,7 +317,7 @@ func needsCopy(config protocol.MapConfig, u protocol.UUID) bool {
 //
 // It notes the configuration's version. It returns false for a configuration that is older than one it has noted,
 // or than the accepted epoch, because the copy may have been in sync since.
-func (m *copyManager) checkExcluded(c *mapCopy, config protocol.MapConfig) bool {
+func (m *replicaManager) checkExcluded(c *localReplica, config protocol.MapConfig) bool {
 	for {
 		seen := c.latestVersion.Load()
 		if uint64(config.Version) < seen || config.Epoch < m.opts.Dir.AcceptedEpoch(c.ID) {
@@ -331,7 +331,7 @@ func (m *copyManager) checkExcluded(c *mapCopy, config protocol.MapConfig) bool 
 
 // Run runs the replicas, and keeps the set of copies in line with the assignments. It returns when ctx ends, or
 // with an error that this node cannot continue after. All replicas have ended by then. It is called once.
-func (m *copyManager) Run(ctx context.Context) error {
+func (m *replicaManager) Run(ctx context.Context) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	for _, c := range m.All() {
@@ -348,7 +348,7 @@ func (m *copyManager) Run(ctx context.Context) error {
 	}
 	stop()
 	for _, c := range m.All() {
-		<-c.ended
+		<-c.done
 	}
 	// A replica may have failed while it was being stopped.
 	select {
@@ -360,15 +360,15 @@ func (m *copyManager) Run(ctx context.Context) error {
 }
 
 // start runs the replica of a copy in a goroutine. An error of the replica stops the node, unless the replica has
-// lost its history. Then only this copy is marked as failed, and [copyManager.handleCorruption] takes over.
-func (m *copyManager) start(ctx context.Context, c *mapCopy) {
+// lost its history. Then only this copy is marked as failed, and [replicaManager.handleCorruption] takes over.
+func (m *replicaManager) start(ctx context.Context, c *localReplica) {
 	ctx, c.stop = context.WithCancel(ctx)
 	if c.Replica == nil {
-		close(c.ended)
+		close(c.done)
 		return
 	}
 	go func() {
-		defer close(c.ended)
+		defer close(c.done)
 		err := c.Replica.Run(ctx)
 		if errors.Is(err, replication.ErrHistoryLost) {
 			m.opts.Log.Warn().Err(err).Str("map", c.Name).Msg("a forced failover gave up this replica's history")
@@ -386,7 +386,7 @@ func (m *copyManager) start(ctx context.Context, c *mapCopy) {
 
 // reconcile brings the set of copies in line with the newest assignment. It releases confirmed spare copies, deletes
 // dropped maps, sets corrupt data aside, and opens the copies that are missing. Only Run calls it.
-func (m *copyManager) reconcile(ctx context.Context) error {
+func (m *replicaManager) reconcile(ctx context.Context) error {
 	a := m.assignment()
 	if a == nil {
 		return nil
@@ -400,7 +400,7 @@ func (m *copyManager) reconcile(ctx context.Context) error {
 	for _, config := range a.Maps {
 		if c := m.Get(config.Map); c != nil && c.Replica != nil {
 			// Assign has missed this replica if it was being opened when the assignment arrived.
-			passClusterState(c.Replica, a)
+			applyClusterState(c.Replica, a)
 			c.Replica.Assign(config)
 			if err := m.release(c); err != nil {
 				return err
@@ -423,12 +423,12 @@ func (m *copyManager) reconcile(ctx context.Context) error {
 		}
 		// A copy that release has closed but kept is opened too. Otherwise no status would show it.
 		_, onDisk := m.opts.Dir.Maps()[config.Map]
-		wanted := onDisk || needsCopy(config, m.opts.Replica.Me.UUID)
+		wanted := onDisk || needsReplica(config, m.opts.Replica.Me.UUID)
 		if m.Get(config.Map) == nil && wanted && !slices.Contains(m.opts.Dir.Dropped(), config.Map) {
 			missing = append(missing, config)
 		}
 	}
-	opened, err := openEach(missing, func(config protocol.MapConfig) (*mapCopy, error) {
+	opened, err := openEach(missing, func(config protocol.MapConfig) (*localReplica, error) {
 		_, existing := m.opts.Dir.Maps()[config.Map]
 		return m.open(config.Map, config.Name, existing)
 	})
@@ -437,7 +437,7 @@ func (m *copyManager) reconcile(ctx context.Context) error {
 			continue
 		}
 		if c.Replica != nil {
-			passClusterState(c.Replica, a)
+			applyClusterState(c.Replica, a)
 			c.Replica.Assign(missing[i])
 		}
 		m.put(c)
@@ -456,14 +456,14 @@ func (m *copyManager) reconcile(ctx context.Context) error {
 // handleCorruption takes a failed copy through its two steps. A replica that has just failed is replaced by a
 // corrupt copy, which waits like one that was found corrupt at the start. A corrupt copy that the in-sync set no
 // longer contains is removed, and its data is set aside.
-func (m *copyManager) handleCorruption(ctx context.Context, config protocol.MapConfig) error {
+func (m *replicaManager) handleCorruption(ctx context.Context, config protocol.MapConfig) error {
 	c := m.Get(config.Map)
-	why, failed := m.opts.Dir.Failed(config.Map)
+	reason, failed := m.opts.Dir.Failed(config.Map)
 	if failed && c != nil && c.Replica != nil {
 		if err := m.stopAndClose(c); err != nil {
 			return err
 		}
-		c = &mapCopy{ID: c.ID, Name: c.Name, Corrupt: why, ended: make(chan struct{})}
+		c = &localReplica{ID: c.ID, Name: c.Name, Corrupt: reason, done: make(chan struct{})}
 		m.start(ctx, c)
 		m.put(c)
 	}
@@ -478,30 +478,30 @@ func (m *copyManager) handleCorruption(ctx context.Context, config protocol.MapC
 
 // stopAndClose stops the replica of a copy and waits for it, removes the copy from the set, and closes its journal.
 // The data stays on disk.
-func (m *copyManager) stopAndClose(c *mapCopy) error {
+func (m *replicaManager) stopAndClose(c *localReplica) error {
 	c.stop()
-	<-c.ended
+	<-c.done
 	m.remove(c.ID)
 	return c.close()
 }
 
 // put adds a copy to the set, or replaces the one of its map. Like remove, it must not be called concurrently:
-// only openCopies and Run change the set.
-func (m *copyManager) put(c *mapCopy) {
+// only openReplicas and Run change the set.
+func (m *replicaManager) put(c *localReplica) {
 	next := maps.Clone(*m.byID.Load())
 	next[c.ID] = c
 	m.byID.Store(&next)
 }
 
-func (m *copyManager) remove(id protocol.MapID) {
+func (m *replicaManager) remove(id protocol.MapID) {
 	next := maps.Clone(*m.byID.Load())
 	delete(next, id)
 	m.byID.Store(&next)
 }
 
-// passClusterState gives a replica the parts of an assignment that are the same for all maps: the settings, the
+// applyClusterState gives a replica the parts of an assignment that are the same for all maps: the settings, the
 // level, and the registered boot and address of each node.
-func passClusterState(r *replica.Replica, a *wire.Assignment) {
+func applyClusterState(r *replica.Replica, a *wire.Assignment) {
 	registered := make(map[protocol.UUID]protocol.IncarnationAddress, len(a.Nodes))
 	for _, info := range a.Nodes {
 		registered[info.UUID] = protocol.IncarnationAddress{Incarnation: info.Incarnation, Address: info.Address}

@@ -26,7 +26,7 @@ import (
 // zeros with valid batches behind them, and report a healthy journal as damaged. Truncating the file does not help.
 // It covers neither the mark nor the other segments, and every later sync would have to write the file's new size.
 //
-// So the cut is first written down as a cutIntent, in the file "cut":
+// So the cut is first written down as a truncateIntent, in the file "cut":
 //
 //  1. Copy the records to the directory aside, for the operator.
 //  2. Write the file "cut", atomically and durably. This decides the cut.
@@ -48,11 +48,11 @@ import (
 //
 // See "Cutting off records" and "Why not simpler" in DESIGN.md.
 
-// cutName is the name of the file that holds a cutIntent.
-const cutName = "cut"
+// intentName is the name of the file that holds a truncateIntent.
+const intentName = "cut"
 
-// asideDir is the name of the subdirectory for copies of removed records.
-const asideDir = "aside"
+// quarantineDir is the name of the subdirectory for copies of removed records.
+const quarantineDir = "aside"
 
 // Truncate durably removes every record with a seq above after. It first copies these records to a file in the directory
 // aside, which the result describes. It refuses to remove records that a snapshot includes, even one that is still
@@ -77,43 +77,43 @@ func (j *Journal) Truncate(after protocol.Seq) (Quarantined, error) {
 		return Quarantined{}, fmt.Errorf("the journal cannot be cut after record %d: the snapshot holds those up to %d",
 			after, floor)
 	}
-	aside, err := j.copyRecordsAside(after+1, last.Seq)
+	quarantined, err := j.quarantineRecords(after+1, last.Seq)
 	if err != nil {
 		return Quarantined{}, fmt.Errorf("set records from %d aside: %w", after+1, err)
 	}
-	decided, err := j.cutAt(after)
-	if !decided && (disk.IsFull(err) || IsCorrupt(err)) {
+	committed, err := j.truncateAt(after)
+	if !committed && (disk.IsFull(err) || IsCorrupt(err)) {
 		// Remove the copy: the caller will repeat the cut, which copies the same records again.
-		return Quarantined{}, errors.Join(err, j.opts.FS.Remove("journal aside", aside.File))
+		return Quarantined{}, errors.Join(err, j.opts.FS.Remove("journal aside", quarantined.File))
 	}
 	if err != nil {
-		return aside, j.fail(fmt.Errorf("cut after record %d: %w", after, err))
+		return quarantined, j.fail(fmt.Errorf("cut after record %d: %w", after, err))
 	}
-	return aside, nil
+	return quarantined, nil
 }
 
-// cutAt performs steps 2 to 5 of a cut. decided reports whether step 2 succeeded: the records then count as
+// truncateAt performs steps 2 to 5 of a cut. decided reports whether step 2 succeeded: the records then count as
 // removed, even if there is an error. The caller holds writeLock.
-func (j *Journal) cutAt(after protocol.Seq) (decided bool, err error) {
+func (j *Journal) truncateAt(after protocol.Seq) (committed bool, err error) {
 	i := slices.IndexFunc(j.segments, func(s *segment) bool { return s.first > 0 && after < s.last })
 	s := j.segments[i]
 	prefix, err := s.batchPrefixBefore(after + 1)
 	if err != nil {
 		return false, classifyRead(s.header.fileName(), err)
 	}
-	intent := cutIntent{generation: j.generation, index: s.header.index, offset: prefix.at}
-	if prefix.mark.count > 0 {
-		intent.keepPrefix(prefix.mark, s.seed, prefix.at)
+	intent := truncateIntent{generation: j.generation, index: s.header.index, offset: prefix.at}
+	if prefix.header.count > 0 {
+		intent.keepPrefix(prefix.header, s.seed, prefix.at)
 	}
 	// The prepared segment is deleted like all later ones. Doing that first frees space for the intent.
 	if err := j.preparer.dropNext(); err != nil {
 		return false, err
 	}
-	if err := j.dir.writeCutIntent(intent); err != nil {
+	if err := j.dir.writeIntent(intent); err != nil {
 		return false, err
 	}
 	detached := j.detachAfter(after, i, intent.offset)
-	if err := errors.Join(j.dir.applyCut(intent), closeSegments(detached)); err != nil {
+	if err := errors.Join(j.dir.applyIntent(intent), closeSegments(detached)); err != nil {
 		return true, err
 	}
 	j.preparer.start(j.active(), 0)
@@ -129,7 +129,7 @@ func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
 		return batch{}, err
 	}
 	for at := base; ; {
-		m, ok := parseMark(b[at-base:], s.seed, at)
+		m, ok := parseBatchHeader(b[at-base:], s.seed, at)
 		if !ok {
 			return batch{}, fmt.Errorf("%w: no mark at byte %d of the segment", ErrCorrupt, at)
 		}
@@ -138,7 +138,7 @@ func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
 			at = next
 			continue
 		}
-		kept := mark{first: m.first}
+		kept := batchHeader{first: m.first}
 		err := EachRecord(b[at-base+BatchHeaderSize:next-base], func(r Record, raw []byte) error {
 			if r.Seq < seq {
 				kept.count++
@@ -182,41 +182,41 @@ const (
 	intentMagic = "UNDERCUT"
 )
 
-// cutIntent is the content of the file "cut". It names bytes and not records, so it can be applied without reading
+// truncateIntent is the content of the file "cut". It names bytes and not records, so it can be applied without reading
 // the segments, in whatever state a crash left them.
-type cutIntent struct {
+type truncateIntent struct {
 	generation uint64
 	index      uint64                // the segment that becomes the last
 	offset     int64                 // the segment is filled with zeros from here on
-	markAt     int64                 // the offset of the shortened batch; 0 if the cut lies between batches
-	mark       [BatchHeaderSize]byte // the new mark of the shortened batch
+	headerAt   int64                 // the offset of the shortened batch; 0 if the cut lies between batches
+	header     [BatchHeaderSize]byte // the new mark of the shortened batch
 }
 
 // keepPrefix makes the cut keep the first records of the batch at offset at. m describes these records, and becomes
 // the batch's new mark.
-func (c *cutIntent) keepPrefix(m mark, seed uint32, at int64) {
-	m.encode(c.mark[:], seed, at)
-	c.markAt = at
+func (c *truncateIntent) keepPrefix(m batchHeader, seed uint32, at int64) {
+	m.encode(c.header[:], seed, at)
+	c.headerAt = at
 	c.offset = at + BatchHeaderSize + int64(m.length)
 }
 
 // encode returns the content of the file: magic, format u32, checksum u32, generation u64, index u64, offset u64,
-// markAt u64, mark. The checksum is computed with zeros in its own place.
-func (c cutIntent) encode() []byte {
+// headerAt u64, mark. The checksum is computed with zeros in its own place.
+func (c truncateIntent) encode() []byte {
 	b := make([]byte, intentSize)
 	copy(b, intentMagic)
 	binary.LittleEndian.PutUint32(b[8:], format)
 	binary.LittleEndian.PutUint64(b[16:], c.generation)
 	binary.LittleEndian.PutUint64(b[24:], c.index)
 	binary.LittleEndian.PutUint64(b[32:], uint64(c.offset))
-	binary.LittleEndian.PutUint64(b[40:], uint64(c.markAt))
-	copy(b[48:], c.mark[:])
+	binary.LittleEndian.PutUint64(b[40:], uint64(c.headerAt))
+	copy(b[48:], c.header[:])
 	binary.LittleEndian.PutUint32(b[12:], crc32.Checksum(b, castagnoli))
 	return b
 }
 
-// parseCutIntent is the inverse of encode. name is the file's name, for errors.
-func parseCutIntent(name string, b []byte) (c cutIntent, err error) {
+// parseTruncateIntent is the inverse of encode. name is the file's name, for errors.
+func parseTruncateIntent(name string, b []byte) (c truncateIntent, err error) {
 	if len(b) != intentSize || string(b[:8]) != intentMagic {
 		return c, corrupt("%s is not the note of a cut", name)
 	}
@@ -232,46 +232,46 @@ func parseCutIntent(name string, b []byte) (c cutIntent, err error) {
 	c.generation = binary.LittleEndian.Uint64(b[16:])
 	c.index = binary.LittleEndian.Uint64(b[24:])
 	c.offset = int64(binary.LittleEndian.Uint64(b[32:]))
-	c.markAt = int64(binary.LittleEndian.Uint64(b[40:]))
-	copy(c.mark[:], b[48:])
+	c.headerAt = int64(binary.LittleEndian.Uint64(b[40:]))
+	copy(c.header[:], b[48:])
 	return c, nil
 }
 
-// cutDuringRecovery performs steps 2, 4 and 5 of a cut. It is for recovery, which has no open Journal to update.
-func (d directory) cutDuringRecovery(intent cutIntent) error {
-	if err := d.writeCutIntent(intent); err != nil {
+// truncateDuringRecovery performs steps 2, 4 and 5 of a cut. It is for recovery, which has no open Journal to update.
+func (d directory) truncateDuringRecovery(intent truncateIntent) error {
+	if err := d.writeIntent(intent); err != nil {
 		return err
 	}
-	return d.applyCut(intent)
+	return d.applyIntent(intent)
 }
 
-// finishCut finishes the cut that an earlier process has decided, if there is one.
-func (d directory) finishCut() error {
-	b, err := disk.ReadFile(d.FS, "journal open", d.path(cutName))
+// finishTruncation finishes the cut that an earlier process has decided, if there is one.
+func (d directory) finishTruncation() error {
+	b, err := disk.ReadFile(d.FS, "journal open", d.path(intentName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	intent, err := parseCutIntent(cutName, b)
+	intent, err := parseTruncateIntent(intentName, b)
 	if err != nil {
 		return err
 	}
 	d.Log.Info().Uint64("segment", intent.index).Int64("offset", intent.offset).
 		Msg("finishing an interrupted cut of the journal")
-	return d.applyCut(intent)
+	return d.applyIntent(intent)
 }
 
-// writeCutIntent writes the file "cut" durably. From then on the cut will happen, at the latest in the next Open.
+// writeIntent writes the file "cut" durably. From then on the cut will happen, at the latest in the next Open.
 // If the error satisfies disk.IsFull, the file does not exist.
-func (d directory) writeCutIntent(intent cutIntent) error {
+func (d directory) writeIntent(intent truncateIntent) error {
 	err := d.Reserve.Do(func() error {
-		return disk.WriteFile(d.FS, "journal cut", d.path(cutName), intent.encode())
+		return disk.WriteFile(d.FS, "journal cut", d.path(intentName), intent.encode())
 	})
 	if disk.IsFull(err) {
 		// The error may have come after the rename, so the file may exist.
-		if removeErr := d.removeFiles("journal cut", []string{cutName}); removeErr != nil {
+		if removeErr := d.removeFiles("journal cut", []string{intentName}); removeErr != nil {
 			// The cause is not wrapped: even if it is a full disk, the journal must not take further writes.
 			return errors.New("take back the note of a cut: " + removeErr.Error())
 		}
@@ -279,9 +279,9 @@ func (d directory) writeCutIntent(intent cutIntent) error {
 	return err
 }
 
-// applyCut performs steps 4 and 5 of a cut. It can be repeated after a crash at any point.
-func (d directory) applyCut(intent cutIntent) error {
-	if err := d.Reserve.Do(func() error { return d.zeroAfterCut(intent) }); err != nil {
+// applyIntent performs steps 4 and 5 of a cut. It can be repeated after a crash at any point.
+func (d directory) applyIntent(intent truncateIntent) error {
+	if err := d.Reserve.Do(func() error { return d.zeroTail(intent) }); err != nil {
 		return err
 	}
 	files, err := d.FS.ReadDir("journal cut", d.Dir)
@@ -299,12 +299,12 @@ func (d directory) applyCut(intent cutIntent) error {
 		return err
 	}
 	// The intent is removed last, and durably. Otherwise the next Open would cut off new records.
-	return d.removeFiles("journal cut", []string{cutName})
+	return d.removeFiles("journal cut", []string{intentName})
 }
 
-// zeroAfterCut durably changes the segment in which the cut lies. It writes the new mark of a shortened batch, and
+// zeroTail durably changes the segment in which the cut lies. It writes the new mark of a shortened batch, and
 // turns everything after the cut into zeros.
-func (d directory) zeroAfterCut(intent cutIntent) (err error) {
+func (d directory) zeroTail(intent truncateIntent) (err error) {
 	name := segmentName(intent.generation, intent.index)
 	f, err := d.FS.OpenFile("journal cut", d.path(name), os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -318,8 +318,8 @@ func (d directory) zeroAfterCut(intent cutIntent) (err error) {
 	if err != nil {
 		return err
 	}
-	if intent.markAt > 0 {
-		if _, err := f.WriteAt(intent.mark[:], intent.markAt); err != nil {
+	if intent.headerAt > 0 {
+		if _, err := f.WriteAt(intent.header[:], intent.headerAt); err != nil {
 			return err
 		}
 	}
@@ -362,13 +362,13 @@ type Quarantined struct {
 	Records int // the number of records in the copy; 0 for a torn batch
 }
 
-// copyRecordsAside durably copies the records with seqs in [from, to] to a new file in the directory aside.
-func (j *Journal) copyRecordsAside(from, to protocol.Seq) (Quarantined, error) {
+// quarantineRecords durably copies the records with seqs in [from, to] to a new file in the directory aside.
+func (j *Journal) quarantineRecords(from, to protocol.Seq) (Quarantined, error) {
 	epoch, _ := j.EpochAt(from - 1)
 	after := protocol.Position{Epoch: epoch, Seq: from - 1}
 	a := Quarantined{Records: int(to - from + 1)}
 	name := fmt.Sprintf("cut-after-%s", after)
-	err := j.dir.writeAside(&a, name, j.BytesAfter(from-1), func(w io.Writer) error {
+	err := j.dir.writeQuarantine(&a, name, j.BytesAfter(from-1), func(w io.Writer) error {
 		var buf []byte
 		for seq := from; seq <= to; {
 			b, last, err := j.Read(seq, buf, 1<<20)
@@ -385,16 +385,16 @@ func (j *Journal) copyRecordsAside(from, to protocol.Seq) (Quarantined, error) {
 	return a, err
 }
 
-// writeAside creates a file in the directory aside, with the content that fill writes, and sets a.File and a.Bytes.
+// writeQuarantine creates a file in the directory aside, with the content that fill writes, and sets a.File and a.Bytes.
 // size estimates the content's length. The copy stays after the cut, so it may use only a part of the disk's reserve.
-func (d directory) writeAside(a *Quarantined, name string, size int64, fill func(io.Writer) error) error {
-	return d.Reserve.DoPermanent(size, func() error { return d.createAsideFile(a, name, fill) })
+func (d directory) writeQuarantine(a *Quarantined, name string, size int64, fill func(io.Writer) error) error {
+	return d.Reserve.DoPermanent(size, func() error { return d.createQuarantineFile(a, name, fill) })
 }
 
-// createAsideFile is one attempt of writeAside. It appends the first unused number to name, so an earlier copy is
+// createQuarantineFile is one attempt of writeQuarantine. It appends the first unused number to name, so an earlier copy is
 // never replaced.
-func (d directory) createAsideFile(a *Quarantined, name string, fill func(io.Writer) error) error {
-	dir := d.path(asideDir)
+func (d directory) createQuarantineFile(a *Quarantined, name string, fill func(io.Writer) error) error {
+	dir := d.path(quarantineDir)
 	if err := disk.MakeDir(d.FS, "journal aside", dir); err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func TestWhatANodeTakesFromOthers(t *testing.T) {
 	n := newTestNode(t)
 	send := func(method, target, body string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
-		n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, target, strings.NewReader(body)))
+		n.endpoint.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), method, target, strings.NewReader(body)))
 		return w
 	}
 	var response wire.Heartbeat
@@ -61,7 +61,7 @@ func TestARingAsksForAHeartbeat(t *testing.T) {
 	n := newTestNode(t)
 	notifier := n.monitors.register("m1:8080")
 	w := httptest.NewRecorder()
-	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathNotify, nil))
+	n.endpoint.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathNotify, nil))
 	require.Equal(t, http.StatusNoContent, w.Code)
 	require.Len(t, notifier, 1)
 }
@@ -79,7 +79,7 @@ func TestAccess(t *testing.T) {
 		accesstest.Monitors: {"/internal/ring", "/internal/seal", "/internal/test-disk"},
 		accesstest.Nodes:    {"/internal/stream", "/internal/snapshot"},
 	}
-	accesstest.Check(t, routesOf(t, newTestNode(t).port), paths)
+	accesstest.Check(t, routesOf(t, newTestNode(t).endpoint), paths)
 }
 
 // routesOf lists the routes of a router as "METHOD /path".
@@ -148,7 +148,7 @@ func TestRelay(t *testing.T) {
 	response := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
 		n := newTestNode(t)
 		n.monitors, n.client = newMonitorList(monitors, nil), &http.Client{Transport: access.Transport(new(http.Transport))}
-		n.monitorsAnswering.Add(1)
+		n.responsiveMonitors.Add(1)
 		r := httptest.NewRequestWithContext(t.Context(), method, path, http.NoBody)
 		if method == http.MethodPost {
 			r = httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader("{}"))
@@ -200,11 +200,11 @@ func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
 	asRoot := access.WithPeer(t.Context(), access.Peer{})
 	router.ServeHTTP(w, httptest.NewRequestWithContext(asRoot, http.MethodGet, "/m7", http.NoBody))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
-	var view wire.MapStatus
-	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &view))
-	require.Equal(t, "m7", view.Name)
-	require.True(t, view.Serving)
-	require.Equal(t, 3, view.Size.Keys)
+	var route wire.MapStatus
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &route))
+	require.Equal(t, "m7", route.Name)
+	require.True(t, route.Serving)
+	require.Equal(t, 3, route.Size.Keys)
 	for _, config := range assignment.Maps {
 		require.True(t, n.mapStatus(config, n.primaryHeartbeat(config)).Serving, config.Name)
 	}
@@ -217,14 +217,14 @@ func TestARequestIsNotForwardedInCircles(t *testing.T) {
 	var requests atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if requests.Add(1) < 10 {
-			n.port.ServeHTTP(w, r)
+			n.endpoint.ServeHTTP(w, r)
 		}
 	}))
 	defer server.Close()
 	n.monitors = newMonitorList([]string{server.Listener.Addr().String()}, nil)
 	n.client = &http.Client{Transport: access.Transport(new(http.Transport))}
 	w := httptest.NewRecorder()
-	n.port.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, wire.PathEvents, http.NoBody))
+	n.endpoint.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, wire.PathEvents, http.NoBody))
 	require.EqualValues(t, 1, requests.Load())
 	require.Contains(t, w.Body.String(), "its --monitors names a node")
 }

@@ -52,8 +52,8 @@ type statusAPI struct {
 	checks healthChecks
 }
 
-// addStatusPaths adds the paths of [statusAPI] to a router. users decides which callers may read the status at "/".
-func addStatusPaths(r *endpoint.Router, users *access.Users, n statusSource) {
+// addStatusRoutes adds the paths of [statusAPI] to a router. users decides which callers may read the status at "/".
+func addStatusRoutes(r *endpoint.Router, users *access.Users, n statusSource) {
 	a := &statusAPI{Router: r, users: users, node: n}
 	r.NotFoundHint = fmt.Sprintf(", because %s is a node: name a monitor for orders, the history and explanations. "+
 		"A node has data at %s and %s/KEY, that of other maps at %s/NAME/state and %[4]s/NAME/kv/KEY, "+
@@ -62,10 +62,10 @@ func addStatusPaths(r *endpoint.Router, users *access.Users, n statusSource) {
 	r.Get(uiserver.Path, uiserver.Index(users, a.serveStatus))
 	r.Get("/status", a.serveStatus)
 	r.Get(wire.PathProbe, a.serveHeartbeat)
-	r.AddCheck("/primary", a.checkCopy(isPrimary))
-	r.AddCheck("/replica", a.checkCopy(isStandby))
-	r.AddCheck("/standby", a.checkCopy(isStandby))
-	r.AddCheck("/read-only", a.checkCopy(isServing))
+	r.AddCheck("/primary", a.roleCheck(isPrimary))
+	r.AddCheck("/replica", a.roleCheck(isStandby))
+	r.AddCheck("/standby", a.roleCheck(isStandby))
+	r.AddCheck("/read-only", a.roleCheck(isServing))
 	r.AddCheck("/readyz", a.serveReadyz)
 	r.AddCheck("/livez", a.serveLivez)
 	r.Options("/", a.serveLivez)
@@ -120,8 +120,8 @@ func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
 	a.node.Kill()
 }
 
-// copyResponse is the answer of [statusAPI.checkCopy].
-type copyResponse struct {
+// roleCheckResponse is the answer of [statusAPI.roleCheck].
+type roleCheckResponse struct {
 	Name     string            `json:"name"`
 	Map      string            `json:"map"`
 	State    protocol.State    `json:"state,omitempty"` // of the copy; empty if there is none
@@ -131,7 +131,7 @@ type copyResponse struct {
 	Reason   string            `json:"reason,omitempty"` // why reads fail, or why the monitors refuse this node
 }
 
-// checkCopy returns the handler of a check such as /primary. These checks follow Patroni's convention: a load
+// roleCheck returns the handler of a check such as /primary. These checks follow Patroni's convention: a load
 // balancer sends requests to the node if the status is 200.
 //
 // The status is 200 if hasRole accepts the copy of the map in the query, and that copy answers a linearizable read.
@@ -139,7 +139,7 @@ type copyResponse struct {
 //
 // The status shows that a map exists. So only the default map can be checked without a login, and for a user without
 // the right, another map looks like one that does not exist.
-func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.HandlerFunc {
+func (a *statusAPI) roleCheck(hasRole func(protocol.MapReport) bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		name := cmp.Or(r.URL.Query().Get("map"), protocol.DefaultMapName)
 		hb := a.node.Status()
@@ -163,7 +163,7 @@ func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.Handle
 		if status == http.StatusOK && denied == nil {
 			w.Header().Set(wire.HeaderEpoch, strconv.FormatUint(uint64(m.Epoch), 10))
 		}
-		a.Respond(w, r, status, copyResponse{
+		a.Respond(w, r, status, roleCheckResponse{
 			Name:     a.Process.Name,
 			Map:      name,
 			State:    m.State,
@@ -177,8 +177,8 @@ func (a *statusAPI) checkCopy(hasRole func(protocol.MapReport) bool) http.Handle
 
 // rejection returns a sentence that says why the monitors refuse this node, or "".
 func (a *statusAPI) rejection() string {
-	if why := a.node.Rejection().Detail; why != "" {
-		return "the monitors refuse this node: " + why
+	if reason := a.node.Rejection().Detail; reason != "" {
+		return "the monitors refuse this node: " + reason
 	}
 	return ""
 }
@@ -276,17 +276,17 @@ func (a *statusAPI) serveLivez(w http.ResponseWriter, r *http.Request) {
 
 // PrimaryAddress implements [statusSource].
 func (n *node) PrimaryAddress() string {
-	view, _ := n.view(protocol.DefaultMap)
-	if view.Primary.Address == n.opts.Address() {
+	route, _ := n.route(protocol.DefaultMap)
+	if route.Primary.Address == n.opts.Address() {
 		return ""
 	}
-	return view.Primary.Address
+	return route.Primary.Address
 }
 
 // Rejection implements [statusSource].
 func (n *node) Rejection() problem.Error {
-	if why := n.rejection.Load(); why != nil {
-		return *why
+	if reason := n.rejection.Load(); reason != nil {
+		return *reason
 	}
 	return problem.Error{}
 }
@@ -295,7 +295,7 @@ func (n *node) Rejection() problem.Error {
 func (n *node) Copy(id protocol.MapID) kv.Service { return localService{n, id} }
 
 // Alive implements [statusSource].
-func (n *node) Alive() error { return n.copies.Alive() }
+func (n *node) Alive() error { return n.replicas.Alive() }
 
 // Kill implements [statusSource].
 func (n *node) Kill() { n.opts.Kill() }

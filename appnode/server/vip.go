@@ -11,10 +11,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// openVirtual returns the holder of the virtual address, or nil if the options have none. It wraps Network.Listen,
+// openVIP returns the holder of the virtual address, or nil if the options have none. It wraps Network.Listen,
 // so that the listener also accepts connections to that address. It must be called before the encryption wraps
 // the listener, because the holder must know of connections that have not finished their handshake.
-func (o *Options) openVirtual() (*vip.Holder, error) {
+func (o *Options) openVIP() (*vip.Holder, error) {
 	if o.VIP == "" {
 		return nil, nil
 	}
@@ -30,9 +30,9 @@ func (o *Options) openVirtual() (*vip.Holder, error) {
 	return holder, nil
 }
 
-// notePromotion keeps the first configuration that this node receives in each epoch of the default map. That one
+// recordPromotion keeps the first configuration that this node receives in each epoch of the default map. That one
 // says which nodes were in sync and up at the promotion, and later ones do not. The caller holds registryMu.
-func (n *node) notePromotion() {
+func (n *node) recordPromotion() {
 	config := n.registry.config(protocol.DefaultMap)
 	if last := n.promotion.Load(); last == nil || last.Epoch != config.Epoch {
 		n.promotion.Store(&config)
@@ -45,8 +45,8 @@ type vipNode struct{ *node }
 
 // Epoch implements [vip.Node].
 func (v vipNode) Epoch() (protocol.Epoch, <-chan struct{}) {
-	changed := v.viewChanged.Next() // before the state is read, so that no change is missed
-	if c := v.copies.Get(protocol.DefaultMap); c != nil && c.Replica != nil {
+	changed := v.routeChanged.Next() // before the state is read, so that no change is missed
+	if c := v.replicas.Get(protocol.DefaultMap); c != nil && c.Replica != nil {
 		return c.Replica.PrimaryEpoch(), changed
 	}
 	return 0, changed
@@ -61,30 +61,30 @@ func (v vipNode) Confirm(ctx context.Context) error {
 	return r.Confirm(ctx)
 }
 
-// AskPeers implements [vip.Node]. It asks the primary, and the nodes that were in sync and up at the last promotion.
+// QueryPeers implements [vip.Node]. It asks the primary, and the nodes that were in sync and up at the last promotion.
 // It leaves out nodes that were down then, so that a failover does not wait for the node that has failed.
-func (v vipNode) AskPeers(ctx context.Context) vip.Claim {
+func (v vipNode) QueryPeers(ctx context.Context) vip.Claim {
 	config := v.registry.config(protocol.DefaultMap)
 	if r, err := v.replicaOf(protocol.DefaultMap); err == nil && r.MapConfig().Version > config.Version {
 		config = r.MapConfig()
 	}
 	nodes := v.registry.nodes()
 	responses := make([]vip.Claim, len(nodes)+1) // one more, because slices.Max panics for an empty slice
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, info := range nodes {
 		promotion, u := v.promotion.Load(), info.UUID
 		wasUp := promotion != nil && promotion.IsInSync(u) && !promotion.IsDown(u)
 		if u != v.dir.UUID() && (u == config.Primary.UUID || wasUp) {
-			asking.Go(func() { responses[i] = v.askPeer(ctx, info.Address, config.IsInSync(u)) })
+			wg.Go(func() { responses[i] = v.queryPeer(ctx, info.Address, config.IsInSync(u)) })
 		}
 	}
-	asking.Wait()
+	wg.Wait()
 	return slices.Max(responses)
 }
 
-// askPeer returns the claim of one node. A node that does not answer and has left the in-sync set has stopped or
+// queryPeer returns the claim of one node. A node that does not answer and has left the in-sync set has stopped or
 // failed, so it has no claim.
-func (v vipNode) askPeer(ctx context.Context, address string, inSync bool) vip.Claim {
+func (v vipNode) queryPeer(ctx context.Context, address string, inSync bool) vip.Claim {
 	switch hb, err := v.peers.fetchHeartbeat(ctx, address, peerTimeout); {
 	case err != nil && inSync:
 		return vip.ClaimUnknown
@@ -99,12 +99,12 @@ func (v vipNode) askPeer(ctx context.Context, address string, inSync bool) vip.C
 // claimsAddress reports whether the node of a heartbeat awaits, holds or releases the same virtual address as this
 // node.
 func (v vipNode) claimsAddress(hb *wire.Heartbeat) bool {
-	return hb.VIP.Address == v.virtual.Status().Address && hb.VIP.State != protocol.AddressAbsent
+	return hb.VIP.Address == v.vip.Status().Address && hb.VIP.State != protocol.AddressAbsent
 }
 
 // PeerHasAddress implements [vip.Node]. It uses the last polls. A passive follower makes none, and asks the primary.
 func (v vipNode) PeerHasAddress() bool {
-	if hb := v.peers.askUnpolled(v.registry.config(protocol.DefaultMap).Primary.UUID); hb != nil {
+	if hb := v.peers.fetchUnpolled(v.registry.config(protocol.DefaultMap).Primary.UUID); hb != nil {
 		return v.claimsAddress(hb)
 	}
 	return slices.ContainsFunc(v.peers.snapshot(nil), func(s peerState) bool {
@@ -112,13 +112,13 @@ func (v vipNode) PeerHasAddress() bool {
 	})
 }
 
-// MissesHolder implements [vip.Node]. It takes the primary's state from the last poll.
-func (v vipNode) MissesHolder(ctx context.Context) bool {
+// HolderUnreachable implements [vip.Node]. It takes the primary's state from the last poll.
+func (v vipNode) HolderUnreachable(ctx context.Context) bool {
 	config, self := v.registry.config(protocol.DefaultMap), v.dir.UUID()
 	if config.Primary.UUID == self || !config.IsInSync(self) {
 		return false
 	}
-	address, primary := v.virtual.Status().Address, v.primaryHeartbeat(config).VIP
+	address, primary := v.vip.Status().Address, v.primaryHeartbeat(config).VIP
 	if primary.Address != address || primary.State != protocol.AddressHeld || !primary.Usable {
 		return false
 	}

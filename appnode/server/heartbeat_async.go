@@ -36,7 +36,7 @@ func (n *node) maySkipHeartbeat(last *exchange) bool {
 		return false
 	}
 	next, err := n.encodeHeartbeat()
-	return err == nil && !hasNews(last.message, next)
+	return err == nil && !heartbeatChanged(last.message, next)
 }
 
 // isPassiveIn reports whether an assignment has this boot of the node, and has it as a passive follower.
@@ -46,8 +46,8 @@ func (n *node) isPassiveIn(a *wire.Assignment) bool {
 	})
 }
 
-// hasNews reports whether next differs from the heartbeat that was sent, apart from clocks and counters.
-func hasNews(sent, next heartbeat.Message) bool {
+// heartbeatChanged reports whether next differs from the heartbeat that was sent, apart from clocks and counters.
+func heartbeatChanged(sent, next heartbeat.Message) bool {
 	var before, after wire.Heartbeat
 	if json.Unmarshal(sent.Beat, &before) != nil || json.Unmarshal(next.Beat, &after) != nil {
 		return true
