@@ -310,7 +310,7 @@ func (p *peerWatcher) unreachableNames() (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for u, failures := range p.dialFailures {
-		if s, known := p.states[u]; known && failures >= protocol.ClosedAfter {
+		if s, known := p.states[u]; known && failures >= protocol.UnreachableAfter {
 			names = append(names, s.info.Name)
 		}
 	}

@@ -80,7 +80,7 @@ func TestOnlyNodesThatAreAskedCountAsClosed(t *testing.T) {
 	p := &peerWatcher{states: map[protocol.UUID]peerState{}, dialFailures: map[protocol.UUID]int{}}
 	p.recordPoll(info("e"), said("e", 1), nil)
 	p.retainDialFailures(dialTargets(nodes, "u-a"))
-	for range protocol.ClosedAfter {
+	for range protocol.UnreachableAfter {
 		p.recordDial("u-e", false)
 	}
 	p.retainDialFailures(dialTargets(nodes, "u-a"))

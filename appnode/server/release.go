@@ -35,7 +35,7 @@ import (
 // it is void if the node has been a member meanwhile.
 //
 // The questions have a goroutine of their own, because a question to a dead primary takes long and Run must open
-// replicas meanwhile. The rules themselves are those of [replication.Spare].
+// replicas meanwhile. The rules themselves are those of [replication.StrayReplica].
 // See "Deleting a copy" in pkg/protocol/DESIGN.md.
 
 const (
@@ -133,8 +133,8 @@ func (m *replicaManager) isStray(config protocol.MapConfig, a *wire.Assignment) 
 }
 
 // strayOf returns what the rules need to know about a copy.
-func (m *replicaManager) strayOf(c *localReplica, a *wire.Assignment) replication.Spare {
-	return replication.Spare{
+func (m *replicaManager) strayOf(c *localReplica, a *wire.Assignment) replication.StrayReplica {
+	return replication.StrayReplica{
 		UUID:              m.opts.Replica.Me.UUID,
 		Report:            c.Replica.Status(),
 		Config:            configOf(a, c.ID),
@@ -189,7 +189,7 @@ func (m *replicaManager) release(c *localReplica) error {
 }
 
 // recheck reports whether a confirmation is still valid for the newest assignment.
-func (m *replicaManager) recheck(c *localReplica, confirmation replication.Confirmation) (replication.Spare, bool) {
+func (m *replicaManager) recheck(c *localReplica, confirmation replication.Confirmation) (replication.StrayReplica, bool) {
 	a := m.assignment()
 	s := m.strayOf(c, a)
 	return s, s.CheckRelease(confirmation) == nil

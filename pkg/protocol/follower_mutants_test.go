@@ -10,12 +10,12 @@ import (
 // asyncStandbyMutants lists the rules for followers.
 func asyncStandbyMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("followers need their level", "registry/follower.go", "Require(protocol.AsyncStandbyLevel,", "Require(0,"),
-		mutant.One("asyncStandbys are limited", "registry/follower.go", "len(others) >= protocol.MaxAsyncStandbys", "len(others) > protocol.MaxAsyncStandbys"),
-		mutant.One("a removed node does not follow", "registry/follower.go", "n.Async && !n.Removed", "n.Async"),
-		mutant.One("followers are no members", "registry/follower.go", "config.Members = members", "_ = members"),
-		mutant.One("a map keeps its last member", "registry/follower.go", "len(members) == 0", "false"),
-		mutant.One("a follower in sync is leaving", "registry/follower.go", "config.IsInSync(u) && !config.IsLeaving(u)", "false"),
+		mutant.One("followers need their level", "registry/async.go", "Require(protocol.AsyncStandbyLevel,", "Require(0,"),
+		mutant.One("asyncStandbys are limited", "registry/async.go", "len(others) >= protocol.MaxAsyncStandbys", "len(others) > protocol.MaxAsyncStandbys"),
+		mutant.One("a removed node does not follow", "registry/async.go", "n.Async && !n.Removed", "n.Async"),
+		mutant.One("followers are no members", "registry/async.go", "config.Members = members", "_ = members"),
+		mutant.One("a map keeps its last member", "registry/async.go", "len(members) == 0", "false"),
+		mutant.One("a follower in sync is leaving", "registry/async.go", "config.IsInSync(u) && !config.IsLeaving(u)", "false"),
 		mutant.One("no map is born at a follower", "registry/maps.go", " || n.Async", ""),
 		mutant.One("no write waits for a follower", "mapconfig.go", "return c.IsMember(u) && !c.IsLeaving(u)", "return c.WantsReplica(u) && !c.IsLeaving(u)"),
 		mutant.One("a follower is no spare", "failover/members.go", " && !w.report.Stopping && !w.isAsync()", " && !w.report.Stopping"),

@@ -24,7 +24,7 @@ func replacementMutants() []mutant.Mutant {
 		mutant.One("an override admits newcomers only with the statement", file, "if !stopped {", "if false {"),
 		mutant.One("an override admits newcomers only for replicas in sync", file, "!f.config.IsInSync(w.entry.UUID)", "false"),
 		mutant.One("an override leaves the primaries of other maps", file, "skipped[w.name] = true", "skipped[w.name] = false"),
-		mutant.One("an override to a newcomer needs the statement", "failover/orders.go", "to.isStandIn() && !stopped", "false"),
+		mutant.One("an override to a newcomer needs the statement", "failover/admin.go", "to.isStandIn() && !stopped", "false"),
 		mutant.One("a newcomer can have more", "failover/discard.go", "longer = append(longer, replacement.Report)", "_ = replacement"),
 		mutant.One("a node outside all in-sync sets moves unconfirmed", "failover/internal/admission/claim.go", " || s.mayMoveUnconfirmed(now):", ":"),
 		mutant.One("an in-sync node does not move unconfirmed", "failover/internal/admission/claim.go", "s.isDead() && s.checkNotInSync() == nil && ", "s.isDead() && "),

@@ -11,10 +11,10 @@ import (
 func removalMutants() []mutant.Mutant {
 	const file = "failover/removal.go"
 	return []mutant.Mutant{
-		mutant.One("only an answer after the request ends a hold", file, "answers > hold.answers", "answers > 0"),
-		mutant.One("a hold is bounded", file, " || now.Sub(hold.since) >= timeout", ""),
+		mutant.One("only an answer after the request ends a hold", file, "responses > deferral.responses", "responses > 0"),
+		mutant.One("a hold is bounded", file, " || now.Sub(deferral.since) >= timeout", ""),
 		mutant.One("a hold outlasts lost requests", file, "r.version == change.Version || ", ""),
-		mutant.One("a hold outlasts a version", file, " || now.Sub(r.requestedAt) < holdGap", ""),
+		mutant.One("a hold outlasts a version", file, " || now.Sub(r.requestedAt) < deferralGap", ""),
 		mutant.One("a hold outlasts a suspicion", file, "(!w.isSuspect() || isRepeat)", "!w.isSuspect()"),
 		mutant.One("no hold follows a crash", file, " && (!w.isSuspect() || isRepeat)", ""),
 	}

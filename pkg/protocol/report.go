@@ -12,9 +12,9 @@ import (
 // DefaultPriority is the priority of a node for promotions if its flags do not set one.
 const DefaultPriority = 50
 
-// ClosedAfter is how many probes on new connections a node must leave unanswered in a row. Then the monitor or
+// UnreachableAfter is how many probes on new connections a node must leave unanswered in a row. Then the monitor or
 // node that sent them counts it as closed. See "A primary that is up, and of no use" in DESIGN.md.
-const ClosedAfter = 3
+const UnreachableAfter = 3
 
 // MaxFaultLength bounds [MapReport.Fault] and similar texts in a heartbeat, in bytes.
 const MaxFaultLength = 200
@@ -39,7 +39,7 @@ type NodeReport struct {
 	// Maps has a report for each replica of the node, ordered by the ids of the maps.
 	Maps    []MapReport `json:"maps"`
 	Dropped []MapID     `json:"dropped,omitempty"` // the maps that the node knows to be dropped
-	// Closed names the nodes that have not answered this node's last [ClosedAfter] probes on new connections.
+	// Closed names the nodes that have not answered this node's last [UnreachableAfter] probes on new connections.
 	Closed []string `json:"closed,omitempty"`
 	// SeenMS has, for each node that this one has heard, how long ago that was.
 	SeenMS map[string]int64 `json:"seen_ms,omitempty"`

@@ -396,7 +396,7 @@ func (w *world) restores(n *node, backup *directory) bool {
 // ended process of a standby had on disk: it has not noticed the end, or it waits only for
 // another replica.
 func (w *world) acknowledgesFor(primary *process, u protocol.UUID) bool {
-	return slices.ContainsFunc(primary.core.Primary().Peers(w.now), func(p replication.PeerView) bool {
+	return slices.ContainsFunc(primary.core.Primary().Peers(w.now), func(p replication.PeerStatus) bool {
 		return p.UUID == u && (p.Connected || (p.InMaximalSet && p.Durable > w.check.top.Seq))
 	})
 }
@@ -509,7 +509,7 @@ func (p *process) addAilments(r *protocol.NodeReport) {
 		r.Disk.OldestUnsyncedMS = p.w.now.Sub(since).Milliseconds()
 	}
 	for _, n := range p.w.nodes {
-		if p.unanswered[n.name] >= protocol.ClosedAfter {
+		if p.unanswered[n.name] >= protocol.UnreachableAfter {
 			r.Closed = append(r.Closed, n.name)
 		}
 	}
@@ -817,7 +817,7 @@ func (w *world) outdated() bool { return w.loss.old && w.unadopted() }
 
 // mark checks that only an old copy of the registry is marked as one, and that only an adoption ends that.
 func (c *checker) mark(w *world, command registry.Command, next registry.Registry) {
-	was, is := w.reg.Generations.Mark() != "", next.Generations.Mark() != ""
+	was, is := w.reg.Generations.StaleFlag() != "", next.Generations.StaleFlag() != ""
 	if is && !w.outdated() {
 		c.fail(w, "the registry is marked as an old copy, and is none")
 	}

@@ -144,7 +144,7 @@ func (m *monitorProcess) carryOut() {
 			m.quiesce(e)
 		case failover.EffectRequestDone:
 			m.w.tell("%s: order %d ends: %s", m.name, e.Request, e.Text)
-		case failover.EffectAskPeers:
+		case failover.EffectQueryPeers:
 			m.askPeers(e.Node)
 		case failover.EffectTestDisk: // a simulated node knows of its disk at once
 		case failover.EffectReach:
@@ -190,7 +190,7 @@ func (m *monitorProcess) askPeers(node string) {
 					if n.Entry.Name == node && !n.Heard.IsZero() {
 						ago := m.w.now.Sub(n.Heard)
 						m.w.send(other.name, m.name, func() {
-							m.event(func() { m.core.PeerHears(other.name, node, ago, m.w.now) })
+							m.event(func() { m.core.PeerContact(other.name, node, ago, m.w.now) })
 						})
 					}
 				}

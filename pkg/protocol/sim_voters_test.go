@@ -32,7 +32,7 @@ func (w *world) watchLeaderDisk() {
 	}
 	var voters failover.Voters
 	for _, m := range w.monitors {
-		v := failover.Voter{Name: m.name, Answers: m.well(), Fast: m.well() && !m.hangs()}
+		v := failover.Voter{Name: m.name, Responding: m.well(), Fast: m.well() && !m.hangs()}
 		if m.well() && m.hangs() {
 			v.Waited = w.now.Sub(m.disk.from)
 		}
@@ -43,7 +43,7 @@ func (w *world) watchLeaderDisk() {
 		}
 		voters = append(voters, v)
 	}
-	leader.disk.silent = voters.FallsSilent(leader.name)
+	leader.disk.silent = voters.ShouldIsolate(leader.name)
 	stalled := w.now.Sub(leader.disk.from) >= failover.LogStallTimeout
 	if leader.disk.silent != (stalled && len(w.electable())*2 > len(w.monitors)) {
 		w.check.fail(w, "the leader's disk hangs, and falling silent is %v: %+v", leader.disk.silent, voters)

@@ -38,8 +38,8 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("the entry of a running node is kept", "failover/housekeeping.go", "!w.entry.Removed || !w.isDead() ||", "!w.entry.Removed ||"),
 		mutant.One("a removed directory does not come back", "registry/node.go", "if !slices.Contains(r.Removed, u) {", "if len(r.Removed) < MaxRemoved {"),
 		mutant.One("a removed node can return with a new directory", "registry/node.go", "!old.Removed || old.UUID == n.UUID", "true"),
-		mutant.One("without the removed node, another replica in sync must be heard", "failover/orders.go", "return u != entry.UUID && w != nil && w.checkWritable(id, now) == nil", "return u != entry.UUID && w != nil"),
-		mutant.One("the last in-sync standby is not removed", "failover/orders.go", "len(staying) <= need", "len(staying) < need"),
+		mutant.One("without the removed node, another replica in sync must be heard", "failover/admin.go", "return u != entry.UUID && w != nil && w.checkWritable(id, now) == nil", "return u != entry.UUID && w != nil"),
+		mutant.One("the last in-sync standby is not removed", "failover/admin.go", "len(staying) <= need", "len(staying) < need"),
 		mutant.One("a removed node does not count as a standby", "failover/internal/placement/placement.go", "!n.Entry.Removed && (p.isInSync(n)", "(p.isInSync(n)"),
 		mutant.One("a spare that was a primary does not show as fenced", "replication/replica.go", "case r.deposed && r.isWanted():", "case r.deposed:"),
 		mutant.One("a member keeps its copy", "replication/release.go", "case s.Config.WantsReplica(s.UUID):", "case false:"),
@@ -48,7 +48,7 @@ func spareMutants() []mutant.Mutant {
 		mutant.One("only the primary's boot confirms copies", "replication/release.go", "c.By != s.Config.Primary || ", ""),
 		mutant.One("only a serving primary confirms copies", "replication/release.go", " || !c.Report.Serving", ""),
 		mutant.One("the primary has the same in-sync set", "replication/release.go", "case c.Report.Version != version:", "case false:"),
-		mutant.One("the wanted copies are confirmed", "replication/release.go", "case s.confirmedCopies(c) < s.ReplicationFactor:", "case false:"),
+		mutant.One("the wanted copies are confirmed", "replication/release.go", "case s.confirmedReplicas(c) < s.ReplicationFactor:", "case false:"),
 		mutant.One("a primary without its directory is no copy", "replication/release.go", "if !c.Disk.Gone {", "if true {"),
 		mutant.One("a confirmed copy is in the view", "replication/release.go", "p.InMaximalSet && ", ""),
 		mutant.One("a confirmed copy is in sync", "replication/release.go", " && s.Config.IsInSync(p.UUID)", ""),
@@ -59,5 +59,5 @@ func spareMutants() []mutant.Mutant {
 
 // TestSpareMutants requires that these tests find every mutant.
 func TestSpareMutants(t *testing.T) {
-	mutanttest.Run(t, spareMutants(), mutant.Trial{Package: "./...", Tests: "SpreadsMaps|Spare|Missing|Surplus|Remove|Member"}, nil)
+	mutanttest.Run(t, spareMutants(), mutant.Trial{Package: "./...", Tests: "SpreadsMaps|StrayReplica|Missing|Surplus|Remove|Member"}, nil)
 }

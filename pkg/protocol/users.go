@@ -37,10 +37,10 @@ type User struct {
 }
 
 // May reports whether the user has a right on a map. If on is nil, the user must have it on all maps.
-func (u User) May(right Permission, on *MapID) bool {
-	need := slices.Index(permissions, right)
-	hasRight := need >= 0 && slices.Index(permissions, u.Can) >= need
-	return hasRight && (u.Map == nil || (on != nil && *on == *u.Map))
+func (u User) May(permission Permission, on *MapID) bool {
+	need := slices.Index(permissions, permission)
+	granted := need >= 0 && slices.Index(permissions, u.Can) >= need
+	return granted && (u.Map == nil || (on != nil && *on == *u.Map))
 }
 
 // Users is the list of users, ordered by name. The version rises with each change, so it shows which of two lists is

@@ -17,7 +17,7 @@ func userMutants() []mutant.Mutant {
 		mutant.One("an older list does not replace a newer one", "registry/users.go", "users.Version <= r.Users.Version ||", ""),
 		mutant.One("no list is newer than all later ones", "registry/users.go", "|| !protocol.IsPossible(users.Version, at)", ""),
 		mutant.One("a restore takes no right away from a visible map", "registry/restore.go", "\t\tcase config.Hidden:", "\t\tdefault:"),
-		mutant.One("a new registry has the users of the nodes", "registry/adopt.go", "reg.Users = protocol.Users{}", "_ = reg.Users"),
+		mutant.One("a new registry has the users of the nodes", "registry/rebuild.go", "reg.Users = protocol.Users{}", "_ = reg.Users"),
 	}
 }
 

@@ -19,8 +19,8 @@ func votersMutants() []mutant.Mutant {
 		mutant.One("a stalled leader blocks the registry", file, "case l.isStalled():", "case false:"),
 		mutant.One("a leader's failed disk blocks the registry", file, `case l.Fault != "":`, "case false:"),
 		mutant.One("a failed disk does not write", file, "return errors.New(v.Fault)", "return nil"),
-		mutant.One("a voter that is down does not write", file, "o.Answers && ", ""),
-		mutant.One("an addition needs an answer of every voter", file, "case !o.Answers:", "case false:"),
+		mutant.One("a voter that is down does not write", file, "o.Responding && ", ""),
+		mutant.One("an addition needs an answer of every voter", file, "case !o.Responding:", "case false:"),
 		mutant.One("an addition needs the last change at every voter", file, "case o.Entry < entry:", "case false:"),
 	}
 }

@@ -418,6 +418,6 @@ func (h *Holder) reachabilityLoop(ctx context.Context, n Node) {
 		} else {
 			misses = 0
 		}
-		h.unreachable.Store(misses >= protocol.ClosedAfter)
+		h.unreachable.Store(misses >= protocol.UnreachableAfter)
 	}
 }

@@ -114,7 +114,7 @@ func (f *fixture) settle() (done failover.Effect) {
 				f.rules.QuiesceResponded(failover.QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
 			case failover.EffectRequestDone:
 				done = e
-			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectResponded, failover.EffectAskPeers, failover.EffectTransferLead: // no order waits for these
+			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectResponded, failover.EffectQueryPeers, failover.EffectTransferLead: // no order waits for these
 			case failover.EffectRaiseLevel: // all programs here have level 0
 			case failover.EffectTestDisk: // no disk fails here
 			case failover.EffectReach: // no primary here asks for a removal

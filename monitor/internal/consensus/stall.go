@@ -32,7 +32,7 @@ const (
 // It is not always useful. A leader on a slow disk still commits, but voters on slow disks never finish an election.
 // Earlier writes do not show the others' speed: all may use one storage that has just stalled, and they receive an
 // entry only after the leader has written it. So each monitor makes a test write when a stalled leader meets it, and
-// [failover.Voters.FallsSilent] decides on these answers.
+// [failover.Voters.ShouldIsolate] decides on these answers.
 //
 // The silence lasts until no write is stalled any more and Raft has stepped down, whatever the others answer meanwhile.
 // Otherwise a heartbeat could interrupt their election. See pkg/protocol/DESIGN.md, "A monitor whose disk hangs".
@@ -55,7 +55,7 @@ func (m *Membership) watchStalls(ctx context.Context) {
 				// storage, this monitor's write ends in a moment too, and no silence is needed.
 				_ = wake.Sleep(ctx, failover.FastLogWrite)
 			}
-			if m.describeVoters().FallsSilent(m.Name) {
+			if m.describeVoters().ShouldIsolate(m.Name) {
 				m.Store.setIsolated(true)
 				_ = wake.Sleep(ctx, minIsolation) // The select below notices the end of ctx.
 			}
@@ -131,7 +131,7 @@ func (m *Membership) describeVoters() failover.Voters {
 	for _, member := range m.Store.members() {
 		i := slices.IndexFunc(voters, func(v failover.Voter) bool { return v.Name == member.Name })
 		if i >= 0 && voters[i].CheckDisk() == nil && m.checkAlone(member.Name, member.ID) == nil {
-			third.Answers, third.Reaches = true, append(third.Reaches, member.Name)
+			third.Responding, third.Reaches = true, append(third.Reaches, member.Name)
 			voters[i].Reaches = append(slices.Clone(voters[i].Reaches), b.Name)
 		}
 	}
@@ -146,10 +146,10 @@ func (m *Membership) describeMonitors() failover.Voters {
 		v := failover.Voter{Name: member.Name}
 		switch a := responses[member.Name]; {
 		case member.ID == m.Store.id():
-			v.Answers, v.Waited = true, m.Store.logs.waited()
+			v.Responding, v.Waited = true, m.Store.logs.waited()
 			v.Entry, v.Fault = m.Store.progress().Entry, wire.DiskFault(m.Name, m.DiskErr())
 		case a.isFrom(member.ID):
-			v.Answers, v.Waited = true, time.Duration(a.self.StalledMS)*time.Millisecond
+			v.Responding, v.Waited = true, time.Duration(a.self.StalledMS)*time.Millisecond
 			v.Entry, v.Fast, v.Reaches = a.self.Held.Entry, a.self.FastDisk, a.self.Reaches
 			v.Fault = m.diskFaultOf(member.Name)
 		}

@@ -64,7 +64,7 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 				c.opts.Metrics.countAbort()
 			}
 			c.adminRequestDone(e)
-		case failover.EffectAskPeers:
+		case failover.EffectQueryPeers:
 			c.workers.Go(func() { c.queryPeers(ctx, e.Node) })
 		case failover.EffectTransferLead:
 			c.workers.Go(func() { c.yield(ctx, e) })
@@ -166,7 +166,7 @@ func (c *Coordinator) queryPeers(ctx context.Context, node string) {
 	defer cancel()
 	c.opts.Membership.QueryHeartbeatAges(ctx, func(peer string, ago map[string]time.Duration) {
 		if evidence, ok := ago[node]; ok {
-			c.submitOrDrop(func(now time.Time) { c.rules.PeerHears(peer, node, evidence, now) })
+			c.submitOrDrop(func(now time.Time) { c.rules.PeerContact(peer, node, evidence, now) })
 		}
 	})
 }

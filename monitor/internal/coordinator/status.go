@@ -373,7 +373,7 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 	}
 	v.Async = n.Entry.Async || n.Report.Async
 	if v.Async && !n.Entry.Async {
-		if err := s.reg.MayFollow(n.Entry.Name); err != nil {
+		if err := s.reg.CheckAsyncStandby(n.Entry.Name); err != nil {
 			v.NotFollowing = err.Error()
 		}
 	}

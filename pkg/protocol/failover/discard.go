@@ -30,10 +30,10 @@ func (m *Monitor) checkDiscard(names []string) error {
 	return nil
 }
 
-// longerCopies returns the reports of the running processes whose journal of the map ends after end, the longest first.
+// longerReplicas returns the reports of the running processes whose journal of the map ends after end, the longest first.
 // It leaves out the nodes in discard. A process counts even if it is not registered: it may be a node that was thought
 // lost, and whose name a new one has taken.
-func (f *facts) longerCopies(end protocol.Position, discard []string) (longer []protocol.NodeReport) {
+func (f *facts) longerReplicas(end protocol.Position, discard []string) (longer []protocol.NodeReport) {
 	for _, name := range sortedKeys(f.m.nodes) {
 		w := f.m.nodes[name]
 		if w.isRegistered() && !w.isDead() {

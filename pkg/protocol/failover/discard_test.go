@@ -14,7 +14,7 @@ import (
 // withoutPrimary returns a cluster whose only replica in sync, A, has died. The journals of B and C end as given.
 func withoutPrimary(t *testing.T, b, c protocol.Position) *fixture {
 	t.Helper()
-	f := at(t, registrytest.Born(t, "A").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A").Reg)
 	f.nodes["B"].Maps = []protocol.MapReport{{Epoch: 1, Position: b}}
 	f.nodes["C"].Maps = []protocol.MapReport{{Epoch: 1, Position: c}}
 	f.crashes("A")
@@ -85,7 +85,7 @@ func TestOverridePastAClaimThatHasMore(t *testing.T) {
 }
 
 func TestOverrideWaitsUntilAFollowerIsHeardOrDown(t *testing.T) {
-	reg := registrytest.Born(t, "A").Reg
+	reg := registrytest.Bootstrapped(t, "A").Reg
 	asyncStandby := reg.Nodes["B"]
 	asyncStandby.Async = true
 	reg.Nodes["B"] = asyncStandby

@@ -32,7 +32,7 @@ func TestEventlog_DecodesFailover(t *testing.T) {
 		", confirmed by B": false,
 		"; B was in contact with it 500ms longer than the monitor": true,
 	} {
-		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.passes(100 * ms)
 		silentSince := f.now
 		f.silent["A"] = true
@@ -53,8 +53,8 @@ func TestEventlog_DecodesFailover(t *testing.T) {
 
 func TestEventlog_DescribesEveryCause(t *testing.T) {
 	for _, cause := range []string{
-		causeDown, causeRestarted, causeReplaced, causeCorrupt, causeClosed, causeDisk, causeBusy, causeFailed, causeFull,
-		causeStopping, causeMaintenance, causeLeaving, causeAddress, causeBalance, causeOperator,
+		causeDown, causeRestarted, causeReplaced, causeCorrupt, causeUnreachable, causeDisk, causeBusy, causeFailed, causeFull,
+		causeStopping, causeMaintenance, causeLeaving, causeVIP, causeBalance, causeOperator,
 	} {
 		e := registry.HistoryEvent{Kind: eventlog.KindPromoted, Node: "B", Detail: "B took over from A (" + cause + ")"}
 		require.NotContains(t, eventlog.Describe(e).Text(), cause)
@@ -65,7 +65,7 @@ func TestEventlog_DescribesEveryCause(t *testing.T) {
 const misleadingReason = "X took over from Y (z): at least 0 records are lost; nothing acknowledged is lost"
 
 func TestEventlog_DecodesForcedFailover(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["C"].Maps[0].Position = protocol.Position{Epoch: 1, Seq: 7}
 	f.passes(100 * ms)
 	f.crashes("A")

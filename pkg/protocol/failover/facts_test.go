@@ -13,7 +13,7 @@ import (
 )
 
 // closes makes a node answer no new connections from now on. The others ask each second,
-// and report that after ClosedAfter questions.
+// and report that after UnreachableAfter questions.
 func (f *fixture) closes(names ...string) { f.closed, f.closedAt = names, f.now }
 
 // asks has the monitor and all nodes ask all nodes on new connections, for a time.
@@ -24,7 +24,7 @@ func (f *fixture) asks(t time.Duration) {
 			f.m.Reached(name, !slices.Contains(f.closed, name) && !f.silent[name] && !f.rejecting[name], f.now)
 			f.carryOut()
 			f.nodes[name].Closed = nil
-			if f.now.Sub(f.closedAt) >= protocol.ClosedAfter*time.Second {
+			if f.now.Sub(f.closedAt) >= protocol.UnreachableAfter*time.Second {
 				f.nodes[name].Closed = slices.DeleteFunc(slices.Clone(f.closed), func(o string) bool { return o == name })
 			}
 		}
@@ -36,7 +36,7 @@ func (f *fixture) asks(t time.Duration) {
 }
 
 func TestClosedPrimaryGivesWay(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.closes("A")
 	f.asks(2 * time.Second)
 	require.Empty(t, f.promotions(), "two questions prove nothing")
@@ -54,14 +54,14 @@ func TestClosedPrimaryGivesWay(t *testing.T) {
 }
 
 func TestOneWitnessIsNotEnoughForAClosedPrimary(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	for range 10 { // only this monitor does not reach it
 		f.m.Reached("A", false, f.now)
 		f.m.Reached("B", true, f.now)
 		f.passes(time.Second)
 	}
 	require.Empty(t, f.promotions())
-	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["B"].Closed = []string{"A"}
 	f.asksWell(10)
 	require.Empty(t, f.promotions(), "only the other node does not reach it")
@@ -85,7 +85,7 @@ func (f *fixture) asksWell(n int) {
 
 // What a dead node last reported may be about an earlier fault.
 func TestOldReportsOfClosedNodesDoNotCount(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	f.nodes["C"].Closed = []string{"A"}
 	f.passes(time.Second)
 	f.silent["C"] = true
@@ -99,7 +99,7 @@ func TestOldReportsOfClosedNodesDoNotCount(t *testing.T) {
 }
 
 func TestClosedStandbyIsNotPromoted(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.closes("B")
 	f.asks(5 * time.Second)
 	f.crashes("A")
@@ -112,7 +112,7 @@ func TestClosedStandbyIsNotPromoted(t *testing.T) {
 }
 
 func TestClosedNodesKeepTheirRoles(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.closes("A", "B")
 	f.asks(time.Minute)
 	require.Empty(t, f.promotions())
@@ -127,7 +127,7 @@ func TestClosedNodesKeepTheirRoles(t *testing.T) {
 
 // A silent node is down, not closed: when it is back, its earlier silence does not count.
 func TestReturnedPrimaryIsNotClosed(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A").Reg)
 	f.silent["A"] = true
 	f.nodes["B"].Closed = []string{"A"}
 	for range 5 {
@@ -140,7 +140,7 @@ func TestReturnedPrimaryIsNotClosed(t *testing.T) {
 }
 
 func TestFullPrimaryGivesWayOnce(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Full, f.nodes["B"].Disk.Full = true, true
 	f.asks(5 * time.Second)
 	require.Empty(t, f.promotions(), "no other disk is better")
@@ -159,7 +159,7 @@ func TestFullPrimaryGivesWayOnce(t *testing.T) {
 
 // With a full disk, a new primary cannot even begin to answer reads.
 func TestFullPrimaryThatCannotBeginGivesWayAtOnce(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Full = true
 	f.passes(time.Second)
 	f.promotes("B", "primary-full")
@@ -173,7 +173,7 @@ func TestFullPrimaryThatCannotBeginGivesWayAtOnce(t *testing.T) {
 
 // The standby could not begin either, so the two would take turns without end.
 func TestFullPrimaryThatCannotBeginStaysIfTheStandbyIsFull(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Full = true
 	f.passes(time.Second)
 	f.promotes("B", "primary-full")
@@ -186,7 +186,7 @@ func TestFullPrimaryThatCannotBeginStaysIfTheStandbyIsFull(t *testing.T) {
 }
 
 func TestStandbyMustBeReachedToRelieve(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.Reached("B", false, f.now)
 	f.nodes["A"].Disk.OldestUnsyncedMS = 5000
 	f.passes(time.Second)
@@ -210,7 +210,7 @@ func TestBusyPrimaryGivesWayToAFasterStandby(t *testing.T) {
 		{"the standby needs less than a quarter", 4 * time.Second, time.Second - 1, true, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.nodes["B"].Disk.OldestUnsyncedMS = c.slow.Milliseconds()
 			f.passes(100 * ms)
 			f.nodes["B"].Disk.OldestUnsyncedMS = 0
@@ -246,7 +246,7 @@ func TestBalanceLeavesRelievedMapsAlone(t *testing.T) {
 // B and the monitor are behind the same broken switch. The other nodes and their clients do not
 // reach B, so it would be the worse primary.
 func TestNoClosedPrimaryGivesWayToANodeThatOthersDoNotReach(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	f.nodes["A"].Closed, f.nodes["B"].Closed, f.nodes["C"].Closed = []string{"B"}, []string{"A", "C"}, []string{"B"}
 	asks := func(n int) {
 		for range n {
@@ -266,7 +266,7 @@ func TestNoClosedPrimaryGivesWayToANodeThatOthersDoNotReach(t *testing.T) {
 // A standby counts as reached only after an answer. While it was suspected, or before it was
 // first asked, there was none.
 func TestNoClosedPrimaryGivesWayToANodeThatHasNotAnswered(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.closes("A", "B")
 	f.asks(10 * time.Second)
 	f.silent["B"] = true
@@ -282,7 +282,7 @@ func TestNoClosedPrimaryGivesWayToANodeThatHasNotAnswered(t *testing.T) {
 
 // With rare heartbeats, the newest report of a node is older than the monitor's questions.
 func TestRareHeartbeatsCountForAndAgainstClosedNodes(t *testing.T) {
-	reg := registrytest.Born(t, "A", "B", "C").Reg
+	reg := registrytest.Bootstrapped(t, "A", "B", "C").Reg
 	reg.Settings.HeartbeatInterval, reg.Settings.HeartbeatExpiry = protocol.Duration(10*time.Second), protocol.Duration(20*time.Second)
 	f := at(t, reg)
 	for _, name := range []string{"A", "B", "C"} {
@@ -327,7 +327,7 @@ func TestNoPrimaryIsRelievedByANodeThatStops(t *testing.T) {
 		"slow":   func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 3000 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.nodes["B"].Stopping = true
 			f.asks(time.Second)
 			ail(f)

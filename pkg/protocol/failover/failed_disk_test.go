@@ -12,7 +12,7 @@ import (
 const readOnly = "read-only file system"
 
 func TestAStandbyWithAFailedDiskIsNotPromoted(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["B"].Disk.Failed = readOnly
 	f.passes(time.Second)
 	require.Empty(t, f.m.Prediction(0, f.now).Candidate)
@@ -34,7 +34,7 @@ func TestANodeWithAFailedDiskIsNoSpare(t *testing.T) {
 }
 
 func TestAPrimaryWithAFailedDiskGivesWayOnce(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Failed = readOnly
 	f.beats("A")
 	f.nodes["B"].Disk.Failed = readOnly
@@ -54,7 +54,7 @@ func TestAPrimaryWithAFailedDiskGivesWayOnce(t *testing.T) {
 }
 
 func TestAFullDiskDoesNotRelieveAFailedOne(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Failed, f.nodes["B"].Disk.Full = readOnly, true
 	f.asks(5 * time.Second)
 	require.Empty(t, f.promotions())
@@ -68,7 +68,7 @@ func TestStandbysTestTheirDisksWhenThePrimaryIsInTrouble(t *testing.T) {
 		"slow":    func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 1000 },
 		"closed":  func(f *fixture) { f.m.Reached("A", false, f.now) },
 	} {
-		f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 		f.nodes["A"].Disk.OldestUnsyncedMS, f.nodes["C"].Disk.Full = 999, true
 		f.passes(time.Second)
 		require.Empty(t, f.diskTests, name)

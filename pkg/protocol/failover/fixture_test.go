@@ -106,7 +106,7 @@ func (f *fixture) carryOut() {
 				f.quiesces = append(f.quiesces, e)
 			case EffectRequestDone:
 				f.ended = append(f.ended, e)
-			case EffectAskPeers:
+			case EffectQueryPeers:
 				f.asked = append(f.asked, e.Node)
 			case EffectTransferLead:
 				f.yields = append(f.yields, e)

@@ -13,8 +13,8 @@ import (
 
 // The same, as the monitor sees it.
 func TestHoleMonitorSetByName(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.RegisterAs("B", "B2", 1))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
 	f := at(t, c.Reg)
 	f.crashes("A")
 	f.passes(time.Second)
@@ -24,7 +24,7 @@ func TestHoleMonitorSetByName(t *testing.T) {
 
 // The same, as the monitor sees it.
 func TestHoleMonitorEpochWithoutBoot(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.returns("A", of("A", 2))
 	f.passes(200 * ms)
 	require.Equal(t, protocol.Epoch(2), f.reg.Maps[0].Epoch, "another epoch is the way on")
@@ -35,7 +35,7 @@ func TestHoleMonitorEpochWithoutBoot(t *testing.T) {
 // lower epoch than the nodes have accepted.
 func TestHoleLostRegistry(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
 	f := newFixture(t, c.Reg)
 	for _, cluster := range []string{"", "c-1", "c-2"} {
 		err := f.m.Heard(protocol.NodeReport{
@@ -50,7 +50,7 @@ func TestHoleLostRegistry(t *testing.T) {
 	}
 
 	// Restored from an old copy: the registry knows the nodes, but has a lower epoch.
-	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["B"].Maps[0].Epoch = 3
 	f.crashes("A")
 	f.passes(time.Second)
@@ -60,7 +60,7 @@ func TestHoleLostRegistry(t *testing.T) {
 
 // The monitor hears B, and not A. It decides on the configuration that it knows.
 func TestHoleMonitorDecidesOnAVersion(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	f := at(t, c.Reg)
 	f.keep = true
 	f.silent["A"] = true // only the monitor does not hear it

@@ -17,10 +17,10 @@ import (
 // that changes the registry is repeated after ProposalTimeout, until the registry shows it. Notes for the history are
 // proposed once.
 type housekeeping struct {
-	stampedAt   time.Time // when the registry's newest stamp last changed
-	storeWanted bool      // a node is stopping or down, so the committed positions must be stored soon
-	wantedMark  string    // the mark to stamp the registry with: see stale_registry.go
-	lostMaps    map[protocol.MapID]*lostMap
+	generationAt    time.Time // when the registry's newest stamp last changed
+	storeWanted     bool      // a node is stopping or down, so the committed positions must be stored soon
+	wantedStaleFlag string    // the mark to stamp the registry with: see stale_registry.go
+	lostMaps        map[protocol.MapID]*lostMap
 
 	// When each kind of command was last proposed.
 	storeProposedAt, dropProposedAt, usersProposedAt, noteProposedAt time.Time
@@ -31,7 +31,7 @@ func (m *Monitor) runHousekeeping(now time.Time) {
 	if !m.leader || m.reg.Cluster == "" {
 		return
 	}
-	if !m.isLearning(now) {
+	if !m.inGracePeriod(now) {
 		m.forgetRemoved(now)
 		m.compareMaps(now)
 		m.compareUsers(now)
@@ -42,7 +42,7 @@ func (m *Monitor) runHousekeeping(now time.Time) {
 // addHousekeepingDeadlines adds the times at which runHousekeeping may have something to do.
 func (m *Monitor) addHousekeepingDeadlines(d *deadlines) {
 	cfg := &m.cfg
-	d.addAfter(m.housekeeping.stampedAt, cfg.GenerationInterval)
+	d.addAfter(m.housekeeping.generationAt, cfg.GenerationInterval)
 	d.addAfter(m.housekeeping.storeProposedAt, cfg.ProposalTimeout)
 	d.addAfter(m.housekeeping.dropProposedAt, cfg.ProposalTimeout)
 	d.addAfter(m.housekeeping.usersProposedAt, cfg.ProposalTimeout)
@@ -90,7 +90,7 @@ func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 // With the positions, even a monitor that has just started can detect that a node has returned with an older copy of
 // its data. The stamps detect an old copy of the registry. See ../DESIGN.md, sections 6 and 7.
 func (m *Monitor) storeCommitted(now time.Time) {
-	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() || now.Sub(m.housekeeping.stampedAt) >= m.cfg.GenerationInterval
+	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() || now.Sub(m.housekeeping.generationAt) >= m.cfg.GenerationInterval
 	needsGeneration = needsGeneration || m.hasLevelWaitReset()
 	if (!needsGeneration && !m.housekeeping.storeWanted) || now.Sub(m.housekeeping.storeProposedAt) < m.cfg.ProposalTimeout {
 		return
@@ -179,7 +179,7 @@ func (m *Monitor) compareMaps(now time.Time) {
 // can then start another machine.
 func (m *Monitor) requestSpares(now time.Time) {
 	needsRequest := func(w *watchedNode) bool { return !w.spareRequested && w.isMissing(now) }
-	if !m.leader || m.isLearning(now) || !slices.ContainsFunc(m.registered, needsRequest) {
+	if !m.leader || m.inGracePeriod(now) || !slices.ContainsFunc(m.registered, needsRequest) {
 		return
 	}
 	for _, id := range sortedKeys(m.reg.Maps) {

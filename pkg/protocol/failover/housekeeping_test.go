@@ -37,7 +37,7 @@ func (f *fixture) learns(names ...string) {
 }
 
 func TestALeaderStampsTheRegistry(t *testing.T) {
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	require.Equal(t, protocol.Generation{ID: "m1", Count: 1}, f.reg.Generations.Latest(), "at once")
 	f.passes(time.Minute - 10*ms)
 	require.Equal(t, protocol.Generation{ID: "m1", Count: 1}, f.reg.Generations.Latest())
@@ -62,7 +62,7 @@ func TestALeaderStampsTheRegistry(t *testing.T) {
 // alone. A is down, and B returns.
 func fromAnOldCopy(t *testing.T) *fixture {
 	t.Helper()
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.passes(time.Second)
 	copied := f.reg
 	f.passes(time.Minute)
@@ -93,7 +93,7 @@ func TestAnOldCopyOfTheRegistryPromotesNothing(t *testing.T) {
 
 // The same without the minute: to the monitor, this is a power cut of all machines.
 func TestAFreshCopyOfTheRegistryIsUsed(t *testing.T) {
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.passes(time.Second)
 	f.learns("A", "B")
 	f.rejecting["A"] = true
@@ -147,7 +147,7 @@ func TestAPrimaryThatServesIsAdoptedWithItsOldCopy(t *testing.T) {
 
 // A node that joined after the copy was made is refused. Its stamp counts all the same.
 func TestAnOldCopyIsShownByARefusedNode(t *testing.T) {
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.passes(time.Second)
 	f.learns("A", "B")
 	f.nodes["D"] = &protocol.NodeReport{
@@ -162,7 +162,7 @@ func TestAnOldCopyIsShownByARefusedNode(t *testing.T) {
 }
 
 func TestAnImpossibleStampIsRefused(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	n := *f.nodes["A"]
 	n.Generation = protocol.Generation{ID: "m1", Count: 1 << 60}
 	require.Equal(t, problem.BadRequest, problem.CodeOf(f.m.Heard(n, f.now)))

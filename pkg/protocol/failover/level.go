@@ -33,9 +33,9 @@ type levelWait struct {
 
 // SetMonitorLevel sets the highest feature level that all answering monitors know, and whether all monitors answer.
 // The caller must call it before this monitor leads.
-func (m *Monitor) SetMonitorLevel(level protocol.FeatureLevel, allResponse bool) {
-	if l := &m.level; level != l.monitors || allResponse != l.allRespond {
-		l.monitors, l.allRespond = level, allResponse
+func (m *Monitor) SetMonitorLevel(level protocol.FeatureLevel, allRespond bool) {
+	if l := &m.level; level != l.monitors || allRespond != l.allRespond {
+		l.monitors, l.allRespond = level, allRespond
 		m.tickDue = true
 	}
 }

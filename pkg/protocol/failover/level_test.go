@@ -109,7 +109,7 @@ func TestTheLevelWaits(t *testing.T) {
 		}, testLevelDelay},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := upgraded(t, registrytest.Born(t, "A", "B").Reg)
+			f := upgraded(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.passes(half)
 			c.halfway(f)
 			f.risesAfter(c.left)
@@ -139,7 +139,7 @@ func TestANewClusterGetsTheLevelWithItsFirstPrimary(t *testing.T) {
 func TestTheLevelOfARebuiltClusterWaits(t *testing.T) {
 	f := upgraded(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
 	require.Equal(t, testLevelDelay, f.reg.WaitedForLevel())
-	rebuilt := upgraded(t, registrytest.Born(t, "A", "B").Reg)
+	rebuilt := upgraded(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	rebuilt.reg.Rebuilt, rebuilt.reg.Generations = 1, registry.Generations{AcceptedUpTo: rebuild.GenerationLeap}
 	late := &registry.Observe{Committed: f.reg.Committed, Generation: f.m.cfg.Generation}
 	f.reg, f.nodes = rebuilt.reg, rebuilt.nodes
@@ -148,7 +148,7 @@ func TestTheLevelOfARebuiltClusterWaits(t *testing.T) {
 }
 
 func TestTheLevelThatANodeHasUsedReturns(t *testing.T) {
-	f := upgraded(t, registrytest.Born(t, "A", "B").Reg)
+	f := upgraded(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	for name := range f.nodes {
 		f.installs(name, 2)
 	}

@@ -15,9 +15,9 @@ const (
 	// asyncStandbyProbeTimeout is the same for a follower, which may be far away. An encrypted connection and a request
 	// take four round trips.
 	asyncStandbyProbeTimeout = 2 * time.Second
-	// cutOffTimeout is how long a node may answer probes without sending heartbeats, before it counts as unable to
+	// partitionTimeout is how long a node may answer probes without sending heartbeats, before it counts as unable to
 	// reach this monitor.
-	cutOffTimeout = 2 * time.Second
+	partitionTimeout = 2 * time.Second
 	// leadTransferTimeout is how long a transfer of the leadership may take. After it, this monitor decides itself.
 	leadTransferTimeout = 500 * time.Millisecond
 )
@@ -66,7 +66,7 @@ const (
 )
 
 // ProbeDone handles the outcome of an [EffectProbe]. answer is used only if the outcome is [ProbeResponded].
-func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, answer protocol.NodeReport, now time.Time) {
+func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, report protocol.NodeReport, now time.Time) {
 	w := m.nodes[name]
 	if w == nil {
 		return
@@ -75,7 +75,7 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 	if m.admission.OwnsProbe(name, number) {
 		var response *protocol.NodeReport
 		if outcome == ProbeResponded {
-			response = &answer
+			response = &report
 		}
 		m.takeStep(name, m.admission.ProbeDone(m.cluster(), name, response, outcome == ProbeRefused, now), now)
 		return
@@ -83,14 +83,14 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, an
 	if outcome == ProbeResponded {
 		// An answer of the registered boot ends the suspicion here. That of another boot is a claim, and counts as a
 		// failed probe below. A newcomer that waits answers each poll, and is logged once among the refused nodes.
-		err := m.HeardResponse(answer, number, now)
-		if err != nil && !m.admission.IsReplacement(m.cluster(), name, answer) {
+		err := m.HeardResponse(report, number, now)
+		if err != nil && !m.admission.IsReplacement(m.cluster(), name, report) {
 			m.log(LogWarn, name, "probe answered by another process", err.Error())
 		}
 	}
 	failure := detector.NoResponse
 	switch {
-	case outcome == ProbeResponded && w.isStaleResponse(answer, number):
+	case outcome == ProbeResponded && w.isStaleResponse(report, number):
 		failure = detector.Stale
 	case outcome == ProbeRefused:
 		failure = detector.Refused
@@ -128,7 +128,7 @@ func (w *watchedNode) tick(now time.Time) {
 		w.probeSuspect(action, timeout, now)
 	case action.Probe != 0:
 		w.probe(action.Probe, w.entry.Address)
-		w.askPeers()
+		w.queryPeers()
 	}
 }
 
@@ -148,7 +148,7 @@ func (w *watchedNode) probeSuspect(action detector.Action, timeout time.Duration
 		w.testStandbyDisks()
 		w.heardByPeer = peerContact{}
 	}
-	w.askPeers()
+	w.queryPeers()
 }
 
 // sendRetry has the caller probe a suspect.
@@ -261,13 +261,13 @@ func (w *watchedNode) describeSilence(now time.Time) string {
 	return "last heard " + now.Sub(w.live().HeardAt).Round(time.Millisecond).String() + " ago"
 }
 
-// cutOffAt returns when the node begins to count as unable to reach this monitor, if it sends no heartbeat before.
-func (w *watchedNode) cutOffAt() time.Time {
+// partitionedAt returns when the node begins to count as unable to reach this monitor, if it sends no heartbeat before.
+func (w *watchedNode) partitionedAt() time.Time {
 	since := later(w.live().HeartbeatAt, w.m.detector.GraceStart())
 	if w.isAsync() {
 		return since.Add(protocol.AsyncStandbyTimeout)
 	}
-	return since.Add(cutOffTimeout)
+	return since.Add(partitionTimeout)
 }
 
 // peerContact says when another monitor last heard a node, by this monitor's clock.
@@ -276,19 +276,19 @@ type peerContact struct {
 	heardAt time.Time
 }
 
-// askPeers has the leader ask the other monitors whether they hear the node, if that is a primary. The suspicion does
+// queryPeers has the leader ask the other monitors whether they hear the node, if that is a primary. The suspicion does
 // not wait for the answers.
-func (w *watchedNode) askPeers() {
+func (w *watchedNode) queryPeers() {
 	for _, config := range w.m.reg.Maps {
 		if w.m.leader && config.Epoch > 0 && config.Primary.UUID == w.entry.UUID {
-			w.m.emit(Effect{Kind: EffectAskPeers, Node: w.name})
+			w.m.emit(Effect{Kind: EffectQueryPeers, Node: w.name})
 			return
 		}
 	}
 }
 
-// PeerHears handles an answer to [EffectAskPeers]: how long ago the monitor peer heard the node.
-func (m *Monitor) PeerHears(peer, node string, ago time.Duration, now time.Time) {
+// PeerContact handles an answer to [EffectQueryPeers]: how long ago the monitor peer heard the node.
+func (m *Monitor) PeerContact(peer, node string, ago time.Duration, now time.Time) {
 	w := m.nodes[node]
 	if w == nil {
 		return
@@ -312,7 +312,7 @@ func (f *facts) betterLeader() string {
 	switch p := f.primary; {
 	case f.cause == causeDown && !p.live().HeardAt.IsZero():
 		heardHere = p.live().HeardAt
-	case f.cause == "" && p != nil && !f.now.Before(p.cutOffAt()):
+	case f.cause == "" && p != nil && !f.now.Before(p.partitionedAt()):
 		heardHere = later(p.live().HeartbeatAt, f.m.detector.GraceStart())
 	default:
 		return ""

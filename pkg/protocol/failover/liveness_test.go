@@ -26,7 +26,7 @@ func (f *fixture) gaps(name string) (out []time.Duration) {
 }
 
 func TestSilentNodeIsExpiredRetriedThenDown(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	last := f.now
 	f.silent["A"] = true
 	f.passes(300 * ms)
@@ -64,7 +64,7 @@ func TestAnySignOfLifeClearsASuspicion(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.silent["A"] = true
 			f.passes(420 * ms) // two probes have failed, and the last one is under way
 			sign(f)
@@ -78,7 +78,7 @@ func TestAnySignOfLifeClearsASuspicion(t *testing.T) {
 }
 
 func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.crashes("A")
 	require.Empty(t, f.gaps("A"))
 	require.True(t, f.suspects("A"), "at once")
@@ -90,7 +90,7 @@ func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
 	require.Equal(t, []time.Duration{10 * ms, 10 * ms}, f.gaps("A"), "at every tick of this test")
 
 	// The connection closed, but the node answers: it only reconnected.
-	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("A", incarnation(1), f.now)
 	f.carryOut()
 	require.False(t, f.suspects("A"))
@@ -98,7 +98,7 @@ func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
 	require.Empty(t, f.promotions())
 
 	// Silent at first, then refused: the pauses become short.
-	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.passes(320 * ms)
 	f.rejecting["A"] = true
@@ -109,7 +109,7 @@ func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
 // A process may answer a probe, close its heartbeat connection and die. The answer
 // comes on another connection, and may arrive last.
 func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	pushed := f.m.NextProbeNumber()
 	f.crashes("A")
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
@@ -120,7 +120,7 @@ func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
 	require.True(t, f.down("A"))
 
 	// The process is running, and answers the next probe.
-	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.m.ConnClosed("A", incarnation(1), f.now)
 	f.carryOut()
@@ -130,7 +130,7 @@ func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
 }
 
 func TestAnOvertakenAnswerDoesNotEndAFailureOfTheDisk(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	well, failed := *f.nodes["B"], *f.nodes["B"]
 	failed.Disk.Failed = "input/output error"
 	probe := f.m.NextProbeNumber()
@@ -150,7 +150,7 @@ func TestAnOvertakenAnswerDoesNotEndAFailureOfTheDisk(t *testing.T) {
 func TestAProbeFromBeforeTheCloseIsSentAgain(t *testing.T) {
 	for name, alive := range map[string]bool{"it is dead": false, "it is alive": true} {
 		t.Run(name, func(t *testing.T) {
-			reg := registrytest.Born(t, "A", "B").Reg
+			reg := registrytest.Bootstrapped(t, "A", "B").Reg
 			reg.Settings.Retries = 1
 			f := at(t, reg)
 			f.silent["A"] = true
@@ -171,7 +171,7 @@ func TestAProbeFromBeforeTheCloseIsSentAgain(t *testing.T) {
 }
 
 func TestConnClosedThatSaysNothing(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("nobody", incarnation(1), f.now)
 	f.m.ConnClosed("A", incarnation(0), f.now) // of an earlier boot
 	require.False(t, f.suspects("A"))
@@ -183,14 +183,14 @@ func TestConnClosedThatSaysNothing(t *testing.T) {
 	f.carryOut()
 	require.Empty(t, f.probed, "it is down already")
 
-	f = newFixture(t, registrytest.Born(t, "A", "B").Reg)
+	f = newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("A", incarnation(1), f.now)
 	require.False(t, f.suspects("A"), "not heard yet")
 }
 
 // A node that cannot connect again needs the push. With many maps it would otherwise learn of its promotion late.
 func TestAnAnswerToAProbeIsNoHeartbeat(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.True(t, f.m.GetsHeartbeats("B", f.now))
 	f.m.ConnClosed("B", incarnation(1), f.now)
 	f.carryOut()
@@ -201,11 +201,11 @@ func TestAnAnswerToAProbeIsNoHeartbeat(t *testing.T) {
 }
 
 func TestNotHeardYetIsNotDown(t *testing.T) {
-	f := newFixture(t, registrytest.Born(t, "A", "B").Reg)
+	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.passes(300 * ms)
-	require.True(t, f.m.isLearning(wall.Add(299*ms)))
-	require.False(t, f.m.isLearning(wall.Add(300*ms)))
+	require.True(t, f.m.inGracePeriod(wall.Add(299*ms)))
+	require.False(t, f.m.inGracePeriod(wall.Add(300*ms)))
 	require.Empty(t, f.probed)
 	require.Empty(t, f.promotions())
 	f.passes(200 * ms)
@@ -216,7 +216,7 @@ func TestNotHeardYetIsNotDown(t *testing.T) {
 }
 
 func TestMonitorThatSleptLearnsAnew(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"], f.silent["B"] = true, true
 	f.passes(320 * ms)
 	require.True(t, f.suspects("A"))
@@ -225,7 +225,7 @@ func TestMonitorThatSleptLearnsAnew(t *testing.T) {
 	f.m.Tick(f.now)
 	f.carryOut()
 	require.True(t, f.suspects("A"), "the silence before the suspension still counts")
-	require.True(t, f.m.isLearning(f.now))
+	require.True(t, f.m.inGracePeriod(f.now))
 	require.Len(t, f.logged("monitor was suspended, waiting for heartbeats before judging any node"), 1)
 	f.passes(100 * ms)
 	require.False(t, f.down("A"), "the probes in flight are resent")
@@ -236,7 +236,7 @@ func TestMonitorThatSleptLearnsAnew(t *testing.T) {
 }
 
 func TestNodeThatReturnsIsUp(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.crashes("B")
 	f.passes(100 * ms)
 	require.True(t, f.down("B"))
@@ -249,7 +249,7 @@ func TestNodeThatReturnsIsUp(t *testing.T) {
 }
 
 func TestAddressAndPriorityFollowTheNode(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["B"].Address, f.nodes["B"].Priority = "B:2", 7
 	f.passes(100 * ms)
 	require.Equal(t, "B:2", f.reg.Nodes["B"].Address)
@@ -260,10 +260,10 @@ func TestAddressAndPriorityFollowTheNode(t *testing.T) {
 // No node sends heartbeats to this monitor, but all answer its probes. It must still
 // detect failures.
 func TestNodesThatOnlyAnswerAreJudged(t *testing.T) {
-	f := newFixture(t, registrytest.Born(t, "A", "B").Reg)
+	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.mute["A"], f.mute["B"] = true, true
 	f.passes(1500 * ms)
-	require.False(t, f.m.isLearning(f.now))
+	require.False(t, f.m.inGracePeriod(f.now))
 	require.False(t, f.suspects("A"))
 	require.Equal(t, "steady", f.m.Prediction(0, f.now).Rule)
 
@@ -277,7 +277,7 @@ func TestNodesThatOnlyAnswerAreJudged(t *testing.T) {
 
 // A node that is down may be started again without this monitor's address.
 func TestANodeThatIsDownIsAsked(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.rejecting["B"] = true
 	f.passes(time.Second)
 	require.True(t, f.down("B"))
@@ -291,7 +291,7 @@ func TestANodeThatIsDownIsAsked(t *testing.T) {
 }
 
 func TestWhoSendsHeartbeatsIsNotAsked(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.passes(10 * time.Second)
 	f.mute["A"] = true // one heartbeat is late
 	f.passes(150 * ms)
@@ -303,23 +303,23 @@ func TestWhoSendsHeartbeatsIsNotAsked(t *testing.T) {
 // The primary answers this monitor's probes, but can send heartbeats only to another
 // monitor. That one must lead.
 func TestAMonitorOutOfReachYields(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.mute["A"] = true
 	f.passes(time.Second)
 	f.forget()
 	f.passes(200 * ms)
 	require.Contains(t, f.asked, "A", "the other monitors are asked as well")
-	f.m.PeerHears("m2", "A", 20*ms, f.now)
+	f.m.PeerContact("m2", "A", 20*ms, f.now)
 	f.passes(500 * ms)
 	require.Empty(t, f.yields, "it may just have learnt where this monitor is")
 	f.passes(time.Second)
-	f.m.PeerHears("m2", "A", 20*ms, f.now)
+	f.m.PeerContact("m2", "A", 20*ms, f.now)
 	f.passes(10 * ms)
 	require.Len(t, f.yields, 1)
 	require.Equal(t, "m2", f.yields[0].Peer)
 	require.Empty(t, f.promotions())
 
-	f = at(t, registrytest.Born(t, "A", "B").Reg)
+	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.mute["A"] = true
 	f.passes(5 * time.Second)
 	require.Empty(t, f.yields, "no other monitor hears it either")
@@ -328,11 +328,11 @@ func TestAMonitorOutOfReachYields(t *testing.T) {
 // The leader does not hear the primary, but another monitor does. That one must lead,
 // and there must be no failover.
 func TestDeafLeaderYields(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.passes(320 * ms)
 	require.Equal(t, "A", f.asked[0], "the others are asked during the retries")
-	f.m.PeerHears("m2", "A", 20*ms, f.now)
+	f.m.PeerContact("m2", "A", 20*ms, f.now)
 	f.passes(300 * ms)
 	require.Len(t, f.yields, 1)
 	require.Equal(t, "m2", f.yields[0].Peer)
@@ -347,10 +347,10 @@ func TestDeafLeaderYields(t *testing.T) {
 // If the leadership transfer fails, the failover follows soon, and the transfer is not
 // tried again soon.
 func TestHandOverThatFailsIsNotWaitedFor(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.passes(320 * ms)
-	f.m.PeerHears("m2", "A", 20*ms, f.now)
+	f.m.PeerContact("m2", "A", 20*ms, f.now)
 	f.passes(200 * ms)
 	require.Len(t, f.yields, 1)
 	f.passes(leadTransferTimeout)
@@ -363,12 +363,12 @@ func TestHandOverThatFailsIsNotWaitedFor(t *testing.T) {
 func TestOneThatIsReallyDownIsFailedOver(t *testing.T) {
 	for name, tell := range map[string]func(f *fixture){
 		"no answer":                func(*fixture) {},
-		"heard a little later":     func(f *fixture) { f.m.PeerHears("m2", "A", 320*ms-150*ms, f.now) },
-		"another node is heard":    func(f *fixture) { f.m.PeerHears("m2", "B", 0, f.now) },
-		"an unknown node is heard": func(f *fixture) { f.m.PeerHears("m2", "X", 0, f.now) },
+		"heard a little later":     func(f *fixture) { f.m.PeerContact("m2", "A", 320*ms-150*ms, f.now) },
+		"another node is heard":    func(f *fixture) { f.m.PeerContact("m2", "B", 0, f.now) },
+		"an unknown node is heard": func(f *fixture) { f.m.PeerContact("m2", "X", 0, f.now) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.silent["A"] = true
 			f.passes(320 * ms)
 			tell(f)
@@ -380,7 +380,7 @@ func TestOneThatIsReallyDownIsFailedOver(t *testing.T) {
 }
 
 func TestOnlyTheLeaderAsksForThePrimary(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["B"] = true
 	f.passes(time.Second)
 	require.Empty(t, f.asked, "B is no primary")
@@ -402,7 +402,7 @@ func TestSightOfTheOldPrimary(t *testing.T) {
 		"still heard":       {func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} }, "; B still heard A 500ms after this monitor did)"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.passes(100 * ms)
 			silent := f.now
 			f.silent["A"] = true

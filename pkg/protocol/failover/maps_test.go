@@ -583,7 +583,7 @@ func BenchmarkTakeover(b *testing.B) {
 // A monitor that is short of CPU takes itself for suspended again and again. A dead node must be
 // declared down all the same.
 func TestASuspensionKeepsTheSuspicionOfAClosedPort(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.crashes("A")
 	f.now = f.now.Add(time.Second)
 	f.passes(100 * ms)

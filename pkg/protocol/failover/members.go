@@ -30,9 +30,9 @@ func (f *facts) checkBootstrap() error {
 	return admission.ForeignNodeError(&f.m.reg, node)
 }
 
-// holdBootstrap refuses the first primary. It stores the reason in the registry, so that it still holds when the refused
+// deferBootstrap refuses the first primary. It stores the reason in the registry, so that it still holds when the refused
 // node is down.
-func (d *decision) holdBootstrap() {
+func (d *decision) deferBootstrap() {
 	d.reject(LogError, d.facts.checkBootstrap())
 	if node, found := d.m.admission.RejectedWithData(d.facts.now); found && d.m.reg.Held == nil {
 		d.propose(registry.Command{Hold: &registry.Hold{Node: node.Name, Cluster: node.Cluster}})
@@ -49,7 +49,7 @@ func (f *facts) firstMembers() []*watchedNode {
 	if len(nodes) < want && f.now.Sub(f.m.firstHeardAt) < f.m.cfg.BootstrapTimeout {
 		return nil
 	}
-	slices.SortStableFunc(nodes, f.byCopies)
+	slices.SortStableFunc(nodes, f.byReplicaCount)
 	return nodes[:min(len(nodes), want)]
 }
 
@@ -72,7 +72,7 @@ func (d *decision) promoteFirst() {
 	})
 	if len(usable) > 0 {
 		w := slices.MinFunc(usable, func(a, b *watchedNode) int {
-			return cmp.Or(zeroPriorityLast(a, b), cmp.Compare(oneIf(f.hasAddressFault(a)), oneIf(f.hasAddressFault(b))))
+			return cmp.Or(zeroPriorityLast(a, b), cmp.Compare(oneIf(f.hasVIPFault(a)), oneIf(f.hasVIPFault(b))))
 		})
 		d.propose(registry.Command{Promote: &registry.Promote{
 			Map: f.id, Version: f.config.Version, Primary: w.incarnation(), Reason: w.name + " is the first primary",
@@ -90,8 +90,8 @@ func (w *watchedNode) isAvailable() bool {
 	return isUp && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping && !w.isAsync()
 }
 
-// byCopies orders nodes by how many maps they hold, the fewest first.
-func (f *facts) byCopies(a, b *watchedNode) int {
+// byReplicaCount orders nodes by how many maps they hold, the fewest first.
+func (f *facts) byReplicaCount(a, b *watchedNode) int {
 	return cmp.Compare(f.m.load[a.entry.UUID].Replicas, f.m.load[b.entry.UUID].Replicas)
 }
 
@@ -130,9 +130,9 @@ func (d *decision) changeMembers() {
 	d.propose(registry.Command{SetMembers: change})
 }
 
-// balanceCopy makes a spare an additional member, to spread the load. When it is in sync, there is one member too many,
+// rebalanceReplica makes a spare an additional member, to spread the load. When it is in sync, there is one member too many,
 // and the standby whose node has the most copies leaves.
-func (d *decision) balanceCopy() {
+func (d *decision) rebalanceReplica() {
 	d.m.changedAt = d.facts.now
 	d.propose(registry.Command{SetMembers: d.facts.placement().Rebalance()})
 }
@@ -145,7 +145,7 @@ func (f *facts) placement() *placement.Plan {
 		nodes = append(nodes, placement.Node{
 			Entry: w.entry, Replicas: f.m.load[w.entry.UUID].Replicas,
 			Available: w.isAvailable(), Healthy: w.checkWritable(f.id, f.now) == nil, Missing: w.isMissing(f.now),
-			CanHoldVIP: f.canHoldAddress(w), LacksVIP: f.wouldLackAddress(w),
+			CanHoldVIP: f.canHoldVIP(w), LacksVIP: f.wouldLackVIP(w),
 		})
 	}
 	return placement.New(f.config, f.m.reg.Settings, nodes)

@@ -29,7 +29,7 @@ func (f *fixture) wants(n int) {
 // sync, and the spares D and E.
 func threeAndSpares(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
-	f := at(t, registrytest.Born(t, inSync...).Reg)
+	f := at(t, registrytest.Bootstrapped(t, inSync...).Reg)
 	f.joins("D")
 	f.joins("E")
 	f.passes(200 * ms)
@@ -209,7 +209,7 @@ func TestRemovedStandbyLeavesBesideAMissingOne(t *testing.T) {
 }
 
 func TestRemovedStandbyLeavesAtOnceWithoutSpares(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	require.NoError(t, f.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	f.carryOut()
 	require.Equal(t, []protocol.UUID{"A", "C"}, f.members())
@@ -221,7 +221,7 @@ func TestRemovedStandbyLeavesAtOnceWithoutSpares(t *testing.T) {
 // A node became primary while it was being removed. It must hand over as soon as
 // another replica can take over.
 func TestRemovedNodeThatBecamePrimaryHandsOver(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.keep = true
 	require.NoError(t, f.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	f.crashes("A")
@@ -240,7 +240,7 @@ func TestRemovedNodeThatBecamePrimaryHandsOver(t *testing.T) {
 // A removed node is refused if it returns with its old directory. With a new one it
 // joins like any other node.
 func TestRemovedNodeComesBack(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	require.NoError(t, f.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	f.carryOut()
 	f.sync("A", "C")
@@ -260,7 +260,7 @@ func TestRemovedNodeComesBack(t *testing.T) {
 }
 
 func TestMayRemove(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.NoError(t, f.m.CheckRemove("B", f.now))
 	require.NoError(t, f.m.CheckRemove("C", f.now), "it is not in sync")
 	require.NoError(t, f.m.CheckRemove("X", f.now), "the registry refuses it")
@@ -277,13 +277,13 @@ func TestRemove_KeepsLastStandby(t *testing.T) {
 		t.Helper()
 		require.Equal(t, problem.WouldLoseData, problem.CodeOf(f.m.CheckStandbys(name, f.now)))
 	}
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	requireRejected(f, "B")
 	require.NoError(t, f.m.CheckStandbys("C", f.now), "not in sync")
 	f.sync("A")
 	require.NoError(t, f.m.CheckStandbys("B", f.now), "the map has no standby to lose")
 
-	f = at(t, registrytest.Born(t, "A", "B", "C").Reg)
+	f = at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	require.NoError(t, f.m.CheckStandbys("B", f.now))
 	require.NoError(t, f.applies(registry.Command{Remove: &registry.Remove{Node: "C"}}))
 	requireRejected(f, "B") // C is still in sync, but about to leave.
@@ -351,7 +351,7 @@ func TestStallsDoNotBeginTheWaitForAMemberAnew(t *testing.T) {
 func unborn(t *testing.T, names ...string) *fixture {
 	t.Helper()
 	c := &registrytest.Cluster{T: t}
-	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	f := newFixture(t, c.Reg)
 	f.passes(time.Second)
 	for _, n := range names {
@@ -389,8 +389,8 @@ func TestBirthWithTheLowestNameOfTheFirstSecond(t *testing.T) {
 // The wait for more nodes then begins again.
 func TestBirthWaitBeginsAnewWithTheMonitor(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
-	c.Does(registrytest.Register("B", 1))
+	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registrytest.Register("B", 1))
 	f := newFixture(t, c.Reg)
 	f.nodes["B"].Maps = nil
 	f.passes(900 * ms)
@@ -410,7 +410,7 @@ func TestFirstPrimaryIsNotACorruptOne(t *testing.T) {
 // form a cluster of the same nodes.
 func TestANodeOfMoreMonitorsThanThereAreIsNotTakenIn(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	f := newFixture(t, c.Reg)
 	f.nodes["A"] = &protocol.NodeReport{Name: "A", UUID: "A", Incarnation: incarnation(1), Address: "A:1", StrayMonitors: 2}
 	f.passes(3 * time.Second)

@@ -40,7 +40,7 @@ type happening struct {
 
 func pairOf(t *testing.T, seed uint64) *pair {
 	t.Helper()
-	reg := registrytest.Born(t, "A", "B").Reg
+	reg := registrytest.Bootstrapped(t, "A", "B").Reg
 	p := &pair{
 		t: t, rng: rand.New(rand.NewPCG(seed, 0)), now: wall, nodes: map[string]*protocol.NodeReport{},
 		away: map[string]bool{}, rejects: map[string]bool{}, mute: map[string]bool{},
@@ -119,9 +119,9 @@ func (p *pair) carryOut() {
 				a.Err = "it does not want to"
 			}
 			p.in(p.upTo(200), func() { p.tell(func(m *Monitor) { m.QuiesceResponded(a, p.now) }) })
-		case EffectAskPeers:
+		case EffectQueryPeers:
 			if p.rng.IntN(3) == 0 {
-				p.in(p.upTo(50), func() { p.tell(func(m *Monitor) { m.PeerHears("m2", e.Node, 10*ms, p.now) }) })
+				p.in(p.upTo(50), func() { p.tell(func(m *Monitor) { m.PeerContact("m2", e.Node, 10*ms, p.now) }) })
 			}
 		case EffectFailover:
 			p.promoted++

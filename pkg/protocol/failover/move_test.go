@@ -12,9 +12,9 @@ import (
 func TestMove_FromUnresponsiveAddress(t *testing.T) {
 	for name, inSync := range map[string]bool{"out of sync": false, "in sync": true} {
 		t.Run(name, func(t *testing.T) {
-			reg := registrytest.Born(t, "A").Reg
+			reg := registrytest.Bootstrapped(t, "A").Reg
 			if inSync {
-				reg = registrytest.Born(t, "A", "B").Reg
+				reg = registrytest.Bootstrapped(t, "A", "B").Reg
 			}
 			f := at(t, reg)
 			moved := *f.nodes["B"]

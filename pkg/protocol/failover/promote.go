@@ -97,7 +97,7 @@ func (f *facts) penalties(w *watchedNode) [7]int {
 		// It may have failed together with the primary.
 		oneIf(silentSincePrimaryFailed),
 		// Clients of the virtual address would get no answer. In other maps, and without an address, all are equal.
-		oneIf(!f.canHoldAddress(w)),
+		oneIf(!f.canHoldVIP(w)),
 		-w.entry.Priority,
 		f.m.load[w.entry.UUID].Primaries,
 	}
@@ -130,6 +130,14 @@ func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 		return errors.New(w.name + " has priority 0, so it is never promoted")
 	}
 	return nil
+}
+
+// checkReachedByLeader returns an error if another monitor leads and does not reach this incarnation of the node.
+func (w *watchedNode) checkReachedByLeader() error {
+	if incarnation, ok := w.m.unreachedByLeader[w.name]; !ok || incarnation != w.entry.Incarnation || w.m.leader {
+		return nil
+	}
+	return errors.New("the leading monitor does not reach " + w.name + ": check the network and the firewall between them")
 }
 
 // failOver promotes the candidate.
@@ -166,7 +174,7 @@ func (d *decision) promote(to protocol.ReplicaIncarnation, down, unfit []protoco
 		Down:     down,
 		Unfit:    unfit,
 		Placed:   report.Cause == causeOperator,
-		Relieves: slices.Contains([]string{causeClosed, causeFull, causeFailed, causeAddress}, report.Cause),
+		Relieves: slices.Contains([]string{causeUnreachable, causeFull, causeFailed, causeVIP}, report.Cause),
 		// Stored format: package eventlog decodes this text. Do not reword it.
 		Reason: fmt.Sprintf("%s took over from %s (%s)", report.To, report.From, report.describeCause()),
 	}})

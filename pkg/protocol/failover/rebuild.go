@@ -27,10 +27,10 @@ type NodeEvidence = rebuild.NodeEvidence
 
 // Evidence returns the processes that this monitor has heard, in the order of their names. Several can have one name.
 func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
-	var witnesses []NodeEvidence
+	var evidence []NodeEvidence
 	add := func(report protocol.NodeReport, heardAt time.Time, down bool, rejection string) {
 		ago := now.Sub(heardAt)
-		witnesses = append(witnesses, NodeEvidence{
+		evidence = append(evidence, NodeEvidence{
 			NodeReport: report, Ago: ago, Running: !down && ago <= admission.RunningTimeout(report), Rejection: rejection,
 		})
 	}
@@ -53,6 +53,6 @@ func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 	for node := range m.admission.Rejected() {
 		add(node.Report, node.HeardAt, false, node.Rejection)
 	}
-	slices.SortStableFunc(witnesses, func(a, b NodeEvidence) int { return strings.Compare(a.Name, b.Name) })
-	return witnesses
+	slices.SortStableFunc(evidence, func(a, b NodeEvidence) int { return strings.Compare(a.Name, b.Name) })
+	return evidence
 }

@@ -273,7 +273,7 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 // A registry in use cannot be adopted by nodes of another cluster. It cannot be adopted
 // by its own nodes either, unless they know a newer state.
 func TestARegistryInUseIsNotAdopted(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.rejectsRebuild(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is well")
 	f.nodes["S"] = &protocol.NodeReport{Cluster: "c-0", Name: "S", UUID: "S", Incarnation: incarnation(1), Address: "S:1", Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}}}
 	f.passes(200 * ms)
@@ -288,7 +288,7 @@ func TestARegistryInUseIsNotAdopted(t *testing.T) {
 // epoch 5.
 func oldCopy(t *testing.T) *fixture {
 	t.Helper()
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	for name, n := range f.nodes {
 		n.Maps = []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}, Serving: name == "B"}}
 		n.Knows = knowing(name, "A", "B", "C")
@@ -336,7 +336,7 @@ func TestAnOldCopyLearnsOfWhoJoinedSince(t *testing.T) {
 
 // A registered node that is silent may have more records.
 func TestAnOldCopyWaitsForWhomItKnows(t *testing.T) {
-	f := newFixture(t, registrytest.Born(t, "A", "B").Reg)
+	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["C"] = true // since before the monitor started
 	for _, n := range []string{"A", "B"} {
 		f.nodes[n].Maps = []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}}

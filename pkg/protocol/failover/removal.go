@@ -17,42 +17,42 @@ import (
 // the request lets the removal pass. Without one the monitor holds it: it refuses the request, which the primary keeps
 // repeating. If "primary-closed" promotes a standby meanwhile, the registry refuses the request for its old version.
 //
-// Writes wait during a hold, and the monitor alone may be unable to connect. So a hold ends after holdTimeout, counted
+// Writes wait during a hold, and the monitor alone may be unable to connect. So a hold ends after deferralTimeout, counted
 // from the first request. Each monitor counts for itself. A new leader needs the whole time for its own reach checks,
 // and a monitor that leads again goes on where it was.
 //
 // A hold only delays a request, so it cannot lose a write. See ../DESIGN.md, section 11.
 
 const (
-	// holdTimeout bounds the hold of a removal. It covers the wait for the next reach check, and
-	// [protocol.ClosedAfter] checks that time out.
-	holdTimeout = 5 * time.Second
-	// holdGap is the longest pause between two requests on different versions that still belong to one hold.
-	holdGap = time.Second
+	// deferralTimeout bounds the hold of a removal. It covers the wait for the next reach check, and
+	// [protocol.UnreachableAfter] checks that time out.
+	deferralTimeout = 5 * time.Second
+	// deferralGap is the longest pause between two requests on different versions that still belong to one hold.
+	deferralGap = time.Second
 	// responseTimeout is how long requests wait at the monitor for the primary's answer. Later ones are refused at once,
 	// because a node sends only a few requests at a time, and those of its other maps would queue up.
 	responseTimeout = 400 * time.Millisecond
 )
 
-// removalHold is the newest hold of a removal from a map's in-sync set. It may have ended.
-type removalHold struct {
+// deferredRemoval is the newest hold of a removal from a map's in-sync set. It may have ended.
+type deferredRemoval struct {
 	// These three are of the newest request.
 	epoch       protocol.Epoch
 	version     protocol.Version
 	requestedAt time.Time
 
-	since   time.Time // when the first request arrived
-	answers uint64    // how many reach checks the primary had answered by then
+	since     time.Time // when the first request arrived
+	responses uint64    // how many reach checks the primary had answered by then
 }
 
 // covers reports whether a request repeats the one that began the hold. Other commands may have raised the version.
-func (r removalHold) covers(change protocol.ChangeInSync, now time.Time) bool {
-	return r.epoch == change.Epoch && (r.version == change.Version || now.Sub(r.requestedAt) < holdGap)
+func (r deferredRemoval) covers(change protocol.ChangeInSync, now time.Time) bool {
+	return r.epoch == change.Epoch && (r.version == change.Version || now.Sub(r.requestedAt) < deferralGap)
 }
 
-// holdChecks is the state of the reach checks that the holds of one primary's maps share.
-type holdChecks struct {
-	answers uint64 // counts all reach checks that the node has answered
+// deferralChecks is the state of the reach checks that the holds of one primary's maps share.
+type deferralChecks struct {
+	responses uint64 // counts all reach checks that the node has answered
 	// firstAt and lastAt are when the first and the last check for a hold began. An answer resets both.
 	firstAt, lastAt time.Time
 }
@@ -61,7 +61,7 @@ type holdChecks struct {
 // request to the registry. After an error the caller waits until retryUntil, which may be in the past. If a reach check
 // is answered meanwhile, it calls ReviewChange again. Otherwise it refuses the request with the error.
 func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
-	if m.mark != "" { // The registry refuses only primaries with an unknown stamp. Others may have been replaced, too.
+	if m.staleFlag != "" { // The registry refuses only primaries with an unknown stamp. Others may have been replaced, too.
 		return time.Time{}, problem.Errorf(problem.RegistryBehind, "%v", errStaleRegistry)
 	}
 	config, primary := m.reg.Maps[change.Map], m.byUUID[change.Primary.UUID]
@@ -69,28 +69,28 @@ func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (ret
 	if change.Version < config.Version || config.Primary != change.Primary || primary == nil || primary.isAsync() {
 		return time.Time{}, nil
 	}
-	hold := &m.watchMap(change.Map).removal
-	isRepeat := hold.covers(change, now)
-	if !m.removesHeardStandby(change, isRepeat) {
+	deferral := &m.watchMap(change.Map).removal
+	isRepeat := deferral.covers(change, now)
+	if !m.removesLiveStandby(change, isRepeat) {
 		return time.Time{}, nil
 	}
 	if !isRepeat {
-		*hold = removalHold{since: now, answers: primary.holdChecks.answers}
+		*deferral = deferredRemoval{since: now, responses: primary.deferralChecks.responses}
 	}
-	hold.epoch, hold.version, hold.requestedAt = change.Epoch, change.Version, now
-	timeout := holdTimeout + m.networkSlack()
-	if primary.holdChecks.answers > hold.answers || now.Sub(hold.since) >= timeout {
+	deferral.epoch, deferral.version, deferral.requestedAt = change.Epoch, change.Version, now
+	timeout := deferralTimeout + m.networkSlack()
+	if primary.deferralChecks.responses > deferral.responses || now.Sub(deferral.since) >= timeout {
 		return time.Time{}, nil
 	}
-	primary.checkForHold(now)
-	return primary.holdChecks.firstAt.Add(responseTimeout), problem.Errorf(problem.NoPrimary,
+	primary.checkForDeferral(now)
+	return primary.deferralChecks.firstAt.Add(responseTimeout), problem.Errorf(problem.NoPrimary,
 		"%s has not answered a new connection at %s, so its standbys stay in sync for up to %s: repeat the request",
 		primary.name, primary.entry.Address, timeout)
 }
 
-// removesHeardStandby reports whether a request removes a standby that is up, and that the monitor has not marked for
+// removesLiveStandby reports whether a request removes a standby that is up, and that the monitor has not marked for
 // removal itself. So nothing waits after a crash. A mere suspicion does not end a hold that has begun.
-func (m *Monitor) removesHeardStandby(change protocol.ChangeInSync, isRepeat bool) bool {
+func (m *Monitor) removesLiveStandby(change protocol.ChangeInSync, isRepeat bool) bool {
 	config := m.reg.Maps[change.Map]
 	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
 		w := m.byUUID[u]
@@ -99,9 +99,9 @@ func (m *Monitor) removesHeardStandby(change protocol.ChangeInSync, isRepeat boo
 	})
 }
 
-// checkForHold has the caller make a reach check of the node, unless one may still be under way.
-func (w *watchedNode) checkForHold(now time.Time) {
-	checks := &w.holdChecks
+// checkForDeferral has the caller make a reach check of the node, unless one may still be under way.
+func (w *watchedNode) checkForDeferral(now time.Time) {
+	checks := &w.deferralChecks
 	switch {
 	case checks.firstAt.IsZero():
 		checks.firstAt = now

@@ -29,7 +29,7 @@ func (f *fixture) holdsFor(t time.Duration) {
 }
 
 func TestAHoldEndsWithAnAnswerAfterTheRequest(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.Reached("A", true, f.now)
 	require.True(t, f.holds(), "an earlier answer proves nothing")
 	require.Equal(t, []string{"A"}, f.reachChecks)
@@ -40,7 +40,7 @@ func TestAHoldEndsWithAnAnswerAfterTheRequest(t *testing.T) {
 	require.False(t, f.holds())
 
 	require.NoError(t, f.applies(registrytest.Change(f.reg.Maps[0].Version, 1, of("A", 1), "A", "B")))
-	f.passes(holdGap)
+	f.passes(deferralGap)
 	require.True(t, f.holds(), "the primary gave that request up, and this is a new one")
 	require.Len(t, f.reachChecks, 2)
 }
@@ -62,7 +62,7 @@ func TestAHoldIsBounded(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.holdsFor(time.Second)
 			meanwhile(f)
 			f.holdsFor(1900 * ms)
@@ -78,7 +78,7 @@ func TestAHoldIsBounded(t *testing.T) {
 }
 
 func TestAHoldLeavesAClosedPrimaryItsSuccessor(t *testing.T) {
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.closes("A")
 	for range 4 {
 		require.True(t, f.holds())
@@ -95,7 +95,7 @@ func TestNoHoldWithoutAStandbyThatIsHeard(t *testing.T) {
 		"it is stopping":      func(f *fixture) { f.nodes["B"].Stopping = true; f.passes(200 * ms) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			fault(f)
 			require.False(t, f.holds())
 			require.Empty(t, f.reachChecks)
@@ -104,7 +104,7 @@ func TestNoHoldWithoutAStandbyThatIsHeard(t *testing.T) {
 }
 
 func TestAHoldOutlastsASuspicion(t *testing.T) {
-	f := newFixture(t, registrytest.Born(t, "A", "B").Reg)
+	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.holdsFor(time.Second) // A monitor that has just started takes the standby for up.
 	f.crashes("B")
 	require.True(t, f.holds())

@@ -78,7 +78,7 @@ func (m *Monitor) AdmitForForcedFailover(o AdminRequest, stopped bool, now time.
 	if i := slices.IndexFunc(standIns, func(w *watchedNode) bool { return w.name == o.To }); i >= 0 {
 		to = standIns[i]
 	}
-	if err := cmp.Or(f.checkOrder(o), f.checkOverride(o, to, stopped)); err != nil {
+	if err := cmp.Or(f.checkAdminRequest(o), f.checkForcedFailover(o, to, stopped)); err != nil {
 		return nil, err
 	}
 	return m.admissions(map[protocol.MapID]string{o.Map: o.To}, stopped, now), nil

@@ -17,7 +17,7 @@ const nameDelay = 5 * time.Second
 // withNameDelay returns a monitor with the nodes A, B and C, of which the given ones are in sync.
 func withNameDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
-	f := at(t, registrytest.Born(t, inSync...).Reg)
+	f := at(t, registrytest.Bootstrapped(t, inSync...).Reg)
 	f.m.cfg.ForcedFailoverDelay = nameDelay
 	return f
 }

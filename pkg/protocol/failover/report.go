@@ -91,7 +91,7 @@ func (d *decision) finishFailover() {
 	watched.writeHistory(d.m, f.now)
 	if p := watched.plan; p != nil {
 		watched.plan = nil
-		d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: report.To, Request: p.order, Report: *report})
+		d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: report.To, Request: p.requestID, Report: *report})
 	}
 }
 

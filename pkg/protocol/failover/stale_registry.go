@@ -13,7 +13,7 @@ import (
 // A node that is ahead shows that the registry is an old copy. That evidence does not last. The node may stop, or lose
 // its disk. It forgets versions when it restarts. And after [registry.MaxGenerations] more starts of monitors, the registry
 // accepts its stamp. A stale standby would then be promoted. So the leader stores the finding in the registry, as a
-// mark that only an adoption ends: see [registry.Stamps.Mark].
+// mark that only an adoption ends: see [registry.Stamps.StaleFlag].
 //
 // A wrong mark would stop all failovers of a healthy cluster, and a node is also ahead of a monitor that is late in
 // applying its log. No timeout tells the two apart. So the leader takes two steps:
@@ -28,8 +28,8 @@ var errStaleRegistry = errors.New("the monitors' registry is an old copy: a node
 	"and acknowledged writes may be missing on the nodes that it counts as in sync. " +
 	"Start all nodes, then have the registry rebuilt from them with understudy cluster recover")
 
-// rejectOldCopy is the action of the rule "registry-behind". It takes the next step towards the mark.
-func (d *decision) rejectOldCopy() {
+// rejectStaleRegistry is the action of the rule "registry-behind". It takes the next step towards the mark.
+func (d *decision) rejectStaleRegistry() {
 	f, m := d.facts, d.m
 	d.reject(LogError, f.checkRegistryCurrent())
 	if m.generationID() != m.cfg.Generation {
@@ -41,7 +41,7 @@ func (d *decision) rejectOldCopy() {
 	isNote := func(e registry.HistoryEvent) bool { return e.Map == f.id && e.Detail == detail }
 	switch {
 	case slices.ContainsFunc(m.reg.History, isNote):
-		m.housekeeping.wantedMark = m.reg.Generations.NewMark(rebuild.GenerationLeap / 2)
+		m.housekeeping.wantedStaleFlag = m.reg.Generations.NewStaleFlag(rebuild.GenerationLeap / 2)
 	case f.now.Sub(m.housekeeping.noteProposedAt) >= m.cfg.ProposalTimeout:
 		m.housekeeping.noteProposedAt = f.now
 		note := &registry.HistoryEvent{Kind: "registry-behind", Map: f.id, Node: f.ahead.name, Detail: detail}
@@ -52,10 +52,10 @@ func (d *decision) rejectOldCopy() {
 // generationID returns the id of the next stamp: the mark if the registry is an old copy, and otherwise this monitor's own.
 func (m *Monitor) generationID() string {
 	switch {
-	case m.mark != "":
-		return m.mark
-	case m.reg.Generations.IsMark(m.housekeeping.wantedMark):
-		return m.housekeeping.wantedMark
+	case m.staleFlag != "":
+		return m.staleFlag
+	case m.reg.Generations.IsStaleFlag(m.housekeeping.wantedStaleFlag):
+		return m.housekeeping.wantedStaleFlag
 	}
 	return m.cfg.Generation
 }

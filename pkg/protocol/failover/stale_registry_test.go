@@ -34,7 +34,7 @@ func TestAnOldCopyStaysOldThroughRestarts(t *testing.T) {
 // restarted.
 func markedByVersion(t *testing.T) *fixture {
 	t.Helper()
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.nodes["A"].Maps[0].Version = f.reg.Maps[0].Version + 1
 	f.passes(2 * time.Second)
 	f.rejecting["A"] = true
@@ -56,7 +56,7 @@ func TestAnOldCopyStaysOldWithoutTheNodeThatShowedIt(t *testing.T) {
 
 func TestAnAdoptionEndsTheMarkOfAnOldCopy(t *testing.T) {
 	f := markedByVersion(t)
-	mark := f.reg.Generations.Mark()
+	mark := f.reg.Generations.StaleFlag()
 	f.nodes["B"].Maps[0].Version = f.reg.Maps[0].Version
 	f.passes(time.Second)
 	f.rejectsRebuild(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "B may know the other nodes only from this old copy")
@@ -66,24 +66,24 @@ func TestAnAdoptionEndsTheMarkOfAnOldCopy(t *testing.T) {
 	require.NoError(t, f.applies(registry.Command{Observe: &registry.Observe{Generation: mark}}), "a late command")
 	f.follow()
 	f.passes(time.Second)
-	require.Empty(t, f.reg.Generations.Mark())
+	require.Empty(t, f.reg.Generations.StaleFlag())
 	require.Equal(t, "m2", f.reg.Generations.Latest().ID)
 }
 
 func TestAnOldCopyCanBeAdoptedBeforeItsMarkIsStored(t *testing.T) {
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.passes(time.Second)
 	f.keep = true
 	f.nodes["A"].Generation = protocol.Generation{ID: "m2", Count: 2}
 	f.passes(time.Second)
-	require.Empty(t, f.reg.Generations.Mark())
+	require.Empty(t, f.reg.Generations.StaleFlag())
 	_, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
 }
 
 // The leader applies its log late, and a node has the newer state from another monitor.
 func TestALateLeaderIsNoOldCopy(t *testing.T) {
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.passes(time.Second)
 	f.forget()
 	f.keep = true
@@ -96,26 +96,26 @@ func TestALateLeaderIsNoOldCopy(t *testing.T) {
 		require.NoError(t, f.applies(c))
 	}
 	f.passes(time.Second)
-	require.Empty(t, f.reg.Generations.Mark())
+	require.Empty(t, f.reg.Generations.StaleFlag())
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 
 // A data directory was emptied, except for its stamp. The node drops that stamp when it joins, but it ends before.
 func TestAStampOfAnotherClusterShowsNoOldCopy(t *testing.T) {
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.joins("c")
 	f.nodes["c"].Cluster, f.nodes["c"].Generation = "", protocol.Generation{ID: "other", Count: 7}
 	f.passes(100 * ms)
 	f.crashes("c")
 	f.passes(2 * time.Second)
 	require.Contains(t, f.reg.Nodes, "c")
-	require.Empty(t, f.reg.Generations.Mark())
+	require.Empty(t, f.reg.Generations.StaleFlag())
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 
 // It learns of a stamp up to half a second after the nodes.
 func TestAMonitorThatDoesNotLeadWaitsLongerForAStamp(t *testing.T) {
-	f := stamped(t, registrytest.Born(t, "A", "B").Reg, "m1")
+	f := stamped(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.m.SetLeader(false, f.now)
 	f.passes(time.Second)
 	f.nodes["A"].Generation = f.reg.Generations.Latest()

@@ -18,7 +18,7 @@ func (f *fixture) stalls(d time.Duration) {
 }
 
 func TestSuspension_StopsSilenceClock(t *testing.T) {
-	cluster := func(t *testing.T) *fixture { return at(t, registrytest.Born(t, "A", "B").Reg) }
+	cluster := func(t *testing.T) *fixture { return at(t, registrytest.Bootstrapped(t, "A", "B").Reg) }
 	throttle := func(f *fixture) {
 		for range 50 {
 			f.stalls(250 * ms)
@@ -40,7 +40,7 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		f.promotes("B", "primary-down")
 	})
 	t.Run("the status explains why a failed primary is not replaced", func(t *testing.T) {
-		f := at(t, registrytest.Born(t, "A").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A").Reg)
 		f.crashes("A")
 		throttle(f)
 		require.Contains(t, f.m.Prediction(0, f.now).Reason, "A is down")
@@ -108,7 +108,7 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 
 // Each probe's timeout is longer than the time for which the monitor runs between two pauses.
 func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
-	reg := registrytest.Born(t, "A", "B").Reg
+	reg := registrytest.Bootstrapped(t, "A", "B").Reg
 	reg.Settings.HeartbeatExpiry = protocol.Duration(3 * time.Second)
 	f := at(t, reg)
 	f.passes(3 * time.Second)

@@ -26,13 +26,13 @@ const causeOperator = "operator"
 // because nothing has to be undone: a sealed primary reopens by itself, and the promotion is a single command. That
 // command is safe even if the primary has reopened, as in any failover. See ../DESIGN.md, section 6.
 type plan struct {
-	order    uint64 // the number under which EffectRequestDone reports the end
-	kind     string // registry.KindSwitchover, KindFailover or KindForcedFailover
-	phase    planPhase
-	epoch    protocol.Epoch              // the epoch that the plan ends
-	to       protocol.ReplicaIncarnation // the next primary
-	toName   string                      // the name of its node
-	deadline time.Time
+	requestID uint64 // the number under which EffectRequestDone reports the end
+	kind      string // registry.KindSwitchover, KindFailover or KindForcedFailover
+	phase     planPhase
+	epoch     protocol.Epoch              // the epoch that the plan ends
+	to        protocol.ReplicaIncarnation // the next primary
+	toName    string                      // the name of its node
+	deadline  time.Time
 
 	cause        string // causeOperator, or the name of the rule that began the plan
 	reason, by   string
@@ -56,8 +56,8 @@ const (
 // beginPlan stores a plan that makes a node the primary, and returns its number. The rules then carry it out.
 func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	f := d.facts
-	d.m.lastOrder++
-	p.order = d.m.lastOrder
+	d.m.lastRequestID++
+	p.requestID = d.m.lastRequestID
 	p.epoch = f.config.Epoch
 	p.deadline = f.now.Add(d.m.cfg.SwitchoverTimeout + d.m.networkSlack())
 	p.to, p.toName = to.incarnation(), to.name
@@ -74,7 +74,7 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	report.Reason, report.By, report.Asked = p.reason, p.by, f.now
 	d.log(LogInfo, report.From, p.kind+" begins",
 		fmt.Sprintf("from %s to %s (%s)", report.From, report.To, report.describeCause()))
-	return p.order
+	return p.requestID
 }
 
 // isPlanBetween reports whether the map has a plan of this kind in one of the phases from first to last, and its
@@ -91,7 +91,7 @@ func (d *decision) requestQuiesce() {
 	p.phase = planQuiescing
 	d.m.emit(Effect{
 		Kind: EffectQuiesce, Map: f.id, Node: f.primary.name, Address: f.primary.entry.Address,
-		Request: p.order, Epoch: f.config.Epoch, To: p.to.UUID,
+		Request: p.requestID, Epoch: f.config.Epoch, To: p.to.UUID,
 	})
 }
 
@@ -104,9 +104,9 @@ type QuiesceResponse struct {
 }
 
 // AwaitsQuiesce reports whether the plan with this number still needs the answer to its [EffectQuiesce].
-func (m *Monitor) AwaitsQuiesce(id protocol.MapID, order uint64) bool {
+func (m *Monitor) AwaitsQuiesce(id protocol.MapID, requestID uint64) bool {
 	p := m.watchMap(id).plan
-	return p != nil && p.order == order && p.phase == planQuiescing
+	return p != nil && p.requestID == requestID && p.phase == planQuiescing
 }
 
 // QuiesceResponded handles the answer to [EffectQuiesce]. It ignores answers that belong to an earlier plan.
@@ -137,16 +137,16 @@ func (d *decision) promoteQuiesced() {
 	d.promote(p.to, nil, nil)
 }
 
-// promoteOrdered promotes the replica of an operator's failover, without the old primary's help.
-func (d *decision) promoteOrdered() {
+// promoteRequested promotes the replica of an operator's failover, without the old primary's help.
+func (d *decision) promoteRequested() {
 	p := d.facts.watched.plan
 	p.phase = planPromoting
 	down, unfit := d.facts.downAndUnfit()
 	d.promote(p.to, down, unfit)
 }
 
-// promoteOverride promotes a replica that is not in sync.
-func (d *decision) promoteOverride() {
+// promoteForced promotes a replica that is not in sync.
+func (d *decision) promoteForced() {
 	f := d.facts
 	p := f.watched.plan
 	p.phase = planPromoting
@@ -219,7 +219,7 @@ func (d *decision) abortPlan() {
 		d.backOff(p.cause)
 	}
 	d.log(LogWarn, p.toName, p.kind+" aborted", why)
-	d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: p.toName, Request: p.order, Text: why})
+	d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: p.toName, Request: p.requestID, Text: why})
 }
 
 // backoff is the pause after a failed automatic switchover. Without it the monitor would seal the primary again and
@@ -265,9 +265,9 @@ func (f *facts) neededSwitchover() (p plan, to *watchedNode, err error) {
 		p.cause, p.reason = causeLeaving, w.name+" is a follower"
 	case !f.config.IsMember(w.entry.UUID):
 		p.cause, p.reason = causeLeaving, w.name+" is not a member any more"
-	case f.hasLostAddress():
-		p.cause, p.reason = causeAddress, w.name+" cannot use the virtual address"
-		target = f.addressTarget
+	case f.hasLostVIP():
+		p.cause, p.reason = causeVIP, w.name+" cannot use the virtual address"
+		target = f.vipTarget
 	default:
 		return plan{}, nil, nil
 	}
@@ -303,23 +303,23 @@ func (d *decision) switchOver() {
 	d.beginPlan(p, to)
 }
 
-// balanceTarget returns the standby that is to become the primary to spread the load, or nil. Its node must be the
+// rebalanceTarget returns the standby that is to become the primary to spread the load, or nil. Its node must be the
 // primary of at least two maps fewer: a difference of one would only be reversed. See ../DESIGN.md, section 12.
-func (f *facts) balanceTarget() *watchedNode {
+func (f *facts) rebalanceTarget() *watchedNode {
 	// The virtual address and services follow the primary of the default map, so its move costs more than that of
 	// another map. A node with two primaries too many always has another map.
 	if f.id == protocol.DefaultMap {
 		return nil
 	}
 	// A primary stays if an operator has placed it, or if it has just relieved another.
-	if f.config.Placed || f.wasRelieved() || !f.mayBalance() || f.isBackingOff(causeBalance) {
+	if f.config.Placed || f.inDegradedCooldown() || !f.canRebalance() || f.isBackingOff(causeBalance) {
 		return nil
 	}
 	to, _ := f.switchoverTarget()
 	if to == nil || to.entry.Priority != f.primary.entry.Priority {
 		return nil
 	}
-	if !to.stalledAt.IsZero() && f.now.Sub(to.stalledAt) < reliefInterval {
+	if !to.stalledAt.IsZero() && f.now.Sub(to.stalledAt) < degradedCooldown {
 		return nil // Its next slow write would drive the map back.
 	}
 	if f.m.load[to.entry.UUID].Primaries+1 >= f.m.load[f.primary.entry.UUID].Primaries {
@@ -328,10 +328,10 @@ func (f *facts) balanceTarget() *watchedNode {
 	return to
 }
 
-// balancePrimary begins a switchover to spread the load.
-func (d *decision) balancePrimary() {
+// rebalancePrimary begins a switchover to spread the load.
+func (d *decision) rebalancePrimary() {
 	f := d.facts
-	from, to := f.primary, f.balanceTarget()
+	from, to := f.primary, f.rebalanceTarget()
 	d.m.changedAt = f.now
 	reason := fmt.Sprintf("%s is the primary of %d maps, and %s of %d",
 		from.name, d.m.load[from.entry.UUID].Primaries, to.name, d.m.load[to.entry.UUID].Primaries)

@@ -11,7 +11,7 @@ import (
 )
 
 func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T) {
-	leader := at(t, registrytest.Born(t, "A", "B").Reg)
+	leader := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.Empty(t, leader.m.Unreached())
 	leader.closes("B")
 	leader.silent["C"] = true
@@ -19,7 +19,7 @@ func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T
 	unreached := leader.m.Unreached()
 	require.Equal(t, []string{"B", "C"}, sortedKeys(unreached))
 
-	f := at(t, registrytest.Born(t, "A", "B").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.SetUnreachedByLeader(unreached)
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "it leads now, so its own view counts")
 	f.m.leader = false
@@ -30,9 +30,9 @@ func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T
 
 func TestAMonitorSaysWhichNodeLeavesItUnanswered(t *testing.T) {
 	for _, leads := range []bool{true, false} {
-		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.m.SetLeader(leads, f.now)
-		for range protocol.ClosedAfter {
+		for range protocol.UnreachableAfter {
 			require.False(t, f.m.Nodes()[0].Unanswered)
 			f.m.Reached("A", false, f.now)
 		}

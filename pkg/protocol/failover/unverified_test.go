@@ -21,7 +21,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		return protocol.Position{Epoch: f.reg.Maps[0].Epoch, Seq: n}
 	}
 	allDown := func(t *testing.T) *fixture {
-		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		for name := range f.nodes {
 			f.rejecting[name] = true
 		}
@@ -54,7 +54,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("a report from before the monitor's pause is no comparison", func(t *testing.T) {
-		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.silent["B"] = true
 		f.stalls(time.Minute)
 		f.restartsWith("A", seq(f, 15))
@@ -81,7 +81,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("the only in-sync replica does not wait", func(t *testing.T) {
-		f := at(t, registrytest.Born(t, "A").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A").Reg)
 		f.restartsWith("A", seq(f, 10))
 		f.passes(200 * ms)
 		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
@@ -95,7 +95,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("the status predicts the wait", func(t *testing.T) {
-		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.restartsWith("B", seq(f, 10))
 		f.passes(time.Second)
 		require.Contains(t, f.m.Prediction(0, f.now).Reason, "more for A")
@@ -104,7 +104,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 	})
 	t.Run("a running standby ranks above a restarted one", func(t *testing.T) {
-		f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 		f.restartsWith("B", seq(f, 12))
 		f.passes(time.Second)
 		f.crashes("A")
@@ -139,7 +139,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		require.Empty(t, f.promotions())
 	})
 	t.Run("an uncommitted tail does not beat a running standby", func(t *testing.T) {
-		f := at(t, registrytest.Born(t, "A", "B").Reg)
+		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.restartsWith("A", seq(f, 12))
 		f.passes(200 * ms)
 		require.NotEqual(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)

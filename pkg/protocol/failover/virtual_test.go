@@ -28,7 +28,7 @@ func (f *fixture) unplugs(names ...string) {
 // withAddress returns a monitor whose nodes A, B and C are in sync, and could all hold the virtual address.
 func withAddress(t *testing.T) *fixture {
 	t.Helper()
-	f := at(t, registrytest.Born(t, "A", "B", "C").Reg)
+	f := at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	f.plugs("A", "B", "C")
 	f.passes(100 * ms)
 	return f
@@ -99,7 +99,7 @@ func TestAddressStaysIfNoStandbyDoesBetter(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Born(t, "A", "B").Reg)
+			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.unplugs("A")
 			f.plugs("B")
 			change(f, f.nodes["B"])

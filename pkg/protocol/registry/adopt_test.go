@@ -24,7 +24,7 @@ func rebuildCommand() registry.Rebuild {
 
 func TestTheRegistryChecksAnAdoption(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	for name, test := range map[string]struct {
 		change func(a *registry.Rebuild)
 		code   problem.Code
@@ -62,9 +62,9 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 	} {
 		c.Rejects(problem.RegistryBehind, registry.Command{Register: &wrong})
 	}
-	c.Does(registry.Command{Register: &former})
+	c.MustApply(registry.Command{Register: &former})
 
-	used := registrytest.Born(t, "A", "B")
+	used := registrytest.Bootstrapped(t, "A", "B")
 	a = rebuildCommand()
 	a.Maps[0].DecidedOn, a.Maps[0].Version = used.Version(), 99
 	require.Contains(t, used.Rejects(problem.WouldLoseData, registry.Command{Rebuild: &a}), "has a primary")
@@ -72,7 +72,7 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 	used.Rejects(problem.BadRequest, registry.Command{Rebuild: &a})
 	a.Maps[0].Epoch = 2
 	a.Nodes[0].Incarnation, a.Maps[0].Primary = incarnation(2), of("A", 2)
-	used.Does(registry.Command{Rebuild: &a})
+	used.MustApply(registry.Command{Rebuild: &a})
 	require.Equal(t, []protocol.ReplicaIncarnation{of("A", 1)}, used.Reg.Nodes["A"].Replaced)
 	require.Contains(t, used.Reg.Nodes, "C", "who is known stays")
 }
@@ -96,10 +96,10 @@ func TestAnAdoptionEndsTheMaintenanceOfARemovedNode(t *testing.T) {
 func TestAdopt_EventlogDecodesLoss(t *testing.T) {
 	for _, loss := range []string{"", "B is unreachable"} {
 		c := &registrytest.Cluster{T: t}
-		c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+		c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 		a := rebuildCommand()
 		a.Loss, a.Reason = loss, "disk lost; nothing acknowledged is lost"
-		c.Does(registry.Command{Rebuild: &a})
+		c.MustApply(registry.Command{Rebuild: &a})
 		_, possible := eventlog.Loss(c.Reg.History[len(c.Reg.History)-1])
 		require.Equal(t, loss != "", possible)
 	}

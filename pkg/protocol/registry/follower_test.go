@@ -20,55 +20,55 @@ func asAsyncStandby(u protocol.UUID, incarnation uint64) registry.Command {
 
 // readyForAsyncStandbys returns a cluster with A and B in sync, whose nodes keep their boots.
 func readyForAsyncStandbys(t *testing.T) *registrytest.Cluster {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.UnsupportedVersion, asAsyncStandby("F", 1))
 	for _, n := range c.Reg.Nodes {
-		c.Does(withLevel(n.UUID, 1, protocol.AsyncStandbyLevel))
+		c.MustApply(withLevel(n.UUID, 1, protocol.AsyncStandbyLevel))
 	}
-	c.Does(registry.Command{RaiseLevel: protocol.AsyncStandbyLevel})
+	c.MustApply(registry.Command{RaiseLevel: protocol.AsyncStandbyLevel})
 	return c
 }
 
 func TestAFollowerNeverGetsInSync(t *testing.T) {
 	c := readyForAsyncStandbys(t)
-	c.Does(asAsyncStandby("F", 1))
+	c.MustApply(asAsyncStandby("F", 1))
 	require.True(t, c.Config().IsAsync("F"))
-	c.Does(registrytest.Members(c.Version(), "A", "B", "F")) // decided before it was known as a follower
+	c.MustApply(registrytest.Members(c.Version(), "A", "B", "F")) // decided before it was known as a follower
 	r := c.Config()
 	require.False(t, r.IsMember("F"))
 	c.Rejects(problem.BadRequest, registrytest.Change(r.Version, r.Epoch, r.Primary, "A", "B", "F"))
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(r.Version, protocol.ReplicaIncarnation{UUID: "F", Incarnation: c.Reg.Nodes["F"].Incarnation}))
 
-	c.Does(asAsyncStandby("F", 2))
+	c.MustApply(asAsyncStandby("F", 2))
 	require.Equal(t, r.Version, c.Version(), "its restart ends no request")
 }
 
 func TestNoMapIsBornAtAFollower(t *testing.T) {
 	c := readyForAsyncStandbys(t)
-	c.Does(asAsyncStandby("F", 1))
+	c.MustApply(asAsyncStandby("F", 1))
 	f := protocol.ReplicaIncarnation{UUID: "F", Incarnation: c.Reg.Nodes["F"].Incarnation}
 	c.Rejects(problem.TooFewReplicas, registry.Command{CreateMap: &registry.CreateMap{Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{f}}})
 }
 
 func TestAMemberThatBecomesAFollowerLeaves(t *testing.T) {
 	c := readyForAsyncStandbys(t)
-	c.Does(registrytest.Members(c.Version(), "A", "B"))
-	c.Does(asAsyncStandby("B", 2))
+	c.MustApply(registrytest.Members(c.Version(), "A", "B"))
+	c.MustApply(asAsyncStandby("B", 2))
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().Members)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
-	c.Does(asAsyncStandby("A", 2))
+	c.MustApply(asAsyncStandby("A", 2))
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().Members, "a map keeps its last member")
 }
 
 func TestFollowersAreLimited(t *testing.T) {
 	c := readyForAsyncStandbys(t)
 	for i := range protocol.MaxAsyncStandbys {
-		c.Does(asAsyncStandby(protocol.UUID(fmt.Sprint("F", i)), 1))
+		c.MustApply(asAsyncStandby(protocol.UUID(fmt.Sprint("F", i)), 1))
 	}
-	c.Does(asAsyncStandby("F0", 2))
+	c.MustApply(asAsyncStandby("F0", 2))
 	c.Rejects(problem.Forbidden, asAsyncStandby("G", 1))
-	c.Does(registry.Command{Remove: &registry.Remove{Node: "F0"}})
+	c.MustApply(registry.Command{Remove: &registry.Remove{Node: "F0"}})
 	require.False(t, c.Config().IsAsync("F0"))
-	c.Does(asAsyncStandby("G", 1))
+	c.MustApply(asAsyncStandby("G", 1))
 	require.Len(t, c.Config().AsyncStandbys, protocol.MaxAsyncStandbys)
 }

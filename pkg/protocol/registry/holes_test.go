@@ -17,25 +17,25 @@ import (
 // A requests the addition of B, then its removal. Both are accepted, and A acknowledges
 // a write alone. A late copy of the addition must not bring B back without the write.
 func TestLateAdditionIsRefused(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
-	c.Does(add)
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(add)
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Rejects(problem.StaleVersion, add)
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().InSync)
 }
 
 // The monitor decides to promote B. Meanwhile A removes B and goes on alone.
 func TestPromotionDecidedOnAnOlderRecordIsRefused(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	order := registrytest.Promote(c.Version(), of("B", 1))
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Rejects(problem.StaleVersion, order)
 	require.Equal(t, protocol.Epoch(1), c.Config().Epoch)
 }
 
 func TestEveryGroupCommandNamesItsVersion(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	for name, cmd := range map[string]func(protocol.Version) registry.Command{
 		"promote": func(v protocol.Version) registry.Command { return registrytest.Promote(v, of("B", 1)) },
 		"change":  func(v protocol.Version) registry.Command { return registrytest.Change(v, 1, of("A", 1), "A") },
@@ -47,7 +47,7 @@ func TestEveryGroupCommandNamesItsVersion(t *testing.T) {
 			c.Rejects(problem.StaleVersion, cmd(c.Version()+1))
 			c.Rejects(problem.StaleVersion, cmd(0))
 			v := c.Version()
-			c.Does(cmd(v))
+			c.MustApply(cmd(v))
 			require.Equal(t, v+1, c.Version())
 		})
 	}
@@ -56,29 +56,29 @@ func TestEveryGroupCommandNamesItsVersion(t *testing.T) {
 // To give up an unanswered addition, the primary must get another request on the same
 // version accepted. The unchanged set is enough, because it raises the version too.
 func TestUnchangedSetOutdatesWhatIsUnderWay(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Rejects(problem.StaleVersion, add)
-	c.Does(registrytest.Members(c.Version(), c.Config().Members...))
-	c.Does(registrytest.Promote(c.Version(), of("A", 1)))
+	c.MustApply(registrytest.Members(c.Version(), c.Config().Members...))
+	c.MustApply(registrytest.Promote(c.Version(), of("A", 1)))
 	c.Rejects(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, of("A", 1), "A", "B"))
 }
 
 // Two additions are requested on one version. Only one may be accepted.
 func TestOnlyOneOfTwoAdditionsOnAVersionCommits(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	v := c.Version()
-	c.Does(registrytest.Change(v, 1, of("A", 1), "A", "B"))
+	c.MustApply(registrytest.Change(v, 1, of("A", 1), "A", "B"))
 	c.Rejects(problem.StaleVersion, registrytest.Change(v, 1, of("A", 1), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 }
 
 // B is in sync, loses its disk and returns empty under its name.
 func TestEmptyDirectoryDoesNotInheritTheSet(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	v := c.Version()
-	c.Does(registrytest.RegisterAs("B", "B2", 1))
+	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync, "the old directory stays until the primary removes it")
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members, "the new one takes its place as a member")
 	require.Equal(t, v+1, c.Version())
@@ -86,25 +86,25 @@ func TestEmptyDirectoryDoesNotInheritTheSet(t *testing.T) {
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B2", 1)))
 	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("B", 1)))
 
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
-	c.Does(registrytest.Promote(c.Version(), of("B2", 1)))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
+	c.MustApply(registrytest.Promote(c.Version(), of("B2", 1)))
 }
 
 // A primary that has restarted is not the primary of its epoch any more.
 func TestEpochBelongsToOneBoot(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Register("A", 2))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Register("A", 2))
 	require.Equal(t, of("A", 1), c.Config().Primary)
 	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 1, of("A", 2), "A"))
 	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("A", 1)))
-	c.Does(registrytest.Promote(c.Version(), of("A", 2)))
+	c.MustApply(registrytest.Promote(c.Version(), of("A", 2)))
 	require.Equal(t, protocol.Epoch(2), c.Config().Epoch)
 	require.Equal(t, of("A", 2), c.Config().Primary)
 	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 2, of("A", 1), "A"))
 }
 
 func TestOnlyThePrimaryOfTheRecordChangesTheSet(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	for name, cmd := range map[string]registry.Command{
 		"a standby":     registrytest.Change(c.Version(), 1, of("B", 1), "A", "B"),
 		"an epoch ago":  registrytest.Change(c.Version(), 0, of("A", 1), "A"),
@@ -136,39 +136,39 @@ func TestNobodyChangesTheSetBeforeBirth(t *testing.T) {
 }
 
 func TestFormerMemberIsNotAddedAgain(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Members(c.Version(), "A", "C"))
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B", "C")) // still leaving; it may stay for now
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Members(c.Version(), "A", "C"))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B", "C")) // still leaving; it may stay for now
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
 	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "C", "B"))
 }
 
 // If the new primary fails before it serves, the old one must still be a candidate. So
 // it stays in the set until the new primary removes it.
 func TestPromotionLeavesTheSetAsItIs(t *testing.T) {
-	c := registrytest.Born(t, "A", "B", "C")
-	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))
+	c := registrytest.Bootstrapped(t, "A", "B", "C")
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A"))
 	require.Equal(t, []protocol.UUID{"A", "B", "C"}, c.Config().InSync)
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().Down)
 	require.Equal(t, of("B", 1), c.Config().Primary)
 	require.Equal(t, "promoted", c.LastEvent().Kind)
-	c.Does(registrytest.Promote(c.Version(), of("A", 1), "B"))
+	c.MustApply(registrytest.Promote(c.Version(), of("A", 1), "B"))
 	require.Equal(t, protocol.Epoch(3), c.Config().Epoch)
 }
 
 // The new primary waits for the acknowledgements of the whole set before it serves. So
 // it must be able to remove a dead standby before that.
 func TestNewPrimaryRemovesBeforeItServes(t *testing.T) {
-	c := registrytest.Born(t, "A", "B", "C")
-	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))
-	c.Does(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
+	c := registrytest.Bootstrapped(t, "A", "B", "C")
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
 	require.Equal(t, []protocol.UUID{"B", "C"}, c.Config().InSync)
 	require.Empty(t, c.Config().Down)
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
 }
 
 func TestPromotionOutsideTheSetIsRefused(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("C", 1)))
 	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1)))
 	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("B", 2)))
@@ -176,23 +176,23 @@ func TestPromotionOutsideTheSetIsRefused(t *testing.T) {
 }
 
 func TestLeavingReplicaIsPromotedOnlyWithoutAnother(t *testing.T) {
-	c := registrytest.Born(t, "A", "B", "C")
-	c.Does(registrytest.Maintenance("B", true))
+	c := registrytest.Bootstrapped(t, "A", "B", "C")
+	c.MustApply(registrytest.Maintenance("B", true))
 	c.Rejects(problem.StaleVersion, registrytest.Promote(c.Version(), of("B", 1), "A"))
-	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A", "C")) // the others are down
-	c = registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Maintenance("A", true))
-	c.Does(registrytest.Maintenance("B", true))
-	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A", "C")) // the others are down
+	c = registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Maintenance("A", true))
+	c.MustApply(registrytest.Maintenance("B", true))
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1)))
 }
 
 // A delayed registration of an earlier boot or of a replaced directory must have no
 // effect. Otherwise it would cause an unnecessary failover.
 func TestLateWordOfAReplacedBootChangesNothing(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Register("A", 3))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Register("A", 3))
 	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 1))
-	c.Does(registrytest.RegisterAs("A", "A2", 1))
+	c.MustApply(registrytest.RegisterAs("A", "A2", 1))
 	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 3))
 	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 1))
 	require.Equal(t, protocol.UUID("A2"), c.Reg.Nodes["A"].UUID)
@@ -202,38 +202,38 @@ func TestLateWordOfAReplacedBootChangesNothing(t *testing.T) {
 // journal.
 func TestUnknownJournalIsRefused(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	lagging := registrytest.Register("C", 9)
 	lagging.Register.Empty = false
 	c.Rejects(problem.RegistryBehind, lagging)
 	require.Empty(t, c.Reg.Nodes)
 
-	c = registrytest.Born(t, "A", "B")
+	c = registrytest.Bootstrapped(t, "A", "B")
 	back := registrytest.Register("B", 2)
 	back.Register.Empty = false
-	c.Does(back)
+	c.MustApply(back)
 }
 
 // After a power cut all nodes return with new directories. The old directories stay the
 // only candidates. When one is put back, it is promoted with all data.
 func TestOldDirectoryPutBackIsACandidate(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.RegisterAs("A", "A2", 1))
-	c.Does(registrytest.RegisterAs("B", "B2", 1))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.RegisterAs("A", "A2", 1))
+	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A2", 1)))
 	back := registrytest.Register("B", 2)
 	back.Register.Empty = false
-	c.Does(back)
-	c.Does(registrytest.Promote(c.Version(), of("B", 2)))
+	c.MustApply(back)
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 2)))
 }
 
 func TestBirth(t *testing.T) {
 	c := registrytest.Founded(t)
-	c.Does(registrytest.RegisterAs("D", "D", 1))
+	c.MustApply(registrytest.RegisterAs("D", "D", 1))
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("D", 1))) // no member
 	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1))) // not registered
-	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1)))
 	require.Equal(t, protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: of("B", 1), InSync: []protocol.UUID{"B"},
 		Addresses: map[protocol.UUID]string{"B": "B:1"}, Members: []protocol.UUID{"A", "B", "C"},

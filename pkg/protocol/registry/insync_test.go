@@ -20,52 +20,52 @@ func override(v protocol.Version, p protocol.ReplicaIncarnation) registry.Comman
 }
 
 func TestMaintenanceHoldsOut(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.NotFound, registrytest.Maintenance("nobody", true))
 	v := c.Version()
-	c.Does(registrytest.Maintenance("B", true))
+	c.MustApply(registrytest.Maintenance("B", true))
 	require.True(t, c.Reg.Nodes["B"].Maintenance)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().InMaintenance)
 	require.Equal(t, v+1, c.Version())
-	c.Does(registrytest.Maintenance("B", true))
+	c.MustApply(registrytest.Maintenance("B", true))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "once")
 	require.Equal(t, v+1, c.Version(), "nothing has changed")
-	c.Does(registrytest.Members(c.Version(), "A", "B"))
+	c.MustApply(registrytest.Members(c.Version(), "A", "B"))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "a change of the members keeps the mark")
-	c.Does(registrytest.Register("B", 2))
+	c.MustApply(registrytest.Register("B", 2))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "a restart does not end it")
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().InMaintenance)
 	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	c.Does(registrytest.Maintenance("B", false))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Maintenance("B", false))
 	require.Empty(t, c.Config().InMaintenance)
 	require.Empty(t, c.Config().Leaving)
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
 }
 
 func TestMaintenanceEndedBeforeTheRemoval(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Maintenance("B", true))
-	c.Does(registrytest.Maintenance("B", false))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Maintenance("B", true))
+	c.MustApply(registrytest.Maintenance("B", false))
 	require.Empty(t, c.Config().Leaving)
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 }
 
 func TestARemovedNodeHasNoMaintenance(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registry.Command{Remove: &registry.Remove{Node: "C"}})
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registry.Command{Remove: &registry.Remove{Node: "C"}})
 	for _, on := range []bool{true, false} {
 		require.Contains(t, c.Rejects(problem.StaleVersion, registrytest.Maintenance("C", on)), "C was removed from the cluster")
 	}
 }
 
 func TestMaintenanceEndsWithTheRemoval(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Maintenance("C", true))
-	c.Does(registry.Command{Remove: &registry.Remove{Node: "C"}})
-	c.Does(registrytest.RegisterAs("C", "C2", 1))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Maintenance("C", true))
+	c.MustApply(registry.Command{Remove: &registry.Remove{Node: "C"}})
+	c.MustApply(registrytest.RegisterAs("C", "C2", 1))
 	require.False(t, c.Reg.Nodes["C"].Maintenance, "it joined as a new node")
 	require.Empty(t, c.Config().InMaintenance)
 }
@@ -73,110 +73,110 @@ func TestMaintenanceEndsWithTheRemoval(t *testing.T) {
 // A node returns with an empty directory while it is in maintenance. The new directory
 // is held out. The old one is still in the set, but belongs to no node any more.
 func TestMaintenanceFollowsANewDirectory(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Maintenance("B", true))
-	c.Does(registrytest.RegisterAs("B", "B2", 1))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Maintenance("B", true))
+	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
 	require.Equal(t, []protocol.UUID{"B2"}, c.Config().InMaintenance)
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
 }
 
 func TestMembersAndMaintenance(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Members(c.Version(), "A", "B"))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Members(c.Version(), "A", "B"))
 	v := c.Version()
-	c.Does(registrytest.Maintenance("C", true))
+	c.MustApply(registrytest.Maintenance("C", true))
 	require.Equal(t, v, c.Version(), "C has nothing to do with the map")
-	c.Does(registrytest.Members(c.Version(), "A", "C"))
+	c.MustApply(registrytest.Members(c.Version(), "A", "C"))
 	require.Equal(t, []protocol.UUID{"C"}, c.Config().InMaintenance)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
-	c.Does(registrytest.Maintenance("B", true))
+	c.MustApply(registrytest.Maintenance("B", true))
 	require.Equal(t, []protocol.UUID{"C", "B"}, c.Config().InMaintenance, "in sync, and no member")
-	c.Does(registrytest.Maintenance("B", false))
+	c.MustApply(registrytest.Maintenance("B", false))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "it goes on leaving")
-	c.Does(registrytest.Maintenance("B", true))
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Maintenance("B", true))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"C"}, c.Config().InMaintenance, "it is gone")
 }
 
 func TestLeave(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.StaleVersion, leave("nobody", 1))
 	c.Rejects(problem.StaleVersion, leave("B", 2))
 	v := c.Version()
-	c.Does(leave("A", 1))
-	c.Does(leave("C", 1))
+	c.MustApply(leave("A", 1))
+	c.MustApply(leave("C", 1))
 	require.Equal(t, v, c.Version(), "the primary does not leave so, and C is not in sync")
-	c.Does(leave("B", 1))
+	c.MustApply(leave("B", 1))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	require.Equal(t, v+1, c.Version())
 	require.Equal(t, "leaving", c.LastEvent().Kind)
-	c.Does(leave("B", 1))
+	c.MustApply(leave("B", 1))
 	require.Equal(t, v+1, c.Version(), "asked again it changes nothing")
-	c.Does(registrytest.Register("B", 2))
+	c.MustApply(registrytest.Register("B", 2))
 	require.Empty(t, c.Config().Leaving)
 	c.Rejects(problem.StaleVersion, leave("B", 1))
 }
 
 func TestSetMembers(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.BadRequest, registrytest.Members(c.Version()))
 	c.Rejects(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
 	c.Rejects(problem.BadRequest, registrytest.Members(c.Version(), "A", "A"))
-	c.Does(registrytest.Members(c.Version(), "A", "C"))
+	c.MustApply(registrytest.Members(c.Version(), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "C"}, c.Config().Members)
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync, "only the primary removes")
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
-	c.Does(registrytest.Members(c.Version(), "A", "B", "C"))
+	c.MustApply(registrytest.Members(c.Version(), "A", "B", "C"))
 	require.Empty(t, c.Config().Leaving, "back before it left")
 }
 
 func TestLeavingMarkGoesWithTheRemovalOrANewBoot(t *testing.T) {
-	c := registrytest.Born(t, "A", "B", "C")
-	c.Does(leave("B", 1))
-	c.Does(leave("C", 1))
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
+	c := registrytest.Bootstrapped(t, "A", "B", "C")
+	c.MustApply(leave("B", 1))
+	c.MustApply(leave("C", 1))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
 	require.Equal(t, []protocol.UUID{"C"}, c.Config().Leaving)
 	v := c.Version()
-	c.Does(registrytest.Register("C", 2))
+	c.MustApply(registrytest.Register("C", 2))
 	require.Empty(t, c.Config().Leaving)
 	require.Greater(t, c.Version(), v)
 }
 
 func TestNewBootOfAFormerMemberStaysLeaving(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Members(c.Version(), "A", "C"))
-	c.Does(registrytest.Register("B", 2))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Members(c.Version(), "A", "C"))
+	c.MustApply(registrytest.Register("B", 2))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 }
 
 func TestDownGoesWithTheRemoval(t *testing.T) {
-	c := registrytest.Born(t, "A", "B", "C")
-	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A", "C"))
+	c := registrytest.Bootstrapped(t, "A", "B", "C")
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "C"}, c.Config().Down)
-	c.Does(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
+	c.MustApply(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
 	require.Equal(t, []protocol.UUID{"C"}, c.Config().Down)
-	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1)))
 	require.Empty(t, c.Config().Down, "each promotion replaces the marks")
 }
 
 func TestOnlyTheRegisteredBootIsAddedToTheSet(t *testing.T) {
-	c := registrytest.Born(t, "A")
-	c.Does(registerAt("B", 2, "elsewhere:1"))
+	c := registrytest.Bootstrapped(t, "A")
+	c.MustApply(registerAt("B", 2, "elsewhere:1"))
 	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
 	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{of("B", 1)}
 	c.Rejects(problem.StaleVersion, add)
 	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{of("B", 2)}
-	c.Does(add)
+	c.MustApply(add)
 	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "elsewhere:1"}, c.Config().Addresses)
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
 	require.Equal(t, map[protocol.UUID]string{"A": "A:1"}, c.Config().Addresses)
 }
 
 func TestApply_RejectsChangeOfDroppedMap(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	change := registrytest.Change(c.Version(), 1, of("A", 1), "A")
 	change.ChangeInSync.Map = 7
 	c.Rejects(problem.NoSuchMap, change)

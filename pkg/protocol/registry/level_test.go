@@ -18,24 +18,24 @@ func withLevel(u protocol.UUID, incarnation uint64, level protocol.FeatureLevel)
 }
 
 func TestTheLevelRisesToWhatAllNodesKnow(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	var last protocol.UUID
 	for _, n := range c.Reg.Nodes {
 		c.Rejects(problem.StaleVersion, registry.Command{RaiseLevel: 1})
-		c.Does(withLevel(n.UUID, 2, 2))
+		c.MustApply(withLevel(n.UUID, 2, 2))
 		last = n.UUID
 	}
 	require.EqualValues(t, 1, c.Reg.NextLevel(1))
 	require.EqualValues(t, 2, c.Reg.NextLevel(3))
-	c.Does(registry.Command{RaiseLevel: 2})
+	c.MustApply(registry.Command{RaiseLevel: 2})
 	for _, to := range []protocol.FeatureLevel{1, 2, 3} {
 		c.Rejects(problem.StaleVersion, registry.Command{RaiseLevel: to})
 	}
 	older := withLevel(last, 3, 1)
 	c.Rejects(problem.UnsupportedVersion, older)
 	c.Rejects(problem.UnsupportedVersion, registry.Command{Rebuild: &registry.Rebuild{Nodes: []registry.NodeEntry{older.Register.Node}}})
-	c.Does(withLevel(last, 3, 2))
-	c.Does(withLevel(last, 4, 3))
+	c.MustApply(withLevel(last, 3, 2))
+	c.MustApply(withLevel(last, 4, 3))
 }
 
 func TestAnUnusedRegistryKeepsItsLevel(t *testing.T) {

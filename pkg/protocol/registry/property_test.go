@@ -303,7 +303,7 @@ func FuzzApply(f *testing.F) {
 		if json.Unmarshal(b, &c) != nil {
 			return
 		}
-		reg := registrytest.Born(t, "A", "B").Reg
+		reg := registrytest.Bootstrapped(t, "A", "B").Reg
 		next, err := reg.Apply(c)
 		if err != nil {
 			require.Contains(t, problem.Codes(), problem.CodeOf(err))

@@ -37,7 +37,7 @@ func TestFound(t *testing.T) {
 	c.Rejects(problem.BadRequest, registry.Command{Found: &registry.Found{Settings: protocol.DefaultSettings()}})
 	c.Rejects(problem.BadRequest, registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: bad}})
 	c.Rejects(problem.WrongCluster, registrytest.Register("A", 1))
-	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	require.Equal(t, "c-1", c.Reg.Cluster)
 	require.Equal(t, protocol.DefaultSettings(), c.Reg.Settings)
 	c.Rejects(problem.WrongCluster, registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
@@ -48,7 +48,7 @@ func TestSetConfig(t *testing.T) {
 	c := registrytest.Founded(t)
 	s := protocol.DefaultSettings()
 	s.Paused = true
-	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.True(t, c.Reg.Settings.Paused)
 	s.MinReplicas = 5
 	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
@@ -57,32 +57,32 @@ func TestSetConfig(t *testing.T) {
 
 // A min_copies above the number of replicas in sync would stop all writes.
 func TestMinCopiesThatCannotBeMet(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	s := c.Reg.Settings
 	s.ReplicationFactor = 9
-	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min_copies
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min_copies
 	s.MinReplicas = 3
 	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.Contains(t, why, "all writes would be refused: replicas in sync now: 2. Bring more in sync first, or repeat it with --force (HTTP: ?force=true)")
 	s.MinReplicas = 2
-	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	s.MinReplicas = 3
-	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s, Force: true}})
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s, Force: true}})
 	s.Paused, s.MinReplicas = true, 3
-	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // it is not about the copies
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // it is not about the copies
 	s.MinReplicas = 1
-	c.Does(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 }
 
 func TestHistory(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
 	e := c.LastEvent()
 	require.Equal(t, "added C; removed B; test", e.Detail)
 	require.Equal(t, c.Reg.LastEventID, e.ID)
 	require.Equal(t, c.Version(), e.Version)
 	require.Equal(t, wall, e.At)
-	c.Does(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
+	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
 	require.Equal(t, "unchanged; test", c.LastEvent().Detail)
 
 	for i := range registry.MaxHistory + 5 {
@@ -199,26 +199,26 @@ func TestMapsAreBoundedInNumber(t *testing.T) {
 	drop := func(i int) registry.Command {
 		return registry.Command{DropMap: &registry.DropMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i)}}
 	}
-	c.Does(create(1))
+	c.MustApply(create(1))
 	for i := 2; i < protocol.MaxMaps-1; i++ { // a command for each would take long
 		r := c.Reg.Maps[1]
 		r.Map, r.Name = protocol.MapID(i), "m"+strconv.Itoa(i)
 		c.Reg.Maps[r.Map] = r
 	}
-	c.Does(create(protocol.MaxMaps - 1))
+	c.MustApply(create(protocol.MaxMaps - 1))
 	require.Len(t, c.Reg.Maps, 1000, "with the map default")
 	require.Contains(t, c.Rejects(problem.StaleVersion, create(protocol.MaxMaps)), "there are 1000 maps, and no more are possible: drop one first")
-	c.Does(drop(7))
-	c.Does(create(protocol.MaxMaps))
+	c.MustApply(drop(7))
+	c.MustApply(create(protocol.MaxMaps))
 
 	// The newest dropped maps are remembered.
 	for i := 1; i < protocol.MaxDropped-1; i++ {
 		c.Reg.Dropped = append(c.Reg.Dropped, protocol.MapID(protocol.MaxMaps+i))
 	}
-	c.Does(drop(8))
+	c.MustApply(drop(8))
 	require.Len(t, c.Reg.Dropped, 1000)
 	require.Contains(t, c.Reg.Dropped, protocol.MapID(7))
-	c.Does(drop(9))
+	c.MustApply(drop(9))
 	require.Len(t, c.Reg.Dropped, 1000)
 	require.NotContains(t, c.Reg.Dropped, protocol.MapID(7))
 	require.Contains(t, c.Reg.Dropped, protocol.MapID(9))

@@ -12,24 +12,24 @@ import (
 )
 
 func TestOnlyTheRunningPrimaryGetsAHigherEpoch(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	raise := func() registry.Command {
 		return registry.Command{RaiseEpoch: &registry.RaiseEpoch{Version: c.Version(), Epoch: 40}}
 	}
 	first, want := raise(), c.Config()
-	c.Does(first)
+	c.MustApply(first)
 	c.Rejects(problem.NoPrimary, first)
-	c.Does(raise())
+	c.MustApply(raise())
 	want.Epoch, want.Version = 41, want.Version+2
 	require.Equal(t, want, c.Config())
-	c.Does(registrytest.Register("A", 2))
+	c.MustApply(registrytest.Register("A", 2))
 	c.Rejects(problem.NoPrimary, raise())
 }
 
 func TestARestoreEndsWhollyOrNotAtAll(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "orders", 8: "left"} {
-		c.Does(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}, Restore: 30}})
+		c.MustApply(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}, Restore: 30}})
 	}
 	end := func(users []protocol.SavedUser, ids ...protocol.MapID) registry.Command {
 		return registry.Command{EndRestore: &registry.EndRestore{Maps: ids, Saved: &protocol.Saved{Settings: c.Reg.Settings, Users: users}}}
@@ -45,46 +45,46 @@ func TestARestoreEndsWhollyOrNotAtAll(t *testing.T) {
 	}
 	c.Rejects(problem.StaleVersion, end(nil, 7, 9))
 	require.True(t, c.Reg.Maps[7].Hidden)
-	c.Does(end([]protocol.SavedUser{ann}, 7))
+	c.MustApply(end([]protocol.SavedUser{ann}, 7))
 	require.Equal(t, []protocol.SavedUser{ann}, registry.SavedOf(c.Reg).Users)
 	c.Rejects(problem.StaleVersion, end(nil, 8))
-	c.Does(registry.Command{EndRestore: &registry.EndRestore{Maps: []protocol.MapID{0, 7, 8, 9}, Abort: true}})
+	c.MustApply(registry.Command{EndRestore: &registry.EndRestore{Maps: []protocol.MapID{0, 7, 8, 9}, Abort: true}})
 	require.Equal(t, []protocol.MapID{8}, c.Reg.Dropped)
 }
 
 // A replica that came back in time has stayed in sync. With its mark, the next epoch would remove it at once.
 func TestAHigherEpochForgetsWhichReplicasWereDown(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))
-	c.Does(registry.Command{RaiseEpoch: &registry.RaiseEpoch{Version: c.Version()}})
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A"))
+	c.MustApply(registry.Command{RaiseEpoch: &registry.RaiseEpoch{Version: c.Version()}})
 	require.False(t, c.Config().IsDown("A"))
 }
 
 func TestARestoreNeitherPausesNorResumesFailovers(t *testing.T) {
 	for _, paused := range []bool{false, true} {
-		c := registrytest.Born(t, "A", "B")
+		c := registrytest.Bootstrapped(t, "A", "B")
 		saved := registry.SavedOf(c.Reg)
 		c.Reg.Settings.Paused, saved.Settings.Paused = paused, !paused
-		c.Does(registry.Command{EndRestore: &registry.EndRestore{Saved: &saved}})
+		c.MustApply(registry.Command{EndRestore: &registry.EndRestore{Saved: &saved}})
 		require.Equal(t, paused, c.Reg.Settings.Paused)
 	}
 }
 
 func TestUsersOfDroppedMapsAreKnownWithItsName(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "dropped", 8: "hidden", 9: "visible"} {
 		create := &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}}
 		if name == "hidden" {
 			create.Restore = 1
 		}
-		c.Does(registry.Command{CreateMap: create})
-		c.Does(registry.Command{ChangeUser: &registry.ChangeUser{Do: registry.UserSet, Name: "of-" + name, Can: protocol.MayRead, Map: &id}})
+		c.MustApply(registry.Command{CreateMap: create})
+		c.MustApply(registry.Command{ChangeUser: &registry.ChangeUser{Do: registry.UserSet, Name: "of-" + name, Can: protocol.MayRead, Map: &id}})
 	}
-	c.Does(registry.Command{DropMap: &registry.DropMap{Map: 7, Name: "dropped"}})
+	c.MustApply(registry.Command{DropMap: &registry.DropMap{Map: 7, Name: "dropped"}})
 	for range registry.MaxHistory - 1 {
 		c.Reg, _ = c.Reg.Apply(registry.Command{Note: &registry.HistoryEvent{}})
 	}
 	require.Equal(t, map[string]string{"of-dropped": "dropped", "of-hidden": "hidden"}, c.Reg.Orphans())
-	c.Does(registry.Command{Note: &registry.HistoryEvent{}})
+	c.MustApply(registry.Command{Note: &registry.HistoryEvent{}})
 	require.Equal(t, map[string]string{"of-dropped": "", "of-hidden": "hidden"}, c.Reg.Orphans())
 }

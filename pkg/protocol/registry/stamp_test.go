@@ -63,13 +63,13 @@ func TestTheNumberOfStampsIsBounded(t *testing.T) {
 // A primary that was cut off does not know that it was replaced. The old copy of the
 // registry must not let it go on alone.
 func TestAnOldCopyOfTheRegistryChangesNoInSyncSet(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registry.Command{Observe: &registry.Observe{Generation: "m1"}})
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registry.Command{Observe: &registry.Observe{Generation: "m1"}})
 	alone := registrytest.Change(c.Version(), 1, of("A", 1), "A")
 	alone.ChangeInSync.Generation = protocol.Generation{ID: "m1", Count: 2}
 	c.Rejects(problem.RegistryBehind, alone)
 	alone.ChangeInSync.Generation.Count = 1
-	c.Does(alone)
+	c.MustApply(alone)
 }
 
 // A node gets the registry's states late, out of order, from any monitor, and may miss most of

@@ -32,7 +32,7 @@ func leads(c *registrytest.Cluster, seq protocol.Seq) *fixture {
 // primary.
 func commits(c *registrytest.Cluster, s *fixture, ch protocol.ChangeInSync) {
 	c.T.Helper()
-	c.Does(registry.Command{ChangeInSync: &ch})
+	c.MustApply(registry.Command{ChangeInSync: &ch})
 	s.takes(c.Config())
 }
 
@@ -40,7 +40,7 @@ func commits(c *registrytest.Cluster, s *fixture, ch protocol.ChangeInSync) {
 // a write alone. If a late copy of the addition is accepted, B can be promoted without
 // the write.
 func TestHoleLateAddition(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	a := leads(c, 1)
 	add := a.joins("B")
 	commits(c, a, add)
@@ -56,7 +56,7 @@ func TestHoleLateAddition(t *testing.T) {
 // The monitor decides to promote B. A's removal of B is accepted, A acknowledges a
 // write alone, and then the promotion arrives.
 func TestHolePromotionDecidedEarlier(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	order := registrytest.Promote(c.Version(), of("B", 1), "A")
 	a := leads(c, 1)
 	a.connects(1, "B")
@@ -73,21 +73,21 @@ func TestHolePromotionDecidedEarlier(t *testing.T) {
 // does not have B in the set, so there seems to be nothing to remove. A acknowledges a
 // write, and the addition is accepted.
 func TestHolePendingAdditionIsForgotten(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	a := leads(c, 1)
 	add := a.joins("B")
 	a.breaks(1)
 	a.writes(1)
 	a.passes(10 * time.Second)
 	require.Equal(t, protocol.Seq(1), a.r.Commit(), "B may be in the set by now, without the write")
-	c.Does(registry.Command{ChangeInSync: &add})
-	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))
+	c.MustApply(registry.Command{ChangeInSync: &add})
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A"))
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
 }
 
 // B is added although it lacks committed records.
 func TestHoleAddedBelowTheCommitSeq(t *testing.T) {
-	a := leads(registrytest.Born(t, "A"), 5)
+	a := leads(registrytest.Bootstrapped(t, "A"), 5)
 	require.Equal(t, protocol.Seq(5), a.r.Commit())
 	a.connects(1, "B")
 	for seq := protocol.Seq(1); seq < 5; seq++ {
@@ -102,9 +102,9 @@ func TestHoleAddedBelowTheCommitSeq(t *testing.T) {
 // C, which is behind, before its epoch-start is committed. C is promoted without what A
 // had acknowledged in epoch 1.
 func TestHoleAddedBeforeTheEpochStartIsCommitted(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Register("A", 2))
-	c.Does(registrytest.Promote(c.Version(), of("A", 2)))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Register("A", 2))
+	c.MustApply(registrytest.Promote(c.Version(), of("A", 2)))
 	a := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	a.takes(c.Config())
 	require.Zero(t, a.r.Commit())
@@ -126,8 +126,8 @@ func TestHoleAddedBeforeTheEpochStartIsCommitted(t *testing.T) {
 // B is in sync, loses its disk, and returns empty under its name. If it takes B's place
 // in the set, it can be promoted.
 func TestHoleSetByName(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.RegisterAs("B", "B2", 1))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
 	a := leads(c, 2)
 	a.connects(5, "B2")
 	a.acks(5, 2)
@@ -141,7 +141,7 @@ func TestHoleSetByName(t *testing.T) {
 // A sends w1 at 1.2 to B, and crashes before its own disk has it. It restarts, sees
 // that it is the primary of epoch 1, and writes w2 at 1.2.
 func TestHoleEpochWithoutBoot(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	for name, saved := range map[string]Saved{
 		"with its epoch-start":    {Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}},
 		"without its epoch-start": {Accepted: 1},
@@ -159,7 +159,7 @@ func TestHoleEpochWithoutBoot(t *testing.T) {
 // The addition of B was accepted. A delayed configuration without B makes A drop B. A
 // acknowledges a write alone, and B is promoted.
 func TestHoleOlderRecord(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	a := leads(c, 1)
 	old := c.Config()
 	commits(c, a, a.joins("B"))
@@ -174,8 +174,8 @@ func TestHoleOlderRecord(t *testing.T) {
 // A reports a position in its old journal. The new primary B takes it for an
 // acknowledgement of its own records, and commits its epoch-start.
 func TestHoleDurableOfAnotherHistory(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
-	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
+	c := registrytest.Bootstrapped(t, "A", "B")
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1)))
 	b := replicaOf(t, of("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	b.takes(c.Config())
 	b.writes(1) // 2.2; A has 1.2
@@ -192,10 +192,10 @@ func TestHoleDurableOfAnotherHistory(t *testing.T) {
 // A has a record that is not on its disk yet. It joins B as a standby and reports the
 // record, so B commits it. A crashes, and is promoted without the record.
 func TestHoleHandshakeBeforeSync(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	a := leads(c, 1)
 	a.appends(1)
-	c.Does(registrytest.Promote(c.Version(), of("B", 1)))
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1)))
 	a.held = true
 	a.takes(c.Config())
 	require.Panics(t, func() { a.r.Settled(2, a.now) }, "a role ends with its tail on the disk")
@@ -223,7 +223,7 @@ func TestHoleReplicaLostRegistry(t *testing.T) {
 // v1. If only C is in the view now, A acknowledges w when C has it. Then the first
 // request is accepted.
 func TestHoleTwoAdditionsOnOneVersion(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	a := leads(c, 1)
 	addB := a.joins("B")
 	a.breaks(1)
@@ -236,7 +236,7 @@ func TestHoleTwoAdditionsOnOneVersion(t *testing.T) {
 	a.acks(2, 2)
 	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, a.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), a.r.Commit(), "B may be in the set by now, without the write")
-	c.Does(registry.Command{ChangeInSync: &addB})
+	c.MustApply(registry.Command{ChangeInSync: &addB})
 	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &addC})
 	a.takes(c.Config())
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
@@ -306,22 +306,22 @@ func TestHoleConfirmLostWithItsConnection(t *testing.T) {
 
 // A mark that is never cleared would keep a replica out of the set forever.
 func TestHoleMarksThatNeverEnd(t *testing.T) {
-	c := registrytest.Born(t, "A", "B")
+	c := registrytest.Bootstrapped(t, "A", "B")
 	a := leads(c, 1)
 	a.connects(1, "B")
 	a.acks(1, 1)
-	c.Does(registrytest.Maintenance("B", true))
+	c.MustApply(registrytest.Maintenance("B", true))
 	a.takes(c.Config())
 	commits(c, a, a.asksFor("A"))
 	require.Empty(t, c.Config().Leaving, "the mark goes with the removal")
-	c.Does(registrytest.Maintenance("B", false))
+	c.MustApply(registrytest.Maintenance("B", false))
 	a.takes(c.Config())
 	a.answersFor(1, 1100*ms)
 	commits(c, a, a.asksFor("A", "B"))
 
 	// A was down at a promotion, and returns.
-	c.Does(registrytest.Register("A", 2))
-	c.Does(registrytest.Promote(c.Version(), of("A", 2), "B"))
+	c.MustApply(registrytest.Register("A", 2))
+	c.MustApply(registrytest.Promote(c.Version(), of("A", 2), "B"))
 	a = replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	a.takes(c.Config())
 	commits(c, a, a.asksFor("A"))
@@ -337,13 +337,13 @@ func TestHoleMarksThatNeverEnd(t *testing.T) {
 // The time limit for entering the view must end when the addition is requested.
 // Otherwise B leaves the view, A acknowledges a write, and the addition is accepted.
 func TestHoleEnteringTimeRunsOn(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	a := leads(c, 1)
 	add := a.joins("B")
 	a.writes(1)
 	a.passes(450 * ms)
 	require.Equal(t, []protocol.UUID{"A", "B"}, a.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
-	c.Does(registry.Command{ChangeInSync: &add})
-	c.Does(registrytest.Promote(c.Version(), of("B", 1), "A"))
+	c.MustApply(registry.Command{ChangeInSync: &add})
+	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A"))
 }

@@ -120,53 +120,53 @@ func (p *Primary) isRegistered(standby *peer) bool {
 // These are the reasons for a removal from the in-sync set, as the cluster's history shows them. A standby that
 // reports trouble supplies a reason of its own.
 const (
-	whyNotMember       = "it is not a member any more"
-	whyMaintenance     = "it is in maintenance"
-	whyLeaving         = "it is leaving"
-	whyDeclaredDown    = "the monitor has declared it down"
-	whyOlderCopy       = "it came back with an older copy of its data directory"
-	whyDidNotReturn    = "its connection closed and did not return"
-	whyResponseOverdue = "its answer is overdue"
+	reasonNotMember    = "it is not a member any more"
+	reasonMaintenance  = "it is in maintenance"
+	reasonLeaving      = "it is leaving"
+	reasonDeclaredDown = "the monitor has declared it down"
+	reasonRolledBack   = "it came back with an older copy of its data directory"
+	reasonDisconnected = "its connection closed and did not return"
+	reasonAckTimeout   = "its answer is overdue"
 )
 
 // RemovalLabels maps the reason of a removal to a short name for metrics. It lacks the reasons that standbys
 // report themselves. It must not be modified.
 var RemovalLabels = map[string]string{
-	whyNotMember:       "no-member",
-	whyMaintenance:     "maintenance",
-	whyLeaving:         "leaving",
-	whyDeclaredDown:    "down",
-	whyOlderCopy:       "older-copy",
-	whyDidNotReturn:    "disconnected",
-	whyResponseOverdue: "overdue",
+	reasonNotMember:    "no-member",
+	reasonMaintenance:  "maintenance",
+	reasonLeaving:      "leaving",
+	reasonDeclaredDown: "down",
+	reasonRolledBack:   "older-copy",
+	reasonDisconnected: "disconnected",
+	reasonAckTimeout:   "overdue",
 }
 
 // IsFault reports whether the reason of a removal is a fault that the primary has found, and not a decision of
 // the monitor.
 func IsFault(reason string) bool {
-	return reason != whyNotMember && reason != whyMaintenance && reason != whyLeaving && reason != whyDeclaredDown
+	return reason != reasonNotMember && reason != reasonMaintenance && reason != reasonLeaving && reason != reasonDeclaredDown
 }
 
 // removalReason returns why a standby must leave the in-sync set, or "" if it may stay.
 func (p *Primary) removalReason(standby *peer, now time.Time) string {
 	switch {
 	case !p.config.IsMember(standby.uuid):
-		return whyNotMember
+		return reasonNotMember
 	case p.config.IsInMaintenance(standby.uuid):
-		return whyMaintenance
+		return reasonMaintenance
 	case p.config.IsLeaving(standby.uuid):
-		return whyLeaving
+		return reasonLeaving
 	case p.config.IsDown(standby.uuid) && !standby.everConnected:
-		return whyDeclaredDown
+		return reasonDeclaredDown
 	case standby.lostRecords:
-		return whyOlderCopy
+		return reasonRolledBack
 	case standby.fault != "":
 		return standby.fault
 	case standby.conn == 0 && standby.everConnected &&
 		now.Sub(later(standby.closedAt, p.resumedAt)) >= p.limits.ReconnectTimeout:
-		return whyDidNotReturn
+		return reasonDisconnected
 	case p.waitedFor(standby, now) >= p.limits.AckTimeout:
-		return whyResponseOverdue
+		return reasonAckTimeout
 	}
 	return ""
 }

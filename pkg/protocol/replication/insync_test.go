@@ -487,17 +487,17 @@ func TestHeldOutWhileEnteringLeavesTheView(t *testing.T) {
 // A standby is held out while its addition is requested. The registry refuses the
 // addition, and the primary must give it up.
 func TestAdditionSettlesWhenItIsHeldOut(t *testing.T) {
-	c := registrytest.Born(t, "A")
+	c := registrytest.Bootstrapped(t, "A")
 	a := leads(c, 1)
 	add := a.joins("C")
-	c.Does(registrytest.Maintenance("C", true))
+	c.MustApply(registrytest.Maintenance("C", true))
 	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &add})
 	a.takes(c.Config())
 	a.answersFor(2, 5*time.Second)
 	a.asksNothing()
 	a.writes(1)
 	require.Equal(t, a.r.Last().Seq, a.r.Commit())
-	c.Does(registrytest.Maintenance("C", false))
+	c.MustApply(registrytest.Maintenance("C", false))
 	a.takes(c.Config())
 	a.acks(2, a.r.Last().Seq)
 	a.answersFor(2, 100*ms)

@@ -545,8 +545,8 @@ func (p *Primary) isWaiting() bool {
 	return false
 }
 
-// PeerView is a standby as the primary sees it, for reports and the APIs.
-type PeerView struct {
+// PeerStatus is a standby as the primary sees it, for reports and the APIs.
+type PeerStatus struct {
 	UUID         protocol.UUID
 	Connected    bool
 	InMaximalSet bool
@@ -557,17 +557,17 @@ type PeerView struct {
 }
 
 // Peers returns the standbys in the order of their uuids. It leaves out those that the map no longer needs.
-func (p *Primary) Peers(now time.Time) []PeerView {
+func (p *Primary) Peers(now time.Time) []PeerStatus {
 	if p == nil {
 		return nil
 	}
-	views := make([]PeerView, 0, len(p.peers))
+	views := make([]PeerStatus, 0, len(p.peers))
 	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
 		standby := p.peers[u]
 		if !p.config.WantsReplica(u) && !p.InMaximalSet(u) {
 			continue
 		}
-		view := PeerView{UUID: u, Connected: standby.conn != 0, InMaximalSet: p.InMaximalSet(u), Durable: standby.durable}
+		view := PeerStatus{UUID: u, Connected: standby.conn != 0, InMaximalSet: p.InMaximalSet(u), Durable: standby.durable}
 		if at, ok := p.appends.oldestAfter(standby.durable); ok {
 			view.Behind = now.Sub(at)
 		}

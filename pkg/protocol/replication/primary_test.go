@@ -160,7 +160,7 @@ func TestPeersForPeople(t *testing.T) {
 	s.writes(1)
 	s.now = s.now.Add(30 * time.Millisecond)
 	s.connects(2, "C")
-	require.Equal(t, []PeerView{
+	require.Equal(t, []PeerStatus{
 		{UUID: "B", Connected: true, InMaximalSet: true, Durable: 1, Behind: 30 * time.Millisecond},
 		{UUID: "C", Connected: true, Behind: 30 * time.Millisecond},
 	}, s.r.Primary().Peers(s.now))
@@ -257,7 +257,7 @@ func TestReadRounds_TimeOutWhileOverlapping(t *testing.T) {
 		p.JoinRound(s.now)
 		s.passes(10 * ms)
 	}
-	require.Equal(t, whyResponseOverdue, s.asksFor("A").Reason)
+	require.Equal(t, reasonAckTimeout, s.asksFor("A").Reason)
 }
 
 // A leadership ends with the first configuration of a higher epoch. After it, messages

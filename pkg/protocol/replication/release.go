@@ -21,8 +21,8 @@ type Confirmation struct {
 	Report protocol.MapReport
 }
 
-// Spare is a copy of a map that the newest configuration may not need any more.
-type Spare struct {
+// StrayReplica is a copy of a map that the newest configuration may not need any more.
+type StrayReplica struct {
 	UUID              protocol.UUID
 	Report            protocol.MapReport // the report of this copy
 	Config            protocol.MapConfig // the newest configuration from the registry
@@ -32,7 +32,7 @@ type Spare struct {
 // CheckRelease returns why the copy must be kept, or nil if the primary has confirmed that enough other
 // replicas have the map. The configuration cannot show that: its in-sync set still names the replicas of
 // machines that were lost together. See "Deleting a copy" in DESIGN.md.
-func (s Spare) CheckRelease(c Confirmation) error {
+func (s StrayReplica) CheckRelease(c Confirmation) error {
 	switch version := s.Config.Version; {
 	case s.Config.WantsReplica(s.UUID):
 		return fmt.Errorf("version %d of the configuration needs this copy", version)
@@ -45,16 +45,16 @@ func (s Spare) CheckRelease(c Confirmation) error {
 	case c.Report.Version != version:
 		return fmt.Errorf("the primary has version %d of the configuration, and the registry has %d",
 			c.Report.Version, version)
-	case s.confirmedCopies(c) < s.ReplicationFactor:
-		return fmt.Errorf("the primary has confirmed %d of %d copies", s.confirmedCopies(c), s.ReplicationFactor)
+	case s.confirmedReplicas(c) < s.ReplicationFactor:
+		return fmt.Errorf("the primary has confirmed %d of %d copies", s.confirmedReplicas(c), s.ReplicationFactor)
 	}
 	return nil
 }
 
-// confirmedCopies counts the replicas that are in the in-sync set and have taken part in the confirm round.
+// confirmedReplicas counts the replicas that are in the in-sync set and have taken part in the confirm round.
 // The view alone also has replicas that are being added. The set alone may be that of an old copy of
 // the registry, which gave out the same version again.
-func (s Spare) confirmedCopies(c Confirmation) int {
+func (s StrayReplica) confirmedReplicas(c Confirmation) int {
 	n := 0
 	if !c.Disk.Gone {
 		n++ // the primary itself
@@ -69,7 +69,7 @@ func (s Spare) confirmedCopies(c Confirmation) int {
 
 // Loss returns why the copy may have acknowledged writes that the primary lacks, or "" if it cannot have any. The
 // caller must set such a copy aside instead of deleting it.
-func (s Spare) Loss(c Confirmation) string {
+func (s StrayReplica) Loss(c Confirmation) string {
 	switch {
 	case s.Config.ForcedEpoch > s.Report.Position.Epoch:
 		return "the map went on without this copy, after an override"

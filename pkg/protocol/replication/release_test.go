@@ -9,10 +9,10 @@ import (
 )
 
 // confirmedSpare returns the spare C, and a confirmation of the primary A that A and B are in sync.
-func confirmedSpare() (Spare, Confirmation) {
+func confirmedSpare() (StrayReplica, Confirmation) {
 	a := protocol.ReplicaIncarnation{UUID: "A", Incarnation: protocol.Incarnation{Count: 1, Nonce: "a"}}
 	both, at := []protocol.UUID{"A", "B"}, protocol.Position{Epoch: 3, Seq: 9}
-	s := Spare{
+	s := StrayReplica{
 		UUID: "C", ReplicationFactor: 2, Report: protocol.MapReport{Version: 7, Position: at, Commit: at},
 		Config: protocol.MapConfig{Version: 7, Epoch: 4, Primary: a, InSync: both, Members: both},
 	}
@@ -25,20 +25,20 @@ func TestASpareKeepsItsCopyUntilThePrimaryConfirmsTheOthers(t *testing.T) {
 	t.Parallel()
 	s, c := confirmedSpare()
 	require.NoError(t, s.CheckRelease(c))
-	for name, change := range map[string]func(*Spare, *Confirmation){
-		"it is a member":                      func(s *Spare, _ *Confirmation) { s.Config.Members = []protocol.UUID{"A", "C"} },
-		"the copy has a newer configuration":  func(s *Spare, _ *Confirmation) { s.Report.Version++ },
-		"the copy has refused the older one":  func(s *Spare, _ *Confirmation) { s.Report.Version = 0 },
-		"the read began before it was spare":  func(_ *Spare, c *Confirmation) { c.VersionBeforeRead-- },
-		"the primary has restarted":           func(_ *Spare, c *Confirmation) { c.By.Incarnation.Count++ },
-		"another directory has the address":   func(_ *Spare, c *Confirmation) { c.By.UUID = "D" },
-		"the primary does not serve":          func(_ *Spare, c *Confirmation) { c.Report.Serving = false },
-		"the primary has another set by now":  func(_ *Spare, c *Confirmation) { c.Report.Version++ },
-		"the primary has an older set":        func(_ *Spare, c *Confirmation) { c.Report.Version-- },
-		"the primary's directory is gone":     func(_ *Spare, c *Confirmation) { c.Disk.Gone = true },
-		"only an old registry has B in sync":  func(_ *Spare, c *Confirmation) { c.Report.Peers[0].InMaximalSet = false },
-		"the standby is only being added":     func(_ *Spare, c *Confirmation) { c.Report.Peers[0].UUID = "D" },
-		"more copies are wanted by this time": func(s *Spare, _ *Confirmation) { s.ReplicationFactor++ },
+	for name, change := range map[string]func(*StrayReplica, *Confirmation){
+		"it is a member":                      func(s *StrayReplica, _ *Confirmation) { s.Config.Members = []protocol.UUID{"A", "C"} },
+		"the copy has a newer configuration":  func(s *StrayReplica, _ *Confirmation) { s.Report.Version++ },
+		"the copy has refused the older one":  func(s *StrayReplica, _ *Confirmation) { s.Report.Version = 0 },
+		"the read began before it was spare":  func(_ *StrayReplica, c *Confirmation) { c.VersionBeforeRead-- },
+		"the primary has restarted":           func(_ *StrayReplica, c *Confirmation) { c.By.Incarnation.Count++ },
+		"another directory has the address":   func(_ *StrayReplica, c *Confirmation) { c.By.UUID = "D" },
+		"the primary does not serve":          func(_ *StrayReplica, c *Confirmation) { c.Report.Serving = false },
+		"the primary has another set by now":  func(_ *StrayReplica, c *Confirmation) { c.Report.Version++ },
+		"the primary has an older set":        func(_ *StrayReplica, c *Confirmation) { c.Report.Version-- },
+		"the primary's directory is gone":     func(_ *StrayReplica, c *Confirmation) { c.Disk.Gone = true },
+		"only an old registry has B in sync":  func(_ *StrayReplica, c *Confirmation) { c.Report.Peers[0].InMaximalSet = false },
+		"the standby is only being added":     func(_ *StrayReplica, c *Confirmation) { c.Report.Peers[0].UUID = "D" },
+		"more copies are wanted by this time": func(s *StrayReplica, _ *Confirmation) { s.ReplicationFactor++ },
 	} {
 		s, c := confirmedSpare()
 		change(&s, &c)

@@ -8,7 +8,7 @@
 //   - insync.go: the primary adds standbys to the in-sync set and removes them. peer.go has what it knows of them.
 //   - standby.go: a standby compares its journal with the primary's, and follows.
 //   - seal.go: the primary pauses for a switchover.
-//   - release.go: a [Spare] finds out whether its copy may be deleted.
+//   - release.go: a [StrayReplica] finds out whether its copy may be deleted.
 package replication
 
 import (

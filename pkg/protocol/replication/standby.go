@@ -83,7 +83,7 @@ func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol
 	if err := r.checkConn(conn, epoch); err != nil {
 		return err
 	}
-	if commonEnd < r.commit && r.mayBeOverridden() {
+	if commonEnd < r.commit && r.predatesForcedFailover() {
 		return fmt.Errorf("histories part after %d and %d was committed, before the override of epoch %d: %w",
 			commonEnd, r.commit, r.config.ForcedEpoch, ErrHistoryLost)
 	}
@@ -98,9 +98,9 @@ func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol
 	return nil
 }
 
-// mayBeOverridden reports whether an override may have given up committed records of this journal. That is so if
+// predatesForcedFailover reports whether an override may have given up committed records of this journal. That is so if
 // the journal ends before the override, and the replica is not in sync.
-func (r *Replica) mayBeOverridden() bool {
+func (r *Replica) predatesForcedFailover() bool {
 	return r.config.ForcedEpoch > r.last.Epoch && !r.config.IsInSync(r.me.UUID)
 }
 

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// commandTime is the time of every command that [Cluster.Does] applies.
+// commandTime is the time of every command that [Cluster.MustApply] applies.
 var commandTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
 // Cluster holds a registry, and applies the commands of a test to it.
@@ -41,20 +41,20 @@ func Founded(t *testing.T) *Cluster {
 	c := &Cluster{T: t}
 	s := protocol.DefaultSettings()
 	s.ReplicationFactor = 3
-	c.Does(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: s}})
+	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: s}})
 	for _, u := range []protocol.UUID{"A", "B", "C"} {
-		c.Does(Register(u, 1))
+		c.MustApply(Register(u, 1))
 	}
-	c.Does(Members(c.Version(), "A", "B", "C"))
+	c.MustApply(Members(c.Version(), "A", "B", "C"))
 	return c
 }
 
-// Born returns a cluster whose primary is A, with the given in-sync set.
-func Born(t *testing.T, inSync ...protocol.UUID) *Cluster {
+// Bootstrapped returns a cluster whose primary is A, with the given in-sync set.
+func Bootstrapped(t *testing.T, inSync ...protocol.UUID) *Cluster {
 	t.Helper()
 	c := Founded(t)
-	c.Does(Promote(c.Version(), replicaIncarnation("A", 1)))
-	c.Does(Change(c.Version(), 1, replicaIncarnation("A", 1), inSync...))
+	c.MustApply(Promote(c.Version(), replicaIncarnation("A", 1)))
+	c.MustApply(Change(c.Version(), 1, replicaIncarnation("A", 1), inSync...))
 	return c
 }
 
@@ -64,8 +64,8 @@ func (c *Cluster) Config() protocol.MapConfig { return c.Reg.Maps[0] }
 // Version returns the version of the default map's configuration.
 func (c *Cluster) Version() protocol.Version { return c.Config().Version }
 
-// Does applies a command. It requires that the command is accepted, and that the older registry is not modified.
-func (c *Cluster) Does(cmd registry.Command) {
+// MustApply applies a command. It requires that the command is accepted, and that the older registry is not modified.
+func (c *Cluster) MustApply(cmd registry.Command) {
 	c.T.Helper()
 	cmd.At = commandTime
 	before := toJSON(c.T, c.Reg)

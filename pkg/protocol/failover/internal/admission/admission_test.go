@@ -22,7 +22,7 @@ func setup(t *testing.T, state detector.State) (*Controller, Cluster) {
 	t.Helper()
 	var probes uint64
 	return New(func() uint64 { probes++; return probes }), Cluster{
-		Registry:     &registrytest.Born(t, "A").Reg,
+		Registry:     &registrytest.Bootstrapped(t, "A").Reg,
 		ReplaceDelay: time.Minute,
 		Liveness: func(string) detector.Status {
 			return detector.Status{State: state, HeardAt: start, SilentSince: start}

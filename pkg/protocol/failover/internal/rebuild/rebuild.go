@@ -238,7 +238,7 @@ func (p *planner) checkNeeded() error {
 		}
 		return nil
 	}
-	if p.reg.Generations.Mark() != "" {
+	if p.reg.Generations.StaleFlag() != "" {
 		return nil
 	}
 	for _, n := range p.evidence {
@@ -387,7 +387,7 @@ func (p *planner) checkNotAhead(n NodeEvidence) error {
 // registry, although more may have joined since. A primary that is serving, or has a newer configuration, learned of
 // them from the newer registry.
 func (p *planner) knowsOnlyStaleRegistry(n NodeEvidence) bool {
-	if p.cluster != p.reg.Cluster || (p.reg.Generations.Knows(n.Generation) && p.reg.Generations.Mark() == "") {
+	if p.cluster != p.reg.Cluster || (p.reg.Generations.Knows(n.Generation) && p.reg.Generations.StaleFlag() == "") {
 		return false
 	}
 	for id, next := range p.primaries {

@@ -75,7 +75,7 @@ func (a Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 		if a.Loss != "" {
 			config.ForcedEpoch = config.Epoch
 		}
-		configs[m.Map] = reg.withHeldOut(withAsyncStandbys(config, reg.asyncStandbys()))
+		configs[m.Map] = reg.withMaintenance(withAsyncStandbys(config, reg.asyncStandbys()))
 		reg.Rebuilt = max(reg.Rebuilt, m.Epoch)
 	}
 	reg.Maps = configs

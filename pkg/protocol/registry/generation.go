@@ -64,32 +64,32 @@ func (s Generations) GenerationToStore(stored protocol.Generation) protocol.Gene
 	return stored
 }
 
-// markPrefix begins the id of a mark. No random id begins with it.
-const markPrefix = "old:"
+// staleFlagPrefix begins the id of a mark. No random id begins with it.
+const staleFlagPrefix = "old:"
 
-// Mark returns the id that marks the registry as an old copy, or "".
+// StaleFlag returns the id that marks the registry as an old copy, or "".
 //
 // The mark is the id of a stamp, so it needs no feature level: an older monitor stores it like any other. Every leader
 // stamps with the mark in place of its own id. So the list no longer grows, and neither the mark nor another stamp is
 // dropped from it. An adoption empties the list.
-func (s Generations) Mark() string {
+func (s Generations) StaleFlag() string {
 	for _, last := range slices.Backward(s.List) {
-		if s.IsMark(last.ID) {
+		if s.IsStaleFlag(last.ID) {
 			return last.ID
 		}
 	}
 	return ""
 }
 
-// NewMark returns a mark that holds until the registry accepts all stamps up to lead counts after its newest. An
+// NewStaleFlag returns a mark that holds until the registry accepts all stamps up to lead counts after its newest. An
 // adoption must skip more than that. Otherwise a command that is applied late could mark the rebuilt registry.
-func (s Generations) NewMark(lead uint64) string {
-	return markPrefix + strconv.FormatUint(s.Latest().Count+lead, 10)
+func (s Generations) NewStaleFlag(lead uint64) string {
+	return staleFlagPrefix + strconv.FormatUint(s.Latest().Count+lead, 10)
 }
 
-// IsMark reports whether id is a mark that no adoption has ended.
-func (s Generations) IsMark(id string) bool {
-	count, ok := strings.CutPrefix(id, markPrefix)
+// IsStaleFlag reports whether id is a mark that no adoption has ended.
+func (s Generations) IsStaleFlag(id string) bool {
+	count, ok := strings.CutPrefix(id, staleFlagPrefix)
 	if !ok {
 		return false
 	}

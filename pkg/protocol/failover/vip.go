@@ -14,8 +14,8 @@ import (
 // served, but no client of the address gets an answer.
 //
 // Each node reports whether it could hold the address. The monitor uses that in two ways:
-//   - A primary that has been unable for addressDelay hands over to a standby that has been able for as long. The
-//     primary still works, so this is a switchover. It counts as a relief, and there is one per reliefInterval.
+//   - A primary that has been unable for vipDelay hands over to a standby that has been able for as long. The
+//     primary still works, so this is a switchover. It counts as a relief, and there is one per degradedCooldown.
 //     Otherwise a fault that shows only at the holder would move the map back and forth.
 //   - Wherever the monitor chooses a node for the default map, it prefers one that can hold the address.
 //
@@ -23,25 +23,25 @@ import (
 // itself, and a handover would then take the address from all clients. A node that says nothing neither loses the map
 // nor gets it by a handover. See "The virtual address" in ../DESIGN.md.
 
-// addressDelay is how long a primary must have been unable to use the virtual address, and a standby able to. A switch
+// vipDelay is how long a primary must have been unable to use the virtual address, and a standby able to. A switch
 // that restarts takes the carrier from both nodes, and they notice its loss and its return at different times.
-const addressDelay = 3 * time.Second
+const vipDelay = 3 * time.Second
 
-// noteAddress remembers what the node's newest report says about the virtual address.
-func (w *watchedNode) noteAddress(now time.Time) {
+// noteVIP remembers what the node's newest report says about the virtual address.
+func (w *watchedNode) noteVIP(now time.Time) {
 	if v := w.report.VIP; v.Address != "" && !v.Usable {
-		w.addressUnusableAt = now
+		w.vipUnusableAt = now
 	}
 }
 
-// hasAddressFault reports whether this is the default map, and the node says that it cannot use the virtual address.
-func (f *facts) hasAddressFault(w *watchedNode) bool {
+// hasVIPFault reports whether this is the default map, and the node says that it cannot use the virtual address.
+func (f *facts) hasVIPFault(w *watchedNode) bool {
 	return f.id == protocol.DefaultMap && w.report.VIP.Fault != ""
 }
 
-// canHoldAddress reports whether this is the default map, and the node says that it could hold the virtual address. If
+// canHoldVIP reports whether this is the default map, and the node says that it could hold the virtual address. If
 // the primary has one, it must be the same: clients know no other.
-func (f *facts) canHoldAddress(w *watchedNode) bool {
+func (f *facts) canHoldVIP(w *watchedNode) bool {
 	v := w.report.VIP
 	if f.id != protocol.DefaultMap || !v.Usable {
 		return false
@@ -49,32 +49,32 @@ func (f *facts) canHoldAddress(w *watchedNode) bool {
 	return f.primary == nil || cmp.Or(f.primary.report.VIP.Address, v.Address) == v.Address
 }
 
-// wouldLackAddress reports whether the map needs a virtual address that the node cannot hold, or says nothing about.
-func (f *facts) wouldLackAddress(w *watchedNode) bool {
+// wouldLackVIP reports whether the map needs a virtual address that the node cannot hold, or says nothing about.
+func (f *facts) wouldLackVIP(w *watchedNode) bool {
 	hasAddress := func(member *watchedNode) bool {
 		return f.config.IsMember(member.entry.UUID) && member.report.VIP.Address != ""
 	}
-	return f.id == protocol.DefaultMap && !f.canHoldAddress(w) && slices.ContainsFunc(f.m.registered, hasAddress)
+	return f.id == protocol.DefaultMap && !f.canHoldVIP(w) && slices.ContainsFunc(f.m.registered, hasAddress)
 }
 
-// hasLostAddress reports whether the primary has served for addressDelay without being able to use the virtual address.
-func (f *facts) hasLostAddress() bool {
-	return !f.noAddressSince.IsZero() && f.now.Sub(f.noAddressSince) >= addressDelay
+// hasLostVIP reports whether the primary has served for vipDelay without being able to use the virtual address.
+func (f *facts) hasLostVIP() bool {
+	return !f.noVIPSince.IsZero() && f.now.Sub(f.noVIPSince) >= vipDelay
 }
 
-// addressTarget returns the standby that takes over from a primary without the virtual address, or why there is none.
-func (f *facts) addressTarget() (*watchedNode, error) {
+// vipTarget returns the standby that takes over from a primary without the virtual address, or why there is none.
+func (f *facts) vipTarget() (*watchedNode, error) {
 	switch {
 	case f.m.reg.Settings.Paused:
 		return nil, errPaused
-	case f.wasRelieved():
+	case f.inDegradedCooldown():
 		return nil, errors.New("less than ten minutes ago, the primary was changed for the address, a closed port, " +
 			"or a full or failed disk: understudy switchover does not wait for that")
 	}
 	candidates, err := f.candidates(false)
 	for _, w := range candidates {
-		recovered := f.now.Sub(w.addressUnusableAt) >= addressDelay
-		if f.canHoldAddress(w) && recovered && w.checkPreferred(f.config) == nil {
+		recovered := f.now.Sub(w.vipUnusableAt) >= vipDelay
+		if f.canHoldVIP(w) && recovered && w.checkPreferred(f.config) == nil {
 			return w, nil
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// MayFollow returns why the named node cannot be registered as a follower now, or nil.
-func (r Registry) MayFollow(name string) error {
+// CheckAsyncStandby returns why the named node cannot be registered as a follower now, or nil.
+func (r Registry) CheckAsyncStandby(name string) error {
 	if err := r.FeatureLevel.Require(protocol.AsyncStandbyLevel, name+" does not follow yet: that"); err != nil {
 		return err
 	}

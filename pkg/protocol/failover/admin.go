@@ -32,7 +32,7 @@ type AdminRequest struct {
 // which [EffectRequestDone] reports the outcome.
 func (m *Monitor) Switchover(o AdminRequest, now time.Time) (uint64, error) {
 	f := m.facts(o.Map, now)
-	if err := f.checkOrder(o); err != nil {
+	if err := f.checkAdminRequest(o); err != nil {
 		return 0, err
 	}
 	if !f.isSettled() {
@@ -40,7 +40,7 @@ func (m *Monitor) Switchover(o AdminRequest, now time.Time) (uint64, error) {
 			"%s does not serve at the moment, and a switchover needs the old primary: use understudy failover, which does not",
 			f.primaryName())
 	}
-	to, err := f.orderedNode(o.To)
+	to, err := f.requestedNode(o.To)
 	if err != nil {
 		return 0, err
 	}
@@ -52,17 +52,17 @@ func (m *Monitor) Switchover(o AdminRequest, now time.Time) (uint64, error) {
 	} else if err := to.checkPreferred(f.config); err != nil {
 		return 0, problem.Errorf(problem.StaleVersion, "%v", err)
 	}
-	return m.beginOrder(f, o, plan{kind: registry.KindSwitchover}, to), nil
+	return m.startAdminRequest(f, o, plan{kind: registry.KindSwitchover}, to), nil
 }
 
 // FailOver orders a change of the primary without its help. A replica in sync is promoted at once, even while failover
 // is paused. No acknowledged write is lost. The result is that of [Monitor.Switchover].
 func (m *Monitor) FailOver(o AdminRequest, now time.Time) (uint64, error) {
 	f := m.facts(o.Map, now)
-	if err := f.checkOrder(o); err != nil {
+	if err := f.checkAdminRequest(o); err != nil {
 		return 0, err
 	}
-	to, err := f.orderedNode(o.To)
+	to, err := f.requestedNode(o.To)
 	switch {
 	case err != nil:
 		return 0, err
@@ -82,38 +82,38 @@ func (m *Monitor) FailOver(o AdminRequest, now time.Time) (uint64, error) {
 		return 0, problem.Errorf(problem.StaleVersion,
 			"%s, and another replica holds every acknowledged write as well", to.checkPreferred(f.config))
 	}
-	return m.beginOrder(f, o, plan{kind: registry.KindFailover}, to), nil
+	return m.startAdminRequest(f, o, plan{kind: registry.KindFailover}, to), nil
 }
 
 // ForcedFailover orders the promotion of a replica that may lack acknowledged writes. It returns the number of the order, and
 // a sentence about the expected loss. It is refused while a replica in sync can take over. It is also refused while
 // the old primary may still be running, unless the operator states that it is stopped. And it is refused while a running
 // node has more records, unless the order names that node.
-func (m *Monitor) ForcedFailover(o AdminRequest, stopped bool, now time.Time) (order uint64, loss string, err error) {
+func (m *Monitor) ForcedFailover(o AdminRequest, stopped bool, now time.Time) (requestID uint64, loss string, err error) {
 	f := m.facts(o.Map, now)
-	if err := f.checkOrder(o); err != nil {
+	if err := f.checkAdminRequest(o); err != nil {
 		return 0, "", err
 	}
 	to := m.registeredNode(o.To)
-	if err := f.checkOverride(o, to, stopped); err != nil {
+	if err := f.checkForcedFailover(o, to, stopped); err != nil {
 		return 0, "", err
 	}
-	p := plan{kind: registry.KindForcedFailover, loss: f.describeOverrideLoss(to)}
+	p := plan{kind: registry.KindForcedFailover, loss: f.describeForcedLoss(to)}
 	p.lastHeard, _ = f.primaryHeardAt()
-	return m.beginOrder(f, o, p, to), p.loss, nil
+	return m.startAdminRequest(f, o, p, to), p.loss, nil
 }
 
-// beginOrder begins the plan of an accepted order, and applies the rules at once. It returns the order's number.
-func (m *Monitor) beginOrder(f *facts, o AdminRequest, p plan, to *watchedNode) uint64 {
+// startAdminRequest begins the plan of an accepted order, and applies the rules at once. It returns the order's number.
+func (m *Monitor) startAdminRequest(f *facts, o AdminRequest, p plan, to *watchedNode) uint64 {
 	p.cause, p.reason, p.by = causeOperator, o.Reason, o.By
 	d := &decision{facts: f}
-	order := d.beginPlan(p, to)
+	requestID := d.beginPlan(p, to)
 	m.decide(f.now)
-	return order
+	return requestID
 }
 
-// checkOrder makes the checks that all orders for another primary share.
-func (f *facts) checkOrder(o AdminRequest) error {
+// checkAdminRequest makes the checks that all orders for another primary share.
+func (f *facts) checkAdminRequest(o AdminRequest) error {
 	if err := protocol.CheckReason(o.Reason); err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func (f *facts) checkOrder(o AdminRequest) error {
 		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")
 	case f.config.Epoch == 0:
 		return problem.Errorf(problem.StaleVersion, "map %s has no primary yet", f.m.reg.MapName(f.id))
-	case f.m.isLearning(f.now):
+	case f.m.inGracePeriod(f.now):
 		return problem.Errorf(problem.NoLeader, "%v", f.m.CheckGraceOver(f.now))
 	case f.checkRegistryCurrent() != nil:
 		return problem.Errorf(problem.RegistryBehind, "%v", f.checkRegistryCurrent())
@@ -135,9 +135,9 @@ func (f *facts) checkOrder(o AdminRequest) error {
 	return nil
 }
 
-// orderedNode returns the node that an order names, or an error if it cannot be promoted without loss. It returns nil
+// requestedNode returns the node that an order names, or an error if it cannot be promoted without loss. It returns nil
 // and no error if name is empty.
-func (f *facts) orderedNode(name string) (*watchedNode, error) {
+func (f *facts) requestedNode(name string) (*watchedNode, error) {
 	if name == "" {
 		return nil, nil
 	}
@@ -156,9 +156,9 @@ func (f *facts) orderedNode(name string) (*watchedNode, error) {
 	return w, nil
 }
 
-// checkOverride refuses an override that cannot work, is not needed, or could leave two primaries. to is the node that
+// checkForcedFailover refuses an override that cannot work, is not needed, or could leave two primaries. to is the node that
 // the order names, or nil.
-func (f *facts) checkOverride(o AdminRequest, to *watchedNode, stopped bool) error {
+func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped bool) error {
 	switch {
 	case strings.TrimSpace(o.Reason) == "":
 		return problem.Errorf(problem.BadRequest, "an override needs a reason, for the history")
@@ -184,7 +184,7 @@ func (f *facts) checkOverride(o AdminRequest, to *watchedNode, stopped bool) err
 		return err
 	}
 	end := to.report.Map(f.id).Position
-	if longer := f.longerCopies(end, o.Discard); len(longer) > 0 {
+	if longer := f.longerReplicas(end, o.Discard); len(longer) > 0 {
 		best := longer[0]
 		return problem.Errorf(problem.WouldLoseData,
 			"%s runs, and has more of map %s: its journal ends at %s, and that of %s at %s. Use --to %s; "+
@@ -221,8 +221,8 @@ func (f *facts) checkOldPrimaryStopped(stopped bool) error {
 	return fmt.Errorf("%s was heard %s ago, %s", f.primaryName(), ago.Round(time.Millisecond), advice)
 }
 
-// describeOverrideLoss says what an override to a replica would lose, by the positions last reported.
-func (f *facts) describeOverrideLoss(to *watchedNode) string {
+// describeForcedLoss says what an override to a replica would lose, by the positions last reported.
+func (f *facts) describeForcedLoss(to *watchedNode) string {
 	end := to.report.Map(f.id).Position
 	positions := []string{fmt.Sprintf("%s ends at %s", to.name, end)}
 	var lost protocol.Seq
@@ -272,7 +272,7 @@ func (m *Monitor) checkReady(now time.Time) error {
 	switch {
 	case !m.leader || m.reg.Cluster == "":
 		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")
-	case m.isLearning(now):
+	case m.inGracePeriod(now):
 		return problem.Errorf(problem.NoLeader, "%v", m.CheckGraceOver(now))
 	}
 	return nil
@@ -362,8 +362,8 @@ func (m *Monitor) CheckCanStop(node string, now time.Time) (temporary bool, err 
 	for _, id := range sortedKeys(m.reg.Maps) {
 		f := m.facts(id, now)
 		if !f.config.IsInSync(w.entry.UUID) {
-			if minCopies := m.reg.Settings.MinReplicas; f.config.IsMember(w.entry.UUID) && len(f.config.InSync) < minCopies {
-				return false, fmt.Errorf("all writes are refused without it, since min_copies is %d", minCopies)
+			if minReplicas := m.reg.Settings.MinReplicas; f.config.IsMember(w.entry.UUID) && len(f.config.InSync) < minReplicas {
+				return false, fmt.Errorf("all writes are refused without it, since min_copies is %d", minReplicas)
 			}
 			continue
 		}

@@ -9,7 +9,7 @@ type VIP struct {
 	Usable bool `json:"usable,omitempty"`
 	// Fault says why the node cannot use the address. It is cut to about [MaxFaultLength] bytes.
 	Fault string `json:"trouble,omitempty"`
-	// Unanswered means that this node is a standby, and its last [ClosedAfter] requests to the address got no answer
+	// Unanswered means that this node is a standby, and its last [UnreachableAfter] requests to the address got no answer
 	// although the primary holds it. The fault may be at either node, so no rule uses this.
 	Unanswered bool `json:"unanswered,omitempty"`
 }
