@@ -107,8 +107,8 @@ func (l *lockedCore) newConnID() replication.ConnID {
 	return l.lastConnID
 }
 
-// notServing returns the error for a request that only a serving primary can answer.
-func (l *lockedCore) notServing() error {
+// notServingError returns the error for a request that only a serving primary can answer.
+func (l *lockedCore) notServingError() error {
 	config, o := l.MapConfig(), l.opts
 	switch {
 	case l.State() == protocol.StateFenced:
@@ -245,13 +245,13 @@ func (c *control) nextEffects() []replication.Effect {
 	c.primary.completeRounds(core)
 	core.unlock()
 	if taken {
-		c.reportConfig(before, config)
+		c.logConfig(before, config)
 	}
 	return effects
 }
 
-// reportConfig logs a new configuration and the standbys that it removes, and has the chain checked.
-func (c *control) reportConfig(before, config protocol.MapConfig) {
+// logConfig logs a new configuration and the standbys that it removes, and has the chain checked.
+func (c *control) logConfig(before, config protocol.MapConfig) {
 	for _, u := range c.opts.Metrics.countRemovals(c.smallestProposal, before, config) {
 		// This may be the only warning: the standby can be back before its fault causes another one.
 		if replication.IsFault(c.smallestProposal.Reason) {

@@ -24,8 +24,8 @@ const (
 	resultFailed = "failed"
 )
 
-// faultLabel is the reason of a removal that the standby has reported itself: its disk is full, or has failed.
-const faultLabel = "trouble"
+// faultReasonLabel is the reason of a removal that the standby has reported itself: its disk is full, or has failed.
+const faultReasonLabel = "trouble"
 
 // Metrics has the counters and histograms of a replica's work. It is safe for concurrent use. The gauges that mirror
 // the replica's state are made by the server, from [Measures].
@@ -65,7 +65,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		"Writes that came again with their id and got their first answer again.")
 	m.removals = m.counters("standby_removals_total",
 		"Standbys that the registry removed from the in-sync set at the request of this primary, by reason.",
-		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), faultLabel)...)
+		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), faultReasonLabel)...)
 	m.corrupt = m.counter("corruptions_total",
 		"Corrupt journals and state files that this node has found on its disk.")
 	m.written = m.counters("snapshots_written_total",
@@ -136,21 +136,21 @@ func (m *Metrics) ObserveSync(d time.Duration) { m.syncs.Observe(d.Seconds()) }
 func (m *Metrics) CountCorruption() { m.corrupt.Inc() }
 
 // observeSnapshotWrite measures a snapshot that was written to this disk, or has failed with err.
-func (m *Metrics) observeSnapshotWrite(began time.Time, err error) {
+func (m *Metrics) observeSnapshotWrite(start time.Time, err error) {
 	m.written.WithLabelValues(resultOf(err)).Inc()
 	if err == nil {
-		m.writing.Observe(time.Since(began).Seconds())
+		m.writing.Observe(time.Since(start).Seconds())
 	}
 }
 
 // beginFetch begins to measure the fetch of a snapshot. The caller passes the result to the returned function.
 func (m *Metrics) beginFetch() func(error) {
-	began := time.Now()
+	start := time.Now()
 	m.fetching.Inc()
 	return func(err error) {
 		m.fetching.Dec()
 		m.fetched.WithLabelValues(resultOf(err)).Inc()
-		m.fetchTime.Observe(time.Since(began).Seconds())
+		m.fetchTime.Observe(time.Since(start).Seconds())
 	}
 }
 
@@ -178,7 +178,7 @@ func (m *Metrics) countRemovals(
 	if proposal.Version != before.Version || config.Version != before.Version+1 || config.Epoch != proposal.Epoch {
 		return nil
 	}
-	reason := cmp.Or(replication.RemovalLabels[proposal.Reason], faultLabel)
+	reason := cmp.Or(replication.RemovalLabels[proposal.Reason], faultReasonLabel)
 	for _, u := range before.InSync {
 		if !config.IsInSync(u) {
 			m.removals.WithLabelValues(reason).Inc()
@@ -188,27 +188,27 @@ func (m *Metrics) countRemovals(
 	return standbys
 }
 
-// countedReader and countedWriter add the bytes that pass through them to a counter.
+// countingReader and countingWriter add the bytes that pass through them to a counter.
 type (
-	countedReader struct {
+	countingReader struct {
 		io.Reader
 		bytes prometheus.Counter
 	}
-	countedWriter struct {
+	countingWriter struct {
 		io.Writer
 		bytes prometheus.Counter
 	}
 )
 
 // Read implements [io.Reader].
-func (c countedReader) Read(b []byte) (int, error) {
+func (c countingReader) Read(b []byte) (int, error) {
 	n, err := c.Reader.Read(b)
 	c.bytes.Add(float64(n))
 	return n, err
 }
 
 // Write implements [io.Writer].
-func (c countedWriter) Write(b []byte) (int, error) {
+func (c countingWriter) Write(b []byte) (int, error) {
 	n, err := c.Writer.Write(b)
 	c.bytes.Add(float64(n))
 	return n, err
@@ -249,7 +249,7 @@ func (r *Replica) Measures() Measures {
 		JournalBytes: r.records.writtenBytes.Load(), Scrubbed: r.scrubber.completed.load(),
 	}
 	m.Sessions, m.RequestKeys = view.RequestIDCounts()
-	m.DedupBytes, m.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.answerBudget().Left())
+	m.DedupBytes, m.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Left())
 	now := time.Now()
 	if _, at := r.PrimaryHeard(); !at.IsZero() {
 		m.Heard = now.Sub(at)

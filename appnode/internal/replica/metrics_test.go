@@ -30,7 +30,7 @@ func TestTransfersAreMeasured(t *testing.T) {
 	m := newTestMetrics(t)
 	done := m.beginFetch()
 	value(t, 1, m.fetching)
-	_, err := io.Copy(io.Discard, countedReader{strings.NewReader("snapshot"), m.fetchBytes})
+	_, err := io.Copy(io.Discard, countingReader{strings.NewReader("snapshot"), m.fetchBytes})
 	require.NoError(t, err)
 	done(nil)
 	m.beginFetch()(errors.New("cut"))
@@ -41,7 +41,7 @@ func TestTransfersAreMeasured(t *testing.T) {
 
 	sent := m.beginSend()
 	value(t, 1, m.sending)
-	_, err = io.WriteString(countedWriter{io.Discard, m.sentBytes}, "snap")
+	_, err = io.WriteString(countingWriter{io.Discard, m.sentBytes}, "snap")
 	require.NoError(t, err)
 	sent(nil)
 	m.beginSend()(errors.New("cut"))
@@ -76,7 +76,7 @@ func TestRemovalsAreCountedByReason(t *testing.T) {
 		count  float64
 	}{
 		"a reason of the core":         {func(*protocol.ChangeInSync, *protocol.MapConfig) {}, "overdue", 1},
-		"the standby's own":            {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Reason = "its disk has failed" }, faultLabel, 1},
+		"the standby's own":            {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Reason = "its disk has failed" }, faultReasonLabel, 1},
 		"two at once":                  {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.InSync = r.InSync[:1] }, "overdue", 2},
 		"an addition":                  {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.InSync = append(before.InSync, "d") }, "overdue", 0},
 		"asked on another version":     {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Version = 6 }, "overdue", 0},

@@ -90,8 +90,8 @@ func newNotifier(view func() *store.ReadView) *notifier {
 	}
 }
 
-// ring reports that a new state is published. It never blocks.
-func (n *notifier) ring() {
+// notify reports that a new state is published. It never blocks.
+func (n *notifier) notify() {
 	if n.watchers.Load() == 0 {
 		return
 	}

@@ -41,7 +41,7 @@ func (f *notifierFixture) execute(t *testing.T, txn *kv.Txn) {
 	_, _, err := f.m.Execute(txn, pos, 0, nil)
 	require.NoError(t, err)
 	f.state.Store(f.m.ReadView())
-	f.ring()
+	f.notify()
 }
 
 // However much is written, the watchers take only a part of the CPU.
@@ -138,11 +138,11 @@ func TestWatchersComeLate(t *testing.T) {
 
 func TestTheNotifierRingsOnlyForWatchers(t *testing.T) {
 	n := newNotifierFixture()
-	n.ring()
+	n.notify()
 	require.Empty(t, n.dirty, "there are no watchers to wake")
 	last, err := n.join("a", "", kv.Empty)
 	require.NoError(t, err)
-	n.ring()
+	n.notify()
 	require.Len(t, n.dirty, 1)
 	n.close()
 	require.Len(t, last.wake, 1)

@@ -46,12 +46,12 @@ type primaryEpoch struct {
 	// The core's lock guards the fields from here to leaseClock.
 	queue            writeQueue
 	expiryQueuedAt   time.Time       // see queueExpiry
-	writing          *batch          // the batch that is being written and is not in the tail yet, or nil
+	inFlight         *batch          // the batch that is being written and is not in the tail yet, or nil
 	uncommittedBytes int             // the size of the records in the tail
 	quiesce          *quiesceRequest // the request to seal that is not answered yet, or nil
-	quiesceLifted    chan struct{}   // closed when the present seal ends; nil if there is none
+	unquiesced       chan struct{}   // closed when the present seal ends; nil if there is none
 	// rounds are the confirm rounds that have waiters, in order: those in flight, and the next one.
-	rounds          []*confirmRound
+	rounds          []*readIndexRound
 	lastRoundShared bool // the last round had several waiters
 	leaseClock      leaseClock
 
@@ -61,7 +61,7 @@ type primaryEpoch struct {
 	lastBatchShared bool            // the last batch had several requests
 	work            writeWork       // of the write that is being evaluated; it is here to save an allocation for each
 	stepsSinceLarge int64           // the work of applying the records after the last large transaction
-	historyMarks    []historyMark
+	revisionSamples []revisionSample
 	compactTo       kv.Revision // the history before this revision is too old, or too large for a node
 	mapClock        mapClock
 }
@@ -97,7 +97,7 @@ func (p *primary) end(core *lockedCore) {
 	if e == nil {
 		return
 	}
-	e.unquiesce(core, core.notServing())
+	e.unquiesce(core, core.notServingError())
 	p.current = nil
 	p.alone.Store(false)
 	deposed := problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied")
@@ -115,9 +115,9 @@ func (p *primary) tick(core *lockedCore, now time.Time) {
 	if p.current == nil {
 		return
 	}
-	p.current.expireWrites(core, now, p.settings.holdTimeout())
-	p.current.expireRounds(core, now, p.settings.holdTimeout())
-	core.Primary().AllowIdle(len(p.current.leaseClock.leases) == 0 && p.mayRest(core, now))
+	p.current.expireWrites(core, now, p.settings.requestTimeout())
+	p.current.expireRounds(core, now, p.settings.requestTimeout())
+	core.Primary().AllowIdle(len(p.current.leaseClock.leases) == 0 && p.canIdle(core, now))
 	p.current.beginLeaseRound(core)
 	if core.Primary().ConfirmDue(now) {
 		core.Primary().BeginRound(now)
@@ -126,9 +126,9 @@ func (p *primary) tick(core *lockedCore, now time.Time) {
 	p.publish(core)
 }
 
-// mayRest reports whether other maps send the keepalives to all standbys of this one. It claims those that no other
+// canIdle reports whether other maps send the keepalives to all standbys of this one. It claims those that no other
 // map sends.
-func (p *primary) mayRest(_ *lockedCore, now time.Time) bool {
+func (p *primary) canIdle(_ *lockedCore, now time.Time) bool {
 	rest := true
 	for _, c := range p.streams.conns {
 		if p.opts.Siblings.claimKeepalive(c.uuid, p.opts.Map, now) {
@@ -166,12 +166,12 @@ func (p *primary) publish(core *lockedCore) {
 	}
 }
 
-// answerBatch answers the requests of a committed batch, whose state is published.
+// completeBatch answers the requests of a committed batch, whose state is published.
 //
 // If the batch has records, every replica that could have been promoted has acknowledged them in this epoch. That
 // proves that this replica was still the primary. A batch without records has no such proof, although its answers
 // show something of the state. So it waits for a confirm round, like a read.
-func (p *primary) answerBatch(core *lockedCore, b *batch) {
+func (p *primary) completeBatch(core *lockedCore, b *batch) {
 	e := p.current
 	if e == nil {
 		return
@@ -199,9 +199,9 @@ func (p *primary) answerBatch(core *lockedCore, b *batch) {
 // number of copies, the writes are committed but must not be reported as successful.
 func (p *primary) sendResults(core *lockedCore, b *batch) {
 	h := p.published.header(p.published.view.Load())
-	copies, required := core.Primary().Replicas(), p.settings.requiredCopies()
+	replicas, required := core.Primary().Replicas(), p.settings.minReplicas()
 	for _, ew := range b.writes {
-		if ew.wrote && copies < required {
+		if ew.wrote && replicas < required {
 			err := ew.request.outcomeUnknown("the write is on fewer replicas than it was to be")
 			ew.request.done <- writeResult{err: err}
 			continue
@@ -211,7 +211,7 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 			continue
 		}
 		h.Revision = ew.revision
-		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Replicas: copies, Repeated: ew.repeated}
+		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Replicas: replicas, Repeated: ew.repeated}
 		ew.request.done <- writeResult{txn: res}
 	}
 	b.writes = nil
@@ -219,26 +219,26 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 
 // expireWrites answers the requests that have waited for the hold timeout, in the queue or for their commit. The
 // records of the latter stay in the tail, and may still be committed.
-func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, hold time.Duration) {
-	if late := e.queue.remove(func(w *write) bool { return now.Sub(w.queuedAt) >= hold }); len(late) > 0 {
-		rejectAll(late, problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", hold))
+func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, timeout time.Duration) {
+	if late := e.queue.remove(func(w *write) bool { return now.Sub(w.queuedAt) >= timeout }); len(late) > 0 {
+		rejectAll(late, problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", timeout))
 	}
 	for _, b := range e.uncommitted(core) {
-		if now.Sub(b.registeredAt) < hold {
+		if now.Sub(b.registeredAt) < timeout {
 			return
 		}
 		notApplied := problem.RetryLater(problem.Overloaded,
-			"the request had no effect, and has waited for %s for the writes before it", hold)
-		b.abandon(notApplied, "the write has waited for "+hold.String()+" to be on every in-sync replica")
+			"the request had no effect, and has waited for %s for the writes before it", timeout)
+		b.abandon(notApplied, "the write has waited for "+timeout.String()+" to be on every in-sync replica")
 	}
 }
 
 // uncommitted returns the batches that wait for their commit, in order.
 func (e *primaryEpoch) uncommitted(_ *lockedCore) []*batch {
-	if e.writing == nil {
+	if e.inFlight == nil {
 		return e.records.tail
 	}
-	return append(slices.Clip(e.records.tail), e.writing)
+	return append(slices.Clip(e.records.tail), e.inFlight)
 }
 
 // fail is abandon for a batch whose primary was deposed.
@@ -248,20 +248,20 @@ func (b *batch) fail(notApplied error) {
 
 // abandon answers the requests of a batch without waiting for its commit. A request that certainly has no effect gets
 // notApplied. A request whose change may be in the journal, from this attempt or an earlier one, gets outcome_unknown
-// with the reason whyUnknown. This primary or the next one may still commit it.
-func (b *batch) abandon(notApplied error, whyUnknown string) {
+// with the reason unknownReason. This primary or the next one may still commit it.
+func (b *batch) abandon(notApplied error, unknownReason string) {
 	appended := b.registeredAt != (time.Time{})
 	for _, ew := range b.writes {
 		err := notApplied
 		if ew.wrote && (appended || ew.repeated) {
-			err = ew.request.outcomeUnknown(whyUnknown)
+			err = ew.request.outcomeUnknown(unknownReason)
 		}
 		ew.request.done <- writeResult{err: err}
 	}
 	b.writes = nil
 }
 
-// confirmRound holds the requests that wait for one confirm round.
+// readIndexRound holds the requests that wait for one confirm round.
 //
 // A primary cannot answer a read from its memory alone. The monitor may have promoted a standby, which may have
 // acknowledged newer writes. So the primary sends a numbered confirm to its standbys, and waits until all in the view
@@ -280,7 +280,7 @@ func (b *batch) abandon(notApplied error, whyUnknown string) {
 // The state machine numbers the rounds and counts the answers. The goroutine that brings the last answer, or a
 // smaller view, ends the round in completeRounds. A round fails after the hold timeout, or with its epoch. The core's
 // lock guards the fields, but a waiter may read err without it once done is closed.
-type confirmRound struct {
+type readIndexRound struct {
 	number    uint64
 	startedAt time.Time // when its first waiter arrived
 	done      chan struct{}
@@ -296,9 +296,9 @@ func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 		// lack acknowledged writes.
 		return p.published.view.Load(), nil
 	}
-	core := p.lockUnsealed(ctx)
+	core := p.lockUnquiesced(ctx)
 	if p.current == nil || !core.Serving() {
-		err := core.notServing()
+		err := core.notServingError()
 		core.unlock()
 		return nil, err
 	}
@@ -307,11 +307,11 @@ func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 		core.unlock()
 		return view, nil
 	}
-	round, begun := p.current.enterRound(core)
+	round, started := p.current.enterRound(core)
 	// Without load, this goroutine sends the confirm itself, which saves waking the senders. Under load the senders
 	// do it: they yield first, so that other reads can get as far as joining a round.
-	lone := begun && !p.current.lastRoundShared
-	if begun && !lone {
+	lone := started && !p.current.lastRoundShared
+	if started && !lone {
 		p.streams.wakeSenders(core)
 	}
 	core.unlock()
@@ -324,30 +324,30 @@ func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 }
 
 // joinRound returns a round whose confirm is sent after this call. The primary must be serving.
-func (e *primaryEpoch) joinRound(core *lockedCore) *confirmRound {
-	round, begun := e.enterRound(core)
-	if begun {
+func (e *primaryEpoch) joinRound(core *lockedCore) *readIndexRound {
+	round, started := e.enterRound(core)
+	if started {
 		e.streams.wakeSenders(core)
 	}
 	return round
 }
 
 // enterRound is joinRound without waking the senders. If begun is true, the caller must have the confirm sent.
-func (e *primaryEpoch) enterRound(core *lockedCore) (_ *confirmRound, begun bool) {
+func (e *primaryEpoch) enterRound(core *lockedCore) (_ *readIndexRound, started bool) {
 	now, before := time.Now(), core.Primary().LatestRound()
 	if core.Primary().MarkActive(now) {
 		e.core.wake.Notify()
 	}
 	n := core.Primary().JoinRound(now)
-	begun = core.Primary().LatestRound() > before
+	started = core.Primary().LatestRound() > before
 	e.scheduleRound(core)
 	if k := len(e.rounds); k > 0 && e.rounds[k-1].number == n {
 		e.rounds[k-1].shared = true
-		return e.rounds[k-1], begun
+		return e.rounds[k-1], started
 	}
-	round := &confirmRound{number: n, startedAt: now, done: make(chan struct{})}
+	round := &readIndexRound{number: n, startedAt: now, done: make(chan struct{})}
 	e.rounds = append(e.rounds, round)
-	return round, begun
+	return round, started
 }
 
 // scheduleRound sets roundTimer if requests are waiting for a round that has not started. A running timer is never
@@ -390,7 +390,7 @@ func (p *primary) completeRounds(core *lockedCore) {
 }
 
 // endRound releases the waiters of a confirmed round.
-func (e *primaryEpoch) endRound(core *lockedCore, round *confirmRound) {
+func (e *primaryEpoch) endRound(core *lockedCore, round *readIndexRound) {
 	for _, b := range round.batches {
 		e.sendResults(core, b)
 	}
@@ -399,10 +399,10 @@ func (e *primaryEpoch) endRound(core *lockedCore, round *confirmRound) {
 }
 
 // expireRounds fails the rounds that have lasted for the hold timeout.
-func (e *primaryEpoch) expireRounds(_ *lockedCore, now time.Time, hold time.Duration) {
-	for len(e.rounds) > 0 && now.Sub(e.rounds[0].startedAt) >= hold {
+func (e *primaryEpoch) expireRounds(_ *lockedCore, now time.Time, timeout time.Duration) {
+	for len(e.rounds) > 0 && now.Sub(e.rounds[0].startedAt) >= timeout {
 		e.rounds[0].fail(problem.RetryLater(problem.NoPrimary,
-			"%s could not confirm within %s that it is still the primary", e.opts.Name, hold))
+			"%s could not confirm within %s that it is still the primary", e.opts.Name, timeout))
 		e.rounds = e.rounds[1:]
 	}
 }
@@ -417,7 +417,7 @@ func (e *primaryEpoch) failRounds(_ *lockedCore) {
 }
 
 // fail answers all waiters of the round with err.
-func (r *confirmRound) fail(err error) {
+func (r *readIndexRound) fail(err error) {
 	for _, b := range r.batches {
 		b.fail(err)
 	}
@@ -431,11 +431,11 @@ func (r *confirmRound) fail(err error) {
 // yet appended, and the sealed position would miss it. The control loop answers the request once the whole journal is
 // committed. New requests wait until the epoch ends or the primary reopens.
 type quiesceRequest struct {
-	epoch      protocol.Epoch
-	to         protocol.UUID
-	submitted  bool               // the state machine has received it
-	clockTaken bool               // the writer has tried to record the lease clock, or need not
-	done       chan quiesceResult // has capacity 1, so that the answer never blocks
+	epoch               protocol.Epoch
+	to                  protocol.UUID
+	submitted           bool               // the state machine has received it
+	checkpointAttempted bool               // the writer has tried to record the lease clock, or need not
+	done                chan quiesceResult // has capacity 1, so that the answer never blocks
 }
 
 type quiesceResult struct {
@@ -464,7 +464,7 @@ func (p *primary) requestQuiesce(req *quiesceRequest) error {
 	defer core.unlock()
 	switch e := p.current; {
 	case e == nil || !core.Serving():
-		return core.notServing()
+		return core.notServingError()
 	case e.quiesce != nil:
 		return problem.Errorf(problem.StaleVersion, "%s is being sealed already: wait until that is done", p.opts.Name)
 	default:
@@ -493,9 +493,9 @@ func (e *primaryEpoch) tryQuiesce(core *lockedCore) (quiesced bool) {
 	}
 	req.submitted = true
 	if err := core.Primary().Quiesce(req.epoch, req.to, time.Now()); err != nil {
-		e.answerQuiesce(quiesceResult{err: err})
-	} else if e.quiesceLifted == nil {
-		e.quiesceLifted = make(chan struct{})
+		e.completeQuiesce(quiesceResult{err: err})
+	} else if e.unquiesced == nil {
+		e.unquiesced = make(chan struct{})
 	}
 	e.core.wake.Notify()
 	return core.Primary().Quiesced()
@@ -505,7 +505,7 @@ func (e *primaryEpoch) tryQuiesce(core *lockedCore) (quiesced bool) {
 func (p *primary) reportQuiesced(at protocol.Position) {
 	core := p.core.lock()
 	if p.current != nil {
-		p.current.answerQuiesce(quiesceResult{position: at})
+		p.current.completeQuiesce(quiesceResult{position: at})
 	}
 	core.unlock()
 	p.opts.Log.Info().Stringer("position", at).Msg("sealed, everything is committed")
@@ -523,30 +523,30 @@ func (p *primary) reopen() {
 
 // unquiesce fails a waiting request to seal with why, and releases the requests that the seal has held up.
 func (e *primaryEpoch) unquiesce(_ *lockedCore, why error) {
-	e.answerQuiesce(quiesceResult{err: why})
-	if e.quiesceLifted != nil {
-		close(e.quiesceLifted)
-		e.quiesceLifted = nil
+	e.completeQuiesce(quiesceResult{err: why})
+	if e.unquiesced != nil {
+		close(e.unquiesced)
+		e.unquiesced = nil
 		e.leaseClock.skipTo(time.Now()) // No lease could be renewed under the seal.
 	}
 }
 
-// answerQuiesce answers the waiting request to seal, if there is one.
-func (e *primaryEpoch) answerQuiesce(res quiesceResult) {
+// completeQuiesce answers the waiting request to seal, if there is one.
+func (e *primaryEpoch) completeQuiesce(res quiesceResult) {
 	if e.quiesce != nil {
 		e.quiesce.done <- res
 		e.quiesce = nil
 	}
 }
 
-// lockUnsealed waits until the primary is not sealed or ctx has ended, and returns with the core's lock.
-func (p *primary) lockUnsealed(ctx context.Context) *lockedCore {
+// lockUnquiesced waits until the primary is not sealed or ctx has ended, and returns with the core's lock.
+func (p *primary) lockUnquiesced(ctx context.Context) *lockedCore {
 	for {
 		core := p.core.lock()
-		if p.current == nil || p.current.quiesceLifted == nil || ctx.Err() != nil {
+		if p.current == nil || p.current.unquiesced == nil || ctx.Err() != nil {
 			return core
 		}
-		opened := p.current.quiesceLifted
+		opened := p.current.unquiesced
 		core.unlock()
 		select {
 		case <-opened:

@@ -50,7 +50,7 @@ const (
 // choices can only make it end later.
 //
 // A new primary does not know the last renewals, so each epoch starts the renewed leases with their full time. The
-// others go on: see primary_lease_record.go.
+// others go on: see primary_lease_checkpoint.go.
 //
 // The core's lock guards the fields. Callers renew leases, the goroutine that completes a round advances the clock,
 // and only the writer ends leases. A renewal can arrive after the writer has chosen a lease to end. So the writer
@@ -199,13 +199,13 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	switch {
 	case len(e.leaseClock.leases) == 0:
 		return
-	case !core.Serving() || e.quiesceLifted != nil:
+	case !core.Serving() || e.unquiesced != nil:
 		e.leaseClock.skipTo(now)
 		return
 	}
 	written := core.Last().Seq
-	if e.writing != nil {
-		written = e.writing.chunk.last
+	if e.inFlight != nil {
+		written = e.inFlight.chunk.last
 	}
 	e.leaseClock.dropStalledRound(core.Primary().AckedRound())
 	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, written})
@@ -215,7 +215,7 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 // record is due.
 func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 	c := &e.leaseClock
-	if len(c.rounds) == 0 || e.quiesceLifted != nil {
+	if len(c.rounds) == 0 || e.unquiesced != nil {
 		return
 	}
 	c.advance(confirmed, core.Commit(), time.Now())
@@ -293,7 +293,7 @@ func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 	}
 	view := p.published.view.Load()
 	res := &kv.LeaseResult{Header: p.published.header(view)}
-	work := p.opts.Siblings.beginRead(ctx, p.settings.holdTimeout())
+	work := p.opts.Siblings.beginRead(ctx, p.settings.requestTimeout())
 	defer work.end()
 	if r.ID == 0 {
 		if res.Leases, err = v.epoch.listLeases(view, v.clock, &work.meter); err != nil {
@@ -325,12 +325,12 @@ func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 // leaseEvaluation is the answer to a request for leases, and what it must wait for.
 type leaseEvaluation struct {
 	epoch    *primaryEpoch
-	hasTimer bool          // the lease that the request names has a timer
-	left     time.Duration // its remaining time, according to the timer
-	clock    time.Duration // the clock's upper bound at that moment
-	seq      protocol.Seq  // must be committed
-	round    *confirmRound // nil if the primary is alone
-	renewal  *write        // nil if no renewal record is needed
+	hasTimer bool            // the lease that the request names has a timer
+	left     time.Duration   // its remaining time, according to the timer
+	clock    time.Duration   // the clock's upper bound at that moment
+	seq      protocol.Seq    // must be committed
+	round    *readIndexRound // nil if the primary is alone
+	renewal  *write          // nil if no renewal record is needed
 }
 
 const (
@@ -393,7 +393,7 @@ func (p *primary) awaitLease(ctx context.Context, v *leaseEvaluation) error {
 	if err := awaitRenewalRecord(ctx, v.renewal); err != nil {
 		return err
 	}
-	if !p.published.awaitSeq(ctx, v.seq, p.settings.holdTimeout()) {
+	if !p.published.awaitSeq(ctx, v.seq, p.settings.requestTimeout()) {
 		return problem.RetryLater(problem.Overloaded, "the lease depends on writes that are not committed yet")
 	}
 	return nil
@@ -401,11 +401,11 @@ func (p *primary) awaitLease(ctx context.Context, v *leaseEvaluation) error {
 
 // evaluateLease does the part of lease that needs the lock, and renews the lease if r says so.
 func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leaseEvaluation, err error) {
-	core := p.lockUnsealed(ctx)
+	core := p.lockUnquiesced(ctx)
 	defer core.unlock()
 	e := p.current
 	if e == nil || !core.Serving() {
-		return v, core.notServing()
+		return v, core.notServingError()
 	}
 	if !core.Primary().Alone() {
 		v.round = e.joinRound(core)
@@ -440,8 +440,8 @@ func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leas
 }
 
 const (
-	// historyMarkInterval is how often the writer notes the map's revision, to know later how old the history is.
-	historyMarkInterval = 30 * time.Second
+	// revisionSampleInterval is how often the writer notes the map's revision, to know later how old the history is.
+	revisionSampleInterval = 30 * time.Second
 	// restoreTimeout is how long the staged keys of a restore are kept after its last step. It is long because the
 	// restore of a cluster fills all other maps between two steps of the first one.
 	restoreTimeout = 24 * time.Hour
@@ -450,8 +450,8 @@ const (
 	maxTailExcess = 4 << 20
 )
 
-// historyMark is the revision of the map at a time.
-type historyMark struct {
+// revisionSample is the revision of the map at a time.
+type revisionSample struct {
 	at       time.Time
 	revision kv.Revision
 }
@@ -494,7 +494,7 @@ func (e *primaryEpoch) housekeepingTimer() <-chan time.Time {
 	if from, _ := e.latest.History(); from == e.latest.Revision() && stage.ID == 0 {
 		return nil
 	}
-	return time.After(historyMarkInterval)
+	return time.After(revisionSampleInterval)
 }
 
 // abandonedRestore returns the id of an unfinished restore that has had no step for restoreTimeout, or 0.
@@ -510,11 +510,11 @@ func abandonedRestore(m *store.Map, c *mapClock) uint64 {
 // compacted if it is too old, or takes too much memory. A large compaction takes several steps.
 func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 	from, bytes := e.latest.History()
-	if n := len(e.historyMarks); n == 0 || now.Sub(e.historyMarks[n-1].at) >= historyMarkInterval {
-		e.historyMarks = append(e.historyMarks, historyMark{now, e.latest.Revision()})
+	if n := len(e.revisionSamples); n == 0 || now.Sub(e.revisionSamples[n-1].at) >= revisionSampleInterval {
+		e.revisionSamples = append(e.revisionSamples, revisionSample{now, e.latest.Revision()})
 	}
-	for now.Sub(e.historyMarks[0].at) > store.HistoryRetention {
-		e.compactTo, e.historyMarks = e.historyMarks[0].revision, e.historyMarks[1:]
+	for now.Sub(e.revisionSamples[0].at) > store.HistoryRetention {
+		e.compactTo, e.revisionSamples = e.revisionSamples[0].revision, e.revisionSamples[1:]
 	}
 	to := e.compactTo
 	// The siblings' total shrinks only when a compaction is published. Until then it must not cause another one.

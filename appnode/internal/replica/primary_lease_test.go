@@ -49,12 +49,12 @@ func (f *leaseClockFixture) pass(step, wait time.Duration) {
 // until passes the time until a lease has run out, and returns how long that took.
 func (f *leaseClockFixture) until(t *testing.T, step, wait time.Duration) time.Duration {
 	t.Helper()
-	began := f.at
+	start := f.at
 	for len(f.expired()) == 0 {
-		require.Less(t, f.at.Sub(began), time.Hour, "it does not end")
+		require.Less(t, f.at.Sub(start), time.Hour, "it does not end")
 		f.pass(step, wait)
 	}
-	return f.at.Sub(began)
+	return f.at.Sub(start)
 }
 
 // No lease ends early, and without a lock hardly late, however long writes take to be committed.
@@ -145,12 +145,12 @@ func (m *member) renew(id kv.LeaseID) error {
 
 // holds waits until a key is gone, and returns how long that took.
 func (m *member) holds(key string) time.Duration {
-	began := time.Now()
+	start := time.Now()
 	m.fixture.eventually(key+" is gone", func() bool {
 		_, there := m.state().Get(key)
 		return !there
 	})
-	return time.Since(began)
+	return time.Since(start)
 }
 
 // keep writes a key that ends after the time, without a condition.
@@ -462,7 +462,7 @@ func TestTheOutcomeOfAGrantCanBeUnknown(t *testing.T) {
 func TestTheClockOfLeasesStandsStillUnderASeal(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.keep("k", ttl)
-		began, quiesced := time.Now(), time.Duration(0)
+		start, quiesced := time.Now(), time.Duration(0)
 		for range 5 {
 			_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
 			require.NoError(t, err)
@@ -471,7 +471,7 @@ func TestTheClockOfLeasesStandsStillUnderASeal(t *testing.T) {
 		}
 		require.Greater(t, quiesced, time.Second)
 		a.holds("k")
-		require.GreaterOrEqual(t, time.Since(began), ttl+quiesced)
+		require.GreaterOrEqual(t, time.Since(start), ttl+quiesced)
 	})
 }
 
@@ -530,7 +530,7 @@ func TestAnIdleMapForgetsItsHistory(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fill("k", 30<<10)
 		a.fill("k", 30<<10)
-		time.Sleep(store.HistoryRetention + 3*historyMarkInterval)
+		time.Sleep(store.HistoryRetention + 3*revisionSampleInterval)
 		for _, m := range []*member{a, b} {
 			_, bytes := m.state().History()
 			require.Less(t, bytes, int64(10<<10), m.name)

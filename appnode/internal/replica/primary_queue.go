@@ -12,27 +12,27 @@ import (
 // Writes wait in the order of their arrival, as long as one batch can take them all. Otherwise, after each batch, the
 // caller whose writes took the most work in it goes to the end, with all its writes. So a write waits for a few
 // batches, and not for the thousands of writes that another caller has sent before it. The writes of one caller keep
-// their order, except for one that has the turn for costly writes: see work.go.
+// their order, except for one that has the turn for costly writes: see admission.go.
 type writeQueue struct {
 	writes   []*write
-	total    queueLoad
-	byCaller map[quota.Caller]queueLoad // has no entry for a caller without writes
+	total    queueUsage
+	byCaller map[quota.Caller]queueUsage // has no entry for a caller without writes
 }
 
-// queueLoad is the number and the size of some writes.
-type queueLoad struct{ writes, bytes int }
+// queueUsage is the number and the size of some writes.
+type queueUsage struct{ writes, bytes int }
 
 // count adds a write to the loads, or subtracts it if sign is -1.
 func (q *writeQueue) count(w *write, sign int) {
 	own := q.byCaller[w.caller]
-	own = queueLoad{own.writes + sign, own.bytes + sign*w.size}
-	q.total = queueLoad{q.total.writes + sign, q.total.bytes + sign*w.size}
+	own = queueUsage{own.writes + sign, own.bytes + sign*w.size}
+	q.total = queueUsage{q.total.writes + sign, q.total.bytes + sign*w.size}
 	if own.writes == 0 {
 		delete(q.byCaller, w.caller)
 		return
 	}
 	if q.byCaller == nil {
-		q.byCaller = map[quota.Caller]queueLoad{}
+		q.byCaller = map[quota.Caller]queueUsage{}
 	}
 	q.byCaller[w.caller] = own
 }
@@ -43,8 +43,8 @@ func (q *writeQueue) add(w *write) error {
 	if own.writes+q.total.writes >= 2*maxQueuedWrites || own.bytes+q.total.bytes >= 2*maxQueuedBytes {
 		return problem.RetryLater(problem.Overloaded, "%d requests wait to be written", len(q.writes))
 	}
-	if w.hasTurn() { // The costly writes of all maps wait until it is evaluated.
-		q.putBack([]*write{w})
+	if w.holdsSlot() { // The costly writes of all maps wait until it is evaluated.
+		q.pushFront([]*write{w})
 		return nil
 	}
 	q.writes = append(q.writes, w)
@@ -52,16 +52,16 @@ func (q *writeQueue) add(w *write) error {
 	return nil
 }
 
-// putBack adds writes at the front.
-func (q *writeQueue) putBack(writes []*write) {
+// pushFront adds writes at the front.
+func (q *writeQueue) pushFront(writes []*write) {
 	q.writes = slices.Concat(writes, q.writes)
 	for _, w := range writes {
 		q.count(w, +1)
 	}
 }
 
-// take removes the first n writes, and returns them.
-func (q *writeQueue) take(n int) []*write {
+// popFront removes the first n writes, and returns them.
+func (q *writeQueue) popFront(n int) []*write {
 	taken := slices.Clone(q.writes[:n])
 	clear(q.writes[:n]) // Otherwise the array would keep the requests in memory.
 	for _, w := range taken {
@@ -97,7 +97,7 @@ func (q *writeQueue) remove(match func(*write) bool) []*write {
 
 // moveToEnd moves the writes of a caller behind all others.
 func (q *writeQueue) moveToEnd(caller quota.Caller) {
-	moved := q.extract(func(w *write) bool { return w.caller == caller && !w.hasTurn() })
+	moved := q.extract(func(w *write) bool { return w.caller == caller && !w.holdsSlot() })
 	q.writes = append(q.writes, moved...)
 }
 

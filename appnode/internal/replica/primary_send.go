@@ -94,7 +94,7 @@ func (s *streams) nextOutgoing(c *standbyConn) outgoing {
 	core := s.core.lock()
 	defer core.unlock()
 	if c.pushing {
-		c.senderWaits = true
+		c.senderWaiting = true
 		return outgoing{empty: true}
 	}
 	out := s.gather(core, c)
@@ -137,7 +137,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 		c.trailingCommits++
 		out.trailer = frame.AppendNumber(out.trailer, frameCommit, c.epoch, uint64(commit))
 	}
-	if n := core.Primary().LatestRound(); n > c.sentConfirm && c.takesConfirm(core) {
+	if n := core.Primary().LatestRound(); n > c.sentConfirm && c.shouldSendConfirm(core) {
 		c.sentConfirm, c.trailingCommits = n, 0
 		out.trailer = frame.AppendNumber(out.trailer, frameConfirm, c.epoch, n)
 	}
@@ -149,10 +149,10 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	return out
 }
 
-// takesConfirm reports whether a new confirm is sent now, and if so starts the interval until the next one. To a
+// shouldSendConfirm reports whether a new confirm is sent now, and if so starts the interval until the next one. To a
 // passive follower a confirm only shows that the stream works, so most are left out. Records and the commit seq never
 // wait for that.
-func (c *standbyConn) takesConfirm(core *lockedCore) bool {
+func (c *standbyConn) shouldSendConfirm(core *lockedCore) bool {
 	if !core.Primary().MaySkipRounds(c.uuid) {
 		return true
 	}
@@ -168,7 +168,7 @@ func (c *standbyConn) takesConfirm(core *lockedCore) bool {
 func (c *standbyConn) markSent(_ *lockedCore, last protocol.Seq, bytes int) {
 	c.next = max(c.next, last+1) // More may have been acknowledged while the journal was read.
 	c.unackedBytes += int64(bytes)
-	c.unacked = append(c.unacked, sentRun{last, int64(bytes)})
+	c.unacked = append(c.unacked, inflightRange{last, int64(bytes)})
 }
 
 // upToBytes returns as many of the first chunks as fit into limit bytes, and at least one.
@@ -204,7 +204,7 @@ func (s *streams) readJournal(c *standbyConn, from protocol.Seq, buf []byte) ([]
 // write writes out to the connection. The caller must not hold the core's lock.
 func (s *streams) write(c *standbyConn, out outgoing) error {
 	pieces := append(recordsFrame(c.epoch, out.records), out.trailer)
-	n, err := s.opts.Siblings.write(partWriter{c.conn, c.limits.writeTimeout}, pieces)
+	n, err := s.opts.Siblings.write(chunkedDeadlineWriter{c.conn, c.limits.writeTimeout}, pieces)
 	s.opts.Metrics.streamed.Add(float64(n))
 	return err
 }
@@ -223,14 +223,14 @@ func recordsFrame(epoch protocol.Epoch, chunks []chunk) [][]byte {
 	return pieces
 }
 
-// partWriter writes to a connection in parts, each with its own deadline. One deadline for the largest record would
+// chunkedDeadlineWriter writes to a connection in parts, each with its own deadline. One deadline for the largest record would
 // be too short on a slow link.
-type partWriter struct {
+type chunkedDeadlineWriter struct {
 	net.Conn
 	timeout time.Duration
 }
 
-func (w partWriter) Write(b []byte) (n int, err error) {
+func (w chunkedDeadlineWriter) Write(b []byte) (n int, err error) {
 	for len(b) > 0 && err == nil {
 		err = w.SetWriteDeadline(time.Now().Add(w.timeout))
 		if err != nil {
@@ -295,7 +295,7 @@ func (s *streams) push() {
 	pushes := make([]pendingPush, 0, 2)
 	core := s.core.lock()
 	for _, c := range s.conns {
-		if !s.mayPush(core, c) {
+		if !s.canPush(core, c) {
 			c.wake.Notify()
 		} else if out := s.gather(core, c); !out.empty {
 			c.pushing = true
@@ -311,9 +311,9 @@ func (s *streams) push() {
 	}
 }
 
-// mayPush reports whether the connection is free, and its socket certainly takes all that is missing without
+// canPush reports whether the connection is free, and its socket certainly takes all that is missing without
 // blocking.
-func (s *streams) mayPush(core *lockedCore, c *standbyConn) bool {
+func (s *streams) canPush(core *lockedCore, c *standbyConn) bool {
 	if c.sending || c.pushing || c.rejection != nil || !c.isDrained(core) {
 		return false
 	}
@@ -326,17 +326,17 @@ func (s *streams) mayPush(core *lockedCore, c *standbyConn) bool {
 
 // isDrained reports whether the standby has read all that was sent, except for a commit frame or two.
 func (c *standbyConn) isDrained(_ *lockedCore) bool {
-	return !c.wasChained && len(c.unacked) == 0 && c.respondedConfirm == c.sentConfirm && c.trailingCommits <= 1
+	return !c.wasChained && len(c.unacked) == 0 && c.ackedConfirm == c.sentConfirm && c.trailingCommits <= 1
 }
 
 // endPush returns the connection to its sender.
 func (s *streams) endPush(c *standbyConn) {
 	core := s.core.lock()
 	defer core.unlock()
-	if c.senderWaits {
+	if c.senderWaiting {
 		c.wake.Notify()
 	}
-	c.pushing, c.senderWaits = false, false
+	c.pushing, c.senderWaiting = false, false
 }
 
 // recordPool counts the recent records of all maps of a node. A busy map may use what the others leave.
@@ -346,19 +346,19 @@ type recordPool struct {
 	bytes    atomic.Int64
 }
 
-// isOverdrawn reports whether the pool is full, and a map that keeps so many bytes has more than its share.
-func (p *recordPool) isOverdrawn(kept int64) bool {
+// isOverQuota reports whether the pool is full, and a map that keeps so many bytes has more than its share.
+func (p *recordPool) isOverQuota(kept int64) bool {
 	return p != nil && p.limit > 0 && p.bytes.Load() > p.limit && kept*p.replicas.Load() > p.limit
 }
 
 // recentRecords keeps about recentBytes of the newest records, so that a standby that keeps up causes no read of the
 // journal. It has no lock of its own.
 type recentRecords struct {
-	pool       *recordPool // may be nil
-	chunks     []chunk
-	ends       []int64 // the value of totalBytes after each chunk
-	totalBytes int64   // the size of all chunks that were ever added
-	keptBytes  int64   // the size of chunks
+	pool          *recordPool // may be nil
+	chunks        []chunk
+	ends          []int64 // the value of totalBytes after each chunk
+	totalBytes    int64   // the size of all chunks that were ever added
+	retainedBytes int64   // the size of chunks
 }
 
 func (r *recentRecords) add(c chunk) {
@@ -374,7 +374,7 @@ func (r *recentRecords) shrink() { r.trim(0) }
 
 // trim drops the oldest chunks while there are too many bytes, but leaves at least keep chunks.
 func (r *recentRecords) trim(keep int) {
-	for len(r.chunks) > keep && ((r.keptBytes > recentBytes && len(r.chunks) > 1) || r.pool.isOverdrawn(r.keptBytes)) {
+	for len(r.chunks) > keep && ((r.retainedBytes > recentBytes && len(r.chunks) > 1) || r.pool.isOverQuota(r.retainedBytes)) {
 		r.count(-int64(len(r.chunks[0].data)))
 		r.chunks[0] = chunk{}
 		r.chunks, r.ends = r.chunks[1:], r.ends[1:]
@@ -383,12 +383,12 @@ func (r *recentRecords) trim(keep int) {
 
 // clear drops all chunks.
 func (r *recentRecords) clear() {
-	r.count(-r.keptBytes)
+	r.count(-r.retainedBytes)
 	*r = recentRecords{pool: r.pool}
 }
 
 func (r *recentRecords) count(bytes int64) {
-	r.keptBytes += bytes
+	r.retainedBytes += bytes
 	if r.pool != nil && bytes != 0 {
 		r.pool.bytes.Add(bytes)
 	}

@@ -78,13 +78,13 @@ func TestNoReadOrWriteWaitsForASocketFullOfConfirms(t *testing.T) {
 		defer f.net.Unfreeze("c")
 		f.registry.waitInSync("a", "b")
 		require.NotNil(t, a.streamTo(f.member("c")))
-		began := time.Now()
+		start := time.Now()
 		for range 200 {
 			_, err := a.read("k")
 			require.NoError(t, err)
 		}
 		a.syncsAtOnce(10)
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 	})
 }
 
@@ -116,7 +116,7 @@ func TestWhatMayBePushed(t *testing.T) {
 			"after a commit frame":     {1, &standbyConn{trailingCommits: 1}, true},
 			"after two commit frames":  {1, &standbyConn{trailingCommits: 2}, false},
 			"a confirm is unanswered":  {1, &standbyConn{sentConfirm: 1}, false},
-			"records are unanswered":   {1, &standbyConn{unacked: []sentRun{{}}}, false},
+			"records are unanswered":   {1, &standbyConn{unacked: []inflightRange{{}}}, false},
 			"records came by a chain":  {1, &standbyConn{wasChained: true}, false},
 			"the sender writes":        {1, &standbyConn{sending: true}, false},
 			"another goroutine writes": {1, &standbyConn{pushing: true}, false},
@@ -125,7 +125,7 @@ func TestWhatMayBePushed(t *testing.T) {
 			var s streams
 			s.add(core, chunk{last, last, make([]byte, test.bytes)})
 			test.conn.next = last
-			require.Equal(t, test.may, s.mayPush(core, test.conn), name)
+			require.Equal(t, test.may, s.canPush(core, test.conn), name)
 		}
 	})
 }
@@ -143,7 +143,7 @@ func TestNothingIsPushedBeforeTheWelcome(t *testing.T) {
 		core := a.replica.core.lock()
 		defer core.unlock()
 		c.next = core.Last().Seq + 1
-		require.False(t, a.replica.streams.mayPush(core, c))
+		require.False(t, a.replica.streams.canPush(core, c))
 	})
 }
 
@@ -153,11 +153,11 @@ func readsAtOnce(t *testing.T, primary, standby *member) {
 	for _, level := range []kv.Level{kv.Linearizable, kv.Session, kv.Stale} {
 		value := fmt.Sprint(standby.name, level)
 		written := primary.write("k", value)
-		began := time.Now()
+		start := time.Now()
 		e, err := standby.entry(t.Context(), "k", level, written.Revision)
 		require.NoError(t, err)
 		require.Equal(t, value, e.Value)
-		require.Zero(t, time.Since(began), "level %v at %s", level, standby.name)
+		require.Zero(t, time.Since(start), "level %v at %s", level, standby.name)
 	}
 }
 
@@ -195,9 +195,9 @@ func TestNoReadWaitsForTheDelayedCommit(t *testing.T) {
 			time.Sleep(50 * time.Millisecond)
 			read := c.reads("k")
 			release()
-			began := time.Now()
+			start := time.Now()
 			require.Equal(t, responded{value: "v"}, <-read)
-			require.Zero(t, time.Since(began))
+			require.Zero(t, time.Since(start))
 		})
 	})
 }
@@ -228,12 +228,12 @@ func TestLaterCommitsDoNotPostponeAnEarlierOne(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		const link = 20 * time.Millisecond
 		f.net.SetLink("b", "a", memnet.Link{Delay: link})
-		began := time.Now()
+		start := time.Now()
 		for i := range 15 {
 			go a.send(context.Background(), put(fmt.Sprint(i), "v"))
 			time.Sleep(time.Millisecond)
 		}
-		time.Sleep(time.Until(began.Add(link + commitDelay)))
+		time.Sleep(time.Until(start.Add(link + commitDelay)))
 		synctest.Wait()
 		require.Equal(t, "v", b.has("0"))
 	})

@@ -30,9 +30,9 @@ const (
 	helloTimeout = 2 * time.Second
 	// incarnationQueryTimeout bounds the question which boot runs at an address.
 	incarnationQueryTimeout = 500 * time.Millisecond
-	// silenceTimeout is how long either side of a stream waits for a frame. Even a resting primary sends a confirm
+	// streamIdleTimeout is how long either side of a stream waits for a frame. Even a resting primary sends a confirm
 	// each second. A passive follower gets fewer, and its stream has a longer timeout: see [linkLimitsOf].
-	silenceTimeout = 2 * time.Second
+	streamIdleTimeout = 2 * time.Second
 	// sendTimeout bounds one write to a stream. It is longer than the time after which a standby is removed from the
 	// in-sync set.
 	sendTimeout = 2 * time.Second
@@ -60,8 +60,8 @@ type streams struct {
 	retentions []*retention
 	// unreadableFrom is the highest seq at which a read of the journal has failed, or 0.
 	unreadableFrom protocol.Seq
-	// asyncStandbysHeard has when each follower last answered in that epoch. It outlasts their connections.
-	asyncStandbysHeard map[protocol.UUID]time.Time
+	// asyncLastSeen has when each follower last answered in that epoch. It outlasts their connections.
+	asyncLastSeen map[protocol.UUID]time.Time
 }
 
 // standbyConn is the primary's end of one standby's stream.
@@ -79,17 +79,17 @@ type standbyConn struct {
 	commitTimer *time.Timer
 
 	// The core's lock guards all fields below. These say what was sent and answered.
-	next             protocol.Seq // the next record to send
-	acked            protocol.Seq // the standby has the records up to here on disk
-	unacked          []sentRun
-	unackedBytes     int64
-	window           int64 // no further records are sent once unackedBytes has reached it
-	sentCommit       protocol.Seq
-	sentConfirm      uint64
-	nextConfirmAt    time.Time // until then, confirms that no round waits for are left out
-	respondedConfirm uint64
-	trailingCommits  int  // commit frames since the last records or confirm; a standby does not answer them
-	commitScheduled  bool // commitTimer runs for a commit seq that is not sent yet
+	next            protocol.Seq // the next record to send
+	acked           protocol.Seq // the standby has the records up to here on disk
+	unacked         []inflightRange
+	unackedBytes    int64
+	window          int64 // no further records are sent once unackedBytes has reached it
+	sentCommit      protocol.Seq
+	sentConfirm     uint64
+	nextConfirmAt   time.Time // until then, confirms that no round waits for are left out
+	ackedConfirm    uint64
+	trailingCommits int  // commit frames since the last records or confirm; a standby does not answer them
+	commitScheduled bool // commitTimer runs for a commit seq that is not sent yet
 
 	// These say what is to be sent.
 	rejection     []byte // if set, the last frame before the connection is closed
@@ -98,13 +98,13 @@ type standbyConn struct {
 	wasChained    bool   // chained is or was set, so an acknowledgement may be for records from elsewhere
 
 	// These say which goroutine writes to the connection.
-	sending     bool // the sender does
-	pushing     bool // a caller of push does
-	senderWaits bool // the sender was woken during a push, and must be woken again after it
+	sending       bool // the sender does
+	pushing       bool // a caller of push does
+	senderWaiting bool // the sender was woken during a push, and must be woken again after it
 }
 
-// sentRun is a run of records that a standby has not acknowledged yet.
-type sentRun struct {
+// inflightRange is a run of records that a standby has not acknowledged yet.
+type inflightRange struct {
 	last  protocol.Seq
 	bytes int64
 }
@@ -141,18 +141,18 @@ func linkLimitsOf(config protocol.MapConfig, u protocol.UUID) linkLimits {
 	if config.IsAsync(u) || config.IsAsync(config.Primary.UUID) {
 		return linkLimits{protocol.AsyncStandbyTimeout, protocol.AsyncStandbyTimeout, 64 << 10, protocol.AsyncHeartbeatInterval}
 	}
-	return linkLimits{silenceTimeout, sendTimeout, maxFrameBytes, 0}
+	return linkLimits{streamIdleTimeout, sendTimeout, maxFrameBytes, 0}
 }
 
 // begin prepares the streams for a new epoch.
 func (s *streams) begin(_ *lockedCore, epoch protocol.Epoch) {
-	s.epoch, s.asyncStandbysHeard = epoch, map[protocol.UUID]time.Time{}
+	s.epoch, s.asyncLastSeen = epoch, map[protocol.UUID]time.Time{}
 	s.recent.clear()
 }
 
 // end ends all streams and transfers of snapshots when the role ends. Each standby is sent config first.
 func (s *streams) end(core *lockedCore, config protocol.MapConfig) {
-	s.epoch, s.asyncStandbysHeard = 0, nil
+	s.epoch, s.asyncLastSeen = 0, nil
 	s.recent.clear()
 	for _, c := range s.conns {
 		c.reject(core, config)
@@ -243,19 +243,19 @@ func (s *streams) handshake(
 	core := s.core.lock()
 	id := core.newConnID()
 	core.unlock()
-	c, response, ask := s.handleHello(conn, id, h, m)
-	if ask == "" {
+	c, response, verifyAddr := s.handleHello(conn, id, h, m)
+	if verifyAddr == "" {
 		return c, response
 	}
 	ctx, cancel := context.WithTimeout(ctx, incarnationQueryTimeout)
 	defer cancel()
-	incarnation, err := s.opts.BootAt(ctx, ask)
+	incarnation, err := s.opts.BootAt(ctx, verifyAddr)
 	if err != nil || incarnation != (protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}) {
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Incarnation).
-			Str("address", ask).Msg("standby refused: another copy of its data directory is in sync")
+			Str("address", verifyAddr).Msg("standby refused: another copy of its data directory is in sync")
 		return nil, response
 	}
-	h.VerifiedAddress = ask
+	h.VerifiedAddress = verifyAddr
 	c, response, _ = s.handleHello(conn, id, h, m)
 	return c, response
 }
@@ -264,7 +264,7 @@ func (s *streams) handshake(
 // refusal is provisional: the caller may look for the standby at that address, and call again.
 func (s *streams) handleHello(
 	conn net.Conn, id replication.ConnID, h replication.Hello, m helloMessage,
-) (c *standbyConn, message []byte, ask string) {
+) (c *standbyConn, message []byte, verifyAddr string) {
 	core := s.core.lock()
 	defer core.unlock()
 	config := core.MapConfig()
@@ -292,7 +292,7 @@ func (s *streams) handleHello(
 	s.records.published.memory.setConfig(config)
 	s.onHello(core)
 	c.window = s.records.published.memory.window(m.UUID)
-	c.needsSnapshot = s.needsSnapshot(core, response.CommonEnd) || s.isTooMuchToReplay(core, m.UUID, response.CommonEnd)
+	c.needsSnapshot = s.needsSnapshot(core, response.CommonEnd) || s.isReplayTooLarge(core, m.UUID, response.CommonEnd)
 	s.conns[id] = c
 	s.endTransfers(core, m.UUID)
 	c.wake.Notify() // The standby needs the commit seq, and the confirm in flight.
@@ -311,12 +311,12 @@ func (s *streams) needsSnapshot(_ *lockedCore, commonEnd protocol.Seq) bool {
 	return commonEnd < s.unreadableFrom && commonEnd < s.records.applied.Position().Seq
 }
 
-// isTooMuchToReplay reports whether a standby with less memory than this node should get a snapshot, although the
+// isReplayTooLarge reports whether a standby with less memory than this node should get a snapshot, although the
 // journal reaches back to commonEnd. The journal may be from before its limit was known. The standby would then build
 // up a history that does not fit, before it gets to the compaction. The snapshot is also less to send.
 //
 // A standby that has just been sent a snapshot gets the journal, or under load it might never get further.
-func (s *streams) isTooMuchToReplay(_ *lockedCore, standby protocol.UUID, commonEnd protocol.Seq) bool {
+func (s *streams) isReplayTooLarge(_ *lockedCore, standby protocol.UUID, commonEnd protocol.Seq) bool {
 	limit, smaller := s.records.published.memory.smallerHistory(standby)
 	if !smaller || commonEnd >= s.records.applied.Position().Seq ||
 		slices.ContainsFunc(s.retentions, func(r *retention) bool { return r.standby == standby }) {
@@ -403,7 +403,7 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	if s.epoch != c.epoch {
 		return nil
 	}
-	s.noteHeard(core, c, now)
+	s.updateLastSeen(core, c, now)
 	before := core.Commit()
 	behind := s.recent.bytesAfter(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
 	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Behind: behind}, now)
@@ -418,16 +418,16 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number uint64) {
 	core := s.core.lock()
 	defer core.unlock()
-	c.respondedConfirm = max(c.respondedConfirm, number)
-	s.noteHeard(core, c, time.Now())
+	c.ackedConfirm = max(c.ackedConfirm, number)
+	s.updateLastSeen(core, c, time.Now())
 	core.Primary().Confirmed(c.id, epoch, number)
 	s.onProgress(core, core.Commit())
 }
 
-// noteHeard notes the time of an answer if the standby is a follower.
-func (s *streams) noteHeard(core *lockedCore, c *standbyConn, now time.Time) {
+// updateLastSeen notes the time of an answer if the standby is a follower.
+func (s *streams) updateLastSeen(core *lockedCore, c *standbyConn, now time.Time) {
 	if s.epoch == c.epoch && core.MapConfig().IsAsync(c.uuid) {
-		s.asyncStandbysHeard[c.uuid] = now
+		s.asyncLastSeen[c.uuid] = now
 	}
 }
 

@@ -178,9 +178,9 @@ func TestHelloWithImpossibleBoundaries(t *testing.T) {
 func TestSilentStranger(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		s := callOn(t, f, a)
-		began := time.Now()
+		start := time.Now()
 		s.ended()
-		require.Equal(t, helloTimeout, time.Since(began))
+		require.Equal(t, helloTimeout, time.Since(start))
 	})
 }
 

@@ -104,11 +104,11 @@ func TestHoldExpires(t *testing.T) {
 		require.InDelta(t, 0.3, out.took.Seconds(), 0.02)
 
 		release := a.disk.Stall("journal sync")
-		begun := a.begin(put("begun", "v"))
+		started := a.begin(put("begun", "v"))
 		queued := <-a.begin(put("queued", "v"))
 		require.Equal(t, problem.Overloaded, queued.code())
 		require.InDelta(t, 0.3, queued.took.Seconds(), 0.02)
-		require.Equal(t, problem.OutcomeUnknown, (<-begun).code())
+		require.Equal(t, problem.OutcomeUnknown, (<-started).code())
 		release()
 
 		f.registry.mute("a", false)
@@ -130,11 +130,11 @@ func TestCallerGoesAway(t *testing.T) {
 		synctest.Wait()
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
-		began := time.Now()
+		start := time.Now()
 		time.AfterFunc(time.Millisecond, cancel)
 		_, err := a.replica.Txn(ctx, put("k", "v"))
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
-		require.InDelta(t, 0.3, time.Since(began).Seconds(), 0.02)
+		require.InDelta(t, 0.3, time.Since(start).Seconds(), 0.02)
 		f.registry.mute("a", false)
 		f.net.HealAll()
 	})
@@ -314,10 +314,10 @@ func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
 		end := a.seq()
 		release := a.disk.Stall("journal sync")
 		busy := a.begin(put("busy", "v")) // the others are one batch after it
-		copies := []<-chan outcome{a.begin(as(mine("1"), create("k", "v"))), a.begin(as(mine("1"), create("k", "v")))}
+		replicas := []<-chan outcome{a.begin(as(mine("1"), create("k", "v"))), a.begin(as(mine("1"), create("k", "v")))}
 		release()
 		require.NoError(t, (<-busy).err)
-		first, second := <-copies[0], <-copies[1]
+		first, second := <-replicas[0], <-replicas[1]
 		require.Equal(t, "succeeded", summary(first))
 		require.Equal(t, "succeeded", summary(second), "and not refused because of the first")
 		require.Equal(t, first.Revision, second.Revision)
@@ -629,7 +629,7 @@ func (c *counter) increment(key string) bool {
 
 // look reads the newest value from any member that answers.
 func (c *counter) look(key string) (*kv.Entry, bool) {
-	for began := time.Now(); time.Since(began) < waitTimeout; time.Sleep(time.Millisecond) {
+	for start := time.Now(); time.Since(start) < waitTimeout; time.Sleep(time.Millisecond) {
 		m := c.r.members[c.rng.IntN(3)]
 		if e, err := m.entry(context.Background(), key, kv.Linearizable, 0); err == nil {
 			return e, true
@@ -642,7 +642,7 @@ func (c *counter) look(key string) (*kv.Entry, bool) {
 // answered; the other goes on, and may come late.
 func (c *counter) send(txn *kv.Txn) (outcome, bool) {
 	responses := make(chan outcome, 1)
-	for began := time.Now(); time.Since(began) < waitTimeout; {
+	for start := time.Now(); time.Since(start) < waitTimeout; {
 		for range 2 {
 			m := c.r.byUUID(c.r.registry.config().Primary.UUID)
 			if c.rng.IntN(10) == 0 {

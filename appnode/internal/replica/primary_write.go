@@ -31,7 +31,7 @@ import (
 //
 // Then it begins the next batch, without waiting for the standbys. A batch is committed when this disk and all
 // standbys in the view have synced it. The view is the in-sync set and the standbys that are being added to it. The
-// goroutine that brings the last of these events publishes the state and answers (primary.answerBatch). Until then, no
+// goroutine that brings the last of these events publishes the state and answers (primary.completeBatch). Until then, no
 // reader sees the batch.
 //
 // Why may a batch be sent before this disk has it? Syncing first is the obvious way, but each write would wait for
@@ -58,9 +58,9 @@ import (
 // idOverhead is an upper bound for the bytes that the id of a transaction adds to its record.
 const idOverhead = 128
 
-// maxSpareBytes bounds the unused part of a batch's buffer, unless the records are larger. A large request that is
+// maxSlackBytes bounds the unused part of a batch's buffer, unless the records are larger. A large request that is
 // refused leaves a small record. The streams count only that, but would keep the whole buffer alive.
-const maxSpareBytes = 512
+const maxSlackBytes = 512
 
 // errDeposed means that the writer's epoch has ended.
 var errDeposed = errors.New("the primary was deposed")
@@ -133,9 +133,9 @@ func (p *primary) write(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, err
 	}
 	res := <-w.done
-	if errors.Is(res.err, errNeedsTurn) {
+	if errors.Is(res.err, errNeedsSlot) {
 		again := *w // The writer may still read w.
-		return p.writeWithTurn(ctx, &again)
+		return p.writeWithSlot(ctx, &again)
 	}
 	return res.txn, res.err
 }
@@ -163,9 +163,9 @@ func (p *primary) enqueue(w *write) error {
 	e := p.current
 	switch {
 	case e == nil || !core.Serving():
-		return core.notServing()
-	case !p.hasEnoughCopies(core):
-		return p.tooFewCopies(core)
+		return core.notServingError()
+	case !p.hasMinReplicas(core):
+		return p.tooFewReplicasError(core)
 	}
 	return e.addToQueue(core, w)
 }
@@ -179,15 +179,15 @@ func (e *primaryEpoch) addToQueue(_ *lockedCore, w *write) error {
 	return nil
 }
 
-// hasEnoughCopies reports whether as many replicas are in sync as a write needs.
-func (p *primary) hasEnoughCopies(core *lockedCore) bool {
-	return len(core.MapConfig().InSync) >= p.settings.requiredCopies()
+// hasMinReplicas reports whether as many replicas are in sync as a write needs.
+func (p *primary) hasMinReplicas(core *lockedCore) bool {
+	return len(core.MapConfig().InSync) >= p.settings.minReplicas()
 }
 
-func (p *primary) tooFewCopies(core *lockedCore) error {
+func (p *primary) tooFewReplicasError(core *lockedCore) error {
 	return problem.RetryLater(problem.TooFewReplicas,
 		"%d replicas are in sync and at least %d must be before a write is taken",
-		len(core.MapConfig().InSync), p.settings.requiredCopies())
+		len(core.MapConfig().InSync), p.settings.minReplicas())
 }
 
 // runWriter is the writer. It runs until the epoch ends or the journal fails.
@@ -240,14 +240,14 @@ func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 	}
 	behind := len(e.records.tail) >= maxUncommittedBatches ||
 		(e.uncommittedBytes >= minBufferBytes && e.uncommittedBytes >= e.published.memory.uncommittedLimit())
-	quiesceFollows := !behind && e.takeClockRecordForQuiesce(core)
+	quiesceFollows := !behind && e.needsQuiesceCheckpoint(core)
 	switch {
 	case !quiesceFollows && e.tryQuiesce(core):
 		return nil, 0 // The primary is sealed. If no standby takes over, primary.reopen wakes the writer.
 	case behind:
-		return nil, 0 // The standbys are too far behind. At the next commit, primary.answerBatch wakes the writer.
-	case !e.hasEnoughCopies(core):
-		e.rejectTxns(core, e.tooFewCopies(core))
+		return nil, 0 // The standbys are too far behind. At the next commit, primary.completeBatch wakes the writer.
+	case !e.hasMinReplicas(core):
+		e.rejectTxns(core, e.tooFewReplicasError(core))
 		internal = nil
 	}
 	if quiesceFollows || (e.latest.IsClockRecordDue(e.leaseClock.elapsed) && !e.space.full.Load()) {
@@ -286,7 +286,7 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	err := e.space.reserve(size)
 	// Internal writes come first, or clients that fill every batch would starve them. Their records are small, so
 	// they are never requeued.
-	taken, othersWait := e.dequeue(size - journalSize(internal))
+	taken, moreQueued := e.dequeue(size - journalSize(internal))
 	writes := append(internal, taken...)
 	if err != nil {
 		rejection := e.space.writeError()
@@ -306,13 +306,13 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 		rejectAll(writes, problem.RetryLater(problem.NotPrimary, "%s has found itself broken and gives up", e.opts.Name))
 		return false
 	}
-	if othersWait || len(rest) > 0 {
+	if moreQueued || len(rest) > 0 {
 		e.requeue(rest, costliestCaller(writes))
 	}
-	for _, stopped := range b.stopped {
+	for _, stopped := range b.interrupted {
 		stopped.request.done <- writeResult{err: stopped.err}
 	}
-	b.stopped = nil
+	b.interrupted = nil
 	state := b.state // From append on, other goroutines may change the batch.
 	err = e.append(b)
 	if e.space.markIfFull(err) {
@@ -331,14 +331,14 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 
 // dequeue removes the requests of the next batch from the queue, as many as fit into limit bytes of the journal. It
 // reports whether it has left any.
-func (e *primaryEpoch) dequeue(limit int) (taken []*write, othersWait bool) {
+func (e *primaryEpoch) dequeue(limit int) (taken []*write, moreQueued bool) {
 	core := e.core.lock()
 	defer core.unlock()
 	if e.hasEnded(core) {
 		return nil, false
 	}
 	n, _ := e.measureBatch(limit)
-	taken = e.queue.take(n)
+	taken = e.queue.popFront(n)
 	return taken, len(e.queue.writes) > 0
 }
 
@@ -352,7 +352,7 @@ func (e *primaryEpoch) requeue(rest []*write, costliest quota.Caller) {
 		return
 	}
 	if len(rest) > 0 {
-		e.queue.putBack(rest)
+		e.queue.pushFront(rest)
 	}
 	e.queue.moveToEnd(costliest)
 	e.wake.Notify()
@@ -380,8 +380,8 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	b = &batch{writes: make([]evaluatedWrite, 0, len(writes))}
 	b.chunk.first = pos.Seq + 1
 	e.latest.LimitDeletionBytes(e.published.memory.deletionsLimit())
-	e.latest.LimitRoom(e.published.memory.room())
-	e.latest.LimitDedupCache(e.published.memory.answerBudget())
+	e.latest.LimitRoom(e.published.memory.capacity())
+	e.latest.LimitDedupCache(e.published.memory.dedupBudget())
 	var payload []byte
 	now, steps := e.mapClock.now(), int64(0)
 	for i := 0; i < len(writes); i++ {
@@ -417,7 +417,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 			steps += w.steps - before
 		}
 		if v.Interrupted { // Its answer shows nothing of the state, so it need not wait for a commit.
-			b.stopped = append(b.stopped, evaluatedWrite{request: w, err: v.Err})
+			b.interrupted = append(b.interrupted, evaluatedWrite{request: w, err: v.Err})
 			continue
 		}
 		if v.Recorded {
@@ -446,7 +446,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	b.chunk.last = pos.Seq
 	if len(buf) > journal.BatchHeaderSize {
 		e.published.memory.setEvaluated(e.latest.Footprint())
-		if cap(buf)-len(buf) > max(len(buf), maxSpareBytes) {
+		if cap(buf)-len(buf) > max(len(buf), maxSlackBytes) {
 			buf = slices.Clone(buf)
 		}
 		b.state, b.buf, b.chunk.data = e.latest.ReadView(), buf, buf[journal.BatchHeaderSize:]
@@ -475,7 +475,7 @@ func (e *primaryEpoch) append(b *batch) error {
 		return err
 	case err != nil:
 		// The disk is full, or the epoch has ended. In the second case, primary.end has answered the requests.
-		e.writing, b.registeredAt = nil, time.Time{}
+		e.inFlight, b.registeredAt = nil, time.Time{}
 		b.abandon(e.space.writeError(), "the disk got full before the write was committed")
 		return err
 	}
@@ -500,7 +500,7 @@ func (e *primaryEpoch) registerBatch(b *batch) error {
 	}
 	b.registeredAt = time.Now()
 	if len(b.chunk.data) > 0 {
-		e.writing = b
+		e.inFlight = b
 		return nil
 	}
 	e.records.tail = append(e.records.tail, b)
@@ -514,7 +514,7 @@ func (e *primaryEpoch) releaseToStandbys(core *lockedCore, b *batch) error {
 	if e.hasEnded(core) {
 		return errDeposed
 	}
-	e.writing = nil // records.append adds it to the tail under this lock.
+	e.inFlight = nil // records.append adds it to the tail under this lock.
 	e.uncommittedBytes += len(b.chunk.data)
 	now := time.Now()
 	if core.Primary().MarkActive(now) {
@@ -543,7 +543,7 @@ func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
 		core.unlock()
 	}
 	// The map also counts as new if an earlier primary has written nothing but its epoch-start.
-	if unborn := e.latest.MapTime() == 0 && e.latest.Profile() == nil; err == nil && unborn && e.opts.Profile != nil {
+	if isNew := e.latest.MapTime() == 0 && e.latest.Profile() == nil; err == nil && isNew && e.opts.Profile != nil {
 		pos.Seq++
 		buf = journal.AppendRecord(buf, &journal.Record{
 			Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Kind: journal.Profile, Payload: e.opts.Profile,

@@ -165,12 +165,12 @@ func TestADiskThatMakesNoRoomInTime(t *testing.T) {
 		var waits <-chan outcome
 		for i := 0; waits == nil; i++ {
 			require.Less(t, i, 20, "the disk is never asked for room")
-			began := a.begin(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
+			start := a.begin(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
 			select {
-			case out := <-began:
+			case out := <-start:
 				require.NoError(t, out.err)
 			case <-time.After(time.Second):
-				waits = began
+				waits = start
 			}
 		}
 		time.Sleep(time.Second)
@@ -330,11 +330,11 @@ func TestStalledDiskOfAStandby(t *testing.T) {
 		a.write("before", "v")
 		release := b.disk.Stall("journal sync")
 		write := a.begin(put("k", "v"))
-		began := time.Now()
+		start := time.Now()
 		got, err := a.read("before")
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 		out := <-write
 		require.NoError(t, out.err)

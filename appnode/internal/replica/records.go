@@ -159,7 +159,7 @@ func (r *records) publishedSeq(_ *lockedCore) protocol.Seq { return r.applied.Po
 
 // publish applies the committed records, publishes the new state, and then answers the requests that waited for it.
 func (r *records) publish(core *lockedCore) {
-	if !r.mayPublish(core) || r.large != nil {
+	if !r.canPublish(core) || r.large != nil {
 		return
 	}
 	if err := r.apply(core, core.Commit()); err != nil {
@@ -167,9 +167,9 @@ func (r *records) publish(core *lockedCore) {
 	}
 }
 
-// mayPublish reports whether the role allows new states to be published. Between two roles it does not, nor before a
+// canPublish reports whether the role allows new states to be published. Between two roles it does not, nor before a
 // new primary serves. After an override, the epoch-start gives new revisions to changes before it.
-func (r *records) mayPublish(core *lockedCore) bool {
+func (r *records) canPublish(core *lockedCore) bool {
 	return core.Role() == protocol.RoleStandby || core.Serving()
 }
 
@@ -277,7 +277,7 @@ func (r *records) endLarge(core *lockedCore, l *largeTxn, rec journal.Record, er
 		return
 	}
 	r.large = nil
-	if !r.mayPublish(core) {
+	if !r.canPublish(core) {
 		return // The transaction is still in the tail, and will be applied again.
 	}
 	if err == nil {
@@ -320,9 +320,9 @@ func (r *records) dropTailStates(_ *lockedCore) {
 	}
 }
 
-// cut moves the records after commonEnd from the journal to a file, because the primary does not have them. If the
+// truncate moves the records after commonEnd from the journal to a file, because the primary does not have them. If the
 // disk is too full for that file, or the records are corrupt, nothing changes. Any other error ends the replica.
-func (r *records) cut(commonEnd protocol.Seq) error {
+func (r *records) truncate(commonEnd protocol.Seq) error {
 	core := r.core.lock()
 	last := core.Last()
 	core.unlock()
@@ -330,7 +330,7 @@ func (r *records) cut(commonEnd protocol.Seq) error {
 		r.space.smallFileBlocked.Store(false)
 		return nil
 	}
-	aside, err := r.opts.Journal.Truncate(commonEnd)
+	quarantined, err := r.opts.Journal.Truncate(commonEnd)
 	full := r.space.markIfFull(err)
 	r.space.smallFileBlocked.Store(full)
 	if full || r.reportCorruption(err) {
@@ -339,7 +339,7 @@ func (r *records) cut(commonEnd protocol.Seq) error {
 	if err == nil {
 		core = r.core.lock()
 		core.TruncateTo(commonEnd)
-		r.tail, err = cutTail(r.tail, commonEnd)
+		r.tail, err = truncateTail(r.tail, commonEnd)
 		core.unlock()
 	}
 	if err != nil {
@@ -347,14 +347,14 @@ func (r *records) cut(commonEnd protocol.Seq) error {
 		r.core.fail(err)
 		return err
 	}
-	r.opts.Log.Warn().Int("records", aside.Records).Str("file", aside.File).
+	r.opts.Log.Warn().Int("records", quarantined.Records).Str("file", quarantined.File).
 		Stringer("end", last).Uint64("kept_to", uint64(commonEnd)).
 		Msg("records that the primary does not have were set aside")
 	return nil
 }
 
-// cutTail returns the batches without the records whose seq is above after.
-func cutTail(tail []*batch, after protocol.Seq) ([]*batch, error) {
+// truncateTail returns the batches without the records whose seq is above after.
+func truncateTail(tail []*batch, after protocol.Seq) ([]*batch, error) {
 	tail = slices.DeleteFunc(tail, func(b *batch) bool { return b.chunk.first > after })
 	if len(tail) == 0 {
 		return tail, nil
@@ -416,8 +416,8 @@ type batch struct {
 	// committed. Refused requests wait too, because they were evaluated on a state with these records.
 	writes  []evaluatedWrite
 	granted []kv.Lease // the leases that these requests have granted
-	// stopped are the requests whose evaluation was interrupted. The writer answers them before it appends the batch.
-	stopped []evaluatedWrite
+	// interrupted are the requests whose evaluation was interrupted. The writer answers them before it appends the batch.
+	interrupted []evaluatedWrite
 }
 
 // chunk is a run of encoded records with the seqs first to last, back to back.
@@ -517,7 +517,7 @@ type stateWaiter struct {
 func (p *published) set(core *lockedCore, view *store.ReadView) {
 	p.opts.Siblings.changes.Add(1)
 	p.view.Store(view)
-	p.notifier.ring()
+	p.notifier.notify()
 	p.memory.setPublished(view)
 	p.wakeReaders(core)
 }

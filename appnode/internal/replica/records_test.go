@@ -32,7 +32,7 @@ func chunkOf(from, last protocol.Seq) chunk {
 // received together.
 func TestPendingRecordsAreCut(t *testing.T) {
 	for after := protocol.Seq(2); after <= 10; after++ {
-		tail, err := cutTail([]*batch{{chunk: chunkOf(3, 5)}, {chunk: chunkOf(6, 9)}}, after)
+		tail, err := truncateTail([]*batch{{chunk: chunkOf(3, 5)}, {chunk: chunkOf(6, 9)}}, after)
 		require.NoError(t, err)
 		next := protocol.Seq(3)
 		for _, b := range tail {
@@ -144,10 +144,10 @@ func TestTakeoverWithALargeTransaction(t *testing.T) {
 		require.Equal(t, 20*manyKeys, b.state().Len(), "it does not know yet that the deletion is committed")
 		f.registry.promote("b")
 		responses := 0
-		for begun := false; !begun; runtime.Gosched() {
+		for started := false; !started; runtime.Gosched() {
 			core := b.replica.core.lock()
-			begun = b.replica.primary.current != nil
-			if !begun && core.Role() == protocol.RolePrimary {
+			started = b.replica.primary.current != nil
+			if !started && core.Role() == protocol.RolePrimary {
 				responses++
 			}
 			core.unlock()

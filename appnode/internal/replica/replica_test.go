@@ -40,10 +40,10 @@ func TestStandbyReads(t *testing.T) {
 		f.registry.tellAll()
 		synctest.Wait()
 		f.net.CutBoth("a", "b")
-		began := time.Now()
+		start := time.Now()
 		_, err = b.read("k")
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(err))
-		require.LessOrEqual(t, time.Since(began), 600*time.Millisecond)
+		require.LessOrEqual(t, time.Since(start), 600*time.Millisecond)
 	})
 }
 
@@ -96,19 +96,19 @@ func TestSessionReads(t *testing.T) {
 		require.Equal(t, &kv.Entry{Key: "k", Value: "v", Create: out.Revision, Mod: out.Revision, Version: 1}, e)
 
 		never := out.Revision + 100
-		began := time.Now()
+		start := time.Now()
 		_, err = b.entry(t.Context(), "k", kv.Session, never)
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
-		require.Equal(t, 500*time.Millisecond, time.Since(began))
+		require.Equal(t, 500*time.Millisecond, time.Since(start))
 
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		_, err = b.entry(ctx, "k", kv.Session, never)
 		require.Error(t, err)
-		began = time.Now()
+		start = time.Now()
 		_, err = b.entry(t.Context(), "k", kv.Stale, never)
 		require.NoError(t, err)
-		require.Equal(t, staleReadTimeout, time.Since(began))
+		require.Equal(t, staleReadTimeout, time.Since(start))
 
 		waits := make(chan error, 1)
 		go func() {
@@ -138,11 +138,11 @@ func TestStaleReadsAfterAStart(t *testing.T) {
 		b.crash()
 		f.net.CutBoth("a", "b")
 		b.start()
-		began := time.Now()
+		start := time.Now()
 		require.Nil(t, stale())
-		require.Equal(t, recoveryTimeout, time.Since(began))
+		require.Equal(t, recoveryTimeout, time.Since(start))
 		require.Nil(t, stale())
-		require.Equal(t, recoveryTimeout, time.Since(began), "it waits only once")
+		require.Equal(t, recoveryTimeout, time.Since(start), "it waits only once")
 	})
 }
 
@@ -153,9 +153,9 @@ func TestRecentReads(t *testing.T) {
 		f.eventually("the standby knows it", func() bool { e, _ := b.state().Get("k"); return e != nil })
 		f.net.CutBoth("a", "b")
 		recent := func() error {
-			began := time.Now()
+			start := time.Now()
 			_, err := b.entry(t.Context(), "k", kv.Recent, 0)
-			require.Zero(t, time.Since(began))
+			require.Zero(t, time.Since(start))
 			return err
 		}
 		require.NoError(t, recent())
@@ -177,7 +177,7 @@ func TestRecentReadsOfAStandbyThatIsBehind(t *testing.T) {
 		a.write("k", "new")
 		release := stall(t, b, "journal sync")
 		b.start()
-		f.eventually("it hears the primary", func() bool { return !b.replica.standby.lastHeard.load().IsZero() })
+		f.eventually("it hears the primary", func() bool { return !b.replica.standby.lastSeen.load().IsZero() })
 		_, err := b.entry(t.Context(), "k", kv.Recent, 0)
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(err))
 		release()
@@ -248,9 +248,9 @@ func TestAQuestionAtAPrimaryThatDoesNotServeYet(t *testing.T) {
 		require.Empty(t, read)
 		release()
 		f.registry.waitInSync("b", "c")
-		began := time.Now()
+		start := time.Now()
 		require.Equal(t, responded{value: "v"}, <-read)
-		require.Less(t, time.Since(began), 50*time.Millisecond)
+		require.Less(t, time.Since(start), 50*time.Millisecond)
 	})
 }
 

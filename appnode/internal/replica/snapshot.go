@@ -134,16 +134,16 @@ func (s *snapshots) writeAndTrim(ctx context.Context) error {
 func (s *snapshots) write(ctx context.Context) (protocol.Seq, error) {
 	s.writeLock <- struct{}{}
 	defer func() { <-s.writeLock }()
-	began := time.Now()
+	start := time.Now()
 	view := s.published.view.Load()
 	encode := func(w io.Writer) error { return view.EncodeTo(contextWriter{ctx, w}) }
 	err := s.opts.Journal.WriteSnapshot(s.meta(view), encode)
-	s.opts.Metrics.observeSnapshotWrite(began, err)
+	s.opts.Metrics.observeSnapshotWrite(start, err)
 	if err != nil {
 		return 0, fmt.Errorf("write a snapshot at %s: %w", view.Position(), err)
 	}
 	s.records.snapshotSize.Store(sizeOfSnapshot(view))
-	s.opts.Log.Info().Stringer("position", view.Position()).Int("keys", view.Len()).Dur("took_ms", time.Since(began)).
+	s.opts.Log.Info().Stringer("position", view.Position()).Int("keys", view.Len()).Dur("took_ms", time.Since(start)).
 		Msg("snapshot written")
 	return view.Position().Seq, nil
 }
@@ -160,12 +160,12 @@ func (s *snapshots) trim() error {
 	if s.trimBefore == 0 {
 		return nil
 	}
-	return s.opts.Journal.Trim(s.keepFrom(s.trimBefore))
+	return s.opts.Journal.Trim(s.retainFrom(s.trimBefore))
 }
 
-// keepFrom returns the oldest record to keep: seq, or an earlier one that a standby needs. A standby that is too far
+// retainFrom returns the oldest record to keep: seq, or an earlier one that a standby needs. A standby that is too far
 // behind is ignored, and so are all on a full disk.
-func (s *snapshots) keepFrom(seq protocol.Seq) protocol.Seq {
+func (s *snapshots) retainFrom(seq protocol.Seq) protocol.Seq {
 	if s.space.full.Load() {
 		return seq
 	}
@@ -214,7 +214,7 @@ const snapshotStallTimeout = 30 * time.Second
 
 // send sends the published state to a standby, or the rest of an interrupted transfer.
 func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
-	r, state, offset, err := s.transferOf(req)
+	r, state, offset, err := s.openTransfer(req)
 	if err != nil {
 		web.WriteError(w, err)
 		return
@@ -228,7 +228,7 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	encode := func(w io.Writer) error {
 		return state.EncodeTo(contextWriter{req.Context(), progressWriter{w, response}})
 	}
-	out := countedWriter{response, s.opts.Metrics.sentBytes}
+	out := countingWriter{response, s.opts.Metrics.sentBytes}
 	err = s.opts.Journal.StreamSnapshot(out, offset, s.meta(state), encode)
 	done(err)
 	if err != nil {
@@ -237,9 +237,9 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// transferOf begins or resumes the transfer that a request asks for. The offset is the number of bytes that the
+// openTransfer begins or resumes the transfer that a request asks for. The offset is the number of bytes that the
 // standby has already.
-func (s *snapshots) transferOf(req *http.Request) (r *retention, state *store.ReadView, offset uint64, err error) {
+func (s *snapshots) openTransfer(req *http.Request) (r *retention, state *store.ReadView, offset uint64, err error) {
 	query := req.URL.Query()
 	if !query.Has(paramTransfer) {
 		s.awaitCompaction(req.Context(), protocol.UUID(query.Get(paramStandby)))
@@ -273,26 +273,26 @@ func (s *snapshots) awaitCompaction(ctx context.Context, standby protocol.UUID) 
 }
 
 // progressInterval is the time between two signs of progress while a primary skips the start of a snapshot. A standby
-// that does not know these signs takes the first for the start of the answer, and then waits only silenceTimeout.
-const progressInterval = silenceTimeout / 4
+// that does not know these signs takes the first for the start of the answer, and then waits only streamIdleTimeout.
+const progressInterval = streamIdleTimeout / 4
 
 // snapshotResponse is an HTTP answer on which each write may take snapshotStallTimeout.
 type snapshotResponse struct {
 	w            http.ResponseWriter
-	begun        bool // the first byte of the body is written
+	started      bool // the first byte of the body is written
 	lastProgress time.Time
 }
 
 // Write implements [io.Writer].
 func (a *snapshotResponse) Write(b []byte) (int, error) {
-	a.begun = true
+	a.started = true
 	a.extendDeadline()
 	return a.w.Write(b)
 }
 
-// showProgress sends an interim status, unless the answer has begun or the last one is recent.
-func (a *snapshotResponse) showProgress() {
-	if a.begun || time.Since(a.lastProgress) < progressInterval {
+// sendProgress sends an interim status, unless the answer has begun or the last one is recent.
+func (a *snapshotResponse) sendProgress() {
+	if a.started || time.Since(a.lastProgress) < progressInterval {
 		return
 	}
 	a.lastProgress = time.Now()
@@ -314,7 +314,7 @@ type progressWriter struct {
 
 // Write implements [io.Writer].
 func (p progressWriter) Write(b []byte) (int, error) {
-	p.response.showProgress()
+	p.response.sendProgress()
 	return p.w.Write(b)
 }
 
@@ -352,7 +352,7 @@ func (s *standby) fetchFrom(ctx context.Context, address string) error {
 		return err
 	}
 	defer func() { _ = d.body.Close() }() // Each resumption replaces d.body.
-	return s.records.install(countedReader{d, s.opts.Metrics.fetchBytes})
+	return s.records.install(countingReader{d, s.opts.Metrics.fetchBytes})
 }
 
 // download reads a snapshot from the primary. It resumes after a break, which its reader does not notice.
@@ -362,10 +362,10 @@ type download struct {
 	client  *http.Client
 	address string
 
-	body    io.ReadCloser
-	id      string    // names the transfer; empty if the primary cannot resume it
-	offset  int64     // how many bytes have arrived
-	brokeAt time.Time // when the present break began; zero if there is none
+	body          io.ReadCloser
+	id            string    // names the transfer; empty if the primary cannot resume it
+	offset        int64     // how many bytes have arrived
+	interruptedAt time.Time // when the present break began; zero if there is none
 }
 
 // open requests the bytes that have not arrived.
@@ -377,7 +377,7 @@ func (d *download) open() error {
 		query.Set(paramOffset, strconv.FormatInt(d.offset, 10))
 	}
 	target := "http://" + d.address + wire.PathSnapshot + "?" + query.Encode()
-	req, err := http.NewRequestWithContext(d.awaitingProgress(), http.MethodGet, target, nil)
+	req, err := http.NewRequestWithContext(d.progressContext(), http.MethodGet, target, nil)
 	if err != nil {
 		return err
 	}
@@ -399,16 +399,16 @@ func (d *download) open() error {
 	return err
 }
 
-// awaitingProgress returns the context for one request. After each sign of progress, the request waits for the answer
+// progressContext returns the context for one request. After each sign of progress, the request waits for the answer
 // as long as at first. The transport reports such a sign on the goroutine that reads the connection.
-func (d *download) awaitingProgress() context.Context {
+func (d *download) progressContext() context.Context {
 	var conn *deadlineConn
 	fault := fmt.Errorf("the snapshot was interrupted after %s, and the primary is preparing the rest",
 		protocol.Size(d.offset))
 	return httptrace.WithClientTrace(d.ctx, &httptrace.ClientTrace{
 		GotConn: func(info httptrace.GotConnInfo) { conn, _ = info.Conn.(*deadlineConn) },
 		Got1xxResponse: func(int, textproto.MIMEHeader) error {
-			conn.begun = false
+			conn.started = false
 			d.standby.fault.Store(&fault)
 			return nil
 		},
@@ -419,8 +419,8 @@ func (d *download) awaitingProgress() context.Context {
 func (d *download) Read(b []byte) (int, error) {
 	for {
 		n, err := d.body.Read(b)
-		if n > 0 && !d.brokeAt.IsZero() {
-			d.brokeAt = time.Time{}
+		if n > 0 && !d.interruptedAt.IsZero() {
+			d.interruptedAt = time.Time{}
 			d.standby.fault.Store(nil)
 		}
 		d.offset += int64(n)
@@ -440,14 +440,14 @@ func (d *download) resume(cause error) error {
 	if d.id == "" || d.ctx.Err() != nil {
 		return cause
 	}
-	if d.brokeAt.IsZero() {
-		d.brokeAt = time.Now()
+	if d.interruptedAt.IsZero() {
+		d.interruptedAt = time.Now()
 		d.standby.opts.Log.Warn().Err(cause).Int64("bytes", d.offset).Msg("snapshot interrupted, asking for the rest")
 	}
-	for problem.CodeOf(cause) == "" && time.Since(d.brokeAt) < resumeTimeout {
+	for problem.CodeOf(cause) == "" && time.Since(d.interruptedAt) < resumeTimeout {
 		fault := fmt.Errorf("the snapshot was interrupted after %s: %w", protocol.Size(d.offset), cause)
 		d.standby.fault.Store(&fault)
-		if err := wake.Sleep(d.ctx, min(minRefetchDelay+time.Since(d.brokeAt), silenceTimeout)); err != nil {
+		if err := wake.Sleep(d.ctx, min(minRefetchDelay+time.Since(d.interruptedAt), streamIdleTimeout)); err != nil {
 			return err
 		}
 		cause = d.open()
@@ -461,13 +461,13 @@ func (d *download) resume(cause error) error {
 // dialSnapshot dials a connection whose reads time out. A transfer that stalls on a half-open connection must fail,
 // so that it can resume on a new one.
 func (s *standby) dialSnapshot(ctx context.Context, network, address string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.linkTimeout(silenceTimeout))
+	ctx, cancel := context.WithTimeout(ctx, s.linkTimeout(streamIdleTimeout))
 	defer cancel()
 	conn, err := s.opts.Dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	return &deadlineConn{Conn: conn, timeout: s.linkTimeout(silenceTimeout)}, nil
+	return &deadlineConn{Conn: conn, timeout: s.linkTimeout(streamIdleTimeout)}, nil
 }
 
 // deadlineConn is a connection for one snapshot, with a deadline for each read. The first byte may take
@@ -476,19 +476,19 @@ func (s *standby) dialSnapshot(ctx context.Context, network, address string) (ne
 type deadlineConn struct {
 	net.Conn
 	timeout time.Duration
-	begun   bool // the first byte of the final answer has arrived
+	started bool // the first byte of the final answer has arrived
 }
 
 // Read implements [net.Conn].
 func (c *deadlineConn) Read(b []byte) (int, error) {
 	limit := snapshotStallTimeout
-	if c.begun {
+	if c.started {
 		limit = c.timeout
 	}
 	if err := c.SetReadDeadline(time.Now().Add(limit)); err != nil {
 		return 0, err
 	}
 	n, err := c.Conn.Read(b)
-	c.begun = c.begun || n > 0
+	c.started = c.started || n > 0
 	return n, err
 }

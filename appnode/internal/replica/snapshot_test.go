@@ -32,9 +32,9 @@ func holdsOf(m *member) int {
 func grow(f *fixture, m *member, n int) {
 	from := m.disk.Calls("journal snapshot")
 	for range n {
-		began := time.Now()
+		start := time.Now()
 		m.fill("fill-0", 3*testSnapshot)
-		require.Less(f.t, time.Since(began), time.Second, "a write has waited")
+		require.Less(f.t, time.Since(start), time.Second, "a write has waited")
 		time.Sleep(2 * snapshotCheckInterval)
 	}
 	require.Greater(f.t, m.disk.Calls("journal snapshot"), from)
@@ -102,24 +102,24 @@ func TestWhatIsKeptForStandbysIsBounded(t *testing.T) {
 		a.fill("fill-0", 2*testSnapshot)
 		last := a.journal.Last().Seq
 		sent := holdJournal(a, 5)
-		require.EqualValues(t, 6, a.replica.snapshots.keepFrom(last))
-		require.EqualValues(t, 3, a.replica.snapshots.keepFrom(3), "a hold lets nothing go")
+		require.EqualValues(t, 6, a.replica.snapshots.retainFrom(last))
+		require.EqualValues(t, 3, a.replica.snapshots.retainFrom(3), "a hold lets nothing go")
 		a.replica.space.full.Store(true)
-		require.Equal(t, last, a.replica.snapshots.keepFrom(last), "a full disk needs the room")
+		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "a full disk needs the room")
 		a.replica.space.full.Store(false)
 
 		sent()
-		require.EqualValues(t, 6, a.replica.snapshots.keepFrom(last))
+		require.EqualValues(t, 6, a.replica.snapshots.retainFrom(last))
 		time.Sleep(installTimeout)
-		require.Equal(t, last, a.replica.snapshots.keepFrom(last), "the standby has not come")
+		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "the standby has not come")
 
 		defer holdJournal(a, 5)()
 		for a.journal.BytesAfter(5) <= retentionFactor*a.replica.snapshots.thresholdBytes() {
-			require.EqualValues(t, 6, a.replica.snapshots.keepFrom(last))
+			require.EqualValues(t, 6, a.replica.snapshots.retainFrom(last))
 			time.Sleep(2 * snapshotCheckInterval) // it is kept while snapshots are written
 			a.fill("fill-0", testSnapshot)
 		}
-		require.Equal(t, last, a.replica.snapshots.keepFrom(last), "too much would be kept")
+		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "too much would be kept")
 	})
 }
 
@@ -188,9 +188,9 @@ func TestWritersDoNotWaitForSnapshots(t *testing.T) {
 			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				stall(t, a, op)
 				for i := range 6 {
-					began := time.Now()
+					start := time.Now()
 					a.fill(fmt.Sprintf("fill-%d", i%2), 3*testSnapshot)
-					require.Less(t, time.Since(began), 100*time.Millisecond)
+					require.Less(t, time.Since(start), 100*time.Millisecond)
 					time.Sleep(2 * snapshotCheckInterval)
 				}
 				require.Positive(t, a.disk.Calls(op), "it has waited since")
@@ -215,9 +215,9 @@ func TestSnapshotsOfALargeMapAreSeldom(t *testing.T) {
 		time.Sleep(2 * snapshotCheckInterval)
 		at, wrote := a.replica.records.writtenAtSnapshot.Load(), int64(0)
 		for n := range 3 {
-			for began := a.replica.records.writtenBytes.Load(); a.replica.records.writtenAtSnapshot.Load() == at; time.Sleep(2 * snapshotCheckInterval) {
+			for start := a.replica.records.writtenBytes.Load(); a.replica.records.writtenAtSnapshot.Load() == at; time.Sleep(2 * snapshotCheckInterval) {
 				a.fill("part-0", testSnapshot/2)
-				wrote = a.replica.records.writtenBytes.Load() - began
+				wrote = a.replica.records.writtenBytes.Load() - start
 				require.Less(t, wrote, 4*view.Bytes())
 			}
 			at = a.replica.records.writtenAtSnapshot.Load()

@@ -93,13 +93,13 @@ func epochName(epoch protocol.Epoch, primary protocol.ReplicaIncarnation) string
 // followChain runs pullFrom whenever the configuration gives this standby a predecessor, until ctx ends.
 func (s *standby) followChain(ctx context.Context, stream *incomingStream) {
 	for ctx.Err() == nil {
-		from := s.wantedPredecessor()
+		from := s.desiredPredecessor()
 		pullCtx, cancel := context.WithCancel(ctx)
 		var puller sync.WaitGroup
 		if from != "" {
 			puller.Go(func() { s.pullFrom(pullCtx, stream, from) })
 		}
-		for ctx.Err() == nil && s.wantedPredecessor() == from {
+		for ctx.Err() == nil && s.desiredPredecessor() == from {
 			select {
 			case <-ctx.Done():
 			case <-s.routeChanged:
@@ -110,8 +110,8 @@ func (s *standby) followChain(ctx context.Context, stream *incomingStream) {
 	}
 }
 
-// wantedPredecessor returns the standby that should send the records, or "" if the primary should.
-func (s *standby) wantedPredecessor() protocol.UUID {
+// desiredPredecessor returns the standby that should send the records, or "" if the primary should.
+func (s *standby) desiredPredecessor() protocol.UUID {
 	if !s.settings.chained.Load() {
 		return ""
 	}
@@ -128,10 +128,10 @@ func (s *standby) wantedPredecessor() protocol.UUID {
 func (s *standby) pullFrom(ctx context.Context, stream *incomingStream, from protocol.UUID) {
 	lastLogged := "" // The same error is logged only once.
 	for delay := minChainDelay; wake.Sleep(ctx, delay) == nil; {
-		began := time.Now()
+		start := time.Now()
 		err := s.pullOnce(ctx, stream, from)
 		delay = min(2*delay, maxChainDelay)
-		if time.Since(began) >= stableChainAge {
+		if time.Since(start) >= stableChainAge {
 			delay, lastLogged = minChainDelay, ""
 		}
 		if text := fmt.Sprint(err); ctx.Err() == nil && text != lastLogged {
@@ -233,7 +233,7 @@ func (s *standby) relayRecords(conn net.Conn, gone <-chan struct{}, stream *inco
 			}
 			continue
 		}
-		n, err := s.opts.Siblings.write(partWriter{conn, sendTimeout}, recordsFrame(stream.epoch, chunks))
+		n, err := s.opts.Siblings.write(chunkedDeadlineWriter{conn, sendTimeout}, recordsFrame(stream.epoch, chunks))
 		s.opts.Metrics.relayed.Add(float64(n))
 		if err != nil {
 			return err

@@ -236,10 +236,10 @@ func TestASlowLinkOfTheChainHoldsUpNoReads(t *testing.T) {
 		f.net.SetLink(row[0].name, row[1].name, memnet.Link{Rate: 100 << 10})
 		done := a.begin(put("k", strings.Repeat("v", 100<<10)))
 		time.Sleep(chainTimeout / 2)
-		began := time.Now()
+		start := time.Now()
 		_, err := a.read("other")
 		require.NoError(t, err)
-		require.Less(t, time.Since(began), 10*time.Millisecond, "all standbys have confirmed it")
+		require.Less(t, time.Since(start), 10*time.Millisecond, "all standbys have confirmed it")
 		out := <-done
 		require.NoError(t, out.err)
 		require.Less(t, out.took, chainTimeout+50*time.Millisecond, "then the primary sends it")

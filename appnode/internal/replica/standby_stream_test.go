@@ -73,7 +73,7 @@ func TestInboxGivesWhatItWasSent(t *testing.T) {
 		}
 		require.Equal(t, encoded(have+1, end), i.take(0))
 		_, _, err := i.from(have)
-		require.ErrorIs(t, err, errNotKept)
+		require.ErrorIs(t, err, errNotBuffered)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestInboxKeepsRecordsForAStandbyOnly(t *testing.T) {
 	require.NoError(t, i.put(encoded(5, 6), true))
 	for seq := protocol.Seq(1); seq < 5; seq++ {
 		_, _, err := i.from(seq)
-		require.ErrorIs(t, err, errNotKept)
+		require.ErrorIs(t, err, errNotBuffered)
 	}
 	leave := i.addRelay()
 	require.NoError(t, i.put(encoded(7, 7), false))
@@ -119,7 +119,7 @@ func TestInboxKeepsRecordsForAStandbyOnly(t *testing.T) {
 	require.Equal(t, encoded(5, 7), joined(chunks))
 	leave()
 	require.NoError(t, i.put(encoded(8, 8), false))
-	require.Zero(t, i.recent.keptBytes)
+	require.Zero(t, i.recent.retainedBytes)
 }
 
 func TestInboxForgetsTheOldest(t *testing.T) {
@@ -128,8 +128,8 @@ func TestInboxForgetsTheOldest(t *testing.T) {
 		require.NoError(t, i.put(encodedWith(seq, recentBytes/2), true))
 	}
 	_, _, err := i.from(1)
-	require.ErrorIs(t, err, errNotKept)
-	require.LessOrEqual(t, i.recent.keptBytes, int64(recentBytes))
+	require.ErrorIs(t, err, errNotBuffered)
+	require.LessOrEqual(t, i.recent.retainedBytes, int64(recentBytes))
 }
 
 func TestInboxRefusesWhatAreNoRecords(t *testing.T) {

@@ -207,7 +207,7 @@ func TestSnapshotOnADeadConnection(t *testing.T) {
 		time.Sleep(time.Second)
 		f.net.CutBoth("a", "b") // no end of the connection, and no answer
 		dialled := b.dialled.Load()
-		time.Sleep(silenceTimeout - 100*time.Millisecond)
+		time.Sleep(streamIdleTimeout - 100*time.Millisecond)
 		require.Equal(t, dialled, b.dialled.Load())
 		time.Sleep(200*time.Millisecond + minRefetchDelay)
 		require.Greater(t, b.dialled.Load(), dialled)
@@ -224,7 +224,7 @@ func TestASnapshotMayBeginLate(t *testing.T) {
 		here, there := net.Pipe()
 		defer here.Close()
 		defer there.Close()
-		conn := &deadlineConn{Conn: here, timeout: silenceTimeout}
+		conn := &deadlineConn{Conn: here, timeout: streamIdleTimeout}
 		go func() {
 			time.Sleep(snapshotStallTimeout - time.Second)
 			_, _ = there.Write([]byte("begun"))
@@ -233,10 +233,10 @@ func TestASnapshotMayBeginLate(t *testing.T) {
 		n, err := conn.Read(buf)
 		require.NoError(t, err)
 		require.Equal(t, "begun", string(buf[:n]))
-		began := time.Now()
+		start := time.Now()
 		_, err = conn.Read(buf)
 		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
-		require.Equal(t, silenceTimeout, time.Since(began))
+		require.Equal(t, streamIdleTimeout, time.Since(start))
 	})
 }
 

@@ -56,9 +56,9 @@ func TestWatchWaits(t *testing.T) {
 	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		w := a.watch(1, "k")
 		defer w.Close()
-		began := time.Now()
+		start := time.Now()
 		require.True(t, w.look(3*time.Second))
-		require.Equal(t, 3*time.Second, time.Since(began))
+		require.Equal(t, 3*time.Second, time.Since(start))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := w.Next(ctx, time.Minute)
@@ -72,10 +72,10 @@ func TestWatchWaits(t *testing.T) {
 			time.Sleep(time.Second)
 			a.write("k", "v")
 		}()
-		began = time.Now()
+		start = time.Now()
 		require.True(t, w.look(time.Minute))
 		require.Equal(t, []string{"3 k=v"}, w.seen)
-		require.Less(t, time.Since(began), 1100*time.Millisecond)
+		require.Less(t, time.Since(start), 1100*time.Millisecond)
 	})
 }
 
@@ -409,7 +409,7 @@ func TestWatchOfAQuietKey(t *testing.T) {
 		at := first
 		for range 4 {
 			a.write("busy", "v")
-			time.Sleep(historyMarkInterval)
+			time.Sleep(revisionSampleInterval)
 		}
 		time.Sleep(store.HistoryRetention)
 		a.write("busy", "v")
@@ -449,19 +449,19 @@ func TestIdleWatchers_ReportProgressAfterCompaction(t *testing.T) {
 		now := a.state().Revision()
 		require.NoError(t, (<-a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: now}}})).err)
 		f.sameState(a, b)
-		began := time.Now()
+		start := time.Now()
 		for _, w := range watches {
 			require.True(t, w.look(time.Hour))
 			require.Equal(t, now, w.at)
 		}
-		require.LessOrEqual(t, time.Since(began), sweepInterval)
+		require.LessOrEqual(t, time.Since(start), sweepInterval)
 
 		a.stop()
 		for _, w := range watches {
 			require.False(t, w.look(time.Hour))
 			require.Equal(t, problem.NotPrimary, problem.CodeOf(w.err))
 		}
-		require.LessOrEqual(t, time.Since(began), 3*sweepInterval)
+		require.LessOrEqual(t, time.Since(start), 3*sweepInterval)
 	})
 }
 
@@ -476,7 +476,7 @@ func TestTheHistoryIsForgottenInSteps(t *testing.T) {
 		for range 30 {
 			require.NoError(t, a.send(t.Context(), txn).err)
 		}
-		time.Sleep(historyMarkInterval)
+		time.Sleep(revisionSampleInterval)
 		a.write("mark", "")
 		before := a.seq()
 		time.Sleep(2 * store.HistoryRetention)

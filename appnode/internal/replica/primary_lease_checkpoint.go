@@ -66,13 +66,13 @@ func remainingInAnyEpoch(l store.LeaseTime, clock time.Duration) time.Duration {
 	return max(0, l.TTL-(clock-l.Start))
 }
 
-// takeClockRecordForQuiesce reports whether the clock must be recorded before the primary seals. It does so once for each
+// needsQuiesceCheckpoint reports whether the clock must be recorded before the primary seals. It does so once for each
 // request, so a record that is refused does not delay the seal again. The writer calls it.
-func (e *primaryEpoch) takeClockRecordForQuiesce(core *lockedCore) bool {
-	if e.quiesce == nil || e.quiesce.clockTaken || core.Primary().Quiesced() {
+func (e *primaryEpoch) needsQuiesceCheckpoint(core *lockedCore) bool {
+	if e.quiesce == nil || e.quiesce.checkpointAttempted || core.Primary().Quiesced() {
 		return false
 	}
-	e.quiesce.clockTaken = true
+	e.quiesce.checkpointAttempted = true
 	return e.latest.HasUnrenewedLease() && !e.space.full.Load()
 }
 

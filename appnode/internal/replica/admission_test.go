@@ -19,15 +19,15 @@ import (
 func takeAll(t *testing.T, turns *quota.CPUSlots) (release func()) {
 	var held []*quota.CPUSlot
 	for {
-		turn, err := turns.Take(t.Context(), quota.Caller{}, 0)
+		slot, err := turns.Take(t.Context(), quota.Caller{}, 0)
 		if err != nil {
 			break
 		}
-		held = append(held, turn)
+		held = append(held, slot)
 	}
 	return func() {
-		for _, turn := range held {
-			turn.Release()
+		for _, slot := range held {
+			slot.Release()
 		}
 	}
 }
@@ -77,7 +77,7 @@ func TestCostlyReadsWaitForATurnAndEndWithTheirCaller(t *testing.T) {
 				return err
 			},
 		} {
-			release := takeAll(t, r.opts.Siblings.readTurns)
+			release := takeAll(t, r.opts.Siblings.readSlots)
 			ctx, cancel := context.WithCancel(t.Context())
 			gone, stays := make(chan error, 1), make(chan error, 1)
 			go func() { gone <- read(ctx) }()
@@ -101,7 +101,7 @@ func TestACostlyWriteWaitsOutsideTheWriter(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.withKeys()
 		costly := func(key string) *kv.Txn { return as(kv.ID{Key: key}, costing(2*freeWriteSteps, put(key, "v"))) }
-		release := takeAll(t, a.replica.opts.Siblings.writeTurn)
+		release := takeAll(t, a.replica.opts.Siblings.writeSlot)
 		late := <-a.begin(costly("late"))
 		require.Equal(t, problem.Overloaded, late.code())
 		require.Equal(t, 10*time.Second, late.took)
@@ -168,7 +168,7 @@ func TestOneCallerLeavesRoomInTheQueue(t *testing.T) {
 		}
 		require.Equal(t, problem.Overloaded, problem.CodeOf(q.add(&write{caller: ann})))
 		require.NoError(t, q.add(&write{caller: ben, size: size}))
-		q.take(len(q.writes))
+		q.popFront(len(q.writes))
 		require.Zero(t, q.total)
 		require.Empty(t, q.byCaller)
 	}

@@ -114,12 +114,12 @@ func TestARenewedLeaseStartsAnew(t *testing.T) {
 	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := f.countingLock(a, b)
 		b.disk.Slow("journal sync", 100*time.Millisecond)
-		before, began := a.seq(), time.Now()
+		before, start := a.seq(), time.Now()
 		var renewals sync.WaitGroup
 		for range 3 {
 			renewals.Go(func() {
 				require.NoError(t, a.renew(id))
-				require.GreaterOrEqual(t, time.Since(began), 100*time.Millisecond, "each waits for the commit")
+				require.GreaterOrEqual(t, time.Since(start), 100*time.Millisecond, "each waits for the commit")
 			})
 		}
 		renewals.Wait()
@@ -204,11 +204,11 @@ func TestRecordsAboutLeasesOnAFullDisk(t *testing.T) {
 		requireAbout(t, ttl-4*time.Second, a.left(id))
 
 		a.replica.space.full.Store(false) // so that the seal's own record finds the disk full
-		began := time.Now()
+		start := time.Now()
 		at, err := a.replica.Quiesce(t.Context(), f.registry.config().Epoch, b.dir.UUID())
 		require.NoError(t, err)
 		require.Equal(t, a.state().Position(), at)
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 		require.True(t, a.replica.Full())
 	})
 }
@@ -220,10 +220,10 @@ func TestASealDoesNotWaitForAFullStandby(t *testing.T) {
 		a.lock("k")
 		f.sameState(a, b, c)
 		c.replica.MarkGone()
-		began := time.Now()
+		start := time.Now()
 		_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
 		require.ErrorContains(t, err, "has reopened")
-		require.Less(t, time.Since(began), leaseTickInterval)
+		require.Less(t, time.Since(start), leaseTickInterval)
 		f.registry.waitInSync("a", "b")
 		f.switchOver(a, b)
 	})

@@ -40,44 +40,44 @@ const (
 	batchSteps = 320_000
 )
 
-// maxTurnDelay bounds how long the turn for writes stays taken after a write.
-const maxTurnDelay = 200 * time.Millisecond
+// maxSlotCooldown bounds how long the turn for writes stays taken after a write.
+const maxSlotCooldown = 200 * time.Millisecond
 
-// readTurns returns how many costly reads may run at a time.
-func readTurns() int { return max(1, runtime.GOMAXPROCS(0)/2) }
+// readSlots returns how many costly reads may run at a time.
+func readSlots() int { return max(1, runtime.GOMAXPROCS(0)/2) }
 
 // readWork is the work of one read. It implements [store.Pacer].
 type readWork struct {
 	meter   store.Meter
 	ctx     context.Context
-	turns   *quota.CPUSlots
+	slots   *quota.CPUSlots
 	timeout time.Duration  // of each wait for a turn
-	turn    *quota.CPUSlot // nil until the free steps are used up
+	slot    *quota.CPUSlot // nil until the free steps are used up
 }
 
 // beginRead returns the work of a read. The caller must end it before it waits for anything but the core's lock.
 func (s *Siblings) beginRead(ctx context.Context, timeout time.Duration) *readWork {
-	w := &readWork{ctx: ctx, turns: s.readTurns, timeout: timeout}
+	w := &readWork{ctx: ctx, slots: s.readSlots, timeout: timeout}
 	w.meter = store.NewMeter(freeReadSteps, w)
 	return w
 }
 
 // Pace implements [store.Pacer].
 func (w *readWork) Pace() (err error) {
-	if w.turn != nil {
-		return w.turn.Yield(w.ctx, w.timeout)
+	if w.slot != nil {
+		return w.slot.Yield(w.ctx, w.timeout)
 	}
-	w.turn, err = w.turns.Take(w.ctx, access.CallerOf(w.ctx), w.timeout)
+	w.slot, err = w.slots.Take(w.ctx, access.CallerOf(w.ctx), w.timeout)
 	return err
 }
 
 // on returns a view whose reads count as this work.
 func (w *readWork) on(view *store.ReadView) store.MeteredReadView { return view.Metered(&w.meter) }
 
-func (w *readWork) end() { w.turn.Release() }
+func (w *readWork) end() { w.slot.Release() }
 
-// errNeedsTurn means that a write was stopped because it is costly. It never reaches a client.
-var errNeedsTurn = errors.New("the write needs the turn for costly writes")
+// errNeedsSlot means that a write was stopped because it is costly. It never reaches a client.
+var errNeedsSlot = errors.New("the write needs the turn for costly writes")
 
 // writeWork is the work of the write that the writer evaluates. It implements [store.Pacer].
 type writeWork struct {
@@ -89,14 +89,14 @@ type writeWork struct {
 // Pace implements [store.Pacer].
 func (w *writeWork) Pace() error {
 	w.busySince.setNow() // A writer that makes progress is not stalled. A standby would need as long for the same write.
-	if !w.write.internal && !w.write.hasTurn() {
-		return errNeedsTurn
+	if !w.write.internal && !w.write.holdsSlot() {
+		return errNeedsSlot
 	}
 	return w.write.checkCaller()
 }
 
-// hasTurn reports whether the caller of the write has the turn for costly writes.
-func (w *write) hasTurn() bool { return w.evaluated != nil }
+// holdsSlot reports whether the caller of the write has the turn for costly writes.
+func (w *write) holdsSlot() bool { return w.evaluated != nil }
 
 // checkCaller returns an error if the caller of the write has gone. Such a write can be dropped until it changes the
 // map: it has no record then, so a repetition with its id is new.
@@ -107,25 +107,25 @@ func (w *write) checkCaller() error {
 	return problem.RetryLater(problem.Overloaded, "the caller went away before the request was applied")
 }
 
-// writeWithTurn waits for the turn for costly writes, and queues a stopped write again.
-func (p *primary) writeWithTurn(ctx context.Context, w *write) (*kv.TxnResult, error) {
-	turn, err := p.opts.Siblings.writeTurn.Take(ctx, w.caller, max(0, p.settings.holdTimeout()-time.Since(w.queuedAt)))
+// writeWithSlot waits for the turn for costly writes, and queues a stopped write again.
+func (p *primary) writeWithSlot(ctx context.Context, w *write) (*kv.TxnResult, error) {
+	slot, err := p.opts.Siblings.writeSlot.Take(ctx, w.caller, max(0, p.settings.requestTimeout()-time.Since(w.queuedAt)))
 	if err != nil {
 		return nil, err
 	}
 	w.evaluated = make(chan time.Duration, 1)
 	if err := p.enqueue(w); err != nil {
-		turn.Release()
+		slot.Release()
 		return nil, err
 	}
 	// The turn does not wait for the commit: a slow standby of one map would hold up the costly writes of all others.
 	var res writeResult
 	select {
 	case took := <-w.evaluated:
-		time.AfterFunc(min(took, maxTurnDelay), turn.Release)
+		time.AfterFunc(min(took, maxSlotCooldown), slot.Release)
 		res = <-w.done
 	case res = <-w.done:
-		turn.Release()
+		slot.Release()
 	}
 	return res.txn, res.err
 }
@@ -135,21 +135,21 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v s
 	if err := w.checkCaller(); err != nil {
 		return store.Evaluation{Err: err, Interrupted: true}, buf, nil
 	}
-	var began time.Time
-	if w.hasTurn() {
-		began = time.Now()
+	var start time.Time
+	if w.holdsSlot() {
+		start = time.Now()
 	}
 	work := &e.work
 	*work = writeWork{meter: store.NewMeter(freeWriteSteps, work), write: w, busySince: e.busySince}
-	if w.txn == expireAnswers {
+	if w.txn == expireDedupTxn {
 		v, buf, err = e.latest.ExpireDedupEntries(&work.meter, next, buf)
 	} else {
 		v, buf, err = e.latest.ExecuteMetered(&work.meter, w.txn, next, buf)
 	}
 	w.steps += work.meter.Steps()
 	work.write = nil // Otherwise the request would stay in memory until the next one.
-	if w.hasTurn() && !v.Again {
-		w.evaluated <- time.Since(began)
+	if w.holdsSlot() && !v.Again {
+		w.evaluated <- time.Since(start)
 	}
 	return v, buf, err
 }

@@ -21,18 +21,18 @@ import (
 // expiryInterval is how often a primary drops expired answers, while more than a quarter of the budget is used.
 const expiryInterval = time.Minute
 
-// expireAnswers is the transaction of a write that only drops expired answers. [primaryEpoch.execute] recognizes it by
+// expireDedupTxn is the transaction of a write that only drops expired answers. [primaryEpoch.execute] recognizes it by
 // comparing the pointer.
-var expireAnswers = new(kv.Txn)
+var expireDedupTxn = new(kv.Txn)
 
-// answerBudget returns the budget for the stored answers at the member that has the least room for them. A node's
+// dedupBudget returns the budget for the stored answers at the member that has the least room for them. A node's
 // budget applies only where its limit for all maps does: an upgraded cluster may have more answers already.
-func (a *memoryAccount) answerBudget() store.DedupBudget {
+func (a *memoryAccount) dedupBudget() store.DedupBudget {
 	cluster := a.opts.Cluster()
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
 	least := store.DedupBudget{Bytes: a.opts.DedupBytes}
-	for _, h := range a.holders {
+	for _, h := range a.hosts {
 		share := quota.BudgetsOf(h.limits.Total).Answers
 		if share == 0 || !h.limitsWrites || !h.limits.Binds(cluster) {
 			continue
@@ -43,13 +43,13 @@ func (a *memoryAccount) answerBudget() store.DedupBudget {
 		}
 	}
 	if least.Elsewhere > 0 {
-		least.ElsewhereOf = a.answersElsewhere
+		least.ElsewhereOf = a.dedupBytesElsewhere
 	}
 	return least
 }
 
-// answersElsewhere returns what the answers of a client count in the other maps of this node.
-func (a *memoryAccount) answersElsewhere(client uint32) (bytes int64) {
+// dedupBytesElsewhere returns what the answers of a client count in the other maps of this node.
+func (a *memoryAccount) dedupBytesElsewhere(client uint32) (bytes int64) {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
 	for _, other := range a.table.accounts {
@@ -62,7 +62,7 @@ func (a *memoryAccount) answersElsewhere(client uint32) (bytes int64) {
 
 // setEvaluatedView counts the answers of a primary's writes before they are committed. view is nil after its epoch.
 func (a *memoryAccount) setEvaluatedView(view *store.ReadView) {
-	a.change(func() { a.evaluatedView = view })
+	a.update(func() { a.evaluatedView = view })
 }
 
 // latestView returns the state whose answers count, or nil. The caller holds the table's mutex.
@@ -74,11 +74,11 @@ func (p *primary) queueExpiry(core *lockedCore) {
 	if e == nil || !core.Serving() || time.Since(e.expiryQueuedAt) < expiryInterval {
 		return
 	}
-	own, budget := p.published.view.Load().DedupBytes(), p.published.memory.answerBudget()
+	own, budget := p.published.view.Load().DedupBytes(), p.published.memory.dedupBudget()
 	if own == 0 || own+budget.Elsewhere <= budget.Bytes/4 {
 		return
 	}
-	w := newWrite(expireAnswers)
+	w := newWrite(expireDedupTxn)
 	w.ctx = context.Background() // With a context, it ends its batch as a client's write does.
 	e.expiryQueuedAt = w.queuedAt
 	_ = e.addToQueue(core, w) // If it is refused, the next one follows.
