@@ -123,7 +123,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		n.usedLevel.Store(uint32(a.FeatureLevel))
 		n.monitors.changed.Notify() // sendHeartbeats saves the level to disk
 	}
-	n.endpoint.Maps.SetHold(time.Duration(a.Settings.Hold))
+	n.endpoint.Maps.SetRequestTimeout(time.Duration(a.Settings.Hold))
 	n.endpoint.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
 	// Each new boot of a node and each change of the settings is an event, so the same event has nothing new.
 	if previous == nil || previous.Event != a.Event {

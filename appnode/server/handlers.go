@@ -263,7 +263,7 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", web.EventsType)
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("Connection", "close") // the write deadline would affect later requests
-	out := web.AnswerWriter(w, -1)
+	out := web.ResponseBodyWriter(w, -1)
 	sent := map[protocol.MapID]wire.PrimaryEvent{}
 	for first := true; first || a.responsiveMonitors.Load() == 0; first = false {
 		changed := a.routeChanged.Next() // before the state is read, so that no change is missed

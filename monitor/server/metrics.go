@@ -125,7 +125,7 @@ func (m *clientMetrics) registerGauges(reg prometheus.Registerer, port *endpoint
 	gauge("held_requests", "Requests that wait at this monitor for a primary.", func() float64 {
 		held := 0
 		for _, c := range port.Maps.All() {
-			held += c.Held()
+			held += c.Buffered()
 		}
 		return float64(held)
 	})

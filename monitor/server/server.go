@@ -296,7 +296,7 @@ func (m *monitor) applySettings(s protocol.Settings) {
 		_, exists := m.coordinator.MapName(id)
 		return exists
 	})
-	m.endpoint.Maps.SetHold(time.Duration(s.Hold))
+	m.endpoint.Maps.SetRequestTimeout(time.Duration(s.Hold))
 	m.endpoint.Maps.SetSpread(s.Reads == protocol.ReadsSpread)
 	m.requests.heartbeatInterval.Store(int64(s.HeartbeatInterval))
 }

@@ -216,7 +216,7 @@ func TestAStateOfWhichTheEndIsLost(t *testing.T) {
 		require.EqualValues(t, 10+2+2+4, pages.Load())
 
 		f.data.forgets = 1 << 30
-		f.Client.rerouter.SetHold(500 * time.Millisecond)
+		f.Client.rerouter.SetRequestTimeout(500 * time.Millisecond)
 		began := time.Now()
 		_, err = f.State(t.Context())
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))

@@ -102,11 +102,11 @@ func (c *clusterClient) client(id protocol.MapID) *Client {
 // startRerouter returns a rerouter for a map. It follows the map's primary until ctx ends.
 func (c *clusterClient) startRerouter(ctx context.Context, id protocol.MapID) *reroute.Client {
 	rerouter := reroute.New(reroute.Options{
-		Route:   func() (reroute.Route, <-chan struct{}) { return c.views.get(id) },
-		Map:     id,
-		Hold:    c.options.Hold,
-		Stopped: ErrClosed,
-		Log:     c.options.Log,
+		Route:          func() (reroute.Route, <-chan struct{}) { return c.views.get(id) },
+		Map:            id,
+		RequestTimeout: c.options.Hold,
+		Stopped:        ErrClosed,
+		Log:            c.options.Log,
 		Connect: func(address string, forward bool) reroute.Node {
 			return rpc.NewClient(rpc.ClientOptions{
 				Dial:          c.login.Dial,

@@ -137,7 +137,7 @@ func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []ReadO
 	began := time.Now()
 	for {
 		entries, interrupted, err := c.readAllOnce(ctx, r, options)
-		if !interrupted || c.ctx.Err() != nil || time.Since(began) >= c.rerouter.Hold() {
+		if !interrupted || c.ctx.Err() != nil || time.Since(began) >= c.rerouter.RequestTimeout() {
 			return entries, err
 		}
 		if wake.Sleep(ctx, retryDelay) != nil {

@@ -34,7 +34,7 @@ func (a *memoryAccount) dedupBudget() store.DedupBudget {
 	least := store.DedupBudget{Bytes: a.opts.DedupBytes}
 	for _, h := range a.hosts {
 		share := quota.BudgetsOf(h.limits.Total).Answers
-		if share == 0 || !h.limitsWrites || !h.limits.Binds(cluster) {
+		if share == 0 || !h.limitsWrites || !h.limits.Enforced(cluster) {
 			continue
 		}
 		b := store.DedupBudget{Bytes: max(share, store.MinDedupBytes), Elsewhere: h.total().Answers - a.used.Answers}

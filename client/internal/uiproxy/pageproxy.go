@@ -158,7 +158,7 @@ func (p *proxy) newPaths() http.Handler {
 // ServeHTTP implements [http.Handler].
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
-	web.SetBrowserFields(h)
+	web.SetSecurityHeaders(h)
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cache-Control", "no-store")

@@ -66,7 +66,7 @@ func (j *jsonWriter) flush() {
 		if j.out == nil {
 			h := j.w.Header()
 			h["Content-Type"], h["Cache-Control"] = jsonText, noCache
-			j.out = web.AnswerWriter(j.w, -1)
+			j.out = web.ResponseBodyWriter(j.w, -1)
 		}
 		_, j.err = j.out.Write(j.buf)
 	}

@@ -63,7 +63,7 @@ func (e *exchange) getKey() error {
 		e.w.WriteHeader(e.status)
 		return nil
 	}
-	_, _ = io.WriteString(web.AnswerWriter(e.w, len(entry.Value)), entry.Value) // the client may be gone
+	_, _ = io.WriteString(web.ResponseBodyWriter(e.w, len(entry.Value)), entry.Value) // the client may be gone
 	return nil
 }
 

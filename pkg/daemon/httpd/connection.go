@@ -207,7 +207,7 @@ func (c *connection) Write(p []byte) (int, error) {
 	sent := min(c.stopProber(), len(p))
 	if line := bytes.IndexByte(p, '\n') + 1; phase == phaseParsed && line > 0 {
 		// This is a refusal by net/http itself, such as that of a malformed request.
-		_, err := c.Conn.Write(slices.Concat(p[:line], []byte(web.BrowserFields), p[line:])[sent:])
+		_, err := c.Conn.Write(slices.Concat(p[:line], []byte(web.SecurityHeaders), p[line:])[sent:])
 		return len(p), err
 	}
 	n, err := c.Conn.Write(p[sent:])

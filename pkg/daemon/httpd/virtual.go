@@ -196,7 +196,7 @@ func applyDrain(next http.Handler) http.Handler {
 		if drainCtx != nil && drainCtx.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}
-		if drainCtx != nil && access.IsEndless(r) {
+		if drainCtx != nil && access.IsStreaming(r) {
 			ctx, cancel := context.WithCancel(r.Context())
 			defer cancel()
 			stopWatching := context.AfterFunc(drainCtx, cancel)

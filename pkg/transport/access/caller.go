@@ -221,11 +221,11 @@ func IsHealthCheck(r *http.Request) bool { return isHealthCheck(r.Method, r.URL.
 // IsReport reports whether a request that is not for keys asks for a description, such as the status or the metrics.
 func IsReport(r *http.Request) bool {
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
-	return reads && !IsHealthCheck(r) && !IsEndless(r) && !strings.HasPrefix(r.URL.Path, internalPrefix)
+	return reads && !IsHealthCheck(r) && !IsStreaming(r) && !strings.HasPrefix(r.URL.Path, internalPrefix)
 }
 
-// endlessPaths are the paths whose requests last until their client disconnects.
-var endlessPaths = []permission{
+// streamingPaths are the paths whose requests last until their client disconnects.
+var streamingPaths = []permission{
 	{path: "/v1/watch"},
 	{path: "/v1/maps/*/watch"},
 	{path: "/v1/events"},
@@ -236,7 +236,7 @@ var endlessPaths = []permission{
 	{path: "/v3/election/observe"},
 }
 
-// EndsWithClient reports whether a request should be cancelled when the client closes its sending side. That is true
+// CancelsOnHalfClose reports whether a request should be cancelled when the client closes its sending side. That is true
 // of:
 //
 //   - orders and requests between members, because their sender may have given up;
@@ -244,14 +244,14 @@ var endlessPaths = []permission{
 //   - requests for unknown paths.
 //
 // All other requests go on. Their client may still read the answer, so a write must not be cancelled.
-func EndsWithClient(r *http.Request) bool {
+func CancelsOnHalfClose(r *http.Request) bool {
 	row := permissionOf(r.Method, r.URL.Path)
-	return row == nil || row.users == admins || strings.HasPrefix(row.path, internalPrefix) || IsEndless(r)
+	return row == nil || row.users == admins || strings.HasPrefix(row.path, internalPrefix) || IsStreaming(r)
 }
 
-// IsEndless reports whether a request lasts until its client disconnects. A server may end such a request at any time,
+// IsStreaming reports whether a request lasts until its client disconnects. A server may end such a request at any time,
 // because its client reconnects.
-func IsEndless(r *http.Request) bool {
+func IsStreaming(r *http.Request) bool {
 	path := r.URL.Path
-	return path == pathRPC || slices.ContainsFunc(endlessPaths, func(p permission) bool { return p.covers(path) })
+	return path == pathRPC || slices.ContainsFunc(streamingPaths, func(p permission) bool { return p.covers(path) })
 }

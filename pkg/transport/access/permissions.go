@@ -138,10 +138,10 @@ func (p *permission) requirement() requirement {
 	case anyUser:
 		return requirement{}
 	case readers:
-		return requirement{right: protocol.MayRead}
+		return requirement{permission: protocol.MayRead}
 	case statusPublic, public, publicCheck, admins, membersOnly:
 	}
-	return requirement{right: protocol.MayAdmin}
+	return requirement{permission: protocol.MayAdmin}
 }
 
 // covers reports whether path is the row's path, or is below it.

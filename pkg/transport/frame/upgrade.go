@@ -113,7 +113,7 @@ func AcceptSized(w http.ResponseWriter, r *http.Request, protocol string, size i
 	}
 	_ = conn.SetDeadline(time.Time{}) // If this fails, so does the write below.
 	_, err = fmt.Fprintf(conn,
-		"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s\r\n", protocol, web.BrowserFields)
+		"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s\r\n", protocol, web.SecurityHeaders)
 	if err != nil {
 		return nil, nil, errors.Join(err, conn.Close())
 	}

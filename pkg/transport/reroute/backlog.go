@@ -30,8 +30,8 @@ type backlog struct {
 	users map[string]*list.List // of *turn; has no empty list
 }
 
-// turn is the place of a request in the backlog, from its first refusal to its end.
-type turn struct {
+// waiter is the place of a request in the backlog, from its first refusal to its end.
+type waiter struct {
 	element *list.Element
 	size    int // see [request.size]
 	asleep  bool
@@ -46,33 +46,33 @@ func (r *request) size() int {
 	return max(minSize, r.txn.Size())
 }
 
-// awaitTurn sleeps for delay, or until another request passes its turn to this one, or until ctx ends.
-func (r *request) awaitTurn(ctx context.Context, delay time.Duration) {
+// waitInBacklog sleeps for delay, or until another request passes its turn to this one, or until ctx ends.
+func (r *request) waitInBacklog(ctx context.Context, delay time.Duration) {
 	b := &r.client.backlog
-	if r.turn == nil {
-		r.turn = &turn{size: r.size(), woken: wake.NewNotifier()}
-		b.join(access.UserOf(ctx), r.turn, r.leaseReq != nil)
+	if r.waiter == nil {
+		r.waiter = &waiter{size: r.size(), woken: wake.NewNotifier()}
+		b.join(access.UserOf(ctx), r.waiter, r.leaseReq != nil)
 	}
-	b.setAsleep(r.turn, true)
-	defer b.setAsleep(r.turn, false)
+	b.setAsleep(r.waiter, true)
+	defer b.setAsleep(r.waiter, false)
 	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	select {
-	case <-r.turn.woken:
+	case <-r.waiter.woken:
 	case <-timer.C:
 	case <-ctx.Done():
 	}
 }
 
-// passTurn takes a request that ends out of the backlog, and wakes the next one.
-func (r *request) passTurn(ctx context.Context) {
+// leaveBacklog takes a request that ends out of the backlog, and wakes the next one.
+func (r *request) leaveBacklog(ctx context.Context) {
 	if b := &r.client.backlog; b.length.Load() > 0 {
-		b.pass(access.UserOf(ctx), r.turn, r.size())
-		r.turn, r.noRoom = nil, false
+		b.pass(access.UserOf(ctx), r.waiter, r.size())
+		r.waiter, r.overQuota = nil, false
 	}
 }
 
-func (b *backlog) join(user string, t *turn, urgent bool) {
+func (b *backlog) join(user string, t *waiter, urgent bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.users == nil {
@@ -89,7 +89,7 @@ func (b *backlog) join(user string, t *turn, urgent bool) {
 	b.length.Add(1)
 }
 
-func (b *backlog) setAsleep(t *turn, asleep bool) {
+func (b *backlog) setAsleep(t *waiter, asleep bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	t.asleep = asleep
@@ -97,22 +97,22 @@ func (b *backlog) setAsleep(t *turn, asleep bool) {
 
 // pass removes ended, which may be nil, and wakes the first request that may fit into the room of size bytes. A much
 // larger one is not woken: each small request would make it be encoded and refused again.
-func (b *backlog) pass(user string, ended *turn, size int) {
+func (b *backlog) pass(user string, ended *waiter, size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	turns := b.users[user]
-	if turns == nil {
+	waiters := b.users[user]
+	if waiters == nil {
 		return
 	}
 	if ended != nil {
-		turns.Remove(ended.element)
+		waiters.Remove(ended.element)
 		b.length.Add(-1)
 	}
-	if turns.Len() == 0 {
+	if waiters.Len() == 0 {
 		delete(b.users, user)
 	}
-	for e := turns.Front(); e != nil; e = e.Next() {
-		if t := e.Value.(*turn); t.asleep && t.size <= 2*size {
+	for e := waiters.Front(); e != nil; e = e.Next() {
+		if t := e.Value.(*waiter); t.asleep && t.size <= 2*size {
 			t.asleep = false
 			t.woken.Notify()
 			return

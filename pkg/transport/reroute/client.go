@@ -39,9 +39,9 @@ import (
 // DefaultRequestTimeout is how long a request may take, unless the settings say otherwise.
 const DefaultRequestTimeout = 10 * time.Second
 
-// maxHeld is how many requests of a map may wait for a primary. Further ones are refused as overloaded. It does not
+// maxBuffered is how many requests of a map may wait for a primary. Further ones are refused as overloaded. It does not
 // apply with a ledger, where each request is charged to its caller: one caller could fill the queue for all.
-const maxHeld = 10_000
+const maxBuffered = 10_000
 
 // Node is a connection to a replica, or to a process that forwards requests to the primary. [rpc.Client] implements it.
 // Its methods are called concurrently. If it has a method Close, that must end all its requests and wait for them.
@@ -69,8 +69,8 @@ type Options struct {
 	Route func() (Route, <-chan struct{})
 	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
 	Map   protocol.MapID
-	// Hold bounds a request from its arrival to its answer. 0 means DefaultRequestTimeout.
-	Hold time.Duration
+	// RequestTimeout bounds a request from its arrival to its answer. 0 means DefaultRequestTimeout.
+	RequestTimeout time.Duration
 	// Local is the replica in this process, or nil if there is none.
 	Local LocalReplica
 	// LocalAddress is the address of this process, or empty if it accepts no requests.
@@ -107,10 +107,10 @@ type Client struct {
 	Replicas *Replicas
 
 	options        Options
-	hold           atomic.Int64 // a time.Duration
+	timeout        atomic.Int64 // a time.Duration
 	ids            *idSource
 	latestRevision atomic.Uint64 // the highest revision in any answer
-	view           atomic.Pointer[Route]
+	topology       atomic.Pointer[Route]
 	spreader       spreader
 	backlog        backlog
 	disconnects    sync.WaitGroup // the goroutines that close nodes
@@ -123,7 +123,7 @@ type Client struct {
 	routeLost wake.Notifier // wakes the resolver when a request has failed on a route
 
 	mu       sync.Mutex // guards the fields below
-	held     list.List  // of chan struct{}, one for each request that waits for a route, in the order of arrival
+	buffered list.List  // of chan struct{}, one for each request that waits for a route, in the order of arrival
 	closed   bool       // there is no route
 	drainErr error      // if set, requests fail with it instead of waiting for a route
 }
@@ -158,31 +158,31 @@ func New(o Options) *Client {
 	if o.Stopped == nil {
 		c.options.Stopped = errors.New("this process is stopping")
 	}
-	c.SetHold(o.Hold)
+	c.SetRequestTimeout(o.RequestTimeout)
 	c.closed = true
-	c.refreshView()
+	c.refreshTopology()
 	return c
 }
 
 // Route returns what this client knows about its map. The result must not be modified.
-func (c *Client) Route() *Route { return c.view.Load() }
+func (c *Client) Route() *Route { return c.topology.Load() }
 
-// refreshView stores and returns the newest view. The channel is closed when there is a newer one.
-func (c *Client) refreshView() (*Route, <-chan struct{}) {
+// refreshTopology stores and returns the newest view. The channel is closed when there is a newer one.
+func (c *Client) refreshTopology() (*Route, <-chan struct{}) {
 	view, changed := c.options.Route()
-	c.view.Store(&view)
+	c.topology.Store(&view)
 	return &view, changed
 }
 
-// Hold returns how long a request may take.
-func (c *Client) Hold() time.Duration { return time.Duration(c.hold.Load()) }
+// RequestTimeout returns how long a request may take.
+func (c *Client) RequestTimeout() time.Duration { return time.Duration(c.timeout.Load()) }
 
-// SetHold changes the hold for later requests. 0 means DefaultRequestTimeout.
-func (c *Client) SetHold(d time.Duration) {
+// SetRequestTimeout changes the hold for later requests. 0 means DefaultRequestTimeout.
+func (c *Client) SetRequestTimeout(d time.Duration) {
 	if d <= 0 {
 		d = DefaultRequestTimeout
 	}
-	c.hold.Store(int64(d))
+	c.timeout.Store(int64(d))
 }
 
 // SetSpread chooses where later reads go. If on is true, each goes to a random replica in sync, and the primary answers
@@ -192,11 +192,11 @@ func (c *Client) SetSpread(on bool) { c.spreader.enabled.Store(on) }
 // HasRoute reports whether a primary is known to serve.
 func (c *Client) HasRoute() bool { return c.route.Load() != nil }
 
-// Held returns how many requests wait for a primary.
-func (c *Client) Held() int {
+// Buffered returns how many requests wait for a primary.
+func (c *Client) Buffered() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.held.Len()
+	return c.buffered.Len()
 }
 
 // LatestRevision returns the highest revision that this client has seen in an answer.
@@ -222,7 +222,7 @@ func (c *Client) drain(reason error) {
 	if c.drainErr == nil {
 		c.drainErr = reason
 	}
-	c.wakeHeldLocked()
+	c.wakeBufferedLocked()
 }
 
 // awaitRoute sleeps for delay, and then returns the route as soon as there is one.
@@ -257,12 +257,12 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 		return c.drainErr
 	case view.Refused != "":
 		c.mu.Unlock()
-		return view.refusal()
-	case c.options.Ledger == nil && c.held.Len() >= maxHeld:
+		return view.rejection()
+	case c.options.Ledger == nil && c.buffered.Len() >= maxBuffered:
 		c.mu.Unlock()
-		return problem.RetryLater(problem.Overloaded, "%d requests wait for a primary", maxHeld)
+		return problem.RetryLater(problem.Overloaded, "%d requests wait for a primary", maxBuffered)
 	}
-	element := c.held.PushBack(woken)
+	element := c.buffered.PushBack(woken)
 	c.mu.Unlock()
 
 	select {
@@ -273,26 +273,26 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 		select {
 		case <-woken: // The queue was emptied meanwhile. Removing the element now would corrupt the list.
 		default:
-			c.held.Remove(element)
+			c.buffered.Remove(element)
 		}
 		c.mu.Unlock()
 		return ctx.Err()
 	}
 }
 
-// wakeHeld empties the queue, and wakes its requests in the order of their arrival. Each checks again whether it has a
+// wakeBuffered empties the queue, and wakes its requests in the order of their arrival. Each checks again whether it has a
 // route, must fail, or goes on waiting.
-func (c *Client) wakeHeld() {
+func (c *Client) wakeBuffered() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.wakeHeldLocked()
+	c.wakeBufferedLocked()
 }
 
-func (c *Client) wakeHeldLocked() {
-	for e := c.held.Front(); e != nil; e = e.Next() {
+func (c *Client) wakeBufferedLocked() {
+	for e := c.buffered.Front(); e != nil; e = e.Next() {
 		close(e.Value.(chan struct{}))
 	}
-	c.held.Init()
+	c.buffered.Init()
 }
 
 // openRoute makes rt the route, and wakes the requests that wait for one. Only the resolver calls it.
@@ -301,10 +301,10 @@ func (c *Client) openRoute(rt *route) {
 	defer c.mu.Unlock()
 	if c.closed {
 		// This is stored before requests can see the route, because the first answer reports it.
-		rt.reopening.Store(&Reopening{Target: rt.target, Held: c.held.Len()})
+		rt.reopening.Store(&Reopening{Target: rt.target, Held: c.buffered.Len()})
 	}
 	c.route.Store(rt)
-	c.wakeHeldLocked()
+	c.wakeBufferedLocked()
 	c.closed = false
 }
 

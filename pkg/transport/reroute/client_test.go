@@ -48,11 +48,11 @@ func TestTheOwnReplica(t *testing.T) {
 			took time.Duration
 		}{{says(problem.NotPrimary), 0}, {says(problem.Overloaded), 0}, {hangs, localTimeout}} {
 			f.does("a", c.act)
-			began := time.Now()
+			start := time.Now()
 			node, err = f.get()
 			require.NoError(t, err)
 			require.Equal(t, "b", node)
-			require.Equal(t, c.took, time.Since(began))
+			require.Equal(t, c.took, time.Since(start))
 		}
 
 		// It becomes the primary. No connection is made to it.
@@ -76,10 +76,10 @@ func TestTheOwnReplica(t *testing.T) {
 			time.Sleep(DefaultRequestTimeout + time.Second)
 			return problem.Errorf(problem.OutcomeUnknown, "so it is")
 		})
-		began := time.Now()
+		start := time.Now()
 		_, err = f.put("x")
 		requireProblem(t, err, problem.OutcomeUnknown, "so it is")
-		require.Equal(t, DefaultRequestTimeout+time.Second, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout+time.Second, time.Since(start))
 	})
 }
 
@@ -88,9 +88,9 @@ func TestAnswerInPagesThatTheOwnReplicaDidNotBegin(t *testing.T) {
 	play(t, atNode("a"), func(t *testing.T, f *fixture) {
 		f.names("b")
 		f.does("a", hangs)
-		began := time.Now()
+		start := time.Now()
 		f.pages(f, 20)
-		require.Equal(t, localTimeout, time.Since(began))
+		require.Equal(t, localTimeout, time.Since(start))
 		f.does("a", responds)
 		before := len(f.asked("b"))
 		f.pages(f, 20)
@@ -145,11 +145,11 @@ func TestAWatchThatTheOwnReplicaHasNotReached(t *testing.T) {
 		}
 		f.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return &feed{}, nil }
 		f.names("b")
-		began := time.Now()
+		start := time.Now()
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		w.Close()
-		require.Equal(t, localTimeout, time.Since(began))
+		require.Equal(t, localTimeout, time.Since(start))
 	})
 }
 
@@ -275,14 +275,14 @@ func TestALongAnswerIsNotCut(t *testing.T) {
 		long, err := f.Range(t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 		require.NoError(t, err)
 		defer long.Close()
-		time.Sleep(f.Hold() + time.Second)
+		time.Sleep(f.RequestTimeout() + time.Second)
 		f.moves("b")
 		synctest.Wait()
-		began := time.Now()
+		start := time.Now()
 		node, err := f.put("v")
 		require.NoError(t, err)
 		require.Equal(t, "b", node)
-		require.Less(t, time.Since(began), 10*ms)
+		require.Less(t, time.Since(start), 10*ms)
 		require.Equal(t, "a", long.Node)
 		got := 0
 		for {
@@ -323,10 +323,10 @@ func TestAPrimaryThatLosesItsPower(t *testing.T) {
 		f.moves("a")
 		time.AfterFunc(time.Second, func() { net.PowerOff("a") })
 		time.AfterFunc(2*time.Second, func() { f.moves("b") })
-		began := time.Now()
+		start := time.Now()
 		node, err := f.put("v")
 		require.NoError(t, err)
 		require.Equal(t, "b", node)
-		require.InDelta(t, 2*time.Second, time.Since(began), float64(10*ms))
+		require.InDelta(t, 2*time.Second, time.Since(start), float64(10*ms))
 	})
 }

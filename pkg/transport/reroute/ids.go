@@ -54,7 +54,7 @@ type session struct {
 	birth     protocol.Seq
 	lastUsed  time.Time // when the session began, or the write that succeeded last
 	lowest    uint64    // the lowest unanswered serial, or the next serial if all are answered
-	confirmed uint64    // the value of lowest when the newest ticket was made
+	acked     uint64    // the value of lowest when the newest ticket was made
 	responded []bool    // answered[i] is for the serial lowest+i
 }
 
@@ -83,7 +83,7 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 	isStale := func(old *session) bool { return now.Sub(old.lastUsed) > staleAfter }
 	var current *session // the usable session in which this write confirms the most answers
 	for _, open := range s.open[user] {
-		if !isStale(open) && len(open.responded) < maxSpan && (current == nil || open.toConfirm() > current.toConfirm()) {
+		if !isStale(open) && len(open.responded) < maxSpan && (current == nil || open.unacked() > current.unacked()) {
 			current = open
 		}
 	}
@@ -95,14 +95,14 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 		_, _ = rand.Read(current.id[:]) // It never returns an error: without randomness it ends the process.
 		s.open[user] = append(s.open[user], current)
 	}
-	current.confirmed = current.lowest
+	current.acked = current.lowest
 	serial := current.lowest + uint64(len(current.responded))
 	current.responded = append(current.responded, false)
 	return &ticket{source: s, session: current, serial: serial}
 }
 
-// toConfirm returns how many answers the next write of the session lets the map forget.
-func (s *session) toConfirm() uint64 { return s.lowest - s.confirmed }
+// unacked returns how many answers the next write of the session lets the map forget.
+func (s *session) unacked() uint64 { return s.lowest - s.acked }
 
 // retire keeps later tickets out of the sessions of a user that match. The mutex must be held.
 func (s *idSource) retire(user string, match func(*session) bool) {
@@ -143,11 +143,11 @@ func (t *ticket) finish() {
 
 // finishApplied is finish for a write that has succeeded at the position seq. It also records that position, as
 // notePosition does. It dates the position by the start of the write, which saves reading the clock.
-func (t *ticket) finishApplied(seq protocol.Seq, began time.Time) {
+func (t *ticket) finishApplied(seq protocol.Seq, start time.Time) {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
-	t.source.position, t.source.positionAt = seq, began
-	t.session.lastUsed = began
+	t.source.position, t.source.positionAt = seq, start
+	t.session.lastUsed = start
 	t.markResponded()
 }
 

@@ -34,14 +34,14 @@ func (c *Client) Lease(ctx context.Context, req *kv.LeaseRequest) (*kv.LeaseResu
 	if err := req.Check(); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.Hold())
+	ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout())
 	defer cancel()
 	for {
-		r := request{client: c, leaseReq: req, began: time.Now()}
+		r := request{client: c, leaseReq: req, start: time.Now()}
 		if err := r.run(ctx); err != nil {
 			return nil, err
 		}
-		if time.Since(r.began) <= maxLeaseAge {
+		if time.Since(r.start) <= maxLeaseAge {
 			return r.leaseRes, nil
 		}
 		if ctx.Err() != nil {
@@ -66,39 +66,39 @@ func (r *request) renewStaleGrants(ctx context.Context) error {
 		return r.expiredError() // The answer does not name its leases, so they cannot be renewed.
 	}
 	grants := appendGrants(nil, r.txn, &res.Outcome)
-	if len(grants) == 0 || (!res.Repeated && time.Since(r.began) <= maxLeaseAge) {
+	if len(grants) == 0 || (!res.Repeated && time.Since(r.start) <= maxLeaseAge) {
 		return nil
 	}
-	ctx, cancel := context.WithDeadline(ctx, r.began.Add(r.client.Hold()+maxLeaseAge))
+	ctx, cancel := context.WithDeadline(ctx, r.start.Add(r.client.RequestTimeout()+maxLeaseAge))
 	defer cancel()
-	if r.haveJustBegun(ctx, grants) {
+	if r.areFresh(ctx, grants) {
 		return nil
 	}
 	for {
-		began := time.Now()
+		start := time.Now()
 		if err := forEachGrant(ctx, grants, r.renew); err != nil {
 			return err
 		}
-		if time.Since(began) <= maxLeaseAge { // Otherwise the first renewals are stale again.
+		if time.Since(start) <= maxLeaseAge { // Otherwise the first renewals are stale again.
 			return nil
 		}
 	}
 }
 
-// haveJustBegun reports whether all grants are of keys whose time began at most maxLeaseAge ago. That is usual for a
+// areFresh reports whether all grants are of keys whose time began at most maxLeaseAge ago. That is usual for a
 // write that has waited for a failover. The answer is then as good as a recent one. A renewal would do harm: a renewed
 // lease starts anew in each epoch, so a key with a long time might never end.
 //
 // It asks the primary only if each lease belongs to a key, and the request is too recent for any of them to have
 // expired. Otherwise the renewal is needed, because only its refusal shows that there was a forced failover meanwhile.
-func (r *request) haveJustBegun(ctx context.Context, grants []grant) bool {
+func (r *request) areFresh(ctx context.Context, grants []grant) bool {
 	if slices.ContainsFunc(grants, func(g grant) bool { return g.key == "" || !r.tooRecentToExpire(g.ttl) }) {
 		return false
 	}
-	began := time.Now()
+	start := time.Now()
 	err := forEachGrant(ctx, grants, func(ctx context.Context, g grant) error {
 		res, err := r.client.Lease(ctx, &kv.LeaseRequest{Map: r.txn.Map, ID: g.id})
-		if err == nil && (g.ttl-res.Leases[0].Left > maxLeaseAge/2 || time.Since(began) > maxLeaseAge/2) {
+		if err == nil && (g.ttl-res.Leases[0].Left > maxLeaseAge/2 || time.Since(start) > maxLeaseAge/2) {
 			return errStaleGrant
 		}
 		return err
@@ -167,7 +167,7 @@ func (r *request) endedHarmlessly(ctx context.Context, g grant) (bool, error) {
 // stored answer under the caller's own id is unknown: an earlier request may have been applied long ago.
 func (r *request) tooRecentToExpire(ttl time.Duration) bool {
 	appliedByThisRequest := r.ticket != nil || !r.txnRes.Repeated
-	return appliedByThisRequest && time.Since(r.began) <= ttl+maxLeaseAge
+	return appliedByThisRequest && time.Since(r.start) <= ttl+maxLeaseAge
 }
 
 // anyMayHaveExpired reports whether the time to live of any of ops may be over. It checks both branches of a nested

@@ -128,10 +128,10 @@ func TestNoOldAnswerAboutLeases(t *testing.T) {
 			require.Len(t, f.asked("a"), before+tc.asked)
 		}
 		f.does("a", after(2*maxLeaseAge))
-		began := time.Now()
+		start := time.Now()
 		_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7})
 		require.True(t, problem.CodeOf(err).Meaning().Retryable, "%v", err)
-		require.LessOrEqual(t, time.Since(began), f.Hold()+maxLeaseAge)
+		require.LessOrEqual(t, time.Since(start), f.RequestTimeout()+maxLeaseAge)
 	})
 }
 

@@ -29,7 +29,7 @@ type Maps struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 	stops   map[protocol.MapID]context.CancelFunc // each ends the Run of one client
-	hold    time.Duration                         // for new clients
+	timeout time.Duration                         // for new clients
 	spread  bool                                  // for new clients
 	drained bool                                  // no more clients are made
 }
@@ -71,7 +71,7 @@ func (m *Maps) Of(id protocol.MapID) (*Client, error) {
 		return nil, err
 	}
 	c.probesInFlight = &m.probesInFlight
-	c.SetHold(m.hold)
+	c.SetRequestTimeout(m.timeout)
 	c.SetSpread(m.spread)
 	ctx, stop := context.WithCancel(m.ctx)
 	m.stops[id] = stop
@@ -111,13 +111,13 @@ func (m *Maps) Retain(exists func(protocol.MapID) bool) {
 	m.clients.Store(&next)
 }
 
-// SetHold is [Client.SetHold] for all present and future clients.
-func (m *Maps) SetHold(hold time.Duration) {
+// SetRequestTimeout is [Client.SetRequestTimeout] for all present and future clients.
+func (m *Maps) SetRequestTimeout(timeout time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.hold = hold
+	m.timeout = timeout
 	for _, c := range m.All() {
-		c.SetHold(hold)
+		c.SetRequestTimeout(timeout)
 	}
 }
 

@@ -90,10 +90,10 @@ func TestADroppedMapHasNoClient(t *testing.T) {
 		held := make(chan error)
 		go func() { held <- m.put(7, "x") }()
 		synctest.Wait()
-		began := time.Now()
+		start := time.Now()
 		m.drops(7)
 		requireProblem(t, <-held, problem.NoSuchMap, "nothing was applied: the map was dropped")
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 		requireProblem(t, m.put(7, "x"), problem.NoSuchMap, "there is no map 7")
 		require.NoError(t, m.put(0, "x"))
 	})
@@ -101,18 +101,18 @@ func TestADroppedMapHasNoClient(t *testing.T) {
 
 func TestDrainEndsTheWaitForAllMaps(t *testing.T) {
 	playMaps(t, func(t *testing.T, m *mapsFixture) {
-		m.SetHold(time.Minute)
+		m.SetRequestTimeout(time.Minute)
 		held := make(chan error)
 		for id := range m.fixtures {
 			go func() { held <- m.put(id, "x") }()
 		}
 		time.Sleep(DefaultRequestTimeout + time.Second) // the hold is also that of later clients
-		began := time.Now()
+		start := time.Now()
 		m.Drain()
 		for range m.fixtures {
 			requireProblem(t, <-held, problem.NoPrimary, "this process is stopping")
 		}
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 		requireProblem(t, m.put(9, "x"), problem.NoPrimary, "this process is stopping")
 	})
 }

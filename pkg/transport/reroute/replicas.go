@@ -54,7 +54,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 		return r.client.rangeAtPrimary(ctx, req)
 	}
 	view := r.client.Route()
-	ctx, cancel := context.WithTimeout(ctx, r.client.Hold())
+	ctx, cancel := context.WithTimeout(ctx, r.client.RequestTimeout())
 	defer cancel()
 	adjusted := *req
 	switch {

@@ -68,10 +68,10 @@ func TestReplicasByName(t *testing.T) {
 		_, err = f.from("b", 0)
 		requireProblem(t, err, problem.NoPrimary, "b did not answer")
 		f.does("b", hangs)
-		began := time.Now()
+		start := time.Now()
 		_, err = f.from("b", 0)
 		requireProblem(t, err, problem.NoPrimary, "b did not answer")
-		require.Equal(t, DefaultRequestTimeout, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 	})
 }
 
@@ -132,10 +132,10 @@ func TestTheStandbyMayBeAnotherOne(t *testing.T) {
 		_, err = f.from("standby", 0)
 		requireProblem(t, err, problem.BadRequest, "so it is")
 		f.mayRead("")
-		began := time.Now()
+		start := time.Now()
 		_, err = f.from("standby", 0)
 		requireProblem(t, err, problem.NoPrimary, "no standby can be reached now")
-		require.Equal(t, standbyTimeout, time.Since(began))
+		require.Equal(t, standbyTimeout, time.Since(start))
 	})
 }
 
@@ -186,10 +186,10 @@ func TestWhatIsLeftOfAnOldPrimary(t *testing.T) {
 		for i, name := range []string{"a", "b", "a", "b"} {
 			f.names(name)
 			synctest.Wait()
-			began := time.Now()
+			start := time.Now()
 			_, err := f.get()
 			require.NoError(t, err)
-			require.Zero(t, time.Since(began))
+			require.Zero(t, time.Since(start))
 			require.Equal(t, i, f.left)
 		}
 		require.Len(t, f.asked("b"), 2)

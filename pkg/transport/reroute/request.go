@@ -56,7 +56,7 @@ var attemptDelaysMS = []time.Duration{0, 0, 5, 10, 20, 40, 50}
 // attempts on it. A node may still be using an attempt that has ended, so what was sent is copied, never modified.
 type request struct {
 	client *Client
-	began  time.Time
+	start  time.Time
 
 	// One of these three is set. A watch sets none, and uses only the delays and the handling of errors.
 	rangeReq *kv.RangeRequest
@@ -76,9 +76,9 @@ type request struct {
 	// lastErr is the last failure at lastTarget, for the caller's error. An attempt that only ran into the end of its
 	// context does not count, so lastErr may be nil.
 	lastErr      *problem.Error
-	connReplaced bool  // the last attempt failed with rpc.ErrConnReplaced
-	noRoom       bool  // the last attempt failed with rpc.ErrNoMemory
-	turn         *turn // in the client's backlog; nil until an attempt has had no room
+	connReplaced bool    // the last attempt failed with rpc.ErrConnReplaced
+	overQuota    bool    // the last attempt failed with rpc.ErrNoMemory
+	waiter       *waiter // in the client's backlog; nil until an attempt has had no room
 }
 
 // Txn implements [kv.Service]. It ends with ctx or the hold, whichever ends first. The error is a [problem.Error]. The
@@ -88,7 +88,7 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err := t.Check(); err != nil {
 		return nil, err
 	}
-	r := request{client: c, txn: t, isWrite: t.Writes(), began: time.Now()}
+	r := request{client: c, txn: t, isWrite: t.Writes(), start: time.Now()}
 	// A caller has the id of a session only from an outcome_unknown, so an earlier request may have been applied.
 	r.maybeApplied = r.isWrite && t.ID.OfSession()
 	if r.isWrite && t.ID.IsZero() {
@@ -112,7 +112,7 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 func (r *request) endTicket(err error) {
 	switch {
 	case err == nil:
-		r.ticket.finishApplied(r.txnRes.Seq, r.began)
+		r.ticket.finishApplied(r.txnRes.Seq, r.start)
 	case problem.CodeOf(err) == problem.OutcomeUnknown:
 		r.ticket.abandon()
 	default:
@@ -128,13 +128,13 @@ func (r *request) run(ctx context.Context) error {
 			return err
 		}
 	}
-	ctx, cancel := context.WithDeadline(ctx, r.began.Add(r.client.Hold()))
+	ctx, cancel := context.WithDeadline(ctx, r.start.Add(r.client.RequestTimeout()))
 	defer cancel()
-	defer r.passTurn(ctx)
+	defer r.leaveBacklog(ctx)
 	for attempt := 0; ; attempt++ {
 		delay := r.retryDelay(attempt)
-		if r.noRoom {
-			r.awaitTurn(ctx, delay)
+		if r.overQuota {
+			r.waitInBacklog(ctx, delay)
 			delay = 0
 		}
 		rt, err := r.client.awaitRoute(ctx, delay)
@@ -154,7 +154,7 @@ func (r *request) run(ctx context.Context) error {
 // they would cause the next one. After a stalled connection was replaced they would fill packets of the full size. A
 // path with a wrong MTU drops exactly those, so the new connection would stall, too.
 func (r *request) retryDelay(attempt int) time.Duration {
-	if r.connReplaced || r.noRoom || (r.lastErr != nil && r.lastErr.Code == problem.Overloaded) {
+	if r.connReplaced || r.overQuota || (r.lastErr != nil && r.lastErr.Code == problem.Overloaded) {
 		return randomOverloadDelay()
 	}
 	return attemptDelaysMS[min(attempt, len(attemptDelaysMS)-1)] * time.Millisecond
@@ -214,7 +214,7 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 	if !responded {
 		failure = r.client.classifyUnanswered(ctx, rt, err)
 	}
-	r.connReplaced, r.noRoom = errors.Is(err, rpc.ErrConnReplaced), errors.Is(err, rpc.ErrNoMemory)
+	r.connReplaced, r.overQuota = errors.Is(err, rpc.ErrConnReplaced), errors.Is(err, rpc.ErrNoMemory)
 	if r.lastTarget != rt.target {
 		r.lastTarget, r.lastErr = rt.target, nil
 	}
@@ -255,11 +255,11 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 // It also closes the route, unless the failure says nothing about the node: an account was full, the caller has given
 // up, or a new connection to it works.
 func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *problem.Error {
-	noRoom := errors.Is(err, rpc.ErrNoMemory)
-	if noRoom && !errors.Is(err, rpc.ErrLost) {
+	overQuota := errors.Is(err, rpc.ErrNoMemory)
+	if overQuota && !errors.Is(err, rpc.ErrLost) {
 		return problem.RetryLater(problem.Overloaded, "%s: %v", rt.target.Name, err)
 	}
-	if ctx.Err() == nil && !noRoom && !errors.Is(err, rpc.ErrConnReplaced) {
+	if ctx.Err() == nil && !overQuota && !errors.Is(err, rpc.ErrConnReplaced) {
 		c.suspectRoute(rt)
 	}
 	code := problem.OutcomeUnknown
@@ -279,11 +279,11 @@ func (r *request) canBeApplied() bool {
 // changeSession gives a write an id in a new session, because the map has refused the old session. If an attempt may
 // have been applied, it gives up instead: the stored answer may have been dropped with the session, and under another
 // id the write could be applied twice.
-func (r *request) changeSession(refusal *problem.Error) (retry bool, final error) {
+func (r *request) changeSession(rejection *problem.Error) (retry bool, final error) {
 	if r.maybeApplied {
-		return false, r.giveUp(refusal)
+		return false, r.giveUp(rejection)
 	}
-	r.client.ids.notePosition(protocol.Seq(refusal.Seq))
+	r.client.ids.notePosition(protocol.Seq(rejection.Seq))
 	r.ticket = r.ticket.reissue()
 	return true, nil
 }
@@ -321,7 +321,7 @@ func (r *request) giveUp(cause error) error {
 	}
 	if timedOut {
 		// The time is measured, because the caller's deadline may have come before the end of the hold.
-		prefix += "waited for " + time.Since(r.began).Round(time.Millisecond).String() + ": "
+		prefix += "waited for " + time.Since(r.start).Round(time.Millisecond).String() + ": "
 	}
 	if problem.CodeOf(reason) == problem.NoSuchMap {
 		return problem.Errorf(problem.NoSuchMap, "%s%s", prefix, reason)
@@ -384,7 +384,7 @@ func (c *Client) rangeAtLocalStandby(ctx context.Context, req *kv.RangeRequest) 
 
 // rangeAtPrimary reads one page from the primary.
 func (c *Client) rangeAtPrimary(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
-	r := request{client: c, rangeReq: req, began: time.Now()}
+	r := request{client: c, rangeReq: req, start: time.Now()}
 	if req.Level == kv.Session {
 		return r.runSessionRead(ctx, *req)
 	}

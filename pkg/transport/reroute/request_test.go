@@ -21,22 +21,22 @@ import (
 func TestARequestIsHeldUntilThePrimaryServes(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		f.serves("a", no)
-		began := time.Now()
+		start := time.Now()
 		done := make(chan error, 1)
 		go func() {
 			_, err := f.put("v")
 			done <- err
 		}()
 		time.Sleep(3 * time.Second)
-		require.Equal(t, 1, f.Held())
+		require.Equal(t, 1, f.Buffered())
 		f.names("a")
 		time.Sleep(time.Second)
-		require.Equal(t, 1, f.Held(), "it is named, and does not serve")
+		require.Equal(t, 1, f.Buffered(), "it is named, and does not serve")
 		require.False(t, f.HasRoute())
 		f.serves("a", yes)
 		require.NoError(t, <-done)
-		require.Less(t, time.Since(began), 4100*time.Millisecond)
-		require.Zero(t, f.Held())
+		require.Less(t, time.Since(start), 4100*time.Millisecond)
+		require.Zero(t, f.Buffered())
 		require.Equal(t, []Reopening{{Target: f.target, First: time.Now(), Held: 1}}, f.opened)
 		require.Equal(t, 1, f.ledger.count("v"))
 		require.EqualValues(t, 2, f.LatestRevision())
@@ -69,7 +69,7 @@ func placesLost(t *testing.T, n int) (late int) {
 			})
 			synctest.Wait() // so that the order is certain
 		}
-		require.Equal(t, n, f.Held())
+		require.Equal(t, n, f.Buffered())
 		time.Sleep(time.Second)
 		require.Less(t, f.probes("a"), 60)
 		f.serves("a", yes)
@@ -85,7 +85,7 @@ func TestTooManyAreNotHeld(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var all sync.WaitGroup
-		for range maxHeld {
+		for range maxBuffered {
 			all.Go(func() { _, _ = get(ctx, f) })
 		}
 		synctest.Wait()
@@ -93,7 +93,7 @@ func TestTooManyAreNotHeld(t *testing.T) {
 		requireProblem(t, err, problem.Overloaded, "10000 requests wait for a primary")
 		cancel()
 		all.Wait()
-		require.Zero(t, f.Held(), "a caller that has gone is not held")
+		require.Zero(t, f.Buffered(), "a caller that has gone is not held")
 	})
 }
 
@@ -124,11 +124,11 @@ func TestWhatIsUnderWayToAnOldPrimaryIsSentToTheNext(t *testing.T) {
 			go func() { done <- ask() }()
 		}
 		time.Sleep(time.Second)
-		began := time.Now()
+		start := time.Now()
 		f.names("b")
 		require.NoError(t, <-done)
 		require.NoError(t, <-done)
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 		require.ElementsMatch(t, f.asked("a"), f.asked("b"), "the same ids")
 	})
 }
@@ -161,13 +161,13 @@ func TestTheMapWasDropped(t *testing.T) {
 			problem.KeyNotFound: inTurn(responds, loses, says(problem.KeyNotFound)), // of a map that is there, and has not applied it
 		} {
 			f.does("a", act)
-			began := time.Now()
+			start := time.Now()
 			var err error
 			for err == nil { // the first write of a client only learns when its session begins
 				_, err = f.put("v")
 			}
 			requireProblem(t, err, code, "so it is")
-			require.Less(t, time.Since(began), time.Second)
+			require.Less(t, time.Since(start), time.Second)
 		}
 	})
 }
@@ -201,9 +201,9 @@ func TestTheEndOfTheHold(t *testing.T) {
 					f.does("a", c.act)
 					f.names("a")
 				}
-				began := time.Now()
+				start := time.Now()
 				err := c.ask(f)
-				require.Equal(t, DefaultRequestTimeout, time.Since(began))
+				require.Equal(t, DefaultRequestTimeout, time.Since(start))
 				requireProblem(t, err, c.code, c.words)
 				e, _ := errors.AsType[*problem.Error](err)
 				if c.code != problem.OutcomeUnknown {
@@ -239,16 +239,16 @@ func TestAPrimaryThatIsOverloadedIsAskedAgainLater(t *testing.T) {
 			func() error { _, err := f.get(); return err },
 		} {
 			f.does("a", inTurn(overloaded, overloaded, overloaded, responds))
-			began := time.Now()
+			start := time.Now()
 			require.NoError(t, ask())
-			require.InDelta(t, 0.75, time.Since(began).Seconds(), 0.375)
+			require.InDelta(t, 0.75, time.Since(start).Seconds(), 0.375)
 		}
 		before := len(f.asked("a"))
 		f.does("a", overloaded)
-		began := time.Now()
+		start := time.Now()
 		_, err := f.put("w")
 		requireProblem(t, err, problem.Overloaded, "nothing was applied: waited for 10s: so it is")
-		require.Equal(t, DefaultRequestTimeout, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 		require.InDelta(t, 40, len(f.asked("a"))-before, 20)
 	})
 }
@@ -297,12 +297,12 @@ func TestAProcessThatIsRefusedHoldsNothing(t *testing.T) {
 			held <- err
 		}()
 		time.Sleep(time.Second)
-		began := time.Now()
+		start := time.Now()
 		f.change(func() { f.refused = "m1 refuses this node: its name is in use" })
 		requireProblem(t, <-held, problem.NoPrimary, "nothing was applied: m1 refuses this node: its name is in use")
 		_, err := f.get()
 		requireProblem(t, err, problem.NoPrimary, "m1 refuses this node")
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 
 		// A primary that serves is asked all the same.
 		f.names("a")
@@ -379,10 +379,10 @@ func TestASessionThatTheMapHasForgotten(t *testing.T) {
 
 		// An attempt may have been carried out, and its answer dropped with the session.
 		f.does("a", inTurn(loses, expired(100), responds))
-		began := time.Now()
+		start := time.Now()
 		_, err = f.put("w")
 		requireProblem(t, err, problem.OutcomeUnknown, "forgotten")
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 		require.Equal(t, 1, f.ledger.count("w"))
 
 		// The map has lost the history in which the session was born.
@@ -538,7 +538,7 @@ func (c *chaos) plays(name string, epoch protocol.Epoch) act {
 // once, or not at all, or asking again with the key makes it once.
 func TestWhatTheCallerOfAWriteIsTold(t *testing.T) {
 	for seed := range uint64(20) {
-		play(t, func(_ *fixture, o *Options) { o.Hold = 2 * time.Second }, func(t *testing.T, f *fixture) {
+		play(t, func(_ *fixture, o *Options) { o.RequestTimeout = 2 * time.Second }, func(t *testing.T, f *fixture) {
 			c := &chaos{s: f, rng: rand.New(rand.NewPCG(seed, 1))}
 			failovers := f.run(func(ctx context.Context) error {
 				for epoch := protocol.Epoch(1); wait(ctx, time.Duration(c.n(2000))*time.Millisecond) == nil; epoch++ {

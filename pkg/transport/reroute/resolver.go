@@ -76,7 +76,7 @@ func newCandidate(n Node) *candidate {
 
 type probeResult struct {
 	node  *candidate
-	began time.Time // after the delay
+	start time.Time // after the delay
 	err   error
 }
 
@@ -94,7 +94,7 @@ func (r *resolver) run(ctx context.Context) {
 	defer directTimer.Stop()
 	var lastViewChanged <-chan struct{}
 	for {
-		view, viewChanged := r.client.refreshView()
+		view, viewChanged := r.client.refreshTopology()
 		// A new view is detected here and not in the select below, which may have chosen another event that was ready.
 		select {
 		case <-lastViewChanged:
@@ -105,7 +105,7 @@ func (r *resolver) run(ctx context.Context) {
 		lastViewChanged = viewChanged
 
 		if view.Refused != "" {
-			r.client.wakeHeld()
+			r.client.wakeBuffered()
 		}
 		r.setTarget(view.target())
 		rt := r.client.route.Load()
@@ -215,11 +215,11 @@ func (r *resolver) startProbe(ctx context.Context, node *candidate) {
 		defer cancel()
 		defer inFlight.Add(-1)
 		err := r.sleep(ctx, delay)
-		began := time.Now()
+		start := time.Now()
 		if err == nil {
 			err = node.Serves(ctx)
 		}
-		r.results <- probeResult{node: node, began: began, err: err}
+		r.results <- probeResult{node: node, start: start, err: err}
 	}()
 }
 
@@ -252,7 +252,7 @@ func (r *resolver) handleResult(res probeResult) {
 		case gotResponse(res.err):
 			r.unreachableSince = time.Time{}
 		case r.unreachableSince.IsZero():
-			r.unreachableSince = res.began
+			r.unreachableSince = res.start
 		}
 	}
 	if res.err != nil {

@@ -75,10 +75,10 @@ func TestAPrimaryThatServesAndIsNotReached(t *testing.T) {
 		require.Zero(t, m1.passed.Load()+m2.passed.Load(), "they are not reached either")
 
 		f.cuts("a")
-		began := time.Now()
+		start := time.Now()
 		_, err = f.put("v")
 		require.NoError(t, err)
-		require.Less(t, time.Since(began), 2*probeTimeout)
+		require.Less(t, time.Since(start), 2*probeTimeout)
 		for range 10 {
 			_, err = f.get()
 			require.NoError(t, err)
@@ -92,10 +92,10 @@ func TestAPrimaryThatServesAndIsNotReached(t *testing.T) {
 
 		// Another process takes the place of one that is lost.
 		f.cuts("a", name)
-		began = time.Now()
+		start = time.Now()
 		_, err = f.put("w")
 		require.NoError(t, err)
-		require.Less(t, time.Since(began), silence+2*probeTimeout)
+		require.Less(t, time.Since(start), silence+2*probeTimeout)
 
 		// The direct way is taken again once there is one.
 		f.cuts()
@@ -197,6 +197,6 @@ func TestOnce(t *testing.T) {
 		require.Equal(t, probes+1, f.probes("b"), "it is looked for anew")
 		f.does("b", drops)
 		requireProblem(t, ask["write"](), problem.OutcomeUnknown, "b did not answer")
-		require.Zero(t, f.Held())
+		require.Zero(t, f.Buffered())
 	})
 }

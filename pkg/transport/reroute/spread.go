@@ -122,11 +122,11 @@ type hedgeResult struct {
 
 // readHedged reads from a standby, and from the primary if the standby fails or is late.
 func (s *spreader) readHedged(ctx context.Context, chosen *standby, req *kv.RangeRequest) (*kv.RangeResult, error) {
-	began := time.Now()
+	start := time.Now()
 	standbyCtx, cancelStandby := context.WithCancel(ctx)
 	defer cancelStandby()
 	readAtPrimary := func() (*kv.RangeResult, error) {
-		ctx, cancel := context.WithDeadline(ctx, began.Add(s.client.Hold()))
+		ctx, cancel := context.WithDeadline(ctx, start.Add(s.client.RequestTimeout()))
 		defer cancel()
 		return s.client.rangeAtPrimary(ctx, req)
 	}

@@ -46,10 +46,10 @@ func playTrio(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
 // read reads a key, and returns who answered and after how long.
 func (s *spreadFixture) read() (node string, took time.Duration) {
 	s.t.Helper()
-	began := time.Now()
+	start := time.Now()
 	node, err := s.get()
 	require.NoError(s.t, err)
-	return node, time.Since(began)
+	return node, time.Since(start)
 }
 
 // shares reads n times, one after the other, and counts who answers.
@@ -96,7 +96,7 @@ func TestWhatAStandbyDoesNotAnswerThePrimaryDoes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			playTrio(t, func(t *testing.T, s *spreadFixture) {
 				s.does("b", act)
-				for began := time.Now(); time.Since(began) < standbyBackoff; {
+				for start := time.Now(); time.Since(start) < standbyBackoff; {
 					node, took := s.read()
 					require.NotEqual(t, "b", node)
 					require.Equal(t, ms, took)
@@ -130,7 +130,7 @@ func TestASilentStandbyIsNotWaitedFor(t *testing.T) {
 	playTrio(t, func(t *testing.T, s *spreadFixture) {
 		s.does("b", hangs)
 		late := 0
-		for began := time.Now(); time.Since(began) < 10*time.Second; {
+		for start := time.Now(); time.Since(start) < 10*time.Second; {
 			node, took := s.read()
 			require.NotEqual(t, "b", node)
 			require.LessOrEqual(t, took, hedgeDelay+ms)
@@ -245,10 +245,10 @@ func TestTheHoldOfASpreadRead(t *testing.T) {
 			s.does(name, hangs)
 		}
 		for range 5 {
-			began := time.Now()
+			start := time.Now()
 			_, err := s.get()
 			requireProblem(t, err, problem.Overloaded, "a is the primary and did not answer in time")
-			require.Equal(t, DefaultRequestTimeout, time.Since(began))
+			require.Equal(t, DefaultRequestTimeout, time.Since(start))
 		}
 	})
 }
@@ -311,9 +311,9 @@ func TestAnswerInPagesLeavesASilentStandby(t *testing.T) {
 			s.does(name, inTurn(responds, hangs))
 		}
 		for range 10 {
-			began := time.Now()
+			start := time.Now()
 			s.pages(s, 20)
-			require.Less(t, time.Since(began), 3*hedgeDelay)
+			require.Less(t, time.Since(start), 3*hedgeDelay)
 		}
 	})
 }

@@ -94,8 +94,8 @@ func (w *watcher) Close() {
 // openSource opens a watch for w.request at a replica, within the hold. It skips the replica in this process after a
 // source has failed, because that may have been the one. The delay before it asks the primary grows with the failures.
 func (w *watcher) openSource(ctx context.Context) (err error) {
-	r := request{client: w.client, began: time.Now()}
-	ctx, cancel := context.WithTimeout(ctx, w.client.Hold())
+	r := request{client: w.client, start: time.Now()}
+	ctx, cancel := context.WithTimeout(ctx, w.client.RequestTimeout())
 	defer cancel()
 	if local := w.client.options.Local; local != nil && w.failures == 0 {
 		w.sourceIsLocal = true

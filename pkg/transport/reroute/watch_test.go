@@ -157,11 +157,11 @@ func TestAWatchGoesOnAtTheNextPrimary(t *testing.T) {
 			time.Sleep(time.Second)
 			f.names("b")
 		}()
-		began := time.Now()
+		start := time.Now()
 		e, err = w.Next(t.Context(), time.Hour)
 		require.NoError(t, err)
 		require.Equal(t, all[1], e)
-		require.Equal(t, time.Second, time.Since(began))
+		require.Equal(t, time.Second, time.Since(start))
 		require.Equal(t, 1, closed)
 	})
 }
@@ -198,10 +198,10 @@ func TestAWatchGoesOnAfterALongOutage(t *testing.T) {
 
 func TestAWatchThatFindsNoSource(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
-		began := time.Now()
+		start := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: no primary is known to serve")
-		require.Equal(t, DefaultRequestTimeout, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 
 		for _, code := range []problem.Code{problem.Compacted, problem.BadRequest} {
 			f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
@@ -279,10 +279,10 @@ func TestTheWaitForASourceIsBounded(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		f.names("a")
-		began := time.Now()
+		start := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		requireProblem(t, err, problem.Overloaded, "waited for 10s: a is the primary and did not answer in time")
-		require.Equal(t, DefaultRequestTimeout, time.Since(began))
+		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 	})
 }
 

@@ -97,7 +97,7 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 		if err := spec.response.admitLong(ctx, call.longSize); err != nil {
 			c.abandon(call)
 			c.cancel(call)
-			return c.set.noRoomError(spec.writes, err)
+			return c.set.quotaError(spec.writes, err)
 		}
 		if err := c.fetch(call); err != nil {
 			return err
@@ -161,7 +161,7 @@ func (c *clientConn) post(call *clientCall) bool {
 	if c.awaited.Load() > 1 {
 		return c.out.post(&call.message, call.frame) // Other callers are active, and may share the write.
 	}
-	return c.out.postLoneCall(&call.message, call.frame)
+	return c.out.postDirect(&call.message, call.frame)
 }
 
 // await waits for the next outcome of a call. It returns nil if the answer is complete, or if a long one was announced.
@@ -283,7 +283,7 @@ func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 	if !call.abandoned && !announced && last {
 		if err := call.response.admitShort(len(data)); err != nil {
 			c.unregister(call)
-			call.fail(c.set.noRoomError(call.writes, err))
+			call.fail(c.set.quotaError(call.writes, err))
 			return nil
 		}
 	}
@@ -303,7 +303,7 @@ func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 }
 
 // handleFailure processes a final frame without an answer. refused means that the server has not executed the call.
-func (c *clientConn) handleFailure(number uint64, refused bool, cause error) error {
+func (c *clientConn) handleFailure(number uint64, rejected bool, cause error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	call := c.calls[number]
@@ -311,7 +311,7 @@ func (c *clientConn) handleFailure(number uint64, refused bool, cause error) err
 		return protocolError("an end of a request that is not in flight")
 	}
 	c.unregister(call)
-	call.fail(c.callError(refused, cause))
+	call.fail(c.callError(rejected, cause))
 	return nil
 }
 

@@ -277,13 +277,13 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 		synctest.Wait()
 		require.EqualValues(t, 3*(kv.MaxValue+smallResponse), f.memory.Used(quota.Bytes))
 		start := time.Now()
-		for refused := 0; refused < 3; {
+		for rejected := 0; rejected < 3; {
 			switch got, payload := p.read(); got {
 			case framePing:
 				p.write(frame.Append(nil, framePong, 0, nil))
 			case frameReject:
 				require.Contains(t, string(payload), "did not come in time")
-				refused++
+				rejected++
 			}
 		}
 		require.Less(t, time.Since(start), 30*time.Second)
@@ -437,7 +437,7 @@ func FuzzClient(f *testing.F) {
 
 func requireOutcome(t *testing.T, err error) {
 	t.Helper()
-	if _, refused := errors.AsType[*problem.Error](err); err != nil && !refused {
+	if _, rejected := errors.AsType[*problem.Error](err); err != nil && !rejected {
 		require.NotEqual(t, errors.Is(err, ErrLost), errors.Is(err, ErrNotSent), "%v", err)
 	}
 }

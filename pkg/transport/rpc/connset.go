@@ -126,13 +126,13 @@ func (c *connSet) lostError(cause error) error {
 	return fmt.Errorf("%w from %s: %w", ErrLost, c.options.Address, cause)
 }
 
-// noRoomError returns the error for an answer that the caller's account has refused. After a write, the refusal must not
+// quotaError returns the error for an answer that the caller's account has refused. After a write, the refusal must not
 // stay wrapped: it would look like one by the server, which has executed the call.
-func (c *connSet) noRoomError(writes bool, refusal error) error {
+func (c *connSet) quotaError(writes bool, rejection error) error {
 	if writes {
-		refusal = errors.New(refusal.Error())
+		rejection = errors.New(rejection.Error())
 	}
-	return c.lostError(fmt.Errorf("%w: %w", ErrNoMemory, refusal))
+	return c.lostError(fmt.Errorf("%w: %w", ErrNoMemory, rejection))
 }
 
 // awaitConn returns a connection for a call. If there is none, it waits for a dial.

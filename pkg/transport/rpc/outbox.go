@@ -51,7 +51,7 @@ const maxKeptCharges = 256
 //
 // Memory. At a server, the final frame of a call brings the call's charge, which is released when the frame was written.
 // Pongs and refusals have no charge, because they must be sent also while the account is full. They are bounded for
-// each connection instead: see [outbox.awaitRoom].
+// each connection instead: see [outbox.awaitCapacity].
 //
 // Locks. All methods may be called concurrently. mu is never held during a write, and no other mutex of this package
 // is taken while it is held.
@@ -63,7 +63,7 @@ type outbox struct {
 	progress atomic.Uint64
 	// uncharged counts the bytes that add has queued for the next batch. It is written with mu held.
 	uncharged    atomic.Int64
-	batchTaken   wake.Notifier // wakes the goroutine in awaitRoom
+	batchTaken   wake.Notifier // wakes the goroutine in awaitCapacity
 	largeBuffers sync.Pool     // of *[]byte; see maxOwnBatch
 
 	mu       sync.Mutex  // guards the fields below, and every message and longBody that was posted
@@ -79,10 +79,10 @@ type outbox struct {
 	failedAt  int    // bytes of that batch that the socket took before a write failed; -1 if no write has failed
 	peerRead  uint64 // number of the last batch that the peer has certainly read; only a client learns it
 
-	loneErr error // the error of a lone write, which the writer returns as its own
-	idle    bool  // the writer sleeps, and no lone write is in progress
-	closed  bool  // no more frames are accepted
-	aborted bool  // no more batches are written
+	directErr error // the error of a lone write, which the writer returns as its own
+	idle      bool  // the writer sleeps, and no lone write is in progress
+	closed    bool  // no more frames are accepted
+	aborted   bool  // no more batches are written
 }
 
 // message is whole frames, and the long body that may follow them.
@@ -154,9 +154,9 @@ func releaseAll(charges []quota.Charge) []quota.Charge {
 	return charges[:0]
 }
 
-// awaitRoom waits while too many frames without a charge are queued, or until the writer has exited. Only a server's
+// awaitCapacity waits while too many frames without a charge are queued, or until the writer has exited. Only a server's
 // reader calls it. So a client that sends and does not read makes nothing grow, and the keeper disconnects it.
-func (o *outbox) awaitRoom() {
+func (o *outbox) awaitCapacity() {
 	for o.uncharged.Load() > maxUncharged {
 		select {
 		case <-o.batchTaken:
@@ -242,7 +242,7 @@ func (o *outbox) run() error {
 		var open bool
 		batch, open = o.nextBatch(batch)
 		if !open {
-			return o.loneErr // No lone write can be in progress or begin, so mu is not needed.
+			return o.directErr // No lone write can be in progress or begin, so mu is not needed.
 		}
 		if len(batch) == 0 {
 			<-o.wake
@@ -311,37 +311,37 @@ func (o *outbox) write(batch []byte) error {
 	return nil
 }
 
-// postLoneCall is post for a call that no other call is likely to join. If the write cannot block, the calling
+// postDirect is post for a call that no other call is likely to join. If the write cannot block, the calling
 // goroutine makes it.
-func (o *outbox) postLoneCall(m *message, frames []byte) bool {
+func (o *outbox) postDirect(m *message, frames []byte) bool {
 	o.mu.Lock()
 	socketIsEmpty := o.peerRead == o.lastBatch
-	lone := socketIsEmpty && o.beginLoneWrite(m, frames)
+	direct := socketIsEmpty && o.beginDirectWrite(m, frames)
 	o.mu.Unlock()
-	if !lone {
+	if !direct {
 		return o.post(m, frames)
 	}
-	o.finishLoneWrite(frames)
+	o.finishDirectWrite(frames)
 	return true
 }
 
-// addLoneResponse is addCharged for an answer that no other answer is likely to join. It may block until the peer reads or
+// addDirect is addCharged for an answer that no other answer is likely to join. It may block until the peer reads or
 // the connection ends.
-func (o *outbox) addLoneResponse(frames []byte, charge *quota.Charge) {
+func (o *outbox) addDirect(frames []byte, charge *quota.Charge) {
 	o.mu.Lock()
-	lone := o.beginLoneWrite(new(message), frames)
+	direct := o.beginDirectWrite(new(message), frames)
 	o.mu.Unlock()
-	if !lone {
+	if !direct {
 		o.addCharged(frames, charge)
 		return
 	}
-	o.finishLoneWrite(frames)
+	o.finishDirectWrite(frames)
 	charge.Release()
 }
 
-// beginLoneWrite makes a short message the next batch, if nothing else is being written or queued. If it returns true,
-// the caller must call finishLoneWrite. mu must be held.
-func (o *outbox) beginLoneWrite(m *message, frames []byte) bool {
+// beginDirectWrite makes a short message the next batch, if nothing else is being written or queued. If it returns true,
+// the caller must call finishDirectWrite. mu must be held.
+func (o *outbox) beginDirectWrite(m *message, frames []byte) bool {
 	if !o.idle || o.closed || m.body != nil || len(frames) > frame.NoWait {
 		return false
 	}
@@ -352,14 +352,14 @@ func (o *outbox) beginLoneWrite(m *message, frames []byte) bool {
 	return true
 }
 
-// finishLoneWrite writes the batch of beginLoneWrite, and hands the socket back to the writer. After an error the
+// finishDirectWrite writes the batch of beginDirectWrite, and hands the socket back to the writer. After an error the
 // writer wakes up only to return it, which ends the connection.
-func (o *outbox) finishLoneWrite(frames []byte) {
+func (o *outbox) finishDirectWrite(frames []byte) {
 	err := o.write(frames)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if err != nil {
-		o.loneErr, o.aborted = err, true
+		o.directErr, o.aborted = err, true
 		o.wake.Notify()
 		return
 	}

@@ -29,7 +29,7 @@ func TestWhichCallsTheCallerWrites(t *testing.T) {
 		writes := func(m *message, size int) bool {
 			synctest.Wait()
 			posted := make(chan bool, 1)
-			go func() { posted <- o.postLoneCall(m, make([]byte, size)) }()
+			go func() { posted <- o.postDirect(m, make([]byte, size)) }()
 			synctest.Wait()
 			waits := len(posted) == 0
 			_, err := io.ReadFull(far, make([]byte, size))
@@ -135,7 +135,7 @@ func TestALoneCallThatCannotBeWrittenIsNotSent(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, far.Close())
 		var m message
-		o.postLoneCall(&m, make([]byte, 10))
+		o.postDirect(&m, make([]byte, 10))
 		require.ErrorIs(t, <-ended, io.ErrClosedPipe)
 		require.False(t, o.maybeSent(&m))
 	})

@@ -193,16 +193,16 @@ func (s *Server) awaitWork(ctx context.Context) *serverCall {
 	}
 }
 
-// answerBuffer returns a buffer to append an answer to. Its first partHeader bytes are reserved, so that a short answer
+// responseBuffer returns a buffer to append an answer to. Its first partHeader bytes are reserved, so that a short answer
 // becomes a frame without being copied.
-func (s *Server) answerBuffer() []byte {
+func (s *Server) responseBuffer() []byte {
 	if b, ok := s.freeBuffers.Get().(*[]byte); ok {
 		return (*b)[:partHeader]
 	}
 	return make([]byte, partHeader)
 }
 
-// recycle keeps the buffer of an answer that was sent, for answerBuffer.
+// recycle keeps the buffer of an answer that was sent, for responseBuffer.
 func (s *Server) recycle(b []byte) {
 	if cap(b) <= maxKeptResponse {
 		s.freeBuffers.Put(&b)

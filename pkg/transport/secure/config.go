@@ -88,7 +88,7 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 	users := c.listen.Clone()
 	users.ClientAuth = tls.RequestClientCert
 	c.listen.GetConfigForClient = func(h *tls.ClientHelloInfo) (*tls.Config, error) {
-		if !slices.ContainsFunc(h.SupportedProtos, namesLine) {
+		if !slices.ContainsFunc(h.SupportedProtos, isMemberProtocol) {
 			if slices.Equal(h.SupportedProtos, []string{http2}) {
 				return users, nil
 			}
@@ -109,8 +109,8 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 	return c
 }
 
-// namesLine reports whether an ALPN name is a member's offer of a line.
-func namesLine(protocol string) bool { return strings.HasPrefix(protocol, protocolPrefix) }
+// isMemberProtocol reports whether an ALPN name is a member's offer of a line.
+func isMemberProtocol(protocol string) bool { return strings.HasPrefix(protocol, protocolPrefix) }
 
 // memberConfig returns the server's settings for members that use the line of a.
 func memberConfig(a *Authority, cert tls.Certificate) *tls.Config {

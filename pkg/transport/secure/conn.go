@@ -89,7 +89,7 @@ type socket struct {
 	// These fields are for a TLS connection that a listener has accepted.
 	bounded     bool         // maxUndelivered applies
 	undelivered atomic.Int64 // the bytes that were read since [Conn.Read] last returned data
-	turn        *turn        // nil after the handshake
+	ticket      *cpuTicket   // nil after the handshake
 }
 
 // Read implements [net.Conn].
@@ -105,10 +105,10 @@ func (s *socket) Read(b []byte) (int, error) {
 	if s.undelivered.Load() > maxUndelivered {
 		return 0, errTooLong
 	}
-	s.turn.yield()
+	s.ticket.yield()
 	n, err := s.Conn.Read(b)
 	s.undelivered.Add(int64(n))
-	if err := s.turn.await(); err != nil {
+	if err := s.ticket.await(); err != nil {
 		return 0, err // Package tls would compute with any bytes that it gets.
 	}
 	return n, err
@@ -116,14 +116,14 @@ func (s *socket) Read(b []byte) (int, error) {
 
 // Write implements [net.Conn].
 func (s *socket) Write(b []byte) (int, error) {
-	if s.turn == nil {
+	if s.ticket == nil {
 		return s.Conn.Write(b)
 	}
-	s.turn.yield()
-	s.turn.responded = true
+	s.ticket.yield()
+	s.ticket.responded = true
 	n, err := s.Conn.Write(b)
 	if err == nil {
-		err = s.turn.await()
+		err = s.ticket.await()
 	}
 	return n, err
 }

@@ -25,12 +25,12 @@ type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 // Dial connects to another member, like [net.Dialer.DialContext]. It uses a spare connection if there is one. It
 // returns only after the other side has accepted this process. So after an error, no request can have been sent.
 func (k *Keys) Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	if c := k.spares.get(ctx, address); c != nil {
+	if c := k.idlePool.get(ctx, address); c != nil {
 		return c, nil
 	}
 	conn, err := k.DialNew(ctx, network, address)
 	if _, encrypted := conn.(*Conn); encrypted {
-		k.spares.refill(address)
+		k.idlePool.refill(address)
 	}
 	return conn, err
 }
@@ -164,20 +164,20 @@ type setupError struct {
 func (e *setupError) Unwrap() error { return e.error }
 
 const (
-	// sparesPerAddress is how many connections are kept for an address. A monitor needs three at once in a failover:
+	// idleConnsPerAddress is how many connections are kept for an address. A monitor needs three at once in a failover:
 	// to probe the candidate, to send it the assignment, and to forward requests.
-	sparesPerAddress = 3
-	// maxSpareAddresses bounds the addresses for which connections are kept.
-	maxSpareAddresses = 32
+	idleConnsPerAddress = 3
+	// maxIdleAddresses bounds the addresses for which connections are kept.
+	maxIdleAddresses = 32
 	// refillDelay is the wait before a used connection is replaced. A handshake takes about a millisecond of CPU time,
 	// which a failover in progress needs for other things.
 	refillDelay = time.Second
-	// spareTimeout bounds the activation of spare connections in one Dial, which then opens a new connection. A
+	// activationTimeout bounds the activation of spare connections in one Dial, which then opens a new connection. A
 	// firewall may have forgotten an idle connection, and drop its packets.
-	spareTimeout = 100 * time.Millisecond
+	activationTimeout = 100 * time.Millisecond
 )
 
-// spares is a pool of connections to other members that have finished their TLS handshake, but are not in use yet.
+// idlePool is a pool of connections to other members that have finished their TLS handshake, but are not in use yet.
 //
 // A failover opens several connections at its most urgent moment, and a probe that is late counts as a failure. A new
 // encrypted connection takes three round trips and about a millisecond of CPU time. Session resumption is no way out:
@@ -193,7 +193,7 @@ const (
 // get runs on the caller's goroutine. Each address has at most one goroutine that refills it, and run waits for all of
 // them. mu is not held during a handshake or an activation. It is held while connections are closed, which takes the
 // mutex of Keys and does not block.
-type spares struct {
+type idlePool struct {
 	connect func(ctx context.Context, network, address string) (*Conn, error)
 
 	mu        sync.Mutex         // guards the fields below
@@ -204,7 +204,7 @@ type spares struct {
 }
 
 // run enables the pool until ctx ends, and then closes all its connections.
-func (s *spares) run(ctx context.Context) {
+func (s *idlePool) run(ctx context.Context) {
 	s.mu.Lock()
 	s.ctx, s.conns, s.refilling = ctx, map[string][]*Conn{}, map[string]bool{}
 	s.mu.Unlock()
@@ -224,8 +224,8 @@ func (s *spares) run(ctx context.Context) {
 }
 
 // get returns an activated connection to address, or nil if no spare one works.
-func (s *spares) get(ctx context.Context, address string) *Conn {
-	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
+func (s *idlePool) get(ctx context.Context, address string) *Conn {
+	ctx, cancel := context.WithTimeout(ctx, activationTimeout)
 	defer cancel()
 	for c := s.pop(address); c != nil; c = s.pop(address) {
 		if !c.ending.Load() && c.activate(ctx) == nil {
@@ -238,7 +238,7 @@ func (s *spares) get(ctx context.Context, address string) *Conn {
 }
 
 // pop removes the oldest connection to address from the pool, and returns it. It returns nil if there is none.
-func (s *spares) pop(address string) *Conn {
+func (s *idlePool) pop(address string) *Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := s.conns[address]
@@ -258,7 +258,7 @@ func (s *spares) pop(address string) *Conn {
 //
 // All connections of a deleted line end together. If the spare ones were among them, probes and standbys would need
 // new handshakes at the same moment. They could be too late, and a healthy primary would be replaced.
-func (s *spares) migrate(line string) {
+func (s *idlePool) migrate(line string) {
 	var old []string
 	s.mu.Lock()
 	for address, all := range s.conns {
@@ -273,13 +273,13 @@ func (s *spares) migrate(line string) {
 }
 
 // refill starts a goroutine that fills the pool for address after refillDelay, unless there is one already.
-func (s *spares) refill(address string) {
+func (s *idlePool) refill(address string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ctx == nil || s.refilling[address] {
 		return
 	}
-	if s.conns[address] == nil && len(s.conns) >= maxSpareAddresses {
+	if s.conns[address] == nil && len(s.conns) >= maxIdleAddresses {
 		return
 	}
 	s.refilling[address] = true
@@ -297,18 +297,18 @@ func (s *spares) refill(address string) {
 // add opens a connection to address, which replaces the oldest one if the pool is full. It returns true if another one
 // is needed: the pool is not full, or its oldest connection uses another line than the new one. An error ends the
 // refill, and the next Dial starts another.
-func (s *spares) add(ctx context.Context, address string) bool {
+func (s *idlePool) add(ctx context.Context, address string) bool {
 	c, err := s.connect(ctx, "tcp", address)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err == nil {
 		all := append(s.conns[address], c)
-		if len(all) > sparesPerAddress {
+		if len(all) > idleConnsPerAddress {
 			_ = all[0].Close()
 			all = all[1:]
 		}
 		s.conns[address] = all
-		if len(all) < sparesPerAddress || all[0].line != c.line {
+		if len(all) < idleConnsPerAddress || all[0].line != c.line {
 			return true
 		}
 	}

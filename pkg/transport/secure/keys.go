@@ -33,8 +33,8 @@ type Options struct {
 	// Plain also accepts connections without encryption. If a handshake fails for any reason but another secret, it
 	// dials again without encryption. So a running cluster can switch to encryption one process at a time.
 	Plain bool
-	// Spares keeps encrypted connections ready for [Keys.Dial] while [Keys.Run] runs.
-	Spares bool
+	// KeepIdleConns keeps encrypted connections ready for [Keys.Dial] while [Keys.Run] runs.
+	KeepIdleConns bool
 
 	// Hosts are the names and IP addresses in a server's certificate for unauthenticated clients. It always has
 	// localhost, and the address that the client has connected to.
@@ -58,7 +58,7 @@ type Keys struct {
 	current      atomic.Pointer[tlsConfigs]      // replaced when a file has changed
 	failures     failures
 	plain        plainHosts
-	spares       spares
+	idlePool     idlePool
 
 	mu    sync.Mutex         // guards conns
 	conns map[*Conn]struct{} // the open connections to and from members
@@ -81,7 +81,7 @@ func Open(o Options) (*Keys, error) {
 	if o.Secret != nil {
 		k.secret = constantSource(o.Secret)
 	}
-	k.spares.connect = k.connect
+	k.idlePool.connect = k.connect
 	if _, err := k.secret.read(); err != nil {
 		return nil, fmt.Errorf("read the secret: %w", err)
 	}
@@ -101,8 +101,8 @@ func Open(o Options) (*Keys, error) {
 // returns nil.
 func (k *Keys) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
-	if k.opts.Spares {
-		wg.Go(func() { k.spares.run(ctx) })
+	if k.opts.KeepIdleConns {
+		wg.Go(func() { k.idlePool.run(ctx) })
 	}
 	defer wg.Wait()
 	logged := k.logExpiry("")
@@ -110,7 +110,7 @@ func (k *Keys) Run(ctx context.Context) error {
 		k.reread()
 		logged = k.logExpiry(logged)
 		if lines := k.Lines(); len(lines) > 1 {
-			k.spares.migrate(lines[len(lines)-1])
+			k.idlePool.migrate(lines[len(lines)-1])
 		}
 	})
 	return nil

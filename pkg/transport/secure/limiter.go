@@ -43,8 +43,8 @@ func newHandshakeLimiter() *handshakeLimiter {
 	return &handshakeLimiter{shared: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)), hosts: map[string]*hostSlots{}}
 }
 
-// turn is the place of one handshake in a [handshakeLimiter]. Only the goroutine of the handshake uses it.
-type turn struct {
+// cpuTicket is the place of one handshake in a [handshakeLimiter]. Only the goroutine of the handshake uses it.
+type cpuTicket struct {
 	limiter   *handshakeLimiter
 	ctx       context.Context // ends all waits
 	raw       net.Conn
@@ -55,9 +55,9 @@ type turn struct {
 	held      []chan struct{} // the slots that the handshake has now
 }
 
-// newTurn begins a handshake, and gives its client handshakeTimeout. The caller must call [turn.finish].
-func (l *handshakeLimiter) newTurn(ctx context.Context, raw net.Conn, known bool) *turn {
-	t := &turn{limiter: l, ctx: ctx, raw: raw, known: known, deadline: time.Now().Add(handshakeTimeout)}
+// newTicket begins a handshake, and gives its client handshakeTimeout. The caller must call [turn.finish].
+func (l *handshakeLimiter) newTicket(ctx context.Context, raw net.Conn, known bool) *cpuTicket {
+	t := &cpuTicket{limiter: l, ctx: ctx, raw: raw, known: known, deadline: time.Now().Add(handshakeTimeout)}
 	_ = raw.SetDeadline(t.deadline) // A broken connection fails the next read too.
 	name := hostOf(raw.RemoteAddr())
 	if !known {
@@ -75,7 +75,7 @@ func (l *handshakeLimiter) newTurn(ctx context.Context, raw net.Conn, known bool
 }
 
 // await waits until the handshake may compute. The wait does not count against the client. t may be nil.
-func (t *turn) await() error {
+func (t *cpuTicket) await() error {
 	if t == nil {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (t *turn) await() error {
 	if !t.known {
 		needed = append(needed, t.limiter.shared)
 	}
-	began := time.Now()
+	start := time.Now()
 	for _, slots := range needed {
 		select {
 		case slots <- struct{}{}:
@@ -95,12 +95,12 @@ func (t *turn) await() error {
 			return errTooMany
 		}
 	}
-	t.deadline = t.deadline.Add(time.Since(began))
+	t.deadline = t.deadline.Add(time.Since(start))
 	return t.raw.SetDeadline(t.deadline)
 }
 
 // yield gives up the slots of the handshake, if it has any. t may be nil.
-func (t *turn) yield() {
+func (t *cpuTicket) yield() {
 	if t == nil {
 		return
 	}
@@ -110,8 +110,8 @@ func (t *turn) yield() {
 	t.held = t.held[:0]
 }
 
-// finish undoes newTurn.
-func (t *turn) finish() {
+// finish undoes newTicket.
+func (t *cpuTicket) finish() {
 	t.yield()
 	_ = t.raw.SetDeadline(time.Time{})
 	l := t.limiter

@@ -26,13 +26,13 @@ func TestStalledHandshakesKeepNoOtherOut(t *testing.T) {
 			require.NoError(f, err)
 		}
 		synctest.Wait()
-		began := time.Now()
+		start := time.Now()
 		_, err := a.reaches("b")
 		require.NoError(f, err)
 		conn, err := f.anonymous(b, "stranger1")(f.Context(), "tcp", "b:80")
 		require.NoError(f, err)
 		require.NoError(f, talk(conn))
-		require.Zero(f, time.Since(began))
+		require.Zero(f, time.Since(start))
 		f.wait(handshakeTimeout)
 		require.EqualValues(f, 300, b.Failed(FailedOther), "they have run out of time")
 	})
@@ -61,10 +61,10 @@ func TestHandshakesTakeTurns(t *testing.T) {
 				done <- err
 			}()
 		}
-		began := time.Now()
+		start := time.Now()
 		_, err := a.reaches("b")
 		require.NoError(f, err)
-		require.Zero(f, time.Since(began), "the host of a member waits for no other")
+		require.Zero(f, time.Since(start), "the host of a member waits for no other")
 		f.wait(2 * handshakeTimeout)
 		require.Empty(f, done)
 		<-limiter.shared

@@ -19,7 +19,7 @@ import (
 // Counter counts the failed requests of one process, and keeps the longest duration in each of the last seconds.
 // Its methods may be called concurrently.
 type Counter struct {
-	began  time.Time
+	start  time.Time
 	failed atomic.Uint64
 	// longest is a ring with an element for each of the last seconds. The upper 32 bits have the number of the second,
 	// and the lower ones the microseconds of its longest request. Both a longer request and a later second make a larger
@@ -28,10 +28,10 @@ type Counter struct {
 }
 
 // NewCounter returns a counter that begins now.
-func NewCounter() *Counter { return &Counter{began: time.Now()} }
+func NewCounter() *Counter { return &Counter{start: time.Now()} }
 
 // second returns the number of the present second, counted from began.
-func (c *Counter) second() int64 { return int64(time.Since(c.began) / time.Second) }
+func (c *Counter) second() int64 { return int64(time.Since(c.start) / time.Second) }
 
 // Add counts requests that end now: how many of them failed, and how long the longest took.
 func (c *Counter) Add(failed uint64, longest time.Duration) {
@@ -54,7 +54,7 @@ func Microseconds(d time.Duration) uint32 { return uint32(min(d, wire.MaxLongest
 
 // Read returns the report for the monitors. It resets nothing, so a report may be lost or repeated.
 func (c *Counter) Read() wire.Waits {
-	w := wire.Waits{Run: c.began.UnixMicro(), Failed: c.failed.Load(), Second: c.second()}
+	w := wire.Waits{Run: c.start.UnixMicro(), Failed: c.failed.Load(), Second: c.second()}
 	for i := range c.longest {
 		v := c.longest[i].Load()
 		if ago := w.Second - int64(v>>32); ago >= 0 && ago < int64(len(w.LongestUS)) {

@@ -19,7 +19,7 @@ const (
 // Hour adds up the reports of all processes, for each second of the last hour. It takes 113 KiB. Its methods may be
 // called concurrently.
 type Hour struct {
-	began time.Time
+	start time.Time
 
 	mu      sync.Mutex          // guards the fields below
 	buckets [hourSeconds]bucket // a ring, indexed by the number of the second
@@ -40,10 +40,10 @@ type report struct {
 }
 
 // NewHour returns an hour that begins now.
-func NewHour() *Hour { return &Hour{began: time.Now(), reports: map[string]report{}} }
+func NewHour() *Hour { return &Hour{start: time.Now(), reports: map[string]report{}} }
 
 // now returns the number of the present second.
-func (h *Hour) now() int64 { return int64(time.Since(h.began) / time.Second) }
+func (h *Hour) now() int64 { return int64(time.Since(h.start) / time.Second) }
 
 // AddReport adds what is new in the report of a process. answered is how many requests its replicas have answered since its
 // start. Reports may be lost, repeated or reordered. The first report of a process adds nothing, because its totals may
@@ -55,7 +55,7 @@ func (h *Hour) AddReport(process string, responded uint64, w wire.Waits) {
 	last, known := h.reports[process]
 	switch {
 	case !known:
-		h.forgetSilent(now)
+		h.evictStale(now)
 		last = report{responded: responded, Waits: w}
 	case last.Run != w.Run:
 		last = report{} // The process has restarted, and counts from zero.
@@ -88,8 +88,8 @@ func (h *Hour) add(second int64, c Count) {
 	b.add(c)
 }
 
-// forgetSilent drops the processes that have not reported for an hour. mu must be held.
-func (h *Hour) forgetSilent(now int64) {
+// evictStale drops the processes that have not reported for an hour. mu must be held.
+func (h *Hour) evictStale(now int64) {
 	for process, last := range h.reports {
 		if now-last.receivedAt > hourSeconds {
 			delete(h.reports, process)
@@ -103,7 +103,7 @@ func (h *Hour) During(from, to time.Time) (count Count, known bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	// The times are taken relative to the present, because the wall clock may have been set since the hour began.
-	age := time.Since(h.began)
+	age := time.Since(h.start)
 	first, last := age-time.Since(from), age-time.Since(to)
 	if first < max(0, age-time.Hour) {
 		return Count{}, false
@@ -144,7 +144,7 @@ func (h *Hour) Summary() Summary {
 	s := Summary{Now: time.Now(), Seconds: min(now+1, hourSeconds), StepSeconds: stepSeconds(now)}
 	// Steps begin at multiples of their length, so that a step which has ended no longer changes.
 	lastStep := now / s.StepSeconds
-	s.End = s.Now.Add(time.Duration((lastStep+1)*s.StepSeconds)*time.Second - time.Since(h.began))
+	s.End = s.Now.Add(time.Duration((lastStep+1)*s.StepSeconds)*time.Second - time.Since(h.start))
 	firstStep := max(0, lastStep-maxSteps+1)
 	s.Steps = make([]Count, lastStep-firstStep+1)
 	for i := range h.buckets {

@@ -26,37 +26,37 @@ type observed struct {
 }
 
 func (o observed) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	began := time.Now()
+	start := time.Now()
 	res, err := o.Service.Range(ctx, r)
-	o.count(ctx, began, err)
+	o.count(ctx, start, err)
 	return res, err
 }
 
 func (o observed) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	began := time.Now()
+	start := time.Now()
 	res, err := o.Service.Txn(ctx, t)
-	o.count(ctx, began, err)
+	o.count(ctx, start, err)
 	return res, err
 }
 
 func (o observed) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	began := time.Now()
+	start := time.Now()
 	res, err := o.Service.Lease(ctx, r)
-	o.count(ctx, began, err)
+	o.count(ctx, start, err)
 	return res, err
 }
 
-func (o observed) count(ctx context.Context, began time.Time, err error) {
-	took, failed := time.Since(began), uint64(0)
-	if err != nil && isClusterFailure(err) && !gaveUpEarly(ctx, began, took) {
+func (o observed) count(ctx context.Context, start time.Time, err error) {
+	took, failed := time.Since(start), uint64(0)
+	if err != nil && isClusterFailure(err) && !gaveUpEarly(ctx, start, took) {
 		failed = 1
 	}
 	o.add(failed, took)
 }
 
 // gaveUpEarly reports whether the client gave the cluster no time to answer.
-func gaveUpEarly(ctx context.Context, began time.Time, took time.Duration) bool {
-	if deadline, ok := ctx.Deadline(); ok && !deadline.After(began) {
+func gaveUpEarly(ctx context.Context, start time.Time, took time.Duration) bool {
+	if deadline, ok := ctx.Deadline(); ok && !deadline.After(start) {
 		return true
 	}
 	return took < minCanceledWait && errors.Is(ctx.Err(), context.Canceled)

@@ -28,7 +28,7 @@ type Reports struct {
 
 // reportStep has the reports of five minutes. Only users that exist can report, which bounds its size.
 type reportStep struct {
-	began  time.Time
+	start  time.Time
 	byUser map[string]wire.Waited
 }
 
@@ -36,9 +36,9 @@ type reportStep struct {
 func (r *Reports) Add(user string, w wire.Waited) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if time.Since(r.steps[0].began) >= time.Hour/reportSteps {
+	if time.Since(r.steps[0].start) >= time.Hour/reportSteps {
 		copy(r.steps[1:], r.steps[:])
-		r.steps[0] = reportStep{began: time.Now(), byUser: map[string]wire.Waited{}}
+		r.steps[0] = reportStep{start: time.Now(), byUser: map[string]wire.Waited{}}
 	}
 	addReport(r.steps[0].byUser, user, w)
 }
@@ -52,7 +52,7 @@ func (r *Reports) Read(others ...wire.UserReport) []wire.UserReport {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, step := range r.steps {
-		if time.Since(step.began) < time.Hour {
+		if time.Since(step.start) < time.Hour {
 			for user, w := range step.byUser {
 				addReport(sums, user, w)
 			}

@@ -52,10 +52,10 @@ func TestValuesAreCounted(t *testing.T) {
 
 // A browser ignores a policy that is given twice.
 func TestAForwardedAnswerHasTheBrowserFieldsOnce(t *testing.T) {
-	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SetBrowserFields(w.Header()) }))
+	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SetSecurityHeaders(w.Header()) }))
 	defer other.Close()
 	w := httptest.NewRecorder()
-	SetBrowserFields(w.Header())
+	SetSecurityHeaders(w.Header())
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", http.NoBody)
 	require.NoError(t, Forward(other.Client(), w, r, other.Listener.Addr().String(), ClockTimeout))
 	require.Equal(t, sameOrigin, w.Header()["Cross-Origin-Resource-Policy"])

@@ -159,8 +159,8 @@ func parseEvent(raw []byte) Event {
 const (
 	// keepAliveInterval is how often the monitor is asked to send something, even if there is no event.
 	keepAliveInterval = 300 * time.Millisecond
-	// silenceTimeout is how long a monitor may send nothing before the stream moves on. It also bounds connecting.
-	silenceTimeout = time.Second
+	// streamIdleTimeout is how long a monitor may send nothing before the stream moves on. It also bounds connecting.
+	streamIdleTimeout = time.Second
 	// minRetryDelay and maxRetryDelay bound the wait between attempts after all monitors have failed.
 	minRetryDelay = 20 * time.Millisecond
 	maxRetryDelay = 500 * time.Millisecond
@@ -227,7 +227,7 @@ func (s *EventStream) retryDelay(failures int) time.Duration {
 func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watchdog := time.AfterFunc(silenceTimeout, func() { cancel(ErrSilent) })
+	watchdog := time.AfterFunc(streamIdleTimeout, func() { cancel(ErrSilent) })
 	defer watchdog.Stop()
 	res, err := s.open(ctx, monitor)
 	if err != nil {
@@ -240,7 +240,7 @@ func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bo
 		if err != nil {
 			return gotEvent, endCause(ctx, err)
 		}
-		watchdog.Reset(silenceTimeout)
+		watchdog.Reset(streamIdleTimeout)
 		if err := s.OnEvent(monitor, e); err != nil {
 			return gotEvent, err
 		}

@@ -150,7 +150,7 @@ func TestABodyThatIsHere(t *testing.T) {
 func TestAnAnswerThatNobodyTakes(t *testing.T) {
 	const size = 1 << 20
 	response := func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(AnswerWriter(w, size), strings.Repeat("x", size))
+		_, _ = io.WriteString(ResponseBodyWriter(w, size), strings.Repeat("x", size))
 	}
 	inServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
@@ -166,7 +166,7 @@ func TestAnAnswerThatNobodyTakes(t *testing.T) {
 		for err == nil {
 			time.Sleep(ResponseTimeout - time.Second)
 			var n int
-			n, err = io.ReadFull(res.Body, make([]byte, 2*ResponsePiece))
+			n, err = io.ReadFull(res.Body, make([]byte, 2*ResponseChunk))
 			got += n
 		}
 		require.ErrorIs(t, err, io.EOF)
@@ -178,6 +178,6 @@ func TestAnAnswerThatNobodyTakes(t *testing.T) {
 // What knows no deadlines is written to as it is.
 func TestAnAnswerWithoutDeadlines(t *testing.T) {
 	w := httptest.NewRecorder()
-	require.Equal(t, http.ResponseWriter(w), AnswerWriter(w, 10))
-	require.Equal(t, http.ResponseWriter(w), AnswerWriter(w, -1))
+	require.Equal(t, http.ResponseWriter(w), ResponseBodyWriter(w, 10))
+	require.Equal(t, http.ResponseWriter(w), ResponseBodyWriter(w, -1))
 }

@@ -22,15 +22,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// BrowserFields are the lines of the header that every answer has. Without them, a page of another site could load an
+// SecurityHeaders are the lines of the header that every answer has. Without them, a page of another site could load an
 // answer as a script or an image, and so learn a value, or whether a key exists.
-const BrowserFields = "Cross-Origin-Resource-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\n"
+const SecurityHeaders = "Cross-Origin-Resource-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\n"
 
 // All answers share these values, to save allocations. No slice has spare capacity, so an Add cannot write into it.
 var sameOrigin, noSniff = []string{"same-origin"}, []string{"nosniff"}
 
-// SetBrowserFields sets the [BrowserFields] in the header of an answer.
-func SetBrowserFields(h http.Header) {
+// SetSecurityHeaders sets the [SecurityHeaders] in the header of an answer.
+func SetSecurityHeaders(h http.Header) {
 	h["Cross-Origin-Resource-Policy"], h["X-Content-Type-Options"] = sameOrigin, noSniff
 }
 
@@ -41,7 +41,7 @@ func WriteJSON(w http.ResponseWriter, status int, text []byte) {
 	h.Set("Cache-Control", "no-store")
 	h.Set("Content-Length", strconv.Itoa(len(text)))
 	w.WriteHeader(status)
-	_, _ = AnswerWriter(w, len(text)).Write(text) // An error means that the client is gone.
+	_, _ = ResponseBodyWriter(w, len(text)).Write(text) // An error means that the client is gone.
 }
 
 // Call sends a message to the process at address, and decodes the answer into out. It combines [NewRequest] and [Do].

@@ -54,8 +54,8 @@ func RouteOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, m
 	return v
 }
 
-// refusal returns the error of a request that must not wait, because Refused is set.
-func (v *Route) refusal() error {
+// rejection returns the error of a request that must not wait, because Refused is set.
+func (v *Route) rejection() error {
 	if v.Primary.Dropped {
 		return problem.Errorf(problem.NoSuchMap, "%s", v.Refused)
 	}

@@ -22,8 +22,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// defaultOrderTimeout bounds the work on an order whose sender gives no deadline.
-const defaultOrderTimeout = 30 * time.Second
+// defaultAdminTimeout bounds the work on an order whose sender gives no deadline.
+const defaultAdminTimeout = 30 * time.Second
 
 const (
 	// ForwardTimeout bounds the wait for the answer to a forwarded request. It is longer than an
@@ -94,11 +94,11 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 	})
 }
 
-// timeLeft returns the time until a deadline of the form RUN.MS, or defaultOrderTimeout if deadline is empty. It
+// timeLeft returns the time until a deadline of the form RUN.MS, or defaultAdminTimeout if deadline is empty. It
 // returns an error if the deadline is malformed, has passed, or is from another run of the process.
 func (c *Clock) timeLeft(deadline string) (time.Duration, error) {
 	if deadline == "" {
-		return defaultOrderTimeout, nil
+		return defaultAdminTimeout, nil
 	}
 	run, text, _ := strings.Cut(deadline, ".")
 	ms, err := strconv.ParseInt(text, 10, 64)
@@ -169,11 +169,11 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 		r.GetBody = func() (io.ReadCloser, error) { return body.clone(), nil }
 	}
 	if !readOnly {
-		_, isOrder := r.Context().Deadline() // Clock.Guard has set the deadline.
+		_, isAdmin := r.Context().Deadline() // Clock.Guard has set the deadline.
 		ctx, cancel := context.WithTimeout(r.Context(), ForwardTimeout)
 		defer cancel()
 		r = r.WithContext(ctx)
-		if isOrder {
+		if isAdmin {
 			clockCtx, cancel := context.WithTimeout(ctx, clockTimeout)
 			defer cancel()
 			if err := SetDeadline(clockCtx, client, r); err != nil {
@@ -194,7 +194,7 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 		},
 		ModifyResponse: func(res *http.Response) error {
 			// The proxy adds the fields of res to those of w. A browser ignores a policy that is given twice.
-			SetBrowserFields(res.Header)
+			SetSecurityHeaders(res.Header)
 			for name := range res.Header {
 				w.Header().Del(name)
 			}
@@ -229,7 +229,7 @@ type deadlineWriter struct{ http.ResponseWriter }
 
 // Write implements [io.Writer].
 func (d deadlineWriter) Write(data []byte) (int, error) {
-	return AnswerWriter(d.ResponseWriter, -1).Write(data)
+	return ResponseBodyWriter(d.ResponseWriter, -1).Write(data)
 }
 
 // Unwrap lets an [http.ResponseController] reach the wrapped writer.

@@ -19,8 +19,8 @@ import (
 //   - A body of up to MinBodyRate bytes must arrive within the server's ReadTimeout, which is BodyTimeout.
 //   - A larger body may pause for BodyTimeout. In all it gets BodyTimeout, plus the time that its size takes at
 //     MinBodyRate. Without this second limit, a byte every few seconds would keep a request alive. See [BodyReader].
-//   - An answer of more than ResponsePiece bytes, or of unknown size, is written in pieces. The client has
-//     ResponseTimeout for each piece. See [AnswerWriter]. Package httpd gives all other writes the same time.
+//   - An answer of more than ResponseChunk bytes, or of unknown size, is written in pieces. The client has
+//     ResponseTimeout for each piece. See [ResponseBodyWriter]. Package httpd gives all other writes the same time.
 //   - Memory for a body is allocated as its bytes arrive, not when its length is announced. See [ReadBody].
 //
 // All times are deadlines of the connection, which the handler's goroutine sets before it reads or writes. There are
@@ -35,8 +35,8 @@ const (
 	BodyTimeout = 10 * time.Second
 	// MinBodyRate is the lowest average speed of a large body, in bytes per second.
 	MinBodyRate = 64 << 10
-	// ResponsePiece is the size of the pieces of a large answer, in bytes.
-	ResponsePiece = 64 << 10
+	// ResponseChunk is the size of the pieces of a large answer, in bytes.
+	ResponseChunk = 64 << 10
 	// ResponseTimeout is how long the client may take to read a piece.
 	ResponseTimeout = time.Minute
 )
@@ -46,7 +46,7 @@ const firstBuffer = 32 << 10
 
 // ReadBody reads the body of r, which may have at most limit bytes. It grows its buffer as the bytes arrive, and calls
 // reserve with the size of each new buffer. So a client cannot take much memory by only announcing a large body. If
-// reserve is nil, the body is charged to the request: see [RequestCharge.holdBody]. The error is that of reserve, or a
+// reserve is nil, the body is charged to the request: see [RequestCharge.chargeBody]. The error is that of reserve, or a
 // [*problem.Error].
 func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(bytes int64) error) ([]byte, error) {
 	charge := ChargeOf(r.Context())
@@ -54,7 +54,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 		limit = min(limit, charge.MaxBody)
 	}
 	if reserve == nil {
-		reserve = func(bytes int64) error { return charge.holdBody(w, r, bytes) }
+		reserve = func(bytes int64) error { return charge.chargeBody(w, r, bytes) }
 	}
 	size := r.ContentLength
 	switch {
@@ -160,36 +160,36 @@ func (b bufferedBody) clone() io.ReadCloser {
 	return bufferedBody{&left}
 }
 
-// AnswerWriter returns the writer for an answer of size bytes. A negative size means that it is unknown. If the answer is
+// ResponseBodyWriter returns the writer for an answer of size bytes. A negative size means that it is unknown. If the answer is
 // large or of unknown size, a write fails when the client reads too slowly.
-func AnswerWriter(w http.ResponseWriter, size int) io.Writer {
-	if size >= 0 && size <= ResponsePiece {
+func ResponseBodyWriter(w http.ResponseWriter, size int) io.Writer {
+	if size >= 0 && size <= ResponseChunk {
 		return w
 	}
-	p := pieceWriter{w, http.NewResponseController(w)}
+	p := chunkWriter{w, http.NewResponseController(w)}
 	if p.control.SetWriteDeadline(time.Now().Add(ResponseTimeout)) != nil {
 		return w
 	}
 	return p
 }
 
-// pieceWriter writes a large answer in pieces, each with its own deadline.
-type pieceWriter struct {
+// chunkWriter writes a large answer in pieces, each with its own deadline.
+type chunkWriter struct {
 	w       io.Writer
 	control *http.ResponseController
 }
 
 // Write implements [io.Writer].
-func (p pieceWriter) Write(b []byte) (int, error) { return writePieces(p, b) }
+func (p chunkWriter) Write(b []byte) (int, error) { return writeChunks(p, b) }
 
 // WriteString implements [io.StringWriter].
-func (p pieceWriter) WriteString(s string) (int, error) { return writePieces(p, s) }
+func (p chunkWriter) WriteString(s string) (int, error) { return writeChunks(p, s) }
 
-func writePieces[T string | []byte](p pieceWriter, data T) (sent int, err error) {
+func writeChunks[T string | []byte](p chunkWriter, data T) (sent int, err error) {
 	for sent < len(data) && err == nil {
 		_ = p.control.SetWriteDeadline(time.Now().Add(ResponseTimeout)) // A broken connection fails the write too.
 		var n int
-		n, err = p.w.Write([]byte(data[sent:min(len(data), sent+ResponsePiece)]))
+		n, err = p.w.Write([]byte(data[sent:min(len(data), sent+ResponseChunk)]))
 		sent += n
 	}
 	return sent, err
