@@ -77,7 +77,7 @@ func (w *readWork) on(view *store.ReadView) store.MeteredReadView { return view.
 func (w *readWork) end() { w.slot.Release() }
 
 // errNeedsSlot means that a write was stopped because it is costly. It never reaches a client.
-var errNeedsSlot = errors.New("the write needs the turn for costly writes")
+var errNeedsSlot = errors.New("expensive write requires the CPU slot")
 
 // writeWork is the work of the write that the writer evaluates. It implements [store.Pacer].
 type writeWork struct {
@@ -104,7 +104,7 @@ func (w *write) checkCaller() error {
 	if w.ctx == nil || w.ctx.Err() == nil {
 		return nil
 	}
-	return problem.RetryLater(problem.Overloaded, "the caller went away before the request was applied")
+	return problem.RetryLater(problem.Overloaded, "request canceled before the request was applied")
 }
 
 // writeWithSlot waits for the turn for costly writes, and queues a stopped write again.

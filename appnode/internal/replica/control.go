@@ -114,12 +114,12 @@ func (l *lockedCore) notServingError() error {
 	case l.State() == protocol.StateFenced:
 		return problem.RetryLater(problem.Fenced, "%s has been deposed by epoch %d", o.Name, config.Epoch)
 	case config.Primary == o.Me:
-		return problem.RetryLater(problem.NoPrimary, "%s is taking over and does not serve yet", o.Name)
+		return problem.RetryLater(problem.NoPrimary, "%s is being promoted and is not serving yet", o.Name)
 	case config.Epoch == 0:
 		return problem.RetryLater(problem.NoPrimary, "the map has no primary yet")
 	case config.Primary.UUID == o.Me.UUID:
 		return problem.RetryLater(problem.NoPrimary,
-			"%s was the primary and has started again: it waits until the monitors have chosen the next primary",
+			"former primary %s has restarted and is waiting for the monitors to choose a new primary",
 			o.Name)
 	}
 	return problem.RetryLater(problem.NotPrimary, "%s is not the primary, %s is", o.Name, o.NameOf(config.Primary.UUID))
@@ -261,7 +261,7 @@ func (c *control) logConfig(before, config protocol.MapConfig) {
 	}
 	c.standby.routeChanged.Notify()
 	c.opts.Log.Info().Uint64("version", uint64(config.Version)).Uint64("epoch", uint64(config.Epoch)).
-		Str("primary", c.opts.NameOf(config.Primary.UUID)).Int("in_sync", len(config.InSync)).Msg("map record taken")
+		Str("primary", c.opts.NameOf(config.Primary.UUID)).Int("in_sync", len(config.InSync)).Msg("applied map configuration")
 }
 
 // execute carries out one effect. An error ends the replica.
@@ -310,7 +310,7 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 func (c *control) propose(change protocol.ChangeInSync) {
 	if change.Version != c.lastProposal.Version || !slices.Equal(change.InSync, c.lastProposal.InSync) {
 		c.opts.Log.Info().Uint64("version", uint64(change.Version)).Int("in_sync", len(change.InSync)).
-			Str("reason", change.Reason).Msg("asking for another in-sync set")
+			Str("reason", change.Reason).Msg("proposing in-sync set change")
 	}
 	if change.Version != c.smallestProposal.Version || len(change.InSync) < len(c.smallestProposal.InSync) {
 		c.smallestProposal = change

@@ -143,7 +143,7 @@ func outOfSync(f *fixture, b *member) {
 func TestSnapshotsThatAreNotInstalled(t *testing.T) {
 	for name, change := range map[string]func(m *journal.Meta){
 		"is of cluster other":  func(m *journal.Meta) { m.Cluster = "other" },
-		"below the committed":  func(*journal.Meta) {},
+		"before commit seq":    func(*journal.Meta) {},
 		"the state is damaged": func(*journal.Meta) {},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -152,7 +152,7 @@ func TestSnapshotsThatAreNotInstalled(t *testing.T) {
 				view := a.replica.published.view.Load()
 				a.write("k", "new")
 				f.sameState(a, b)
-				if name != "below the committed" {
+				if name != "before commit seq" {
 					view = a.replica.published.view.Load()
 				}
 				meta := a.replica.snapshots.meta(view)

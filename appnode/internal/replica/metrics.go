@@ -59,42 +59,42 @@ type Metrics struct {
 func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m := &Metrics{}
 	m.syncs = m.histogram("journal_sync_duration_seconds",
-		"How long a batch of records took to be written and synced.",
+		"Latency of writing and fsyncing a batch of journal records.",
 		prometheus.ExponentialBuckets(50e-6, 2, 18)) // 50 µs to 6.5 s
 	m.repeats = m.counter("repeated_requests_total",
-		"Writes that came again with their id and got their first answer again.")
+		"Total number of retried writes served from the deduplication cache.")
 	m.removals = m.counters("standby_removals_total",
-		"Standbys that the registry removed from the in-sync set at the request of this primary, by reason.",
+		"Total number of standbys removed from the in-sync set at this primary's request, by reason.",
 		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), faultReasonLabel)...)
 	m.corrupt = m.counter("corruptions_total",
-		"Corrupt journals and state files that this node has found on its disk.")
+		"Total number of corrupt journals and state files detected on this node.")
 	m.written = m.counters("snapshots_written_total",
-		"Snapshots of the state written to this node's disk, by result.",
+		"Total number of snapshots written to the local disk, by result.",
 		"result", resultOK, resultFailed)
 	m.writing = m.histogram("snapshot_write_duration_seconds",
-		"How long a snapshot took to be written to this node's disk.",
+		"Latency of writing a snapshot to the local disk.",
 		transferBuckets)
 	m.fetched = m.counters("resyncs_total",
-		"Snapshots of the primary fetched in the place of this replica's copy, by result.",
+		"Total number of resyncs from a snapshot of the primary, by result.",
 		"result", resultOK, resultFailed)
 	m.fetching = m.gauge("resync_in_progress",
-		"1 while this replica fetches a snapshot of the primary in the place of its copy.")
+		"Whether this replica is resyncing from a snapshot of the primary (1) or not (0).")
 	m.fetchTime = m.histogram("resync_duration_seconds",
-		"How long a snapshot of the primary took to be fetched and installed, or to fail.",
+		"Duration of fetching and installing a snapshot of the primary, including failed attempts.",
 		transferBuckets)
 	m.fetchBytes = m.counter("resync_received_bytes_total",
-		"Bytes of the primary's snapshots that this replica has received.")
+		"Total number of snapshot bytes received from the primary.")
 	m.sent = m.counters("snapshot_sends_total",
-		"Snapshots sent to standbys, by result.",
+		"Total number of snapshots sent to standbys, by result.",
 		"result", resultOK, resultFailed)
 	m.streamed = m.counter("stream_sent_bytes_total",
-		"Bytes that this node, as primary, has put on the streams of its standbys.")
+		"Total number of bytes that this node has streamed to standbys as primary.")
 	m.relayed = m.counter("stream_relayed_bytes_total",
-		"Bytes of records that this standby has passed on to the next one in a chain.")
+		"Total number of record bytes relayed to the next standby in a chain.")
 	m.sending = m.gauge("snapshot_sends_in_progress",
-		"Snapshots on their way to standbys.")
+		"Number of snapshots currently being sent to standbys.")
 	m.sentBytes = m.counter("snapshot_sent_bytes_total",
-		"Bytes of snapshots sent to standbys.")
+		"Total number of snapshot bytes sent to standbys.")
 	var errs []error
 	for _, c := range m.collectors {
 		errs = append(errs, reg.Register(c))

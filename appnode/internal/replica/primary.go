@@ -186,7 +186,7 @@ func (p *primary) completeBatch(core *lockedCore, b *batch) {
 	switch wrote := len(b.chunk.data) > 0; {
 	case len(b.writes) == 0:
 	case !wrote && !core.Serving(): // The control loop is about to end the epoch.
-		b.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the answer was confirmed", p.opts.Name))
+		b.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the response was confirmed", p.opts.Name))
 	case !wrote && !core.Primary().Alone():
 		round := e.joinRound(core)
 		round.batches = append(round.batches, b)
@@ -202,7 +202,7 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 	replicas, required := core.Primary().Replicas(), p.settings.minReplicas()
 	for _, ew := range b.writes {
 		if ew.wrote && replicas < required {
-			err := ew.request.outcomeUnknown("the write is on fewer replicas than it was to be")
+			err := ew.request.outcomeUnknown("the write reached fewer replicas than required")
 			ew.request.done <- writeResult{err: err}
 			continue
 		}
@@ -221,15 +221,15 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 // records of the latter stay in the tail, and may still be committed.
 func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, timeout time.Duration) {
 	if late := e.queue.remove(func(w *write) bool { return now.Sub(w.queuedAt) >= timeout }); len(late) > 0 {
-		rejectAll(late, problem.RetryLater(problem.Overloaded, "the request waited for %s and was not begun", timeout))
+		rejectAll(late, problem.RetryLater(problem.Overloaded, "request timed out after %s in the write queue", timeout))
 	}
 	for _, b := range e.uncommitted(core) {
 		if now.Sub(b.registeredAt) < timeout {
 			return
 		}
 		notApplied := problem.RetryLater(problem.Overloaded,
-			"the request had no effect, and has waited for %s for the writes before it", timeout)
-		b.abandon(notApplied, "the write has waited for "+timeout.String()+" to be on every in-sync replica")
+			"request had no effect: timed out after %s waiting for earlier writes to commit", timeout)
+		b.abandon(notApplied, "write timed out after "+timeout.String()+" waiting for all in-sync replicas")
 	}
 }
 
@@ -411,7 +411,7 @@ func (e *primaryEpoch) expireRounds(_ *lockedCore, now time.Time, timeout time.D
 func (e *primaryEpoch) failRounds(_ *lockedCore) {
 	for _, round := range e.rounds {
 		round.fail(problem.RetryLater(problem.NotPrimary,
-			"%s was deposed before the answer was confirmed", e.opts.Name))
+			"%s was deposed before the response was confirmed", e.opts.Name))
 	}
 	e.rounds = nil
 }
@@ -454,7 +454,7 @@ func (p *primary) quiesceFor(ctx context.Context, epoch protocol.Epoch, to proto
 		return res.position, res.err
 	case <-ctx.Done():
 		p.cancelQuiesce(req)
-		return protocol.Position{}, problem.Errorf(problem.Overloaded, "%s did not seal in time", p.opts.Name)
+		return protocol.Position{}, problem.Errorf(problem.Overloaded, "%s timed out while quiescing", p.opts.Name)
 	}
 }
 
@@ -466,7 +466,7 @@ func (p *primary) requestQuiesce(req *quiesceRequest) error {
 	case e == nil || !core.Serving():
 		return core.notServingError()
 	case e.quiesce != nil:
-		return problem.Errorf(problem.StaleVersion, "%s is being sealed already: wait until that is done", p.opts.Name)
+		return problem.Errorf(problem.StaleVersion, "%s is already quiescing: wait for it to finish", p.opts.Name)
 	default:
 		e.quiesce = req
 		e.wake.Notify()
@@ -508,7 +508,7 @@ func (p *primary) reportQuiesced(at protocol.Position) {
 		p.current.completeQuiesce(quiesceResult{position: at})
 	}
 	core.unlock()
-	p.opts.Log.Info().Stringer("position", at).Msg("sealed, everything is committed")
+	p.opts.Log.Info().Stringer("position", at).Msg("quiesced, all records committed")
 }
 
 // reopen ends a seal after which no standby has taken over. Reads and writes go on.
@@ -516,7 +516,7 @@ func (p *primary) reopen() {
 	core := p.core.lock()
 	defer core.unlock()
 	if p.current != nil {
-		p.current.unquiesce(core, problem.Errorf(problem.StaleVersion, "%s has reopened", p.opts.Name))
+		p.current.unquiesce(core, problem.Errorf(problem.StaleVersion, "%s has resumed serving", p.opts.Name))
 		p.current.wake.Notify()
 	}
 }

@@ -311,11 +311,11 @@ func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 		}
 	}
 	if !v.hasTimer { // The map has the lease, but its timer was claimed for a record that is not in the state.
-		return nil, problem.RetryLater(problem.Overloaded, "the end of the lease could not be written")
+		return nil, problem.RetryLater(problem.Overloaded, "failed to write the lease revocation")
 	}
 	l := view.LeaseTime(r.ID)
 	if r.Renew && l.Unrenewed { // The lease was granted again under the same id meanwhile.
-		return nil, problem.RetryLater(problem.Overloaded, "the renewal of the lease is not written yet")
+		return nil, problem.RetryLater(problem.Overloaded, "lease renewal has not been written yet")
 	}
 	found.Left = min(v.left, remainingInAnyEpoch(l, v.clock))
 	res.Leases = []kv.Lease{found}
@@ -366,7 +366,7 @@ func (e *primaryEpoch) limitByTimers(leases []kv.Lease, clock time.Duration) err
 	core := e.core.lock()
 	defer core.unlock()
 	if e.hasEnded(core) {
-		return problem.RetryLater(problem.NotPrimary, "%s was deposed before it had listed the leases", e.opts.Name)
+		return problem.RetryLater(problem.NotPrimary, "%s was deposed while listing leases", e.opts.Name)
 	}
 	now := time.Now()
 	for i := range leases {
@@ -384,7 +384,7 @@ func (p *primary) awaitLease(ctx context.Context, v *leaseEvaluation) error {
 		case <-v.round.done:
 		case <-ctx.Done():
 			return problem.RetryLater(problem.NoPrimary,
-				"the caller went away before %s had confirmed that it is still the primary", p.opts.Name)
+				"request canceled before %s confirmed that it is still the primary", p.opts.Name)
 		}
 		if v.round.err != nil {
 			return v.round.err

@@ -104,6 +104,6 @@ func awaitRenewalRecord(ctx context.Context, w *write) error {
 	case res := <-w.done:
 		return res.err
 	case <-ctx.Done():
-		return problem.RetryLater(problem.Overloaded, "the caller went away before the renewal was committed")
+		return problem.RetryLater(problem.Overloaded, "request canceled before the renewal was committed")
 	}
 }

@@ -222,7 +222,7 @@ func TestASealDoesNotWaitForAFullStandby(t *testing.T) {
 		c.replica.MarkGone()
 		start := time.Now()
 		_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
-		require.ErrorContains(t, err, "has reopened")
+		require.ErrorContains(t, err, "has resumed serving")
 		require.Less(t, time.Since(start), leaseTickInterval)
 		f.registry.waitInSync("a", "b")
 		f.switchOver(a, b)

@@ -41,7 +41,7 @@ func (q *writeQueue) count(w *write, sign int) {
 func (q *writeQueue) add(w *write) error {
 	own := q.byCaller[w.caller]
 	if own.writes+q.total.writes >= 2*maxQueuedWrites || own.bytes+q.total.bytes >= 2*maxQueuedBytes {
-		return problem.RetryLater(problem.Overloaded, "%d requests wait to be written", len(q.writes))
+		return problem.RetryLater(problem.Overloaded, "write queue is full: %d requests pending", len(q.writes))
 	}
 	if w.holdsSlot() { // The costly writes of all maps wait until it is evaluated.
 		q.pushFront([]*write{w})

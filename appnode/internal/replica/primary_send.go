@@ -77,7 +77,7 @@ func (s *streams) runSender(c *standbyConn) {
 			buf, err = s.readJournal(c, out.journalFrom, buf)
 			if err != nil {
 				s.opts.Log.Warn().Err(err).Str("standby", s.opts.NameOf(c.uuid)).
-					Msg("stream cannot go on from the journal")
+					Msg("failed to read journal for stream")
 				return
 			}
 			out.records = []chunk{{data: buf}}
@@ -193,7 +193,7 @@ func (s *streams) readJournal(c *standbyConn, from protocol.Seq, buf []byte) ([]
 			s.unreadableFrom = max(s.unreadableFrom, from)
 			core.unlock()
 		}
-		return buf, fmt.Errorf("%w: it needs a snapshot now", err)
+		return buf, fmt.Errorf("%w: standby needs a snapshot", err)
 	}
 	core := s.core.lock()
 	c.markSent(core, last, len(buf))

@@ -121,7 +121,7 @@ func (c *standbyConn) close() {
 // primary.
 func (c *standbyConn) reject(_ *lockedCore, config protocol.MapConfig) {
 	c.rejection = encodeJSON(frameReject, config.Epoch, rejectMessage{
-		V: wire.Format, Code: problem.NotPrimary, Detail: "this node is not the primary any more", Config: &config,
+		V: wire.Format, Code: problem.NotPrimary, Detail: "this node is no longer the primary", Config: &config,
 	})
 	c.wake.Notify()
 }
@@ -190,7 +190,7 @@ func (o *Options) sampled(level zerolog.Level) *zerolog.Event {
 func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // A standby's frames are short.
 	if frame.IsRejection(err) {
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("stream not opened")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to open stream")
 	}
 	if err != nil {
 		return
@@ -203,7 +203,7 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	}
 	hello, err := s.opts.parseHello(h, payload)
 	if err != nil {
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", hello.Name).Msg("standby refused")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", hello.Name).Msg("rejected standby")
 		rejection := rejectMessage{V: wire.Format, Code: problem.CodeOf(err), Detail: err.Error()}
 		_, _ = conn.Write(encodeJSON(frameReject, 0, rejection))
 		return
@@ -252,7 +252,7 @@ func (s *streams) handshake(
 	incarnation, err := s.opts.BootAt(ctx, verifyAddr)
 	if err != nil || incarnation != (protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}) {
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Incarnation).
-			Str("address", verifyAddr).Msg("standby refused: another copy of its data directory is in sync")
+			Str("address", verifyAddr).Msg("rejected standby: a clone of its data directory is in sync")
 		return nil, response
 	}
 	h.VerifiedAddress = verifyAddr
@@ -361,7 +361,7 @@ func (s *streams) handleFrame(c *standbyConn, h frame.Header, payload []byte) er
 	case frameMemory:
 		var report usage
 		if err := json.Unmarshal(payload, &report); err != nil {
-			return fmt.Errorf("a standby's report about its memory is not valid: %w", err)
+			return fmt.Errorf("invalid memory report from standby: %w", err)
 		}
 		s.records.published.memory.setReported(c.uuid, report)
 		return nil
@@ -380,7 +380,7 @@ func (s *streams) handleFrame(c *standbyConn, h frame.Header, payload []byte) er
 	case frameFrom:
 		return s.handleFrom(c, protocol.Seq(n))
 	default:
-		return fmt.Errorf("a standby sent a frame of type %d", h.Type)
+		return fmt.Errorf("unexpected frame type %d from standby", h.Type)
 	}
 	return nil
 }
@@ -391,7 +391,7 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	core := s.core.lock()
 	defer core.unlock()
 	if last := core.Last(); seq > last.Seq {
-		return fmt.Errorf("standby acknowledged %d, and the last one is %s", seq, last)
+		return fmt.Errorf("standby acknowledged record %d, but the journal ends at %s", seq, last)
 	}
 	// The standby may be ahead of what was sent here, with records that came along the chain.
 	c.next = max(c.next, seq+1)
@@ -434,7 +434,7 @@ func (s *streams) updateLastSeen(core *lockedCore, c *standbyConn, now time.Time
 // handleFault handles a standby's report that its disk is full or has failed.
 func (s *streams) handleFault(c *standbyConn, epoch protocol.Epoch, text string) {
 	s.opts.sampled(zerolog.WarnLevel).Str("standby", s.opts.NameOf(c.uuid)).Str("trouble", text).
-		Msg("standby cannot hold records")
+		Msg("standby cannot store records")
 	core := s.core.lock()
 	defer core.unlock()
 	before := core.Commit()
@@ -452,7 +452,7 @@ func (s *streams) handleFrom(c *standbyConn, from protocol.Seq) error {
 		return nil
 	}
 	if last := core.Last(); from > last.Seq+1 {
-		return fmt.Errorf("standby wants records from %d on, and the last one is %s", from, last)
+		return fmt.Errorf("standby requested records from %d, but the journal ends at %s", from, last)
 	}
 	// More records may have reached the standby since it asked.
 	c.next, c.unacked, c.unackedBytes = max(from, c.acked+1), nil, 0

@@ -165,7 +165,7 @@ func TestPrimaryThatStartedAgain(t *testing.T) {
 		a.start()
 		f.eventually("it says that it has started again", func() bool {
 			_, err := a.read("k")
-			return problem.CodeOf(err) == problem.NoPrimary && strings.Contains(err.Error(), "a was the primary and has started again")
+			return problem.CodeOf(err) == problem.NoPrimary && strings.Contains(err.Error(), "former primary a has restarted")
 		})
 	})
 }

@@ -98,10 +98,10 @@ func (w *write) outcomeUnknown(why string) error {
 	key := w.txn.ID.AsKey()
 	if key == "" {
 		return problem.Errorf(problem.OutcomeUnknown,
-			"%s: it may or may not have been applied; read before you repeat it", why)
+			"%s: it may or may not have been applied; check with a read before retrying", why)
 	}
 	err := problem.Errorf(problem.OutcomeUnknown,
-		"%s: it may or may not have been applied; to know, send the same request again with the idempotency key %s",
+		"%s: it may or may not have been applied; to find out, retry the same request with the idempotency key %s",
 		why, key)
 	err.Key = key
 	return err
@@ -186,7 +186,7 @@ func (p *primary) hasMinReplicas(core *lockedCore) bool {
 
 func (p *primary) tooFewReplicasError(core *lockedCore) error {
 	return problem.RetryLater(problem.TooFewReplicas,
-		"%d replicas are in sync and at least %d must be before a write is taken",
+		"not enough in-sync replicas to accept writes: have %d, need %d",
 		len(core.MapConfig().InSync), p.settings.minReplicas())
 }
 
@@ -291,7 +291,7 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	if err != nil {
 		rejection := e.space.writeError()
 		if !disk.IsFull(err) {
-			rejection = problem.RetryLater(problem.NotPrimary, "%s cannot write to its disk and gives up", e.opts.Name)
+			rejection = problem.RetryLater(problem.NotPrimary, "%s is stepping down after a disk write failure", e.opts.Name)
 		}
 		rejectAll(writes, rejection)
 		return disk.IsFull(err)
@@ -303,7 +303,7 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	b, rest, err := e.evaluate(writes, make([]byte, journal.BatchHeaderSize, size))
 	if err != nil {
 		e.core.fail(err)
-		rejectAll(writes, problem.RetryLater(problem.NotPrimary, "%s has found itself broken and gives up", e.opts.Name))
+		rejectAll(writes, problem.RetryLater(problem.NotPrimary, "%s is stepping down after an internal error", e.opts.Name))
 		return false
 	}
 	if moreQueued || len(rest) > 0 {
@@ -394,7 +394,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 			pos.Seq++
 			rec.Map, rec.Epoch, rec.Seq, rec.Commit = e.opts.Map, pos.Epoch, pos.Seq, commit
 			if err := applyRecord(e.latest, rec); err != nil {
-				return nil, nil, fmt.Errorf("apply a record about leases: %w", err)
+				return nil, nil, fmt.Errorf("apply lease record: %w", err)
 			}
 			buf = journal.AppendRecord(buf, &rec)
 		}
@@ -411,7 +411,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		before := w.steps
 		v, payload, err = e.execute(w, store.NextRecord{Position: next, Time: now, Sender: w.sender}, payload[:0])
 		if err != nil {
-			return nil, nil, fmt.Errorf("carry out an accepted transaction: %w", err)
+			return nil, nil, fmt.Errorf("execute accepted transaction: %w", err)
 		}
 		if !w.internal { // Otherwise the end of many leases would leave no batch to the clients.
 			steps += w.steps - before
@@ -476,7 +476,7 @@ func (e *primaryEpoch) append(b *batch) error {
 	case err != nil:
 		// The disk is full, or the epoch has ended. In the second case, primary.end has answered the requests.
 		e.inFlight, b.registeredAt = nil, time.Time{}
-		b.abandon(e.space.writeError(), "the disk got full before the write was committed")
+		b.abandon(e.space.writeError(), "the disk filled up before the write was committed")
 		return err
 	}
 	before := core.Commit()

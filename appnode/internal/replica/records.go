@@ -224,7 +224,7 @@ func (r *records) applyBatch(b *batch, commit protocol.Seq) (err error) {
 }
 
 // errLargeTxn means that the next record is a large transaction.
-var errLargeTxn = errors.New("a large transaction is next")
+var errLargeTxn = errors.New("next record is a large transaction")
 
 // largeTxn is a transaction that a standby applies without the core's lock. Nothing else is applied meanwhile.
 //
@@ -343,13 +343,13 @@ func (r *records) truncate(commonEnd protocol.Seq) error {
 		core.unlock()
 	}
 	if err != nil {
-		err = fmt.Errorf("cut the journal after %d: %w", commonEnd, err)
+		err = fmt.Errorf("truncate journal after %d: %w", commonEnd, err)
 		r.core.fail(err)
 		return err
 	}
 	r.opts.Log.Warn().Int("records", quarantined.Records).Str("file", quarantined.File).
 		Stringer("end", last).Uint64("kept_to", uint64(commonEnd)).
-		Msg("records that the primary does not have were set aside")
+		Msg("quarantined divergent records")
 	return nil
 }
 
@@ -372,10 +372,10 @@ func (r *records) install(body io.Reader) error {
 	var m *store.Map
 	meta, err := r.opts.Journal.InstallSnapshot(body, func(meta journal.Meta, state io.Reader) (err error) {
 		if meta.Cluster != r.opts.Cluster() || meta.Map != r.opts.Map {
-			return problem.Errorf(problem.WrongCluster, "the snapshot is of cluster %s, map %d", meta.Cluster, meta.Map)
+			return problem.Errorf(problem.WrongCluster, "snapshot belongs to cluster %s, map %d", meta.Cluster, meta.Map)
 		}
 		if meta.Position.Seq < committed {
-			return fmt.Errorf("the snapshot ends at %s, below the committed %d", meta.Position, committed)
+			return fmt.Errorf("snapshot ends at %s, before commit seq %d", meta.Position, committed)
 		}
 		m, err = store.DecodeMap(state)
 		return err
@@ -461,7 +461,7 @@ func (c chunk) apply(m *store.Map, upTo protocol.Seq, allowLarge bool) (rest chu
 			return c, fmt.Errorf("record %d: %w", c.first, err)
 		}
 		if have := m.Position().Seq; rec.Seq != have+1 {
-			return c, fmt.Errorf("record %d comes after %d", rec.Seq, have)
+			return c, fmt.Errorf("out-of-order record %d after %d", rec.Seq, have)
 		}
 		if rec.Kind == journal.LargeTxn && !allowLarge {
 			return c, errLargeTxn
@@ -487,7 +487,7 @@ func applyRecord(m *store.Map, rec journal.Record) error {
 	case journal.LeaseRenewal:
 		return m.ApplyRenewal(rec.Position(), rec.Payload)
 	}
-	return fmt.Errorf("record %s is of an unknown kind %d", rec.Position(), rec.Kind)
+	return fmt.Errorf("record %s has unknown kind %d", rec.Position(), rec.Kind)
 }
 
 // published is the state that clients read and watch.
@@ -622,12 +622,12 @@ func (d *diskSpace) reserve(n int) error {
 	switch {
 	case err == nil:
 		if !d.smallFileBlocked.Load() && d.full.Swap(false) {
-			d.opts.Log.Info().Msg("the disk has room again")
+			d.opts.Log.Info().Msg("disk space available again")
 		}
 	case disk.IsFull(err):
 		d.markFull(err)
 	default:
-		d.core.fail(fmt.Errorf("reserve room in the journal: %w", err))
+		d.core.fail(fmt.Errorf("reserve journal space: %w", err))
 	}
 	return err
 }
@@ -645,7 +645,7 @@ func (d *diskSpace) markIfFull(err error) bool {
 // markFull sets full. If it was not set, it logs err and has the monitors informed.
 func (d *diskSpace) markFull(err error) {
 	if !d.full.Swap(true) {
-		d.opts.Log.Error().Err(err).Msg("the disk is full, nothing can be written")
+		d.opts.Log.Error().Err(err).Msg("disk full, rejecting writes")
 		d.opts.Changed()
 	}
 }
@@ -655,8 +655,8 @@ func (d *diskSpace) markFull(err error) {
 func (d *diskSpace) writeError() error {
 	if d.gone.Load() {
 		return problem.RetryLater(problem.NoPrimary,
-			"the data directory of %s was deleted, renamed or replaced: it takes no more writes, and reads go on",
+			"the data directory of %s was deleted, renamed or replaced: writes are rejected, but reads are still served",
 			d.opts.Name)
 	}
-	return problem.RetryLater(problem.DiskFull, "the disk of %s is full: make room on it; reads go on", d.opts.Name)
+	return problem.RetryLater(problem.DiskFull, "the disk of %s is full: free up space; reads are still served", d.opts.Name)
 }

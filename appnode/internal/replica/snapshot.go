@@ -83,7 +83,7 @@ func (s *snapshots) run(ctx context.Context, onTick func()) {
 		onTick()
 		s.streams.expireRetentions(time.Now())
 		if s.space.full.Load() {
-			s.handleError(s.trim(), "journal not trimmed on a full disk")
+			s.handleError(s.trim(), "failed to trim journal on full disk")
 		}
 		written := s.records.writtenBytes.Load()
 		if written-s.records.writtenAtSnapshot.Load() < s.thresholdBytes() {
@@ -97,7 +97,7 @@ func (s *snapshots) run(ctx context.Context, onTick func()) {
 		if err != nil {
 			// The journal still has all records. Try again after SnapshotBytes more, however large the map is.
 			s.records.writtenAtSnapshot.Add(s.opts.SnapshotBytes - s.thresholdBytes())
-			s.handleError(err, "snapshot not written")
+			s.handleError(err, "failed to write snapshot")
 		}
 	}
 }
@@ -233,7 +233,7 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	done(err)
 	if err != nil {
 		// The standby sees a snapshot without its end and asks again.
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("snapshot not sent whole")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to send snapshot")
 	}
 }
 
@@ -249,11 +249,11 @@ func (s *snapshots) openTransfer(req *http.Request) (r *retention, state *store.
 	}
 	offset, err = strconv.ParseUint(query.Get(paramOffset), 10, 64)
 	if err != nil {
-		return nil, nil, 0, problem.Errorf(problem.BadRequest, "the offset in a snapshot must be a number: %v", err)
+		return nil, nil, 0, problem.Errorf(problem.BadRequest, "invalid snapshot offset: %v", err)
 	}
 	r, state = s.streams.resumeTransfer(query.Get(paramTransfer))
 	if r == nil {
-		return nil, nil, 0, problem.Errorf(problem.NotFound, "%s does not keep that snapshot any more", s.opts.Name)
+		return nil, nil, 0, problem.Errorf(problem.NotFound, "%s no longer retains that snapshot", s.opts.Name)
 	}
 	return r, state, offset, nil
 }
@@ -319,7 +319,7 @@ func (p progressWriter) Write(b []byte) (int, error) {
 }
 
 // errSnapshotFailed means that the primary's snapshot could not be fetched or installed.
-var errSnapshotFailed = errors.New("this copy was not filled")
+var errSnapshotFailed = errors.New("snapshot transfer failed")
 
 // errSnapshotInstalled is no failure. It ends an attempt to follow the primary, so that the next one asks for the
 // records after the snapshot.
@@ -330,10 +330,10 @@ var errSnapshotInstalled = errors.New("reconnecting with the snapshot installed"
 func (s *standby) fetchSnapshot(ctx context.Context, primary protocol.UUID, welcome welcomeMessage) error {
 	address, ok := s.opts.Address(primary)
 	if !ok {
-		return errors.New("the primary's address is not known any more")
+		return errors.New("the primary's address is no longer known")
 	}
 	s.opts.Log.Warn().Uint64("have", uint64(welcome.CommonEnd)).
-		Msg("the primary's journal no longer reaches back, fetching a snapshot")
+		Msg("cannot catch up from the primary's journal, fetching snapshot")
 	done := s.opts.Metrics.beginFetch()
 	err := s.fetchFrom(ctx, address)
 	done(err)
@@ -390,7 +390,7 @@ func (d *download) open() error {
 		body, _ := io.ReadAll(io.LimitReader(res.Body, 64<<10)) // Without a body, the status is enough.
 		err = web.ParseError(res.StatusCode, res.Header, body)
 	case d.id != "" && id != d.id:
-		err = problem.Errorf(problem.NotFound, "another process answers at %s", d.address)
+		err = problem.Errorf(problem.NotFound, "a different process is listening at %s", d.address)
 	default:
 		d.body, d.id = res.Body, id
 		return nil
@@ -442,7 +442,7 @@ func (d *download) resume(cause error) error {
 	}
 	if d.interruptedAt.IsZero() {
 		d.interruptedAt = time.Now()
-		d.standby.opts.Log.Warn().Err(cause).Int64("bytes", d.offset).Msg("snapshot interrupted, asking for the rest")
+		d.standby.opts.Log.Warn().Err(cause).Int64("bytes", d.offset).Msg("snapshot transfer interrupted, resuming")
 	}
 	for problem.CodeOf(cause) == "" && time.Since(d.interruptedAt) < resumeTimeout {
 		fault := fmt.Errorf("the snapshot was interrupted after %s: %w", protocol.Size(d.offset), cause)

@@ -137,7 +137,7 @@ func (s *standby) pullFrom(ctx context.Context, stream *incomingStream, from pro
 		if text := fmt.Sprint(err); ctx.Err() == nil && text != lastLogged {
 			lastLogged = text
 			s.opts.Log.Warn().Err(err).Str("standby", s.opts.NameOf(from)).
-				Msg("records come from the primary again, and not along the chain")
+				Msg("chain replication failed, falling back to the primary")
 		}
 	}
 }
@@ -157,7 +157,7 @@ func (s *standby) pullOnce(ctx context.Context, stream *incomingStream, from pro
 	stream.predecessor.Store(&predecessor{from, conn})
 	err = stream.sendNumber(frameFrom, 0)
 	if err == nil {
-		s.opts.Log.Info().Str("standby", s.opts.NameOf(from)).Msg("records come along the chain")
+		s.opts.Log.Info().Str("standby", s.opts.NameOf(from)).Msg("receiving records from chain predecessor")
 		err = s.readRecords(stream, in)
 	}
 	stream.predecessor.Store(nil)
@@ -173,7 +173,7 @@ func (s *standby) readRecords(stream *incomingStream, in *bufio.Reader) error {
 			return err
 		}
 		if h.Type != frameRecords || h.Epoch != stream.epoch {
-			return fmt.Errorf("a standby sent a frame of type %d and epoch %d", h.Type, h.Epoch)
+			return fmt.Errorf("unexpected frame from predecessor: type %d, epoch %d", h.Type, h.Epoch)
 		}
 		if err := stream.inbox.put(payload, true); err != nil {
 			return err
@@ -187,19 +187,19 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	query := req.URL.Query()
 	next, err := strconv.ParseUint(query.Get(paramFrom), 10, 64)
 	if err != nil {
-		web.WriteError(w, problem.Errorf(problem.BadRequest, "the first record must be a number: %v", err))
+		web.WriteError(w, problem.Errorf(problem.BadRequest, "invalid start seq: %v", err))
 		return
 	}
 	core := s.core.lock()
 	stream := s.stream
 	core.unlock()
 	if stream == nil || stream.epochName != query.Get(paramEpoch) {
-		web.WriteError(w, problem.RetryLater(problem.NotPrimary, "%s has no stream of that epoch to pass on", s.opts.Name))
+		web.WriteError(w, problem.RetryLater(problem.NotPrimary, "%s has no stream to relay for that epoch", s.opts.Name))
 		return
 	}
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The other side sends no frames.
 	if frame.IsRejection(err) {
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("connection of the chain not opened")
+		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to open relay connection")
 	}
 	if err != nil {
 		return
@@ -214,7 +214,7 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	_ = conn.Close()
 	<-gone
 	s.opts.sampled(zerolog.InfoLevel).Err(err).Str("to", conn.RemoteAddr().String()).
-		Msg("records are passed on no longer")
+		Msg("stopped relaying records")
 }
 
 // relayRecords sends the records of a stream to another standby, beginning at next. It returns when gone is closed,

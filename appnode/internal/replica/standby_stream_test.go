@@ -136,7 +136,7 @@ func TestInboxRefusesWhatAreNoRecords(t *testing.T) {
 	i := newInbox(0)
 	whole := encoded(1, 3)
 	require.ErrorIs(t, i.put(whole[:len(whole)-1], true), journal.ErrShort)
-	require.ErrorContains(t, i.put(nil, true), "there is none")
+	require.ErrorContains(t, i.put(nil, true), "no records")
 	require.Zero(t, i.last())
 }
 

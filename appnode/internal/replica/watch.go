@@ -29,7 +29,7 @@ import (
 const maxRunsPerScan = 256
 
 // errClosed means that the replica has ended.
-var errClosed = errors.New("the replica has ended")
+var errClosed = errors.New("replica closed")
 
 // watcher implements [kv.Watcher]. It is for one goroutine.
 type watcher struct {
@@ -57,7 +57,7 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 		}
 		if now := view.Revision(); w.After > now {
 			return nil, problem.Errorf(problem.FutureRevision,
-				"revision %s is still to come: the map is at %s", w.After, now)
+				"revision %s is in the future: the map is at %s", w.After, now)
 		}
 	}
 	after := max(w.After, kv.Empty) // No revision is older than the empty map.
@@ -83,7 +83,7 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 func (r *Replica) watchError(err error) error {
 	if errors.Is(err, errClosed) {
 		return problem.RetryLater(problem.NoPrimary,
-			"%s is stopping: go on with the last revision at another node", r.opts.Name)
+			"%s is shutting down: resume from the last revision on another node", r.opts.Name)
 	}
 	return err
 }
@@ -119,7 +119,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 			// A replica without a primary gets no changes. Progress from it would hide that the watch is stuck.
 			if w.r.isDetached() {
 				return kv.Event{}, problem.RetryLater(problem.NotPrimary,
-					"%s follows no primary at present: go on at another node", w.r.opts.Name)
+					"%s is not connected to a primary: resume on another node", w.r.opts.Name)
 			}
 			w.waiter.setReported(at)
 			return kv.Event{Revision: at}, nil

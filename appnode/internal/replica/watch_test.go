@@ -327,7 +327,7 @@ func TestWatchOfWhatIsStillToCome(t *testing.T) {
 		for _, m := range []*member{a, b} {
 			_, err := m.replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 4})
 			require.Equal(t, problem.FutureRevision, problem.CodeOf(err))
-			require.ErrorContains(t, err, "revision 4 is still to come: the map is at 3")
+			require.ErrorContains(t, err, "revision 4 is in the future: the map is at 3")
 		}
 	})
 }

@@ -76,10 +76,10 @@ func encodeJSON(t frame.Type, epoch protocol.Epoch, v any) []byte {
 func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, error) {
 	var m helloMessage
 	if h.Type != frameHello {
-		return m, problem.Errorf(problem.BadRequest, "a stream begins with a hello, not with a frame of type %d", h.Type)
+		return m, problem.Errorf(problem.BadRequest, "expected hello frame, got type %d", h.Type)
 	}
 	if err := json.Unmarshal(payload, &m); err != nil {
-		return m, problem.Errorf(problem.BadRequest, "the hello is not valid: %v", err)
+		return m, problem.Errorf(problem.BadRequest, "invalid hello: %v", err)
 	}
 	if err := wire.CheckFormat(m.V); err != nil {
 		return m, err
@@ -89,7 +89,7 @@ func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, erro
 			m.Name, m.Cluster, m.Map, o.Name, o.Cluster(), o.Map)
 	}
 	if err := replication.CheckBoundaries(m.Boundaries, m.Last); err != nil {
-		return m, problem.Errorf(problem.BadRequest, "the hello of %s is not valid: %v", m.Name, err)
+		return m, problem.Errorf(problem.BadRequest, "invalid hello from %s: %v", m.Name, err)
 	}
 	return m, nil
 }
@@ -99,7 +99,7 @@ func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, erro
 func (c *core) handleRejection(h frame.Header, payload []byte) error {
 	var m rejectMessage
 	if h.Type != frameReject || json.Unmarshal(payload, &m) != nil {
-		return fmt.Errorf("the primary sent a frame of type %d where its welcome belongs", h.Type)
+		return fmt.Errorf("expected welcome frame from primary, got type %d", h.Type)
 	}
 	if m.Config != nil {
 		c.assign(*m.Config)

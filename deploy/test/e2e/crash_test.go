@@ -95,7 +95,7 @@ func TestATailThatNobodyElseHadIsSetAside(t *testing.T) {
 	require.Equal(t, 204, f.put(soon, f.MonitorURL(), "other", "kept"))
 	f.start(primary)
 	f.settled()
-	aside := f.said(primary, 0, "records that the primary does not have were set aside")
+	aside := f.said(primary, 0, "quarantined divergent records")
 	require.Len(t, aside, 1)
 	require.EqualValues(t, 1, aside[0]["records"])
 	require.FileExists(t, aside[0]["file"].(string))

@@ -89,7 +89,7 @@ func TestAStandbyWithAFullDiskIsLeftOut(t *testing.T) {
 	status, response := f.overwrite("app1", 1<<20, func() bool { return f.isFull("app2") && len(f.mapStatus().InSync) == 1 })
 	require.Equal(t, http.StatusNoContent, status, response)
 	require.Equal(t, []string{"app1"}, f.mapStatus().InSync)
-	require.NotEmpty(t, f.said("app2", 0, "the disk is full, nothing can be written"))
+	require.NotEmpty(t, f.said("app2", 0, "disk full, rejecting writes"))
 	require.False(t, f.mapStatus().Failover.Possible)
 	f.moreAcknowledged(20)
 	f.kill("app1")

@@ -48,7 +48,7 @@ func (f *fixture) awaitFetching(n int) {
 	require.EqualValues(f.t, "catching-up", f.status("app2").State)
 }
 
-const fetching = "the primary's journal no longer reaches back, fetching a snapshot"
+const fetching = "cannot catch up from the primary's journal, fetching snapshot"
 
 // hasOldCopy checks that app2 shows what it had before, and nothing of what it
 // is fetching.

@@ -229,7 +229,7 @@ func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		c.addAsyncStandby(far, memnet.Link{Delay: farLink.Delay, Rate: 250_000})
-		c.eventually("it loads", func() bool { return c.logs.count("fetching a snapshot") > 0 })
+		c.eventually("it loads", func() bool { return c.logs.count("fetching snapshot") > 0 })
 		require.Len(t, c.staleAt(far, "/v1/kv/k0").body, 512<<10, "an empty copy answers nothing")
 		for breaks := 0; c.logs.count("snapshot installed") == 0; breaks++ {
 			require.Less(t, breaks, 20)
@@ -239,8 +239,8 @@ func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
 			time.Sleep(15 * time.Second)
 		}
 		c.waitFollowing(far)
-		require.Greater(t, c.logs.count("snapshot interrupted"), 1)
-		require.Equal(t, 1, c.logs.count("fetching a snapshot"))
+		require.Greater(t, c.logs.count("snapshot transfer interrupted"), 1)
+		require.Equal(t, 1, c.logs.count("fetching snapshot"))
 	})
 }
 

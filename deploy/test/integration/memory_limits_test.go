@@ -23,7 +23,7 @@ func (c *cluster) putBytes(at, name, key string, n int) response {
 func (c *cluster) requireNoRoom(a response, node string) {
 	c.t.Helper()
 	require.Equal(c.t, problem.OutOfMemory, a.code(), "%s", a.body)
-	require.ErrorContains(c.t, a.failure(), node+" is the member with the least room")
+	require.ErrorContains(c.t, a.failure(), "memory limit exceeded on "+node)
 }
 
 func TestAllMapsFollowTheSmallestMember(t *testing.T) {
@@ -115,7 +115,7 @@ func TestTheDefaultLimitOnlyWarnsAfterAnUpgrade(t *testing.T) {
 				c.awaitProblem("its limit is 8.0 MiB. No write is rejected")
 				return
 			}
-			require.ErrorContains(t, last.failure(), "Its maps take 7.0 MiB, the request needs 1.0 MiB more, and its limit is 8.0 MiB")
+			require.ErrorContains(t, last.failure(), "maps use 7.0 MiB, request needs 1.0 MiB more, limit is 8.0 MiB")
 			c.awaitProblem("its limit is 8.0 MiB. Writes that would exceed the limit are rejected")
 		})
 	}

@@ -372,7 +372,7 @@ func TestTailIsSetAside(t *testing.T) {
 		c.net.HealAll()
 		c.start(primary)
 		c.finish()
-		require.Equal(t, 1, c.logs.count("records that the primary does not have were set aside"))
+		require.Equal(t, 1, c.logs.count("quarantined divergent records"))
 		hb, err := c.http.heartbeat(primary)
 		require.NoError(t, err)
 		require.Equal(t, protocol.StateStandby, hb.State)
