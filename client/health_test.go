@@ -107,12 +107,12 @@ func TestHealth(t *testing.T) {
 		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
 		"reads fail":               {nil, noRead, 3, "has failed: no route"},
 
-		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "not served: app1 cannot use the virtual address"},
-		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual address"},
-		"the standby does not say":      {addresses(held), nil, 1, "app2 would take over without the virtual address"},
+		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "not served: app1 cannot use the virtual IP"},
+		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual IP"},
+		"the standby does not say":      {addresses(held), nil, 1, "app2 would take over without the virtual IP"},
 		"the primary does not say":      {addresses(protocol.VIP{}, usable), nil, 1, "app1 does not have the virtual"},
 		"a filter hides the address":    {addresses(held, filtered), nil, 1, "it is not known whether clients reach the virtual"},
-		"a spare lacks the address":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual address"},
+		"a spare lacks the address":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual IP"},
 		"this node lacks the address":   {addresses(held, usable, unplugged), atApp3, 1, "is not ready: app3 cannot use the virtual"},
 
 		"the primary's disk is full": {

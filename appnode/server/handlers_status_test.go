@@ -68,7 +68,7 @@ func TestOrdersThatAreNotCarriedOut(t *testing.T) {
 func TestPathsThatANodeDoesNotHave(t *testing.T) {
 	n := newFakeNode(t)
 	rejected(t, n.do("GET", "/v1/maps/orders", ""), http.StatusNotFound, problem.NotFound, "A node has data at /v1/state and /v1/kv/KEY, that of other maps at /v1/maps/NAME/state and /v1/maps/NAME/kv/KEY,")
-	rejected(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "there is nothing at /v1/failover, because app1 is a node: name a monitor")
+	rejected(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "no such path: /v1/failover, because app1 is a node: name a monitor")
 }
 
 func TestAHeartbeatWithOnlyTheDefaultMap(t *testing.T) {

@@ -21,7 +21,7 @@ var parser = flags.Parser{EnvPrefix: EnvPrefix, Renamed: map[string]string{
 // join write the former names, so that a machine can be downgraded.
 func logFormerNames(log zerolog.Logger, fs *flag.FlagSet, args []string) {
 	for former, current := range parser.FormerNames(fs, args) {
-		log.Info().Str("former", former).Str("current", current).Msg("setting has a new name, and both are accepted")
+		log.Info().Str("former", former).Str("current", current).Msg("setting was renamed, both names are accepted")
 	}
 }
 
@@ -45,7 +45,7 @@ func warnOfIgnoredVariables(log zerolog.Logger, fs *flag.FlagSet, args, environ 
 			continue
 		}
 		if err := parser.CheckVariable(fs, args, name, value); err != nil {
-			log.Warn().Str("variable", name).Str("detail", err.Error()).Msg("a variable has no effect")
+			log.Warn().Str("variable", name).Str("detail", err.Error()).Msg("ignoring environment variable")
 		}
 	}
 }

@@ -39,7 +39,7 @@ func (g *Group) Go(name string, fn func(ctx context.Context) error) {
 	g.log.Debug().Str("goroutine", name).Msg("goroutine started")
 	g.wg.Go(func() {
 		err := fn(g.ctx)
-		g.log.Debug().Str("goroutine", name).Msg("goroutine ended")
+		g.log.Debug().Str("goroutine", name).Msg("goroutine exited")
 		if err == nil || (g.ctx.Err() != nil && isContextError(err)) {
 			return
 		}

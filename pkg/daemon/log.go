@@ -30,12 +30,12 @@ func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	case "console":
 		w = Console(w)
 	default:
-		return zerolog.Nop(), fmt.Errorf("log format %q is not known: console or json", format)
+		return zerolog.Nop(), fmt.Errorf("unknown log format %q: must be console or json", format)
 	}
 	log := zerolog.New(shortener{w}).Level(lvl).Hook(zerolog.HookFunc(addTimestamp))
 	if out != nil {
 		out.OnDropped(func(lines int) {
-			log.Warn().Int("lines", lines).Msg("lines of the log are missing, because it was not read")
+			log.Warn().Int("lines", lines).Msg("dropped log lines: output was blocked")
 		})
 	}
 	return log, nil
@@ -46,7 +46,7 @@ func parseLevel(level string) (zerolog.Level, error) {
 	case "trace", "debug", "info", "warn", "error":
 		return zerolog.ParseLevel(level)
 	}
-	return zerolog.Disabled, fmt.Errorf("log level %q is not known: trace, debug, info, warn or error", level)
+	return zerolog.Disabled, fmt.Errorf("unknown log level %q: must be trace, debug, info, warn or error", level)
 }
 
 // addTimestamp adds the time to a line. zerolog's own timestamp would take its format from a global variable.

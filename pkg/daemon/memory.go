@@ -43,7 +43,7 @@ func (o *Options) findMemory() {
 		errors.Is(err, memlimit.ErrCgroupsNotSupported)
 	o.Memory, o.memorySource = chooseMemory(machineMemory(), int64(cgroup), strconv.IntSize)
 	if err != nil && !hasNone {
-		o.memorySource += " (the limit of the cgroup is not known: " + err.Error() + ")"
+		o.memorySource += " (cgroup limit unknown: " + err.Error() + ")"
 	}
 }
 
@@ -87,8 +87,8 @@ func (o Options) LimitHeap() {
 		heap = protocol.Size(shares.Heap)
 	}
 	o.Log.Info().Str("memory", protocol.Size(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
-		Str("requests", protocol.Size(shares.Requests)).Msg("memory limits chosen")
+		Str("requests", protocol.Size(shares.Requests)).Msg("memory limits set")
 	if o.Memory < minMemory {
-		o.Log.Warn().Str("needed", protocol.Size(minMemory)).Msg("too little memory: large requests may end this process")
+		o.Log.Warn().Str("needed", protocol.Size(minMemory)).Msg("insufficient memory: large requests may crash this process")
 	}
 }

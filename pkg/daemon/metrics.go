@@ -17,7 +17,7 @@ func registerBuildInfo(reg prometheus.Registerer, role string) error {
 	number, revision := version.Info()
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "understudy_build_info",
-		Help: "Always 1; the labels tell the role and the build.",
+		Help: "Constant 1, labeled with the role and build information.",
 		ConstLabels: prometheus.Labels{
 			"role": role, "version": number, "revision": revision, "go_version": runtime.Version(),
 		},
@@ -34,7 +34,7 @@ func registerBuildInfo(reg prometheus.Registerer, role string) error {
 func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 	expiry := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "understudy_certificate_expiry_timestamp_seconds",
-		Help: "When the certificate of --tls-cert expires, or an earlier one of its chain. 0 without that flag.",
+		Help: "Earliest expiry time in the --tls-cert chain, or 0 if the flag is not set.",
 	}, func() float64 { return float64(max(0, keys.Expires().Unix())) })
 	if err := reg.Register(expiry); err != nil {
 		return fmt.Errorf("register understudy_certificate_expiry_timestamp_seconds: %w", err)
@@ -45,7 +45,7 @@ func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 	for _, kind := range secure.Failures() {
 		rejected := prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name:        "understudy_connections_refused_total",
-			Help:        "Connections that were refused before their encryption was set up, by reason.",
+			Help:        "Connections rejected before the TLS handshake completed, by reason.",
 			ConstLabels: prometheus.Labels{"reason": string(kind)},
 		}, func() float64 { return float64(keys.Failed(kind)) })
 		if err := reg.Register(rejected); err != nil {
@@ -62,7 +62,7 @@ func registerOutput(reg prometheus.Registerer, o *spool.Writer) error {
 	}
 	dropped := prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "understudy_log_lines_dropped_total",
-		Help: "Lines that are missing in the log, because it was not read.",
+		Help: "Log lines dropped because the output was blocked.",
 	}, func() float64 { return float64(o.Dropped()) })
 	if err := reg.Register(dropped); err != nil {
 		return fmt.Errorf("register understudy_log_lines_dropped_total: %w", err)

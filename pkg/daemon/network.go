@@ -52,7 +52,7 @@ func listenTCP(ctx context.Context, address string) (net.Listener, error) {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return nil, fmt.Errorf("address %s is in use: stop the other process or choose another with --listen", address)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return nil, fmt.Errorf("listen on %s: this machine does not have that address: if it has changed, correct --listen, "+
+		return nil, fmt.Errorf("listen on %s: address not available on this machine: if it has changed, correct --listen, "+
 			"or run understudy join on a node's machine, or understudy init --listen IP on the monitor's", address)
 	case err != nil:
 		return nil, fmt.Errorf("listen on %s: %w", address, err)
@@ -129,7 +129,7 @@ func CheckAddress(name, address string) error {
 	case err != nil || host == "":
 		return fmt.Errorf("%s: %q is not of the form host:port, for example 127.0.0.1:8080", name, address)
 	case isWildcard(host):
-		return fmt.Errorf("%s: %s stands for all addresses of a machine: use one that other machines can reach", name, address)
+		return fmt.Errorf("%s: %s is a wildcard address: use one that other machines can reach", name, address)
 	}
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return fmt.Errorf("%s: port %q of %q is not a number from 1 to 65535", name, port, address)
@@ -148,7 +148,7 @@ func checkAdvertise(advertise, listen string) error {
 	}
 	host, port, err := net.SplitHostPort(listen)
 	if err == nil && isWildcard(host) {
-		return fmt.Errorf("--listen %s stands for all addresses of this machine: add --advertise HOST:%s with the one that other machines can reach", listen, port)
+		return fmt.Errorf("--listen %s is a wildcard address: add --advertise HOST:%s with an address that other machines can reach", listen, port)
 	}
 	return nil
 }

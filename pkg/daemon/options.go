@@ -78,13 +78,13 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	fs.StringVar(&o.Name, "name", o.Name, "unique `name` of this "+kind+required)
 	fs.StringVar(&o.Listen, "listen", o.Listen, "`host:port` to listen on")
 	fs.StringVar(&o.Advertise, "advertise", o.Advertise,
-		"`host:port` under which others reach this "+kind+" (default: --listen)")
+		"`host:port` at which other processes reach this "+kind+" (default: --listen)")
 	hostFlag(fs, &o.Hosts)
-	fs.StringVar(&o.Data, "data", o.Data, "data `directory`; it belongs to this "+kind+" alone (required)")
+	fs.StringVar(&o.Data, "data", o.Data, "data `directory`, used exclusively by this "+kind+" (required)")
 	fs.BoolVar(&o.AllowKill, "allow-kill", o.AllowKill,
-		"allow operators to freeze this process with POST /v1/freeze, and to kill a node's with POST /v1/kill")
+		"allow operators to freeze this process with POST /v1/freeze, and to kill a node with POST /v1/kill")
 	flags.SizeVar(fs, &o.Memory, "memory",
-		"`size` of the memory that this process may use, such as 256MiB (default: that of the machine or the cgroup)")
+		"memory limit of this process as a `size` such as 256MiB (default: detected from the machine or cgroup)")
 	encryptionFlags(fs, &o.Encryption)
 	format := fs.String("log-format", "console", "console or json")
 	level := fs.String("log-level", "info", "debug, info, warn or error")
@@ -127,7 +127,7 @@ func hostFlag(fs *flag.FlagSet, hosts *[]string) {
 	if name, err := os.Hostname(); err == nil {
 		*hosts = append(*hosts, name)
 	}
-	fs.Func("host", "further host `name,…` of this process, for example that of a load balancer (always accepted: IP addresses, localhost, this machine's name, and the hosts of --listen and --advertise); may be repeated", func(text string) error {
+	fs.Func("host", "additional host `name,…` of this process, for example that of a load balancer (always accepted: IP addresses, localhost, this machine's name, and the hosts of --listen and --advertise); may be repeated", func(text string) error {
 		for name := range strings.SplitSeq(text, ",") {
 			name = strings.TrimSpace(name)
 			if name == "" || strings.ContainsAny(name, ":/*") {
@@ -148,7 +148,7 @@ func (o Options) Validate(kind string) error {
 		return fmt.Errorf("a %s needs a data directory: --data DIR", kind)
 	}
 	if isGiven := o.memorySource == "" || o.memorySource == memoryFlag; isGiven && o.Memory != 0 && o.Memory < minMemory {
-		return fmt.Errorf("--memory of %d bytes is too small: at least %dMiB", o.Memory, minMemory>>20)
+		return fmt.Errorf("--memory of %d bytes is too small: the minimum is %dMiB", o.Memory, minMemory>>20)
 	}
 	if err := checkAdvertise(o.Advertise, o.Listen); err != nil {
 		return err

@@ -73,7 +73,7 @@ func (s Supervisor) Run(ctx context.Context, n Network, address string, log zero
 		}
 		if !responded && !warned {
 			log.Warn().Str("address", address).Bool("will_be_ended", reached).
-				Msg("this process does not answer its own question on a new connection")
+				Msg("watchdog self-probe failed")
 		}
 		reached = reached || responded
 		warned = !responded
@@ -85,6 +85,6 @@ func (s Supervisor) Run(ctx context.Context, n Network, address string, log zero
 
 func (s Supervisor) notify(message string, log zerolog.Logger) {
 	if err := s.Notify(message); err != nil {
-		log.Warn().Err(err).Str("message", message).Msg("the supervisor was not informed")
+		log.Warn().Err(err).Str("message", message).Msg("failed to notify supervisor")
 	}
 }

@@ -60,7 +60,7 @@ func (c *checker) checkMaps() {
 			})
 		} else if m.Hidden {
 			c.report(MapHidden, f.Subject, nil, "not visible until its restore is finished",
-				"if the restore was interrupted, retry it, or drop the map")
+				"if the restore was interrupted, retry it, or delete the map")
 		}
 		switch {
 		case !m.Serving && !m.Hidden:
@@ -194,13 +194,13 @@ func (c *checker) checkVIP() {
 		switch v, s := n.VIP, (Subject{KindNode, n.Name}); {
 		case n.State == protocol.StateUnreachable || n.Removed:
 		case v.Fault != "":
-			c.report(VIPUnusable, s, nil, n.Name+" cannot use the virtual address "+v.Address, v.Fault)
+			c.report(VIPUnusable, s, nil, n.Name+" cannot use the virtual IP "+v.Address, v.Fault)
 		case v.Address != address && (v.Address != "" || slices.Contains(inSync, n.Name)):
-			c.report(VIPUnusable, s, nil, n.Name+" would not take the virtual address "+address+" of "+owner.Name,
+			c.report(VIPUnusable, s, nil, n.Name+" would not take the virtual IP "+address+" of "+owner.Name,
 				"start it with the same --vip")
 		case v.Unanswered && n.Name != primary.Name && primary.VIP.State == protocol.AddressHeld &&
 			primary.VIP.Usable && primary.Closed == "":
-			c.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual address "+address+" on "+primary.Name,
+			c.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual IP "+address+" on "+primary.Name,
 				"either may be at fault, so the address stays. Check the firewalls and the network of both. "+
 					"If clients get no response either, run", "understudy switchover")
 			unanswered = &Ref{VIPUnusable, s}
@@ -212,7 +212,7 @@ func (c *checker) checkVIP() {
 	f := Finding{Code: VIPAtRisk, Subject: cluster, Cause: c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)}
 	switch {
 	case primary.VIP.Fault != "":
-		f.Code, f.Title = VIPDown, "clients cannot reach the virtual address "+address
+		f.Code, f.Title = VIPDown, "clients cannot reach the virtual IP "+address
 		// A last choice takes over only from a primary that has failed.
 		lastChoice := next.Disk.Full || next.Maintenance || next.Removed
 		if next.VIP.Usable && !lacks(next) && !lastChoice {
@@ -221,11 +221,11 @@ func (c *checker) checkVIP() {
 				"caused a switchover in the last ten minutes. To skip that wait, run " + f.Command
 		}
 	case lacks(primary):
-		f.Title = "the primary " + primary.Name + " does not have the virtual address " + address
+		f.Title = "the primary " + primary.Name + " does not have the virtual IP " + address
 	case unanswered != nil:
-		f.Title, f.Cause = "it is not known whether clients reach the virtual address "+address, unanswered
+		f.Title, f.Cause = "it is not known whether clients reach the virtual IP "+address, unanswered
 	case lacks(next):
-		f.Title = fmt.Sprintf("if %s failed now, %s would take over without the virtual address %s",
+		f.Title = fmt.Sprintf("if %s failed now, %s would take over without the virtual IP %s",
 			primary.Name, next.Name, address)
 	default:
 		return

@@ -43,7 +43,7 @@ func ServeFile(w http.ResponseWriter, r *http.Request) {
 func serveStatic(w http.ResponseWriter, r *http.Request, name string) {
 	data, err := static.ReadFile("static/" + name)
 	if err != nil {
-		web.WriteError(w, problem.Errorf(problem.NotFound, "there is nothing at %s", r.URL.Path))
+		web.WriteError(w, problem.Errorf(problem.NotFound, "no such path: %s", r.URL.Path))
 		return
 	}
 	h := w.Header()

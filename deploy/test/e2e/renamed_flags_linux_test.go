@@ -55,7 +55,7 @@ func TestDaemons_AcceptSettingsOf020(t *testing.T) {
 			lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 			require.Len(t, lines, len(renamed)+1, "%s", out)
 			require.Contains(t, lines[len(renamed)], c.exit)
-			require.NotRegexp(t, "unknown flag|is not valid: it takes", string(out))
+			require.NotRegexp(t, "unknown flag|invalid value for --", string(out))
 			for _, text := range renamed {
 				require.Contains(t, string(out), text)
 			}

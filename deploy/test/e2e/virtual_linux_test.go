@@ -238,7 +238,7 @@ func TestVirtualAddress(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := onEthernet(t, six, func(_ *fixture, o *cluster.Options) { o.Secure = o.Secure || !six })
 			l.restart("app2", "-vip", l.address.String()+"@eth0", "-listen", "0.0.0.0:8080", "-advertise", l.Address("app2"))
-			l.awaitStatus("app1 would not take the virtual address")
+			l.awaitStatus("app1 would not take the virtual IP")
 			l.restart("app1", "-vip", l.address.String())
 			l.await("the status names the holder", func() bool {
 				return l.statusSays(l.holder() + " has the virtual address " + l.address.String())

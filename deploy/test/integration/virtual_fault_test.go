@@ -42,14 +42,14 @@ func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
 			v.setFault(primary, fault)
 			v.eventually("the status says so", func() bool { return len(v.problems()) > 0 })
 			time.Sleep(2500 * time.Millisecond)
-			require.Contains(t, v.statusText(), "but clients cannot reach the virtual address 10.0.0.100.\n"+primary+" cannot use")
+			require.Contains(t, v.statusText(), "but clients cannot reach the virtual IP 10.0.0.100.\n"+primary+" cannot use")
 			require.Contains(t, v.statusText(), string(fault))
 			time.Sleep(time.Second)
 			require.True(t, v.responds())
 			require.Equal(t, standby, v.holder())
 			v.exports(monitorAddress, `understudy_failovers_total{reason="primary-address",result="complete"} 1`)
 			if fault != noAnnounce { // That one shows only at a holder.
-				require.Contains(t, v.statusText(), primary+" would take over without the virtual address")
+				require.Contains(t, v.statusText(), primary+" would take over without the virtual IP")
 			}
 
 			v.setFault(primary, "")
@@ -85,7 +85,7 @@ func TestTheStatusSaysWhatKeepsAStandbyFromTheAddress(t *testing.T) {
 	t.Parallel()
 	withAddress(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, v virtual) {
 		primary, standby := v.roles()
-		inDoubt := standby + " gets no response at the virtual address 10.0.0.100 on " + primary
+		inDoubt := standby + " gets no response at the virtual IP 10.0.0.100 on " + primary
 		for _, test := range []struct {
 			host  string
 			fault addressFault
@@ -93,7 +93,7 @@ func TestTheStatusSaysWhatKeepsAStandbyFromTheAddress(t *testing.T) {
 		}{
 			{primary, filtered, inDoubt},
 			{standby, filtered, inDoubt},
-			{standby, noCarrier, standby + " would take over without the virtual address"},
+			{standby, noCarrier, standby + " would take over without the virtual IP"},
 		} {
 			v.setFault(test.host, test.fault)
 			v.keeps(primary, 8*time.Second)

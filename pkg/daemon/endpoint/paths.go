@@ -101,7 +101,7 @@ func (r *Router) AddAdminRoutes(add func(chi.Router)) {
 func (r *Router) Respond(w http.ResponseWriter, req *http.Request, status int, v any) {
 	text, err := json.Marshal(v)
 	if err != nil {
-		r.Fail(w, req, fmt.Errorf("encode the answer: %w", err))
+		r.Fail(w, req, fmt.Errorf("encode response: %w", err))
 		return
 	}
 	web.WriteJSON(w, status, append(text, '\n'))
@@ -128,7 +128,7 @@ func (r *Router) Fail(w http.ResponseWriter, req *http.Request, err error) {
 }
 
 func (r *Router) notFound(w http.ResponseWriter, req *http.Request) {
-	r.Fail(w, req, problem.Errorf(problem.NotFound, "there is nothing at %s%s", req.URL.EscapedPath(), r.NotFoundHint))
+	r.Fail(w, req, problem.Errorf(problem.NotFound, "no such path: %s%s", req.URL.EscapedPath(), r.NotFoundHint))
 }
 
 // methodNotAllowed answers with the methods that the path has. Chi does not pass them to a custom handler, so each
@@ -168,7 +168,7 @@ func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (order T, e
 	if err == nil && !dec.More() {
 		return order, nil
 	}
-	return order, problem.Errorf(problem.BadRequest, "the order is not valid JSON of the known fields: %v", err)
+	return order, problem.Errorf(problem.BadRequest, "invalid JSON in admin request: %v", err)
 }
 
 // freeze answers the order to stop this process for a while, as if it hung. Operators use it to try a failover.
@@ -211,7 +211,7 @@ func PathName(r *http.Request) (string, error) {
 	}
 	plain, err := url.PathUnescape(name)
 	if err != nil {
-		return "", problem.Errorf(problem.BadRequest, "the name %q is not a valid path segment: %v", name, err)
+		return "", problem.Errorf(problem.BadRequest, "invalid name %q in path: %v", name, err)
 	}
 	return plain, nil
 }

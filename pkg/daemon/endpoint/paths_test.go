@@ -67,8 +67,8 @@ func TestPathsOfEveryProcess(t *testing.T) {
 		require.Equal(t, "health "+method+" /health", ask(t, r, method, "/health", "").Body.String())
 	}
 	r.NotFoundHint = ": look elsewhere"
-	rejected(t, ask(t, r, "GET", "/v1/nothing", ""), 404, problem.NotFound, "there is nothing at /v1/nothing: look elsewhere")
-	rejected(t, ask(t, r, "BREW", "/v1/nothing", ""), 404, problem.NotFound, "there is nothing at /v1/nothing")
+	rejected(t, ask(t, r, "GET", "/v1/nothing", ""), 404, problem.NotFound, "no such path: /v1/nothing: look elsewhere")
+	rejected(t, ask(t, r, "BREW", "/v1/nothing", ""), 404, problem.NotFound, "no such path: /v1/nothing")
 	for path, allow := range map[string]string{"/health": "GET, OPTIONS", "/v1/freeze": "POST", "/page/a%2Fb": "GET"} {
 		for _, method := range []string{"PUT", "BREW"} {
 			w := ask(t, r, method, path, "")
@@ -105,7 +105,7 @@ func TestFreeze(t *testing.T) {
 	require.Equal(t, http.StatusAccepted, w.Code, w.Body)
 	require.JSONEq(t, `{"node":"app1","for":"5s"}`, w.Body.String())
 	for body, words := range map[string]string{
-		`{"for":"2m"}`: "at most 1m0s, not for 2m0s", `{}`: "not for 0s", "": "not for 0s", `{"for":5}`: "not valid JSON", `{"to":"5s"}`: `unknown field "to"`,
+		`{"for":"2m"}`: "at most 1m0s, not for 2m0s", `{}`: "not for 0s", "": "not for 0s", `{"for":5}`: "invalid JSON", `{"to":"5s"}`: `unknown field "to"`,
 	} {
 		rejected(t, ask(t, r, "POST", "/v1/freeze", body), 400, problem.BadRequest, words)
 	}

@@ -97,7 +97,7 @@ func decodeJSON(text []byte, to any) error {
 	}
 	options := protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxNesting}
 	if err := options.Unmarshal(text, to.(proto.Message)); err != nil {
-		return invalidArgument("the body is not the JSON of this call: %s", errorText(err))
+		return invalidArgument("invalid JSON in request body: %s", errorText(err))
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func toEtcdError(err error) error {
 
 // errBusy refuses a call that its client should repeat. etcd's clients repeat a login and resume their watches after
 // the code Unavailable. After etcd's error "too many requests" they give up.
-var errBusy = status.Error(codes.Unavailable, "this client has too many requests under way at this process: try again")
+var errBusy = status.Error(codes.Unavailable, "too many requests in flight from this client: retry later")
 
 // streamError returns the error with which a stream of watches or renewals is refused or ended, given that of any call.
 func streamError(err error) error {
@@ -88,6 +88,6 @@ func explainUnimplemented(call string, err error) error {
 		return err
 	}
 	return status.Errorf(codes.Unimplemented,
-		"Understudy does not have etcd's call %s: understudy --help shows how to manage the cluster and its users",
+		"Understudy does not implement etcd method %s: see understudy --help for cluster and user management",
 		problem.Head(call, maxErrorText))
 }

@@ -74,11 +74,11 @@ func (a *API) Handler(next http.Handler) http.Handler {
 		case !strings.HasPrefix(r.URL.Path, jsonPrefix):
 			next.ServeHTTP(w, r)
 		case !found:
-			err = status.Errorf(codes.NotFound, "there is no call %s here", r.URL.Path)
+			err = status.Errorf(codes.NotFound, "unknown method %s", r.URL.Path)
 		case m.stream != nil && wantsSocket(r):
 			a.serveSocket(w, r, m)
 		case r.Method != http.MethodPost:
-			err = status.Errorf(codes.Unimplemented, "%s is called with POST", r.URL.Path)
+			err = status.Errorf(codes.Unimplemented, "%s requires POST", r.URL.Path)
 		case m.stream != nil:
 			a.serveStream(r.Context(), m, newHTTPTransport(w, r))
 		default:

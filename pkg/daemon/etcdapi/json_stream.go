@@ -195,14 +195,14 @@ func (t *httpTransport) read() ([]byte, error) {
 	case err == nil && len(text) <= maxStreamMessage, errors.Is(err, io.EOF):
 		return text, err
 	case err == nil, errors.Is(err, errTooLong):
-		return nil, invalidArgument("a message of the body is too long: at most %d bytes are possible", maxStreamMessage)
+		return nil, invalidArgument("stream message too long: the limit is %d bytes", maxStreamMessage)
 	case errors.As(err, &syntax), errors.Is(err, io.ErrUnexpectedEOF):
-		return nil, invalidArgument("the body is not the JSON of this call: %v", err)
+		return nil, invalidArgument("invalid JSON in request body: %v", err)
 	}
-	return nil, invalidArgument("the body could not be read to its end: %v", err)
+	return nil, invalidArgument("read request body: %v", err)
 }
 
-var errTooLong = errors.New("the message is too long")
+var errTooLong = errors.New("message too long")
 
 // Read implements [io.Reader] for the decoder. It enforces the size of a message, and the deadline for its next bytes.
 func (t *httpTransport) Read(p []byte) (int, error) {

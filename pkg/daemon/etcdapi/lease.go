@@ -27,7 +27,7 @@ func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	case r.TTL > maxTTL:
 		return nil, rpctypes.ErrGRPCLeaseTTLTooLarge
 	case r.ID < 0:
-		return nil, invalidArgument("a lease cannot have the id %d: it is a positive number, or 0 to have one chosen", r.ID)
+		return nil, invalidArgument("invalid lease ID %d: must be positive, or 0 to assign one", r.ID)
 	}
 	ttl := time.Duration(max(minTTL, r.TTL)) * time.Second
 	result, h, err := s.executeOp(ctx, kv.Op{Kind: kv.OpGrant, Lease: kv.LeaseID(r.ID), TTL: ttl})

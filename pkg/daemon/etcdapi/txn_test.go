@@ -183,7 +183,7 @@ func TestTransactionsThatAreRefused(t *testing.T) {
 		"a revision that is not there":  {[]*pb.RequestOp{opPut("never", "1"), opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})}, rpctypes.ErrGRPCFutureRev},
 		"one that is not there, unread": {[]*pb.RequestOp{nested(nil, []*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})})}, nil},
 		"no key beside one put twice":   {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, nil), opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
-		"an operation without contents": {[]*pb.RequestOp{{}}, invalidArgument("an operation of the transaction is empty: it is a range, a put, a deletion or a transaction")},
+		"an operation without contents": {[]*pb.RequestOp{{}}, invalidArgument("empty transaction operation: must be a range, put, delete or transaction")},
 	} {
 		_, err := s.Txn(t.Context(), &pb.TxnRequest{Success: c.success})
 		if c.err == nil {

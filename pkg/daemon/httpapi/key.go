@@ -19,7 +19,7 @@ func (e *exchange) parseKey(parameter string) (key, value string, err error) {
 	q, err := parseQuery(e.r, parameter)
 	if err != nil || e.r.URL.ForceQuery {
 		return "", "", problem.Errorf(problem.BadRequest,
-			"the query can only have %s; a question mark in a key is written %%3F", parameter)
+			"the only valid query parameter is %s; escape a question mark in a key as %%3F", parameter)
 	}
 	key = e.path[len(keyPrefix):]
 	return key, q[parameter], kv.CheckKey(key)
@@ -56,7 +56,7 @@ func (e *exchange) getKey() error {
 	switch {
 	case match != nil && !match.Holds(entry):
 		return problem.Errorf(problem.PreconditionFailed,
-			"key %s has the ETag \"%s\", which the condition excludes", kv.Quote(key), entry.Mod)
+			"precondition failed for key %s: its ETag is \"%s\"", kv.Quote(key), entry.Mod)
 	case noneMatch != nil && !noneMatch.Holds(entry):
 		delete(e.w.Header(), "Content-Length")
 		e.status = http.StatusNotModified
@@ -82,7 +82,7 @@ func (e *exchange) setEntryHeaders(entry *kv.Entry) {
 }
 
 func keyNotFound(key string) error {
-	return problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key))
+	return problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(key))
 }
 
 // putKey answers PUT for one key. The body is the new value.
@@ -92,7 +92,7 @@ func (e *exchange) putKey() error {
 		return err
 	}
 	if e.r.Header.Get("Content-Range") != "" {
-		return problem.Errorf(problem.BadRequest, "a value is written as a whole: Content-Range is not supported")
+		return problem.Errorf(problem.BadRequest, "Content-Range is not supported: write the whole value")
 	}
 	value, err := web.ReadBody(e.w, e.r, kv.MaxValue, nil)
 	if err != nil {
@@ -152,7 +152,7 @@ func (e *exchange) keyTxn() (*kv.Txn, error) {
 		t.Then[0].TTL, err = time.ParseDuration(ttl)
 		if err != nil || t.Then[0].TTL == 0 || e.r.Method != http.MethodPut {
 			return nil, problem.Errorf(problem.BadRequest,
-				"ttl is %q: it is for PUT, and whole seconds such as 30s or 10m, at most %ds", ttl, kv.MaxTTL/time.Second)
+				"invalid ttl %q: requires PUT and whole seconds such as 30s or 10m, at most %ds", ttl, kv.MaxTTL/time.Second)
 		}
 	}
 	return t, nil
@@ -231,7 +231,7 @@ func parseTags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
 func badTags(name string, values []string) error {
 	text := strings.Join(values, ",")
 	return problem.Errorf(problem.BadRequest,
-		"%s is %s: it is * or a list of ETags in double quotes, for example \"1042\"", name, kv.Quote(text))
+		"invalid %s %s: must be * or a list of double-quoted ETags, for example \"1042\"", name, kv.Quote(text))
 }
 
 // cutTag reads the entity tag that s begins with.

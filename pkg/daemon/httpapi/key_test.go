@@ -33,7 +33,7 @@ func TestAKeyIsRead(t *testing.T) {
 	require.Equal(t, "0", w.Header().Get("Content-Length"))
 
 	w = s.do("GET", "/v1/kv/absent", "")
-	rejected(t, w, http.StatusNotFound, problem.NotFound, `there is no key "absent"`)
+	rejected(t, w, http.StatusNotFound, problem.NotFound, `key "absent" not found`)
 	require.Equal(t, "3", w.Header().Get(wire.HeaderRevision), "a session goes on from here")
 	require.Equal(t, "app1", w.Header().Get(wire.HeaderNode))
 }
@@ -68,7 +68,7 @@ func TestAKeyIsWrittenAndDeleted(t *testing.T) {
 	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision))
 	require.Empty(t, w.Header().Get("ETag"))
 	require.Empty(t, s.content())
-	rejected(t, s.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `there is no key "a"`)
+	rejected(t, s.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `key "a" not found`)
 }
 
 func TestAKeyEndsAfterATime(t *testing.T) {
@@ -88,8 +88,8 @@ func TestAKeyEndsAfterATime(t *testing.T) {
 		rejected(t, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
 	}
 	rejected(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "it is whole seconds")
-	rejected(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "it is for PUT")
-	rejected(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "can only have ttl")
+	rejected(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "requires PUT")
+	rejected(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "only valid query parameter is ttl")
 }
 
 func TestEarlierRevisionsAreRead(t *testing.T) {
@@ -147,8 +147,8 @@ func TestKeysThatAreRefused(t *testing.T) {
 	for _, method := range []string{"GET", "PUT", "DELETE"} {
 		for target, words := range map[string]string{
 			"/v1/kv/":    "the key is empty: a key has 1 to 1024 bytes",
-			"/v1/kv/a?b": "a question mark in a key is written %3F",
-			"/v1/kv/a?":  "a question mark in a key is written %3F",
+			"/v1/kv/a?b": "escape a question mark in a key as %3F",
+			"/v1/kv/a?":  "escape a question mark in a key as %3F",
 		} {
 			rejected(t, s.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, words)
 		}
@@ -189,7 +189,7 @@ func TestConditionsOfWrites(t *testing.T) {
 				w := s.do(method, "/v1/kv/"+c.key, "new", c.header)
 				switch {
 				case !c.holds:
-					rejected(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("does not hold for key %q: read it again", c.key))
+					rejected(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("precondition failed for key %q: read it again", c.key))
 					require.Equal(t, "3", w.Header().Get(wire.HeaderRevision))
 					require.Equal(t, map[string]string{"a": "1"}, s.content())
 				case method == "PUT":
@@ -214,7 +214,7 @@ func TestConditionsOfReads(t *testing.T) {
 	require.Equal(t, `"2"`, w.Header().Get("ETag"))
 	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-None-Match: "1"`).Body.String())
 	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-Match: "1", "2"`).Body.String())
-	rejected(t, s.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `has the ETag "2"`)
+	rejected(t, s.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `its ETag is "2"`)
 }
 
 func TestConditionsThatAreRefused(t *testing.T) {
@@ -225,7 +225,7 @@ func TestConditionsThatAreRefused(t *testing.T) {
 		name, value, _ := strings.Cut(header, ": ")
 		for _, method := range []string{"GET", "PUT", "DELETE"} {
 			rejected(t, s.do(method, "/v1/kv/a", "x", header), http.StatusBadRequest, problem.BadRequest,
-				fmt.Sprintf("%s is %q: it is * or a list of ETags in double quotes", name, value))
+				fmt.Sprintf("invalid %s %q: must be * or a list of double-quoted ETags", name, value))
 		}
 	}
 	require.Empty(t, s.writes)

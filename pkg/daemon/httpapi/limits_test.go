@@ -40,12 +40,12 @@ func TestDocumentedLimits(t *testing.T) {
 		"a page has up to 1,000 keys": {
 			request{"GET", "/v1/kv?limit=1000", "", ""},
 			request{"GET", "/v1/kv?limit=1001", "", ""},
-			problem.BadRequest, "it is a number from 1 to 1000",
+			problem.BadRequest, "must be a number from 1 to 1000",
 		},
 		"a prefix is as long as a key": {
 			request{"GET", "/v1/kv?prefix=" + long("k", 1024), "", ""},
 			request{"GET", "/v1/kv?prefix=" + long("k", 1025), "", ""},
-			problem.BadRequest, "a key has at most 1024",
+			problem.BadRequest, "limit 1024",
 		},
 		"an Idempotency-Key has up to 64 characters": {
 			request{"PUT", "/v1/kv/a", "1", "Idempotency-Key: " + long("k", 64)},

@@ -44,7 +44,7 @@ func (e *exchange) list() error {
 	if text, ok := q["limit"]; ok {
 		page.Limit, err = strconv.Atoi(text)
 		if err != nil || page.Limit < 1 || page.Limit > maxPageItems {
-			return problem.Errorf(problem.BadRequest, "limit is %q: it is a number from 1 to %d", text, maxPageItems)
+			return problem.Errorf(problem.BadRequest, "invalid limit %q: must be a number from 1 to %d", text, maxPageItems)
 		}
 	}
 	return retryIfCompacted(page.At, func() error {

@@ -39,7 +39,7 @@ func (e *exchange) getState() error {
 	}
 	from, named := q["from"]
 	if named && from == "" {
-		return problem.Errorf(problem.BadRequest, "from is empty: it is primary, standby or the name of a node")
+		return problem.Errorf(problem.BadRequest, "from is empty: must be primary, standby or a node name")
 	}
 	read := e.Service.Range
 	if named {
@@ -118,7 +118,7 @@ func (e *exchange) patchState() error {
 	}
 	if len(body) == 0 {
 		return problem.Errorf(problem.BadRequest,
-			"the body is empty: a JSON object is wanted, for example {\"name\": \"Ada\"}")
+			"empty request body: expected a JSON object, for example {\"name\": \"Ada\"}")
 	}
 	changes, err := kv.ParsePatch(body)
 	if err != nil {

@@ -191,15 +191,15 @@ func TestNothingIsReadForAClientThatIsGone(t *testing.T) {
 
 func TestPatchesThatAreRefused(t *testing.T) {
 	for name, c := range map[string]struct{ body, header, query, words string }{
-		"empty":      {"", "", "", "the body is empty: a JSON object is wanted"},
+		"empty":      {"", "", "", "empty request body: expected a JSON object"},
 		"number":     {`{"age": 41}`, "", "", `the value of key "age" is a number: a value is a string in double quotes, or null to delete the key`},
 		"array":      {`[{"a": "b"}]`, "", "", "it is an array: a JSON object is wanted"},
 		"twice":      {`{"a": "1", "a": "2"}`, "", "", `key "a" is given twice`},
 		"trailing":   {`{"a": "1"} x`, "", "", "follows the JSON object"},
 		"not UTF-8":  {"{\"a\": \"\xff\"}", "", "", "is not UTF-8"},
-		"condition":  {`{"a": "1"}`, `If-Match: "2"`, "", "a condition is for one key"},
-		"none-match": {`{"a": "1"}`, `If-None-Match: *`, "", "a condition is for one key"},
-		"query":      {`{"a": "1"}`, "", "?from=app1", `the query has a parameter "from", and none is known here`},
+		"condition":  {`{"a": "1"}`, `If-Match: "2"`, "", "conditional headers apply to a single key"},
+		"none-match": {`{"a": "1"}`, `If-None-Match: *`, "", "conditional headers apply to a single key"},
+		"query":      {`{"a": "1"}`, "", "?from=app1", `unknown query parameter "from": this path accepts none`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newFixture(t)

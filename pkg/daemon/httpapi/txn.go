@@ -71,7 +71,7 @@ func checkConfirmed(q map[string]string, mapName string) error {
 	switch prefix, given := q["prefix"]; {
 	case !given:
 		return problem.Errorf(problem.BadRequest,
-			"the request names no keys: delete one at kv/KEY, or all with a prefix by kv?prefix=PREFIX&yes=PREFIX")
+			"no keys specified: delete one key at kv/KEY, or a prefix at kv?prefix=PREFIX&yes=PREFIX")
 	case prefix == "" && q["yes"] != mapName:
 		return problem.Errorf(problem.BadRequest,
 			"an empty prefix deletes all keys of map %[1]s: confirm that with yes=%[1]s", mapName)
@@ -87,7 +87,7 @@ func checkConfirmed(q map[string]string, mapName string) error {
 func parseWriteOfSeveralKeys(r *http.Request) (kv.ID, error) {
 	if len(r.Header[headerIfMatch]) > 0 || len(r.Header[headerIfNoneMatch]) > 0 {
 		return kv.ID{}, problem.Errorf(problem.BadRequest,
-			`a condition is for one key: use PUT or DELETE of %sKEY with %s or %s, or "if" in the body of POST %s`,
+			`conditional headers apply to a single key: use PUT or DELETE of %sKEY with %s or %s, or "if" in the body of POST %s`,
 			keyPrefix, headerIfMatch, headerIfNoneMatch, PathTxn)
 	}
 	return parseWriteID(r)

@@ -79,7 +79,7 @@ func TestWritesOfSeveralKeysInANamedMap(t *testing.T) {
 		{"DELETE", "/v1/maps/orders/kv?prefix=&yes=orders"},
 	} {
 		s.writes = nil
-		rejected(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "a condition is for one key")
+		rejected(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "conditional headers apply to a single key")
 		rejected(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "it has 1 to 64")
 		s.do(r[0], r[1], r[2])
 		require.Len(t, s.writes, 1)
@@ -104,7 +104,7 @@ func TestTheRightToWriteIsCheckedBeforeTheBodyIsRead(t *testing.T) {
 func TestATransactionIsChargedBeforeItIsDecoded(t *testing.T) {
 	s := newChargedFixture(t)
 	body := `{"if":[` + strings.Repeat(`{"key":"a","exists":false},`, 10_000) + `not JSON`
-	rejected(t, s.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "send or ask for less")
+	rejected(t, s.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
 	require.Zero(t, s.ledger.Used(quota.Bytes))
 }
 

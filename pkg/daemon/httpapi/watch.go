@@ -32,7 +32,7 @@ const (
 )
 
 // errReaderGone ends a stream that cannot carry an error event any more.
-var errReaderGone = errors.New("the client is gone, or reads nothing")
+var errReaderGone = errors.New("client disconnected or stopped reading")
 
 // watch answers GET for [wire.PathWatch] with server-sent events. A new watch begins with a snapshot of its keys. A
 // watch that resumes gets only the changes after its revision.
@@ -200,7 +200,7 @@ func (s *eventStream) send(b []byte, timeout time.Duration) error {
 		return nil
 	}
 	if err := s.controller.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
-		return fmt.Errorf("bound the sending of events: %w", err)
+		return fmt.Errorf("set write deadline: %w", err)
 	}
 	_, err := s.w.Write(b)
 	if err == nil {

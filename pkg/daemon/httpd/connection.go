@@ -146,7 +146,7 @@ func (c *connection) setState(to int64) {
 // markIdle marks the connection as idle since now.
 func (c *connection) markIdle() { c.setState(time.Now().UnixNano()) }
 
-var errTooManyFields = errors.New("the request has too many header fields")
+var errTooManyFields = errors.New("too many header fields")
 
 // Read implements [net.Conn]. It bounds the lines of a header that does not end, and notices that a client has closed
 // its sending side before it has its answer.

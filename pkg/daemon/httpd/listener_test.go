@@ -66,7 +66,7 @@ func TestCallsUnderWayLeaveRoomForOthers(t *testing.T) {
 		status, header, body := p.connects("a").sends("GET /").respond()
 		require.Equal(t, 503, status)
 		require.Equal(t, "1", header.Get("Retry-After"))
-		require.Contains(t, body, "a has 4 connections at this process, and can have 4 now")
+		require.Contains(t, body, "a: 4 connections in use, limit 4")
 		require.Equal(t, 503, p.connects("a").asks("GET /", asMember))
 		for i := range 100 { // These bodies never come.
 			p.connects("a").sends([]string{"POST /", "POST /livez"}[i%2], "Content-Length: 100")

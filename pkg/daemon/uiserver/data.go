@@ -101,7 +101,7 @@ func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
 	}
 	text, err := json.Marshal(data)
 	if err != nil {
-		return fmt.Errorf("encode the data: %w", err)
+		return fmt.Errorf("encode response: %w", err)
 	}
 	web.WriteJSON(w, http.StatusOK, text)
 	return nil

@@ -18,12 +18,12 @@ import (
 var faultLabels = map[diagnose.Code]string{
 	diagnose.NodePortBlocked:      "port closed",
 	diagnose.JournalCorrupt:       "data corrupt",
-	diagnose.DataDirMissing:       "data gone",
+	diagnose.DataDirMissing:       "data missing",
 	diagnose.DiskFailed:           "disk failed",
 	diagnose.DiskFull:             "disk full",
 	diagnose.NodeRemoved:          "removed",
 	diagnose.NodeMaintenance:      "maintenance",
-	diagnose.VIPUnusable:          "address fails",
+	diagnose.VIPUnusable:          "VIP unusable",
 	diagnose.AsyncStandbyRejected: "rejected",
 	diagnose.AsyncStandbyLagging:  "behind",
 }
@@ -48,7 +48,7 @@ func describe(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings,
 	case n.Primaries > 0:
 		n.Role, n.Doing = "primary", servingLabel(n.Name, maps)
 	case status.Async:
-		n.Role, n.Doing = "follower", "extra copy"
+		n.Role, n.Doing = "follower", "async replica"
 	case status.State == protocol.StateSpare:
 		n.Role, n.Doing = "spare", "not in use"
 	case n.Replicas > 0:
@@ -124,10 +124,10 @@ func ifFailed(node string, maps []wire.MapStatus) string {
 	case len(text) > 0:
 		return strings.Join(text, " ")
 	case hasCopy:
-		return "It serves no map as the primary. " +
-			"Writes to its copies would wait for a moment, until the primaries go on without it."
+		return "It is not the primary of any map. " +
+			"Writes to its maps would pause briefly, until it is removed from their in-sync sets."
 	}
-	return "No request would wait: it has no copy that is in sync."
+	return "No request would wait: it has no in-sync replica."
 }
 
 // nameOrCount returns the name of a single map, or the number of several.

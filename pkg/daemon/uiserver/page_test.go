@@ -62,6 +62,6 @@ func TestFiles(t *testing.T) {
 	for _, path := range []string{"/page/", "/page/none.js", "/page/../page.go"} {
 		w := get(path)
 		require.Equal(t, http.StatusNotFound, w.Code, path)
-		require.Contains(t, w.Body.String(), "there is nothing at "+path)
+		require.Contains(t, w.Body.String(), "no such path: "+path)
 	}
 }

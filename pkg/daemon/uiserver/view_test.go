@@ -263,7 +263,7 @@ func TestWhatAFailureWouldDo(t *testing.T) {
 		return all
 	}
 	standby := "It serves no map as the primary. Writes to its copies would wait for a moment, until the primaries go on without it."
-	spare := "No request would wait: it has no copy that is in sync."
+	spare := "No request would wait: it has no in-sync replica."
 	require.Equal(t, []string{"app2 would take over map default, and no acknowledged write would be lost.", standby, spare}, said(1, func(*wire.Cluster) {}))
 	require.Equal(t, []string{
 		"Other nodes would take over 2 maps, and no acknowledged write would be lost. No node would take over map map2, and requests would wait: app2 is down: start it again.", standby, spare,

@@ -22,11 +22,11 @@ import (
 const TempSuffix = ".tmp"
 
 // ErrLocked means that FS.Lock found the file locked already.
-var ErrLocked = errors.New("another process uses it")
+var ErrLocked = errors.New("in use by another process")
 
 // ErrGone means that an open file, or a directory above it, was deleted, renamed or replaced. Writes to the file
 // still succeed, but the next start will not find them.
-var ErrGone = errors.New("it was deleted, renamed or replaced while this process used it")
+var ErrGone = errors.New("deleted, renamed or replaced while in use")
 
 // FS is a file system. Names are paths as in package os. Errors are those of package
 // os, so errors.Is with fs.ErrNotExist works. All methods may be called concurrently.
@@ -156,7 +156,7 @@ func MakeDir(fsys FS, op, name string) error {
 	info, err := fsys.Stat(op, name)
 	switch {
 	case err == nil && !info.IsDir():
-		return fmt.Errorf("%s is in the way: it is a file, not a directory", name)
+		return fmt.Errorf("%s exists but is not a directory", name)
 	case err == nil:
 		// The process that created an existing directory may have crashed before its
 		// name was durable. If the parent cannot be opened, a node cannot have created

@@ -78,7 +78,7 @@ func TestNames(t *testing.T) {
 		require.NoError(t, disk.WriteFile(fsys, "write", in("d/two"), []byte("2")))
 		require.NoError(t, disk.WriteFile(fsys, "write", in("d/one"), []byte("1")))
 		require.NoError(t, disk.WriteFile(fsys, "write", in("d/one"), []byte("one")))
-		require.ErrorContains(t, disk.MakeDir(fsys, "mkdir", in("d/one")), "is in the way")
+		require.ErrorContains(t, disk.MakeDir(fsys, "mkdir", in("d/one")), "is not a directory")
 
 		list, err := fsys.ReadDir("list", in("d"))
 		require.NoError(t, err)

@@ -122,13 +122,13 @@ func TestParseExplainsMistakes(t *testing.T) {
 		"no value":              {[]string{"-retries"}, "--retries needs a value: a whole number"},
 		"no text":               {[]string{"-name"}, "--name needs a value: a value"},
 		"no placeholder":        {[]string{"-get"}, "--get needs a value: KEY"},
-		"a bad duration":        {[]string{"-timeout", "5"}, "the value of --timeout is not valid: it takes a duration such as 300ms or 10s"},
-		"a bad number":          {[]string{"-retries", "many"}, "the value of --retries is not valid: it takes a whole number"},
-		"a bad ratio":           {[]string{"-ratio", "x"}, "the value of --ratio is not valid: it takes a number"},
-		"a bad switch":          {[]string{"-insecure=maybe"}, "the value of --insecure is not valid: it takes true or false"},
+		"a bad duration":        {[]string{"-timeout", "5"}, "invalid value for --timeout: expected a duration such as 300ms or 10s"},
+		"a bad number":          {[]string{"-retries", "many"}, "invalid value for --retries: expected an integer"},
+		"a bad ratio":           {[]string{"-ratio", "x"}, "invalid value for --ratio: expected a number"},
+		"a bad switch":          {[]string{"-insecure=maybe"}, "invalid value for --insecure: expected true or false"},
 		"a stray word":          {[]string{"-name", "m1", "extra"}, `unexpected argument "extra": write every setting as --name value`},
 		"a flag without a dash": {[]string{"retries=3"}, `unexpected argument "retries=3": did you mean --retries=3?`},
-		"a switch with a value": {[]string{"-insecure", "false"}, `unexpected argument "false": to turn a switch off, write --name=false`},
+		"a switch with a value": {[]string{"-insecure", "false"}, `unexpected argument "false": to disable a boolean flag, write --name=false`},
 		"an empty name":         {[]string{"-=x"}, "bad flag syntax"},
 	}
 	for name, tt := range tests {
@@ -147,7 +147,7 @@ func TestParseExplainsTheEnvironment(t *testing.T) {
 	t.Setenv("DEMO_TIMEOUT", "soon")
 	fs, _ := newSet(&bytes.Buffer{})
 	err := parse(fs, nil, "DEMO")
-	require.ErrorContains(t, err, "the environment's value for --timeout is not valid: it takes a duration such as 300ms or 10s")
+	require.ErrorContains(t, err, "invalid value for --timeout in the environment: expected a duration such as 300ms or 10s")
 	require.ErrorContains(t, err, "DEMO_TIMEOUT")
 }
 

@@ -120,7 +120,7 @@ func (t *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time
 		case <-timer.C:
 			t.turns.withdraw(t.caller, granted)
 			return problem.RetryLater(problem.Overloaded,
-				"the request is costly, and has waited for %s behind other such requests: send fewer at a time",
+				"expensive request timed out after waiting %s for a CPU slot: reduce concurrency",
 				timeout.Round(time.Millisecond))
 		}
 	}
@@ -133,7 +133,7 @@ func (t *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time
 }
 
 func callerGone() error {
-	return problem.RetryLater(problem.Overloaded, "the caller went away before the work of its request was done")
+	return problem.RetryLater(problem.Overloaded, "request canceled before it completed")
 }
 
 // withdraw takes a request out of its line. If it has just got a turn, that is passed on.

@@ -171,7 +171,7 @@ func TestCallsBeyondTheMemoryAreRefused(t *testing.T) {
 		err := f.put(t.Context(), "k", pattern(kv.MaxValue))
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, ErrNoMemory)
-		require.ErrorContains(t, err, "bytes of memory at this process")
+		require.ErrorContains(t, err, "bytes of memory in use")
 		require.NoError(t, f.put(t.Context(), "k", "v"))
 		other.Release()
 		require.NoError(t, f.put(t.Context(), "k", pattern(kv.MaxValue)))
