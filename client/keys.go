@@ -128,7 +128,7 @@ func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 		case err != nil:
 			return r.withRetryHint(err)
 		case op.Kind == kv.OpDelete && res.Op(0).Count == 0:
-			return problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(op.Key))
+			return problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(op.Key))
 		case r.args.json:
 			return show.JSON(r.Stdout, struct {
 				Key      string      `json:"key"`

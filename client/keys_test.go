@@ -15,7 +15,7 @@ import (
 
 func TestOneKey(t *testing.T) {
 	f := newFake(t)
-	missing := result{problem.ExitFailed, "", "client: there is no key \"other\"\n"}
+	missing := result{problem.ExitFailed, "", "client: key \"other\" not found\n"}
 	require.Equal(t, result{problem.ExitDone, "set \"a/b\" at revision 2, copies: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
 	require.Equal(t, result{problem.ExitDone, "x=y\n", ""}, f.run(t, "get", "a/b"))
 	require.JSONEq(t, `{"key":"a/b","value":"x=y","etag":"\"2\""}`, f.run(t, "get", "a/b", "-o", "json").out)
@@ -82,7 +82,7 @@ func TestAWatchThatCannotBegin(t *testing.T) {
 
 	got = f.run(t, "watch", strings.Repeat("p", 2000))
 	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.errors, "a key has 1 to 1024 bytes")
+	require.Contains(t, got.errors, "bytes, limit 1024")
 
 	got = f.run(t, "get", "k", "-prefix", "p")
 	require.Equal(t, problem.ExitUsage, got.code)
@@ -154,7 +154,7 @@ func TestADeletionByPrefixMustBeConfirmed(t *testing.T) {
 		"delete --prefix a/b --yes a":                   `repeat the prefix with --yes "a/b"`,
 		"delete '' --prefix --yes=":                     "deletes all keys of map default: confirm that with --yes default",
 		"delete '' --prefix --map orders --yes default": "confirm that with --yes orders",
-		"delete --prefix base64: --yes base64:":         "the key is empty",
+		"delete --prefix base64: --yes base64:":         "key is empty",
 		"delete k --prefix a --yes a":                   "usage:",
 		"delete k --yes k":                              "--yes requires --prefix",
 		"delete --prefix":                               "usage:",

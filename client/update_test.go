@@ -62,14 +62,14 @@ func TestUpdateFromJSON(t *testing.T) {
 	require.Equal(t, got, update(got.out))
 	require.Equal(t, got, update("{}\n"))
 	for file, want := range map[string]string{
-		`{"a": 1}`:                           `the value of key "a" is a number`,
+		`{"a": 1}`:                           `value of key "a" is a number`,
 		`{"a": "1", "base64:YQ": "2"}`:       `key "a" is given twice`,
 		`{"": "1"}`:                          "the key is empty",
-		`{"a": {"b": "c"}}`:                  `the value of key "a" is an object, but not {"base64"`,
-		`{"a": {"base64": "_w"}}`:            "with bytes in base64",
-		`{"a": {"base64": null}}`:            "with bytes in base64",
-		`{"a": {"base64": "", "b": "/w=="}}`: "with bytes in base64",
-		`{"a": "1",` + "\n":                  "the end stands at byte 11",
+		`{"a": {"b": "c"}}`:                  `value of key "a" is an object, but not a valid {"base64"`,
+		`{"a": {"base64": "_w"}}`:            "not a valid {",
+		`{"a": {"base64": null}}`:            "not a valid {",
+		`{"a": {"base64": "", "b": "/w=="}}`: "not a valid {",
+		`{"a": "1",` + "\n":                  "found end of input at byte 11",
 		`{"a": "` + strings.Repeat("v", kv.MaxValue+1) + `"}`: "has 1572865 bytes",
 	} {
 		got := update(file)
@@ -136,7 +136,7 @@ func TestReadFile(t *testing.T) {
 	}
 	for _, broken := range []string{`{"a": "b=c`, `{"a": "}=`, `{"a": "\"}=`, `{"a"="b"}`, `{"a": "b"}` + "\nc=d"} {
 		_, err = readUpdate("-", strings.NewReader(broken))
-		require.ErrorContains(t, err, "the JSON is not valid", broken)
+		require.ErrorContains(t, err, "invalid JSON", broken)
 	}
 
 	_, err = readUpdate("-", failing{})

@@ -31,7 +31,7 @@ func TestAProfileThatIsTooLargeIsRefused(t *testing.T) {
 	o.Profile = []byte("{}" + strings.Repeat(" ", store.MaxProfile-2))
 	require.NoError(t, o.Validate())
 	o.Profile = append(o.Profile, ' ')
-	require.ErrorContains(t, o.Validate(), "the profile has 8388609 bytes: at most 8388608 are possible")
+	require.ErrorContains(t, o.Validate(), "profile too large: 8388609 bytes, limit 8388608")
 }
 
 // Each option takes its limits, and says what they are above them.

@@ -132,7 +132,7 @@ func TestTheLargestBackupIsRead(t *testing.T) {
 	require.Equal(t, maps, got)
 
 	_, err = write(h, map[string][]kv.Saved{h.Maps[0]: {saved("a", strings.Repeat("x", kv.MaxValue+1))}})
-	require.ErrorContains(t, err, "a value has at most")
+	require.ErrorContains(t, err, "is too large")
 	h.Maps = append(h.Maps, "more")
 	_, err = newWriter(io.Discard, h)
 	require.ErrorContains(t, err, "1001 maps")

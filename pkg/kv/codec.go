@@ -14,7 +14,7 @@ import (
 )
 
 // ErrMalformed is wrapped by every error of a [Decoder], except those of a limit and of a [Meter].
-var ErrMalformed = errors.New("the bytes are malformed")
+var ErrMalformed = errors.New("malformed encoding")
 
 // Decoder reads the binary form of requests, answers and records. This codec is for Understudy's own programs, and
 // not for applications.
@@ -56,7 +56,7 @@ func NewMeteredDecoder(text string, m Meter) *Decoder { return &Decoder{rest: te
 // End returns the first error, or an error if not everything was read.
 func (d *Decoder) End() error {
 	if d.err == nil && d.rest != "" {
-		d.fail("%d bytes follow the end", len(d.rest))
+		d.fail("%d trailing bytes", len(d.rest))
 	}
 	return d.err
 }
@@ -86,7 +86,7 @@ func (d *Decoder) admit(n uint64, memory uintptr, cost int64) bool {
 	}
 	if d.err == nil && d.txnSize > MaxTxn {
 		d.err = problem.Errorf(problem.TooLarge,
-			"the request takes at least %d bytes: at most %d are possible, so split it", d.txnSize, MaxTxn)
+			"request too large: at least %d bytes, limit %d; split it into smaller requests", d.txnSize, MaxTxn)
 	}
 	if d.err == nil && d.meter != nil {
 		d.err = d.meter.Allocate(int64(n) * int64(memory))
@@ -111,14 +111,14 @@ func (d *Decoder) Number() uint64 {
 			return n
 		}
 	}
-	d.fail("a number is cut or too long")
+	d.fail("truncated or overlong varint")
 	return 0
 }
 
 // Fixed reads a little-endian number of eight bytes.
 func (d *Decoder) Fixed() uint64 {
 	if len(d.rest) < 8 {
-		d.fail("it ends in a number")
+		d.fail("truncated 64-bit integer")
 		return 0
 	}
 	var n uint64
@@ -132,7 +132,7 @@ func (d *Decoder) Fixed() uint64 {
 // Byte reads one byte.
 func (d *Decoder) Byte() byte {
 	if d.rest == "" {
-		d.fail("it ends too early")
+		d.fail("unexpected end of input")
 		return 0
 	}
 	b := d.rest[0]
@@ -156,7 +156,7 @@ func (d *Decoder) Text() string { return d.take(d.Number()) }
 
 func (d *Decoder) take(n uint64) string {
 	if n > uint64(len(d.rest)) {
-		d.fail("it ends in a text")
+		d.fail("truncated string")
 		return ""
 	}
 	s := d.rest[:n]
@@ -171,7 +171,7 @@ func (d *Decoder) MapID() protocol.MapID { return protocol.MapID(d.Number()) }
 func (d *Decoder) seconds() time.Duration {
 	n := d.Number()
 	if n > uint64(MaxTTL/time.Second) {
-		d.fail("a time of %d seconds", n)
+		d.fail("TTL of %d seconds out of range", n)
 		return 0
 	}
 	return time.Duration(n) * time.Second
@@ -185,7 +185,7 @@ func (d *Decoder) duration() time.Duration { return time.Duration(min(d.Number()
 func (d *Decoder) limit() int {
 	n := d.Number()
 	if n > maxLimit {
-		d.fail("a limit of %d", n)
+		d.fail("limit %d out of range", n)
 		return 0
 	}
 	return int(min(n, math.MaxInt)) // With 32 bits, maxLimit is one too many. No map has so many entries.
@@ -203,7 +203,7 @@ type item struct {
 func listOf[T any](d *Decoder, each item, read func() T) []T {
 	n := d.Number()
 	if n > uint64(len(d.rest)/each.minSize) {
-		d.fail("%d things in %d bytes", n, len(d.rest))
+		d.fail("list of %d items does not fit in %d bytes", n, len(d.rest))
 	}
 	var zero T
 	if n == 0 || !d.admit(n, unsafe.Sizeof(zero)+each.pointee, each.cost) {
@@ -256,7 +256,7 @@ func (d *Decoder) Txn() *Txn {
 }
 
 // errWrite stops a decoder that is skimming.
-var errWrite = errors.New("the transaction writes")
+var errWrite = errors.New("transaction contains a write")
 
 // TxnWrites is [Txn.Writes] for the encoded transaction of a request. It allocates none of its items. The result is false
 // if the text is malformed or too large before its first write. [Decoder.Txn] then stops at the same place.
@@ -324,7 +324,7 @@ func (d *Decoder) Ops() []Op { return d.ops(1) }
 
 func (d *Decoder) ops(depth int) []Op {
 	if depth > maxDepth+1 {
-		d.fail("transactions are nested too deep")
+		d.fail("transactions nested too deeply")
 		return nil
 	}
 	return listOf(d, item{minSize: 2, cost: itemCost}, func() Op { return d.op(depth) })
@@ -411,7 +411,7 @@ func (d *Decoder) op(depth int) Op {
 		op.At, op.Limit, op.Auto = Revision(d.Number()), d.limit(), d.Byte() == 1
 	case OpDelete, OpGrant, OpRevoke:
 	default:
-		d.fail("operation %d is not known", op.Kind)
+		d.fail("unknown operation %d", op.Kind)
 	}
 	return op
 }
@@ -459,7 +459,7 @@ func (d *Decoder) ID() (id ID) {
 		copy(id.Session[:], d.take(uint64(len(id.Session))))
 		id.Birth, id.Serial, id.Lowest = protocol.Seq(d.Number()), d.Number(), d.Number()
 		if !id.OfSession() || id.Serial == 0 || id.Lowest > id.Serial {
-			d.fail("serial %d with lowest %d of session %x is no id", id.Serial, id.Lowest, id.Session)
+			d.fail("invalid request ID: serial %d, lowest %d, session %x", id.Serial, id.Lowest, id.Session)
 		}
 	case idKey:
 		id.Key, id.Client = d.Text(), uint32(d.Number())
@@ -467,7 +467,7 @@ func (d *Decoder) ID() (id ID) {
 			d.fail("%v", err)
 		}
 	default:
-		d.fail("an id of kind %d", kind)
+		d.fail("unknown request ID kind %d", kind)
 	}
 	return id
 }
@@ -697,7 +697,7 @@ func (d *Decoder) Outcome() Outcome { return d.outcome(1) }
 
 func (d *Decoder) outcome(depth int) (o Outcome) {
 	if depth > maxDepth+1 {
-		d.fail("outcomes are nested too deep")
+		d.fail("outcomes nested too deeply")
 		return o
 	}
 	bits := d.Byte()
@@ -760,7 +760,7 @@ func (d *Decoder) Event() Event {
 	}
 	e.Entries = d.Entries()
 	if e.Before != nil && len(e.Before) != len(e.Entries) {
-		d.fail("%d entries before %d", len(e.Before), len(e.Entries))
+		d.fail("event has %d previous entries for %d changes", len(e.Before), len(e.Entries))
 	}
 	return e
 }

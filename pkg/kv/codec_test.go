@@ -270,7 +270,7 @@ func TestDepthIsBounded(t *testing.T) {
 			require.NoError(t, d.End())
 			require.Equal(t, txn, got)
 		} else {
-			require.ErrorContains(t, d.End(), "nested too deep")
+			require.ErrorContains(t, d.End(), "nested too deeply")
 		}
 
 		out := Outcome{}
@@ -331,14 +331,14 @@ func TestDecoderRefuses(t *testing.T) {
 	}{
 		"long number":      {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Number() }, "too long"},
 		"unknown op":       {[]byte{1, 9, 0}, func(d *Decoder) { d.Ops() }, "operation 9 is not known"},
-		"large limit":      {AppendRange(nil, &RangeRequest{Limit: aboveMaxLimit()}), func(d *Decoder) { d.Range() }, fmt.Sprint("a limit of ", uint64(aboveMaxLimit()))},
-		"unknown id":       {[]byte{3}, func(d *Decoder) { d.ID() }, "an id of kind 3"},
-		"serial 0":         {AppendID(nil, ID{Session: SessionID{1}}), func(d *Decoder) { d.ID() }, "is no id"},
-		"lowest above":     {AppendID(nil, ID{Session: SessionID{1}, Serial: 1, Lowest: 2}), func(d *Decoder) { d.ID() }, "is no id"},
-		"no session":       {append([]byte{1}, make([]byte, 19)...), func(d *Decoder) { d.ID() }, "is no id"},
+		"large limit":      {AppendRange(nil, &RangeRequest{Limit: aboveMaxLimit()}), func(d *Decoder) { d.Range() }, fmt.Sprint("limit ", uint64(aboveMaxLimit()))},
+		"unknown id":       {[]byte{3}, func(d *Decoder) { d.ID() }, "unknown request ID kind 3"},
+		"serial 0":         {AppendID(nil, ID{Session: SessionID{1}}), func(d *Decoder) { d.ID() }, "invalid request ID"},
+		"lowest above":     {AppendID(nil, ID{Session: SessionID{1}, Serial: 1, Lowest: 2}), func(d *Decoder) { d.ID() }, "invalid request ID"},
+		"no session":       {append([]byte{1}, make([]byte, 19)...), func(d *Decoder) { d.ID() }, "invalid request ID"},
 		"id that is a key": {AppendID(nil, ID{Key: "us1.mine"}), func(d *Decoder) { d.ID() }, "us1."},
-		"bytes":            {[]byte("abc"), func(d *Decoder) { d.Bytes(4) }, "ends in a text"},
-		"negative bytes":   {[]byte("abc"), func(d *Decoder) { d.Bytes(-1) }, "ends in a text"},
+		"bytes":            {[]byte("abc"), func(d *Decoder) { d.Bytes(4) }, "truncated string"},
+		"negative bytes":   {[]byte("abc"), func(d *Decoder) { d.Bytes(-1) }, "truncated string"},
 		"said by another":  {[]byte("abc"), func(d *Decoder) { d.Fail("%d is odd", 3); d.Fail("later") }, "3 is odd"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -82,7 +82,7 @@ func ParseKey(text string) (ID, error) {
 			return id, nil
 		}
 		return ID{}, problem.Errorf(problem.BadRequest,
-			"the idempotency key is %s: one that begins with %s is a key that an answer named, sent back as it was",
+			"invalid idempotency key %s: the prefix %s is reserved for unmodified keys from a response",
 			Quote(text), sessionKeyPrefix)
 	}
 	if err := CheckIDKey(text); err != nil {
@@ -95,16 +95,16 @@ func ParseKey(text string) (ID, error) {
 func CheckIDKey(key string) error {
 	if key == "" || len(key) > MaxIDKey {
 		return problem.Errorf(problem.BadRequest,
-			"the idempotency key has %d bytes: it has 1 to %d", len(key), MaxIDKey)
+			"invalid idempotency key length %d: must be 1 to %d bytes", len(key), MaxIDKey)
 	}
 	for i := range len(key) {
 		if c := key[i]; c < ' ' || c > '~' {
-			return problem.Errorf(problem.BadRequest, "the idempotency key is %s: it is printable ASCII", Quote(key))
+			return problem.Errorf(problem.BadRequest, "invalid idempotency key %s: must be printable ASCII", Quote(key))
 		}
 	}
 	if strings.TrimSpace(key) != key || strings.HasPrefix(key, sessionKeyPrefix) {
 		return problem.Errorf(problem.BadRequest,
-			"the idempotency key is %s: it neither begins nor ends with a space, and does not begin with %s",
+			"invalid idempotency key %s: must not have leading or trailing spaces or start with %s",
 			Quote(key), sessionKeyPrefix)
 	}
 	return nil

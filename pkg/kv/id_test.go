@@ -39,13 +39,13 @@ func TestParseKey(t *testing.T) {
 		require.Equal(t, ID{Key: text}, id)
 		require.Equal(t, text, id.AsKey())
 	}
-	const responses = "a key that an answer named"
+	const responses = "reserved for unmodified keys"
 	for text, why := range map[string]string{
-		"":                              "has 0 bytes: it has 1 to 64",
+		"":                              "length 0: must be 1 to 64",
 		strings.Repeat("k", MaxIDKey+1): "has 65 bytes",
-		"é":                             `is "é": it is printable ASCII`,
+		"é":                             `key "é": must be printable ASCII`,
 		"a\tb":                          "printable ASCII",
-		" a":                            "begins nor ends with a space",
+		" a":                            "leading or trailing spaces",
 
 		"us1.":                                                             responses,
 		"us1.mine":                                                         responses,

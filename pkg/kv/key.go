@@ -13,10 +13,10 @@ import (
 func CheckKey(key string) error {
 	switch {
 	case key == "":
-		return problem.Errorf(problem.BadRequest, "the key is empty: a key has 1 to %d bytes", MaxKey)
+		return problem.Errorf(problem.BadRequest, "key is empty: must be 1 to %d bytes", MaxKey)
 	case len(key) > MaxKey:
 		return problem.Errorf(problem.TooLarge,
-			"key %s has %d bytes: a key has 1 to %d bytes", Quote(key), len(key), MaxKey)
+			"key %s is too long: %d bytes, limit %d", Quote(key), len(key), MaxKey)
 	}
 	return nil
 }
@@ -29,9 +29,9 @@ func checkRange(key, end string) error {
 		return CheckKey(key)
 	case len(key) > MaxKey+1 || len(end) > MaxKey+1:
 		return problem.Errorf(problem.BadRequest,
-			"a range from %s to %s is not possible: a key has at most %d bytes", Quote(key), Quote(end), MaxKey)
+			"invalid range from %s to %s: keys are limited to %d bytes", Quote(key), Quote(end), MaxKey)
 	case end != NoEnd && end < key:
-		return problem.Errorf(problem.BadRequest, "a range ends at %s, before it begins at %s", Quote(end), Quote(key))
+		return problem.Errorf(problem.BadRequest, "invalid range: end %s is before start %s", Quote(end), Quote(key))
 	}
 	return nil
 }
@@ -104,7 +104,7 @@ func ParseKeyText(text string) (key string, err error) {
 		bytes, err := base64.RawURLEncoding.DecodeString(encoded)
 		if err != nil {
 			return "", problem.Errorf(problem.BadRequest,
-				`key %s is not valid: after "base64:" come the bytes in base64url without "="`, Quote(text))
+				`invalid key %s: "base64:" must be followed by unpadded base64url`, Quote(text))
 		}
 		key = string(bytes)
 	}

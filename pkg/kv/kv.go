@@ -64,7 +64,7 @@ func (r *Revision) UnmarshalText(b []byte) (err error) {
 func ParseRevision(text string) (Revision, error) {
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil || text[0] == '+' || (len(text) > 1 && text[0] == '0') {
-		return 0, fmt.Errorf("revision %.40q is not a number such as 1042", text)
+		return 0, fmt.Errorf("invalid revision %.40q: expected a number such as 1042", text)
 	}
 	return Revision(n), nil
 }

@@ -20,7 +20,7 @@ func TestRevisionAsText(t *testing.T) {
 	}
 	for _, text := range []string{"", "+1", "-1", "01", "1.2", " 1", "1_0", "0x1", "18446744073709551616"} {
 		_, err := ParseRevision(text)
-		require.ErrorContains(t, err, "is not a number such as 1042", text)
+		require.ErrorContains(t, err, "expected a number such as 1042", text)
 	}
 }
 

@@ -34,7 +34,7 @@ type LeaseRequest struct {
 // Check returns a [problem.Error] if the request is not valid.
 func (r *LeaseRequest) Check() error {
 	if (r.ID == 0 && (r.Renew || r.Keys)) || r.ID > MaxLeaseID {
-		return problem.Errorf(problem.BadRequest, "the request names no lease")
+		return problem.Errorf(problem.BadRequest, "missing or invalid lease ID")
 	}
 	return nil
 }
@@ -55,5 +55,5 @@ type Lease struct {
 
 // NoLease returns the error for a lease that does not exist.
 func NoLease(id LeaseID) error {
-	return problem.Errorf(problem.LeaseNotFound, "there is no lease %d: it has ended, or was never granted", id)
+	return problem.Errorf(problem.LeaseNotFound, "lease %d not found: expired, revoked or never granted", id)
 }

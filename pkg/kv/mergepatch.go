@@ -31,7 +31,7 @@ func ParseState(text []byte) (map[string]*string, error) {
 			return nil, err
 		}
 		if _, twice := state[key]; twice {
-			return nil, problem.Errorf(problem.BadRequest, "key %s is given twice, in different forms", Quote(key))
+			return nil, problem.Errorf(problem.BadRequest, "duplicate key %s in different encodings", Quote(key))
 		}
 		state[key] = value
 	}
@@ -47,14 +47,14 @@ func CheckUTF8(text []byte) error {
 	for {
 		r, size := utf8.DecodeRune(text[at:])
 		if r == utf8.RuneError && size == 1 {
-			return invalidPatch("byte %d is not UTF-8", at)
+			return invalidPatch("invalid UTF-8 at byte %d", at)
 		}
 		at += size
 	}
 }
 
 func invalidPatch(format string, args ...any) error {
-	return problem.Errorf(problem.BadRequest, "the JSON is not valid: %s", fmt.Sprintf(format, args...))
+	return problem.Errorf(problem.BadRequest, "invalid JSON: %s", fmt.Sprintf(format, args...))
 }
 
 // patchParser parses one JSON object with string values.
@@ -70,7 +70,7 @@ func (p *patchParser) parse() (map[string]*string, error) {
 	}
 	p.skipSpace()
 	if !p.take('{') {
-		return nil, invalidPatch("it is %s: a JSON object is wanted, for example {\"name\": \"Ada\"}", p.describeNext())
+		return nil, invalidPatch("found %s, expected an object such as {\"name\": \"Ada\"}", p.describeNext())
 	}
 	out := map[string]*string{}
 	p.skipSpace()
@@ -84,7 +84,7 @@ func (p *patchParser) parse() (map[string]*string, error) {
 	}
 	p.skipSpace()
 	if p.pos < len(p.text) {
-		return nil, invalidPatch("%s follows the JSON object at byte %d: send one object and nothing else",
+		return nil, invalidPatch("found %s at byte %d after the top-level object",
 			p.describeNext(), p.pos)
 	}
 	return out, nil
@@ -101,7 +101,7 @@ func (p *patchParser) member(out map[string]*string) error {
 		return err
 	}
 	if _, twice := out[key]; twice {
-		return invalidPatch("key %s is given twice", Quote(key))
+		return invalidPatch("duplicate key %s", Quote(key))
 	}
 	p.skipSpace()
 	if !p.take(':') {
@@ -129,8 +129,8 @@ func (p *patchParser) value(key string) (*string, error) {
 		p.pos += len("null")
 		return nil, nil
 	}
-	if what := p.describeNext(); what != "the end" {
-		return nil, invalidPatch("the value of key %s is %s: a value is a string in double quotes, or null to delete the key",
+	if what := p.describeNext(); what != "end of input" {
+		return nil, invalidPatch("value of key %s is %s: expected a string, or null to delete the key",
 			Quote(key), what)
 	}
 	return nil, p.expected("a value for key " + Quote(key))
@@ -157,8 +157,8 @@ func (p *patchParser) base64Value(key string) (*string, error) {
 			return new(string(value)), nil
 		}
 	}
-	return nil, invalidPatch(`the value of key %s is an object, but not {"base64": "…"} with bytes in base64: `+
-		`other JSON belongs in a string`, Quote(key))
+	return nil, invalidPatch(`value of key %s is an object, but not a valid {"base64": "…"}: `+
+		`encode other JSON as a string`, Quote(key))
 }
 
 // str parses a string.
@@ -166,13 +166,13 @@ func (p *patchParser) str() (string, error) {
 	begin := p.pos + 1
 	n := bytes.IndexByte(p.text[begin:], '"')
 	if n < 0 {
-		return "", invalidPatch("the string at byte %d has no closing quote", p.pos)
+		return "", invalidPatch("unterminated string at byte %d", p.pos)
 	}
 	plain := p.text[begin : begin+n]
 	if bytes.IndexByte(plain, '\\') < 0 {
 		for i, c := range plain {
 			if c < ' ' {
-				return "", invalidPatch("a control character stands in the string at byte %d: write it as \\u%04x",
+				return "", invalidPatch("control character in string at byte %d: escape it as \\u%04x",
 					begin+i, c)
 			}
 		}
@@ -194,7 +194,7 @@ func (p *patchParser) escapedStr() (string, error) {
 			p.pos++
 			return string(out), nil
 		case c < ' ':
-			return "", invalidPatch("a control character stands in the string at byte %d: write it as \\u%04x",
+			return "", invalidPatch("control character in string at byte %d: escape it as \\u%04x",
 				p.pos, c)
 		case c == '\\':
 			r, err := p.escape()
@@ -207,7 +207,7 @@ func (p *patchParser) escapedStr() (string, error) {
 			p.pos++
 		}
 	}
-	return "", invalidPatch("the string at byte %d has no closing quote", begin)
+	return "", invalidPatch("unterminated string at byte %d", begin)
 }
 
 // patchEscapes are the characters of the two-character escapes.
@@ -226,7 +226,7 @@ func (p *patchParser) escape() (rune, error) {
 	}
 	r, ok := p.unicodeEscape()
 	if !ok {
-		return 0, invalidPatch("the escape at byte %d is none that JSON knows", begin)
+		return 0, invalidPatch("invalid escape sequence at byte %d", begin)
 	}
 	if !utf16.IsSurrogate(r) {
 		return r, nil
@@ -235,7 +235,7 @@ func (p *patchParser) escape() (rune, error) {
 	if pair := utf16.DecodeRune(r, low); ok && pair != utf8.RuneError {
 		return pair, nil
 	}
-	return 0, invalidPatch("the escape at byte %d is half of a surrogate pair", begin)
+	return 0, invalidPatch("unpaired surrogate at byte %d", begin)
 }
 
 // unicodeEscape parses \uXXXX.
@@ -288,13 +288,13 @@ func (p *patchParser) take(c byte) bool {
 
 // expected returns the error for a place where the text should continue with what.
 func (p *patchParser) expected(what string) error {
-	return invalidPatch("%s stands at byte %d: %s is wanted there", p.describeNext(), p.pos, what)
+	return invalidPatch("found %s at byte %d, expected %s", p.describeNext(), p.pos, what)
 }
 
 // describeNext describes the next character for an error message.
 func (p *patchParser) describeNext() string {
 	if p.pos == len(p.text) {
-		return "the end"
+		return "end of input"
 	}
 	switch c := p.text[p.pos]; {
 	case c == '{':

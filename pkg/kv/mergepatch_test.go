@@ -31,49 +31,49 @@ func TestParse(t *testing.T) {
 
 func TestParseObjectErrorsSayWhatWouldBeRight(t *testing.T) {
 	for text, sentence := range map[string]string{
-		``:                         `it is the end: a JSON object is wanted, for example {"name": "Ada"}`,
-		`[]`:                       "it is an array: a JSON object is wanted",
-		`"a"`:                      "it is a string: a JSON object is wanted",
-		`12`:                       "it is a number: a JSON object is wanted",
-		`null`:                     "it is a null: a JSON object is wanted",
-		`hello`:                    `it is 'h': a JSON object is wanted`,
-		`{"age": 41}`:              `the value of key "age" is a number: a value is a string in double quotes, or null to delete the key`,
-		`{"age": -1}`:              `the value of key "age" is a number`,
-		`{"ok": true}`:             `the value of key "ok" is a boolean`,
-		`{"ok": false}`:            `the value of key "ok" is a boolean`,
-		`{"a": []}`:                `the value of key "a" is an array`,
-		`{"a": {"b": "c"}}`:        `the value of key "a" is an object`,
-		`{"a": nulls}`:             `the value of key "a" is 'n'`,
-		`{"a": }`:                  `the value of key "a" is '}'`,
-		`{"a":`:                    `the end stands at byte 5: a value for key "a" is wanted there`,
-		`{"a"`:                     `the end stands at byte 4: a colon after key "a" is wanted there`,
-		`{"a" "b"}`:                `a string stands at byte 5: a colon after key "a" is wanted there`,
-		`{"a":"b"`:                 "the end stands at byte 8: a comma or the closing brace is wanted there",
-		`{"a":"b" "c":"d"}`:        "a string stands at byte 9: a comma or the closing brace",
-		`{"a":"b",}`:               "'}' stands at byte 9: a key in double quotes is wanted there",
-		`{,}`:                      "',' stands at byte 1: a key in double quotes",
-		`{a:"b"}`:                  "'a' stands at byte 1: a key in double quotes",
-		`{true:"b"}`:               "a boolean stands at byte 1: a key in double quotes",
-		`{"a":"b"} {}`:             "an object follows the JSON object at byte 10: send one object and nothing else",
-		`{"a":"b"}x`:               "'x' follows the JSON object at byte 9",
+		``:                         `found end of input, expected an object such as {"name": "Ada"}`,
+		`[]`:                       "found an array, expected an object",
+		`"a"`:                      "found a string, expected an object",
+		`12`:                       "found a number, expected an object",
+		`null`:                     "found a null, expected an object",
+		`hello`:                    `found 'h', expected an object`,
+		`{"age": 41}`:              `value of key "age" is a number: expected a string, or null to delete the key`,
+		`{"age": -1}`:              `value of key "age" is a number`,
+		`{"ok": true}`:             `value of key "ok" is a boolean`,
+		`{"ok": false}`:            `value of key "ok" is a boolean`,
+		`{"a": []}`:                `value of key "a" is an array`,
+		`{"a": {"b": "c"}}`:        `value of key "a" is an object`,
+		`{"a": nulls}`:             `value of key "a" is 'n'`,
+		`{"a": }`:                  `value of key "a" is '}'`,
+		`{"a":`:                    `found end of input at byte 5, expected a value for key "a"`,
+		`{"a"`:                     `found end of input at byte 4, expected a colon after key "a"`,
+		`{"a" "b"}`:                `found a string at byte 5, expected a colon after key "a"`,
+		`{"a":"b"`:                 "found end of input at byte 8, expected a comma or the closing brace",
+		`{"a":"b" "c":"d"}`:        "found a string at byte 9, expected a comma or the closing brace",
+		`{"a":"b",}`:               "found '}' at byte 9, expected a key in double quotes",
+		`{,}`:                      "found ',' at byte 1, expected a key in double quotes",
+		`{a:"b"}`:                  "found 'a' at byte 1, expected a key in double quotes",
+		`{true:"b"}`:               "found a boolean at byte 1, expected a key in double quotes",
+		`{"a":"b"} {}`:             "found an object at byte 10 after the top-level object",
+		`{"a":"b"}x`:               "found 'x' at byte 9 after the top-level object",
 		`{"a":"1","a":"2"}`:        `key "a" is given twice`,
 		`{"a":"1","\u0061":null}`:  `key "a" is given twice`,
-		`{"a":"b`:                  "the string at byte 5 has no closing quote",
-		`{"a":"b\"`:                "the string at byte 5 has no closing quote",
-		`{"a":"b\`:                 "the string at byte 5 has no closing quote",
-		`{"a":"\x"}`:               "the escape at byte 6 is none that JSON knows",
-		`{"a":"\u12"}`:             "the escape at byte 6 is none that JSON knows",
-		`{"a":"\u+123"}`:           "the escape at byte 6 is none that JSON knows",
-		`{"a":"\ud83d"}`:           "the escape at byte 6 is half of a surrogate pair",
-		`{"a":"\ude00\ud83d"}`:     "the escape at byte 6 is half of a surrogate pair",
-		"{\"a\":\"b\nc\"}":         `a control character stands in the string at byte 7: write it as \u000a`,
-		"{\"a\":\"\\n\x1f\"}":      `a control character stands in the string at byte 8: write it as \u001f`,
+		`{"a":"b`:                  "unterminated string at byte 5",
+		`{"a":"b\"`:                "unterminated string at byte 5",
+		`{"a":"b\`:                 "unterminated string at byte 5",
+		`{"a":"\x"}`:               "invalid escape sequence at byte 6",
+		`{"a":"\u12"}`:             "invalid escape sequence at byte 6",
+		`{"a":"\u+123"}`:           "invalid escape sequence at byte 6",
+		`{"a":"\ud83d"}`:           "unpaired surrogate at byte 6",
+		`{"a":"\ude00\ud83d"}`:     "unpaired surrogate at byte 6",
+		"{\"a\":\"b\nc\"}":         `control character in string at byte 7: escape it as \u000a`,
+		"{\"a\":\"\\n\x1f\"}":      `control character in string at byte 8: escape it as \u001f`,
 		"{\"a\":\"b\xffc\"}":       "byte 7 is not UTF-8",
 		"{\"\xe2\x82\":\"b\xff\"}": "byte 2 is not UTF-8",
 		"{\"a\":\"\ufffd\xff\"}":   "byte 9 is not UTF-8",
 	} {
 		got, err := ParsePatch([]byte(text))
-		require.ErrorContains(t, err, "the JSON is not valid: "+sentence, text)
+		require.ErrorContains(t, err, "invalid JSON: "+sentence, text)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err), text)
 		require.Nil(t, got)
 	}
@@ -99,7 +99,7 @@ func FuzzParse(f *testing.F) {
 			}
 			return
 		}
-		lossy := !utf8.Valid(text) || strings.Contains(err.Error(), "given twice") ||
+		lossy := !utf8.Valid(text) || strings.Contains(err.Error(), "duplicate") ||
 			strings.Contains(err.Error(), "surrogate") || string(bytes.TrimSpace(text)) == "null"
 		if !lossy {
 			require.Error(t, errWant, "refused with %q", err)

@@ -37,13 +37,13 @@ const Uncounted = "*"
 // Check returns a [problem.Error] if the request is not valid.
 func (r *RangeRequest) Check() error {
 	if r.Limit < 0 || int64(r.Limit) > maxLimit || r.Level > Recent {
-		return problem.Errorf(problem.BadRequest, "a limit of %d with level %d is not possible", r.Limit, r.Level)
+		return problem.Errorf(problem.BadRequest, "invalid limit %d or consistency level %d", r.Limit, r.Level)
 	}
 	if r.Source > FromStage {
-		return problem.Errorf(problem.BadRequest, "source %d of a read is not known", r.Source)
+		return problem.Errorf(problem.BadRequest, "unknown read source %d", r.Source)
 	}
 	if r.At > 0 && r.At != r.Least && (r.Level == Session || r.Least > 0) {
-		return problem.Errorf(problem.BadRequest, "a read of revision %s cannot have another least revision", r.At)
+		return problem.Errorf(problem.BadRequest, "read at revision %s cannot specify a different minimum revision", r.At)
 	}
 	return checkRange(r.Key, r.End)
 }

@@ -54,10 +54,10 @@ func (s *Saved) Check(at Revision) error {
 	switch {
 	case s.Version == 0 || s.Create == 0 || s.Create > s.Mod || s.Mod > at:
 		return problem.Errorf(problem.BadRequest,
-			"key %s cannot have version %d and the revisions %s and %s in a map at revision %s",
+			"key %s has invalid version %d or revisions %s and %s for a map at revision %s",
 			Quote(s.Key), s.Version, s.Create, s.Mod, at)
 	case (s.Lease == 0) != (s.TTL == 0):
-		return problem.Errorf(problem.BadRequest, "key %s needs both a lease and its time, or neither", Quote(s.Key))
+		return problem.Errorf(problem.BadRequest, "key %s must have both a lease and a TTL, or neither", Quote(s.Key))
 	}
 	return put.check(1)
 }
@@ -83,10 +83,10 @@ func ParseRestore(value string) (*Restore, error) {
 		Entries:  listOf(d, item{minSize: minEntrySize}, d.Saved),
 	}
 	if r.Step < StepBegin || r.Step > StepRelease || r.ID == 0 {
-		d.fail("step %d of restore %d", r.Step, r.ID)
+		d.fail("step %d, restore ID %d", r.Step, r.ID)
 	}
 	if err := d.End(); err != nil {
-		return nil, problem.Errorf(problem.BadRequest, "the step of a restore is not valid: %v", err)
+		return nil, problem.Errorf(problem.BadRequest, "invalid restore step: %v", err)
 	}
 	return r, nil
 }

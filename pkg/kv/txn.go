@@ -94,14 +94,14 @@ func (t *Txn) Check() error {
 	}
 	if size := t.Size(); size > MaxTxn {
 		return problem.Errorf(problem.TooLarge,
-			"the request takes %d bytes: at most %d are possible, so split it", size, MaxTxn)
+			"request too large: %d bytes, limit %d; split it into smaller requests", size, MaxTxn)
 	}
 	return nil
 }
 
 func (t *Txn) check(depth int) error {
 	if depth > maxDepth {
-		return problem.Errorf(problem.BadRequest, "transactions are nested more than %d deep", maxDepth)
+		return problem.Errorf(problem.BadRequest, "transactions nested more than %d levels deep", maxDepth)
 	}
 	for i := range t.If {
 		if err := t.If[i].check(); err != nil {
@@ -153,7 +153,7 @@ func checkAlone(ops []Op, depth int) error {
 	for i := range ops {
 		if k := ops[i].Kind; (k == OpGrant || k == OpRevoke || k == OpCompact || k == OpRestore) && (len(ops) > 1 || depth > 1) {
 			return problem.Errorf(problem.BadRequest,
-				"an operation on leases or the history is a transaction of its own")
+				"a lease, compaction or restore operation must be alone in its transaction")
 		}
 	}
 	return nil
@@ -208,12 +208,12 @@ func (o *Op) check(depth int) error {
 		}
 		if o.End != "" {
 			return problem.Errorf(problem.BadRequest,
-				"a put sets one key, and key %s has the end of a range", Quote(o.Key))
+				"put of key %s must not have a range end", Quote(o.Key))
 		}
 		keepsAndSets := (o.KeepValue && o.Value != "") || (o.KeepLease && (o.Lease != 0 || o.TTL != 0))
 		if keepsAndSets || o.Lease > MaxLeaseID {
 			return problem.Errorf(problem.BadRequest,
-				"the put of key %s both keeps and sets the value or the lease", Quote(o.Key))
+				"put of key %s cannot both keep and set its value or lease", Quote(o.Key))
 		}
 		if o.TTL != 0 {
 			if err := o.checkTTL(); err != nil {
@@ -222,20 +222,20 @@ func (o *Op) check(depth int) error {
 		}
 		if len(o.Value) > MaxValue {
 			return problem.Errorf(problem.TooLarge,
-				"the value of key %s has %d bytes: a value has at most %d", Quote(o.Key), len(o.Value), MaxValue)
+				"value of key %s is too large: %d bytes, limit %d", Quote(o.Key), len(o.Value), MaxValue)
 		}
 		return nil
 	case OpDelete, OpRange:
 		if o.TTL != 0 || o.Lease != 0 {
-			return problem.Errorf(problem.BadRequest, "a time to live is for keys that are written")
+			return problem.Errorf(problem.BadRequest, "a TTL or lease is not allowed on a delete or read")
 		}
 		if o.Limit < 0 || int64(o.Limit) > maxLimit {
-			return problem.Errorf(problem.BadRequest, "a limit of %d is not possible", o.Limit)
+			return problem.Errorf(problem.BadRequest, "invalid limit %d", o.Limit)
 		}
 		return checkRange(o.Key, o.End)
 	case OpTxn:
 		if o.Txn == nil {
-			return problem.Errorf(problem.BadRequest, "an operation names no transaction")
+			return problem.Errorf(problem.BadRequest, "missing nested transaction")
 		}
 		return o.Txn.check(depth + 1)
 	case OpRestore:
@@ -244,30 +244,30 @@ func (o *Op) check(depth int) error {
 		return o.checkTTL()
 	case OpRevoke:
 		if o.Lease == 0 || o.Lease > MaxLeaseID {
-			return problem.Errorf(problem.BadRequest, "the operation names no lease")
+			return problem.Errorf(problem.BadRequest, "missing or invalid lease ID")
 		}
 		return nil
 	case OpCompact:
 		if o.At == 0 || o.Limit < 0 || int64(o.Limit) > maxLimit {
-			return problem.Errorf(problem.BadRequest, "the operation names no revision")
+			return problem.Errorf(problem.BadRequest, "missing or invalid compaction revision")
 		}
 		return nil
 	}
-	return problem.Errorf(problem.BadRequest, "operation %d is not known", o.Kind)
+	return problem.Errorf(problem.BadRequest, "unknown operation %d", o.Kind)
 }
 
 func (o *Op) checkTTL() error {
 	if o.TTL <= 0 {
 		return problem.Errorf(problem.BadRequest,
-			"a time of 0s or less is not possible: it is whole seconds, from 1 to %d", MaxTTL/time.Second)
+			"invalid TTL of 0s or less: must be whole seconds from 1 to %d", MaxTTL/time.Second)
 	}
 	if o.TTL < MinTTL || o.TTL > MaxTTL || o.TTL%time.Second != 0 {
 		return problem.Errorf(problem.BadRequest,
-			"a time of %s is not possible: it is whole seconds, from 1 to %d", o.TTL, MaxTTL/time.Second)
+			"invalid TTL %s: must be whole seconds from 1 to %d", o.TTL, MaxTTL/time.Second)
 	}
 	if o.Lease > MaxLeaseID {
 		return problem.Errorf(problem.BadRequest,
-			"a lease cannot have the id %d: the highest is %d", o.Lease, MaxLeaseID)
+			"invalid lease ID %d: the maximum is %d", o.Lease, MaxLeaseID)
 	}
 	return nil
 }
@@ -360,15 +360,15 @@ func (c *Cond) holdsValue(value string) bool {
 
 func (c *Cond) check() error {
 	if c.Target > TargetLease || c.Is > Greater {
-		return problem.Errorf(problem.BadRequest, "a condition compares %d by %d, which is not known", c.Target, c.Is)
+		return problem.Errorf(problem.BadRequest, "unknown condition target %d or relation %d", c.Target, c.Is)
 	}
 	if len(c.Value) > MaxValue {
 		return problem.Errorf(problem.TooLarge,
-			"a condition compares key %s with %d bytes: a value has at most %d", Quote(c.Key), len(c.Value), MaxValue)
+			"condition value for key %s is too large: %d bytes, limit %d", Quote(c.Key), len(c.Value), MaxValue)
 	}
 	if c.Target != TargetValue && (c.Is == Less || c.Is == Greater) && len(c.Numbers) != 1 {
 		return problem.Errorf(problem.BadRequest,
-			"a condition that compares by size needs one number, and has %d", len(c.Numbers))
+			"a less-than or greater-than condition requires exactly one number, got %d", len(c.Numbers))
 	}
 	return checkRange(c.Key, c.End)
 }

@@ -32,11 +32,11 @@ func ParseTxn(text []byte) (*Txn, error) {
 	}
 	p.skipSpace()
 	if p.pos < len(text) {
-		return nil, p.expected("nothing more")
+		return nil, p.expected("end of input")
 	}
 	if len(p.txn.Then) == 0 {
 		return nil, problem.Errorf(problem.BadRequest,
-			`the transaction changes nothing: give it for example "then": [{"key": "name", "value": "Ada"}]`)
+			`transaction has no changes: add, for example, "then": [{"key": "name", "value": "Ada"}]`)
 	}
 	return &p.txn, p.txn.Check()
 }
@@ -61,7 +61,7 @@ func (p *txnParser) condition() error {
 	}
 	if len(fields) != 1 {
 		return problem.Errorf(problem.BadRequest,
-			"the condition for key %s needs exactly one of etag, exists, value and base64", Quote(key))
+			"condition for key %s requires exactly one of etag, exists, value and base64", Quote(key))
 	}
 	c := Cond{Key: key, Target: TargetValue, Is: Equal}
 	switch tag, hasTag := fields["etag"]; {
@@ -69,7 +69,7 @@ func (p *txnParser) condition() error {
 		revision, err := ParseRevision(strings.Trim(tag, `"`))
 		if err != nil || revision == 0 {
 			return problem.Errorf(problem.BadRequest,
-				`the etag of key %s is %s: it is a revision such as "1042", with or without the quotes of an ETag`,
+				`key %s has invalid etag %s: expected a revision such as "1042", with or without ETag quotes`,
 				Quote(key), Quote(tag))
 		}
 		c.Target, c.Numbers = TargetMod, []uint64{uint64(revision)}
@@ -94,7 +94,7 @@ func (p *txnParser) change() error {
 	if ttl, ok := fields["ttl"]; ok {
 		if op.TTL, err = time.ParseDuration(ttl); err != nil || op.TTL == 0 {
 			return problem.Errorf(problem.BadRequest,
-				"the ttl of key %s is %s: it is whole seconds such as 30s or 10m", Quote(key), Quote(ttl))
+				"key %s has invalid ttl %s: expected whole seconds, such as 30s or 10m", Quote(key), Quote(ttl))
 		}
 		delete(fields, "ttl")
 	}
@@ -104,7 +104,7 @@ func (p *txnParser) change() error {
 	switch {
 	case len(fields) != 1:
 		return problem.Errorf(problem.BadRequest,
-			`the change of key %s needs exactly one of value, base64 and "delete": true`, Quote(key))
+			`change to key %s requires exactly one of value, base64 and "delete": true`, Quote(key))
 	case fields["delete"] == "true":
 		op.Kind = OpDelete
 	default:
@@ -123,7 +123,7 @@ func valueOf(key string, fields map[string]string) (string, error) {
 	value, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil {
 		return "", problem.Errorf(problem.BadRequest,
-			`the base64 of key %s is not valid: it has the characters A-Z, a-z, 0-9, + and /, padded with "="`, Quote(key))
+			`invalid base64 for key %s: expected the characters A-Z, a-z, 0-9, + and /, padded with "="`, Quote(key))
 	}
 	return string(value), nil
 }
@@ -166,7 +166,7 @@ func (p *txnParser) object(names []string, value func(name string) error) error 
 	return p.sequence('{', '}', "an object", func() error {
 		begin := p.pos
 		if p.peek() != '"' {
-			return p.expected("the name of a field in double quotes")
+			return p.expected("a field name in double quotes")
 		}
 		name, err := p.str()
 		if err != nil {
@@ -175,10 +175,10 @@ func (p *txnParser) object(names []string, value func(name string) error) error 
 		i := slices.Index(names, name)
 		switch {
 		case i < 0:
-			return invalidPatch("the field %s at byte %d is not known: the fields there are %s",
+			return invalidPatch("unknown field %s at byte %d: valid fields are %s",
 				Quote(name), begin, strings.Join(names, ", "))
 		case seen[i]:
-			return invalidPatch("the field %s at byte %d is given twice", Quote(name), begin)
+			return invalidPatch("duplicate field %s at byte %d", Quote(name), begin)
 		}
 		seen[i] = true
 		p.skipSpace()

@@ -93,37 +93,37 @@ type Meaning struct {
 }
 
 var meanings = map[Code]Meaning{
-	BadRequest:         {false, ExitFailed, "the request is not valid"},
-	NotFound:           {false, ExitFailed, "there is no such thing"},
-	NoSuchMap:          {false, ExitRejected, "there is no such map"},
-	NotUpdatable:       {false, ExitRejected, "the profile does not allow this key to be updated"},
-	TooLarge:           {false, ExitFailed, "the request is over a limit"},
-	PreconditionFailed: {false, ExitRejected, "the condition does not hold"},
-	IDReused:           {false, ExitRejected, "the request id was used for another request"},
-	SessionExpired:     {false, ExitRejected, "the map no longer remembers this session"},
-	NotPrimary:         {true, ExitUnavailable, "this node is not the primary"},
-	Fenced:             {true, ExitUnavailable, "this node has been replaced as the primary"},
-	NoPrimary:          {true, ExitUnavailable, "there is no primary now"},
-	NoLeader:           {true, ExitUnavailable, "the monitors have no leader now"},
-	TooFewReplicas:     {true, ExitUnavailable, "too few replicas are in sync"},
-	DiskFull:           {true, ExitUnavailable, "the disk is full"},
-	OutOfMemory:        {false, ExitRejected, "the map has reached its size limit"},
-	Overloaded:         {true, ExitUnavailable, "too many requests are waiting"},
+	BadRequest:         {false, ExitFailed, "invalid request"},
+	NotFound:           {false, ExitFailed, "not found"},
+	NoSuchMap:          {false, ExitRejected, "map not found"},
+	NotUpdatable:       {false, ExitRejected, "key is read-only in the map's profile"},
+	TooLarge:           {false, ExitFailed, "request too large"},
+	PreconditionFailed: {false, ExitRejected, "precondition failed"},
+	IDReused:           {false, ExitRejected, "request ID reused for a different request"},
+	SessionExpired:     {false, ExitRejected, "session expired"},
+	NotPrimary:         {true, ExitUnavailable, "node is not the primary"},
+	Fenced:             {true, ExitUnavailable, "node is fenced: it is no longer the primary"},
+	NoPrimary:          {true, ExitUnavailable, "no primary available"},
+	NoLeader:           {true, ExitUnavailable, "monitors have no leader"},
+	TooFewReplicas:     {true, ExitUnavailable, "not enough in-sync replicas"},
+	DiskFull:           {true, ExitUnavailable, "disk full"},
+	OutOfMemory:        {false, ExitRejected, "map size limit reached"},
+	Overloaded:         {true, ExitUnavailable, "server overloaded"},
 	OutcomeUnknown:     {false, ExitUnavailable, "the write may or may not have been applied"},
-	TooLate:            {true, ExitUnavailable, "the order was read after its sender had given up"},
-	Compacted:          {false, ExitRejected, "this revision is no longer kept"},
-	FutureRevision:     {false, ExitFailed, "the map has not reached this revision"},
-	KeyNotFound:        {false, ExitRejected, "a key whose value or lease was to be kept does not exist"},
-	LeaseNotFound:      {false, ExitRejected, "there is no such lease"},
-	LeaseExists:        {false, ExitRejected, "the lease exists already"},
+	TooLate:            {true, ExitUnavailable, "admin request received after its deadline"},
+	Compacted:          {false, ExitRejected, "revision has been compacted"},
+	FutureRevision:     {false, ExitFailed, "revision is in the future"},
+	KeyNotFound:        {false, ExitRejected, "cannot keep the value or lease of a missing key"},
+	LeaseNotFound:      {false, ExitRejected, "lease not found"},
+	LeaseExists:        {false, ExitRejected, "lease already exists"},
 	WouldLoseData:      {false, ExitRejected, "acknowledged writes could be lost"},
-	StaleVersion:       {false, ExitRejected, "the state has changed since it was read"},
-	WrongCluster:       {false, ExitRejected, "this belongs to another cluster"},
-	DuplicateNode:      {false, ExitRejected, "another node has this name or directory"},
-	RegistryBehind:     {false, ExitRejected, "the registry is older than the nodes"},
-	Unauthenticated:    {false, ExitRejected, "the sender is not known"},
-	Forbidden:          {false, ExitRejected, "this is not allowed"},
-	UnsupportedVersion: {false, ExitFailed, "the message is of another version"},
+	StaleVersion:       {false, ExitRejected, "state changed since it was read"},
+	WrongCluster:       {false, ExitRejected, "cluster ID mismatch"},
+	DuplicateNode:      {false, ExitRejected, "duplicate node name or data directory"},
+	RegistryBehind:     {false, ExitRejected, "registry is older than the nodes' data"},
+	Unauthenticated:    {false, ExitRejected, "authentication failed"},
+	Forbidden:          {false, ExitRejected, "permission denied"},
+	UnsupportedVersion: {false, ExitFailed, "unsupported message version"},
 }
 
 // Codes returns the description of every known code. The caller may change the result.
@@ -135,7 +135,7 @@ func (c Code) Meaning() Meaning {
 	if m, ok := meanings[c]; ok {
 		return m
 	}
-	return Meaning{false, ExitFailed, "an unknown error"}
+	return Meaning{false, ExitFailed, "unknown error"}
 }
 
 // Error is an error with a code for programs and a sentence for people.

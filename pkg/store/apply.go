@@ -71,16 +71,16 @@ var rejections = [...]struct {
 	why  string
 }{
 	{},
-	{problem.NotUpdatable, "a key in it could not be updated"},
-	{problem.OutOfMemory, "the map had no room for it"},
-	{problem.TooLarge, "it would have written, returned or searched too much"},
-	{problem.KeyNotFound, "a key in it did not exist"},
-	{problem.LeaseNotFound, "a lease in it did not exist"},
-	{problem.LeaseExists, "the lease existed already"},
-	{problem.Compacted, "the revision was compacted already"},
-	{problem.FutureRevision, "the revision was still to come"},
-	{problem.StaleVersion, "the map was not ready for this step of a restore"},
-	{problem.BadRequest, "it could not be carried out"}, // the last one stands for all others
+	{problem.NotUpdatable, "a key was read-only"},
+	{problem.OutOfMemory, "the map was full"},
+	{problem.TooLarge, "it exceeded a size or work limit"},
+	{problem.KeyNotFound, "a key did not exist"},
+	{problem.LeaseNotFound, "a lease did not exist"},
+	{problem.LeaseExists, "the lease already existed"},
+	{problem.Compacted, "the revision had been compacted"},
+	{problem.FutureRevision, "the revision was in the future"},
+	{problem.StaleVersion, "the map was not ready for this restore step"},
+	{problem.BadRequest, "it could not be executed"}, // the last one stands for all others
 }
 
 // rejectionOf returns the refusal to store for an error, or 0 for nil.
@@ -100,7 +100,7 @@ func rejectionOf(err error) rejection {
 func readRejection(d *kv.Decoder) rejection {
 	r := d.Byte()
 	if int(r) >= len(rejections) {
-		d.Fail("refusal %d is not known", r)
+		d.Fail("unknown rejection code %d", r)
 		return 0
 	}
 	return rejection(r)
@@ -181,7 +181,7 @@ func (m *Map) apply(pos protocol.Position, record *txnRecord, meter *Meter) (kv.
 	}, nil
 }
 
-var errOrder = errors.New("records are applied in order")
+var errOrder = errors.New("record out of order")
 
 // checkNext returns an error unless the record at pos is the next one.
 func (m *Map) checkNext(pos protocol.Position) error {
@@ -368,8 +368,8 @@ func (e *executor) appendResult(entries []*kv.Entry, p *packed) []*kv.Entry {
 	e.meter.spend(itemSteps)
 	if e.readBytes > MaxRead {
 		e.meter.reject(problem.Errorf(problem.TooLarge,
-			"the transaction would return more than %d bytes of keys and values, so nothing was done: "+
-				"read them outside of it, or with a limit", MaxRead))
+			"transaction aborted: result exceeds %d bytes of keys and values; "+
+				"read them outside the transaction, or set a limit", MaxRead))
 	}
 	return append(entries, entry)
 }

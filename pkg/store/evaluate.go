@@ -148,13 +148,13 @@ func (m *Map) decide(record *txnRecord, t *kv.Txn, meter *Meter) (err error) {
 func repeatAnswer(id kv.ID, hash uint64, first answer) Evaluation {
 	if first.hash != hash {
 		return Evaluation{Err: problem.Errorf(problem.IDReused,
-			"the request id %s was used for another request: an id is for one request and its repetitions",
+			"request ID %s was already used for a different request: reuse an ID only for retries",
 			kv.Quote(id.AsKey()))}
 	}
 	v := Evaluation{Outcome: *first.outcome, Revision: first.revision, Repeated: true, Seq: first.seq}
 	if r := rejections[first.rejected]; first.rejected > 0 {
 		v.Err = problem.Errorf(r.code,
-			"the request was refused when it came first, at revision %s: %s. This is that answer again, and nothing was applied",
+			"request was already rejected at revision %s: %s (cached response; nothing was applied)",
 			first.revision, r.why)
 	}
 	return v
@@ -338,13 +338,13 @@ func (c *completer) put(op *kv.Op) error {
 	}
 	if op.TTL != 0 && op.Lease != 0 {
 		return problem.Errorf(problem.BadRequest,
-			"the put of key %s has both a lease and a time to live: use one", kv.Quote(op.Key))
+			"put of key %s cannot have both a lease and a TTL", kv.Quote(op.Key))
 	}
 	if op.KeepValue || op.KeepLease {
 		found, ok := c.get(op.Key)
 		if !ok {
 			return problem.Errorf(problem.KeyNotFound,
-				"there is no key %s, so it has nothing to keep", kv.Quote(op.Key))
+				"key %s not found: cannot keep its value or lease", kv.Quote(op.Key))
 		}
 		old := found.unpack()
 		if op.KeepValue {
@@ -370,7 +370,7 @@ func (c *completer) grant(op *kv.Op) error {
 		}
 	}
 	if _, ok := c.leases.get(op.Lease); ok {
-		return problem.Errorf(problem.LeaseExists, "the lease %d exists already", op.Lease)
+		return problem.Errorf(problem.LeaseExists, "lease %d already exists", op.Lease)
 	}
 	return nil
 }
@@ -378,7 +378,7 @@ func (c *completer) grant(op *kv.Op) error {
 func (m *Map) checkCompaction(at kv.Revision) error {
 	switch {
 	case at > m.revision:
-		return problem.Errorf(problem.FutureRevision, "revision %s is still to come: the map is at %s", at, m.revision)
+		return problem.Errorf(problem.FutureRevision, "revision %s is in the future: the current revision is %s", at, m.revision)
 	case at <= m.history.from:
 		return Compacted(m.history.from)
 	}
@@ -408,7 +408,7 @@ func (m *Map) check(t *kv.Txn, meter *Meter) error {
 	}
 	if added := after.bytes - m.bytes; m.maxBytes > 0 && added > 0 && after.bytes > m.maxBytes {
 		return problem.Errorf(problem.OutOfMemory,
-			"the map takes %d bytes, the request would add %d, and the limit is %d: delete keys or raise --max-bytes",
+			"map size limit exceeded: %d bytes in use, requested %d, limit %d; delete keys or raise --max-bytes",
 			m.bytes, added, m.maxBytes)
 	}
 	return nil
@@ -453,7 +453,7 @@ func (m *Map) checkLeases(t *kv.Txn, meter *Meter) error {
 		return nil
 	}
 	return problem.Errorf(problem.OutOfMemory,
-		"the map has %d leases and keys that end, and the request would add %d: at most %d are possible, so end some",
+		"too many leases and expiring keys: %d in use, requested %d, limit %d; revoke or delete some",
 		m.leases.len(), added, MaxLeases)
 }
 

@@ -85,16 +85,16 @@ func TestProfileRefusesKeys(t *testing.T) {
 		"initial key":              {allow, []kv.Op{put("name", "x")}, nil},
 		"other key":                {allow, []kv.Op{put("new", "x")}, nil},
 		"delete of an initial key": {allow, []kv.Op{del("name")}, nil},
-		"read-only key":            {allow, []kv.Op{put("name", "x"), put("id", "2")}, []string{`key "id" cannot be updated, so nothing was`, `every key can be updated except "id", "secret"; of the initial keys "born", "name"`}},
+		"read-only key":            {allow, []kv.Op{put("name", "x"), put("id", "2")}, []string{`key "id" cannot be updated, so nothing was`, `every key can be updated except "id", "secret"; updatable initial keys: "born", "name"`}},
 		"read-only, not initial":   {allow, []kv.Op{put("secret", "2")}, []string{`key "secret"`}},
 		"delete of read-only":      {allow, []kv.Op{del("id")}, []string{`key "id"`}},
 		"nested":                   {allow, []kv.Op{nested}, []string{`key "id"`}},
 		"range with read-only":     {allow, []kv.Op{everything(kv.OpDelete)}, []string{`key "id"`}},
 		"range without":            {allow, []kv.Op{{Kind: kv.OpDelete, Key: "j", End: kv.NoEnd}}, nil},
-		"several":                  {reject, []kv.Op{put("id", "2"), put("x", "y"), put("name", "z")}, []string{`keys "id", "x" cannot be updated`, `the keys that can be updated are "born", "name"`}},
+		"several":                  {reject, []kv.Op{put("id", "2"), put("x", "y"), put("name", "z")}, []string{`keys "id", "x" cannot be updated`, `the updatable keys are "born", "name"`}},
 		"refuse: initial key":      {reject, []kv.Op{put("name", "x"), del("born")}, nil},
 		"refuse: absent other key": {reject, []kv.Op{del("x")}, []string{`key "x"`}},
-		"nothing updatable":        {`{"other_keys": "refuse"}`, []kv.Op{put("x", "y")}, []string{"lets no key be updated"}},
+		"nothing updatable":        {`{"other_keys": "refuse"}`, []kv.Op{put("x", "y")}, []string{"makes all keys read-only"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := NewMap()
@@ -187,7 +187,7 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 				return
 			}
 			require.Equal(t, problem.TooLarge, problem.CodeOf(v.Err))
-			require.ErrorContains(t, v.Err, "would return more than 8388608 bytes")
+			require.ErrorContains(t, v.Err, "result exceeds 8388608 bytes")
 			require.Equal(t, before, m.Len())
 			require.Equal(t, revision, m.Revision())
 			v = execute(t, m, txn)

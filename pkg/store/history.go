@@ -378,7 +378,7 @@ type undoReader struct {
 func (s *state) checkRevision(at kv.Revision) error {
 	switch {
 	case at > s.revision:
-		return problem.Errorf(problem.FutureRevision, "revision %s is still to come: the map is at %s", at, s.revision)
+		return problem.Errorf(problem.FutureRevision, "revision %s is in the future: the current revision is %s", at, s.revision)
 	case at < s.history.from:
 		return Compacted(s.history.from)
 	}
@@ -388,7 +388,7 @@ func (s *state) checkRevision(at kv.Revision) error {
 // Compacted returns the error for a revision that is no longer kept. from is the first one that is kept.
 func Compacted(from kv.Revision) error {
 	err := problem.Errorf(problem.Compacted,
-		"the map keeps the revisions from %s on: read the present state, and watch from its revision", from)
+		"revisions before %s have been compacted: read the current state and watch from its revision", from)
 	err.Seq = uint64(from)
 	return err
 }

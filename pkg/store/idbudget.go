@@ -109,7 +109,7 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 	s := t.session(id.Session)
 	if s != nil && s.count >= t.limits.answers && s.countFrom(id.Lowest) >= t.limits.answers {
 		return problem.RetryLater(problem.Overloaded,
-			"the table of request ids is full: %d answers of the session are kept, from request %d on",
+			"deduplication cache is full: session has %d cached responses, starting at request %d",
 			t.limits.answers, max(s.lowest, id.Lowest))
 	}
 	budget, all := cmp.Or(m.answers.Bytes, t.limits.bytes), t.costs.total+m.answers.Elsewhere
@@ -146,8 +146,8 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 		return nil
 	}
 	return problem.RetryLater(problem.Overloaded,
-		"the table of request ids is full: the answers to this client's writes of the last %s take %d bytes, "+
-			"and it can have %d now: send fewer idempotency keys, or writes that return less",
+		"deduplication cache is full: responses to this client's writes in the last %s use %d bytes, "+
+			"limit %d; use fewer idempotency keys, or return less data from writes",
 		DedupRetention, own+need, max(0, room*3/5))
 }
 

@@ -53,7 +53,7 @@ func (f *budgetFixture) fill(client uint32, id func(n int) kv.ID) int {
 	for n := range 1000 {
 		if v := f.send(client, id(n)); v.Err != nil {
 			require.Equal(f, problem.Overloaded, problem.CodeOf(v.Err))
-			require.ErrorContains(f, v.Err, "the answers to this client's writes of the last 10m0s take")
+			require.ErrorContains(f, v.Err, "responses to this client's writes in the last 10m0s use")
 			return n
 		}
 	}

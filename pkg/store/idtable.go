@@ -139,13 +139,13 @@ func (t *idTable) lookup(id kv.ID, last protocol.Seq) (a answer, found bool, err
 	switch {
 	case s == nil && (id.Birth <= t.horizon || id.Birth > last):
 		return answer{}, false, sessionExpired(last,
-			"the session of the request is not known: it began at seq %d, and of those that began up to seq %d some have been dropped, after %s without a request or for newer ones (present seq %d)",
+			"unknown session started at seq %d: sessions started up to seq %d may have been evicted or expired after %s idle (current seq %d)",
 			id.Birth, t.horizon, DedupRetention, last)
 	case s == nil:
 		return answer{}, false, nil
 	case id.Serial < s.lowest:
 		return answer{}, false, sessionExpired(last,
-			"the answer to request %d of its session is no longer kept, because the sender has confirmed it: the lowest that is kept is %d",
+			"response to request %d was discarded after the sender acknowledged it: the session's cache starts at request %d",
 			id.Serial, s.lowest)
 	}
 	if e := s.get(id.Serial); e != nil {
@@ -162,7 +162,7 @@ func sessionExpired(last protocol.Seq, format string, args ...any) error {
 }
 
 // errCorruptID means that a record has an id that no primary could have accepted.
-var errCorruptID = errors.New("the id of the record is damaged")
+var errCorruptID = errors.New("corrupt request ID in record")
 
 // checkRecord returns an error if no primary could have created the record at pos with this id.
 func (t *idTable) checkRecord(id kv.ID, pos protocol.Position) error {
@@ -171,7 +171,7 @@ func (t *idTable) checkRecord(id kv.ID, pos protocol.Position) error {
 	case err != nil:
 		return fmt.Errorf("%w: %w", errCorruptID, err)
 	case found:
-		return fmt.Errorf("%w: it was answered by record %d", errCorruptID, first.seq)
+		return fmt.Errorf("%w: already used by record %d", errCorruptID, first.seq)
 	}
 	return nil
 }

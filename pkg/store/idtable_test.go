@@ -41,7 +41,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 		"delete":         {txn: do(del("gone")), out: kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1}}}},
 		"delete nothing": {txn: do(del("absent")), out: kv.Outcome{Succeeded: true}},
 		"condition":      {txn: &kv.Txn{If: []kv.Cond{kv.Absent("a")}, Then: []kv.Op{put("a", "2")}}},
-		"profile":        {txn: do(put("id", "2")), code: problem.NotUpdatable, again: "could not be updated"},
+		"profile":        {txn: do(put("id", "2")), code: problem.NotUpdatable, again: "was read-only"},
 		"no room":        {txn: do(put("large", strings.Repeat("v", 4000))), code: problem.OutOfMemory, again: "no room"},
 	} {
 		for _, id := range []kv.ID{serial(1, 1), {Key: "mine"}} {
@@ -143,10 +143,10 @@ func TestExpiredSessionsSayWhy(t *testing.T) {
 	execute(t, m, named(serial(7, 5), do(put("a", "2"))))
 	v := execute(t, m, named(serial(4, 1), do(put("a", "2"))))
 	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
-	require.ErrorContains(t, v.Err, "request 4 of its session is no longer kept")
+	require.ErrorContains(t, v.Err, "response to request 4 was discarded")
 	v = execute(t, m, named(kv.ID{Session: kv.SessionID{9}, Serial: 1}, do(put("a", "2"))))
 	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
-	require.ErrorContains(t, v.Err, "is not known: it began at seq 0")
+	require.ErrorContains(t, v.Err, "unknown session started at seq 0")
 	var p *problem.Error
 	require.ErrorAs(t, v.Err, &p)
 	require.Equal(t, uint64(2), p.Seq, "where a new session can be born")
@@ -167,7 +167,7 @@ func TestFullTables(t *testing.T) {
 	}
 	v := execute(serial(MaxSessionDedupEntries+1, 1))
 	require.Equal(t, problem.Overloaded, problem.CodeOf(v.Err))
-	require.ErrorContains(t, v.Err, "20000 answers of the session are kept, from request 1 on")
+	require.ErrorContains(t, v.Err, "20000 cached responses, starting at request 1")
 	require.False(t, v.Recorded)
 	require.True(t, execute(serial(MaxSessionDedupEntries, 1)).Repeated)
 

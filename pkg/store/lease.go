@@ -209,7 +209,7 @@ func (v MeteredReadView) LeaseKeys(id kv.LeaseID) (keys []string, err error) {
 	})
 	if size > MaxRead {
 		return nil, problem.Errorf(problem.TooLarge,
-			"the keys of the lease take more than %d bytes, the most that can be returned: read them as a range", MaxRead)
+			"keys of the lease exceed the response limit of %d bytes: read them as a range", MaxRead)
 	}
 	return keys, v.meter.Err()
 }

@@ -34,7 +34,7 @@ func TestLimitOfLeases(t *testing.T) {
 
 	err := execute(t, m, do(grant)).Err
 	require.Equal(t, problem.OutOfMemory, problem.CodeOf(err))
-	require.ErrorContains(t, err, "at most 200000")
+	require.ErrorContains(t, err, "limit 200000")
 	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(putFor("new"))).Err))
 	require.NoError(t, execute(t, m, do(putFor("last"))).Err, "the key had a time before")
 	require.NoError(t, execute(t, m, do(putFor("last"), putFor("0"))).Err)

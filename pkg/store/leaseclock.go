@@ -89,7 +89,7 @@ func AppendLeaseClock(b []byte, r ClockReading) []byte {
 func readClock(d *kv.Decoder) time.Duration {
 	n := d.Number()
 	if n > maxClock {
-		d.Fail("the lease clock cannot be at %d", n)
+		d.Fail("lease clock value %d out of range", n)
 	}
 	return time.Duration(n)
 }
@@ -103,7 +103,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	d := kv.NewDecoder(string(payload))
 	r := ClockReading{Elapsed: readClock(d), Start: readClock(d), Responded: protocol.Seq(d.Number())}
 	if r.Responded >= pos.Seq {
-		d.Fail("record %d cannot have been answered before it", r.Responded)
+		d.Fail("checkpoint acknowledges future record %d", r.Responded)
 	}
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)

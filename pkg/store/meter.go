@@ -108,7 +108,7 @@ func (m *Meter) spend(n int64) bool {
 	m.spent += n
 	if m.spent > m.maxSpent && !m.committed {
 		m.reject(problem.Errorf(problem.TooLarge,
-			"the transaction needs more work than %d looks at a key, so nothing was done: split it, or use fewer or "+
+			"transaction aborted: work limit of %d key visits exceeded; split it, or use fewer or "+
 				"shorter ranges, and shorter lists of numbers", m.maxSpent))
 	}
 	return m.Pace(n)

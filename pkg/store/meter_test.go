@@ -50,7 +50,7 @@ func TestTheBoundOfAMeter(t *testing.T) {
 	require.True(t, meter.spend(maxSteps+2))
 	require.True(t, meter.spend(1), "one key, and two steps for its value")
 	require.False(t, meter.spend(1))
-	require.ErrorContains(t, meter.Err(), "more work than 4000003 looks at a key, so nothing was done: split it")
+	require.ErrorContains(t, meter.Err(), "work limit of 4000003 key visits exceeded; split it")
 }
 
 func TestCostlyTransactionsAreRefused(t *testing.T) {
@@ -74,12 +74,12 @@ func TestCostlyTransactionsAreRefused(t *testing.T) {
 	} {
 		if !txn.Writes() {
 			_, err := m.ReadView().Read(txn)
-			require.ErrorContains(t, err, "needs more work", name)
+			require.ErrorContains(t, err, "work limit", name)
 		}
 		txn = named(kv.ID{Key: name}, txn)
 		txn.Then = append(txn.Then, put("new", ""))
 		before := m.Revision()
-		require.ErrorContains(t, execute(t, m, txn).Err, "needs more work", name)
+		require.ErrorContains(t, execute(t, m, txn).Err, "work limit", name)
 		again := execute(t, m, txn)
 		require.True(t, again.Repeated)
 		require.Equal(t, problem.TooLarge, problem.CodeOf(again.Err))
@@ -95,7 +95,7 @@ func TestAReplicaAppliesARecordAboveTheBound(t *testing.T) {
 	key := strings.Repeat("k", kv.MaxKey)
 	reads := slices.Repeat([]kv.Op{{Kind: kv.OpRange, Key: "", End: "a"}}, 150_000)
 	txn := do(append(reads, put(key, "v"))...)
-	require.ErrorContains(t, execute(t, m, txn).Err, "needs more work")
+	require.ErrorContains(t, execute(t, m, txn).Err, "work limit")
 	require.NoError(t, m.ApplyTxn(at(1, 2), appendTxnRecord(nil, &txnRecord{txn: txn})))
 	require.Equal(t, 2, m.Len())
 }

@@ -51,20 +51,20 @@ const (
 // unknown fields, values that are not strings, and invalid keys.
 func ParseProfile(text []byte) (*Profile, error) {
 	if len(text) > MaxProfile {
-		return nil, fmt.Errorf("the profile has %d bytes: at most %d are possible", len(text), MaxProfile)
+		return nil, fmt.Errorf("profile too large: %d bytes, limit %d", len(text), MaxProfile)
 	}
 	doc, err := parseDocument(text)
 	if err != nil {
-		return nil, fmt.Errorf("the profile is not valid: %w", err)
+		return nil, fmt.Errorf("invalid profile: %w", err)
 	}
 	p := &Profile{text: bytes.Clone(text), initial: map[string]string{}, readOnly: map[string]bool{}}
 	if err := p.setInitial(doc.Initial); err != nil {
-		return nil, fmt.Errorf("the profile is not valid: initial: %w", err)
+		return nil, fmt.Errorf("invalid profile: initial: %w", err)
 	}
 	for _, text := range doc.ReadOnly {
 		key, err := kv.ParseKeyText(text)
 		if err != nil {
-			return nil, fmt.Errorf("the profile is not valid: read_only: %w", err)
+			return nil, fmt.Errorf("invalid profile: read_only: %w", err)
 		}
 		p.readOnly[key] = true
 	}
@@ -73,7 +73,7 @@ func ParseProfile(text []byte) (*Profile, error) {
 	case rejectOthers:
 		p.onlyInitial = true
 	default:
-		return nil, fmt.Errorf("the profile is not valid: other_keys is %q: %q or %q",
+		return nil, fmt.Errorf("invalid profile: other_keys is %q, expected %q or %q",
 			doc.OtherKeys, allowOthers, rejectOthers)
 	}
 	p.updatable = p.describeUpdatable()
@@ -91,10 +91,10 @@ func parseDocument(text []byte) (profileDocument, error) {
 		return doc, explainJSON(err)
 	}
 	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("null")) {
-		return doc, errors.New("it is null: a profile is an object with initial, read_only and other_keys")
+		return doc, errors.New("found null, expected an object with initial, read_only and other_keys")
 	}
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return doc, errors.New("something follows the JSON object")
+		return doc, errors.New("trailing data after the JSON object")
 	}
 	return doc, nil
 }
@@ -103,15 +103,15 @@ func parseDocument(text []byte) (profileDocument, error) {
 func explainJSON(err error) error {
 	if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		if e.Field == "" {
-			return fmt.Errorf("it is a JSON %s: a profile is an object with initial, read_only and other_keys", e.Value)
+			return fmt.Errorf("found a JSON %s, expected an object with initial, read_only and other_keys", e.Value)
 		}
-		return fmt.Errorf("%s holds a JSON %s: read_only is a list of keys, other_keys %q or %q",
+		return fmt.Errorf("%s contains a JSON %s: read_only must be a list of keys, and other_keys %q or %q",
 			e.Field, e.Value, allowOthers, rejectOthers)
 	}
 	if name, ok := strings.CutPrefix(err.Error(), "json: unknown field "); ok {
-		return fmt.Errorf("it has a field %s: the fields are initial, read_only and other_keys", name)
+		return fmt.Errorf("unknown field %s: valid fields are initial, read_only and other_keys", name)
 	}
-	return fmt.Errorf("it is no JSON: %w", err)
+	return fmt.Errorf("invalid JSON: %w", err)
 }
 
 func (p *Profile) setInitial(text json.RawMessage) error {
@@ -128,11 +128,11 @@ func (p *Profile) setInitial(text json.RawMessage) error {
 			return err
 		}
 		if value == nil {
-			return problem.Errorf(problem.BadRequest, "key %s is null: an initial value is a string", kv.Quote(key))
+			return problem.Errorf(problem.BadRequest, "key %s is null: initial values must be strings", kv.Quote(key))
 		}
 		if len(*value) > kv.MaxValue {
 			return problem.Errorf(problem.TooLarge,
-				"the value of key %s has %d bytes: a value has at most %d", kv.Quote(key), len(*value), kv.MaxValue)
+				"value of key %s is too large: %d bytes, limit %d", kv.Quote(key), len(*value), kv.MaxValue)
 		}
 		p.initial[key] = *value
 	}
@@ -207,7 +207,7 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 		noun = "keys "
 	}
 	return problem.Errorf(problem.NotUpdatable,
-		"%s%s cannot be updated, so nothing was: %s", noun, quoteAll(rejected), p.updatable)
+		"%s%s cannot be updated, so nothing was changed: %s", noun, quoteAll(rejected), p.updatable)
 }
 
 // describeUpdatable says for an error message which keys can be updated.
@@ -222,14 +222,14 @@ func (p *Profile) describeUpdatable() string {
 	if !p.onlyInitial {
 		text := "every key can be updated except " + quoteAll(p.readOnlyKeys())
 		if len(keys) > 0 {
-			text += "; of the initial keys " + quoteAll(keys)
+			text += "; updatable initial keys: " + quoteAll(keys)
 		}
 		return text
 	}
 	if len(keys) == 0 {
-		return "the profile lets no key be updated"
+		return "the profile makes all keys read-only"
 	}
-	return "the keys that can be updated are " + quoteAll(keys)
+	return "the updatable keys are " + quoteAll(keys)
 }
 
 // maxListed bounds the keys that an error message names.

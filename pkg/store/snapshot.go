@@ -94,7 +94,7 @@ func (v *ReadView) EncodeTo(w io.Writer) error {
 		e.err = e.out.Flush()
 	}
 	if e.err != nil {
-		return fmt.Errorf("encode the state: %w", e.err)
+		return fmt.Errorf("encode state: %w", e.err)
 	}
 	return nil
 }
@@ -257,7 +257,7 @@ func DecodeMap(r io.Reader) (*Map, error) {
 		err = io.ErrUnexpectedEOF
 	}
 	if err != nil {
-		return nil, fmt.Errorf("decode the state: %w", err)
+		return nil, fmt.Errorf("decode state: %w", err)
 	}
 	d.m.clock.sortStarts()
 	return d.m, nil
@@ -275,7 +275,7 @@ type decoder struct {
 	prevChange kv.Revision // the revision of the previous change of the history
 }
 
-var errCorrupt = errors.New("the state is damaged")
+var errCorrupt = errors.New("corrupt state")
 
 func (d *decoder) readBlocks() error {
 	for d.prevKind != blockEnd {
@@ -284,7 +284,7 @@ func (d *decoder) readBlocks() error {
 			return err
 		}
 		if size < 2 || size > maxBlock {
-			return fmt.Errorf("%w: a block of %d bytes", errCorrupt, size)
+			return fmt.Errorf("%w: invalid block size %d", errCorrupt, size)
 		}
 		text, err := readText(d.in, int(size))
 		if err != nil {
@@ -303,7 +303,7 @@ func (d *decoder) readBlocks() error {
 		}
 	}
 	if _, err := d.in.ReadByte(); err == nil {
-		return fmt.Errorf("%w: bytes follow its end", errCorrupt)
+		return fmt.Errorf("%w: trailing data", errCorrupt)
 	} else if !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -349,12 +349,12 @@ func (d *decoder) block(text string) error {
 	case blockEnd:
 		return nil
 	}
-	return fmt.Errorf("%w: block %d is not known", errCorrupt, d.prevKind)
+	return fmt.Errorf("%w: unknown block type %d", errCorrupt, d.prevKind)
 }
 
 func (d *decoder) state(text string) error {
 	if text[0] != stateFormat && text[0] != clockFormat {
-		return fmt.Errorf("it has format %d, and this release reads formats %d and %d: use the program that wrote it",
+		return fmt.Errorf("unsupported format %d (this release reads formats %d and %d): use the version that wrote it",
 			text[0], stateFormat, clockFormat)
 	}
 	in := kv.NewDecoder(text[1:])
@@ -390,7 +390,7 @@ func (d *decoder) leases(text string) error {
 		id, seconds, flags := kv.LeaseID(in.Number()), in.Number(), in.Number()
 		_, exists := d.m.leases.get(id)
 		if in.Err() == nil && (exists || id == 0 || id > kv.MaxLeaseID || seconds > uint64(kv.MaxTTL/time.Second)) {
-			return fmt.Errorf("%w: a lease %d of %d seconds", errCorrupt, id, seconds)
+			return fmt.Errorf("%w: invalid lease %d with a TTL of %d seconds", errCorrupt, id, seconds)
 		}
 		l := lease{ttl: time.Duration(seconds) * time.Second, perKey: flags&leasePerKey != 0, final: flags&leaseFinal != 0}
 		if flags&leaseUnrenewed != 0 {
@@ -405,7 +405,7 @@ func (d *decoder) leases(text string) error {
 func (d *decoder) unrenewed(in *kv.Decoder, counts bool) protocol.Seq {
 	c, seq := &d.m.clock, protocol.Seq(in.Number())
 	if !c.running || seq == 0 || seq > d.m.position.Seq {
-		in.Fail("an unrenewed lease of record %d cannot be in this state at %s", seq, d.m.position)
+		in.Fail("unexpected unrenewed lease from record %d in state at %s", seq, d.m.position)
 	}
 	if counts {
 		c.starts = append(c.starts, leaseStart{seq, readClock(in)})
@@ -421,7 +421,7 @@ func (d *decoder) deletions(text string, s *deletionSet) error {
 			break
 		}
 		if kv.CheckKey(e.Key) != nil || e.Key <= d.prevKey || !e.Deleted() || e.Mod >= d.m.history.from {
-			return fmt.Errorf("%w: the deletion of key %s at revision %s cannot be here",
+			return fmt.Errorf("%w: unexpected tombstone for key %s at revision %s",
 				errCorrupt, kv.Quote(e.Key), e.Mod)
 		}
 		d.prevKey = e.Key
@@ -437,12 +437,12 @@ func (d *decoder) entries(text string) error {
 		switch {
 		case in.Err() != nil:
 		case kv.CheckKey(e.Key) != nil || len(e.Value) > kv.MaxValue:
-			return fmt.Errorf("%w: an entry with a key of %d and a value of %d bytes",
+			return fmt.Errorf("%w: invalid entry: key size %d, value size %d",
 				errCorrupt, len(e.Key), len(e.Value))
 		case e.Key <= d.prevKey:
 			return fmt.Errorf("%w: key %s comes after key %s", errCorrupt, kv.Quote(e.Key), kv.Quote(d.prevKey))
 		case e.Version == 0 || e.Create > e.Mod || e.Mod > d.m.revision:
-			return fmt.Errorf("%w: key %s has revisions %s and %s of %s",
+			return fmt.Errorf("%w: key %s has invalid revisions %s and %s for a map at %s",
 				errCorrupt, kv.Quote(e.Key), e.Create, e.Mod, d.m.revision)
 		default:
 			d.prevKey = e.Key
@@ -468,7 +468,7 @@ func (d *decoder) changes(text string) error {
 			break
 		}
 		if kv.CheckKey(e.Key) != nil || len(e.Value) > kv.MaxValue {
-			return fmt.Errorf("%w: a change with a key of %d and a value of %d bytes",
+			return fmt.Errorf("%w: invalid change: key size %d, value size %d",
 				errCorrupt, len(e.Key), len(e.Value))
 		}
 		c := d.m.redo(e) // changing the map before the check is safe: an error discards it
@@ -484,7 +484,7 @@ func (d *decoder) changes(text string) error {
 			follows = e.Version == before.Version+1 && e.Create == before.Create
 		}
 		if !follows || e.Mod < d.prevChange || (exists && e.Mod < before.Mod) || e.Mod > d.m.revision {
-			return fmt.Errorf("%w: the change of key %s at revision %s cannot follow",
+			return fmt.Errorf("%w: change to key %s at revision %s is out of sequence",
 				errCorrupt, kv.Quote(e.Key), e.Mod)
 		}
 		d.prevChange = e.Mod
@@ -535,7 +535,7 @@ func (d *decoder) session(text string) error {
 	for in.More() {
 		a := serialAnswer{serial: in.Number(), answer: d.answer(in)}
 		if in.Err() == nil && (a.serial < max(s.lowest, 1) || (s.count > 0 && a.serial <= s.latest())) {
-			return fmt.Errorf("%w: answer %d of session %x is out of order", errCorrupt, a.serial, name)
+			return fmt.Errorf("%w: response %d of session %x is out of order", errCorrupt, a.serial, name)
 		}
 		s.add(a)
 		d.m.ids.costs.add(0, a.cost())
@@ -557,7 +557,7 @@ func (d *decoder) keys(text string) error {
 		last := t.latest()
 		outOfOrder := last != nil && (last.answer.seq >= k.answer.seq || last.time > k.time)
 		if outOfOrder || t.get(k.key) != nil {
-			return fmt.Errorf("%w: the key of record %d is not younger than the one before, or comes twice",
+			return fmt.Errorf("%w: idempotency key of record %d is out of order or duplicated",
 				errCorrupt, k.answer.seq)
 		}
 		t.add(k)
@@ -579,7 +579,7 @@ func (d *decoder) answer(in *kv.Decoder) answer {
 		d.m.ids.bytes += a.size()
 	}
 	if in.Err() == nil && a.seq > d.m.position.Seq {
-		in.Fail("an answer at %d, in a state at %s", a.seq, d.m.position)
+		in.Fail("cached response at seq %d is ahead of state at %s", a.seq, d.m.position)
 	}
 	return a
 }
@@ -598,7 +598,7 @@ func (d *decoder) staged(text string) error {
 			break
 		}
 		if staged == nil || e.Check(staged.Revision) != nil || e.Key <= staged.lastKey() {
-			return fmt.Errorf("%w: key %s cannot be in the stage", errCorrupt, kv.Quote(e.Key))
+			return fmt.Errorf("%w: invalid staged key %s", errCorrupt, kv.Quote(e.Key))
 		}
 		staged.add(&e)
 	}

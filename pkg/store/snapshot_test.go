@@ -75,7 +75,7 @@ func TestDecodeRefusesEveryCut(t *testing.T) {
 		require.Nil(t, m)
 	}
 	_, err := DecodeMap(bytes.NewReader(append(text, 0)))
-	require.ErrorContains(t, err, "bytes follow its end")
+	require.ErrorContains(t, err, "trailing data")
 }
 
 func TestDecodeRefusesDamage(t *testing.T) {
@@ -105,17 +105,17 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		text     [][]byte
 		sentence string
 	}{
-		"format":           {[][]byte{block(blockState, []byte{11, 0, 0, 0, 0, 0})}, "it has format 11, and this release reads formats 9 and 10"},
-		"no lease clock":   {[][]byte{begin, block(blockLeases, []byte{7, 1, leaseUnrenewed, 1})}, "lease of record 1 cannot be"},
-		"grant to come":    {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 6})}, "lease of record 6 cannot be"},
-		"no grant":         {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 0})}, "lease of record 0 cannot be"},
+		"format":           {[][]byte{block(blockState, []byte{11, 0, 0, 0, 0, 0})}, "unsupported format 11 (this release reads formats 9 and 10)"},
+		"no lease clock":   {[][]byte{begin, block(blockLeases, []byte{7, 1, leaseUnrenewed, 1})}, "unexpected unrenewed lease from record 1"},
+		"grant to come":    {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 6})}, "unexpected unrenewed lease from record 6"},
+		"no grant":         {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 0})}, "unexpected unrenewed lease from record 0"},
 		"no beginning":     {[][]byte{block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 0"},
 		"two beginnings":   {[][]byte{begin, begin}, "block 1 comes after block 1"},
 		"order of blocks":  {[][]byte{begin, session(2, 1, 1), block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 7"},
 		"unknown block":    {[][]byte{begin, block(12, []byte{1})}, "block 12 is not known"},
-		"huge block":       {[][]byte{binary.AppendUvarint(nil, 1<<50)}, "a block of 1125899906842624 bytes"},
-		"profile":          {[][]byte{block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}, []byte("[]"))}, "the profile is not valid"},
-		"empty key":        {[][]byte{begin, block(blockEntries, entry("", 1, 1))}, "a key of 0"},
+		"huge block":       {[][]byte{binary.AppendUvarint(nil, 1<<50)}, "invalid block size 1125899906842624"},
+		"profile":          {[][]byte{block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}, []byte("[]"))}, "invalid profile"},
+		"empty key":        {[][]byte{begin, block(blockEntries, entry("", 1, 1))}, "key size 0"},
 		"key twice":        {[][]byte{begin, block(blockEntries, entry("a", 1, 1)), block(blockEntries, entry("a", 1, 1))}, `key "a" comes after key "a"`},
 		"key order":        {[][]byte{begin, block(blockEntries, entry("b", 1, 1), entry("a", 1, 1))}, `key "a" comes after key "b"`},
 		"revision to come": {[][]byte{begin, block(blockEntries, entry("a", 1, 10))}, `key "a" has revisions 1 and 10 of 9`},
@@ -126,11 +126,11 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		"answer order":     {[][]byte{begin, session(2, 1, 6), session(2, 1, 5)}, "answer 5 of session 02"},
 		"answer forgotten": {[][]byte{begin, session(2, 6, 5)}, "answer 5 of session 02"},
 		"answer 0":         {[][]byte{begin, session(2, 0, 0)}, "answer 0 of session 02"},
-		"answer to come":   {[][]byte{begin, block(blockKeys, keyed("a", 1, by(6, 0)))}, "an answer at 6"},
+		"answer to come":   {[][]byte{begin, block(blockKeys, keyed("a", 1, by(6, 0)))}, "cached response at seq 6"},
 		"refusal":          {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, rejection(len(rejections)))))}, "refusal 11 is not known"},
-		"id twice":         {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, 0)), keyed("a", 1, by(2, 0)))}, "or comes twice"},
-		"age of records":   {[][]byte{begin, block(blockKeys, keyed("a", 1, by(2, 0)), keyed("b", 1, by(2, 0)))}, "is not younger"},
-		"age of times":     {[][]byte{begin, block(blockKeys, keyed("a", 2, by(1, 0)), keyed("b", 1, by(2, 0)))}, "is not younger"},
+		"id twice":         {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, 0)), keyed("a", 1, by(2, 0)))}, "or duplicated"},
+		"age of records":   {[][]byte{begin, block(blockKeys, keyed("a", 1, by(2, 0)), keyed("b", 1, by(2, 0)))}, "out of order"},
+		"age of times":     {[][]byte{begin, block(blockKeys, keyed("a", 2, by(1, 0)), keyed("b", 1, by(2, 0)))}, "out of order"},
 		"id's form":        {[][]byte{begin, block(blockKeys, keyed("\n", 1, by(1, 0)))}, "printable ASCII"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -45,10 +45,10 @@ func checkRestore(s *state, r *kv.Restore, limit int64) error {
 	switch {
 	case r.Step != kv.StepBegin && (s.stage == nil || s.stage.ID != r.ID):
 		return problem.Errorf(problem.StaleVersion,
-			"the map has discarded the keys of this restore: another one has begun, or this one was idle for a day")
+			"staged keys were discarded: another restore has started, or this one was idle for a day")
 	case r.Step != kv.StepRelease && s.stage != nil && s.stage.Swapped:
 		return problem.Errorf(problem.StaleVersion,
-			"a restore has replaced the keys of the map, and has not saved the former ones yet: repeat it with --replace")
+			"an unfinished restore replaced the map's keys but has not saved the previous ones: rerun it with --replace")
 	}
 	switch r.Step {
 	case kv.StepBegin:
@@ -67,11 +67,11 @@ func checkRestore(s *state, r *kv.Restore, limit int64) error {
 func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
 	if latest := max(s.revision, r.Revision); latest > floor {
 		return problem.Errorf(problem.StaleVersion,
-			"this restore cannot go on above revision %s, because of a forced takeover or another restore: repeat it",
+			"restore cannot continue above revision %s because of a forced failover or another restore: rerun it",
 			latest)
 	}
 	if !r.Replace && s.hasWrittenKeys() {
-		return problem.Errorf(problem.StaleVersion, "the map has keys: add --replace, which keeps them in another map")
+		return problem.Errorf(problem.StaleVersion, "map is not empty: add --replace, which saves the existing keys in another map")
 	}
 	return nil
 }
@@ -102,11 +102,11 @@ func (s *stage) checkAdd(all []kv.Saved, limit int64) error {
 		}
 		if e.Version > math.MaxInt64 { // further writes must not overflow it to 0, which marks a deletion
 			return problem.Errorf(problem.BadRequest,
-				"key %s has version %d, which no key reaches", kv.Quote(e.Key), e.Version)
+				"key %s has out-of-range version %d", kv.Quote(e.Key), e.Version)
 		}
 		if e.Key <= last {
 			return problem.Errorf(problem.BadRequest,
-				"key %s comes after key %s: a restore adds keys in their order", kv.Quote(e.Key), kv.Quote(last))
+				"key %s comes after key %s: restored keys must be sorted", kv.Quote(e.Key), kv.Quote(last))
 		}
 		if _, exists := s.leases.get(e.Lease); !exists && e.Lease != 0 {
 			granted[e.Lease] = true
@@ -116,10 +116,10 @@ func (s *stage) checkAdd(all []kv.Saved, limit int64) error {
 	switch {
 	case limit > 0 && bytes > limit:
 		return problem.Errorf(problem.OutOfMemory,
-			"the keys take more than the limit of %d bytes for a map: raise --max-bytes of the nodes", limit)
+			"restored keys exceed the map size limit of %d bytes: raise --max-bytes on the nodes", limit)
 	case s.leases.len()+len(granted) > MaxLeases:
 		return problem.Errorf(problem.OutOfMemory,
-			"the keys have more than the %d leases that are possible in a map", MaxLeases)
+			"restored keys exceed the limit of %d leases per map", MaxLeases)
 	}
 	return nil
 }

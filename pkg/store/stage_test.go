@@ -33,7 +33,7 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 	empty := (&kv.Restore{Step: kv.StepBegin, ID: 2}).Op()
 	write(t, m, empty) // initial keys do not count
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "former", TTL: time.Minute})
-	require.ErrorContains(t, execute(t, m, do((&kv.Restore{Step: kv.StepSwap, ID: 2}).Op())).Err, "the map has keys")
+	require.ErrorContains(t, execute(t, m, do((&kv.Restore{Step: kv.StepSwap, ID: 2}).Op())).Err, "map is not empty")
 	for _, op := range []kv.Op{
 		restoreStep(kv.StepBegin), restoreStep(kv.StepAdd, savedKey("a", 0), savedKey("b", 5)), restoreStep(kv.StepAdd, savedKey("c", 5)),
 		restoreStep(kv.StepSwap), put("later", ""),
@@ -70,14 +70,14 @@ func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 		t.Helper()
 		require.ErrorContains(t, execute(t, m, do(op)).Err, why)
 	}
-	rejects("not valid", kv.Op{Kind: kv.OpRestore})
-	rejects("has discarded", restoreStep(kv.StepSwap))
-	rejects("cannot go on above", (&kv.Restore{Step: kv.StepBegin, ID: 1, Revision: Leap + 1}).Op())
+	rejects("invalid restore step", kv.Op{Kind: kv.OpRestore})
+	rejects("were discarded", restoreStep(kv.StepSwap))
+	rejects("cannot continue above", (&kv.Restore{Step: kv.StepBegin, ID: 1, Revision: Leap + 1}).Op())
 	write(t, m, restoreStep(kv.StepBegin))
-	rejects("has discarded", (&kv.Restore{Step: kv.StepAbort, ID: 2}).Op())
+	rejects("were discarded", (&kv.Restore{Step: kv.StepAbort, ID: 2}).Op())
 	m.LimitBytes(entrySize(1, len("saved")))
 	write(t, m, restoreStep(kv.StepAdd, savedKey("b", 0)))
-	rejects("in their order", restoreStep(kv.StepAdd, savedKey("b", 0)))
+	rejects("must be sorted", restoreStep(kv.StepAdd, savedKey("b", 0)))
 	rejects("-max-bytes", restoreStep(kv.StepAdd, savedKey("c", 0)))
 	m.LimitBytes(0)
 	many := make([]kv.Saved, MaxLeases)
@@ -88,11 +88,11 @@ func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 	rejects("leases", restoreStep(kv.StepAdd, savedKey("d", MaxLeases+1)))
 
 	require.NoError(t, m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, 2)))
-	rejects("forced takeover", restoreStep(kv.StepSwap))
+	rejects("forced failover", restoreStep(kv.StepSwap))
 	require.NoError(t, m.ApplyEpochStart(at(3, m.position.Seq+1), nil))
 	write(t, m, restoreStep(kv.StepBegin))
 	write(t, m, restoreStep(kv.StepSwap))
 	for _, step := range []kv.Step{kv.StepBegin, kv.StepAdd, kv.StepSwap, kv.StepAbort} {
-		rejects("has not saved the former", restoreStep(step))
+		rejects("has not saved the previous", restoreStep(step))
 	}
 }

@@ -110,7 +110,7 @@ func (v *ReadView) Get(key string) (*kv.Entry, bool) {
 // Read executes a transaction that cannot write. It refuses one that can, and one that returns more than [MaxRead].
 func (v MeteredReadView) Read(t *kv.Txn) (kv.Outcome, error) {
 	if t.Writes() {
-		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "the transaction writes, and was sent as a read")
+		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "write transaction was sent as a read")
 	}
 	t, err := v.resolve(t, v.meter)
 	if err == nil {
@@ -267,7 +267,7 @@ func (p *pageSource) ttls(entries []*kv.Entry) ([]time.Duration, error) {
 		all[i] = ttl(e.Lease)
 		if all[i] == 0 {
 			return nil, problem.Errorf(problem.Compacted,
-				"this replica does not have the time that key %s had at revision %s: repeat the backup",
+				"TTL of key %s at revision %s is unavailable on this replica: retry the backup",
 				kv.Quote(e.Key), p.revision)
 		}
 	}

@@ -25,7 +25,7 @@ func TestTheCallsOfAClient(t *testing.T) {
 		_, err := f.Get(ctx, "a/ b")
 		require.ErrorIs(t, err, ErrNotFound)
 		require.Equal(t, problem.NotFound, problem.CodeOf(err))
-		require.EqualError(t, err, `there is no key "a/ b"`)
+		require.EqualError(t, err, `key "a/ b" not found`)
 
 		first, err := f.Put(ctx, "a/ b", []byte("1"), IfAbsent())
 		require.NoError(t, err)
@@ -36,7 +36,7 @@ func TestTheCallsOfAClient(t *testing.T) {
 		// A condition that fails is an error, and nothing is changed.
 		_, err = f.Put(ctx, "a/ b", []byte("2"), IfAbsent())
 		require.ErrorIs(t, err, ErrPrecondition)
-		require.EqualError(t, err, `the condition does not hold for key "a/ b"`)
+		require.EqualError(t, err, `precondition failed for key "a/ b"`)
 		_, err = f.Put(ctx, "none", []byte("2"), IfPresent())
 		require.ErrorIs(t, err, ErrPrecondition)
 		second, err := f.Put(ctx, "a/ b", []byte("\xff"), IfPresent(), IfRevision(7, first))
@@ -220,7 +220,7 @@ func TestAStateOfWhichTheEndIsLost(t *testing.T) {
 		began := time.Now()
 		_, err = f.State(t.Context())
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
-		require.ErrorContains(t, err, "the end of the answer was lost")
+		require.ErrorContains(t, err, "response was interrupted")
 		require.InDelta(t, 0.5, time.Since(began).Seconds(), 0.1)
 		require.Less(t, pages.Load(), int32(60), "and at a pace")
 		f.data.forgets = 0
@@ -271,7 +271,7 @@ func TestErrorsSayWhatIsTrue(t *testing.T) {
 		f.crash("m1")
 		time.Sleep(time.Second)
 		_, err = f.Get(t.Context(), "k")
-		require.ErrorContains(t, err, "; no monitor answered at m1:8080: ")
+		require.ErrorContains(t, err, "; no monitor responded at m1:8080: ")
 		require.ErrorContains(t, err, "connection refused")
 	})
 }
@@ -361,7 +361,7 @@ func TestCloseEndsWhatIsInFlight(t *testing.T) {
 		for range 3 {
 			err := <-errs
 			require.ErrorIs(t, err, ErrClosed)
-			require.ErrorContains(t, err, "the client is closed")
+			require.ErrorContains(t, err, "client is closed")
 			if errors.Is(err, ErrOutcomeUnknown) {
 				unknown++
 			}
@@ -373,9 +373,9 @@ func TestCloseEndsWhatIsInFlight(t *testing.T) {
 
 		_, err := f.Get(t.Context(), "k")
 		require.ErrorIs(t, err, ErrClosed)
-		require.EqualError(t, err, "the client is closed")
+		require.EqualError(t, err, "client is closed")
 		for _, err = range f.Watch(t.Context(), "") {
-			require.EqualError(t, err, "the client is closed")
+			require.EqualError(t, err, "client is closed")
 		}
 		f.Close() // once more does no harm
 	})

@@ -29,7 +29,7 @@ func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (En
 	}
 	defer res.Close()
 	if len(res.Entries) == 0 {
-		return Entry{}, newRequestError(problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key)))
+		return Entry{}, newRequestError(problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(key)))
 	}
 	return entryOf(res.Entries[0]), nil
 }
@@ -158,7 +158,7 @@ func (c *Client) readAllOnce(
 	for {
 		entries, err := res.Next(ctx)
 		if err != nil {
-			lost := problem.Errorf(problem.NoPrimary, "the end of the answer was lost: %v", err)
+			lost := problem.Errorf(problem.NoPrimary, "response was interrupted: %v", err)
 			return nil, true, c.annotate(ctx, newRequestError(lost))
 		}
 		if len(entries) == 0 {
@@ -184,7 +184,7 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...P
 func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption) error {
 	res, err := writeKey(ctx, c, kv.Op{Kind: kv.OpDelete, Key: key}, options)
 	if err == nil && res.Op(0).Count == 0 {
-		err = newRequestError(problem.Errorf(problem.NotFound, "there is no key %s", kv.Quote(key)))
+		err = newRequestError(problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(key)))
 	}
 	return err
 }
@@ -220,12 +220,12 @@ func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...WriteOption) (*kv
 	switch {
 	case err != nil:
 	case t.Map != 0 && t.Map != c.id:
-		err = problem.Errorf(problem.BadRequest, "the transaction names another map: use the client that Map returns")
+		err = problem.Errorf(problem.BadRequest, "transaction is for a different map: use the client returned by Map")
 	case !t.ID.IsZero():
-		err = problem.Errorf(problem.BadRequest, "the transaction has an ID: use the option IdempotencyKey")
+		err = problem.Errorf(problem.BadRequest, "transaction ID must be empty: use the IdempotencyKey option")
 	case !o.id.IsZero() && !t.Writes() && len(t.If)+len(t.Then)+len(t.Else) > 0:
 		err = problem.Errorf(problem.BadRequest,
-			"the transaction only reads, so its result is not kept: leave out the idempotency key")
+			"read-only transactions are not deduplicated: omit the idempotency key")
 	default:
 		return c.txn(ctx, &t, o)
 	}
@@ -248,7 +248,7 @@ func writeKey[O PutOption](ctx context.Context, c *Client, op kv.Op, options []O
 	res, err := c.txn(ctx, t, o)
 	if err == nil && !res.Succeeded {
 		err = newRequestError(problem.Errorf(problem.PreconditionFailed,
-			"the condition does not hold for key %s", kv.Quote(op.Key)))
+			"precondition failed for key %s", kv.Quote(op.Key)))
 	}
 	return res, err
 }

@@ -11,17 +11,17 @@ import (
 // The errors of a [Client] wrap these, so test for them with [errors.Is]. One error can match several of them.
 var (
 	// ErrNotFound means that the key does not exist.
-	ErrNotFound = errors.New("there is no such key")
+	ErrNotFound = errors.New("key not found")
 	// ErrNoSuchMap means that the map does not exist, or that the map of this client was dropped.
-	ErrNoSuchMap = errors.New("there is no such map")
+	ErrNoSuchMap = errors.New("map not found")
 	// ErrPrecondition means that the condition of a Put or Delete did not hold, so nothing was changed.
-	ErrPrecondition = errors.New("the condition does not hold")
+	ErrPrecondition = errors.New("precondition failed")
 	// ErrOutcomeUnknown means that the write may or may not have been applied. See [RetryKey].
-	ErrOutcomeUnknown = errors.New("whether the write was applied is not known")
+	ErrOutcomeUnknown = errors.New("write outcome unknown")
 	// ErrNoMonitor means that the request found no primary, and that no monitor answered either.
-	ErrNoMonitor = errors.New("no monitor answered")
+	ErrNoMonitor = errors.New("no monitor responded")
 	// ErrClosed means that the client was closed before or during the call.
-	ErrClosed = errors.New("the client is closed")
+	ErrClosed = errors.New("client is closed")
 )
 
 // sentinels maps error codes to the exported errors that they match.
@@ -94,7 +94,7 @@ func (c *Client) annotateFor(ctx context.Context, id protocol.MapID, err error) 
 		noMonitor = false
 	}
 	if noMonitor {
-		p.Detail += "; no monitor answered at " + monitorErr.Error()
+		p.Detail += "; no monitor responded at " + monitorErr.Error()
 	}
 
 	annotated := newRequestError(&p)

@@ -48,7 +48,7 @@ func defaultLockOptions() lockOptions {
 // apply checks the name and the options of a call, and stores the options in l.
 func (l *lockOptions) apply(name string, options []LockOption) error {
 	if name == "" || len(name) > MaxLockName {
-		return fmt.Errorf("the name has %d bytes: a lock's name has 1 to %d", len(name), MaxLockName)
+		return fmt.Errorf("invalid lock name length %d: must be 1 to %d bytes", len(name), MaxLockName)
 	}
 	given := map[string]bool{}
 	for _, option := range options {
@@ -56,7 +56,7 @@ func (l *lockOptions) apply(name string, options []LockOption) error {
 			continue
 		}
 		if given[option.name] {
-			return fmt.Errorf("the call has the option %s twice: give it once", option.name)
+			return fmt.Errorf("duplicate option %s", option.name)
 		}
 		given[option.name] = true
 		if err := option.set(l); err != nil {
@@ -75,20 +75,20 @@ func (l *lockOptions) apply(name string, options []LockOption) error {
 func LockTTL(d time.Duration) LockOption {
 	return LockOption{"LockTTL", func(o *lockOptions) error {
 		if d < MinLockTTL || d > MaxLockTTL || d%time.Second != 0 {
-			return fmt.Errorf("LockTTL(%s) is not possible: it is whole seconds, from %s to %s", d, MinLockTTL, MaxLockTTL)
+			return fmt.Errorf("invalid LockTTL(%s): must be whole seconds from %s to %s", d, MinLockTTL, MaxLockTTL)
 		}
 		o.ttl = d
 		return nil
 	}}
 }
 
-// LockWait makes [Client.Lock] return [ErrLocked] if the lock is still taken after d, which must be above 0. Unlike the
+// LockWait makes [Client.Lock] return [ErrLocked] if the lock is still held after d, which must be above 0. Unlike the
 // deadline of a context, it does not cut a request short. So a free lock is acquired however short d is, and a cluster
 // that does not answer is another error.
 func LockWait(d time.Duration) LockOption {
 	return LockOption{"LockWait", func(o *lockOptions) error {
 		if d <= 0 {
-			return fmt.Errorf("LockWait(%s) leaves no time to wait: give a duration such as 30s, or use TryLock", d)
+			return fmt.Errorf("invalid LockWait(%s): use a positive duration such as 30s, or use TryLock", d)
 		}
 		o.wait = d
 		return nil
@@ -101,7 +101,7 @@ func LockWait(d time.Duration) LockOption {
 func LockAtLeast(d time.Duration) LockOption {
 	return LockOption{"LockAtLeast", func(o *lockOptions) error {
 		if d <= 0 || d > MaxLockAtLeast || d%time.Second != 0 {
-			return fmt.Errorf("LockAtLeast(%s) is not possible: it is whole seconds, from 1s to %s", d, MaxLockAtLeast)
+			return fmt.Errorf("invalid LockAtLeast(%s): must be whole seconds from 1s to %s", d, MaxLockAtLeast)
 		}
 		o.atLeast = d
 		return nil

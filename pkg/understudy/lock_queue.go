@@ -28,7 +28,7 @@ const (
 const holdSuffix = "-hold"
 
 // errGone means that a contender is certainly out of the queue, so that it is useless to try again.
-var errGone = errors.New("its key was deleted, its lease has ended, or its map was dropped")
+var errGone = errors.New("its key or map was deleted, or its lease expired")
 
 // contender is one call in the queue of a lock.
 //
@@ -83,9 +83,9 @@ func (c *contender) acquire(ctx context.Context) error {
 	}
 	switch {
 	case c.client.ctx.Err() != nil:
-		return fmt.Errorf("wait for the lock %s: %w", kv.Quote(c.name), ErrClosed)
+		return fmt.Errorf("wait for lock %s: %w", kv.Quote(c.name), ErrClosed)
 	case ctx.Err() != nil:
-		return fmt.Errorf("wait for the lock %s: %w", kv.Quote(c.name), ctx.Err())
+		return fmt.Errorf("wait for lock %s: %w", kv.Quote(c.name), ctx.Err())
 	case err == nil:
 		c.holdKeyDetached = false // It is meant to stay now.
 	}
@@ -110,7 +110,7 @@ func (c *contender) grant(ctx context.Context) error {
 func (c *contender) join(ctx context.Context) error {
 	c.renewalSent = c.now()
 	if err := c.grant(ctx); err != nil {
-		return fmt.Errorf("ask for the lock %s: %w", kv.Quote(c.name), err)
+		return fmt.Errorf("request lock %s: %w", kv.Quote(c.name), err)
 	}
 	c.key = c.prefix() + strconv.FormatUint(uint64(c.lease), 16)
 	puts := []kv.Op{{Kind: kv.OpPut, Key: c.key, Value: c.holder, Lease: c.lease}}
@@ -121,7 +121,7 @@ func (c *contender) join(ctx context.Context) error {
 	// outcome of the condition needs no check: if nothing was written, the first renewal does not find the key.
 	res, err := c.client.Txn(ctx, If(Absent(c.key)).Then(puts...))
 	if err != nil {
-		return fmt.Errorf("ask for the lock %s: %w", kv.Quote(c.name), err)
+		return fmt.Errorf("request lock %s: %w", kv.Quote(c.name), err)
 	}
 	c.created = res.Revision
 	return nil
@@ -134,7 +134,7 @@ func (c *contender) detachHoldKey(ctx context.Context) error {
 	res, err := c.client.Txn(ctx, If(Present(c.key)).Then(PutFor(c.key+holdSuffix, []byte(value), c.atLeast)))
 	switch {
 	case err != nil:
-		return fmt.Errorf("hold the lock %s: %w", kv.Quote(c.name), err)
+		return fmt.Errorf("hold lock %s: %w", kv.Quote(c.name), err)
 	case !res.Succeeded:
 		return c.lostPlaceError(errGone)
 	}
@@ -151,7 +151,7 @@ func (c *contender) awaitFirst(ctx context.Context) error {
 		predecessor, revision, err := c.findPredecessor(ctx)
 		// Do not begin on an old renewal: the lock's context could end before the next one is answered.
 		if err == nil && predecessor == nil && time.Now().After(c.renewalSent.add(c.ttl/4)) {
-			err = fmt.Errorf("the answers take too long for a TTL of %s", c.ttl)
+			err = fmt.Errorf("responses are too slow for a TTL of %s", c.ttl)
 		}
 		if err == nil {
 			lastSuccess = c.renewalSent
@@ -190,18 +190,18 @@ func (c *contender) lostPlaceError(cause error) error {
 		code = problem.NoSuchMap
 	}
 	return newRequestError(problem.Errorf(code,
-		"the place in the queue for the lock %s was lost: %v", kv.Quote(c.name), cause))
+		"lost position in the queue for lock %s: %v", kv.Quote(c.name), cause))
 }
 
 // takenError returns the error of a contender that does not wait any longer. It is not [ErrLocked] for a key without a
 // lease. Such a key is a mistake that stays, and a caller that skips its work at ErrLocked would never report it.
 func (c *contender) takenError(predecessor *kv.Entry) error {
-	state := "taken"
+	state := "held"
 	if c.wait > 0 {
-		state = "still taken after " + c.wait.String()
+		state = "still held after " + c.wait.String()
 	}
 	err := newRequestError(problem.Errorf(problem.PreconditionFailed,
-		"the lock %s is %s: %s", kv.Quote(c.name), state, describePredecessor(predecessor)))
+		"lock %s is %s: %s", kv.Quote(c.name), state, describePredecessor(predecessor)))
 	if predecessor.Lease != 0 {
 		err.causes = append(err.causes, ErrLocked)
 	}
@@ -211,11 +211,11 @@ func (c *contender) takenError(predecessor *kv.Entry) error {
 // describePredecessor returns a text for the user about the key that is ahead in the queue.
 func describePredecessor(e *kv.Entry) string {
 	if e.Lease == 0 {
-		return fmt.Sprintf("the key %s has no lease, and counts as a holder until it is deleted; "+
-			"use a name under which there is no data", kv.Quote(e.Key))
+		return fmt.Sprintf("key %s has no lease and blocks the lock until it is deleted; "+
+			"use a lock name that is not a prefix of data keys", kv.Quote(e.Key))
 	}
-	return fmt.Sprintf("%s is ahead, with the key %s",
-		kv.Quote(cmp.Or(e.Value, "a client of etcd")), kv.Quote(e.Key))
+	return fmt.Sprintf("%s is ahead in the queue with key %s",
+		kv.Quote(cmp.Or(e.Value, "an etcd client")), kv.Quote(e.Key))
 }
 
 // findPredecessor renews the lease and reads the queue. It returns the key just ahead of the contender, or nil if the
@@ -320,7 +320,7 @@ func (c *contender) release() error {
 	case <-time.After(releaseTimeout):
 	}
 	return newRequestError(problem.Errorf(problem.NoPrimary,
-		"the release of the lock %s was not confirmed: it ends with its lease of %s", kv.Quote(c.name), c.ttl))
+		"release of lock %s was not confirmed: it will expire with its %s lease", kv.Quote(c.name), c.ttl))
 }
 
 // keepLeaving repeats leave through an outage, and reports whether it has succeeded.

@@ -91,7 +91,7 @@ func TestTheWaitForALockIsBounded(t *testing.T) {
 		began := time.Now()
 		_, err := f.c.Lock(t.Context(), "job", u.LockWait(2*time.Second))
 		require.ErrorIs(t, err, u.ErrLocked)
-		require.ErrorContains(t, err, "still taken after 2s")
+		require.ErrorContains(t, err, "still held after 2s")
 		require.Equal(t, 2*time.Second, time.Since(began))
 		require.NoError(t, holder.Unlock())
 		f.requireEmpty()
@@ -168,17 +168,17 @@ func TestTheContextOfALockSaysWhyItHasEnded(t *testing.T) {
 			f.Hang()
 			return nil
 		}, 7500 * time.Millisecond, 15 * time.Second},
-		{"its key was deleted", func(f lockFixture, l *u.Lock) error {
+		{"its key or map was deleted", func(f lockFixture, l *u.Lock) error {
 			return f.c.Delete(f.t.Context(), l.Key())
 		}, 1500 * time.Millisecond, 1500 * time.Millisecond},
-		{"its map was dropped", func(f lockFixture, _ *u.Lock) error {
+		{"map was deleted", func(f lockFixture, _ *u.Lock) error {
 			return f.DropMap("jobs")
 		}, 1500 * time.Millisecond, 1500 * time.Millisecond},
-		{"the client is closed", func(f lockFixture, _ *u.Lock) error {
+		{"client is closed", func(f lockFixture, _ *u.Lock) error {
 			f.c.Close()
 			return nil
 		}, 0, 15 * time.Second},
-		{"this process did not run", func(lockFixture, *u.Lock) error {
+		{"this process was paused", func(lockFixture, *u.Lock) error {
 			synctest.Wait()
 			suspended.Add(int64(time.Minute))
 			return nil
@@ -197,7 +197,7 @@ func TestTheContextOfALockSaysWhyItHasEnded(t *testing.T) {
 				require.WithinRange(t, time.Now(), renewed.Add(tc.after-100*time.Millisecond), renewed.Add(tc.after))
 				require.ErrorIs(t, context.Cause(lock.Context()), u.ErrLockLost)
 				require.ErrorContains(t, context.Cause(lock.Context()), tc.reason)
-				require.Equal(t, tc.reason == "its map was dropped", errors.Is(context.Cause(lock.Context()), u.ErrNoSuchMap))
+				require.Equal(t, tc.reason == "map was deleted", errors.Is(context.Cause(lock.Context()), u.ErrNoSuchMap))
 				expiry, _ := lock.Expiry()
 				require.Equal(t, tc.expiry, expiry.Sub(renewed))
 			})

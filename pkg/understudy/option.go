@@ -59,7 +59,7 @@ func (setter) forPut()    {}
 func (s setter) apply(o *callOptions) error {
 	if s.name != "" {
 		if o.has(s.name) {
-			return problem.Errorf(problem.BadRequest, "the call has the option %s twice: give it once", s.name)
+			return problem.Errorf(problem.BadRequest, "duplicate option %s", s.name)
 		}
 		o.names = append(o.names, s.name)
 	}
@@ -91,9 +91,9 @@ func applyOptions[O option](options []O) (result callOptions, err error) {
 	}
 	switch {
 	case result.has("Since") && len(result.names) > 1:
-		err = problem.Errorf(problem.BadRequest, "a watch with Since reads no snapshot: leave out Stale, Session and At")
+		err = problem.Errorf(problem.BadRequest, "a watch with Since reads no snapshot: omit Stale, Session and At")
 	case result.has("Stale") && result.has("Session"):
-		err = problem.Errorf(problem.BadRequest, "a read is Stale or has a Session: give one of the two")
+		err = problem.Errorf(problem.BadRequest, "options Stale and Session are mutually exclusive")
 	}
 	return result, err
 }
@@ -160,7 +160,7 @@ func IdempotencyKey(key string) WriteOption {
 func At(revision Revision) ReadOption {
 	return setter{"At", func(o *callOptions) error {
 		if revision == 0 {
-			return problem.Errorf(problem.BadRequest, "there is no revision 0: leave out At to read the present state")
+			return problem.Errorf(problem.BadRequest, "invalid revision 0: omit At to read the current state")
 		}
 		o.at = revision
 		return nil

@@ -54,21 +54,21 @@ func TestOptionsWithoutAnEffectAreRefused(t *testing.T) {
 			says string
 			err  error
 		}{
-			{"a time of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(0)))},
-			{"a time of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(-time.Second)))},
-			{"a time of 999ms", errOf(f.Put(ctx, "a", nil, TTL(999*time.Millisecond)))},
-			{"a time of 0s or less", errOf(f.Txn(ctx, forNoTime))},
-			{"a time of 0s or less", errOf(f.Txn(ctx, If().Then(kv.Op{Kind: kv.OpTxn, Txn: &forNoTime})))},
+			{"TTL of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(0)))},
+			{"TTL of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(-time.Second)))},
+			{"invalid TTL 999ms", errOf(f.Put(ctx, "a", nil, TTL(999*time.Millisecond)))},
+			{"TTL of 0s or less", errOf(f.Txn(ctx, forNoTime))},
+			{"TTL of 0s or less", errOf(f.Txn(ctx, If().Then(kv.Op{Kind: kv.OpTxn, Txn: &forNoTime})))},
 			{"TTL twice", errOf(f.Put(ctx, "a", nil, TTL(time.Second), TTL(time.Hour)))},
 			{"IdempotencyKey twice", f.Delete(ctx, "a", IdempotencyKey("x"), IdempotencyKey("y"))},
 			{"has 0 bytes", errOf(f.Update(ctx, map[string]*string{"a": nil}, IdempotencyKey("")))},
-			{"only reads", errOf(f.Txn(ctx, If(Absent("a")).Then(), IdempotencyKey("x")))},
-			{"has an ID", errOf(f.Txn(ctx, kv.Txn{ID: kv.ID{Key: "x"}, Then: put.Then}))},
+			{"read-only", errOf(f.Txn(ctx, If(Absent("a")).Then(), IdempotencyKey("x")))},
+			{"ID must be empty", errOf(f.Txn(ctx, kv.Txn{ID: kv.ID{Key: "x"}, Then: put.Then}))},
 			{"another map", errOf(f.Txn(ctx, kv.Txn{Map: 7, Then: put.Then}))},
-			{"no revision 0", errOf(f.Get(ctx, "a", At(0)))},
+			{"invalid revision 0", errOf(f.Get(ctx, "a", At(0)))},
 			{"At twice", errOf(f.State(ctx, At(1), At(2)))},
-			{"another least revision", errOf(f.State(ctx, At(1), Session(2)))},
-			{"one of the two", errOf(f.Get(ctx, "a", Session(1), Stale()))},
+			{"different minimum revision", errOf(f.State(ctx, At(1), Session(2)))},
+			{"mutually exclusive", errOf(f.Get(ctx, "a", Session(1), Stale()))},
 			{"reads no snapshot", watch(Since(1), Stale())},
 			{"reads no snapshot", watch(At(1), Since(1))},
 		} {
@@ -88,12 +88,12 @@ func TestFieldsWithoutAnEffectAreRefused(t *testing.T) {
 		says string
 		o    Options
 	}{
-		{"belongs to a user", Options{Password: "p"}},
-		{"belongs to a user", Options{PasswordFile: "p"}},
-		{"only a user", Options{CAFile: "ca"}},
-		{"only a user", Options{CAFile: "ca", SecretFile: "secret"}},
-		{"Login replaces", Options{Login: new(secure.Login), User: "ann"}},
-		{"Login replaces", Options{Login: new(secure.Login), Dial: new(net.Dialer).DialContext}},
+		{"password requires a user", Options{Password: "p"}},
+		{"password requires a user", Options{PasswordFile: "p"}},
+		{"CAFile requires a user", Options{CAFile: "ca"}},
+		{"CAFile requires a user", Options{CAFile: "ca", SecretFile: "secret"}},
+		{"Login cannot be combined", Options{Login: new(secure.Login), User: "ann"}},
+		{"Login cannot be combined", Options{Login: new(secure.Login), Dial: new(net.Dialer).DialContext}},
 	} {
 		tc.o.Monitors = []string{"m1:8080"}
 		_, err := Open(tc.o)

@@ -66,7 +66,7 @@ func (v *views) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	defer v.mu.Unlock()
 	view := reroute.Route{Primary: v.primaries[id], Monitors: v.monitors}
 	if view.Primary.Dropped {
-		view.Refused = "the map " + view.Primary.MapName + " was dropped"
+		view.Refused = "map " + view.Primary.MapName + " was deleted"
 	} else if err := v.accessErrorLocked(id); err != nil {
 		view.Refused = err.Error()
 	}
@@ -133,7 +133,7 @@ func (v *views) accessErrorLocked(id protocol.MapID) error {
 		return problem.Errorf(problem.Unauthenticated, "%s", v.monitorErr)
 	case id == protocol.DefaultMap && len(v.visible) > 0 && !v.visible[id]:
 		return problem.Errorf(problem.Forbidden,
-			"this user has no right for the map %s: use another one with Map", protocol.DefaultMapName)
+			"user has no permission for map %s: select another map with Map", protocol.DefaultMapName)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (v *views) currentMonitor() string {
 const searchTimeout = 500 * time.Millisecond
 
 // errPrimaryNotFound ends the event stream of a monitor after searchTimeout.
-var errPrimaryNotFound = errors.New("what it says does not lead to the primary")
+var errPrimaryNotFound = errors.New("monitor did not report a reachable primary")
 
 // follow reads the events of one monitor after the other until ctx ends. searchDone reports false while the
 // client is still looking for a primary.
@@ -194,12 +194,12 @@ func (v *views) follow(ctx context.Context, client *http.Client, searchDone func
 func (v *views) handleEvent(monitor string, data []byte) error {
 	var e wire.PrimaryEvent
 	if err := json.Unmarshal(data, &e); err != nil {
-		return fmt.Errorf("read an event: %w", err)
+		return fmt.Errorf("decode event: %w", err)
 	}
 	changed, err := v.update(monitor, e)
 	if changed {
 		v.log.Info().Str("map", e.MapName).Str("primary", e.Name).Str("address", e.Address).
-			Uint64("epoch", uint64(e.Epoch)).Str("monitor", monitor).Msg("primary learnt")
+			Uint64("epoch", uint64(e.Epoch)).Str("monitor", monitor).Msg("primary discovered")
 	}
 	return err
 }
@@ -219,7 +219,7 @@ func (v *views) update(monitor string, e wire.PrimaryEvent) (changed bool, err e
 		return false, nil
 	}
 	if v.cluster != "" && e.Cluster != v.cluster {
-		return false, fmt.Errorf("the monitor at %s is of cluster %q, and this client of cluster %q",
+		return false, fmt.Errorf("cluster mismatch: monitor at %s belongs to cluster %q, expected %q",
 			monitor, e.Cluster, v.cluster)
 	}
 	v.cluster = e.Cluster

@@ -86,7 +86,7 @@ func TestAnotherClusterIsNotTaken(t *testing.T) {
 		_, err := f.Put(t.Context(), "k", []byte("v"))
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.ErrorIs(t, err, ErrNoMonitor)
-		require.ErrorContains(t, err, `the monitor at m1:8080 is of cluster "c2", and this client of cluster "c1"`)
+		require.ErrorContains(t, err, `monitor at m1:8080 belongs to cluster "c2", expected "c1"`)
 	})
 }
 

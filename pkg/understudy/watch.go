@@ -71,7 +71,7 @@ func (c *Client) Watch(ctx context.Context, prefix string, options ...WatchOptio
 }
 
 // errStopIteration means that the caller has left its loop over Watch, so nothing more may be yielded.
-var errStopIteration = errors.New("the reader has left")
+var errStopIteration = errors.New("iteration stopped by caller")
 
 // watch runs a watch until it fails. It always returns an error.
 func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption, yield func(Event) bool) error {
@@ -132,7 +132,7 @@ func (c *Client) retryWatch(ctx context.Context, err error) bool {
 	if !outage || view.Refused != "" || ctx.Err() != nil || c.ctx.Err() != nil {
 		return false
 	}
-	c.options.Log.Warn().Err(err).Msg("the watch is interrupted, and goes on when a primary answers")
+	c.options.Log.Warn().Err(err).Msg("watch interrupted, waiting for a primary")
 	_ = wake.Sleep(ctx, retryDelay) // If ctx has ended, the next attempt reports that.
 	return true
 }

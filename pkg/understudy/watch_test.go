@@ -252,7 +252,7 @@ func TestAWatchOutlastsAnOutage(t *testing.T) {
 				watching.Wait()
 				require.ErrorIs(t, r.err, context.Canceled)
 				require.Len(t, r.state, 6)
-				require.Contains(t, f.log.String(), "the watch is interrupted")
+				require.Contains(t, f.log.String(), "watch interrupted")
 			})
 		})
 	}

@@ -150,7 +150,7 @@ func TestExports(t *testing.T) {
 		header + one + "}\n" + header + one + "}":                         "several exports",
 		header + one + one + "}":                                          "not valid",
 		header + `,"prev_kvs":[]}`:                                        other,
-		header + `,"kvs":[{"value":"MQ=="}]}`:                             "the key is empty",
+		header + `,"kvs":[{"value":"MQ=="}]}`:                             "key is empty",
 		header + `,"kvs":[{"key":"YQ==","value":"MQ==","lease":"0x10"}]}`: "have a lease",
 		`[]`:                                    "has no keys",
 		`[{"key":"a","flags":0,"value":"MQ==`:   "cut off",

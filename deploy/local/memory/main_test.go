@@ -48,7 +48,7 @@ func TestWrongCommandLines(t *testing.T) {
 		"-memory=false":              "leave out -memory",
 		"-port -1":                   "0 to 65535",
 		"-port 65536":                "0 to 65535",
-		"-port 0 -maps users,users":  "there is a map users already",
+		"-port 0 -maps users,users":  "map users already exists",
 		"-port 0 -maps users,a/name": "-maps: ",
 	} {
 		code, err := run(t.Context(), strings.Fields(args), io.Discard)

@@ -145,7 +145,7 @@ func TestALockedCommandGetsSignalsAndGivesItsExitCode(t *testing.T) {
 	require.Equal(t, 9, holder.wait())
 	require.Regexp(t, `^job/[0-9a-f]+ running\nusr1\n$`, holder.printed())
 	require.Equal(t, 200, <-etcd)
-	f.command(nil, "true", "lock", "job", "--wait", "0").await("a client of etcd")
+	f.command(nil, "true", "lock", "job", "--wait", "0").await("an etcd client")
 }
 
 func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {

@@ -41,14 +41,14 @@ func (f *fixture) wrongFiles(t *testing.T) {
 		code int
 		says string
 	}{
-		"a read-only key":     {"name=Eve\ngender=x\n", exitRejected, `key "gender" cannot be updated, so nothing was: every key can be updated except "address", "company", "email", "gender", "phone"; of the initial keys "about", "age", `},
+		"a read-only key":     {"name=Eve\ngender=x\n", exitRejected, `key "gender" cannot be updated, so nothing was changed: every key can be updated except "address", "company", "email", "gender", "phone"; updatable initial keys: "about", "age", `},
 		"no equals sign":      {"name=Eve\n\nsurname\n", exitFailed, `line 3: "surname" has no "=": write key=value (nothing was sent)`},
-		"an empty key":        {"name=Eve\n=x\n", exitFailed, "line 2: the key is empty"},
+		"an empty key":        {"name=Eve\n=x\n", exitFailed, "line 2: key is empty"},
 		"a key twice":         {"name=Eve\nid=2\nname=Mallory\n", exitFailed, `line 3: the key "name" is already on line 1`},
 		"nothing":             {"", exitFailed, "the file has no key=value lines (nothing was sent)"},
 		"comments only":       {"# name=Eve\n\n", exitFailed, "the file has no key=value lines"},
 		"20 MiB":              {strings.Repeat("name=Eve\n", 20<<20/9), exitFailed, "the file is larger than 8 MiB: split it"},
-		"a key over 1,024":    {strings.Repeat("k", 1025) + "=x\n", exitFailed, "a key has 1 to 1024 bytes"},
+		"a key over 1,024":    {strings.Repeat("k", 1025) + "=x\n", exitFailed, "bytes, limit 1024"},
 		"a long value":        {"name=" + strings.Repeat("x", 3<<19+1) + "\n", exitFailed, `line 1: the value of "name" has 1572865 bytes: the limit is 1572864 (1.5 MiB)`},
 		"a key that is space": {"name =Eve\n", exitFailed, "begins or ends with a space"},
 		"no UTF-8":            {"name=Eve\nid=\xff\n", exitFailed, "line 2: it is not UTF-8 text"},
@@ -88,9 +88,9 @@ func (f *fixture) wrongCommandLines(t *testing.T) {
 	rejected(t, f.client("-update", "-kill-primary"), exitUsage, "use only one of")
 	rejected(t, f.client("-update"), exitUsage, "-update needs a file of key=value lines")
 	rejected(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
-	rejected(t, f.client("put", "", "x"), exitUsage, "the key is empty")
+	rejected(t, f.client("put", "", "x"), exitUsage, "key is empty")
 	rejected(t, f.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)
-	rejected(t, f.client("get", "nothing"), exitFailed, `there is no key "nothing"`)
+	rejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
 	rejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
 	rejected(t, f.client("node", "kill", "app9"), exitFailed, `no node is named "app9"`)
 	rejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
@@ -112,14 +112,14 @@ func (f *fixture) wrongRequests(t *testing.T, name string) {
 		"an object":            {"PATCH", state, `{"name": {"first": "Eve"}}`, 400, "bad_request", `\"name\"`},
 		"an array":             {"PATCH", state, `["name"]`, 400, "bad_request", "object"},
 		"a key twice":          {"PATCH", state, `{"name": "Eve", "name": "Mallory"}`, 400, "bad_request", `\"name\"`},
-		"an empty key":         {"PATCH", state, `{"": "x"}`, 400, "bad_request", "the key is empty"},
+		"an empty key":         {"PATCH", state, `{"": "x"}`, 400, "bad_request", "key is empty"},
 		"a read-only key":      {"PATCH", state, `{"name": "Eve", "gender": "x"}`, 422, "not_updatable", `\"gender\"`},
 		"removing it":          {"PATCH", state, `{"name": "Eve", "gender": null}`, 422, "not_updatable", `\"gender\"`},
 		"a long value":         {"PUT", key + "name", strings.Repeat("x", 3<<19+1), 413, "too_large", "1572864"},
 		"in a patch":           {"PATCH", state, `{"name": "` + strings.Repeat("x", 3<<19+1) + `"}`, 413, "too_large", "1572864"},
 		"a request over 8 MiB": {"PATCH", state, `{"name": "` + strings.Repeat("x", 9<<20) + `"}`, 413, "too_large", "8388608"},
 		"a key over 1,024":     {"PUT", key + strings.Repeat("k", 1025), "x", 413, "too_large", "1025"},
-		"no key":               {"PUT", key, "x", 400, "bad_request", "the key is empty"},
+		"no key":               {"PUT", key, "x", 400, "bad_request", "key is empty"},
 		"another method":       {"POST", key + "name", "x", 405, "bad_request", "POST"},
 		"another path":         {"GET", "/v2/state", "", 404, "not_found", "/v2/state"},
 		"a replica of no node": {"GET", state + "?from=app9", "", 404, "not_found", "app9"},

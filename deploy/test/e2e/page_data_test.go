@@ -103,7 +103,7 @@ func (p dataPage) changesAreNotOverwrittenUnseen() {
 	require.Equal(p.t, "404", p.stored("name"))
 
 	p.click("New key")
-	for key, problem := range map[string]string{"..": "cannot name this key", "base64:!": "in base64url", "age": "now is: 34"} {
+	for key, problem := range map[string]string{"..": "cannot name this key", "base64:!": "unpadded base64url", "age": "now is: 34"} {
 		p.fill("#edit-key", key)
 		run[bool](p.browserTab, "!document.querySelector('#edit-save').click()")
 		p.await("#edit-problem", problem)

@@ -367,7 +367,7 @@ func TestAFailedRestoreChangesNothing(t *testing.T) {
 		file, _ := a.save("")
 		one, _ := a.save("default")
 		want, revision := a.fill("default", "b"), a.lib.Revision()
-		a.rejects(file, backup.Target{}, "the map has keys: add --replace")
+		a.rejects(file, backup.Target{}, "map is not empty: add --replace")
 		a.rejects(one, backup.Target{}, "add --map default")
 		a.rejects(file, backup.Target{Map: "default"}, "there is a map default already")
 		a.rejects(file, backup.Target{Map: "new", From: "other"}, "the backup has no map other")

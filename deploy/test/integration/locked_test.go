@@ -146,7 +146,7 @@ func TestALockThatIsTakenAway(t *testing.T) {
 		require.ErrorContains(t, waiter.wait(), "the command was not started")
 		require.NoError(t, lib.Delete(t.Context(), key))
 		deleted := time.Now()
-		require.ErrorContains(t, holder.wait(), "its key was deleted")
+		require.ErrorContains(t, holder.wait(), "its key or map was deleted")
 		require.Less(t, p.records()[0].ended.Sub(deleted), 1600*time.Millisecond)
 
 		_, err := lib.Put(t.Context(), "job/data", nil)
@@ -198,7 +198,7 @@ func TestAContenderThatIsTooSlowToStartMakesRoom(t *testing.T) {
 		defer next.cancel()
 		time.Sleep(12 * time.Second)
 		require.Len(t, p.records(), 2)
-		require.ErrorContains(t, slow.wait(), "the answers take too long for a TTL of 5s")
+		require.ErrorContains(t, slow.wait(), "responses are too slow for a TTL of 5s")
 		require.NoError(t, next.wait())
 	})
 }
@@ -243,7 +243,7 @@ func TestALockedProgramIsSkippedOrWaitsForATime(t *testing.T) {
 		}
 		err := c.locker("b", p, lockrun.Options{Wait: time.Second}).wait()
 		require.Equal(t, problem.ExitRejected, problem.CodeOf(err).Meaning().Exit)
-		require.ErrorContains(t, err, `the command was not started: the lock "job" is still taken after 1s: "a" is ahead`)
+		require.ErrorContains(t, err, `the command was not started: lock "job" is still held after 1s: "a" is ahead`)
 		require.Len(t, p.records(), 1)
 
 		next := c.locker("b", p, lockrun.Options{Skip: true, Wait: time.Minute})

@@ -87,7 +87,7 @@ func TestAnUnfinishedRestoreStaysInTheStatus(t *testing.T) {
 		a := c.archivist()
 		a.putAll("saved", "default")
 		file, _ := a.save("")
-		a.rejects(file, backup.Target{}, "the map has keys")
+		a.rejects(file, backup.Target{}, "map is not empty")
 		require.False(t, a.isRestoring())
 
 		a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})

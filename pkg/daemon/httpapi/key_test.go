@@ -87,7 +87,7 @@ func TestAKeyEndsAfterATime(t *testing.T) {
 	for _, ttl := range []string{"9000000001s", "9300000000s"} {
 		rejected(t, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
 	}
-	rejected(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "it is whole seconds")
+	rejected(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "must be whole seconds")
 	rejected(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "requires PUT")
 	rejected(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "only valid query parameter is ttl")
 }
@@ -146,13 +146,13 @@ func TestKeysThatAreRefused(t *testing.T) {
 	s := newFixture(t)
 	for _, method := range []string{"GET", "PUT", "DELETE"} {
 		for target, words := range map[string]string{
-			"/v1/kv/":    "the key is empty: a key has 1 to 1024 bytes",
+			"/v1/kv/":    "key is empty: must be 1 to 1024 bytes",
 			"/v1/kv/a?b": "escape a question mark in a key as %3F",
 			"/v1/kv/a?":  "escape a question mark in a key as %3F",
 		} {
 			rejected(t, s.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, words)
 		}
-		rejected(t, s.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "has 1025 bytes: a key has 1 to 1024 bytes")
+		rejected(t, s.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "is too long: 1025 bytes, limit 1024")
 	}
 	require.Empty(t, s.writes)
 	require.Empty(t, s.reads)

@@ -25,7 +25,7 @@ func TestDocumentedLimits(t *testing.T) {
 		"a key has up to 1,024 bytes": {
 			request{"PUT", "/v1/kv/" + long("k", 1024), "1", ""},
 			request{"PUT", "/v1/kv/" + long("k", 1025), "1", ""},
-			problem.TooLarge, "a key has 1 to 1024 bytes",
+			problem.TooLarge, "bytes, limit 1024",
 		},
 		"a value up to 1.5 MiB": {
 			request{"PUT", "/v1/kv/a", long("v", 3<<19), ""},
@@ -50,7 +50,7 @@ func TestDocumentedLimits(t *testing.T) {
 		"an Idempotency-Key has up to 64 characters": {
 			request{"PUT", "/v1/kv/a", "1", "Idempotency-Key: " + long("k", 64)},
 			request{"PUT", "/v1/kv/a", "1", "Idempotency-Key: " + long("k", 65)},
-			problem.BadRequest, "it has 1 to 64",
+			problem.BadRequest, "must be 1 to 64",
 		},
 		"a ttl has whole seconds, one at least": {
 			request{"PUT", "/v1/kv/a?ttl=1s", "1", ""},

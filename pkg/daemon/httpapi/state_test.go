@@ -56,7 +56,7 @@ func TestKeysThatAreNoText(t *testing.T) {
 	require.JSONEq(t, `{"base64:_wA":"1","base64:_w":"2","base64:YmFzZTY0Og":"3"}`, s.do("GET", "/v1/state", "").Body.String())
 	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&limit=1", "").Body.String(), `"next":"base64:_w"`)
 	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&after=base64:_w", "").Body.String(), `[{"key":"base64:_wA","value":"1"`)
-	rejected(t, s.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `after "base64:" come the bytes`)
+	rejected(t, s.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `"base64:" must be followed by`)
 }
 
 func TestTheCopyOfOneNodeIsRead(t *testing.T) {
@@ -192,11 +192,11 @@ func TestNothingIsReadForAClientThatIsGone(t *testing.T) {
 func TestPatchesThatAreRefused(t *testing.T) {
 	for name, c := range map[string]struct{ body, header, query, words string }{
 		"empty":      {"", "", "", "empty request body: expected a JSON object"},
-		"number":     {`{"age": 41}`, "", "", `the value of key "age" is a number: a value is a string in double quotes, or null to delete the key`},
-		"array":      {`[{"a": "b"}]`, "", "", "it is an array: a JSON object is wanted"},
+		"number":     {`{"age": 41}`, "", "", `value of key "age" is a number: expected a string, or null to delete the key`},
+		"array":      {`[{"a": "b"}]`, "", "", "found an array, expected an object"},
 		"twice":      {`{"a": "1", "a": "2"}`, "", "", `key "a" is given twice`},
-		"trailing":   {`{"a": "1"} x`, "", "", "follows the JSON object"},
-		"not UTF-8":  {"{\"a\": \"\xff\"}", "", "", "is not UTF-8"},
+		"trailing":   {`{"a": "1"} x`, "", "", "after the top-level object"},
+		"not UTF-8":  {"{\"a\": \"\xff\"}", "", "", "invalid UTF-8"},
 		"condition":  {`{"a": "1"}`, `If-Match: "2"`, "", "conditional headers apply to a single key"},
 		"none-match": {`{"a": "1"}`, `If-None-Match: *`, "", "conditional headers apply to a single key"},
 		"query":      {`{"a": "1"}`, "", "?from=app1", `unknown query parameter "from": this path accepts none`},

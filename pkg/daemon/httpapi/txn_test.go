@@ -80,7 +80,7 @@ func TestWritesOfSeveralKeysInANamedMap(t *testing.T) {
 	} {
 		s.writes = nil
 		rejected(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "conditional headers apply to a single key")
-		rejected(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "it has 1 to 64")
+		rejected(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "must be 1 to 64")
 		s.do(r[0], r[1], r[2])
 		require.Len(t, s.writes, 1)
 		require.EqualValues(t, 7, s.writes[0].Map)

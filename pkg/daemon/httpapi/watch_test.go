@@ -193,8 +193,8 @@ func TestAWatchGoesOnWhereItWas(t *testing.T) {
 func TestWatchesThatAreRefused(t *testing.T) {
 	s := newFixture(t)
 	for target, words := range map[string]string{
-		"?since=":          "since: revision \"\" is not a number",
-		"?since=3.1":       `since: revision "3.1" is not a number such as 1042`,
+		"?since=":          "since: invalid revision \"\"",
+		"?since=3.1":       `since: invalid revision "3.1": expected a number such as 1042`,
 		"?since=1&since=2": "the query gives since more than once",
 		"?from=app2":       `the query has a parameter "from": known here is prefix, since`,
 	} {

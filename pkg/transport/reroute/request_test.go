@@ -455,7 +455,7 @@ func TestACallerThatGivesUpSaysNothingOfTheRoute(t *testing.T) {
 func TestWhatIsNotValidIsNotSent(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		_, err := f.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut}}})
-		requireProblem(t, err, problem.BadRequest, "the key is empty")
+		requireProblem(t, err, problem.BadRequest, "key is empty")
 		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", Limit: -1})
 		requireProblem(t, err, problem.BadRequest, "limit")
 		_, err = f.Watch(t.Context(), &kv.WatchRequest{Key: "b", End: "a"})

@@ -204,10 +204,10 @@ func (c *Cluster) CreateMap(name string) error {
 	defer c.mu.Unlock()
 	switch _, err := c.mapByName(name); {
 	case err == nil:
-		return problem.Errorf(problem.StaleVersion, "there is a map %s already", name)
+		return problem.Errorf(problem.StaleVersion, "map %s already exists", name)
 	case len(c.maps) >= protocol.MaxMaps:
 		return problem.Errorf(problem.StaleVersion,
-			"there are %d maps, and no more are possible: drop one first", len(c.maps))
+			"limit of %d maps reached: delete one first", len(c.maps))
 	}
 	c.addMap(name)
 	return nil
@@ -244,7 +244,7 @@ func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 	case err != nil:
 		return 0, err
 	case m.id == protocol.DefaultMap:
-		return 0, problem.Errorf(problem.Forbidden, "the map %s cannot be dropped: delete its keys instead", name)
+		return 0, problem.Errorf(problem.Forbidden, "map %s cannot be deleted: delete its keys instead", name)
 	}
 	delete(c.maps, m.id)
 	m.End(protocol.MapDropped())

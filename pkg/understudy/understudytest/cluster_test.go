@@ -127,7 +127,7 @@ func TestTheLimitOfMaps(t *testing.T) {
 	for i := 1; i < protocol.MaxMaps; i++ {
 		require.NoError(t, cluster.CreateMap(fmt.Sprint("m", i)))
 	}
-	require.ErrorContains(t, cluster.CreateMap("more"), "no more are possible")
+	require.ErrorContains(t, cluster.CreateMap("more"), "maps reached")
 	require.NoError(t, cluster.DropMap("m1"))
 	require.NoError(t, cluster.CreateMap("more"))
 	more, err := cluster.Client().Map(t.Context(), "more")

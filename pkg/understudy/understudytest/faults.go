@@ -67,9 +67,9 @@ func (c *Cluster) setFaults(change func(*faults)) {
 func (f *faults) check() error {
 	switch {
 	case f.hanging:
-		return problem.RetryLater(problem.NoPrimary, "the cluster in memory was told to hang")
+		return problem.RetryLater(problem.NoPrimary, "in-memory cluster is simulating a hang")
 	case time.Now().Before(f.failoverUntil):
-		return problem.RetryLater(problem.NotPrimary, "the cluster in memory is failing over")
+		return problem.RetryLater(problem.NotPrimary, "in-memory cluster is failing over")
 	}
 	return nil
 }
@@ -86,7 +86,7 @@ func (c *Cluster) afterWrite(ctx context.Context) error {
 	}
 	f.hanging = f.hangAfterWrite
 	f.loseResponse, f.hangAfterWrite = false, false
-	return problem.Errorf(problem.OutcomeUnknown, "the cluster in memory was told to lose this answer")
+	return problem.Errorf(problem.OutcomeUnknown, "in-memory cluster is simulating a lost response")
 }
 
 // breakConnection closes the connection on which the request of ctx has arrived.

@@ -18,10 +18,10 @@ import (
 )
 
 func main() {
-	host, _ := os.Hostname() // only for people to read
+	host, _ := os.Hostname() // informational only
 	monitors := flag.String("monitors", "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", "all monitors and nodes")
 	name := flag.String("name", host, "name of this process")
-	every := flag.Duration("every", 5*time.Second, "pause between two checks")
+	every := flag.Duration("every", 5*time.Second, "interval between checks")
 	flag.Parse()
 	c, err := u.Open(u.Options{Monitors: strings.Split(*monitors, ",")})
 	if err != nil || flag.NArg() != 1 || *every <= 0 {

@@ -23,14 +23,14 @@ type limitedBuffer []byte // collects the output of a job
 func (l *limitedBuffer) Write(p []byte) (int, error) {
 	*l = append(*l, p...)
 	if len(*l) > 1<<20 {
-		return 0, errors.New("the output has more than 1 MiB")
+		return 0, errors.New("output exceeds 1 MiB")
 	}
 	return len(p), nil
 }
 
 func main() {
 	monitors := flag.String("monitors", "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", "all monitors and nodes")
-	limit := flag.Duration("limit", 30*time.Second, "longest time of a job, in whole seconds")
+	limit := flag.Duration("limit", 30*time.Second, "job timeout, in whole seconds")
 	flag.Parse()
 	c, err := u.Open(u.Options{Monitors: strings.Split(*monitors, ",")})
 	if err != nil || flag.NArg() == 0 || *limit < time.Second || *limit%time.Second != 0 {

@@ -87,7 +87,7 @@ func (s shop) add(w http.ResponseWriter, r *http.Request) {
 func respond(w http.ResponseWriter, cart map[string]int, err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
-		http.Error(w, "look at your cart again later", http.StatusServiceUnavailable)
+		http.Error(w, "cart unavailable, try again later", http.StatusServiceUnavailable)
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
