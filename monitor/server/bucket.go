@@ -17,9 +17,9 @@ func (o Options) validateBucketTest() error {
 	case err != nil:
 		return err
 	case !strings.HasPrefix(o.Bucket.TestURL, "https:") && !o.Encryption.Insecure:
-		return errors.New("the URL of the bucket must begin with https, unless you add --insecure")
+		return errors.New("bucket URL must use https unless --insecure is set")
 	case o.Bucket.KeyFile == "":
-		return errors.New("--test-bucket needs the key of the bucket: add --bucket-key-file")
+		return errors.New("--test-bucket requires an access key: add --bucket-key-file")
 	}
 	return nil
 }
@@ -32,10 +32,10 @@ func testBucket(ctx context.Context, o Options) error {
 	defer cancel()
 	switch flaw, err := client.Test(ctx, strings.TrimSuffix(o.Bucket.TestURL, "/")+"/test-"+rand.Text()); {
 	case err != nil:
-		return fmt.Errorf("the bucket cannot be used: %w", err)
+		return fmt.Errorf("cannot use bucket: %w", err)
 	case flaw != "":
-		return fmt.Errorf("the bucket has failed the test: %s", flaw)
+		return fmt.Errorf("bucket test failed: %s", flaw)
 	}
-	o.Log.Info().Msg("the bucket has passed the test")
+	o.Log.Info().Msg("bucket test passed")
 	return nil
 }

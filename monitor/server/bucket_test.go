@@ -26,19 +26,19 @@ func TestOnlyTheBucketIsTested(t *testing.T) {
 		o.Network.Dial, o.Bucket.TestURL = network.Host("m1").Dial, "store/votes"
 		require.ErrorContains(t, o.Validate(), "is no URL of a bucket")
 		o.Bucket.TestURL = "http://store/votes/"
-		require.ErrorContains(t, o.Validate(), "unless you add --insecure")
+		require.ErrorContains(t, o.Validate(), "unless --insecure is set")
 		o.Encryption.Insecure = true
 		require.ErrorContains(t, o.Validate(), "add --bucket-key-file")
 		o.Bucket.KeyFile = filepath.Join(t.TempDir(), "key")
-		require.ErrorContains(t, Run(t.Context(), o), "read the key file")
+		require.ErrorContains(t, Run(t.Context(), o), "read key file")
 
 		require.NoError(t, os.WriteFile(o.Bucket.KeyFile, []byte(fakebucket.Key), 0o600))
 		require.NoError(t, Run(t.Context(), o))
 		store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
-		require.ErrorContains(t, Run(t.Context(), o), "the bucket has failed the test: the store ignores If-Match")
+		require.ErrorContains(t, Run(t.Context(), o), "bucket test failed: the store ignores If-Match")
 		require.Empty(t, store.Objects())
 		store.SetFaults(fakebucket.Faults{Away: true})
-		require.EqualError(t, Run(t.Context(), o), "the bucket cannot be used: store does not answer in time")
+		require.EqualError(t, Run(t.Context(), o), "cannot use bucket: request to store timed out")
 	})
 }
 

@@ -70,9 +70,9 @@ func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) 
 		switch {
 		case state == logged:
 		case err != nil:
-			log.Error().Err(err).Msg("the disk cannot be written, so this monitor takes no part in a failover")
+			log.Error().Err(err).Msg("disk is not writable: this monitor cannot participate in failovers")
 		case d.usesReserve:
-			log.Error().Msg("the disk is full, and only the registry's reserve is left: make room")
+			log.Error().Msg("disk is full except for the registry's reserve: free up disk space")
 		}
 		logged = state
 		if err != nil {
@@ -102,7 +102,7 @@ func (d *diskProbe) prepare() error {
 // Err returns why the disk cannot be written, or nil.
 func (d *diskProbe) Err() error {
 	if waiting := max(d.Waiting(), d.log.Waited()); waiting > probeTimeout {
-		return fmt.Errorf("%s: no answer for %s", d.logFile, waiting.Round(time.Second))
+		return fmt.Errorf("%s: write stalled for %s", d.logFile, waiting.Round(time.Second))
 	}
 	return cmp.Or(d.Failure(), d.Result())
 }

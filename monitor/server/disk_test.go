@@ -65,7 +65,7 @@ func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
 		require.EqualValues(t, 1, p.failures.Load())
 
 		defer p.files.Stall("log")()
-		require.ErrorContains(t, p.errAfter(disk.MaxQuiet+3*time.Second), "no answer for 3s")
+		require.ErrorContains(t, p.errAfter(disk.MaxQuiet+3*time.Second), "write stalled for 3s")
 	})
 }
 

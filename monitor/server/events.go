@@ -47,7 +47,7 @@ func subscriptionOf(r *http.Request) (subscription, error) {
 	s := subscription{keepAlive: maxKeepAlive}
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return s, problem.Errorf(problem.BadRequest, "the query cannot be read: %v", err)
+		return s, problem.Errorf(problem.BadRequest, "invalid query: %v", err)
 	}
 	for name := range query {
 		if name != "since" && name != wire.QueryKeepAlive {
@@ -64,14 +64,14 @@ func subscriptionOf(r *http.Request) (subscription, error) {
 		s.since, err = strconv.ParseUint(text, 10, 64)
 		if err != nil {
 			return s, problem.Errorf(problem.BadRequest,
-				"%s is %q: it must be the id of an event, a number", name, text)
+				"invalid %s %q: must be a numeric event ID", name, text)
 		}
 	}
 	if text := query.Get(wire.QueryKeepAlive); text != "" {
 		s.keepAlive, err = time.ParseDuration(text)
 		if err != nil || s.keepAlive < minKeepAlive || s.keepAlive > maxKeepAlive {
 			return s, problem.Errorf(problem.BadRequest,
-				"%s is %q: it must be a duration from %s to %s", wire.QueryKeepAlive, text, minKeepAlive, maxKeepAlive)
+				"invalid %s %q: must be a duration from %s to %s", wire.QueryKeepAlive, text, minKeepAlive, maxKeepAlive)
 		}
 	}
 	return s, nil
@@ -109,7 +109,7 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 		showsMap:     func(id protocol.MapID) bool { return a.users.MayRead(r.Context(), id) == nil },
 	}
 	if err := writer.run(r.Context(), a.coordinator, state, sub); err != nil {
-		a.Process.Log.Debug().Func(logs.Sampled()).Err(err).Str("subscriber", r.RemoteAddr).Msg("subscriber lost")
+		a.Process.Log.Debug().Func(logs.Sampled()).Err(err).Str("subscriber", r.RemoteAddr).Msg("subscriber disconnected")
 	}
 }
 
@@ -216,7 +216,7 @@ func (w *eventWriter) sendPrimaries(primaries []wire.PrimaryEvent) error {
 func (w *eventWriter) add(name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
-		return fmt.Errorf("encode an event: %w", err)
+		return fmt.Errorf("encode event: %w", err)
 	}
 	w.buf = web.AppendEvent(w.buf, strconv.FormatUint(w.lastID, 10), name, text)
 	if len(w.buf) >= flushSize {
@@ -232,7 +232,7 @@ func (w *eventWriter) flush() error {
 	}
 	err := w.controller.SetWriteDeadline(time.Now().Add(eventTimeout))
 	if err != nil && !errors.Is(err, http.ErrNotSupported) {
-		return fmt.Errorf("set the write deadline: %w", err)
+		return fmt.Errorf("set write deadline: %w", err)
 	}
 	_, err = w.out.Write(w.buf)
 	if err == nil {

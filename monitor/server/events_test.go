@@ -274,13 +274,13 @@ func TestManySubscribers(t *testing.T) {
 
 func TestBadSubscriptions(t *testing.T) {
 	for _, tt := range []struct{ query, words string }{
-		{"?since=x", `since is "x": it must be the id of an event`},
-		{"?since=-1", "it must be the id of an event"},
-		{"?keepalive=10", "it must be a duration from 100ms to 10s"},
-		{"?keepalive=1ms", "it must be a duration from 100ms to 10s"},
-		{"?keepalive=1h", "it must be a duration from 100ms to 10s"},
+		{"?since=x", `invalid since "x": must be a numeric event ID`},
+		{"?since=-1", "must be a numeric event ID"},
+		{"?keepalive=10", "must be a duration from 100ms to 10s"},
+		{"?keepalive=1ms", "must be a duration from 100ms to 10s"},
+		{"?keepalive=1h", "must be a duration from 100ms to 10s"},
 		{"?prefix=a", `unknown parameter "prefix"`},
-		{"?%", "cannot be read"},
+		{"?%", "invalid query"},
 	} {
 		w := ask(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events"+tt.query, "")
 		requireProblem(t, w, 400, problem.BadRequest, tt.words)

@@ -27,20 +27,20 @@ func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientM
 		nodes: nodes,
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "understudy_proxy_requests_total",
-			Help: "Requests of the client API that this monitor answered, by operation and HTTP status.",
+			Help: "Client API requests served by this monitor, by operation and HTTP status.",
 		}, []string{"op", "code"}),
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "understudy_proxy_request_duration_seconds",
-			Help:    "Time from a request's arrival to the end of its answer, by operation.",
+			Help:    "Time from a request's arrival to the end of its response, by operation.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2.5, 14), // 0.1 ms to 15 s
 		}, []string{"op"}),
 		reads: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "understudy_proxy_reads_total",
-			Help: "Reads through this monitor, by the node that answered.",
+			Help: "Reads through this monitor, by the node that served them.",
 		}, []string{"node"}),
 		fallbacks: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "understudy_proxy_reads_resent_total",
-			Help: "Reads that were repeated at the primary because a standby did not answer in time, by standby.",
+			Help: "Reads retried on the primary after a standby timed out, by standby.",
 		}, []string{"node"}),
 	}
 	reg.MustRegister(m.requests, m.duration, m)
@@ -122,15 +122,15 @@ func (m *clientMetrics) registerGauges(reg prometheus.Registerer, port *endpoint
 	gauge := func(name, help string, value func() float64) {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "understudy_proxy_" + name, Help: help}, value))
 	}
-	gauge("held_requests", "Requests that wait at this monitor for a primary.", func() float64 {
+	gauge("held_requests", "Requests buffered on this monitor while waiting for a primary.", func() float64 {
 		held := 0
 		for _, c := range port.Maps.All() {
 			held += c.Buffered()
 		}
 		return float64(held)
 	})
-	gauge("body_bytes", "Memory that pending requests use at this monitor, in bytes.", func() float64 {
+	gauge("body_bytes", "Memory used by pending requests on this monitor, in bytes.", func() float64 {
 		return float64(port.Ledger.Used(quota.Bytes))
 	})
-	gauge("watchers", "Open watches at this monitor.", func() float64 { return float64(port.Clients.Watches()) })
+	gauge("watchers", "Open watches on this monitor.", func() float64 { return float64(port.Clients.Watches()) })
 }

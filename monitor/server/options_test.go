@@ -20,7 +20,7 @@ func TestAFlagWithoutEffectIsLogged(t *testing.T) {
 	cluster.MinReplicas, cluster.Retries, cluster.Hold = 2, 5, protocol.Duration(time.Second)
 	o.GivenFlags = []string{"name", "min-copies", "hold", "want-copies"}
 	o.logIgnoredFlags(cluster, zerolog.New(&text))
-	require.Equal(t, 2, strings.Count(text.String(), "a flag has no effect"))
+	require.Equal(t, 2, strings.Count(text.String(), "ignoring flag"))
 	require.Contains(t, text.String(), `"flag":"--min-copies","value":"1","cluster":"2"`)
 	require.Contains(t, text.String(), `"flag":"--hold","value":"10s","cluster":"1s"`)
 }
@@ -92,7 +92,7 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		{func(o *Options) { o.Peers = []Peer{{Name: "m1", Address: host + "h:8080"}} }, "with a host of up to 253 letters"},
 		{func(o *Options) { o.Peers = peers(2); o.Peers[1].Address = "h2:65536" }, `port "65536" of "h2:65536" is not a number from 1 to 65535`},
 		{func(o *Options) { o.Peers = peers(64) }, ""},
-		{func(o *Options) { o.Peers = peers(65) }, "--peers has 65 monitors: at most 64 are possible"},
+		{func(o *Options) { o.Peers = peers(65) }, "--peers lists 65 monitors: the maximum is 64"},
 	} {
 		o := DefaultOptions()
 		o.Data, o.Encryption.Insecure = t.TempDir(), true
@@ -111,7 +111,7 @@ func TestHooksThatCannotBe(t *testing.T) {
 	} {
 		require.NoError(t, good.validate())
 	}
-	require.ErrorContains(t, Hook{Secret: []byte("s")}.validate(), "belongs to --webhook")
+	require.ErrorContains(t, Hook{Secret: []byte("s")}.validate(), "requires --webhook")
 	for _, bad := range []string{"example.org", "ftp://example.org", ":", "https://"} {
 		require.ErrorContains(t, Hook{URL: bad}.validate(), "is not a URL")
 	}

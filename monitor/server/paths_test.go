@@ -247,7 +247,7 @@ func TestANodeSpeaksForItselfAlone(t *testing.T) {
 			continue
 		}
 		require.Equal(t, problem.Forbidden, problem.CodeOf(err))
-		require.ErrorContains(t, err, "a heartbeat of app1 came from "+peer.Name)
+		require.ErrorContains(t, err, "heartbeat for app1 was sent by "+peer.Name)
 		require.Equal(t, http.StatusForbidden, w.Code, w.Body)
 		require.Empty(t, c.beats)
 		require.Empty(t, c.proposed)

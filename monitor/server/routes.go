@@ -206,7 +206,7 @@ func (a *api) ready(w http.ResponseWriter, _ *http.Request) {
 
 // noReplica answers a load balancer that looks for a primary or a standby. A monitor is neither.
 func (a *api) noReplica(w http.ResponseWriter, _ *http.Request) {
-	writeText(w, http.StatusServiceUnavailable, a.Process.Name+" is a monitor: it has no copy, but passes requests on")
+	writeText(w, http.StatusServiceUnavailable, a.Process.Name+" is a monitor: it holds no replica and only forwards requests")
 }
 
 func writeText(w http.ResponseWriter, status int, text string) {
@@ -234,42 +234,42 @@ type indexEntry struct{ methods, path, summary string }
 
 func indexEntries() []indexEntry {
 	return []indexEntry{
-		{"GET PATCH", "/v1/state", "the whole map; ?from=primary, standby or a node's name: that replica's copy"},
+		{"GET PATCH", "/v1/state", "the whole map; ?from=primary, standby or a node's name: read from that replica"},
 		{"GET DELETE", "/v1/kv", "a page of keys: ?prefix=&after=&limit=; delete all with a prefix: ?prefix=P&yes=P"},
 		{"GET PUT DELETE", "/v1/kv/*", "one key"},
-		{"POST", "/v1/txn", "change several keys if conditions hold: {if, then}"},
-		{"GET", wire.PathWatch, "the keys that begin with ?prefix=, and every change from now on; ?since=REVISION: every change after that"},
+		{"POST", "/v1/txn", "update several keys conditionally: {if, then}"},
+		{"GET", wire.PathWatch, "keys matching ?prefix=, then all later changes; ?since=REVISION: all changes after that revision"},
 		{"GET", wire.PathMaps, "the status of all maps"},
 		{"GET", wire.PathMaps + "/{name}", "the status of a map"},
-		{"GET PUT PATCH POST DELETE", wire.PathMaps + "/{map}/*", "state, kv, txn and watch of a map, as /v1/state, /v1/kv, /v1/txn and /v1/watch are those of the default map"},
-		{"GET", "/v1/openapi.yaml", "the paths for clients, as an OpenAPI file"},
-		{"GET", wire.PathCluster, "nodes, maps, monitors and settings now"},
+		{"GET PUT PATCH POST DELETE", wire.PathMaps + "/{map}/*", "the equivalents of /v1/state, /v1/kv, /v1/txn and /v1/watch for a named map"},
+		{"GET", "/v1/openapi.yaml", "OpenAPI description of the client API"},
+		{"GET", wire.PathCluster, "current status of nodes, maps, monitors and settings"},
 		{"GET", "/v1/history", "the cluster's history"},
 		{"GET", wire.PathEvents, "the primary and all later events, as server-sent events"},
 		{"GET", "/v1/explain", "which nodes could take over, and why others could not"},
 		{"GET", wire.PathRebuild, "the nodes' last reports, from which a lost registry could be rebuilt"},
-		{"POST", "/v1/freeze", "stop this monitor's process for a while: {for}"},
+		{"POST", "/v1/freeze", "suspend this monitor's process temporarily: {for}"},
 		{"GET", wire.PathUsers, "all users"},
 		{"GET", wire.PathClock, "this process's clock, for Understudy-Deadline: RUN.MS"},
-		{"GET", "/livez", "200 while the process runs"},
-		{"GET", "/readyz", "200 while this monitor can do its work, else 503 and why"},
-		{"GET", "/health", "200 if this process could answer a read now, else 503, as in etcd"},
-		{"GET", "/primary", "503: monitors have no copy of a map"},
+		{"GET", "/livez", "liveness: 200 while the process is running"},
+		{"GET", "/readyz", "readiness: 200 if this monitor is ready, otherwise 503 with the reason"},
+		{"GET", "/health", "200 if this process can serve a read, otherwise 503, as in etcd"},
+		{"GET", "/primary", "503: monitors hold no replicas"},
 		{"GET", "/replica", "the same"},
 		{"GET", "/standby", "the same"},
 		{"GET", "/read-only", "the same"},
-		{"GET", webui.PathView, "what the page shows that browsers get at /"},
-		{"GET", webui.PathData, "the keys that it shows"},
-		{"GET", webui.Files, "the scripts and styles of that page"},
-		{"POST", wire.PathWaited, "for the Go library: its failed and slow requests, which the page counts"},
+		{"GET", webui.PathView, "status data for the web UI, which is served at /"},
+		{"GET", webui.PathData, "keys for the web UI"},
+		{"GET", webui.Files, "scripts and styles for the web UI"},
+		{"POST", wire.PathWaited, "for the Go library: report failed and slow requests for the web UI"},
 		{"GET", "/metrics", "metrics for Prometheus"},
 		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},
 		{"POST", wire.PathProposal, "for nodes: a proposal to change an in-sync set"},
-		{"POST", wire.PathQueryPeer, "for monitors: exchange descriptions"},
+		{"POST", wire.PathQueryPeer, "for monitors: exchange status"},
 		{"POST", wire.PathJoin, "for monitors: join the registry"},
 		{"POST", wire.PathTestBucket, "for monitors: test a bucket before it is added"},
 		{"GET", rpc.Path, "for other processes and the Go library: client requests, on an upgraded connection"},
-		{"GET", wire.PathRaft, "for monitors: the registry's stream"},
+		{"GET", wire.PathRaft, "for monitors: Raft traffic, on an upgraded connection"},
 	}
 }
 
@@ -280,7 +280,7 @@ func index(adminRoutes string) http.HandlerFunc {
 	for _, e := range indexEntries() {
 		fmt.Fprintf(&b, "%-15s %-29s %s\n", e.methods, e.path, e.summary)
 	}
-	b.WriteString("\nOrders\n\n" + adminRoutes)
+	b.WriteString("\nAdmin requests\n\n" + adminRoutes)
 	return func(w http.ResponseWriter, _ *http.Request) {
 		writeText(w, http.StatusOK, strings.TrimSuffix(b.String(), "\n"))
 	}

@@ -27,7 +27,7 @@ func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 		// On an encrypted connection the sender is known, and a node may report only about itself.
 		sender := access.Peer{Encrypted: true, Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Incarnation: hb.Incarnation}
 		if peer.Encrypted && peer != sender {
-			err := problem.Errorf(problem.Forbidden, "a heartbeat of %s came from %s", hb.Name, peer.Name)
+			err := problem.Errorf(problem.Forbidden, "heartbeat for %s was sent by %s", hb.Name, peer.Name)
 			a.users.AuditDenial(r.Context(), "heartbeat", hb.Name, err)
 			return nil, err
 		}
@@ -63,7 +63,7 @@ func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 	peer := access.PeerOf(r.Context())
 	for _, change := range p.Changes() {
 		if by := change.Primary; peer.Role == access.RoleNode && (peer.UUID != by.UUID || peer.Incarnation != by.Incarnation) {
-			return nil, problem.Errorf(problem.Forbidden, "a proposal of another node came from %s", peer.Name)
+			return nil, problem.Errorf(problem.Forbidden, "proposal for another node was sent by %s", peer.Name)
 		}
 	}
 	return a.coordinator.Propose(r.Context(), p)
@@ -126,5 +126,5 @@ func decodeMessage(data []byte, message any, v *int) error {
 			return err
 		}
 	}
-	return problem.Errorf(problem.BadRequest, "the message is not valid: %v", err)
+	return problem.Errorf(problem.BadRequest, "invalid message: %v", err)
 }

@@ -84,9 +84,9 @@ func Run(ctx context.Context, o Options) error {
 			return err
 		}
 		if len(o.Peers) < 2 {
-			return fmt.Errorf("%w: it can only continue as a new monitor: list all monitors in --peers", err)
+			return fmt.Errorf("%w: it must rejoin as a new monitor: list all monitors in --peers", err)
 		}
-		o.Log.Warn().Err(err).Msg("setting the log aside and restarting as a new monitor")
+		o.Log.Warn().Err(err).Msg("quarantining the Raft log and restarting as a new monitor")
 		if err := consensus.Quarantine(o.Data); err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err erro
 		case <-ctx.Done():
 			return nil
 		case <-m.store.Failed():
-			return fmt.Errorf("the registry cannot go on: %w", m.store.Err())
+			return fmt.Errorf("registry failed: %w", m.store.Err())
 		}
 	})
 	err = g.Wait()
@@ -319,7 +319,7 @@ func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook
 // transferLeadership transfers the leadership to another monitor, if this one leads.
 func (m *monitor) transferLeadership(ctx context.Context, log zerolog.Logger) {
 	if err := m.store.TransferLeadership(ctx, ""); err != nil {
-		log.Debug().Err(err).Msg("leadership not handed over")
+		log.Debug().Err(err).Msg("failed to transfer leadership")
 	}
 }
 
@@ -364,9 +364,9 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 			}
 			// The texts of problems have times in them, so only their number makes a new line.
 			unhealthy.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
-				Strs("problems", v.Problems[:min(len(v.Problems), maxLoggedProblems)]).Msg("the cluster is not well")
+				Strs("problems", v.Problems[:min(len(v.Problems), maxLoggedProblems)]).Msg("cluster is unhealthy")
 		case unhealthy.End():
-			log.Info().Str("summary", v.Summary).Msg("the cluster is well")
+			log.Info().Str("summary", v.Summary).Msg("cluster is healthy")
 		}
 	}
 	return nil

@@ -92,7 +92,7 @@ func (f *fixture) wrongCommandLines(t *testing.T) {
 	rejected(t, f.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)
 	rejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
 	rejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
-	rejected(t, f.client("node", "kill", "app9"), exitFailed, `no node is named "app9"`)
+	rejected(t, f.client("node", "kill", "app9"), exitFailed, `node "app9" not found`)
 	rejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
 	rejected(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
 	rejected(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")

@@ -180,7 +180,7 @@ func (b *bucketChaos) run(changeInterval time.Duration) {
 	b.checkStatuses()
 	b.checkHistory()
 	b.finish()
-	require.Zero(b.t, b.logs.count("setting the log aside"), "no monitor has returned with an older log")
+	require.Zero(b.t, b.logs.count("quarantining the Raft log"), "no monitor has returned with an older log")
 	b.report(time.Since(began))
 }
 

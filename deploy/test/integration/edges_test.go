@@ -113,7 +113,7 @@ func TestWantedCopiesWithoutNodes(t *testing.T) {
 			require.NoError(t, json.Unmarshal(a.body, &set))
 			return set.Warning
 		}
-		require.Equal(t, "want_copies is 9, and the number of nodes is 2: start more", warning(`{"want_copies":9}`))
+		require.Equal(t, "want_copies is 9, but the node count is 2: start more nodes", warning(`{"want_copies":9}`))
 		require.Empty(t, warning(`{"want_copies":2}`))
 	})
 }

@@ -95,7 +95,7 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 					c.rejectsToFinish(older + last)
 				} else {
 					require.Contains(t, c.findings(diagnose.UpgradePending)[0].Message, "stay off while the version of "+last+" is not known")
-					c.rejectsToFinish("the version of " + last + " is not known")
+					c.rejectsToFinish("cannot determine the version of " + last)
 					l.install(c, last, 0)
 					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
 					c.rejectsToFinish(older + last)

@@ -108,13 +108,13 @@ func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
 		require.Empty(c.t, logs.matching(warning))
 		time.Sleep(3 * daemon.FaultWarnDelay)
 		warnings := strings.Join(logs.matching(warning), "")
-		require.Regexp(c.t, `WRN the cluster is not well summary=.*no failover is possible.*`+primary+` is down.*`+gone, warnings)
+		require.Regexp(c.t, `WRN cluster is unhealthy summary=.*no failover is possible.*`+primary+` is down.*`+gone, warnings)
 		require.Regexp(c.t, `WRN heartbeat not answered .*monitor=`+gone, warnings)
 		require.Len(c.t, logs.matching(warning), 2, "each once")
 
-		well := logs.count("the cluster is well")
+		well := logs.count("cluster is healthy")
 		c.inTurn([]string{primary, gone}, c.startMonitorOf, c.start)
-		c.eventually("the log has the end", func() bool { return logs.count("the cluster is well") > well })
+		c.eventually("the log has the end", func() bool { return logs.count("cluster is healthy") > well })
 	})
 }
 
@@ -166,6 +166,6 @@ func TestAnOutageThatLastsIsAnError(t *testing.T) {
 		c.crash(primary)
 		c.startMonitor()
 		time.Sleep(2 * daemon.FaultWarnDelay)
-		require.Regexp(c.t, `ERR the cluster is not well summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warning))
+		require.Regexp(c.t, `ERR cluster is unhealthy summary="Map default has no primary.*`+primary+` is down: start it`, logs.matching(warning))
 	})
 }

@@ -219,7 +219,7 @@ func TestTheRemovalOfANodeWithSeveralMaps(t *testing.T) {
 	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.waitMaps("all copies", whole)
-		for _, why := range []string{"a spare takes its place in each of its maps", "no spare takes its place in map default, map orders;"} {
+		for _, why := range []string{"a spare replaces it in each of its maps", "no spare can replace it in map default, map orders;"} {
 			stays := c.allMaps()["default"].Primary
 			if c.allMaps()["orders"].Primary != stays {
 				c.mustOrder(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":"orders","to":%q}`, stays))

@@ -248,7 +248,7 @@ func TestSlowDisksEverywhereCauseNoElection(t *testing.T) {
 			c.waitInSync(standby)
 			time.Sleep(stallNoticed)
 			require.Equal(t, before.Term, c.http.cluster().Term)
-			require.Zero(t, c.logs.count("falls silent"))
+			require.Zero(t, c.logs.count("suspending Raft traffic"))
 		})
 	}
 }
@@ -265,7 +265,7 @@ func TestALeaderOnASlowDiskIsReplacedOnce(t *testing.T) {
 		c.waitInSync(standby)
 		time.Sleep(stallNoticed)
 		require.NotContains(t, []string{"", leader}, c.leader())
-		require.Equal(t, 1, c.logs.count("falls silent"))
+		require.Equal(t, 1, c.logs.count("suspending Raft traffic"))
 	})
 }
 

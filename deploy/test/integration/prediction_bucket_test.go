@@ -103,8 +103,8 @@ func bucketFaults() []bucketFault {
 	const (
 		down      = "is down"
 		unreached = "cannot reach the bucket"
-		missing   = "is missing from the bucket's object"
-		untested  = "has not passed the test"
+		missing   = "witness does not list"
+		untested  = "bucket test did not pass"
 	)
 	return []bucketFault{
 		{name: "no fault", promise: fullFailover, also: []nextLoss{standbyMachine}, inject: func(*cluster, machine, machine) {}},

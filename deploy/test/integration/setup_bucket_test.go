@@ -150,9 +150,9 @@ func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
 	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
 		wrong, none := o, setup.Options{}
 		wrong.BucketURL = strings.Replace(o.BucketURL, fakebucket.Bucket, "other", 1)
-		one.rejects(one.init, wrong, setup.Token{}, "the bucket cannot be used")
+		one.rejects(one.init, wrong, setup.Token{}, "cannot use bucket")
 		s.store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
-		one.rejects(one.init, o, setup.Token{}, "the bucket has failed the test")
+		one.rejects(one.init, o, setup.Token{}, "bucket test failed")
 		s.store.SetFaults(fakebucket.Faults{})
 		require.Zero(t, one.starts)
 		one.fails = failOnce("start understudy-node.service")
@@ -162,7 +162,7 @@ func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
 
 		bad := token
 		bad.Bucket.Key = "WRONG\nkey\n"
-		two.rejects(two.join, none, bad, "the bucket cannot be used")
+		two.rejects(two.join, none, bad, "cannot use bucket")
 		ln, err := two.Listen(t.Context(), "10.0.0.2:8081")
 		require.NoError(t, err)
 		two.rejects(two.join, none, token, "needs a port too: 10.0.0.2:8081 is in use")

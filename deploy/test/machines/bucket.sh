@@ -38,7 +38,7 @@ set_up_pair() {
   new_bucket_machine app1 1
   new_bucket_machine app2 2
   on app1 "printf '%s\n' $key_id wrong >key"
-  says 'the bucket cannot be used' app1 "! $first"
+  says 'cannot use bucket' app1 "! $first"
   succeeds app1 test ! -e /etc/understudy/secret
   on app1 "printf '%s\n' $key_id $key_secret >key"
   says "holds the cluster's secret and the bucket's key" app1 "$first"

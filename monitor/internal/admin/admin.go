@@ -97,7 +97,7 @@ func (d definition) checkCommits(ctx context.Context, store Store) error {
 		return nil
 	}
 	return problem.Errorf(problem.NoLeader,
-		"the order was not carried out, because the monitors cannot store a change now: understudy status says why")
+		"request not executed because the monitors cannot commit changes: run understudy status for details")
 }
 
 // action carries out an order. Its result is sent as JSON, unless there is an error.
@@ -127,7 +127,7 @@ const (
 
 // table lists all orders. A new one also needs its permission in pkg/transport/access/permissions.go.
 var table = []definition{
-	{"POST", "/v1/switchover", atLeader, withMessage(switchover), "change the primary while it cooperates: {to}"},
+	{"POST", "/v1/switchover", atLeader, withMessage(switchover), "change the primary gracefully: {to}"},
 	{
 		"POST", "/v1/failover", atLeader, withMessage(failOver),
 		"change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped, discard}",
@@ -137,19 +137,19 @@ var table = []definition{
 		"POST", wire.PathRebuild, atLeader, withMessage(rebuild),
 		"rebuild a lost registry from the nodes: {node, reason, force}",
 	},
-	{"POST", wire.PathFinishUpgrade, atLeader, finishUpgrade, "raise the feature level: older versions are then refused"},
+	{"POST", wire.PathFinishUpgrade, atLeader, finishUpgrade, "raise the feature level: older versions are then rejected"},
 	{"POST", wire.PathMaps, atLeader, withMessage(createMap), "create a map: {name}"},
-	{"DELETE", wire.PathMaps + "/{name}", atLeader, dropMap, "drop a map with all its data: ?yes=NAME"},
+	{"DELETE", wire.PathMaps + "/{name}", atLeader, dropMap, "delete a map and all its data: ?yes=NAME"},
 	{
 		"GET", wire.PathBackup, atLeader, inventory,
-		"for understudy backup save: maps, settings, and users with the hashes of their passwords",
+		"for understudy backup save: maps, settings, and users with their password hashes",
 	},
-	{"GET", wire.PathBackupOfMap + "/{name}", atLeader, inventory, "for understudy backup save --map: where the copies are"},
-	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for understudy backup save: record a complete backup"},
+	{"GET", wire.PathBackupOfMap + "/{name}", atLeader, inventory, "for understudy backup save --map: replica locations"},
+	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for understudy backup save: record a completed backup"},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for understudy backup restore: prepare a map"},
 	{
 		"POST", wire.PathForceLostMap, atLeader, withMessage(forceLostMap),
-		"for understudy backup restore --force: give a lost map a primary",
+		"for understudy backup restore --force: assign a primary to a lost map",
 	},
 	{
 		"PUT", wire.PathRestore, atLeader, withMessage(endRestore),
@@ -165,22 +165,22 @@ var table = []definition{
 			"?primary_is_stopped=true: admit a new directory in place of the old one",
 	},
 	{"DELETE", "/v1/nodes/{name}", atLeader, removeNode, "remove a node from the cluster; a spare takes its place"},
-	{"POST", "/v1/nodes/{name}/kill", anywhere, kill, "end a node's process at once, as a crash would"},
+	{"POST", "/v1/nodes/{name}/kill", anywhere, kill, "kill a node's process to simulate a crash"},
 	{
 		"POST", "/v1/nodes/{name}/freeze", anywhere, withMessage(freeze),
-		"stop the process of a node or a monitor for a while: {for}",
+		"suspend a node or monitor process temporarily: {for}",
 	},
-	{"POST", wire.PathMonitors, atLeader, withMessage(addMonitor), "add a monitor that is running: {name, address}"},
+	{"POST", wire.PathMonitors, atLeader, withMessage(addMonitor), "add a running monitor: {name, address}"},
 	{"DELETE", wire.PathMonitors + "/{name}", atLeader, removeMonitor, "remove a monitor"},
-	{"POST", wire.PathUsers, atLeader, withMessage(setUser), "add a user, or give it other rights: {name, can, map}"},
+	{"POST", wire.PathUsers, atLeader, withMessage(setUser), "add a user or change its permissions: {name, can, map}"},
 	{"DELETE", wire.PathUsers + "/{name}", atLeader, withMessage(userAction(registry.UserRemove)), "remove a user"},
 	{
 		"POST", wire.PathUsers + "/{name}" + wire.PathPassword, atLeader, withMessage(userAction(registry.UserNewPassword)),
-		"make a second password",
+		"generate a second password",
 	},
 	{
 		"DELETE", wire.PathUsers + "/{name}" + wire.PathPassword, atLeader, withMessage(userAction(registry.UserDropOldPassword)),
-		"end the older password",
+		"revoke the older password",
 	},
 }
 

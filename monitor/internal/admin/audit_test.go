@@ -26,13 +26,13 @@ func TestAudit_DoesNotSamplePossibleChanges(t *testing.T) {
 		f.lag = true
 		f.rejects(problem.NoPrimary, "no primary in epoch", "POST", wire.PathRestore, `{"name":"default","epoch":9}`)
 		require.EqualValues(t, 9, f.reg.Maps[0].Epoch)
-		require.Regexp(t, `"audit":"admin",.*may have been carried out`, out.String())
+		require.Regexp(t, `"audit":"admin",.*outcome unknown`, out.String())
 
 		// Raft still commits the command of a client that has disconnected.
 		out.Reset()
 		f.err = errors.New("outcome unknown: context canceled")
 		f.rejects(problem.Overloaded, "canceled", "PATCH", "/v1/config", `{"paused":true}`)
-		require.Regexp(t, `"audit":"admin",.*paused.*may have been carried out`, out.String())
+		require.Regexp(t, `"audit":"admin",.*paused.*outcome unknown`, out.String())
 
 		out.Reset()
 		f.rejects(problem.BadRequest, "not valid", "PATCH", "/v1/config", `{"unknown":true}`)

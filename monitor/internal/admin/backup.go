@@ -89,7 +89,7 @@ func isTemporary(cfg protocol.MapConfig) bool { return cfg.Hidden || cfg.Name ==
 func forceLostMap(ctx context.Context, o *request, msg wire.ForceLostMap) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps || (len(msg.Maps) != 1 && !msg.Check) {
 		return nil, problem.Errorf(problem.BadRequest,
-			"the order names %d maps: name one, or with check at most %d", len(msg.Maps), protocol.MaxMaps)
+			"request lists %d maps: specify exactly one, or at most %d with check", len(msg.Maps), protocol.MaxMaps)
 	}
 	change := failover.AdminRequest{Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
 	// A check admits the newcomers too, because the restore needs a node for its progress map before the first override.
@@ -135,7 +135,7 @@ func (o *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, error) {
 	if highest := kv.EpochAbove(kv.MaxRestored); msg.Epoch > highest {
 		return nil, problem.Errorf(problem.BadRequest,
-			"a restore cannot begin in epoch %d: the highest is %d", msg.Epoch, highest)
+			"cannot restore into epoch %d: the maximum is %d", msg.Epoch, highest)
 	}
 	if msg.Create {
 		// A hidden map of this name is left over from a restore that was interrupted. It is dropped first.
@@ -160,7 +160,7 @@ func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, 
 	cfg, _ := reg.MapNamed(msg.Name)
 	if !o.await(ctx, func(*failover.Monitor, time.Time) bool { return o.serves(cfg.Map, cfg.Epoch) }) {
 		return nil, problem.Errorf(problem.NoPrimary,
-			"map %s has no primary in epoch %d yet: try again in a moment", msg.Name, cfg.Epoch)
+			"map %s has no primary in epoch %d yet: retry shortly", msg.Name, cfg.Epoch)
 	}
 	return wire.MapChanged{Name: msg.Name, Map: cfg.Map, Serving: true}, nil
 }
@@ -171,7 +171,7 @@ func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, 
 func endRestore(ctx context.Context, o *request, msg wire.EndRestore) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps {
 		return nil, problem.Errorf(problem.BadRequest,
-			"the order names %d maps: a cluster has at most %d", len(msg.Maps), protocol.MaxMaps)
+			"request lists %d maps: the maximum is %d", len(msg.Maps), protocol.MaxMaps)
 	}
 	// The rights come first. If the order fails after them, they are for maps that are still hidden. The next restore
 	// then finds these users in [wire.RestoreState.Orphans] again.

@@ -38,7 +38,7 @@ func configure(ctx context.Context, o *request) (any, error) {
 	out := wire.Configured{Settings: next}
 	want, have := next.ReplicationFactor, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].AsyncStandbys)
 	if want > have {
-		out.Warning = fmt.Sprintf("want_copies is %d, and the number of nodes is %d: start more", want, have)
+		out.Warning = fmt.Sprintf("want_copies is %d, but the node count is %d: start more nodes", want, have)
 	}
 	return out, err
 }
@@ -52,14 +52,14 @@ func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 	typeErr, mistyped := errors.AsType[*json.UnmarshalTypeError](err)
 	switch {
 	case err == nil && dec.More():
-		err = errors.New("there is text after the JSON object")
+		err = errors.New("unexpected data after the JSON object")
 	case errors.Is(err, io.EOF):
-		err = errors.New("the request is empty")
+		err = errors.New("empty request body")
 	case mistyped:
-		err = fmt.Errorf("%s cannot be a JSON %s", cmp.Or(typeErr.Field, "what names them"), typeErr.Value)
+		err = fmt.Errorf("%s cannot be a JSON %s", cmp.Or(typeErr.Field, "the request body"), typeErr.Value)
 	}
 	if err != nil {
-		err = problem.Errorf(problem.BadRequest, "the settings are not valid: %v; understudy config list shows all", err)
+		err = problem.Errorf(problem.BadRequest, "invalid settings: %v; see understudy config list", err)
 	}
 	return s, err
 }

@@ -20,8 +20,8 @@ func finishUpgrade(ctx context.Context, o *request) (any, error) {
 	}
 	if !o.Store.State().InUse() {
 		return nil, problem.Errorf(problem.StaleVersion,
-			"no map has had a primary yet: a new cluster gets the feature level with its first one, "+
-				"and a rebuilt one from its nodes")
+			"no map has had a primary yet: a new cluster sets its feature level when it gets its first primary, "+
+				"and a rebuilt registry takes it from the nodes")
 	}
 	if err := o.Membership.RaiseLevel(ctx, to); err != nil {
 		return nil, err

@@ -17,7 +17,7 @@ import (
 func switchover(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (any, error) {
 	if msg.Force || msg.PrimaryIsStopped || len(msg.Discard) > 0 {
 		return nil, problem.Errorf(problem.BadRequest,
-			"a switchover needs the primary, so it cannot be forced: use /v1/failover")
+			"a switchover requires the primary's cooperation and cannot be forced: use /v1/failover")
 	}
 	return o.changePrimary(ctx, msg, (*failover.Monitor).Switchover)
 }
@@ -28,11 +28,11 @@ func failOver(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (a
 	switch {
 	case msg.Force && (msg.To == "" || msg.Reason == ""):
 		return nil, problem.Errorf(problem.BadRequest,
-			"a forced failover needs the node in to, and a reason for the history")
+			"a forced failover requires a target node (to) and a reason")
 	case msg.PrimaryIsStopped && !msg.Force:
-		return nil, problem.Errorf(problem.BadRequest, "primary_is_stopped needs force")
+		return nil, problem.Errorf(problem.BadRequest, "primary_is_stopped requires force")
 	case len(msg.Discard) > 0 && !msg.Force:
-		return nil, problem.Errorf(problem.BadRequest, "discard needs force")
+		return nil, problem.Errorf(problem.BadRequest, "discard requires force")
 	case !msg.Force:
 		return o.changePrimary(ctx, msg, (*failover.Monitor).FailOver)
 	}
@@ -128,7 +128,7 @@ func (o *request) createAndAwaitMap(ctx context.Context, name string, restore pr
 func dropMap(ctx context.Context, o *request) (any, error) {
 	if o.r.URL.Query().Get("yes") != o.name {
 		return nil, problem.Errorf(problem.BadRequest,
-			"dropping map %[1]s deletes all its data: repeat its name, with understudy map delete %[1]s --yes %[1]s or ?yes=%[1]s",
+			"deleting map %[1]s destroys all its data: confirm with understudy map delete %[1]s --yes %[1]s or ?yes=%[1]s",
 			o.name)
 	}
 	stopped, out := o.queryFlag("primary_is_stopped"), wire.MapChanged{Name: o.name}

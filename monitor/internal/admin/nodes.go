@@ -54,7 +54,7 @@ func checkMinReplicas(reg registry.Registry, node string) error {
 		}
 		if cfg.IsInSync(n.UUID) && !cfg.IsLeaving(n.UUID) && 0 < others && others < minReplicas {
 			return problem.Errorf(problem.BadRequest,
-				"without %s all writes to map %s would be refused: min_copies is %d, and other replicas in sync now: %d. Bring more in sync first, lower min_copies, or repeat it with --force (HTTP: ?force=true)",
+				"without %s, all writes to map %s would be rejected (min_copies: %d, other in-sync replicas: %d): bring more replicas in sync, lower min_copies, or retry with --force (HTTP: ?force=true)",
 				node, cfg.Name, minReplicas, others)
 		}
 	}
@@ -148,14 +148,14 @@ func removeNode(ctx context.Context, o *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	next := "stop it, and it is forgotten: with an empty data directory it may join again"
+	next := "stop it to complete the removal; it can rejoin with an empty data directory"
 	switch {
 	case len(withoutSpare) > 0:
 		slices.Sort(withoutSpare)
-		next = "no spare takes its place in map " + strings.Join(withoutSpare, ", map ") + "; " + next
+		next = "no spare can replace it in map " + strings.Join(withoutSpare, ", map ") + "; " + next
 	case member:
-		next = "a spare takes its place in each of its maps, and " + o.name +
-			" leaves as soon as the new copies are in sync; " + next
+		next = "a spare replaces it in each of its maps, and " + o.name +
+			" leaves as soon as the new replicas are in sync; " + next
 	}
 	return wire.Removed{Node: o.name, Why: next}, nil
 }

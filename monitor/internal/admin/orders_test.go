@@ -36,8 +36,8 @@ func TestMaps(t *testing.T) {
 	require.Equal(t, "orders", c.reg.Maps[created.Map].Name)
 	c.rejects(problem.StaleVersion, "there is a map orders already", "POST", "/v1/maps", `{"name":"orders"}`)
 
-	c.rejects(problem.BadRequest, "deletes all its data: repeat its name", "DELETE", "/v1/maps/orders", "")
-	c.rejects(problem.BadRequest, "deletes all its data: repeat its name", "DELETE", "/v1/maps/orders?yes=order", "")
+	c.rejects(problem.BadRequest, "destroys all its data: confirm with", "DELETE", "/v1/maps/orders", "")
+	c.rejects(problem.BadRequest, "destroys all its data: confirm with", "DELETE", "/v1/maps/orders?yes=order", "")
 	require.Equal(t, wire.MapChanged{Name: "orders", Map: created.Map}, answerOf[wire.MapChanged](c, "DELETE", "/v1/maps/orders?yes=orders", ""))
 	require.Len(t, c.reg.Maps, 1)
 	c.rejects(problem.NoSuchMap, `there is no map "orders": create it with`, "DELETE", "/v1/maps/orders?yes=orders", "")
@@ -59,12 +59,12 @@ func TestNodes(t *testing.T) {
 	answerOf[wire.Maintenance](c, "PUT", "/v1/nodes/app3/maintenance", `{"on":false}`)
 	require.False(t, c.reg.Nodes["app3"].Maintenance)
 	c.rejects(problem.StaleVersion, "app1 is the primary and serves", "POST", "/v1/nodes/app2/moved", "")
-	require.Contains(t, answerOf[wire.Removed](c, "DELETE", "/v1/nodes/app2", "").Why, "a spare takes its place in each of its maps")
+	require.Contains(t, answerOf[wire.Removed](c, "DELETE", "/v1/nodes/app2", "").Why, "a spare replaces it in each of its maps")
 	require.True(t, c.reg.Nodes["app2"].Removed)
 	for _, order := range [][2]string{
 		{"PUT", "/v1/nodes/app%204/maintenance"}, {"POST", "/v1/nodes/app%204/moved"}, {"DELETE", "/v1/nodes/app%204"}, {"POST", "/v1/nodes/app%204/kill"},
 	} {
-		c.rejects(problem.NotFound, `no node is named "app 4"`, order[0], order[1], "")
+		c.rejects(problem.NotFound, `node "app 4" not found`, order[0], order[1], "")
 	}
 }
 
@@ -82,15 +82,15 @@ func TestSettings(t *testing.T) {
 	c := newFixture(t)
 	require.True(t, answerOf[protocol.Settings](c, "PATCH", "/v1/config", `{"paused":true}`).Paused)
 	require.True(t, c.reg.Settings.Paused)
-	require.Equal(t, "want_copies is 5, and the number of nodes is 3: start more", answerOf[wire.Configured](c, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
+	require.Equal(t, "want_copies is 5, but the node count is 3: start more nodes", answerOf[wire.Configured](c, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
 	// The error names the setting that is wrong.
 	for patch, want := range map[string]string{
-		"":                      "the request is empty",
+		"":                      "empty request body",
 		`{"want_copies":"a"}`:   "want_copies cannot be a JSON string",
 		`{"hold":10}`:           "hold cannot be a JSON number",
-		`[]`:                    "what names them cannot be a JSON array",
+		`[]`:                    "the request body cannot be a JSON array",
 		`{"holds":"10s"}`:       `unknown field "holds"`,
-		`{"hold":"10s"} {}`:     "there is text after the JSON object",
+		`{"hold":"10s"} {}`:     "unexpected data after the JSON object",
 		`{"hold":"10 seconds"}`: "is not of the form 300ms or 10s",
 	} {
 		c.rejects(problem.BadRequest, want, "PATCH", "/v1/config", patch)
@@ -128,7 +128,7 @@ func TestProcesses(t *testing.T) {
 	}
 	require.Equal(t, []string{"app1:1/v1/kill", "app2:1/v1/freeze", "m2:1/v1/freeze"}, c.calls)
 	require.Empty(t, c.atLeader, "every monitor does this itself")
-	c.rejects(problem.NotFound, "no node is named", "POST", "/v1/nodes/m2/kill", "")
+	c.rejects(problem.NotFound, "not found", "POST", "/v1/nodes/m2/kill", "")
 	c.rejects(problem.BadRequest, "at most 1m0s", "POST", "/v1/nodes/app1/freeze", `{"for":"2m"}`)
 	c.err = problem.Errorf(problem.Forbidden, "app1 was started without --allow-kill")
 	c.rejects(problem.Forbidden, "-allow-kill", "POST", "/v1/nodes/app1/kill", "")
@@ -154,10 +154,10 @@ func TestOrdersThatMakeNoSense(t *testing.T) {
 		{"POST", "/v1/switchover", `{"discard":["app2"]}`, "cannot be forced"},
 		{"POST", wire.PathForceLostMap, `{"maps":[0,1],"reason":"r"}`, "name one"},
 		{"POST", wire.PathForceLostMap, `{"reason":"r"}`, "name one"},
-		{"POST", "/v1/failover", `{"discard":["app2"]}`, "discard needs force"},
+		{"POST", "/v1/failover", `{"discard":["app2"]}`, "discard requires force"},
 		{"POST", "/v1/failover", `{"force":true,"to":"app2"}`, "a reason"},
-		{"POST", "/v1/failover", `{"force":true,"reason":"r"}`, "needs the node"},
-		{"POST", "/v1/failover", `{"primary_is_stopped":true}`, "needs force"},
+		{"POST", "/v1/failover", `{"force":true,"reason":"r"}`, "requires a target node"},
+		{"POST", "/v1/failover", `{"primary_is_stopped":true}`, "requires force"},
 		{"POST", "/v1/maps", `{"nane":"orders"}`, "nane"},
 		{"PUT", "/v1/nodes/app2/maintenance", `on`, "not valid"},
 		{"POST", "/v1/adopt", `{"node":"app1"}`, "a reason"},
@@ -186,7 +186,7 @@ func TestOrdersArePassedOnToTheLeader(t *testing.T) {
 	}
 }
 
-// An order that may have been carried out is not said to have been refused.
+// An order that outcome unknown is not said to have been refused.
 func TestErrorsOfTheRegistryKeepTheirCode(t *testing.T) {
 	for _, err := range []error{
 		problem.Errorf(problem.OutcomeUnknown, "a reason"), problem.Errorf(problem.NoLeader, "a reason"),

@@ -49,14 +49,14 @@ type auditParams struct {
 // audit logs the request with its outcome. A request that may have changed something is never sampled. That includes
 // retryable errors, which are also returned if a commit or a later wait was interrupted.
 func (o *request) audit(err error) {
-	kind, result := access.AuditAdmin, "order carried out"
+	kind, result := access.AuditAdmin, "admin request succeeded"
 	switch code, reads := problem.CodeOf(err), o.r.Method == http.MethodGet || o.r.Method == http.MethodHead; {
 	case code == problem.Forbidden:
 		return // The router logs it as a denial.
 	case err != nil && !reads && (code == "" || code == problem.OutcomeUnknown || code.Meaning().Retryable):
-		result = "order may have been carried out"
+		result = "admin request outcome unknown"
 	case err != nil:
-		kind, result = access.AuditAdminFailed, "order not carried out"
+		kind, result = access.AuditAdminFailed, "admin request failed"
 	case reads:
 		kind = access.AuditBackup
 	}
@@ -92,7 +92,7 @@ func (o *request) apply(ctx context.Context, cmd registry.Command) (registry.Reg
 	if err == nil || problem.CodeOf(err) != "" {
 		return reg, err
 	}
-	return reg, problem.Errorf(problem.Overloaded, "the registry did not apply the change: %v", err)
+	return reg, problem.Errorf(problem.Overloaded, "failed to apply registry change: %v", err)
 }
 
 // await waits until done returns true, and reports whether it did. It gives up after nodesTimeout, when ctx ends, or
@@ -130,5 +130,5 @@ func (o *request) serves(id protocol.MapID, epoch protocol.Epoch) bool {
 }
 
 func unknownNode(name string) error {
-	return problem.Errorf(problem.NotFound, "no node is named %q", name)
+	return problem.Errorf(problem.NotFound, "node %q not found", name)
 }

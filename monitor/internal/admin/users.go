@@ -22,7 +22,7 @@ func setUser(ctx context.Context, o *request, msg wire.NewUser) (any, error) {
 	exists := slices.ContainsFunc(reg.Users.List, func(u protocol.User) bool { return u.Name == msg.Name })
 	if exists && msg.Key != nil {
 		return nil, problem.Errorf(problem.StaleVersion,
-			"there is a user %s: to give it a certificate, too, use understudy user rotate %s --cert DIR",
+			"user %s already exists: to add a certificate, use understudy user rotate %s --cert DIR",
 			msg.Name, msg.Name)
 	}
 	change := registry.ChangeUser{Do: registry.UserSet, Name: msg.Name, Can: msg.Can, Password: msg.Key}
@@ -50,7 +50,7 @@ func (o *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 	change.By = o.operator
 	var password string
 	if change.Password != nil && !access.IsKey(change.Password) {
-		return nil, problem.Errorf(problem.BadRequest, "the key is not what understudy user add --cert sends for a certificate")
+		return nil, problem.Errorf(problem.BadRequest, "invalid certificate key: use understudy user add --cert")
 	}
 	if change.Password == nil && (change.Do == registry.UserSet || change.Do == registry.UserNewPassword) {
 		password, change.Password = access.NewPassword(change.Name)

@@ -32,9 +32,9 @@ func TestEachAnswerHasItsAdvice(t *testing.T) {
 			code, more, header string
 			read, write        string // write is "" if it is the same
 		}{
-			{403, "InvalidAccessKeyId", "", "", "does not know the key's id", ""},
+			{403, "InvalidAccessKeyId", "", "", "unknown access key ID", ""},
 			{400, "ExpiredToken", "", "", "session token is missing, invalid or expired", ""},
-			{403, "SignatureDoesNotMatch", "", "", "secret is wrong", ""},
+			{403, "SignatureDoesNotMatch", "", "", "invalid secret access key", ""},
 			{403, "AccessDenied", "", "", "s3:GetObject, and s3:ListBucket", "s3:PutObject"},
 			{403, "AccessDenied", "", "Date: Fri, 31 Dec 1999 23:46:00 GMT", "s3:GetObject", "s3:PutObject"},
 			{403, "AccessDenied", "", "Date: Fri, 31 Dec 1999 23:45:00 GMT", "clock differs from the store's by 15m:", ""},
@@ -42,17 +42,17 @@ func TestEachAnswerHasItsAdvice(t *testing.T) {
 			{403, "RequestTimeTooSkewed", "", "Date: none", "clock differs from the store's: set the clock", ""},
 			{400, "AuthorizationHeaderMalformed", "<Region>eu-west-1</Region>", "", "is in region eu-west-1: write", ""},
 			{400, "AuthorizationHeaderMalformed", "", "", "third line", ""},
-			{301, "PermanentRedirect", "", "X-Amz-Bucket-Region: eu-west-1", "region eu-west-1: use the host", ""},
+			{301, "PermanentRedirect", "", "X-Amz-Bucket-Region: eu-west-1", "region eu-west-1: use that region's host", ""},
 			{307, "", "", "Location: /votes/other", "never followed", ""},
-			{404, "NoSuchBucket", "", "", "no such bucket", ""},
-			{404, "", "", "", "does not answer like an S3 store", ""},
-			{403, "", "", "", "does not answer like an S3 store", ""},
+			{404, "NoSuchBucket", "", "", "bucket not found", ""},
+			{404, "", "", "", "does not appear to be an S3 store", ""},
+			{403, "", "", "", "does not appear to be an S3 store", ""},
 			{200, "", "", "", "without an ETag", ""},
 			{200, "", "", `ETag: W/"1"`, "weak ETag", ""},
-			{501, "NotImplemented", "", "", "(501 NotImplemented)", "no conditional writes"},
+			{501, "NotImplemented", "", "", "(501 NotImplemented)", "not support conditional writes"},
 			{429, "", "", "", "fewer requests", ""},
 			{503, "SlowDown", "", "", "fewer requests", ""},
-			{500, "NoSuchKey", "", "", "the store has failed", ""},
+			{500, "NoSuchKey", "", "", "server error", ""},
 			{400, "Odd", "<Message>Not so.</Message>", "", `it says "Not so." (400 Odd)`, ""},
 			{403, hostile, "<Message>" + hostile + "</Message>", "", `it says "(key) (key) ää`, ""},
 			{301, hostile, "<Region>" + hostile + "</Region>", "", "region (key) (key) ää", ""},
@@ -95,14 +95,14 @@ func TestEachFailedConnectionHasItsAdvice(t *testing.T) {
 		o.Dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return f.dial(ctx, network, "store:443")
 		}
-		check(o, "https://other/votes/a", "is for another name")
+		check(o, "https://other/votes/a", "is for a different host name")
 		o.Dial = func(context.Context, string, string) (net.Conn, error) {
 			return nil, &net.OpError{Op: "dial", Err: &net.DNSError{Err: "no such host"}}
 		}
-		check(o, tlsURL, "the name of store does not resolve")
+		check(o, tlsURL, "cannot resolve store")
 		f.useProxy()
 		o.Proxy, f.opts.Proxy = f.opts.Proxy, nil
-		check(o, tlsURL, "the name of the proxy for store does not resolve")
+		check(o, tlsURL, "cannot resolve the proxy for store")
 
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
 			conn, _, _ := http.NewResponseController(w).Hijack()
@@ -115,7 +115,7 @@ func TestEachFailedConnectionHasItsAdvice(t *testing.T) {
 			_ = http.NewResponseController(w).Flush()
 			<-r.Context().Done()
 		}
-		check(f.opts, plainURL, "store does not answer in time")
+		check(f.opts, plainURL, "request to store timed out")
 
 		time.Sleep(25 * time.Hour)
 		check(f.opts, tlsURL, "check this machine's clock")

@@ -121,10 +121,10 @@ func (c *Client) do(ctx context.Context, r request) (response, error) {
 	}
 	req, err := r.signed(ctx, key)
 	if err != nil {
-		return response{}, fmt.Errorf("make the request: %w", err)
+		return response{}, fmt.Errorf("build request: %w", err)
 	}
 	if req.URL.Scheme != "https" && !c.opts.AllowHTTP {
-		return response{}, errors.New("its URL must begin with https, unless the monitor runs with --insecure")
+		return response{}, errors.New("bucket URL must use https unless the monitor runs with --insecure")
 	}
 	res, err := c.transport.RoundTrip(req)
 	if err != nil {

@@ -55,13 +55,13 @@ func TestReadsAndWrites(t *testing.T) {
 	run(t, "http needs permission", func(t *testing.T, f *fixture) {
 		f.opts.AllowHTTP = false
 		_, _, err := New(f.opts).Read(t.Context(), plainURL)
-		require.ErrorContains(t, err, "must begin with https")
+		require.ErrorContains(t, err, "must use https")
 		require.Zero(t, f.dials.Load())
 	})
 	run(t, "a dial ends", func(t *testing.T, f *fixture) {
 		f.net.CutBoth("monitor", "store")
 		_, _, err := f.client.Read(t.Context(), plainURL)
-		require.EqualError(t, err, "store does not answer in time")
+		require.EqualError(t, err, "request to store timed out")
 	})
 	run(t, "the key file is read for each request", func(t *testing.T, f *fixture) {
 		for n := range len(fakebucket.Key) + 1 { // A request may see any part of a file that is being written.

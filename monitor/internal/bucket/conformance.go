@@ -25,8 +25,8 @@ const (
 )
 
 var (
-	errRejected = errors.New("the store refuses a write with the right ETag: if that happens again, use another store")
-	errStale    = errors.New("the store does not return what was just written: remove any cache in front of it")
+	errRejected = errors.New("the store rejected a write with a matching ETag: if this recurs, use another store")
+	errStale    = errors.New("the store returned stale data after a write: remove any cache in front of it")
 )
 
 // Test uses the object at url to find out whether the store applies conditions atomically. flaw says how it breaks
@@ -193,7 +193,7 @@ func (t *conformanceTest) raceUntilDecided(ctx context.Context) error {
 		}
 		switch {
 		case loser.isSuccess():
-			t.flaw = "the store lets two writes on one ETag both succeed"
+			t.flaw = "the store accepted two writes conditional on the same ETag"
 			return nil
 		case winner.isSuccess() && loser.isRejection():
 			return nil

@@ -37,27 +37,27 @@ func CheckKeyFile(file string) error {
 // readKey reads a key file. Its errors quote nothing of the content.
 func readKey(file string) (key, error) {
 	if file == "" {
-		return key{}, errors.New("it has no key: start it with --bucket-key-file")
+		return key{}, errors.New("no access key: start the monitor with --bucket-key-file")
 	}
 	if info, err := os.Stat(file); err == nil && !info.Mode().IsRegular() { // Opening a pipe could wait for ever.
-		return key{}, fmt.Errorf("the key file %s must be a regular file, because it is read for each request", file)
+		return key{}, fmt.Errorf("key file %s must be a regular file because it is read for each request", file)
 	}
 	f, err := os.Open(file)
 	if err != nil {
-		return key{}, fmt.Errorf("read the key file: %w", err)
+		return key{}, fmt.Errorf("read key file: %w", err)
 	}
 	defer f.Close()
 	data, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
 	if err != nil {
-		return key{}, fmt.Errorf("read the key file: %w", err)
+		return key{}, fmt.Errorf("read key file: %w", err)
 	}
-	const form = "the key's id, its secret, and optionally a region and a session token, each on a line"
+	const form = "the access key ID, the secret, and optionally a region and a session token, one per line"
 	if len(data) > maxKeyFile {
-		return key{}, fmt.Errorf("%s has more than %d bytes: it must have only %s", file, maxKeyFile, form)
+		return key{}, fmt.Errorf("%s exceeds %d bytes: it must contain only %s", file, maxKeyFile, form)
 	}
 	lines := keyFile.FindStringSubmatch(string(data))
 	if lines == nil {
-		return key{}, fmt.Errorf("%s must have %s", file, form)
+		return key{}, fmt.Errorf("%s must contain %s", file, form)
 	}
 	return key{lines[1], lines[2], cmp.Or(lines[3], defaultRegion), lines[4]}, nil
 }

@@ -30,7 +30,7 @@ func TestKeyFiles(t *testing.T) {
 		"\uFEFFID\nhush", "ID\nhush\neu.west", "ID\nhush\n" + token + "\n" + token, padded(maxKeyFile + 1),
 	} {
 		err := CheckKeyFile(writeKey(t, content))
-		require.ErrorContains(t, err, "the key's id, its secret, and optionally a region and a session token, each on a line", "%q", content)
+		require.ErrorContains(t, err, "the access key ID, the secret, and optionally a region and a session token, one per line", "%q", content)
 		require.NotContains(t, err.Error(), "hush")
 	}
 	require.ErrorContains(t, CheckKeyFile(""), "-bucket-key-file")

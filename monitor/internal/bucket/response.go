@@ -78,43 +78,43 @@ func (a response) explain() string {
 	isDenied := a.status == http.StatusUnauthorized || a.status == http.StatusForbidden
 	switch code := a.fault.Code; {
 	case a.status == http.StatusOK && strings.Trim(a.etag(), `"`) == "":
-		return a.host + " answers without an ETag, so it is no S3 store: " + urlForm
+		return a.host + " responded without an ETag, so it is not an S3 store: " + urlForm
 	case a.status == http.StatusOK:
-		return "the store answers with a weak ETag, which no condition matches: remove any proxy or cache in front of it"
+		return "the store returned a weak ETag, which cannot match a condition: remove any proxy or cache in front of it"
 	case a.status/100 == 3 && region != "":
-		return fmt.Sprintf("the bucket is in region %s: use the host of that region, and write it on the key file's third line",
+		return fmt.Sprintf("the bucket is in region %s: use that region's host, and put the region on the third line of the key file",
 			region)
 	case a.status/100 == 3:
-		return a.host + " answers with a redirect, which is never followed: " + urlForm
+		return a.host + " responded with a redirect, which is never followed: " + urlForm
 	case code == "InvalidAccessKeyId":
-		return "the store does not know the key's id: check the first line of the key file"
+		return "unknown access key ID: check the first line of the key file"
 	case code == "ExpiredToken", code == "InvalidToken", code == "InvalidTokenId":
 		return "the session token is missing, invalid or expired: write current credentials to the key file"
 	case code == "RequestTimeTooSkewed", (isDenied || a.status == http.StatusBadRequest) && a.skew() >= maxSkew:
 		return a.explainClockSkew()
 	case code == "SignatureDoesNotMatch":
-		return "the key's secret is wrong: check the second line of the key file"
+		return "invalid secret access key: check the second line of the key file"
 	case code == "NoSuchBucket":
-		return "the store has no such bucket: create it, or correct BUCKET in https://HOST/BUCKET/PREFIX"
+		return "bucket not found: create it, or correct BUCKET in https://HOST/BUCKET/PREFIX"
 	case code == "AuthorizationHeaderMalformed" && region != "" && region != a.key.region:
-		return fmt.Sprintf("the bucket is in region %s: write that on the third line of the key file", region)
+		return fmt.Sprintf("the bucket is in region %s: put the region on the third line of the key file", region)
 	case code == "AuthorizationHeaderMalformed", code == "InvalidRegion", code == "InvalidRegionName":
-		return "the store refuses the key's region: write the bucket's region on the third line of the key file" + a.quote()
+		return "the store rejected the region: put the bucket's region on the third line of the key file" + a.quote()
 	case isDenied && code != "" && a.method == http.MethodGet:
-		return "the key is wrong, or may not read: it needs s3:GetObject, and s3:ListBucket to learn that an object is missing" +
+		return "the access key is invalid or lacks read permission: grant s3:GetObject, and s3:ListBucket to detect missing objects" +
 			a.quote()
 	case isDenied && code != "":
-		return "the key may not write: it needs s3:PutObject" + a.quote()
+		return "the access key lacks write permission: grant s3:PutObject" + a.quote()
 	case a.status == http.StatusNotImplemented && a.method == http.MethodPut:
-		return "the store has no conditional writes: use another store"
+		return "the store does not support conditional writes: use another store"
 	case a.isThrottled():
-		return "the store asks for fewer requests: try again later"
+		return "the store is throttling requests: try again later"
 	case a.status/100 == 5:
-		return "the store has failed: try again later" + a.quote()
+		return "the store returned a server error: try again later" + a.quote()
 	case code == "":
-		return a.host + " does not answer like an S3 store: " + urlForm + a.quote()
+		return a.host + " does not appear to be an S3 store: " + urlForm + a.quote()
 	}
-	return "the store refuses the request" + a.quote()
+	return "the store rejected the request" + a.quote()
 }
 
 // quote returns the store's own words as the end of a sentence, or "".
@@ -122,7 +122,7 @@ func (a response) quote() string {
 	if a.fault.Message == "" {
 		return ""
 	}
-	return `; it says "` + a.key.sanitize(a.fault.Message, maxText) + `"`
+	return `; server message: "` + a.key.sanitize(a.fault.Message, maxText) + `"`
 }
 
 // skew returns how far the store's clock is from this machine's, or 0 if the answer has no date.
@@ -155,22 +155,22 @@ func explainNoResponse(host string, k key, err error) error {
 	)
 	switch {
 	case errors.As(err, &name):
-		return fmt.Errorf("the name of %s does not resolve (%s): check the URL, and this machine's resolver",
+		return fmt.Errorf("cannot resolve %s (%s): check the URL and this machine's resolver",
 			host, k.sanitize(name.Err, maxText))
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("%s does not answer in time", host)
+		return fmt.Errorf("request to %s timed out", host)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return fmt.Errorf("the certificate of %s is from an unknown authority: add that to this machine's root certificates",
+		return fmt.Errorf("the certificate of %s is signed by an unknown authority: add the CA to this machine's root certificates",
 			host)
 	case errors.As(err, new(x509.HostnameError)):
-		return fmt.Errorf("the certificate of %s is for another name: write that name in the URL", host)
+		return fmt.Errorf("the certificate of %s is for a different host name: use that name in the URL", host)
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		return fmt.Errorf("the certificate of %s is not valid at this time: check this machine's clock, or renew it", host)
+		return fmt.Errorf("the certificate of %s has expired or is not yet valid: check this machine's clock, or renew it", host)
 	case errors.As(err, new(tls.RecordHeaderError)):
 		return fmt.Errorf("%s does not speak TLS: check the port in the URL", host)
 	}
 	for op := new(net.OpError); errors.As(err, &op); {
 		err = op.Err // Without the port of this connection, the same fault has the same text each time.
 	}
-	return fmt.Errorf("the connection to %s has failed: %s", host, k.sanitize(err.Error(), maxText))
+	return fmt.Errorf("connection to %s failed: %s", host, k.sanitize(err.Error(), maxText))
 }

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/testkit/fakebucket"
 )
 
-const bothSucceed = "the store lets two writes on one ETag both succeed: use another store"
+const bothSucceed = "the store accepted two writes conditional on the same ETag: use another store"
 
 func (f *fixture) requireFlaw(url, want string) {
 	f.t.Helper()
@@ -133,7 +133,7 @@ func TestADisturbedWriteGivesNoWrongResult(t *testing.T) {
 				if isBad && n == 5 {
 					f.requireFlaw(plainURL, bothSucceed)
 				} else {
-					f.requireUndecided("does not answer in time")
+					f.requireUndecided("timed out")
 				}
 			}
 		})
@@ -170,9 +170,9 @@ func TestADeletedObjectIsNoFlawOfIfMatch(t *testing.T) {
 
 func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
 	for words, response := range map[string]func(w http.ResponseWriter){
-		"fewer requests":        func(w http.ResponseWriter) { w.WriteHeader(429) },
-		"no conditional writes": func(w http.ResponseWriter) { reject(w, 501, "NotImplemented", "") },
-		"with the right ETag":   func(w http.ResponseWriter) { reject(w, 412, "PreconditionFailed", "") },
+		"fewer requests":                 func(w http.ResponseWriter) { w.WriteHeader(429) },
+		"not support conditional writes": func(w http.ResponseWriter) { reject(w, 501, "NotImplemented", "") },
+		"with a matching ETag":           func(w http.ResponseWriter) { reject(w, 412, "PreconditionFailed", "") },
 	} {
 		run(t, words, func(t *testing.T, f *fixture) {
 			f.handler = func(w http.ResponseWriter, r *http.Request) {
@@ -194,7 +194,7 @@ func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
 			}
 			f.store.ServeHTTP(w, r)
 		}
-		f.requireUndecided("does not return what was just written")
+		f.requireUndecided("returned stale data")
 	})
 }
 

@@ -19,7 +19,7 @@ import (
 )
 
 // errWitnessNotHeld is the error of a message to the bucket, if its vote does not count for this monitor.
-var errWitnessNotHeld = errors.New("this monitor does not have the bucket's vote")
+var errWitnessNotHeld = errors.New("this monitor does not hold the witness")
 
 // bucket is the voter in Raft's configuration whose address is a URL, with what this monitor knows of it. A bucket
 // that is added again has a new id, and so a new value of this type.
@@ -266,5 +266,5 @@ func (t *witnessTransport) TimeoutNow(
 	if !wire.IsBucket(string(target)) {
 		return t.pacedTransport.TimeoutNow(id, target, args, resp)
 	}
-	return errors.New("a bucket cannot lead")
+	return errors.New("a witness cannot become leader")
 }

@@ -31,7 +31,7 @@ func encodeCommand(c registry.Command) ([]byte, error) {
 		return nil, fmt.Errorf("encode command: %w", err)
 	}
 	if len(body) > maxCommandBytes {
-		return nil, fmt.Errorf("the command has %d bytes, and at most %d are possible", len(body), maxCommandBytes)
+		return nil, fmt.Errorf("command too large: %d bytes, limit %d", len(body), maxCommandBytes)
 	}
 	out := make([]byte, 0, entryHeader+len(body))
 	out = append(out, format)
@@ -43,14 +43,14 @@ func encodeCommand(c registry.Command) ([]byte, error) {
 // knows.
 func decodeCommand(data []byte, program protocol.Program) (c registry.Command, err error) {
 	if len(data) < entryHeader {
-		return c, fmt.Errorf("the command has %d bytes and needs at least %d", len(data), entryHeader)
+		return c, fmt.Errorf("command too short: %d bytes, minimum %d", len(data), entryHeader)
 	}
 	if data[0] != format {
 		return c, formatError("the command", int(data[0]))
 	}
 	body := data[entryHeader:]
 	if checksum(body) != binary.BigEndian.Uint32(data[1:]) {
-		return c, errors.New("the command's checksum does not match: the disk or the file is damaged")
+		return c, errors.New("command checksum mismatch: the disk or the file is corrupt")
 	}
 	if err := decodeStrict("the command", body, &c); err != nil {
 		return c, err
@@ -78,7 +78,7 @@ func encodeSnapshot(w io.Writer, state registry.Registry) error {
 func decodeSnapshot(r io.Reader, program protocol.Program) (registry.Registry, error) {
 	data, err := io.ReadAll(r)
 	if err != nil {
-		return registry.Registry{}, fmt.Errorf("read the registry snapshot: %w", err)
+		return registry.Registry{}, fmt.Errorf("read registry snapshot: %w", err)
 	}
 	if err := checkFormat("the registry snapshot", data); err != nil {
 		return registry.Registry{}, err
@@ -88,7 +88,7 @@ func decodeSnapshot(r io.Reader, program protocol.Program) (registry.Registry, e
 		return registry.Registry{}, err
 	}
 	if f.Format != format || f.Registry == nil {
-		return registry.Registry{}, fmt.Errorf("the registry snapshot is not valid: it must hold a registry of format %d",
+		return registry.Registry{}, fmt.Errorf("invalid registry snapshot: expected a registry in format %d",
 			format)
 	}
 	if err := program.CheckLevel("this monitor", f.Registry.FeatureLevel); err != nil {
@@ -107,7 +107,7 @@ func decodeStrict(what string, data []byte, v any) error {
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(v); err != nil {
 		return problem.Errorf(problem.UnsupportedVersion,
-			"%s is of a newer version (%v): install the version that wrote it", what, err)
+			"%s was written by a newer version (%v): install the version that wrote it", what, err)
 	}
 	return nil
 }
@@ -125,5 +125,5 @@ func checkFormat(what string, data []byte) error {
 
 func formatError(what string, has int) error {
 	return problem.Errorf(problem.UnsupportedVersion,
-		"%s has format %d, and this release reads format %d: install the version that wrote it", what, has, format)
+		"%s has format %d, but this release reads format %d: install the version that wrote it", what, has, format)
 }

@@ -80,12 +80,12 @@ func (m *Membership) forward(w http.ResponseWriter, r *http.Request, forwardedFo
 			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s", problem.Text(m.CheckJoined())))
 			return true
 		case !ok:
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s reaches no leader of the monitors: %v", m.Name,
+			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s cannot reach a leader: %v", m.Name,
 				cmp.Or(m.checkQuorumHasLogs(), m.checkElectable(),
-					errors.New("wait for an election, or make sure that a majority of the monitors runs and is connected"))))
+					errors.New("wait for an election, or check that a quorum of monitors is running and connected"))))
 			return true
 		case forwardedFor != "":
-			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s no longer leads: send the request again", m.Name))
+			web.WriteError(w, problem.Errorf(problem.NoLeader, "%s is no longer the leader: retry the request", m.Name))
 			return true
 		}
 		if web.Forward(m.client, w, out, address, web.ClockTimeout) == nil {

@@ -41,13 +41,13 @@ func openIdentity(o Options, store *logStore) (identity, error) {
 		return id, fmt.Errorf("read identity: %w", err)
 	}
 	if err := json.Unmarshal(data, &id); err != nil {
-		return id, corruptError{fmt.Errorf("the identity in %s is damaged: %w", LogFile, err)}
+		return id, corruptError{fmt.Errorf("the identity in %s is corrupt: %w", LogFile, err)}
 	}
 	switch {
 	case id.Format != format:
 		return id, formatError(LogFile, id.Format)
 	case id.Name == "" || id.UUID == "":
-		return id, corruptError{fmt.Errorf("the identity in %s is damaged: it must hold a name and a uuid", LogFile)}
+		return id, corruptError{fmt.Errorf("the identity in %s is corrupt: missing name or UUID", LogFile)}
 	case id.Name != o.Name:
 		return id, fmt.Errorf("the data directory %s belongs to monitor %q, not to %q: use that name or another directory",
 			o.Dir, id.Name, o.Name)
@@ -62,12 +62,12 @@ func createIdentity(o Options, store *logStore) (identity, error) {
 		return identity{}, fmt.Errorf("read registry log: %w", err)
 	}
 	if last > 0 {
-		return identity{}, fmt.Errorf("%s has no identity, because another release wrote it: start this monitor with an empty data directory",
+		return identity{}, fmt.Errorf("%s has no identity because it was written by a different release: start this monitor with an empty data directory",
 			LogFile)
 	}
 	uuid, err := randomID(o.Rand)
 	if err != nil {
-		return identity{}, fmt.Errorf("make a uuid: %w", err)
+		return identity{}, fmt.Errorf("generate UUID: %w", err)
 	}
 	id := identity{Format: format, Name: o.Name, UUID: uuid}
 	data, err := json.Marshal(id)

@@ -37,10 +37,10 @@ const (
 )
 
 // errLinkDisabled is the error of Dial while the link is disabled.
-var errLinkDisabled = errors.New("this monitor does not vote yet: it first checks its log with the other monitors")
+var errLinkDisabled = errors.New("this monitor cannot vote until it has verified its log with its peers")
 
 // errLinkIsolated is the error of Dial while the link is silent.
-var errLinkIsolated = errors.New("this monitor lets the others elect a leader, because its disk hangs")
+var errLinkIsolated = errors.New("this monitor has suspended Raft traffic because its disk is stalled")
 
 // link carries Raft's messages between monitors over their HTTP port, so that Raft needs no port, encryption or
 // login of its own. Each connection starts as an HTTP upgrade. link implements [http.Handler] for the upgrade, and
@@ -154,7 +154,7 @@ func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 	path := wire.PathRaft + "?" + queryTo + "=" + id
 	c, reader, err := frame.Dial(ctx, l.dial, target, path, upgradeProtocol)
 	if err != nil {
-		return nil, fmt.Errorf("reach voter %s: %w", address, err)
+		return nil, fmt.Errorf("dial voter %s: %w", address, err)
 	}
 	return l.track(&conn{Conn: c, buffered: reader})
 }
@@ -166,17 +166,17 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Unlock()
 	switch to := r.URL.Query().Get(queryTo); {
 	case !enabled || l.ctx.Err() != nil:
-		web.WriteError(w, problem.Errorf(problem.NoLeader, "this monitor is just starting or stopping"))
+		web.WriteError(w, problem.Errorf(problem.NoLeader, "this monitor is starting or stopping"))
 		return
 	case l.isolated.Load():
 		web.WriteError(w, problem.Errorf(problem.NoLeader, "%v", errLinkIsolated))
 		return
 	case open >= maxStalledConns && l.stalled():
-		web.WriteError(w, problem.Errorf(problem.Overloaded, "this monitor's disk hangs, and too many messages wait for it"))
+		web.WriteError(w, problem.Errorf(problem.Overloaded, "too many Raft RPCs are waiting for this monitor's stalled disk"))
 		return
 	case to != string(l.self):
 		web.WriteError(w, problem.Errorf(problem.WrongCluster,
-			"this monitor is %s and the connection is meant for %s", l.self, to))
+			"this monitor is %s, but the connection is addressed to %s", l.self, to))
 		return
 	}
 	c, reader, err := frame.Accept(w, r, upgradeProtocol)

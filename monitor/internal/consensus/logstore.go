@@ -88,7 +88,7 @@ func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 	if err := errors.Join(err, store.Close()); err != nil {
 		return nil, err
 	}
-	o.Log.Warn().Str("because", lost).Msg("a part of this monitor's log is missing: it continues as a new monitor")
+	o.Log.Warn().Str("because", lost).Msg("Raft log is incomplete, continuing as a new monitor")
 	if err := Quarantine(o.Dir); err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	})
 	switch {
 	case errors.Is(err, bolterrors.ErrTimeout):
-		return nil, fmt.Errorf("another process uses the data directory %s: stop it or give another directory", dir)
+		return nil, fmt.Errorf("data directory %s is in use by another process: stop it or use a different directory", dir)
 	case err != nil:
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
@@ -151,7 +151,7 @@ func checkFile(path string, options bbolt.Options) (err error) {
 	defer func() { err = errors.Join(err, db.Close()) }()
 	return db.View(func(tx *bbolt.Tx) error {
 		if tx.Size() > info.Size() {
-			return fmt.Errorf("the file is cut off: it has %d bytes of %d", info.Size(), tx.Size())
+			return fmt.Errorf("file is truncated: %d of %d bytes", info.Size(), tx.Size())
 		}
 		// The store's first transaction creates both buckets. It would recreate a lost one, and hide the loss.
 		for _, name := range []string{logsBucket, confBucket} {
@@ -186,7 +186,7 @@ func describeGap(store *logStore, snapshots raft.SnapshotStore) (string, error) 
 	case isNew && first == 0 && len(list) > 0:
 		return "there are snapshots but no log", nil
 	case first > 1 && (len(list) == 0 || list[0].Index+1 < first):
-		return fmt.Sprintf("the log begins at entry %d, and there is no snapshot of the earlier entries", first), nil
+		return fmt.Sprintf("the log starts at entry %d, and no snapshot covers the earlier entries", first), nil
 	}
 	return "", nil
 }
@@ -197,15 +197,15 @@ func describeGap(store *logStore, snapshots raft.SnapshotStore) (string, error) 
 func Quarantine(dir string) error {
 	to := filepath.Join(dir, quarantineDir, time.Now().UTC().Format("20060102T150405.000000000Z"))
 	if err := os.MkdirAll(to, 0o700); err != nil {
-		return fmt.Errorf("set the log aside: %w", err)
+		return fmt.Errorf("quarantine log: %w", err)
 	}
 	for _, name := range []string{LogFile, snapshotDir} {
 		err := os.Rename(filepath.Join(dir, name), filepath.Join(to, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("set the log aside: %w", err)
+			return fmt.Errorf("quarantine log: %w", err)
 		}
 		if err := errors.Join(syncDir(to), syncDir(dir)); err != nil {
-			return fmt.Errorf("set the log aside: %w", err)
+			return fmt.Errorf("quarantine log: %w", err)
 		}
 	}
 	return nil

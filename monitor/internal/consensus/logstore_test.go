@@ -64,7 +64,7 @@ func TestDamagedIdentity(t *testing.T) {
 	dir := someRegistry(t, 1)
 	for name, c := range map[string]struct{ text, want string }{
 		"cut off":        {`{"format":1,"na`, "damaged"},
-		"without uuid":   {`{"format":1,"name":"m1"}`, "must hold a name and a uuid"},
+		"without uuid":   {`{"format":1,"name":"m1"}`, "missing name or UUID"},
 		"another format": {`{"format":2,"name":"m1","uuid":"u"}`, "format 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -86,7 +86,7 @@ func TestALogWithoutAnIdentity(t *testing.T) {
 	require.NoError(t, store.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogNoop}))
 	require.NoError(t, store.Close())
 	_, err = Open(t.Context(), testOptions(dir))
-	require.ErrorContains(t, err, "another release wrote it")
+	require.ErrorContains(t, err, "written by a different release")
 }
 
 func TestCutOffLog(t *testing.T) {
@@ -328,7 +328,7 @@ func TestSetAside(t *testing.T) {
 
 func TestANewerSnapshotIsNotPassedOver(t *testing.T) {
 	for newer, says := range map[string]string{
-		`{"format":2,"registry":[]}`:            "has format 2, and this release reads format 1: install",
+		`{"format":2,"registry":[]}`:            "has format 2, but this release reads format 1: install",
 		`{"format":1,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
 		`{"format":1,"registry":{"level":1}}`:   "the cluster uses feature level 1",
 	} {

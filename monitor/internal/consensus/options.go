@@ -100,7 +100,7 @@ func (o Options) withDefaults() Options {
 
 func (o Options) validate() error {
 	if o.Name == "" || o.Dir == "" {
-		return errors.New("a registry needs the monitor's name and a data directory")
+		return errors.New("monitor name and data directory are required")
 	}
 	return o.Settings.Validate()
 }

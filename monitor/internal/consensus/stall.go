@@ -80,7 +80,7 @@ func (m *Membership) writeLog(ctx context.Context) {
 		case <-m.roundEnded:
 			// A monitor with a failed disk makes five rounds a second. Its probe logs the cause.
 			if err := m.Store.saveProgress(); err != nil && m.DiskErr() == nil {
-				m.Log.Warn().Err(err).Msg("cannot store how far the other monitors' logs have come")
+				m.Log.Warn().Err(err).Msg("failed to persist peer progress")
 			}
 		case result := <-m.testWrites:
 			result <- m.Store.TestWrite()

@@ -95,7 +95,7 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 		// Two voters of one name would raise the majority, although the old one is probably dead. So the new one gets
 		// its vote last. Until then it is a non-voter, which keeps the name among the members: if this leader fails
 		// half-way, the next one still lets the monitor join.
-		err := s.changeMembers(ctx, "take in "+m.Name, func(timeout time.Duration) raft.Future {
+		err := s.changeMembers(ctx, "add non-voter "+m.Name, func(timeout time.Duration) raft.Future {
 			return s.raft.AddNonvoter(id, address, 0, timeout)
 		})
 		if err != nil {
@@ -103,14 +103,14 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 		}
 	}
 	for _, old := range replaced {
-		err := s.changeMembers(ctx, "remove the earlier "+m.Name, func(timeout time.Duration) raft.Future {
+		err := s.changeMembers(ctx, "remove previous "+m.Name, func(timeout time.Duration) raft.Future {
 			return s.raft.RemoveServer(raft.ServerID(old.ID), 0, timeout)
 		})
 		if err != nil {
 			return err
 		}
 	}
-	err := s.changeMembers(ctx, "make "+m.Name+" a voter", func(timeout time.Duration) raft.Future {
+	err := s.changeMembers(ctx, "add voter "+m.Name, func(timeout time.Duration) raft.Future {
 		return s.raft.AddVoter(id, address, 0, timeout)
 	})
 	if err != nil {
@@ -122,7 +122,7 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 // addBucket makes a bucket a voter. Only the leader can call it. The event that follows is also the first entry that
 // is acknowledged for the bucket, which a share needs.
 func (s *Store) addBucket(ctx context.Context, b Member) error {
-	err := s.changeMembers(ctx, "make "+b.Name+" a voter", func(timeout time.Duration) raft.Future {
+	err := s.changeMembers(ctx, "add voter "+b.Name, func(timeout time.Duration) raft.Future {
 		return s.raft.AddVoter(raft.ServerID(b.ID), raftAddress(b.ID, b.Address), 0, timeout)
 	})
 	if err != nil {
@@ -154,7 +154,7 @@ type MovedError struct{ Recorded, Current string }
 // Error implements error.
 func (e MovedError) Error() string {
 	return fmt.Sprintf("the data directory belongs to the monitor at %[1]s, but this monitor is at %[2]s. "+
-		"If it is a copy, do not start it. If it has moved and the original stays off, add --moved-from %[1]s. "+
+		"If it is a clone, do not start it. If it was moved and the original stays stopped, add --moved-from %[1]s. "+
 		"If the others still reach it at the recorded address, use that in --advertise and --peers", e.Recorded, e.Current)
 }
 
@@ -178,7 +178,7 @@ func (s *Store) updateAddress(ctx context.Context) error {
 		if server.ID != self || server.Address == address {
 			continue
 		}
-		err := s.changeMembers(ctx, "correct the address of this monitor", func(timeout time.Duration) raft.Future {
+		err := s.changeMembers(ctx, "update this monitor's address", func(timeout time.Duration) raft.Future {
 			return s.raft.AddVoter(self, address, 0, timeout)
 		})
 		if err != nil {
@@ -198,7 +198,7 @@ func (s *Store) changeMembers(ctx context.Context, what string, submit func(time
 	if err := s.await(ctx, submit, func(raft.Future) {}); err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
-	s.opts.Log.Info().Str("change", what).Msg("monitors changed")
+	s.opts.Log.Info().Str("change", what).Msg("Raft membership changed")
 	return nil
 }
 
@@ -234,7 +234,7 @@ func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 		return !m.Voter || m.ID == s.id() || (to != "" && m.Name != to)
 	})
 	if len(voters) == 0 {
-		return errors.New("no other voter can lead")
+		return errors.New("no other voter is eligible to lead")
 	}
 	ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 	defer cancel()
@@ -246,7 +246,7 @@ func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 		return s.raft.LeadershipTransferToServer(raft.ServerID(next.ID), raftAddress(next.ID, next.Address))
 	}, func(raft.Future) {})
 	if err != nil {
-		return fmt.Errorf("hand the leadership over: %w", err)
+		return fmt.Errorf("transfer leadership: %w", err)
 	}
 	return nil
 }
@@ -255,7 +255,7 @@ func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 // good. [Store.Close] waits for a disk that hangs, and Raft's heartbeats would prevent every election meanwhile.
 func (s *Store) Resign(ctx context.Context) {
 	if err := s.TransferLeadership(ctx, ""); err != nil {
-		s.opts.Log.Debug().Err(err).Msg("leadership not handed over")
+		s.opts.Log.Debug().Err(err).Msg("failed to transfer leadership")
 		s.link.setEnabled(false)
 	}
 }
@@ -304,14 +304,14 @@ func (s *Store) saveProgress() error {
 	}
 	data, err := json.Marshal(seen)
 	if err != nil {
-		return fmt.Errorf("encode what others hold: %w", err)
+		return fmt.Errorf("encode peer progress: %w", err)
 	}
 	if !s.addPending() {
 		return ErrClosed
 	}
 	defer s.pending.Done()
 	if err := s.logs.Set([]byte(keyProgress), data); err != nil {
-		return fmt.Errorf("write what others hold: %w", err)
+		return fmt.Errorf("write peer progress: %w", err)
 	}
 	s.saved.Store(&seen)
 	return nil
@@ -338,7 +338,7 @@ func (s *Store) loadProgress() error {
 		err = json.Unmarshal(data, &known)
 	}
 	if err != nil && !errors.Is(err, errKeyNotFound) {
-		return fmt.Errorf("read what others hold: %w", err)
+		return fmt.Errorf("read peer progress: %w", err)
 	}
 	s.seen.Store(&known)
 	s.saved.Store(&known)

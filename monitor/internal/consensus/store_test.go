@@ -189,7 +189,7 @@ func TestOpenRefuses(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
 			_, err := Open(ctx, testOptions(dir))
-			require.ErrorContains(t, err, "another process uses the data directory "+dir)
+			require.ErrorContains(t, err, dir+" is in use by another process")
 		})
 	})
 	t.Run("another monitor's directory", func(t *testing.T) {
@@ -470,7 +470,7 @@ func TestCommandsAreBounded(t *testing.T) {
 		require.NoError(t, err)
 	}
 	_, err = encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", room+1)}})
-	require.ErrorContains(t, err, "the command has 4194305 bytes, and at most 4194304 are possible")
+	require.ErrorContains(t, err, "command too large: 4194305 bytes, limit 4194304")
 }
 
 // Every failover waits for an Apply. The aim is at most 2 ms.

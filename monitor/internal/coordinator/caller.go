@@ -105,12 +105,12 @@ func (c *caller) sendAdminRequest(ctx context.Context, timeout time.Duration, ad
 		return problem.Errorf(problem.BadRequest, "%v", err)
 	}
 	if err := web.SetDeadline(ctx, c.client, req); err != nil {
-		return problem.Errorf(problem.NoPrimary, "%s does not answer: %v", address, err)
+		return problem.Errorf(problem.NoPrimary, "%s is unreachable: %v", address, err)
 	}
 	err = web.Do(c.client, req, out)
 	if err != nil && problem.CodeOf(err) == "" {
 		return problem.Errorf(problem.OutcomeUnknown,
-			"%s received the order and did not answer (%v): check whether it was carried out", address, err)
+			"%s received the request but did not respond (%v): check whether it took effect", address, err)
 	}
 	return err
 }

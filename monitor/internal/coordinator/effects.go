@@ -101,7 +101,7 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 	switch {
 	case err == nil:
 		report = hb.NodeReport
-		c.log.Debug().Str("subject", e.Node).Msg("probe answered")
+		c.log.Debug().Str("subject", e.Node).Msg("probe succeeded")
 	case errors.Is(err, syscall.ECONNREFUSED):
 		outcome = failover.ProbeRefused
 	default:
@@ -128,7 +128,7 @@ func (c *Coordinator) propose(ctx context.Context, e failover.Effect) {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
 	if _, err := c.opts.Store.Apply(ctx, e.Command); err != nil && ctx.Err() == nil {
-		c.log.Warn().Err(err).Str("subject", e.Node).Msg("the registry did not apply the command")
+		c.log.Warn().Err(err).Str("subject", e.Node).Msg("failed to apply registry command")
 	}
 }
 
@@ -176,7 +176,7 @@ func (c *Coordinator) queryPeers(ctx context.Context, node string) {
 func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 	c.propose(ctx, e)
 	if err := c.opts.Store.TransferLeadership(ctx, e.Peer); err != nil {
-		c.log.Warn().Err(err).Str("to", e.Peer).Msg("leadership not handed over")
+		c.log.Warn().Err(err).Str("to", e.Peer).Msg("failed to transfer leadership")
 	}
 }
 
@@ -246,5 +246,5 @@ func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 func logFirstResponse(log zerolog.Logger, mapName string, f failover.Failover) {
 	log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("primary", f.To).
 		Float64("first_answer_ms", f.Timeline()["first_answer"]).Int("held", f.Held).
-		Msg("the new primary has answered its first request")
+		Msg("new primary served its first request")
 }

@@ -26,6 +26,6 @@ func (c *Coordinator) raiseLevel(ctx context.Context, to protocol.FeatureLevel) 
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
 	if err := c.opts.RaiseLevel(ctx, to); err != nil && ctx.Err() == nil {
-		c.log.Warn().Err(err).Msg("feature level not raised")
+		c.log.Warn().Err(err).Msg("failed to raise feature level")
 	}
 }

@@ -23,14 +23,14 @@ type Metrics struct {
 func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m := &Metrics{
 		failovers: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "understudy_failovers_total", Help: "Changes of the primary that this monitor decided on.",
+			Name: "understudy_failovers_total", Help: "Primary changes initiated by this monitor.",
 		}, []string{"reason", "result"}),
 		replaced: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "understudy_member_replacements_total", Help: "Members that this monitor replaced or removed.",
 		}),
 		durations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "understudy_failover_duration_seconds",
-			Help:    "Time to each step of a failover, from the old primary's last heartbeat; of a switchover, from the order.",
+			Help:    "Time to each phase, from the old primary's last heartbeat (failover) or the request (switchover).",
 			Buckets: []float64{.01, .02, .05, .075, .1, .15, .2, .25, .3, .5, .75, 1, 1.5, 2, 5, 10, 30},
 		}, []string{"kind", "phase"}),
 	}
@@ -78,34 +78,34 @@ var statusMetrics = []struct {
 	name, help string
 	labels     []string
 }{
-	{"finding", "Findings with this code. Only the leader exports it.", []string{"code", "severity"}},
-	{"is_leader", "1 while this monitor leads the registry.", nil},
-	{"has_leader", "1 while this monitor knows a leader.", nil},
+	{"finding", "Number of findings with this code. Exported only by the leader.", []string{"code", "severity"}},
+	{"is_leader", "1 if this monitor is the Raft leader.", nil},
+	{"has_leader", "1 if this monitor has a Raft leader.", nil},
 	{"registry_term", "The registry's Raft term.", nil},
-	{"monitor_reachable", "1 while the monitor answers this one.", []string{"monitor"}},
-	{"bucket_trouble", "1 while a monitor that answers could not get the bucket's vote; 0 without a bucket.", nil},
-	{"failover_paused", "1 while an operator has paused automatic failover.", nil},
-	{"wanted_copies", "The wanted number of members of a map.", nil},
-	{"min_copies", "In-sync replicas that a write needs.", nil},
+	{"monitor_reachable", "1 if the monitor is reachable from this monitor.", []string{"monitor"}},
+	{"bucket_trouble", "1 if a reachable monitor would be unable to acquire the witness; 0 without a witness.", nil},
+	{"failover_paused", "1 if an operator has paused automatic failover.", nil},
+	{"wanted_copies", "The replication factor: the target number of members per map.", nil},
+	{"min_copies", "Minimum number of in-sync replicas required for a write.", nil},
 	{"differing_views", "Pairs of nodes that disagree with this monitor on whether a node is up.", nil},
-	{"last_backup_timestamp_seconds", "When the last complete backup ended; 0 if none is recorded.", nil},
-	{"virtual_address_at_risk", "1 while clients of the virtual address may get no answer, now or after a failover.", nil},
+	{"last_backup_timestamp_seconds", "Completion time of the last backup; 0 if none is recorded.", nil},
+	{"virtual_address_at_risk", "1 if the virtual IP may be unreachable, now or after a failover.", nil},
 
-	{"has_primary", "1 while the map has a primary that serves.", []string{"map"}},
-	{"failover_possible", "1 while another replica would take over if the primary failed.", []string{"map"}},
-	{"epoch", "The epoch of the map's record.", []string{"map"}},
+	{"has_primary", "1 if the map has a serving primary.", []string{"map"}},
+	{"failover_possible", "1 if another replica would take over if the primary failed.", []string{"map"}},
+	{"epoch", "The map's current epoch.", []string{"map"}},
 	{"in_sync_replicas", "Replicas in the map's in-sync set.", []string{"map"}},
 	{"members", "Members of the map, in sync or not.", []string{"map"}},
 	{"spares", "Nodes that could replace a member.", []string{"map"}},
 
 	{"node_state", "1 for the node's state, as this monitor sees it.", []string{"node", "state"}},
-	{"node_maintenance", "1 while the node is in maintenance.", []string{"node"}},
-	{"node_closed", "1 while the node sends heartbeats, but answers no new connections.", []string{"node"}},
+	{"node_maintenance", "1 if the node is in maintenance.", []string{"node"}},
+	{"node_closed", "1 if the node sends heartbeats but is unreachable on new connections.", []string{"node"}},
 	{"heartbeat_age_seconds", "Time since the node's last heartbeat.", []string{"node"}},
 	{"clock_skew_seconds", "The node's wall clock minus this monitor's. No guarantee depends on it.", []string{"node"}},
-	{"replication_lag_records", "Records of the primary that the node does not hold.", []string{"map", "node"}},
-	{"replication_lag_bytes", "About how many bytes these records have; 0 for a copy in sync.", []string{"map", "node"}},
-	{"replication_lag_seconds", "Age of the oldest of these records.", []string{"map", "node"}},
+	{"replication_lag_records", "Number of records by which the node trails the primary.", []string{"map", "node"}},
+	{"replication_lag_bytes", "Approximate size of the unreplicated records; 0 for an in-sync replica.", []string{"map", "node"}},
+	{"replication_lag_seconds", "Age of the oldest unreplicated record.", []string{"map", "node"}},
 }
 
 // NewCollector returns a collector of the metrics that describe the cluster's status.

@@ -18,7 +18,7 @@ import (
 
 // clusterUnknown is the error text for a map that is missing from a state that may be old. To answer "no such map"
 // would be wrong if the map was created later.
-const clusterUnknown = "this monitor does not know the cluster yet: ask again in a moment"
+const clusterUnknown = "this monitor has not loaded the cluster state yet: retry shortly"
 
 // missingMapError returns the error for a name that a current registry lacks. A registry that has never had a primary
 // may replace one that was lost, while the nodes still serve that map. Clients must then ask a node.
@@ -209,7 +209,7 @@ func (c *Coordinator) Ready() error {
 	case !c.opts.Store.IsLeader() && !c.opts.Store.CaughtUpWithLeader():
 		return errors.New("this monitor has not caught up with the leader yet")
 	case !c.opts.Membership.IsVoter(): // A rolling restart must wait until this monitor counts for the majority.
-		return errors.New("this monitor has no vote yet: the leader is taking it in")
+		return errors.New("this monitor is not a voter yet: the leader is still adding it")
 	}
 	return c.opts.Membership.CheckInBucket()
 }
@@ -225,7 +225,7 @@ func (c *Coordinator) checkCanCommit(leader string) error {
 	}
 	if leader == "" || (leader == c.opts.Name && !c.leading) {
 		return errors.New(c.opts.Name +
-			" knows no leader: a majority of the monitors must run, reach each other and have room on their disks")
+			" has no leader: check that a quorum of monitors is running, connected and has free disk space")
 	}
 	return nil
 }
@@ -263,7 +263,7 @@ func (c *Coordinator) UnknownMapError(id protocol.MapID) error {
 	if slices.Contains(c.opts.Store.State().Dropped, id) {
 		return protocol.MapDropped()
 	}
-	return problem.RetryLater(problem.NoPrimary, "%s does not know this map yet: ask again in a moment", c.opts.Name)
+	return problem.RetryLater(problem.NoPrimary, "map is not known to %s yet: retry shortly", c.opts.Name)
 }
 
 // Nodes returns the names of all registered nodes, sorted.
@@ -278,7 +278,7 @@ func (c *Coordinator) Users() wire.Users {
 		if u.Map != nil {
 			status.Map = reg.Maps[*u.Map].Name
 			if status.Map == "" {
-				status.Map = fmt.Sprintf("%d (dropped)", *u.Map)
+				status.Map = fmt.Sprintf("%d (deleted)", *u.Map)
 			}
 		}
 		out.Users = append(out.Users, status)

@@ -11,7 +11,7 @@ func TestWhyTheRegistryIsStuck(t *testing.T) {
 	c := &Coordinator{opts: Options{Name: "m1", Membership: fakeMembership{}}, leading: true}
 	require.NoError(t, c.checkCanCommit("m1"))
 	require.NoError(t, c.checkCanCommit("m2"))
-	require.ErrorContains(t, c.checkCanCommit(""), "m1 knows no leader: a majority of the monitors must run")
+	require.ErrorContains(t, c.checkCanCommit(""), "m1 has no leader: check that a quorum of monitors is running")
 	c.leading = false
-	require.ErrorContains(t, c.checkCanCommit("m1"), "m1 knows no leader", "it has not applied all that was acknowledged")
+	require.ErrorContains(t, c.checkCanCommit("m1"), "m1 has no leader", "it has not applied all that was acknowledged")
 }

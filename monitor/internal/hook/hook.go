@@ -150,7 +150,7 @@ func eventOf(cluster string, e registry.HistoryEvent) Event {
 func (h *Hook) deliver(ctx context.Context, e Event) {
 	body, err := json.Marshal(e)
 	if err != nil {
-		h.opts.Log.Error().Err(err).Msg("event not encoded")
+		h.opts.Log.Error().Err(err).Msg("failed to encode hook event")
 		return
 	}
 	if h.opts.Command != "" {
@@ -178,10 +178,10 @@ func (h *Hook) retry(ctx context.Context, e Event, kind string, do func(context.
 			return
 		case n == maxAttempts:
 			h.opts.Metrics.dropped(kind)
-			log.Error().Err(err).Int("tries", n).Msg("hook given up")
+			log.Error().Err(err).Int("tries", n).Msg("hook failed, giving up")
 			return
 		}
-		log.Warn().Err(err).Int("try", n).Msg("hook failed, trying again")
+		log.Warn().Err(err).Int("try", n).Msg("hook failed, retrying")
 		select {
 		case <-ctx.Done():
 			return
@@ -209,7 +209,7 @@ func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 		if ctx.Err() != nil {
 			err = ctx.Err()
 		}
-		return fmt.Errorf("run the command: %w: %s", err, out.text)
+		return fmt.Errorf("run command: %w: %s", err, out.text)
 	}
 	return nil
 }
@@ -244,7 +244,7 @@ func (h *Hook) callWebhook(ctx context.Context, body []byte) error {
 	defer res.Body.Close()
 	_, _ = io.Copy(io.Discard, io.LimitReader(res.Body, 64<<10)) // Only the status counts.
 	if res.StatusCode < 200 || res.StatusCode > 299 {
-		return errors.New("the webhook answers " + res.Status)
+		return errors.New("webhook returned " + res.Status)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func NewMetrics(reg prometheus.Registerer, command, webhook bool) (*Metrics, err
 			Name: "understudy_hook_events_total", Help: "Events that this monitor delivered to a hook, or dropped, by result.",
 		}, []string{"hook", "result"}),
 		retries: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "understudy_hook_retries_total", Help: "Repeated attempts to deliver an event to a hook.",
+			Name: "understudy_hook_retries_total", Help: "Retried hook deliveries.",
 		}, []string{"hook"}),
 	}
 	for hook, configured := range map[string]bool{hookCommand: command, hookWebhook: webhook} {

@@ -58,12 +58,12 @@ func (s Status) CheckAlone(name, id string) error {
 	case s.Failure != "":
 		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.Line(s.Failure, MaxFaultLength))
 	case s.Test != "":
-		return fmt.Errorf("the bucket has not passed the test of monitor %s (%s)", name, protocol.Line(s.Test, MaxFaultLength))
+		return fmt.Errorf("bucket test did not pass on monitor %s (%s)", name, protocol.Line(s.Test, MaxFaultLength))
 	case !slices.Contains(s.InSync, id):
-		return fmt.Errorf("monitor %s is missing from the bucket's object, so it may lack changes", name)
+		return fmt.Errorf("the witness does not list monitor %s as in sync, so it may be missing changes", name)
 	case s.LogIsOld:
-		return fmt.Errorf("the log of monitor %s is older than the bucket's object "+
-			"(either a copy of this cluster uses the bucket, or the monitors were restored from a backup: stop any copy, "+
+		return fmt.Errorf("the log of monitor %s is behind the witness "+
+			"(either a clone of this cluster uses the bucket, or the monitors were restored from a backup: stop any clone, "+
 			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name)
 	}
 	return nil
@@ -308,7 +308,7 @@ func (v *Voter) Read(now time.Time, o Object, etag string, raft Raft) Step {
 	v.object, v.preVoteUntil = o, time.Time{}
 	v.status.Read, v.status.Failure = true, ""
 	if took := now.Sub(v.readStarted); took > Timeout/2 {
-		v.recordFailure(now, fmt.Sprintf("a read took %s, and two requests must end within %s",
+		v.recordFailure(now, fmt.Sprintf("a read took %s, but two requests must complete within %s",
 			took.Round(100*time.Millisecond), Timeout))
 	}
 	if v.task == reading {

@@ -299,10 +299,10 @@ func TestAHolderRepairsAnOlderObject(t *testing.T) {
 func TestAStoreThatBreaksConditionsGivesNoVote(t *testing.T) {
 	f := newFixture(t)
 	f.Tested("", fail())
-	require.EqualError(t, f.checkAlone(), "the bucket has not passed the test of monitor a (no answer)")
+	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (no answer)")
 	f.Tested("it lies", nil)
 	f.Tested("", fail())
-	require.EqualError(t, f.checkAlone(), "the bucket has not passed the test of monitor a (it lies)")
+	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (it lies)")
 	f.stand()
 	require.Equal(t, "refuse", f.run())
 	require.Equal(t, no, f.preVote())
@@ -325,10 +325,10 @@ func TestWhyAMonitorCannotGoOnAlone(t *testing.T) {
 	require.NoError(t, f.checkAlone())
 	f.at(Read, func() error { f.now = f.now.Add(Timeout/2 + 1); return nil })
 	f.after(ReadInterval)
-	require.ErrorContains(t, f.checkAlone(), "a read took 1s, and two requests must end within 2s")
+	require.ErrorContains(t, f.checkAlone(), "a read took 1s, but two requests must complete within 2s")
 	f.before, f.object.InSync = nil, []string{"b"}
 	f.after(recoveryDelay)
-	require.EqualError(t, f.checkAlone(), "monitor a is missing from the bucket's object, so it may lack changes")
+	require.EqualError(t, f.checkAlone(), "the witness does not list monitor a as in sync, so it may be missing changes")
 }
 
 func TestTheOnlyMonitorSharesOnlyWhileItHolds(t *testing.T) {
@@ -360,7 +360,7 @@ func TestShare_NeverLowersEntry(t *testing.T) {
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.at(Read, func() error { f.object.Entry = 10; return nil })
 	require.Equal(t, "meet read refuse", f.after(ReadInterval))
-	require.Regexp(t, "a copy of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkAlone().Error())
+	require.Regexp(t, "a clone of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkAlone().Error())
 
 	f.raft.LastEntry, f.raft.Committed, f.other.Entry = 11, 11, 11
 	require.True(t, f.Acknowledge(f.now, 2, 11, f.raft))
