@@ -69,7 +69,7 @@ func (r runner) libraryOptions() understudy.Options {
 // must close it.
 func (r runner) openLibrary() (*understudy.Client, error) {
 	o := r.libraryOptions()
-	o.Hold = r.args.timeout
+	o.RequestTimeout = r.args.timeout
 	return understudy.Open(o)
 }
 

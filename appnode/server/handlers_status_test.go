@@ -128,7 +128,7 @@ func TestHealth(t *testing.T) {
 func TestACopyThatAnswersNoReads(t *testing.T) {
 	n := newFakeNode(t)
 	n.status.Maps = []protocol.MapReport{{Name: "default", Role: protocol.RoleStandby, State: protocol.StateStandby}}
-	n.copy = kv.Rejecting{Why: problem.Errorf(problem.NoPrimary, "the primary does not answer")}
+	n.copy = kv.Rejecting{Err: problem.Errorf(problem.NoPrimary, "the primary does not answer")}
 	w := n.do("GET", "/read-only", "")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, w.Body.String(), `"reason":"the primary does not answer"`)

@@ -197,15 +197,15 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 		return nil, nil, err
 	}
 	if r.Source == kv.ForBackup {
-		r.Level, r.At, r.Least = kv.Session, first.Revision, first.Revision
+		r.Consistency, r.At, r.MinRevision = kv.Session, first.Revision, first.Revision
 	}
-	return first, func(take func(kv.Saved) error) (err error) {
+	return first, func(take func(kv.BackupEntry) error) (err error) {
 		for page := first; err == nil; page, err = next() {
 			if page.Details.Stage != first.Details.Stage {
 				return problem.Errorf(problem.StaleVersion, "another restore of the map has begun")
 			}
 			for i, e := range page.Entries {
-				if err := take(kv.Saved{Entry: *e, TTL: page.Details.TTLs[i]}); err != nil {
+				if err := take(kv.BackupEntry{Entry: *e, TTL: page.Details.TTLs[i]}); err != nil {
 					return err
 				}
 			}
@@ -220,9 +220,9 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 
 // withProgress returns a source with the entries of all, which calls Progress for each of them.
 func (c Cluster) withProgress(verb string, m mapLine, all keySource) keySource {
-	return func(take func(kv.Saved) error) error {
+	return func(take func(kv.BackupEntry) error) error {
 		done := 0
-		return all(func(e kv.Saved) error {
+		return all(func(e kv.BackupEntry) error {
 			done++
 			c.Progress(verb, m.Map, done, m.Keys)
 			return take(e)

@@ -141,7 +141,7 @@ type keyLine struct {
 	TTL     uint64      `json:"ttl,omitempty"` // the full time of the lease, in seconds
 }
 
-func newKeyLine(mapName string, e *kv.Saved) keyLine {
+func newKeyLine(mapName string, e *kv.BackupEntry) keyLine {
 	l := keyLine{
 		Type:    typeKey,
 		Map:     mapName,
@@ -160,7 +160,7 @@ func newKeyLine(mapName string, e *kv.Saved) keyLine {
 }
 
 // entry converts the line to an entry. It fails unless the line is a valid key of the map in.
-func (l *keyLine) entry(in mapLine) (e kv.Saved, err error) {
+func (l *keyLine) entry(in mapLine) (e kv.BackupEntry, err error) {
 	switch {
 	case l.Type != typeKey || l.Map != in.Map:
 		return e, fmt.Errorf("one of the %d keys of map %s belongs here", in.Keys, in.Map)
@@ -188,4 +188,4 @@ func sumLine(h hash.Hash) string {
 
 // keySource streams the entries of one map, from a backup or from a cluster. It calls take with each entry in the
 // order of the keys, and stops at the first error of take or of its own reading. It can be called only once.
-type keySource func(take func(kv.Saved) error) error
+type keySource func(take func(kv.BackupEntry) error) error

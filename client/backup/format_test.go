@@ -15,18 +15,18 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func saved(key, value string) kv.Saved {
-	return kv.Saved{Entry: kv.Entry{Key: key, Value: value, Create: 2, Mod: 7, Version: 3}}
+func saved(key, value string) kv.BackupEntry {
+	return kv.BackupEntry{Entry: kv.Entry{Key: key, Value: value, Create: 2, Mod: 7, Version: 3}}
 }
 
-func write(h header, maps map[string][]kv.Saved) ([]byte, error) {
+func write(h header, maps map[string][]kv.BackupEntry) ([]byte, error) {
 	var out bytes.Buffer
 	w, err := newWriter(&out, h)
 	for _, name := range h.Maps {
 		if err != nil {
 			break
 		}
-		err = w.writeMap(mapLine{Map: name, Revision: 9, Keys: len(maps[name])}, func(take func(kv.Saved) error) error {
+		err = w.writeMap(mapLine{Map: name, Revision: 9, Keys: len(maps[name])}, func(take func(kv.BackupEntry) error) error {
 			for _, e := range maps[name] {
 				if err := take(e); err != nil {
 					return err
@@ -38,13 +38,13 @@ func write(h header, maps map[string][]kv.Saved) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-func read(t *testing.T, text []byte) (header, map[string][]kv.Saved) {
+func read(t *testing.T, text []byte) (header, map[string][]kv.BackupEntry) {
 	t.Helper()
 	r, err := newReader(bytes.NewReader(text))
 	require.NoError(t, err)
-	maps := map[string][]kv.Saved{}
+	maps := map[string][]kv.BackupEntry{}
 	require.NoError(t, r.forEachMap(func(m mapLine, all keySource) error {
-		return all(func(e kv.Saved) error {
+		return all(func(e kv.BackupEntry) error {
 			maps[m.Map] = append(maps[m.Map], e)
 			return nil
 		})
@@ -71,7 +71,7 @@ func TestTheFormatIsStable(t *testing.T) {
 	}, "", false, false}
 	lock := saved("lock", "")
 	lock.Lease, lock.TTL = kv.MaxLeaseID, 30*time.Second
-	maps := map[string][]kv.Saved{"default": {saved("base64:x", "<é>\n"), lock, saved("\xff\x00", "\xfe")}, "orders": {saved("a", "1")}}
+	maps := map[string][]kv.BackupEntry{"default": {saved("base64:x", "<é>\n"), lock, saved("\xff\x00", "\xfe")}, "orders": {saved("a", "1")}}
 	text, err := write(h, maps)
 	require.NoError(t, err)
 	require.Equal(t, string(golden(t)), string(text))
@@ -125,13 +125,13 @@ func TestTheLargestBackupIsRead(t *testing.T) {
 	}
 	e := saved(strings.Repeat("\x00", kv.MaxKey), strings.Repeat("\x00", kv.MaxValue))
 	e.Lease, e.TTL = kv.MaxLeaseID, kv.MaxTTL
-	maps := map[string][]kv.Saved{h.Maps[0]: {e}}
+	maps := map[string][]kv.BackupEntry{h.Maps[0]: {e}}
 	text, err := write(h, maps)
 	require.NoError(t, err)
 	_, got := read(t, text)
 	require.Equal(t, maps, got)
 
-	_, err = write(h, map[string][]kv.Saved{h.Maps[0]: {saved("a", strings.Repeat("x", kv.MaxValue+1))}})
+	_, err = write(h, map[string][]kv.BackupEntry{h.Maps[0]: {saved("a", strings.Repeat("x", kv.MaxValue+1))}})
 	require.ErrorContains(t, err, "is too large")
 	h.Maps = append(h.Maps, "more")
 	_, err = newWriter(io.Discard, h)

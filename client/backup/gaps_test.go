@@ -14,12 +14,12 @@ import (
 
 // withGap returns a backup of the maps a and b. Map a announces two keys, and is given up after it has yielded these.
 // With nil it is given up before it begins.
-func withGap(t *testing.T, keys []kv.Saved) []byte {
+func withGap(t *testing.T, keys []kv.BackupEntry) []byte {
 	var out bytes.Buffer
 	w, err := newWriter(&out, header{Maps: []string{"a", "b"}})
 	require.NoError(t, err)
 	if keys != nil {
-		require.Error(t, w.writeMap(mapLine{Map: "a", Revision: 9, Keys: 2}, func(take func(kv.Saved) error) error {
+		require.Error(t, w.writeMap(mapLine{Map: "a", Revision: 9, Keys: 2}, func(take func(kv.BackupEntry) error) error {
 			for _, e := range keys {
 				if err := take(e); err != nil {
 					return err
@@ -29,15 +29,15 @@ func withGap(t *testing.T, keys []kv.Saved) []byte {
 		}))
 	}
 	require.NoError(t, w.writeMissing(newMissing("a", "no primary")))
-	require.NoError(t, w.writeMap(mapLine{Map: "b", Revision: 9, Keys: 1}, func(take func(kv.Saved) error) error {
+	require.NoError(t, w.writeMap(mapLine{Map: "b", Revision: 9, Keys: 1}, func(take func(kv.BackupEntry) error) error {
 		return take(saved("k", "v"))
 	}))
 	return out.Bytes()
 }
 
 func TestAMapCanBreakOffAnywhere(t *testing.T) {
-	three := []kv.Saved{saved("1", ""), saved("2", ""), saved("3", "")}
-	for i, keys := range [][]kv.Saved{nil, {}, three[:1], three[:2], three, {saved("", "invalid")}} {
+	three := []kv.BackupEntry{saved("1", ""), saved("2", ""), saved("3", "")}
+	for i, keys := range [][]kv.BackupEntry{nil, {}, three[:1], three[:2], three, {saved("", "invalid")}} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			text := withGap(t, keys)
 			require.True(t, Intact(bytes.NewReader(text)))
@@ -50,7 +50,7 @@ func TestAMapCanBreakOffAnywhere(t *testing.T) {
 }
 
 func TestDamageIsNotTakenForAGap(t *testing.T) {
-	text := withGap(t, []kv.Saved{saved("1", "")})
+	text := withGap(t, []kv.BackupEntry{saved("1", "")})
 	for i := range text {
 		changed := bytes.Clone(text)
 		changed[i] ^= 1

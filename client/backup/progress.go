@@ -68,7 +68,7 @@ func (r *restore) readProgress(ctx context.Context) error {
 	defer end()
 	_, all, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: id, Source: kv.ForBackup})
 	if err == nil {
-		err = all(func(e kv.Saved) error {
+		err = all(func(e kv.BackupEntry) error {
 			var entry progressEntry
 			err := json.Unmarshal([]byte(e.Value), &entry)
 			r.progress.entries[e.Key] = entry

@@ -128,7 +128,7 @@ func (s *sources) latestCopy(ctx context.Context, m wire.MapSource) (latest stri
 
 // staleRead returns the request for the copy of a node as it is.
 func staleRead(node string, id protocol.MapID) kv.RangeRequest {
-	return kv.RangeRequest{Map: id, Source: kv.ForBackup, Level: kv.Stale, Node: node}
+	return kv.RangeRequest{Map: id, Source: kv.ForBackup, Consistency: kv.Stale, Node: node}
 }
 
 // copyAt is connect for the name of a node.

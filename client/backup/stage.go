@@ -60,7 +60,7 @@ func (s *stage) fill(ctx context.Context, m mapLine, all keySource) error {
 		return err
 	}
 	s.Keys, s.Revision = m.Keys, first.Details.Stage.Revision
-	err = s.cluster.withProgress("checking", m, readAhead(back))(func(e kv.Saved) error {
+	err = s.cluster.withProgress("checking", m, readAhead(back))(func(e kv.BackupEntry) error {
 		stored.add(e)
 		return nil
 	})
@@ -82,7 +82,7 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, 
 	// leases has the new lease for each id in the backup. The id 0 means no lease, and stays 0.
 	leases := map[kv.LeaseID]kv.Lease{0: {}}
 	lastID := rand.N(kv.MaxLeaseID / 2)
-	err := all(func(e kv.Saved) error {
+	err := all(func(e kv.BackupEntry) error {
 		l, ok := leases[e.Lease]
 		if !ok {
 			lastID++
@@ -112,8 +112,8 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, 
 // taken. The source returns only after all has returned. So after an error of take, it waits for a read that is under
 // way.
 func readAhead(all keySource) keySource {
-	return func(take func(kv.Saved) error) error {
-		batches, stop := make(chan []kv.Saved, 1), make(chan struct{})
+	return func(take func(kv.BackupEntry) error) error {
+		batches, stop := make(chan []kv.BackupEntry, 1), make(chan struct{})
 		var reading sync.WaitGroup
 		var readErr error
 		defer reading.Wait()
@@ -134,10 +134,10 @@ func readAhead(all keySource) keySource {
 }
 
 // sendBatches sends the entries of all to a channel, in batches of about stepBytes, until stop is closed.
-func sendBatches(all keySource, to chan<- []kv.Saved, stop <-chan struct{}) error {
-	var batch []kv.Saved
+func sendBatches(all keySource, to chan<- []kv.BackupEntry, stop <-chan struct{}) error {
+	var batch []kv.BackupEntry
 	size := 0
-	err := all(func(e kv.Saved) error {
+	err := all(func(e kv.BackupEntry) error {
 		select {
 		case <-stop:
 			return context.Canceled
@@ -151,7 +151,7 @@ func sendBatches(all keySource, to chan<- []kv.Saved, stop <-chan struct{}) erro
 			case <-stop:
 				return context.Canceled
 			}
-			batch, size = make([]kv.Saved, 0, len(batch)), 0
+			batch, size = make([]kv.BackupEntry, 0, len(batch)), 0
 		}
 		return nil
 	})
@@ -170,8 +170,8 @@ type digest struct {
 	buffer []byte
 }
 
-func (d *digest) add(e kv.Saved) {
+func (d *digest) add(e kv.BackupEntry) {
 	e.Mod = 0 // The map assigns a new revision of the last change, so that cannot be compared.
-	d.buffer = kv.AppendSaved(d.buffer[:0], &e)
+	d.buffer = kv.AppendBackupEntry(d.buffer[:0], &e)
 	d.Write(d.buffer)
 }

@@ -19,7 +19,7 @@ type source struct {
 	ended   bool
 }
 
-func (s *source) all(take func(kv.Saved) error) error {
+func (s *source) all(take func(kv.BackupEntry) error) error {
 	defer func() { s.ended = true }()
 	value := strings.Repeat("x", stepBytes/2)
 	for s.read < s.n {
@@ -34,7 +34,7 @@ func (s *source) all(take func(kv.Saved) error) error {
 func TestReadingAheadKeepsTheOrderAndTheError(t *testing.T) {
 	for n := range 10 {
 		taken := 0
-		require.NoError(t, readAhead((&source{n: n}).all)(func(e kv.Saved) error {
+		require.NoError(t, readAhead((&source{n: n}).all)(func(e kv.BackupEntry) error {
 			taken++
 			require.Equal(t, strconv.Itoa(taken), e.Key)
 			return nil
@@ -49,7 +49,7 @@ func TestReadingAheadIsBoundedAndEndsWithAFailedStep(t *testing.T) {
 	for _, n := range []int{1, 5, 100} {
 		synctest.Test(t, func(t *testing.T) {
 			s, rejected := &source{n: n}, errors.New("refused")
-			require.Equal(t, rejected, readAhead(s.all)(func(kv.Saved) error {
+			require.Equal(t, rejected, readAhead(s.all)(func(kv.BackupEntry) error {
 				synctest.Wait()
 				return rejected
 			}))

@@ -47,7 +47,7 @@ func (w *writer) writeMap(m mapLine, all keySource) error {
 		return err
 	}
 	n := 0
-	err := all(func(e kv.Saved) error {
+	err := all(func(e kv.BackupEntry) error {
 		n++
 		if n > m.Keys {
 			return nil // This is reported below.

@@ -443,7 +443,7 @@ func AppendID(b []byte, id ID) []byte {
 	switch {
 	case id.OfSession():
 		b = append(append(b, idSession), id.Session[:]...)
-		b = binary.AppendUvarint(b, uint64(id.Birth))
+		b = binary.AppendUvarint(b, uint64(id.StartSeq))
 		return binary.AppendUvarint(binary.AppendUvarint(b, id.Serial), id.Lowest)
 	case id.Key != "":
 		return binary.AppendUvarint(AppendText(append(b, idKey), id.Key), uint64(id.Client))
@@ -457,7 +457,7 @@ func (d *Decoder) ID() (id ID) {
 	case idNone:
 	case idSession:
 		copy(id.Session[:], d.take(uint64(len(id.Session))))
-		id.Birth, id.Serial, id.Lowest = protocol.Seq(d.Number()), d.Number(), d.Number()
+		id.StartSeq, id.Serial, id.Lowest = protocol.Seq(d.Number()), d.Number(), d.Number()
 		if !id.OfSession() || id.Serial == 0 || id.Lowest > id.Serial {
 			d.fail("invalid request ID: serial %d, lowest %d, session %x", id.Serial, id.Lowest, id.Session)
 		}
@@ -475,22 +475,22 @@ func (d *Decoder) ID() (id ID) {
 // AppendRange appends a request for a range.
 func AppendRange(b []byte, r *RangeRequest) []byte {
 	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(r.Map)), r.Key), r.End)
-	b = append(binary.AppendUvarint(b, uint64(r.Limit)), byte(r.Level), byte(r.Source))
-	return AppendText(binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Least)), uint64(r.At)), r.Node)
+	b = append(binary.AppendUvarint(b, uint64(r.Limit)), byte(r.Consistency), byte(r.Source))
+	return AppendText(binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.MinRevision)), uint64(r.At)), r.Node)
 }
 
 // Range reads a request for a range.
 func (d *Decoder) Range() *RangeRequest {
 	return &RangeRequest{
-		Map:    d.MapID(),
-		Key:    d.Text(),
-		End:    d.Text(),
-		Limit:  d.limit(),
-		Level:  Level(d.Byte()),
-		Source: Source(d.Byte()),
-		Least:  Revision(d.Number()),
-		At:     Revision(d.Number()),
-		Node:   d.Text(),
+		Map:         d.MapID(),
+		Key:         d.Text(),
+		End:         d.Text(),
+		Limit:       d.limit(),
+		Consistency: Consistency(d.Byte()),
+		Source:      Source(d.Byte()),
+		MinRevision: Revision(d.Number()),
+		At:          Revision(d.Number()),
+		Node:        d.Text(),
 	}
 }
 
@@ -505,7 +505,7 @@ const (
 // AppendWatch appends a request for a watch.
 func AppendWatch(b []byte, w *WatchRequest) []byte {
 	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(w.Map)), w.Key), w.End)
-	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(w.After)), uint64(w.Passed))
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(w.After)), uint64(w.Delivered))
 	return append(b, bit(w.Before, watchBefore)|bit(w.Resumed, watchResumed))
 }
 
@@ -516,7 +516,7 @@ func (d *Decoder) Watch() *WatchRequest {
 }
 
 func (d *Decoder) watch() (w *WatchRequest, bits byte) {
-	w = &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Number()), Passed: d.limit()}
+	w = &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Number()), Delivered: d.limit()}
 	bits = d.Byte()
 	w.Before, w.Resumed = bits&watchBefore != 0, bits&watchResumed != 0
 	return w, bits
@@ -556,12 +556,12 @@ func (d *Decoder) LeaseRequest() *LeaseRequest {
 // The flags in answers. Each kind of answer has its own byte, so the values repeat.
 const (
 	bitSucceeded = 1 // Outcome
-	bitCut       = 2 // Outcome
+	bitTruncated = 2 // Outcome
 	bitMore      = 1 // OpResult, RangeResult, and Partial of an Event
 	bitTxn       = 2 // OpResult
 	bitLease     = 4 // OpResult
 	bitBefore    = 2 // Event
-	bitRepeated  = 1 // TxnResult
+	bitDuplicate = 1 // TxnResult
 	bitDetails   = 2 // RangeResult
 )
 
@@ -666,17 +666,17 @@ func AppendStage(b []byte, s Stage) []byte {
 // Stage reads the description of a stage.
 func (d *Decoder) Stage() Stage { return Stage{d.Number(), Revision(d.Number()), d.Byte() == 1} }
 
-// AppendSaved appends an entry of a backup.
-func AppendSaved(b []byte, s *Saved) []byte {
+// AppendBackupEntry appends an entry of a backup.
+func AppendBackupEntry(b []byte, s *BackupEntry) []byte {
 	return binary.AppendUvarint(AppendEntry(b, &s.Entry), uint64(s.TTL/time.Second))
 }
 
-// Saved reads an entry of a backup.
-func (d *Decoder) Saved() Saved { return Saved{d.entry(), d.seconds()} }
+// BackupEntry reads an entry of a backup.
+func (d *Decoder) BackupEntry() BackupEntry { return BackupEntry{d.entry(), d.seconds()} }
 
 // AppendOutcome appends an outcome.
 func AppendOutcome(b []byte, o *Outcome) []byte {
-	b = append(b, bit(o.Succeeded, bitSucceeded)|bit(o.Cut, bitCut))
+	b = append(b, bit(o.Succeeded, bitSucceeded)|bit(o.Truncated, bitTruncated))
 	b = binary.AppendUvarint(b, uint64(len(o.Ops)))
 	for i := range o.Ops {
 		r := &o.Ops[i]
@@ -701,7 +701,7 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 		return o
 	}
 	bits := d.Byte()
-	o.Succeeded, o.Cut = bits&bitSucceeded != 0, bits&bitCut != 0
+	o.Succeeded, o.Truncated = bits&bitSucceeded != 0, bits&bitTruncated != 0
 	o.Ops = listOf(d, item{minSize: 3}, func() OpResult {
 		bits := d.Byte()
 		r := OpResult{More: bits&bitMore != 0, Count: d.limit(), Entries: d.Entries()}
@@ -718,20 +718,20 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 
 // AppendResult appends the answer to a transaction.
 func AppendResult(b []byte, r *TxnResult) []byte {
-	b = append(AppendHeader(b, &r.Header), bit(r.Repeated, bitRepeated))
+	b = append(AppendHeader(b, &r.Header), bit(r.Duplicate, bitDuplicate))
 	return AppendOutcome(binary.AppendUvarint(b, uint64(r.Replicas)), &r.Outcome)
 }
 
 // Result reads the answer to a transaction.
 func (d *Decoder) Result() *TxnResult {
-	r := &TxnResult{Header: d.Header(), Repeated: d.Byte()&bitRepeated != 0, Replicas: d.limit()}
+	r := &TxnResult{Header: d.Header(), Duplicate: d.Byte()&bitDuplicate != 0, Replicas: d.limit()}
 	r.Outcome = d.Outcome()
 	return r
 }
 
 // AppendEvent appends an event of a watch.
 func AppendEvent(b []byte, e *Event) []byte {
-	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(e.Revision)), uint64(e.Place))
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(e.Revision)), uint64(e.Offset))
 	b = append(b, bit(e.Partial, bitMore)|bit(e.Before != nil, bitBefore))
 	if e.Before != nil {
 		b = binary.AppendUvarint(b, uint64(len(e.Before)))
@@ -747,7 +747,7 @@ func AppendEvent(b []byte, e *Event) []byte {
 
 // Event reads an event of a watch.
 func (d *Decoder) Event() Event {
-	e := Event{Revision: Revision(d.Number()), Place: d.limit()}
+	e := Event{Revision: Revision(d.Number()), Offset: d.limit()}
 	bits := d.Byte()
 	e.Partial = bits&bitMore != 0
 	if bits&bitBefore != 0 {
@@ -782,7 +782,7 @@ func (d *Decoder) Events() (events []Event) {
 
 func appendLease(b []byte, l *Lease) []byte {
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(l.ID)), uint64(l.TTL/time.Second))
-	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(max(0, l.Left))), uint64(len(l.Keys)))
+	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(max(0, l.Remaining))), uint64(len(l.Keys)))
 	for _, key := range l.Keys {
 		b = AppendText(b, key)
 	}
@@ -790,7 +790,7 @@ func appendLease(b []byte, l *Lease) []byte {
 }
 
 func (d *Decoder) lease() Lease {
-	return Lease{ID: LeaseID(d.Number()), TTL: d.seconds(), Left: d.duration(), Keys: listOf(d, item{minSize: 1}, d.Text)}
+	return Lease{ID: LeaseID(d.Number()), TTL: d.seconds(), Remaining: d.duration(), Keys: listOf(d, item{minSize: 1}, d.Text)}
 }
 
 // AppendLeases appends the answer to a request for leases.

@@ -122,7 +122,7 @@ func (g gen) id() ID {
 	case 0:
 		return ID{Key: "mine", Client: g.Uint32()}
 	case 1:
-		id := ID{Session: SessionID{15: 1}, Birth: protocol.Seq(g.number()), Serial: max(1, g.number())}
+		id := ID{Session: SessionID{15: 1}, StartSeq: protocol.Seq(g.number()), Serial: max(1, g.number())}
 		id.Lowest = g.Uint64N(id.Serial)
 		return id
 	}
@@ -136,7 +136,7 @@ func (g gen) named() *Txn {
 }
 
 func (g gen) read() *RangeRequest {
-	return &RangeRequest{Map: 1, Key: g.text(), End: g.text(), Limit: g.limit(), Level: Stale, Least: Revision(g.number()), At: Revision(g.number())}
+	return &RangeRequest{Map: 1, Key: g.text(), End: g.text(), Limit: g.limit(), Consistency: Stale, MinRevision: Revision(g.number()), At: Revision(g.number())}
 }
 
 func (g gen) watch() *WatchRequest {
@@ -167,7 +167,7 @@ func (g gen) outcome(depth int) Outcome {
 }
 
 func (g gen) result() *TxnResult {
-	return &TxnResult{Header: g.header(), Outcome: g.outcome(2), Replicas: g.limit(), Repeated: g.flag()}
+	return &TxnResult{Header: g.header(), Outcome: g.outcome(2), Replicas: g.limit(), Duplicate: g.flag()}
 }
 
 func (g gen) event() Event {
@@ -188,7 +188,7 @@ func (g gen) ttl() time.Duration {
 }
 
 func (g gen) lease() Lease {
-	return Lease{ID: 1 + LeaseID(g.number()>>1), TTL: g.ttl(), Left: time.Duration(g.number() % uint64(MaxTTL+1)), Keys: list(g, g.text)}
+	return Lease{ID: 1 + LeaseID(g.number()>>1), TTL: g.ttl(), Remaining: time.Duration(g.number() % uint64(MaxTTL+1)), Keys: list(g, g.text)}
 }
 
 func (g gen) leases() *LeaseResult { return &LeaseResult{Header: g.header(), Leases: list(g, g.lease)} }

@@ -24,11 +24,11 @@ type SessionID [16]byte
 //   - A key that the client chose. The map keeps its answer for ten minutes.
 type ID struct {
 	Session SessionID // zero if Key is the id
-	// Birth is a position that was committed before the session began. A map that does
+	// StartSeq is a position that was committed before the session began. A map that does
 	// not know the session can tell from it whether the session is new, or old and
 	// dropped.
-	Birth  protocol.Seq
-	Serial uint64 // from 1
+	StartSeq protocol.Seq
+	Serial   uint64 // from 1
 	// Lowest is the lowest unanswered serial of the session when this copy was sent, at
 	// most Serial; 0 means unknown.
 	Lowest uint64
@@ -70,14 +70,14 @@ func (id ID) AsKey() string {
 		return id.Key
 	}
 	b := sessionEncoding.AppendEncode(append(make([]byte, 0, 96), sessionKeyPrefix...), id.Session[:])
-	b = strconv.AppendUint(append(b, '.'), uint64(id.Birth), 10)
+	b = strconv.AppendUint(append(b, '.'), uint64(id.StartSeq), 10)
 	return string(strconv.AppendUint(append(b, '.'), id.Serial, 10))
 }
 
 // ParseKey parses an idempotency key: one that a client chose, or one that [ID.AsKey] returned. The error is a
 // [problem.Error].
 func ParseKey(text string) (ID, error) {
-	if rest, ours := strings.CutPrefix(text, sessionKeyPrefix); ours {
+	if rest, reserved := strings.CutPrefix(text, sessionKeyPrefix); reserved {
 		if id, ok := parseSession(rest); ok {
 			return id, nil
 		}
@@ -119,9 +119,9 @@ func parseSession(text string) (id ID, ok bool) {
 	if _, err := sessionEncoding.Decode(id.Session[:], []byte(parts[0])); err != nil || !id.OfSession() {
 		return ID{}, false
 	}
-	birth, ok1 := parseNumber(parts[1])
+	startSeq, ok1 := parseNumber(parts[1])
 	serial, ok2 := parseNumber(parts[2])
-	id.Birth, id.Serial = protocol.Seq(birth), serial
+	id.StartSeq, id.Serial = protocol.Seq(startSeq), serial
 	if !ok1 || !ok2 || serial == 0 {
 		return ID{}, false
 	}

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-var someID = ID{Session: SessionID{1, 2, 3, 0xff, 15: 9}, Birth: 1042, Serial: 17, Lowest: 12}
+var someID = ID{Session: SessionID{1, 2, 3, 0xff, 15: 9}, StartSeq: 1042, Serial: 17, Lowest: 12}
 
 const someName = "AQID_wAAAAAAAAAAAAAACQ"
 
@@ -21,7 +21,7 @@ func TestKeyOfAnID(t *testing.T) {
 	want.Lowest = 0
 	require.Equal(t, want, got, "a key does not say what else is unanswered")
 
-	widest := ID{Session: SessionID{15: 1}, Birth: 1<<64 - 1, Serial: 1<<64 - 1}
+	widest := ID{Session: SessionID{15: 1}, StartSeq: 1<<64 - 1, Serial: 1<<64 - 1}
 	got, err = ParseKey(widest.AsKey())
 	require.NoError(t, err)
 	require.Equal(t, widest, got)

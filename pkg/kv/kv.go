@@ -24,10 +24,10 @@
 //   - The binary codec: [Decoder], [Meter], [ErrMalformed], [TxnWrites], and all functions whose names begin with
 //     Append.
 //   - The interface between the parts of a cluster: [Service], [ByMap] and [Rejecting], with [RangeRequest],
-//     [RangeResult], [Read], [Level], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
-//     [Room], [ReadWithin] and [NoLease].
+//     [RangeResult], [Read], [Consistency], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
+//     [MemoryQuota], [ReadWithQuota] and [NoLease].
 //   - Request ids, which the library assigns by itself: [ID], [SessionID], [ParseKey], [CheckIDKey] and [Txn.Hash].
-//   - Backups and restores: [Restore], [ParseRestore], [Step], [Saved], [Stage], [Source], [Details], [Leap],
+//   - Backups and restores: [Restore], [ParseRestore], [Step], [BackupEntry], [Stage], [Source], [Details], [RevisionBump],
 //     [MaxRestored] and [EpochAbove].
 //   - Helpers for HTTP bodies and error messages: [ParsePatch], [ParseState], [ParseTxn], [CheckUTF8] and [Quote].
 package kv
@@ -89,7 +89,7 @@ func (e *Entry) Size() int { return EntryCost + len(e.Key) + len(e.Value) }
 type Header struct {
 	Node     string   // the node that answered
 	Revision Revision // the state that was read, or that the transaction produced
-	// Seq is a committed position in the map's journal. The library uses it as [ID.Birth] of a new session.
+	// Seq is a committed position in the map's journal. The library uses it as [ID.StartSeq] of a new session.
 	// Applications do not need it.
 	Seq protocol.Seq
 }
@@ -149,16 +149,16 @@ func (m ByMap) Watch(ctx context.Context, w *WatchRequest) (Watcher, error) {
 
 // Rejecting is the [Service] of a process without a replica. It returns Why for every
 // request.
-type Rejecting struct{ Why error }
+type Rejecting struct{ Err error }
 
 // Range implements [Service].
-func (r Rejecting) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, r.Why }
+func (r Rejecting) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, r.Err }
 
 // Txn implements [Service].
-func (r Rejecting) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, r.Why }
+func (r Rejecting) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, r.Err }
 
 // Watch implements [Service].
-func (r Rejecting) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, r.Why }
+func (r Rejecting) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, r.Err }
 
 // Lease implements [Service].
-func (r Rejecting) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, r.Why }
+func (r Rejecting) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, r.Err }

@@ -47,10 +47,10 @@ type LeaseResult struct {
 
 // Lease describes a lease.
 type Lease struct {
-	ID   LeaseID
-	TTL  time.Duration // the full time, in whole seconds
-	Left time.Duration // the lease lasts at least this much longer, even without a renewal
-	Keys []string      // the attached keys, if the request asked for them
+	ID        LeaseID
+	TTL       time.Duration // the full time, in whole seconds
+	Remaining time.Duration // the lease lasts at least this much longer, even without a renewal
+	Keys      []string      // the attached keys, if the request asked for them
 }
 
 // NoLease returns the error for a lease that does not exist.

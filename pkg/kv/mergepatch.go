@@ -30,7 +30,7 @@ func ParseState(text []byte) (map[string]*string, error) {
 		if err != nil {
 			return nil, err
 		}
-		if _, twice := state[key]; twice {
+		if _, duplicate := state[key]; duplicate {
 			return nil, problem.Errorf(problem.BadRequest, "duplicate key %s in different encodings", Quote(key))
 		}
 		state[key] = value
@@ -100,7 +100,7 @@ func (p *patchParser) member(out map[string]*string) error {
 	if err != nil {
 		return err
 	}
-	if _, twice := out[key]; twice {
+	if _, duplicate := out[key]; duplicate {
 		return invalidPatch("duplicate key %s", Quote(key))
 	}
 	p.skipSpace()

@@ -10,13 +10,13 @@ import (
 
 // RangeRequest reads one key, or the keys from Key up to, but not including, End.
 type RangeRequest struct {
-	Map      protocol.MapID
-	Key, End string // End is empty for Key alone, and [NoEnd] for all keys from Key on
-	Limit    int    // the most entries to return; 0 means no limit
-	Level    Level
-	Source   Source
-	// Least is the revision that a read of level [Session] requires. The read waits until the replica has it.
-	Least Revision
+	Map         protocol.MapID
+	Key, End    string // End is empty for Key alone, and [NoEnd] for all keys from Key on
+	Limit       int    // the most entries to return; 0 means no limit
+	Consistency Consistency
+	Source      Source
+	// MinRevision is the revision that a read of level [Session] requires. The read waits until the replica has it.
+	MinRevision Revision
 	// At is the revision to read, or 0 for the present state. The error is compacted if the map no longer keeps that
 	// revision, and future_revision if the map has not reached it.
 	At Revision
@@ -36,27 +36,27 @@ const Uncounted = "*"
 
 // Check returns a [problem.Error] if the request is not valid.
 func (r *RangeRequest) Check() error {
-	if r.Limit < 0 || int64(r.Limit) > maxLimit || r.Level > Recent {
-		return problem.Errorf(problem.BadRequest, "invalid limit %d or consistency level %d", r.Limit, r.Level)
+	if r.Limit < 0 || int64(r.Limit) > maxLimit || r.Consistency > Recent {
+		return problem.Errorf(problem.BadRequest, "invalid limit %d or consistency level %d", r.Limit, r.Consistency)
 	}
 	if r.Source > FromStage {
 		return problem.Errorf(problem.BadRequest, "unknown read source %d", r.Source)
 	}
-	if r.At > 0 && r.At != r.Least && (r.Level == Session || r.Least > 0) {
+	if r.At > 0 && r.At != r.MinRevision && (r.Consistency == Session || r.MinRevision > 0) {
 		return problem.Errorf(problem.BadRequest, "read at revision %s cannot specify a different minimum revision", r.At)
 	}
 	return checkRange(r.Key, r.End)
 }
 
-// Level is the consistency of a read.
-type Level uint8
+// Consistency is the consistency of a read.
+type Consistency uint8
 
 // The levels of reads.
 const (
-	Linearizable Level = iota // shows every write that was acknowledged before the read began
-	Session                   // shows at least the revision that the request names
-	Stale                     // shows the replica's present state, however old
-	Recent                    // shows a state that is at most about a second old
+	Linearizable Consistency = iota // shows every write that was acknowledged before the read began
+	Session                         // shows at least the revision that the request names
+	Stale                           // shows the replica's present state, however old
+	Recent                          // shows a state that is at most about a second old
 )
 
 // Source selects what a [RangeRequest] reads.
@@ -130,13 +130,13 @@ func (r *RangeResult) Close() {
 // Read is a function that reads a page, such as the method Range of a [Service].
 type Read func(ctx context.Context, r *RangeRequest) (*RangeResult, error)
 
-// ReadOn makes [RangeResult.Next] request further pages with read. request is the request that r answers.
-func (r *RangeResult) ReadOn(request *RangeRequest, read Read) {
+// SetPageReader makes [RangeResult.Next] request further pages with read. request is the request that r answers.
+func (r *RangeResult) SetPageReader(request *RangeRequest, read Read) {
 	if !r.More {
 		return
 	}
 	r.read, r.next = read, *request
 	r.next.At = cmp.Or(request.At, r.Revision)
 	// The revision is fixed now, so any replica that has reached it can answer, without asking the primary.
-	r.next.Level, r.next.Least, r.next.Node = Session, r.next.At, r.Node
+	r.next.Consistency, r.next.MinRevision, r.next.Node = Session, r.next.At, r.Node
 }

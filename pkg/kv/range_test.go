@@ -27,7 +27,7 @@ func (f *fakePages) read(_ context.Context, r *RangeRequest) (*RangeResult, erro
 			res.Entries = append(res.Entries, &Entry{Key: key})
 		}
 	}
-	res.ReadOn(r, f.read)
+	res.SetPageReader(r, f.read)
 	return res, nil
 }
 
@@ -72,15 +72,15 @@ func TestAnswerInPages(t *testing.T) {
 		require.Len(t, a.requests, tc.pages, "%+v", tc)
 		require.Equal(t, tc.pages, a.freed, "%+v", tc)
 		for _, r := range a.requests[1:] {
-			require.Equal(t, RangeRequest{Key: r.Key, End: NoEnd, Limit: r.Limit, Level: Session, Least: 7, At: 7, Node: "app1"}, r)
+			require.Equal(t, RangeRequest{Key: r.Key, End: NoEnd, Limit: r.Limit, Consistency: Session, MinRevision: 7, At: 7, Node: "app1"}, r)
 		}
 	}
 }
 
 func TestCheckOfReads(t *testing.T) {
-	require.NoError(t, (&RangeRequest{Key: "a", Limit: 1, Level: Stale}).Check())
+	require.NoError(t, (&RangeRequest{Key: "a", Limit: 1, Consistency: Stale}).Check())
 	require.Error(t, (&RangeRequest{Key: "a", Limit: -1}).Check())
-	require.Error(t, (&RangeRequest{Key: "a", Level: Recent + 1}).Check())
+	require.Error(t, (&RangeRequest{Key: "a", Consistency: Recent + 1}).Check())
 	require.Error(t, (&RangeRequest{}).Check())
 	require.NoError(t, (&WatchRequest{End: NoEnd}).Check())
 	require.Error(t, (&WatchRequest{Key: "b", End: "a"}).Check())

@@ -8,15 +8,15 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Leap is the unit in which revisions jump after a forced takeover or a restore. In epoch e, the map then continues
+// RevisionBump is the unit in which revisions jump after a forced takeover or a restore. In epoch e, the map then continues
 // at e × Leap or above, so no revision names two states.
-const Leap Revision = 1 << 40
+const RevisionBump Revision = 1 << 40
 
 // MaxRestored is the highest revision above which a restore can go on. It leaves two million epochs for later leaps.
-const MaxRestored = Leap << 21
+const MaxRestored = RevisionBump << 21
 
 // EpochAbove returns the first epoch in which all revisions of a restore are above r.
-func EpochAbove(r Revision) protocol.Epoch { return protocol.Epoch(r/Leap) + 1 }
+func EpochAbove(r Revision) protocol.Epoch { return protocol.Epoch(r/RevisionBump) + 1 }
 
 // Step is a step of a restore.
 type Step uint8
@@ -39,17 +39,17 @@ type Restore struct {
 	Revision Revision // StepBegin: the revision of the backup
 	// Replace allows StepBegin and StepSwap in a map with keys. After the swap, the stage has those keys.
 	Replace bool
-	Entries []Saved // StepAdd: in the order of their keys, after those of earlier steps
+	Entries []BackupEntry // StepAdd: in the order of their keys, after those of earlier steps
 }
 
-// Saved is an entry of a backup.
-type Saved struct {
+// BackupEntry is an entry of a backup.
+type BackupEntry struct {
 	Entry
 	TTL time.Duration // the full time of its lease
 }
 
 // Check returns a [problem.Error] unless a map at revision at can have the entry.
-func (s *Saved) Check(at Revision) error {
+func (s *BackupEntry) Check(at Revision) error {
 	put := Op{Kind: OpPut, Key: s.Key, Value: s.Value, Lease: s.Lease, TTL: s.TTL}
 	switch {
 	case s.Version == 0 || s.Create == 0 || s.Create > s.Mod || s.Mod > at:
@@ -67,7 +67,7 @@ func (r *Restore) Op() Op {
 	b := binary.AppendUvarint([]byte{byte(r.Step), bit(r.Replace, 1)}, r.ID)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Revision)), uint64(len(r.Entries)))
 	for i := range r.Entries {
-		b = AppendSaved(b, &r.Entries[i])
+		b = AppendBackupEntry(b, &r.Entries[i])
 	}
 	return Op{Kind: OpRestore, Value: string(b)}
 }
@@ -80,7 +80,7 @@ func ParseRestore(value string) (*Restore, error) {
 		Replace:  d.Byte() == 1,
 		ID:       d.Number(),
 		Revision: Revision(d.Number()),
-		Entries:  listOf(d, item{minSize: minEntrySize}, d.Saved),
+		Entries:  listOf(d, item{minSize: minEntrySize}, d.BackupEntry),
 	}
 	if r.Step < StepBegin || r.Step > StepRelease || r.ID == 0 {
 		d.fail("step %d, restore ID %d", r.Step, r.ID)

@@ -378,18 +378,18 @@ type TxnResult struct {
 	Header
 	Outcome
 	Replicas int // number of replicas that have the write on disk
-	// Repeated means that the transaction was applied before, and this is the stored
+	// Duplicate means that the transaction was applied before, and this is the stored
 	// answer.
-	Repeated bool
+	Duplicate bool
 }
 
 // Outcome says which branch was executed, and has the results of its operations.
 type Outcome struct {
 	Succeeded bool // the conditions held
-	// Cut means that the transaction was repeated, and its stored answer lacks the entries that the operations had
+	// Truncated means that the transaction was repeated, and its stored answer lacks the entries that the operations had
 	// returned, or lacks all results. That happens with an idempotency key, with an answer above 1 MiB, and when
 	// the stored answers of the map have reached 64 MiB.
-	Cut bool
+	Truncated bool
 	// Ops has a result for each operation of the branch, in order. It is nil if no
 	// operation has a result, so use [Outcome.Op] to read it.
 	Ops []OpResult

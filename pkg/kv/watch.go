@@ -12,10 +12,10 @@ type WatchRequest struct {
 	Map      protocol.MapID
 	Key, End string
 	After    Revision
-	// Passed is how many changes of revision After+1 the caller already has. One transaction can have more changes
-	// than fit into an event. A service may still send them again, and [WatchRequest.Take] removes them.
-	Passed int
-	Before bool // also return the entry before each change
+	// Delivered is how many changes of revision After+1 the caller already has. One transaction can have more changes
+	// than fit into an event. A service may still send them again, and [WatchRequest.Advance] removes them.
+	Delivered int
+	Before    bool // also return the entry before each change
 	// Resumed means that the request continues a watch that has seen everything up to After. A compaction that a
 	// client asked for ends such a watch only if the watch has missed a change.
 	Resumed bool
@@ -24,24 +24,24 @@ type WatchRequest struct {
 // Check returns a [problem.Error] if the request is not valid.
 func (w *WatchRequest) Check() error { return checkRange(w.Key, w.End) }
 
-// Take advances the request past an event, so that sending it again continues the watch. It removes from the event
+// Advance advances the request past an event, so that sending it again continues the watch. It removes from the event
 // the changes that the caller already has. It returns false if the event has nothing new.
-func (w *WatchRequest) Take(e *Event) bool {
+func (w *WatchRequest) Advance(e *Event) bool {
 	if e.Revision <= w.After {
 		return false
 	}
-	passed := 0
+	delivered := 0
 	if e.Revision == w.After+1 {
-		passed = w.Passed
+		delivered = w.Delivered
 	}
-	if repeated := min(passed-e.Place, len(e.Entries)); repeated > 0 {
+	if repeated := min(delivered-e.Offset, len(e.Entries)); repeated > 0 {
 		*e = e.skip(repeated)
 	}
 	if e.Partial {
-		w.After, w.Passed = e.Revision-1, max(passed, e.Place+len(e.Entries))
+		w.After, w.Delivered = e.Revision-1, max(delivered, e.Offset+len(e.Entries))
 		return len(e.Entries) > 0
 	}
-	w.After, w.Passed = e.Revision, 0
+	w.After, w.Delivered = e.Revision, 0
 	return true
 }
 
@@ -59,7 +59,7 @@ type Watcher interface {
 // them.
 type Event struct {
 	Revision Revision
-	Place    int      // how many changes of this revision are in earlier events
+	Offset   int      // how many changes of this revision are in earlier events
 	Entries  []*Entry // in the order of the transaction
 	// Before has, for each of Entries, the entry before the change, or nil if the key did not exist. The slice is
 	// nil unless the request has set [WatchRequest.Before].
@@ -67,9 +67,9 @@ type Event struct {
 	Partial bool // the next event has more of this revision
 }
 
-// Cut splits an event into a first part of at most the given bytes, as [Entry.Size] counts them, and the rest. The
+// Split splits an event into a first part of at most the given bytes, as [Entry.Size] counts them, and the rest. The
 // part has at least one change, even if that is larger. The rest has no changes if the whole event fits.
-func (e *Event) Cut(bytes int) (part, rest Event) {
+func (e *Event) Split(bytes int) (part, rest Event) {
 	n := 0
 	for size := 0; n < len(e.Entries); n++ {
 		size += e.Entries[n].Size()
@@ -93,7 +93,7 @@ func (e *Event) Cut(bytes int) (part, rest Event) {
 // skip returns the event without its first n changes.
 func (e *Event) skip(n int) Event {
 	rest := *e
-	rest.Place, rest.Entries = e.Place+n, e.Entries[n:]
+	rest.Offset, rest.Entries = e.Offset+n, e.Entries[n:]
 	if e.Before != nil {
 		rest.Before = e.Before[n:]
 	}

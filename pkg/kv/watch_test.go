@@ -14,20 +14,20 @@ func TestEventsInParts(t *testing.T) {
 		e := &Entry{Key: strconv.Itoa(i), Mod: 9}
 		whole.Entries, whole.Before = append(whole.Entries, e), append(whole.Before, &Entry{Key: e.Key, Value: "before", Version: 1})
 	}
-	for room := range 1000 {
+	for quota := range 1000 {
 		w := WatchRequest{After: 7}
-		require.False(t, w.Take(&Event{Revision: 7}), "nothing new")
-		require.True(t, w.Take(&Event{Revision: 8}), "progress")
+		require.False(t, w.Advance(&Event{Revision: 7}), "nothing new")
+		require.True(t, w.Advance(&Event{Revision: 8}), "progress")
 		var got Event
 		for left := whole; len(left.Entries) > 0; {
-			part, rest := left.Cut(room)
+			part, rest := left.Split(quota)
 			require.Equal(t, len(rest.Entries) > 0, part.Partial)
 			again := part
-			require.True(t, w.Take(&part))
-			require.False(t, w.Take(&again), "nothing new")
+			require.True(t, w.Advance(&part))
+			require.False(t, w.Advance(&again), "nothing new")
 			got.Entries, got.Before = append(got.Entries, part.Entries...), append(got.Before, part.Before...)
 			all := whole // as from another replica
-			if part.Partial && w.Take(&all) {
+			if part.Partial && w.Advance(&all) {
 				got.Entries, got.Before = append(got.Entries, all.Entries...), append(got.Before, all.Before...)
 				break
 			}

@@ -67,8 +67,8 @@ type rejection uint8
 // rejections are the reasons that depend on the state. Records and snapshots have their numbers, so the
 // order must not change.
 var rejections = [...]struct {
-	code problem.Code
-	why  string
+	code   problem.Code
+	reason string
 }{
 	{},
 	{problem.NotUpdatable, "a key was read-only"},
@@ -123,7 +123,7 @@ type Applied struct {
 func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
 	record, err := parseTxnRecord(payload)
 	if err == nil && !record.id.IsZero() {
-		err = m.ids.checkRecord(record.id, pos)
+		err = m.dedup.checkRecord(record.id, pos)
 	}
 	if err == nil && soleKind(record.txn) == kv.OpRestore {
 		record.step, err = parseStep(&m.state, record.txn, 0)
@@ -170,9 +170,9 @@ func (m *Map) apply(pos protocol.Position, record *txnRecord, meter *Meter) (kv.
 	m.finish(&exec)
 	m.position, m.time = pos, max(m.time, record.time)
 	if !record.id.IsZero() {
-		m.ids.add(record.id, clientOf(record.id, record.sender), newAnswer(record, m, out), m.time)
+		m.dedup.add(record.id, clientOf(record.id, record.sender), newDedupEntry(record, m, out), m.time)
 	}
-	m.ids.expire(pos.Seq, m.time)
+	m.dedup.expire(pos.Seq, m.time)
 	return out, Applied{
 		Changed: len(exec.changes) > 0 || exec.swapped,
 		Swapped: exec.swapped,
@@ -207,7 +207,7 @@ func (m *Map) finish(exec *executor) {
 	}
 	// Leases end only after all changes are tracked, because a later change may attach another key.
 	for _, id := range exec.vacated {
-		if m.leases.endUnused(id) {
+		if m.leases.revokeIfUnused(id) {
 			exec.ended = append(exec.ended, id)
 		}
 	}
@@ -340,7 +340,7 @@ func (e *executor) deleteRange(op *kv.Op) (res kv.OpResult) {
 
 func (e *executor) grant(op *kv.Op, perKey bool) kv.Lease {
 	e.leases.set(op.Lease, lease{ttl: op.TTL, perKey: perKey, grantSeq: e.grantSeq()})
-	l := kv.Lease{ID: op.Lease, TTL: op.TTL, Left: op.TTL}
+	l := kv.Lease{ID: op.Lease, TTL: op.TTL, Remaining: op.TTL}
 	e.granted = append(e.granted, l)
 	return l
 }

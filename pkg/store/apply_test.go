@@ -42,12 +42,12 @@ func TestForkGivesNewRevisions(t *testing.T) {
 	now := m.Revision()
 	_, err = m.ReadView().Range(&kv.RangeRequest{Key: "old", At: now - 1})
 	require.Equal(t, problem.Compacted, problem.CodeOf(err), "earlier revisions may have named other states")
-	require.GreaterOrEqual(t, now, seen+Leap)
+	require.GreaterOrEqual(t, now, seen+RevisionBump)
 	require.Equal(t, []kv.Entry{
 		{Key: "new", Value: "2", Create: now - 1, Mod: now, Version: 2}, {Key: "old", Value: "2", Create: known, Mod: now - 1, Version: 2},
 	}, contents(&m.state), "the order stays")
 	again := execute(t, m, named(id, do(put("old", "2"), put("new", "1"))))
-	require.True(t, again.Repeated)
+	require.True(t, again.Duplicate)
 	require.Less(t, lost.Revision, seen)
 	require.Equal(t, now-1, again.Revision, "a repeated write gets the new one, too")
 	err = m.ApplyEpochStart(at(3, m.position.Seq+1), []byte{0xff})

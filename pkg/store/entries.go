@@ -24,8 +24,8 @@ import (
 type packed struct{ head [packedHead]byte }
 
 const (
-	packedHead = 6       // the bytes of the two lengths
-	deletion   = 1 << 15 // the bit in the key's length that marks a deletion
+	packedHead   = 6       // the bytes of the two lengths
+	tombstoneBit = 1 << 15 // the bit in the key's length that marks a deletion
 )
 
 // pack copies an entry into a new allocation.
@@ -37,7 +37,7 @@ func pack(e *kv.Entry) *packed {
 	binary.LittleEndian.PutUint32(b, uint32(size))
 	binary.LittleEndian.PutUint16(b[4:], uint16(len(e.Key)))
 	if e.Deleted() {
-		b[5] |= deletion >> 8
+		b[5] |= tombstoneBit >> 8
 	}
 	b = append(append(append(b, e.Key...), n...), e.Value...)
 	return (*packed)(unsafe.Pointer(unsafe.SliceData(b)))
@@ -84,7 +84,7 @@ func (p *packed) mod() kv.Revision {
 	return kv.Revision(kv.NewDecoder(p.text()[p.keySize():]).Number())
 }
 
-func (p *packed) deleted() bool { return binary.LittleEndian.Uint16(p.head[4:])&deletion != 0 }
+func (p *packed) deleted() bool { return binary.LittleEndian.Uint16(p.head[4:])&tombstoneBit != 0 }
 
 // text returns everything after the head. It shares the memory of p.
 func (p *packed) text() string {
@@ -94,7 +94,7 @@ func (p *packed) text() string {
 // size returns the length of text.
 func (p *packed) size() int { return int(binary.LittleEndian.Uint32(p.head[:4])) }
 
-func (p *packed) keySize() int { return int(binary.LittleEndian.Uint16(p.head[4:]) &^ deletion) }
+func (p *packed) keySize() int { return int(binary.LittleEndian.Uint16(p.head[4:]) &^ tombstoneBit) }
 
 // entryOverhead is the memory of an entry besides its key and value, in bytes. The
 // measured value is 26 to 30, with 200,000 entries.

@@ -15,25 +15,25 @@ type Evaluation struct {
 	Outcome  kv.Outcome
 	Err      error       // why the transaction was refused, a [problem.Error]
 	Revision kv.Revision // the map's revision after it
-	// Repeated means that the transaction was evaluated before, and this is the stored answer. Seq is its record.
-	Repeated bool
-	Seq      protocol.Seq
+	// Duplicate means that the transaction was evaluated before, and this is the stored answer. Seq is its record.
+	Duplicate bool
+	Seq       protocol.Seq
 	// Recorded means that the caller must append a record with the returned payload. It
 	// has the changes, or only the answer, so that a repeated request gets the same
 	// one.
 	Recorded bool
 	// Interrupted means that the [Pacer] has stopped the evaluation with Err. Nothing was changed or stored.
 	Interrupted bool
-	// Again means that the record only drops expired answers. The caller should repeat its call, instead of answering
+	// Retry means that the record only drops expired answers. The caller should repeat its call, instead of answering
 	// with Err.
-	Again bool
+	Retry bool
 	Applied
 }
 
 // Wrote reports whether the transaction has changed the map's keys, leases, history or stage. It also reports true
 // for every repeated transaction that was not refused.
 func (e *Evaluation) Wrote() bool {
-	return e.Err == nil && (e.Repeated || e.Changed || e.maintenance || len(e.Granted)+len(e.Ended) > 0)
+	return e.Err == nil && (e.Duplicate || e.Changed || e.maintenance || len(e.Granted)+len(e.Ended) > 0)
 }
 
 // NextRecord describes the record that a transaction may get.
@@ -70,13 +70,13 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 	hash := uint64(0)
 	if !t.ID.IsZero() {
 		hash = t.Hash()
-		first, found, err := m.ids.lookup(t.ID, m.position.Seq)
+		first, found, err := m.dedup.lookup(t.ID, m.position.Seq)
 		if err != nil {
 			return Evaluation{Err: err, Revision: m.revision}, buf, nil
 		}
 		if found {
 			first.revision = m.translate(first.revision)
-			return repeatAnswer(t.ID, hash, first), buf, nil
+			return cachedEvaluation(t.ID, hash, first), buf, nil
 		}
 		if rejection := m.checkCapacity(t.ID, clientOf(t.ID, next.Sender), 0, meter); rejection != nil {
 			v, buf, err := m.ExpireDedupEntries(meter, next, buf)
@@ -87,9 +87,9 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 
 	record := txnRecord{id: t.ID, hash: hash, time: next.Time, sender: next.Sender}
 	err := m.decide(&record, t, meter)
-	if err == nil && t.ID.OfSession() && meter.returned > largeAnswerBytes && meter.returned <= maxAnswerBytes {
+	if err == nil && t.ID.OfSession() && meter.returned > largeResponseBytes && meter.returned <= maxResponseBytes {
 		// Large answers have a share of their own, so they count for a second client: the complement of the sender.
-		// Those above maxAnswerBytes need none, because they are stored without their entries.
+		// Those above maxResponseBytes need none, because they are stored without their entries.
 		record.sender = ^record.sender
 		need := outcomeFactor * int64(meter.returned)
 		if rejection := m.checkCapacity(t.ID, record.sender, need, meter); rejection != nil {
@@ -138,24 +138,24 @@ func (m *Map) decide(record *txnRecord, t *kv.Txn, meter *Meter) (err error) {
 		if record.step, err = parseStep(&m.state, record.txn, m.maxBytes); err != nil {
 			return err
 		}
-		return m.checkRoomForStep(record.step)
+		return m.checkRestoreQuota(record.step)
 	}
 	return m.check(record.txn, meter)
 }
 
-// repeatAnswer returns the stored answer, if it belongs to the same transaction. Otherwise it
+// cachedEvaluation returns the stored answer, if it belongs to the same transaction. Otherwise it
 // refuses the reused id.
-func repeatAnswer(id kv.ID, hash uint64, first answer) Evaluation {
+func cachedEvaluation(id kv.ID, hash uint64, first dedupEntry) Evaluation {
 	if first.hash != hash {
 		return Evaluation{Err: problem.Errorf(problem.IDReused,
 			"request ID %s was already used for a different request: reuse an ID only for retries",
 			kv.Quote(id.AsKey()))}
 	}
-	v := Evaluation{Outcome: *first.outcome, Revision: first.revision, Repeated: true, Seq: first.seq}
+	v := Evaluation{Outcome: *first.outcome, Revision: first.revision, Duplicate: true, Seq: first.seq}
 	if r := rejections[first.rejected]; first.rejected > 0 {
 		v.Err = problem.Errorf(r.code,
 			"request was already rejected at revision %s: %s (cached response; nothing was applied)",
-			first.revision, r.why)
+			first.revision, r.reason)
 	}
 	return v
 }
@@ -196,13 +196,13 @@ func (s *state) lockLeases(t, executed *kv.Txn) (ids []kv.LeaseID) {
 	return ids
 }
 
-// neverHolds is a condition that fails on every state, because no number equals one of an empty list. In a resolved
+// alwaysFalse is a condition that fails on every state, because no number equals one of an empty list. In a resolved
 // transaction it marks that the conditions failed.
-var neverHolds = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
+var alwaysFalse = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
 
 // resolve evaluates all conditions of a transaction on this state, nested ones too. The result is a resolved
 // transaction, which takes the same branches on every state. It has either no condition and only Then, or
-// [neverHolds] and only Else. resolve does not change t, but may return it.
+// [alwaysFalse] and only Else. resolve does not change t, but may return it.
 func (s *state) resolve(t *kv.Txn, meter *Meter) (*kv.Txn, error) {
 	meter.bound(s)
 	r := resolver{s, meter}
@@ -240,7 +240,7 @@ func (r *resolver) txn(t *kv.Txn) *kv.Txn {
 	if holds {
 		return &kv.Txn{Then: ops}
 	}
-	return &kv.Txn{If: neverHolds, Else: ops}
+	return &kv.Txn{If: alwaysFalse, Else: ops}
 }
 
 // holds reports whether a condition holds for all keys of its range. The result is meaningless once the meter has
@@ -312,7 +312,7 @@ func (c *completer) txn(t *kv.Txn) (*kv.Txn, error) {
 				err = kv.NoLease(op.Lease)
 			}
 		case kv.OpCompact:
-			op.Limit = c.maxDeletionBytes
+			op.Limit = c.maxTombstoneBytes
 			err = c.checkCompaction(op.At)
 		case kv.OpRange:
 			if op.At != 0 {
@@ -393,14 +393,14 @@ func (m *Map) check(t *kv.Txn, meter *Meter) error {
 	if err := m.checkLeases(t, meter); err != nil {
 		return err
 	}
-	if err := m.checkRoom(t, meter); err != nil {
+	if err := m.checkQuota(t, meter); err != nil {
 		return err
 	}
 	if !returnsEntries(t) && (m.maxBytes == 0 || m.bytes+maxAddedBytes(t) <= m.maxBytes) {
 		return nil
 	}
 	// The result depends on the order of the operations, so try them on a copy.
-	after := m.share()
+	after := m.clone()
 	trial := executor{state: &after, meter: meter}
 	trial.txn(t)
 	if meter.err != nil {
@@ -430,7 +430,7 @@ func maxAddedLeases(t *kv.Txn) (added int) {
 
 // try returns a copy of the map after a resolved transaction. The error is that of the meter.
 func (m *Map) try(t *kv.Txn, meter *Meter) (*Map, error) {
-	after := &Map{state: m.share()}
+	after := &Map{state: m.clone()}
 	trial := executor{state: &after.state, meter: meter, next: after.revision + 1}
 	trial.txn(t)
 	after.finish(&trial)

@@ -191,7 +191,7 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 			require.Equal(t, before, m.Len())
 			require.Equal(t, revision, m.Revision())
 			v = execute(t, m, txn)
-			require.True(t, v.Repeated)
+			require.True(t, v.Duplicate)
 			require.Equal(t, problem.TooLarge, problem.CodeOf(v.Err), "a late copy is refused as well")
 		})
 	}
@@ -419,7 +419,7 @@ func TestTransactionsAgainstAModel(t *testing.T) {
 			err := m.ApplyEpochStart(at(1, 1), nil)
 			require.NoError(t, err)
 		}
-		var answers []responded
+		var responses []responded
 		for n := range uint64(1500) {
 			txn := r.txn(1)
 			txn.ID = serial(n+1, 1)
@@ -438,7 +438,7 @@ func TestTransactionsAgainstAModel(t *testing.T) {
 
 			require.NoError(t, other.ApplyTxn(pos, payload))
 			require.Equal(t, changed, changedAfter(other, before), "a watch sees the same at every replica")
-			answers = append(answers, responded{txn, v})
+			responses = append(responses, responded{txn, v})
 			r.revision = model.revision
 			if n%50 == 0 {
 				require.Equal(t, within(model.entries, "", kv.NoEnd), within(byKey(&m.state), "", kv.NoEnd))
@@ -447,10 +447,10 @@ func TestTransactionsAgainstAModel(t *testing.T) {
 				other, err = DecodeMap(bytes.NewReader(text))
 				require.NoError(t, err)
 			}
-			a := answers[r.IntN(len(answers))]
+			a := responses[r.IntN(len(responses))]
 			again, _, err := other.Execute(a.txn, pos, int64(n), nil)
 			require.NoError(t, err)
-			require.True(t, again.Repeated)
+			require.True(t, again.Duplicate)
 			require.Equal(t, a.v.Outcome, again.Outcome)
 			require.Equal(t, a.v.Revision, again.Revision)
 		}

@@ -9,12 +9,12 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Leap is added to the revision after acknowledged writes may have been lost. No client can then have seen one of the
+// RevisionBump is added to the revision after acknowledged writes may have been lost. No client can then have seen one of the
 // new revisions with another state.
-const Leap = kv.Leap
+const RevisionBump = kv.RevisionBump
 
-// leapEpochs caps the epoch in [epochRevision], so that revisions stay well within 64 bits.
-const leapEpochs = 1 << 22
+// maxBumpEpoch caps the epoch in [epochRevision], so that revisions stay well within 64 bits.
+const maxBumpEpoch = 1 << 22
 
 // maxForks is how many forks a map remembers. They are needed only for stored answers, which expire within minutes.
 const maxForks = 8
@@ -25,7 +25,7 @@ const maxForks = 8
 // map simply continued, a condition on such a revision could hold for a value that the client has never read. So the
 // map skips the revisions between known and leap. Those that it has used itself move to after leap. They keep their
 // order, because a queue for a lock is ordered by the revisions of its keys. See section 1 of pkg/kv/DESIGN.md.
-type fork struct{ known, leap kv.Revision }
+type fork struct{ known, resume kv.Revision }
 
 // AppendFork appends the payload of an epoch-start record after acknowledged writes may have been lost. known is the
 // last revision that is certainly unchanged. Keys that changed after it get new revisions, because clients may have
@@ -50,11 +50,11 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 	}
 	// The revisions up to a restore name no other state. Moving them would add the restore's leap a second time.
 	known = min(max(known, m.restored), m.revision)
-	f := fork{known, max(m.revision+Leap, epochRevision(pos.Epoch))}
+	f := fork{known, max(m.revision+RevisionBump, epochRevision(pos.Epoch))}
 	m.position = pos
-	m.revision += f.leap - known
+	m.revision += f.resume - known
 	m.history.reset(m.revision) // the earlier revisions may have named other states
-	m.leases.endRenewals()
+	m.leases.disableRenewals()
 	m.clock.starts = nil // a renewal record may be lost, so each lease counts from the next clock record
 	m.renumber(f)
 	m.forks = slices.Concat(m.forks[max(0, len(m.forks)+1-maxForks):], []fork{f}) // views share the old array
@@ -62,7 +62,9 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 }
 
 // epochRevision returns the lowest revision to which a map leaps in an epoch.
-func epochRevision(e protocol.Epoch) kv.Revision { return kv.Revision(min(e, leapEpochs)) * Leap }
+func epochRevision(e protocol.Epoch) kv.Revision {
+	return kv.Revision(min(e, maxBumpEpoch)) * RevisionBump
+}
 
 // renumber gives new revisions to all keys that changed after the last known one.
 func (m *Map) renumber(f fork) {
@@ -81,8 +83,8 @@ func (m *Map) renumber(f fork) {
 
 // translate returns the number that a revision from before the fork has after it.
 func (f fork) translate(r kv.Revision) kv.Revision {
-	if r > f.known && r < f.leap {
-		return f.leap + r - f.known
+	if r > f.known && r < f.resume {
+		return f.resume + r - f.known
 	}
 	return r
 }

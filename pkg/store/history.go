@@ -38,13 +38,13 @@ const HistoryRetention = 10 * time.Minute
 //     have the same changes at the same position.
 //
 // The history has no lock. Only the goroutine that owns the [Map] changes it, and each view has its own copy of this
-// struct, made by [history.share]. The copies share the tree of runs, which is copy-on-write, and the array of the
+// struct, made by [history.clone]. The copies share the tree of runs, which is copy-on-write, and the array of the
 // tail. The Map appends to that array only beyond the length that any view has. A compaction copies what it keeps of
 // a run or of the tail, and never changes them in place. A single slice for the whole log would be simpler, but each
 // compaction would have to copy all of it to free any memory. The mutexes in [Run] and [baseEntries] guard only
 // caches that readers fill.
 //
-// A watch of a quiet range may resume from before the history, if nothing in its range has changed. [deletions] keeps
+// A watch of a quiet range may resume from before the history, if nothing in its range has changed. [tombstones] keeps
 // what is needed to prove that. See section 5 of pkg/kv/DESIGN.md.
 type history struct {
 	from     kv.Revision                   // the first revision that can be read
@@ -57,7 +57,7 @@ type history struct {
 	// clientFrom is the revision of the last compaction that a client asked for. As in etcd, no new watch can begin
 	// before it, even if its range has not changed.
 	clientFrom kv.Revision
-	deletions  deletions    // the deletions that compactions have dropped from the log
+	tombstones tombstones   // the deletions that compactions have dropped from the log
 	base       *baseEntries // a cache for [ReadView.Resume]; replaced whenever from changes
 }
 
@@ -116,7 +116,7 @@ func (r *Run) last() kv.Revision { return r.changes[len(r.changes)-1].revision()
 // footprint is the memory that some changes keep alive, in bytes.
 type footprint struct {
 	total       int64
-	deletedKeys int64 // the part of total that [deletions] keeps after a compaction
+	deletedKeys int64 // the part of total that [tombstones] keeps after a compaction
 }
 
 func footprintOf(changes []change) (size footprint) {
@@ -146,14 +146,14 @@ func (f footprint) minus(o footprint) footprint {
 	return footprint{f.total - o.total, f.deletedKeys - o.deletedKeys}
 }
 
-// share returns a copy that can be changed independently. Only the owner of h may call it.
-func (h *history) share() history {
+// clone returns a copy that can be changed independently. Only the owner of h may call it.
+func (h *history) clone() history {
 	c := *h
 	c.tail = slices.Clip(h.tail) // only the original may append in place
 	if h.runs != nil {
 		c.runs = h.runs.Copy()
 	}
-	c.deletions = h.deletions.copyWith((*entries).Copy)
+	c.tombstones = h.tombstones.copyWith((*entries).Copy)
 	return c
 }
 
@@ -228,13 +228,13 @@ func (h *history) compact(op *kv.Op) {
 		h.tail, h.tailSize = append([]change(nil), kept...), h.tailSize.minus(size)
 	}
 	h.bytes -= freed.total
-	h.deletions.addCompacted(dropped, freed.deletedKeys, at, int64(op.Limit))
+	h.tombstones.addCompacted(dropped, freed.deletedKeys, at, int64(op.Limit))
 }
 
 // reset empties the history, so that it begins at revision at. A fork and a restore call it, because they change keys
 // without logging the changes.
 func (h *history) reset(at kv.Revision) {
-	*h = history{from: at, deletions: deletions{completeFrom: at}, base: new(baseEntries)}
+	*h = history{from: at, tombstones: tombstones{completeFrom: at}, base: new(baseEntries)}
 }
 
 // runsAfter returns the runs that have changes after revision at, and the changes of the tail after it. The first run may
@@ -513,24 +513,24 @@ func (u *undoReader) bytes() int64 {
 	return changeCost*int64(cap(u.undo)) + earlierTTLCost*int64(len(u.earlierTTLs))
 }
 
-// MaxDeletionBytes bounds the memory for deletions of all maps of a node, in bytes.
-const MaxDeletionBytes = 16 << 20
+// MaxTombstoneBytes bounds the memory for deletions of all maps of a node, in bytes.
+const MaxTombstoneBytes = 16 << 20
 
-// deletions remembers when keys were last deleted, for deletions that a compaction has dropped from the history.
+// tombstones remembers when keys were last deleted, for deletions that a compaction has dropped from the history.
 //
 // A watch can resume from before the history if nothing in its range has changed since. For a key that exists, the
 // revision of its last write shows that. A deleted key would leave no trace without this set.
 //
 // The set has two halves. When the newer half is full, the older one is dropped. That depends only on the records, so
 // all replicas drop the same deletions.
-type deletions struct {
+type tombstones struct {
 	completeFrom kv.Revision // deletions before this revision may be missing
-	older        deletionSet
-	newer        deletionSet
+	older        tombstoneSet
+	newer        tombstoneSet
 }
 
-// deletionSet is one half of [deletions].
-type deletionSet struct {
+// tombstoneSet is one half of [tombstones].
+type tombstoneSet struct {
 	keys  *entries // nil while the set is empty
 	bytes int64
 	last  kv.Revision // the newest deletion
@@ -539,14 +539,14 @@ type deletionSet struct {
 // addCompacted adds the deletions among the changes that a compaction at revision at has dropped. size is the memory
 // of those deletions, and limit bounds both halves together, in bytes. If the deletions do not fit into one half, the
 // set starts empty at that revision.
-func (d *deletions) addCompacted(dropped [][]change, size int64, at kv.Revision, limit int64) {
+func (d *tombstones) addCompacted(dropped [][]change, size int64, at kv.Revision, limit int64) {
 	if size > limit/2 || limit == 0 {
-		*d = deletions{completeFrom: at}
+		*d = tombstones{completeFrom: at}
 		return
 	}
 	if d.newer.bytes+size > limit/2 {
 		d.completeFrom = max(d.completeFrom, d.older.last+1)
-		d.older, d.newer = d.newer, deletionSet{}
+		d.older, d.newer = d.newer, tombstoneSet{}
 	}
 	if size == 0 {
 		return
@@ -561,8 +561,8 @@ func (d *deletions) addCompacted(dropped [][]change, size int64, at kv.Revision,
 }
 
 // anyAfter reports whether the set has a key of the range that was deleted after a revision.
-func (d *deletions) anyAfter(key, end string, after kv.Revision, meter *Meter) (found bool) {
-	for _, s := range []*deletionSet{&d.older, &d.newer} {
+func (d *tombstones) anyAfter(key, end string, after kv.Revision, meter *Meter) (found bool) {
+	for _, s := range []*tombstoneSet{&d.older, &d.newer} {
 		if s.keys == nil || s.last <= after || found {
 			continue
 		}
@@ -575,9 +575,9 @@ func (d *deletions) anyAfter(key, end string, after kv.Revision, meter *Meter) (
 }
 
 // copyWith returns a copy that can be changed independently. It copies the trees with copyTree.
-func (d *deletions) copyWith(copyTree func(*entries) *entries) deletions {
+func (d *tombstones) copyWith(copyTree func(*entries) *entries) tombstones {
 	c := *d
-	for _, s := range []*deletionSet{&c.older, &c.newer} {
+	for _, s := range []*tombstoneSet{&c.older, &c.newer} {
 		if s.keys != nil {
 			s.keys = copyTree(s.keys)
 		}
@@ -585,7 +585,7 @@ func (d *deletions) copyWith(copyTree func(*entries) *entries) deletions {
 	return c
 }
 
-func (s *deletionSet) add(p *packed) {
+func (s *tombstoneSet) add(p *packed) {
 	if s.keys == nil {
 		s.keys = newEntries()
 	}

@@ -42,8 +42,8 @@ type leases struct {
 	unrenewed int                           // counts the unrenewed leases
 }
 
-// share returns a copy that can be changed independently.
-func (l *leases) share() leases {
+// clone returns a copy that can be changed independently.
+func (l *leases) clone() leases {
 	if l.byID == nil {
 		return leases{}
 	}
@@ -127,8 +127,8 @@ func (l *leases) move(key string, from, to kv.LeaseID) {
 	}
 }
 
-// endUnused ends a per-key lease if no key is attached to it, and reports whether it did.
-func (l *leases) endUnused(id kv.LeaseID) (ended bool) {
+// revokeIfUnused ends a per-key lease if no key is attached to it, and reports whether it did.
+func (l *leases) revokeIfUnused(id kv.LeaseID) (ended bool) {
 	if found, ok := l.get(id); !ok || !found.perKey {
 		return false
 	}
@@ -155,9 +155,9 @@ func (l *leases) ascendKeys(id kv.LeaseID, fn func(key string) bool) {
 	})
 }
 
-// endRenewals makes all leases final. After acknowledged writes may have been lost, a lock may have another holder
+// disableRenewals makes all leases final. After acknowledged writes may have been lost, a lock may have another holder
 // than the map shows. The failed renewal makes each holder give up before another client can get the lock.
-func (l *leases) endRenewals() { l.changeAll(func(found *lease) { found.final = true }) }
+func (l *leases) disableRenewals() { l.changeAll(func(found *lease) { found.final = true }) }
 
 // ttl returns the full time of a lease, or 0 if it does not exist.
 func (l *leases) ttl(id kv.LeaseID) time.Duration {
@@ -224,15 +224,15 @@ type LeaseTime struct {
 	// Unrenewed means that the lease was granted after the first clock record, and has no renewal record. A primary must
 	// commit that record before it answers a renewal.
 	Unrenewed bool
-	// Counts means that the lease is unrenewed, and that a clock record has followed its grant. The next epoch then
+	// Started means that the lease is unrenewed, and that a clock record has followed its grant. The next epoch then
 	// counts its time from Start on the lease clock. It starts any other lease with its full time.
-	Counts bool
-	Start  time.Duration
+	Started bool
+	Start   time.Duration
 }
 
 func (s *state) timeOf(l lease) LeaseTime {
 	t := LeaseTime{TTL: l.ttl, Final: l.final, Unrenewed: l.isUnrenewed()}
-	t.Start, t.Counts = s.clock.startOf(l)
+	t.Start, t.Started = s.clock.startOf(l)
 	return t
 }
 

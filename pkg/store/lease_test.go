@@ -111,7 +111,7 @@ func TestLeasesEndWithTheirKeys(t *testing.T) {
 		txn := named(kv.ID{Key: string(code)}, do(op))
 		require.Equal(t, code, problem.CodeOf(execute(t, m, txn).Err))
 		again := execute(t, m, txn)
-		require.True(t, again.Repeated)
+		require.True(t, again.Duplicate)
 		require.Equal(t, code, problem.CodeOf(again.Err))
 	}
 }

@@ -17,7 +17,7 @@ import (
 // The primary keeps the lease clock in memory. If each epoch started all leases anew, a key of 30 days would never end
 // in a cluster that is restarted every week. A record for each renewal would mend that, but each renewal would wait
 // for the disks. So only *unrenewed* leases go on in the next epoch, and there are two kinds of records:
-//   - A clock record has a [ClockReading]. An unrenewed lease counts from the first reading after its grant was
+//   - A clock record has a [LeaseCheckpoint]. An unrenewed lease counts from the first reading after its grant was
 //     answered.
 //   - A renewal record marks one lease as renewed, for good. The primary answers no renewal of an unrenewed lease.
 //
@@ -30,14 +30,14 @@ import (
 // a switchover waits. So a lease has the seq of its grant, and the map has a list of starts, ordered by seq. See
 // section 4 of pkg/kv/DESIGN.md.
 
-// LeaseClockInterval is the time between two clock records, while a map has an unrenewed lease.
-const LeaseClockInterval = time.Minute
+// LeaseCheckpointInterval is the time between two clock records, while a map has an unrenewed lease.
+const LeaseCheckpointInterval = time.Minute
 
 // maxClock bounds the values of the lease clock that are read, so that no sum overflows. It is 146 years.
 const maxClock = math.MaxInt64 / 2
 
-// ClockReading is the content of a clock record.
-type ClockReading struct {
+// LeaseCheckpoint is the content of a clock record.
+type LeaseCheckpoint struct {
 	// Elapsed is the time that has counted on the lease clock, in all epochs together. The next primary begins there.
 	Elapsed time.Duration
 	// Start is where the clock puts the start of a lease now. It is above Elapsed by the time that has passed and may
@@ -81,7 +81,7 @@ func (c *recordedClock) sortStarts() {
 }
 
 // AppendLeaseClock appends the payload of a clock record.
-func AppendLeaseClock(b []byte, r ClockReading) []byte {
+func AppendLeaseClock(b []byte, r LeaseCheckpoint) []byte {
 	return appendNumbers(b, uint64(r.Elapsed), uint64(r.Start), uint64(r.Responded))
 }
 
@@ -101,7 +101,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 		return err
 	}
 	d := kv.NewDecoder(string(payload))
-	r := ClockReading{Elapsed: readClock(d), Start: readClock(d), Responded: protocol.Seq(d.Number())}
+	r := LeaseCheckpoint{Elapsed: readClock(d), Start: readClock(d), Responded: protocol.Seq(d.Number())}
 	if r.Responded >= pos.Seq {
 		d.Fail("checkpoint acknowledges future record %d", r.Responded)
 	}
@@ -169,14 +169,14 @@ func (s *state) LeaseClock() time.Duration { return s.clock.elapsed }
 // HasUnrenewedLease reports whether any lease would go on in the next epoch, so that clock records are of use.
 func (s *state) HasUnrenewedLease() bool { return s.leases.unrenewed > 0 }
 
-// IsClockRecordDue reports whether a lease clock that is at elapsed must be recorded.
-func (s *state) IsClockRecordDue(elapsed time.Duration) bool {
-	return s.HasUnrenewedLease() && elapsed-s.clock.elapsed >= LeaseClockInterval
+// IsCheckpointDue reports whether a lease clock that is at elapsed must be recorded.
+func (s *state) IsCheckpointDue(elapsed time.Duration) bool {
+	return s.HasUnrenewedLease() && elapsed-s.clock.elapsed >= LeaseCheckpointInterval
 }
 
-// NeedsFirstClockRecord reports whether t may give leases to a map that has had no clock record. Unless one comes
+// NeedsFirstCheckpoint reports whether t may give leases to a map that has had no clock record. Unless one comes
 // before t, these leases start anew in each epoch.
-func (s *state) NeedsFirstClockRecord(t *kv.Txn) bool {
+func (s *state) NeedsFirstCheckpoint(t *kv.Txn) bool {
 	if s.clock.running {
 		return false
 	}

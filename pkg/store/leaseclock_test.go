@@ -39,8 +39,8 @@ func (n *naiveTimes) granted(m *Map, a *Applied) {
 func (n *naiveTimes) require(t require.TestingT, s *state) {
 	unrenewed := 0
 	s.Leases(func(id kv.LeaseID, l LeaseTime) bool {
-		start, counts := n.starts[id]
-		require.Equal(t, LeaseTime{l.TTL, l.Final, n.grants[id] != 0, counts, start}, l, "lease %d", id)
+		start, started := n.starts[id]
+		require.Equal(t, LeaseTime{l.TTL, l.Final, n.grants[id] != 0, started, start}, l, "lease %d", id)
 		if l.Unrenewed {
 			unrenewed++
 		}
@@ -58,14 +58,14 @@ func (f *fixture) leaseRecord(pos protocol.Position) {
 		delete(n.grants, id)
 		delete(n.starts, id)
 	} else {
-		r := ClockReading{Elapsed: time.Duration(f.now), Start: time.Duration(f.now + f.Int64N(1e9))}
+		r := LeaseCheckpoint{Elapsed: time.Duration(f.now), Start: time.Duration(f.now + f.Int64N(1e9))}
 		r.Responded = pos.Seq - min(pos.Seq, protocol.Seq(1+f.IntN(20)))
 		apply, payload = (*Map).ApplyLeaseClock, AppendLeaseClock(nil, r)
 		if n.grants == nil {
 			n.grants, n.starts = map[kv.LeaseID]protocol.Seq{}, map[kv.LeaseID]time.Duration{}
 		}
 		for id, seq := range n.grants {
-			if _, counts := n.starts[id]; !counts && seq <= r.Responded {
+			if _, started := n.starts[id]; !started && seq <= r.Responded {
 				n.starts[id] = r.Start
 			}
 		}
@@ -80,7 +80,7 @@ func (f *fixture) leaseRecord(pos protocol.Position) {
 // recordClock applies a clock record after which all grants count.
 func recordClock(t testing.TB, m *Map, elapsed time.Duration) {
 	t.Helper()
-	payload := AppendLeaseClock(nil, ClockReading{elapsed, elapsed + 1, m.position.Seq})
+	payload := AppendLeaseClock(nil, LeaseCheckpoint{elapsed, elapsed + 1, m.position.Seq})
 	require.NoError(t, m.ApplyLeaseClock(at(1, m.position.Seq+1), payload))
 }
 
@@ -98,26 +98,26 @@ func TestOnlyAClockRecordChangesTheFormat(t *testing.T) {
 func TestWhenAClockRecordIsNeeded(t *testing.T) {
 	m := NewMap()
 	ends := kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Hour}
-	require.False(t, m.NeedsFirstClockRecord(do(put("k", "v"))))
+	require.False(t, m.NeedsFirstCheckpoint(do(put("k", "v"))))
 	for _, txn := range []*kv.Txn{do(grant(1)), do(ends), {Else: []kv.Op{{Kind: kv.OpTxn, Txn: do(ends)}}}} {
-		require.True(t, m.NeedsFirstClockRecord(txn))
+		require.True(t, m.NeedsFirstCheckpoint(txn))
 	}
 
 	step := func(r kv.Restore) *kv.Txn { r.ID, r.Revision = 1, 1; return do(r.Op()) }
 	require.NoError(t, m.ApplyEpochStart(at(1, 1), nil))
 	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepBegin})).Err)
-	require.False(t, m.NeedsFirstClockRecord(step(kv.Restore{Step: kv.StepSwap})))
-	saved := kv.Saved{Entry: kv.Entry{Key: "k", Create: 1, Mod: 1, Version: 1, Lease: 7}, TTL: time.Hour}
-	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepAdd, Entries: []kv.Saved{saved}})).Err)
-	require.True(t, m.NeedsFirstClockRecord(step(kv.Restore{Step: kv.StepSwap})))
+	require.False(t, m.NeedsFirstCheckpoint(step(kv.Restore{Step: kv.StepSwap})))
+	saved := kv.BackupEntry{Entry: kv.Entry{Key: "k", Create: 1, Mod: 1, Version: 1, Lease: 7}, TTL: time.Hour}
+	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepAdd, Entries: []kv.BackupEntry{saved}})).Err)
+	require.True(t, m.NeedsFirstCheckpoint(step(kv.Restore{Step: kv.StepSwap})))
 
 	recordClock(t, m, time.Hour)
-	require.False(t, m.NeedsFirstClockRecord(do(ends)))
-	require.False(t, m.IsClockRecordDue(2*time.Hour))
+	require.False(t, m.NeedsFirstCheckpoint(do(ends)))
+	require.False(t, m.IsCheckpointDue(2*time.Hour))
 	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepSwap})).Err)
 	require.Equal(t, LeaseTime{TTL: time.Hour, Unrenewed: true}, m.LeaseTime(7), "it has its full time")
-	require.False(t, m.IsClockRecordDue(time.Hour+LeaseClockInterval-1))
-	require.True(t, m.IsClockRecordDue(time.Hour+LeaseClockInterval))
+	require.False(t, m.IsCheckpointDue(time.Hour+LeaseCheckpointInterval-1))
+	require.True(t, m.IsCheckpointDue(time.Hour+LeaseCheckpointInterval))
 }
 
 // The starts take no more memory with each minute. Maps from one view do not change each other's starts.
@@ -143,10 +143,10 @@ func TestDamagedRecordsAboutLeasesChangeNothing(t *testing.T) {
 	m := NewMap()
 	write(t, m, grant(1))
 	before := encode(t, m.ReadView())
-	good := AppendLeaseClock(nil, ClockReading{maxClock, maxClock, 1})
+	good := AppendLeaseClock(nil, LeaseCheckpoint{maxClock, maxClock, 1})
 	for _, payload := range [][]byte{
-		nil, good[:len(good)-1], append(bytes.Clone(good), 0), AppendLeaseClock(nil, ClockReading{Responded: 2}),
-		AppendLeaseClock(nil, ClockReading{Elapsed: maxClock + 1}), AppendLeaseClock(nil, ClockReading{Start: -1}),
+		nil, good[:len(good)-1], append(bytes.Clone(good), 0), AppendLeaseClock(nil, LeaseCheckpoint{Responded: 2}),
+		AppendLeaseClock(nil, LeaseCheckpoint{Elapsed: maxClock + 1}), AppendLeaseClock(nil, LeaseCheckpoint{Start: -1}),
 	} {
 		require.Error(t, m.ApplyLeaseClock(at(1, 2), payload))
 	}
@@ -166,12 +166,12 @@ func TestTheStartsOfTheMostLeases(t *testing.T) {
 	for id := kv.LeaseID(1); id <= MaxLeases; id++ {
 		m.position.Seq++
 		m.leases.set(id, lease{ttl: kv.MaxTTL, grantSeq: m.position.Seq})
-		recordClock(t, m, time.Duration(id)*LeaseClockInterval)
+		recordClock(t, m, time.Duration(id)*LeaseCheckpointInterval)
 	}
 	other := decoded(t, m)
 	require.Equal(t, MaxLeases, other.leases.unrenewed)
 	for id := kv.LeaseID(1); id <= MaxLeases; id++ {
-		if got := other.LeaseTime(id); !got.Counts || got.Start != time.Duration(id)*LeaseClockInterval+1 {
+		if got := other.LeaseTime(id); !got.Started || got.Start != time.Duration(id)*LeaseCheckpointInterval+1 {
 			require.FailNow(t, "a wrong start", "lease %d has %+v", id, got)
 		}
 		other.leases.remove(id)

@@ -10,8 +10,8 @@
 //   - evaluate.go: how the primary turns a transaction into a record
 //   - apply.go: how every replica applies a record
 //   - meter.go: the cost of a request, and its bound
-//   - idtable.go: the stored answers, which make a repeated transaction apply only once
-//   - idbudget.go: the bound on their memory, and the share of each client
+//   - dedup.go: the stored answers, which make a repeated transaction apply only once
+//   - dedup_budget.go: the bound on their memory, and the share of each client
 //   - history.go and watch.go: earlier revisions, compactions and watches
 //   - fork.go: the jump of the revision after a forced takeover
 //   - lease.go, profile.go and stage.go: leases, read-only keys and restores
@@ -33,10 +33,10 @@ import (
 type Map struct {
 	state
 	// The limits are settings of the node, and not replicated. Only [Map.Execute] uses them.
-	maxBytes         int64       // see [Map.LimitBytes]
-	maxDeletionBytes int         // see [Map.LimitDeletionBytes]
-	room             Room        // see [Map.LimitRoom]
-	answers          DedupBudget // see [Map.LimitDedupCache]
+	maxBytes          int64       // see [Map.LimitBytes]
+	maxTombstoneBytes int         // see [Map.LimitTombstoneBytes]
+	quota             Quota       // see [Map.SetQuota]
+	dedupBudget       DedupBudget // see [Map.LimitDedupCache]
 }
 
 // state is what a [Map] and a [ReadView] have in common. Its exported methods are methods of both.
@@ -49,7 +49,7 @@ type state struct {
 	position protocol.Position
 	time     int64 // see [state.MapTime]
 	profile  *Profile
-	ids      idTable
+	dedup    dedupCache
 	history  history
 	clock    recordedClock
 
@@ -73,7 +73,7 @@ func NewMap() *Map {
 	return &Map{state: state{
 		content:  content{tree: newEntries()},
 		revision: kv.Empty,
-		ids:      newIDTable(),
+		dedup:    newDedupCache(),
 		history:  history{from: kv.Empty, base: new(baseEntries)},
 		sources:  new(pageSources),
 	}}
@@ -84,9 +84,9 @@ func NewMap() *Map {
 // enlarge it.
 func (m *Map) LimitBytes(n int64) { m.maxBytes = n }
 
-// LimitDeletionBytes sets how many bytes later compactions may use to remember which keys were deleted. n is at most
-// [MaxDeletionBytes]. [Map.Execute] writes n into the record of a compaction, so all replicas keep the same deletions.
-func (m *Map) LimitDeletionBytes(n int) { m.maxDeletionBytes = n }
+// LimitTombstoneBytes sets how many bytes later compactions may use to remember which keys were deleted. n is at most
+// [MaxTombstoneBytes]. [Map.Execute] writes n into the record of a compaction, so all replicas keep the same deletions.
+func (m *Map) LimitTombstoneBytes(n int) { m.maxTombstoneBytes = n }
 
 // Len returns the number of keys.
 func (s *state) Len() int { return s.tree.Len() }
@@ -111,7 +111,7 @@ func (s *state) Profile() *Profile { return s.profile }
 // RequestIDCounts returns the number of sessions and of clients' keys for which answers are
 // stored.
 func (s *state) RequestIDCounts() (sessions, keys int) {
-	return s.ids.sessionCount(), s.ids.keys.len()
+	return s.dedup.sessionCount(), s.dedup.keys.len()
 }
 
 // put sets a key at revision at. It changes only the tree: the caller must pass the result to [Map.track].

@@ -81,7 +81,7 @@ func TestCostlyTransactionsAreRefused(t *testing.T) {
 		before := m.Revision()
 		require.ErrorContains(t, execute(t, m, txn).Err, "work limit", name)
 		again := execute(t, m, txn)
-		require.True(t, again.Repeated)
+		require.True(t, again.Duplicate)
 		require.Equal(t, problem.TooLarge, problem.CodeOf(again.Err))
 		require.Equal(t, before, m.Revision())
 	}
@@ -146,7 +146,7 @@ func TestAStoppedWriteChangesNothing(t *testing.T) {
 // Each kind of costly read asks its pacer, and returns no partial answer.
 func TestEveryReadCanBeStopped(t *testing.T) {
 	m := NewMap()
-	m.LimitDeletionBytes(MaxDeletionBytes)
+	m.LimitTombstoneBytes(MaxTombstoneBytes)
 	write(t, m, grant(7))
 	ops := putMany(3000, "")
 	for i := range ops {

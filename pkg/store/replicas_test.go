@@ -31,7 +31,7 @@ func TestReplicasAgreeOnRandomHistories(t *testing.T) {
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			h := &fixture{T: t, Rand: rand.New(rand.NewPCG(seed, 77)), m: NewMap(), other: NewMap(), epoch: 1}
-			h.m.ids.limits.sessions, h.other.ids.limits.sessions = fewSessions, fewSessions
+			h.m.dedup.limits.sessions, h.other.dedup.limits.sessions = fewSessions, fewSessions
 			h.was = []moment{{revision: kv.Empty}}
 			h.keys = 5 + h.IntN(60)
 			steps := 100 + h.IntN(900)
@@ -230,7 +230,7 @@ func (f *fixture) request() *kv.Txn {
 	case n < 6:
 		t.Then = []kv.Op{{Kind: kv.OpRevoke, Lease: f.lease()}}
 	case n < 9 || (n < 20 && f.keys == manyKeys):
-		f.m.LimitDeletionBytes([]int{0, 500, 2000, 4000, 8000, MaxDeletionBytes}[f.IntN(6)])
+		f.m.LimitTombstoneBytes([]int{0, 500, 2000, 4000, 8000, MaxTombstoneBytes}[f.IntN(6)])
 		t.Then = []kv.Op{{Kind: kv.OpCompact, At: f.m.revision + 2 - min(f.m.revision+1, kv.Revision(f.IntN(100))), Auto: f.IntN(4) > 0}}
 	case n < 30 && f.size == kv.MaxValue:
 		t.Then = []kv.Op{{Kind: kv.OpPut, Key: f.key(), Value: f.value()}}
@@ -249,7 +249,7 @@ func (f *fixture) request() *kv.Txn {
 		if f.serial == 1 || f.IntN(60) == 0 {
 			f.birth, f.serial = f.m.position.Seq, 1
 		}
-		t.ID = kv.ID{Session: kv.SessionID{1, byte(f.birth >> 8), byte(f.birth)}, Birth: f.birth, Serial: f.serial, Lowest: f.serial - min(f.serial-1, uint64(f.IntN(40)))}
+		t.ID = kv.ID{Session: kv.SessionID{1, byte(f.birth >> 8), byte(f.birth)}, StartSeq: f.birth, Serial: f.serial, Lowest: f.serial - min(f.serial-1, uint64(f.IntN(40)))}
 	}
 	return t
 }
@@ -301,10 +301,10 @@ func (f *fixture) step() {
 	if !txn.ID.IsZero() && v.Recorded {
 		again, _, err := f.other.Execute(txn, pos, f.now, nil)
 		require.NoError(f, err)
-		require.True(f, again.Repeated)
+		require.True(f, again.Duplicate)
 		require.Equal(f, problem.CodeOf(v.Err), problem.CodeOf(again.Err))
 		require.Equal(f, v.Revision, again.Revision)
-		if !again.Outcome.Cut {
+		if !again.Outcome.Truncated {
 			require.Equal(f, v.Outcome, again.Outcome)
 		}
 	}
@@ -371,7 +371,7 @@ func (f *fixture) replicate() {
 	requireSame(f, f.m.ReadView(), third.ReadView())
 	require.Equal(f, f.leasesOf(&f.m.state), f.leasesOf(&third.state))
 	f.times.require(f, &third.state)
-	third.ids.limits = f.m.ids.limits
+	third.dedup.limits = f.m.dedup.limits
 	f.other = third
 	if f.IntN(3) == 0 {
 		f.m = f.m.ReadView().Map(f.m.maxBytes)
@@ -463,7 +463,7 @@ func (f *fixture) watch() {
 		return
 	}
 	if err != nil {
-		require.Less(f, w.After+1, f.m.history.deletions.completeFrom, "nothing of the range was missed")
+		require.Less(f, w.After+1, f.m.history.tombstones.completeFrom, "nothing of the range was missed")
 		return
 	}
 	from := *w
@@ -495,9 +495,9 @@ func (f *fixture) restore() *kv.Txn {
 	return do(op)
 }
 
-func (f *fixture) savedKeys(g *stage) (all []kv.Saved) {
+func (f *fixture) savedKeys(g *stage) (all []kv.BackupEntry) {
 	for range f.IntN(f.keys) {
-		e := kv.Saved{Entry: kv.Entry{Key: f.key(), Value: f.value(), Version: []uint64{1, 2, math.MaxInt64}[f.IntN(3)]}}
+		e := kv.BackupEntry{Entry: kv.Entry{Key: f.key(), Value: f.value(), Version: []uint64{1, 2, math.MaxInt64}[f.IntN(3)]}}
 		e.Mod = max(1, g.backupRevision>>(f.IntN(3)*f.IntN(30)))
 		e.Create = max(1, e.Mod>>f.IntN(3))
 		if f.IntN(3) == 0 {
@@ -507,8 +507,8 @@ func (f *fixture) savedKeys(g *stage) (all []kv.Saved) {
 			all = append(all, e)
 		}
 	}
-	slices.SortFunc(all, func(a, b kv.Saved) int { return cmp.Compare(a.Key, b.Key) })
-	return slices.CompactFunc(all, func(a, b kv.Saved) bool { return a.Key == b.Key })
+	slices.SortFunc(all, func(a, b kv.BackupEntry) int { return cmp.Compare(a.Key, b.Key) })
+	return slices.CompactFunc(all, func(a, b kv.BackupEntry) bool { return a.Key == b.Key })
 }
 
 // swapped checks a swap, and begins the naive copy anew.

@@ -52,7 +52,7 @@ const (
 	leasePerKey    = 1
 	leaseFinal     = 2
 	leaseUnrenewed = 4 // the seq of its grant follows
-	leaseCounts    = 8 // its start follows
+	leaseStarted   = 8 // its start follows
 )
 
 // The versions of this format.
@@ -67,7 +67,7 @@ const (
 	// blockSize is the size at which a block is ended. Its last item may exceed it.
 	blockSize = 64 << 10
 	// maxBlock is the largest block that the decoder accepts. It allows for the largest profile, entry or answer.
-	maxBlock = MaxProfile + 2*blockSize + maxAnswerBytes*2
+	maxBlock = MaxProfile + 2*blockSize + maxResponseBytes*2
 )
 
 // EncodeTo writes the state in the format that [DecodeMap] reads. The same view always gives the same bytes. The
@@ -79,13 +79,13 @@ func (v *ReadView) EncodeTo(w io.Writer) error {
 	e := &encoder{out: bufio.NewWriterSize(w, blockSize)}
 	e.state(&v.state)
 	e.leases(&v.state)
-	e.deletions(&v.history.deletions.older, blockOlder)
-	e.deletions(&v.history.deletions.newer, blockNewer)
+	e.tombstones(&v.history.tombstones.older, blockOlder)
+	e.tombstones(&v.history.tombstones.newer, blockNewer)
 	e.flush(blockEntries)
 	base.ascend("", kv.NoEnd, func(p *packed) bool { return e.entry(p, blockEntries) })
 	e.flush(blockChanges)
 	v.history.ascend(func(c change) bool { return e.entry(c.after, blockChanges) })
-	v.ids.encode(e)
+	v.dedup.encode(e)
 	v.stage.encode(e)
 	e.flush(blockEnd)
 	e.buf = append(e.buf, 0) // flush would skip an empty block
@@ -125,12 +125,12 @@ func (e *encoder) state(s *state) {
 		e.buf = append(e.buf, stateFormat)
 	}
 	e.buf = appendNumbers(e.buf, uint64(s.position.Epoch), uint64(s.position.Seq))
-	e.buf = appendNumbers(e.buf, uint64(s.revision), uint64(s.time), uint64(s.ids.horizon))
+	e.buf = appendNumbers(e.buf, uint64(s.revision), uint64(s.time), uint64(s.dedup.horizon))
 	for _, f := range append(slices.Clip(s.forks), fork{}) { // an empty fork ends the list
-		e.buf = appendNumbers(e.buf, uint64(f.known), uint64(f.leap))
+		e.buf = appendNumbers(e.buf, uint64(f.known), uint64(f.resume))
 	}
 	h := &s.history
-	e.buf = appendNumbers(e.buf, uint64(h.from), uint64(h.clientFrom), uint64(h.deletions.completeFrom), uint64(s.restored))
+	e.buf = appendNumbers(e.buf, uint64(h.from), uint64(h.clientFrom), uint64(h.tombstones.completeFrom), uint64(s.restored))
 	if s.profile != nil {
 		e.buf = append(e.buf, s.profile.text...)
 	}
@@ -141,14 +141,14 @@ func (e *encoder) state(s *state) {
 func (e *encoder) leases(s *state) {
 	e.flush(blockLeases)
 	s.leases.scan(func(id kv.LeaseID, l lease) bool {
-		start, counts := s.clock.startOf(l)
+		start, started := s.clock.startOf(l)
 		flags := flagIf(l.perKey, leasePerKey) | flagIf(l.final, leaseFinal) |
-			flagIf(l.isUnrenewed(), leaseUnrenewed) | flagIf(counts, leaseCounts)
+			flagIf(l.isUnrenewed(), leaseUnrenewed) | flagIf(started, leaseStarted)
 		e.buf = appendNumbers(e.buf, uint64(id), uint64(l.ttl/time.Second), flags)
 		if l.isUnrenewed() {
 			e.buf = appendNumbers(e.buf, uint64(l.grantSeq))
 		}
-		if counts {
+		if started {
 			e.buf = appendNumbers(e.buf, uint64(start))
 		}
 		if len(e.buf) >= blockSize {
@@ -165,7 +165,7 @@ func flagIf(set bool, flag uint64) uint64 {
 	return 0
 }
 
-func (e *encoder) deletions(s *deletionSet, kind byte) {
+func (e *encoder) tombstones(s *tombstoneSet, kind byte) {
 	e.flush(kind)
 	if s.keys != nil {
 		s.keys.Scan(func(p *packed) bool { return e.entry(p, kind) })
@@ -183,20 +183,20 @@ func (e *encoder) entry(p *packed, kind byte) bool {
 }
 
 // encode writes the blocks of the sessions and of the clients' own keys.
-func (t *idTable) encode(e *encoder) {
+func (t *dedupCache) encode(e *encoder) {
 	if t.sessions != nil {
 		t.sessions.Scan(func(name string, s *session) bool {
 			begin := func() {
 				e.flush(blockSession)
-				e.buf = appendNumbers(append(e.buf, name...), uint64(s.birth), s.lowest, uint64(s.lastUsed))
+				e.buf = appendNumbers(append(e.buf, name...), uint64(s.startSeq), s.lowest, uint64(s.lastUsed))
 			}
 			begin()
 			for _, c := range s.chunks {
-				for i := range c.answers {
+				for i := range c.responses {
 					if len(e.buf) >= blockSize {
 						begin()
 					}
-					e.buf = appendAnswer(binary.AppendUvarint(e.buf, c.answers[i].serial), &c.answers[i].answer)
+					e.buf = appendDedupEntry(binary.AppendUvarint(e.buf, c.responses[i].serial), &c.responses[i].dedupEntry)
 				}
 			}
 			return e.err == nil
@@ -206,9 +206,9 @@ func (t *idTable) encode(e *encoder) {
 	if t.keys.bySeq == nil {
 		return
 	}
-	t.keys.bySeq.Scan(func(_ uint64, k *keyAnswer) bool {
+	t.keys.bySeq.Scan(func(_ uint64, k *keyEntry) bool {
 		e.buf = appendNumbers(kv.AppendText(e.buf, k.key), uint64(k.client), uint64(k.time))
-		e.buf = appendAnswer(e.buf, &k.answer)
+		e.buf = appendDedupEntry(e.buf, &k.response)
 		if len(e.buf) >= blockSize {
 			e.flush(blockKeys)
 		}
@@ -216,7 +216,7 @@ func (t *idTable) encode(e *encoder) {
 	})
 }
 
-func appendAnswer(b []byte, a *answer) []byte {
+func appendDedupEntry(b []byte, a *dedupEntry) []byte {
 	b = binary.LittleEndian.AppendUint64(b, a.hash)
 	b = append(appendNumbers(b, uint64(a.seq), uint64(a.revision)), byte(a.rejected))
 	return kv.AppendOutcome(b, a.outcome)
@@ -233,7 +233,7 @@ func (s *stage) encode(e *encoder) {
 	s.tree.Scan(func(p *packed) bool {
 		entry := p.unpack()
 		found, _ := s.leases.get(entry.Lease)
-		e.buf = kv.AppendSaved(e.buf, &kv.Saved{Entry: entry, TTL: found.ttl})
+		e.buf = kv.AppendBackupEntry(e.buf, &kv.BackupEntry{Entry: entry, TTL: found.ttl})
 		if len(e.buf) >= blockSize {
 			e.flush(blockStaged)
 		}
@@ -331,9 +331,9 @@ func (d *decoder) block(text string) error {
 	case blockLeases:
 		return d.leases(text)
 	case blockOlder:
-		return d.deletions(text, &d.m.history.deletions.older)
+		return d.tombstones(text, &d.m.history.tombstones.older)
 	case blockNewer:
-		return d.deletions(text, &d.m.history.deletions.newer)
+		return d.tombstones(text, &d.m.history.tombstones.newer)
 	case blockEntries:
 		return d.entries(text)
 	case blockChanges:
@@ -363,9 +363,9 @@ func (d *decoder) state(text string) error {
 		m.clock = recordedClock{running: true, elapsed: readClock(in)}
 	}
 	m.position = protocol.Position{Epoch: protocol.Epoch(in.Number()), Seq: protocol.Seq(in.Number())}
-	m.revision, m.time, m.ids.horizon = kv.Revision(in.Number()), int64(in.Number()), protocol.Seq(in.Number())
+	m.revision, m.time, m.dedup.horizon = kv.Revision(in.Number()), int64(in.Number()), protocol.Seq(in.Number())
 	for {
-		f := fork{known: kv.Revision(in.Number()), leap: kv.Revision(in.Number())}
+		f := fork{known: kv.Revision(in.Number()), resume: kv.Revision(in.Number())}
 		if f == (fork{}) { // the end of the list, or an error
 			break
 		}
@@ -373,7 +373,7 @@ func (d *decoder) state(text string) error {
 	}
 	m.history.from = kv.Revision(in.Number())
 	m.history.clientFrom = kv.Revision(in.Number())
-	m.history.deletions.completeFrom = kv.Revision(in.Number())
+	m.history.tombstones.completeFrom = kv.Revision(in.Number())
 	m.restored = kv.Revision(in.Number())
 	profile := in.Rest()
 	if err := in.End(); err != nil || profile == "" {
@@ -394,7 +394,7 @@ func (d *decoder) leases(text string) error {
 		}
 		l := lease{ttl: time.Duration(seconds) * time.Second, perKey: flags&leasePerKey != 0, final: flags&leaseFinal != 0}
 		if flags&leaseUnrenewed != 0 {
-			l.grantSeq = d.unrenewed(in, flags&leaseCounts != 0)
+			l.grantSeq = d.unrenewed(in, flags&leaseStarted != 0)
 		}
 		d.m.leases.set(id, l)
 	}
@@ -402,18 +402,18 @@ func (d *decoder) leases(text string) error {
 }
 
 // unrenewed reads the rest of an unrenewed lease, notes its start if it counts, and returns the seq of its grant.
-func (d *decoder) unrenewed(in *kv.Decoder, counts bool) protocol.Seq {
+func (d *decoder) unrenewed(in *kv.Decoder, started bool) protocol.Seq {
 	c, seq := &d.m.clock, protocol.Seq(in.Number())
 	if !c.running || seq == 0 || seq > d.m.position.Seq {
 		in.Fail("unexpected unrenewed lease from record %d in state at %s", seq, d.m.position)
 	}
-	if counts {
+	if started {
 		c.starts = append(c.starts, leaseStart{seq, readClock(in)})
 	}
 	return seq
 }
 
-func (d *decoder) deletions(text string, s *deletionSet) error {
+func (d *decoder) tombstones(text string, s *tombstoneSet) error {
 	in := kv.NewDecoder(text)
 	for in.More() {
 		e := in.Entry()
@@ -515,39 +515,39 @@ func (m *Map) redo(e *kv.Entry) change {
 func (d *decoder) session(text string) error {
 	in := kv.NewDecoder(text)
 	name := in.Bytes(len(kv.SessionID{}))
-	s := &session{owner: d.m.ids.owner, birth: protocol.Seq(in.Number()), lowest: in.Number(), lastUsed: int64(in.Number())}
+	s := &session{owner: d.m.dedup.owner, startSeq: protocol.Seq(in.Number()), lowest: in.Number(), lastUsed: int64(in.Number())}
 	switch {
 	case in.Err() != nil:
 		return in.Err()
 	case name == d.prevKey:
-		s, _ = d.m.ids.sessions.Get(name)
+		s, _ = d.m.dedup.sessions.Get(name)
 	case name < d.prevKey || kv.SessionID([]byte(name)) == kv.SessionID{}:
 		return fmt.Errorf("%w: session %x comes after session %x", errCorrupt, name, d.prevKey)
 	default:
-		if d.m.ids.sessions == nil {
-			d.m.ids.sessions = btree.NewMap[string, *session](degree)
+		if d.m.dedup.sessions == nil {
+			d.m.dedup.sessions = btree.NewMap[string, *session](degree)
 		}
 		name = strings.Clone(name) // it shares the memory of the block
 		d.prevKey = name
-		d.m.ids.sessions.Load(name, s)
-		d.m.ids.costs.add(0, sessionCost)
+		d.m.dedup.sessions.Load(name, s)
+		d.m.dedup.costs.add(0, sessionCost)
 	}
 	for in.More() {
-		a := serialAnswer{serial: in.Number(), answer: d.answer(in)}
+		a := sessionEntry{serial: in.Number(), dedupEntry: d.dedupEntry(in)}
 		if in.Err() == nil && (a.serial < max(s.lowest, 1) || (s.count > 0 && a.serial <= s.latest())) {
 			return fmt.Errorf("%w: response %d of session %x is out of order", errCorrupt, a.serial, name)
 		}
 		s.add(a)
-		d.m.ids.costs.add(0, a.cost())
+		d.m.dedup.costs.add(0, a.cost())
 	}
 	return in.End()
 }
 
 func (d *decoder) keys(text string) error {
-	in, t := kv.NewDecoder(text), &d.m.ids.keys
+	in, t := kv.NewDecoder(text), &d.m.dedup.keys
 	for in.More() {
-		k := &keyAnswer{key: in.Text(), client: uint32(in.Number()), time: int64(in.Number())}
-		k.answer = d.answer(in)
+		k := &keyEntry{key: in.Text(), client: uint32(in.Number()), time: int64(in.Number())}
+		k.response = d.dedupEntry(in)
 		if in.Err() != nil {
 			break
 		}
@@ -555,28 +555,28 @@ func (d *decoder) keys(text string) error {
 			return err
 		}
 		last := t.latest()
-		outOfOrder := last != nil && (last.answer.seq >= k.answer.seq || last.time > k.time)
+		outOfOrder := last != nil && (last.response.seq >= k.response.seq || last.time > k.time)
 		if outOfOrder || t.get(k.key) != nil {
 			return fmt.Errorf("%w: idempotency key of record %d is out of order or duplicated",
-				errCorrupt, k.answer.seq)
+				errCorrupt, k.response.seq)
 		}
 		t.add(k)
-		d.m.ids.costs.add(k.client, k.answer.cost())
+		d.m.dedup.costs.add(k.client, k.response.cost())
 	}
 	return in.End()
 }
 
-func (d *decoder) answer(in *kv.Decoder) answer {
-	a := answer{
+func (d *decoder) dedupEntry(in *kv.Decoder) dedupEntry {
+	a := dedupEntry{
 		hash:     in.Fixed(),
 		seq:      protocol.Seq(in.Number()),
 		revision: kv.Revision(in.Number()),
 		rejected: readRejection(in),
 		outcome:  plainSuccess,
 	}
-	if out := in.Outcome(); !out.Succeeded || out.Ops != nil || out.Cut {
+	if out := in.Outcome(); !out.Succeeded || out.Ops != nil || out.Truncated {
 		a.outcome = &out
-		d.m.ids.bytes += a.size()
+		d.m.dedup.bytes += a.size()
 	}
 	if in.Err() == nil && a.seq > d.m.position.Seq {
 		in.Fail("cached response at seq %d is ahead of state at %s", a.seq, d.m.position)
@@ -593,7 +593,7 @@ func (d *decoder) stage(text string) error {
 func (d *decoder) staged(text string) error {
 	in, staged := kv.NewDecoder(text), d.m.stage
 	for in.More() {
-		e := in.Saved()
+		e := in.BackupEntry()
 		if in.Err() != nil {
 			break
 		}

@@ -26,19 +26,19 @@ func full(t testing.TB) *Map {
 	write(t, m, put("name", "Grace"), put("raw", "\xff\x00"), put("empty", ""), put(strings.Repeat("é", 512), strings.Repeat("v", 300)))
 	for n := range uint64(3) {
 		read := do(get("raw"), put("name", "Mary"))
-		for _, id := range []kv.ID{serial(n+5, n+4), {Session: kv.SessionID{2}, Birth: 2, Serial: n + 1}, {Key: fmt.Sprint("key-", 9-n)}} {
+		for _, id := range []kv.ID{serial(n+5, n+4), {Session: kv.SessionID{2}, StartSeq: 2, Serial: n + 1}, {Key: fmt.Sprint("key-", 9-n)}} {
 			require.True(t, execute(t, m, named(id, read)).Recorded)
 		}
 	}
 	require.Error(t, execute(t, m, named(kv.ID{Key: "refused"}, do(put("id", "2")))).Err)
-	m.ids.horizon, m.forks = 1, []fork{{3, 4}, {5, 6}}
+	m.dedup.horizon, m.forks = 1, []fork{{3, 4}, {5, 6}}
 	return m
 }
 
 func requireSame(t testing.TB, want, got *ReadView) {
 	t.Helper()
 	require.Equal(t, contents(&want.state), contents(&got.state))
-	require.Equal(t, idsOf(&want.ids), idsOf(&got.ids))
+	require.Equal(t, idsOf(&want.dedup), idsOf(&got.dedup))
 	require.Equal(t, pastOf(want), pastOf(got))
 	require.Equal(t, want.Profile(), got.Profile())
 	require.Equal(t, []any{want.Revision(), want.forks, want.Position(), want.MapTime(), want.Bytes()},
@@ -88,8 +88,8 @@ func TestDecodeRefusesDamage(t *testing.T) {
 	entry := func(key string, create, mod kv.Revision) []byte {
 		return kv.AppendEntry(nil, &kv.Entry{Key: key, Create: create, Mod: mod, Version: 1})
 	}
-	by := func(seq protocol.Seq, why rejection) []byte {
-		return appendAnswer(nil, &answer{seq: seq, rejected: why, outcome: plainSuccess})
+	by := func(seq protocol.Seq, reason rejection) []byte {
+		return appendDedupEntry(nil, &dedupEntry{seq: seq, rejected: reason, outcome: plainSuccess})
 	}
 	session := func(name, lowest byte, serials ...byte) []byte {
 		b := append(append([]byte{name}, make([]byte, 15)...), 1, lowest, 0)

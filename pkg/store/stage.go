@@ -9,7 +9,7 @@ import (
 
 // restoreSpan is how many revisions the keys of a restore can have. In epoch e they begin above e × Leap and take
 // half a leap, so a forced takeover in any later epoch continues above them.
-const restoreSpan = Leap / 2
+const restoreSpan = RevisionBump / 2
 
 // stage collects the keys of a restore, hidden from clients, until one record swaps them with the keys of the map.
 // After the swap it may hold the former keys, until the client has saved them. A stage is immutable, so views can
@@ -89,11 +89,11 @@ func (s *state) hasWrittenKeys() (written bool) {
 // IsBlank reports whether the map has begun without keys after an override, and was neither written nor restored
 // since. The profile may have taken one revision.
 func (s *state) IsBlank() bool {
-	return len(s.forks) > 0 && s.revision <= s.forks[len(s.forks)-1].leap+1 && !s.hasWrittenKeys()
+	return len(s.forks) > 0 && s.revision <= s.forks[len(s.forks)-1].resume+1 && !s.hasWrittenKeys()
 }
 
 // checkAdd returns an error unless the entries are valid, follow those of the stage in order, and fit the limits.
-func (s *stage) checkAdd(all []kv.Saved, limit int64) error {
+func (s *stage) checkAdd(all []kv.BackupEntry, limit int64) error {
 	last, bytes, granted := s.lastKey(), s.bytes, map[kv.LeaseID]bool{}
 	for i := range all {
 		e := &all[i]
@@ -133,7 +133,7 @@ func (s *stage) lastKey() string {
 }
 
 // add appends an entry with a key above all others. The stage must not be shared yet.
-func (s *stage) add(entry *kv.Saved) {
+func (s *stage) add(entry *kv.BackupEntry) {
 	s.tree.Load(pack(&entry.Entry))
 	s.bytes += sizeOf(&entry.Entry)
 	if _, exists := s.leases.get(entry.Lease); !exists && entry.Lease != 0 {
@@ -168,7 +168,7 @@ func (e *executor) restore(step *kv.Restore) {
 		}
 		e.stage = next
 	case kv.StepSwap:
-		former := &stage{
+		previous := &stage{
 			Stage:        kv.Stage{ID: step.ID, Revision: e.revision, Swapped: true},
 			content:      e.content,
 			lastStepTime: e.now,
@@ -180,9 +180,9 @@ func (e *executor) restore(step *kv.Restore) {
 		}
 		e.stage = nil
 		if step.Replace {
-			e.stage = former
+			e.stage = previous
 		}
-		e.replacedBytes += former.bytes
+		e.replacedBytes += previous.bytes
 		e.history.reset(e.revision)
 		e.restored, e.swapped = e.revision, true
 	case kv.StepAbort, kv.StepRelease:

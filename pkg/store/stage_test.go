@@ -11,12 +11,12 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-func restoreStep(step kv.Step, entries ...kv.Saved) kv.Op {
+func restoreStep(step kv.Step, entries ...kv.BackupEntry) kv.Op {
 	return (&kv.Restore{Step: step, ID: 1, Replace: true, Revision: 9, Entries: entries}).Op()
 }
 
-func savedKey(key string, id kv.LeaseID) kv.Saved {
-	return kv.Saved{Entry: kv.Entry{Key: key, Value: "saved", Create: 3, Mod: 8, Version: 2, Lease: id}, TTL: time.Duration(id) * time.Second}
+func savedKey(key string, id kv.LeaseID) kv.BackupEntry {
+	return kv.BackupEntry{Entry: kv.Entry{Key: key, Value: "saved", Create: 3, Mod: 8, Version: 2, Lease: id}, TTL: time.Duration(id) * time.Second}
 }
 
 func staged(t *testing.T, v *ReadView) *kv.RangeResult {
@@ -53,26 +53,26 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 		require.Equal(t, snapshot, encode(t, before))
 	}
 	require.Equal(t, []kv.Entry{
-		{Key: "a", Value: "saved", Create: 3, Mod: Leap + restoreSpan - 2, Version: 2},
-		{Key: "later", Create: Leap + restoreSpan + 1, Mod: Leap + restoreSpan + 1, Version: 1},
+		{Key: "a", Value: "saved", Create: 3, Mod: RevisionBump + restoreSpan - 2, Version: 2},
+		{Key: "later", Create: RevisionBump + restoreSpan + 1, Mod: RevisionBump + restoreSpan + 1, Version: 1},
 	}, contents(&m.state))
 	require.Zero(t, m.LeaseCount())
 	require.ErrorContains(t, execute(t, m, do(put("a", ""))).Err, "cannot be updated")
 
 	require.NoError(t, m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, 2)))
-	require.Less(t, m.Revision(), 3*Leap, "the next epoch can go on above it")
+	require.Less(t, m.Revision(), 3*RevisionBump, "the next epoch can go on above it")
 }
 
 func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("former", ""))
-	rejects := func(why string, op kv.Op) {
+	rejects := func(reason string, op kv.Op) {
 		t.Helper()
-		require.ErrorContains(t, execute(t, m, do(op)).Err, why)
+		require.ErrorContains(t, execute(t, m, do(op)).Err, reason)
 	}
 	rejects("invalid restore step", kv.Op{Kind: kv.OpRestore})
 	rejects("were discarded", restoreStep(kv.StepSwap))
-	rejects("cannot continue above", (&kv.Restore{Step: kv.StepBegin, ID: 1, Revision: Leap + 1}).Op())
+	rejects("cannot continue above", (&kv.Restore{Step: kv.StepBegin, ID: 1, Revision: RevisionBump + 1}).Op())
 	write(t, m, restoreStep(kv.StepBegin))
 	rejects("were discarded", (&kv.Restore{Step: kv.StepAbort, ID: 2}).Op())
 	m.LimitBytes(entrySize(1, len("saved")))
@@ -80,7 +80,7 @@ func TestStepsThatDoNotFitAreRefused(t *testing.T) {
 	rejects("must be sorted", restoreStep(kv.StepAdd, savedKey("b", 0)))
 	rejects("-max-bytes", restoreStep(kv.StepAdd, savedKey("c", 0)))
 	m.LimitBytes(0)
-	many := make([]kv.Saved, MaxLeases)
+	many := make([]kv.BackupEntry, MaxLeases)
 	for i := range many {
 		many[i] = savedKey(fmt.Sprintf("c%06d", i), kv.LeaseID(i+1))
 	}

@@ -43,7 +43,7 @@ type ReadView struct {
 
 // ReadView returns an immutable view of the present state.
 func (m *Map) ReadView() *ReadView {
-	return viewOf(m.share())
+	return viewOf(m.clone())
 }
 
 func viewOf(s state) *ReadView {
@@ -52,11 +52,11 @@ func viewOf(s state) *ReadView {
 	return v
 }
 
-// share returns a copy of the state that can be changed independently, also by another goroutine. It writes to s, so
+// clone returns a copy of the state that can be changed independently, also by another goroutine. It writes to s, so
 // only the owner of s may call it.
-func (s *state) share() state {
+func (s *state) clone() state {
 	c := *s
-	c.tree, c.ids, c.leases, c.history = s.tree.Copy(), s.ids.share(), s.leases.share(), s.history.share()
+	c.tree, c.dedup, c.leases, c.history = s.tree.Copy(), s.dedup.clone(), s.leases.clone(), s.history.clone()
 	return c
 }
 
@@ -65,13 +65,13 @@ func (s *state) share() state {
 func (v *ReadView) Map(limit int64) *Map {
 	s := v.state
 	s.content = s.copy()
-	s.ids.owner = new(owner)
-	s.ids.sessions = copyOf(s.ids.sessions)
-	s.ids.keys.byHash = copyOf(s.ids.keys.byHash)
-	s.ids.keys.bySeq = copyOf(s.ids.keys.bySeq)
-	s.ids.costs.byClient = copyOf(s.ids.costs.byClient)
+	s.dedup.owner = new(owner)
+	s.dedup.sessions = copyOf(s.dedup.sessions)
+	s.dedup.keys.byHash = copyOf(s.dedup.keys.byHash)
+	s.dedup.keys.bySeq = copyOf(s.dedup.keys.bySeq)
+	s.dedup.costs.byClient = copyOf(s.dedup.costs.byClient)
 	s.history.runs = copyOf(s.history.runs)
-	s.history.deletions = s.history.deletions.copyWith(copyOfEntries)
+	s.history.tombstones = s.history.tombstones.copyWith(copyOfEntries)
 	s.history.tail = slices.Clip(s.history.tail)
 	s.clock.starts, s.forks = slices.Clip(s.clock.starts), slices.Clip(s.forks)
 	return &Map{state: s, maxBytes: limit}
@@ -179,7 +179,7 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 		v.sources.keep(source, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
 	}
 	view := v.ReadView // The meter belongs to this page alone.
-	out.ReadOn(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return view.Range(next) })
+	out.SetPageReader(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return view.Range(next) })
 	return out, nil
 }
 

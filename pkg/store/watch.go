@@ -12,9 +12,9 @@ import (
 
 // Events is the result of [MeteredReadView.Watch].
 type Events struct {
-	Found []kv.Event
-	Seen  kv.Revision // the watch has no further events up to this revision
-	Kept  *Changes    // hold it while Found is in use, so that other watchers share the unpacked entries
+	Found  []kv.Event
+	Seen   kv.Revision // the watch has no further events up to this revision
+	Pinned *Changes    // hold it while Found is in use, so that other watchers share the unpacked entries
 }
 
 // Watch returns the next events of a watch, or none if the runs that it searched have none. It searches at most limit
@@ -36,7 +36,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 	defer clear(*buf)
 	for i, r := range *buf {
 		parts := r.split()
-		place := 0 // how many changes in the watched range the earlier pieces of a large revision have
+		offset := 0 // how many changes in the watched range the earlier pieces of a large revision have
 		for k, p := range parts {
 			isLast := i == len(*buf)-1 && k == len(parts)-1
 			if p.last() <= at {
@@ -44,8 +44,8 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 			}
 			if p.isPiece {
 				n := p.countIn(w.Key, w.End, v.meter)
-				if n == 0 || (p.last() == w.After+1 && place+n <= w.Passed) {
-					place += n // the piece has nothing that the watcher still needs
+				if n == 0 || (p.last() == w.After+1 && offset+n <= w.Delivered) {
+					offset += n // the piece has nothing that the watcher still needs
 					continue
 				}
 			}
@@ -57,13 +57,13 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 			if len(out.Found) == 0 {
 				continue
 			}
-			out.Kept = unpacked
+			out.Pinned = unpacked
 			if !isLast {
 				out.Seen = p.last()
 			}
 			if p.isPiece {
 				e := &out.Found[0]
-				e.Place = place
+				e.Offset = offset
 				concerned := func(p *part) bool { return p.countIn(w.Key, w.End, v.meter) > 0 }
 				e.Partial = slices.ContainsFunc(parts[k+1:], concerned)
 				if e.Partial {
@@ -105,10 +105,10 @@ func (v MeteredReadView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision
 		return at, nil
 	}
 	switch {
-	case w.Passed > 0, // the rest of a revision is missing
+	case w.Delivered > 0, // the rest of a revision is missing
 		!w.Resumed && at+1 < v.history.clientFrom,
-		at+1 < v.history.deletions.completeFrom, // a deletion may have been dropped
-		v.history.deletions.anyAfter(w.Key, w.End, at, v.meter),
+		at+1 < v.history.tombstones.completeFrom, // a deletion may have been dropped
+		v.history.tombstones.anyAfter(w.Key, w.End, at, v.meter),
 		v.changedBefore(from, w.Key, w.End, at):
 		return at, Compacted(from)
 	}

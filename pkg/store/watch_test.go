@@ -21,9 +21,9 @@ func watched(t require.TestingT, v *ReadView, w kv.WatchRequest, limit int) (all
 		events, err := v.Watch(&w, limit, &buf)
 		require.NoError(t, err)
 		for _, e := range events.Found {
-			require.Equal(t, w.Passed, e.Place)
-			require.True(t, w.Take(&e))
-			if e.Place > 0 {
+			require.Equal(t, w.Delivered, e.Offset)
+			require.True(t, w.Advance(&e))
+			if e.Offset > 0 {
 				last := &all[len(all)-1]
 				require.Equal(t, last.Revision, e.Revision)
 				last.Entries = append(last.Entries, e.Entries...)
@@ -35,7 +35,7 @@ func watched(t require.TestingT, v *ReadView, w kv.WatchRequest, limit int) (all
 			e.Partial = false
 			all = append(all, e)
 		}
-		if w.Passed == 0 {
+		if w.Delivered == 0 {
 			w.After = max(w.After, events.Seen)
 		}
 		require.NotEqual(t, before, w, "it goes on")
@@ -96,7 +96,7 @@ func TestAPartOfALargeTransactionTakesLittleMemory(t *testing.T) {
 	write(t, m, kv.Op{Kind: kv.OpDelete, Key: "k", End: "l"})
 	v := m.ReadView()
 	before := heapInUse()
-	events, err := v.Watch(&kv.WatchRequest{End: kv.NoEnd, After: 2, Passed: 50_000, Before: true}, 256, new([]*Run))
+	events, err := v.Watch(&kv.WatchRequest{End: kv.NoEnd, After: 2, Delivered: 50_000, Before: true}, 256, new([]*Run))
 	require.NoError(t, err)
 	require.Len(t, events.Found, 1)
 	require.LessOrEqual(t, len(events.Found[0].Entries), partChanges)
@@ -149,7 +149,7 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 func TestManyWatchesFromBeforeTheHistory(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()
-	m.LimitDeletionBytes(MaxDeletionBytes)
+	m.LimitTombstoneBytes(MaxTombstoneBytes)
 	ops := make([]kv.Op, 2000)
 	change := func(part int) {
 		for i := range ops {

@@ -141,7 +141,7 @@ func TestWhatCannotBeIsRefusedBeforeItIsSent(t *testing.T) {
 		{Monitors: []string{"http://m1:8080"}},
 		{Monitors: []string{"m1:8080", ":8080"}},
 		{Monitors: []string{"m1:"}},
-		{Monitors: []string{"m1:8080"}, Hold: -1},
+		{Monitors: []string{"m1:8080"}, RequestTimeout: -1},
 	} {
 		_, err := Open(o)
 		require.Error(t, err)

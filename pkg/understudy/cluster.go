@@ -32,7 +32,7 @@ type clusterClient struct {
 	login      *secure.Login
 	pool       rpc.Pool     // the connections that carry the requests of all maps
 	http       *http.Client // for the monitors' HTTP interface
-	views      *views
+	routes     *routeTable
 	unreported requestCounts
 
 	ctx     context.Context // canceled by Close
@@ -48,7 +48,7 @@ func open(o Options, login *secure.Login) *Client {
 	c := &clusterClient{
 		options:    o,
 		login:      login,
-		views:      newStatuses(o.Monitors, o.Log),
+		routes:     newRouteTable(o.Monitors, o.Log),
 		unreported: requestCounts{added: wake.NewNotifier()},
 		clients:    map[protocol.MapID]*Client{},
 	}
@@ -65,10 +65,10 @@ func open(o Options, login *secure.Login) *Client {
 	defaultMap := c.client(protocol.DefaultMap)
 	searchDone := func() bool {
 		// Without access to the default map, another monitor would not lead to its primary either.
-		found := defaultMap.rerouter.HasRoute() || c.views.accessError(protocol.DefaultMap) != nil
-		return found && !c.views.lacksNamedMap()
+		found := defaultMap.rerouter.HasRoute() || c.routes.accessError(protocol.DefaultMap) != nil
+		return found && !c.routes.lacksNamedMap()
 	}
-	c.running.Go(func() { c.views.follow(c.ctx, c.http, searchDone) })
+	c.running.Go(func() { c.routes.follow(c.ctx, c.http, searchDone) })
 	c.running.Go(func() { c.runReports(c.ctx) })
 	c.running.Go(func() { login.Run(c.ctx) })
 	return defaultMap
@@ -102,9 +102,9 @@ func (c *clusterClient) client(id protocol.MapID) *Client {
 // startRerouter returns a rerouter for a map. It follows the map's primary until ctx ends.
 func (c *clusterClient) startRerouter(ctx context.Context, id protocol.MapID) *reroute.Client {
 	rerouter := reroute.New(reroute.Options{
-		Route:          func() (reroute.Route, <-chan struct{}) { return c.views.get(id) },
+		Route:          func() (reroute.Route, <-chan struct{}) { return c.routes.get(id) },
 		Map:            id,
-		RequestTimeout: c.options.Hold,
+		RequestTimeout: c.options.RequestTimeout,
 		Stopped:        ErrClosed,
 		Log:            c.options.Log,
 		Connect: func(address string, forward bool) reroute.Node {

@@ -121,8 +121,8 @@ func (c *Client) read(ctx context.Context, r *kv.RangeRequest, options []ReadOpt
 // readWith is read for options that are combined already.
 func (c *Client) readWith(ctx context.Context, r *kv.RangeRequest, o callOptions) (*kv.RangeResult, error) {
 	r.Map = c.id
-	r.Level = o.level
-	r.Least = o.revision
+	r.Consistency = o.consistency
+	r.MinRevision = o.revision
 	r.At = o.at
 	res, err := c.service.Range(ctx, r)
 	if err != nil {
@@ -134,10 +134,10 @@ func (c *Client) readWith(ctx context.Context, r *kv.RangeRequest, o callOptions
 // readAll returns all entries of a range, at one revision. If a later page cannot be read, for example because
 // the map no longer keeps that revision, it starts again until the hold is over.
 func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []ReadOption) ([]*kv.Entry, error) {
-	began := time.Now()
+	start := time.Now()
 	for {
 		entries, interrupted, err := c.readAllOnce(ctx, r, options)
-		if !interrupted || c.ctx.Err() != nil || time.Since(began) >= c.rerouter.RequestTimeout() {
+		if !interrupted || c.ctx.Err() != nil || time.Since(start) >= c.rerouter.RequestTimeout() {
 			return entries, err
 		}
 		if wake.Sleep(ctx, retryDelay) != nil {

@@ -71,7 +71,7 @@ func newRequestError(p *problem.Error) *requestError {
 // no access, no monitor answers, the client was closed, or ctx has ended.
 func (c *Client) annotate(ctx context.Context, err error) error {
 	if problem.CodeOf(err) == problem.NoSuchMap {
-		c.views.setDropped(c.id)
+		c.routes.setDropped(c.id)
 	}
 	return c.annotateFor(ctx, c.id, err)
 }
@@ -87,9 +87,9 @@ func (c *Client) annotateFor(ctx context.Context, id protocol.MapID, err error) 
 	}
 
 	p := *original // The original belongs to the rerouter, so change only a copy.
-	monitorErr := c.views.monitorError()
+	monitorErr := c.routes.monitorError()
 	noMonitor := monitorErr != nil && p.Code == problem.NoPrimary && c.ctx.Err() == nil
-	if denied, ok := errors.AsType[*problem.Error](c.views.accessError(id)); ok && p.Code == problem.NoPrimary {
+	if denied, ok := errors.AsType[*problem.Error](c.routes.accessError(id)); ok && p.Code == problem.NoPrimary {
 		p = *denied
 		noMonitor = false
 	}

@@ -117,7 +117,7 @@ func ExampleClient_Watch() {
 // This example repeats a write whose outcome is unknown, for example because the cluster was down for longer
 // than the hold. It needs a cluster.
 func ExampleRetryKey() {
-	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login", Hold: time.Minute})
+	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login", RequestTimeout: time.Minute})
 	if err != nil {
 		log.Fatal(err)
 	}

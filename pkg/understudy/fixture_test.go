@@ -238,8 +238,8 @@ func (f *fakeNode) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResu
 	f.stage("read", f.name)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if view, _ := f.State(); r.Least > view.Revision() {
-		return nil, problem.Errorf(problem.Overloaded, "revision %s is not reached", r.Least)
+	if view, _ := f.State(); r.MinRevision > view.Revision() {
+		return nil, problem.Errorf(problem.Overloaded, "revision %s is not reached", r.MinRevision)
 	}
 	if r.At > 0 && f.forgets > 0 {
 		f.forgets--
@@ -263,7 +263,7 @@ func (f *fakeNode) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, err
 	}
 	f.mu.Lock()
-	if res.Repeated {
+	if res.Duplicate {
 		f.repeats++
 	} else {
 		f.writes[t.Map]++
@@ -344,7 +344,7 @@ func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() { _ = way.Run(ctx) }) // it ends without an error
 	calls := rpc.NewServer(rpc.Services{
-		Local: kv.Rejecting{Why: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Forwarder(), &f.passed},
+		Local: kv.Rejecting{Err: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Forwarder(), &f.passed},
 		Serves: func(context.Context, protocol.MapID, bool) error { return way.CheckDirectRoute() },
 	}, nil, zerolog.Nop())
 	mux := http.NewServeMux()

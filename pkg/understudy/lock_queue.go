@@ -43,20 +43,20 @@ type contender struct {
 	lockOptions
 	client *Client
 	name   string
-	began  time.Time // when the call began
+	start  time.Time // when the call began
 
 	lease       kv.LeaseID // 0 until it is granted
 	key         string
 	created     kv.Revision // the revision that created key, and thus the position in the queue
-	renewalSent moment      // when the last successful renewal, or the grant, was sent
+	renewalSent instant     // when the last successful renewal, or the grant, was sent
 
 	// These two say what release must undo after a call that has failed.
-	unansweredGrant kv.ID // the id of a grant that may have been applied
+	pendingGrant    kv.ID // the id of a grant that may have been applied
 	holdKeyDetached bool  // the second key may have its own lease
 }
 
-func (c *contender) now() moment {
-	return moment{before: c.suspended(), at: time.Now(), suspended: c.suspended}
+func (c *contender) now() instant {
+	return instant{before: c.suspended(), at: time.Now(), suspended: c.suspended}
 }
 
 // renewInterval returns the time between two renewals. It does not grow with a long lease. A holder notices only at a
@@ -69,7 +69,7 @@ func (c *contender) prefix() string { return c.name + "/" }
 // acquire joins the queue. It returns nil when the contender is the first, and its lease was renewed a moment ago.
 // After an error the caller must call release.
 func (c *contender) acquire(ctx context.Context) error {
-	c.began = time.Now()
+	c.start = time.Now()
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.client.ctx, cancel)()
@@ -95,10 +95,10 @@ func (c *contender) acquire(ctx context.Context) error {
 // grant asks for the contender's lease. If an earlier attempt was not answered, it gets the answer to that one.
 func (c *contender) grant(ctx context.Context) error {
 	grant := []kv.Op{{Kind: kv.OpGrant, TTL: c.ttl}}
-	res, err := c.client.service.Txn(ctx, &kv.Txn{Map: c.client.id, ID: c.unansweredGrant, Then: grant})
+	res, err := c.client.service.Txn(ctx, &kv.Txn{Map: c.client.id, ID: c.pendingGrant, Then: grant})
 	if err != nil {
 		if key := RetryKey(err); key != "" {
-			c.unansweredGrant, _ = kv.ParseKey(key) // The rerouter makes only valid keys.
+			c.pendingGrant, _ = kv.ParseKey(key) // The rerouter makes only valid keys.
 		}
 		return c.client.annotate(ctx, err)
 	}
@@ -136,7 +136,7 @@ func (c *contender) detachHoldKey(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("hold lock %s: %w", kv.Quote(c.name), err)
 	case !res.Succeeded:
-		return c.lostPlaceError(errGone)
+		return c.lostPositionError(errGone)
 	}
 	// The write may have waited for a failover, so the lease needs a fresh renewal.
 	return c.awaitFirst(ctx)
@@ -156,19 +156,19 @@ func (c *contender) awaitFirst(ctx context.Context) error {
 		if err == nil {
 			lastSuccess = c.renewalSent
 		}
-		waitIsOver := c.wait > 0 && time.Since(c.began) >= c.wait
-		if c.wait > 0 && c.wait < nextRound.Sub(c.began) {
-			nextRound = c.began.Add(c.wait)
+		timedOut := c.wait > 0 && time.Since(c.start) >= c.wait
+		if c.wait > 0 && c.wait < nextRound.Sub(c.start) {
+			nextRound = c.start.Add(c.wait)
 		}
 		switch {
 		case err == nil && predecessor == nil:
 			return nil
-		case errors.Is(err, errGone), err != nil && (waitIsOver || time.Since(lastSuccess.at) >= c.ttl):
-			return c.lostPlaceError(err)
+		case errors.Is(err, errGone), err != nil && (timedOut || time.Since(lastSuccess.at) >= c.ttl):
+			return c.lostPositionError(err)
 		case err != nil:
 			// Try again in the next round.
-		case c.try || waitIsOver:
-			return c.takenError(predecessor)
+		case c.try || timedOut:
+			return c.lockedError(predecessor)
 		default:
 			if c.onWait != nil {
 				c.onWait(describePredecessor(predecessor))
@@ -184,7 +184,7 @@ func (c *contender) awaitFirst(ctx context.Context) error {
 	}
 }
 
-func (c *contender) lostPlaceError(cause error) error {
+func (c *contender) lostPositionError(cause error) error {
 	code := problem.NoPrimary
 	if problem.CodeOf(cause) == problem.NoSuchMap {
 		code = problem.NoSuchMap
@@ -193,9 +193,9 @@ func (c *contender) lostPlaceError(cause error) error {
 		"lost position in the queue for lock %s: %v", kv.Quote(c.name), cause))
 }
 
-// takenError returns the error of a contender that does not wait any longer. It is not [ErrLocked] for a key without a
+// lockedError returns the error of a contender that does not wait any longer. It is not [ErrLocked] for a key without a
 // lease. Such a key is a mistake that stays, and a caller that skips its work at ErrLocked would never report it.
-func (c *contender) takenError(predecessor *kv.Entry) error {
+func (c *contender) lockedError(predecessor *kv.Entry) error {
 	state := "held"
 	if c.wait > 0 {
 		state = "still held after " + c.wait.String()
@@ -305,11 +305,11 @@ func (c *contender) isGone(err error) bool {
 // in the background, until the client is closed and for at most MaxLockTTL. Leases do not end while there is no
 // primary, so the key would otherwise block the lock for a whole TTL after the outage.
 func (c *contender) release() error {
-	if c.lease == 0 && c.unansweredGrant.IsZero() {
+	if c.lease == 0 && c.pendingGrant.IsZero() {
 		return nil
 	}
 	released := make(chan bool, 1)
-	if !c.client.start(func() { released <- c.keepLeaving() }) {
+	if !c.client.start(func() { released <- c.leaveWithRetry() }) {
 		released <- false
 	}
 	select {
@@ -323,8 +323,8 @@ func (c *contender) release() error {
 		"release of lock %s was not confirmed: it will expire with its %s lease", kv.Quote(c.name), c.ttl))
 }
 
-// keepLeaving repeats leave through an outage, and reports whether it has succeeded.
-func (c *contender) keepLeaving() bool {
+// leaveWithRetry repeats leave through an outage, and reports whether it has succeeded.
+func (c *contender) leaveWithRetry() bool {
 	ctx, cancel := context.WithTimeout(c.client.ctx, MaxLockTTL)
 	defer cancel()
 	for {

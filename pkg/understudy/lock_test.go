@@ -172,7 +172,7 @@ func TestTheContextOfALockSaysWhyItHasEnded(t *testing.T) {
 			return f.c.Delete(f.t.Context(), l.Key())
 		}, 1500 * time.Millisecond, 1500 * time.Millisecond},
 		{"map was deleted", func(f lockFixture, _ *u.Lock) error {
-			return f.DropMap("jobs")
+			return f.DeleteMap("jobs")
 		}, 1500 * time.Millisecond, 1500 * time.Millisecond},
 		{"client is closed", func(f lockFixture, _ *u.Lock) error {
 			f.c.Close()

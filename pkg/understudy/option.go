@@ -68,13 +68,13 @@ func (s setter) apply(o *callOptions) error {
 
 // callOptions is the combined effect of the options of one call.
 type callOptions struct {
-	names      []string // of the options that a call may have only once
-	level      kv.Level
-	revision   kv.Revision // the argument of Session or Since
-	at         kv.Revision
-	conditions []kv.Cond // without their Key, which only the call knows
-	id         kv.ID
-	ttl        time.Duration
+	names       []string // of the options that a call may have only once
+	consistency kv.Consistency
+	revision    kv.Revision // the argument of Session or Since
+	at          kv.Revision
+	conditions  []kv.Cond // without their Key, which only the call knows
+	id          kv.ID
+	ttl         time.Duration
 }
 
 func (c *callOptions) has(name string) bool { return slices.Contains(c.names, name) }
@@ -125,7 +125,7 @@ func IfPresent() DeleteOption { return condition(kv.Exists("")) }
 // confirming with the standbys that it is still the primary.
 func Stale() ReadOption {
 	return setter{"Stale", func(o *callOptions) error {
-		o.level = kv.Stale
+		o.consistency = kv.Stale
 		return nil
 	}}
 }
@@ -137,7 +137,7 @@ func Stale() ReadOption {
 // the revision of another process, it sees everything that process had seen.
 func Session(at Revision) ReadOption {
 	return setter{"Session", func(o *callOptions) error {
-		o.level, o.revision = kv.Session, at
+		o.consistency, o.revision = kv.Session, at
 		return nil
 	}}
 }

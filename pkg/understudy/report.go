@@ -43,7 +43,7 @@ type requestCounts struct {
 func (c *clusterClient) withCounting(id protocol.MapID, s kv.Service) kv.Service {
 	return tally.Observed(s, func(failed uint64, took time.Duration) {
 		if failed > 0 {
-			if view, _ := c.views.get(id); view.Refused != "" {
+			if route, _ := c.routes.get(id); route.Refused != "" {
 				return
 			}
 		}
@@ -81,7 +81,7 @@ func (c *clusterClient) runReports(ctx context.Context) {
 		case <-c.unreported.added:
 		}
 		_ = wake.Sleep(ctx, reportDelay)
-		if monitor := c.views.currentMonitor(); monitor == "" {
+		if monitor := c.routes.currentMonitor(); monitor == "" {
 			c.unreported.added.Notify() // Try again after the interval.
 		} else if counts := c.unreported.take(); counts != (wire.Waited{}) {
 			c.sendReport(ctx, responseTimeout, monitor, counts)

@@ -10,9 +10,9 @@ import (
 // difference of two results has a meaning. Setting the wall clock has no effect on it.
 func newSuspensionClock() func() time.Duration {
 	return func() time.Duration {
-		var incarnation, monotonic unix.Timespec
-		_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &incarnation) // Every kernel that Go runs on has both clocks.
+		var boottime, monotonic unix.Timespec
+		_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &boottime) // Every kernel that Go runs on has both clocks.
 		_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &monotonic)
-		return time.Duration(incarnation.Nano() - monotonic.Nano())
+		return time.Duration(boottime.Nano() - monotonic.Nano())
 	}
 }

@@ -128,8 +128,8 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 func (c *Client) retryWatch(ctx context.Context, err error) bool {
 	code := problem.CodeOf(err)
 	outage := code == problem.NoPrimary || code == problem.Overloaded
-	view, _ := c.views.get(c.id)
-	if !outage || view.Refused != "" || ctx.Err() != nil || c.ctx.Err() != nil {
+	route, _ := c.routes.get(c.id)
+	if !outage || route.Refused != "" || ctx.Err() != nil || c.ctx.Err() != nil {
 		return false
 	}
 	c.options.Log.Warn().Err(err).Msg("watch interrupted, waiting for a primary")
@@ -150,10 +150,10 @@ func changeOf(e *kv.Entry) Change {
 func (c *Client) yieldSnapshot(
 	ctx context.Context, w *kv.WatchRequest, o callOptions, yield func(Event) bool,
 ) (Revision, error) {
-	for begun := false; ; begun = true {
+	for started := false; ; started = true {
 		res, err := c.readWith(ctx, &kv.RangeRequest{Key: w.Key, End: w.End}, o)
 		if err != nil {
-			if begun && c.retryWatch(ctx, err) {
+			if started && c.retryWatch(ctx, err) {
 				continue
 			}
 			return 0, err

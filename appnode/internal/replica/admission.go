@@ -148,7 +148,7 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v s
 	}
 	w.steps += work.meter.Steps()
 	work.write = nil // Otherwise the request would stay in memory until the next one.
-	if w.holdsSlot() && !v.Again {
+	if w.holdsSlot() && !v.Retry {
 		w.evaluated <- time.Since(start)
 	}
 	return v, buf, err

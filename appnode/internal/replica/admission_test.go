@@ -118,7 +118,7 @@ func TestACostlyWriteWaitsOutsideTheWriter(t *testing.T) {
 
 		again := <-a.begin(costly("gone"))
 		require.NoError(t, again.err, "the turn is free again")
-		require.False(t, again.Repeated)
+		require.False(t, again.Duplicate)
 		f.sameState(a, b)
 	})
 }

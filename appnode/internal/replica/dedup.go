@@ -13,7 +13,7 @@ import (
 // This file keeps the stored answers of all maps together within the memory of each member.
 //
 // A map stores the answer to each write that has an id, so that a repeated write is applied only once: see
-// pkg/store/idbudget.go. The answers are counted like the sizes of the maps: see memory.go. The budget is not divided
+// pkg/store/dedup_budget.go. The answers are counted like the sizes of the maps: see memory.go. The budget is not divided
 // among the maps, because one busy map among hundreds would get too little. Any map may use what the others leave. For
 // that to be fair, a client's answers in all maps count towards its share, and a map that is not written does not keep
 // expired answers.
@@ -37,13 +37,13 @@ func (a *memoryAccount) dedupBudget() store.DedupBudget {
 		if share == 0 || !h.limitsWrites || !h.limits.Enforced(cluster) {
 			continue
 		}
-		b := store.DedupBudget{Bytes: max(share, store.MinDedupBytes), Elsewhere: h.total().Answers - a.used.Answers}
-		if b.Left() < least.Left() {
+		b := store.DedupBudget{Bytes: max(share, store.MinDedupBytes), OtherMaps: h.total().Answers - a.used.Answers}
+		if b.Remaining() < least.Remaining() {
 			least = b
 		}
 	}
-	if least.Elsewhere > 0 {
-		least.ElsewhereOf = a.dedupBytesElsewhere
+	if least.OtherMaps > 0 {
+		least.OtherMapsOf = a.dedupBytesElsewhere
 	}
 	return least
 }
@@ -75,7 +75,7 @@ func (p *primary) queueExpiry(core *lockedCore) {
 		return
 	}
 	own, budget := p.published.view.Load().DedupBytes(), p.published.memory.dedupBudget()
-	if own == 0 || own+budget.Elsewhere <= budget.Bytes/4 {
+	if own == 0 || own+budget.OtherMaps <= budget.Bytes/4 {
 		return
 	}
 	w := newWrite(expireDedupTxn)

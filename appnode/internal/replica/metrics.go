@@ -249,7 +249,7 @@ func (r *Replica) Measures() Measures {
 		JournalBytes: r.records.writtenBytes.Load(), Scrubbed: r.scrubber.completed.load(),
 	}
 	m.Sessions, m.RequestKeys = view.RequestIDCounts()
-	m.DedupBytes, m.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Left())
+	m.DedupBytes, m.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Remaining())
 	now := time.Now()
 	if _, at := r.PrimaryHeard(); !at.IsZero() {
 		m.Heard = now.Sub(at)

@@ -211,7 +211,7 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 			continue
 		}
 		h.Revision = ew.revision
-		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Replicas: replicas, Repeated: ew.repeated}
+		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Replicas: replicas, Duplicate: ew.repeated}
 		ew.request.done <- writeResult{txn: res}
 	}
 	b.writes = nil

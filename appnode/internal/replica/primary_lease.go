@@ -219,7 +219,7 @@ func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 		return
 	}
 	c.advance(confirmed, core.Commit(), time.Now())
-	if c.elapsed >= c.nextExpiry || e.published.view.Load().IsClockRecordDue(c.elapsed) {
+	if c.elapsed >= c.nextExpiry || e.published.view.Load().IsCheckpointDue(c.elapsed) {
 		e.wake.Notify()
 	}
 }
@@ -317,7 +317,7 @@ func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 	if r.Renew && l.Unrenewed { // The lease was granted again under the same id meanwhile.
 		return nil, problem.RetryLater(problem.Overloaded, "lease renewal has not been written yet")
 	}
-	found.Left = min(v.left, remainingInAnyEpoch(l, v.clock))
+	found.Remaining = min(v.left, remainingInAnyEpoch(l, v.clock))
 	res.Leases = []kv.Lease{found}
 	return res, nil
 }
@@ -347,7 +347,7 @@ const (
 func (e *primaryEpoch) listLeases(view *store.ReadView, clock time.Duration, meter *store.Meter) ([]kv.Lease, error) {
 	var all []kv.Lease
 	view.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
-		all = append(all, kv.Lease{ID: id, TTL: l.TTL, Left: remainingInAnyEpoch(l, clock)})
+		all = append(all, kv.Lease{ID: id, TTL: l.TTL, Remaining: remainingInAnyEpoch(l, clock)})
 		return meter.Pace(leaseSteps)
 	})
 	for part := range slices.Chunk(all, leasesPerLock) {
@@ -372,7 +372,7 @@ func (e *primaryEpoch) limitByTimers(leases []kv.Lease, clock time.Duration) err
 	for i := range leases {
 		t := e.leaseClock.leases[leases[i].ID]
 		t.startedAt = min(t.startedAt, clock)
-		leases[i].Left = min(leases[i].Left, e.leaseClock.remaining(t, now))
+		leases[i].Remaining = min(leases[i].Remaining, e.leaseClock.remaining(t, now))
 	}
 	return nil
 }

@@ -44,7 +44,7 @@ func (c *leaseClock) resume(m *store.Map, now time.Time) {
 	}
 	m.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
 		t := c.fullTimer(l, m.Position().Seq, now)
-		if l.Counts {
+		if l.Started {
 			t.startedAt = l.Start
 		}
 		c.leases[id] = t
@@ -53,14 +53,14 @@ func (c *leaseClock) resume(m *store.Map, now time.Time) {
 }
 
 // reading returns the content of a clock record. All grants up to answered have been answered by now.
-func (c *leaseClock) reading(responded protocol.Seq, now time.Time) store.ClockReading {
-	return store.ClockReading{Elapsed: c.elapsed, Start: c.upperBound(now), Responded: responded}
+func (c *leaseClock) reading(responded protocol.Seq, now time.Time) store.LeaseCheckpoint {
+	return store.LeaseCheckpoint{Elapsed: c.elapsed, Start: c.upperBound(now), Responded: responded}
 }
 
 // remainingInAnyEpoch returns for how long a lease lasts even if the epoch ends, when the clock's upper bound is at
 // clock. Its timer can show more: a refused renewal or a refused end has restarted that, and has left no record.
 func remainingInAnyEpoch(l store.LeaseTime, clock time.Duration) time.Duration {
-	if !l.Counts {
+	if !l.Started {
 		return l.TTL
 	}
 	return max(0, l.TTL-(clock-l.Start))
@@ -85,7 +85,7 @@ func (e *primaryEpoch) leaseRecord(w *write) journal.Record {
 		}
 		return journal.Record{Kind: journal.LeaseRenewal, Payload: store.AppendRenewal(nil, w.renews)}
 	}
-	if w.txn != nil && !e.latest.NeedsFirstClockRecord(w.txn) {
+	if w.txn != nil && !e.latest.NeedsFirstCheckpoint(w.txn) {
 		return journal.Record{}
 	}
 	core := e.core.lock()

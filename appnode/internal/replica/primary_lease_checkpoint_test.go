@@ -36,7 +36,7 @@ func (m *member) left(id kv.LeaseID) time.Duration {
 	all, err := m.replica.Lease(t.Context(), &kv.LeaseRequest{})
 	require.NoError(t, err)
 	require.Contains(t, all.Leases, one.Leases[0])
-	return one.Leases[0].Left
+	return one.Leases[0].Remaining
 }
 
 func requireAbout(t *testing.T, want, got time.Duration) {

@@ -105,7 +105,7 @@ func (w *lockWorld) write(apply func(*store.Map, protocol.Position) error) *stor
 }
 
 func (w *lockWorld) execute(t *kv.Txn) {
-	if w.latest().NeedsFirstClockRecord(t) && (w.level >= leaseClockLevel || w.without == ruleLevel) {
+	if w.latest().NeedsFirstCheckpoint(t) && (w.level >= leaseClockLevel || w.without == ruleLevel) {
 		w.recordClock()
 	}
 	w.write(func(m *store.Map, pos protocol.Position) error {
@@ -276,7 +276,7 @@ func primarysEvents() []lockEvent {
 		}, func(w *lockWorld) {
 			delete(w.clock.leases, annsLease)
 			w.clock.reconcile(w.latest().Map(0), w.time())
-			if l, t := w.latest().LeaseTime(annsLease), w.clock.leases[annsLease]; l.Counts && w.without == ruleUndone {
+			if l, t := w.latest().LeaseTime(annsLease), w.clock.leases[annsLease]; l.Started && w.without == ruleUndone {
 				t.startedAt = l.Start
 				w.clock.leases[annsLease] = t
 			}

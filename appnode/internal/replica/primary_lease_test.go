@@ -138,7 +138,7 @@ func (m *member) lock(key string) kv.LeaseID {
 func (m *member) renew(id kv.LeaseID) error {
 	res, err := m.replica.Lease(m.fixture.t.Context(), &kv.LeaseRequest{ID: id, Renew: true})
 	if err == nil {
-		require.Equal(m.fixture.t, ttl, res.Leases[0].Left)
+		require.Equal(m.fixture.t, ttl, res.Leases[0].Remaining)
 	}
 	return err
 }
@@ -378,12 +378,12 @@ func TestWhatIsKnownOfLeases(t *testing.T) {
 		res, err := a.replica.Lease(t.Context(), &kv.LeaseRequest{ID: first, Keys: true})
 		require.NoError(t, err)
 		require.Equal(t, []string{"a"}, res.Leases[0].Keys)
-		require.InDelta(t, ttl-4*time.Second, res.Leases[0].Left, float64(4*leaseTickInterval))
+		require.InDelta(t, ttl-4*time.Second, res.Leases[0].Remaining, float64(4*leaseTickInterval))
 		res, err = a.replica.Lease(t.Context(), &kv.LeaseRequest{})
 		require.NoError(t, err)
 		require.Len(t, res.Leases, 2)
 		for _, l := range res.Leases {
-			require.Equal(t, l.ID == second, l.Left > ttl-time.Second)
+			require.Equal(t, l.ID == second, l.Remaining > ttl-time.Second)
 		}
 		out := <-a.begin(&kv.Txn{
 			If:   []kv.Cond{{Key: "b", Target: kv.TargetLease, Numbers: []uint64{uint64(second)}}},

@@ -150,7 +150,7 @@ func TestNothingIsPushedBeforeTheWelcome(t *testing.T) {
 // readsAtOnce checks that reads of each level at a standby see a write before any time passes.
 func readsAtOnce(t *testing.T, primary, standby *member) {
 	t.Helper()
-	for _, level := range []kv.Level{kv.Linearizable, kv.Session, kv.Stale} {
+	for _, level := range []kv.Consistency{kv.Linearizable, kv.Session, kv.Stale} {
 		value := fmt.Sprint(standby.name, level)
 		written := primary.write("k", value)
 		start := time.Now()

@@ -304,7 +304,7 @@ func mine(key string) kv.ID { return kv.ID{Key: key} }
 
 // numbered is the id of the first transaction of a session that was born at seq.
 func numbered(birth protocol.Seq) kv.ID {
-	return kv.ID{Session: kv.SessionID{1}, Birth: birth, Serial: 1, Lowest: 1}
+	return kv.ID{Session: kv.SessionID{1}, StartSeq: birth, Serial: 1, Lowest: 1}
 }
 
 // All copies of a write end in one record, whether the first is committed, waits
@@ -321,7 +321,7 @@ func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
 		require.Equal(t, "succeeded", summary(first))
 		require.Equal(t, "succeeded", summary(second), "and not refused because of the first")
 		require.Equal(t, first.Revision, second.Revision)
-		require.Equal(t, []bool{false, true}, []bool{first.Repeated, second.Repeated})
+		require.Equal(t, []bool{false, true}, []bool{first.Duplicate, second.Duplicate})
 		require.Equal(t, end+2, a.seq())
 
 		f.registry.mute("a", true)
@@ -338,7 +338,7 @@ func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
 		require.NoError(t, first.err)
 		require.NoError(t, second.err)
 		require.Equal(t, first.Revision, second.Revision)
-		require.True(t, second.Repeated)
+		require.True(t, second.Duplicate)
 		require.Equal(t, 2, second.Replicas)
 		require.Equal(t, problem.IDReused, (<-reused).code())
 		require.Equal(t, end+3, a.seq())
@@ -407,14 +407,14 @@ func TestRetryAcrossAFailover(t *testing.T) {
 				end := b.seq()
 				again := <-b.begin(as(asked, put("k", "v")))
 				require.NoError(t, again.err)
-				require.Equal(t, kept, again.Repeated)
+				require.Equal(t, kept, again.Duplicate)
 				if kept {
 					require.Equal(t, end, b.seq())
 				} else {
 					require.Equal(t, end+1, b.seq(), "it was set aside, so it is judged now")
 				}
 				third := <-b.begin(as(id, put("k", "v")))
-				require.True(t, third.Repeated)
+				require.True(t, third.Duplicate)
 				require.Equal(t, again.Revision, third.Revision)
 				f.sameState(a, b)
 			})
@@ -439,11 +439,11 @@ func TestLateCopyOfARefusal(t *testing.T) {
 		f.registry.waitInSync("b")
 		late := <-b.begin(as(mine("create"), create("k", "2")))
 		require.Equal(t, failed, summary(late))
-		require.True(t, late.Repeated)
+		require.True(t, late.Duplicate)
 		require.Empty(t, b.has("k"))
 		late = <-b.begin(as(mine("delete"), deletion("absent")))
 		require.NoError(t, late.err)
-		require.True(t, late.Repeated)
+		require.True(t, late.Duplicate)
 		require.Equal(t, "here now", b.has("absent"))
 		require.Equal(t, "succeeded", summary(<-b.begin(as(mine("other"), create("k", "2")))), "another request is judged")
 	})
@@ -467,7 +467,7 @@ func TestSnapshotBringsTheAnswers(t *testing.T) {
 		f.registry.waitInSync("b")
 		again := <-b.begin(as(mine("1"), put("k", "v")))
 		require.NoError(t, again.err)
-		require.True(t, again.Repeated)
+		require.True(t, again.Duplicate)
 		require.Equal(t, first.Revision, again.Revision)
 	})
 }
@@ -485,13 +485,13 @@ func TestWhatIsForgotten(t *testing.T) {
 		f.registry.waitInSync("a", "b")
 		time.Sleep(5*time.Minute - time.Second)
 		b.write("any", "v")
-		require.True(t, (<-b.begin(mine)).Repeated)
+		require.True(t, (<-b.begin(mine)).Duplicate)
 		time.Sleep(2 * time.Second)
-		require.True(t, (<-b.begin(mine)).Repeated, "time passes with records only")
+		require.True(t, (<-b.begin(mine)).Duplicate, "time passes with records only")
 		b.write("any", "w")
 		again := <-b.begin(mine)
 		require.NoError(t, again.err)
-		require.False(t, again.Repeated, "it is another request now")
+		require.False(t, again.Duplicate, "it is another request now")
 
 		for range 1024 {
 			b.write("any", "x")
@@ -523,7 +523,7 @@ func TestRepeatOnTooFewCopies(t *testing.T) {
 		f.registry.waitInSync("a", "b")
 		again := <-a.begin(txn)
 		require.NoError(t, again.err)
-		require.True(t, again.Repeated)
+		require.True(t, again.Duplicate)
 		require.Equal(t, 2, again.Replicas)
 	})
 }
@@ -561,7 +561,7 @@ func TestCountersWithEveryRequestSentTwice(t *testing.T) {
 		var counters []*counter
 		var clients sync.WaitGroup
 		for i := range 8 {
-			k := &counter{r: f, rng: rand.New(rand.NewPCG(uint64(i), 3)), id: kv.ID{Session: kv.SessionID{1, byte(i)}, Birth: a.seq()}}
+			k := &counter{r: f, rng: rand.New(rand.NewPCG(uint64(i), 3)), id: kv.ID{Session: kv.SessionID{1, byte(i)}, StartSeq: a.seq()}}
 			counters = append(counters, k)
 			clients.Go(func() {
 				for ctx.Err() == nil && k.increment(fmt.Sprintf("counter-%d", i%4)) {

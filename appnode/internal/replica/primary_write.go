@@ -250,7 +250,7 @@ func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 		e.rejectTxns(core, e.tooFewReplicasError(core))
 		internal = nil
 	}
-	if quiesceFollows || (e.latest.IsClockRecordDue(e.leaseClock.elapsed) && !e.space.full.Load()) {
+	if quiesceFollows || (e.latest.IsCheckpointDue(e.leaseClock.elapsed) && !e.space.full.Load()) {
 		internal = append(internal, newLeaseWrite(0))
 	}
 	_, size = e.measureBatch(math.MaxInt)
@@ -379,8 +379,8 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	pos := protocol.Position{Epoch: e.epoch, Seq: e.latest.Position().Seq}
 	b = &batch{writes: make([]evaluatedWrite, 0, len(writes))}
 	b.chunk.first = pos.Seq + 1
-	e.latest.LimitDeletionBytes(e.published.memory.deletionsLimit())
-	e.latest.LimitRoom(e.published.memory.capacity())
+	e.latest.LimitTombstoneBytes(e.published.memory.deletionsLimit())
+	e.latest.SetQuota(e.published.memory.capacity())
 	e.latest.LimitDedupCache(e.published.memory.dedupBudget())
 	var payload []byte
 	now, steps := e.mapClock.now(), int64(0)
@@ -430,17 +430,17 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 				Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: kind, Payload: payload,
 			})
 		}
-		if v.Again { // The record has only dropped expired answers, so the same write is evaluated again.
+		if v.Retry { // The record has only dropped expired answers, so the same write is evaluated again.
 			i--
 			continue
 		}
 		e.trackLeases(&v.Applied, next.Seq)
 		b.granted = append(b.granted, v.Granted...)
-		if v.Repeated {
+		if v.Duplicate {
 			e.opts.Metrics.repeats.Inc()
 		}
 		b.writes = append(b.writes, evaluatedWrite{
-			request: w, err: v.Err, outcome: v.Outcome, revision: v.Revision, wrote: v.Wrote(), repeated: v.Repeated,
+			request: w, err: v.Err, outcome: v.Outcome, revision: v.Revision, wrote: v.Wrote(), repeated: v.Duplicate,
 		})
 	}
 	b.chunk.last = pos.Seq

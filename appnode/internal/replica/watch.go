@@ -138,11 +138,11 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 // take returns the first page of events that is new to the caller, if there is one. It leaves the rest in unread.
 func (w *watcher) take(events *store.Events) (next kv.Event, ok bool) {
 	for !ok && len(events.Found) > 0 {
-		next, events.Found[0] = events.Found[0].Cut(kv.PageBytes)
+		next, events.Found[0] = events.Found[0].Split(kv.PageBytes)
 		if len(events.Found[0].Entries) == 0 {
 			events.Found = events.Found[1:]
 		}
-		ok = w.request.Take(&next)
+		ok = w.request.Advance(&next)
 	}
 	switch unread := w.unread.Value(); {
 	case len(events.Found) == 0:
@@ -160,7 +160,7 @@ func (w *watcher) take(events *store.Events) (next kv.Event, ok bool) {
 // watcher may become idle.
 func (w *watcher) collect(ctx context.Context, at kv.Revision) (store.Events, error) {
 	if at > w.request.After {
-		w.request.After, w.request.Passed = at, 0
+		w.request.After, w.request.Delivered = at, 0
 	}
 	view := w.r.published.view.Load()
 	work := w.r.beginRead(ctx)

@@ -509,7 +509,7 @@ func TestSlowWatchersKeepNoUnreadEvents(t *testing.T) {
 			e, err := w.Next(t.Context(), time.Second)
 			require.NoError(t, err)
 			require.Len(t, e.Entries, 1)
-			require.Equal(t, []any{res.Revision, i, i < 2, large.Then[i].Key}, []any{e.Revision, e.Place, e.Partial, e.Entries[0].Key})
+			require.Equal(t, []any{res.Revision, i, i < 2, large.Then[i].Key}, []any{e.Revision, e.Offset, e.Partial, e.Entries[0].Key})
 			runtime.GC()
 			require.Nil(t, w.Watcher.(*watcher).unread.Value())
 		}

@@ -182,7 +182,7 @@ func (f *fixture) countingAs(o understudy.Options) *counters {
 	for _, m := range f.MonitorURLs() {
 		o.Monitors = append(o.Monitors, strings.TrimPrefix(m, "http://"))
 	}
-	o.Hold = patience // package bubble tests how long a request takes
+	o.RequestTimeout = patience // package bubble tests how long a request takes
 	lib, err := understudy.Open(o)
 	require.NoError(f.t, err)
 	ctx, cancel := context.WithCancel(f.t.Context())

@@ -311,7 +311,7 @@ func TestAnOverrideGoesOnAboveARestoreThatItMissed(t *testing.T) {
 		c.start(standby)
 		time.Sleep(2 * time.Second)
 		c.mustOrder(http.MethodPost, "/v1/failover", `{"to":"`+standby+`","force":true,"reason":"burnt","primary_is_stopped":true}`)
-		require.Greater(t, a.do("default", kv.Op{Kind: kv.OpPut, Key: "a"}).Revision, done.Revision+kv.Leap/4)
+		require.Greater(t, a.do("default", kv.Op{Kind: kv.OpPut, Key: "a"}).Revision, done.Revision+kv.RevisionBump/4)
 	})
 }
 
@@ -342,7 +342,7 @@ func TestBackupsGoOnAfterARestoreOfTheHighestRevision(t *testing.T) {
 		c.createMap("orders")
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
 		_, saved := a.save("orders")
-		require.Less(t, saved.Maps[0].Revision, kv.Leap, "a refused file raises no revision")
+		require.Less(t, saved.Maps[0].Revision, kv.RevisionBump, "a refused file raises no revision")
 
 		a.restore(withRevision(highest), replaceDefault)
 		file, _ := a.save("")

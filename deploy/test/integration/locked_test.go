@@ -36,7 +36,7 @@ func (c *cluster) lockerIn(mapName, host string, p *programs, o lockrun.Options)
 }
 
 func (c *cluster) lockerAs(as understudy.Options, mapName, host string, p *programs, o lockrun.Options) *locker {
-	as.Monitors, as.Dial, as.Hold = c.monitorAddresses(), c.net.Host(host).Dial, 5*time.Second
+	as.Monitors, as.Dial, as.RequestTimeout = c.monitorAddresses(), c.net.Host(host).Dial, 5*time.Second
 	lib, err := understudy.Open(as)
 	require.NoError(c.t, err)
 	l := &locker{said: make(chan string, 2)}

@@ -14,7 +14,7 @@ import (
 // libraryAt opens a client that has these addresses.
 func (c *cluster) libraryAt(addresses ...string) *understudy.Client {
 	lib, err := understudy.Open(understudy.Options{
-		Monitors: addresses, Hold: 3 * time.Second, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
+		Monitors: addresses, RequestTimeout: 3 * time.Second, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
 	})
 	require.NoError(c.t, err)
 	return lib

@@ -30,9 +30,9 @@ func (a *archivist) servesNoClient(name string) {
 		require.Error(t, err, "%s of map %s", what, name)
 		require.NotEqual(t, problem.BadRequest, problem.CodeOf(err), "%v", err)
 	}
-	for _, level := range []kv.Level{kv.Linearizable, kv.Stale} {
+	for _, level := range []kv.Consistency{kv.Linearizable, kv.Stale} {
 		rejects("a read", func(ctx context.Context) error {
-			_, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "k", Level: level})
+			_, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "k", Consistency: level})
 			return err
 		})
 	}

@@ -97,7 +97,7 @@ func (s slowPages) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResu
 	time.Sleep(time.Millisecond)
 	res, err := s.Service.Range(ctx, r)
 	if err == nil {
-		res.ReadOn(r, s.Range)
+		res.SetPageReader(r, s.Range)
 	}
 	return res, err
 }

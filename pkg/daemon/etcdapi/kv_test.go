@@ -182,11 +182,11 @@ func TestLargeRequestsAndAnswers(t *testing.T) {
 // levels notes how new the answers to reads must be.
 type levels struct {
 	kv.Service
-	asked []kv.Level
+	asked []kv.Consistency
 }
 
 func (l *levels) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	l.asked = append(l.asked, r.Level)
+	l.asked = append(l.asked, r.Consistency)
 	return l.Service.Range(ctx, r)
 }
 
@@ -198,5 +198,5 @@ func TestSerializableReadsMayBeALittleOld(t *testing.T) {
 		_, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), Serializable: serializable})
 		require.NoError(t, err)
 	}
-	require.Equal(t, []kv.Level{kv.Recent, kv.Linearizable}, l.asked)
+	require.Equal(t, []kv.Consistency{kv.Recent, kv.Linearizable}, l.asked)
 }

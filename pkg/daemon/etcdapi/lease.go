@@ -81,7 +81,7 @@ func (s leaseService) LeaseTimeToLive(
 		return response, nil
 	}
 	l := &res.Leases[0]
-	response.TTL, response.GrantedTTL = int64(l.Left/time.Second), int64(l.TTL/time.Second)
+	response.TTL, response.GrantedTTL = int64(l.Remaining/time.Second), int64(l.TTL/time.Second)
 	c, cost := callOf(ctx), int64(0)
 	for _, key := range l.Keys {
 		cost += c.costOfBytes(len(key) + elementSize)

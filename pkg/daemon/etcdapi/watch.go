@@ -467,7 +467,7 @@ func (s *watchStream) startOver(w *watch) error {
 		s.mu.Lock()
 		s.awaitFragments(w.ctx)
 		s.mu.Unlock()
-		w.request.After, w.request.Passed = w.sentUpTo, 0 // Only this goroutine writes sentUpTo.
+		w.request.After, w.request.Delivered = w.sentUpTo, 0 // Only this goroutine writes sentUpTo.
 	}
 	if err := awaitBytes(w.ctx, &w.memory, 2*needed); err != nil {
 		return err
@@ -556,7 +556,7 @@ func (s *watchStream) notify(w *watch, at kv.Revision) error {
 func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	for rest := *e; len(rest.Entries) > 0; {
 		var part kv.Event
-		part, rest = rest.Cut(fragmentSize)
+		part, rest = rest.Split(fragmentSize)
 		size, cost := 0, int64(noticeCost)
 		for entry, before := range w.changes(&part) {
 			size += entry.Size() + eventCost
@@ -592,7 +592,7 @@ func (s *watchStream) makeRoom(w *watch, part *kv.Event, size int, cost int64) e
 	total := w.bufferedBytes + size
 	mayFragment := len(w.buffered) > 0 && (w.fragment || w.midRevision || total > fragmentSize)
 	if mayFragment && (total > w.maxMessageSize() || !pay()) {
-		w.request.After, w.request.Passed = part.Revision-1, part.Place
+		w.request.After, w.request.Delivered = part.Revision-1, part.Offset
 		return errMustFragment
 	}
 	paid := pay() // If the call above has succeeded, this one adds nothing.

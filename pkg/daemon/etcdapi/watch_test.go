@@ -284,7 +284,7 @@ func TestQuietWatchesReportTheirProgress(t *testing.T) {
 // A watch may begin during an outage, and a client whose process stops then goes on at another one.
 func TestWatchesBeginDuringAnOutage(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *fixture) {
-		s.api.opts.Service = kv.Rejecting{Why: problem.Errorf(problem.NoPrimary, "there is no primary now")}
+		s.api.opts.Service = kv.Rejecting{Err: problem.Errorf(problem.NoPrimary, "there is no primary now")}
 		w := s.watch()
 		w.create(key("a"))
 		time.Sleep(time.Minute)

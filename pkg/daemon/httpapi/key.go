@@ -39,7 +39,7 @@ func (e *exchange) getKey() error {
 	if q.At, err = parseRevision(at); err != nil {
 		return err
 	}
-	if q.Level, q.Least, err = parseFreshness(e.r.Header); err != nil {
+	if q.Consistency, q.MinRevision, err = parseFreshness(e.r.Header); err != nil {
 		return err
 	}
 	res, err := e.read(e.r.Context(), e.Service.Range, q)

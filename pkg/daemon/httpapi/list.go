@@ -22,7 +22,7 @@ func (e *exchange) list() error {
 		return err
 	}
 	page := &kv.RangeRequest{Map: e.mapID, Limit: defaultPageItems}
-	if page.Level, page.Least, err = parseFreshness(e.r.Header); err != nil {
+	if page.Consistency, page.MinRevision, err = parseFreshness(e.r.Header); err != nil {
 		return err
 	}
 	if page.At, err = parseRevision(q["revision"]); err != nil {

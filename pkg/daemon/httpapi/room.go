@@ -17,7 +17,7 @@ type pageRoom struct {
 // read reads a range. Each page is charged when it is read.
 func (e *exchange) read(ctx context.Context, read kv.Read, q *kv.RangeRequest) (*kv.RangeResult, error) {
 	e.room = pageRoom{charge: e.charge}
-	return kv.ReadWithin(ctx, &e.room, read, q)
+	return kv.ReadWithQuota(ctx, &e.room, read, q)
 }
 
 // Charge implements [kv.Room]. Entries from this process are not copied, but a slow client keeps them in memory after they

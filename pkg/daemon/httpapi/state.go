@@ -31,7 +31,7 @@ func (e *exchange) getState() error {
 		return err
 	}
 	all := &kv.RangeRequest{Map: e.mapID, End: kv.NoEnd}
-	if all.Level, all.Least, err = parseFreshness(e.r.Header); err != nil {
+	if all.Consistency, all.MinRevision, err = parseFreshness(e.r.Header); err != nil {
 		return err
 	}
 	if all.At, err = parseRevision(q["revision"]); err != nil {
@@ -142,7 +142,7 @@ func (e *exchange) patchState() error {
 		if err != nil {
 			return err
 		}
-		all.Level, all.Least = kv.Session, res.Revision
+		all.Consistency, all.MinRevision = kv.Session, res.Revision
 	}
 	if prefersMinimal(e.r.Header) {
 		e.w.Header().Set("Preference-Applied", preferMinimal)

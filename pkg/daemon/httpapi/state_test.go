@@ -73,8 +73,8 @@ func TestSeveralKeysAreWrittenAtOnce(t *testing.T) {
 	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
 	require.Equal(t, "2", w.Header().Get(wire.HeaderReplicas))
 	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision), "one transaction")
-	require.Equal(t, kv.Session, s.reads[0].Level)
-	require.EqualValues(t, 4, s.reads[0].Least, "the answer shows what was written")
+	require.Equal(t, kv.Session, s.reads[0].Consistency)
+	require.EqualValues(t, 4, s.reads[0].MinRevision, "the answer shows what was written")
 
 	w = s.do("PATCH", "/v1/state", `{}`)
 	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
@@ -117,7 +117,7 @@ func (p *pages) read(context.Context, *kv.RangeRequest) (*kv.RangeResult, error)
 func (p *pages) begin(res *kv.RangeResult, r *kv.RangeRequest) {
 	first, _ := p.read(context.Background(), r)
 	res.Entries, res.More = first.Entries, first.More
-	res.ReadOn(r, p.read)
+	res.SetPageReader(r, p.read)
 }
 
 var errLost = problem.Errorf(problem.NoPrimary, "there is no primary")

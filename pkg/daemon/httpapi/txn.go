@@ -57,7 +57,7 @@ func (e *exchange) deletePrefix() error {
 	if err != nil {
 		return err
 	}
-	if res.Cut { // The write was repeated, and the map had no room to keep the number.
+	if res.Truncated { // The write was repeated, and the map had no room to keep the number.
 		e.sendJSON([]byte("{}"))
 		return nil
 	}

@@ -61,7 +61,7 @@ func TestDeletionByPrefix(t *testing.T) {
 type cutService struct{ kv.Service }
 
 func (cutService) Txn(context.Context, *kv.Txn) (*kv.TxnResult, error) {
-	return &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true, Cut: true}, Repeated: true}, nil
+	return &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true, Truncated: true}, Duplicate: true}, nil
 }
 
 func TestAForgottenNumberOfDeletedKeysIsLeftOut(t *testing.T) {

@@ -49,7 +49,7 @@ func (e *exchange) watch() error {
 	var state *kv.RangeResult // the snapshot; nil if the watch resumes
 	if !resume {
 		all := &kv.RangeRequest{Map: e.mapID, Key: request.Key, End: request.End}
-		if all.Level, all.Least, err = parseFreshness(e.r.Header); err != nil {
+		if all.Consistency, all.MinRevision, err = parseFreshness(e.r.Header); err != nil {
 			return err
 		}
 		if state, err = e.read(ctx, e.Service.Range, all); err != nil {
@@ -147,7 +147,7 @@ func (c *changes) next(ctx context.Context, quiet time.Duration, out *jsonWriter
 		needed := int64(e.Size() - smallEvent)
 		c.memory.ShrinkTo(quota.Bytes, max(0, needed))
 		if c.memory.TryAdd(quota.Bytes, needed-c.memory.Held(quota.Bytes)) == nil {
-			if c.request.Take(&e) || len(e.Entries) == 0 {
+			if c.request.Advance(&e) || len(e.Entries) == 0 {
 				return e, nil
 			}
 			continue

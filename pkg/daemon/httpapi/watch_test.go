@@ -242,7 +242,7 @@ func TestIdleWatch_WakesOnlyForKeepalives(t *testing.T) {
 func TestAnEventInParts(t *testing.T) {
 	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
 		part := func(key string, more bool) kv.Event {
-			return kv.Event{Revision: 2, Place: int(key[0] - 'a'), Entries: []*kv.Entry{{Key: key, Mod: 2}}, Partial: more}
+			return kv.Event{Revision: 2, Offset: int(key[0] - 'a'), Entries: []*kv.Entry{{Key: key, Mod: 2}}, Partial: more}
 		}
 		s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: part("a", true)}, {after: time.Minute, event: part("b", true)}, {event: part("c", false)}}}
 		r := s.open("?since=1")

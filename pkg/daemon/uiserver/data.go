@@ -152,7 +152,7 @@ type staleReader struct {
 func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, error) {
 	query := &kv.RangeRequest{
 		Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows,
-		Level: kv.Stale, Node: kv.Uncounted,
+		Consistency: kv.Stale, Node: kv.Uncounted,
 	}
 	if after != "" {
 		query.Key = max(prefix, kv.After(after))
@@ -202,7 +202,7 @@ func (r staleReader) open(ctx context.Context, key, known string) (*Key, error) 
 
 // entry returns the entry of a key at a revision, where 0 is the current one. It returns nil if there is none.
 func (r staleReader) entry(ctx context.Context, key string, at kv.Revision) (*kv.Entry, error) {
-	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: at, Level: kv.Stale, Node: kv.Uncounted})
+	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: at, Consistency: kv.Stale, Node: kv.Uncounted})
 	if err != nil {
 		return nil, err
 	}
@@ -218,7 +218,7 @@ func (r staleReader) addLeaseTime(ctx context.Context, k *Key, id kv.LeaseID) {
 	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
 	defer cancel()
 	if res, err := r.Lease(ctx, &kv.LeaseRequest{Map: r.id, ID: id}); err == nil && len(res.Leases) == 1 {
-		k.TTL, k.LeftMS = int64(res.Leases[0].TTL/time.Second), res.Leases[0].Left.Milliseconds()
+		k.TTL, k.LeftMS = int64(res.Leases[0].TTL/time.Second), res.Leases[0].Remaining.Milliseconds()
 	}
 }
 

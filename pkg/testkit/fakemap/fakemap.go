@@ -70,7 +70,7 @@ type mark struct {
 // New returns an empty map, whose primary is the node with this name.
 func New(name string) *Map {
 	m := &Map{created: time.Now(), data: store.NewMap(), leases: map[kv.LeaseID]lease{}}
-	m.data.LimitDeletionBytes(store.MaxDeletionBytes)
+	m.data.LimitTombstoneBytes(store.MaxTombstoneBytes)
 	m.TakeOver(name)
 	return m
 }
@@ -122,7 +122,7 @@ func (m *Map) Range(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, err
 		return nil, err
 	}
 	res.Node = name
-	res.ReadOn(r, m.Range)
+	res.SetPageReader(r, m.Range)
 	return res, nil
 }
 
@@ -134,7 +134,7 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	// A new client first sends its write without a birth, only to learn one from the refusal. Fail must not see that.
-	withoutBirth := t.ID.OfSession() && t.ID.Birth == 0
+	withoutBirth := t.ID.OfSession() && t.ID.StartSeq == 0
 	if m.Fail != nil && !withoutBirth {
 		if err := m.Fail(t); err != nil {
 			return nil, err
@@ -152,7 +152,7 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 
 // write executes a transaction that can change the map. The caller holds mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
-	if m.data.NeedsFirstClockRecord(t) {
+	if m.data.NeedsFirstCheckpoint(t) {
 		m.recordClock()
 	}
 	result, _, err := m.data.Execute(t, m.next(), m.created.UnixNano()+int64(time.Since(m.created)), nil)
@@ -165,7 +165,7 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	if result.Err != nil {
 		return nil, result.Err
 	}
-	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: copies, Repeated: result.Repeated}
+	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: copies, Duplicate: result.Duplicate}
 	res.Revision = result.Revision
 	return res, nil
 }
@@ -179,7 +179,7 @@ func (m *Map) next() protocol.Position {
 // recordClock applies a record of the lease clock. The caller holds mu.
 func (m *Map) recordClock() {
 	elapsed := m.now - m.unrecorded
-	reading := store.ClockReading{Elapsed: elapsed, Start: elapsed + MaxStep, Responded: m.data.Position().Seq}
+	reading := store.LeaseCheckpoint{Elapsed: elapsed, Start: elapsed + MaxStep, Responded: m.data.Position().Seq}
 	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, reading)) // It fails only after 146 years.
 	m.view = m.data.ReadView()
 }
@@ -207,7 +207,7 @@ func (m *Map) Pass(d time.Duration) {
 	for _, id := range expired {
 		m.writeInternal(kv.Op{Kind: kv.OpRevoke, Lease: id})
 	}
-	if m.data.IsClockRecordDue(m.now - m.unrecorded) {
+	if m.data.IsCheckpointDue(m.now - m.unrecorded) {
 		m.recordClock()
 	}
 	m.compact()
@@ -247,7 +247,7 @@ func (m *Map) restartLeases() {
 	clear(m.leases)
 	m.data.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
 		m.startLease(id, l.TTL, true)
-		if l.Counts {
+		if l.Started {
 			m.leases[id] = lease{ttl: l.TTL, began: l.Start + m.unrecorded, lock: true}
 		}
 		return true
@@ -293,7 +293,7 @@ func (m *Map) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, err
 		if r.Renew {
 			m.renew(found)
 		}
-		found.Left = max(0, found.TTL-(m.now+MaxStep-m.leases[id].began))
+		found.Remaining = max(0, found.TTL-(m.now+MaxStep-m.leases[id].began))
 		res.Leases = append(res.Leases, found)
 	}
 	return res, nil
@@ -364,7 +364,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 	}
 	next := w.pending[0]
 	w.pending = w.pending[1:]
-	w.request.Take(&next)
+	w.request.Advance(&next)
 	w.reported = next.Revision
 	return next, nil
 }
@@ -372,7 +372,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 // fetch reads the next changes from the history into pending.
 func (w *watcher) fetch(view *store.ReadView) error {
 	if w.seen > w.request.After {
-		w.request.After, w.request.Passed = w.seen, 0
+		w.request.After, w.request.Delivered = w.seen, 0
 	}
 	events, err := view.Watch(&w.request, runsPerFetch, &w.runs)
 	if err == nil {

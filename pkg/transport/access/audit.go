@@ -93,7 +93,7 @@ func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err 
 	if err != nil {
 		e.Str("outcome", "unknown")
 	} else if !found.restores {
-		e.Int("ranges", found.ranges).Int("deleted", found.keys).Bool("repeated", res.Repeated)
+		e.Int("ranges", found.ranges).Int("deleted", found.keys).Bool("repeated", res.Duplicate)
 	}
 	e.Msg(message)
 }

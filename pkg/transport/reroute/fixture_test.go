@@ -312,7 +312,7 @@ func (n *node) Lease(ctx context.Context, r *kv.LeaseRequest) (res *kv.LeaseResu
 		mark, left = "time of lease ", time.Minute-n.fixture.leaseAge
 	}
 	err = n.do(ctx, fmt.Sprint(mark, r.ID), func() error {
-		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Left: left}}}
+		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Remaining: left}}}
 		return nil
 	})
 	return res, err
@@ -489,10 +489,10 @@ func (l *ledger) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	m := l.sessions[t.ID.Session]
 	switch {
-	case m == nil && (t.ID.Birth <= l.horizon || t.ID.Birth > l.latest), m != nil && t.ID.Serial < m.lowest:
+	case m == nil && (t.ID.StartSeq <= l.horizon || t.ID.StartSeq > l.latest), m != nil && t.ID.Serial < m.lowest:
 		return nil, &problem.Error{Code: problem.SessionExpired, Seq: uint64(l.latest)}
 	case m == nil:
-		m = &memory{birth: t.ID.Birth, known: map[uint64]kv.TxnResult{}}
+		m = &memory{birth: t.ID.StartSeq, known: map[uint64]kv.TxnResult{}}
 		l.sessions[t.ID.Session] = m
 	}
 	m.used, m.lowest = time.Now(), max(m.lowest, t.ID.Lowest)
@@ -502,7 +502,7 @@ func (l *ledger) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 		}
 	}
 	res, ok := m.known[t.ID.Serial]
-	res.Repeated = ok
+	res.Duplicate = ok
 	if !ok {
 		res = l.apply(node, t)
 		m.known[t.ID.Serial] = res
@@ -516,7 +516,7 @@ func (l *ledger) apply(node string, t *kv.Txn) kv.TxnResult {
 	out := kv.Outcome{Succeeded: true}
 	for i, op := range t.Then {
 		if op.TTL != 0 {
-			out.Ops = append(out.Ops, kv.OpResult{Lease: kv.Lease{ID: kv.LeaseID(7 + i), TTL: op.TTL, Left: op.TTL}})
+			out.Ops = append(out.Ops, kv.OpResult{Lease: kv.Lease{ID: kv.LeaseID(7 + i), TTL: op.TTL, Remaining: op.TTL}})
 		}
 	}
 	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(l.latest), Seq: l.latest}, Outcome: out}

@@ -126,10 +126,10 @@ func (t *ticket) id() kv.ID {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
 	return kv.ID{
-		Session: t.session.id,
-		Birth:   t.session.birth,
-		Serial:  t.serial,
-		Lowest:  min(t.session.lowest, t.serial),
+		Session:  t.session.id,
+		StartSeq: t.session.birth,
+		Serial:   t.serial,
+		Lowest:   min(t.session.lowest, t.serial),
 	}
 }
 

@@ -61,12 +61,12 @@ type grant struct {
 // returns nil if the answer may be passed to the caller. The transaction has been applied even if it returns an error.
 func (r *request) renewStaleGrants(ctx context.Context) error {
 	res := r.txnRes
-	storedWithoutResults := res.Cut && res.Ops == nil
+	storedWithoutResults := res.Truncated && res.Ops == nil
 	if storedWithoutResults && r.txn.Conditional() && r.anyMayHaveExpired(executedOps(r.txn, &res.Outcome)) {
 		return r.expiredError() // The answer does not name its leases, so they cannot be renewed.
 	}
 	grants := appendGrants(nil, r.txn, &res.Outcome)
-	if len(grants) == 0 || (!res.Repeated && time.Since(r.start) <= maxLeaseAge) {
+	if len(grants) == 0 || (!res.Duplicate && time.Since(r.start) <= maxLeaseAge) {
 		return nil
 	}
 	ctx, cancel := context.WithDeadline(ctx, r.start.Add(r.client.RequestTimeout()+maxLeaseAge))
@@ -98,7 +98,7 @@ func (r *request) areFresh(ctx context.Context, grants []grant) bool {
 	start := time.Now()
 	err := forEachGrant(ctx, grants, func(ctx context.Context, g grant) error {
 		res, err := r.client.Lease(ctx, &kv.LeaseRequest{Map: r.txn.Map, ID: g.id})
-		if err == nil && (g.ttl-res.Leases[0].Left > maxLeaseAge/2 || time.Since(start) > maxLeaseAge/2) {
+		if err == nil && (g.ttl-res.Leases[0].Remaining > maxLeaseAge/2 || time.Since(start) > maxLeaseAge/2) {
 			return errStaleGrant
 		}
 		return err
@@ -166,7 +166,7 @@ func (r *request) endedHarmlessly(ctx context.Context, g grant) (bool, error) {
 // tooRecentToExpire reports whether a lock that this write has taken for ttl cannot have expired yet. The age of a
 // stored answer under the caller's own id is unknown: an earlier request may have been applied long ago.
 func (r *request) tooRecentToExpire(ttl time.Duration) bool {
-	appliedByThisRequest := r.ticket != nil || !r.txnRes.Repeated
+	appliedByThisRequest := r.ticket != nil || !r.txnRes.Duplicate
 	return appliedByThisRequest && time.Since(r.start) <= ttl+maxLeaseAge
 }
 

@@ -46,7 +46,7 @@ func TestAnAppliedWriteWithALeaseIsNotDenied(t *testing.T) {
 		require.NoError(t, err)
 		res, err := f.Txn(t.Context(), again)
 		require.NoError(t, err)
-		require.True(t, res.Repeated, "the map remembers it")
+		require.True(t, res.Duplicate, "the map remembers it")
 		require.Contains(t, f.asked("b"), "lease 7", "a kept answer is not passed on before the lease is renewed")
 		require.Equal(t, 1, f.ledger.count("v"))
 	})
@@ -84,7 +84,7 @@ func TestManyLeasesAfterALostAnswer(t *testing.T) {
 		f.does("a", inTurn(loses, after(2*time.Millisecond)))
 		res, err := f.Txn(t.Context(), txn)
 		require.NoError(t, err)
-		require.True(t, res.Repeated)
+		require.True(t, res.Duplicate)
 		require.Len(t, f.asked("a"), 2+maxParallelRenewals+len(txn.Then), "each worker asks for one time first")
 	})
 }

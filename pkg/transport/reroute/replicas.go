@@ -42,7 +42,7 @@ type Replicas struct {
 func (r *Replicas) Range(ctx context.Context, from string, req *kv.RangeRequest) (*kv.RangeResult, error) {
 	res, err := r.readPage(ctx, from, req)
 	if err == nil {
-		res.ReadOn(req, func(ctx context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) {
+		res.SetPageReader(req, func(ctx context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) {
 			return r.Range(ctx, from, next)
 		})
 	}
@@ -67,9 +67,9 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 				return res, err
 			}
 		}
-	case req.Level != kv.Session:
-		adjusted.Level = kv.Stale
-		adjusted.Least = cmp.Or(req.At, max(req.Least, r.client.LatestRevision()))
+	case req.Consistency != kv.Session:
+		adjusted.Consistency = kv.Stale
+		adjusted.MinRevision = cmp.Or(req.At, max(req.MinRevision, r.client.LatestRevision()))
 	default:
 		if err := r.checkRevisionExists(ctx, req); err != nil {
 			return nil, err
@@ -82,7 +82,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 	if !ok {
 		return nil, unknownNodeError(view, from)
 	}
-	if adjusted.Level == kv.Stale && adjusted.At == 0 {
+	if adjusted.Consistency == kv.Stale && adjusted.At == 0 {
 		adjusted.Node = cmp.Or(adjusted.Node, from) // A spare answers from its old copy only if the request names it.
 	}
 	return r.readAtNode(ctx, from, address, &adjusted)
@@ -101,7 +101,7 @@ func unknownNodeError(view *Route, name string) error {
 // exist yet. Another replica would wait for that revision for the whole hold. If the primary does not answer soon, the
 // check passes.
 func (r *Replicas) checkRevisionExists(ctx context.Context, req *kv.RangeRequest) error {
-	if req.Least <= r.client.LatestRevision() {
+	if req.MinRevision <= r.client.LatestRevision() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, localTimeout)
@@ -130,9 +130,9 @@ func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv
 				return res, err
 			}
 			lastErr = err
-			if req.Level == kv.Session && ctx.Err() != nil { // A standby holds such a read until it has the revision.
+			if req.Consistency == kv.Session && ctx.Err() != nil { // A standby holds such a read until it has the revision.
 				lastErr = problem.RetryLater(problem.NoPrimary,
-					"the standby %s has not reached revision %s, or does not answer", best.Name, req.Least)
+					"the standby %s has not reached revision %s, or does not answer", best.Name, req.MinRevision)
 			}
 		}
 		if wake.Sleep(ctx, standbyRetryDelay) != nil {

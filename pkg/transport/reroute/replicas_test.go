@@ -15,7 +15,7 @@ import (
 
 // from reads the copy of a replica.
 func (f *fixture) from(name string, least kv.Revision) (node string, err error) {
-	return f.asks(name, &kv.RangeRequest{Key: "k", Least: least})
+	return f.asks(name, &kv.RangeRequest{Key: "k", MinRevision: least})
 }
 
 // mayRead makes a node the best standby, and lets the client learn it; "": there is none.
@@ -52,16 +52,16 @@ func TestReplicasByName(t *testing.T) {
 		for least, want := range map[kv.Revision]kv.Revision{0: 6, 5: 6, 7: 7} {
 			_, err = f.from("b", least)
 			require.NoError(t, err)
-			require.Equal(t, kv.Stale, f.nodes["b"].read.Level)
-			require.Equal(t, want, f.nodes["b"].read.Least)
+			require.Equal(t, kv.Stale, f.nodes["b"].read.Consistency)
+			require.Equal(t, want, f.nodes["b"].read.MinRevision)
 		}
 
 		// An earlier revision need not be newer than that.
 		for _, name := range []string{"b", "standby"} {
 			_, err = f.asks(name, &kv.RangeRequest{Key: "k", At: 3})
 			require.NoError(t, err)
-			require.Equal(t, kv.Stale, f.nodes["b"].read.Level)
-			require.EqualValues(t, 3, f.nodes["b"].read.Least)
+			require.Equal(t, kv.Stale, f.nodes["b"].read.Consistency)
+			require.EqualValues(t, 3, f.nodes["b"].read.MinRevision)
 		}
 
 		f.does("b", drops)
@@ -83,13 +83,13 @@ func TestASessionReadOfANamedReplica(t *testing.T) {
 		_, err := f.put("v")
 		require.NoError(t, err)
 		for _, name := range []string{"b", "standby"} {
-			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
+			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 2})
 			require.NoError(t, err)
-			require.Equal(t, kv.Session, f.nodes["b"].read.Level)
-			require.EqualValues(t, 2, f.nodes["b"].read.Least)
+			require.Equal(t, kv.Session, f.nodes["b"].read.Consistency)
+			require.EqualValues(t, 2, f.nodes["b"].read.MinRevision)
 
 			before := len(f.asked("b"))
-			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 3})
+			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
 			requireProblem(t, err, problem.BadRequest, "revision 3 is still to come: the map is at 2")
 			require.Len(t, f.asked("b"), before, "it would wait for the hold")
 		}
@@ -97,9 +97,9 @@ func TestASessionReadOfANamedReplica(t *testing.T) {
 		// Without a primary the replica itself waits for the revision.
 		f.names("")
 		synctest.Wait()
-		_, err = f.asks("b", &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 3})
+		_, err = f.asks("b", &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
 		require.NoError(t, err)
-		require.EqualValues(t, 3, f.nodes["b"].read.Least)
+		require.EqualValues(t, 3, f.nodes["b"].read.MinRevision)
 	})
 }
 
@@ -110,7 +110,7 @@ func TestASessionReadSaysWhichRevisionTheStandbyLacks(t *testing.T) {
 		_, err := f.put("v")
 		require.NoError(t, err)
 		f.does("b", hangs)
-		_, err = f.asks("standby", &kv.RangeRequest{Key: "k", Level: kv.Session, Least: 2})
+		_, err = f.asks("standby", &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 2})
 		requireProblem(t, err, problem.NoPrimary, "the standby b has not reached revision 2")
 	})
 }

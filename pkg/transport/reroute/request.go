@@ -273,7 +273,7 @@ func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *
 // has the birth 0, because every map refuses such a session. A new client sends its first write that way, only to learn
 // a valid birth from the refusal. See [idSource].
 func (r *request) canBeApplied() bool {
-	return r.isWrite && (r.ticket == nil || r.ticket.id().Birth > 0)
+	return r.isWrite && (r.ticket == nil || r.ticket.id().StartSeq > 0)
 }
 
 // changeSession gives a write an id in a new session, because the map has refused the old session. If an attempt may
@@ -350,7 +350,7 @@ func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResu
 		return nil, err
 	}
 	if res := c.rangeAtLocalStandby(ctx, req); res != nil {
-		res.ReadOn(req, c.Range)
+		res.SetPageReader(req, c.Range)
 		return res, nil
 	}
 	if c.spreader.enabled.Load() && c.HasRoute() { // A standby needs the primary to confirm a read.
@@ -358,7 +358,7 @@ func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResu
 	}
 	res, err := c.rangeAtPrimary(ctx, req)
 	if err == nil {
-		res.ReadOn(req, c.rangeAtPrimary)
+		res.SetPageReader(req, c.rangeAtPrimary)
 	}
 	return res, err
 }
@@ -385,7 +385,7 @@ func (c *Client) rangeAtLocalStandby(ctx context.Context, req *kv.RangeRequest) 
 // rangeAtPrimary reads one page from the primary.
 func (c *Client) rangeAtPrimary(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
 	r := request{client: c, rangeReq: req, start: time.Now()}
-	if req.Level == kv.Session {
+	if req.Consistency == kv.Session {
 		return r.runSessionRead(ctx, *req)
 	}
 	if err := r.run(ctx); err != nil {
@@ -399,9 +399,9 @@ func (c *Client) rangeAtPrimary(ctx context.Context, req *kv.RangeRequest) (*kv.
 // a stale read, which is cheap and nearly always new enough. If not, it sends a linearizable one, which proves that no
 // newer revision exists.
 func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.RangeResult, error) {
-	for _, level := range []kv.Level{kv.Stale, kv.Linearizable} {
+	for _, level := range []kv.Consistency{kv.Stale, kv.Linearizable} {
 		atLevel := req // An earlier attempt may still use the last copy.
-		atLevel.Level = level
+		atLevel.Consistency = level
 		r.rangeReq = &atLevel
 		err := r.run(ctx)
 		if level == kv.Stale && problem.CodeOf(err) == problem.FutureRevision {
@@ -410,11 +410,11 @@ func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.
 		if err != nil {
 			return nil, err
 		}
-		if r.rangeRes.Revision >= req.Least {
+		if r.rangeRes.Revision >= req.MinRevision {
 			return r.rangeRes, nil
 		}
 		r.rangeRes.Close()
 	}
 	return nil, problem.Errorf(problem.BadRequest,
-		"revision %s is still to come: the map is at %s", req.Least, r.rangeRes.Revision)
+		"revision %s is still to come: the map is at %s", req.MinRevision, r.rangeRes.Revision)
 }

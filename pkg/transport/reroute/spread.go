@@ -84,7 +84,7 @@ func (s *spreader) read(ctx context.Context, req *kv.RangeRequest) (res *kv.Rang
 		res, err = s.readHedged(ctx, chosen, req)
 	}
 	if err == nil {
-		res.ReadOn(req, s.client.Range)
+		res.SetPageReader(req, s.client.Range)
 	}
 	return res, err
 }

@@ -56,7 +56,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 				return kv.Event{}, err
 			}
 		}
-		midRevision := w.request.Passed > 0 // No progress is reported between the parts of a revision.
+		midRevision := w.request.Delivered > 0 // No progress is reported between the parts of a revision.
 		wait := quiet
 		if midRevision {
 			wait = max(quiet, minPartWait)
@@ -64,7 +64,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 		event, err := w.source.Next(ctx, wait)
 		switch {
 		case err == nil:
-			if w.request.Take(&event) {
+			if w.request.Advance(&event) {
 				w.failures = 0
 				w.client.noteRevision(w.request.After)
 				return event, nil

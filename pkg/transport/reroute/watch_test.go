@@ -75,7 +75,7 @@ func (f *feed) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) 
 		}
 		end = f.passed + 1 + f.rng.IntN(end-f.passed)
 	}
-	e := kv.Event{Revision: next.Revision, Place: f.passed, Entries: next.Entries[f.passed:end], Before: next.Before[f.passed:end], Partial: end < len(next.Entries)}
+	e := kv.Event{Revision: next.Revision, Offset: f.passed, Entries: next.Entries[f.passed:end], Before: next.Before[f.passed:end], Partial: end < len(next.Entries)}
 	f.passed = end
 	if !e.Partial {
 		f.at, f.passed = next.Revision, 0
@@ -104,7 +104,7 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 				sources++
 				w := &feed{all: all, at: r.After, rng: rng, closed: func() { sources-- }}
 				if rng.IntN(2) == 0 { // else it repeats what was passed on
-					w.passed = r.Passed
+					w.passed = r.Delivered
 				}
 				return w, nil
 			}
@@ -119,7 +119,7 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 				if part.Partial {
 					require.Equal(t, part.Revision, e.Revision, "seed %d", seed)
 				}
-				require.Equal(t, len(part.Entries), e.Place, "seed %d", seed)
+				require.Equal(t, len(part.Entries), e.Offset, "seed %d", seed)
 				part = kv.Event{Revision: e.Revision, Entries: append(part.Entries, e.Entries...), Before: append(part.Before, e.Before...), Partial: e.Partial}
 				if !part.Partial {
 					if len(part.Entries) > 0 {
@@ -315,7 +315,7 @@ type slowPart struct {
 // Next implements [kv.Watcher].
 func (p *slowPart) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	p.asked++
-	part := kv.Event{Revision: 2, Place: min(1, p.asked-1), Entries: []*kv.Entry{{Key: "k", Mod: 2}}, Partial: p.asked == 1}
+	part := kv.Event{Revision: 2, Offset: min(1, p.asked-1), Entries: []*kv.Entry{{Key: "k", Mod: 2}}, Partial: p.asked == 1}
 	if p.asked == 1 || p.asked > 1000 || !time.Now().Before(p.ready) {
 		return part, nil
 	}

@@ -37,7 +37,7 @@ func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
 			Map: 1, ID: kv.ID{Key: "mine"}, If: []kv.Cond{kv.Absent("a")},
 			Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: "1", Prev: true}}, Else: []kv.Op{{Kind: kv.OpRange, Key: "a", End: "b", Limit: 3}},
 		}
-		done := &kv.TxnResult{Header: header, Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries, More: true}}}, Replicas: 2, Repeated: true}
+		done := &kv.TxnResult{Header: header, Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: entries, More: true}}}, Replicas: 2, Duplicate: true}
 		f.service.txn = func(_ context.Context, got *kv.Txn) (*kv.TxnResult, error) {
 			require.Equal(t, txn, got)
 			return done, nil
@@ -46,7 +46,7 @@ func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, done, res)
 
-		read := &kv.RangeRequest{Map: 1, Key: "a", End: "c", Limit: 2, Level: kv.Session, Least: 41}
+		read := &kv.RangeRequest{Map: 1, Key: "a", End: "c", Limit: 2, Consistency: kv.Session, MinRevision: 41}
 		f.service.read = func(_ context.Context, got *kv.RangeRequest) (*kv.RangeResult, error) {
 			require.Equal(t, read, got)
 			return &kv.RangeResult{Header: header, Entries: entries, More: true}, nil

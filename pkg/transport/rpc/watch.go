@@ -147,7 +147,7 @@ func (w *watcher) accept(res *pollResult) {
 	w.buffered, w.response = res.events, res.response
 	w.request.Resumed = true
 	for i := range res.events {
-		w.request.Take(&res.events[i])
+		w.request.Advance(&res.events[i])
 	}
 }
 
@@ -181,8 +181,8 @@ func encodeEvents(
 	}
 	start, bytesLeft := len(b), kv.PageBytes
 	position := *req
-	for err == nil && position.Take(&event) {
-		part, rest := event.Cut(bytesLeft)
+	for err == nil && position.Advance(&event) {
+		part, rest := event.Split(bytesLeft)
 		size, first := part.Size(), len(b) == start
 		if size > bytesLeft && !first {
 			break // The event does not fit, and is left to the next poll.

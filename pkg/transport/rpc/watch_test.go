@@ -210,7 +210,7 @@ func TestWatchOfALargeDeletion(t *testing.T) {
 		for len(got.Entries) < len(gone.Entries) {
 			e, err := w.Next(t.Context(), time.Minute)
 			require.NoError(t, err, "after %d deletions", len(got.Entries))
-			require.Equal(t, len(got.Entries), e.Place)
+			require.Equal(t, len(got.Entries), e.Offset)
 			got.Entries, got.Before = append(got.Entries, e.Entries...), append(got.Before, e.Before...)
 			require.Equal(t, len(got.Entries) < len(gone.Entries), e.Partial)
 		}

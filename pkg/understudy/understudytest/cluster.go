@@ -117,7 +117,7 @@ func StartWithEtcd(ln net.Listener, newEtcd endpoint.NewEtcd, grpcConn func(cont
 		Size:            c.defaultMapSize,
 		Cluster:         func() string { return c.id },
 	})
-	c.addPaths()
+	c.addRoutes()
 	c.group = daemon.NewGroup(context.Background(), o.Log)
 	c.group.Go("clock", c.runClock)
 	c.endpoint.Start(c.group, ln)
@@ -224,9 +224,9 @@ func (c *Cluster) addMap(name string) {
 	c.changed.Send()
 }
 
-// DropMap deletes a map with all its keys. Its requests and watches fail with [understudy.ErrNoSuchMap].
-// DropMap returns an error if there is no such map, and for the map "default".
-func (c *Cluster) DropMap(name string) error {
+// DeleteMap deletes a map with all its keys. Its requests and watches fail with [understudy.ErrNoSuchMap].
+// DeleteMap returns an error if there is no such map, and for the map "default".
+func (c *Cluster) DeleteMap(name string) error {
 	id, err := c.removeMap(name)
 	if err == nil {
 		// mu must not be held here. Retain needs a lock under which the endpoint calls configureRerouter, which takes mu.
@@ -235,7 +235,7 @@ func (c *Cluster) DropMap(name string) error {
 	return err
 }
 
-// removeMap is the part of DropMap that runs under mu. It returns the id that the map had.
+// removeMap is the part of DeleteMap that runs under mu. It returns the id that the map had.
 func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -271,14 +271,14 @@ func (c *Cluster) mapByName(name string) (*namedMap, error) {
 }
 
 func (c *Cluster) mapID(name string) (protocol.MapID, error) {
-	view, err := c.mapStatus(name)
-	return view.Map, err
+	status, err := c.mapStatus(name)
+	return status.Map, err
 }
 
 // defaultMapSize returns the size of the default map in bytes.
 func (c *Cluster) defaultMapSize() int64 {
-	view, _ := c.mapStatus(protocol.DefaultMapName) // The default map cannot be dropped.
-	return view.Size.Bytes
+	status, _ := c.mapStatus(protocol.DefaultMapName) // The default map cannot be dropped.
+	return status.Size.Bytes
 }
 
 // configureRerouter gives the endpoint's rerouter for a map its view of the cluster. It returns an error if the
@@ -287,18 +287,18 @@ func (c *Cluster) configureRerouter(o *reroute.Options) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m, err := c.mapByID(o.Map)
-	o.Local = replica{Cluster: c, id: o.Map, hasCopy: true}
+	o.Local = replica{Cluster: c, id: o.Map, servesStale: true}
 	o.Route = func() (reroute.Route, <-chan struct{}) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		view := reroute.Route{
+		status := reroute.Route{
 			Primary: c.primaryEvent(m),
 			Standby: reroute.Target{Name: c.standby(), Address: c.address, Epoch: c.epoch},
 		}
 		for _, name := range nodes() {
-			view.Nodes = append(view.Nodes, wire.NodeInfo{Name: name, Address: c.address})
+			status.Nodes = append(status.Nodes, wire.NodeInfo{Name: name, Address: c.address})
 		}
-		return view, c.changed.Next()
+		return status, c.changed.Next()
 	}
 	return err
 }

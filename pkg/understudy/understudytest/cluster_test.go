@@ -128,7 +128,7 @@ func TestTheLimitOfMaps(t *testing.T) {
 		require.NoError(t, cluster.CreateMap(fmt.Sprint("m", i)))
 	}
 	require.ErrorContains(t, cluster.CreateMap("more"), "maps reached")
-	require.NoError(t, cluster.DropMap("m1"))
+	require.NoError(t, cluster.DeleteMap("m1"))
 	require.NoError(t, cluster.CreateMap("more"))
 	more, err := cluster.Client().Map(t.Context(), "more")
 	require.NoError(t, err)
@@ -248,7 +248,7 @@ func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 					cluster := understudytest.NewCluster(t)
 					o, reachable := cluster.Options(), make(chan struct{})
 					dial, cut := o.Dial, make(chan struct{})
-					o.Hold, o.Dial = time.Minute, func(ctx context.Context, network, address string) (net.Conn, error) {
+					o.RequestTimeout, o.Dial = time.Minute, func(ctx context.Context, network, address string) (net.Conn, error) {
 						select {
 						case <-cut:
 							select {
@@ -311,7 +311,7 @@ func TestARepeatedAnswerWithoutItsLeases(t *testing.T) {
 		cluster.LoseResponse()
 		second, err := c.Txn(t.Context(), take)
 		require.NoError(t, err, "it is too young to have run out")
-		require.True(t, second.Succeeded && second.Cut)
+		require.True(t, second.Succeeded && second.Truncated)
 		_, err = c.Txn(t.Context(), take, understudy.IdempotencyKey("first"))
 		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(err))
 	})

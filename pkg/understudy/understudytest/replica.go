@@ -15,9 +15,9 @@ import (
 type replica struct {
 	*Cluster
 	id protocol.MapID
-	// hasCopy is set for clients of HTTP and of etcd. In a real cluster a standby answers their stale reads while there
+	// servesStale is set for clients of HTTP and of etcd. In a real cluster a standby answers their stale reads while there
 	// is no primary. The Go library asks only the primary.
-	hasCopy bool
+	servesStale bool
 }
 
 func (c *Cluster) replica(id protocol.MapID) reroute.LocalReplica { return replica{Cluster: c, id: id} }
@@ -66,13 +66,13 @@ func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 // Range implements [kv.Service].
 func (r replica) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
 	m, err := r.servingMap()
-	needsPrimary := !r.hasCopy || (q.Level != kv.Stale && q.Level != kv.Session)
+	needsPrimary := !r.servesStale || (q.Consistency != kv.Stale && q.Consistency != kv.Session)
 	if m == nil || (err != nil && needsPrimary) {
 		return nil, err
 	}
-	if view, _ := m.State(); q.Level == kv.Session && q.Least > view.Revision() {
+	if view, _ := m.State(); q.Consistency == kv.Session && q.MinRevision > view.Revision() {
 		return nil, problem.RetryLater(problem.Overloaded,
-			"the map has not reached revision %s yet: it is at %s", q.Least, view.Revision())
+			"the map has not reached revision %s yet: it is at %s", q.MinRevision, view.Revision())
 	}
 	return m.Range(ctx, q)
 }

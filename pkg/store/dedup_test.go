@@ -19,7 +19,9 @@ import (
 var hop = kv.SessionID{1, 15: 2}
 
 // serial returns an id in a session whose birth is the first record.
-func serial(n, lowest uint64) kv.ID { return kv.ID{Session: hop, Birth: 1, Serial: n, Lowest: lowest} }
+func serial(n, lowest uint64) kv.ID {
+	return kv.ID{Session: hop, StartSeq: 1, Serial: n, Lowest: lowest}
+}
 
 // named returns the transaction with the id.
 func named(id kv.ID, t *kv.Txn) *kv.Txn {
@@ -64,7 +66,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 
 				before := m.ReadView()
 				again := execute(t, m, named(id, tc.txn))
-				require.True(t, again.Repeated)
+				require.True(t, again.Duplicate)
 				require.False(t, again.Recorded)
 				require.Equal(t, seq, again.Seq)
 				require.Equal(t, first.Revision, again.Revision)
@@ -86,7 +88,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 // The stored answer includes the entries that the transaction read, up to a limit.
 func TestAnswersKeepWhatWasRead(t *testing.T) {
 	m := NewMap()
-	write(t, m, put("a", "1"), put("big", strings.Repeat("v", maxAnswerBytes)))
+	write(t, m, put("a", "1"), put("big", strings.Repeat("v", maxResponseBytes)))
 	read := func(key string) *kv.Txn { return do(get(key), put("b", "")) }
 	small := execute(t, m, named(serial(1, 1), read("a")))
 	require.Len(t, small.Outcome.Ops[0].Entries, 1)
@@ -95,7 +97,7 @@ func TestAnswersKeepWhatWasRead(t *testing.T) {
 	require.Len(t, execute(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome.Ops[0].Entries, 1)
 
 	require.Equal(t, small.Outcome, execute(t, m, named(serial(1, 1), read("a"))).Outcome)
-	without := kv.Outcome{Succeeded: true, Cut: true, Ops: []kv.OpResult{{Count: 1}, {}}}
+	without := kv.Outcome{Succeeded: true, Truncated: true, Ops: []kv.OpResult{{Count: 1}, {}}}
 	require.Equal(t, without, execute(t, m, named(serial(2, 1), read("big"))).Outcome)
 	require.Equal(t, without, execute(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome)
 }
@@ -107,7 +109,7 @@ func TestRecordsThatNoPrimaryMakes(t *testing.T) {
 	execute(t, m, named(serial(7, 5), do(put("a", "2"))))
 	execute(t, m, named(kv.ID{Key: "k"}, do(put("a", "3"))))
 	other := kv.SessionID{9}
-	good := appendTxnRecord(nil, &txnRecord{id: kv.ID{Session: other, Birth: 3, Serial: 1}, txn: do(put("a", "4"))})
+	good := appendTxnRecord(nil, &txnRecord{id: kv.ID{Session: other, StartSeq: 3, Serial: 1}, txn: do(put("a", "4"))})
 	bad := map[string][]byte{"too long": append(slices.Clip(good), 0)}
 	for n := range good {
 		bad[fmt.Sprint("cut at ", n)] = good[:n]
@@ -117,7 +119,7 @@ func TestRecordsThatNoPrimaryMakes(t *testing.T) {
 		"below the lowest":   {id: serial(4, 4)},
 		"key twice":          {id: kv.ID{Key: "k"}},
 		"born at 0":          {id: kv.ID{Session: other, Serial: 1}},
-		"born in the future": {id: kv.ID{Session: other, Birth: 4, Serial: 1}},
+		"born in the future": {id: kv.ID{Session: other, StartSeq: 4, Serial: 1}},
 		"refusal":            {rejected: rejection(len(rejections))},
 		"empty key":          {txn: do(put("", "1"))},
 		"value too long":     {txn: do(put("a", strings.Repeat("v", kv.MaxValue+1)))},
@@ -169,10 +171,10 @@ func TestFullTables(t *testing.T) {
 	require.Equal(t, problem.Overloaded, problem.CodeOf(v.Err))
 	require.ErrorContains(t, v.Err, "20000 cached responses, starting at request 1")
 	require.False(t, v.Recorded)
-	require.True(t, execute(serial(MaxSessionDedupEntries, 1)).Repeated)
+	require.True(t, execute(serial(MaxSessionDedupEntries, 1)).Duplicate)
 
 	session := func(n int) kv.ID {
-		return kv.ID{Session: kv.SessionID{2, byte(n >> 8), byte(n)}, Birth: m.position.Seq, Serial: 1}
+		return kv.ID{Session: kv.SessionID{2, byte(n >> 8), byte(n)}, StartSeq: m.position.Seq, Serial: 1}
 	}
 	sessions := func() int {
 		n, _ := m.RequestIDCounts()
@@ -186,8 +188,8 @@ func TestFullTables(t *testing.T) {
 		require.NoError(t, execute(ids[n]).Err)
 	}
 	require.Equal(t, MaxSessions, sessions())
-	require.Equal(t, protocol.Seq(0), m.ids.horizon, "none was dropped")
-	require.True(t, execute(ids[0]).Repeated)
+	require.Equal(t, protocol.Seq(0), m.dedup.horizon, "none was dropped")
+	require.True(t, execute(ids[0]).Duplicate)
 
 	// A new session takes the place of the oldest ones. What they have written is refused for good.
 	now++
@@ -200,7 +202,7 @@ func TestFullTables(t *testing.T) {
 			require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
 			require.False(t, v.Recorded)
 		} else {
-			require.True(t, v.Repeated)
+			require.True(t, v.Duplicate)
 		}
 	}
 }
@@ -214,11 +216,11 @@ func TestAMapFromAViewCountsKeysOfItsOwn(t *testing.T) {
 	}
 	m := NewMap()
 	send(m, "kept")
-	view, ann := m.ReadView(), m.ids.keys.oldest().client
+	view, ann := m.ReadView(), m.dedup.keys.oldest().client
 	next := view.Map(0)
 	send(next, "dropped")
-	require.EqualValues(t, 2*MinDedupEntryCost, next.ids.costs.of(ann))
-	require.EqualValues(t, MinDedupEntryCost, view.ids.costs.of(ann))
+	require.EqualValues(t, 2*MinDedupEntryCost, next.dedup.costs.of(ann))
+	require.EqualValues(t, MinDedupEntryCost, view.dedup.costs.of(ann))
 }
 
 // colliding returns two keys of the same hash.
@@ -237,27 +239,29 @@ func colliding(t *testing.T) (string, string) {
 
 func TestKeysOfTheSameHashAreApart(t *testing.T) {
 	one, two := colliding(t)
-	answer := func(seq protocol.Seq) answer { return answer{hash: uint64(seq), seq: seq, outcome: plainSuccess} }
+	answer := func(seq protocol.Seq) dedupEntry {
+		return dedupEntry{hash: uint64(seq), seq: seq, outcome: plainSuccess}
+	}
 	var table keyTable
-	table.add(&keyAnswer{key: one, answer: answer(1), time: 1})
+	table.add(&keyEntry{key: one, response: answer(1), time: 1})
 	require.Nil(t, table.get(two))
-	before := table.share()
-	table.add(&keyAnswer{key: two, answer: answer(2), time: 2})
-	require.Equal(t, answer(1), table.get(one).answer)
-	require.Equal(t, answer(2), table.get(two).answer)
+	before := table.clone()
+	table.add(&keyEntry{key: two, response: answer(2), time: 2})
+	require.Equal(t, answer(1), table.get(one).response)
+	require.Equal(t, answer(2), table.get(two).response)
 	require.Equal(t, 2, table.len())
 	require.Nil(t, before.get(two), "a table that shares with it is as it was")
 
-	both := table.share()
+	both := table.clone()
 	table.expire(1 + int64(DedupRetention) + 1)
 	require.Nil(t, table.get(one))
-	require.Equal(t, answer(2), table.get(two).answer)
+	require.Equal(t, answer(2), table.get(two).response)
 	table.expire(2 + int64(DedupRetention) + 1)
 	require.Nil(t, table.get(two))
 	require.Zero(t, table.len())
 	require.Zero(t, table.byHash.Len())
-	require.Equal(t, answer(1), both.get(one).answer)
-	require.Equal(t, answer(2), both.get(two).answer)
+	require.Equal(t, answer(1), both.get(one).response)
+	require.Equal(t, answer(2), both.get(two).response)
 }
 
 // idModel is a simple model of the table of request ids.
@@ -271,24 +275,24 @@ type sessionModel struct {
 	birth   protocol.Seq
 	lowest  uint64
 	used    int64
-	answers map[uint64]answer
+	answers map[uint64]dedupEntry
 }
 
 type keyModel struct {
 	key    string
 	client uint32
-	answer answer
+	answer dedupEntry
 	time   int64
 }
 
-func (m *idModel) find(id kv.ID) (answer, bool) {
+func (m *idModel) find(id kv.ID) (dedupEntry, bool) {
 	if s := m.sessions[id.Session]; s != nil {
 		a, ok := s.answers[id.Serial]
 		return a, ok
 	}
 	i := slices.IndexFunc(m.keys, func(k keyModel) bool { return k.key == id.Key })
 	if id.OfSession() || i < 0 {
-		return answer{}, false
+		return dedupEntry{}, false
 	}
 	return m.keys[i].answer, true
 }
@@ -301,12 +305,12 @@ func (m *idModel) forgotten(id kv.ID, last protocol.Seq) bool {
 	case s != nil:
 		return id.Serial < s.lowest
 	}
-	return id.Birth <= m.horizon || id.Birth > last
+	return id.StartSeq <= m.horizon || id.StartSeq > last
 }
 
-func (m *idModel) full(id kv.ID, l idLimits) bool {
+func (m *idModel) full(id kv.ID, l dedupLimits) bool {
 	unconfirmed, isGap := 0, false
-	costs, room := map[uint32]int64{}, l.bytes
+	costs, available := map[uint32]int64{}, l.bytes
 	for name, s := range m.sessions {
 		costs[0] += sessionCost
 		for serial, a := range s.answers {
@@ -325,10 +329,10 @@ func (m *idModel) full(id kv.ID, l idLimits) bool {
 	}
 	for client, n := range costs {
 		if client != id.Client {
-			room -= n
+			available -= n
 		}
 	}
-	return unconfirmed >= l.answers || costs[id.Client] >= room*4/5 || (!isGap && costs[id.Client] >= room*3/5)
+	return unconfirmed >= l.responses || costs[id.Client] >= available*4/5 || (!isGap && costs[id.Client] >= available*3/5)
 }
 
 func (m *idModel) hasExpired(now int64) bool {
@@ -340,7 +344,7 @@ func (m *idModel) hasExpired(now int64) bool {
 	return len(m.keys) > 0 && expired(m.keys[0].time, now)
 }
 
-func (m *idModel) add(id kv.ID, a answer, now int64, l idLimits) {
+func (m *idModel) add(id kv.ID, a dedupEntry, now int64, l dedupLimits) {
 	if !id.OfSession() {
 		m.keys = append(m.keys, keyModel{id.Key, id.Client, a, now})
 		return
@@ -350,7 +354,7 @@ func (m *idModel) add(id kv.ID, a answer, now int64, l idLimits) {
 		if len(m.sessions) >= l.sessions {
 			m.makeRoom(now, l)
 		}
-		s = &sessionModel{birth: id.Birth, answers: map[uint64]answer{}}
+		s = &sessionModel{birth: id.StartSeq, answers: map[uint64]dedupEntry{}}
 		m.sessions[id.Session] = s
 	}
 	s.used, s.lowest = now, max(s.lowest, id.Lowest)
@@ -372,7 +376,7 @@ func (m *idModel) sweep(now int64) {
 }
 
 // evictOldest drops the idle sessions. If there are none, it drops the one that was used longest ago.
-func (m *idModel) makeRoom(now int64, l idLimits) {
+func (m *idModel) makeRoom(now int64, l dedupLimits) {
 	m.sweep(now)
 	if len(m.sessions) < l.sessions {
 		return
@@ -390,7 +394,7 @@ func (m *idModel) makeRoom(now int64, l idLimits) {
 
 // expire must be called after each record.
 func (m *idModel) expire(seq protocol.Seq, now int64) {
-	for n := 0; n < dropsPerRecord && len(m.keys) > 0 && expired(m.keys[0].time, now); n++ {
+	for n := 0; n < expirationsPerRecord && len(m.keys) > 0 && expired(m.keys[0].time, now); n++ {
 		m.keys = m.keys[1:]
 	}
 	if seq%sweepRecords == 0 {
@@ -399,14 +403,14 @@ func (m *idModel) expire(seq protocol.Seq, now int64) {
 }
 
 // idsOf returns the content of a table as a model.
-func idsOf(t *idTable) *idModel {
+func idsOf(t *dedupCache) *idModel {
 	m := &idModel{horizon: t.horizon, sessions: map[kv.SessionID]*sessionModel{}}
 	if t.sessions != nil {
 		t.sessions.Scan(func(name string, s *session) bool {
-			c := &sessionModel{s.birth, s.lowest, s.lastUsed, map[uint64]answer{}}
+			c := &sessionModel{s.startSeq, s.lowest, s.lastUsed, map[uint64]dedupEntry{}}
 			for _, r := range s.chunks {
-				for _, a := range r.answers {
-					c.answers[a.serial] = a.answer
+				for _, a := range r.responses {
+					c.answers[a.serial] = a.dedupEntry
 				}
 			}
 			if len(c.answers) != s.count {
@@ -417,8 +421,8 @@ func idsOf(t *idTable) *idModel {
 		})
 	}
 	if t.keys.bySeq != nil {
-		t.keys.bySeq.Scan(func(_ uint64, k *keyAnswer) bool {
-			m.keys = append(m.keys, keyModel{k.key, k.client, k.answer, k.time})
+		t.keys.bySeq.Scan(func(_ uint64, k *keyEntry) bool {
+			m.keys = append(m.keys, keyModel{k.key, k.client, k.response, k.time})
 			return true
 		})
 	}
@@ -431,7 +435,7 @@ type idFixture struct {
 	rng    *rand.Rand
 	m      *Map
 	model  *idModel
-	limits idLimits
+	limits dedupLimits
 	now    int64
 	busy   bool    // few sessions with many answers
 	names  []kv.ID // the present sessions
@@ -444,28 +448,28 @@ func TestRequestIDsAgainstAModel(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := &idFixture{
 				t: t, rng: rand.New(rand.NewPCG(seed, 7)), m: NewMap(), now: 1,
-				model: &idModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: idLimits{6, 150, 60 << 10}, busy: seed%3 == 0,
+				model: &idModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: dedupLimits{6, 150, 60 << 10}, busy: seed%3 == 0,
 			}
 			if w.busy {
 				w.limits.bytes = DefaultDedupBytes
 			}
-			w.m.ids.limits = w.limits
+			w.m.dedup.limits = w.limits
 			err := w.m.ApplyProfile(at(1, 1), []byte(`{"initial": {"there": "1"}, "read_only": ["locked"]}`))
 			require.NoError(t, err)
 			w.model.expire(1, w.m.time)
 			for i := range 3000 {
 				w.step()
 				if i%97 == 0 {
-					w.same(&w.m.ids)
+					w.same(&w.m.dedup)
 					w.restart()
 				}
 			}
-			w.same(&w.m.ids)
+			w.same(&w.m.dedup)
 		})
 	}
 }
 
-func (f *idFixture) same(t *idTable) {
+func (f *idFixture) same(t *dedupCache) {
 	f.t.Helper()
 	got := idsOf(t)
 	require.Equal(f.t, f.model.horizon, got.horizon)
@@ -487,20 +491,20 @@ func (f *idFixture) restart() {
 		var err error
 		f.m, err = DecodeMap(&text)
 		require.NoError(f.t, err)
-		f.m.ids.limits = f.limits
+		f.m.dedup.limits = f.limits
 	case 1:
 		f.m = f.m.ReadView().Map(f.m.maxBytes)
 	case 2:
 		view := f.m.ReadView()
-		defer func() { f.same(&view.ids) }() // a view never changes
+		defer func() { f.same(&view.dedup) }() // a view never changes
 		old = f.m.ReadView().Map(f.m.maxBytes)
 	}
 	for i := range 30 { // must not affect w.m
-		id := kv.ID{Session: kv.SessionID{99}, Birth: old.position.Seq, Serial: uint64(i + 1)}
+		id := kv.ID{Session: kv.SessionID{99}, StartSeq: old.position.Seq, Serial: uint64(i + 1)}
 		err := old.ApplyTxn(at(1, old.position.Seq+1), appendTxnRecord(nil, &txnRecord{id: id, time: f.now, txn: do()}))
 		require.NoError(f.t, err)
 	}
-	f.same(&f.m.ids)
+	f.same(&f.m.dedup)
 }
 
 func (f *idFixture) step() {
@@ -527,9 +531,9 @@ func (f *idFixture) sessionID() kv.ID {
 	if len(f.names) < 3 || (!f.busy && f.rng.IntN(60) == 0) {
 		name := kv.ID{Session: kv.SessionID{1 + byte(f.rng.IntN(98)), byte(len(f.names))}}
 		// The birth may also be in the future, or long ago.
-		name.Birth = protocol.Seq(f.rng.IntN(int(f.m.position.Seq) + 3))
+		name.StartSeq = protocol.Seq(f.rng.IntN(int(f.m.position.Seq) + 3))
 		if f.rng.IntN(2) == 0 {
-			name.Birth = f.m.position.Seq
+			name.StartSeq = f.m.position.Seq
 		}
 		f.names = append(f.names, name)
 	}
@@ -578,12 +582,12 @@ func (f *idFixture) send(txn *kv.Txn) {
 		f.rejected(v, problem.IDReused)
 		return
 	case found:
-		require.Equal(f.t, Evaluation{Repeated: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
+		require.Equal(f.t, Evaluation{Duplicate: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
 		require.Equal(f.t, first.rejected, rejectionOf(v.Err))
 		return
 	case f.model.full(id, f.limits):
-		require.Equal(f.t, f.model.hasExpired(f.now), v.Again)
-		if v.Again {
+		require.Equal(f.t, f.model.hasExpired(f.now), v.Retry)
+		if v.Retry {
 			require.True(f.t, v.Recorded)
 			f.model.expire(last+1, f.m.time)
 			v.Recorded = false
@@ -591,13 +595,13 @@ func (f *idFixture) send(txn *kv.Txn) {
 		f.rejected(v, problem.Overloaded)
 		return
 	}
-	require.False(f.t, v.Repeated)
+	require.False(f.t, v.Duplicate)
 	require.Equal(f.t, !id.IsZero() || v.Wrote(), v.Recorded)
 	if !v.Recorded {
 		return
 	}
 	if !id.IsZero() {
-		f.model.add(id, answer{txn.Hash(), last + 1, v.Revision, rejectionOf(v.Err), &v.Outcome}, f.m.time, f.limits)
+		f.model.add(id, dedupEntry{txn.Hash(), last + 1, v.Revision, rejectionOf(v.Err), &v.Outcome}, f.m.time, f.limits)
 	}
 	f.model.expire(last+1, f.m.time)
 }
@@ -605,5 +609,5 @@ func (f *idFixture) send(txn *kv.Txn) {
 func (f *idFixture) rejected(v Evaluation, code problem.Code) {
 	f.t.Helper()
 	require.Equal(f.t, code, problem.CodeOf(v.Err))
-	require.False(f.t, v.Recorded || v.Repeated)
+	require.False(f.t, v.Recorded || v.Duplicate)
 }

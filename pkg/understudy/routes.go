@@ -19,7 +19,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// views keeps what the monitors have announced about the primary of each map. The rerouters read it to know
+// routeTable keeps what the monitors have announced about the primary of each map. The rerouters read it to know
 // where to send requests.
 //
 // One goroutine, in follow, writes it from the event stream of one monitor at a time. Any goroutine may read
@@ -35,7 +35,7 @@ import (
 //
 // An outdated view only delays requests. It cannot cause a stale read or a lost write, because a node that is
 // no longer the primary cannot complete them: see pkg/protocol/DESIGN.md.
-type views struct {
+type routeTable struct {
 	monitors []string
 	log      zerolog.Logger
 	changed  wake.Signal // sent when the view of any map may have changed
@@ -49,8 +49,8 @@ type views struct {
 	monitorErr error                     // why the last stream of events failed; nil once a valid event arrives
 }
 
-func newStatuses(monitors []string, log zerolog.Logger) *views {
-	return &views{
+func newRouteTable(monitors []string, log zerolog.Logger) *routeTable {
+	return &routeTable{
 		monitors:  monitors,
 		log:       log,
 		primaries: map[protocol.MapID]wire.PrimaryEvent{},
@@ -60,46 +60,46 @@ func newStatuses(monitors []string, log zerolog.Logger) *views {
 }
 
 // get returns the view of a map, and a channel that is closed when that view may have changed.
-func (v *views) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
-	changed := v.changed.Next() // Subscribe before reading the state, so that no change is missed.
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	view := reroute.Route{Primary: v.primaries[id], Monitors: v.monitors}
-	if view.Primary.Dropped {
-		view.Refused = "map " + view.Primary.MapName + " was deleted"
-	} else if err := v.accessErrorLocked(id); err != nil {
-		view.Refused = err.Error()
+func (t *routeTable) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
+	changed := t.changed.Next() // Subscribe before reading the state, so that no change is missed.
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	route := reroute.Route{Primary: t.primaries[id], Monitors: t.monitors}
+	if route.Primary.Dropped {
+		route.Refused = "map " + route.Primary.MapName + " was deleted"
+	} else if err := t.accessErrorLocked(id); err != nil {
+		route.Refused = err.Error()
 	}
-	return view, changed
+	return route, changed
 }
 
 // idOf returns the map that was last found under a name, unless it is known to be dropped.
-func (v *views) idOf(name string) (protocol.MapID, bool) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	id, ok := v.names[name]
-	return id, ok && !v.primaries[id].Dropped
+func (t *routeTable) idOf(name string) (protocol.MapID, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	id, ok := t.names[name]
+	return id, ok && !t.primaries[id].Dropped
 }
 
-func (v *views) setName(name string, id protocol.MapID) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.names[name] = id
+func (t *routeTable) setName(name string, id protocol.MapID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.names[name] = id
 }
 
-func (v *views) forgetName(name string) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	delete(v.names, name)
+func (t *routeTable) forgetName(name string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.names, name)
 }
 
 // lacksNamedMap reports whether [Client.Map] has found a map that no event has announced. The events then come from a
 // process that is behind.
-func (v *views) lacksNamedMap() bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	for _, id := range v.names {
-		if !v.visible[id] {
+func (t *routeTable) lacksNamedMap() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, id := range t.names {
+		if !t.visible[id] {
 			return true
 		}
 	}
@@ -107,31 +107,31 @@ func (v *views) lacksNamedMap() bool {
 }
 
 // setDropped records a drop that the answer to a request has shown. The events of a node without a monitor lack it.
-func (v *views) setDropped(id protocol.MapID) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if old := v.primaries[id]; !old.Dropped {
-		v.primaries[id] = wire.PrimaryEvent{Cluster: old.Cluster, Map: id, MapName: old.MapName, Dropped: true}
-		v.changed.Send()
+func (t *routeTable) setDropped(id protocol.MapID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if old := t.primaries[id]; !old.Dropped {
+		t.primaries[id] = wire.PrimaryEvent{Cluster: old.Cluster, Map: id, MapName: old.MapName, Dropped: true}
+		t.changed.Send()
 	}
 }
 
 // accessError returns why this client has no access to a map, or nil.
-func (v *views) accessError(id protocol.MapID) error {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.accessErrorLocked(id)
+func (t *routeTable) accessError(id protocol.MapID) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.accessErrorLocked(id)
 }
 
 // accessErrorLocked is accessError for callers that hold mu.
 //
 // Monitors announce the default map first. So if other maps were announced without it, the user may not see it.
 // For all other maps, [Client.Map] has already checked the right.
-func (v *views) accessErrorLocked(id protocol.MapID) error {
+func (t *routeTable) accessErrorLocked(id protocol.MapID) error {
 	switch {
-	case problem.CodeOf(v.monitorErr) == problem.Unauthenticated:
-		return problem.Errorf(problem.Unauthenticated, "%s", v.monitorErr)
-	case id == protocol.DefaultMap && len(v.visible) > 0 && !v.visible[id]:
+	case problem.CodeOf(t.monitorErr) == problem.Unauthenticated:
+		return problem.Errorf(problem.Unauthenticated, "%s", t.monitorErr)
+	case id == protocol.DefaultMap && len(t.visible) > 0 && !t.visible[id]:
 		return problem.Errorf(problem.Forbidden,
 			"user has no permission for map %s: select another map with Map", protocol.DefaultMapName)
 	}
@@ -139,17 +139,17 @@ func (v *views) accessErrorLocked(id protocol.MapID) error {
 }
 
 // monitorError returns why no monitor answers, or nil.
-func (v *views) monitorError() error {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.monitorErr
+func (t *routeTable) monitorError() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.monitorErr
 }
 
 // currentMonitor returns the monitor whose events arrive, or "".
-func (v *views) currentMonitor() string {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.monitor
+func (t *routeTable) currentMonitor() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.monitor
 }
 
 // searchTimeout is how long the client stays with a monitor whose events do not lead to the primary. Such a
@@ -161,29 +161,29 @@ var errPrimaryNotFound = errors.New("monitor did not report a reachable primary"
 
 // follow reads the events of one monitor after the other until ctx ends. searchDone reports false while the
 // client is still looking for a primary.
-func (v *views) follow(ctx context.Context, client *http.Client, searchDone func() bool) {
+func (t *routeTable) follow(ctx context.Context, client *http.Client, searchDone func() bool) {
 	// searchStart is when this monitor's first event arrived, or when the primary was last known. It is zero before
 	// the first event. Keep-alive messages also reach OnEvent, so the timeout needs no timer.
 	var searchStart time.Time
-	stream := web.EventStream{HTTP: client, Monitors: v.monitors}
+	stream := web.EventStream{HTTP: client, Monitors: t.monitors}
 	stream.OnEvent = func(monitor string, e web.Event) error {
 		if e.Name == wire.EventPrimary {
-			if err := v.handleEvent(monitor, e.Data); err != nil {
+			if err := t.handleEvent(monitor, e.Data); err != nil {
 				return err
 			}
 		}
 		switch now := time.Now(); {
 		case searchStart.IsZero() || searchDone():
 			searchStart = now
-		case len(v.monitors) > 1 && now.Sub(searchStart) >= searchTimeout:
+		case len(t.monitors) > 1 && now.Sub(searchStart) >= searchTimeout:
 			return errPrimaryNotFound
 		}
 		return nil
 	}
 	stream.OnLost = func(monitor string, err error) error {
 		searchStart = time.Time{}
-		v.monitorLost(fmt.Errorf("%s: %w", monitor, err))
-		v.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
+		t.monitorLost(fmt.Errorf("%s: %w", monitor, err))
+		t.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
 		return nil
 	}
 	_ = stream.Run(ctx) // Run ends only with ctx, because OnLost returns no error.
@@ -191,14 +191,14 @@ func (v *views) follow(ctx context.Context, client *http.Client, searchDone func
 
 // handleEvent decodes and applies an event about a primary. An error makes the client change to the next
 // monitor.
-func (v *views) handleEvent(monitor string, data []byte) error {
+func (t *routeTable) handleEvent(monitor string, data []byte) error {
 	var e wire.PrimaryEvent
 	if err := json.Unmarshal(data, &e); err != nil {
 		return fmt.Errorf("decode event: %w", err)
 	}
-	changed, err := v.update(monitor, e)
+	changed, err := t.update(monitor, e)
 	if changed {
-		v.log.Info().Str("map", e.MapName).Str("primary", e.Name).Str("address", e.Address).
+		t.log.Info().Str("map", e.MapName).Str("primary", e.Name).Str("address", e.Address).
 			Uint64("epoch", uint64(e.Epoch)).Str("monitor", monitor).Msg("primary discovered")
 	}
 	return err
@@ -207,47 +207,47 @@ func (v *views) handleEvent(monitor string, data []byte) error {
 // update applies an event about a primary, and reports whether it changed the view. It ignores an outdated
 // event. It returns an error for an event of another cluster, where the revisions that this client has seen
 // mean nothing.
-func (v *views) update(monitor string, e wire.PrimaryEvent) (changed bool, err error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.visible[e.Map] = true
-	v.monitor = monitor
+func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.visible[e.Map] = true
+	t.monitor = monitor
 	if e.Cluster == "" || (e.Name == "" && e.Epoch == 0 && !e.Dropped) {
 		// The monitor's registry is empty, so its cluster id does not count. Monitors that have lost their registry
 		// have a new id until the old registry is rebuilt.
-		v.setMonitorError(nil)
+		t.setMonitorError(nil)
 		return false, nil
 	}
-	if v.cluster != "" && e.Cluster != v.cluster {
+	if t.cluster != "" && e.Cluster != t.cluster {
 		return false, fmt.Errorf("cluster mismatch: monitor at %s belongs to cluster %q, expected %q",
-			monitor, e.Cluster, v.cluster)
+			monitor, e.Cluster, t.cluster)
 	}
-	v.cluster = e.Cluster
-	v.setMonitorError(nil)
-	old := v.primaries[e.Map]
+	t.cluster = e.Cluster
+	t.setMonitorError(nil)
+	old := t.primaries[e.Map]
 	outdated := !e.Dropped && (e.Epoch < old.Epoch || e.Version < old.Version)
 	if e == old || old.Dropped || outdated {
 		return false, nil
 	}
-	v.primaries[e.Map] = e
-	v.changed.Send()
+	t.primaries[e.Map] = e
+	t.changed.Send()
 	return true, nil
 }
 
 // monitorLost records that the event stream of a monitor has ended, or could not be opened.
-func (v *views) monitorLost(err error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.monitor = ""
-	v.setMonitorError(err)
+func (t *routeTable) monitorLost(err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.monitor = ""
+	t.setMonitorError(err)
 }
 
 // setMonitorError records why no monitor answers. It wakes the rerouters if the error's code changes, because
 // requests must fail at once on a wrong password and wait again afterwards. The caller holds mu.
-func (v *views) setMonitorError(err error) {
-	before := problem.CodeOf(v.monitorErr)
-	v.monitorErr = err
+func (t *routeTable) setMonitorError(err error) {
+	before := problem.CodeOf(t.monitorErr)
+	t.monitorErr = err
 	if problem.CodeOf(err) != before {
-		v.changed.Send()
+		t.changed.Send()
 	}
 }

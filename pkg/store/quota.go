@@ -5,8 +5,8 @@ import "understudy.example/pkg/kv"
 // leaseCost is about the memory of one lease, in bytes: its place in two trees, and its timer at the primary.
 const leaseCost = 256
 
-// Room is the memory that is left for a map by the other maps on the same nodes. The zero value has no limit.
-type Room struct {
+// Quota is the memory that is left for a map by the other maps on the same nodes. The zero value has no limit.
+type Quota struct {
 	// Bytes bounds the map's [state.Footprint]. It may be negative.
 	Bytes int64
 	// Reject returns the error for a transaction that would raise the footprint from before to after. If it is nil, there
@@ -14,8 +14,8 @@ type Room struct {
 	Reject func(before, after int64) error
 }
 
-// LimitRoom makes [Map.Execute] refuse transactions that would enlarge the map beyond r. Records are never refused.
-func (m *Map) LimitRoom(r Room) { m.room = r }
+// SetQuota makes [Map.Execute] refuse transactions that would enlarge the map beyond r. Records are never refused.
+func (m *Map) SetQuota(r Quota) { m.quota = r }
 
 // Footprint returns the bytes that count towards the limit for all maps: those of the entries and the leases. During a
 // restore it is the larger of the present size and the size after the swap. So several maps that are restored together
@@ -30,12 +30,12 @@ func (s *state) Footprint() int64 {
 func (c *content) footprint() int64 { return c.bytes + leaseCost*int64(c.leases.len()) }
 
 // fits reports whether the map may grow to a size.
-func (r Room) fits(size int64) bool { return r.Reject == nil || size <= r.Bytes }
+func (r Quota) fits(size int64) bool { return r.Reject == nil || size <= r.Bytes }
 
-// checkRoom refuses a resolved transaction that enlarges the map beyond its room.
-func (m *Map) checkRoom(t *kv.Txn, meter *Meter) error {
+// checkQuota refuses a resolved transaction that enlarges the map beyond its room.
+func (m *Map) checkQuota(t *kv.Txn, meter *Meter) error {
 	before, most := m.footprint(), maxAddedBytes(t)+leaseCost*int64(maxAddedLeases(t))
-	if most == 0 || m.room.fits(before+most) {
+	if most == 0 || m.quota.fits(before+most) {
 		return nil
 	}
 	// The transaction may also replace or delete keys, and end their leases.
@@ -44,15 +44,15 @@ func (m *Map) checkRoom(t *kv.Txn, meter *Meter) error {
 		return err
 	}
 	after := trial.footprint()
-	if after <= before || m.room.fits(after) {
+	if after <= before || m.quota.fits(after) {
 		return nil
 	}
-	return m.room.Reject(before, after)
+	return m.quota.Reject(before, after)
 }
 
-// checkRoomForStep refuses a step of a restore after which the keys would not fit. The former keys go into another map
+// checkRestoreQuota refuses a step of a restore after which the keys would not fit. The former keys go into another map
 // after the swap. If that could fail for lack of room, the restore could be neither finished nor taken back.
-func (m *Map) checkRoomForStep(r *kv.Restore) error {
+func (m *Map) checkRestoreQuota(r *kv.Restore) error {
 	var after int64
 	switch {
 	case r.Step == kv.StepAdd:
@@ -71,8 +71,8 @@ func (m *Map) checkRoomForStep(r *kv.Restore) error {
 	default:
 		return nil
 	}
-	if m.room.fits(after) {
+	if m.quota.fits(after) {
 		return nil
 	}
-	return m.room.Reject(m.footprint(), after)
+	return m.quota.Reject(m.footprint(), after)
 }

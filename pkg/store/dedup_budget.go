@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// This file bounds the memory of the stored answers in an [idTable]. There is one budget, in bytes, for the answers of
+// This file bounds the memory of the stored answers in an [dedupCache]. There is one budget, in bytes, for the answers of
 // sessions and for those of clients' own idempotency keys.
 //
 // An answer must not be dropped early, so the only way to stay within the budget is to refuse new ids. Only the primary
@@ -32,11 +32,11 @@ const (
 	// DefaultDedupBytes is the budget for the stored answers of a map, unless [Map.LimitDedupCache] sets another.
 	DefaultDedupBytes = 256 << 20
 	// MinDedupBytes is the least budget that suits all transactions. The largest answer counts a quarter of it.
-	MinDedupBytes = 4 * outcomeFactor * maxAnswerBytes
+	MinDedupBytes = 4 * outcomeFactor * maxResponseBytes
 	// reserveDivisor sets the reserve: a session may count on one part in so many of the budget, whatever others hold.
 	reserveDivisor = 16
-	// largeAnswerBytes is the size of the entries from which an answer is large.
-	largeAnswerBytes = 4 << 10
+	// largeResponseBytes is the size of the entries from which an answer is large.
+	largeResponseBytes = 4 << 10
 )
 
 // What the stored answers count towards the budget, in bytes.
@@ -51,21 +51,21 @@ const (
 )
 
 // cost returns what an answer counts towards the budget.
-func (a *answer) cost() int64 { return max(MinDedupEntryCost, outcomeFactor*a.size()) }
+func (a *dedupEntry) cost() int64 { return max(MinDedupEntryCost, outcomeFactor*a.size()) }
 
-// answerCosts adds up what the stored answers count towards the budget.
-type answerCosts struct {
+// dedupCosts adds up what the stored answers count towards the budget.
+type dedupCosts struct {
 	total    int64
 	byClient *btree.Map[uint32, int64] // by [kv.ID.Client]; has no entry for a client without answers
 }
 
-func (c *answerCosts) of(client uint32) int64 {
+func (c *dedupCosts) of(client uint32) int64 {
 	n, _ := c.byClient.Get(client)
 	return n
 }
 
 // add counts n more bytes for a client, or fewer if n is negative.
-func (c *answerCosts) add(client uint32, n int64) {
+func (c *dedupCosts) add(client uint32, n int64) {
 	c.total += n
 	if own := c.of(client) + n; own != 0 {
 		c.byClient.Set(client, own)
@@ -77,23 +77,23 @@ func (c *answerCosts) add(client uint32, n int64) {
 // DedupBudget is the budget for stored answers, in bytes. Several maps may share it.
 type DedupBudget struct {
 	Bytes     int64
-	Elsewhere int64 // what the answers of the other maps count
-	// ElsewhereOf returns the part of that which is one client's. It may be nil if Elsewhere is 0.
-	ElsewhereOf func(client uint32) int64
+	OtherMaps int64 // what the answers of the other maps count
+	// OtherMapsOf returns the part of that which is one client's. It may be nil if Elsewhere is 0.
+	OtherMapsOf func(client uint32) int64
 }
 
-// Left returns what the other maps leave of the budget. It may be negative.
-func (b DedupBudget) Left() int64 { return b.Bytes - b.Elsewhere }
+// Remaining returns what the other maps leave of the budget. It may be negative.
+func (b DedupBudget) Remaining() int64 { return b.Bytes - b.OtherMaps }
 
 // LimitDedupCache sets the budget for the stored answers. b.Bytes should be at least [MinDedupBytes]. If it is 0,
 // [DefaultDedupBytes] applies.
-func (m *Map) LimitDedupCache(b DedupBudget) { m.answers = b }
+func (m *Map) LimitDedupCache(b DedupBudget) { m.dedupBudget = b }
 
 // DedupBytes returns what the stored answers count towards their budget.
-func (s *state) DedupBytes() int64 { return s.ids.costs.total }
+func (s *state) DedupBytes() int64 { return s.dedup.costs.total }
 
 // DedupBytesOf returns the part of [state.DedupBytes] that is one client's.
-func (s *state) DedupBytesOf(client uint32) int64 { return s.ids.costs.of(client) }
+func (s *state) DedupBytesOf(client uint32) int64 { return s.dedup.costs.of(client) }
 
 // checkCapacity refuses a new id of a client if there is no room for its answer. need is what the answer will count, or
 // 0 if that is little or not known. Only the primary calls it.
@@ -105,28 +105,28 @@ func (s *state) DedupBytesOf(client uint32) int64 { return s.ids.costs.of(client
 //   - The answers that it confirms do not count, because its record will drop them.
 //   - If it is the oldest open write of its session, and later ones are answered, the client may have seven eighths.
 func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) error {
-	t := &m.ids
+	t := &m.dedup
 	s := t.session(id.Session)
-	if s != nil && s.count >= t.limits.answers && s.countFrom(id.Lowest) >= t.limits.answers {
+	if s != nil && s.count >= t.limits.responses && s.countFrom(id.Lowest) >= t.limits.responses {
 		return problem.RetryLater(problem.Overloaded,
 			"deduplication cache is full: session has %d cached responses, starting at request %d",
-			t.limits.answers, max(s.lowest, id.Lowest))
+			t.limits.responses, max(s.lowest, id.Lowest))
 	}
-	budget, all := cmp.Or(m.answers.Bytes, t.limits.bytes), t.costs.total+m.answers.Elsewhere
+	budget, all := cmp.Or(m.dedupBudget.Bytes, t.limits.bytes), t.costs.total+m.dedupBudget.OtherMaps
 	if all+need < budget*3/5 {
 		return nil // There is room even if all answers are this client's.
 	}
 	own := t.costs.of(client)
-	if m.answers.Elsewhere > 0 {
-		own += min(m.answers.Elsewhere, m.answers.ElsewhereOf(client))
+	if m.dedupBudget.OtherMaps > 0 {
+		own += min(m.dedupBudget.OtherMaps, m.dedupBudget.OtherMapsOf(client))
 	}
-	room := budget - (all - own)
+	available := budget - (all - own)
 	if id.Lowest > 0 {
-		room = max(room, budget/reserveDivisor)
+		available = max(available, budget/reserveDivisor)
 	}
-	if own+need >= room*3/5 && s != nil {
+	if own+need >= available*3/5 && s != nil {
 		// Only a record can drop the answers that this id confirms, so they must not keep it from getting one.
-		for a := range s.answers {
+		for a := range s.responses {
 			if a.serial >= id.Lowest {
 				break
 			}
@@ -134,25 +134,25 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 			if a.client == client {
 				own -= a.cost()
 			} else {
-				room += a.cost()
+				available += a.cost()
 			}
 		}
 		// The sender can confirm no later answer before it has this one, so it gets some more room.
-		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && own+need < room*7/8 {
+		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && own+need < available*7/8 {
 			return nil
 		}
 	}
-	if own+need < room*3/5 {
+	if own+need < available*3/5 {
 		return nil
 	}
 	return problem.RetryLater(problem.Overloaded,
 		"deduplication cache is full: responses to this client's writes in the last %s use %d bytes, "+
 			"limit %d; use fewer idempotency keys, or return less data from writes",
-		DedupRetention, own+need, max(0, room*3/5))
+		DedupRetention, own+need, max(0, available*3/5))
 }
 
 // hasExpired reports whether further records at the map time now would drop any answer.
-func (t *idTable) hasExpired(now int64, meter *Meter) (found bool) {
+func (t *dedupCache) hasExpired(now int64, meter *Meter) (found bool) {
 	if k := t.keys.oldest(); k != nil && expired(k.time, now) {
 		return true
 	}
@@ -165,7 +165,7 @@ func (t *idTable) hasExpired(now int64, meter *Meter) (found bool) {
 	return found
 }
 
-// ExpireDedupEntries applies an empty record if any answer has expired, and then sets [Evaluation.Again]. The results are as
+// ExpireDedupEntries applies an empty record if any answer has expired, and then sets [Evaluation.Retry]. The results are as
 // for [Map.ExecuteMetered], which calls it before it refuses an id.
 //
 // Answers expire only when a record is applied. If all writes were refused, none ever would. Accepting the id instead
@@ -173,11 +173,11 @@ func (t *idTable) hasExpired(now int64, meter *Meter) (found bool) {
 func (m *Map) ExpireDedupEntries(meter *Meter, next NextRecord, buf []byte) (Evaluation, []byte, error) {
 	meter.commit()
 	v := Evaluation{Revision: m.revision}
-	if !m.ids.hasExpired(max(m.time, next.Time), meter) {
+	if !m.dedup.hasExpired(max(m.time, next.Time), meter) {
 		return v, buf, nil
 	}
 	record := &txnRecord{time: next.Time, txn: &kv.Txn{}}
-	v.Recorded, v.Again, v.Steps = true, true, dropsPerRecord*changeSteps
+	v.Recorded, v.Retry, v.Steps = true, true, expirationsPerRecord*changeSteps
 	meter.Pace(v.Steps)
 	_, _, err := m.apply(next.Position, record, meter)
 	return v, appendTxnRecord(buf, record), err

@@ -2,32 +2,32 @@ package kv
 
 import "context"
 
-// Room is the memory that a server has for the pages of one answer.
-type Room interface {
+// MemoryQuota is the memory that a server has for the pages of one answer.
+type MemoryQuota interface {
 	// Charge charges a page if it fits now, and returns 0. Otherwise it returns how many bytes to wait for.
-	Charge(page *RangeResult) (lacking int64)
+	Charge(page *RangeResult) (shortfall int64)
 	// Await waits until there is room for so many bytes. Its error ends the read.
 	Await(ctx context.Context, bytes int64) error
 }
 
-// ReadWithin reads a range, and charges each of its pages to room. A page that does not fit is dropped, and read again
+// ReadWithQuota reads a range, and charges each of its pages to room. A page that does not fit is dropped, and read again
 // after the wait. If it were kept meanwhile, its values would stay in memory without a charge after they were overwritten.
-func ReadWithin(ctx context.Context, room Room, read Read, r *RangeRequest) (*RangeResult, error) {
+func ReadWithQuota(ctx context.Context, quota MemoryQuota, read Read, r *RangeRequest) (*RangeResult, error) {
 	for {
 		page, err := read(ctx, r)
 		if err != nil {
 			return nil, err
 		}
-		if lacking := room.Charge(page); lacking > 0 {
+		if shortfall := quota.Charge(page); shortfall > 0 {
 			page.Close()
-			if err := room.Await(ctx, lacking); err != nil {
+			if err := quota.Await(ctx, shortfall); err != nil {
 				return nil, err
 			}
 			continue
 		}
 		if next := page.read; next != nil {
 			page.read = func(ctx context.Context, r *RangeRequest) (*RangeResult, error) {
-				return ReadWithin(ctx, room, next, r)
+				return ReadWithQuota(ctx, quota, next, r)
 			}
 		}
 		return page, nil

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Limits of the stored answers; idbudget.go has the one for their memory. No answer is dropped while its sender may still
+// Limits of the stored answers; dedup_budget.go has the one for their memory. No answer is dropped while its sender may still
 // ask for it, except with its whole session. Otherwise a repeated write could be applied twice.
 const (
 	// DedupRetention is how long answers are kept, in the map's time. For a client's key it counts from the key's
@@ -37,16 +37,16 @@ const sweepRecords = 1024
 // sessions, so it must not happen for each new session.
 const evictDivisor = 16
 
-// idLimits has the limits above, and the budget. Tests use lower ones.
-type idLimits struct {
-	sessions, answers int
-	bytes             int64
+// dedupLimits has the limits above, and the budget. Tests use lower ones.
+type dedupLimits struct {
+	sessions, responses int
+	bytes               int64
 }
 
 // expired reports whether an answer or a session is past its retention. Both times are map times.
 func expired(lastUsed, now int64) bool { return now-lastUsed > int64(DedupRetention) }
 
-// idTable is the table of request ids. It stores the first answer to each transaction that has an id.
+// dedupCache is the table of request ids. It stores the first answer to each transaction that has an id.
 //
 // A sender that gets no answer cannot know whether its write was applied, so it sends the write again, perhaps to a
 // new primary. The table makes that safe. The invariant is that no id is executed twice: a repeated id gets its first
@@ -70,40 +70,40 @@ func expired(lastUsed, now int64) bool { return now-lastUsed > int64(DedupRetent
 //   - A client's own key has no birth, so it is never dropped early. While the budget is used up, new ids are refused.
 //
 // The table has no lock. Only the goroutine that owns the [Map] changes it. Each [ReadView] has a copy, made by
-// [idTable.share], from which another goroutine may write a snapshot. The trees are copy-on-write, and [owner]
+// [dedupCache.clone], from which another goroutine may write a snapshot. The trees are copy-on-write, and [owner]
 // extends that to the sessions in them. See section 8 of pkg/protocol/DESIGN.md and section 3 of pkg/kv/DESIGN.md.
-type idTable struct {
-	limits   idLimits
+type dedupCache struct {
+	limits   dedupLimits
 	owner    *owner                       // marks the sessions that this table may change in place
 	horizon  protocol.Seq                 // the highest birth of any dropped session
 	sessions *btree.Map[string, *session] // by [kv.SessionID]; nil until there is one
 	keys     keyTable
 	bytes    int64 // the size of all answers, at most about MaxTotalDedupBytes
-	costs    answerCosts
+	costs    dedupCosts
 }
 
-func newIDTable() idTable {
-	return idTable{
-		limits: idLimits{MaxSessions, MaxSessionDedupEntries, DefaultDedupBytes},
+func newDedupCache() dedupCache {
+	return dedupCache{
+		limits: dedupLimits{MaxSessions, MaxSessionDedupEntries, DefaultDedupBytes},
 		owner:  new(owner),
-		costs:  answerCosts{byClient: btree.NewMap[uint32, int64](degree)},
+		costs:  dedupCosts{byClient: btree.NewMap[uint32, int64](degree)},
 	}
 }
 
-// share returns a copy that can be changed independently. Both tables get a new owner, so neither changes the
+// clone returns a copy that can be changed independently. Both tables get a new owner, so neither changes the
 // existing sessions in place.
-func (t *idTable) share() idTable {
+func (t *dedupCache) clone() dedupCache {
 	c := *t
 	t.owner, c.owner = new(owner), new(owner)
 	if t.sessions != nil {
 		c.sessions = t.sessions.Copy()
 	}
-	c.keys, c.costs.byClient = t.keys.share(), t.costs.byClient.Copy()
+	c.keys, c.costs.byClient = t.keys.clone(), t.costs.byClient.Copy()
 	return c
 }
 
 // session returns a session, or nil if it is not known.
-func (t *idTable) session(name kv.SessionID) *session {
+func (t *dedupCache) session(name kv.SessionID) *session {
 	if t.sessions == nil {
 		return nil
 	}
@@ -111,14 +111,14 @@ func (t *idTable) session(name kv.SessionID) *session {
 	return s
 }
 
-func (t *idTable) putSession(name kv.SessionID, s *session) {
+func (t *dedupCache) putSession(name kv.SessionID, s *session) {
 	if t.sessions == nil {
 		t.sessions = btree.NewMap[string, *session](degree)
 	}
 	t.sessions.Set(string(name[:]), s)
 }
 
-func (t *idTable) sessionCount() int {
+func (t *dedupCache) sessionCount() int {
 	if t.sessions == nil {
 		return 0
 	}
@@ -128,30 +128,30 @@ func (t *idTable) sessionCount() int {
 // lookup returns the stored answer for an id, if there is one. last is the seq of the
 // newest record. An error means that the answer may have been dropped, so the request
 // must not be executed.
-func (t *idTable) lookup(id kv.ID, last protocol.Seq) (a answer, found bool, err error) {
+func (t *dedupCache) lookup(id kv.ID, last protocol.Seq) (a dedupEntry, found bool, err error) {
 	if !id.OfSession() {
 		if k := t.keys.get(id.Key); k != nil {
-			return k.answer, true, nil
+			return k.response, true, nil
 		}
-		return answer{}, false, nil
+		return dedupEntry{}, false, nil
 	}
 	s := t.session(id.Session)
 	switch {
-	case s == nil && (id.Birth <= t.horizon || id.Birth > last):
-		return answer{}, false, sessionExpired(last,
+	case s == nil && (id.StartSeq <= t.horizon || id.StartSeq > last):
+		return dedupEntry{}, false, sessionExpired(last,
 			"unknown session started at seq %d: sessions started up to seq %d may have been evicted or expired after %s idle (current seq %d)",
-			id.Birth, t.horizon, DedupRetention, last)
+			id.StartSeq, t.horizon, DedupRetention, last)
 	case s == nil:
-		return answer{}, false, nil
+		return dedupEntry{}, false, nil
 	case id.Serial < s.lowest:
-		return answer{}, false, sessionExpired(last,
+		return dedupEntry{}, false, sessionExpired(last,
 			"response to request %d was discarded after the sender acknowledged it: the session's cache starts at request %d",
 			id.Serial, s.lowest)
 	}
 	if e := s.get(id.Serial); e != nil {
-		return e.answer, true, nil
+		return e.dedupEntry, true, nil
 	}
-	return answer{}, false, nil
+	return dedupEntry{}, false, nil
 }
 
 // sessionExpired returns an error that names last as the birth for the sender's next session.
@@ -165,7 +165,7 @@ func sessionExpired(last protocol.Seq, format string, args ...any) error {
 var errCorruptID = errors.New("corrupt request ID in record")
 
 // checkRecord returns an error if no primary could have created the record at pos with this id.
-func (t *idTable) checkRecord(id kv.ID, pos protocol.Position) error {
+func (t *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
 	first, found, err := t.lookup(id, pos.Seq-1)
 	switch {
 	case err != nil:
@@ -177,11 +177,11 @@ func (t *idTable) checkRecord(id kv.ID, pos protocol.Position) error {
 }
 
 // add stores the answer for a new id, which lookup must have neither found nor refused. now is the map's time.
-func (t *idTable) add(id kv.ID, client uint32, a answer, now int64) {
+func (t *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
 	t.bytes += a.size()
 	t.costs.add(client, a.cost())
 	if !id.OfSession() {
-		t.keys.add(&keyAnswer{key: strings.Clone(id.Key), client: client, answer: a, time: now})
+		t.keys.add(&keyEntry{key: strings.Clone(id.Key), client: client, response: a, time: now})
 		return
 	}
 	old := t.session(id.Session)
@@ -192,7 +192,7 @@ func (t *idTable) add(id kv.ID, client uint32, a answer, now int64) {
 		if t.sessionCount() >= t.limits.sessions {
 			t.evictOldest(now)
 		}
-		s = &session{owner: t.owner, birth: id.Birth, client: client}
+		s = &session{owner: t.owner, startSeq: id.StartSeq, client: client}
 		t.costs.add(client, sessionCost)
 	}
 	if s != old {
@@ -200,33 +200,33 @@ func (t *idTable) add(id kv.ID, client uint32, a answer, now int64) {
 	}
 	if id.Lowest > s.lowest {
 		s.lowest = id.Lowest
-		for a := range s.answers {
+		for a := range s.responses {
 			if a.serial >= s.lowest {
 				break
 			}
-			t.subtract(a.client, &a.answer)
+			t.subtract(a.client, &a.dedupEntry)
 		}
 		s.dropBelow(s.lowest)
 	}
 	s.lastUsed = now
-	s.add(serialAnswer{id.Serial, client, a})
+	s.add(sessionEntry{id.Serial, client, a})
 }
 
 // subtract takes an answer that is dropped out of the sums.
-func (t *idTable) subtract(client uint32, a *answer) {
+func (t *dedupCache) subtract(client uint32, a *dedupEntry) {
 	t.bytes -= a.size()
 	t.costs.add(client, -a.cost())
 }
 
 // expire drops expired keys and idle sessions, as part of applying the record with seq. now is that record's map
 // time. It must be called after the record's own answer was added, because that ends the idle time of its session.
-func (t *idTable) expire(seq protocol.Seq, now int64) {
-	for range dropsPerRecord {
+func (t *dedupCache) expire(seq protocol.Seq, now int64) {
+	for range expirationsPerRecord {
 		k := t.keys.expire(now)
 		if k == nil {
 			break
 		}
-		t.subtract(k.client, &k.answer)
+		t.subtract(k.client, &k.response)
 	}
 	if seq%sweepRecords == 0 && t.sessionCount() > 0 {
 		t.sweep(now)
@@ -234,7 +234,7 @@ func (t *idTable) expire(seq protocol.Seq, now int64) {
 }
 
 // sweep drops the idle sessions.
-func (t *idTable) sweep(now int64) {
+func (t *dedupCache) sweep(now int64) {
 	var idle []string
 	t.sessions.Scan(func(name string, s *session) bool {
 		if expired(s.lastUsed, now) {
@@ -249,7 +249,7 @@ func (t *idTable) sweep(now int64) {
 
 // evictOldest drops the least recently used sessions: all idle ones, and at least one in evictDivisor. The ids decide
 // between equal times, so that all replicas drop the same sessions.
-func (t *idTable) evictOldest(now int64) {
+func (t *dedupCache) evictOldest(now int64) {
 	type use struct {
 		time int64
 		name string
@@ -271,17 +271,17 @@ func (t *idTable) evictOldest(now int64) {
 }
 
 // dropSession drops a session. It raises the horizon, so that later requests of the session are refused.
-func (t *idTable) dropSession(name string) {
+func (t *dedupCache) dropSession(name string) {
 	s, _ := t.sessions.Delete(name)
-	for a := range s.answers {
-		t.subtract(a.client, &a.answer)
+	for a := range s.responses {
+		t.subtract(a.client, &a.dedupEntry)
 	}
 	t.costs.add(s.client, -sessionCost)
-	t.horizon = max(t.horizon, s.birth)
+	t.horizon = max(t.horizon, s.startSeq)
 }
 
-// answer is the stored first answer to a transaction.
-type answer struct {
+// dedupEntry is the stored first answer to a transaction.
+type dedupEntry struct {
 	hash     uint64       // of the transaction, to detect another one with the same id
 	seq      protocol.Seq // of the transaction's record
 	revision kv.Revision  // of the map after the transaction
@@ -293,33 +293,33 @@ type answer struct {
 // answer for a client's own key, is stored without its entries. If it is still too large, it only says whether the
 // conditions held.
 const (
-	maxAnswerBytes     = 1 << 20  // of one answer
+	maxResponseBytes   = 1 << 20  // of one answer
 	MaxTotalDedupBytes = 64 << 20 // of all answers of a map
 )
 
 // plainSuccess is the outcome of nearly all writes. Their answers share it to save memory.
 var plainSuccess = &kv.Outcome{Succeeded: true}
 
-// newAnswer returns the answer to store for the record that m has applied last.
-func newAnswer(record *txnRecord, m *Map, outcome kv.Outcome) answer {
-	a := answer{hash: record.hash, seq: m.position.Seq, revision: m.revision, rejected: record.rejected, outcome: plainSuccess}
+// newDedupEntry returns the answer to store for the record that m has applied last.
+func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
+	a := dedupEntry{hash: record.hash, seq: m.position.Seq, revision: m.revision, rejected: record.rejected, outcome: plainSuccess}
 	if outcome.Succeeded && outcome.Ops == nil {
 		return a
 	}
-	capacity := min(maxAnswerBytes, MaxTotalDedupBytes-m.ids.bytes)
+	capacity := min(maxResponseBytes, MaxTotalDedupBytes-m.dedup.bytes)
 	out := outcome // a copy, so that the common case above allocates nothing
 	if !record.id.OfSession() || int64(out.Size()) > capacity {
 		out = withoutEntries(out)
 	}
 	if out.Ops != nil && int64(out.Size()) > capacity {
-		out = kv.Outcome{Succeeded: out.Succeeded, Cut: true}
+		out = kv.Outcome{Succeeded: out.Succeeded, Truncated: true}
 	}
 	a.outcome = &out
 	return a
 }
 
 // size returns the bytes that the answer counts towards [MaxTotalDedupBytes].
-func (a *answer) size() int64 {
+func (a *dedupEntry) size() int64 {
 	if a.outcome == plainSuccess {
 		return 0
 	}
@@ -331,25 +331,25 @@ func withoutEntries(o kv.Outcome) kv.Outcome {
 	o.Ops = slices.Clone(o.Ops)
 	for i := range o.Ops {
 		r := &o.Ops[i]
-		o.Cut = o.Cut || r.Entries != nil
+		o.Truncated = o.Truncated || r.Entries != nil
 		r.Entries = nil
 		if r.Txn != nil {
 			r.Txn = new(withoutEntries(*r.Txn))
-			o.Cut = o.Cut || r.Txn.Cut
+			o.Truncated = o.Truncated || r.Txn.Truncated
 		}
 	}
 	return o
 }
 
 // owner is a token for copy-on-write. A table may change a session or a chunk in place only if that carries the
-// table's present token. [idTable.share] replaces the token, so the first change after a view was taken makes a copy,
+// table's present token. [dedupCache.clone] replaces the token, so the first change after a view was taken makes a copy,
 // and further changes in the same batch do not. The struct has a byte because pointers to empty structs may be equal.
 type owner struct{ _ byte }
 
 // session stores the answers to the writes of one process, from the lowest serial that the process still waits for.
 type session struct {
 	owner    *owner
-	birth    protocol.Seq // a seq that was committed before the session began
+	startSeq protocol.Seq // a seq that was committed before the session began
 	client   uint32       // that has begun the session, or 0; it is not replicated
 	lowest   uint64       // lower serials are refused, and their answers are dropped
 	lastUsed int64        // the map's time of the session's newest record
@@ -360,17 +360,17 @@ type session struct {
 // chunk holds some answers of a session, sorted by serial. A session can have thousands of answers. With chunks,
 // adding one to a shared session copies only one chunk and the list of pointers.
 type chunk struct {
-	owner   *owner
-	answers []serialAnswer
+	owner     *owner
+	responses []sessionEntry
 }
 
 // chunkLen is the most answers in a chunk.
 const chunkLen = 16
 
-type serialAnswer struct {
+type sessionEntry struct {
 	serial uint64
 	client uint32 // whose write it answers, or 0; it is not replicated
-	answer
+	dedupEntry
 }
 
 // mutable returns the session if it belongs to o, and otherwise a copy that does.
@@ -389,42 +389,42 @@ func (s *session) mutable(o *owner) *session {
 func (s *session) mutableChunk(i int) *chunk {
 	c := s.chunks[i]
 	if c.owner != s.owner {
-		c = &chunk{s.owner, slices.Clip(c.answers)}
+		c = &chunk{s.owner, slices.Clip(c.responses)}
 		s.chunks[i] = c
 	}
 	return c
 }
 
 // get returns the answer for serial, or nil.
-func (s *session) get(serial uint64) *serialAnswer {
+func (s *session) get(serial uint64) *sessionEntry {
 	if len(s.chunks) == 0 {
 		return nil
 	}
 	c := s.chunks[s.chunkOf(serial)]
 	if i, ok := c.find(serial); ok {
-		return &c.answers[i]
+		return &c.responses[i]
 	}
 	return nil
 }
 
 // chunkOf returns the index of the chunk that serial belongs to. The session must have a chunk.
 func (s *session) chunkOf(serial uint64) int {
-	if last := len(s.chunks) - 1; s.chunks[last].answers[0].serial <= serial {
+	if last := len(s.chunks) - 1; s.chunks[last].responses[0].serial <= serial {
 		return last
 	}
-	i := sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].answers[0].serial > serial })
+	i := sort.Search(len(s.chunks), func(i int) bool { return s.chunks[i].responses[0].serial > serial })
 	return max(i-1, 0)
 }
 
 // find returns the index at which serial is or would be inserted, and whether it is there.
 func (c *chunk) find(serial uint64) (int, bool) {
-	return slices.BinarySearchFunc(c.answers, serial, func(a serialAnswer, serial uint64) int {
+	return slices.BinarySearchFunc(c.responses, serial, func(a sessionEntry, serial uint64) int {
 		return cmp.Compare(a.serial, serial)
 	})
 }
 
 // add stores the answer for a new serial. Serials can arrive out of order. s must come from [session.mutable].
-func (s *session) add(a serialAnswer) {
+func (s *session) add(a sessionEntry) {
 	s.count++
 	if len(s.chunks) == 0 {
 		s.chunks = append(s.chunks, newChunk(s.owner, a))
@@ -433,8 +433,8 @@ func (s *session) add(a serialAnswer) {
 	i := s.chunkOf(a.serial)
 	c := s.mutableChunk(i)
 	at, _ := c.find(a.serial)
-	if len(c.answers) < chunkLen {
-		c.answers = slices.Insert(c.answers, at, a)
+	if len(c.responses) < chunkLen {
+		c.responses = slices.Insert(c.responses, at, a)
 		return
 	}
 	if at == chunkLen && i == len(s.chunks)-1 {
@@ -442,17 +442,17 @@ func (s *session) add(a serialAnswer) {
 		return
 	}
 	// Split the full chunk. With a new one for this answer, descending serials would each get their own.
-	half := newChunk(s.owner, c.answers[chunkLen/2:]...)
-	c.answers = slices.Clip(c.answers[:chunkLen/2])
+	half := newChunk(s.owner, c.responses[chunkLen/2:]...)
+	c.responses = slices.Clip(c.responses[:chunkLen/2])
 	s.chunks = slices.Insert(s.chunks, i+1, half)
 	if at > chunkLen/2 {
 		c, at = half, at-chunkLen/2
 	}
-	c.answers = slices.Insert(c.answers, at, a)
+	c.responses = slices.Insert(c.responses, at, a)
 }
 
-func newChunk(o *owner, answers ...serialAnswer) *chunk {
-	return &chunk{o, append(make([]serialAnswer, 0, chunkLen), answers...)}
+func newChunk(o *owner, responses ...sessionEntry) *chunk {
+	return &chunk{o, append(make([]sessionEntry, 0, chunkLen), responses...)}
 }
 
 // dropBelow removes the answers below serial lowest. s must come from [session.mutable].
@@ -464,25 +464,25 @@ func (s *session) dropBelow(lowest uint64) {
 			break
 		}
 		s.count -= n
-		if n == len(c.answers) {
+		if n == len(c.responses) {
 			s.chunks[0] = nil
 			s.chunks = s.chunks[1:]
 			continue
 		}
-		hasOutcome := slices.ContainsFunc(c.answers[:n], func(a serialAnswer) bool { return a.outcome != plainSuccess })
+		hasOutcome := slices.ContainsFunc(c.responses[:n], func(a sessionEntry) bool { return a.outcome != plainSuccess })
 		c = s.mutableChunk(0)
-		c.answers = c.answers[n:]
+		c.responses = c.responses[n:]
 		if hasOutcome {
-			c.answers = slices.Clone(c.answers) // a subslice would keep the dropped outcomes alive
+			c.responses = slices.Clone(c.responses) // a subslice would keep the dropped outcomes alive
 		}
 	}
 }
 
-// answers iterates over the answers in the order of their serials. They must not be changed.
-func (s *session) answers(yield func(*serialAnswer) bool) {
+// responses iterates over the answers in the order of their serials. They must not be changed.
+func (s *session) responses(yield func(*sessionEntry) bool) {
 	for _, c := range s.chunks {
-		for i := range c.answers {
-			if !yield(&c.answers[i]) {
+		for i := range c.responses {
+			if !yield(&c.responses[i]) {
 				return
 			}
 		}
@@ -493,49 +493,49 @@ func (s *session) answers(yield func(*serialAnswer) bool) {
 func (s *session) countFrom(lowest uint64) int {
 	n := s.count
 	for _, c := range s.chunks {
-		if c.answers[len(c.answers)-1].serial >= lowest {
+		if c.responses[len(c.responses)-1].serial >= lowest {
 			below, _ := c.find(lowest)
 			return n - below
 		}
-		n -= len(c.answers)
+		n -= len(c.responses)
 	}
 	return n
 }
 
 // latest returns the highest answered serial.
 func (s *session) latest() uint64 {
-	answers := s.chunks[len(s.chunks)-1].answers
-	return answers[len(answers)-1].serial
+	responses := s.chunks[len(s.chunks)-1].responses
+	return responses[len(responses)-1].serial
 }
 
-// keyAnswer is the stored answer for a client's own key, its Idempotency-Key. It is immutable.
-type keyAnswer struct {
-	key    string
-	client uint32 // the client that chose the key, as in [kv.ID]
-	answer answer
-	time   int64      // the map's time of the record
-	next   *keyAnswer // another key with the same hash
+// keyEntry is the stored answer for a client's own key, its Idempotency-Key. It is immutable.
+type keyEntry struct {
+	key      string
+	client   uint32 // the client that chose the key, as in [kv.ID]
+	response dedupEntry
+	time     int64     // the map's time of the record
+	next     *keyEntry // another key with the same hash
 }
 
 // keyTable stores the answers for clients' own keys. The zero value is empty.
 type keyTable struct {
 	// byHash finds keys by their hash. A tree of the keys themselves is several times
 	// slower, because each comparison loads the text of another key.
-	byHash *btree.Map[uint32, *keyAnswer]
+	byHash *btree.Map[uint32, *keyEntry]
 	// bySeq has the answers by the seq of their records, which is also the order of
 	// their age.
-	bySeq *btree.Map[uint64, *keyAnswer]
+	bySeq *btree.Map[uint64, *keyEntry]
 }
 
-// share returns a copy that can be changed independently.
-func (t *keyTable) share() keyTable {
+// clone returns a copy that can be changed independently.
+func (t *keyTable) clone() keyTable {
 	if t.byHash == nil {
 		return keyTable{}
 	}
 	return keyTable{t.byHash.Copy(), t.bySeq.Copy()}
 }
 
-func (t *keyTable) get(key string) *keyAnswer {
+func (t *keyTable) get(key string) *keyEntry {
 	if t.byHash == nil {
 		return nil
 	}
@@ -556,10 +556,10 @@ func (t *keyTable) len() int {
 }
 
 // add stores an answer. Its key must be new.
-func (t *keyTable) add(k *keyAnswer) {
+func (t *keyTable) add(k *keyEntry) {
 	if t.byHash == nil {
-		t.byHash = btree.NewMap[uint32, *keyAnswer](degree)
-		t.bySeq = btree.NewMap[uint64, *keyAnswer](degree)
+		t.byHash = btree.NewMap[uint32, *keyEntry](degree)
+		t.bySeq = btree.NewMap[uint64, *keyEntry](degree)
 	}
 	if same, collides := t.byHash.Set(hashOf(k.key), k); collides {
 		linked := *k
@@ -567,11 +567,11 @@ func (t *keyTable) add(k *keyAnswer) {
 		k = &linked
 		t.byHash.Set(hashOf(k.key), k)
 	}
-	t.bySeq.Set(uint64(k.answer.seq), k)
+	t.bySeq.Set(uint64(k.response.seq), k)
 }
 
 // oldest returns the oldest answer, or nil.
-func (t *keyTable) oldest() *keyAnswer {
+func (t *keyTable) oldest() *keyEntry {
 	if t.bySeq == nil {
 		return nil
 	}
@@ -580,7 +580,7 @@ func (t *keyTable) oldest() *keyAnswer {
 }
 
 // latest returns the newest answer, or nil.
-func (t *keyTable) latest() *keyAnswer {
+func (t *keyTable) latest() *keyEntry {
 	if t.bySeq == nil {
 		return nil
 	}
@@ -588,18 +588,18 @@ func (t *keyTable) latest() *keyAnswer {
 	return k
 }
 
-// dropsPerRecord bounds how many keys one record can drop. Otherwise the first write
+// expirationsPerRecord bounds how many keys one record can drop. Otherwise the first write
 // after a long pause could have to drop a million of them.
-const dropsPerRecord = 16
+const expirationsPerRecord = 16
 
 // expire drops the oldest key if it has expired, and returns it. Otherwise it returns nil.
-func (t *keyTable) expire(now int64) *keyAnswer {
+func (t *keyTable) expire(now int64) *keyEntry {
 	k := t.oldest()
 	if k == nil || !expired(k.time, now) {
 		return nil
 	}
 	t.drop(k.key)
-	t.bySeq.Delete(uint64(k.answer.seq))
+	t.bySeq.Delete(uint64(k.response.seq))
 	return k
 }
 
@@ -616,7 +616,7 @@ func (t *keyTable) drop(key string) {
 }
 
 // without returns the list that begins at k, without a key. It copies the elements before that key.
-func (k *keyAnswer) without(key string) *keyAnswer {
+func (k *keyEntry) without(key string) *keyEntry {
 	switch {
 	case k == nil:
 		return nil

@@ -91,7 +91,7 @@ func TestAnotherClusterIsNotTaken(t *testing.T) {
 }
 
 func TestOldNewsAreNotBelieved(t *testing.T) {
-	v := newStatuses(nil, zerolog.Nop())
+	v := newRouteTable(nil, zerolog.Nop())
 	hears := func(epoch protocol.Epoch, version protocol.Version, name string) {
 		_, err := v.update("m", wire.PrimaryEvent{Cluster: "c", Epoch: epoch, Version: version, Name: name, Address: name})
 		require.NoError(t, err)

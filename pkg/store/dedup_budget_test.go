@@ -42,7 +42,7 @@ func (f *budgetFixture) send(client uint32, id kv.ID) Evaluation {
 		if v.Recorded {
 			require.NoError(f, f.standby.ApplyTxn(next.Position, payload))
 		}
-		if !v.Again {
+		if !v.Retry {
 			return v
 		}
 	}
@@ -68,12 +68,12 @@ func ownKeys(prefix string) func(int) kv.ID {
 func unconfirmed(n int) kv.ID { return serial(uint64(n+1), 0) }
 
 func TestAllIDsOfAClientShareOneBudget(t *testing.T) {
-	sessions := func(n int) kv.ID { return kv.ID{Session: kv.SessionID{1, byte(n)}, Birth: 1, Serial: 1} }
+	sessions := func(n int) kv.ID { return kv.ID{Session: kv.SessionID{1, byte(n)}, StartSeq: 1, Serial: 1} }
 	for want, id := range map[int]func(int) kv.ID{60: ownKeys("a"), 56: unconfirmed, 12: sessions} {
 		f := newBudgetFixture(t)
 		require.Equal(t, want, f.fill(1, id))
 		require.Zero(t, f.fill(1, ownKeys("other")))
-		require.True(t, f.send(1, id(0)).Repeated)
+		require.True(t, f.send(1, id(0)).Duplicate)
 		require.Equal(t, 24, f.fill(2, ownKeys("b")), "three fifths of the rest")
 		require.Equal(t, 10, f.fill(0, ownKeys("c")), "the unknown client has no more")
 		requireSame(t, f.m.ReadView(), f.standby.ReadView())
@@ -81,7 +81,7 @@ func TestAllIDsOfAClientShareOneBudget(t *testing.T) {
 		require.Equal(t, f.m.DedupBytes(), decoded(t, f.m).DedupBytes())
 
 		next := &budgetFixture{T: t, m: f.standby.ReadView().Map(0), standby: decoded(t, f.m), now: f.now, txn: f.txn}
-		require.True(t, next.send(1, id(want-1)).Repeated, "also at a new primary that is above its budget")
+		require.True(t, next.send(1, id(want-1)).Duplicate, "also at a new primary that is above its budget")
 
 		f.now += int64(DedupRetention) + 1
 		require.Equal(t, 60, f.fill(1, ownKeys("later")), "expired answers make room, although all writes were refused")
@@ -138,24 +138,24 @@ func TestOrdinaryWritesGoOnAboveTheBudget(t *testing.T) {
 func TestLargeAnswersKeepNoSmallWriteOut(t *testing.T) {
 	f := newBudgetFixture(t)
 	f.m.LimitDedupCache(DedupBudget{Bytes: MinDedupBytes})
-	f.txn = do(put("large", strings.Repeat("v", maxAnswerBytes-1000)))
+	f.txn = do(put("large", strings.Repeat("v", maxResponseBytes-1000)))
 	f.send(0, kv.ID{})
 	f.txn = do(put("a", ""), get("large"))
 	require.Equal(t, 2, f.fill(1, func(n int) kv.ID { return serial(uint64(n+2), 1) }))
 	require.NoError(t, f.send(1, serial(1, 1)).Err, "all others wait for this one")
 	require.Less(t, f.m.DedupBytes(), int64(MinDedupBytes))
 	f.txn = do(put("a", ""), get("a"))
-	require.NoError(t, f.send(1, kv.ID{Session: kv.SessionID{9}, Birth: 1, Serial: 1, Lowest: 1}).Err)
+	require.NoError(t, f.send(1, kv.ID{Session: kv.SessionID{9}, StartSeq: 1, Serial: 1, Lowest: 1}).Err)
 	requireSame(t, f.m.ReadView(), f.standby.ReadView())
 }
 
 func TestDescendingSerialsTakeLittleMemory(t *testing.T) {
 	s := &session{owner: new(owner)}
 	for n := range uint64(chunkLen) {
-		s.add(serialAnswer{serial: n + 1})
+		s.add(sessionEntry{serial: n + 1})
 	}
 	for n := range uint64(400) {
-		s.add(serialAnswer{serial: 1000 - n})
+		s.add(sessionEntry{serial: 1000 - n})
 	}
 	require.LessOrEqual(t, len(s.chunks), 2*s.count/chunkLen+1)
 }
