@@ -219,7 +219,7 @@ func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, e
 		a.endpoint.Respond(w, r, http.StatusOK, a.statusWithoutMonitor())
 	case r.URL.Path == webui.PathView && a.registry.Load() != nil:
 		may := uiserver.PermissionsOf(r.Context(), a.users)
-		may.Order = false // orders need a monitor
+		may.Admin = false // orders need a monitor
 		a.endpoint.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), may))
 	default:
 		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s reaches no monitor: %v", a.opts.Name, err))

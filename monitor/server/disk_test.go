@@ -57,7 +57,7 @@ func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
 	withProbedDisk(t, func(t *testing.T, p *probedDisk) {
 		require.NoError(t, p.errAfter(disk.CheckInterval))
 		p.files.FailAlways("log", syscall.EIO)
-		require.ErrorIs(t, p.errAfter(disk.MaxQuiet), syscall.EIO)
+		require.ErrorIs(t, p.errAfter(disk.MaxIdle), syscall.EIO)
 		require.EqualValues(t, 1, p.failures.Load())
 
 		p.files.Heal("log")
@@ -65,7 +65,7 @@ func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
 		require.EqualValues(t, 1, p.failures.Load())
 
 		defer p.files.Stall("log")()
-		require.ErrorContains(t, p.errAfter(disk.MaxQuiet+3*time.Second), "write stalled for 3s")
+		require.ErrorContains(t, p.errAfter(disk.MaxIdle+3*time.Second), "write stalled for 3s")
 	})
 }
 

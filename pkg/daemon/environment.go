@@ -25,23 +25,23 @@ func logFormerNames(log zerolog.Logger, fs *flag.FlagSet, args []string) {
 	}
 }
 
-// othersVariable matches the entries of the environment that have [EnvPrefix], but are for other programs. Those of the
+// foreignVariable matches the entries of the environment that have [EnvPrefix], but are for other programs. Those of the
 // client reach a daemon from the operator's shell, and the command of a hook may need them. Kubernetes sets the others
 // if the name of a service begins with understudy.
-var othersVariable = regexp.MustCompile(`^` + EnvPrefix + `_(LOGIN|MONITOR|USER|PASSWORD_FILE|CA_FILE)=` +
+var foreignVariable = regexp.MustCompile(`^` + EnvPrefix + `_(LOGIN|MONITOR|USER|PASSWORD_FILE|CA_FILE)=` +
 	`|^\w+(_SERVICE_HOST=|_SERVICE_PORT|_PORT_\d+_|_PORT=tcp://)`)
 
-// warnOfIgnoredVariables logs each entry of environ that has [EnvPrefix] and no effect. fs must have parsed args. It is
+// warnIgnoredVariables logs each entry of environ that has [EnvPrefix] and no effect. fs must have parsed args. It is
 // no error, because a daemon must start with a file that has the settings of a newer version. Values are not logged,
 // because the URL of a webhook may be a secret.
-func warnOfIgnoredVariables(log zerolog.Logger, fs *flag.FlagSet, args, environ []string) {
+func warnIgnoredVariables(log zerolog.Logger, fs *flag.FlagSet, args, environ []string) {
 	lacksMonitors := fs.Lookup("monitors") != nil
 	fs.Visit(func(f *flag.Flag) { lacksMonitors = lacksMonitors && f.Name != "monitors" })
 	for _, entry := range environ {
 		name, value, _ := strings.Cut(entry, "=")
 		// At a node without --monitors, the client's variable was probably meant for that flag.
 		mistaken := lacksMonitors && name == EnvPrefix+"_MONITOR"
-		if othersVariable.MatchString(entry) && !mistaken {
+		if foreignVariable.MatchString(entry) && !mistaken {
 			continue
 		}
 		if err := parser.CheckVariable(fs, args, name, value); err != nil {

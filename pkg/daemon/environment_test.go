@@ -37,7 +37,7 @@ func TestVariablesWithoutEffectGetAWarning(t *testing.T) {
 		fs.String("monitors", "", "")
 		require.NoError(t, fs.Parse(strings.Fields(c.args)))
 		var log strings.Builder
-		warnOfIgnoredVariables(zerolog.New(&log), fs, strings.Fields(c.args), []string{c.entry})
+		warnIgnoredVariables(zerolog.New(&log), fs, strings.Fields(c.args), []string{c.entry})
 		require.Equal(t, c.says == "", log.Len() == 0, "%s: %s", c.entry, log.String())
 		require.Contains(t, log.String(), c.says)
 		require.NotContains(t, log.String(), "hidden", "a value may be a secret")

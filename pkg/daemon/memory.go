@@ -32,8 +32,8 @@ const memoryFlag = "--memory"
 // UsableMemory returns how many bytes the process may use. [quota.BudgetsOf] divides them.
 func (o Options) UsableMemory() int64 { return cmp.Or(o.Memory, assumedMemory) }
 
-// findMemory sets o.Memory from the machine, unless the flag has set it.
-func (o *Options) findMemory() {
+// detectMemory sets o.Memory from the machine, unless the flag has set it.
+func (o *Options) detectMemory() {
 	o.memorySource = memoryFlag
 	if o.Memory != 0 {
 		return

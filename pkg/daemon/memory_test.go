@@ -39,7 +39,7 @@ func TestTheHeapFollowsTheMemory(t *testing.T) {
 	o.LimitHeap()
 	require.Equal(t, before, debug.SetMemoryLimit(-1), "a daemon in a test does not own the process")
 
-	o.findMemory()
+	o.detectMemory()
 	t.Setenv("GOMEMLIMIT", "1TiB")
 	o.LimitHeap()
 	require.Equal(t, before, debug.SetMemoryLimit(-1))

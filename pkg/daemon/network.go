@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// reachTimeout bounds [Network.Reaches]. Its callers probe once a second, so it is a little shorter than that.
-	reachTimeout = 990 * time.Millisecond
+	// probeTimeout bounds [Network.Reaches]. Its callers probe once a second, so it is a little shorter than that.
+	probeTimeout = 990 * time.Millisecond
 	// maxProbeResponse bounds how many bytes of the answer a probe reads.
 	maxProbeResponse = 4096
 )
@@ -70,7 +70,7 @@ func (n Network) Reaches(ctx context.Context, address string) bool {
 // ReachesNode is [Network.Reaches] for a monitor, which may be far from the nodes. It waits longer if the heartbeat
 // expiry is long.
 func (n Network) ReachesNode(ctx context.Context, address string, settings protocol.Settings) bool {
-	return n.probe(ctx, address, "/livez", settings.RequestTimeout(reachTimeout))
+	return n.probe(ctx, address, "/livez", settings.RequestTimeout(probeTimeout))
 }
 
 // probe requests path on a new connection, and reports whether any answer arrived within the timeout.

@@ -94,7 +94,7 @@ func TestReaches(t *testing.T) {
 		{"any answer counts", func(c net.Conn) { _, _ = c.Write([]byte("HTTP/1.1 503 Service Unavailable\r\n\r\n")) }, 0, true},
 		{"nothing listens", nil, 0, false},
 		{"it closes the connection", func(net.Conn) {}, 0, false},
-		{"it takes the connection, and does not answer", func(net.Conn) { time.Sleep(time.Minute) }, reachTimeout, false},
+		{"it takes the connection, and does not answer", func(net.Conn) { time.Sleep(time.Minute) }, probeTimeout, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -101,7 +101,7 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	if err := ParseFlags(fs, args); err != nil {
 		return err
 	}
-	o.findMemory()
+	o.detectMemory()
 	o.Freeze = freeze
 	o.Output = stderr
 	o.Supervisor = supervisorFromEnv(os.Getenv)
@@ -110,7 +110,7 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 		return err
 	}
 	logFormerNames(o.Log, fs, args)
-	warnOfIgnoredVariables(o.Log, fs, args, os.Environ())
+	warnIgnoredVariables(o.Log, fs, args, os.Environ())
 	return nil
 }
 

@@ -67,7 +67,7 @@ func (w *readWork) Pace() (err error) {
 	if w.slot != nil {
 		return w.slot.Yield(w.ctx, w.timeout)
 	}
-	w.slot, err = w.slots.Take(w.ctx, access.CallerOf(w.ctx), w.timeout)
+	w.slot, err = w.slots.Acquire(w.ctx, access.CallerOf(w.ctx), w.timeout)
 	return err
 }
 
@@ -109,7 +109,7 @@ func (w *write) checkCaller() error {
 
 // writeWithSlot waits for the turn for costly writes, and queues a stopped write again.
 func (p *primary) writeWithSlot(ctx context.Context, w *write) (*kv.TxnResult, error) {
-	slot, err := p.opts.Siblings.writeSlot.Take(ctx, w.caller, max(0, p.settings.requestTimeout()-time.Since(w.queuedAt)))
+	slot, err := p.opts.Siblings.writeSlot.Acquire(ctx, w.caller, max(0, p.settings.requestTimeout()-time.Since(w.queuedAt)))
 	if err != nil {
 		return nil, err
 	}

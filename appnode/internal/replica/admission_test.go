@@ -19,7 +19,7 @@ import (
 func takeAll(t *testing.T, turns *quota.CPUSlots) (release func()) {
 	var held []*quota.CPUSlot
 	for {
-		slot, err := turns.Take(t.Context(), quota.Caller{}, 0)
+		slot, err := turns.Acquire(t.Context(), quota.Caller{}, 0)
 		if err != nil {
 			break
 		}

@@ -33,7 +33,7 @@ func (a *memoryAccount) dedupBudget() store.DedupBudget {
 	defer a.table.mu.Unlock()
 	least := store.DedupBudget{Bytes: a.opts.DedupBytes}
 	for _, h := range a.hosts {
-		share := quota.BudgetsOf(h.limits.Total).Answers
+		share := quota.BudgetsOf(h.limits.Total).Dedup
 		if share == 0 || !h.limitsWrites || !h.limits.Enforced(cluster) {
 			continue
 		}

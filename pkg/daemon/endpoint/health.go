@@ -26,13 +26,13 @@ const (
 type Health struct {
 	read func(ctx context.Context) error
 
-	mu   sync.Mutex // guards last
-	last *attempt   // the newest read; nil before the first
+	mu   sync.Mutex   // guards last
+	last *healthProbe // the newest read; nil before the first
 }
 
-// attempt is one read, which any number of callers wait for.
-type attempt struct {
-	began time.Time
+// healthProbe is one read, which any number of callers wait for.
+type healthProbe struct {
+	start time.Time
 	done  chan struct{} // closed when err is set
 	err   error
 }
@@ -67,20 +67,20 @@ func (h *Health) Err() error {
 
 // join returns the attempt that is under way or still fresh. If there is none, it returns a new one, and isNew is
 // true. The caller must then make the read, and close done.
-func (h *Health) join() (a *attempt, isNew bool) {
+func (h *Health) join() (a *healthProbe, isNew bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if a := h.last; a != nil {
 		select {
 		case <-a.done:
-			if time.Since(a.began) < healthCacheTime {
+			if time.Since(a.start) < healthCacheTime {
 				return a, false
 			}
 		default:
 			return a, false
 		}
 	}
-	h.last = &attempt{began: time.Now(), done: make(chan struct{})}
+	h.last = &healthProbe{start: time.Now(), done: make(chan struct{})}
 	return h.last, true
 }
 

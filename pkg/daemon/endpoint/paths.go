@@ -157,18 +157,18 @@ func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
 
 // ReadAdminRequest reads an operator's order. An empty body is an order without options. Unknown fields are
 // refused, because they might have been meant to restrict the order.
-func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (order T, err error) {
+func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (req T, err error) {
 	data, err := web.ReadJSON(w, r, wire.MaxAdminRequest)
 	if err != nil || len(bytes.TrimSpace(data)) == 0 {
-		return order, err
+		return req, err
 	}
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.DisallowUnknownFields()
-	err = dec.Decode(&order)
+	err = dec.Decode(&req)
 	if err == nil && !dec.More() {
-		return order, nil
+		return req, nil
 	}
-	return order, problem.Errorf(problem.BadRequest, "invalid JSON in admin request: %v", err)
+	return req, problem.Errorf(problem.BadRequest, "invalid JSON in admin request: %v", err)
 }
 
 // freeze answers the order to stop this process for a while, as if it hung. Operators use it to try a failover.

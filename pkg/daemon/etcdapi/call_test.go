@@ -76,7 +76,7 @@ func TestLargeReadsTakeTurns(t *testing.T) {
 		s.fill(20, 50<<10)
 		s.api.opts.Service = slowPages{s.data}
 		s.occupy(s.account(root), quota.Bytes, 3<<20)
-		began := time.Now()
+		start := time.Now()
 		var all sync.WaitGroup
 		for range 6 {
 			all.Go(func() {
@@ -86,7 +86,7 @@ func TestLargeReadsTakeTurns(t *testing.T) {
 			})
 		}
 		all.Wait()
-		require.Less(t, time.Since(began), time.Second)
+		require.Less(t, time.Since(start), time.Second)
 	})
 }
 

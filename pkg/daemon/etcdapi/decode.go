@@ -65,12 +65,12 @@ func countParts(text []byte, d protoreflect.MessageDescriptor, depth int) (parts
 }
 
 // decodeProto parses text into the message to. It first calls pay with the number of parts.
-func decodeProto(text []byte, to proto.Message, pay func(parts int64) error) error {
+func decodeProto(text []byte, to proto.Message, reserve func(parts int64) error) error {
 	parts, err := countParts(text, to.ProtoReflect().Descriptor(), maxNesting)
 	if err != nil {
 		return err
 	}
-	if err := pay(parts); err != nil {
+	if err := reserve(parts); err != nil {
 		return err
 	}
 	if (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(text, to) != nil {

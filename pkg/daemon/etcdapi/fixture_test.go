@@ -109,7 +109,7 @@ func (f *fixture) used(r quota.Resource) int { return int(f.api.opts.Ledger.Used
 // awaitUsed waits until so much of a resource is charged. A client has its answer before that is released.
 func (f *fixture) awaitUsed(r quota.Resource, want int) {
 	f.t.Helper()
-	for began := time.Now(); f.used(r) != want && time.Since(began) < 20*time.Second; {
+	for start := time.Now(); f.used(r) != want && time.Since(start) < 20*time.Second; {
 		time.Sleep(time.Millisecond)
 	}
 	require.Equal(f.t, want, f.used(r), "%v", r)

@@ -84,7 +84,7 @@ func TestForwardedReadsOfALargeValueDoNotBlockEachOther(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *fixture) {
 		s.fill(1, 100<<10)
 		s.forward(850 << 10)
-		began := time.Now()
+		start := time.Now()
 		var all sync.WaitGroup
 		for range 30 {
 			all.Go(func() {
@@ -93,7 +93,7 @@ func TestForwardedReadsOfALargeValueDoNotBlockEachOther(t *testing.T) {
 			})
 		}
 		all.Wait()
-		require.Less(t, time.Since(began), time.Second)
+		require.Less(t, time.Since(start), time.Second)
 	})
 }
 

@@ -99,13 +99,13 @@ func (a *API) newJSONCall(ctx context.Context) (context.Context, *call) {
 
 // serveUnary answers a call that has one request and one answer. If it returns an error, nothing was sent yet.
 func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) error {
-	if err := a.checkRight(r.Context(), m); err != nil {
+	if err := a.authorize(r.Context(), m); err != nil {
 		return err
 	}
 	ctx, c := a.newJSONCall(r.Context())
 	defer c.memory.Release()
 	limit := int64(maxBody)
-	if m.right == noRight {
+	if m.permission == noPermission {
 		limit = maxLogin
 		// An error means that the connection has no deadlines, or has ended.
 		control := http.NewResponseController(w)
@@ -136,11 +136,11 @@ func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Requ
 		defer web.ResetBodyDeadline(w) // A wait for memory must not count against the client.
 		switch {
 		case bytes == r.ContentLength && c.memory.Held(quota.Bytes) == 0:
-			return c.payForRequest(ctx, bytes, 1)
+			return c.chargeRequest(ctx, bytes, 1)
 		case c.memory.Held(quota.Bytes) == 0:
 			return growTo(ctx, &c.memory, bytes)
 		}
-		return c.payForRequest(ctx, max(bytes, r.ContentLength), expectedParts)
+		return c.chargeRequest(ctx, max(bytes, r.ContentLength), expectedParts)
 	})
 	if err != nil {
 		return nil, err
@@ -149,7 +149,7 @@ func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	if err != nil {
 		return nil, err
 	}
-	return body, c.payForRequest(ctx, int64(len(body)), parts)
+	return body, c.chargeRequest(ctx, int64(len(body)), parts)
 }
 
 // encodeJSON returns prefix and the JSON of an answer. It waits until memory holds enough for that. The size is only

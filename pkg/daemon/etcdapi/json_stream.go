@@ -67,7 +67,7 @@ type readResult struct {
 
 // serveStream runs the handler of a streaming call over t, and then finishes t.
 func (a *API) serveStream(ctx context.Context, m *method, t transport) {
-	if err := a.checkRight(ctx, m); err != nil {
+	if err := a.authorize(ctx, m); err != nil {
 		t.finish(err)
 		return
 	}
@@ -129,11 +129,11 @@ func (s *jsonStream) RecvMsg(to any) error {
 }
 
 // SendMsg implements [grpc.ServerStream].
-func (s *jsonStream) SendMsg(response any) error { return s.call.sendPaid(response) }
+func (s *jsonStream) SendMsg(response any) error { return s.call.sendCharged(response) }
 
 // send implements [sender]. The answer is written before send returns, so it can stay in paid.
-func (s *jsonStream) send(response proto.Message, paid *quota.Charge) error {
-	text, err := encodeJSON(s.ctx, `{"result":`, response, paid)
+func (s *jsonStream) send(response proto.Message, reserved *quota.Charge) error {
+	text, err := encodeJSON(s.ctx, `{"result":`, response, reserved)
 	if err != nil {
 		return err
 	}

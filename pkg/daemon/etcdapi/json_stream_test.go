@@ -317,11 +317,11 @@ func TestAMessageMustArriveInTime(t *testing.T) {
 		}
 		require.True(t, lines.Scan())
 		go say(`{"ID":`)
-		began := time.Now()
+		start := time.Now()
 		for lines.Scan() {
 			require.Contains(t, lines.Text(), `"error"`)
 		}
-		require.InDelta(t, web.BodyTimeout, time.Since(began), float64(2*lingerTimeout))
+		require.InDelta(t, web.BodyTimeout, time.Since(start), float64(2*lingerTimeout))
 		require.NoError(t, in.Close())
 	})
 }

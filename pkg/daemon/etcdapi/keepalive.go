@@ -22,9 +22,9 @@ import (
 // executed together, and share a commit. They are answered in their order.
 
 const (
-	// maxRenewalsTogether bounds the renewals of a stream that run at the same time. Each but the first is charged as a
+	// maxRenewalBatch bounds the renewals of a stream that run at the same time. Each but the first is charged as a
 	// call. If the account has no room for that, the stream renews one lease at a time.
-	maxRenewalsTogether = 128
+	maxRenewalBatch = 128
 	// maxRenewalAge is how old an answer may be after it has waited for others. The client counts the time of the
 	// lease from the answer, and the primary's margin allows for one second.
 	maxRenewalAge = time.Second
@@ -48,15 +48,15 @@ type renewal struct {
 func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 	ctx := stream.Context()
 	defer context.AfterFunc(s.stoppingFor(ctx), func() { abort(ctx) })()
-	ids := make(chan int64, maxRenewalsTogether)
+	ids := make(chan int64, maxRenewalBatch)
 	var receiveErr error // is set before ids is closed
 	go func() {          // Recv may block until this handler has returned, so the handler cannot wait for this goroutine.
 		defer close(ids)
 		receiveErr = receiveIDs(stream, ids)
 	}()
 	var rejected renewal
-	paid := callOf(ctx).account.Charge() // for the answers, which must not wait for memory: they would get old
-	defer paid.Release()
+	reserved := callOf(ctx).account.Charge() // for the answers, which must not wait for memory: they would get old
+	defer reserved.Release()
 	for {
 		id, open := <-ids
 		switch {
@@ -67,20 +67,20 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 		case !open:
 			return receiveErr
 		}
-		if err := awaitBytes(ctx, &paid, noticeCost); err != nil {
+		if err := awaitBytes(ctx, &reserved, noticeCost); err != nil {
 			return err
 		}
-		began := time.Now()
-		all := s.renewTogether(ctx, id, ids, &paid)
+		start := time.Now()
+		all := s.renewBatch(ctx, id, ids, &reserved)
 		for _, r := range all {
-			if len(all) > 1 && r.err == nil && time.Since(began) > maxRenewalAge {
+			if len(all) > 1 && r.err == nil && time.Since(start) > maxRenewalAge {
 				s.renew(ctx, r)
 			}
-			if err := s.answerRenewal(ctx, r, &rejected, &paid); err != nil {
+			if err := s.respondToRenewal(ctx, r, &rejected, &reserved); err != nil {
 				return err
 			}
 		}
-		paid.Release()
+		reserved.Release()
 	}
 }
 
@@ -99,14 +99,14 @@ func receiveIDs(stream keepAliveStream, ids chan<- int64) error {
 	}
 }
 
-// renewTogether renews the lease first, and at the same time as many of the waiting ones as the account allows. It adds
+// renewBatch renews the lease first, and at the same time as many of the waiting ones as the account allows. It adds
 // the memory for their answers to paid. The caller must be the only reader of waiting.
-func (s leaseService) renewTogether(ctx context.Context, first int64, waiting <-chan int64, paid *quota.Charge) []*renewal {
-	all, calls := []*renewal{{id: first}}, paid.Account().ForBulk().Charge()
+func (s leaseService) renewBatch(ctx context.Context, first int64, waiting <-chan int64, reserved *quota.Charge) []*renewal {
+	all, calls := []*renewal{{id: first}}, reserved.Account().ForBulk().Charge()
 	defer calls.Release()
 	var running sync.WaitGroup
-	for len(waiting) > 0 && len(all) < maxRenewalsTogether {
-		if calls.TryAdd(quota.Calls, 1) != nil || paid.TryAdd(quota.Bytes, noticeCost) != nil {
+	for len(waiting) > 0 && len(all) < maxRenewalBatch {
+		if calls.TryAdd(quota.Calls, 1) != nil || reserved.TryAdd(quota.Bytes, noticeCost) != nil {
 			break
 		}
 		r := &renewal{id: <-waiting}
@@ -122,9 +122,9 @@ func (s leaseService) renew(ctx context.Context, r *renewal) {
 	r.result, r.err = s.lookUpOrRenew(ctx, r.id, kv.LeaseRequest{Renew: true})
 }
 
-// answerRenewal sends the answer to r, or returns the error that ends the stream. It keeps in refused the first
+// respondToRenewal sends the answer to r, or returns the error that ends the stream. It keeps in refused the first
 // renewal that a full disk has refused, until that lease is renewed.
-func (s leaseService) answerRenewal(ctx context.Context, r, rejected *renewal, paid *quota.Charge) error {
+func (s leaseService) respondToRenewal(ctx context.Context, r, rejected *renewal, reserved *quota.Charge) error {
 	switch {
 	case errors.Is(r.err, rpctypes.ErrGRPCNoSpace) && r.id != rejected.id:
 		*rejected = cmp.Or(*rejected, *r)
@@ -138,5 +138,5 @@ func (s leaseService) answerRenewal(ctx context.Context, r, rejected *renewal, p
 	if len(r.result.Leases) > 0 {
 		response.TTL = int64(r.result.Leases[0].TTL / time.Second)
 	}
-	return callOf(ctx).stream.send(response, paid)
+	return callOf(ctx).stream.send(response, reserved)
 }

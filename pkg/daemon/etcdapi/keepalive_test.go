@@ -35,7 +35,7 @@ func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took
 	f.api.opts.Service = slow
 	alive, err := f.LeaseKeepAlive(f.t.Context())
 	require.NoError(f.t, err)
-	began := time.Now()
+	start := time.Now()
 	for id := range n {
 		require.NoError(f.t, alive.Send(&pb.LeaseKeepAliveRequest{ID: id + 1}))
 		synctest.Wait() // So the first request runs alone, and the others wait for it.
@@ -47,7 +47,7 @@ func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took
 		at, _ := slow.renewed.Load(kv.LeaseID(res.ID))
 		require.LessOrEqual(f.t, time.Since(at.(time.Time)), maxRenewalAge)
 	}
-	return time.Since(began)
+	return time.Since(start)
 }
 
 func TestRenewalsOfAStreamRunTogether(t *testing.T) {

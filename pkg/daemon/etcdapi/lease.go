@@ -86,8 +86,8 @@ func (s leaseService) LeaseTimeToLive(
 	for _, key := range l.Keys {
 		cost += c.costOfBytes(len(key) + elementSize)
 	}
-	if c.tryPay(cost) != nil { // The keys share their memory with the values, so they are not kept during the wait.
-		if err := c.awaitRoom(ctx, cost); err != nil {
+	if c.tryCharge(cost) != nil { // The keys share their memory with the values, so they are not kept during the wait.
+		if err := c.awaitQuota(ctx, cost); err != nil {
 			return nil, err
 		}
 		return s.LeaseTimeToLive(ctx, r)
@@ -110,7 +110,7 @@ func (s leaseService) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 		return nil, toEtcdError(err)
 	}
 	c := callOf(ctx)
-	if err := c.payForResponse(ctx, c.costOfBytes(len(res.Leases)*3*elementSize)); err != nil {
+	if err := c.chargeResponse(ctx, c.costOfBytes(len(res.Leases)*3*elementSize)); err != nil {
 		return nil, err
 	}
 	response := &pb.LeaseLeasesResponse{Header: s.header(res.Revision)}

@@ -16,7 +16,7 @@ func TestListsLeaveRoomForTheirPages(t *testing.T) {
 			s.fill(3, 50<<10)
 			s.leaveRoom(room)
 			s.api.opts.Service = slowPages{s.api.opts.Service}
-			began := time.Now()
+			start := time.Now()
 			var all sync.WaitGroup
 			for range 8 {
 				all.Go(func() {
@@ -26,7 +26,7 @@ func TestListsLeaveRoomForTheirPages(t *testing.T) {
 				})
 			}
 			all.Wait()
-			require.Less(t, time.Since(began), 5*time.Second, room)
+			require.Less(t, time.Since(start), 5*time.Second, room)
 		})
 	}
 }
@@ -56,12 +56,12 @@ func TestLongSortsTakeTurns(t *testing.T) {
 			},
 		} {
 			s.fill(shortSort+1, 1)
-			turn := s.api.turns[idOf(root.Name)%uint64(len(s.api.turns))]
-			turn <- struct{}{}
-			time.AfterFunc(time.Second, func() { <-turn })
-			began := time.Now()
+			slot := s.api.slots[idOf(root.Name)%uint64(len(s.api.slots))]
+			slot <- struct{}{}
+			time.AfterFunc(time.Second, func() { <-slot })
+			start := time.Now()
 			require.NoError(t, read())
-			require.Equal(t, time.Second, time.Since(began))
+			require.Equal(t, time.Second, time.Since(start))
 		}
 	})
 }

@@ -22,9 +22,9 @@ import (
 const (
 	// defaultLeaseTTL is the TTL of the lease that is granted for a call without one, in seconds.
 	defaultLeaseTTL = 60
-	// leaveTimeout is how long a call tries to delete its key after its client has given up. If that fails, the
+	// cleanupTimeout is how long a call tries to delete its key after its client has given up. If that fails, the
 	// key stays in the queue until its lease ends.
-	leaveTimeout = 3 * time.Second
+	cleanupTimeout = 3 * time.Second
 )
 
 // These errors have etcd's texts.
@@ -45,7 +45,7 @@ var (
 // The hard case is a call that ends while it waits. Its key must be deleted. Otherwise the key would get the lock
 // one day, and keep it for as long as the client renews the lease. Two things make a plain deletion wrong:
 //
-//   - The put may be under way when the call ends. So writes use a context that lasts [leaveTimeout] longer than
+//   - The put may be under way when the call ends. So writes use a context that lasts [cleanupTimeout] longer than
 //     the call. The call learns the outcome of its put, and can still undo it.
 //   - The client may have called again with the same lease, even at another process, and that call uses the same
 //     key. So each call writes the key anew, and deletes it only if it is unchanged since that write.
@@ -150,10 +150,10 @@ func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (
 			return nil, errNoElectionLeader
 		}
 		cost := c.costOfEntries(first)
-		if c.tryPay(cost) == nil {
+		if c.tryCharge(cost) == nil {
 			return &electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(first)}, nil
 		}
-		if err := c.awaitRoom(ctx, cost); err != nil {
+		if err := c.awaitQuota(ctx, cost); err != nil {
 			return nil, err
 		}
 	}
@@ -183,7 +183,7 @@ func (s queueService) Observe(
 	}
 	defer leave()
 	send := func(e *kv.Entry, at kv.Revision) error {
-		if err := callOf(ctx).tryPay(callOf(ctx).costOfEntries(e) + noticeCost); err != nil {
+		if err := callOf(ctx).tryCharge(callOf(ctx).costOfEntries(e) + noticeCost); err != nil {
 			return err // [retry] reads the entry again.
 		}
 		timer := time.AfterFunc(sendTimeout, func() { abort(ctx) })
@@ -263,13 +263,13 @@ func (s queueService) acquire(
 	}
 	defer leave()
 	// The answer has the name, and the key. It must not fail for lack of memory when the call has the lock.
-	if err := callOf(ctx).payForResponse(ctx, callOf(ctx).costOfBytes(2*len(name))); err != nil {
+	if err := callOf(ctx).chargeResponse(ctx, callOf(ctx).costOfBytes(2*len(name))); err != nil {
 		return nil, nil, err
 	}
-	// graceCtx is for the writes. It ends leaveTimeout after the call.
+	// graceCtx is for the writes. It ends cleanupTimeout after the call.
 	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(leaveTimeout, cancel) })()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
 	c, err := s.enqueue(ctx, graceCtx, name, lease, value)
 	if err == nil {
 		callOf(ctx).trim() // The call may wait for long.

@@ -109,7 +109,7 @@ func (s clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest)
 	for _, address := range processes {
 		cost += c.costOfEntry(2 * len(address))
 	}
-	if err := c.payForResponse(ctx, cost); err != nil {
+	if err := c.chargeResponse(ctx, cost); err != nil {
 		return nil, err
 	}
 	res := &pb.MemberListResponse{Header: s.header(0)}

@@ -145,10 +145,10 @@ func TestIdleWatch_ReportsProgressOnDemand(t *testing.T) {
 		write(20)
 		require.Equal(t, before, primary.waits.Load())
 
-		began := time.Now()
+		start := time.Now()
 		w.progress()
 		require.Equal(t, "-1@21", w.next())
-		require.Less(t, time.Since(began), time.Second)
+		require.Less(t, time.Since(start), time.Second)
 
 		r := key("b")
 		r.ProgressNotify = true

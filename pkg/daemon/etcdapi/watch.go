@@ -54,7 +54,7 @@ const (
 	noWatch = -1
 )
 
-// errMustWait says that a watch cannot go on now: see [watchStream.startOver].
+// errMustWait says that a watch cannot go on now: see [watchStream.restart].
 var errMustWait = errors.New("the watch must wait")
 
 // errMustFragment says that a watch must send its buffer before it can take more: see [watchStream.sendFragment].
@@ -182,11 +182,11 @@ func (s *watchStream) handle(r *pb.WatchRequest) error {
 
 // send sends a message with the header for a revision. If the client does not take it within [sendTimeout], the
 // call is aborted. paid has the memory for the message. The caller holds mu.
-func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision, paid *quota.Charge) error {
+func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision, reserved *quota.Charge) error {
 	r.Header = s.api.header(at)
 	timer := time.AfterFunc(sendTimeout, func() { abort(s.ctx) })
 	defer timer.Stop()
-	return s.call.stream.send(r, paid)
+	return s.call.stream.send(r, reserved)
 }
 
 // awaitFragments waits until no watch is in the middle of a revision, or until ctx ends. The caller holds mu, and
@@ -336,19 +336,19 @@ func (s *watchStream) cancel(id int64) error {
 func (s *watchStream) remove(w *watch) {
 	w.cancel()
 	delete(s.byID, w.id)
-	s.answerIfReached()
+	s.respondIfReached()
 }
 
 // sendCompacted sends the cancellation of a watch whose next events the map no longer keeps. The caller holds mu.
-func (s *watchStream) sendCompacted(w *watch, now kv.Revision, cause error, paid *quota.Charge) error {
+func (s *watchStream) sendCompacted(w *watch, now kv.Revision, cause error, reserved *quota.Charge) error {
 	return s.send(&pb.WatchResponse{
-		WatchId: w.id, Canceled: true, CompactRevision: int64(firstKept(cause, w.request.After)),
-	}, now, paid)
+		WatchId: w.id, Canceled: true, CompactRevision: int64(firstRetained(cause, w.request.After)),
+	}, now, reserved)
 }
 
-// firstKept returns the first revision that can still be watched, according to an error with the code Compacted. The
+// firstRetained returns the first revision that can still be watched, according to an error with the code Compacted. The
 // watch wanted the revision after+1, and the result is always higher than that.
-func firstKept(err error, after kv.Revision) kv.Revision {
+func firstRetained(err error, after kv.Revision) kv.Revision {
 	first := after + 2
 	if e, ok := errors.AsType[*problem.Error](err); ok {
 		first = max(first, kv.Revision(e.Seq))
@@ -436,7 +436,7 @@ func (s *watchStream) run(w *watch) {
 		}
 		if errors.Is(err, errMustWait) {
 			e = kv.Event{}
-			err = s.startOver(w)
+			err = s.restart(w)
 		}
 		if err != nil {
 			s.endOnError(w, err)
@@ -454,11 +454,11 @@ func (s *watchStream) sendFragment(w *watch) error {
 	return cmp.Or(s.flush(w, w.request.After+1, true), errMustWait)
 }
 
-// startOver gives up all memory of a watch, waits for as much as it has needed, and reads its unsent events again.
+// restart gives up all memory of a watch, waits for as much as it has needed, and reads its unsent events again.
 //
 // A watch must not wait for memory while it holds some. Otherwise many watches of one large revision fill the account,
 // and all wait for each other. Its source holds some too: the page that it has received from another process.
-func (s *watchStream) startOver(w *watch) error {
+func (s *watchStream) restart(w *watch) error {
 	needed := w.needed
 	w.closeSource()
 	w.buffered, w.bufferedBytes, w.needed = nil, 0, 0
@@ -537,7 +537,7 @@ func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 		return err
 	}
 	w.sentUpTo = max(w.sentUpTo, e.Revision)
-	s.answerIfReached()
+	s.respondIfReached()
 	return nil
 }
 
@@ -568,7 +568,7 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 		if size == 0 {
 			continue
 		}
-		if err := s.makeRoom(w, &part, size, cost); err != nil {
+		if err := s.reserveBuffer(w, &part, size, cost); err != nil {
 			return err
 		}
 		for entry, before := range w.changes(&part) {
@@ -583,21 +583,21 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	return nil
 }
 
-// makeRoom pays cost for a part of a revision, whose events add size bytes to the buffer. It returns [errMustFragment]
+// reserveBuffer pays cost for a part of a revision, whose events add size bytes to the buffer. It returns [errMustFragment]
 // if the buffer must be sent first, because the events would outgrow a message or the account is full. An empty buffer
 // is never sent, and a small revision is split only if the client has asked for fragments. In these two cases a full
 // account gives [errMustWait].
-func (s *watchStream) makeRoom(w *watch, part *kv.Event, size int, cost int64) error {
-	pay := func() bool { return w.memory.TryAdd(quota.Bytes, w.needed+cost-w.memory.Held(quota.Bytes)) == nil }
+func (s *watchStream) reserveBuffer(w *watch, part *kv.Event, size int, cost int64) error {
+	reserve := func() bool { return w.memory.TryAdd(quota.Bytes, w.needed+cost-w.memory.Held(quota.Bytes)) == nil }
 	total := w.bufferedBytes + size
 	mayFragment := len(w.buffered) > 0 && (w.fragment || w.midRevision || total > fragmentSize)
-	if mayFragment && (total > w.maxMessageSize() || !pay()) {
+	if mayFragment && (total > w.maxMessageSize() || !reserve()) {
 		w.request.After, w.request.Delivered = part.Revision-1, part.Offset
 		return errMustFragment
 	}
-	paid := pay() // If the call above has succeeded, this one adds nothing.
+	reserved := reserve() // If the call above has succeeded, this one adds nothing.
 	w.needed += cost
-	if !paid {
+	if !reserved {
 		return errMustWait
 	}
 	return nil
@@ -711,7 +711,7 @@ func (s *watchStream) requestProgress() error {
 	for _, w := range s.byID {
 		w.interruptPoll()
 	}
-	s.answerIfReached()
+	s.respondIfReached()
 	return nil
 }
 
@@ -724,8 +724,8 @@ func (s *watchStream) removeBarrier(b *barrier) {
 	}
 }
 
-// answerIfReached answers the pending progress request if all watches have reached its barrier. The caller holds mu.
-func (s *watchStream) answerIfReached() {
+// respondIfReached answers the pending progress request if all watches have reached its barrier. The caller holds mu.
+func (s *watchStream) respondIfReached() {
 	b := s.barrier
 	if b == nil {
 		return
@@ -749,7 +749,7 @@ func (s *watchStream) awaitBarrier(w *watch, at kv.Revision) {
 	for s.barrier != nil && at > s.barrier.revision && w.ctx.Err() == nil {
 		w.sentUpTo = max(w.sentUpTo, at-1) // The watch has no earlier event left, so it has reached the barrier.
 		done := s.barrier.done
-		s.answerIfReached()
+		s.respondIfReached()
 		if s.barrier == nil {
 			return
 		}

@@ -273,11 +273,11 @@ func TestQuietWatchesReportTheirProgress(t *testing.T) {
 		w.create(r)
 		w.create(key("b"))
 		require.Equal(t, []string{"0@1 created", "1@1 created"}, []string{w.next(), w.next()})
-		began := time.Now()
+		start := time.Now()
 		for range 3 {
 			require.Equal(t, "0@1", w.next())
 		}
-		require.InDelta(t, 3*notifyInterval, time.Since(began), float64(3*time.Second))
+		require.InDelta(t, 3*notifyInterval, time.Since(start), float64(3*time.Second))
 	})
 }
 

@@ -108,7 +108,7 @@ func (e *exchange) patchState() error {
 	if _, err := parseQuery(e.r); err != nil {
 		return err
 	}
-	id, err := parseWriteOfSeveralKeys(e.r)
+	id, err := parseMultiKeyWrite(e.r)
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ func (e *exchange) postTxn() error {
 	if _, err := parseQuery(e.r); err != nil {
 		return err
 	}
-	id, err := parseWriteOfSeveralKeys(e.r)
+	id, err := parseMultiKeyWrite(e.r)
 	if err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func (e *exchange) deletePrefix() error {
 	if err := checkConfirmed(q, cmp.Or(mapOf(e.r.URL.Path), protocol.DefaultMapName)); err != nil {
 		return err
 	}
-	id, err := parseWriteOfSeveralKeys(e.r)
+	id, err := parseMultiKeyWrite(e.r)
 	if err != nil {
 		return err
 	}
@@ -82,9 +82,9 @@ func checkConfirmed(q map[string]string, mapName string) error {
 	return nil
 }
 
-// parseWriteOfSeveralKeys is [parseWriteID] for a path that names no key. It refuses the headers of a condition, which
+// parseMultiKeyWrite is [parseWriteID] for a path that names no key. It refuses the headers of a condition, which
 // would have no effect.
-func parseWriteOfSeveralKeys(r *http.Request) (kv.ID, error) {
+func parseMultiKeyWrite(r *http.Request) (kv.ID, error) {
 	if len(r.Header[headerIfMatch]) > 0 || len(r.Header[headerIfNoneMatch]) > 0 {
 		return kv.ID{}, problem.Errorf(problem.BadRequest,
 			`conditional headers apply to a single key: use PUT or DELETE of %sKEY with %s or %s, or "if" in the body of POST %s`,

@@ -137,10 +137,10 @@ func (c *changes) close() {
 
 // next is [kv.Watcher.Next]. An event that does not fit is dropped, and read again when there is room. out is the writer
 // of the watch. After an error, only close may be called.
-func (c *changes) next(ctx context.Context, quiet time.Duration, out *jsonWriter) (kv.Event, error) {
+func (c *changes) next(ctx context.Context, timeout time.Duration, out *jsonWriter) (kv.Event, error) {
 	c.memory.Release()
 	for {
-		e, err := c.source.Next(ctx, quiet)
+		e, err := c.source.Next(ctx, timeout)
 		if err != nil {
 			return kv.Event{}, err
 		}
@@ -262,7 +262,7 @@ func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) e
 func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
 	partial := false // true while an event is begun, and waits for more changes
 	for s.err == nil {
-		e, err := events.next(ctx, s.quietTime(events.request.After, partial), s.jsonWriter)
+		e, err := events.next(ctx, s.pollTimeout(events.request.After, partial), s.jsonWriter)
 		switch {
 		case err != nil && partial:
 			return errReaderGone // An error event cannot be sent within another event.
@@ -279,10 +279,10 @@ func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
 	return s.err
 }
 
-// quietTime returns how long to wait for the next change. reached is the revision up to which the changes have been
+// pollTimeout returns how long to wait for the next change. reached is the revision up to which the changes have been
 // read, and partial reports whether an event is incomplete. An idle stream wakes only for its keepalive, or when its
 // source reports progress earlier.
-func (s *eventStream) quietTime(reached kv.Revision, partial bool) time.Duration {
+func (s *eventStream) pollTimeout(reached kv.Revision, partial bool) time.Duration {
 	switch {
 	case len(s.buf) > 0 && !partial:
 		return 0 // Send the buffer now, unless more changes are ready.

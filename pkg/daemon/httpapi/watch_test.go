@@ -113,20 +113,20 @@ type step struct {
 func (f *fakeWatcher) Watch(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return f, nil }
 
 // Next implements [kv.Watcher].
-func (f *fakeWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+func (f *fakeWatcher) Next(ctx context.Context, timeout time.Duration) (kv.Event, error) {
 	f.calls.Add(1)
 	next := step{after: time.Hour}
 	if len(f.steps) > 0 {
 		next = f.steps[0]
 	}
 	select {
-	case <-time.After(min(next.after, quiet)):
+	case <-time.After(min(next.after, timeout)):
 	case <-ctx.Done():
 		return kv.Event{}, ctx.Err()
 	}
-	if next.after > quiet {
+	if next.after > timeout {
 		if len(f.steps) > 0 {
-			f.steps[0].after -= quiet
+			f.steps[0].after -= timeout
 		}
 		return kv.Event{Revision: 1}, nil
 	}

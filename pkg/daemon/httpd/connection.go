@@ -54,12 +54,12 @@ type connection struct {
 	// used is true once a request was admitted that is neither a stranger's nor a health check.
 	used atomic.Bool
 
-	phase       atomic.Int32
-	headerLines int                       // the lines that were read in this phaseHeader
-	hasDeadline atomic.Bool               // a handler has set a deadline for its writes
-	renewedAt   atomic.Pointer[time.Time] // when renewDeadline has set the present deadline, or nil
-	unanswered  atomic.Bool               // nothing of the answer to the pending request was written yet
-	prober      atomic.Pointer[prober]
+	phase           atomic.Int32
+	headerLines     int                       // the lines that were read in this phaseHeader
+	hasDeadline     atomic.Bool               // a handler has set a deadline for its writes
+	renewedAt       atomic.Pointer[time.Time] // when renewDeadline has set the present deadline, or nil
+	responsePending atomic.Bool               // nothing of the answer to the pending request was written yet
+	prober          atomic.Pointer[prober]
 
 	readMu       sync.Mutex // guards the two fields below, and the calls of Conn.SetReadDeadline
 	readDeadline time.Time  // the last one that was set
@@ -123,7 +123,7 @@ func trackState(conn net.Conn, state http.ConnState) {
 	case http.StateActive:
 		c.setState(stateBusy)
 		c.phase.Store(phaseParsed)
-		c.unanswered.Store(true)
+		c.responsePending.Store(true)
 	case http.StateIdle:
 		c.markIdle()
 		c.phase.Store(phaseHeader)
@@ -200,10 +200,10 @@ func (c *connection) Write(p []byte) (int, error) {
 	if phase != phaseHijacked {
 		c.renewDeadline()
 	}
-	if !c.unanswered.Load() {
+	if !c.responsePending.Load() {
 		return c.Conn.Write(p)
 	}
-	c.unanswered.Store(false)
+	c.responsePending.Store(false)
 	sent := min(c.stopProber(), len(p))
 	if line := bytes.IndexByte(p, '\n') + 1; phase == phaseParsed && line > 0 {
 		// This is a refusal by net/http itself, such as that of a malformed request.
@@ -282,7 +282,7 @@ type prober struct {
 
 // startProber starts a prober for the pending request, unless there is one or the answer has begun.
 func (c *connection) startProber() {
-	if !c.unanswered.Load() {
+	if !c.responsePending.Load() {
 		return
 	}
 	p := &prober{stop: make(chan struct{}), done: make(chan struct{})}
@@ -294,7 +294,7 @@ func (c *connection) startProber() {
 // probe is the goroutine of p. It ends after 6.4 s at the latest, unless its write waits for the client.
 func (c *connection) probe(p *prober) {
 	defer close(p.done)
-	for p.sent < len(responsePrefix) && c.unanswered.Load() {
+	for p.sent < len(responsePrefix) && c.responsePending.Load() {
 		select {
 		case <-time.After(firstProbeDelay << p.sent):
 		case <-p.stop:

@@ -23,8 +23,8 @@ const (
 	// reportTimeout is how long a promotion may stay without its report. The report never comes if the new primary
 	// fails before it serves.
 	reportTimeout = 15 * time.Second
-	// shortestWait is the lowest wait that is ever shown. The Go library does not report shorter requests.
-	shortestWait = 10 * time.Millisecond
+	// minWait is the lowest wait that is ever shown. The Go library does not report shorter requests.
+	minWait = 10 * time.Millisecond
 	// possibleLoss is the [webui.Change.Loss] if its size is not known.
 	possibleLoss = "Acknowledged writes may have been lost."
 )
@@ -61,7 +61,7 @@ type trackedChange struct {
 	promotions    map[protocol.MapID]promotion
 	promotedAt    time.Time // the time of the last promotion
 	unreported    int       // promotions that have no report yet
-	began, served time.Time // the earliest start and the latest end of the timelines
+	start, served time.Time // the earliest start and the latest end of the timelines
 }
 
 type promotion struct {
@@ -139,8 +139,8 @@ func (c *Changes) addReport(e registry.HistoryEvent) {
 	t := c.all[i]
 	step := func(name string) time.Duration { return time.Duration(e.TimelineMS[name] * float64(time.Millisecond)) }
 	began := t.promotions[e.Map].at.Add(-step("committed"))
-	if t.FirstReport == 0 || began.Before(t.began) {
-		t.began = began
+	if t.FirstReport == 0 || began.Before(t.start) {
+		t.start = began
 	}
 	if served := began.Add(step("serving")); served.After(t.served) {
 		t.served = served
@@ -163,12 +163,12 @@ func (t *trackedChange) measure(requests Requests) {
 	if t.FirstReport == 0 {
 		return
 	}
-	switch count, known := requests.During(t.began, due); {
+	switch count, known := requests.During(t.start, due); {
 	case !known:
 	case count == tally.Count{}:
 		t.Wait, t.WaitedMS = "no client was waiting", 0
 	default:
-		count.LongestUS = max(count.LongestUS, tally.Microseconds(shortestWait))
+		count.LongestUS = max(count.LongestUS, tally.Microseconds(minWait))
 		t.Wait, t.WaitedMS = count.WaitText(), count.LongestMS()
 	}
 }

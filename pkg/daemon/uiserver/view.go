@@ -17,19 +17,19 @@ import (
 // Permissions are what the user of the page may do.
 type Permissions struct {
 	All   bool                         // read all maps, and see nodes and monitors
-	Order bool                         // give orders
+	Admin bool                         // give orders
 	Map   func(id protocol.MapID) bool // read a map
 }
 
 // AllPermissions returns the rights of an operator.
 func AllPermissions() Permissions {
-	return Permissions{All: true, Order: true, Map: func(protocol.MapID) bool { return true }}
+	return Permissions{All: true, Admin: true, Map: func(protocol.MapID) bool { return true }}
 }
 
 // PermissionsOf returns the rights of the user of a request.
 func PermissionsOf(ctx context.Context, users *access.Users) Permissions {
 	return Permissions{
-		All: users.MayReadAll(ctx) == nil, Order: users.CanAdminister(ctx) == nil,
+		All: users.MayReadAll(ctx) == nil, Admin: users.CanAdminister(ctx) == nil,
 		Map: func(id protocol.MapID) bool { return users.MayRead(ctx, id) == nil },
 	}
 }
@@ -37,7 +37,7 @@ func PermissionsOf(ctx context.Context, users *access.Users) Permissions {
 // NewStatus returns the view of a cluster, with only what the rights allow. by names the process that c comes from.
 func NewStatus(by string, c wire.Cluster, may Permissions) webui.View {
 	v := webui.View{
-		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, CanAdminister: may.Order,
+		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, CanAdminister: may.Admin,
 		Maps: []webui.Map{}, Nodes: []webui.Node{}, Monitors: []webui.Monitor{},
 	}
 	findings := diagnose.Check(c, time.Now())

@@ -11,7 +11,7 @@ import (
 // After an override, every other copy of the map is cut back or set aside. The operator has accepted the loss of the
 // writes that only lost nodes had. But a running node outside the in-sync set may have them too: a follower, a standby
 // that had fallen behind, or a spare that keeps its copy. To give those up is a second decision, so the order must name
-// each such node in [Order.Discard]. See "Override" in ../DESIGN.md.
+// each such node in [Admin.Discard]. See "Override" in ../DESIGN.md.
 
 // checkDiscard refuses a list of nodes to discard that has an unknown name. It also refuses while the monitor does not
 // know whether a node runs. That ends when the node is heard or declared down, which can take 10 s for a follower.

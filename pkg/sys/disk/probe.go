@@ -16,12 +16,12 @@ import (
 const (
 	// CheckInterval is the time between two rounds of a [Probe].
 	CheckInterval = time.Second
-	// MaxQuiet is the time without a write after which a [Probe] makes one. It is a little more than the minute between
+	// MaxIdle is the time without a write after which a [Probe] makes one. It is a little more than the minute between
 	// two stamps of the registry. Otherwise an idle process would write twice in each minute.
-	MaxQuiet = time.Minute + CheckInterval
-	// freshResult is how long the result of a write answers [Probe.Test]. So a switchover of hundreds of maps costs
+	MaxIdle = time.Minute + CheckInterval
+	// resultTTL is how long the result of a write answers [Probe.Test]. So a switchover of hundreds of maps costs
 	// few writes.
-	freshResult = 100 * time.Millisecond
+	resultTTL = 100 * time.Millisecond
 )
 
 // Probe notices a disk that hangs or has failed, before a process has real data to write. Its methods may be called
@@ -32,23 +32,23 @@ const (
 // reach the device, and fails or waits if the file system is read-only, shut down or frozen.
 //
 // A round also writes in these cases:
-//   - The process has written nothing for [MaxQuiet]. That happens only if the stamps of the registry stay away.
+//   - The process has written nothing for [MaxIdle]. That happens only if the stamps of the registry stay away.
 //   - The disk is about to be needed, or another write has failed.
 //   - The last round has failed. Only a write ends a failure, and so a repair shows in the next round.
 //
 // See "A failed disk" in pkg/protocol/DESIGN.md.
 type Probe struct {
-	opts     ProbeOptions
-	demanded wake.Notifier // starts a round at once, which writes
-	wanted   atomic.Bool   // the next regular round must write
-	ended    wake.Signal   // is sent after each round
+	opts      ProbeOptions
+	demanded  wake.Notifier // starts a round at once, which writes
+	wanted    atomic.Bool   // the next regular round must write
+	roundDone wake.Signal   // is sent after each round
 
-	mu       sync.Mutex // guards the fields below, and is never held during I/O
-	wroteAt  time.Time  // when a write of the process last succeeded
-	testedAt time.Time  // when the last round began that has written or failed
-	began    time.Time  // when the running round began; zero if none is running
-	result   error      // of the last round
-	failure  error      // the result of Failure
+	mu         sync.Mutex // guards the fields below, and is never held during I/O
+	wroteAt    time.Time  // when a write of the process last succeeded
+	testedAt   time.Time  // when the last round began that has written or failed
+	roundStart time.Time  // when the running round began; zero if none is running
+	result     error      // of the last round
+	failure    error      // the result of Failure
 }
 
 // ProbeOptions say how a [Probe] uses the disk. It calls the functions from one goroutine.
@@ -83,8 +83,8 @@ func (p *Probe) Run(ctx context.Context, after func(result error) error) error {
 
 func (p *Probe) runRound(wanted bool) error {
 	p.mu.Lock()
-	p.began = time.Now()
-	writes := wanted || p.result != nil || time.Since(p.wroteAt) >= MaxQuiet
+	p.roundStart = time.Now()
+	writes := wanted || p.result != nil || time.Since(p.wroteAt) >= MaxIdle
 	p.mu.Unlock()
 
 	err := p.opts.Ready()
@@ -95,19 +95,19 @@ func (p *Probe) runRound(wanted bool) error {
 		err = p.opts.Write()
 	}
 
-	defer p.ended.Send()
+	defer p.roundDone.Send()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if writes || err != nil {
-		p.testedAt = p.began
+		p.testedAt = p.roundStart
 	}
 	if writes && err == nil {
-		p.wroteAt = p.began
+		p.wroteAt = p.roundStart
 	}
 	if !IsFull(err) && !IsOutOfDescriptors(err) && !errors.Is(err, ErrGone) {
 		p.failure = err
 	}
-	p.began, p.result = time.Time{}, err
+	p.roundStart, p.result = time.Time{}, err
 	return err
 }
 
@@ -136,9 +136,9 @@ func (p *Probe) WriteNow() { p.demanded.Notify() }
 // Test waits until a round that writes has ended, so that Failure is up to date. If ctx ends first, it returns the
 // error of ctx.
 func (p *Probe) Test(ctx context.Context) error {
-	since := time.Now().Add(-freshResult)
+	since := time.Now().Add(-resultTTL)
 	for first := true; ; first = false {
-		ended := p.ended.Next()
+		ended := p.roundDone.Next()
 		p.mu.Lock()
 		tested := p.testedAt.After(since)
 		p.mu.Unlock()
@@ -173,10 +173,10 @@ func (p *Probe) NoteWrite(err error) {
 func (p *Probe) Waiting() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.began.IsZero() {
+	if p.roundStart.IsZero() {
 		return 0
 	}
-	return time.Since(p.began)
+	return time.Since(p.roundStart)
 }
 
 // Result returns the error of the last round.

@@ -67,11 +67,11 @@ func TestOnlyAFaultOfTheDiskCountsAsItsFailure(t *testing.T) {
 
 func TestAProbeWritesOnlyAfterAQuietTime(t *testing.T) {
 	withProbe(t, func(t *testing.T, p probed) {
-		require.Equal(t, 1, p.writesAfter(disk.MaxQuiet-disk.CheckInterval))
+		require.Equal(t, 1, p.writesAfter(disk.MaxIdle-disk.CheckInterval))
 		require.Equal(t, 2, p.writesAfter(disk.CheckInterval))
 		require.Equal(t, 2, p.writesAfter(disk.CheckInterval))
 		p.NoteWrite(nil)
-		require.Equal(t, 2, p.writesAfter(disk.MaxQuiet-disk.CheckInterval))
+		require.Equal(t, 2, p.writesAfter(disk.MaxIdle-disk.CheckInterval))
 		require.Equal(t, 3, p.writesAfter(disk.CheckInterval))
 		p.WriteSoon()
 		require.Equal(t, 3, p.writesAfter(0))

@@ -22,11 +22,11 @@ func TestAReleaseExaminesOneWaiterOfEachLine(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		require.Len(t, l.clients.lines, 2, "small and large claims")
-		require.Empty(t, l.members.lines)
+		require.Len(t, l.clients.queues, 2, "small and large claims")
+		require.Empty(t, l.members.queues)
 		cancel()
 		synctest.Wait()
-		require.Empty(t, l.clients.lines)
+		require.Empty(t, l.clients.queues)
 		require.EqualValues(t, 8<<20, l.Used(Bytes))
 	})
 }

@@ -17,9 +17,9 @@ type Notifier chan struct{}
 func NewNotifier() Notifier { return make(Notifier, 1) }
 
 // Notify wakes the goroutine, now or when it next waits. It never blocks, and may be called concurrently.
-func (b Notifier) Notify() {
+func (n Notifier) Notify() {
 	select {
-	case b <- struct{}{}:
+	case n <- struct{}{}:
 	default: // an earlier ring is still pending
 	}
 }

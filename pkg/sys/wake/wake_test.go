@@ -11,14 +11,14 @@ import (
 )
 
 func TestBell(t *testing.T) {
-	b := NewNotifier()
+	n := NewNotifier()
 	for range 3 {
-		b.Notify()
+		n.Notify()
 	}
-	<-b
-	require.Empty(t, b, "several rings are one")
-	b.Notify()
-	require.Len(t, b, 1)
+	<-n
+	require.Empty(t, n, "several rings are one")
+	n.Notify()
+	require.Len(t, n, 1)
 }
 
 func TestSleep(t *testing.T) {

@@ -21,7 +21,7 @@ const minPartWait = time.Second
 // The invariant is that request asks for exactly the changes that Next has not yet returned. Remembering the last
 // revision would not be enough. A large transaction comes in several events, and the source can fail between two of
 // them. So request also counts the changes that were returned of the next revision. A source may repeat these.
-// [kv.WatchRequest.Take] removes them from each event, and advances the request.
+// [kv.WatchRequest.Acquire] removes them from each event, and advances the request.
 //
 // A watcher has no goroutine and no lock. It finds a new source within the call of Next that has lost the old one.
 type watcher struct {

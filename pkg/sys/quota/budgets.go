@@ -26,9 +26,9 @@ type Budgets struct {
 	Requests int64
 	// History is for the earlier revisions of all maps.
 	History int64
-	// Answers is for the stored answers of all maps. With 0, only the limit for each map applies. Their budget is at
+	// Dedup is for the stored answers of all maps. With 0, only the limit for each map applies. Their budget is at
 	// least 16 MiB, but most answers take less than half of what they count.
-	Answers int64
+	Dedup int64
 	// Buffers is for each of five kinds of buffers, for all maps together: recent records, uncommitted records, records
 	// on their way to a standby, the names of deleted keys, and states for long reads. A standby may be sent twice as
 	// much, because it has no recent records. With 0, only the limits for each map apply.
@@ -45,13 +45,13 @@ func BudgetsOf(memory int64) Budgets {
 		Heap:     max(memory-memory/16-(32<<20), memory/2),
 		Requests: LimitsFor(memory, 0).Clients[Bytes],
 		History:  scaled / 16,
-		Answers:  scaled / 32,
+		Dedup:    scaled / 32,
 		Buffers:  scaled / 64,
 	}
-	rest := s.Heap - s.Requests - 2*s.History - s.Answers - bufferKinds*s.Buffers
+	rest := s.Heap - s.Requests - 2*s.History - s.Dedup - bufferKinds*s.Buffers
 	s.Maps = max(rest/3, memory/16)
 	if memory >= LargeMemory {
-		s.Answers, s.Buffers = 0, 0
+		s.Dedup, s.Buffers = 0, 0
 	}
 	return s
 }

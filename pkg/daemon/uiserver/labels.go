@@ -99,9 +99,9 @@ func sourcesOf(n wire.NodeStatus, maps map[string]webui.Map) (names []string) {
 // ifFailed says what would happen to the maps of a node if its process failed now.
 func ifFailed(node string, maps []wire.MapStatus) string {
 	var taken, waiting []string
-	next, why, hasCopy := "", "", false
+	next, why, hasReplica := "", "", false
 	for _, m := range maps {
-		hasCopy = hasCopy || slices.Contains(m.InSync, node)
+		hasReplica = hasReplica || slices.Contains(m.InSync, node)
 		switch {
 		case m.Primary != node || !m.Serving:
 		case m.Failover.Candidate != "":
@@ -123,7 +123,7 @@ func ifFailed(node string, maps []wire.MapStatus) string {
 	switch {
 	case len(text) > 0:
 		return strings.Join(text, " ")
-	case hasCopy:
+	case hasReplica:
 		return "It is not the primary of any map. " +
 			"Writes to its maps would pause briefly, until it is removed from their in-sync sets."
 	}

@@ -24,13 +24,13 @@ type turnsFixture struct {
 // start starts a request that works so many times for d. The first letter of its name is its caller.
 func (f *turnsFixture) start(name string, times int, d time.Duration) {
 	f.running.Go(func() {
-		turn, err := f.Take(f.t.Context(), Caller{User, name[:1]}, time.Minute)
-		defer turn.Release()
+		slot, err := f.Acquire(f.t.Context(), Caller{User, name[:1]}, time.Minute)
+		defer slot.Release()
 		for i := 0; i < times && err == nil; i++ {
 			f.order = append(f.order, name)
 			time.Sleep(d)
 			if i < times-1 {
-				err = turn.Yield(f.t.Context(), time.Minute)
+				err = slot.Yield(f.t.Context(), time.Minute)
 			}
 		}
 		if err != nil {
@@ -43,7 +43,7 @@ func (f *turnsFixture) start(name string, times int, d time.Duration) {
 func requireIdleTurns(t *testing.T, turns *CPUSlots, n int) {
 	t.Helper()
 	require.Equal(t, n, turns.free)
-	require.Empty(t, turns.lines)
+	require.Empty(t, turns.queues)
 	require.Empty(t, turns.ring)
 }
 
@@ -66,22 +66,22 @@ func TestTheWaitForATurnEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turns, ann := NewCPUSlots(2), Caller{User, "ann"}
 		ctx, cancel := context.WithCancel(t.Context())
-		first, err := turns.Take(ctx, ann, 0)
+		first, err := turns.Acquire(ctx, ann, 0)
 		require.NoError(t, err)
-		second, err := turns.Take(ctx, ann, 0)
+		second, err := turns.Acquire(ctx, ann, 0)
 		require.NoError(t, err)
 
-		_, err = turns.Take(ctx, ann, time.Second)
+		_, err = turns.Acquire(ctx, ann, time.Second)
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
 		require.ErrorContains(t, err, "after waiting 1s for a CPU slot")
 		time.AfterFunc(time.Second, cancel)
-		_, err = turns.Take(ctx, ann, time.Minute)
+		_, err = turns.Acquire(ctx, ann, time.Minute)
 		require.ErrorContains(t, err, "request canceled")
 		require.ErrorContains(t, first.Yield(ctx, time.Minute), "request canceled")
 
 		first.Release()
 		first.Release()
-		_, err = turns.Take(ctx, ann, time.Minute)
+		_, err = turns.Acquire(ctx, ann, time.Minute)
 		require.ErrorContains(t, err, "request canceled", "also if a turn is free")
 		second.Release()
 		requireIdleTurns(t, turns, 2)

@@ -16,7 +16,7 @@ func TestSharesAreThoseOfTheTable(t *testing.T) {
 		16 << 10: {15328, 192, 256, 0, 0, 4725},
 	} {
 		s := BudgetsOf(memory << 20)
-		inMiB := Budgets{s.Heap >> 20, s.Requests >> 20, s.History >> 20, s.Answers >> 20, s.Buffers >> 20, s.Maps >> 20}
+		inMiB := Budgets{s.Heap >> 20, s.Requests >> 20, s.History >> 20, s.Dedup >> 20, s.Buffers >> 20, s.Maps >> 20}
 		require.Equal(t, want, inMiB)
 	}
 }

@@ -25,59 +25,59 @@ const timeSlice = time.Millisecond
 // A request that yields its turn stays first in its own line. So the requests of one caller end one after the other.
 // If they took turns too, thousands would be half done at once, and each would hold its memory.
 type CPUSlots struct {
-	mu    sync.Mutex // guards the fields below, and the lines
-	free  int        // is 0 while any request waits
-	lines map[Caller]*line
-	ring  []*line // the same lines, in the order in which they get turns
+	mu     sync.Mutex // guards the fields below, and the lines
+	free   int        // is 0 while any request waits
+	queues map[Caller]*slotQueue
+	ring   []*slotQueue // the same lines, in the order in which they get turns
 }
 
-// line has the waiting requests of one caller. It is never empty.
-type line struct {
+// slotQueue has the waiting requests of one caller. It is never empty.
+type slotQueue struct {
 	caller  Caller
 	waiting []chan struct{} // a channel is closed to give its request a turn
 	used    time.Duration   // since the line last went to the end of the ring
 }
 
 // NewCPUSlots returns a Turns that lets n requests work at a time. n must be at least 1.
-func NewCPUSlots(n int) *CPUSlots { return &CPUSlots{free: n, lines: map[Caller]*line{}} }
+func NewCPUSlots(n int) *CPUSlots { return &CPUSlots{free: n, queues: map[Caller]*slotQueue{}} }
 
 // CPUSlot is the right of one request to use a processor. Its methods must not be called concurrently.
 type CPUSlot struct {
-	turns  *CPUSlots
+	slots  *CPUSlots
 	caller Caller
 	since  time.Time // when the request got the turn; zero while it has none
 }
 
-// Take waits for a turn, which the request must release. If ctx ends or the timeout passes first, it returns a
+// Acquire waits for a turn, which the request must release. If ctx ends or the timeout passes first, it returns a
 // [problem.Error] with the code Overloaded.
-func (t *CPUSlots) Take(ctx context.Context, caller Caller, timeout time.Duration) (*CPUSlot, error) {
-	turn, granted := &CPUSlot{turns: t, caller: caller}, make(chan struct{})
+func (t *CPUSlots) Acquire(ctx context.Context, caller Caller, timeout time.Duration) (*CPUSlot, error) {
+	slot, granted := &CPUSlot{slots: t, caller: caller}, make(chan struct{})
 	t.mu.Lock()
-	l := t.lineOf(caller)
+	l := t.queueOf(caller)
 	l.waiting = append(l.waiting, granted)
 	t.grant()
 	t.mu.Unlock()
-	if err := turn.await(ctx, granted, timeout); err != nil {
+	if err := slot.await(ctx, granted, timeout); err != nil {
 		return nil, err
 	}
-	return turn, nil
+	return slot, nil
 }
 
 // Yield lets other callers work if the time slice is over, and waits for the next turn. The errors are those of
-// [CPUSlots.Take]. After one, the request must stop its work.
+// [CPUSlots.Acquire]. After one, the request must stop its work.
 func (t *CPUSlot) Yield(ctx context.Context, timeout time.Duration) error {
 	if ctx.Err() != nil {
-		return callerGone()
+		return canceledError()
 	}
 	if time.Since(t.since) < timeSlice {
 		return nil
 	}
 	granted := make(chan struct{})
-	t.turns.mu.Lock()
-	l := t.turns.lineOf(t.caller)
+	t.slots.mu.Lock()
+	l := t.slots.queueOf(t.caller)
 	l.waiting = slices.Insert(l.waiting, 0, granted)
-	t.giveBack()
-	t.turns.mu.Unlock()
+	t.releaseLocked()
+	t.slots.mu.Unlock()
 	return t.await(ctx, granted, timeout)
 }
 
@@ -86,15 +86,15 @@ func (t *CPUSlot) Release() {
 	if t == nil || t.since.IsZero() {
 		return
 	}
-	t.turns.mu.Lock()
-	defer t.turns.mu.Unlock()
-	t.giveBack()
+	t.slots.mu.Lock()
+	defer t.slots.mu.Unlock()
+	t.releaseLocked()
 }
 
-// giveBack counts the time of the turn for its caller, and passes the turn on. mu is held.
-func (t *CPUSlot) giveBack() {
-	all := t.turns
-	if l := all.lines[t.caller]; l != nil {
+// releaseLocked counts the time of the turn for its caller, and passes the turn on. mu is held.
+func (t *CPUSlot) releaseLocked() {
+	all := t.slots
+	if l := all.queues[t.caller]; l != nil {
 		l.used += time.Since(t.since)
 		if l.used >= timeSlice {
 			all.leaveRing(l)
@@ -118,21 +118,21 @@ func (t *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time
 		case <-granted:
 		case <-ctx.Done():
 		case <-timer.C:
-			t.turns.withdraw(t.caller, granted)
+			t.slots.withdraw(t.caller, granted)
 			return problem.RetryLater(problem.Overloaded,
 				"expensive request timed out after waiting %s for a CPU slot: reduce concurrency",
 				timeout.Round(time.Millisecond))
 		}
 	}
 	if ctx.Err() != nil {
-		t.turns.withdraw(t.caller, granted)
-		return callerGone()
+		t.slots.withdraw(t.caller, granted)
+		return canceledError()
 	}
 	t.since = time.Now()
 	return nil
 }
 
-func callerGone() error {
+func canceledError() error {
 	return problem.RetryLater(problem.Overloaded, "request canceled before it completed")
 }
 
@@ -145,17 +145,17 @@ func (t *CPUSlots) withdraw(caller Caller, granted chan struct{}) {
 		t.free++
 		t.grant()
 	default:
-		l := t.lines[caller]
+		l := t.queues[caller]
 		t.remove(l, slices.Index(l.waiting, granted))
 	}
 }
 
-// lineOf returns the line of a caller, or a new one at the end of the ring. A request must join it at once. mu is held.
-func (t *CPUSlots) lineOf(caller Caller) *line {
-	l := t.lines[caller]
+// queueOf returns the line of a caller, or a new one at the end of the ring. A request must join it at once. mu is held.
+func (t *CPUSlots) queueOf(caller Caller) *slotQueue {
+	l := t.queues[caller]
 	if l == nil {
-		l = &line{caller: caller}
-		t.lines[caller] = l
+		l = &slotQueue{caller: caller}
+		t.queues[caller] = l
 		t.ring = append(t.ring, l)
 	}
 	return l
@@ -171,15 +171,15 @@ func (t *CPUSlots) grant() {
 }
 
 // remove takes request i out of a line, and drops the line if it was the last one. mu is held.
-func (t *CPUSlots) remove(l *line, i int) {
+func (t *CPUSlots) remove(l *slotQueue, i int) {
 	l.waiting = slices.Delete(l.waiting, i, i+1)
 	if len(l.waiting) == 0 {
-		delete(t.lines, l.caller)
+		delete(t.queues, l.caller)
 		t.leaveRing(l)
 	}
 }
 
-func (t *CPUSlots) leaveRing(l *line) {
+func (t *CPUSlots) leaveRing(l *slotQueue) {
 	i := slices.Index(t.ring, l)
 	t.ring = slices.Delete(t.ring, i, i+1)
 }

@@ -8,21 +8,21 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// pageRoom charges the page that a request is sending, and releases what the request held for the page before. It
+// pageQuota charges the page that a request is sending, and releases what the request held for the page before. It
 // implements [kv.Room].
-type pageRoom struct {
+type pageQuota struct {
 	charge *web.RequestCharge
 }
 
 // read reads a range. Each page is charged when it is read.
 func (e *exchange) read(ctx context.Context, read kv.Read, q *kv.RangeRequest) (*kv.RangeResult, error) {
-	e.room = pageRoom{charge: e.charge}
-	return kv.ReadWithQuota(ctx, &e.room, read, q)
+	e.pages = pageQuota{charge: e.charge}
+	return kv.ReadWithQuota(ctx, &e.pages, read, q)
 }
 
 // Charge implements [kv.Room]. Entries from this process are not copied, but a slow client keeps them in memory after they
 // were overwritten. A page from another process has a charge of its own.
-func (p *pageRoom) Charge(page *kv.RangeResult) (lacking int64) {
+func (p *pageQuota) Charge(page *kv.RangeResult) (lacking int64) {
 	var needed int64
 	if page.Free == nil {
 		for _, entry := range page.Entries {
@@ -37,7 +37,7 @@ func (p *pageRoom) Charge(page *kv.RangeResult) (lacking int64) {
 }
 
 // Await implements [kv.Room]. It first gives up what the request holds, which other requests may be waiting for.
-func (p *pageRoom) Await(ctx context.Context, bytes int64) error {
+func (p *pageQuota) Await(ctx context.Context, bytes int64) error {
 	p.charge.ShrinkTo(quota.Bytes, 0)
 	return p.charge.Hold(ctx, bytes)
 }
