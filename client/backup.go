@@ -22,7 +22,7 @@ import (
 // checkBackup checks the operand and the flags that the backup commands share.
 func checkBackup(args *arguments) error {
 	if args.operand == "" {
-		return errors.New("the file is missing: name one, or - for standard input or output")
+		return errors.New("missing file: specify a path, or - for standard input or output")
 	}
 	if args.mapName != "" {
 		if err := protocol.CheckName("map", args.mapName); err != nil {
@@ -30,7 +30,7 @@ func checkBackup(args *arguments) error {
 		}
 	}
 	if args.from != "" && args.mapName == "" {
-		return errors.New("--from needs --map with the name that the map gets in the cluster")
+		return errors.New("--from requires --map with the name to restore the map as")
 	}
 	return nil
 }
@@ -73,8 +73,8 @@ func (r runner) backup(ctx context.Context) error {
 	if r.args.operand == "-" {
 		// A terminal changes the line ends and mixes in standard error, so a captured backup could not be restored.
 		if show.IsTerminal(r.Stdout) {
-			return usageError("standard output is a terminal, which would damage the backup: " +
-				"name a file, or redirect the output. With ssh, podman or docker, leave out -t")
+			return usageError("standard output is a terminal, which would corrupt the backup: " +
+				"specify a file or redirect the output. With ssh, podman or docker, omit -t")
 		}
 		summary = r.Stderr // Otherwise it would become a part of the backup.
 	}
@@ -85,7 +85,7 @@ func (r runner) backup(ctx context.Context) error {
 		}
 		// The backup is good in any case. If its record fails again and again, the status lists a problem.
 		if err := c.Record(ctx, result); err != nil {
-			r.notify("the backup is complete, but the status may not show it: " + err.Error())
+			r.notify("backup complete, but failed to record it in the cluster status: " + err.Error())
 		}
 		return result, nil
 	})
@@ -111,7 +111,7 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 	earlier, err := os.Lstat(name)
 	exists := err == nil
 	if exists && !earlier.Mode().IsRegular() {
-		return fmt.Errorf("%s is not a regular file: name one, or use - for standard output", name)
+		return fmt.Errorf("%s is not a regular file: specify one, or use - for standard output", name)
 	}
 	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.tmp")
 	if err != nil {
@@ -123,7 +123,7 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 		if exists && earlier.Size() > 0 {
 			name += ".incomplete"
 		}
-		incomplete = fmt.Errorf("%w (the rest is in %s)", err, name)
+		incomplete = fmt.Errorf("%w (partial backup written to %s)", err, name)
 		err = nil
 	}
 	if err == nil {
@@ -137,7 +137,7 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 		return errors.Join(incomplete, disk.OS().SyncDir("sync the backup", filepath.Dir(name)))
 	}
 	if disk.IsFull(err) {
-		err = fmt.Errorf("%w: make room, or use another disk", err)
+		err = fmt.Errorf("%w: free disk space or use another disk", err)
 	}
 	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), os.Remove(f.Name()))
 }
@@ -146,11 +146,11 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 func checkRestore(args *arguments) error {
 	switch o := args.order; {
 	case args.given["map"] && args.mapName == "":
-		return errors.New("--map is empty: name a map, or leave it out to restore the whole cluster")
+		return errors.New("--map is empty: specify a map, or omit the flag to restore the whole cluster")
 	case o.Force && o.Reason == "":
-		return errors.New("--force loses all writes since the backup: it needs --reason TEXT, for the history")
+		return errors.New("--force loses all writes since the backup: it requires --reason TEXT for the event history")
 	case !o.Force && (o.Reason != "" || o.PrimaryIsStopped || len(o.Discard) > 0):
-		return errors.New("--reason, --confirm-stopped and --discard need --force")
+		return errors.New("--reason, --confirm-stopped and --discard require --force")
 	}
 	return checkBackup(args)
 }
@@ -195,7 +195,7 @@ func checkRestored(result backup.Result, target backup.Target) error {
 	if target.Map != "" || len(result.Missing) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: the rest is restored. Restore each map that it lacks from another file, with --map NAME",
+	return fmt.Errorf("%w: all other maps were restored. Restore each missing map from another file with --map NAME",
 		backup.ErrIncomplete)
 }
 

@@ -24,7 +24,7 @@ func TestAFullDiskLeavesTheEarlierBackup(t *testing.T) {
 		_, _ = io.WriteString(w, "half")
 		return syscall.ENOSPC
 	})
-	require.ErrorContains(t, err, "make room")
+	require.ErrorContains(t, err, "free disk space")
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	require.Equal(t, "earlier", string(text))
@@ -41,7 +41,7 @@ func TestAnIncompleteBackupReplacesNoEarlierOne(t *testing.T) {
 			_, _ = io.WriteString(w, c.text)
 			return backup.ErrIncomplete
 		})
-		require.ErrorContains(t, err, "the rest is in "+c.in+")")
+		require.ErrorContains(t, err, "partial backup written to "+c.in+")")
 		for name, want := range map[string]string{file: "first", c.in: c.text} {
 			text, err := os.ReadFile(name)
 			require.NoError(t, err)
@@ -61,7 +61,7 @@ func TestTheCheckNamesWhatABackupLacks(t *testing.T) {
 	}
 	got := run(t, string(file), "backup", "verify", "-")
 	require.Equal(t, 1, got.code)
-	require.Contains(t, got.out, "\nthe backup lacks map orders: no primary\n")
+	require.Contains(t, got.out, "\nthe backup is missing map orders: no primary\n")
 	require.Contains(t, got.errors, "the backup is incomplete")
 }
 
@@ -83,13 +83,13 @@ func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
 
 func TestFlagsOfBackups(t *testing.T) {
 	for want, args := range map[string][]string{
-		"the file is missing": {"backup", "save", ""},
-		"unknown flag":        {"backup", "save", "f", "--replace"},
-		"needs --reason TEXT": {"backup", "restore", "f", "--force"},
-		"need --force":        {"backup", "restore", "f", "--confirm-stopped"},
-		"--from needs --map":  {"backup", "restore", "f", "--from", "a"},
-		"no name for a map":   {"backup", "restore", "f", "--map", "a/b"},
-		"--map is empty":      {"backup", "restore", "f", "--map", "", "--replace"},
+		"missing file":           {"backup", "save", ""},
+		"unknown flag":           {"backup", "save", "f", "--replace"},
+		"requires --reason TEXT": {"backup", "restore", "f", "--force"},
+		"require --force":        {"backup", "restore", "f", "--confirm-stopped"},
+		"--from requires --map":  {"backup", "restore", "f", "--from", "a"},
+		"no name for a map":      {"backup", "restore", "f", "--map", "a/b"},
+		"--map is empty":         {"backup", "restore", "f", "--map", "", "--replace"},
 	} {
 		_, err := parseWords(args, noEnv)
 		require.ErrorContains(t, err, want)
@@ -99,11 +99,11 @@ func TestFlagsOfBackups(t *testing.T) {
 // deploy/package/backup.sh reads the lines about maps.
 func TestABackupIsCheckedWithoutACluster(t *testing.T) {
 	const file = "backup/testdata/format1.jsonl"
-	want := result{out: `the backup is intact, made at 2026-03-14T15:09:26Z by release 0.1.0
+	want := result{out: `the backup is intact, taken at 2026-03-14T15:09:26Z by release 0.1.0
 found map default at revision 9, keys: 3, with a lease: 1
 found map empty at revision 9, keys: 0
 found map orders at revision 9, keys: 1
-found the settings, and users: 1
+found settings and users: 1
 `}
 	require.Equal(t, want, run(t, "", "backup", "verify", file))
 	text, err := os.ReadFile(file)
@@ -117,7 +117,7 @@ found the settings, and users: 1
 	cut := run(t, string(text[:len(text)-1]), "backup", "verify", "-")
 	require.Equal(t, 1, cut.code)
 	require.Empty(t, cut.out)
-	require.Contains(t, cut.errors, "standard input: the backup is cut off in line 15")
+	require.Contains(t, cut.errors, "standard input: the backup is truncated at line 15")
 }
 
 func TestABackupIsNotWrittenToATerminal(t *testing.T) {

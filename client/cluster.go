@@ -58,7 +58,7 @@ func (r runner) createMap(ctx context.Context) error {
 		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") +
 			", with " + created.Primary + " as primary"
 		if !created.Serving {
-			text += "; it does not serve yet: see understudy map list"
+			text += "; not serving yet: see understudy map list"
 		}
 		return text
 	})
@@ -69,7 +69,7 @@ func checkDeleteMap(args *arguments) error {
 		return err
 	}
 	if args.yes != args.operand {
-		return fmt.Errorf("this deletes all data of map %s: repeat its name with --yes %s",
+		return fmt.Errorf("this deletes all data in map %s: confirm with --yes %s",
 			args.operand, args.operand)
 	}
 	return nil
@@ -82,9 +82,9 @@ func (r runner) dropMap(ctx context.Context) error {
 	}
 	path := r.operandPath(wire.PathMaps) + "?" + query.Encode()
 	return sendOrder(ctx, r, http.MethodDelete, path, nil, func(dropped wire.MapChanged) string {
-		text := "dropped map " + dropped.Name + ", with all its data"
+		text := "deleted map " + dropped.Name + " and all its data"
 		if dropped.Unconfirmed != "" {
-			text += "; " + dropped.Unconfirmed + " has not confirmed that yet, and may still answer its clients"
+			text += "; " + dropped.Unconfirmed + " has not confirmed the deletion and may still serve clients"
 		}
 		return text
 	})
@@ -147,7 +147,7 @@ func (r runner) changeSettings(ctx context.Context) error {
 				changed = append(changed, s.Name+"="+s.Value)
 			}
 		}
-		text := "the settings are now " + strings.Join(changed, " ")
+		text := "updated settings: " + strings.Join(changed, " ")
 		if now.Paused {
 			text += "; automatic failover is paused"
 		}
@@ -169,14 +169,14 @@ func parseSettings(pairs []string) (map[string]any, error) {
 		all := protocol.DefaultSettings().List()
 		i := slices.IndexFunc(all, func(s protocol.Setting) bool { return jsonName(s.Name) == jsonName(name) })
 		if i < 0 {
-			return nil, fmt.Errorf("there is no setting %q: understudy config list shows all", name)
+			return nil, fmt.Errorf("unknown setting %q: see understudy config list", name)
 		}
 		if _, twice := changes[jsonName(name)]; twice {
-			return nil, fmt.Errorf("%s is given twice", name)
+			return nil, fmt.Errorf("%s is specified more than once", name)
 		}
 		typed, err := parseLike(all[i].Value, value)
 		if err != nil {
-			return nil, fmt.Errorf("%s is %w", name, err)
+			return nil, fmt.Errorf("invalid value for %s: %w", name, err)
 		}
 		changes[jsonName(name)] = typed
 	}
@@ -189,13 +189,13 @@ func parseLike(example, value string) (any, error) {
 	if _, err := strconv.Atoi(example); err == nil {
 		n, err := strconv.Atoi(value)
 		if err != nil {
-			return nil, fmt.Errorf("a whole number, and %q is none", value)
+			return nil, fmt.Errorf("%q is not an integer", value)
 		}
 		return n, nil
 	}
 	if _, err := strconv.ParseBool(example); err == nil {
 		if value != "true" && value != "false" {
-			return nil, fmt.Errorf("true or false, and not %q", value)
+			return nil, fmt.Errorf("expected true or false, got %q", value)
 		}
 		return value == "true", nil
 	}
@@ -209,14 +209,14 @@ func jsonName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 func checkFailover(args *arguments) error {
 	switch o := args.order; {
 	case args.dryRun && (o.Force || o.PrimaryIsStopped || len(o.Discard) > 0 || cmp.Or(o.To, o.Map, o.Reason) != ""):
-		return errors.New("--dry-run reports on all maps and nodes, and takes none of the other flags")
+		return errors.New("--dry-run reports on all maps and nodes, and cannot be combined with other flags")
 	case o.Force && (o.To == "" || o.Reason == ""):
 		return errors.New("--force may lose acknowledged writes: " +
-			"it needs --to NAME, and --reason TEXT for the history")
+			"it requires --to NAME, and --reason TEXT for the event history")
 	case o.PrimaryIsStopped && !o.Force:
-		return errors.New("--confirm-stopped needs --to NAME --force --reason TEXT")
+		return errors.New("--confirm-stopped requires --to NAME --force --reason TEXT")
 	case len(o.Discard) > 0 && !o.Force:
-		return errors.New("--discard needs --to NAME --force --reason TEXT")
+		return errors.New("--discard requires --to NAME --force --reason TEXT")
 	}
 	return nil
 }
@@ -266,7 +266,7 @@ func (r runner) changePrimary(ctx context.Context, kind string) error {
 
 func checkMaintenance(args *arguments) error {
 	if state := args.operands[1]; args.operand == "" || (state != "on" && state != "off") {
-		return errors.New("write the node's name, then on or off")
+		return errors.New("expected a node name followed by on or off")
 	}
 	return nil
 }
@@ -279,9 +279,9 @@ func (r runner) setMaintenance(ctx context.Context) error {
 		case set.Needed != "":
 			return set.Node + " is in maintenance, but do not stop it or remove its data yet: " + set.Needed
 		case set.On:
-			return set.Node + " is in maintenance, and its copy is not needed, until understudy node maintenance " + set.Node + " off"
+			return set.Node + " is in maintenance and no map depends on it; end it with understudy node maintenance " + set.Node + " off"
 		}
-		return set.Node + " is back from maintenance"
+		return set.Node + " is no longer in maintenance"
 	})
 }
 
@@ -295,7 +295,7 @@ func (r runner) recordMove(ctx context.Context) error {
 		return printResult(send, show.Admitted)(r, ctx)
 	}
 	return sendOrder(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/moved", nil, func(m wire.Moved) string {
-		return fmt.Sprintf("the in-sync copy of %s is now at %s, and no longer at %s", m.Node, m.Address, m.From)
+		return fmt.Sprintf("the in-sync replica of %s is now at %s (previously %s)", m.Node, m.Address, m.From)
 	})
 }
 
@@ -310,14 +310,14 @@ func (r runner) forceQuery() string {
 func (r runner) removeNode(ctx context.Context) error {
 	path := r.operandPath(pathNodes) + r.forceQuery()
 	return sendOrder(ctx, r, http.MethodDelete, path, nil, func(removed wire.Removed) string {
-		return removed.Node + " is removed: " + removed.Why
+		return removed.Node + " was removed: " + removed.Why
 	})
 }
 
 func checkRecover(args *arguments) error {
 	switch {
 	case args.order.Reason == "":
-		return errors.New("--reason TEXT is required, for the history")
+		return errors.New("--reason TEXT is required for the event history")
 	case args.given["to"] && args.operand == "":
 		return errors.New("--to is empty")
 	}
@@ -347,7 +347,7 @@ func checkNewMonitor(args *arguments) error {
 	name, address := args.operands[0], args.operands[1]
 	switch {
 	case name == "" || wire.IsBucket(name): // The URL is not quoted: it may have a key in it.
-		return errors.New("the name comes first, then the address")
+		return errors.New("expected a name followed by an address")
 	case wire.IsBucket(address):
 		return wire.CheckBucketURL(address)
 	}
@@ -373,17 +373,17 @@ func monitorNames(now wire.Monitors) string {
 	for _, m := range c.MonitorProcesses() {
 		names = append(names, m.Name)
 	}
-	text := "the monitors are " + strings.Join(names, ", ")
+	text := "monitors: " + strings.Join(names, ", ")
 	bucket, ok := c.Bucket()
 	if !ok {
 		return text
 	}
-	text += ", with the bucket " + bucket.Name + " at " + bucket.Address
+	text += "; witness: " + bucket.Name + " at " + bucket.Address
 	switch lone := diagnose.Check(c, time.Now()).With(diagnose.WitnessRedundant); {
 	case len(lone) > 0:
 		return text + "\n" + lone[0].Message
 	case len(bucket.InSync) < len(names):
-		return text + "\nits object does not name both monitors yet: stop no machine until understudy health ends with 0"
+		return text + "\nthe witness does not list both monitors yet: keep both machines up until understudy health exits 0"
 	}
 	return text
 }
@@ -392,9 +392,9 @@ func monitorNames(now wire.Monitors) string {
 func (r runner) finishUpgrade(ctx context.Context) error {
 	return sendOrder(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeFinished) string {
 		if !f.Raised {
-			return fmt.Sprintf("the cluster has feature level %d already: there is no upgrade to finish", f.FeatureLevel)
+			return fmt.Sprintf("the cluster is already at feature level %d: no upgrade to finish", f.FeatureLevel)
 		}
-		return fmt.Sprintf("the upgrade is finished: the features of level %d are on, and older versions are refused", f.FeatureLevel)
+		return fmt.Sprintf("upgrade finalized: feature level %d is active, and older versions are rejected", f.FeatureLevel)
 	})
 }
 

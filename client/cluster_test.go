@@ -60,7 +60,7 @@ func TestMaps(t *testing.T) {
 	f.on("POST /v1/maps", wire.MapChanged{Name: "users", Primary: "app1", Members: []string{"app1", "app2"}, Serving: true})
 	require.Equal(t, result{problem.ExitDone, "created map users on app1, app2, with app1 as primary\n", ""}, f.run(t, "map", "create", "users"))
 	f.on("DELETE /v1/maps/users", wire.MapChanged{Name: "users"})
-	require.Equal(t, result{problem.ExitDone, "dropped map users, with all its data\n", ""}, f.run(t, "map", "delete", "users", "--yes", "users"))
+	require.Equal(t, result{problem.ExitDone, "deleted map users and all its data\n", ""}, f.run(t, "map", "delete", "users", "--yes", "users"))
 	require.Equal(t, []string{`POST /v1/maps {"name":"users"}`, "DELETE /v1/maps/users?yes=users"}, f.requests())
 }
 
@@ -94,7 +94,7 @@ func TestEvents(t *testing.T) {
 	require.Equal(t, problem.ExitDone, code)
 	require.Regexp(t, `^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}Z  primary is app1 at `+f.address+`, epoch 3$`, lines[0])
 	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4); steps since the last heartbeat: suspected 30 ms, serving 180 ms", lines[1])
-	require.Contains(t, lines[2], "there is no primary")
+	require.Contains(t, lines[2], "no primary")
 
 	lines, code = f.interrupted(t, 2, "cluster", "events", "-f", "-o", "json")
 	require.Equal(t, problem.ExitDone, code)
@@ -132,7 +132,7 @@ func TestEventsOfNobody(t *testing.T) {
 	f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
 	got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.errors, "no monitor answered at "+f.address+": too many subscribers")
+	require.Contains(t, got.errors, "no monitor responded at "+f.address+": too many subscribers")
 
 	f.on("GET /v1/events", problem.Errorf(problem.Forbidden, "not for you"))
 	got = f.run(t, "cluster", "events", "-f")
@@ -181,18 +181,18 @@ func TestOrders(t *testing.T) {
 			`POST /v1/failover {"to":"app2","reason":"app1 burnt","force":true,"primary_is_stopped":true,"discard":["far","app3"]}`,
 			"app2 took over from app1 in epoch 4 (override): clients waited at most 14 ms\nlost: at least 2 records\n",
 		},
-		{[]string{"node", "maintenance", "app2", "on"}, `PUT /v1/nodes/app2/maintenance {"on":true}`, "app2 is in maintenance, and its copy is not needed, until understudy node maintenance app2 off\n"},
-		{[]string{"node", "maintenance", "app2", "on", "--force"}, `PUT /v1/nodes/app2/maintenance?force=true {"on":true}`, "app2 is in maintenance, and its copy is not needed, until understudy node maintenance app2 off\n"},
+		{[]string{"node", "maintenance", "app2", "on"}, `PUT /v1/nodes/app2/maintenance {"on":true}`, "app2 is in maintenance and no map depends on it; end it with understudy node maintenance app2 off\n"},
+		{[]string{"node", "maintenance", "app2", "on", "--force"}, `PUT /v1/nodes/app2/maintenance?force=true {"on":true}`, "app2 is in maintenance and no map depends on it; end it with understudy node maintenance app2 off\n"},
 		{[]string{"node", "maintenance", "app1", "on"}, `PUT /v1/nodes/app1/maintenance {"on":true}`, "app1 is in maintenance, but do not stop it or remove its data yet: app1 holds the only copy\n"},
-		{[]string{"node", "remove", "app3"}, "DELETE /v1/nodes/app3", "app3 is removed: app4 takes its place\n"},
-		{[]string{"node", "remove", "app3", "--force"}, "DELETE /v1/nodes/app3?force=true", "app3 is removed: app4 takes its place\n"},
-		{[]string{"config", "set", "paused=true"}, `PATCH /v1/config {"paused":true}`, "the settings are now paused=true; automatic failover is paused; start more nodes\n"},
+		{[]string{"node", "remove", "app3"}, "DELETE /v1/nodes/app3", "app3 was removed: app4 takes its place\n"},
+		{[]string{"node", "remove", "app3", "--force"}, "DELETE /v1/nodes/app3?force=true", "app3 was removed: app4 takes its place\n"},
+		{[]string{"config", "set", "paused=true"}, `PATCH /v1/config {"paused":true}`, "updated settings: paused=true; automatic failover is paused; start more nodes\n"},
 		{
 			[]string{"config", "set", "want-copies=3", "hold=1s", "paused=true"},
 			`PATCH /v1/config {"hold":"1s","paused":true,"want_copies":3}`,
-			"the settings are now want-copies=3 hold=1s paused=true; automatic failover is paused; start more nodes\n",
+			"updated settings: want-copies=3 hold=1s paused=true; automatic failover is paused; start more nodes\n",
 		},
-		{[]string{"config", "set", "min_copies=2", "--force"}, `PATCH /v1/config?force=true {"min_copies":2}`, "the settings are now min-copies=1; automatic failover is paused; start more nodes\n"},
+		{[]string{"config", "set", "min_copies=2", "--force"}, `PATCH /v1/config?force=true {"min_copies":2}`, "updated settings: min-copies=1; automatic failover is paused; start more nodes\n"},
 		{[]string{"node", "freeze", "app2", "--for", "2s"}, `POST /v1/nodes/app2/freeze {"for":"2s"}`, "app2 is frozen for 2s\n"},
 	} {
 		r := f.run(t, c.args...)
@@ -213,8 +213,8 @@ func TestSettings(t *testing.T) {
 	f.on("GET /v1/cluster", wire.Cluster{})
 	require.Contains(t, f.run(t, "config", "list").errors, "does not know the cluster yet")
 	for set, why := range map[string]string{
-		"want-copies": `"want-copies" is not of the form NAME=VALUE`, "hold=": "is not of the form NAME=VALUE", "copies=2": `there is no setting "copies"`,
-		"retries=many": `retries is a whole number, and "many" is none`, "paused=yes": `paused is true or false, and not "yes"`, "hold=1s hold=2s": "hold is given twice",
+		"want-copies": `"want-copies" is not of the form NAME=VALUE`, "hold=": "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
+		"retries=many": `invalid value for retries: "many" is not an integer`, "paused=yes": `invalid value for paused: expected true or false, got "yes"`, "hold=1s hold=2s": "hold is specified more than once",
 	} {
 		r := f.run(t, splitWords("config set "+set)...)
 		require.Equal(t, problem.ExitUsage, r.code)
@@ -249,8 +249,8 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 		{[]string{"cluster", "recover", "--to", "", "--reason", "lost"}, "--to is empty"},
 		{[]string{"cluster", "recover"}, "--reason TEXT"},
 		{[]string{"map", "create", "a b"}, `"a b" is no name for a map`},
-		{[]string{"map", "delete", "orders"}, "deletes all data of map orders: repeat its name with --yes orders"},
-		{[]string{"map", "delete", "orders", "--yes", "order"}, "repeat its name with --yes orders"},
+		{[]string{"map", "delete", "orders"}, "deletes all data in map orders: confirm with --yes orders"},
+		{[]string{"map", "delete", "orders", "--yes", "order"}, "confirm with --yes orders"},
 		{[]string{"map", "create", "orders", "--yes", "orders"}, "unknown flag"},
 		{[]string{"status", "--map", "orders"}, "unknown flag"},
 		{[]string{"map", "list", "--map", "orders"}, "unknown flag"},
@@ -277,9 +277,9 @@ func heardNodes() []wire.NodeEvidence {
 	}
 }
 
-const heardTable = `HEARD  STATE    MAP      EPOCH  VERSION  POSITION  SERVING  HEARD BEFORE  CLUSTER  ADDRESS
-app1   primary  default  3      12       3.100     yes      41ms          c-0      127.0.0.1:8081
-app2   gone     -        -      -        -         -        1m1s          c-0      127.0.0.1:8082
+const heardTable = `NODE  STATE    MAP      EPOCH  VERSION  POSITION  SERVING  LAST SEEN  CLUSTER  ADDRESS
+app1  primary  default  3      12       3.100     yes      41ms       c-0      127.0.0.1:8081
+app2  down     -        -      -        -         -        1m1s       c-0      127.0.0.1:8082
 
 `
 
@@ -293,13 +293,13 @@ func TestAdopt(t *testing.T) {
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Zero(t, r.code, r.errors)
 	require.Equal(t, []string{`POST /v1/adopt {"node":"app1","reason":"disk lost"}`}, f.requests())
-	require.Equal(t, heardTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nnothing acknowledged is lost\n", r.out)
+	require.Equal(t, heardTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n", r.out)
 
 	rebuilt.Loss, rebuilt.Serving = "app2 was last heard 1m0s ago", false
 	f.on("POST /v1/adopt", rebuilt)
 	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force")
 	require.Zero(t, r.code, r.errors)
-	require.Contains(t, r.out, "it does not serve yet: see understudy status\nacknowledged writes may be lost: app2 was last heard 1m0s ago\n")
+	require.Contains(t, r.out, "not serving yet: see understudy status\nacknowledged writes may be lost: app2 was last heard 1m0s ago\n")
 	require.Regexp(t, "keep each lost machine off .*\n.*delete its old object", r.out)
 	require.Contains(t, f.requests()[1], `"force":true`)
 	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force", "-o", "json")
@@ -333,7 +333,7 @@ func TestASwitchoverToThePrimaryIsDone(t *testing.T) {
 	f := newFake(t)
 	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "not now"))
 	f.on("GET /v1/maps/default", wire.MapStatus{Name: "default", Primary: "app1", Serving: true})
-	require.Equal(t, result{problem.ExitDone, "app1 is the primary already\n", ""}, f.run(t, "switchover", "--to", "app1"))
+	require.Equal(t, result{problem.ExitDone, "app1 is already the primary\n", ""}, f.run(t, "switchover", "--to", "app1"))
 	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app2").code)
 	f.on("GET /v1/maps/default", wire.MapStatus{Name: "default", Primary: "app1"})
 	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app1").code, "it does not serve")

@@ -74,8 +74,8 @@ func TestHealth(t *testing.T) {
 		code   int
 		says   string
 	}{
-		"well":                       {nil, nil, 0, "well: All 2 maps are served."},
-		"well at a node":             {nil, atApp3, 0, "well: "},
+		"well":                       {nil, nil, 0, "healthy: All 2 maps are served."},
+		"well at a node":             {nil, atApp3, 0, "healthy: "},
 		"another node has a problem": {fullDisk, nil, 0, "\n- app3 has a full disk"},
 		"this node has a problem":    {fullDisk, atApp3, 1, "app3 is not ready: app3 has a full disk"},
 		"this node is not ready": {
@@ -98,16 +98,16 @@ func TestHealth(t *testing.T) {
 			func(c *wire.Cluster) { c.Maps[1] = wire.MapStatus{Map: 1, Name: "orders", Hidden: true} },
 			nil, 1, "no failover is possible",
 		},
-		"a new monitor, at a node": {newMonitor, atApp3, 1, "a read has succeeded, but the status says: This monitor is new"},
-		"a new monitor, at itself": {newMonitor, noRead, 3, "not served: This monitor is new"},
-		"the registry is lost":     {noRegistry, nil, 1, "a read has succeeded, but"},
-		"no node has joined":       {noRegistry, noRead, 3, "not served: No node has joined yet"},
-		"the primary is unheard":   {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read has succeeded, but"},
+		"a new monitor, at a node": {newMonitor, atApp3, 1, "a read succeeded, but the status reports: This monitor is new"},
+		"a new monitor, at itself": {newMonitor, noRead, 3, "unavailable: This monitor is new"},
+		"the registry is lost":     {noRegistry, nil, 1, "a read succeeded, but"},
+		"no node has joined":       {noRegistry, noRead, 3, "unavailable: No node has joined yet"},
+		"the primary is unheard":   {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read succeeded, but"},
 		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
 		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
 		"reads fail":               {nil, noRead, 3, "has failed: no route"},
 
-		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "not served: app1 cannot use the virtual IP"},
+		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "unavailable: app1 cannot use the virtual IP"},
 		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual IP"},
 		"the standby does not say":      {addresses(held), nil, 1, "app2 would take over without the virtual IP"},
 		"the primary does not say":      {addresses(protocol.VIP{}, usable), nil, 1, "app1 does not have the virtual"},
@@ -119,7 +119,7 @@ func TestHealth(t *testing.T) {
 			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",
 		},
 		"the primary's disk has failed": {
-			func(c *wire.Cluster) { c.Nodes[0].Disk.Failed = "read-only" }, nil, 3, "not served: app1 has a failed disk",
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Failed = "read-only" }, nil, 3, "unavailable: app1 has a failed disk",
 		},
 		"one certificate expired": {
 			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "--tls-cert of app2 has expired",

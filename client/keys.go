@@ -76,15 +76,15 @@ func checkDelete(args *arguments) error {
 	name := cmp.Or(args.mapName, protocol.DefaultMapName)
 	switch {
 	case !args.hasPrefix && args.yes != "":
-		return errors.New("--yes requires --prefix: one key is deleted without it")
+		return errors.New("--yes requires --prefix: deleting a single key needs no confirmation")
 	case !args.hasPrefix:
 		return checkKey(args)
 	case text == "" && args.yes != name:
 		return fmt.Errorf("an empty prefix deletes all keys of map %[1]s: "+
-			"confirm that with --yes %[1]s", name)
+			"confirm with --yes %[1]s", name)
 	case text != "" && args.yes != text:
 		return fmt.Errorf("--prefix deletes all keys that begin with %[1]q: "+
-			"repeat the prefix with --yes %[1]q", text)
+			"confirm with --yes %[1]q", text)
 	}
 	return checkPrefix(args)
 }
@@ -114,7 +114,7 @@ func (r runner) deletePrefix(ctx context.Context) error {
 				Copies   int         `json:"copies"`
 			}{prefix, count, res.Revision, res.Replicas})
 		}
-		_, err = fmt.Fprintf(r.Stdout, "deleted the prefix %q at revision %s, keys: %d, copies: %d\n",
+		_, err = fmt.Fprintf(r.Stdout, "deleted the prefix %q at revision %s, keys: %d, replicas: %d\n",
 			prefix, res.Revision, count, res.Replicas)
 		return err
 	})
@@ -136,7 +136,7 @@ func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 				Copies   int         `json:"copies"`
 			}{kv.KeyText(op.Key), res.Revision, res.Replicas})
 		}
-		_, err = fmt.Fprintf(r.Stdout, "%s %q at revision %s, copies: %d\n", verb, op.Key, res.Revision, res.Replicas)
+		_, err = fmt.Fprintf(r.Stdout, "%s %q at revision %s, replicas: %d\n", verb, op.Key, res.Revision, res.Replicas)
 		return err
 	})
 }
@@ -160,7 +160,7 @@ func (r runner) idempotencyKey() understudy.WriteOption {
 // withRetryHint adds to the error of a write with an unknown outcome how the user can repeat that write safely.
 func (r runner) withRetryHint(err error) error {
 	if key := understudy.RetryKey(err); key != "" {
-		return fmt.Errorf("%w: to find out, repeat the command with --idempotency-key %s", err, key)
+		return fmt.Errorf("%w: to retry safely, rerun the command with --idempotency-key %s", err, key)
 	}
 	return err
 }
@@ -194,7 +194,7 @@ func (r runner) watch(ctx context.Context) error {
 	watchCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	firstResponse := time.AfterFunc(r.args.timeout, func() {
-		stop(problem.Errorf(problem.NoPrimary, "no answer within %s: see understudy status", r.args.timeout))
+		stop(problem.Errorf(problem.NoPrimary, "no response within %s: see understudy status", r.args.timeout))
 	})
 	defer firstResponse.Stop()
 	// explain replaces a cancellation by its cause: the timeout, or no error after Ctrl-C.
@@ -216,7 +216,7 @@ func (r runner) watch(ctx context.Context) error {
 		}
 		firstResponse.Stop()
 		if event.Reset && begun {
-			r.notify("the list of keys was interrupted and starts again")
+			r.notify("the key listing was interrupted; restarting it")
 		}
 		begun = true
 		if err := r.printWatchEvent(event); err != nil {

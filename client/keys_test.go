@@ -16,14 +16,14 @@ import (
 func TestOneKey(t *testing.T) {
 	f := newFake(t)
 	missing := result{problem.ExitFailed, "", "client: key \"other\" not found\n"}
-	require.Equal(t, result{problem.ExitDone, "set \"a/b\" at revision 2, copies: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
+	require.Equal(t, result{problem.ExitDone, "set \"a/b\" at revision 2, replicas: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
 	require.Equal(t, result{problem.ExitDone, "x=y\n", ""}, f.run(t, "get", "a/b"))
 	require.JSONEq(t, `{"key":"a/b","value":"x=y","etag":"\"2\""}`, f.run(t, "get", "a/b", "-o", "json").out)
 	require.JSONEq(t, `{"key":"false","revision":"3","copies":2}`, f.run(t, "put", "false", "", "-o", "json").out)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "false", Value: "\xff\x00"})
 	require.Equal(t, result{problem.ExitDone, "\xff\x00\n", ""}, f.run(t, "get", "false"), "a key may be called false")
 	require.JSONEq(t, `{"key":"false","base64":"/wA=","etag":"\"4\""}`, f.run(t, "get", "false", "-o", "json").out)
-	require.Equal(t, result{problem.ExitDone, "deleted \"a/b\" at revision 5, copies: 2\n", ""}, f.run(t, "delete", "a/b"))
+	require.Equal(t, result{problem.ExitDone, "deleted \"a/b\" at revision 5, replicas: 2\n", ""}, f.run(t, "delete", "a/b"))
 	require.Equal(t, missing, f.run(t, "get", "other"))
 	require.Equal(t, missing, f.run(t, "delete", "other"))
 }
@@ -38,7 +38,7 @@ func TestAWriteIsRepeatedWithItsKey(t *testing.T) {
 	f.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.OutcomeUnknown, "cut") }
 	got := f.run(t, "put", "b", "1", "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Regexp(t, `to find out, repeat the command with --idempotency-key us1\.\S+`, got.errors)
+	require.Regexp(t, `to retry safely, rerun the command with --idempotency-key us1\.\S+`, got.errors)
 	require.Contains(t, f.run(t, "status", "--idempotency-key", "x").errors, "unknown flag")
 }
 
@@ -78,7 +78,7 @@ func TestAWatchThatCannotBegin(t *testing.T) {
 	f.stream("/v1/events")
 	got := f.run(t, "watch", "--timeout", "200ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.errors, "no answer within 200ms")
+	require.Contains(t, got.errors, "no response within 200ms")
 
 	got = f.run(t, "watch", strings.Repeat("p", 2000))
 	require.Equal(t, problem.ExitUsage, got.code)
@@ -92,7 +92,7 @@ func TestAWatchThatCannotBegin(t *testing.T) {
 func TestDataOfAnotherMap(t *testing.T) {
 	f := newFake(t)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "k", Value: "of default"})
-	require.Equal(t, result{problem.ExitDone, "set \"k\" at revision 2, copies: 2\n", ""}, f.run(t, "--map", "orders", "put", "k", "of orders"))
+	require.Equal(t, result{problem.ExitDone, "set \"k\" at revision 2, replicas: 2\n", ""}, f.run(t, "--map", "orders", "put", "k", "of orders"))
 	require.Equal(t, "of orders\n", f.run(t, "--map", "orders", "get", "k").out)
 	require.Equal(t, "of default\n", f.run(t, "--map", "default", "get", "k").out)
 	require.Equal(t, "of default\n", f.run(t, "get", "k").out)
@@ -140,7 +140,7 @@ func TestList(t *testing.T) {
 func TestDeleteByPrefix(t *testing.T) {
 	f := newFake(t)
 	f.put(t, "jobs", "", "jobs/1", "", "jobs/\xff", "", "jobs0", "", "\xff\x00", "", "-prefix", "")
-	require.Equal(t, result{out: "deleted the prefix \"jobs/\" at revision 8, keys: 2, copies: 2\n"}, f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
+	require.Equal(t, result{out: "deleted the prefix \"jobs/\" at revision 8, keys: 2, replicas: 2\n"}, f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
 	require.Contains(t, f.run(t, "delete", "jobs/", "--prefix", "--yes", "jobs/").out, "keys: 0")
 	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","copies":2}`, f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").out)
 	require.Contains(t, f.run(t, "delete", "--", "-prefix").out, `deleted "-prefix"`)
@@ -150,10 +150,10 @@ func TestDeleteByPrefix(t *testing.T) {
 
 func TestADeletionByPrefixMustBeConfirmed(t *testing.T) {
 	for line, want := range map[string]string{
-		"delete --prefix a":                             `repeat the prefix with --yes "a"`,
-		"delete --prefix a/b --yes a":                   `repeat the prefix with --yes "a/b"`,
-		"delete '' --prefix --yes=":                     "deletes all keys of map default: confirm that with --yes default",
-		"delete '' --prefix --map orders --yes default": "confirm that with --yes orders",
+		"delete --prefix a":                             `confirm with --yes "a"`,
+		"delete --prefix a/b --yes a":                   `confirm with --yes "a/b"`,
+		"delete '' --prefix --yes=":                     "deletes all keys of map default: confirm with --yes default",
+		"delete '' --prefix --map orders --yes default": "confirm with --yes orders",
 		"delete --prefix base64: --yes base64:":         "key is empty",
 		"delete k --prefix a --yes a":                   "usage:",
 		"delete k --yes k":                              "--yes requires --prefix",

@@ -22,7 +22,7 @@ import (
 
 const takeoverPollInterval = 20 * time.Millisecond
 
-var errNoMap = errors.New("there is no map yet: no node has joined")
+var errNoMap = errors.New("no maps exist yet: no node has joined")
 
 // kill kills the process of the node that the operand names.
 func (r runner) kill(ctx context.Context) error { return r.killNode(ctx, r.args.operand) }
@@ -88,7 +88,7 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, lacking bool, 
 	}
 	if cluster.Leader == "" {
 		return m, false, problem.Errorf(problem.NoPrimary,
-			"the monitors have no leader, so the primary is not certain: try again in a second")
+			"the monitors have no leader, so the primary is unknown: retry in a second")
 	}
 	if len(cluster.Maps) == 0 {
 		return m, false, errNoMap

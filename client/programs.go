@@ -20,7 +20,7 @@ import (
 // This file connects lock and node on-role to the cluster and to the process. Packages lock and role have their logic,
 // and commands.go has their options.
 
-var errNoCommand = errors.New("the command is missing: write it last, after --")
+var errNoCommand = errors.New("missing command: specify it last, after --")
 
 func checkLock(args *arguments) error {
 	if args.lock.Wait < 0 {

@@ -43,11 +43,11 @@ func TestTheCommandIsLeftAsItIs(t *testing.T) {
 func TestTheLimitsOfLockAndOnRole(t *testing.T) {
 	name := strings.Repeat("n", lock.MaxName)
 	for line, want := range map[string]string{ // "": it is accepted
-		"lock x":                               "the command is missing",
-		"lock x --":                            "the command is missing",
+		"lock x":                               "missing command",
+		"lock x --":                            "missing command",
 		"lock x ./backup.sh -v":                "unknown shorthand flag",
 		"lock -- true":                         "usage:",
-		"lock '' -- true":                      "a lock's name has 1 to 1002",
+		"lock '' -- true":                      "must be 1 to 1002",
 		"lock " + name + " -- true":            "",
 		"lock " + name + "n -- true":           "the name has 1003 bytes",
 		"lock x --ttl 0 -- true":               "from 5s to 1h",
@@ -87,9 +87,9 @@ func TestACommandThatIsNotThereReachesNoCluster(t *testing.T) {
 	f := newFake(t)
 	for _, subcommand := range []string{"lock", "node on-role"} {
 		for command, want := range map[string]result{
-			"echo hello": {code: 127, errors: "write -- sh -c 'LINE'"},
-			"./missing":  {code: 127, errors: `there is no file "./missing"`},
-			"./main.go":  {code: 126, errors: "a file that this user may execute"},
+			"echo hello": {code: 127, errors: "use -- sh -c 'LINE'"},
+			"./missing":  {code: 127, errors: `file "./missing" not found`},
+			"./main.go":  {code: 126, errors: "a file executable by this user"},
 			"/":          {code: 126, errors: "is a directory"},
 		} {
 			got := f.run(t, append(strings.Fields(subcommand), "x", "--", command)...)

@@ -30,7 +30,7 @@ func makePrivate(stdout io.Writer) error {
 		return err
 	}
 	if err := f.Chmod(info.Mode().Perm() &^ 0o077); err != nil {
-		return fmt.Errorf("others could read the file for the secret, so none was made: %w", err)
+		return fmt.Errorf("cannot make the output file private, so no secret was written: %w", err)
 	}
 	return nil
 }

@@ -27,12 +27,12 @@ const optionalTokenWait = 10 * time.Second
 // errTokenArgument rejects an argument of init, join or cluster token. It does not quote the argument, which is
 // probably a token.
 var errTokenArgument = errors.New("the token is not accepted as an argument, because other users can read it in ps: " +
-	"run join or init --replace, and give it at the prompt, on standard input or with --token-file FILE")
+	"run join or init --replace, and enter it at the prompt, on standard input or with --token-file FILE")
 
 func checkSetup(args *arguments) error {
 	for _, name := range []string{"monitor", "secret-file", "user", "password-file", "ca-file", "login", "output"} {
 		if args.given[name] {
-			return fmt.Errorf("this command takes no --%s: the token and this machine's settings say where the cluster is", name)
+			return fmt.Errorf("this command does not accept --%s: it uses the token and this machine's settings", name)
 		}
 	}
 	if len(args.operands) > 0 {
@@ -40,7 +40,7 @@ func checkSetup(args *arguments) error {
 	}
 	hasBucket := args.given["bucket"] || args.given["bucket-key-file"]
 	if hasBucket && args.setup.BucketURL == "" && args.setup.BucketKeyFile == "" {
-		return errors.New("a value is empty: give --bucket https://HOST/BUCKET/PREFIX and --bucket-key-file FILE")
+		return errors.New("empty flag value: specify --bucket https://HOST/BUCKET/PREFIX and --bucket-key-file FILE")
 	}
 	args.setup.Replace, args.setup.PrimaryIsStopped = args.replace, args.order.PrimaryIsStopped
 	return args.setup.Check()
@@ -48,7 +48,7 @@ func checkSetup(args *arguments) error {
 
 func checkInit(args *arguments) error {
 	if args.given["token-file"] && !args.replace {
-		return errors.New("--token-file needs --replace: a new cluster has no token yet")
+		return errors.New("--token-file requires --replace: a new cluster has no token yet")
 	}
 	return checkSetup(args)
 }
@@ -72,7 +72,7 @@ func (p Process) readToken(ctx context.Context, args *arguments) (setup.Token, e
 	case isOptional:
 		return setup.CurrentToken(ctx, p.Machine)
 	}
-	return setup.Token{}, errors.New("this command needs the token, at the prompt, on standard input or with " +
+	return setup.Token{}, errors.New("this command requires the token, at the prompt, on standard input or with " +
 		"--token-file FILE: understudy cluster token prints it on any machine of the cluster")
 }
 
@@ -174,8 +174,8 @@ func (r runner) printToken(ctx context.Context) error {
 
 // silentMonitorAdvice says what to do on a machine that is set up, if no monitor answers.
 const silentMonitorAdvice = "see systemctl status understudy-monitor on its machine. " +
-	"Until it runs, there is no failover. understudy status on the machine of a running node shows what is known. " +
-	"If the monitor is lost for good, see understudy help init"
+	"Failover is unavailable until it is running. For the last known state, run understudy status on a running node. " +
+	"If the monitor is permanently lost, see understudy help init"
 
 // useMachine takes the addresses and the secret from the settings of this machine, unless a flag or a variable gives
 // them. m may be nil.

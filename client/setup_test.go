@@ -40,13 +40,13 @@ func TestSetup_ChecksOptions(t *testing.T) {
 	for line, want := range map[string]string{
 		"join --monitor a:1":         "takes no --monitor",
 		"join --vip 10.0.0.100":      "unknown flag: --vip",
-		"init --token-file f":        "needs --replace",
+		"init --token-file f":        "requires --replace",
 		"leave T":                    "usage: client leave",
-		"init --listen 127.0.0.1":    "no address at which other machines can reach",
-		"init --listen 0.0.0.0:8080": "no address at which other machines can reach",
+		"init --listen 127.0.0.1":    "not reachable from other machines",
+		"init --listen 0.0.0.0:8080": "not reachable from other machines",
 		"init --listen :1023":        "a port from 1024",
 		"init --listen small:8080":   "not of the form IP",
-		"init --vip 10.0.0.9/24":     "is no virtual address",
+		"init --vip 10.0.0.9/24":     "invalid virtual IP",
 	} {
 		_, err := parseLine(line)
 		require.ErrorContains(t, err, want, line)
@@ -61,11 +61,11 @@ func TestSetupNeedsATokenRootAndThePackage(t *testing.T) {
 		isRoot      bool
 		want        string
 	}{
-		{"join", "", true, "needs the token"},
-		{"init --replace", token[:40], true, "cut off or damaged"},
+		{"join", "", true, "requires the token"},
+		{"init --replace", token[:40], true, "truncated or corrupt"},
 		{"join", token, false, "with sudo"},
 		{"join", token, true, "install the package first"},
-		{"cluster token", "", true, "belongs to no cluster"},
+		{"cluster token", "", true, "does not belong to a cluster"},
 	} {
 		var errs strings.Builder
 		m.isRoot = tt.isRoot
@@ -124,10 +124,10 @@ func TestTheOptionsOfABucket(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, setup.Options{BucketURL: "https://s/b/p", BucketKeyFile: "key"}, args.setup)
 	for line, want := range map[string]string{
-		"init --bucket https://s/b":                          "-bucket needs",
-		"init --bucket-key-file key":                         "-bucket-key-file needs",
-		"init --bucket= --bucket-key-file=":                  "a value is empty",
-		"init --bucket http://s/b --bucket-key-file key":     "must begin with https",
+		"init --bucket https://s/b":                          "-bucket requires",
+		"init --bucket-key-file key":                         "-bucket-key-file requires",
+		"init --bucket= --bucket-key-file=":                  "empty flag value",
+		"init --bucket http://s/b --bucket-key-file key":     "must use https",
 		"init --bucket s3://b --bucket-key-file key":         "is no URL of a bucket",
 		"init --bucket https://id:k@s/b --bucket-key-file k": "put the key in a file",
 		"join --bucket https://s/b":                          "unknown flag: --bucket",

@@ -19,7 +19,7 @@ import (
 const compareTimeout = 2 * time.Second
 
 // hintNameANode ends the errors of "-get-state standby" with what the user can do instead.
-const hintNameANode = "-get-state NAME shows a node's copy as it is"
+const hintNameANode = "-get-state NAME shows a node's replica even if it is behind"
 
 // getState prints one replica's copy of a map: that of the primary, of a standby, or of a named node.
 //
@@ -87,10 +87,10 @@ func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 	case err != nil:
 		return nil, err
 	case primaryErr != nil:
-		r.notify(fmt.Sprintf("the copy of %s may be behind: it is at revision %s, and no primary has answered",
+		r.notify(fmt.Sprintf("the replica on %s may be behind: it is at revision %s, and no primary responded",
 			r.args.operand, shown))
 	case shown < latest:
-		r.notify(fmt.Sprintf("the copy of %s is behind: it is at revision %s, and the primary at %s",
+		r.notify(fmt.Sprintf("the replica on %s is behind: it is at revision %s, and the primary at %s",
 			r.args.operand, shown, latest))
 	}
 	return response, nil
@@ -124,7 +124,7 @@ func (r runner) dataPath(rest string) string {
 func revisionOf(response *admin.Response) (kv.Revision, error) {
 	revision, err := kv.ParseRevision(response.Header.Get(wire.HeaderRevision))
 	if err != nil {
-		return 0, fmt.Errorf("the answer has no revision (is this a monitor?): %w", err)
+		return 0, fmt.Errorf("the response has no revision (is this a monitor?): %w", err)
 	}
 	return revision, nil
 }

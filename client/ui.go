@@ -16,7 +16,7 @@ import (
 
 func checkPage(args *arguments) error {
 	if args.port < 0 || args.port > math.MaxUint16 {
-		return fmt.Errorf("--port %d is no port: use 1 to %d, or leave it out for a free one", args.port, math.MaxUint16)
+		return fmt.Errorf("invalid --port %d: use 1 to %d, or omit it to pick a free port", args.port, math.MaxUint16)
 	}
 	return nil
 }
@@ -25,7 +25,7 @@ func checkPage(args *arguments) error {
 func (r runner) page(ctx context.Context) error {
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:"+strconv.Itoa(r.args.port))
 	if err != nil {
-		return fmt.Errorf("%w: choose another --port, or leave it out for a free one", err)
+		return fmt.Errorf("%w: choose another --port, or omit it to pick a free port", err)
 	}
 	defer listener.Close()
 	// A wrong address or login is reported here, as by every other command, and not later in the browser.
@@ -45,7 +45,7 @@ func (r runner) page(ctx context.Context) error {
 // printPageURL prints the address of the page. It starts no browser, because other users can read the command line of
 // a process, and the token would be in it.
 func (r runner) printPageURL(url string) error {
-	r.notify("open this address in a browser. It acts with your login until Ctrl-C, so do not share it")
+	r.notify("open this URL in a browser. It grants your permissions until Ctrl-C, so do not share it")
 	if r.args.json {
 		return show.JSON(r.Stdout, map[string]string{"url": url})
 	}

@@ -263,7 +263,7 @@ func TestThePageFollowsToOtherProcesses(t *testing.T) {
 				require.Equal(t, "app1", f.body("PUT v1/maps/m/kv/k v"), "a write that was not sent goes on too")
 				require.Equal(t, "app1", f.source())
 				fail(f.net, "app1")
-				require.Contains(t, f.body("GET page/data"), "no monitor or node serves the page")
+				require.Contains(t, f.body("GET page/data"), "no monitor or node is serving the web UI")
 				if name == "freeze" {
 					f.net.Unfreeze("app1")
 					time.Sleep(defaultTimeout)

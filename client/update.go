@@ -18,7 +18,7 @@ import (
 
 func checkUpdate(args *arguments) error {
 	if args.file == "" {
-		return errors.New("-update needs a file of key=value lines: write -update -file FILE")
+		return errors.New("-update requires a file of key=value lines: use -update -file FILE")
 	}
 	return nil
 }
@@ -66,7 +66,7 @@ func readUpdate(name string, from io.Reader) (u keyfile.Update, err error) {
 		}
 		defer f.Close()
 		if info, err := f.Stat(); err == nil && info.IsDir() {
-			return u, fmt.Errorf("%s is a directory: name a file of key=value lines, or of JSON", name)
+			return u, fmt.Errorf("%s is a directory: specify a file of key=value lines or JSON", name)
 		}
 		from = f
 	}

@@ -28,8 +28,8 @@ func TestUpdate(t *testing.T) {
 func TestUpdateSendsNothingOfABadFile(t *testing.T) {
 	dir := t.TempDir()
 	tests := map[string]struct{ file, want string }{
-		"no =":        {"name=Ada\nsurname\n", `line 2: "surname" has no "=": write key=value (nothing was sent)`},
-		"a duplicate": {"a=1\na=2\n", `line 2: the key "a" is already on line 1`},
+		"no =":        {"name=Ada\nsurname\n", `line 2: "surname" has no "=": expected key=value (nothing was sent)`},
+		"a duplicate": {"a=1\na=2\n", `line 2: duplicate key "a", first set on line 1`},
 		"empty":       {"# nothing\n", "has no key=value lines"},
 	}
 	for name, tt := range tests {
@@ -83,7 +83,7 @@ func TestUpdateFromJSON(t *testing.T) {
 func TestUpdateSaysWhatItLeavesOut(t *testing.T) {
 	f := newFake(t)
 	got := run(t, `[{"key": "a", "flags": 7, "value": "MQ=="}]`, "--monitor", f.address, "-update", "-file", "-")
-	note := "client: Consul's flags are left out, and the values are kept: 1 key, \"a\"\n"
+	note := "client: imported values without their Consul flags: 1 key, \"a\"\n"
 	require.Equal(t, result{problem.ExitDone, "{\n  \"a\": \"1\"\n}\n", note}, got)
 }
 
@@ -93,7 +93,7 @@ func TestASnapshotOfEtcdIsRecognized(t *testing.T) {
 	for _, subcommand := range []string{"-update -file - --monitor " + f.address, "backup verify -"} {
 		got := run(t, snapshot, strings.Fields(subcommand)...)
 		require.Equal(t, problem.ExitFailed, got.code)
-		require.Contains(t, got.errors, "a snapshot of etcd")
+		require.Contains(t, got.errors, "an etcd snapshot")
 		require.Contains(t, got.errors, "etcdctl make-mirror")
 	}
 }
@@ -107,9 +107,9 @@ func TestTheLimitOfJSON(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, got.Txn.Check())
 	_, err = readUpdate("-", strings.NewReader(file(most+1)))
-	require.ErrorContains(t, err, "takes JSON with up to 4 MiB")
+	require.ErrorContains(t, err, "accepts JSON with up to 4 MiB")
 	_, err = readUpdate("-", io.MultiReader(strings.NewReader(`{"`), endless{}))
-	require.ErrorContains(t, err, "takes JSON with up to 4 MiB")
+	require.ErrorContains(t, err, "accepts JSON with up to 4 MiB")
 }
 
 func TestParseRefusesFiles(t *testing.T) {
@@ -143,11 +143,11 @@ func TestReadFile(t *testing.T) {
 	require.EqualError(t, err, "standard input: broken pipe")
 
 	_, err = readUpdate("-", strings.NewReader("id"))
-	require.EqualError(t, err, `standard input: line 1: "id" has no "=": write key=value`)
+	require.EqualError(t, err, `standard input: line 1: "id" has no "=": expected key=value`)
 	_, err = readUpdate(filepath.Join(dir, "missing"), nil)
 	require.ErrorIs(t, err, os.ErrNotExist)
 	_, err = readUpdate(dir, nil)
-	require.ErrorContains(t, err, "is a directory: name a file of key=value lines")
+	require.ErrorContains(t, err, "is a directory: specify a file of key=value lines")
 }
 
 func TestALargeFileIsRefused(t *testing.T) {

@@ -33,27 +33,27 @@ func checkRotation(args *arguments) error {
 	case args.operand == "":
 		return errors.New("the name is empty")
 	case args.finish && (args.given["cert"] || args.given["write-login"]):
-		return errors.New("--finish issues no credentials, so it takes neither --cert nor --write-login")
+		return errors.New("--finish issues no credentials, so it cannot be combined with --cert or --write-login")
 	}
 	return nil
 }
 
 func (r runner) addUser(ctx context.Context) error {
 	user := wire.UserRequest{Name: r.args.operand, Can: r.args.right, Map: r.args.mapName}
-	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "has the right "+string(user.Can)+" now",
+	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "now has "+string(user.Can)+" permission",
 		func(login wire.Login) any { return wire.NewUser{UserRequest: user, Login: login} })
 }
 
 func (r runner) removeUser(ctx context.Context) error {
-	return r.changeUser(ctx, http.MethodDelete, r.operandPath(wire.PathUsers), "is removed", nil)
+	return r.changeUser(ctx, http.MethodDelete, r.operandPath(wire.PathUsers), "was removed", nil)
 }
 
 func (r runner) rotatePassword(ctx context.Context) error {
 	path := r.operandPath(wire.PathUsers) + wire.PathPassword
 	if r.args.finish {
-		return r.changeUser(ctx, http.MethodDelete, path, "can log in only in the newer way now", nil)
+		return r.changeUser(ctx, http.MethodDelete, path, "now has only the newer credential", nil)
 	}
-	return r.changeUser(ctx, http.MethodPost, path, "can log in in a second way now",
+	return r.changeUser(ctx, http.MethodPost, path, "now has a second credential",
 		func(login wire.Login) any { return login })
 }
 
@@ -90,12 +90,12 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 	}
 	text := changed.Name + " " + outcome
 	if changed.Password != "" {
-		text += "; its password is shown only this time"
+		text += "; its password is shown only once"
 	}
 	r.notify(text)
 	if len(changed.Unconfirmed) > 0 {
 		r.notify(strings.Join(changed.Unconfirmed, ", ") +
-			" did not confirm that yet, and may go on as before until a monitor is reached")
+			" did not confirm the change and may not apply it until a monitor is reachable")
 	}
 	if changed.Password != "" {
 		_, err = fmt.Fprintln(r.Stdout, changed.Password)
@@ -112,7 +112,7 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return login, nil, fmt.Errorf("make a key: %w", err)
+		return login, nil, fmt.Errorf("generate key: %w", err)
 	}
 	// The servers verify only the public key. So the certificate is self-signed, and never expires.
 	template := &x509.Certificate{
@@ -125,7 +125,7 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 	}
 	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return login, nil, fmt.Errorf("make a certificate: %w", err)
+		return login, nil, fmt.Errorf("create certificate: %w", err)
 	}
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
@@ -154,7 +154,7 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 func writeNewPEM(name, kind string, data []byte) error {
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return fmt.Errorf("--cert names an existing directory, without files of the user: %w", err)
+		return fmt.Errorf("--cert must be an existing directory with no files for this user: %w", err)
 	}
 	return errors.Join(pem.Encode(f, &pem.Block{Type: kind, Bytes: data}), f.Close())
 }

@@ -22,7 +22,7 @@ func TestUsers(t *testing.T) {
 	require.Equal(t, "ann.secret\n", got.out, "it can be written to a file")
 	got = f.run(t, "user", "remove", "ann")
 	require.Empty(t, got.out)
-	require.Contains(t, got.errors, "app2 did not confirm that yet")
+	require.Contains(t, got.errors, "app2 did not confirm the change")
 	require.Regexp(t, `(?s)^USER .*\nann +write +orders +1`, f.run(t, "user", "list").out)
 }
 
@@ -36,8 +36,8 @@ func TestALoginIsWholeOrRefused(t *testing.T) {
 		{`"" is no right`, []string{"user", "add", "ann"}},
 		{"choose another name", []string{"user", "add", "root", "--can", "read"}},
 		{"unknown flag", []string{"user", "list", "--can", "read"}},
-		{"--user needs --password-file", []string{"status", "--user", "ann"}},
-		{"add the user's name", []string{"status", "--password-file", password}},
+		{"--user requires --password-file", []string{"status", "--user", "ann"}},
+		{"require --user", []string{"status", "--password-file", password}},
 		{"use one", []string{"status", "--user", "ann", "--password-file", password, "--secret-file", "secret"}},
 	} {
 		got := run(t, "", c.args...)

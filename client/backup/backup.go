@@ -102,8 +102,8 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 			out.MayBeOld = append(out.MayBeOld, m.Name)
 		}
 		if problem.CodeOf(err) == problem.Compacted {
-			err = problem.Errorf(problem.Compacted, "its revision %s was compacted while the backup paused "+
-				"or changed to another node: repeat the backup", saved.Revision)
+			err = problem.Errorf(problem.Compacted, "revision %s was compacted while the backup was stalled "+
+				"or switching nodes: retry the backup", saved.Revision)
 		}
 		if err == nil {
 			out.Maps = append(out.Maps, saved)
@@ -133,7 +133,7 @@ func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory
 	}
 	err = c.Request(ctx, http.MethodGet, path, nil, &out)
 	if name == "" && problem.CodeOf(err) == problem.Forbidden {
-		return out, fmt.Errorf("%w: with the right read, save one map with --map NAME", err)
+		return out, fmt.Errorf("%w: with read permission, save a single map with --map NAME", err)
 	}
 	return out, err
 }
@@ -188,7 +188,7 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 		}
 		page.Close() // This only releases a server's memory quota. In a client the entries stay valid.
 		if page.Details == nil || (page.More && len(page.Entries) == 0) {
-			return nil, errors.New("a page of the answer is not complete: do all processes run the same release?")
+			return nil, errors.New("incomplete page in response: check that all processes run the same release")
 		}
 		return page, nil
 	}
@@ -202,7 +202,7 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 	return first, func(take func(kv.BackupEntry) error) (err error) {
 		for page := first; err == nil; page, err = next() {
 			if page.Details.Stage != first.Details.Stage {
-				return problem.Errorf(problem.StaleVersion, "another restore of the map has begun")
+				return problem.Errorf(problem.StaleVersion, "another restore of the map has started")
 			}
 			for i, e := range page.Entries {
 				if err := take(kv.BackupEntry{Entry: *e, TTL: page.Details.TTLs[i]}); err != nil {

@@ -72,11 +72,11 @@ func (h *header) hasMap(name string) bool { return slices.Contains(h.Maps, name)
 
 func (h *header) check() error {
 	if len(h.Maps) == 0 || len(h.Maps) > protocol.MaxMaps {
-		return fmt.Errorf("it lists %d maps, and 1 to %d are possible", len(h.Maps), protocol.MaxMaps)
+		return fmt.Errorf("header lists %d maps, expected 1 to %d", len(h.Maps), protocol.MaxMaps)
 	}
 	for i, name := range h.Maps {
 		if protocol.CheckName("map", name) != nil || (i > 0 && name <= h.Maps[i-1]) {
-			return fmt.Errorf("%.70q cannot be the next in the list of maps", name)
+			return fmt.Errorf("invalid or out-of-order map name %.70q", name)
 		}
 	}
 	if h.Cluster != nil {
@@ -98,7 +98,7 @@ type mapLine struct {
 
 func (m mapLine) check() error {
 	if m.Keys < 0 || m.Revision < kv.Empty {
-		return fmt.Errorf("a backup cannot have %d keys at revision %s", m.Keys, m.Revision)
+		return fmt.Errorf("invalid map line: %d keys at revision %s", m.Keys, m.Revision)
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ const maxRevision = kv.MaxRestored / 2
 // checkRestorable returns an error if a restore must not take the map.
 func (m mapLine) checkRestorable() error {
 	if m.Revision > maxRevision {
-		return fmt.Errorf("map %s has revision %s, and a restore accepts at most %s: use an earlier backup, "+
+		return fmt.Errorf("map %s has revision %s, which exceeds the restore limit of %s: use an earlier backup, "+
 			"or restore the other maps with --map NAME", m.Map, m.Revision, maxRevision)
 	}
 	return nil
@@ -163,11 +163,11 @@ func newKeyLine(mapName string, e *kv.BackupEntry) keyLine {
 func (l *keyLine) entry(in mapLine) (e kv.BackupEntry, err error) {
 	switch {
 	case l.Type != typeKey || l.Map != in.Map:
-		return e, fmt.Errorf("one of the %d keys of map %s belongs here", in.Keys, in.Map)
+		return e, fmt.Errorf("expected one of the %d keys of map %s", in.Keys, in.Map)
 	case (l.Value == nil) == (l.Base64 == nil):
-		return e, errors.New("a key has either value or base64")
+		return e, errors.New("key must have exactly one of value and base64")
 	case l.TTL > uint64(kv.MaxTTL/time.Second):
-		return e, fmt.Errorf("no lease lasts %d seconds", l.TTL)
+		return e, fmt.Errorf("lease TTL of %d seconds exceeds the maximum", l.TTL)
 	}
 	e.Entry = kv.Entry{Value: string(l.Base64), Create: l.Create, Mod: l.Mod, Version: l.Version, Lease: l.Lease}
 	e.TTL = time.Duration(l.TTL) * time.Second

@@ -86,7 +86,7 @@ func TestEveryCutAndEveryChangedByteIsFound(t *testing.T) {
 	require.False(t, Intact(bytes.NewReader(append(bytes.Clone(text), text...))))
 	for i := range text {
 		require.False(t, Intact(bytes.NewReader(text[:i])), "at %d", i)
-		require.ErrorContains(t, check(bytes.NewReader(text[:i])), "cut off", "at %d", i)
+		require.ErrorContains(t, check(bytes.NewReader(text[:i])), "truncated", "at %d", i)
 		for _, bit := range []byte{1, 0x20} {
 			changed := bytes.Clone(text)
 			changed[i] ^= bit
@@ -100,7 +100,7 @@ func TestEveryCutAndEveryChangedByteIsFound(t *testing.T) {
 func TestADamagedRevisionIsNotUsed(t *testing.T) {
 	r, err := newReader(strings.NewReader(strings.Replace(string(golden(t)), `"revision":"9"`, `"revision":"9999999999999999"`, 1)))
 	require.NoError(t, err)
-	require.ErrorContains(t, r.forEachMap(func(m mapLine, _ keySource) error { return fmt.Errorf("revision %s is used", m.Revision) }), "the checksum")
+	require.ErrorContains(t, r.forEachMap(func(m mapLine, _ keySource) error { return fmt.Errorf("revision %s is used", m.Revision) }), "checksum mismatch")
 }
 
 func TestBadBackupsAreExplained(t *testing.T) {
@@ -109,8 +109,8 @@ func TestBadBackupsAreExplained(t *testing.T) {
 		"not a backup":             "\x1f\x8b\x08",
 		`release "3.0.0" or later`: `{"type":"understudy-backup","format":2,"release":"3.0.0","maps":{}}` + "\n",
 		"line 15: the checksum":    strings.Replace(text, `"value":"1"`, `"value":"2"`, 1),
-		"more follows":             text + text,
-		"it has more than":         text[:40] + strings.Repeat("x", maxLineBytes),
+		"unexpected data after":    text + text,
+		"line exceeds":             text[:40] + strings.Repeat("x", maxLineBytes),
 	} {
 		require.ErrorContains(t, check(strings.NewReader(bad)), want)
 	}

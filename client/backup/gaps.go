@@ -48,13 +48,13 @@ func newMissing(name, reason string) Missing {
 func (g Gaps) check() error {
 	switch n := len(g.Missing); {
 	case g.Restoring:
-		return fmt.Errorf("%w: it was made before a restore of the cluster was finished", ErrIncomplete)
+		return fmt.Errorf("%w: it was taken during an unfinished cluster restore", ErrIncomplete)
 	case n == 1:
-		return fmt.Errorf("%w: it lacks map %s: %s", ErrIncomplete, g.Missing[0].Map, g.Missing[0].Reason)
+		return fmt.Errorf("%w: missing map %s: %s", ErrIncomplete, g.Missing[0].Map, g.Missing[0].Reason)
 	case n > 1:
-		return fmt.Errorf("%w: it lacks map %s and %d more", ErrIncomplete, g.Missing[0].Map, n-1)
+		return fmt.Errorf("%w: missing map %s and %d more", ErrIncomplete, g.Missing[0].Map, n-1)
 	case len(g.MayBeOld) > 0 && g.ByNode == "":
-		return fmt.Errorf("%w: it may lack the newest writes of map %.500s", ErrIncomplete, strings.Join(g.MayBeOld, ", "))
+		return fmt.Errorf("%w: it may be missing the latest writes to map %.500s", ErrIncomplete, strings.Join(g.MayBeOld, ", "))
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (r *restore) acceptGaps() error {
 	for i := range r.file.gaps.Missing {
 		m := &r.file.gaps.Missing[i]
 		if r.Map != "" && m.Map == r.From {
-			return problem.Errorf(problem.NotFound, "the backup lacks map %s: %s. Use another backup", m.Map, m.Reason)
+			return problem.Errorf(problem.NotFound, "the backup is missing map %s: %s. Use another backup", m.Map, m.Reason)
 		}
 		if r.saved == nil {
 			continue

@@ -22,7 +22,7 @@ type keyDecoder struct {
 	tokens jsontext.Decoder
 }
 
-var errNeedsSlowPath = errors.New("the line needs package json")
+var errNeedsSlowPath = errors.New("line requires the slow path")
 
 func (k *keyDecoder) decode(line []byte, to *keyLine) error {
 	if k.decodeFast(line, to) == nil {

@@ -164,13 +164,13 @@ func (r *restore) finishMap(ctx context.Context, name string) (restored bool, er
 	if err != nil || !r.wasRestored(name, page.Revision) {
 		return false, err
 	}
-	note := "map " + name + " was restored by an earlier run, and stays as it is"
+	note := "map " + name + " was restored by an earlier run and was left unchanged"
 	if page.Details.Stage.Swapped {
 		kept, err := r.keepEarlierKeys(ctx, name, page)
 		if err != nil {
 			return false, err
 		}
-		note += "; its former keys are in map " + kept
+		note += "; its previous keys are in map " + kept
 	}
 	r.notes = append(r.notes, note)
 	return true, nil

@@ -79,7 +79,7 @@ func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
 		switch {
 		case r.At != 0: // This is a later page.
 		case s.inventory.Restarted:
-			return nil, problem.Errorf(problem.NoPrimary, "%s knows no primary, and its own copy cannot be read",
+			return nil, problem.Errorf(problem.NoPrimary, "%s knows of no primary, and its own replica is unreadable",
 				s.inventory.ByNode)
 		case s.failedPrimaries[m.Primary]:
 			timeout = failedPrimaryTimeout
@@ -96,7 +96,7 @@ func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
 			s.failedPrimaries[m.Primary] = true
 		}
 		if err != nil && ctx.Err() != nil && timeout > 0 {
-			return nil, problem.Errorf(problem.NoPrimary, "no primary has answered within %s", timeout)
+			return nil, problem.Errorf(problem.NoPrimary, "no primary responded within %s", timeout)
 		}
 		return page, err
 	}, end

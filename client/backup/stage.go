@@ -65,7 +65,7 @@ func (s *stage) fill(ctx context.Context, m mapLine, all keySource) error {
 		return nil
 	})
 	if err == nil && !bytes.Equal(sent.Sum(nil), stored.Sum(nil)) {
-		err = errors.New("the cluster has other keys than were sent: is another restore of this map under way?")
+		err = errors.New("staged keys differ from those sent: check for a concurrent restore of this map")
 	}
 	return err
 }

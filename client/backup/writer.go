@@ -61,7 +61,7 @@ func (w *writer) writeMap(m mapLine, all keySource) error {
 	case err != nil:
 		return err
 	case n != m.Keys:
-		return fmt.Errorf("%d keys were read, and the map has %d", n, m.Keys)
+		return fmt.Errorf("read %d keys, expected %d", n, m.Keys)
 	}
 	return w.writeSum()
 }

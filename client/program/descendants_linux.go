@@ -21,10 +21,10 @@ const killInterval = 20 * time.Millisecond
 func becomeSubreaper() error {
 	// If /proc belongs to another PID namespace, its process ids would name the wrong processes here.
 	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
-		return errors.New("/proc does not show this process, so those of the command could not be found: mount it")
+		return errors.New("cannot track the command's processes: mount /proc for this PID namespace")
 	}
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("become the parent of the command's orphans: %w", err)
+		return fmt.Errorf("become child subreaper: %w", err)
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ const (
 	exitSignal    = 128 // plus the number of the signal that ended the command
 )
 
-var errUnsupported = errors.New("this needs Linux: elsewhere not all processes of a command can be found and ended")
+var errUnsupported = errors.New("requires Linux: other systems cannot track and terminate all of a command's processes")
 
 // Run is a command that was started. Its methods may be called concurrently, also after the command has ended.
 type Run interface {
@@ -90,13 +90,13 @@ func (c Command) Check() error {
 	case err == nil:
 		return nil
 	case errors.Is(err, exec.ErrNotFound), errors.Is(err, exec.ErrDot):
-		return &ExitError{ExitNotFound, fmt.Sprintf("there is no command %q in PATH: give its path. "+
-			"For a line of the shell, write -- sh -c 'LINE'", c.Args[0])}
+		return &ExitError{ExitNotFound, fmt.Sprintf("command %q not found in PATH: specify its path. "+
+			"For a shell command, use -- sh -c 'LINE'", c.Args[0])}
 	case errors.Is(err, fs.ErrNotExist):
-		return &ExitError{ExitNotFound, fmt.Sprintf("there is no file %q: check the path of the command", c.Args[0])}
+		return &ExitError{ExitNotFound, fmt.Sprintf("file %q not found: check the command's path", c.Args[0])}
 	}
 	return &ExitError{ExitCannotRun, fmt.Sprintf("%q cannot be run (%v): "+
-		"it must be a file that this user may execute", c.Args[0], errors.Unwrap(err))}
+		"it must be a file executable by this user", c.Args[0], errors.Unwrap(err))}
 }
 
 // shimName is os.Args[0] of a keeper.

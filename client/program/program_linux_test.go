@@ -147,7 +147,7 @@ func TestWhatCannotBeStarted(t *testing.T) {
 	for want, c := range map[string]struct {
 		program string
 		left    time.Duration
-	}{"must begin with #!": {file, time.Minute}, "its time was over": {"true", 0}} {
+	}{"must begin with #!": {file, time.Minute}, "deadline already passed": {"true", 0}} {
 		said, stderr, err := os.Pipe()
 		require.NoError(t, err)
 		run, err := Command{Args: []string{c.program}, Stderr: stderr}.Start(time.Now().Add(c.left))

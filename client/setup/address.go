@@ -32,7 +32,7 @@ func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Ad
 func (s *session) warnIfUnstable(listen string) {
 	if ip, _ := netip.ParseAddr(hostOf(listen)); s.machine.Lifetimes()[ip] != Static {
 		s.say("warning: %s was assigned dynamically and may not last. Reserve it on the DHCP server, "+
-			"or repeat the command with --listen and a static address", ip)
+			"or rerun the command with --listen and a static address", ip)
 	}
 }
 

@@ -36,8 +36,8 @@ func (b Bucket) check(keyName string) error {
 	isOdd := func(r rune) bool { return r < '!' || r > '~' }
 	words := strings.Fields(b.Key)
 	if len(b.Key) > maxBucketKey || len(words) < 2 || len(words) > 4 || strings.ContainsFunc(strings.Join(words, ""), isOdd) {
-		return fmt.Errorf("%s must have the key's id, its secret, and optionally a region and a session token, "+
-			"each on a line, in at most %d bytes of ASCII", keyName, maxBucketKey)
+		return fmt.Errorf("%s must contain the access key ID, the secret, and optionally a region and a session token, "+
+			"one per line, in at most %d bytes of ASCII", keyName, maxBucketKey)
 	}
 	return nil
 }
@@ -48,7 +48,7 @@ func checkBucketURL(url string) error {
 		return errors.New(err.Error()) // The code of a monitor's refusal would change the exit code.
 	}
 	if !strings.HasPrefix(url, "https:") {
-		return errors.New("the URL of the bucket must begin with https: over http, others could forge its vote")
+		return errors.New("the bucket URL must use https: over http, an attacker could forge the witness's vote")
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (s *session) testBucket(ctx context.Context, b Bucket) error {
 	said, err := s.machine.Run(ctx, monitorProgram, "-test-bucket", b.URL, "-bucket-key-file", file)
 	switch {
 	case err == nil:
-		s.say("the bucket has passed the test from this machine: %s", b.URL)
+		s.say("the bucket passed the test from this machine: %s", b.URL)
 		return nil
 	case ctx.Err() != nil || said == "":
 		return fmt.Errorf("test the bucket: %w", cmp.Or(ctx.Err(), err))
@@ -109,7 +109,7 @@ func (c *changes) installBucket(st state, present settings, b Bucket) (after set
 		if err := c.writeFile(file, b.Key, 0o600); err != nil {
 			return present, false, err
 		}
-		fmt.Fprintf(c.out, "wrote the bucket's key to %s\n", file)
+		fmt.Fprintf(c.out, "wrote the bucket's access key to %s\n", file)
 	}
 	// The operator may have put the key in this very place, with the mode that an editor gives.
 	if st.bucket.Key == "" && file == defaultBucketKeyFile {

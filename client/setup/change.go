@@ -133,7 +133,7 @@ func (c *changes) grantAddressPermissions(ctx context.Context) (changed bool, er
 			return false, err
 		}
 		c.files = append(c.files, func() error { return os.Remove(link) })
-		fmt.Fprintf(c.out, "gave the node the rights for the virtual address: %s\n", permissionsLink)
+		fmt.Fprintf(c.out, "granted the node the capabilities for the virtual IP: %s\n", permissionsLink)
 		changed = true
 	}
 	// An earlier run may have been killed between the link and this.
@@ -203,9 +203,9 @@ func (c *changes) start(ctx context.Context, unit string, restart bool) error {
 		if logErr != nil {
 			return err
 		}
-		return fmt.Errorf("%s does not start. Its log ends with:\n%s", unit, log)
+		return fmt.Errorf("%s failed to start. Last log lines:\n%s", unit, log)
 	}
-	fmt.Fprintf(c.out, "%s %s; it also starts at boot\n", said, unit)
+	fmt.Fprintf(c.out, "%s %s; enabled at boot\n", said, unit)
 	return nil
 }
 
@@ -232,7 +232,7 @@ func (c *changes) undo(ctx context.Context, cause error) error {
 		}
 	}
 	if err != nil { // A daemon may still use the files.
-		return fmt.Errorf("%w\nThe changes could not be undone: %w", cause, err)
+		return fmt.Errorf("%w\nRollback failed: %w", cause, err)
 	}
 	for _, undo := range slices.Backward(c.files) {
 		err = errors.Join(err, undo())
@@ -248,8 +248,8 @@ func (c *changes) undo(ctx context.Context, cause error) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%w\nNot all changes could be undone: %w", cause, err)
+		return fmt.Errorf("%w\nRollback incomplete: %w", cause, err)
 	}
-	fmt.Fprintln(c.out, cmp.Or(c.undone, "undid these changes: the machine is as it was"))
+	fmt.Fprintln(c.out, cmp.Or(c.undone, "rolled back all changes to this machine"))
 	return cause
 }

@@ -38,7 +38,7 @@ func (j *joinSession) checkMonitor(ctx context.Context) error {
 	}
 	if !j.ownsPort(ctx, j.state.monitor, j.monitor.listen) {
 		if err := j.checkInbound(ctx, j.monitor.listen, j.monitor.address); err != nil {
-			return fmt.Errorf("the monitor beside the node needs a port too: %w", err)
+			return fmt.Errorf("the node's monitor also requires a port: %w", err)
 		}
 	}
 	return j.testBucket(ctx, j.monitor.bucket)
@@ -57,11 +57,11 @@ func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
 			break
 		}
 		if !said {
-			j.say("waiting %s, until monitor %s has been silent for a minute: then this machine takes its place",
+			j.say("waiting %s until monitor %s has been unresponsive for a minute; this machine will then replace it",
 				left.Round(time.Second), j.monitor.lost.Name)
 		}
 		if err := wake.Sleep(ctx, min(left, time.Second)); err != nil {
-			return fmt.Errorf("nothing is changed: wait for the silence of monitor %s: %w", j.monitor.lost.Name, err)
+			return fmt.Errorf("nothing was changed: wait for monitor %s to time out: %w", j.monitor.lost.Name, err)
 		}
 		if j.facts.status, err = j.status(ctx, []string{j.monitor.other.Address}); err != nil {
 			return err
@@ -82,11 +82,11 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 		return nil
 	}
 	// These changes are apart from the node's, because the cluster may need the node and not the monitor.
-	c := &changes{machine: j.machine, out: j.out, undone: "undid the changes for the monitor"}
+	c := &changes{machine: j.machine, out: j.out, undone: "rolled back the changes for the monitor"}
 	restart, err := j.writeMonitor(c)
 	if err == nil && restart && !hasSystemd(j.machine) {
 		j.sayCommand(kindMonitor)
-		j.say("then repeat this command: it adds the monitor and the bucket")
+		j.say("then rerun this command to add the monitor and the witness")
 		return nil
 	}
 	if err == nil && hasSystemd(j.machine) {
@@ -128,7 +128,7 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 	}
 	row, _ := j.facts.status.Bucket()
 	if err := j.addVoter(ctx, cmp.Or(row.Name, bucketName), p.bucket.URL); err != nil {
-		return fmt.Errorf("add the bucket: %w", err)
+		return fmt.Errorf("add the witness: %w", err)
 	}
 	return nil
 }
@@ -172,8 +172,8 @@ func (j *joinSession) awaitFailover(ctx context.Context) error {
 }
 
 func (j *joinSession) monitorStays(cause error) error {
-	return fmt.Errorf("%w\nMonitor %s and the node stay set up, because the cluster may need them. "+
-		"Keep this machine running, remove the cause, and repeat this command", cause, j.monitor.name)
+	return fmt.Errorf("%w\nMonitor %s and the node remain set up because the cluster may depend on them. "+
+		"Keep this machine running, fix the cause, then rerun this command", cause, j.monitor.name)
 }
 
 // withdrawMonitor undoes the changes c after a failure, and then those for the node. It returns the cause. The monitor

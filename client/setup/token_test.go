@@ -34,17 +34,17 @@ func TestWrongTokens(t *testing.T) {
 	monitors := []string{"10.0.0.3:8080"}
 	good := Token{Secret: secret, Monitors: monitors}.Text()
 	for text, want := range map[string]string{
-		"":                                       "this is no token",
-		secret[0]:                                "this is no token",
-		good + "A":                               "cut off or damaged",
+		"":                                       "invalid token",
+		secret[0]:                                "invalid token",
+		good + "A":                               "truncated or corrupt",
 		strings.Replace(good, "-v1-", "-v2-", 1): "newer version",
 		encodeToken([]byte(`{"bucket":"b"}`)):    "newer version",
 		Token{Secret: secret}.Text():             "1 to 64 monitors",
 		Token{Monitors: monitors}.Text():         "the secret in the token",
 		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b\nX=y"}}.Text(): "is no URL of a bucket",
-		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b"}}.Text():      "must have the key's id",
+		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b"}}.Text():      "must contain the access key ID",
 		Token{Secret: secret, Monitors: []string{"a:1\nX=y"}}.Text():                              "is no address",
-		Token{Secret: secret, Monitors: monitors, VIP: "::2@$(id)"}.Text():                        "is no virtual address",
+		Token{Secret: secret, Monitors: monitors, VIP: "::2@$(id)"}.Text():                        "invalid virtual IP",
 	} {
 		_, err := ParseToken(text)
 		require.ErrorContains(t, err, want)
@@ -52,7 +52,7 @@ func TestWrongTokens(t *testing.T) {
 	}
 	for i := len(tokenPrefix); i < len(good); i++ {
 		_, err := ParseToken(good[:i])
-		require.ErrorContains(t, err, "cut off or damaged")
+		require.ErrorContains(t, err, "truncated or corrupt")
 		_, err = ParseToken(good[:i] + string(good[i]^1) + good[i+1:])
 		require.Error(t, err)
 	}

@@ -48,9 +48,9 @@ func (c *Client) CheckRead(ctx context.Context) (err error) {
 		}
 		switch {
 		case err != nil:
-			err = fmt.Errorf("a read through %s has failed: %w", address, err)
+			err = fmt.Errorf("read through %s failed: %w", address, err)
 		case check.Health != "true":
-			err = fmt.Errorf("a read through %s has failed: %s", address, check.Reason)
+			err = fmt.Errorf("read through %s failed: %s", address, check.Reason)
 		default:
 			return nil
 		}
@@ -151,7 +151,7 @@ func Send[T any](ctx context.Context, c *Client, method, path string, message an
 		req.Header = map[string]string{"Content-Type": "application/json"}
 		req.Body, err = json.Marshal(message)
 		if err != nil {
-			return response, fmt.Errorf("encode the order: %w", err)
+			return response, fmt.Errorf("encode request: %w", err)
 		}
 	}
 	text, err := c.Do(ctx, req)
@@ -173,7 +173,7 @@ func read[T any](ctx context.Context, c *Client, path string) (T, error) {
 // Decode returns the JSON value in the body of an answer.
 func Decode[T any](response *Response) (v T, err error) {
 	if err := json.Unmarshal(response.Body, &v); err != nil {
-		return v, fmt.Errorf("the answer is not the expected JSON (is this a monitor of the same release?): %w", err)
+		return v, fmt.Errorf("invalid JSON in response (is this a monitor of the same release?): %w", err)
 	}
 	return v, nil
 }

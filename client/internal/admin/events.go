@@ -69,7 +69,7 @@ func parseEvent(block web.Event) (e Event, err error) {
 		err = json.Unmarshal(block.Data, &e.History)
 	}
 	if err != nil {
-		err = fmt.Errorf("an event is not the expected JSON (is this a monitor of the same release?): %w", err)
+		err = fmt.Errorf("invalid JSON in event (is this a monitor of the same release?): %w", err)
 	}
 	return e, err
 }

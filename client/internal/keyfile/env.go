@@ -30,7 +30,7 @@ var (
 	escapeInSingleQuotes = strings.NewReplacer("\n", `'"\n"'`, "\t", `'"\t"'`)
 )
 
-var errAmbiguousEnv = errors.New(`write KEY=value, and put a value with #, \ or quotes in quotes: ` +
+var errAmbiguousEnv = errors.New(`expected KEY=value; quote values that contain #, \ or quotes: ` +
 	`KEY='p#1' or KEY="it's". In double quotes, only \n, \r, \t, \" and \\ are escapes`)
 
 // readEnv reads a file in the format of *.env.
@@ -81,14 +81,14 @@ func firstEnvEntry(text string) (key, value string, length int, err error) {
 		err = wrong.Err // The library's line number is always 1.
 	}
 	if errors.Is(err, bufio.ErrTooLong) {
-		return "", "", 0, errors.New("an entry of *.env has less than 64 KiB: use JSON for larger values")
+		return "", "", 0, errors.New("*.env entries must be smaller than 64 KiB: use JSON for larger values")
 	}
 	if err != nil {
 		return "", "", 0, fmt.Errorf("%w: correct it, or use JSON", err)
 	}
 	value, ok := values[key]
 	if !ok { // The library has trimmed the key.
-		return "", "", 0, fmt.Errorf("the key %q begins or ends with a space: remove it", shorten(key))
+		return "", "", 0, fmt.Errorf("key %q has leading or trailing whitespace: remove it", shorten(key))
 	}
 	return key, value, len(match[0]), nil
 }

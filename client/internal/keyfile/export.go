@@ -16,9 +16,9 @@ import (
 
 // errExportTooLarge refuses an export that needs several transactions. After a failure between two of them, the map
 // would have a part of the keys.
-var errExportTooLarge = errors.New("an update is one write, of up to 8 MiB of keys and values, each key counting " +
-	"40 bytes more: export parts, with etcdctl get --prefix P -w json or consul kv export P. " +
-	"From etcd, etcdctl make-mirror copies any size")
+var errExportTooLarge = errors.New("an update is limited to 8 MiB of keys and values, plus 40 bytes of overhead " +
+	"per key: split the export with etcdctl get --prefix P -w json or consul kv export P. " +
+	"For etcd, etcdctl make-mirror has no size limit")
 
 var errEmptyExport = errors.New("the export has no keys: check its prefix")
 
@@ -42,7 +42,7 @@ func parseExport(read func(*pairs, []byte) error, data []byte, tooLarge bool) (U
 // twice, text that is not UTF-8, and a second value.
 func decodeExport(data []byte, to any) error {
 	if !jsontext.Value(data).IsValid() {
-		return errors.New("the JSON is not valid: it may be cut off, or have several exports. Export it again")
+		return errors.New("invalid JSON: the file may be truncated or contain several exports. Export it again")
 	}
 	if hasLongList(data) {
 		return errExportTooLarge
@@ -54,7 +54,7 @@ func decodeExport(data []byte, to any) error {
 		err = fmt.Errorf("unexpected %s at byte %d", shorten(wrong.Value), wrong.Offset)
 	}
 	if err != nil {
-		return fmt.Errorf("the JSON has another shape (%w): %w", err, errOtherJSON)
+		return fmt.Errorf("unrecognized JSON structure (%w): %w", err, errOtherJSON)
 	}
 	return nil
 }
@@ -80,7 +80,7 @@ func hasLongList(data []byte) bool {
 func setExported(p *pairs, key string, value []byte) error {
 	err := p.set(key, string(value))
 	if len(p.replaced) > 0 {
-		return fmt.Errorf("the export has the key %s twice: keep one of the two", kv.Quote(key))
+		return fmt.Errorf("duplicate key %s in the export: remove one", kv.Quote(key))
 	}
 	return err
 }
@@ -111,7 +111,7 @@ func readEtcd(p *pairs, data []byte) error {
 		return err
 	}
 	if export.More || export.Count > int64(len(export.KVs)) {
-		return fmt.Errorf("the export of etcd has only %d of its %d keys: export it again, without --limit",
+		return fmt.Errorf("the etcd export contains only %d of its %d keys: export it again, without --limit",
 			len(export.KVs), export.Count)
 	}
 	var leased []string
@@ -128,13 +128,13 @@ func readEtcd(p *pairs, data []byte) error {
 	case len(export.KVs) == 0:
 		return errEmptyExport
 	case !hasValue: // An empty value looks the same as one that was not exported.
-		return errors.New("the export of etcd has no values: export it again, without --keys-only. " +
+		return errors.New("the etcd export contains no values: export it again, without --keys-only. " +
 			"If all values are empty, write the keys as key= lines")
 	case len(p.values) == 0:
-		return errors.New("all keys in the export of etcd have a lease, and would never end here: " +
-			"let their programs write them again")
+		return errors.New("all keys in the etcd export have a lease and would never expire here: " +
+			"let their applications recreate them")
 	}
-	p.note("keys with a lease of etcd are left out, because they would never end", leased)
+	p.note("skipped keys with an etcd lease, because they would never expire", leased)
 	return nil
 }
 
@@ -160,7 +160,7 @@ func readConsul(p *pairs, data []byte) error {
 	for i, entry := range export {
 		// Without this check, another list of keys and values could pass, and its text would be taken for base64.
 		if entry.Key == nil || entry.Flags == nil || entry.Value == nil {
-			return fmt.Errorf(`item %d of the list lacks "key", "flags" or "value": %w`, i+1, errOtherJSON)
+			return fmt.Errorf(`list item %d is missing "key", "flags" or "value": %w`, i+1, errOtherJSON)
 		}
 		if err := setExported(p, *entry.Key, *entry.Value); err != nil {
 			return err
@@ -172,7 +172,7 @@ func readConsul(p *pairs, data []byte) error {
 			scoped = append(scoped, *entry.Key)
 		}
 	}
-	p.note("Consul's flags are left out, and the values are kept", flagged)
-	p.note("Consul's namespaces and partitions are left out, and the values are kept", scoped)
+	p.note("imported values without their Consul flags", flagged)
+	p.note("imported values without their Consul namespaces and partitions", scoped)
 	return nil
 }

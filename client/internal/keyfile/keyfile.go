@@ -43,8 +43,8 @@ const beginningBytes = 4096
 var (
 	errLinesTooLarge = errors.New("the file is larger than 8 MiB: split it")
 	errNoPairs       = errors.New("the file has no key=value lines")
-	errOtherJSON     = errors.New(`-update takes JSON such as {"key": "value"}, ` +
-		"and what etcdctl get -w json and consul kv export print")
+	errOtherJSON     = errors.New(`-update accepts JSON such as {"key": "value"}, ` +
+		"or the output of etcdctl get -w json or consul kv export")
 )
 
 // Update is the content of a file.
@@ -92,7 +92,7 @@ func parseJSON(data, first []byte, tooLarge bool) (Update, error) {
 	case start == '[':
 		return parseExport(readConsul, data, tooLarge)
 	case start != '{':
-		return Update{}, fmt.Errorf("the file has a single value in JSON: %w", errOtherJSON)
+		return Update{}, fmt.Errorf("the file contains a single JSON scalar: %w", errOtherJSON)
 	case etcdHeader.Match(first):
 		return parseExport(readEtcd, data, tooLarge)
 	case tooLarge:
@@ -124,7 +124,7 @@ func (p *pairs) set(key, value string) error {
 }
 
 // noteReplaced is the note about keys that a file has with several values.
-const noteReplaced = "a key is given several times, and its last value counts"
+const noteReplaced = "using the last value of duplicate keys"
 
 // maxNamedKeys is how many keys a note names. The rest are only counted.
 const maxNamedKeys = 5
@@ -159,7 +159,7 @@ func (p *pairs) update() Update {
 
 func checkValue(key, value string) error {
 	if len(value) > kv.MaxValue {
-		return problem.Errorf(problem.TooLarge, "the value of %s has %d bytes: the limit is %d (1.5 MiB)",
+		return problem.Errorf(problem.TooLarge, "the value of %s is %d bytes: the limit is %d (1.5 MiB)",
 			kv.Quote(key), len(value), kv.MaxValue)
 	}
 	return nil

@@ -72,7 +72,7 @@ func TestEnv(t *testing.T) {
 		"A='b\n\n\tc'":            "b\n\n\tc",
 		"A=" + longest:            longest,
 	})
-	const ambiguous = "put a value with #"
+	const ambiguous = "quote values that contain #"
 	requireRejected(t, "f.env", map[string]string{
 		"A='\n'\n\nB=p#1":    "line 4: write KEY=value",
 		"A=#fff":             ambiguous,
@@ -88,12 +88,12 @@ func TestEnv(t *testing.T) {
 		"A: b":               ambiguous,
 		"=b":                 ambiguous,
 		"A-B=c":              "key characters must be",
-		"\u00a0A=b":          "begins or ends with a space",
+		"\u00a0A=b":          "has leading or trailing whitespace",
 		"A=b\rB=c":           "invalid value character",
 		"A=\xf6":             "not UTF-8",
 		"\xff\xfeA\x00\n":    "not UTF-8",
 		"# A=b":              "no key=value lines",
-		"A=" + longest + "v": "less than 64 KiB",
+		"A=" + longest + "v": "smaller than 64 KiB",
 	})
 }
 
@@ -115,9 +115,9 @@ func TestProperties(t *testing.T) {
 	})
 	requireRejected(t, "f.properties", map[string]string{
 		"A=\\\nb\n=c":             "line 3: the key is empty",
-		`A=C:\users`:              "four hexadecimal digits",
-		`A=\uD83D`:                "four hexadecimal digits",
-		`A=\uDE00\uD83D`:          "four hexadecimal digits",
+		`A=C:\users`:              "four hex digits",
+		`A=\uD83D`:                "four hex digits",
+		`A=\uDE00\uD83D`:          "four hex digits",
 		"\xff\xfeA\x00=\x00":      "not UTF-8",
 		strings.Repeat("k", 1025): "has 1025 bytes",
 	})
@@ -140,7 +140,7 @@ func TestExports(t *testing.T) {
 	require.Equal(t, map[string]string{"\xff\x00": "1"}, got)
 
 	const one = `,"kvs":[{"key":"YQ==","value":"MQ=="}]`
-	const other = "what etcdctl get -w json and consul kv export print"
+	const other = "the output of etcdctl get -w json or consul kv export"
 	requireRejected(t, "f", map[string]string{
 		header + one + `,"more":true,"count":2}`:      "only 1 of its 2 keys",
 		header + `,"count":2}`:                        "only 0 of its 2 keys",
@@ -173,11 +173,11 @@ func TestKeysThatLookLikeAListStayLiteral(t *testing.T) {
 
 func TestNotes(t *testing.T) {
 	for _, c := range []struct{ name, file, want string }{
-		{"f.env", "A=1\nA=2\nA=3\nB=1\nB=1", `its last value counts: 1 key, "A"`},
+		{"f.env", "A=1\nA=2\nA=3\nB=1\nB=1", `last value of duplicate keys: 1 key, "A"`},
 		{"f.properties", "a\nb\nc\nd\ne\nf\na 1\nb 1\nc 1\nd 1\ne 1\nf 1", `6 keys, "a", "b", "c", "d", "e", …`},
-		{"f.properties", "a=\xf6", "read as ISO-8859-1"},
+		{"f.properties", "a=\xf6", "reading it as ISO-8859-1"},
 		{"f", header + `,"kvs":[{"key":"YQ==","value":"MQ=="},{"key":"bA==","lease":10}]}`, `never end: 1 key, "l"`},
-		{"f", `[{"key":"a","flags":0,"value":"","namespace":"n"}]`, "namespaces and partitions are left out"},
+		{"f", `[{"key":"a","flags":0,"value":"","namespace":"n"}]`, "without their Consul namespaces and partitions"},
 	} {
 		u, err := Parse(c.name, []byte(c.file))
 		require.NoError(t, err)

@@ -46,13 +46,13 @@ func TestParseRefusesLines(t *testing.T) {
 		line int
 		why  string
 	}{
-		"no =":            {"name=Ada\n\n# c\nsurname Lovelace\n", 4, `"surname Lovelace" has no "=": write key=value`},
+		"no =":            {"name=Ada\n\n# c\nsurname Lovelace\n", 4, `"surname Lovelace" has no "=": expected key=value`},
 		"an empty key":    {"=Ada", 1, `key is empty`},
-		"a spaced key":    {"a=1\nname = Ada\n", 2, `the key "name " begins or ends with a space`},
-		"an indented key": {"  name=Ada\n", 1, `the key "  name" begins or ends with a space`},
-		"a duplicate":     {"a=1\nb=2\na=3\n", 3, `the key "a" is already on line 1`},
-		"a bad key":       {"a=1\n\xff=1\n", 2, "it is not UTF-8 text"},
-		"a bad value":     {"a=\xff\n", 1, "it is not UTF-8 text"},
+		"a spaced key":    {"a=1\nname = Ada\n", 2, `key "name " has leading or trailing whitespace`},
+		"an indented key": {"  name=Ada\n", 1, `key "  name" has leading or trailing whitespace`},
+		"a duplicate":     {"a=1\nb=2\na=3\n", 3, `duplicate key "a", first set on line 1`},
+		"a bad key":       {"a=1\n\xff=1\n", 2, "invalid UTF-8"},
+		"a bad value":     {"a=\xff\n", 1, "invalid UTF-8"},
 		"a long key":      {strings.Repeat("k", kv.MaxKey+1) + "=v", 1, "is too long: 1025 bytes, limit 1024"},
 		"a long value":    {"a=1\nk=" + strings.Repeat("v", kv.MaxValue+1), 2, `the value of "k" has 1572865 bytes: the limit is 1572864 (1.5 MiB)`},
 		"a long bad line": {strings.Repeat("é", 100), 1, `"` + strings.Repeat("é", 20) + `…" has no "="`},

@@ -25,7 +25,7 @@ func readProperties(p *pairs, data []byte) error {
 	text := string(data)
 	if !utf8.Valid(data) { // Java's resource bundles choose the encoding in the same way.
 		text = fromLatin1(data)
-		p.notes = append(p.notes, "the file is not UTF-8, so it is read as ISO-8859-1")
+		p.notes = append(p.notes, "the file is not valid UTF-8; reading it as ISO-8859-1")
 	}
 	for number, line := range joinedLines(text) {
 		key, value, err := parseProperty(line)
@@ -83,7 +83,7 @@ var surrogates = regexp.MustCompile(`\\\\|\\u[dD][89abAB][[:xdigit:]]{2}\\u[dD][
 // parseProperty reads one entry that [joinedLines] has yielded.
 func parseProperty(line string) (key, value string, err error) {
 	if line[0] == '=' || line[0] == ':' {
-		return "", "", errors.New("the key is empty: write key=value")
+		return "", "", errors.New("the key is empty: expected key=value")
 	}
 	line = surrogates.ReplaceAllStringFunc(line, func(escape string) string {
 		switch len(escape) {
@@ -100,7 +100,7 @@ func parseProperty(line string) (key, value string, err error) {
 	loader := properties.Loader{Encoding: properties.UTF8, DisableExpansion: true}
 	entry, err := loader.LoadBytes([]byte(" " + line))
 	if err != nil || entry.Len() != 1 {
-		return "", "", errors.New(`\u needs the four hexadecimal digits of a character: for a backslash, write \\`)
+		return "", "", errors.New(`invalid \u escape: expected a character's four hex digits; for a backslash, write \\`)
 	}
 	key = entry.Keys()[0]
 	value, _ = entry.Get(key)

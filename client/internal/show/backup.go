@@ -21,12 +21,12 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 			text.WriteString(", read from " + m.Node)
 		}
 		if m.Kept != "" {
-			text.WriteString("; its former keys are in map " + m.Kept)
+			text.WriteString("; its previous keys are in map " + m.Kept)
 		}
 		text.WriteString("\n")
 	}
 	if r.Settings {
-		fmt.Fprintf(&text, "%s the settings, and users: %d\n", verb, r.Users)
+		fmt.Fprintf(&text, "%s settings and users: %d\n", verb, r.Users)
 	}
 	writeGaps(&text, r)
 	for _, note := range r.Notes {
@@ -41,20 +41,20 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 	switch node := oneLine(r.ByNode); {
 	case node == "" || !r.Settings:
 	case r.Restarted:
-		fmt.Fprintf(text, "the backup was made without a monitor, after a restart of %s: it has only the maps of that "+
-			"node, users that may be old, and the default settings\n", node)
+		fmt.Fprintf(text, "the backup was taken without a monitor, after %s restarted: it contains only that "+
+			"node's maps, possibly stale users, and the default settings\n", node)
 	default:
-		fmt.Fprintf(text, "the backup was made without a monitor: the list of maps, the users and the settings are "+
-			"those that %s knew, and may be old\n", node)
+		fmt.Fprintf(text, "the backup was taken without a monitor: the map list, users and settings "+
+			"come from %s and may be stale\n", node)
 	}
 	if r.Restoring {
-		text.WriteString("the backup was made during a restore of the cluster: it may lack keys, maps or users\n")
+		text.WriteString("the backup was taken during a cluster restore: it may be missing keys, maps or users\n")
 	}
 	for _, name := range r.MayBeOld {
-		fmt.Fprintf(text, "map %s may be old: no primary has confirmed the copy that was read\n", name)
+		fmt.Fprintf(text, "map %s may be stale: it was read from a replica that no primary confirmed\n", name)
 	}
 	for _, m := range r.Missing {
-		fmt.Fprintf(text, "the backup lacks map %s: %s\n", m.Map, oneLine(m.Reason))
+		fmt.Fprintf(text, "the backup is missing map %s: %s\n", m.Map, oneLine(m.Reason))
 		if len(m.Users) > 0 {
 			fmt.Fprintf(text, "the users of map %s were not restored: %s\n", m.Map, strings.Join(m.Users, ", "))
 		}
@@ -64,7 +64,7 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 // BackupContents prints what a check has found in a backup.
 func BackupContents(w io.Writer, c backup.Contents) error {
 	made := c.Made.UTC().Format(time.RFC3339)
-	if _, err := fmt.Fprintf(w, "the backup is intact, made at %s by release %s\n", made, oneLine(c.Release)); err != nil {
+	if _, err := fmt.Fprintf(w, "the backup is intact, taken at %s by release %s\n", made, oneLine(c.Release)); err != nil {
 		return err
 	}
 	return Backup(w, "found", c.Result)

@@ -24,14 +24,14 @@ func TestTheShortStatusHasTheBucket(t *testing.T) {
 	c := twoMachines()
 	text := shortStatus(t, c)
 	require.LessOrEqual(t, strings.Count(text, "\n"), 10, text)
-	require.Regexp(t, `bucket vote with m1 and m2\sat https://s3.example.org/votes/shop,\sversion`, text)
+	require.Regexp(t, `witness vote with m1 and m2\sat https://s3.example.org/votes/shop,\sversion`, text)
 
 	c.Nodes[0].VIP, c.Nodes[1].VIP = protocol.VIP{}, protocol.VIP{}
 	require.Contains(t, shortStatus(t, c), `
-MONITOR  LEADER  REACHABLE  IN BUCKET  ADDRESS
-m1       yes     yes        yes        10.0.0.1:8079
-m2       no      yes        yes        10.0.0.2:8079
-vote     -       yes        -          https://s3.example.org/votes/shop
+MONITOR  LEADER  REACHABLE  IN WITNESS  ADDRESS
+m1       yes     yes        yes         10.0.0.1:8079
+m2       no      yes        yes         10.0.0.2:8079
+vote     -       yes        -           https://s3.example.org/votes/shop
 `)
 }
 

@@ -96,9 +96,9 @@ func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 	text := fmt.Sprintf("primary is %s at %s, epoch %d", e.Name, e.Address, e.Epoch)
 	switch {
 	case e.Dropped:
-		text = "it was dropped"
+		text = "deleted"
 	case e.Name == "":
-		text = "there is no primary"
+		text = "no primary"
 	case !e.Serving:
 		text += ", not serving"
 	}
@@ -124,7 +124,7 @@ func Takeover(w io.Writer, killed string, m wire.MapStatus, report registry.Hist
 // already.
 func PrimaryChanged(w io.Writer, c wire.PrimaryChanged, change webui.Change) error {
 	if c.Kind == "" {
-		_, err := fmt.Fprintf(w, "%s is the primary already\n", c.To)
+		_, err := fmt.Fprintf(w, "%s is already the primary\n", c.To)
 		return err
 	}
 	_, err := fmt.Fprintf(w, "%s took over from %s in epoch %d (%s)%s\n",

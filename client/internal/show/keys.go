@@ -97,7 +97,7 @@ func (l *List) Abort(cause error) error {
 	if l.count == 0 {
 		return cause
 	}
-	return errors.Join(fmt.Errorf("the list is not complete, it ends after %d keys: %w", l.count, cause), l.flush())
+	return errors.Join(fmt.Errorf("listing incomplete after %d keys: %w", l.count, cause), l.flush())
 }
 
 func (l *List) flush() error {

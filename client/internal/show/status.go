@@ -18,7 +18,7 @@ import (
 func Status(w io.Writer, c wire.Cluster) error {
 	source := fmt.Sprintf("led by %s (term %d)", orNone(c.Leader), c.Term)
 	if c.ByNode != "" {
-		source = "as " + c.ByNode + " sees it without a monitor"
+		source = "as reported by " + c.ByNode + " (no monitor reachable)"
 	}
 	if _, err := fmt.Fprintf(w, "cluster %s, %s\n", orNone(c.Cluster), source); err != nil {
 		return err
@@ -129,9 +129,9 @@ func monitors(w io.Writer, c wire.Cluster) error {
 
 // monitorsAndBucket prints the table of the monitors with a row for the bucket, and a column for its object.
 func monitorsAndBucket(w io.Writer, processes []wire.MonitorStatus, bucket wire.MonitorStatus) error {
-	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "IN BUCKET", "ADDRESS")
+	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "IN WITNESS", "ADDRESS")
 	for _, m := range processes {
-		isNamed := "not known"
+		isNamed := "unknown"
 		if bucket.Reachable {
 			isNamed = yesNo(slices.Contains(bucket.InSync, m.Name))
 		}
@@ -163,7 +163,7 @@ func versions(w io.Writer, c wire.Cluster) error {
 		case p.FeatureLevel != c.FeatureLevel:
 			level += " (in use: " + num(c.FeatureLevel) + ")"
 		}
-		t.row(cmp.Or(p.Release, "not known"), level, strings.Join(names[p], ", "))
+		t.row(cmp.Or(p.Release, "unknown"), level, strings.Join(names[p], ", "))
 	}
 	return t.flush()
 }
@@ -181,7 +181,7 @@ func lag(replica wire.NodeMapStatus) string {
 
 func heartbeatAge(ms int64) string {
 	if ms < 0 {
-		return "not heard yet"
+		return "never"
 	}
 	return (time.Duration(ms) * time.Millisecond).String()
 }
@@ -191,7 +191,7 @@ func rejectedNodes(w io.Writer, c wire.Cluster) error {
 	if len(c.Rejected) == 0 {
 		return nil
 	}
-	if _, err := fmt.Fprintln(w, "REFUSED NODES"); err != nil {
+	if _, err := fmt.Fprintln(w, "REJECTED NODES"); err != nil {
 		return err
 	}
 	return Evidence(w, c.Rejected)
@@ -231,7 +231,7 @@ func encryption(w io.Writer, c wire.Cluster) error {
 	if len(plain) == 0 {
 		return nil
 	}
-	_, err := fmt.Fprintf(w, "\nwithout encryption in the last ten minutes: %s\n", strings.Join(plain, ", "))
+	_, err := fmt.Fprintf(w, "\nunencrypted connections in the last ten minutes: %s\n", strings.Join(plain, ", "))
 	return err
 }
 

@@ -156,12 +156,12 @@ func processList(c wire.Cluster, withMonitors bool) (items []string) {
 		for _, m := range c.MonitorProcesses() {
 			kind := "monitor"
 			if m.Leader && len(c.Monitors) > 1 {
-				kind = "leading monitor"
+				kind = "leader monitor"
 			}
 			items = append(items, fmt.Sprintf("%s %s at %s, ", kind, m.Name, m.Address))
 		}
 		if b, ok := c.Bucket(); ok {
-			items = append(items, "bucket "+b.Name+" with "+strings.Join(b.InSync, " and ")+" ", "at "+b.Address+", ")
+			items = append(items, "witness "+b.Name+" with "+strings.Join(b.InSync, " and ")+" ", "at "+b.Address+", ")
 		}
 	}
 	return append(items, "version "+longID.ReplaceAllString(c.Monitors[0].Program.Release, "$1"))

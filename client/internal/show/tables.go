@@ -25,7 +25,7 @@ func Maps(w io.Writer, before, now []wire.MapStatus, elapsed time.Duration) erro
 			rate = float64(m.Size.Writes-was) / elapsed.Seconds()
 		}
 		if m.Hidden {
-			m.Name += " (restore not finished)"
+			m.Name += " (restore unfinished)"
 		}
 		t.row(m.Name, orNone(m.Primary), strings.Join(m.InSync, ", "),
 			fmt.Sprint(m.Size.Keys), protocol.Size(m.Size.Bytes), fmt.Sprintf("%.0f", rate))
@@ -44,7 +44,7 @@ func Settings(w io.Writer, all []protocol.Setting) error {
 
 // Users prints the users.
 func Users(w io.Writer, all wire.Users) error {
-	t := newTable(w, "USER", "CAN", "MAP", "PASSWORDS")
+	t := newTable(w, "USER", "PERMISSION", "MAP", "PASSWORDS")
 	for _, u := range all.Users {
 		t.row(u.Name, string(u.Can), cmp.Or(u.Map, "all"), fmt.Sprint(u.Passwords))
 	}

@@ -114,7 +114,7 @@ func (f *finder) update(ctx context.Context) {
 	}
 	next := &source{address: best.address}
 	if best.err != nil {
-		next = &source{err: fmt.Errorf("no monitor or node serves the page (%s: %w)", best.address, best.err)}
+		next = &source{err: fmt.Errorf("no monitor or node is serving the web UI (%s: %w)", best.address, best.err)}
 	}
 	if old != nil && old.err == nil && next.address == old.address {
 		return
@@ -128,7 +128,7 @@ func (f *finder) update(ctx context.Context) {
 	switch {
 	case ctx.Err() != nil:
 	case next.err == nil:
-		f.notify("the page now comes from " + next.address)
+		f.notify("the web UI is now served by " + next.address)
 	case old.err == nil:
 		f.notify(next.err.Error() + "; retrying until Ctrl-C")
 	}
@@ -221,7 +221,7 @@ func (a response) isBetter(other response, first string) bool {
 }
 
 var (
-	errNoResponse   = errors.New("no answer came in time")
+	errNoResponse   = errors.New("request timed out")
 	errOtherCluster = errors.New("it belongs to another cluster")
 )
 

@@ -118,7 +118,7 @@ func Run(ctx context.Context, o Options) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	return fmt.Errorf("accept connections for the page: %w", err)
+	return fmt.Errorf("accept web UI connections: %w", err)
 }
 
 // newPaths returns the handler for all requests that the page makes. If the page begins to use another path of the
@@ -150,7 +150,7 @@ func (p *proxy) newPaths() http.Handler {
 
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		web.WriteError(w, problem.Errorf(problem.Forbidden,
-			"%s %s is no request of the page: send it to a monitor", r.Method, r.URL.EscapedPath()))
+			"%s %s is not a web UI request: send it to a monitor", r.Method, r.URL.EscapedPath()))
 	})
 	return mux
 }
@@ -182,12 +182,12 @@ func (p *proxy) check(r *http.Request) error {
 	token, _, _ := strings.Cut(strings.TrimPrefix(r.URL.EscapedPath(), "/"), "/")
 	if subtle.ConstantTimeCompare([]byte(token), []byte(p.token)) != 1 {
 		return problem.Errorf(problem.Forbidden,
-			"the token is missing or old: open the whole address that understudy cluster ui has printed")
+			"missing or expired token: open the full URL printed by understudy cluster ui")
 	}
 	host := (&url.URL{Host: r.Host}).Hostname()
 	if ip, _ := netip.ParseAddr(host); !ip.IsLoopback() && !strings.EqualFold(host, "localhost") {
 		return problem.Errorf(problem.Forbidden,
-			"%q is not loopback: open the page at 127.0.0.1 or localhost, from another machine through ssh -L", host)
+			"%q is not a loopback host: use 127.0.0.1 or localhost, with ssh -L from another machine", host)
 	}
 	return p.guard.Check(r)
 }

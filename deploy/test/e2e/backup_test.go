@@ -17,13 +17,13 @@ func TestTheCommandLineSavesAndRestores(t *testing.T) {
 	}
 	does("put", "name", "saved")
 	file := f.file("backup", "")
-	require.Contains(t, does("backup", "save", file), "saved the settings")
+	require.Contains(t, does("backup", "save", file), "saved settings")
 	info, err := os.Stat(file)
 	require.NoError(t, err)
 	require.Equal(t, os.FileMode(0o600), info.Mode())
 
 	does("put", "name", "former")
-	require.Contains(t, does("backup", "restore", file, "--replace"), "its former keys are in map default-old-1")
+	require.Contains(t, does("backup", "restore", file, "--replace"), "its previous keys are in map default-old-1")
 	require.Equal(t, "saved\n", does("get", "name"))
 	o := f.run("sh", "-c", `"$@" backup save - | "$@" backup restore - --from default-old-1 --map copy`, "sh", binaries.Client, "--timeout", "1m", "--monitor", f.MonitorURL()[len("http://"):])
 	require.Zero(t, o.code, o.stderr)
@@ -32,5 +32,5 @@ func TestTheCommandLineSavesAndRestores(t *testing.T) {
 	require.NoError(t, os.Truncate(file, info.Size()-1))
 	o = f.client("backup", "restore", file, "--map", "cut")
 	require.Equal(t, 1, o.code)
-	require.Contains(t, o.stderr, "cut off")
+	require.Contains(t, o.stderr, "truncated")
 }

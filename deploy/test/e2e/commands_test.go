@@ -174,7 +174,7 @@ func TestAMachineThatIsCutOffLosesItsRole(t *testing.T) {
 	awaitRoles()
 	f.roles()
 	f.order("switchover", "--to", old)
-	require.Equal(t, outcome{stdout: old + " is the primary already\n"}, f.client("switchover", "--to", old))
+	require.Equal(t, outcome{stdout: old + " is already the primary\n"}, f.client("switchover", "--to", old))
 	awaitRoles()
 	require.NoError(t, beside[old].Process.Signal(syscall.SIGTERM))
 	require.Zero(t, beside[old].wait())

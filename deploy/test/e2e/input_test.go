@@ -42,16 +42,16 @@ func (f *fixture) wrongFiles(t *testing.T) {
 		says string
 	}{
 		"a read-only key":     {"name=Eve\ngender=x\n", exitRejected, `key "gender" cannot be updated, so nothing was changed: every key can be updated except "address", "company", "email", "gender", "phone"; updatable initial keys: "about", "age", `},
-		"no equals sign":      {"name=Eve\n\nsurname\n", exitFailed, `line 3: "surname" has no "=": write key=value (nothing was sent)`},
+		"no equals sign":      {"name=Eve\n\nsurname\n", exitFailed, `line 3: "surname" has no "=": expected key=value (nothing was sent)`},
 		"an empty key":        {"name=Eve\n=x\n", exitFailed, "line 2: key is empty"},
-		"a key twice":         {"name=Eve\nid=2\nname=Mallory\n", exitFailed, `line 3: the key "name" is already on line 1`},
+		"a key twice":         {"name=Eve\nid=2\nname=Mallory\n", exitFailed, `line 3: duplicate key "name", first set on line 1`},
 		"nothing":             {"", exitFailed, "the file has no key=value lines (nothing was sent)"},
 		"comments only":       {"# name=Eve\n\n", exitFailed, "the file has no key=value lines"},
 		"20 MiB":              {strings.Repeat("name=Eve\n", 20<<20/9), exitFailed, "the file is larger than 8 MiB: split it"},
 		"a key over 1,024":    {strings.Repeat("k", 1025) + "=x\n", exitFailed, "bytes, limit 1024"},
 		"a long value":        {"name=" + strings.Repeat("x", 3<<19+1) + "\n", exitFailed, `line 1: the value of "name" has 1572865 bytes: the limit is 1572864 (1.5 MiB)`},
-		"a key that is space": {"name =Eve\n", exitFailed, "begins or ends with a space"},
-		"no UTF-8":            {"name=Eve\nid=\xff\n", exitFailed, "line 2: it is not UTF-8 text"},
+		"a key that is space": {"name =Eve\n", exitFailed, "has leading or trailing whitespace"},
+		"no UTF-8":            {"name=Eve\nid=\xff\n", exitFailed, "line 2: invalid UTF-8"},
 		"over 8 MiB as JSON":  {strings.Repeat("#", 10) + "\n" + many("name", 9), exitFailed, "split it"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -61,7 +61,7 @@ func (f *fixture) wrongFiles(t *testing.T) {
 		})
 	}
 	rejected(t, f.client("-update", "-file", filepath.Join(dir, "missing")), exitFailed, "missing: no such file or directory")
-	rejected(t, f.client("-update", "-file", dir), exitFailed, "is a directory: name a file of key=value lines")
+	rejected(t, f.client("-update", "-file", dir), exitFailed, "is a directory: specify a file of key=value lines")
 }
 
 // many returns so many lines of nearly 1 MiB each.
@@ -84,9 +84,9 @@ func rejected(t *testing.T, o outcome, code int, says string) {
 
 func (f *fixture) wrongCommandLines(t *testing.T) {
 	rejected(t, f.client("-updat", "-file", "x"), exitUsage, "unknown flag: --updat")
-	rejected(t, f.client(), exitUsage, "a command is missing")
+	rejected(t, f.client(), exitUsage, "missing command")
 	rejected(t, f.client("-update", "-kill-primary"), exitUsage, "use only one of")
-	rejected(t, f.client("-update"), exitUsage, "-update needs a file of key=value lines")
+	rejected(t, f.client("-update"), exitUsage, "-update requires a file of key=value lines")
 	rejected(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
 	rejected(t, f.client("put", "", "x"), exitUsage, "key is empty")
 	rejected(t, f.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)

@@ -63,6 +63,6 @@ func TestWhatTheClientPrintsCanBeGivenToItAgain(t *testing.T) {
 	}
 
 	require.Equal(t, 3000, strings.Count(ok("list", "jobs/"), "\n"))
-	require.Contains(t, ok("delete", "jobs/", "--prefix", "--yes", "jobs/"), "keys: 3000, copies: 2")
+	require.Contains(t, ok("delete", "jobs/", "--prefix", "--yes", "jobs/"), "keys: 3000, replicas: 2")
 	require.Empty(t, ok("list", "jobs/"))
 }

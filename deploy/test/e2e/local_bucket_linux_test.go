@@ -35,7 +35,7 @@ func TestTheLauncherWithABucket(t *testing.T) {
 		user.check(t, launcher.finds(t, `(kill -9 \d+ \d+) +# the machine of m1 and app1`)[1], "")
 		user.awaitsSecondMachine(t)
 		launcher.showsWithAnyID(t, blocks[1][2])
-		user.check(t, "client put name Grace", `set "name" at revision 2, copies: 1`+"\n")
+		user.check(t, "client put name Grace", `set "name" at revision 2, replicas: 1`+"\n")
 		require.NotContains(t, launcher.text(t), "request failed")
 		isWritten = true
 	})

@@ -287,7 +287,7 @@ func (r *recovery) awaitOutput(text string, args ...string) (printed string) {
 
 func (r *recovery) awaitHealth() {
 	r.t.Helper()
-	r.awaitOutput("well", "health")
+	r.awaitOutput("healthy", "health")
 }
 
 // awaitStatus waits until the status has the text. With -v, the log shows the status as an operator would see it.

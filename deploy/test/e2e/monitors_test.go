@@ -182,7 +182,7 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 	require.Equal(t, 1, o.code, "there is no such node")
 	o = f.client("cluster", "recover", "--to", "app1", "--reason", "the disk is lost")
 	require.Zero(t, o.code, o.stderr)
-	require.Contains(t, o.stdout, "nothing acknowledged is lost")
+	require.Contains(t, o.stdout, "no acknowledged writes were lost")
 	f.awaitInSync("app1", "app2")
 	f.moreAcknowledged(50)
 	f.rest()

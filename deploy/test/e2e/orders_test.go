@@ -152,7 +152,7 @@ func TestOrdersThatAreReadLateAreVoid(t *testing.T) {
 		senders.Go(func() {
 			o := f.client(append(order, "--timeout", "3s")...)
 			require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
-			require.Contains(t, o.stderr, "no monitor answered")
+			require.Contains(t, o.stderr, "no monitor responded")
 		})
 	}
 	for path, order := range map[string][2]string{ // as curl sends them

@@ -290,9 +290,9 @@ func (u *upgrade) useClients(key string, clients ...string) {
 func (u *upgrade) finish() {
 	u.t.Helper()
 	if u.raisesLevel {
-		require.Contains(u.t, u.succeeds(binaries.Client, "cluster", "finish-upgrade"), "the upgrade is finished")
+		require.Contains(u.t, u.succeeds(binaries.Client, "cluster", "finish-upgrade"), "upgrade finalized")
 	}
-	require.Contains(u.t, u.succeeds(binaries.Client, "cluster", "finish-upgrade"), "there is no upgrade to finish")
+	require.Contains(u.t, u.succeeds(binaries.Client, "cluster", "finish-upgrade"), "no upgrade to finish")
 	u.await("all features are on", func() bool {
 		view, err := u.View(u.t.Context())
 		return err == nil && view.FeatureLevel == protocol.KnownLevel

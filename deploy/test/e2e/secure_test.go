@@ -142,7 +142,7 @@ func TestFromInsecureToSecureUnderLoad(t *testing.T) {
 	}
 	restart("-secret-file", secret, "-insecure")
 	o := f.client("status", "-o", "table")
-	require.Contains(t, o.stdout, "without encryption in the last ten minutes: 127.0.0.1 at ", o.stderr)
+	require.Contains(t, o.stdout, "unencrypted connections in the last ten minutes: 127.0.0.1 at ", o.stderr)
 	encrypted := f.counting(secret)
 	plain.stop()
 	f.UseSecret(secret)
@@ -150,7 +150,7 @@ func TestFromInsecureToSecureUnderLoad(t *testing.T) {
 	encrypted.stop()
 	o = f.client("status", "-o", "table")
 	require.Zero(t, o.code, o.stderr)
-	require.NotContains(t, o.stdout, "without encryption")
+	require.NotContains(t, o.stdout, "unencrypted connections")
 }
 
 // awaitWhole waits until all nodes are in sync and all monitors are reached.

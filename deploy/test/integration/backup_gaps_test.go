@@ -53,8 +53,8 @@ func TestABackupGoesOnAfterAMapBreaksOff(t *testing.T) {
 	})
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		a := c.archivist()
-		a.rejects(file.Bytes(), backup.Target{Map: "large"}, "the backup lacks map large: the primary is gone")
-		a.rejects(file.Bytes(), replaceDefault, "the backup lacks map default")
+		a.rejects(file.Bytes(), backup.Target{Map: "large"}, "the backup is missing map large: the primary is gone")
+		a.rejects(file.Bytes(), replaceDefault, "the backup is missing map default")
 		restored, err := a.Restore(t.Context(), &file, backup.Target{})
 		require.NoError(t, err)
 		require.Equal(t, backup.Missing{Map: "large", Reason: "the primary is gone", Users: []string{"ann"}}, restored.Missing[1])

@@ -219,7 +219,7 @@ func TestABackupHasOneRevision(t *testing.T) {
 				a.halfway("saving", "default", func() { a.fill("default", "b"); fault(a, primary, standby) })
 				if name == "both" {
 					_, err := a.Save(t.Context(), new(bytes.Buffer), "")
-					require.ErrorContains(t, err, "repeat the backup")
+					require.ErrorContains(t, err, "retry the backup")
 					return
 				}
 				file, res := a.save("default")
@@ -335,9 +335,9 @@ func TestBackupsGoOnAfterARestoreOfTheHighestRevision(t *testing.T) {
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		a := c.archivist()
 		for _, revision := range []kv.Revision{highest + 1, kv.MaxRestored, math.MaxUint64} {
-			a.rejects(withRevision(revision), backup.Target{Map: "high"}, "a restore accepts at most")
+			a.rejects(withRevision(revision), backup.Target{Map: "high"}, "exceeds the restore limit")
 			_, err := backup.Check(bytes.NewReader(withRevision(revision)))
-			require.ErrorContains(t, err, "a restore accepts at most")
+			require.ErrorContains(t, err, "exceeds the restore limit")
 		}
 		c.createMap("orders")
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
@@ -369,11 +369,11 @@ func TestAFailedRestoreChangesNothing(t *testing.T) {
 		want, revision := a.fill("default", "b"), a.lib.Revision()
 		a.rejects(file, backup.Target{}, "map is not empty: add --replace")
 		a.rejects(one, backup.Target{}, "add --map default")
-		a.rejects(file, backup.Target{Map: "default"}, "there is a map default already")
-		a.rejects(file, backup.Target{Map: "new", From: "other"}, "the backup has no map other")
+		a.rejects(file, backup.Target{Map: "default"}, "map default already exists")
+		a.rejects(file, backup.Target{Map: "new", From: "other"}, "the backup contains no map other")
 		for _, to := range []backup.Target{{Map: "new"}, replaceDefault} {
-			a.rejects(file[:len(file)-1], to, "cut off")
-			a.rejects(bytes.Replace(file, []byte("aaaaaaaaaaaaaaaa"), []byte("b"), 1), to, "the checksum does not match")
+			a.rejects(file[:len(file)-1], to, "truncated")
+			a.rejects(bytes.Replace(file, []byte("aaaaaaaaaaaaaaaa"), []byte("b"), 1), to, "checksum mismatch")
 			ctx, interrupt := context.WithCancel(t.Context())
 			a.halfway("checking", to.Map, interrupt)
 			_, err := a.Restore(ctx, bytes.NewReader(file), to)
@@ -462,7 +462,7 @@ func TestARestoreThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
 				require.ErrorContains(t, err, "nothing was restored")
 				a.restore(file, replaceDefault)
 			} else {
-				a.rejects(file, replaceDefault, "Its former keys are now in map default-old-")
+				a.rejects(file, replaceDefault, "Its previous keys are now in map default-old-")
 			}
 			require.Equal(t, "saved", c.read("default", "k"))
 			require.Equal(t, "former", c.read("default-old-1", "k"))

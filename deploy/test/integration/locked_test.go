@@ -122,7 +122,7 @@ func TestAHolderThatIsCutOffEndsBeforeTheNextBegins(t *testing.T) {
 				second := c.locker("b", p, lockrun.Options{})
 				time.Sleep(time.Until(began.Add(2 * time.Second))) // half a second after the first renewal
 				fault(c)
-				require.ErrorContains(t, first.wait(), `the lock "job" was lost, and the command has ended with exit code 137`)
+				require.ErrorContains(t, first.wait(), `the lock "job" was lost; the command exited with code 137`)
 				require.NoError(t, second.wait())
 				lost := p.records()[0]
 				require.WithinDuration(t, began.Add(1500*time.Millisecond+7500*time.Millisecond), lost.terminated, 100*time.Millisecond)

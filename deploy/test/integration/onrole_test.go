@@ -135,7 +135,7 @@ func TestTheRoleInAnotherMapForUsers(t *testing.T) {
 		c.dropMap("orders")
 		time.Sleep(3 * time.Second)
 		require.Equal(t, []string{"primary none", "standby", "none"}, []string{p.roles(), inDefault.roles(), mistaken.roles()})
-		require.Contains(t, mistaken.records()[0].env["DETAIL"], "the process there is not app3")
+		require.Contains(t, mistaken.records()[0].env["DETAIL"], "expected node app3")
 		require.NotEqual(t, "0", p.records()[0].env["EPOCH"], "a user of one map gets the epoch too")
 		require.Equal(t, "0", p.records()[1].env["EPOCH"], "the role none has no epoch")
 	})

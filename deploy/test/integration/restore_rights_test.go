@@ -36,7 +36,7 @@ func TestRightsFollowTheNameOfARestoredMap(t *testing.T) {
 		}
 
 		c.dropMap("orders")
-		require.Equal(t, []string{"user shop has its right for map orders again"}, restore(all, false))
+		require.Equal(t, []string{"restored the permission of user shop on map orders"}, restore(all, false))
 		require.Equal(t, "saved", string(get(shop).body))
 		require.Equal(t, problem.Forbidden, get(moved).code(), "the registry is newer than the file")
 

@@ -33,7 +33,7 @@ func TestTheRestoreOfAClusterCanBeRepeatedAfterItHasReplacedKeys(t *testing.T) {
 			return a.Request(ctx, method, path, message, response)
 		}
 		_, err := killed.Restore(t.Context(), bytes.NewReader(file), all)
-		require.ErrorContains(t, err, "To finish the restore, repeat the command")
+		require.ErrorContains(t, err, "To finish the restore, rerun the command")
 		a.restore(file, all)
 		require.Equal(t, "saved", c.read("orders", "k"))
 		require.Equal(t, "former", c.read("default-old-1", "k"))

@@ -120,7 +120,7 @@ func TestJoin_NamesMTUIfHandshakeStalls(t *testing.T) {
 		token.Monitors = []string{"10.0.0.3:9000"}
 		one.rejects(one.join, setup.Options{}, token, "MTU")
 		small.powerOff()
-		one.rejects(one.join, setup.Options{}, token, "does not reach the monitor")
+		one.rejects(one.join, setup.Options{}, token, "cannot reach the monitor")
 	})
 }
 

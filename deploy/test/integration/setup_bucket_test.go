@@ -30,7 +30,7 @@ const (
 	siteBucketURL = "https://" + siteStoreHost + "/" + fakebucket.Bucket + "/shop"
 	siteKeyFile   = "etc/understudy/bucket-key"
 	monitorUnit   = "understudy-monitor.service"
-	bothGoOn      = "its object names m1 and m2: if either machine fails, the other goes on\n"
+	bothGoOn      = "the witness is active and lists m1 and m2: the cluster tolerates the loss of either machine\n"
 )
 
 // siteStore is the store at siteBucketURL.
@@ -127,7 +127,7 @@ func TestSetupWithABucket(t *testing.T) {
 		require.Contains(t, one.mustInit(o, setup.Token{}), bothGoOn)
 		require.Contains(t, one.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,m1=10.0.0.1:8081\n")
 		o.BucketURL += "2"
-		one.rejects(one.init, o, setup.Token{}, "votes already")
+		one.rejects(one.init, o, setup.Token{}, "is already the witness")
 		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMonitors+"/vote", nil))
 		require.Contains(t, two.mustInit(o, setup.Token{}), bothGoOn)
 		token = one.token()
@@ -139,7 +139,7 @@ func TestSetupWithABucket(t *testing.T) {
 		s.net.Freeze(two.ip)
 		time.Sleep(4 * time.Second)
 		time.AfterFunc(10*time.Second, func() { s.net.Unfreeze(two.ip) })
-		require.Contains(t, third.mustJoin(none, token), "until monitor m2 has been silent for a minute")
+		require.Contains(t, third.mustJoin(none, token), "until monitor m2 has been unresponsive for a minute")
 		require.NotContains(t, third.snapshot(), monitorUnit)
 		require.NotContains(t, third.snapshot(), siteKeyFile)
 		require.Len(t, one.token().Monitors, 2)
@@ -156,7 +156,7 @@ func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
 		s.store.SetFaults(fakebucket.Faults{})
 		require.Zero(t, one.starts)
 		one.fails = failOnce("start understudy-node.service")
-		one.rejects(one.init, o, setup.Token{}, "understudy-node.service does not start")
+		one.rejects(one.init, o, setup.Token{}, "understudy-node.service failed to start")
 		token := s.tokenIn(one.mustInit(o, setup.Token{}))
 		require.Equal(t, token, one.token())
 
@@ -165,15 +165,15 @@ func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
 		two.rejects(two.join, none, bad, "cannot use bucket")
 		ln, err := two.Listen(t.Context(), "10.0.0.2:8081")
 		require.NoError(t, err)
-		two.rejects(two.join, none, token, "needs a port too: 10.0.0.2:8081 is in use")
+		two.rejects(two.join, none, token, "also requires a port: 10.0.0.2:8081 is in use")
 		require.NoError(t, ln.Close())
 		require.Zero(t, two.starts)
 		two.fails = failOnce("start " + monitorUnit)
-		two.rejects(two.join, none, token, monitorUnit+" does not start")
+		two.rejects(two.join, none, token, monitorUnit+" failed to start")
 
 		// This shows only after the second monitor has become a voter.
 		one.write(siteKeyFile, bad.Bucket.Key)
-		two.rejects(two.join, none, token, "add the bucket: monitor m1 cannot use the bucket")
+		two.rejects(two.join, none, token, "add the witness: monitor m1 cannot use the bucket")
 		require.Len(t, one.status().Monitors, 1)
 		require.NoError(t, one.callMonitor(http.MethodPatch, wire.PathConfig, map[string]int{"retries": 4}))
 
@@ -187,7 +187,7 @@ func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
 		one.write(siteKeyFile, fakebucket.Key)
 		s.net.CutBoth(one.ip, siteStoreHost)
 		_, err = two.join(none, token)
-		require.ErrorContains(t, err, "Monitor m2 and the node stay set up")
+		require.ErrorContains(t, err, "Monitor m2 and the node remain set up")
 		require.True(t, two.running[monitorUnit].running() && two.enabled[monitorUnit])
 		s.net.HealAll()
 		time.Sleep(5 * time.Second)
@@ -208,7 +208,7 @@ func TestSetupKeepsAMonitorThatIsAddedLate(t *testing.T) {
 			return nil
 		}
 		_, err := two.join(setup.Options{}, token)
-		require.ErrorContains(t, err, "Monitor m2 and the node stay set up")
+		require.ErrorContains(t, err, "Monitor m2 and the node remain set up")
 		time.Sleep(5 * time.Second)
 		one.write(siteKeyFile, fakebucket.Key)
 		require.Contains(t, two.mustJoin(setup.Options{}, token), bothGoOn)
@@ -243,7 +243,7 @@ func TestSetupReplacesEitherMachineBesideABucket(t *testing.T) {
 				token := left.token()
 				keyless := token
 				keyless.Bucket = setup.Bucket{}
-				next.rejects(next.join, replace, keyless, "the token lacks the bucket's key")
+				next.rejects(next.join, replace, keyless, "the token lacks the bucket's access key")
 				out := next.mustJoin(replace, token)
 				require.GreaterOrEqual(t, time.Since(began), time.Minute)
 				if !replace.Replace {

@@ -93,7 +93,7 @@ func (s *site) add(name, ip string) *setupMachine {
 func (s *site) three(o setup.Options) (small, one, two *setupMachine, token setup.Token) {
 	small, one, two = s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
 	token = s.tokenIn(small.mustInit(o, setup.Token{}))
-	require.Contains(s.t, one.mustJoin(setup.Options{}, token), "one is in sync with map default. A failover needs a second")
+	require.Contains(s.t, one.mustJoin(setup.Options{}, token), "one is in sync with map default. Failover requires a second")
 	require.Contains(s.t, two.mustJoin(setup.Options{}, token), "two is in sync with map default\n")
 	require.NoError(s.t, one.call(http.MethodPut, "/v1/kv/k", []byte("1"), nil))
 	return small, one, two, token

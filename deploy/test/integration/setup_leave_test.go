@@ -68,7 +68,7 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 		one.mustLeave(none)
 		out, err := one.leave(none, token)
 		require.NoError(t, err)
-		require.Contains(t, out, "belongs to no cluster")
+		require.Contains(t, out, "does not belong to a cluster")
 		one.mustInit(none, setup.Token{})
 		one.mustLeave(none) // No node depends on this monitor.
 
@@ -159,7 +159,7 @@ func TestLeave_ResumesAfterInterruption(t *testing.T) {
 		_, err := two.leave(setup.Options{Force: true}, token)
 		require.ErrorContains(t, err, "rename")
 		two.fails = nil
-		two.rejects(two.join, setup.Options{}, token, "repeat understudy leave")
+		two.rejects(two.join, setup.Options{}, token, "rerun understudy leave")
 		require.NoError(t, os.RemoveAll(filepath.Join(two.root, obstacle)))
 		small.powerOff()
 		require.Contains(t, two.mustLeave(setup.Options{}), "the node's data is now in")

@@ -93,7 +93,7 @@ func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
 		require.NoError(t, os.RemoveAll(clone.root))
 		require.NoError(t, os.CopyFS(clone.root, os.DirFS(small.root)))
 		require.NoError(t, os.Chmod(clone.root+"/etc/understudy/secret", 0o600))
-		clone.rejects(clone.init, setup.Options{Listen: clone.ip}, setup.Token{}, "may be a copy")
+		clone.rejects(clone.init, setup.Options{Listen: clone.ip}, setup.Token{}, "may be a clone")
 		small.powerOff()
 		clone.mustInit(setup.Options{Listen: clone.ip}, setup.Token{})
 		time.Sleep(5 * time.Second)

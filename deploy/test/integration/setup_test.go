@@ -48,40 +48,40 @@ func TestSetupRefusesAndLeavesNothing(t *testing.T) {
 	t.Parallel()
 	onSite(t, func(t *testing.T, s *site) {
 		small, m, none := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), setup.Options{}
-		small.rejects(small.init, setup.Options{VIP: m.ip}, setup.Token{}, "a machine answers at 10.0.0.1")
-		small.rejects(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "no address of this machine: give one of [10.0.0.3]")
+		small.rejects(small.init, setup.Options{VIP: m.ip}, setup.Token{}, "10.0.0.1 is already in use")
+		small.rejects(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "not an address of this machine: specify one of [10.0.0.3]")
 		small.fails = failOnce("start understudy-backup.timer")
-		small.rejects(small.init, none, setup.Token{}, "does not start. Its log ends with:\nthe end of the log")
+		small.rejects(small.init, none, setup.Token{}, "failed to start. Last log lines:\nthe end of the log")
 		small.mustInit(setup.Options{Listen: ":9000"}, setup.Token{})
 		token := s.tokenIn(small.mustInit(setup.Options{Listen: ":8080"}, setup.Token{}))
 
 		wrong := token
 		wrong.Secret = []string{secure.NewLine()}
-		m.rejects(m.join, none, wrong, "the token does not fit the monitor at 10.0.0.3:8080")
+		m.rejects(m.join, none, wrong, "the token does not match the monitor at 10.0.0.3:8080")
 		s.net.Filter(small.ip, true)
-		m.rejects(m.join, none, token, "does not reach the monitor at 10.0.0.3:8080")
+		m.rejects(m.join, none, token, "cannot reach the monitor at 10.0.0.3:8080")
 		s.net.Filter(small.ip, false)
 		s.net.Filter(m.ip, true)
-		m.rejects(m.join, none, token, "does not reach this machine at 10.0.0.1:8080: open TCP port 8080")
+		m.rejects(m.join, none, token, "cannot reach this machine at 10.0.0.1:8080: open TCP port 8080")
 		s.net.Filter(m.ip, false)
 		ln, err := m.Listen(t.Context(), "10.0.0.1:8080")
 		require.NoError(t, err)
-		m.rejects(m.join, none, token, "in use by another program")
+		m.rejects(m.join, none, token, "in use by another process")
 		require.NoError(t, ln.Close())
 		m.rejects(m.join, setup.Options{Async: true}, token, "first join a node without --async")
 		m.fails = failOnce("start understudy-node.service")
-		m.rejects(m.join, none, token, "does not start")
+		m.rejects(m.join, none, token, "failed to start")
 		require.Empty(t, small.status().Nodes)
 
 		m.mustJoin(none, token)
 		_, err = m.join(none, wrong)
-		require.ErrorContains(t, err, "belongs to another cluster than the token")
+		require.ErrorContains(t, err, "the token is for a different cluster")
 		twin := s.add("one", "10.0.0.2")
 		twin.rejects(twin.join, setup.Options{Replace: true}, token, "in use by the node at 10.0.0.1:8080, which is running")
 		twin.rejects(twin.init, none, token, "the cluster's monitor is not lost")
 		twin.name = "two"
 		s.net.Filter(m.ip, true)
-		twin.rejects(twin.join, none, token, "does not reach the node one at 10.0.0.1:8080")
+		twin.rejects(twin.join, none, token, "cannot reach the node one at 10.0.0.1:8080")
 		s.net.Filter(m.ip, false)
 
 		// Only the other node does not reach the new one. That shows after the registration, which is taken back.
@@ -91,7 +91,7 @@ func TestSetupRefusesAndLeavesNothing(t *testing.T) {
 			}
 			return nil
 		}
-		twin.rejects(twin.join, none, token, "one at 10.0.0.1:8080 does not reach two at 10.0.0.2:8080")
+		twin.rejects(twin.join, none, token, "one at 10.0.0.1:8080 cannot reach two at 10.0.0.2:8080")
 		require.Len(t, small.status().Nodes, 1)
 		twin.fails = nil
 		s.net.Filter(twin.ip, false)
@@ -165,9 +165,9 @@ func TestSetupReplacesANode(t *testing.T) {
 		two.powerOff()
 		time.Sleep(2 * time.Second)
 		last := s.add("two", "10.0.0.2")
-		last.rejects(last.join, setup.Options{Replace: true}, token, "last copy in sync of map default")
+		last.rejects(last.join, setup.Options{Replace: true}, token, "last in-sync replica of map default")
 		out := last.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
-		require.Contains(t, out, "two is registered, but cannot come in sync")
+		require.Contains(t, out, "two is registered, but cannot sync")
 		require.Contains(t, out, "understudy backup restore BACKUP --force")
 		require.False(t, small.status().Maps[0].Serving, "join has given no order that loses writes")
 	})
@@ -196,7 +196,7 @@ func TestSetupReplacesTheMonitor(t *testing.T) {
 				}
 				next := s.add("next", tt.ip)
 				out := next.mustInit(setup.Options{}, token)
-				require.Equal(t, tt.rebuilds, strings.Contains(out, "no acknowledged write is lost"))
+				require.Equal(t, tt.rebuilds, strings.Contains(out, "no acknowledged writes were lost"))
 				if tt.ofANode {
 					require.Regexp(t, `(?s)understudy config set min-copies=2\n.*in this order: two, one\n`, out)
 				}
@@ -218,7 +218,7 @@ func TestSetupRebuildsNoRegistryWithoutANode(t *testing.T) {
 		small, one, two, _ := s.three(setup.Options{})
 		token, next := two.token(), s.add("next", "10.0.0.4")
 		s.net.CutBoth(small.ip, next.ip)
-		next.rejects(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it has answered through 10.0.0.1:8080")
+		next.rejects(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it responded through 10.0.0.1:8080")
 		small.powerOff()
 		one.powerOff()
 		out, err := next.init(setup.Options{}, token)

@@ -75,7 +75,7 @@ nat() {
   ip -n m1 route add default via 172.31.0.1
   install m1 "$version"
   says 'with --advertise' m1 '! understudy init --listen 203.0.113.5'
-  says 'the monitor runs at 203.0.113.5:8080' m1 understudy init --advertise 203.0.113.5
+  says 'the monitor is running at 203.0.113.5:8080' m1 understudy init --advertise 203.0.113.5
   line=$(tail -1 "$work/last")
   for m in app1 app2; do
     new_machine $m ${m#app}

@@ -22,7 +22,7 @@ new_bucket_machine() {
   on "$1" install -D -m 644 /dev/stdin /etc/ssl/certs/store.pem <"$work/certs/public.crt"
 }
 
-either_goes_on='if either machine fails, the other goes on'
+either_goes_on='the cluster tolerates the loss of either machine'
 # A monitor is ready once the bucket's object names it.
 is_ready() { request "https://$1:8081/readyz" && request "https://$1:8080/readyz"; }
 await_pair() {
@@ -41,7 +41,7 @@ set_up_pair() {
   says 'cannot use bucket' app1 "! $first"
   succeeds app1 test ! -e /etc/understudy/secret
   on app1 "printf '%s\n' $key_id $key_secret >key"
-  says "holds the cluster's secret and the bucket's key" app1 "$first"
+  says "contains the cluster secret and the bucket's access key" app1 "$first"
   says "$either_goes_on" app2 understudy join <<<"$(tail -1 "$work/last")"
   for m in app1 app2; do says '^understudy 600$' $m stat -c "'%U %a'" /etc/understudy/bucket-key; done
 }
