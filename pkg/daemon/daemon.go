@@ -1,10 +1,11 @@
-// Package daemon is what monitors and nodes have in common as processes: options, log, network access, start and stop.
+// Package daemon provides the process scaffolding shared by monitors and nodes: options, logging, networking, startup
+// and shutdown.
 //
-// Read daemon.go first: [Main] is the body of both programs' main functions. [Options] holds their common flags.
-// [Network] listens and dials, with or without [Encryption]. [Group] runs the long-lived goroutines, and
-// [Supervisor] reports to systemd.
+// Start with [Main] in daemon.go, which implements the main function of both binaries. [Options] holds their common
+// flags. [Network] listens and dials, with or without [Encryption]. [Group] runs the long-lived goroutines, and
+// [Supervisor] notifies systemd.
 //
-// The HTTP server is package httpd. The paths that both programs serve are in package endpoint.
+// The HTTP server is in package httpd, and the routes common to both binaries are in package endpoint.
 package daemon
 
 import (
@@ -25,7 +26,7 @@ import (
 	"understudy.example/pkg/sys/spool"
 )
 
-// Settings are the options of a daemon, which embed [Options].
+// Settings is implemented by a daemon's options type, which embeds [Options].
 type Settings interface {
 	Validate() error
 	logger() zerolog.Logger
@@ -33,10 +34,10 @@ type Settings interface {
 
 func (o Options) logger() zerolog.Logger { return o.Log }
 
-// Main runs a daemon, and returns the exit code. It calls options to parse args, which do not include the program's
-// name. It validates the result, and calls run with a context that ends at SIGINT or SIGTERM.
+// Main runs a daemon and returns its exit code. It calls options to parse args, which exclude the program name,
+// validates the result, and calls run with a context that is canceled on SIGINT or SIGTERM.
 //
-// Errors and the log go to stderr through a [spool.Writer]. So the daemon keeps running if stderr is slow or closed.
+// Errors and logs are written to stderr through a [spool.Writer], so a slow or closed stderr does not block the daemon.
 func Main[O Settings](args []string, stderr io.Writer, name string,
 	options func(args []string, stderr *spool.Writer) (O, error), run func(context.Context, O) error,
 ) int {
@@ -69,19 +70,19 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 	return problem.ExitDone
 }
 
-// catchSignals keeps two signals from ending the process, until stop is called. SIGPIPE comes from a broken pipe at
-// stdout or stderr. SIGHUP comes from scripts that have renewed a certificate, often on all machines at once. It needs
-// no action, because the files are watched anyway.
+// catchSignals prevents SIGPIPE and SIGHUP from terminating the process until stop is called. SIGPIPE is raised by a
+// broken stdout or stderr. SIGHUP is sent by certificate renewal scripts, often on all machines simultaneously, and
+// needs no handling because the files are already watched.
 //
-// The signals are not ignored, because the commands of hooks would inherit that setting.
+// The signals are caught rather than ignored because hook commands would inherit an ignored disposition.
 func catchSignals() (stop func()) {
-	caught := make(chan os.Signal, 1) // The channel is never read.
+	caught := make(chan os.Signal, 1) // never read
 	signal.Notify(caught, syscall.SIGPIPE, syscall.SIGHUP)
 	return func() { signal.Stop(caught) }
 }
 
-// redirectLogs sends the output of the standard logger, which net/http and gRPC use, to log. It would otherwise write to
-// stderr directly and without a limit, and could block there. stop restores the standard logger.
+// redirectLogs routes the standard logger, which net/http and gRPC use, to log. Otherwise it would write directly to
+// stderr, with no rate limit, and could block. stop restores the standard logger.
 func redirectLogs(log zerolog.Logger) (stop func()) {
 	previous := stdlog.Writer()
 	log, flush := logs.Limit(log)

@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/sys/flags"
 )
 
-// parser reads the daemons' flags. Every flag that is renamed after a release needs an entry here, because an unknown
-// variable only causes a warning: an asynchronous standby would join the in-sync set after the upgrade.
+// parser parses the daemons' flags. Every flag renamed after a release needs an entry here, because an unknown variable
+// only causes a warning: an asynchronous standby would join the in-sync set after the upgrade.
 var parser = flags.Parser{EnvPrefix: EnvPrefix, Renamed: map[string]string{
 	"follower":        "async",
 	"virtual-address": "vip",
@@ -25,21 +25,21 @@ func logFormerNames(log zerolog.Logger, fs *flag.FlagSet, args []string) {
 	}
 }
 
-// foreignVariable matches the entries of the environment that have [EnvPrefix], but are for other programs. Those of the
-// client reach a daemon from the operator's shell, and the command of a hook may need them. Kubernetes sets the others
-// if the name of a service begins with understudy.
+// foreignVariable matches environment entries that start with [EnvPrefix] but are meant for other programs. The CLI's
+// variables are inherited from the operator's shell and may be needed by hook commands. Kubernetes sets the rest for
+// any service whose name starts with understudy.
 var foreignVariable = regexp.MustCompile(`^` + EnvPrefix + `_(LOGIN|MONITOR|USER|PASSWORD_FILE|CA_FILE)=` +
 	`|^\w+(_SERVICE_HOST=|_SERVICE_PORT|_PORT_\d+_|_PORT=tcp://)`)
 
-// warnIgnoredVariables logs each entry of environ that has [EnvPrefix] and no effect. fs must have parsed args. It is
-// no error, because a daemon must start with a file that has the settings of a newer version. Values are not logged,
-// because the URL of a webhook may be a secret.
+// warnIgnoredVariables logs each entry of environ that starts with [EnvPrefix] but has no effect. fs must already have
+// parsed args. These are not errors, because a daemon must start with an environment file written for a newer version.
+// Values are omitted because a webhook URL may be secret.
 func warnIgnoredVariables(log zerolog.Logger, fs *flag.FlagSet, args, environ []string) {
 	lacksMonitors := fs.Lookup("monitors") != nil
 	fs.Visit(func(f *flag.Flag) { lacksMonitors = lacksMonitors && f.Name != "monitors" })
 	for _, entry := range environ {
 		name, value, _ := strings.Cut(entry, "=")
-		// At a node without --monitors, the client's variable was probably meant for that flag.
+		// On a node without --monitors, the CLI's variable was probably meant for that flag.
 		mistaken := lacksMonitors && name == EnvPrefix+"_MONITOR"
 		if foreignVariable.MatchString(entry) && !mistaken {
 			continue

@@ -14,33 +14,33 @@ import (
 )
 
 const (
-	// healthTimeout bounds a read. It is longer than a failover takes, and shorter than load balancers wait.
+	// healthTimeout limits a probe read. It is longer than a failover and shorter than load balancer timeouts.
 	healthTimeout = time.Second
-	// healthCacheTime is how long the result of a read is reused, counted from the beginning of the read.
+	// healthCacheTime is how long a probe's result is cached, measured from the start of the read.
 	healthCacheTime = 100 * time.Millisecond
 )
 
-// Health checks whether a map answers reads now. Probes need no login, so their number must not decide the load on
-// the map. All concurrent callers therefore share one read, and its result is reused for a moment. The methods may
-// be called concurrently.
+// Health checks whether a map is serving reads. Health checks are unauthenticated, so their rate must not determine the
+// load on the map: concurrent callers share one read, and its result is cached briefly. Health is safe for concurrent
+// use.
 type Health struct {
 	read func(ctx context.Context) error
 
 	mu   sync.Mutex   // guards last
-	last *healthProbe // the newest read; nil before the first
+	last *healthProbe // the latest read; nil before the first
 }
 
-// healthProbe is one read, which any number of callers wait for.
+// healthProbe is a single read shared by any number of callers.
 type healthProbe struct {
 	start time.Time
 	done  chan struct{} // closed when err is set
 	err   error
 }
 
-// newHealth returns a check that calls read. read must return soon after its context has ended.
+// newHealth returns a Health that calls read, which must return promptly once its context is done.
 func newHealth(read func(ctx context.Context) error) *Health { return &Health{read: read} }
 
-// HealthOf returns a check that makes a linearizable read of a map through s.
+// HealthOf returns a Health that performs a linearizable read of map id through s.
 func HealthOf(s kv.Service, id protocol.MapID) *Health {
 	return newHealth(func(ctx context.Context) error {
 		res, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "\x00", Node: kv.Uncounted}) // any key will do
@@ -51,8 +51,8 @@ func HealthOf(s kv.Service, id protocol.MapID) *Health {
 	})
 }
 
-// Err returns nil if the map answers reads now. It takes a second at most. The read has the rights of this process
-// and not those of the caller, because probes have no password.
+// Err returns nil if the map is serving reads. It blocks for at most a second. The read runs with the process's
+// permissions because health checks carry no credentials.
 func (h *Health) Err() error {
 	a, isNew := h.join()
 	if isNew {
@@ -65,8 +65,8 @@ func (h *Health) Err() error {
 	return a.err
 }
 
-// join returns the attempt that is under way or still fresh. If there is none, it returns a new one, and isNew is
-// true. The caller must then make the read, and close done.
+// join returns the in-flight or cached probe. If there is none, it returns a new one with isNew set, and the caller
+// must perform the read and close done.
 func (h *Health) join() (a *healthProbe, isNew bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -84,14 +84,14 @@ func (h *Health) join() (a *healthProbe, isNew bool) {
 	return h.last, true
 }
 
-// healthResponse is the body of GET /health, in etcd's form.
+// healthResponse is the body of GET /health, in etcd's format.
 type healthResponse struct {
 	Health string `json:"health"` // "true" or "false"
 	Reason string `json:"reason"`
 }
 
-// ServeHTTP answers GET /health as etcd does. With ?serializable=true the answer is always "healthy": etcd has that
-// parameter for probes that restart a process. An unauthenticated client does not get the reason of a failure.
+// ServeHTTP serves an etcd-compatible GET /health. With ?serializable=true, which etcd provides for liveness probes, it
+// always reports healthy. The failure reason is withheld from unauthenticated clients.
 func (h *Health) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	status, out := http.StatusOK, healthResponse{Health: "true"}
 	if r.URL.Query().Get("serializable") != "true" {
@@ -102,6 +102,6 @@ func (h *Health) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			}
 		}
 	}
-	text, _ := json.Marshal(out) // it never fails
+	text, _ := json.Marshal(out) // cannot fail
 	web.WriteJSON(w, status, text)
 }

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// InventoryOf lists what belongs into a backup. It reads only the settings, users, nodes and maps of reg.
+// InventoryOf returns the inventory for a backup. It uses only the settings, users, nodes and maps in reg.
 func InventoryOf(reg registry.Registry) wire.Inventory {
 	out := wire.Inventory{Saved: registry.SavedOf(reg), Addresses: map[string]string{}}
 	nodes := map[protocol.UUID]registry.NodeEntry{}

@@ -23,27 +23,27 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// Handlers answer on the paths that monitors and nodes have in common.
+// Handlers holds the handlers for the routes common to monitors and nodes.
 type Handlers struct {
 	Clients http.Handler // the client API
-	Calls   http.Handler // the calls of package rpc
+	Calls   http.Handler // package rpc
 	Health  http.Handler // GET /health
 	Metrics http.Handler // GET /metrics
-	Data    http.Handler // the keys that the page shows
+	Data    http.Handler // the web UI's data browser
 }
 
-// Router has the HTTP paths of a process, and helpers with which their handlers answer. The process adds its own
-// paths before it serves. Package access has checked the caller before a request arrives here.
+// Router holds a process's HTTP routes and provides response helpers for their handlers. A process adds its own routes
+// before serving. Requests have already been checked by package access.
 type Router struct {
 	*chi.Mux
 	Process      daemon.Options
 	Users        *access.Users // writes the audit log; may be nil
-	NotFoundHint string        // is appended to the error for a path that does not exist
+	NotFoundHint string        // appended to the error for an unknown path
 	clients      http.Handler
-	clock        *web.Clock // checks the deadlines of orders
+	clock        *web.Clock // enforces admin request deadlines
 }
 
-// NewRouter returns a router with the paths that monitors and nodes have in common.
+// NewRouter returns a Router with the routes common to monitors and nodes.
 func NewRouter(o daemon.Options, h Handlers) *Router {
 	r := &Router{Mux: chi.NewRouter(), Process: o, clients: h.Clients, clock: web.NewClock(o.Log)}
 	r.NotFound(r.notFound)
@@ -63,12 +63,12 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 	return r
 }
 
-// reportBytes is charged for a report such as the status or the metrics, whose size is unknown until it is built. That
-// bounds how many reports one caller has in memory. Only the largest clusters have larger ones.
+// reportBytes is the flat charge for a report such as the status or the metrics, whose size is unknown until it is
+// built. It limits how many reports one caller can hold in memory. Only the largest clusters exceed it.
 const reportBytes = 1 << 20
 
-// ServeHTTP implements [http.Handler]. Requests of the client API bypass chi. They are by far the most frequent, and
-// routing them would take longer than answering them. Every report is charged here, so a new path cannot forget it.
+// ServeHTTP implements [http.Handler]. Client API requests bypass chi because they are by far the most frequent and
+// routing would take longer than serving them. Reports are charged here so that new routes cannot omit the charge.
 func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	if httpapi.Handles(req.URL.Path) {
 		r.clients.ServeHTTP(w, req)
@@ -83,13 +83,13 @@ func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	r.Mux.ServeHTTP(w, req)
 }
 
-// AddCheck adds the path of a health check, for GET and for OPTIONS, which some load balancers send.
+// AddCheck registers a health check for GET and for OPTIONS, which some load balancers use.
 func (r *Router) AddCheck(path string, h http.HandlerFunc) {
 	r.Get(path, h)
 	r.Options(path, h)
 }
 
-// AddAdminRoutes calls add to register the paths of orders. These paths refuse an order whose sender has given up already.
+// AddAdminRoutes calls add to register admin routes, which reject requests whose deadline has already passed.
 func (r *Router) AddAdminRoutes(add func(chi.Router)) {
 	r.Group(func(m chi.Router) {
 		m.Use(r.clock.Guard)
@@ -97,7 +97,7 @@ func (r *Router) AddAdminRoutes(add func(chi.Router)) {
 	})
 }
 
-// Respond sends v as JSON.
+// Respond writes v as JSON.
 func (r *Router) Respond(w http.ResponseWriter, req *http.Request, status int, v any) {
 	text, err := json.Marshal(v)
 	if err != nil {
@@ -107,7 +107,7 @@ func (r *Router) Respond(w http.ResponseWriter, req *http.Request, status int, v
 	web.WriteJSON(w, status, append(text, '\n'))
 }
 
-// RespondOrFail answers with err if that is not nil, and otherwise with v as JSON.
+// RespondOrFail writes err if it is not nil, and otherwise v as JSON.
 func (r *Router) RespondOrFail(w http.ResponseWriter, req *http.Request, v any, err error) {
 	if err != nil {
 		r.Fail(w, req, err)
@@ -116,7 +116,7 @@ func (r *Router) RespondOrFail(w http.ResponseWriter, req *http.Request, v any, 
 	r.Respond(w, req, http.StatusOK, v)
 }
 
-// Fail answers with err. An error without a code is a fault of this program, so it is logged too.
+// Fail writes an error response. An error without a code is an internal error and is also logged.
 func (r *Router) Fail(w http.ResponseWriter, req *http.Request, err error) {
 	if problem.CodeOf(err) == "" && req.Context().Err() == nil {
 		r.Process.Log.Error().Func(logs.Sampled()).Err(err).Str("method", req.Method).Str("path", req.URL.Path).
@@ -131,8 +131,8 @@ func (r *Router) notFound(w http.ResponseWriter, req *http.Request) {
 	r.Fail(w, req, problem.Errorf(problem.NotFound, "no such path: %s%s", req.URL.EscapedPath(), r.NotFoundHint))
 }
 
-// methodNotAllowed answers with the methods that the path has. Chi does not pass them to a custom handler, so each
-// method is tried.
+// methodNotAllowed responds with the methods the path supports. Chi does not pass them to a custom handler, so each one
+// is probed.
 func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
 	path := req.URL.RawPath
 	if path == "" {
@@ -155,8 +155,8 @@ func (r *Router) methodNotAllowed(w http.ResponseWriter, req *http.Request) {
 	web.NotAllowed(w, req, strings.Join(allowed, ", "))
 }
 
-// ReadAdminRequest reads an operator's order. An empty body is an order without options. Unknown fields are
-// refused, because they might have been meant to restrict the order.
+// ReadAdminRequest decodes an admin request. An empty body yields the zero value. Unknown fields are rejected because
+// they may have been meant to restrict the request.
 func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (req T, err error) {
 	data, err := web.ReadJSON(w, r, wire.MaxAdminRequest)
 	if err != nil || len(bytes.TrimSpace(data)) == 0 {
@@ -171,7 +171,7 @@ func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (req T, err
 	return req, problem.Errorf(problem.BadRequest, "invalid JSON in admin request: %v", err)
 }
 
-// freeze answers the order to stop this process for a while, as if it hung. Operators use it to try a failover.
+// freeze handles a request to suspend this process temporarily, simulating a hang. Operators use it to test failover.
 func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 	var o wire.Freeze
 	err := r.MayKill()
@@ -202,8 +202,8 @@ func (r *Router) MayKill() error {
 	return nil
 }
 
-// PathName returns the unescaped value of {name} in the path of a request, or "" if the route has none. Chi matches the
-// escaped path if the URL has one, and does not unescape the value then.
+// PathName returns the unescaped {name} path parameter, or "" if the route has none. Chi matches against the escaped
+// path if the URL has one, and then leaves the value escaped.
 func PathName(r *http.Request) (string, error) {
 	name := chi.URLParam(r, "name")
 	if r.URL.RawPath == "" {

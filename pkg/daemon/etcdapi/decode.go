@@ -12,31 +12,31 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// The size of a request says little about its decoded form: an empty operation has two bytes, and becomes hundreds. So
-// the parts of a request are counted first, which allocates nothing. A part is the request itself, a message nested in
-// it, or an element of a list. A request with more parts than the largest transaction is not decoded.
+// A request's wire size says little about its decoded size: an empty operation is two bytes on the wire and hundreds in
+// memory. Its parts are therefore counted first, without allocating. A part is the request itself, a nested message or
+// a list element. A request with more parts than the largest valid transaction is not decoded.
 //
-// No compression is registered with package grpc, and WebSockets have none. So a request is as large as it arrives.
+// Compression is disabled for both gRPC and WebSockets, so a request cannot expand on arrival.
 const (
-	// maxParts are those of the largest transaction, in which each operation is two messages.
+	// maxParts is the part count of the largest transaction, where each operation is two messages.
 	maxParts = 1 + 2*maxTotalOps + maxTotalConds
-	// maxLevels is how deep package kv lets transactions be nested.
+	// maxLevels is package kv's limit on transaction nesting.
 	maxLevels = 8
-	// maxNesting bounds the nesting of messages. It allows one more level, so that JSON gets the error of package kv.
+	// maxNesting limits message nesting. It allows one extra level so that JSON requests get package kv's error.
 	maxNesting = 2*(maxLevels+1) + 1
 )
 
 var errMalformed = status.Error(codes.Internal, "grpc: failed to unmarshal the received message: it is malformed")
 
-// countParts returns the parts of an encoded message of the type d. It stops with an error at [maxParts], and if
-// messages are nested more than depth deep.
+// countParts counts the parts of an encoded message of type d. It fails if the count exceeds [maxParts] or the nesting
+// exceeds depth.
 func countParts(text []byte, d protoreflect.MessageDescriptor, depth int) (parts int64, err error) {
 	if depth == 0 {
 		return 0, invalidArgument("transactions are nested more than %d deep", maxLevels)
 	}
 	for parts = 1; len(text) > 0; {
 		number, kind, n := protowire.ConsumeTag(text)
-		if n < 0 || kind == protowire.StartGroupType { // etcd has no groups, and skipping one is recursive.
+		if n < 0 || kind == protowire.StartGroupType { // etcd uses no groups, and skipping one recurses.
 			return 0, errMalformed
 		}
 		length := protowire.ConsumeFieldValue(number, kind, text[n:])
@@ -46,7 +46,7 @@ func countParts(text []byte, d protoreflect.MessageDescriptor, depth int) (parts
 		value := text[n : n+length]
 		text = text[n+length:]
 		switch field := d.Fields().ByNumber(number); {
-		case field == nil: // Decoding skips it.
+		case field == nil: // Unknown fields are skipped.
 		case field.Message() != nil && kind == protowire.BytesType:
 			value, _ = protowire.ConsumeBytes(value)
 			nested, err := countParts(value, field.Message(), depth-1)
@@ -55,7 +55,7 @@ func countParts(text []byte, d protoreflect.MessageDescriptor, depth int) (parts
 			}
 			parts += nested
 		case field.IsList():
-			parts += int64(len(value)) // A packed list can have an element in each byte.
+			parts += int64(len(value)) // A packed list can hold one element per byte.
 		}
 		if parts > maxParts {
 			return 0, rpctypes.ErrGRPCTooManyOps
@@ -64,7 +64,7 @@ func countParts(text []byte, d protoreflect.MessageDescriptor, depth int) (parts
 	return parts, nil
 }
 
-// decodeProto parses text into the message to. It first calls pay with the number of parts.
+// decodeProto calls reserve with the number of parts in text, then unmarshals text into to.
 func decodeProto(text []byte, to proto.Message, reserve func(parts int64) error) error {
 	parts, err := countParts(text, to.ProtoReflect().Descriptor(), maxNesting)
 	if err != nil {
@@ -79,10 +79,10 @@ func decodeProto(text []byte, to proto.Message, reserve func(parts int64) error)
 	return nil
 }
 
-// countJSONParts is [countParts] for JSON. It also counts the braces and commas in strings, which keys and values do
-// not have: they are in base64.
+// countJSONParts is [countParts] for JSON. It also counts braces and commas inside strings, but keys and values are
+// base64 and contain none.
 func countJSONParts(text []byte) (parts int64, err error) {
-	const elementsInPart = 8 // Elements that are no objects are numbers or strings, and much smaller.
+	const elementsInPart = 8 // Non-object elements are numbers or strings, which are much smaller.
 	parts = int64(bytes.Count(text, []byte("{")))
 	if parts > maxParts {
 		return 0, rpctypes.ErrGRPCTooManyOps
@@ -90,7 +90,7 @@ func countJSONParts(text []byte) (parts int64, err error) {
 	return max(1, parts) + int64(bytes.Count(text, []byte(","))/elementsInPart), nil
 }
 
-// decodeJSON parses text into the message to. As in etcd, an empty text is a message without fields.
+// decodeJSON unmarshals text into to. As in etcd, empty input is an empty message.
 func decodeJSON(text []byte, to any) error {
 	if len(bytes.TrimSpace(text)) == 0 {
 		return nil

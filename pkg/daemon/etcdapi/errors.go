@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// etcdErrors has etcd's error for each code that has one. Clients recognize these errors by their exact text.
+// etcdErrors maps error codes to their etcd equivalents. Clients match these errors by exact text.
 var etcdErrors = map[problem.Code]error{
 	problem.KeyNotFound:     rpctypes.ErrGRPCKeyNotFound,
 	problem.TooLarge:        rpctypes.ErrGRPCRequestTooLarge,
@@ -32,8 +32,8 @@ var etcdErrors = map[problem.Code]error{
 	problem.Forbidden:       rpctypes.ErrGRPCPermissionDenied,
 }
 
-// toEtcdError returns the error that etcd gives in the same case. If etcd has none, it returns a gRPC status with
-// the text of err. It returns nil and errors that are a gRPC status already as they are.
+// toEtcdError converts err to the equivalent etcd error or, if there is none, to a gRPC status with err's text. nil and
+// gRPC status errors are returned unchanged.
 func toEtcdError(err error) error {
 	if err == nil {
 		return nil
@@ -58,11 +58,11 @@ func toEtcdError(err error) error {
 	return status.Error(codes.Unknown, errorText(err))
 }
 
-// errBusy refuses a call that its client should repeat. etcd's clients repeat a login and resume their watches after
-// the code Unavailable. After etcd's error "too many requests" they give up.
+// errBusy rejects a call that the client should retry. etcd clients retry logins and resume watches on Unavailable, but
+// give up on etcd's "too many requests".
 var errBusy = status.Error(codes.Unavailable, "too many requests in flight from this client: retry later")
 
-// streamError returns the error with which a stream of watches or renewals is refused or ended, given that of any call.
+// streamError adapts err for rejecting or terminating a watch or keepalive stream.
 func streamError(err error) error {
 	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 		return errBusy
@@ -70,19 +70,19 @@ func streamError(err error) error {
 	return err
 }
 
-// maxErrorText bounds the text of an error, in bytes. gRPC sends the text in a header field, where escaping can
-// triple its length. Many clients accept only 8 KiB of header fields.
+// maxErrorText limits an error message, in bytes. gRPC sends it in a header, where escaping can triple its length, and
+// many clients accept only 8 KiB of headers.
 const maxErrorText = 2 << 10
 
 func errorText(err error) string { return problem.Head(err.Error(), maxErrorText) }
 
-// invalidArgument returns an error with the code InvalidArgument, for a case that package rpctypes does not have.
+// invalidArgument returns an InvalidArgument error, for cases that package rpctypes does not cover.
 func invalidArgument(format string, args ...any) error {
 	return status.Errorf(codes.InvalidArgument, format, args...)
 }
 
-// explainUnimplemented replaces the error Unimplemented by one that says what to use instead of the call. It
-// returns all other errors as they are.
+// explainUnimplemented replaces an Unimplemented error with one that suggests an alternative. Other errors are returned
+// unchanged.
 func explainUnimplemented(call string, err error) error {
 	if status.Code(err) != codes.Unimplemented {
 		return err

@@ -21,28 +21,28 @@ import (
 )
 
 const (
-	jsonPrefix  = "/v3/" // the beginning of the paths of all calls
+	jsonPrefix  = "/v3/" // path prefix of all calls
 	pathVersion = "/version"
-	// maxBody bounds the body of a unary call, in bytes. Base64 needs four bytes for three.
+	// maxBody limits a unary call's body, in bytes, allowing for base64 expansion.
 	maxBody = maxRequest / 3 * 4
 )
 
-// jsonCalls returns the methods by the paths below /v3/ at which etcd also offers them, as JSON. It reads the paths from
-// the annotations in etcd's protocol buffers, so no list has to be kept up to date here.
+// jsonCalls returns the methods keyed by their JSON paths under /v3/. The paths come from the annotations in etcd's
+// protobuf definitions, so there is no list to maintain here.
 //
-// etcd has a gateway for this, which passes each request to its gRPC server over a second connection. Here the
-// server would then see the gateway as its client, and not the real user or address. The limits for one client
-// need those. So an HTTP handler calls the generated handlers of the gRPC methods directly, with the context of
-// the HTTP request, and only replaces how messages are decoded and encoded. Each call has one implementation.
+// etcd uses a gateway that forwards each request to its gRPC server over a second connection. That would hide the real
+// user and address, which per-client quotas need. Instead, an HTTP handler calls the generated gRPC handlers directly
+// with the HTTP request's context, and replaces only the message encoding. Each call therefore has a single
+// implementation.
 //
 // There are three forms:
 //
-//   - A unary call is a POST with one message as its body, and one message as its answer: see [API.serveUnary].
-//   - A stream is a POST whose body has any number of messages. Each answer is a line: see [httpTransport].
-//   - A stream can also be a WebSocket, with a text frame for each message: see [socketTransport].
+//   - A unary call is a POST with one request message and one response message; see [API.serveUnary].
+//   - A stream is a POST with any number of request messages and one response per line; see [httpTransport].
+//   - A stream may also be a WebSocket with one text frame per message; see [socketTransport].
 //
-// Package access has done the login before a request arrives here, and package httpd has charged it as a call. Its
-// memory is charged here, as for gRPC: see [call].
+// Requests have already been authenticated by package access and charged as calls by package httpd. Their memory is
+// charged here, as for gRPC; see [call].
 func (a *API) jsonCalls() map[string]*method {
 	calls := map[string]*method{}
 	for name, m := range a.methods {
@@ -53,7 +53,7 @@ func (a *API) jsonCalls() map[string]*method {
 		}
 		rule, _ := proto.GetExtension(found.Options(), annotations.E_Http).(*annotations.HttpRule)
 		if rule == nil {
-			continue // The method has no JSON form.
+			continue // The method has no JSON binding.
 		}
 		for _, r := range append(rule.AdditionalBindings, rule) {
 			calls[r.GetPost()] = m
@@ -62,8 +62,7 @@ func (a *API) jsonCalls() map[string]*method {
 	return calls
 }
 
-// Handler returns a handler for the JSON form of the API: /version, and the paths below /v3/. It passes requests
-// for all other paths to next.
+// Handler returns a handler for the JSON API: /version and the paths under /v3/. It passes other requests to next.
 func (a *API) Handler(next http.Handler) http.Handler {
 	calls := a.jsonCalls()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -90,14 +89,14 @@ func (a *API) Handler(next http.Handler) http.Handler {
 	})
 }
 
-// newJSONCall returns the call for an HTTP request, and the context for its handler.
+// newJSONCall returns the handler context and the call for an HTTP request.
 func (a *API) newJSONCall(ctx context.Context) (context.Context, *call) {
 	account := a.opts.Ledger.Account(access.CallerOf(ctx))
 	c := &call{account: account, json: true, memory: account.Charge()}
 	return context.WithValue(ctx, callKey{}, c), c
 }
 
-// serveUnary answers a call that has one request and one answer. If it returns an error, nothing was sent yet.
+// serveUnary serves a unary call. If it returns an error, nothing has been written.
 func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) error {
 	if err := a.authorize(r.Context(), m); err != nil {
 		return err
@@ -107,7 +106,7 @@ func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) erro
 	limit := int64(maxBody)
 	if m.permission == noPermission {
 		limit = maxLogin
-		// An error means that the connection has no deadlines, or has ended.
+		// These fail only if the connection is closed or does not support deadlines.
 		control := http.NewResponseController(w)
 		_ = control.SetWriteDeadline(time.Now().Add(2 * loginTimeout))
 		defer time.AfterFunc(loginTimeout, func() { _ = control.SetReadDeadline(time.Now()) }).Stop()
@@ -129,11 +128,12 @@ func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) erro
 	return nil
 }
 
-// readBody reads the request of a unary call, and pays for it. The first buffer of a long body costs only its size, so
-// that a client cannot take memory by announcing a body. When that is full, the whole request is paid at once.
+// readBody reads and charges a unary request. The first buffer of a long body is charged only at its own size, so a
+// client cannot reserve memory merely by declaring a large Content-Length. Once that buffer fills, the whole request is
+// charged in one step.
 func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Request, limit int64) ([]byte, error) {
 	body, err := web.ReadBody(w, r, limit, func(bytes int64) error {
-		defer web.ResetBodyDeadline(w) // A wait for memory must not count against the client.
+		defer web.ResetBodyDeadline(w) // Waiting for memory must not count against the client.
 		switch {
 		case bytes == r.ContentLength && c.memory.Held(quota.Bytes) == 0:
 			return c.chargeRequest(ctx, bytes, 1)
@@ -152,8 +152,9 @@ func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	return body, c.chargeRequest(ctx, int64(len(body)), parts)
 }
 
-// encodeJSON returns prefix and the JSON of an answer. It waits until memory holds enough for that. The size is only
-// estimated at first. That is far too low only for many entries, and those were paid for with their JSON.
+// encodeJSON returns prefix followed by the JSON encoding of response, blocking until memory covers it. The size is
+// first estimated. The estimate is far too low only for responses with many entries, whose JSON size has already been
+// charged.
 func encodeJSON(ctx context.Context, prefix string, response proto.Message, memory *quota.Charge) ([]byte, error) {
 	size := base64Size(proto.Size(response)) + encodingCost
 	if err := growTo(ctx, memory, size); err != nil {
@@ -167,7 +168,7 @@ func encodeJSON(ctx context.Context, prefix string, response proto.Message, memo
 	return text, growTo(ctx, memory, int64(len(text)))
 }
 
-// httpStatuses has the HTTP status with which etcd answers for each gRPC code.
+// httpStatuses maps gRPC codes to the HTTP statuses that etcd uses.
 var httpStatuses = map[codes.Code]int{
 	codes.InvalidArgument:    http.StatusBadRequest,
 	codes.FailedPrecondition: http.StatusBadRequest,
@@ -182,7 +183,7 @@ var httpStatuses = map[codes.Code]int{
 	codes.Canceled:           http.StatusRequestTimeout,
 }
 
-// statusOf returns the gRPC status and the HTTP status of an error.
+// statusOf returns the gRPC and HTTP status for err.
 func statusOf(err error) (s *status.Status, code int) {
 	s = status.Convert(err)
 	code = httpStatuses[s.Code()]
@@ -192,10 +193,10 @@ func statusOf(err error) (s *status.Status, code int) {
 	return s, code
 }
 
-// sendError answers a request with an error in etcd's form.
+// sendError writes an error response in etcd's format.
 func sendError(w http.ResponseWriter, err error) {
 	s, code := statusOf(err)
 	body := map[string]any{"error": s.Message(), "message": s.Message(), "code": s.Code()}
-	text, _ := json.Marshal(body) // it never fails
+	text, _ := json.Marshal(body) // cannot fail
 	web.WriteJSON(w, code, text)
 }

@@ -21,51 +21,51 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// maxStreamMessage bounds a message that a client sends on a JSON stream, in bytes. The two keys of a range take up
-// to 3 KiB of it. These messages are not charged, because a connection has only one stream.
+// maxStreamMessage limits a client message on a JSON stream, in bytes. A range's two keys take up to 3 KiB. These
+// messages are not charged, because a connection carries only one stream.
 const maxStreamMessage = 16 << 10
 
-// transport carries the messages of a [jsonStream]. read may run at the same time as the other methods. No other
-// calls may overlap.
+// transport carries the messages of a [jsonStream]. read may run concurrently with the other methods; no other calls
+// may overlap.
 type transport interface {
-	// read waits for the client's next message. It returns io.EOF if the client has sent all its messages.
+	// read blocks for the client's next message. It returns io.EOF after the last one.
 	read() ([]byte, error)
-	// write sends one message. It fails if the client does not take it within [sendTimeout].
+	// write sends one message. It fails if the client does not read it within [sendTimeout].
 	write(text []byte) error
-	// finish ends the stream, and makes a pending read return soon. If err is not nil, the client receives it.
+	// finish closes the stream and promptly unblocks a pending read. A non-nil err is sent to the client.
 	finish(err error)
 }
 
-// jsonStream is a [grpc.ServerStream] whose messages are JSON. With it, the handler of a streaming call (watch,
-// lease keep-alive, observe) runs unchanged over a [transport]: an HTTP request, or a WebSocket.
+// jsonStream is a [grpc.ServerStream] with JSON messages. It lets streaming handlers (watch, lease keepalive, observe)
+// run unchanged over a [transport]: an HTTP request or a WebSocket.
 //
-// The handlers expect two things of gRPC that a plain read does not give. RecvMsg must return when the context of
-// the call ends, but a read of an HTTP body has no context. And the context must end when the client leaves, even
-// while the handler is not receiving, but a WebSocket notices that only in a read. So RecvMsg does not read itself.
-// A goroutine runs readLoop, which stays one message ahead of the handler, and RecvMsg selects on its channel.
+// Handlers rely on two gRPC guarantees that a plain read does not provide. RecvMsg must return when the call's context
+// is done, but reading an HTTP body takes no context. The context must also be canceled when the client disconnects,
+// even while the handler is not receiving, but a WebSocket detects that only during a read. A separate goroutine
+// therefore runs readLoop one message ahead of the handler, and RecvMsg selects on its channel.
 //
-// There is no lock. readLoop is the only reader of the transport. The handler is the only writer, and must not call
-// SendMsg concurrently, as in gRPC. serveStream calls finish after the handler has returned. It then waits for
-// readLoop, because net/http forbids reading a body after the HTTP handler has returned.
+// No lock is needed. readLoop is the transport's only reader, and the handler is its only writer and, as in gRPC, must
+// not call SendMsg concurrently. serveStream calls finish after the handler returns, then waits for readLoop, because
+// net/http forbids reading a body after the HTTP handler has returned.
 //
-// A message that is malformed or too long ends the call, once the handler has answered those before it. A handler may
-// return another error than that of RecvMsg. So the stream keeps that error, and serveStream sends it to the client.
+// A malformed or oversized message terminates the call once the handler has responded to the preceding ones. The
+// handler may return a different error from RecvMsg's, so the stream records that error for serveStream to send.
 type jsonStream struct {
-	grpc.ServerStream // nil: the handlers use only Context, RecvMsg and SendMsg
+	grpc.ServerStream // nil: handlers use only Context, RecvMsg and SendMsg
 	transport
 	call     *call
 	ctx      context.Context
 	received chan readResult       // from readLoop to RecvMsg
-	failure  atomic.Pointer[error] // the error of RecvMsg, which may run in another goroutine than the handler
+	failure  atomic.Pointer[error] // error from RecvMsg, which may run outside the handler goroutine
 }
 
-// readResult is what one read of a transport has returned.
+// readResult is the result of one transport read.
 type readResult struct {
 	text []byte
 	err  error
 }
 
-// serveStream runs the handler of a streaming call over t, and then finishes t.
+// serveStream runs a streaming handler over t, then finishes t.
 func (a *API) serveStream(ctx context.Context, m *method, t transport) {
 	if err := a.authorize(ctx, m); err != nil {
 		t.finish(err)
@@ -92,7 +92,7 @@ func (a *API) serveStream(ctx context.Context, m *method, t transport) {
 	reading.Wait()
 }
 
-// readLoop passes the client's messages to RecvMsg, until a read fails or the call ends.
+// readLoop feeds the client's messages to RecvMsg until a read fails or the call is canceled.
 func (s *jsonStream) readLoop() {
 	for {
 		text, err := s.read()
@@ -116,7 +116,7 @@ func (s *jsonStream) RecvMsg(to any) error {
 	select {
 	case next = <-s.received:
 	case <-s.ctx.Done():
-		return status.FromContextError(s.ctx.Err()).Err() // as package grpc
+		return status.FromContextError(s.ctx.Err()).Err() // as package grpc does
 	}
 	err := next.err
 	if err == nil {
@@ -131,7 +131,7 @@ func (s *jsonStream) RecvMsg(to any) error {
 // SendMsg implements [grpc.ServerStream].
 func (s *jsonStream) SendMsg(response any) error { return s.call.sendCharged(response) }
 
-// send implements [sender]. The answer is written before send returns, so it can stay in paid.
+// send implements [sender]. The write is synchronous, so the charge can stay in reserved.
 func (s *jsonStream) send(response proto.Message, reserved *quota.Charge) error {
 	text, err := encodeJSON(s.ctx, `{"result":`, response, reserved)
 	if err != nil {
@@ -140,11 +140,11 @@ func (s *jsonStream) send(response proto.Message, reserved *quota.Charge) error 
 	return s.write(append(text, '}'))
 }
 
-// errorMessage returns the last message of a stream that fails. Versions of etcd have used two forms, and the
-// message has the fields of both. The field "code" belongs to the newer one.
+// errorMessage returns the final message of a failed stream. etcd versions have used two formats, so it includes the
+// fields of both; "code" belongs to the newer one.
 func errorMessage(err error) []byte {
 	s, code := statusOf(err)
-	text, _ := json.Marshal(map[string]any{"error": map[string]any{ // it never fails
+	text, _ := json.Marshal(map[string]any{"error": map[string]any{ // cannot fail
 		"code":        s.Code(),
 		"grpc_code":   s.Code(),
 		"http_code":   code,
@@ -154,39 +154,39 @@ func errorMessage(err error) []byte {
 	return text
 }
 
-// lingerTimeout is how long net/http may read the rest of a body after the answer. If the connection were closed
-// at once, the client could lose the answer.
+// lingerTimeout is how long net/http may drain the body after the response. Closing the connection immediately could
+// make the client lose the response.
 const lingerTimeout = time.Second
 
-// httpTransport is the [transport] over one HTTP request. The body has one JSON message after another, and each
-// answer is a line. The client may send more messages after it has read answers. It may pause between two messages
-// for as long as it likes, but not before the first one, and not within one.
+// httpTransport is a [transport] over one HTTP request. The body is a sequence of JSON messages, and each response is
+// one line. The client may keep sending after it has read responses. It may pause indefinitely between messages, but
+// not before the first or within one.
 type httpTransport struct {
 	w          http.ResponseWriter
 	controller *http.ResponseController
 
-	// Only the goroutine that reads uses these fields.
+	// These fields are owned by the reader goroutine.
 	body    io.Reader
 	decoder *json.Decoder // reads the body through [httpTransport.Read]
-	left    int           // how many more bytes the decoder may read for the current message
-	idle    bool          // the decoder waits between two messages, so reads have no deadline
+	left    int           // remaining byte budget for the current message
+	idle    bool          // the decoder is between messages, so reads have no deadline
 
-	bodyDone atomic.Bool // the body was read to its end
+	bodyDone atomic.Bool // the body has reached EOF
 	finished atomic.Bool // finish was called, so reads must fail
-	started  bool        // the first line was written; only write and finish use this
+	started  bool        // the first line was written; used only by write and finish
 }
 
 func newHTTPTransport(w http.ResponseWriter, r *http.Request) *httpTransport {
 	t := &httpTransport{w: w, controller: http.NewResponseController(w), body: r.Body}
 	t.decoder = json.NewDecoder(t)
-	_ = t.controller.EnableFullDuplex() // Otherwise the first answer would discard the rest of the body.
+	_ = t.controller.EnableFullDuplex() // Otherwise the first response would discard the rest of the body.
 	return t
 }
 
 func (t *httpTransport) read() ([]byte, error) {
 	t.left = maxStreamMessage
-	t.idle = t.decoder.InputOffset() > 0 // The first message must come at once.
-	t.decoder.More()                     // This waits for the first byte of the message.
+	t.idle = t.decoder.InputOffset() > 0 // The first message must arrive immediately.
+	t.decoder.More()                     // Block until the message's first byte arrives.
 	t.idle = false
 	var text json.RawMessage
 	err := t.decoder.Decode(&text)
@@ -204,20 +204,20 @@ func (t *httpTransport) read() ([]byte, error) {
 
 var errTooLong = errors.New("message too long")
 
-// Read implements [io.Reader] for the decoder. It enforces the size of a message, and the deadline for its next bytes.
+// Read implements [io.Reader] for the decoder, enforcing the message size limit and the read deadline.
 func (t *httpTransport) Read(p []byte) (int, error) {
 	if t.left == 0 {
 		return 0, errTooLong
 	}
-	// After the end of the body, net/http reads the connection itself. A deadline would make it end the request.
+	// After the body's EOF, net/http reads the connection itself, and a deadline would make it cancel the request.
 	if !t.bodyDone.Load() {
 		deadline := time.Now().Add(web.BodyTimeout)
 		if t.idle {
 			deadline = time.Time{}
 		}
-		_ = t.controller.SetReadDeadline(deadline) // an error shows at the read
+		_ = t.controller.SetReadDeadline(deadline) // an error surfaces in the read
 	}
-	// This check must come second, because the deadline above may have replaced the one that finish has set.
+	// Check this second, because the deadline above may have overwritten the one set by finish.
 	if t.finished.Load() {
 		return 0, io.ErrClosedPipe
 	}
@@ -235,7 +235,7 @@ func (t *httpTransport) write(text []byte) error {
 		t.w.Header().Set("Content-Type", "application/json")
 		t.closeIfBodyUnread()
 	}
-	// net/http lifts this deadline at the end of the answer.
+	// net/http clears this deadline when the response completes.
 	if err := t.controller.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
 	}
@@ -245,10 +245,10 @@ func (t *httpTransport) write(text []byte) error {
 	return t.controller.Flush()
 }
 
-// closeIfBodyUnread makes net/http close the connection after the answer, if the body was not read to its end. The
-// rest of the body must not be mistaken for the next request. All other connections are kept alive on purpose.
-// Python's HTTP client gives up the socket of an answer with "Connection: close". Patroni needs that socket to
-// interrupt a watch at a dead machine.
+// closeIfBodyUnread makes net/http close the connection after the response if the body was not fully read, so that the
+// remainder is not parsed as the next request. Other connections are deliberately kept alive: Python's HTTP client
+// detaches the socket from a response with "Connection: close", and Patroni needs that socket to interrupt a watch on a
+// dead machine.
 func (t *httpTransport) closeIfBodyUnread() {
 	if !t.bodyDone.Load() {
 		t.w.Header().Set("Connection", "close")
@@ -258,32 +258,32 @@ func (t *httpTransport) closeIfBodyUnread() {
 func (t *httpTransport) finish(err error) {
 	switch {
 	case err != nil && t.started:
-		_ = t.write(errorMessage(err)) // the client may be gone
+		_ = t.write(errorMessage(err)) // the client may have disconnected
 	case err != nil:
 		t.closeIfBodyUnread()
 		sendError(t.w, err)
 	}
 	t.finished.Store(true)
 	if !t.bodyDone.Load() {
-		_ = t.controller.SetReadDeadline(time.Now().Add(lingerTimeout)) // an error means that the connection has ended
+		_ = t.controller.SetReadDeadline(time.Now().Add(lingerTimeout)) // fails only if already closed
 	}
 }
 
-// socketTransport is the [transport] over a WebSocket. Each message is a text frame, in both directions.
+// socketTransport is a [transport] over a WebSocket, with one text frame per message in both directions.
 type socketTransport struct {
 	conn   *websocket.Conn
-	ctx    context.Context    // of the HTTP request; it outlasts the call, so that finish can still write
-	cancel context.CancelFunc // ends the call
-	// reads is incremented at the beginning and at the end of each read. It is odd while a read is under way.
+	ctx    context.Context    // the HTTP request's context; outlives the call so that finish can write
+	cancel context.CancelFunc // cancels the call
+	// reads is incremented before and after each read, so it is odd while a read is in progress.
 	reads atomic.Int64
 }
 
-// wantsSocket reports whether a request asks for an upgrade to a WebSocket.
+// wantsSocket reports whether r requests a WebSocket upgrade.
 func wantsSocket(r *http.Request) bool {
 	return r.Method == http.MethodGet && strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
 }
 
-// serveSocket upgrades a request to a WebSocket, and serves a streaming call on it until one side closes it.
+// serveSocket upgrades r to a WebSocket and serves a streaming call on it until either side closes it.
 func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, m *method) {
 	if a.stopping.Err() != nil || !a.detached.TryRLock() {
 		sendError(w, rpctypes.ErrGRPCStopped)
@@ -295,7 +295,7 @@ func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, m *method) {
 		Subprotocols:       []string{"Bearer"},
 	})
 	if err != nil {
-		return // Accept has sent the error.
+		return // Accept has written the error response.
 	}
 	conn.SetReadLimit(maxStreamMessage)
 	s := &socketTransport{conn: conn, ctx: r.Context()}
@@ -308,13 +308,13 @@ func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, m *method) {
 	pinging.Wait()
 }
 
-// read also answers the client's pings. It writes each pong before it reads on, so pongs do not pile up.
+// read also responds to pings. Each pong is written before reading continues, so pongs cannot accumulate.
 func (s *socketTransport) read() ([]byte, error) {
 	s.reads.Add(1)
 	defer s.reads.Add(1)
 	_, text, err := s.conn.Read(s.ctx)
 	if err != nil {
-		s.cancel() // The client has closed the connection, or violated the protocol.
+		s.cancel() // The client closed the connection or violated the protocol.
 	}
 	return text, err
 }
@@ -327,12 +327,12 @@ func (s *socketTransport) write(text []byte) error {
 
 func (s *socketTransport) finish(err error) {
 	if err != nil {
-		_ = s.write(errorMessage(err)) // the client may be gone
+		_ = s.write(errorMessage(err)) // the client may have disconnected
 	}
-	_ = s.conn.Close(websocket.StatusNormalClosure, "") // This waits a few seconds at most for the client.
+	_ = s.conn.Close(websocket.StatusNormalClosure, "") // Blocks for a few seconds at most.
 }
 
-// pingLoop pings the client until ctx ends, and ends the call if the client does not answer.
+// pingLoop pings the client until ctx is done, and cancels the call if the client does not respond.
 func (s *socketTransport) pingLoop(ctx context.Context) {
 	ticker := time.NewTicker(pingInterval)
 	defer ticker.Stop()
@@ -346,12 +346,12 @@ func (s *socketTransport) pingLoop(ctx context.Context) {
 		pingCtx, cancel := context.WithTimeout(ctx, pingTimeout)
 		err := s.conn.Ping(pingCtx)
 		cancel()
-		// Only a read can receive the pong, and readLoop does not read while the handler is busy. So a timeout
-		// proves that the client is gone only if one read was under way for the whole time.
+		// Only a read can receive the pong, and readLoop does not read while the handler is busy. A timeout therefore
+		// proves that the client is gone only if a single read spanned the whole wait.
 		unseen := errors.Is(err, context.DeadlineExceeded) && (before%2 == 0 || s.reads.Load() != before)
 		if err != nil && !unseen {
 			s.cancel()
-			_ = s.conn.CloseNow() // The connection may be closed already.
+			_ = s.conn.CloseNow() // The connection may already be closed.
 			return
 		}
 	}

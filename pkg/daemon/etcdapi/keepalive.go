@@ -17,45 +17,45 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// A client of etcd renews all its leases on one stream, and the first renewal of each waits for the disks. One after
-// the other, a thousand of them would take longer than a short lease lasts. So the requests that have arrived are
-// executed together, and share a commit. They are answered in their order.
+// An etcd client renews all its leases on one stream, and the first renewal of each lease waits for an fsync. Run
+// sequentially, a thousand renewals would outlast a short TTL, so pending requests are batched and share a commit.
+// Responses are sent in request order.
 
 const (
-	// maxRenewalBatch bounds the renewals of a stream that run at the same time. Each but the first is charged as a
-	// call. If the account has no room for that, the stream renews one lease at a time.
+	// maxRenewalBatch limits a stream's concurrent renewals. Each one after the first is charged as a call; without
+	// quota for that, the stream renews one lease at a time.
 	maxRenewalBatch = 128
-	// maxRenewalAge is how old an answer may be after it has waited for others. The client counts the time of the
-	// lease from the answer, and the primary's margin allows for one second.
+	// maxRenewalAge is how stale a response may become while it waits for the rest of its batch. The client measures
+	// the TTL from the response, and the primary's safety margin allows for one second.
 	maxRenewalAge = time.Second
 )
 
-// keepAliveStream is the server's side of one call of LeaseKeepAlive.
+// keepAliveStream is the server side of a LeaseKeepAlive call.
 type keepAliveStream = grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]
 
-// renewal is one request of a stream, and its result.
+// renewal is one keepalive request and its result.
 type renewal struct {
 	id     int64
 	result *kv.LeaseResult
 	err    error
 }
 
-// LeaseKeepAlive implements [pb.LeaseServer]. A lease that has ended has the TTL 0.
+// LeaseKeepAlive implements [pb.LeaseServer]. An expired or revoked lease is reported with TTL 0.
 //
-// A full disk refuses the first renewal of a lease. An error can only end the whole stream, and the client's other
-// leases would then be lost with that one. So such a request gets no answer. The stream ends with the error when the
-// client asks for that lease again, or has no more requests.
+// The first renewal of a lease fails on a full disk. An error can only be reported by failing the whole stream, which
+// would also lose the client's other leases, so that request gets no response. The stream fails with the error when the
+// client retries that lease or stops sending.
 func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 	ctx := stream.Context()
 	defer context.AfterFunc(s.stoppingFor(ctx), func() { abort(ctx) })()
 	ids := make(chan int64, maxRenewalBatch)
-	var receiveErr error // is set before ids is closed
-	go func() {          // Recv may block until this handler has returned, so the handler cannot wait for this goroutine.
+	var receiveErr error // set before ids is closed
+	go func() {          // Recv may block until this handler returns, so the handler cannot wait for this goroutine.
 		defer close(ids)
 		receiveErr = receiveIDs(stream, ids)
 	}()
 	var rejected renewal
-	reserved := callOf(ctx).account.Charge() // for the answers, which must not wait for memory: they would get old
+	reserved := callOf(ctx).account.Charge() // for responses, which would go stale waiting for memory
 	defer reserved.Release()
 	for {
 		id, open := <-ids
@@ -84,7 +84,7 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 	}
 }
 
-// receiveIDs passes on the lease id of each request, until the stream fails or has no more.
+// receiveIDs sends each request's lease ID to ids until the stream fails or reaches EOF.
 func receiveIDs(stream keepAliveStream, ids chan<- int64) error {
 	for {
 		r, err := stream.Recv()
@@ -99,8 +99,8 @@ func receiveIDs(stream keepAliveStream, ids chan<- int64) error {
 	}
 }
 
-// renewBatch renews the lease first, and at the same time as many of the waiting ones as the account allows. It adds
-// the memory for their answers to paid. The caller must be the only reader of waiting.
+// renewBatch renews lease first, concurrently with as many waiting leases as the quota allows, and adds the memory for
+// their responses to reserved. The caller must be the only receiver on waiting.
 func (s leaseService) renewBatch(ctx context.Context, first int64, waiting <-chan int64, reserved *quota.Charge) []*renewal {
 	all, calls := []*renewal{{id: first}}, reserved.Account().ForBulk().Charge()
 	defer calls.Release()
@@ -122,8 +122,8 @@ func (s leaseService) renew(ctx context.Context, r *renewal) {
 	r.result, r.err = s.lookUpOrRenew(ctx, r.id, kv.LeaseRequest{Renew: true})
 }
 
-// respondToRenewal sends the answer to r, or returns the error that ends the stream. It keeps in refused the first
-// renewal that a full disk has refused, until that lease is renewed.
+// respondToRenewal sends the response for r, or returns the error that terminates the stream. It records in rejected
+// the first renewal that failed on a full disk, until that lease is renewed.
 func (s leaseService) respondToRenewal(ctx context.Context, r, rejected *renewal, reserved *quota.Charge) error {
 	switch {
 	case errors.Is(r.err, rpctypes.ErrGRPCNoSpace) && r.id != rejected.id:

@@ -11,16 +11,16 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// elementSize is about how many bytes a key takes in a list, in addition to its own. A lease takes three times as many.
+// elementSize is the approximate per-key overhead in a list, in bytes. A lease takes three times as much.
 const elementSize = 16
 
-// leaseService is etcd's service Lease.
+// leaseService implements etcd's Lease service.
 type leaseService struct {
 	*API
 	pb.UnimplementedLeaseServer
 }
 
-// LeaseGrant implements [pb.LeaseServer]. A TTL below [kv.MinTTL] is raised to that.
+// LeaseGrant implements [pb.LeaseServer]. The TTL is raised to at least [kv.MinTTL].
 func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	minTTL, maxTTL := int64(kv.MinTTL/time.Second), int64(kv.MaxTTL/time.Second)
 	switch {
@@ -49,8 +49,8 @@ func (s leaseService) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	return &pb.LeaseRevokeResponse{Header: h}, nil
 }
 
-// lookUpOrRenew admits a call, and makes the request r for the lease id. A lease that does not exist is no error,
-// because etcd reports that in the TTL. The result then has only the revision.
+// lookUpOrRenew authorizes the call and executes r for lease id. A missing lease is not an error, because etcd reports
+// it through the TTL; the result then holds only the revision.
 func (s leaseService) lookUpOrRenew(ctx context.Context, id int64, r kv.LeaseRequest) (*kv.LeaseResult, error) {
 	ctx, leave, err := s.enter(ctx, r.Renew)
 	if err != nil {
@@ -68,7 +68,7 @@ func (s leaseService) lookUpOrRenew(ctx context.Context, id int64, r kv.LeaseReq
 	return &kv.LeaseResult{Header: kv.Header{Revision: now}}, err
 }
 
-// LeaseTimeToLive implements [pb.LeaseServer]. A lease that does not exist has the TTL -1.
+// LeaseTimeToLive implements [pb.LeaseServer]. A missing lease is reported with TTL -1.
 func (s leaseService) LeaseTimeToLive(
 	ctx context.Context, r *pb.LeaseTimeToLiveRequest,
 ) (*pb.LeaseTimeToLiveResponse, error) {
@@ -86,7 +86,7 @@ func (s leaseService) LeaseTimeToLive(
 	for _, key := range l.Keys {
 		cost += c.costOfBytes(len(key) + elementSize)
 	}
-	if c.tryCharge(cost) != nil { // The keys share their memory with the values, so they are not kept during the wait.
+	if c.tryCharge(cost) != nil { // Keys share memory with their values, so drop them while waiting.
 		if err := c.awaitQuota(ctx, cost); err != nil {
 			return nil, err
 		}

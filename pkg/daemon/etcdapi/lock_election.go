@@ -20,14 +20,14 @@ import (
 )
 
 const (
-	// defaultLeaseTTL is the TTL of the lease that is granted for a call without one, in seconds.
+	// defaultLeaseTTL is the TTL in seconds of the lease granted to a call that specifies none.
 	defaultLeaseTTL = 60
-	// cleanupTimeout is how long a call tries to delete its key after its client has given up. If that fails, the
-	// key stays in the queue until its lease ends.
+	// cleanupTimeout is how long a canceled call tries to delete its key. If that fails, the key stays queued until its
+	// lease expires.
 	cleanupTimeout = 3 * time.Second
 )
 
-// These errors have etcd's texts.
+// These errors use etcd's exact texts.
 var (
 	errExpired          = status.Error(codes.Unknown, "mutex: session is expired")
 	errNotLeader        = status.Error(codes.Unknown, "election: not leader")
@@ -35,20 +35,20 @@ var (
 	errNoLeaderField    = status.Error(codes.Unknown, `"leader" field must be provided`)
 )
 
-// queueService is etcd's services Lock and Election. It builds both from keys and leases, as etcd's Go client does.
-// So the clients of these services can share a lock with clients that use that library.
+// queueService implements etcd's Lock and Election services. It builds both from keys and leases exactly as etcd's Go
+// client does, so users of the services and of that library can share a lock.
 //
-// A lock or an election is a queue of keys. Each contender puts the key name/lease, with the id of its lease in hex.
-// The key with the lowest creation revision has the lock, or leads. Each other contender watches only the key before
-// its own, and reads the queue again when that key is deleted. All state is in the map, so a failover loses none.
+// A lock or election is a queue of keys. Each contender puts the key name/lease, with its lease ID in hex. The key with
+// the lowest create revision holds the lock or is the leader. Every other contender watches only its predecessor, and
+// rereads the queue when that key is deleted. All state lives in the map and survives failover.
 //
-// The hard case is a call that ends while it waits. Its key must be deleted. Otherwise the key would get the lock
-// one day, and keep it for as long as the client renews the lease. Two things make a plain deletion wrong:
+// The difficult case is a call that is canceled while waiting. Its key must be deleted, or it would eventually acquire
+// the lock and hold it for as long as the client renews the lease. An unconditional delete is wrong for two reasons:
 //
-//   - The put may be under way when the call ends. So writes use a context that lasts [cleanupTimeout] longer than
-//     the call. The call learns the outcome of its put, and can still undo it.
-//   - The client may have called again with the same lease, even at another process, and that call uses the same
-//     key. So each call writes the key anew, and deletes it only if it is unchanged since that write.
+//   - The put may still be in flight. Writes therefore use a context that outlives the call by [cleanupTimeout], so the
+//     call learns the outcome of its put and can undo it.
+//   - The client may have retried with the same lease, and hence the same key, possibly on another process. Each call
+//     therefore rewrites the key, and deletes it only if it is unchanged since that write.
 type queueService struct {
 	*API
 	lockpb.UnimplementedLockServer
@@ -79,7 +79,7 @@ func (s queueService) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*loc
 // Campaign implements [electionpb.ElectionServer].
 func (s queueService) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
 	value := r.Value
-	r.Value = nil // The request must not keep a large value in memory while the call waits.
+	r.Value = nil // Don't let the request pin a large value while the call waits.
 	c, h, err := s.acquire(ctx, r.Name, r.Lease, value)
 	if err != nil {
 		return nil, err
@@ -109,7 +109,7 @@ func (s queueService) Proclaim(ctx context.Context, r *electionpb.ProclaimReques
 	return &electionpb.ProclaimResponse{Header: res.Header}, nil
 }
 
-// Resign implements [electionpb.ElectionServer]. It is no error if the caller does not lead.
+// Resign implements [electionpb.ElectionServer]. It succeeds even if the caller is not the leader.
 func (s queueService) Resign(ctx context.Context, r *electionpb.ResignRequest) (*electionpb.ResignResponse, error) {
 	if r.Leader == nil {
 		return nil, errNoLeaderField
@@ -123,7 +123,8 @@ func (s queueService) Resign(ctx context.Context, r *electionpb.ResignRequest) (
 	return &electionpb.ResignResponse{Header: res.Header}, nil
 }
 
-// ifStillLeader returns a transaction that executes op only if the leader's key was not deleted since its campaign.
+// ifStillLeader returns a transaction that executes op only if the leader's key has not been deleted since its
+// campaign.
 func ifStillLeader(l *electionpb.LeaderKey, op *pb.RequestOp) *pb.TxnRequest {
 	same := &pb.Compare{
 		Key:         l.Key,
@@ -159,8 +160,8 @@ func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (
 	}
 }
 
-// oldest returns the entry of a queue that was created first, or nil if the queue is empty. at and the returned
-// revision are those of [queueService.forEachEntry].
+// oldest returns the first-created entry in a queue, or nil if it is empty. at and the returned revision are as for
+// [queueService.forEachEntry].
 func (s queueService) oldest(
 	ctx context.Context, queue string, at kv.Revision,
 ) (first *kv.Entry, _ kv.Revision, err error) {
@@ -172,8 +173,8 @@ func (s queueService) oldest(
 	return first, at, err
 }
 
-// Observe implements [electionpb.ElectionServer]. It sends each value of each leader, beginning with the current
-// one. If a compaction overtakes it, it goes on with the current state.
+// Observe implements [electionpb.ElectionServer]. It streams every value of every leader, starting with the current
+// one. If a compaction overtakes it, it resumes from the current state.
 func (s queueService) Observe(
 	r *electionpb.LeaderRequest, out grpc.ServerStreamingServer[electionpb.LeaderResponse],
 ) error {
@@ -184,7 +185,7 @@ func (s queueService) Observe(
 	defer leave()
 	send := func(e *kv.Entry, at kv.Revision) error {
 		if err := callOf(ctx).tryCharge(callOf(ctx).costOfEntries(e) + noticeCost); err != nil {
-			return err // [retry] reads the entry again.
+			return err // [retry] rereads the entry.
 		}
 		timer := time.AfterFunc(sendTimeout, func() { abort(ctx) })
 		defer timer.Stop()
@@ -204,9 +205,9 @@ func (s queueService) Observe(
 	}
 }
 
-// observe follows the leader of the revision at, where 0 is the current one. It sends the leader's value and each
-// change of it, and returns the revision at which the leader's key is deleted. If there is no leader, it returns the
-// revision at which the queue gets a key.
+// observe follows the leader as of revision at, or the current leader if at is 0. It sends the leader's value and every
+// update, and returns the revision at which the leader's key is deleted. If there is no leader, it returns the revision
+// at which a key is next added.
 func (s queueService) observe(
 	ctx context.Context, queue string, at kv.Revision, send func(*kv.Entry, kv.Revision) error,
 ) (next kv.Revision, err error) {
@@ -218,7 +219,7 @@ func (s queueService) observe(
 		if err != nil || first == nil {
 			return err
 		}
-		leader = strings.Clone(first.Key) // A key shares its memory with the value.
+		leader = strings.Clone(first.Key) // A key shares memory with its value.
 		return send(first, now)
 	})
 	if err != nil {
@@ -241,19 +242,20 @@ func (s queueService) observe(
 	return next, err
 }
 
-// claim is the key that a call has put into a queue.
+// claim is a call's key in a queue.
 type claim struct {
-	queue   string // the prefix of all keys of the queue
+	queue   string // the queue's key prefix
 	key     string
 	lease   int64
-	created kv.Revision // when the key was created, which is its position in the queue
-	written kv.Revision // when this call wrote the key
+	created kv.Revision // create revision, which determines the queue position
+	written kv.Revision // revision of this call's write
 }
 
-// queueOf returns the prefix of a queue's keys.
+// queueOf returns a queue's key prefix.
 func queueOf(name []byte) string { return string(name) + "/" }
 
-// acquire puts a key into a queue, and waits until it is the first. If the call ends before that, it deletes the key.
+// acquire enqueues a key and blocks until it is first in the queue. If the call is canceled before then, it deletes the
+// key.
 func (s queueService) acquire(
 	ctx context.Context, name []byte, lease int64, value []byte,
 ) (*claim, *pb.ResponseHeader, error) {
@@ -262,24 +264,25 @@ func (s queueService) acquire(
 		return nil, nil, err
 	}
 	defer leave()
-	// The answer has the name, and the key. It must not fail for lack of memory when the call has the lock.
+	// The response contains the name and the key. Reserve them now, so that it cannot fail for lack of memory once the
+	// lock is held.
 	if err := callOf(ctx).chargeResponse(ctx, callOf(ctx).costOfBytes(2*len(name))); err != nil {
 		return nil, nil, err
 	}
-	// graceCtx is for the writes. It ends cleanupTimeout after the call.
+	// Writes use graceCtx, which outlives the call by cleanupTimeout.
 	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
 	c, err := s.enqueue(ctx, graceCtx, name, lease, value)
 	if err == nil {
-		callOf(ctx).trim() // The call may wait for long.
+		callOf(ctx).trim() // The wait may be long.
 		var at kv.Revision
 		at, err = s.awaitFirst(ctx, c)
 		if err == nil {
 			return c, s.header(at), nil
 		}
-		// The condition protects the key of a newer call with the same lease. If the deletion fails, the key ends
-		// with its lease.
+		// The condition protects the key of a newer call with the same lease. If the delete fails, the key expires with
+		// its lease.
 		_, _ = s.opts.Service.Txn(graceCtx, &kv.Txn{
 			If:   []kv.Cond{unchanged(c.key, c.written)},
 			Then: []kv.Op{{Kind: kv.OpDelete, Key: c.key}},
@@ -291,9 +294,8 @@ func (s queueService) acquire(
 	return nil, nil, toEtcdError(err)
 }
 
-// enqueue writes the key of a lease into a queue. A key that exists already is written again, and keeps its position.
-// All requests use graceCtx, so that their outcome is known even if the call ends meanwhile. Once ctx has ended, no
-// further write is attempted.
+// enqueue writes a lease's key to a queue. An existing key is rewritten and keeps its position. All requests use
+// graceCtx, so their outcome is known even if the call is canceled. No further write is attempted once ctx is done.
 func (s queueService) enqueue(
 	ctx, graceCtx context.Context, name []byte, lease int64, value []byte,
 ) (*claim, error) {
@@ -309,7 +311,7 @@ func (s queueService) enqueue(
 	}
 	existing := &kv.Entry{} // The first attempt assumes that the key does not exist.
 	for {
-		// The condition also marks the lease as one on which a lock can hang: see pkg/kv/DESIGN.md, section 4.
+		// The condition also marks the lease as possibly backing a lock; see pkg/kv/DESIGN.md, section 4.
 		txn := &kv.Txn{If: []kv.Cond{unchanged(c.key, existing.Mod)}, Then: []kv.Op{put}}
 		res, err := s.opts.Service.Txn(graceCtx, txn)
 		if err != nil {
@@ -325,7 +327,7 @@ func (s queueService) enqueue(
 		}
 		found.Close()
 		if ctx.Err() != nil {
-			return nil, ctx.Err() // A newer call may have written the key, and this one must not take it over.
+			return nil, ctx.Err() // A newer call may own the key now, and this one must not take it over.
 		}
 		existing = &kv.Entry{}
 		if len(found.Entries) > 0 {
@@ -334,12 +336,12 @@ func (s queueService) enqueue(
 	}
 }
 
-// unchanged returns the condition that a key was last written at a revision. With 0, the key must not exist.
+// unchanged returns a condition that key was last modified at revision at or, if at is 0, does not exist.
 func unchanged(key string, at kv.Revision) kv.Cond {
 	return kv.Cond{Key: key, Target: kv.TargetMod, Numbers: []uint64{uint64(at)}}
 }
 
-// ensureLease returns lease. If that is 0, it grants a new lease and returns its id.
+// ensureLease returns lease or, if it is 0, the ID of a newly granted lease.
 func (s queueService) ensureLease(ctx context.Context, lease int64) (int64, error) {
 	if lease != 0 {
 		return lease, nil
@@ -351,11 +353,11 @@ func (s queueService) ensureLease(ctx context.Context, lease int64) (int64, erro
 	return res.ID, nil
 }
 
-// awaitFirst waits until a claim is the oldest of its queue, and returns a revision at which it was. It returns
-// [errExpired] if it finds that the key of the claim is gone.
+// awaitFirst blocks until c is the oldest claim in its queue and returns a revision at which that was true. It returns
+// [errExpired] if it finds c's key deleted.
 func (s queueService) awaitFirst(ctx context.Context, c *claim) (at kv.Revision, err error) {
 	for {
-		var predecessor *kv.Entry // the entry directly before the claim in the queue
+		var predecessor *kv.Entry // the entry immediately ahead of the claim
 		queued := false
 		err := retry(ctx, func() (err error) {
 			predecessor, queued = nil, false
@@ -386,8 +388,8 @@ func (s queueService) awaitFirst(ctx context.Context, c *claim) (at kv.Revision,
 	}
 }
 
-// forEachEntry calls visit with each entry that a queue has at the revision at, where 0 is the current one. It
-// returns the revision that it has read.
+// forEachEntry calls visit for each entry in a queue at revision at, or at the current revision if at is 0. It returns
+// the revision it read.
 func (s queueService) forEachEntry(
 	ctx context.Context, queue string, at kv.Revision, visit func(*kv.Entry),
 ) (kv.Revision, error) {
@@ -403,8 +405,8 @@ func (s queueService) forEachEntry(
 	})
 }
 
-// forEachChange watches a range after a revision, and calls visit with each event that has changes. It returns when
-// visit returns true or an error. After an outage, it goes on where it was.
+// forEachChange watches a range after a revision and calls visit for each non-empty event, until visit returns true or
+// an error. After an outage it resumes where it left off.
 func (s queueService) forEachChange(
 	ctx context.Context, key, end string, after kv.Revision, visit func(*kv.Event) (bool, error),
 ) error {
@@ -429,8 +431,8 @@ func (s queueService) forEachChange(
 	})
 }
 
-// retry repeats f while its error is retryable, until ctx ends. A call that waits for a lock can wait for a primary
-// as well, and would lose its position in the queue if it failed.
+// retry calls f until it returns nil or a non-retryable error, or ctx is done. A call waiting for a lock can just as
+// well wait for a primary, and would lose its queue position if it failed.
 func retry(ctx context.Context, f func() error) error {
 	for {
 		err := f()

@@ -11,15 +11,15 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// clusterService is etcd's services Cluster and Maintenance.
+// clusterService implements etcd's Cluster and Maintenance services.
 type clusterService struct {
 	*API
 	pb.UnimplementedClusterServer
 	pb.UnimplementedMaintenanceServer
 }
 
-// Status implements [pb.MaintenanceServer]. The primary of the map stands for etcd's leader, and the revision for
-// the Raft index. If the map cannot be read, the answer has the error and no leader.
+// Status implements [pb.MaintenanceServer]. It reports the map's primary as the leader and its revision as the Raft
+// index. If the map cannot be read, the response carries the error and no leader.
 func (s clusterService) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	ctx, leave, err := s.enter(ctx, false)
 	if err != nil {
@@ -43,8 +43,8 @@ func (s clusterService) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.St
 	return res, nil
 }
 
-// Alarm implements [pb.MaintenanceServer]. There are never any alarms. A full map refuses writes by itself, and
-// accepts them again when it has space.
+// Alarm implements [pb.MaintenanceServer]. Alarms are never raised: a full map rejects writes automatically and accepts
+// them again once space is freed.
 func (s clusterService) Alarm(ctx context.Context, _ *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	_, leave, err := s.enter(ctx, false)
 	if err != nil {
@@ -54,7 +54,7 @@ func (s clusterService) Alarm(ctx context.Context, _ *pb.AlarmRequest) (*pb.Alar
 	return &pb.AlarmResponse{Header: s.header(0)}, nil
 }
 
-// Defragment implements [pb.MaintenanceServer]. There is nothing to do.
+// Defragment implements [pb.MaintenanceServer] as a no-op.
 func (s clusterService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	_, leave, err := s.enter(ctx, false)
 	if err != nil {
@@ -64,8 +64,8 @@ func (s clusterService) Defragment(ctx context.Context, _ *pb.DefragmentRequest)
 	return &pb.DefragmentResponse{Header: s.header(0)}, nil
 }
 
-// HashKV implements [pb.MaintenanceServer]. Every process returns the same hash for a revision. It is not the hash
-// that an etcd with the same keys would return.
+// HashKV implements [pb.MaintenanceServer]. All processes return the same hash for a revision, but it differs from the
+// hash etcd would compute for the same keys.
 func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
 	ctx, leave, err := s.enter(ctx, false)
 	if err != nil {
@@ -82,9 +82,9 @@ func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 	err = s.forEachPage(ctx, res, func(entries []*kv.Entry) error {
 		for _, e := range entries {
 			buf = kv.AppendEntry(buf[:0], e)
-			_, _ = sum.Write(buf) // it never fails
+			_, _ = sum.Write(buf) // cannot fail
 		}
-		buf = nil // A large value must not stay in memory while the call waits for its turn.
+		buf = nil // Don't pin a large value while waiting for a slot.
 		return nil
 	})
 	if err != nil {
@@ -97,8 +97,8 @@ func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 	return &pb.HashKVResponse{Header: s.header(res.Revision), Hash: sum.Sum32(), HashRevision: at}, nil
 }
 
-// MemberList implements [pb.ClusterServer]. It lists all monitors and nodes, because a client can use any of them.
-// This process comes first.
+// MemberList implements [pb.ClusterServer]. It lists all monitors and nodes, since a client can use any of them,
+// starting with this process.
 func (s clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	scheme := "http://"
 	if access.PeerOf(ctx).Encrypted {

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/transport/reroute"
 )
 
-// ForEndpoint returns the API for the port of a process. It is an [endpoint.NewEtcd].
+// ForEndpoint returns the API for a process's endpoint. It is an [endpoint.NewEtcd].
 func ForEndpoint(e *endpoint.Endpoint, o endpoint.Options, service kv.Service) endpoint.Etcd {
 	return New(Options{
 		Service: service,
@@ -26,11 +26,11 @@ func ForEndpoint(e *endpoint.Endpoint, o endpoint.Options, service kv.Service) e
 	})
 }
 
-// RedirectLog sends the errors of package grpc to the output of the standard logger, which package daemon keeps from
-// blocking. They would otherwise go to stderr directly. A program calls it once, before it uses gRPC.
+// RedirectLog routes package grpc's errors from stderr to the standard logger, which package daemon makes non-blocking.
+// Call it once, before using gRPC.
 func RedirectLog() { grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, standardLog{})) }
 
-// standardLog writes to the present output of the standard logger.
+// standardLog writes to the standard logger's current output.
 type standardLog struct{}
 
 // Write implements [io.Writer].

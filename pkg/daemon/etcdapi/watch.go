@@ -24,49 +24,49 @@ import (
 )
 
 const (
-	// pollTimeout is how long a watch waits for an event, before its source reports progress instead. It is long,
-	// because every idle watch does work at this interval.
+	// pollTimeout is how long a watch waits for an event before its source reports progress instead. It is long because
+	// every idle watch wakes at this interval.
 	pollTimeout = time.Minute
-	// minNotifyWait is the shortest wait of a watch whose progress notification is due.
+	// minNotifyWait is the minimum poll timeout for a watch whose progress notification is due.
 	minNotifyWait = time.Second
-	// retryDelay is the pause before a watch or a waiting call tries again to reach a primary.
+	// retryDelay is the backoff before a watch or blocked call retries the primary.
 	retryDelay = time.Second
-	// notifyInterval is the time between two progress notifications of an idle watch that has asked for them.
+	// notifyInterval is the interval between progress notifications on an idle watch that requested them.
 	notifyInterval = 5 * time.Second
 
-	// barrierTimeout bounds how long a progress request holds back later events.
+	// barrierTimeout limits how long a progress request delays later events.
 	barrierTimeout = 2 * time.Second
-	// barrierPollTimeout replaces [pollTimeout] while a progress request waits for the watch.
+	// barrierPollTimeout replaces [pollTimeout] while a progress request is waiting for the watch.
 	barrierPollTimeout = 10 * time.Millisecond
 
-	// fragmentSize is about how many bytes of events a message has at most, if the client has asked for fragments.
+	// fragmentSize is the approximate maximum size of a message's events if the client requested fragmentation.
 	fragmentSize = 1 << 20
-	// maxUnfragmentedSize is the same for all other clients. They need a bound too, because one transaction can
-	// delete a million keys. etcd's own client joins fragments even if it has not asked for them.
+	// maxUnfragmentedSize is the corresponding limit for other clients. They need one too, because a transaction can
+	// delete a million keys. etcd's own client reassembles fragments even if it did not request them.
 	maxUnfragmentedSize = 16 << 20
-	// fragmentsTimeout bounds how long a watch keeps its events while another one sends fragments. That one may need the
-	// memory.
+	// fragmentsTimeout limits how long a watch holds its buffered events while another watch, which may need the
+	// memory, sends fragments.
 	fragmentsTimeout = 100 * time.Millisecond
-	// eventCost is the memory for an event without its entries, in bytes.
+	// eventCost is the memory cost in bytes of an event, excluding its entries.
 	eventCost = 96
 
-	// noWatch is the watch id in messages that are about all watches of a stream, or about none.
+	// noWatch is the watch ID in messages that concern all watches on a stream, or none.
 	noWatch = -1
 )
 
-// errMustWait says that a watch cannot go on now: see [watchStream.restart].
+// errMustWait signals that a watch must release its memory and wait; see [watchStream.restart].
 var errMustWait = errors.New("the watch must wait")
 
-// errMustFragment says that a watch must send its buffer before it can take more: see [watchStream.sendFragment].
+// errMustFragment signals that a watch must flush its buffer before adding to it; see [watchStream.sendFragment].
 var errMustFragment = errors.New("the watch must send a fragment")
 
-// watchService is etcd's service Watch.
+// watchService implements etcd's Watch service.
 type watchService struct {
 	*API
 	pb.UnimplementedWatchServer
 }
 
-// Watch implements [pb.WatchServer]. It serves one [watchStream] until the client leaves or the stream fails.
+// Watch implements [pb.WatchServer]. It serves one [watchStream] until the client disconnects or the stream fails.
 func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]) error {
 	ctx, leave, err := s.enter(stream.Context(), false)
 	if err != nil {
@@ -88,14 +88,14 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	defer ws.running.Wait()
 	defer cancel()
 	requests := make(chan *pb.WatchRequest)
-	go func() { // Recv may block until this handler has returned, so the handler cannot wait for this goroutine.
+	go func() { // Recv may block until this handler returns, so the handler cannot wait for this goroutine.
 		for {
 			r, err := stream.Recv()
 			if errors.Is(err, io.EOF) {
-				return // The client has sent all its requests. As in etcd, its watches go on.
+				return // The client has half-closed the stream. As in etcd, its watches continue.
 			}
 			if err != nil {
-				cancel() // The client is gone, or the call was aborted.
+				cancel() // The client disconnected or the call was aborted.
 				return
 			}
 			select {
@@ -122,48 +122,47 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	}
 }
 
-// watchStream is one call of Watch. A client creates and cancels any number of watches on it, and the events of
-// all of them share the stream. Each watch has a [kv.Watcher] of its own as its source, which goes on without a gap
-// after a failover: see pkg/kv/DESIGN.md, section 5.
+// watchStream is one Watch call, which multiplexes any number of watches. Each watch reads from its own [kv.Watcher],
+// which resumes without gaps after a failover; see pkg/kv/DESIGN.md, section 5.
 //
-// Clients of etcd rely on this order for each watch. First comes "created". Then come the events, in the order of
-// their revisions, each revision as one message or as a series of fragments. No event follows "canceled". A
-// progress message at a revision promises that all events up to it were sent: see [barrier]. No other message
-// comes between the fragments of a revision: etcd's Go client would drop that message, or the fragments before it.
+// etcd clients rely on the following order for each watch. "Created" comes first, then the events in revision order,
+// each revision as one message or a series of fragments. No event follows "canceled". A progress message at a revision
+// guarantees that all events up to it have been sent; see [barrier]. No other message may come between the fragments of
+// a revision, because etcd's Go client would drop either that message or the preceding fragments.
 //
-// The obvious design pushes events into a queue for each stream. For a slow client, that queue must either grow
-// without a bound or lose events. Here each watch pulls its next event only when it has sent the last revision. So
-// the backlog stays in the history of the map, and a slow client delays only its own stream. If the history is
-// compacted before the watch has read it, the watch is canceled with etcd's error for that.
+// Pushing events into a per-stream queue would force the queue to grow without bound or drop events when the client is
+// slow. Instead, each watch pulls its next event only after sending the previous revision, so the backlog stays in the
+// map's history and a slow client delays only its own stream. If the history is compacted first, the watch is canceled
+// with etcd's compaction error.
 //
-// One goroutine receives the client's requests. It passes them to the goroutine of the call, which handles one at a
-// time. Each watch has a goroutine that executes [watchStream.run]. Every message is sent with mu held. That makes
-// the sends take turns, as gRPC requires, and it makes a check and its message one step. For example, cancel ends
-// the context of a watch under mu, and flush checks that context under mu. A send can block while it holds mu, so
-// it aborts the whole call after [sendTimeout]. mu is never held while waiting for the map or for memory.
+// One goroutine receives requests and passes them to the handler goroutine, which processes them in order. Each watch
+// has a goroutine running [watchStream.run]. Every message is sent with mu held, which serializes sends as gRPC
+// requires and makes each check atomic with its message. For example, cancel cancels a watch's context under mu, and
+// flush checks that context under mu. Because a send can block while holding mu, it aborts the whole call after
+// [sendTimeout]. mu is never held while waiting for the map or for memory.
 //
-// Without a primary, the watches wait and try again, unless the client has asked for the error "no leader". Each
-// watch is charged to the account of the client. Each message is paid for before mu is taken, also a notice without
-// events. Otherwise it could wait with mu for memory that other watches hold while they wait for mu.
+// While there is no primary, watches retry unless the client asked for the "no leader" error. Each watch is charged to
+// the client's account. Every message, even one without events, is charged before mu is acquired. Otherwise a sender
+// could hold mu while waiting for memory held by watches that are waiting for mu.
 type watchStream struct {
 	api           *API
 	ctx           context.Context
 	call          *call
-	notices       quota.Charge   // for the answers to the request that is being handled
-	failed        chan error     // has room for one error, with which the call ends
-	running       sync.WaitGroup // the goroutines of the watches
+	notices       quota.Charge   // for responses to the current request
+	failed        chan error     // capacity 1; receives the error that terminates the call
+	running       sync.WaitGroup // watch goroutines
 	requireLeader bool           // the client prefers an error to waiting for a primary
 
-	mu        sync.Mutex // guards the fields below, and the last four fields of each watch
+	mu        sync.Mutex // guards the fields below and the last four fields of each watch
 	byID      map[int64]*watch
-	nextID    int64         // where the search for a free watch id begins
-	maxSent   kv.Revision   // the highest revision of all events and progress messages that were sent
+	nextID    int64         // next candidate watch ID
+	maxSent   kv.Revision   // highest revision sent in any event or progress message
 	barrier   *barrier      // the pending progress request, or nil
-	progress  quota.Charge  // for the answer to that request
-	fragments chan struct{} // is closed at the last fragment of a revision; nil unless a watch has sent the first
+	progress  quota.Charge  // for the response to that request
+	fragments chan struct{} // closed at a revision's last fragment; nil unless fragments are being sent
 }
 
-// handle executes one request of the client. An error ends the stream.
+// handle processes one client request. An error terminates the stream.
 func (s *watchStream) handle(r *pb.WatchRequest) error {
 	defer s.notices.Release()
 	if err := awaitBytes(s.ctx, &s.notices, 2*noticeCost); err != nil {
@@ -180,8 +179,8 @@ func (s *watchStream) handle(r *pb.WatchRequest) error {
 	return nil // etcd ignores unknown requests, too.
 }
 
-// send sends a message with the header for a revision. If the client does not take it within [sendTimeout], the
-// call is aborted. paid has the memory for the message. The caller holds mu.
+// send sends r with a header for revision at, using the memory in reserved. It aborts the call if the client does not
+// read the message within [sendTimeout]. The caller must hold mu.
 func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision, reserved *quota.Charge) error {
 	r.Header = s.api.header(at)
 	timer := time.AfterFunc(sendTimeout, func() { abort(s.ctx) })
@@ -189,8 +188,8 @@ func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision, reserved *quota.
 	return s.call.stream.send(r, reserved)
 }
 
-// awaitFragments waits until no watch is in the middle of a revision, or until ctx ends. The caller holds mu, and
-// awaitFragments releases it while it waits.
+// awaitFragments blocks until no watch is partway through a revision, or ctx is done. The caller must hold mu, which is
+// released while waiting.
 func (s *watchStream) awaitFragments(ctx context.Context) {
 	for s.fragments != nil && ctx.Err() == nil {
 		done := s.fragments
@@ -203,7 +202,7 @@ func (s *watchStream) awaitFragments(ctx context.Context) {
 	}
 }
 
-// fail makes the call end with err. It does not block, and only the first error counts.
+// fail terminates the call with err. It does not block, and the first error wins.
 func (s *watchStream) fail(err error) {
 	select {
 	case s.failed <- err:
@@ -211,7 +210,7 @@ func (s *watchStream) fail(err error) {
 	}
 }
 
-// create handles the request for a new watch. It answers the request, and starts the goroutine of the watch.
+// create responds to a create request and starts the new watch's goroutine.
 func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	now, err := s.awaitRevision()
 	if err != nil {
@@ -227,7 +226,7 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.awaitFragments(s.ctx)
-	// With the id 0, the client lets the server choose. A compacted watch needs an id too: see reject.
+	// ID 0 asks the server to assign one. A compacted watch needs an ID too; see reject.
 	if w.id == 0 && (err == nil || problem.CodeOf(err) == problem.Compacted) {
 		for s.byID[s.nextID] != nil {
 			s.nextID++
@@ -246,8 +245,7 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	return err
 }
 
-// rejectInvalid sends a rejection if the request for a watch is not valid, and reports whether it did. err is the
-// error of sending.
+// rejectInvalid sends a rejection if r is invalid and reports whether it did. err is the send error.
 func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, now kv.Revision) (rejected bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -262,13 +260,13 @@ func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, now kv.Revision) (
 	return true, s.sendRejection(now, cause)
 }
 
-// These errors have etcd's texts. Package rpctypes does not export them.
+// These errors use etcd's exact texts, which package rpctypes does not export.
 var (
 	errEmptyRange       = invalidArgument("mvcc: watcher range is empty")
 	errDuplicateWatchID = invalidArgument("mvcc: duplicate watch ID provided on the WatchStream")
 )
 
-// checkWatch returns etcd's error for a watch that is not valid.
+// checkWatch validates r and returns etcd's error if it is invalid.
 func checkWatch(r *pb.WatchCreateRequest) error {
 	key, end := cmp.Or(string(r.Key), "\x00"), string(r.RangeEnd)
 	switch {
@@ -280,8 +278,8 @@ func checkWatch(r *pb.WatchCreateRequest) error {
 	return nil
 }
 
-// acquireAndOpen charges a watch to the account of its client, and opens its source. After a success,
-// [watchStream.run] must follow, which undoes both.
+// acquireAndOpen charges w to the client's account and opens its source. On success the caller must start
+// [watchStream.run], which releases both.
 func (s *watchStream) acquireAndOpen(w *watch) error {
 	err := w.charge.TryAdd(quota.Watches, 1)
 	if err != nil {
@@ -294,9 +292,9 @@ func (s *watchStream) acquireAndOpen(w *watch) error {
 	return err
 }
 
-// reject answers the request for a watch that could not be opened. As in etcd, a watch from a compacted revision is
-// first created and then canceled. An error that may pass ends the whole stream, so that the client connects again.
-// The caller holds mu.
+// reject responds to a create request whose watch could not be opened. As in etcd, a watch from a compacted revision is
+// created and then canceled. A transient error terminates the whole stream so that the client reconnects. The caller
+// must hold mu.
 func (s *watchStream) reject(w *watch, now kv.Revision, cause error) error {
 	if problem.CodeOf(cause) == problem.Compacted {
 		err := s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now, &s.notices)
@@ -311,43 +309,44 @@ func (s *watchStream) reject(w *watch, now kv.Revision, cause error) error {
 	return s.sendRejection(now, toEtcdError(cause))
 }
 
-// sendRejection answers the request for a watch with a message that both creates and cancels it. The caller holds mu.
+// sendRejection responds to a create request with a single message marked both created and canceled. The caller must
+// hold mu.
 func (s *watchStream) sendRejection(now kv.Revision, cause error) error {
 	return s.send(&pb.WatchResponse{
 		WatchId: noWatch, Created: true, Canceled: true, CancelReason: rpctypes.ErrorDesc(cause),
 	}, now, &s.notices)
 }
 
-// cancel handles the request to cancel a watch.
+// cancel handles a cancel request.
 func (s *watchStream) cancel(id int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.awaitFragments(s.ctx)
 	w := s.byID[id]
 	if w == nil {
-		return nil // etcd ignores an unknown id, too.
+		return nil // etcd ignores unknown IDs, too.
 	}
 	s.remove(w)
 	return s.send(&pb.WatchResponse{WatchId: id, Canceled: true}, w.sentUpTo, &s.notices)
 }
 
-// remove stops a watch, and takes it out of the stream. It may be the last one that a progress request was waiting
-// for. The caller holds mu.
+// remove stops w and removes it from the stream, which may complete a pending progress request. The caller must hold
+// mu.
 func (s *watchStream) remove(w *watch) {
 	w.cancel()
 	delete(s.byID, w.id)
 	s.respondIfReached()
 }
 
-// sendCompacted sends the cancellation of a watch whose next events the map no longer keeps. The caller holds mu.
+// sendCompacted sends the cancellation for a watch whose next events have been compacted. The caller must hold mu.
 func (s *watchStream) sendCompacted(w *watch, now kv.Revision, cause error, reserved *quota.Charge) error {
 	return s.send(&pb.WatchResponse{
 		WatchId: w.id, Canceled: true, CompactRevision: int64(firstRetained(cause, w.request.After)),
 	}, now, reserved)
 }
 
-// firstRetained returns the first revision that can still be watched, according to an error with the code Compacted. The
-// watch wanted the revision after+1, and the result is always higher than that.
+// firstRetained returns the oldest watchable revision according to a Compacted error. The watch requested revision
+// after+1, and the result is always higher.
 func firstRetained(err error, after kv.Revision) kv.Revision {
 	first := after + 2
 	if e, ok := errors.AsType[*problem.Error](err); ok {
@@ -356,37 +355,37 @@ func firstRetained(err error, after kv.Revision) kv.Revision {
 	return first
 }
 
-// watch is one watch of a [watchStream].
+// watch is a single watch on a [watchStream].
 type watch struct {
-	// These fields do not change once the goroutine of the watch has started.
+	// These fields are immutable once the watch goroutine has started.
 	id       int64
-	charge   quota.Charge // holds one of quota.Watches
-	from     kv.Revision  // the first revision whose events are sent; it may be in the future
-	notify   bool         // the client wants progress notifications while there are no events
-	fragment bool         // the client has asked for fragments
-	noPut    bool         // the client wants no events for puts
-	noDelete bool         // the client wants no events for deletions
+	charge   quota.Charge // holds one unit of quota.Watches
+	from     kv.Revision  // first revision to send; may be in the future
+	notify   bool         // send progress notifications while idle
+	fragment bool         // the client requested fragmentation
+	noPut    bool         // filter out puts
+	noDelete bool         // filter out deletes
 	ctx      context.Context
 	cancel   context.CancelFunc
 
-	// Only the goroutine of the watch uses these fields.
-	request       kv.WatchRequest // opens the source; after a fragment, it asks for what follows
-	source        kv.Watcher      // nil while the watch starts over
-	buffered      []*mvccpb.Event // the unsent events of the revision that is being read
+	// These fields are owned by the watch goroutine.
+	request       kv.WatchRequest // opens the source; advanced past each fragment
+	source        kv.Watcher      // nil while the watch restarts
+	buffered      []*mvccpb.Event // unsent events of the current revision
 	bufferedBytes int
-	needed        int64        // for the buffered events and the next ones, with their encoded form
-	memory        quota.Charge // has that memory, or more
-	midRevision   bool         // a fragment of that revision was sent already
+	needed        int64        // memory for the buffered and next events, including their encoded form
+	memory        quota.Charge // holds at least that much
+	midRevision   bool         // a fragment of the current revision has been sent
 
-	// The mutex of the stream guards these fields.
-	sentUpTo      kv.Revision     // all events up to this revision were sent
-	lastSent      time.Time       // when the last events or the last notification were sent
-	pollCtx       context.Context // for the wait at the source; a progress request ends it with interruptPoll
+	// These fields are guarded by the stream's mutex.
+	sentUpTo      kv.Revision     // all events up to this revision have been sent
+	lastSent      time.Time       // time of the last event or notification
+	pollCtx       context.Context // for polling the source; a progress request cancels it via interruptPoll
 	interruptPoll context.CancelFunc
 }
 
-// newWatch returns the watch for a request that arrives when the map is at the revision now. If the watch starts
-// in the future, its source still begins at now, and the earlier events are skipped.
+// newWatch returns the watch for r, given the map's current revision now. If the watch starts in the future, its source
+// still starts at now and the earlier events are skipped.
 func newWatch(r *pb.WatchCreateRequest, now kv.Revision) *watch {
 	w := &watch{
 		id:       r.WatchId,
@@ -409,7 +408,7 @@ func newWatch(r *pb.WatchCreateRequest, now kv.Revision) *watch {
 	return w
 }
 
-// run is the goroutine of a watch. It reads events from the source and sends them, until the watch ends.
+// run is the watch goroutine. It forwards events from the source until the watch is canceled or fails.
 func (s *watchStream) run(w *watch) {
 	defer w.charge.Release()
 	defer w.closeSource()
@@ -423,12 +422,12 @@ func (s *watchStream) run(w *watch) {
 		case err == nil:
 			err = s.handleEvent(w, &e)
 		case ctx.Err() != nil:
-			continue // A progress request has interrupted the wait.
+			continue // Interrupted by a progress request.
 		case s.pauseToRetry(w.ctx, err):
 			if len(w.buffered) == 0 {
-				continue // There may be a primary again.
+				continue // A primary may be available again.
 			}
-			w.needed, err = 0, errMustWait // The source may lack the memory that the buffers of the watches hold.
+			w.needed, err = 0, errMustWait // The source may need the memory held by the watch buffers.
 		}
 		if errors.Is(err, errMustFragment) {
 			e = kv.Event{}
@@ -445,8 +444,8 @@ func (s *watchStream) run(w *watch) {
 	}
 }
 
-// sendFragment sends the buffer as a fragment. The event that has not fitted is not charged, and must not be kept while the
-// send waits for the client. So the watch must start over afterwards, and the error is errMustWait after a success.
+// sendFragment sends the buffer as a fragment. The event that did not fit is uncharged and must not be retained while
+// the send blocks, so the watch must restart afterwards: on success, sendFragment returns errMustWait.
 func (s *watchStream) sendFragment(w *watch) error {
 	w.closeSource()
 	s.mu.Lock()
@@ -454,10 +453,10 @@ func (s *watchStream) sendFragment(w *watch) error {
 	return cmp.Or(s.flush(w, w.request.After+1, true), errMustWait)
 }
 
-// restart gives up all memory of a watch, waits for as much as it has needed, and reads its unsent events again.
+// restart releases all of w's memory, waits for the amount it needed, and rereads its unsent events.
 //
-// A watch must not wait for memory while it holds some. Otherwise many watches of one large revision fill the account,
-// and all wait for each other. Its source holds some too: the page that it has received from another process.
+// A watch must not wait for memory while holding any, or many watches on one large revision would fill the account and
+// deadlock. Its source holds memory too, for the page received from another process.
 func (s *watchStream) restart(w *watch) error {
 	needed := w.needed
 	w.closeSource()
@@ -472,7 +471,7 @@ func (s *watchStream) restart(w *watch) error {
 	if err := awaitBytes(w.ctx, &w.memory, 2*needed); err != nil {
 		return err
 	}
-	w.memory.ShrinkTo(quota.Bytes, needed) // The other half is room for the page.
+	w.memory.ShrinkTo(quota.Bytes, needed) // The other half is headroom for the page.
 	w.request.Resumed = true
 	source, err := s.awaitWatcher(w)
 	if err == nil {
@@ -488,8 +487,8 @@ func (w *watch) closeSource() {
 	}
 }
 
-// endOnError ends a watch that cannot go on. A compaction cancels only this watch, unless the client has a part of
-// a revision and waits for the rest. That and all other errors end the whole stream.
+// endOnError terminates a failed watch. A compaction cancels only that watch, unless the client has received part of a
+// revision and is waiting for the rest. In that case, and for any other error, the whole stream fails.
 func (s *watchStream) endOnError(w *watch, err error) {
 	w.buffered = nil
 	w.memory.Release()
@@ -502,7 +501,7 @@ func (s *watchStream) endOnError(w *watch, err error) {
 		s.awaitFragments(w.ctx)
 	}
 	switch {
-	case w.ctx.Err() != nil: // The watch was canceled already.
+	case w.ctx.Err() != nil: // Already canceled.
 	case problem.CodeOf(err) == problem.Compacted && !w.midRevision:
 		s.remove(w)
 		if err := s.sendCompacted(w, w.sentUpTo, err, &w.memory); err != nil {
@@ -513,8 +512,8 @@ func (s *watchStream) endOnError(w *watch, err error) {
 	}
 }
 
-// handleEvent buffers an event of the source, or a part of one, and sends the revision when it is complete. An event
-// without entries only reports progress.
+// handleEvent buffers a full or partial event and sends the revision once it is complete. An event without entries only
+// reports progress.
 func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 	if e.Revision >= w.from {
 		if err := s.bufferEvents(w, e); err != nil {
@@ -541,7 +540,7 @@ func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 	return nil
 }
 
-// notify sends a progress notification. If it would have to wait, it leaves that to a later call. The caller holds mu.
+// notify sends a progress notification, or defers it to a later call if it would have to wait. The caller must hold mu.
 func (s *watchStream) notify(w *watch, at kv.Revision) error {
 	if s.fragments != nil || w.memory.TryAdd(quota.Bytes, noticeCost) != nil {
 		return nil
@@ -552,7 +551,7 @@ func (s *watchStream) notify(w *watch, at kv.Revision) error {
 	return s.send(&pb.WatchResponse{WatchId: w.id}, at, &w.memory)
 }
 
-// bufferEvents converts the changes in e, and buffers those that pass the filters of the watch.
+// bufferEvents converts and buffers the changes in e that pass w's filters.
 func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	for rest := *e; len(rest.Entries) > 0; {
 		var part kv.Event
@@ -583,10 +582,10 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	return nil
 }
 
-// reserveBuffer pays cost for a part of a revision, whose events add size bytes to the buffer. It returns [errMustFragment]
-// if the buffer must be sent first, because the events would outgrow a message or the account is full. An empty buffer
-// is never sent, and a small revision is split only if the client has asked for fragments. In these two cases a full
-// account gives [errMustWait].
+// reserveBuffer charges cost for part of a revision, whose events add size bytes to the buffer. It returns
+// [errMustFragment] if the buffer must be flushed first, because the message would be too large or the account is full.
+// An empty buffer is never sent, and a small revision is split only if the client requested fragmentation; in those two
+// cases a full account yields [errMustWait].
 func (s *watchStream) reserveBuffer(w *watch, part *kv.Event, size int, cost int64) error {
 	reserve := func() bool { return w.memory.TryAdd(quota.Bytes, w.needed+cost-w.memory.Held(quota.Bytes)) == nil }
 	total := w.bufferedBytes + size
@@ -595,7 +594,7 @@ func (s *watchStream) reserveBuffer(w *watch, part *kv.Event, size int, cost int
 		w.request.After, w.request.Delivered = part.Revision-1, part.Offset
 		return errMustFragment
 	}
-	reserved := reserve() // If the call above has succeeded, this one adds nothing.
+	reserved := reserve() // A no-op if the call above succeeded.
 	w.needed += cost
 	if !reserved {
 		return errMustWait
@@ -603,7 +602,7 @@ func (s *watchStream) reserveBuffer(w *watch, part *kv.Event, size int, cost int
 	return nil
 }
 
-// maxMessageSize returns about how many bytes of events one message may have.
+// maxMessageSize returns the approximate maximum size of one message's events, in bytes.
 func (w *watch) maxMessageSize() int {
 	if w.fragment {
 		return fragmentSize
@@ -611,7 +610,7 @@ func (w *watch) maxMessageSize() int {
 	return maxUnfragmentedSize
 }
 
-// changes returns the entries of e that pass the filters of the watch, each with the entry before it or nil.
+// changes yields the entries of e that pass w's filters, each with its previous entry or nil.
 func (w *watch) changes(e *kv.Event) iter.Seq2[*kv.Entry, *kv.Entry] {
 	return func(yield func(entry, before *kv.Entry) bool) {
 		for i, entry := range e.Entries {
@@ -629,15 +628,15 @@ func (w *watch) changes(e *kv.Event) iter.Seq2[*kv.Entry, *kv.Entry] {
 	}
 }
 
-// flush sends the buffered events of the revision at. If more is true, they are a fragment, and more will follow.
-// The caller holds mu, which flush may release for a while: see [watchStream.awaitTurn].
+// flush sends the buffered events of revision at, as a fragment if more is set. The caller must hold mu, which flush
+// may release temporarily; see [watchStream.awaitTurn].
 func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
 	if !w.midRevision && !s.awaitTurn(w, at) {
 		w.needed = 0 // There is no need to wait for memory.
 		return errMustWait
 	}
 	if w.ctx.Err() != nil {
-		return w.ctx.Err() // No event may follow the message "canceled".
+		return w.ctx.Err() // No event may follow "canceled".
 	}
 	switch {
 	case more && !w.midRevision:
@@ -654,8 +653,8 @@ func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
 	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, at, &w.memory)
 }
 
-// awaitTurn waits until w may begin to send the revision at, or has ended. It returns false if the fragments of another
-// watch take longer than [fragmentsTimeout]. The caller holds mu, and awaitTurn releases it while it waits.
+// awaitTurn blocks until w may start sending revision at, or is canceled. It returns false if another watch's fragments
+// take longer than [fragmentsTimeout]. The caller must hold mu, which is released while waiting.
 func (s *watchStream) awaitTurn(w *watch, at kv.Revision) bool {
 	for {
 		s.awaitBarrier(w, at)
@@ -671,24 +670,24 @@ func (s *watchStream) awaitTurn(w *watch, at kv.Revision) bool {
 	}
 }
 
-// barrier is a pending progress request. Its answer names one revision for the whole stream, and the client resumes
-// all its watches from there if it has to connect again. So the answer must be true of each watch: the watch has sent
-// all events up to that revision, and none after it.
+// barrier is a pending progress request. The response carries one revision for the whole stream, from which the client
+// resumes all its watches after reconnecting. Every watch must therefore have sent all events up to that revision, and
+// none after it.
 //
-// Answering at once with the revision of the map would break the first half, because each watch reads at its own
-// pace. Waiting for the slowest watch would break the second half, because the others move on meanwhile. So the
-// barrier fixes a revision that no watch has passed yet. Watches that are behind catch up, and watches with a later
-// event hold it back. The last watch to arrive sends the answer.
+// Responding immediately with the map's revision would violate the first condition, because each watch reads at its own
+// pace. Waiting for the slowest watch would violate the second, because the others advance in the meantime. The barrier
+// therefore fixes a revision that no watch has passed. Lagging watches catch up, watches with a later event delay it,
+// and the last watch to arrive sends the response.
 //
-// After [barrierTimeout] the barrier is removed without an answer. etcd does not promise one either.
+// After [barrierTimeout] the barrier is removed without a response. etcd does not guarantee one either.
 type barrier struct {
 	revision kv.Revision
 	done     chan struct{} // closed when the barrier is removed
 	timer    *time.Timer
 }
 
-// requestProgress handles a progress request. It sets up a barrier, and interrupts the watches that wait at their
-// sources, so that they report their progress soon.
+// requestProgress handles a progress request. It installs a barrier and interrupts polling watches so that they report
+// their progress promptly.
 func (s *watchStream) requestProgress() error {
 	now, err := s.awaitRevision()
 	if err != nil {
@@ -697,7 +696,7 @@ func (s *watchStream) requestProgress() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.barrier != nil {
-		return nil // The pending request and this one share an answer.
+		return nil // Coalesce with the pending request.
 	}
 	b := &barrier{revision: max(now, s.maxSent), done: make(chan struct{})}
 	b.timer = time.AfterFunc(barrierTimeout, func() {
@@ -706,7 +705,7 @@ func (s *watchStream) requestProgress() error {
 		s.removeBarrier(b)
 	})
 	s.barrier = b
-	s.progress.Release() // The last request may have got no answer.
+	s.progress.Release() // The previous request may have gone without a response.
 	s.progress = s.notices.Split(quota.Bytes, noticeCost)
 	for _, w := range s.byID {
 		w.interruptPoll()
@@ -715,7 +714,7 @@ func (s *watchStream) requestProgress() error {
 	return nil
 }
 
-// removeBarrier lets the watches that wait at b go on. It does nothing if b was removed already. The caller holds mu.
+// removeBarrier releases the watches blocked on b. It is idempotent. The caller must hold mu.
 func (s *watchStream) removeBarrier(b *barrier) {
 	if s.barrier == b {
 		s.barrier = nil
@@ -724,7 +723,8 @@ func (s *watchStream) removeBarrier(b *barrier) {
 	}
 }
 
-// respondIfReached answers the pending progress request if all watches have reached its barrier. The caller holds mu.
+// respondIfReached responds to the pending progress request if every watch has reached its barrier. The caller must
+// hold mu.
 func (s *watchStream) respondIfReached() {
 	b := s.barrier
 	if b == nil {
@@ -743,11 +743,11 @@ func (s *watchStream) respondIfReached() {
 	}
 }
 
-// awaitBarrier blocks while the revision at, which w is about to send, is beyond a barrier. The caller holds mu, and
-// awaitBarrier releases it while it waits.
+// awaitBarrier blocks while revision at, which w is about to send, lies beyond a barrier. The caller must hold mu,
+// which is released while waiting.
 func (s *watchStream) awaitBarrier(w *watch, at kv.Revision) {
 	for s.barrier != nil && at > s.barrier.revision && w.ctx.Err() == nil {
-		w.sentUpTo = max(w.sentUpTo, at-1) // The watch has no earlier event left, so it has reached the barrier.
+		w.sentUpTo = max(w.sentUpTo, at-1) // w has no earlier events left, so it has reached the barrier.
 		done := s.barrier.done
 		s.respondIfReached()
 		if s.barrier == nil {
@@ -762,9 +762,9 @@ func (s *watchStream) awaitBarrier(w *watch, at kv.Revision) {
 	}
 }
 
-// nextPoll returns the context and the timeout for the next wait of a watch at its source. The wait is short if a
-// barrier needs the progress of this watch. Otherwise it lasts until a notification is due, if the client wants any,
-// and a progress request can interrupt it.
+// nextPoll returns the context and timeout for w's next poll of its source. The timeout is short if a barrier is
+// waiting for w. Otherwise the poll lasts until the next notification is due, if any were requested, and a progress
+// request can interrupt it.
 func (s *watchStream) nextPoll(w *watch) (context.Context, time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -780,14 +780,14 @@ func (s *watchStream) nextPoll(w *watch) (context.Context, time.Duration) {
 	return w.pollCtx, pollTimeout
 }
 
-// requiresLeader reports whether the client of a call prefers the error "no leader" to waiting for a primary.
+// requiresLeader reports whether the client prefers a "no leader" error to waiting for a primary.
 func requiresLeader(ctx context.Context) bool {
 	values := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
 	return slices.Contains(values, rpctypes.MetadataHasLeader)
 }
 
-// pauseToRetry reports whether to try again after err, and waits for [retryDelay] if so. The stream tries again
-// while the primary is missing or overloaded, because most clients never restart a watch that has failed.
+// pauseToRetry reports whether err should be retried and, if so, sleeps for [retryDelay]. The stream retries while the
+// primary is unavailable or overloaded, because most clients never restart a failed watch.
 func (s *watchStream) pauseToRetry(ctx context.Context, err error) bool {
 	code := status.Code(toEtcdError(err))
 	if s.requireLeader || (code != codes.Unavailable && code != codes.ResourceExhausted) {
@@ -801,7 +801,7 @@ func (s *watchStream) pauseToRetry(ctx context.Context, err error) bool {
 	}
 }
 
-// awaitRevision returns the revision of the map. It tries again as long as [watchStream.pauseToRetry] says so.
+// awaitRevision returns the map's revision, retrying according to [watchStream.pauseToRetry].
 func (s *watchStream) awaitRevision() (kv.Revision, error) {
 	for {
 		now, err := s.api.currentRevision(s.ctx)
@@ -811,7 +811,7 @@ func (s *watchStream) awaitRevision() (kv.Revision, error) {
 	}
 }
 
-// awaitWatcher opens the source of a watch. It tries again as long as [watchStream.pauseToRetry] says so.
+// awaitWatcher opens w's source, retrying according to [watchStream.pauseToRetry].
 func (s *watchStream) awaitWatcher(w *watch) (kv.Watcher, error) {
 	for {
 		events, err := s.api.opts.Service.Watch(w.ctx, &w.request)
