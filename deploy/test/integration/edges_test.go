@@ -56,7 +56,7 @@ func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
 			path := "/v1/nodes/" + name + "/maintenance"
 			a := c.order(http.MethodPut, path, `{"on":true}`)
 			require.Equal(t, problem.BadRequest, a.code(), "%s", a.body)
-			require.ErrorContains(t, a.failure(), "without "+name+" all writes to map default would be refused")
+			require.ErrorContains(t, a.failure(), "without "+name+", all writes to map default would be rejected")
 		}
 		c.mustPut("before", "1")
 		primary, standby := c.roles()
