@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// validateBucketTest checks the options that --test-bucket uses.
+// validateBucketTest validates the options used by --test-bucket.
 func (o Options) validateBucketTest() error {
 	switch err := wire.CheckBucketURL(o.Bucket.TestURL); {
 	case err != nil:
@@ -24,7 +24,8 @@ func (o Options) validateBucketTest() error {
 	return nil
 }
 
-// testBucket tests a store as a monitor does. Its object has a random name, so it may run beside any cluster.
+// testBucket runs the object store conformance test that a monitor would run. The test object has a random name, so it
+// is safe to use a bucket that serves a live cluster.
 func testBucket(ctx context.Context, o Options) error {
 	client := o.newBucketClient(o.Network.Dial)
 	defer client.Close()

@@ -15,35 +15,35 @@ import (
 )
 
 const (
-	// failoverBytes is more than the registry writes for a failover.
+	// failoverBytes is an upper bound on what the registry writes for one failover.
 	failoverBytes = 64 << 10
-	// probeTimeout is how long a write may take before the disk counts as failed.
+	// probeTimeout is how long a write may take before the disk is considered failed.
 	probeTimeout = 2 * time.Second
 )
 
-// probedLog is the registry's log, as the probe needs it. Its methods may be called concurrently.
+// probedLog is the part of the Raft log used by the probe. Implementations must be safe for concurrent use.
 type probedLog interface {
 	TestWrite() error
 	Waited() time.Duration
 }
 
-// diskProbe detects that the registry's disk cannot be written, before a failover needs it. It gets the result of each
-// write to the log, and the leader adds an entry every minute. So it rarely makes a write of its own. Err may be called
+// diskProbe detects an unwritable registry disk before a failover depends on it. It observes the result of every log
+// write, and the leader appends an entry every minute, so it rarely needs to write itself. Err may be called
 // concurrently with Run.
 type diskProbe struct {
 	*disk.Probe
 	files   disk.FS
-	logFile string        // the path of the registry's log
-	reserve *disk.Reserve // the disk space that is kept for the registry
+	logFile string        // path of the Raft log
+	reserve *disk.Reserve // disk space reserved for the registry
 
-	// watch sets these two fields.
+	// log and logInfo are set by watch.
 	log     probedLog
-	logInfo fs.FileInfo // logFile as it was opened
+	logInfo fs.FileInfo // logFile at the time it was opened
 
-	usesReserve bool // the disk is full, and the reserve is enough for a failover; belongs to Run
+	usesReserve bool // the disk is full, but the reserve suffices for a failover; owned by Run
 }
 
-// newDiskProbe returns a probe for a log that is not open yet. Only NoteWrite may be called before watch.
+// newDiskProbe returns a probe for a log that has not been opened yet. Only NoteWrite may be called before watch.
 func newDiskProbe(files disk.FS, dir string, reserve *disk.Reserve) *diskProbe {
 	d := &diskProbe{files: files, logFile: filepath.Join(dir, consensus.LogFile), reserve: reserve}
 	d.Probe = disk.NewProbe(disk.ProbeOptions{
@@ -55,16 +55,16 @@ func newDiskProbe(files disk.FS, dir string, reserve *disk.Reserve) *diskProbe {
 	return d
 }
 
-// watch gives the probe the log, which has just been opened.
+// watch attaches the probe to the newly opened log.
 func (d *diskProbe) watch(log probedLog) (err error) {
 	d.log = log
 	d.logInfo, err = d.files.Stat("disk check", d.logFile)
 	return err
 }
 
-// Run probes the disk until ctx ends, and calls failed after each round that leaves an error in Err.
+// Run probes the disk until ctx is done. It calls failed after each round that leaves Err non-nil.
 func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) error {
-	logged := "" // a state that lasts is logged once
+	logged := "" // last state logged, to suppress duplicates
 	return d.Probe.Run(ctx, func(err error) error {
 		state := fmt.Sprint(err, d.usesReserve)
 		switch {
@@ -82,11 +82,11 @@ func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) 
 	})
 }
 
-// prepare begins each round. It returns an error if the registry's log was deleted or replaced: writes to the open
-// file would still succeed, but the next start would not find them.
+// prepare runs at the start of each round. It returns an error if the Raft log was deleted or replaced, in which case
+// writes to the open file would succeed but be lost on restart.
 //
-// It also refills the reserve. A full disk is no error while the reserve has enough space for a failover. Nor is a
-// lack of file descriptors: the log is open already.
+// It also refills the reserve. A full disk is not an error as long as the reserve suffices for a failover. Neither is
+// file descriptor exhaustion, because the log is already open.
 func (d *diskProbe) prepare() error {
 	if err := disk.CheckPath(d.files, "disk check", d.logFile, d.logInfo); err != nil {
 		return err
@@ -99,7 +99,7 @@ func (d *diskProbe) prepare() error {
 	return err
 }
 
-// Err returns why the disk cannot be written, or nil.
+// Err returns an error if the disk is not writable.
 func (d *diskProbe) Err() error {
 	if waiting := max(d.Waiting(), d.log.Waited()); waiting > probeTimeout {
 		return fmt.Errorf("%s: write stalled for %s", d.logFile, waiting.Round(time.Second))

@@ -22,26 +22,25 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// These are the limits of an event stream.
+// Event stream limits.
 const (
-	// A subscriber chooses the interval of the keep-alive comments within these bounds.
+	// Subscribers can choose a keep-alive interval within these bounds.
 	minKeepAlive = 100 * time.Millisecond
 	maxKeepAlive = 10 * time.Second // also the default
-	// eventTimeout bounds each write. A slower subscriber is disconnected; it can connect again
-	// and continue.
+	// eventTimeout bounds each write. A slower subscriber is disconnected, and can reconnect to resume.
 	eventTimeout = 5 * time.Second
-	// flushSize is the number of buffered bytes at which events are sent, even if more follow.
+	// flushSize is the buffer size at which events are flushed even if more are pending.
 	flushSize = 4 << 10
 )
 
-// subscription holds the parameters of a subscriber.
+// subscription holds a subscriber's parameters.
 type subscription struct {
-	since     uint64 // id of the newest history event that the subscriber has seen
-	resume    bool   // since was given
+	since     uint64 // ID of the last history event that the subscriber has seen
+	resume    bool   // whether since was specified
 	keepAlive time.Duration
 }
 
-// subscriptionOf reads the parameters of a request for events. Last-Event-ID takes precedence over since, because
+// subscriptionOf parses the parameters of an event stream request. Last-Event-ID takes precedence over since, because
 // browsers send that header when they reconnect to the same URL.
 func subscriptionOf(r *http.Request) (subscription, error) {
 	s := subscription{keepAlive: maxKeepAlive}
@@ -77,8 +76,8 @@ func subscriptionOf(r *http.Request) (subscription, error) {
 	return s, nil
 }
 
-// events answers GET /v1/events with server-sent events: first the primary of each map, and then every change of a
-// primary and every new event of the history.
+// events serves GET /v1/events as server-sent events. It sends the current primary of each map, followed by every
+// primary change and new history event.
 func (a *api) events(w http.ResponseWriter, r *http.Request) {
 	sub, err := subscriptionOf(r)
 	if err != nil {
@@ -113,21 +112,22 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// eventWriter sends events to one subscriber, in the goroutine of its request. There is no queue: the writer
-// compares the coordinator's latest state with what it has sent. So a slow subscriber costs no memory and delays
-// nothing. It misses intermediate states of a primary, but no event that the history still has.
+// eventWriter streams events to one subscriber from the request's goroutine. Instead of queueing events, it diffs the
+// coordinator's latest state against what it has already sent, so a slow subscriber neither consumes memory nor delays
+// anything else. Such a subscriber may miss intermediate primary states, but never an event that is still in the
+// history.
 type eventWriter struct {
 	out          http.ResponseWriter
 	controller   *http.ResponseController
-	showsHistory bool                      // the subscriber may see the history
-	showsMap     func(protocol.MapID) bool // reports whether the subscriber may see a map
-	primaries    map[protocol.MapID]uint64 // for each map, a hash of what was last sent; a copy is much larger
-	seed         maphash.Seed              // of those hashes
-	lastID       uint64                    // the id of the newest history event that was sent or skipped
-	buf          []byte                    // events that flush has not written yet
+	showsHistory bool                      // whether the subscriber may read the history
+	showsMap     func(protocol.MapID) bool // reports whether the subscriber may read a map
+	primaries    map[protocol.MapID]uint64 // hash of the last event sent per map; far smaller than a copy
+	seed         maphash.Seed              // seed for those hashes
+	lastID       uint64                    // ID of the last history event sent or skipped
+	buf          []byte                    // unflushed events
 }
 
-// clusterState is the result of [apiCoordinator].Latest.
+// clusterState holds the results of [apiCoordinator].Latest.
 type clusterState struct {
 	primaries []wire.PrimaryEvent
 	history   []registry.HistoryEvent
@@ -168,7 +168,7 @@ func (w *eventWriter) run(ctx context.Context, c apiCoordinator, state clusterSt
 	}
 }
 
-// send sends the events that the subscriber has not received yet.
+// send sends the events that the subscriber has not yet received.
 func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.HistoryEvent) error {
 	from, _ := slices.BinarySearchFunc(history, w.lastID+1, func(e registry.HistoryEvent, id uint64) int {
 		return cmp.Compare(e.ID, id)
@@ -184,7 +184,7 @@ func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.His
 			continue
 		}
 		delete(w.primaries, e.Map)
-		// primaries is not empty, because the default map cannot be dropped.
+		// primaries is never empty, because the default map cannot be deleted.
 		dropped := wire.PrimaryEvent{Cluster: primaries[0].Cluster, Map: e.Map, MapName: e.MapName, Dropped: true}
 		if err := w.add(wire.EventPrimary, dropped); err != nil {
 			return err
@@ -196,8 +196,8 @@ func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.His
 	return w.flush()
 }
 
-// sendPrimaries adds an event for each primary that has changed. It does not report a missing map as dropped,
-// because the registry may have been replaced. Only the history proves a drop.
+// sendPrimaries adds an event for each primary that has changed. It does not report a missing map as deleted, because
+// the registry may have been replaced; only a history event proves a deletion.
 func (w *eventWriter) sendPrimaries(primaries []wire.PrimaryEvent) error {
 	for _, p := range primaries {
 		hash := maphash.Comparable(w.seed, p)
@@ -212,7 +212,7 @@ func (w *eventWriter) sendPrimaries(primaries []wire.PrimaryEvent) error {
 	return nil
 }
 
-// add appends an event to the buffer, and sends the buffer if it is full.
+// add buffers an event, and flushes the buffer if it is full.
 func (w *eventWriter) add(name string, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
@@ -225,7 +225,7 @@ func (w *eventWriter) add(name string, v any) error {
 	return nil
 }
 
-// flush writes the buffered events to the subscriber, within eventTimeout.
+// flush writes the buffered events to the subscriber, subject to eventTimeout.
 func (w *eventWriter) flush() error {
 	if len(w.buf) == 0 {
 		return nil

@@ -11,15 +11,15 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// clientMetrics measure the clients' requests that this monitor answers. Its methods may be called concurrently.
+// clientMetrics instruments the client requests served by this monitor. It is safe for concurrent use.
 type clientMetrics struct {
 	requests  *prometheus.CounterVec
 	duration  *prometheus.HistogramVec
 	reads     *prometheus.CounterVec
 	fallbacks *prometheus.CounterVec
 	nodes     func() []string // returns the names of the cluster's nodes
-	series    sync.Map        // of *requestSeries; see seriesOf
-	counted   sync.Map        // its keys are the names of the nodes that have a series in reads or resends
+	series    sync.Map        // cache of *requestSeries; see seriesOf
+	counted   sync.Map        // set of node names that have a series in reads or fallbacks
 }
 
 func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientMetrics {
@@ -47,7 +47,7 @@ func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientM
 	return m
 }
 
-// observe records an answered request.
+// observe records a completed request.
 func (m *clientMetrics) observe(op string, status int, node string, took time.Duration) {
 	series := m.seriesOf(op, status)
 	series.requests.Inc()
@@ -58,13 +58,14 @@ func (m *clientMetrics) observe(op string, status int, node string, took time.Du
 	}
 }
 
-// requestSeries are the series of one operation and status.
+// requestSeries holds the series for one operation and status code.
 type requestSeries struct {
 	requests prometheus.Counter
 	duration prometheus.Observer
 }
 
-// seriesOf returns the series from a cache. A lookup by their labels takes about 1% of the time of a small request.
+// seriesOf returns the cached series for op and status. A lookup by label would cost about 1% of the time spent on a
+// small request.
 func (m *clientMetrics) seriesOf(op string, status int) *requestSeries {
 	type key struct {
 		op     string
@@ -78,28 +79,27 @@ func (m *clientMetrics) seriesOf(op string, status int) *requestSeries {
 	return series
 }
 
-// resent counts a read that was sent to the primary because a standby did not answer in time.
+// resent counts a read that was retried on the primary after a standby timed out.
 func (m *clientMetrics) resent(standby string) {
 	m.fallbacks.WithLabelValues(standby).Inc()
 	m.markCounted(standby)
 }
 
-// markCounted records that a node has a series, so that Collect can delete it after the node's removal. It must be
-// called after the counter was increased. In the other order, a Collect in between would forget the node, and the
-// series would stay forever.
+// markCounted records that node has a series, so that Collect can delete it once the node is removed. It must be called
+// after the counter is incremented. Otherwise a concurrent Collect could forget the node and leak the series.
 func (m *clientMetrics) markCounted(node string) {
 	if _, known := m.counted.Load(node); !known {
 		m.counted.Store(node, nil)
 	}
 }
 
-// Describe implements prometheus.Collector, for the counters by node.
+// Describe implements [prometheus.Collector] for the per-node counters.
 func (m *clientMetrics) Describe(out chan<- *prometheus.Desc) {
 	m.reads.Describe(out)
 	m.fallbacks.Describe(out)
 }
 
-// Collect implements prometheus.Collector. It drops the counters of removed nodes.
+// Collect implements [prometheus.Collector]. It deletes the series of removed nodes.
 func (m *clientMetrics) Collect(out chan<- prometheus.Metric) {
 	exists := map[string]bool{}
 	for _, name := range m.nodes() {
@@ -117,7 +117,7 @@ func (m *clientMetrics) Collect(out chan<- prometheus.Metric) {
 	m.fallbacks.Collect(out)
 }
 
-// registerGauges registers the metrics that are read at each scrape.
+// registerGauges registers the gauges that are computed on each scrape.
 func (m *clientMetrics) registerGauges(reg prometheus.Registerer, port *endpoint.Endpoint) {
 	gauge := func(name, help string, value func() float64) {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "understudy_proxy_" + name, Help: help}, value))

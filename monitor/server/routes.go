@@ -21,60 +21,59 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// apiCoordinator is what the handlers need of the coordinator. Its methods may be called concurrently.
+// apiCoordinator is the part of the coordinator used by the handlers. Implementations must be safe for concurrent use.
 type apiCoordinator interface {
-	// Heartbeat processes a heartbeat and returns the registry's state. It never waits for a
-	// disk. conn identifies the connection.
+	// Heartbeat processes a heartbeat received on conn and returns the current assignment. It never blocks on disk I/O.
 	Heartbeat(conn any, hb *wire.Heartbeat) (*wire.Assignment, error)
-	// ConnClosed reports that a connection for heartbeats was closed.
+	// ConnClosed reports that a heartbeat connection was closed.
 	ConnClosed(conn any)
 	// Propose applies a primary's proposal to the registry.
 	Propose(ctx context.Context, p *wire.Proposal) (wire.ProposalResponse, error)
-	// Cluster returns the current status, and History the past events.
+	// Cluster returns the current status, and History returns past events.
 	Cluster() wire.Cluster
 	History() registry.History
-	// Latest returns the primary of every map, and the history with its oldest event first. They must not be
-	// modified. The channel is closed at the next change, and is nil after the monitor has stopped.
+	// Latest returns the primary of every map and the history, oldest event first. The caller must not modify them. The
+	// channel is closed on the next change, and is nil once the monitor has stopped.
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})
-	// Explain returns which nodes could take over, and why others could not.
+	// Explain reports which nodes are eligible for promotion, and why the others are not.
 	Explain() (wire.Explain, error)
 	// Evidence returns the nodes' reports, from which a lost registry could be rebuilt.
 	Evidence() (wire.Evidence, error)
-	// MapStatus returns the status of a map by its name.
+	// MapStatus returns the status of the named map.
 	MapStatus(name string) (wire.MapStatus, error)
 	// Users returns all users, without their passwords.
 	Users() wire.Users
-	// Ready returns why this monitor cannot do its work now, or nil.
+	// Ready returns an error if this monitor is not ready.
 	Ready() error
 }
 
-// apiMembership is what the handlers need of the membership. Its methods may be called concurrently.
+// apiMembership is the part of the membership used by the handlers. Implementations must be safe for concurrent use.
 type apiMembership interface {
-	// AtLeader runs next at the leading monitor.
+	// AtLeader runs next on the leader, forwarding the request if necessary.
 	AtLeader(next http.Handler) http.Handler
-	// RefreshMap waits until a name stands for the same map here as at the leader, or for none at both.
+	// RefreshMap waits until this monitor and the leader agree on which map, if any, name refers to.
 	RefreshMap(ctx context.Context, name string) error
-	// Self describes this monitor. Meet does too, in answer to another monitor's description.
+	// Self returns this monitor's status. QueryPeer returns it in exchange for a peer's.
 	Self() wire.MonitorSelf
 	QueryPeer(who wire.MonitorSelf) wire.MonitorSelf
-	// Join admits a monitor that asks for it. Only the leader can do that.
+	// Join admits a monitor at its own request. It succeeds only on the leader.
 	Join(ctx context.Context, who wire.MonitorSelf) error
-	// TestBucket returns an error unless this monitor reaches a bucket, and its store passes the test.
+	// TestBucket returns an error unless the bucket is reachable from this monitor and passes the conformance test.
 	TestBucket(ctx context.Context, url string) error
 }
 
-// apiOptions are what [addRoutes] needs.
+// apiOptions holds the dependencies of [addRoutes].
 type apiOptions struct {
 	Coordinator apiCoordinator
 	Membership  apiMembership
-	Raft        http.Handler  // accepts Raft's connections from other monitors
-	Users       *access.Users // decides which maps a user may see; nil allows all
+	Raft        http.Handler  // accepts Raft connections from other monitors
+	Users       *access.Users // authorizes access to maps; nil allows everything
 	Requests    *requestTally
-	Admin       string // the lines that the index has for operators' orders
+	Admin       string // index lines for the admin requests
 }
 
-// api has the handlers of the paths that only a monitor serves. Those for nodes and other monitors are in
-// paths_internal.go, and the event stream is in events.go.
+// api implements the monitor-specific HTTP handlers. Handlers for nodes and peers are in routes_internal.go, and the
+// event stream is in events.go.
 type api struct {
 	*endpoint.Router
 	users       *access.Users
@@ -84,7 +83,7 @@ type api struct {
 	receiver    heartbeat.Receiver
 }
 
-// addRoutes adds a monitor's paths to r, except the orders. A new path also needs a line in indexEntries, and its
+// addRoutes registers all monitor routes except admin requests. A new route also needs an entry in indexEntries and a
 // permission in pkg/transport/access/permissions.go.
 func addRoutes(r *endpoint.Router, o apiOptions) {
 	a := &api{Router: r, coordinator: o.Coordinator, membership: o.Membership, users: o.Users, requests: o.Requests}
@@ -118,7 +117,7 @@ func addRoutes(r *endpoint.Router, o apiOptions) {
 	r.Get(webui.PathView, a.uiStatus)
 }
 
-// reply returns a handler that answers with the result of get as JSON, or with its error.
+// reply returns a handler that responds with get's result as JSON, or with its error.
 func (a *api) reply(get func(http.ResponseWriter, *http.Request) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		v, err := get(w, r)
@@ -126,25 +125,25 @@ func (a *api) reply(get func(http.ResponseWriter, *http.Request) (any, error)) h
 	}
 }
 
-// serveValue is reply for a function that needs no request and cannot fail.
+// serveValue is like reply, for a function that takes no request and cannot fail.
 func serveValue[A any](a *api, get func() A) http.HandlerFunc {
 	return a.reply(func(http.ResponseWriter, *http.Request) (any, error) { return get(), nil })
 }
 
-// serveResult is reply for a function that needs no request.
+// serveResult is like reply, for a function that takes no request.
 func serveResult[A any](a *api, get func() (A, error)) http.HandlerFunc {
 	return a.reply(func(http.ResponseWriter, *http.Request) (any, error) { return get() })
 }
 
-// maps answers with the maps that the user may read.
+// maps lists the maps that the user may read.
 func (a *api) maps(_ http.ResponseWriter, r *http.Request) (any, error) {
 	return slices.DeleteFunc(a.coordinator.Cluster().Maps, func(m wire.MapStatus) bool {
 		return a.users.MayRead(r.Context(), m.Map) != nil
 	}), nil
 }
 
-// oneMap answers with the status of one map. A user who is limited to a map gets the same refusal for every other
-// name, whether that map exists or not. Otherwise the user could find out the names of other maps.
+// oneMap returns the status of one map. A user restricted to a single map gets the same error for every other name,
+// whether or not that map exists, so that map names cannot be enumerated.
 func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	name, err := endpoint.PathName(r)
 	if err != nil {
@@ -166,7 +165,7 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	return status, err
 }
 
-// visibleMap returns the status of a map, unless it is hidden during a restore.
+// visibleMap returns the status of a map, or an error if it is hidden by a restore.
 func (a *api) visibleMap(name string) (wire.MapStatus, error) {
 	status, err := a.coordinator.MapStatus(name)
 	if err != nil {
@@ -175,8 +174,8 @@ func (a *api) visibleMap(name string) (wire.MapStatus, error) {
 	return status, protocol.MapConfig{Name: name, Hidden: status.Hidden}.CheckVisible()
 }
 
-// uiStatus answers with what the browser page shows. The leader has the best view, so the request is forwarded to it.
-// While no leader is known, this monitor answers with its own view: the page matters most then.
+// uiStatus serves the web UI's status data. It forwards the request to the leader, which has the most accurate status.
+// If there is no leader, it serves the local status, because that is when the UI matters most.
 func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 	status := a.coordinator.Cluster()
 	if status.Leader != a.Process.Name && status.Leader != "" && r.Header.Get(wire.HeaderForwarded) == "" {
@@ -185,17 +184,17 @@ func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 	}
 	may := uiserver.PermissionsOf(r.Context(), a.users)
 	v := uiserver.NewStatus(a.Process.Name, status, may)
-	if may.All { // The tally covers the requests to all maps.
+	if may.All { // The tally covers requests to all maps.
 		v.Hour = a.requests.summary()
 		v.Changes = a.requests.changes.Update(a.coordinator.History(), a.requests)
 	}
 	a.Respond(w, r, http.StatusOK, v)
 }
 
-// live answers while the process runs.
+// live is the liveness check. It always succeeds.
 func live(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "alive") }
 
-// ready answers 200 if this monitor can do its work now.
+// ready is the readiness check.
 func (a *api) ready(w http.ResponseWriter, _ *http.Request) {
 	if err := a.coordinator.Ready(); err != nil {
 		writeText(w, http.StatusServiceUnavailable, "not ready: "+err.Error())
@@ -204,7 +203,7 @@ func (a *api) ready(w http.ResponseWriter, _ *http.Request) {
 	writeText(w, http.StatusOK, "ready")
 }
 
-// noReplica answers a load balancer that looks for a primary or a standby. A monitor is neither.
+// noReplica fails a load balancer's check for a primary or standby, because a monitor is neither.
 func (a *api) noReplica(w http.ResponseWriter, _ *http.Request) {
 	writeText(w, http.StatusServiceUnavailable, a.Process.Name+" is a monitor: it holds no replica and only forwards requests")
 }
@@ -213,10 +212,10 @@ func writeText(w http.ResponseWriter, status int, text string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_, _ = fmt.Fprintln(w, text) // An error means that the client has disconnected.
+	_, _ = fmt.Fprintln(w, text) // An error means that the client disconnected.
 }
 
-// waited receives the Go library's report of its failed and slow requests.
+// waited accepts the Go library's report of failed and slow requests.
 func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
 	seen, err := endpoint.ReadAdminRequest[wire.Waited](w, r)
 	if err == nil {
@@ -229,7 +228,7 @@ func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
 	return seen, nil
 }
 
-// indexEntry is a line of the index, the list of paths that GET / shows.
+// indexEntry is one line of the route index served at GET /.
 type indexEntry struct{ methods, path, summary string }
 
 func indexEntries() []indexEntry {
@@ -273,7 +272,7 @@ func indexEntries() []indexEntry {
 	}
 }
 
-// index returns the handler that lists all paths as text. orders has the lines for the operators' orders.
+// index returns a handler that lists all routes as text. adminRoutes contains the lines for admin requests.
 func index(adminRoutes string) http.HandlerFunc {
 	var b strings.Builder
 	b.WriteString("Understudy monitor\n\n")

@@ -11,12 +11,12 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// connID identifies a connection that carries heartbeats, by its address in memory. It has a field, because values
-// of size zero may share one address.
+// connID identifies a heartbeat connection by pointer identity. It is not empty because distinct zero-size values may
+// share an address.
 type connID struct{ _ byte }
 
-// heartbeats receives a node's heartbeats on one connection. The rules use the end of the
-// connection as an early sign of a failure.
+// heartbeats receives a node's heartbeats over one connection. The failover rules treat a closed connection as an early
+// sign of failure.
 func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 	conn, peer := new(connID), access.PeerOf(r.Context())
 	upgraded := a.receiver.Serve(w, r, func(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error) {
@@ -24,14 +24,14 @@ func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 		if err != nil {
 			return nil, err
 		}
-		// On an encrypted connection the sender is known, and a node may report only about itself.
+		// An encrypted connection authenticates the sender, which may report only on itself.
 		sender := access.Peer{Encrypted: true, Role: access.RoleNode, Name: hb.Name, UUID: hb.UUID, Incarnation: hb.Incarnation}
 		if peer.Encrypted && peer != sender {
 			err := problem.Errorf(problem.Forbidden, "heartbeat for %s was sent by %s", hb.Name, peer.Name)
 			a.users.AuditDenial(r.Context(), "heartbeat", hb.Name, err)
 			return nil, err
 		}
-		// The message may have only the changes. The receiver has merged them into the connection's whole lists.
+		// The message may be a delta, so use the full lists that the receiver has accumulated for the connection.
 		hb.State, hb.Maps, hb.Dropped = maps.State, maps.Maps, maps.Dropped
 		return a.coordinator.Heartbeat(conn, hb)
 	})
@@ -40,8 +40,7 @@ func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// decodeHeartbeat decodes a heartbeat. It ignores unknown fields, which a newer release may
-// send.
+// decodeHeartbeat decodes and validates a heartbeat. Unknown fields are ignored for forward compatibility.
 func decodeHeartbeat(data []byte) (*wire.Heartbeat, error) {
 	hb := new(wire.Heartbeat)
 	if err := decodeMessage(data, hb, &hb.V); err != nil {
@@ -53,8 +52,7 @@ func decodeHeartbeat(data []byte) (*wire.Heartbeat, error) {
 	return hb, nil
 }
 
-// propose applies a primary's proposal to the registry. A node may propose only the changes of which it is the
-// primary.
+// propose applies a primary's proposal to the registry. A node may propose only changes that name it as the primary.
 func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 	p := new(wire.Proposal)
 	if err := readMessage(w, r, p, &p.V); err != nil {
@@ -69,7 +67,7 @@ func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 	return a.coordinator.Propose(r.Context(), p)
 }
 
-// queryPeer exchanges descriptions with another monitor.
+// queryPeer exchanges status with another monitor.
 func (a *api) queryPeer(w http.ResponseWriter, r *http.Request) (any, error) {
 	var who wire.MonitorSelf
 	if err := readMessage(w, r, &who, &who.V); err != nil {
@@ -81,7 +79,7 @@ func (a *api) queryPeer(w http.ResponseWriter, r *http.Request) (any, error) {
 	return self, nil
 }
 
-// join admits a monitor that asks for it.
+// join handles a monitor's request to join the registry.
 func (a *api) join(w http.ResponseWriter, r *http.Request) (any, error) {
 	var who wire.MonitorSelf
 	if err := readMessage(w, r, &who, &who.V); err != nil {
@@ -93,7 +91,7 @@ func (a *api) join(w http.ResponseWriter, r *http.Request) (any, error) {
 	return a.membership.Self(), nil
 }
 
-// testBucket tests a bucket that the leader wants to add.
+// testBucket tests a bucket that the leader is about to add.
 func (a *api) testBucket(w http.ResponseWriter, r *http.Request) (any, error) {
 	var test wire.BucketTest
 	if err := readMessage(w, r, &test, &test.V); err != nil {
@@ -102,7 +100,7 @@ func (a *api) testBucket(w http.ResponseWriter, r *http.Request) (any, error) {
 	return test, a.membership.TestBucket(r.Context(), test.URL)
 }
 
-// readMessage reads the request's body, and decodes it as decodeMessage does.
+// readMessage reads the request body and decodes it with decodeMessage.
 func readMessage(w http.ResponseWriter, r *http.Request, message any, v *int) error {
 	data, err := web.ReadJSON(w, r, wire.MaxAdminRequest)
 	if err != nil {
@@ -111,8 +109,8 @@ func readMessage(w http.ResponseWriter, r *http.Request, message any, v *int) er
 	return decodeMessage(data, message, v)
 }
 
-// decodeMessage decodes a message and checks its format version. v must point to the message's field V. If the
-// message is invalid and has another version, the error names the version, which is the likely cause.
+// decodeMessage decodes message and checks its format version. v must point to the message's V field. If decoding fails
+// and the version is unsupported, the error reports the version mismatch as the likely cause.
 func decodeMessage(data []byte, message any, v *int) error {
 	err := json.Unmarshal(data, message)
 	if err == nil {

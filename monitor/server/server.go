@@ -1,10 +1,11 @@
-// Package server runs a monitor. It connects the monitor's parts, and serves its HTTP paths:
+// Package server wires together a monitor's components and serves its HTTP API:
 //   - Package consensus replicates the registry among the monitors.
-//   - Package coordinator runs the failover rules, which are in pkg/protocol/failover.
-//   - Package orders carries out the orders of operators, and package hook reports failovers to other programs.
-//   - Package endpoint serves the clients' requests, as it does in a node.
+//   - Package coordinator drives the failover rules in pkg/protocol/failover.
+//   - Package admin executes admin requests, and package hook notifies external systems of failovers.
+//   - Package endpoint serves client requests, as it does on a node.
 //
-// Read server.go first: [Run] starts every part, with [Options]. paths.go lists the paths that only a monitor has.
+// Start with [Run] in server.go, which starts every component as configured by [Options]. The monitor-specific routes
+// are in routes.go.
 package server
 
 import (
@@ -43,21 +44,21 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// reserveBytes is the disk space that is kept for the registry's log. It is enough for hundreds of failovers.
+// reserveBytes is the disk space reserved for the Raft log, enough for hundreds of failovers.
 const reserveBytes = 1 << 20
 
-// resolveInterval is the time between two passes of resolveNames.
+// resolveInterval is the period of resolveNames.
 const resolveInterval = 2 * time.Second
 
 const (
-	// healthInterval is the time between two checks of the cluster's health, for the log.
+	// healthInterval is the period of logHealth.
 	healthInterval = 5 * time.Second
-	// maxLoggedProblems bounds the problems in one log line. Each of 1,000 maps can have one.
+	// maxLoggedProblems limits the problems per log line, because each of 1,000 maps could contribute one.
 	maxLoggedProblems = 5
 )
 
-// Run runs a monitor until ctx ends, or returns why it cannot continue. If the data directory turns out to be an
-// old copy, Run sets its log aside and starts again as a new monitor, which joins the others.
+// Run runs a monitor until ctx is done or a fatal error occurs. If the data directory turns out to be stale, Run
+// quarantines the Raft log and restarts as a new monitor, which rejoins its peers.
 func Run(ctx context.Context, o Options) error {
 	if err := o.Validate(); err != nil {
 		return err
@@ -65,12 +66,12 @@ func Run(ctx context.Context, o Options) error {
 	if o.Bucket.TestURL != "" {
 		return testBucket(ctx, o)
 	}
-	if o.Bucket.KeyFile != "" { // Otherwise a wrong file could go unnoticed until a bucket is added.
+	if o.Bucket.KeyFile != "" { // Otherwise an invalid file could go unnoticed until a bucket is added.
 		if err := bucket.CheckKeyFile(o.Bucket.KeyFile); err != nil {
 			return fmt.Errorf("--bucket-key-file: %w", err)
 		}
 	}
-	externalDial := o.Network.Dial // Secure replaces Dial by one that works only within the cluster.
+	externalDial := o.Network.Dial // Secure replaces Dial with a dialer that works only within the cluster.
 	limited, flushLog := logs.Limit(o.Log.With().Str("monitor", o.Name).Logger())
 	defer flushLog()
 	o.Advertise, o.Log = o.advertised(), limited
@@ -93,8 +94,8 @@ func Run(ctx context.Context, o Options) error {
 	}
 }
 
-// runOnce opens the monitor's parts and runs their goroutines, until ctx ends or one of them fails. outside
-// connects to programs that are no part of the cluster.
+// runOnce opens the monitor's components and runs them until ctx is done or one of them fails. externalDial connects to
+// hosts outside the cluster.
 func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err error) {
 	log := o.Log
 	ln, err := o.Network.Listen(ctx, o.Listen)
@@ -120,13 +121,13 @@ func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err erro
 	g.Go("hook", m.newHook(o, externalDial, log).Run)
 	g.Go("disk probe", func(ctx context.Context) error {
 		return m.disk.Run(ctx, log, func() {
-			// The status of the other monitors must name the cause at once.
+			// Tell the peers now, so that their status shows the cause immediately.
 			m.membership.Announce(ctx)
 			m.transferLeadership(ctx, log)
 		})
 	})
 	g.Go("leadership", func(ctx context.Context) error {
-		// A monitor that stops hands the leadership over, so that the others need not wait for an election timeout.
+		// Transfer leadership on shutdown, so that the peers need not wait for an election timeout.
 		<-ctx.Done()
 		m.store.Resign(context.WithoutCancel(ctx))
 		return nil
@@ -144,7 +145,7 @@ func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err erro
 	return err
 }
 
-// monitor holds the parts of a running monitor.
+// monitor holds the components of a running monitor.
 type monitor struct {
 	disk        *diskProbe
 	store       *consensus.Store
@@ -158,7 +159,7 @@ type monitor struct {
 	requests      *requestTally
 }
 
-// open opens the store, and creates and connects the other parts. The caller starts them, and must close m.store.
+// open opens the store and wires up the other components. The caller must start them, and must close m.store.
 func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*monitor, error) {
 	log := o.Log
 	metrics, err := o.Metrics("monitor")
@@ -173,8 +174,8 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 	}
 	probe := newDiskProbe(cmp.Or(o.ProbedFiles, disk.OS()), o.Data, reserve)
 	m := &monitor{hookMetrics: hookMetrics, users: new(access.Users), disk: probe}
-	// The store reports changes before the coordinator exists, which needs the store. These reports can be dropped,
-	// because the coordinator reads the newest state when it starts.
+	// The coordinator depends on the store, so the store can report changes before the coordinator exists. It is safe
+	// to drop those notifications because the coordinator reads the latest state on startup.
 	var started atomic.Pointer[coordinator.Coordinator]
 	changed := func() {
 		if c := started.Load(); c != nil {
@@ -250,7 +251,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 	return m, nil
 }
 
-// newEndpoint creates the endpoint that serves the clients' requests, and its metrics. It does not listen yet.
+// newEndpoint creates the client endpoint and its metrics. It does not start listening.
 func (m *monitor) newEndpoint(o Options, metrics *prometheus.Registry) {
 	m.clientMetrics = newClientMetrics(metrics, m.coordinator.Nodes)
 	m.endpoint = endpoint.New(endpoint.Options{
@@ -266,7 +267,7 @@ func (m *monitor) newEndpoint(o Options, metrics *prometheus.Registry) {
 		Observe:         m.clientMetrics.observe,
 		Cluster:         func() string { return m.store.State().Cluster },
 		Size: func() int64 {
-			status, _ := m.coordinator.MapStatus(protocol.DefaultMapName) // After an error the size is 0.
+			status, _ := m.coordinator.MapStatus(protocol.DefaultMapName) // The size is 0 on error.
 			return status.Size.Bytes
 		},
 	})
@@ -274,8 +275,7 @@ func (m *monitor) newEndpoint(o Options, metrics *prometheus.Registry) {
 	m.applySettings(o.Settings)
 }
 
-// configureReroute completes the options of the reroute client for the map o.Map. That client learns the map's
-// primary from the coordinator.
+// configureReroute configures the reroute client for o.Map to get its routes from the coordinator.
 func (m *monitor) configureReroute(o *reroute.Options) error {
 	id := o.Map
 	name, ok := m.coordinator.MapName(id)
@@ -289,8 +289,8 @@ func (m *monitor) configureReroute(o *reroute.Options) error {
 	return nil
 }
 
-// applySettings applies the cluster's settings to the endpoint, and closes the reroute clients of dropped maps. It
-// is called after each change of the registry, with the coordinator's mutex held.
+// applySettings applies the cluster settings to the endpoint and closes the reroute clients of deleted maps. It is
+// called after each registry change, with the coordinator's mutex held.
 func (m *monitor) applySettings(s protocol.Settings) {
 	m.endpoint.Maps.Retain(func(id protocol.MapID) bool {
 		_, exists := m.coordinator.MapName(id)
@@ -301,7 +301,7 @@ func (m *monitor) applySettings(s protocol.Settings) {
 	m.requests.heartbeatInterval.Store(int64(s.HeartbeatInterval))
 }
 
-// newHook returns the hook that reports the coordinator's events.
+// newHook returns the hook that delivers the coordinator's events.
 func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook.Hook {
 	return hook.New(hook.Options{
 		Command: o.Hook.Command, URL: o.Hook.URL, Secret: o.Hook.Secret, Proxy: o.Hook.Proxy,
@@ -316,16 +316,16 @@ func (m *monitor) newHook(o Options, dial secure.Dial, log zerolog.Logger) *hook
 	})
 }
 
-// transferLeadership transfers the leadership to another monitor, if this one leads.
+// transferLeadership transfers leadership to a peer if this monitor is the leader.
 func (m *monitor) transferLeadership(ctx context.Context, log zerolog.Logger) {
 	if err := m.store.TransferLeadership(ctx, ""); err != nil {
 		log.Debug().Err(err).Msg("failed to transfer leadership")
 	}
 }
 
-// resolveNames resolves the host names of all nodes and monitors in advance, until ctx ends. So a failover does not
-// wait for a resolver. The port also learns which addresses belong to the cluster, so that a flood of other
-// connections does not keep them out.
+// resolveNames periodically resolves the host names of all nodes and monitors until ctx is done, so that a failover
+// never waits for DNS. This also tells the listener which addresses belong to the cluster, so that a connection flood
+// cannot lock them out.
 func (m *monitor) resolveNames(ctx context.Context, learn func(address string)) error {
 	for {
 		for _, n := range m.store.State().Nodes {
@@ -342,27 +342,27 @@ func (m *monitor) resolveNames(ctx context.Context, learn func(address string)) 
 	}
 }
 
-// logHealth logs the page's summary while the cluster is not well, until ctx ends. Other code does not warn of a
-// process that is missing after a start or a stop, because that is normal for a while. This is the warning if it
-// stays away.
+// logHealth logs the web UI's summary while the cluster is unhealthy, until ctx is done. A process is expected to be
+// missing briefly after a start or stop, so no other code warns about it. logHealth provides the warning if it does not
+// come back.
 func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger) error {
 	var unhealthy daemon.FaultLog
 	for wake.Sleep(ctx, wake.Until(healthInterval)) == nil {
 		if leader := m.store.LeaderName(); leader != name && leader != "" {
-			unhealthy.End() // The leader has the better view, and logs it.
+			unhealthy.End() // The leader logs it, and has the more accurate status.
 			continue
 		}
 		status := m.coordinator.Cluster()
 		switch v := uiserver.NewStatus(name, status, uiserver.AllPermissions()); {
-		case ctx.Err() != nil: // The status of a stopped coordinator is empty.
+		case ctx.Err() != nil: // A stopped coordinator returns an empty status.
 		case needsAttention(status):
 			level := zerolog.WarnLevel
 			if v.Health == webui.Failure {
-				// This may be the only error in the log. The rules log a refused failover as an info if the primary was
-				// stopped, or has never sent a heartbeat.
+				// This may be the only error in the log, because the rules log a rejected failover at info level if the
+				// primary was stopped or has never sent a heartbeat.
 				level = zerolog.ErrorLevel
 			}
-			// The texts of problems have times in them, so only their number makes a new line.
+			// Problem texts contain times, so deduplicate on their count instead.
 			unhealthy.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
 				Strs("problems", v.Problems[:min(len(v.Problems), maxLoggedProblems)]).Msg("cluster is unhealthy")
 		case unhealthy.End():
@@ -372,8 +372,8 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 	return nil
 }
 
-// needsAttention reports whether a status has a finding that is worth a warning in the log. With a replication factor
-// of 1, the operator has chosen to do without failover.
+// needsAttention reports whether c has a finding that merits a warning. Unavailable failover does not count if the
+// replication factor is 1, because the operator has opted out of it.
 func needsAttention(c wire.Cluster) bool {
 	unexpected := diagnose.Check(c, time.Now()).Filter(func(f diagnose.Finding) bool {
 		return f.Code != diagnose.FailoverUnavailable || c.Settings.ReplicationFactor > 1

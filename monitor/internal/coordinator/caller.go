@@ -17,20 +17,20 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// caller sends the coordinator's HTTP requests to nodes and monitors. It knows nothing of the rules or the
-// registry. Its methods block, so they must not be called with Coordinator.mu held. They may be called
-// concurrently.
+// caller sends the coordinator's HTTP requests to nodes and monitors, independently of the rules and the registry. It
+// is safe for concurrent use. Its methods block, so Coordinator.mu must not be held.
 type caller struct {
 	probeClient *http.Client // opens a new connection for each probe
-	client      *http.Client // keeps its connections; for pushes and orders
+	client      *http.Client // reuses connections; for pushes and admin requests
 	lastEncoded atomic.Pointer[encodedAssignment]
 }
 
-// maxConnsPerNode bounds the connections for pushes and orders to one node. There are several, because the primaries of
-// many maps on a node may be sealed at the same time.
+// maxConnsPerNode limits the connections to one node for pushes and admin requests. Several are needed because many
+// primaries on a node may be quiesced concurrently.
 const maxConnsPerNode = 8
 
-// diskTestSlack is added to [wire.DiskTestTimeout] for the round trip, so that a node's report of a timeout arrives.
+// diskTestSlack is added to [wire.DiskTestTimeout] to cover the round trip, so that the node's own timeout report can
+// arrive.
 const diskTestSlack = 200 * time.Millisecond
 
 func newCaller(dial func(ctx context.Context, network, address string) (net.Conn, error)) *caller {
@@ -60,8 +60,8 @@ func (c *caller) getHeartbeat(ctx context.Context, address string) (*wire.Heartb
 	return callForHeartbeat(ctx, c.probeClient, http.MethodGet, address, wire.PathProbe, nil)
 }
 
-// assign sends an assignment to a node, and returns the heartbeat with which the node answers. If the node refuses
-// the assignment, the error is a [problem.Error].
+// assign sends an assignment to a node and returns the heartbeat in its response. If the node rejects the assignment,
+// the error is a [problem.Error].
 func (c *caller) assign(
 	ctx context.Context, client *http.Client, address string, a *wire.Assignment,
 ) (*wire.Heartbeat, error) {
@@ -72,8 +72,8 @@ func (c *caller) assign(
 	return callForHeartbeat(ctx, client, http.MethodPost, address, wire.PathAssign, body)
 }
 
-// testDisk asks a node for a test write, and returns what is wrong with its disk, or "". It also returns "" if the node
-// does not answer.
+// testDisk asks a node to perform a test write and returns its disk fault. It returns "" if the disk is healthy or the
+// node does not respond.
 func (c *caller) testDisk(ctx context.Context, address string) string {
 	ctx, cancel := context.WithTimeout(ctx, wire.DiskTestTimeout+diskTestSlack)
 	defer cancel()
@@ -84,7 +84,7 @@ func (c *caller) testDisk(ctx context.Context, address string) string {
 	return problem.Head(response.Fault, 2*protocol.MaxFaultLength)
 }
 
-// callForHeartbeat sends a request that a node answers with its heartbeat.
+// callForHeartbeat sends a request to which the node responds with a heartbeat.
 func callForHeartbeat(
 	ctx context.Context, client *http.Client, method, address, path string, message any,
 ) (*wire.Heartbeat, error) {
@@ -95,8 +95,8 @@ func callForHeartbeat(
 	return hb, wire.CheckFormat(hb.V)
 }
 
-// sendAdminRequest implements [Coordinator.Call]. It first gives the order a deadline on the receiver's clock. If that
-// fails, nothing has been sent. If the order itself gets no answer, its outcome is unknown.
+// sendAdminRequest implements [Coordinator.Call]. It first sets a deadline on the receiver's clock; if that step fails,
+// the request has not been sent. If the request itself gets no response, its outcome is unknown.
 func (c *caller) sendAdminRequest(ctx context.Context, timeout time.Duration, address, path string, message, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -115,13 +115,13 @@ func (c *caller) sendAdminRequest(ctx context.Context, timeout time.Duration, ad
 	return err
 }
 
-// encodedAssignment is an assignment with its JSON, which is computed at the first use.
+// encodedAssignment is an assignment and its lazily computed JSON encoding.
 type encodedAssignment struct {
 	assignment *wire.Assignment
 	json       func() ([]byte, error)
 }
 
-// encode returns an assignment as JSON. All nodes get the same assignment, so the last result is cached.
+// encode returns a as JSON. It caches the last result, because all nodes receive the same assignment.
 func (c *caller) encode(a *wire.Assignment) ([]byte, error) {
 	e := c.lastEncoded.Load()
 	if e == nil || e.assignment != a {

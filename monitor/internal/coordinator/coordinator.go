@@ -1,14 +1,14 @@
-// Package coordinator runs the monitor's rules ([failover.Monitor]), which know no clock, disk or network. It feeds
-// them heartbeats, probe results, the registry and the time, and it carries out their decisions.
+// Package coordinator drives the failover rules ([failover.Monitor]), which perform no I/O and never read the clock. It
+// feeds them heartbeats, probe results, registry state and the time, and executes the effects they return.
 //
-// Read coordinator.go first: it has [Coordinator], and the step in which every event runs. The other files have:
-//   - events.go: what arrives from nodes and operators.
-//   - review.go: how the removal of a standby waits until its primary has answered a new connection.
-//   - effects.go: what the rules ask for, such as probes and commands to the registry.
-//   - push.go: how a new configuration reaches the nodes.
-//   - level.go: how the feature level rises.
-//   - published.go: the state that client requests read without a lock.
-//   - status.go and metrics.go: what operators see.
+// Start with coordinator.go, which defines [Coordinator] and the step that runs every event. The other files are:
+//   - events.go: input from nodes and operators.
+//   - review.go: deferring a standby's removal until its primary is confirmed reachable.
+//   - effects.go: executing effects, such as probes and registry commands.
+//   - push.go: pushing new configurations to the nodes.
+//   - level.go: raising the feature level.
+//   - snapshot.go: the state that client requests read without locking.
+//   - status.go and metrics.go: status reporting.
 package coordinator
 
 import (
@@ -30,163 +30,163 @@ import (
 )
 
 const (
-	// minTickDelay is the time until the timer fires if a step has left work for it.
+	// minTickDelay is the timer delay used when a step leaves deferred work.
 	minTickDelay = time.Millisecond
-	// pausePerNodeAndMap gives the pause between two ticks. A tick looks at all nodes for each map, so the pause grows
-	// with the product of the two numbers.
+	// pausePerNodeAndMap scales the pause between ticks. A tick examines every node for every map, so the pause is
+	// proportional to their product.
 	pausePerNodeAndMap = 10 * time.Microsecond
-	// maxPause bounds that pause. After a longer one, the rules would conclude that this process was suspended.
+	// maxPause caps that pause. A longer pause would make the rules conclude that the process had been suspended.
 	maxPause = 50 * time.Millisecond
-	// rearmWindow saves a reset of the timer for most heartbeats. A heartbeat without news only moves deadlines later.
-	// So the timer is left alone, unless it would fire within this time.
+	// rearmWindow avoids a timer reset on most heartbeats. A routine heartbeat only postpones deadlines, so the timer
+	// is reset only if it would fire within this window.
 	rearmWindow = 40 * time.Millisecond
 )
 
-// ErrStopped is returned after the coordinator has stopped.
+// ErrStopped is returned once the coordinator has stopped.
 var ErrStopped = errors.New("the monitor is stopping")
 
-// Store is this monitor's copy of the registry. Its methods may be called concurrently.
+// Store is the local replica of the registry. Implementations must be safe for concurrent use.
 type Store interface {
-	// State returns the newest applied state, which must not be modified.
+	// State returns the latest applied state, which must not be modified.
 	State() registry.Registry
-	// Apply commits a command, and returns the state after it.
+	// Apply commits a command and returns the resulting state.
 	Apply(ctx context.Context, c registry.Command) (registry.Registry, error)
-	// IsLeader reports whether this monitor leads and has applied all earlier commands.
+	// IsLeader reports whether this monitor is the leader and has applied all earlier commands.
 	IsLeader() bool
-	// CaughtUpWithLeader reports whether another monitor leads, and this one has applied every command that it knows
-	// to be committed.
+	// CaughtUpWithLeader reports whether this monitor is a follower that has a leader and has applied every command it
+	// knows to be committed.
 	CaughtUpWithLeader() bool
-	// LeaderName returns the name of the leading monitor, or "" while none is known.
+	// LeaderName returns the leader's name, or "" if no leader is known.
 	LeaderName() string
-	// Term returns Raft's current term.
+	// Term returns the current Raft term.
 	Term() uint64
-	// TransferLeadership transfers the leadership to the named monitor.
+	// TransferLeadership transfers leadership to the named monitor.
 	TransferLeadership(ctx context.Context, to string) error
 }
 
-// Membership is the set of monitors. Its methods may be called concurrently.
+// Membership is the set of monitors. Implementations must be safe for concurrent use.
 type Membership interface {
-	// Statuses describes all monitors, including this one.
+	// Statuses returns the status of every monitor, including this one.
 	Statuses(leader string) []wire.MonitorStatus
-	// WitnessStatus describes the bucket, and reports whether one votes.
+	// WitnessStatus returns the witness's status and whether a witness is configured.
 	WitnessStatus() (wire.MonitorStatus, bool)
 	// Addresses returns the host:port of each monitor in the registry.
 	Addresses() []string
-	// QueryHeartbeatAges asks the other monitors for the age of each node's last heartbeat. It calls report for each
-	// answer.
+	// QueryHeartbeatAges queries the peers for the age of each node's last heartbeat, and calls report for each
+	// response.
 	QueryHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
-	// UnreachedBy returns the last known [Coordinator.Unreached] of another monitor, if that leads.
+	// UnreachedBy returns a peer's last known [Coordinator.Unreached], provided that the peer is the leader.
 	UnreachedBy(monitor string) map[string]protocol.Incarnation
 	// CheckJoined returns an error if this monitor is still waiting to join a registry.
 	CheckJoined() error
-	// CheckCanStore returns an error if a monitor's disk or the witness keeps the registry from changing.
+	// CheckCanStore returns an error if a monitor's disk or the witness prevents the registry from committing.
 	CheckCanStore(leader string) error
-	// IsVoter reports whether this monitor counts for the majority, as far as it knows.
+	// IsVoter reports whether this monitor counts toward the quorum, according to its local configuration.
 	IsVoter() bool
-	// CheckInBucket returns an error while the bucket responds, but its object does not list this monitor.
+	// CheckInBucket returns an error if the bucket is reachable but the witness does not list this monitor.
 	CheckInBucket() error
 }
 
-// Options are the dependencies of a coordinator.
+// Options holds a coordinator's dependencies.
 type Options struct {
 	Name       string // this monitor's name
 	Store      Store
 	Membership Membership
 	Config     failover.Config
 	Dial       func(ctx context.Context, network, address string) (net.Conn, error)
-	// Reaches reports whether the process at an address answers on a new connection. It derives its timeout from
-	// the settings. If it is nil, nodes are not checked in this way.
+	// Reaches reports whether the process at address responds on a new connection, deriving its timeout from settings.
+	// If it is nil, reachability checks are disabled.
 	Reaches func(ctx context.Context, address string, settings protocol.Settings) bool
-	// DiskErr returns why the store's disk cannot be written, or nil. It must not block.
+	// DiskErr returns an error if the store's disk is not writable. It must not block.
 	DiskErr func() error
-	// RaiseLevel raises the cluster's feature level, if all monitors still know it.
+	// RaiseLevel raises the cluster's feature level, provided that all monitors still support it.
 	RaiseLevel func(ctx context.Context, to protocol.FeatureLevel) error
 
-	// OnRegistry receives each state of the registry that the coordinator reads, once the cluster is founded.
-	// OnHeartbeat receives each heartbeat of a registered node, and may be nil. Both run with the coordinator's mutex
-	// held, so they must not block or submit an event.
+	// OnRegistry is called with each registry state that the coordinator reads, once the cluster is initialized.
+	// OnHeartbeat is called with each heartbeat from a registered node, and may be nil. Both run with the coordinator's
+	// mutex held, so they must not block or submit events.
 	OnRegistry  func(registry.Registry)
 	OnHeartbeat func(*wire.Heartbeat)
 
-	// BeforeEvent is called before each event, without the mutex. It may block, and may be nil.
+	// BeforeEvent, if not nil, is called before each event without the mutex held. It may block.
 	BeforeEvent func()
 
 	Metrics *Metrics
 	Log     zerolog.Logger
 }
 
-// Coordinator runs the monitor's rules. Its exported methods may be called concurrently.
+// Coordinator drives the failover rules. Its exported methods are safe for concurrent use.
 //
-// The rules are not safe for concurrent use, and events come from many goroutines. An event loop would cost a
-// goroutine switch for every heartbeat. So there is none: the goroutine that has an event takes mu and runs
-// [Coordinator.step] itself. Run only adds the events that have no other goroutine: the timer, a change of the
-// registry, and the periodic check of the nodes.
+// The rules are not safe for concurrent use, and events arrive on many goroutines. An event loop would cost a goroutine
+// switch per heartbeat, so instead the goroutine that receives an event acquires mu and runs [Coordinator.step] itself.
+// Run supplies only the events that have no goroutine of their own: the timer, registry changes and the periodic
+// reachability check.
 //
-// A step never waits for the network or for a write to the disk, because heartbeats would queue up behind it and
-// healthy nodes would look dead. A decision that needs either starts a worker goroutine, whose result comes back as
-// another event. Reads and writes of clients do not take mu: they use the published [snapshot].
+// A step never blocks on the network or on a disk write, because heartbeats would queue behind it and healthy nodes
+// would appear dead. Effects that need I/O run in worker goroutines, which submit their results as new events. Client
+// reads and writes use the published [snapshot] and never acquire mu.
 //
-// The rules see only states of the registry that were current. While the store replays its log, reg keeps its last
-// value, and the nodes get an empty assignment.
+// The rules see only registry states that were current when read. While the store replays its log, reg retains its
+// previous value and nodes receive an empty assignment.
 //
-// With many maps, a step can be expensive. Reading the registry, a tick and a snapshot each look at all maps, and a
-// failover of a thousand maps changes the registry hundreds of times. Doing all three for each change would starve
-// the heartbeats. So an event always reaches the rules at once, but the expensive work is paced:
-//   - The registry is read again no earlier than nextRefresh. Only orders and status requests ignore that pause.
-//   - A step ticks and publishes no earlier than pauseUntil, which is at most maxPause away.
-//   - Work that was put off is not lost. It stays marked in registryDirty, needsPublish or the rules' TickDue, and
-//     the step sets the timer to come back for it.
+// With many maps a step can be expensive. Refreshing the registry, ticking and publishing a snapshot each visit every
+// map, and a failover of a thousand maps changes the registry hundreds of times. Doing all three on every change would
+// starve heartbeats. Events therefore always reach the rules immediately, but the expensive work is rate limited:
+//   - The registry is not reread before nextRefresh, except for admin and status requests.
+//   - A step does not tick or publish before pauseUntil, which is at most maxPause away.
+//   - Deferred work is never lost. It remains flagged in registryDirty, needsPublish or the rules' TickDue, and the
+//     step arms the timer to pick it up.
 //
-// In a small cluster the pauses are zero or a few microseconds. pkg/protocol/DESIGN.md has the rules in section 11,
-// and what many maps change in section 12.
+// In a small cluster the pauses are at most a few microseconds. See pkg/protocol/DESIGN.md, section 11 for the rules
+// and section 12 for scaling to many maps.
 type Coordinator struct {
 	opts   Options
 	log    zerolog.Logger
 	caller *caller
 
 	started chan struct{} // closed when Run has started
-	done    chan struct{} // closed when Run accepts no more events
-	// workers counts the short goroutines of probes, pushes and the like. They are started only with mu held and
-	// stopped false, so Run can wait for all of them.
+	done    chan struct{} // closed when Run stops accepting events
+	// workers tracks short-lived goroutines such as probes and pushes. They are started only while mu is held and
+	// stopped is false, so Run can wait for all of them.
 	workers sync.WaitGroup
-	// reachResponded wakes [Coordinator.review] after a node has answered a reach check.
+	// reachResponded wakes [Coordinator.review] when a node passes a reachability check.
 	reachResponded wake.Signal
 
-	// These three fields take news from callers that must not wait for mu. The next step picks it up.
+	// These three fields carry input from callers that must not block on mu. The next step consumes it.
 	registryDirty atomic.Bool    // the registry or its leader has changed since the last refresh
 	reopenings    chan reopening // see Reopened
-	wakeRun       wake.Notifier  // makes Run do a step, in case no other event comes
+	wakeRun       wake.Notifier  // triggers a step in Run, in case no other event arrives
 
-	// These fields are written with mu held, and read without it. The values are replaced, never modified.
+	// These fields are written with mu held and read without it. The values they point to are immutable.
 	published         atomic.Pointer[snapshot]
-	assignment        atomic.Pointer[wire.Assignment] // reg in the form that nodes receive
-	relayedAssignment atomic.Pointer[wire.Assignment] // the same, as a monitor sends it that does not lead
-	emptyAssignment   *wire.Assignment                // constant; sent while this monitor may be out of date
+	assignment        atomic.Pointer[wire.Assignment] // reg in the form sent to nodes
+	relayedAssignment atomic.Pointer[wire.Assignment] // the same, as sent by a follower
+	emptyAssignment   *wire.Assignment                // constant; sent while this monitor may be stale
 
 	mu      sync.Mutex      // guards the fields below
 	ctx     context.Context // Run's context; set once, before any worker starts
 	stopped bool
 	rules   *failover.Monitor
 
-	reg        registry.Registry // the state of the registry that the rules have
-	leading    bool              // this monitor leads, and reg holds all earlier commands
-	catchingUp bool              // the store was not current at the last refresh, so reg may be old
+	reg        registry.Registry // the registry state last passed to the rules
+	leading    bool              // this monitor is the leader, and reg reflects all earlier commands
+	catchingUp bool              // the store was not current at the last refresh, so reg may be stale
 
-	latestConn    map[string]any                // by node: the connection of its newest heartbeat
+	latestConn    map[string]any                // by node: connection that carried its latest heartbeat
 	connOwners    map[any]connOwner             // by connection: the node that sends heartbeats on it
-	heartbeats    map[string]*receivedHeartbeat // by node: its newest heartbeat, for the status
-	pushes        map[string]*pushState         // by node: the pushes under way
-	adminRequests map[uint64]chan adminResult   // by order number: where ChangePrimary waits
-	nextChecked   string                        // the node with which the next checkNodes begins
+	heartbeats    map[string]*receivedHeartbeat // by node: latest heartbeat, for status reporting
+	pushes        map[string]*pushState         // by node: pushes in flight
+	adminRequests map[uint64]chan adminResult   // by request number: channel on which ChangePrimary waits
+	nextChecked   string                        // node at which the next checkNodes resumes
 
-	timer        *time.Timer // makes Run tick
+	timer        *time.Timer // triggers a tick in Run
 	timerAt      time.Time   // when the timer fires
-	needsPublish bool        // the published snapshot may be out of date
-	nextRefresh  time.Time   // the earliest time at which a step reads the registry again
-	pauseUntil   time.Time   // the earliest time at which a step ticks and publishes again
+	needsPublish bool        // the published snapshot may be stale
+	nextRefresh  time.Time   // earliest time at which a step may reread the registry
+	pauseUntil   time.Time   // earliest time at which a step may tick and publish again
 }
 
-// New returns a coordinator. [Coordinator.Run] starts it.
+// New returns a coordinator. Call [Coordinator.Run] to start it.
 func New(o Options) *Coordinator {
 	c := &Coordinator{
 		opts:            o,
@@ -209,8 +209,8 @@ func New(o Options) *Coordinator {
 	return c
 }
 
-// Run runs the rules until ctx ends, and then waits for its workers. It must be called once, and always returns
-// nil.
+// Run drives the rules until ctx is done, then waits for its workers. It must be called exactly once, and always
+// returns nil.
 func (c *Coordinator) Run(ctx context.Context) error {
 	defer c.caller.closeIdleConnections()
 	defer c.workers.Wait()
@@ -225,7 +225,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 			return nil
 		case <-c.wakeRun:
 			if !c.postponeRefresh() {
-				c.step(func(time.Time) {}) // Every step picks up the news by itself.
+				c.step(func(time.Time) {}) // Every step consumes pending input.
 			}
 		case <-c.timer.C:
 			c.step(c.tick)
@@ -237,7 +237,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	}
 }
 
-// start creates the rules, reads the registry for the first time, and lets waiting events in.
+// start creates the rules, performs the initial registry read and unblocks waiting events.
 func (c *Coordinator) start(ctx context.Context) {
 	now := time.Now()
 	c.mu.Lock()
@@ -248,7 +248,7 @@ func (c *Coordinator) start(ctx context.Context) {
 	close(c.started)
 }
 
-// stop refuses all later events, and ends the subscriptions.
+// stop rejects all further events and terminates subscriptions.
 func (c *Coordinator) stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -257,22 +257,22 @@ func (c *Coordinator) stop() {
 	close(c.done)
 }
 
-// RegistryChanged reports that the registry has a new state, or that this monitor has gained or lost the
+// RegistryChanged notifies the coordinator that the registry state has changed, or that this monitor has gained or lost
 // leadership. It does not block.
 func (c *Coordinator) RegistryChanged() {
 	c.registryDirty.Store(true)
 	c.wakeRun.Notify()
 }
 
-// RunEvent runs fn as one event of the rules, which have the newest state of the registry. fn runs with the
-// coordinator's mutex held: it must not block, and must not keep m. After the coordinator has stopped, RunEvent
-// returns [ErrStopped] and does not run fn.
+// RunEvent runs fn as a single event, after updating the rules with the latest registry state. fn runs with the
+// coordinator's mutex held, and must not block or retain m. If the coordinator has stopped, RunEvent returns
+// [ErrStopped] without calling fn.
 func (c *Coordinator) RunEvent(fn func(m *failover.Monitor, now time.Time)) error {
 	return c.submitFresh(func(now time.Time) { fn(c.rules, now) })
 }
 
-// submitFresh is submit for orders and status requests. It reads the registry first, even during the pause, so that
-// an operator sees the result of the previous order.
+// submitFresh is like submit but first refreshes the registry, ignoring the rate limit. Admin and status requests use
+// it so that an operator sees the effect of the previous request.
 func (c *Coordinator) submitFresh(fn func(now time.Time)) error {
 	return c.submit(func(now time.Time) {
 		c.refreshIfChanged(now)
@@ -280,8 +280,8 @@ func (c *Coordinator) submitFresh(fn func(now time.Time)) error {
 	})
 }
 
-// submit runs fn as one event, with c.mu held. It waits until Run has started, and returns [ErrStopped] after Run
-// has ended.
+// submit runs fn as a single event with c.mu held. It blocks until Run has started, and returns [ErrStopped] once Run
+// has stopped.
 func (c *Coordinator) submit(fn func(now time.Time)) error {
 	select {
 	case <-c.started:
@@ -293,11 +293,11 @@ func (c *Coordinator) submit(fn func(now time.Time)) error {
 	return nil
 }
 
-// submitOrDrop is submit for events that no longer matter once the coordinator has stopped.
+// submitOrDrop is like submit, for events that can be discarded once the coordinator has stopped.
 func (c *Coordinator) submitOrDrop(fn func(now time.Time)) { _ = c.submit(fn) }
 
-// step takes c.mu, runs one event, and starts the work that the rules decide on. After Run has ended, it does
-// nothing and returns false. [Coordinator] explains the pauses.
+// step acquires c.mu, runs one event and starts the resulting effects. Once Run has stopped, it does nothing and
+// returns false. See [Coordinator] for the rate limits.
 func (c *Coordinator) step(event func(now time.Time)) bool {
 	if c.opts.BeforeEvent != nil {
 		c.opts.BeforeEvent()
@@ -309,9 +309,9 @@ func (c *Coordinator) step(event func(now time.Time)) bool {
 	}
 	now := time.Now()
 	c.rules.Awake(now)
-	// Read the registry before the event: a heartbeat may refer to a configuration that the rules do not have yet.
-	// This cannot be left to Run, which may still be waiting for the mutex. During the pause a heartbeat can overtake
-	// the registry all the same. The rules then wait for the configuration that the node reports.
+	// Refresh before the event, because a heartbeat may refer to a configuration that the rules have not seen. This
+	// cannot be left to Run, which may still be waiting for the mutex. A heartbeat can still overtake the registry
+	// while refreshes are rate limited, in which case the rules wait for the configuration that the node reports.
 	if !now.Before(c.nextRefresh) {
 		c.refreshIfChanged(now)
 	}
@@ -330,20 +330,20 @@ func (c *Coordinator) step(event func(now time.Time)) bool {
 		pause := pausePerNodeAndMap * time.Duration(len(c.reg.Nodes)*max(1, len(c.reg.Maps)))
 		c.pauseUntil = time.Now().Add(min(maxPause, pause))
 	}
-	// If a change of the registry is still unread, the timer must come back for it.
+	// Make sure that the timer picks up any unread registry change.
 	c.needsPublish = c.needsPublish || c.registryDirty.Load()
 	c.armTimer(now, due || c.needsPublish)
 	return true
 }
 
-// tick lets the rules decide about all maps. The caller holds c.mu.
+// tick evaluates the rules for all maps. c.mu must be held.
 func (c *Coordinator) tick(now time.Time) {
 	c.rules.Tick(now)
 	c.needsPublish = true
 }
 
-// armTimer sets the timer to the rules' next deadline, or sooner if work was put off, but never into the pause. due
-// says that the deadline may have moved closer. The caller holds c.mu.
+// armTimer sets the timer for the rules' next deadline, or sooner if work was deferred, but never before pauseUntil.
+// due indicates that the deadline may have moved earlier. c.mu must be held.
 func (c *Coordinator) armTimer(now time.Time, due bool) {
 	if !due && c.timerAt.Sub(now) > rearmWindow {
 		return
@@ -358,9 +358,8 @@ func (c *Coordinator) armTimer(now time.Time, due bool) {
 	c.timer.Reset(max(0, c.timerAt.Sub(now)))
 }
 
-// postponeRefresh reports whether Run should skip the step for a change of the registry, because the pause lasts
-// for at least minTickDelay. It then sets the timer to the end of the pause, where one step reads all changes
-// together.
+// postponeRefresh reports whether Run should skip the step for a registry change because at least minTickDelay of the
+// pause remains. If so, it sets the timer for the end of the pause, when a single step reads all accumulated changes.
 func (c *Coordinator) postponeRefresh() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -373,8 +372,8 @@ func (c *Coordinator) postponeRefresh() bool {
 	return true
 }
 
-// refreshIfChanged calls refresh if the registry has changed, or if the store has caught up. Catching up need not
-// change the state, so RegistryChanged may not report it. The caller holds c.mu.
+// refreshIfChanged calls refresh if the registry has changed or the store has caught up. Catching up does not
+// necessarily change the state, so RegistryChanged may not be called for it. c.mu must be held.
 func (c *Coordinator) refreshIfChanged(now time.Time) {
 	if c.registryDirty.Swap(false) || (c.catchingUp && c.storeIsCurrent()) {
 		c.refresh(now)
@@ -382,13 +381,13 @@ func (c *Coordinator) refreshIfChanged(now time.Time) {
 	}
 }
 
-// refresh reads the registry's newest state, gives it to the rules, and publishes it. The leader also pushes it to
-// the nodes if they need it at once. The caller holds c.mu.
+// refresh reads the latest registry state, passes it to the rules and publishes it. The leader also pushes it to the
+// nodes if they need it immediately. c.mu must be held.
 func (c *Coordinator) refresh(now time.Time) {
 	before := c.reg
 	wasLeading := c.leading
 	c.leading = c.opts.Store.IsLeader()
-	// The order matters. A state that was read before the check could be one from the replay of the log.
+	// Order matters: a state read before this check could come from log replay.
 	c.catchingUp = !c.storeIsCurrent()
 	if !c.catchingUp {
 		c.reg = c.opts.Store.State()
@@ -411,7 +410,7 @@ func (c *Coordinator) refresh(now time.Time) {
 		push = push || cfg.Version != before.Maps[id].Version
 	}
 	c.publish()
-	if c.reg.Cluster != "" { // Until then, the settings of the command line apply.
+	if c.reg.Cluster != "" { // Until the cluster is initialized, the command-line settings apply.
 		c.opts.OnRegistry(c.reg)
 	}
 	if push && c.leading {
@@ -421,8 +420,8 @@ func (c *Coordinator) refresh(now time.Time) {
 	}
 }
 
-// storeIsCurrent reports whether the store's state is recent. While this monitor replays its log or knows no
-// leader, the state may be old, and the rules must not get it.
+// storeIsCurrent reports whether the store's state is up to date. While this monitor is replaying its log or has no
+// leader, the state may be stale and must not reach the rules.
 func (c *Coordinator) storeIsCurrent() bool {
 	return c.opts.Store.IsLeader() || c.opts.Store.CaughtUpWithLeader()
 }

@@ -20,21 +20,21 @@ import (
 )
 
 const (
-	// pushTimeout bounds a push to a node, and a question to the other monitors.
+	// pushTimeout bounds a push to a node, and a query to the peers.
 	pushTimeout = 500 * time.Millisecond
-	// asyncStandbyPushTimeout bounds a push to a follower. It may be far away, and a new encrypted connection and a request
-	// take four round trips.
+	// asyncStandbyPushTimeout bounds a push to an asynchronous standby. It may be in a distant region, and a request on
+	// a new encrypted connection takes four round trips.
 	asyncStandbyPushTimeout = 2 * time.Second
-	// applyTimeout bounds a command to the registry.
+	// applyTimeout bounds a registry command.
 	applyTimeout = 2 * time.Second
 )
 
-// maxChecksPerRound bounds the nodes that checkNodes asks in one second. With encryption, each new connection takes
-// about a millisecond of CPU time, and heartbeats must not wait for that.
+// maxChecksPerRound limits the nodes that checkNodes checks per second. Each new encrypted connection costs about a
+// millisecond of CPU time, which must not delay heartbeats.
 const maxChecksPerRound = 100
 
-// runEffects carries out the decisions that the rules have made since the last call. The caller holds c.mu, so
-// every effect that can block runs in a worker. A worker gets copies of what it needs from the guarded fields.
+// runEffects executes the effects that the rules have produced since the last call. c.mu must be held, so any effect
+// that can block runs in a worker, which receives copies of the guarded fields it needs.
 func (c *Coordinator) runEffects(ctx context.Context) {
 	for _, e := range c.rules.Effects() {
 		switch e.Kind {
@@ -58,7 +58,7 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 			cluster, successor := c.reg.Cluster, c.reg.Nodes[c.reg.NameOf(e.To)].Address
 			c.workers.Go(func() { c.quiesce(ctx, e, cluster, successor) })
 		case failover.EffectTestDisk:
-			c.workers.Go(func() { c.caller.testDisk(ctx, e.Address) }) // The node's heartbeats bring the result.
+			c.workers.Go(func() { c.caller.testDisk(ctx, e.Address) }) // The result arrives in the node's heartbeats.
 		case failover.EffectRequestDone:
 			if e.Text != "" {
 				c.opts.Metrics.countAbort()
@@ -69,8 +69,9 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 		case failover.EffectTransferLead:
 			c.workers.Go(func() { c.yield(ctx, e) })
 		case failover.EffectReach:
-			// The rules expect one failed check a second, and checkNodes provides it. But in a large cluster it asks each
-			// node less often, so a closed primary would be found only after the hold of its removals has ended.
+			// The rules expect one failed check per second, which checkNodes normally provides. In a large cluster it
+			// visits each node less often, so an unreachable primary would not be detected until its removals were no
+			// longer deferred.
 			countFailure := len(c.reg.Nodes) > maxChecksPerRound
 			c.workers.Go(func() { c.reach(ctx, e.Node, e.Address, countFailure) })
 		case failover.EffectRaiseLevel:
@@ -79,11 +80,11 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 	}
 }
 
-// probe requests a node's heartbeat on a new connection, and gives the outcome to the rules.
+// probe requests a node's heartbeat on a new connection and reports the outcome to the rules.
 //
-// Normally it sends the assignment along, so that the node learns this monitor's address. A brief probe does not,
-// because the assignment has many maps and the node is probably dead. If such a node answers and sends this monitor
-// no heartbeats, it gets a push afterwards.
+// A probe normally includes the assignment, so that the node learns this monitor's address. A brief probe omits it,
+// because the assignment contains many maps and the node is probably dead. If the node does respond but is not sending
+// heartbeats to this monitor, a push follows.
 func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) {
 	ctx, cancel := context.WithTimeout(ctx, e.Timeout)
 	defer cancel()
@@ -92,7 +93,7 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 	if !brief {
 		hb, err = c.caller.assign(ctx, c.caller.probeClient, e.Address, c.currentAssignment())
 	}
-	// An error with a code means that the node is alive, but refuses this cluster's assignment.
+	// An error code means that the node is alive but rejected this cluster's assignment.
 	if brief || problem.CodeOf(err) != "" {
 		hb, err = c.caller.getHeartbeat(ctx, e.Address)
 	}
@@ -108,7 +109,7 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 		outcome = failover.ProbeSilent
 	}
 	if err == nil && hb.Name != e.Node {
-		outcome = failover.ProbeRefused // Another node uses the address now.
+		outcome = failover.ProbeRefused // The address now belongs to another node.
 	}
 	c.submitOrDrop(func(now time.Time) {
 		c.rules.ProbeDone(e.Node, e.Probe, outcome, report, now)
@@ -122,8 +123,8 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 	})
 }
 
-// propose applies a command of the rules to the registry. It reports nothing back: the rules see the result in the
-// registry's next state.
+// propose applies a command from the rules to the registry. It reports no result, because the rules observe the outcome
+// in the next registry state.
 func (c *Coordinator) propose(ctx context.Context, e failover.Effect) {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
@@ -132,12 +133,12 @@ func (c *Coordinator) propose(ctx context.Context, e failover.Effect) {
 	}
 }
 
-// quiesce asks the primary to stop writing for a switchover, and gives the rules the position at which its journal
-// ends. First the node at the address successor tests its disk, so that clients do not wait for a switchover that
-// cannot succeed.
+// quiesce asks the primary to stop writing for a switchover, and reports its final journal position to the rules. It
+// first has the node at address successor test its disk, so that clients are not blocked by a switchover that cannot
+// succeed.
 func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, successor string) {
 	a := failover.QuiesceResponse{Map: e.Map, Request: e.Request, Err: c.caller.testDisk(ctx, successor)}
-	awaited := false // The switchover ends if the test has failed, and may have ended for another reason meanwhile.
+	awaited := false // A failed test aborts the switchover, which may also have ended for another reason.
 	c.submitOrDrop(func(now time.Time) {
 		if a.Err != "" {
 			c.rules.QuiesceResponded(a, now)
@@ -159,8 +160,8 @@ func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, s
 	c.submitOrDrop(func(now time.Time) { c.rules.QuiesceResponded(a, now) })
 }
 
-// queryPeers asks the other monitors when they last received a heartbeat of a suspected node, and gives their answers
-// to the rules.
+// queryPeers asks the other monitors when they last received a heartbeat from a suspect node, and passes their
+// responses to the rules.
 func (c *Coordinator) queryPeers(ctx context.Context, node string) {
 	ctx, cancel := context.WithTimeout(ctx, pushTimeout)
 	defer cancel()
@@ -171,8 +172,8 @@ func (c *Coordinator) queryPeers(ctx context.Context, node string) {
 	})
 }
 
-// yield transfers the leadership to the monitor that the rules have chosen. It first records the reason in the
-// history, which only a leader can do.
+// yield transfers leadership to the monitor chosen by the rules. It records the reason in the history first, while this
+// monitor is still the leader and able to.
 func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 	c.propose(ctx, e)
 	if err := c.opts.Store.TransferLeadership(ctx, e.Peer); err != nil {
@@ -180,11 +181,13 @@ func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 	}
 }
 
-// checkNodes asks the nodes whether they answer on a new connection. Heartbeats cannot show that, because their
-// connection exists already (pkg/protocol/DESIGN.md, "A primary that is up, and of no use"). If there are more than
-// maxChecksPerRound nodes, the next call continues where this one ends. Only the leader decides by the results, but
-// every monitor checks, because it needs such connections for the requests of its clients. It leaves out passive
-// followers: no rule uses their result, and new connections would be most of their traffic. The caller holds c.mu.
+// checkNodes checks that the nodes accept new connections. Heartbeats cannot show this, because they use an established
+// connection (pkg/protocol/DESIGN.md, "A primary that is up, and of no use"). With more than maxChecksPerRound nodes,
+// each call resumes where the last one stopped.
+//
+// Only the leader acts on the results, but every monitor runs the checks because it needs such connections to forward
+// client requests. Passive asynchronous standbys are skipped: no rule uses their results, and new connections would
+// dominate their traffic. c.mu must be held.
 func (c *Coordinator) checkNodes(time.Time) {
 	if c.opts.Reaches == nil || len(c.reg.Nodes) == 0 {
 		return
@@ -201,7 +204,7 @@ func (c *Coordinator) checkNodes(time.Time) {
 	c.nextChecked = names[next%len(names)]
 }
 
-// logEvent writes a log line that the rules ask for.
+// logEvent writes a log line on behalf of the rules.
 func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	var line *zerolog.Event
 	switch e.Level {
@@ -230,7 +233,7 @@ func logEvent(log zerolog.Logger, reg registry.Registry, e failover.Effect) {
 	line.Msg(e.Text)
 }
 
-// logFailover logs a completed change of the primary, with the time to each of its steps.
+// logFailover logs a completed primary change, including the time to each phase.
 func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 	line := log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).
 		Str("from", f.From).Str("to", f.To).Str("cause", f.Cause)

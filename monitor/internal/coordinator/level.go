@@ -7,12 +7,12 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// updateMonitorLevel gives the rules the highest feature level that all reachable monitors know, and whether all are
-// reachable. The caller holds c.mu.
+// updateMonitorLevel tells the rules the highest feature level supported by all reachable monitors, and whether every
+// monitor is reachable. c.mu must be held.
 func (c *Coordinator) updateMonitorLevel() {
 	level, allReachable := protocol.FeatureLevel(math.MaxUint32), true
 	for _, m := range c.opts.Membership.Statuses("") {
-		if m.Reachable { // This monitor always is.
+		if m.Reachable { // Always true for this monitor.
 			level = min(level, m.Program.FeatureLevel)
 		} else {
 			allReachable = false
@@ -21,7 +21,7 @@ func (c *Coordinator) updateMonitorLevel() {
 	c.rules.SetMonitorLevel(level, allReachable)
 }
 
-// raiseLevel raises the cluster's feature level. If that fails, the rules ask again.
+// raiseLevel raises the cluster's feature level. The rules retry on failure.
 func (c *Coordinator) raiseLevel(ctx context.Context, to protocol.FeatureLevel) {
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()

@@ -12,14 +12,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Metrics are a monitor's counters of failovers and replaced members.
+// Metrics holds a monitor's failover and member replacement metrics.
 type Metrics struct {
 	failovers *prometheus.CounterVec
 	replaced  prometheus.Counter
 	durations *prometheus.HistogramVec
 }
 
-// NewMetrics registers the monitor's counters.
+// NewMetrics creates the metrics and registers them with reg.
 func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m := &Metrics{
 		failovers: prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -41,8 +41,8 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	return m, errors.Join(reg.Register(m.failovers), reg.Register(m.replaced), reg.Register(m.durations))
 }
 
-// failoverReasons lists the causes of a change of the primary. Each counter exists from the start, so that its
-// first increment shows as a rise from 0.
+// failoverReasons lists the causes of a primary change. Each counter is initialized on startup, so that its first
+// increment is visible as an increase from 0.
 var failoverReasons = []string{
 	"primary-down", "primary-restarted", "primary-replaced", "primary-corrupt",
 	"primary-closed", "primary-disk", "primary-busy", "primary-disk-failed", "primary-full",
@@ -56,7 +56,7 @@ func (m *Metrics) countFailover(f failover.Failover) {
 	}
 }
 
-// observeFirstResponse records the time until the first answer, as clients of this monitor saw it.
+// observeFirstResponse records the time to the first response, as seen by this monitor's clients.
 func (m *Metrics) observeFirstResponse(f failover.Failover) {
 	m.durations.WithLabelValues(f.Kind, "first_answer").Observe(f.Timeline()["first_answer"] / 1000)
 }
@@ -65,15 +65,15 @@ func (m *Metrics) countReplacement() { m.replaced.Inc() }
 
 func (m *Metrics) countAbort() { m.failovers.WithLabelValues("planned", "aborted").Inc() }
 
-// statusCollector computes its metrics from the cluster's status at each scrape. So no series remain of removed
-// nodes, maps and monitors.
+// statusCollector derives its metrics from the cluster status on each scrape, so removed nodes, maps and monitors leave
+// no stale series.
 type statusCollector struct {
 	c    *Coordinator
 	desc map[string]*prometheus.Desc
 }
 
-// statusMetrics describe the cluster as this monitor sees it. The values of a monitor that does not lead may be
-// slightly old, so queries should prefer the monitor with is_leader 1.
+// statusMetrics describes the cluster as seen by this monitor. A follower's values may lag slightly, so queries should
+// prefer the monitor whose is_leader is 1.
 var statusMetrics = []struct {
 	name, help string
 	labels     []string
@@ -108,7 +108,7 @@ var statusMetrics = []struct {
 	{"replication_lag_seconds", "Age of the oldest unreplicated record.", []string{"map", "node"}},
 }
 
-// NewCollector returns a collector of the metrics that describe the cluster's status.
+// NewCollector returns a collector for the cluster status metrics.
 func NewCollector(c *Coordinator) prometheus.Collector {
 	s := &statusCollector{c: c, desc: map[string]*prometheus.Desc{}}
 	for _, m := range statusMetrics {
@@ -124,7 +124,7 @@ func (s *statusCollector) Describe(out chan<- *prometheus.Desc) {
 	}
 }
 
-// scrape is one call of Collect.
+// scrape holds the state of one Collect call.
 type scrape struct {
 	*statusCollector
 	out chan<- prometheus.Metric
@@ -159,7 +159,7 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	addressRisk := diagnose.Check(status, time.Now()).Has(diagnose.VIPDown, diagnose.VIPAtRisk)
 	sc.gauge("virtual_address_at_risk", boolValue(addressRisk))
-	if len(status.Maps) == 0 { // No node has joined, or the registry was lost. Alerts need a series all the same.
+	if len(status.Maps) == 0 { // No node has joined, or the registry was lost. Alerts still need a series.
 		sc.gauge("has_primary", 0, protocol.DefaultMapName)
 		sc.gauge("failover_possible", 0, protocol.DefaultMapName)
 	}

@@ -7,16 +7,17 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// review gives a primary's changes to the rules, and calls done once for each, with its index and its refusal or nil.
-// done runs in the caller's goroutine, without c.mu.
+// review submits a primary's changes to the rules, and calls done once per change with its index and its rejection, if
+// any. done runs in the caller's goroutine without c.mu held.
 //
-// The rules hold the removal of a standby until the primary has answered a reach check, which is a request on a new
-// connection. Otherwise a primary with a closed port could remove every standby that could replace it. See removal.go
-// in pkg/protocol/failover.
+// The rules defer a standby's removal until the primary passes a reachability check, which is a request on a new
+// connection. Otherwise an unreachable primary could remove every standby able to replace it. See removal.go in
+// pkg/protocol/failover.
 //
-// The answer usually comes within milliseconds. So a held change waits here, until the time that the rules name, and is
-// reviewed again after each answer. The other changes go to done at once. All changes are of one primary, so all held
-// ones have the same time. Each pass subscribes to reachResponded before it asks the rules, or it could miss the answer.
+// The check usually completes within milliseconds, so a deferred change waits here until the deadline set by the rules,
+// and is reviewed again after each successful check. Other changes complete immediately. All changes come from one
+// primary, so the deferred ones share a deadline. Each pass subscribes to reachResponded before consulting the rules,
+// to avoid a lost wakeup.
 func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSync, done func(i int, rejection error)) {
 	rejections, waiting := make([]error, len(changes)), make([]int, len(changes))
 	for i := range waiting {
@@ -58,7 +59,7 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 	}
 }
 
-// reach makes a reach check of a node, and reports an answer to the rules. With countFailure it reports a failure too.
+// reach checks a node's reachability and reports success to the rules. It reports failure only if countFailure is set.
 func (c *Coordinator) reach(ctx context.Context, name, address string, countFailure bool) {
 	responded := c.opts.Reaches == nil || c.opts.Reaches(ctx, address, c.assignment.Load().Settings)
 	if responded || countFailure {

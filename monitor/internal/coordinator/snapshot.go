@@ -11,39 +11,38 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// snapshot is the state of the cluster for readers that must not wait for the coordinator's mutex: client requests,
-// event streams and hooks. It is replaced, never modified.
+// snapshot is the immutable cluster state published to readers that must not block on the coordinator's mutex: client
+// requests, event streams and hooks.
 //
-// A reader gets a value together with a channel, which is closed when the value is out of date. So it cannot miss a
-// change between reading and waiting, and the coordinator needs no list of readers. There are three kinds of
-// channels, so that a change of one map does not wake the waiting requests of all others. [Coordinator.publish]
-// carries a channel over to the next snapshot if its value is unchanged, and closes the others after it has stored
-// that snapshot.
+// Each value comes with a channel that is closed when the value becomes stale. A reader therefore cannot miss a change
+// between reading and waiting, and the coordinator does not need to track readers. There are three kinds of channel, so
+// that a change to one map does not wake the requests waiting on all the others. [Coordinator.publish] carries a
+// channel over to the next snapshot if its value is unchanged, and closes the rest after storing the new snapshot.
 type snapshot struct {
 	cluster   string
 	history   []registry.HistoryEvent // shared with the registry
-	primaries []wire.PrimaryEvent     // one for each map, the default map first
+	primaries []wire.PrimaryEvent     // one per map, default map first
 	routes    map[protocol.MapID]*currentRoute
 	nodes     []wire.NodeInfo
 	monitors  []string
-	// changed is closed when there is a newer snapshot. Requests for a map that has no view yet wait on it.
+	// changed is closed when the snapshot is replaced. Requests for a map that has no route yet wait on it.
 	changed chan struct{}
-	// eventsChanged is closed when cluster, primaries or history change. It is nil after the coordinator has stopped.
+	// eventsChanged is closed when cluster, primaries or history change. It is nil once the coordinator has stopped.
 	eventsChanged chan struct{}
 }
 
-// currentRoute tells the reroute client of one map where to send requests.
+// currentRoute tells a map's reroute client where to send requests.
 type currentRoute struct {
 	reroute.Route
-	changed chan struct{} // closed when the map has a newer view, or was dropped
+	changed chan struct{} // closed when the route is replaced or the map is deleted
 }
 
 func (v *currentRoute) equal(o *currentRoute) bool {
 	return v.Primary == o.Primary && v.Standby == o.Standby && slices.Equal(v.InSync, o.InSync)
 }
 
-// Route returns where the requests for a map can go, and a channel that is closed when that changes. The view of an
-// unknown map is empty. View does not block.
+// Route returns the route for a map, and a channel that is closed when the route changes. An unknown map has an empty
+// route. Route does not block.
 func (c *Coordinator) Route(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	current := c.published.Load()
 	if v := current.routes[id]; v != nil {
@@ -52,9 +51,9 @@ func (c *Coordinator) Route(id protocol.MapID) (reroute.Route, <-chan struct{}) 
 	return reroute.Route{}, current.changed
 }
 
-// Latest returns the primary of every map, and the history with its oldest event first. Both are shared and must
-// not be modified. The channel is closed at the next change, and is nil after the coordinator has stopped. A slow
-// subscriber may miss intermediate primaries, but no event that the history still has. Latest does not block.
+// Latest returns the primary of every map and the history, oldest event first. Both slices are shared and must not be
+// modified. The channel is closed on the next change, and is nil once the coordinator has stopped. A slow subscriber
+// may miss intermediate primaries, but never an event that is still in the history. Latest does not block.
 func (c *Coordinator) Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{}) {
 	current := c.published.Load()
 	return current.primaries, current.history, current.eventsChanged
@@ -70,7 +69,7 @@ func (c *Coordinator) History() registry.History {
 	return h
 }
 
-// publish replaces the snapshot, and wakes the readers whose part of it has changed. The caller holds c.mu.
+// publish replaces the snapshot and wakes the readers affected by the change. c.mu must be held.
 func (c *Coordinator) publish() {
 	c.needsPublish = false
 	nodes := c.rules.Nodes()
@@ -89,7 +88,7 @@ func (c *Coordinator) publish() {
 			Name: n.Entry.Name, UUID: n.Entry.UUID, Incarnation: n.Entry.Incarnation, Address: n.Entry.Address,
 		})
 	}
-	// Every view has the lists of nodes and monitors, so a change of these renews all views.
+	// Every route embeds the node and monitor lists, so a change to either invalidates all routes.
 	moved := !slices.Equal(next.nodes, last.nodes) || !slices.Equal(next.monitors, last.monitors)
 	for _, id := range last.mapOrder(c.reg) {
 		v, before := next.routeOf(c.reg.Maps[id], nodes), last.routes[id]
@@ -121,7 +120,7 @@ func (c *Coordinator) publish() {
 	}
 }
 
-// publishEnd wakes the callers of Latest for the last time. The caller holds c.mu.
+// publishEnd wakes the callers of Latest one last time. c.mu must be held.
 func (c *Coordinator) publishEnd() {
 	last := c.published.Load()
 	next := *last
@@ -137,8 +136,8 @@ func latestID(history []registry.HistoryEvent) uint64 {
 	return history[len(history)-1].ID
 }
 
-// mapOrder returns the ids of the registry's maps: first those that s has, in its order, and then the new ones.
-// Sorting 1,000 maps for each snapshot is fast enough only if they are almost in order already.
+// mapOrder returns the registry's map IDs: those in s in their existing order, followed by new maps. Sorting 1,000 maps
+// for every snapshot is fast enough only if the input is nearly sorted.
 func (s *snapshot) mapOrder(reg registry.Registry) []protocol.MapID {
 	ids := make([]protocol.MapID, 0, len(reg.Maps))
 	for i := range s.primaries {
@@ -155,8 +154,8 @@ func (s *snapshot) mapOrder(reg registry.Registry) []protocol.MapID {
 	return ids
 }
 
-// routeOf combines a map's configuration with the nodes' reports: whether the primary serves, which standbys in sync
-// are up, and which standby is the best to read from.
+// routeOf combines a map's configuration with the node reports to determine whether the primary is serving, which
+// in-sync standbys are up, and which standby is best for reads.
 func (s *snapshot) routeOf(cfg protocol.MapConfig, nodes []failover.NodeState) *currentRoute {
 	v := &currentRoute{Route: reroute.RouteOf(s.cluster, cfg, s.nodes, s.monitors)}
 	var standby *failover.NodeState
@@ -171,7 +170,7 @@ func (s *snapshot) routeOf(cfg protocol.MapConfig, nodes []failover.NodeState) *
 		case n.Down || n.Heard.IsZero():
 			continue
 		case !cfg.IsInSync(n.Entry.UUID) && (!cfg.IsMember(n.Entry.UUID) || report.Position.Seq == 0):
-			continue // A spare or a new member has no copy, and the copy of a removed node is old.
+			continue // Spares and new members have no replica, and a removed node's replica is stale.
 		case standby == nil || isBetterStandby(cfg, n, standby):
 			v.Standby, standby = at, n
 		}
@@ -182,14 +181,14 @@ func (s *snapshot) routeOf(cfg protocol.MapConfig, nodes []failover.NodeState) *
 	return v
 }
 
-// serves reports whether the primary of cfg serves, as far as the monitor knows. n is the primary's node.
+// serves reports whether the primary of cfg, which runs on n, is known to be serving.
 func serves(cfg protocol.MapConfig, n *failover.NodeState) bool {
 	report := n.Report.Map(cfg.Map)
 	return n.Entry.Incarnation == cfg.Primary.Incarnation && report.Serving && report.Epoch == cfg.Epoch && !n.Down && n.Closed == ""
 }
 
-// isBetterStandby reports whether a is a better standby to read from than b. One in sync is better, and then the
-// one with the longer journal.
+// isBetterStandby reports whether a is preferable to b for reads. In-sync standbys rank first, and ties go to the
+// longer journal.
 func isBetterStandby(cfg protocol.MapConfig, a, b *failover.NodeState) bool {
 	rank := func(n *failover.NodeState) int {
 		if cfg.IsInSync(n.Entry.UUID) {

@@ -16,12 +16,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// clusterUnknown is the error text for a map that is missing from a state that may be old. To answer "no such map"
-// would be wrong if the map was created later.
+// clusterUnknown is the error text for a map that is missing from possibly stale state. Responding "no such map" would
+// be incorrect if the map has been created since.
 const clusterUnknown = "this monitor has not loaded the cluster state yet: retry shortly"
 
-// missingMapError returns the error for a name that a current registry lacks. A registry that has never had a primary
-// may replace one that was lost, while the nodes still serve that map. Clients must then ask a node.
+// missingMapError returns the error for a name that is absent from an up-to-date registry. A registry that has never
+// had a primary may be the replacement for a lost registry, and the nodes may still be serving the map, so clients must
+// try a node instead.
 func missingMapError(reg registry.Registry, name string) error {
 	if !reg.InUse() {
 		return problem.Errorf(problem.NoLeader,
@@ -30,12 +31,12 @@ func missingMapError(reg registry.Registry, name string) error {
 	return protocol.NoMap(name)
 }
 
-// Cluster returns the cluster's status. While this monitor has not applied all earlier commands, the status names
-// no leader, because other monitors have a newer state.
+// Cluster returns the cluster status. Until this monitor has applied all earlier commands, the status reports no
+// leader, because other monitors have more recent state.
 func (c *Coordinator) Cluster() wire.Cluster {
 	leader := c.opts.Store.LeaderName()
 	out := wire.Cluster{Term: c.opts.Store.Term(), Maps: []wire.MapStatus{}, Nodes: []wire.NodeStatus{}}
-	// After the coordinator has stopped, only the monitors are listed.
+	// Once the coordinator has stopped, only the monitors are listed.
 	_ = c.submitFresh(func(now time.Time) {
 		c.preparePredictions(leader)
 		if c.catchingUp || (leader == c.opts.Name && !c.leading) {
@@ -62,7 +63,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 	return out
 }
 
-// monitorStatuses describes the monitors, and then the bucket if one votes.
+// monitorStatuses returns the status of each monitor, followed by the witness if there is one.
 func (c *Coordinator) monitorStatuses(leader string) []wire.MonitorStatus {
 	statuses := c.opts.Membership.Statuses(leader)
 	if bucket, ok := c.opts.Membership.WitnessStatus(); ok {
@@ -71,8 +72,8 @@ func (c *Coordinator) monitorStatuses(leader string) []wire.MonitorStatus {
 	return statuses
 }
 
-// limitFailover withdraws the promise of a failover if it does not hold for the loss of the primary's machine. The
-// rules cannot know that, because they predict what the current monitors would decide.
+// limitFailover marks failover as impossible if it would not survive the loss of the primary's whole machine. The rules
+// cannot detect this, because they predict what the current monitors would decide.
 func (c *Coordinator) limitFailover(m *wire.MapStatus, monitors []wire.MonitorStatus) {
 	err := diagnose.CheckMachineLoss(monitors, c.opts.Store.State().Nodes[m.Primary].Address)
 	if f := &m.Failover; err != nil && f.Candidate != "" {
@@ -82,8 +83,8 @@ func (c *Coordinator) limitFailover(m *wire.MapStatus, monitors []wire.MonitorSt
 	}
 }
 
-// MapStatus returns the status of the named map. If the map is unknown and this monitor may be out of date, the error
-// has the code [problem.NoLeader].
+// MapStatus returns the status of the named map. If the map is unknown and this monitor may be stale, the error has
+// code [problem.NoLeader].
 func (c *Coordinator) MapStatus(name string) (status wire.MapStatus, err error) {
 	var rejection error
 	err = c.submitFresh(func(now time.Time) {
@@ -103,7 +104,7 @@ func (c *Coordinator) MapStatus(name string) (status wire.MapStatus, err error) 
 	return status, err
 }
 
-// Evidence returns the last report of every node, including refused ones.
+// Evidence returns the latest report from every node, including rejected nodes.
 func (c *Coordinator) Evidence() (wire.Evidence, error) {
 	var out wire.Evidence
 	err := c.submitFresh(func(now time.Time) {
@@ -125,8 +126,8 @@ func evidenceOf(evidence []failover.NodeEvidence) []wire.NodeEvidence {
 	return out
 }
 
-// Explain returns for every map which nodes could take over, and what would happen if its
-// primary failed now.
+// Explain reports, for each map, which nodes are eligible for promotion and what would happen if the primary failed
+// now.
 func (c *Coordinator) Explain() (wire.Explain, error) {
 	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: problem.Text(c.opts.Membership.CheckJoined())}
 	leader := c.opts.Store.LeaderName()
@@ -163,8 +164,8 @@ func explanation(cfg protocol.MapConfig, x failover.Explanation) wire.Explanatio
 	return out
 }
 
-// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds. It leaves out nodes
-// that are down. After the coordinator has stopped, the result is empty.
+// HeartbeatAges returns the time in milliseconds since each node's last heartbeat to this monitor, omitting nodes that
+// are down. The result is empty once the coordinator has stopped.
 func (c *Coordinator) HeartbeatAges() map[string]int64 {
 	evidence := map[string]int64{}
 	_ = c.submitFresh(func(now time.Time) {
@@ -177,20 +178,20 @@ func (c *Coordinator) HeartbeatAges() map[string]int64 {
 	return evidence
 }
 
-// Unreached returns the boots that this monitor counts as down or closed, by the names of their nodes. After the
-// coordinator has stopped, the result is empty.
+// Unreached returns the incarnations that this monitor considers down or unreachable, keyed by node name. The result is
+// empty once the coordinator has stopped.
 func (c *Coordinator) Unreached() (incarnations map[string]protocol.Incarnation) {
 	_ = c.submitFresh(func(time.Time) { incarnations = c.rules.Unreached() })
 	return incarnations
 }
 
-// preparePredictions gives the rules what they need to know of the monitors to predict a failover. The caller holds c.mu.
+// preparePredictions gives the rules the monitor state that failover prediction depends on. c.mu must be held.
 func (c *Coordinator) preparePredictions(leader string) {
 	c.rules.SetRegistryStuck(c.checkCanCommit(leader))
 	c.rules.SetUnreachedByLeader(c.opts.Membership.UnreachedBy(leader))
 }
 
-// Ready returns why this monitor cannot do its work now, or nil. It answers /readyz.
+// Ready returns an error if this monitor is not ready. It backs /readyz.
 func (c *Coordinator) Ready() error {
 	leader := c.opts.Store.LeaderName()
 	var notReady error
@@ -208,14 +209,14 @@ func (c *Coordinator) Ready() error {
 		return notReady
 	case !c.opts.Store.IsLeader() && !c.opts.Store.CaughtUpWithLeader():
 		return errors.New("this monitor has not caught up with the leader yet")
-	case !c.opts.Membership.IsVoter(): // A rolling restart must wait until this monitor counts for the majority.
+	case !c.opts.Membership.IsVoter(): // A rolling restart must wait until this monitor counts toward the quorum.
 		return errors.New("this monitor is not a voter yet: the leader is still adding it")
 	}
 	return c.opts.Membership.CheckInBucket()
 }
 
-// checkCanCommit returns an error if the registry cannot change now. leader is the name of the leading monitor, as far
-// as this one knows. The caller holds c.mu.
+// checkCanCommit returns an error if the registry cannot currently commit changes. leader is the leader's name as known
+// to this monitor. c.mu must be held.
 func (c *Coordinator) checkCanCommit(leader string) error {
 	if err := c.opts.Membership.CheckJoined(); err != nil {
 		return err
@@ -230,8 +231,8 @@ func (c *Coordinator) checkCanCommit(leader string) error {
 	return nil
 }
 
-// MapNamed returns the id of the named map. It fails if the map is unknown, or hidden during a restore. It reads
-// the store and does not take the coordinator's mutex, so client requests may call it.
+// MapNamed returns the ID of the named map, or an error if the map is unknown or hidden by a restore. It reads the
+// store without acquiring the coordinator's mutex, so it is suitable for the client request path.
 func (c *Coordinator) MapNamed(name string) (protocol.MapID, error) {
 	if cfg, err := c.opts.Store.State().MapNamed(name); err == nil {
 		return cfg.Map, cfg.CheckVisible()
@@ -239,7 +240,7 @@ func (c *Coordinator) MapNamed(name string) (protocol.MapID, error) {
 	if !c.storeIsCurrent() {
 		return 0, problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
 	}
-	reg := c.opts.Store.State() // The store may have caught up since the first attempt.
+	reg := c.opts.Store.State() // The store may have caught up since the first lookup.
 	cfg, err := reg.MapNamed(name)
 	if err != nil {
 		return 0, missingMapError(reg, name)
@@ -247,8 +248,8 @@ func (c *Coordinator) MapNamed(name string) (protocol.MapID, error) {
 	return cfg.Map, cfg.CheckVisible()
 }
 
-// MapName returns the name of a map, and whether the map exists. The default map always exists. MapName does not
-// take the coordinator's mutex.
+// MapName returns a map's name and whether the map exists. The default map always exists. MapName does not acquire the
+// coordinator's mutex.
 func (c *Coordinator) MapName(id protocol.MapID) (string, bool) {
 	cfg, ok := c.opts.Store.State().Maps[id]
 	if id == protocol.DefaultMap {
@@ -257,8 +258,8 @@ func (c *Coordinator) MapName(id protocol.MapID) (string, bool) {
 	return cfg.Name, ok
 }
 
-// UnknownMapError returns the error of a request for an id that [Coordinator.MapName] does not know. Unless that map
-// was dropped, this monitor may be behind, so the client must try again.
+// UnknownMapError returns the error for a request whose map ID is unknown to [Coordinator.MapName]. Unless the map was
+// deleted, this monitor may be lagging, so the error is retryable.
 func (c *Coordinator) UnknownMapError(id protocol.MapID) error {
 	if slices.Contains(c.opts.Store.State().Dropped, id) {
 		return protocol.MapDropped()
@@ -266,7 +267,7 @@ func (c *Coordinator) UnknownMapError(id protocol.MapID) error {
 	return problem.RetryLater(problem.NoPrimary, "map is not known to %s yet: retry shortly", c.opts.Name)
 }
 
-// Nodes returns the names of all registered nodes, sorted.
+// Nodes returns the sorted names of all registered nodes.
 func (c *Coordinator) Nodes() []string { return slices.Sorted(maps.Keys(c.opts.Store.State().Nodes)) }
 
 // Users returns all users, without their passwords.
@@ -286,7 +287,7 @@ func (c *Coordinator) Users() wire.Users {
 	return out
 }
 
-// status builds the views of maps and nodes for one moment. It is valid only while Coordinator.mu is held.
+// status builds point-in-time map and node statuses. It is valid only while Coordinator.mu is held.
 type status struct {
 	reg        registry.Registry
 	rules      *failover.Monitor
@@ -295,7 +296,7 @@ type status struct {
 	now        time.Time
 }
 
-// status returns the status at now. The caller holds c.mu.
+// status returns the status as of now. c.mu must be held.
 func (c *Coordinator) status(now time.Time) status {
 	return status{c.reg, c.rules, c.rules.Nodes(), c.heartbeats, now}
 }
@@ -348,7 +349,7 @@ func (s status) unanswered(monitor string) string {
 	return diagnose.DescribeUnanswered(monitor, nodes, s.reg.Settings.RequestTimeout(failover.ReachInterval))
 }
 
-// spares returns the spares of a map. The list is never nil, so that its JSON is not null.
+// spares returns a map's spares. The slice is never nil, so that it does not encode as JSON null.
 func (s status) spares(id protocol.MapID) []string {
 	if spares := s.rules.Spares(id, s.now); spares != nil {
 		return spares
@@ -392,7 +393,7 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 	v.Heartbeats, v.Requests = hb.count, hb.message.Requests
 	v.VIP, v.Memory = hb.message.VIP, hb.message.Memory
 	if v.State == protocol.StateUnreachable {
-		v.VIP.State = protocol.AddressAbsent // The node's last report is out of date.
+		v.VIP.State = protocol.AddressAbsent // The node's last report is stale.
 	}
 	if hb.message.Sees != nil {
 		v.Sees = hb.message.Sees
@@ -404,8 +405,8 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 	return v
 }
 
-// nodeMapStatus describes a node's replica of one map. The rules know the lag of a copy that is catching up. The lag
-// of any other copy is computed from the heartbeats of the node and the primary.
+// nodeMapStatus returns the status of a node's replica of one map. The rules track the lag of replicas that are
+// catching up. For all others, it is computed from the node's and the primary's heartbeats.
 func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) wire.NodeMapStatus {
 	v := wire.NodeMapStatus{
 		Map:      report.Map,
@@ -417,7 +418,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 	}
 	switch {
 	case n.Down:
-		v.Role, v.State, v.Fault = protocol.RoleNone, protocol.StateUnreachable, "" // The report is out of date.
+		v.Role, v.State, v.Fault = protocol.RoleNone, protocol.StateUnreachable, "" // The report is stale.
 	case report.Upstream != "":
 		v.Upstream = s.reg.NameOf(report.Upstream)
 	}
@@ -438,7 +439,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 			continue
 		}
 		v.ReplicaLagMS = p.BehindMS
-		// The last report of a failed primary must not lead an operator to put its successor into maintenance.
+		// Ignore a failed primary's last report, which could lead an operator to put its successor into maintenance.
 		if p.WriteDelayMS > 0 && s.isServed(cfg) {
 			v.WriteDelayMS = p.WriteDelayMS
 		}
@@ -446,7 +447,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 	return v
 }
 
-// rejected returns the nodes that send heartbeats but do not belong to the cluster, or are too old for it.
+// rejected returns the nodes that send heartbeats but do not belong to the cluster or run too old a version.
 func (s status) rejected() []wire.NodeEvidence {
 	return evidenceOf(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
 		_, registered := s.reg.NodeOf(w.UUID)
