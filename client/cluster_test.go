@@ -211,7 +211,7 @@ func TestSettings(t *testing.T) {
 	require.Zero(t, r.code, r.errors)
 	require.Contains(t, r.out, "SETTING             VALUE    MEANING\nwant-copies         2        wanted copies of a map\n")
 	f.on("GET /v1/cluster", wire.Cluster{})
-	require.Contains(t, f.run(t, "config", "list").errors, "does not know the cluster yet")
+	require.Contains(t, f.run(t, "config", "list").errors, "has no cluster state yet")
 	for set, why := range map[string]string{
 		"want-copies": `"want-copies" is not of the form NAME=VALUE`, "hold=": "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
 		"retries=many": `invalid value for retries: "many" is not an integer`, "paused=yes": `invalid value for paused: expected true or false, got "yes"`, "hold=1s hold=2s": "hold is specified more than once",

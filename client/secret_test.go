@@ -38,7 +38,7 @@ func TestNewSecretAndItsCertificate(t *testing.T) {
 	for _, subcommand := range []string{"cluster ca", "status", "-get-state=name"} {
 		got = run(t, "", append(strings.Fields(subcommand), "--secret-file", file)...)
 		require.Equal(t, problem.ExitFailed, got.code)
-		require.Contains(t, got.errors, "make one with understudy cluster new-secret")
+		require.Contains(t, got.errors, "generate one with understudy cluster new-secret")
 		require.NotContains(t, got.errors, "hunter2")
 	}
 }
@@ -83,11 +83,11 @@ func TestActionsWithASecret(t *testing.T) {
 
 	got := f.run(t, "status", "--secret-file", other, "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.errors, "it has another secret than this process, or is another program")
+	require.Contains(t, got.errors, "peer has a different secret or is not an Understudy process")
 	require.NotContains(t, got.errors, "is one running?")
 	got = f.run(t, "status")
 	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "this port uses encryption: log in as a user, ")
+	require.Contains(t, got.errors, "this port requires TLS: create a login file ")
 }
 
 // The shell creates the file of "understudy cluster new-secret > secret" for all to read.

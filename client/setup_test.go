@@ -128,8 +128,8 @@ func TestTheOptionsOfABucket(t *testing.T) {
 		"init --bucket-key-file key":                         "-bucket-key-file requires",
 		"init --bucket= --bucket-key-file=":                  "empty flag value",
 		"init --bucket http://s/b --bucket-key-file key":     "must use https",
-		"init --bucket s3://b --bucket-key-file key":         "is no URL of a bucket",
-		"init --bucket https://id:k@s/b --bucket-key-file k": "put the key in a file",
+		"init --bucket s3://b --bucket-key-file key":         "is not a valid bucket URL",
+		"init --bucket https://id:k@s/b --bucket-key-file k": "put the access key in a file",
 		"join --bucket https://s/b":                          "unknown flag: --bucket",
 	} {
 		_, err := parseLine(line)

@@ -39,7 +39,7 @@ func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	least, _ := kv.ParseRevision(req.Header.Get(wire.HeaderRevision))
 	switch {
 	case at == 0:
-		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "no standby can be reached now"))
+		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "no standby is reachable"))
 	case at < least && req.Header.Get(wire.HeaderConsistency) == wire.Session:
 		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "app1 has not reached revision %s", least))
 	case r.state != "":
@@ -108,10 +108,10 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 		shows, says   string // shows is "" if the subcommand fails
 	}{
 		"a standby catches up":  {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
-		"a standby returns":     {"standby", 7, 0, 3 * time.Second, "7", "no standby can be reached now; retrying"},
+		"a standby returns":     {"standby", 7, 0, 3 * time.Second, "7", "no standby is reachable; retrying"},
 		"a standby is ahead":    {"standby", 7, 8, never, "8", ""},
 		"a standby stays old":   {"standby", 7, 6, never, "", "every acknowledged write: app1 has not reached revision 7"},
-		"no standby":            {"standby", 7, 0, never, "", "every acknowledged write: no standby can be reached"},
+		"no standby":            {"standby", 7, 0, never, "", "every acknowledged write: no standby is reachable"},
 		"a standby, no primary": {"standby", 0, 6, never, "", "only the primary knows"},
 		"the primary":           {"primary", 7, 6, never, "7", ""},
 		"no primary":            {"primary", 0, 6, never, "", "there is probably no primary"},

@@ -46,6 +46,6 @@ func TestALoginIsWholeOrRefused(t *testing.T) {
 	}
 	got := run(t, "", "status", "--user", "ann", "--password-file", password, "--ca-file", password)
 	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "has no certificate")
+	require.Contains(t, got.errors, "contains no certificate")
 	require.NotContains(t, got.errors, "secret")
 }

@@ -24,7 +24,7 @@ func TestOnlyTheBucketIsTested(t *testing.T) {
 
 		o := DefaultOptions()
 		o.Network.Dial, o.Bucket.TestURL = network.Host("m1").Dial, "store/votes"
-		require.ErrorContains(t, o.Validate(), "is no URL of a bucket")
+		require.ErrorContains(t, o.Validate(), "is not a valid bucket URL")
 		o.Bucket.TestURL = "http://store/votes/"
 		require.ErrorContains(t, o.Validate(), "unless --insecure is set")
 		o.Encryption.Insecure = true

@@ -290,7 +290,7 @@ func TestBadSubscriptions(t *testing.T) {
 }
 
 func TestTheHeadOfAStream(t *testing.T) {
-	requireProblem(t, ask(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", ""), 503, problem.NoLeader, "does not know the cluster yet")
+	requireProblem(t, ask(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", ""), 503, problem.NoLeader, "has no cluster state yet")
 	c := new(fakeCoordinator)
 	c.now(leads("app1", 1))
 	w := ask(t, newAPI(c), "HEAD", "/v1/events", "")

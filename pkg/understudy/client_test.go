@@ -311,7 +311,7 @@ func TestTheContextEndsARequest(t *testing.T) {
 		_, err := f.Get(ctx, "k")
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
-		require.ErrorContains(t, err, "waited for 1s: a is the primary and did not answer in time")
+		require.ErrorContains(t, err, "waited for 1s: primary a did not respond in time")
 
 		ctx, cancel = context.WithCancel(t.Context())
 		go func() {

@@ -12,9 +12,9 @@ import (
 func TestALoginFileStandsAlone(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "shop.login")
 	for says, o := range map[string]understudy.Options{
-		"leave Monitors and Login empty": {LoginFile: file, Monitors: []string{"m1:8080"}},
-		"give no other credentials":      {LoginFile: file, SecretFile: "secret"},
-		"read the login: open":           {LoginFile: file},
+		"leave Monitors and Login empty":            {LoginFile: file, Monitors: []string{"m1:8080"}},
+		"cannot be combined with other credentials": {LoginFile: file, SecretFile: "secret"},
+		"read the login: open":                      {LoginFile: file},
 	} {
 		_, err := understudy.Open(o)
 		require.ErrorContains(t, err, says)

@@ -59,7 +59,7 @@ default  3      7        app1     yes      app1, app2  possible, to app2
 
 primary app1 at 10.0.0.1:8080, standby app2 at 10.0.0.2:8080,
 monitor m1 at 10.0.0.3:8079, version 0.2.0
-app1 has the virtual address 10.0.0.100
+app1 holds the virtual IP 10.0.0.100
 the last complete backup was made at `+c.LastBackup.UTC().Format(time.RFC3339)+`, 0 min ago
 `, shortStatus(t, c))
 	require.ErrorIs(t, ShortStatus(fullDisk{}, c), errFull)

@@ -89,7 +89,7 @@ func (f *fixture) wrongCommandLines(t *testing.T) {
 	rejected(t, f.client("-update"), exitUsage, "-update requires a file of key=value lines")
 	rejected(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
 	rejected(t, f.client("put", "", "x"), exitUsage, "key is empty")
-	rejected(t, f.client("-get-state", "app9"), exitFailed, `no node is named "app9"; the nodes are: app1, app2`)
+	rejected(t, f.client("-get-state", "app9"), exitFailed, `unknown node "app9"; the nodes are: app1, app2`)
 	rejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
 	rejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
 	rejected(t, f.client("node", "kill", "app9"), exitFailed, `node "app9" not found`)
@@ -140,14 +140,14 @@ func (f *fixture) wrongRequests(t *testing.T, name string) {
 // webPages has a browser ask for what a page could want, at every process.
 func (f *fixture) webPages(t *testing.T) {
 	record := `{"v": 1, "cluster": "c", "maps": [{"version": 18446744073709551615, "epoch": 18446744073709551615}]}`
-	members := "for members of the cluster"
+	members := "restricted to cluster members"
 	if f.SecretFile() != "" {
-		members = "for monitors or nodes"
+		members = "restricted to monitors or nodes"
 	}
 	for _, process := range []string{f.MonitorURL(), f.URL("app1"), f.URL("app2")} {
 		for _, c := range []struct{ method, path, host, origin, says string }{
 			{"POST", "/internal/assign", "", "http://evil.example", members},
-			{"PUT", "/v1/kv/name", "", "http://evil.example", "a web page of another site"},
+			{"PUT", "/v1/kv/name", "", "http://evil.example", "cross-origin request"},
 			{"PUT", "/v1/kv/name", "evil.example", "http://evil.example", "evil.example is not a host name of this process"},
 			{"GET", "/v1/state", "evil.example", "", "evil.example is not a host name of this process"},
 		} {

@@ -170,7 +170,7 @@ func TestOrdersThatAreReadLateAreVoid(t *testing.T) {
 	}
 	senders.Wait()
 	f.thaw("m1")
-	f.await("the monitor has read them", func() bool { return len(f.said("m1", 0, "order refused")) >= 6 })
+	f.await("the monitor has read them", func() bool { return len(f.said("m1", 0, "admin request rejected")) >= 6 })
 	f.await("it has learned who is there", func() bool { return f.mapStatus().Failover.Possible })
 	after := f.mapStatus()
 	after.Failover = before.Failover // it says something else for a while after each pause of the machine

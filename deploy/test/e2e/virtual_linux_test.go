@@ -241,7 +241,7 @@ func TestVirtualAddress(t *testing.T) {
 			l.awaitStatus("app1 would not take the virtual IP")
 			l.restart("app1", "-vip", l.address.String())
 			l.await("the status names the holder", func() bool {
-				return l.statusSays(l.holder() + " has the virtual address " + l.address.String())
+				return l.statusSays(l.holder() + " holds the virtual IP " + l.address.String())
 			})
 			if six {
 				l.withoutFailure(nil, l.plannedMoves()...)

@@ -187,14 +187,14 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 		_, err = orders.Put(t.Context(), "x", nil)
 		require.NoError(t, err)
 		_, err = lib.Map(t.Context(), "locks")
-		require.ErrorContains(t, err, "needs the right")
+		require.ErrorContains(t, err, " permission")
 		_, err = orders.Txn(t.Context(), kv.Txn{Then: []kv.Op{(&kv.Restore{Step: kv.StepBegin, ID: 1, Replace: true}).Op()}})
-		require.ErrorContains(t, err, "needs the right admin")
+		require.ErrorContains(t, err, "lacks admin permission")
 		id := c.allMaps()["orders"].Map
 		raw, end := lib.Service(id)
 		defer end()
 		_, err = raw.Range(t.Context(), &kv.RangeRequest{Map: id, End: kv.NoEnd, Source: kv.FromStage})
-		require.ErrorContains(t, err, "needs the right admin")
+		require.ErrorContains(t, err, "lacks admin permission")
 	})
 }
 

@@ -41,7 +41,7 @@ func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
 		c.waitInSync(c.mapStatus().Primary)
 		a = c.http.send(http.MethodGet, monitorAddress+"/v1/state?from=standby", "")
 		require.Equal(t, problem.NoPrimary, a.code(), "%s", a.body)
-		require.ErrorContains(t, a.failure(), "no standby can be reached")
+		require.ErrorContains(t, a.failure(), "no standby is reachable")
 	})
 }
 

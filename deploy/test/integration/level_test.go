@@ -89,7 +89,7 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 				c.stopProcess(last)   // a process that is down counts, too
 				time.Sleep(levelTime)
 				require.Zero(t, c.http.cluster().FeatureLevel)
-				const older = "the features of level 1 are off until all monitors and nodes know them: run the newer version on "
+				const older = "feature level 1 is inactive until all monitors and nodes support it: run the newer version on "
 				if c.nodes[last] != nil {
 					require.Equal(t, []string{older + last}, c.findings(diagnose.VersionSkew).Problems())
 					c.rejectsToFinish(older + last)

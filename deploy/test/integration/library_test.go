@@ -198,8 +198,8 @@ func TestLibraryThroughTheMonitor(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		k.stop()
 		require.Less(t, k.longer, 7*time.Second)
-		require.Positive(t, c.logs.count("requests go through another process"))
-		require.Positive(t, c.logs.count("the primary is reached directly"))
+		require.Positive(t, c.logs.count("routing requests through another process"))
+		require.Positive(t, c.logs.count("direct route to primary restored"))
 	})
 }
 

@@ -86,7 +86,7 @@ func (v virtual) holder() (name string) {
 	v.t.Helper()
 	v.eventually("the primary alone has the address", func() bool {
 		name = v.mapStatus().Primary
-		return slices.Equal(v.lan.holders(), []string{name}) && v.http.cluster().AddressHolders() == name+" has the virtual address "+virtualIP
+		return slices.Equal(v.lan.holders(), []string{name}) && v.http.cluster().AddressHolders() == name+" holds the virtual IP "+virtualIP
 	})
 	return name
 }

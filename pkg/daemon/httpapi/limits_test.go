@@ -30,12 +30,12 @@ func TestDocumentedLimits(t *testing.T) {
 		"a value up to 1.5 MiB": {
 			request{"PUT", "/v1/kv/a", long("v", 3<<19), ""},
 			request{"PUT", "/v1/kv/a", long("v", 3<<19+1), ""},
-			problem.TooLarge, "the body is over 1572864 bytes",
+			problem.TooLarge, "request body exceeds 1572864 bytes",
 		},
 		"a request up to 8 MiB": {
 			request{"PATCH", "/v1/state", patch(8 << 20), ""},
 			request{"PATCH", "/v1/state", patch(8<<20 + 1), ""},
-			problem.TooLarge, "the body is over 8388608 bytes",
+			problem.TooLarge, "request body exceeds 8388608 bytes",
 		},
 		"a page has up to 1,000 keys": {
 			request{"GET", "/v1/kv?limit=1000", "", ""},

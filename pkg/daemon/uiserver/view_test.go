@@ -42,7 +42,7 @@ func TestCertificatesAreProblemsFrom14DaysBeforeTheirEnd(t *testing.T) {
 		time.Sleep(time.Second)
 		c.Nodes[1].Encryption = &wire.Encryption{Expires: time.Now().Add(-time.Second)}
 		require.Equal(t, []string{
-			"the --tls-cert of app2 expired on 2000-01-01 00:00 UTC, so clients without the secret refuse it: renew the file",
+			"the --tls-cert of app2 expired on 2000-01-01 00:00 UTC, so clients without the secret reject it: renew the file",
 			"the --tls-cert of m1 expires on 2000-01-15 00:00 UTC: renew the file",
 		}, problems())
 	})

@@ -15,8 +15,8 @@ func TestARefusalSaysWhatIsAccepted(t *testing.T) {
 	g := NewGuard("m1.example.org:8080", "127.0.0.1:8080", "M1.example.org.", "")
 	for _, c := range []struct{ method, path, host, origin, says string }{
 		{"GET", "/v1/state", "evil.example:8080", "", "evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, or add the name with --host"},
-		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign is for members of the cluster: they send Host: understudy.internal"},
-		{"PUT", "/v1/kv/a", "127.0.0.1:8080", "http://evil.example", "a web page of another site (http://evil.example) must not change anything here: only a page of http://127.0.0.1:8080 may"},
+		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign is restricted to cluster members, which send Host: understudy.internal"},
+		{"PUT", "/v1/kv/a", "127.0.0.1:8080", "http://evil.example", "cross-origin request from http://evil.example rejected: writes are only allowed from http://127.0.0.1:8080"},
 		{"POST", "/internal/assign", MemberHost, "http://evil.example", "a web page (http://evil.example) is not a member of the cluster"},
 	} {
 		r := httptest.NewRequestWithContext(t.Context(), c.method, c.path, http.NoBody)
@@ -46,7 +46,7 @@ func TestPagesOfOtherSitesAreKnownByEitherHeader(t *testing.T) {
 		r := httptest.NewRequestWithContext(t.Context(), "PUT", "/v1/kv/a", http.NoBody)
 		r.Host = "127.0.0.1:80"
 		r.Header.Set(header[0], header[1])
-		require.ErrorContains(t, g.Check(r), "must not change anything here", header)
+		require.ErrorContains(t, g.Check(r), "cross-origin request", header)
 		r.Method = "GET"
 		require.NoError(t, g.Check(r), "the browser keeps the answer from the page")
 		r.Header.Set("Upgrade", "websocket")

@@ -124,7 +124,7 @@ func WithForwardedUser(ctx context.Context, name string) (context.Context, error
 	case p.isMember():
 		return withUser(ctx, user{name: name}), nil
 	case name != "":
-		return ctx, problem.Errorf(problem.Forbidden, "only monitors and nodes may name the user of a request")
+		return ctx, problem.Errorf(problem.Forbidden, "only monitors and nodes may act on behalf of a user")
 	}
 	return ctx, nil
 }

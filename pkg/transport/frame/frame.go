@@ -30,7 +30,7 @@ const Part = 256 << 10
 
 // ErrTooLong is returned for a frame whose header has a length above the limit. The peer probably uses another
 // protocol, and the connection cannot be read any further.
-var ErrTooLong = errors.New("frame is longer than its protocol allows")
+var ErrTooLong = errors.New("frame exceeds the size limit")
 
 // Header is the header of a frame.
 type Header struct {
@@ -60,7 +60,7 @@ func AppendNumber(dst []byte, t Type, epoch protocol.Epoch, n uint64) []byte {
 // Number decodes the payload of a frame that [AppendNumber] has encoded.
 func Number(payload []byte) (uint64, error) {
 	if len(payload) != 8 {
-		return 0, fmt.Errorf("frame has %d bytes instead of a number of 8 bytes", len(payload))
+		return 0, fmt.Errorf("invalid number frame: got %d bytes, want 8", len(payload))
 	}
 	return binary.LittleEndian.Uint64(payload), nil
 }

@@ -107,7 +107,7 @@ func AcceptSized(w http.ResponseWriter, r *http.Request, protocol string, size i
 	}
 	conn, rw, err := http.NewResponseController(w).Hijack()
 	if err != nil {
-		err = fmt.Errorf("take over the connection: %w", err)
+		err = fmt.Errorf("hijack connection: %w", err)
 		web.WriteError(w, err)
 		return nil, nil, err
 	}

@@ -260,7 +260,7 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 		return view.rejection()
 	case c.options.Ledger == nil && c.buffered.Len() >= maxBuffered:
 		c.mu.Unlock()
-		return problem.RetryLater(problem.Overloaded, "%d requests wait for a primary", maxBuffered)
+		return problem.RetryLater(problem.Overloaded, "%d requests are already waiting for a primary", maxBuffered)
 	}
 	element := c.buffered.PushBack(woken)
 	c.mu.Unlock()

@@ -65,7 +65,7 @@ func (f forwarder) Watch(ctx context.Context, req *kv.WatchRequest) (kv.Watcher,
 func (f forwarder) directRoute() (*route, error) {
 	rt := f.client.route.Load()
 	if rt == nil || rt.detour {
-		return nil, problem.RetryLater(problem.NoPrimary, "no primary is reached from here")
+		return nil, problem.RetryLater(problem.NoPrimary, "no direct route to the primary")
 	}
 	return rt, nil
 }

@@ -45,7 +45,7 @@ func (c *Client) Lease(ctx context.Context, req *kv.LeaseRequest) (*kv.LeaseResu
 			return r.leaseRes, nil
 		}
 		if ctx.Err() != nil {
-			return nil, problem.RetryLater(problem.Overloaded, "answers about leases take too long to count on")
+			return nil, problem.RetryLater(problem.Overloaded, "lease responses are too slow to be reliable")
 		}
 	}
 }
@@ -136,7 +136,7 @@ func (r *request) renew(ctx context.Context, g grant) error {
 		}
 	}
 	if err != nil {
-		return r.outcomeUnknownError("the write was applied, but its time may be over", err)
+		return r.outcomeUnknownError("the write was applied, but its TTL may have expired", err)
 	}
 	return nil
 }
@@ -184,7 +184,7 @@ func (r *request) anyMayHaveExpired(ops []kv.Op) bool {
 // expiredError returns the error for a write that was applied, and whose lock may have expired.
 func (r *request) expiredError() error {
 	return problem.Errorf(problem.LeaseNotFound,
-		"the write was applied at revision %s, but its time may be over: do not count on it as a lock",
+		"the write was applied at revision %s, but its TTL may have expired: do not rely on it as a lock",
 		r.txnRes.Revision)
 }
 

@@ -94,7 +94,7 @@ func unknownNodeError(view *Route, name string) error {
 		names = append(names, n.Name)
 	}
 	slices.Sort(names)
-	return problem.Errorf(problem.NotFound, "no node is named %q; the nodes are: %s", name, strings.Join(names, ", "))
+	return problem.Errorf(problem.NotFound, "unknown node %q; the nodes are: %s", name, strings.Join(names, ", "))
 }
 
 // checkRevisionExists returns an error if the primary refuses a session read, as it does when the revision does not
@@ -123,7 +123,7 @@ func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv
 	defer cancel()
 	for {
 		best := r.client.Route().Standby
-		var lastErr error = problem.RetryLater(problem.NoPrimary, "no standby can be reached now")
+		var lastErr error = problem.RetryLater(problem.NoPrimary, "no standby is reachable")
 		if best.Name != "" {
 			res, err := r.readAtNode(ctx, best.Name, best.Address, req)
 			if err == nil || isFinal(err) {
@@ -132,7 +132,7 @@ func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv
 			lastErr = err
 			if req.Consistency == kv.Session && ctx.Err() != nil { // A standby holds such a read until it has the revision.
 				lastErr = problem.RetryLater(problem.NoPrimary,
-					"the standby %s has not reached revision %s, or does not answer", best.Name, req.MinRevision)
+					"standby %s has not reached revision %s, or is not responding", best.Name, req.MinRevision)
 			}
 		}
 		if wake.Sleep(ctx, standbyRetryDelay) != nil {
@@ -162,7 +162,7 @@ func (r *Replicas) readAtNode(
 			return nil, problem.RetryLater(problem.Overloaded, "%s: %v", name, err)
 		}
 		if _, responded := errors.AsType[*problem.Error](err); err != nil && !responded {
-			err = problem.RetryLater(problem.NoPrimary, "%s did not answer: %v", name, err)
+			err = problem.RetryLater(problem.NoPrimary, "%s did not respond: %v", name, err)
 		}
 		return res, err
 	}

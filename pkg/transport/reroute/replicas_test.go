@@ -42,7 +42,7 @@ func TestReplicasByName(t *testing.T) {
 			require.Equal(t, want, node, name)
 		}
 		_, err := f.from("x", 0)
-		requireProblem(t, err, problem.NotFound, `no node is named "x"; the nodes are: a, b, c`)
+		requireProblem(t, err, problem.NotFound, `unknown node "x"; the nodes are: a, b, c`)
 
 		// What is read is not older than what was answered here before.
 		for range 5 {
@@ -66,11 +66,11 @@ func TestReplicasByName(t *testing.T) {
 
 		f.does("b", drops)
 		_, err = f.from("b", 0)
-		requireProblem(t, err, problem.NoPrimary, "b did not answer")
+		requireProblem(t, err, problem.NoPrimary, "b did not respond")
 		f.does("b", hangs)
 		start := time.Now()
 		_, err = f.from("b", 0)
-		requireProblem(t, err, problem.NoPrimary, "b did not answer")
+		requireProblem(t, err, problem.NoPrimary, "b did not respond")
 		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 	})
 }
@@ -90,7 +90,7 @@ func TestASessionReadOfANamedReplica(t *testing.T) {
 
 			before := len(f.asked("b"))
 			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
-			requireProblem(t, err, problem.BadRequest, "revision 3 is still to come: the map is at 2")
+			requireProblem(t, err, problem.BadRequest, "revision 3 is in the future: the map is at 2")
 			require.Len(t, f.asked("b"), before, "it would wait for the hold")
 		}
 
@@ -134,7 +134,7 @@ func TestTheStandbyMayBeAnotherOne(t *testing.T) {
 		f.mayRead("")
 		start := time.Now()
 		_, err = f.from("standby", 0)
-		requireProblem(t, err, problem.NoPrimary, "no standby can be reached now")
+		requireProblem(t, err, problem.NoPrimary, "no standby is reachable")
 		require.Equal(t, standbyTimeout, time.Since(start))
 	})
 }

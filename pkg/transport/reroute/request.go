@@ -266,7 +266,7 @@ func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *
 	if errors.Is(err, rpc.ErrNotSent) {
 		code = problem.NoPrimary
 	}
-	return problem.RetryLater(code, "%s did not answer: %v", rt.target.Name, err)
+	return problem.RetryLater(code, "%s did not respond: %v", rt.target.Name, err)
 }
 
 // canBeApplied reports whether an attempt would change the map if it arrived. That is false for a write whose session
@@ -300,9 +300,9 @@ func (r *request) giveUp(cause error) error {
 	case r.lastErr != nil:
 		reason = r.lastErr
 	case rt != nil:
-		reason = problem.Errorf(problem.Overloaded, "%s is the primary and did not answer in time", rt.target.Name)
+		reason = problem.Errorf(problem.Overloaded, "primary %s did not respond in time", rt.target.Name)
 	default:
-		reason = errors.New("no primary is known to serve")
+		reason = errors.New("no primary is available")
 	}
 	if r.maybeApplied {
 		return r.outcomeUnknownError("the write may or may not have been applied", reason)
@@ -317,7 +317,7 @@ func (r *request) giveUp(cause error) error {
 	case r.ticket != nil:
 		prefix = "nothing was applied: "
 	case r.isWrite: // An earlier request with the caller's key may have been applied.
-		prefix = "nothing was applied now: "
+		prefix = "nothing was applied by this request: "
 	}
 	if timedOut {
 		// The time is measured, because the caller's deadline may have come before the end of the hold.
@@ -337,7 +337,7 @@ func (r *request) outcomeUnknownError(summary string, reason error) error {
 	}
 	key := id.AsKey()
 	err := problem.Errorf(problem.OutcomeUnknown,
-		"%s: %s; ask again with the same request and the idempotency key %s", summary, reason, key)
+		"%s: %s; retry the same request with the idempotency key %s", summary, reason, key)
 	err.Key = key
 	return err
 }
@@ -394,7 +394,7 @@ func (c *Client) rangeAtPrimary(ctx context.Context, req *kv.RangeRequest) (*kv.
 	return r.rangeRes, nil
 }
 
-// runSessionRead reads a state from the primary that has at least the revision req.Least. It does not send the read at
+// runSessionRead reads a state from the primary that has at least the revision req.MinRevision. It does not send the read at
 // the level kv.Session, because the primary would wait for the whole hold for a revision that does not exist. It sends
 // a stale read, which is cheap and nearly always new enough. If not, it sends a linearizable one, which proves that no
 // newer revision exists.
@@ -416,5 +416,5 @@ func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.
 		r.rangeRes.Close()
 	}
 	return nil, problem.Errorf(problem.BadRequest,
-		"revision %s is still to come: the map is at %s", req.MinRevision, r.rangeRes.Revision)
+		"revision %s is in the future: the map is at %s", req.MinRevision, r.rangeRes.Revision)
 }

@@ -90,7 +90,7 @@ func TestTooManyAreNotHeld(t *testing.T) {
 		}
 		synctest.Wait()
 		_, err := f.put("v")
-		requireProblem(t, err, problem.Overloaded, "10000 requests wait for a primary")
+		requireProblem(t, err, problem.Overloaded, "10000 requests are already waiting for a primary")
 		cancel()
 		all.Wait()
 		require.Zero(t, f.Buffered(), "a caller that has gone is not held")
@@ -183,9 +183,9 @@ func TestTheEndOfTheHold(t *testing.T) {
 		code  problem.Code
 		words string
 	}{
-		"a read without a primary":          {read, nil, problem.NoPrimary, "waited for 10s: no primary is known to serve"},
-		"a read that hangs":                 {read, hangs, problem.Overloaded, "waited for 10s: a is the primary and did not answer in time"},
-		"a read that is lost":               {read, drops, problem.NoPrimary, "waited for 10s: a did not answer: connection reset"},
+		"a read without a primary":          {read, nil, problem.NoPrimary, "waited for 10s: no primary is available"},
+		"a read that hangs":                 {read, hangs, problem.Overloaded, "waited for 10s: primary a did not respond in time"},
+		"a read that is lost":               {read, drops, problem.NoPrimary, "waited for 10s: a did not respond: connection reset"},
 		"a read of an unknown outcome":      {read, says(problem.OutcomeUnknown), problem.NoPrimary, "so it is"},
 		"a write without a primary":         {write, nil, problem.NoPrimary, "nothing was applied: waited for 10s"},
 		"a write that was never sent":       {write, refuses, problem.NoPrimary, "nothing was applied: waited for 10s: a did not answer"},
@@ -264,7 +264,7 @@ func TestASessionReadOfARevisionThatIsStillToCome(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, f.asked("a"), 2, "it is asked once")
 		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
-		requireProblem(t, err, problem.BadRequest, "revision 3 is still to come: the map is at 2")
+		requireProblem(t, err, problem.BadRequest, "revision 3 is in the future: the map is at 2")
 		require.Equal(t, kv.Linearizable, f.nodes["a"].read.Consistency, "it has confirmed that")
 	})
 }
@@ -328,7 +328,7 @@ func TestTheReasonIsThatOfTheNewestPrimary(t *testing.T) {
 		f.does("a", inTurn(says(problem.NotPrimary), hangs))
 		time.AfterFunc(time.Second, func() { f.names("b") })
 		_, err = f.get()
-		requireProblem(t, err, problem.Overloaded, "waited for 10s: b is the primary and did not answer in time")
+		requireProblem(t, err, problem.Overloaded, "waited for 10s: primary b did not respond in time")
 	})
 }
 
@@ -423,7 +423,7 @@ func TestACallersOwnKeyStays(t *testing.T) {
 		require.Equal(t, 1, f.ledger.count("v"))
 		f.does("a", refuses)
 		_, err = put(t.Context(), f, kv.ID{Key: "mine"}, "v")
-		requireProblem(t, err, problem.NoPrimary, "nothing was applied now")
+		requireProblem(t, err, problem.NoPrimary, "nothing was applied by this request")
 
 		_, err = f.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: "k"}}})
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: a did not answer")
@@ -441,7 +441,7 @@ func TestACallerThatGivesUpSaysNothingOfTheRoute(t *testing.T) {
 		_, err := put(ctx, f, kv.ID{}, "v")
 		requireProblem(t, err, problem.OutcomeUnknown, "us1.")
 		_, err = get(ctx, f)
-		requireProblem(t, err, problem.Overloaded, "a is the primary and did not answer in time")
+		requireProblem(t, err, problem.Overloaded, "primary a did not respond in time")
 		ctx, cancel = context.WithCancel(t.Context())
 		cancel()
 		_, err = put(ctx, f, kv.ID{}, "v")

@@ -266,9 +266,9 @@ func (r *resolver) handleResult(res probeResult) {
 	r.client.openRoute(&route{target: r.target, node: res.node, detour: isDetour})
 	log := &r.client.options.Log
 	if isDetour {
-		log.Warn().Str("primary", r.target.Name).Msg("the primary is not reached: requests go through another process")
+		log.Warn().Str("primary", r.target.Name).Msg("primary unreachable, routing requests through another process")
 	} else if r.detour != nil {
-		log.Info().Str("primary", r.target.Name).Msg("the primary is reached directly")
+		log.Info().Str("primary", r.target.Name).Msg("direct route to primary restored")
 		r.dropDetour()
 	}
 }

@@ -160,7 +160,7 @@ func TestOnce(t *testing.T) {
 			"watch": func() error { _, err := o.Watch(t.Context(), w); return err },
 		}
 		for _, fn := range ask {
-			requireProblem(t, fn(), problem.NoPrimary, "no primary is reached from here")
+			requireProblem(t, fn(), problem.NoPrimary, "no direct route to the primary")
 		}
 		require.Error(t, f.CheckDirectRoute())
 		f.cuts("a")
@@ -169,7 +169,7 @@ func TestOnce(t *testing.T) {
 		require.NoError(t, err)
 		require.Error(t, f.CheckDirectRoute(), "it is reached by a detour only")
 		for _, fn := range ask {
-			requireProblem(t, fn(), problem.NoPrimary, "no primary is reached from here")
+			requireProblem(t, fn(), problem.NoPrimary, "no direct route to the primary")
 		}
 
 		f.names("b")
@@ -192,11 +192,11 @@ func TestOnce(t *testing.T) {
 
 		f.does("b", refuses)
 		probes := f.probes("b")
-		requireProblem(t, ask["write"](), problem.NoPrimary, "b did not answer")
+		requireProblem(t, ask["write"](), problem.NoPrimary, "b did not respond")
 		synctest.Wait()
 		require.Equal(t, probes+1, f.probes("b"), "it is looked for anew")
 		f.does("b", drops)
-		requireProblem(t, ask["write"](), problem.OutcomeUnknown, "b did not answer")
+		requireProblem(t, ask["write"](), problem.OutcomeUnknown, "b did not respond")
 		require.Zero(t, f.Buffered())
 	})
 }

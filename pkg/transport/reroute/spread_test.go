@@ -247,7 +247,7 @@ func TestTheHoldOfASpreadRead(t *testing.T) {
 		for range 5 {
 			start := time.Now()
 			_, err := s.get()
-			requireProblem(t, err, problem.Overloaded, "a is the primary and did not answer in time")
+			requireProblem(t, err, problem.Overloaded, "primary a did not respond in time")
 			require.Equal(t, DefaultRequestTimeout, time.Since(start))
 		}
 	})

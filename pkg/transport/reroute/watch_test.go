@@ -200,7 +200,7 @@ func TestAWatchThatFindsNoSource(t *testing.T) {
 	play(t, nil, func(t *testing.T, f *fixture) {
 		start := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
-		requireProblem(t, err, problem.NoPrimary, "waited for 10s: no primary is known to serve")
+		requireProblem(t, err, problem.NoPrimary, "waited for 10s: no primary is available")
 		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 
 		for _, code := range []problem.Code{problem.Compacted, problem.BadRequest} {
@@ -281,7 +281,7 @@ func TestTheWaitForASourceIsBounded(t *testing.T) {
 		f.names("a")
 		start := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
-		requireProblem(t, err, problem.Overloaded, "waited for 10s: a is the primary and did not answer in time")
+		requireProblem(t, err, problem.Overloaded, "waited for 10s: primary a did not respond in time")
 		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 	})
 }

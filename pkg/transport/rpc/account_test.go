@@ -108,7 +108,7 @@ func TestTheRightIsCheckedBeforeTheBodyHasArrived(t *testing.T) {
 		p.write(b)
 		got, payload := p.read()
 		require.Equal(t, frameLast, got)
-		require.Contains(t, string(payload), "user ann needs the right read")
+		require.Contains(t, string(payload), "user ann lacks read permission")
 		require.Zero(t, f.memory.Used(quota.Bytes))
 	})
 }

@@ -147,7 +147,7 @@ func TestLargestTransaction(t *testing.T) {
 		txn.Then = append(txn.Then, txn.Then...)
 		_, err = f.Txn(t.Context(), txn)
 		require.ErrorIs(t, err, ErrNotSent)
-		require.ErrorContains(t, err, "at most 9437184 can be sent")
+		require.ErrorContains(t, err, "limit 9437184")
 		require.NoError(t, f.Serves(t.Context()), "the connection goes on")
 	})
 }
@@ -377,7 +377,7 @@ func TestProcessThatTakesNoCalls(t *testing.T) {
 	perform(t, func(*fixture) http.Handler { return http.NotFoundHandler() }, func(t *testing.T, f *fixture) {
 		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
-		require.ErrorContains(t, err, "the server answered 404")
+		require.ErrorContains(t, err, "server returned status 404")
 	})
 }
 

@@ -20,7 +20,7 @@ import (
 const maxInlineCall = 16 << 10
 
 // errDraining means that a connection takes no more calls. Nothing was sent, and the call may try another connection.
-var errDraining = errors.New("the connection takes no more requests")
+var errDraining = errors.New("connection is draining")
 
 // clientConn is the client's end of a connection. [conn] explains the goroutines, the flow control and the locks.
 //
@@ -73,7 +73,7 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 	call := c.set.newCall()
 	call.encode(ctx, spec)
 	if call.size > MaxCall {
-		err := fmt.Errorf("the call has %d bytes: at most %d can be sent", call.size, MaxCall)
+		err := fmt.Errorf("call too large: %d bytes, limit %d", call.size, MaxCall)
 		return c.set.notSentError(err)
 	}
 	err := c.register(ctx, call)
@@ -243,9 +243,9 @@ func (c *clientConn) handleFrame(t frame.Type, payload []byte) error {
 	case framePart, frameLast:
 		return c.handlePart(number, payload, t == frameLast)
 	case frameAbort:
-		return c.handleFailure(number, false, errors.New("the other side broke the answer off: "+string(payload)))
+		return c.handleFailure(number, false, errors.New("peer aborted the response: "+string(payload)))
 	case frameReject:
-		return c.handleFailure(number, true, errors.New("refused: "+string(payload)))
+		return c.handleFailure(number, true, errors.New("rejected: "+string(payload)))
 	case frameNoMemory:
 		return c.handleFailure(number, true, fmt.Errorf("%w: %s", ErrNoMemory, payload))
 	}
@@ -263,7 +263,7 @@ func (c *clientConn) handleLong(number uint64, payload []byte) error {
 	defer c.mu.Unlock()
 	call := c.calls[number]
 	if call == nil || call.longSize > 0 {
-		return protocolError("the size of an answer that was not requested")
+		return protocolError("unsolicited response size")
 	}
 	call.longSize = size
 	c.stopAwaiting(call)
@@ -277,7 +277,7 @@ func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 	defer c.mu.Unlock()
 	call := c.calls[number]
 	if call == nil || call.notified { // If notified is set, a long answer was announced and not yet fetched.
-		return protocolError("a part of an answer that was not requested")
+		return protocolError("unsolicited response part")
 	}
 	announced := call.longSize > 0
 	if !call.abandoned && !announced && last {
@@ -292,7 +292,7 @@ func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 		tooLong := announced && call.text.Len() > call.longSize
 		tooShort := last && call.text.Len() < call.longSize
 		if tooLong || tooShort || (!announced && !last) {
-			return protocolError("a long answer that has not the size that was announced")
+			return protocolError("long response does not match its announced size")
 		}
 	}
 	if last {
@@ -308,7 +308,7 @@ func (c *clientConn) handleFailure(number uint64, rejected bool, cause error) er
 	defer c.mu.Unlock()
 	call := c.calls[number]
 	if call == nil {
-		return protocolError("an end of a request that is not in flight")
+		return protocolError("final frame for a call that is not in flight")
 	}
 	c.unregister(call)
 	call.fail(c.callError(rejected, cause))

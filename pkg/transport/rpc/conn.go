@@ -26,8 +26,8 @@ const (
 const byeTimeout = time.Second
 
 var (
-	errSilent     = errors.New("the peer has been silent for 3 s")
-	errStuck      = errors.New("the peer has taken nothing for 5 s")
+	errSilent     = errors.New("peer unresponsive for 3s")
+	errStuck      = errors.New("write to peer blocked for 5s")
 	errPeerClosed = errors.New("the peer closed the connection")
 )
 
@@ -35,13 +35,13 @@ var (
 type protocolError string
 
 // Error implements error.
-func (p protocolError) Error() string { return "the peer broke the protocol: " + string(p) }
+func (p protocolError) Error() string { return "protocol violation by peer: " + string(p) }
 
 // byeError is the reason that the peer gave for closing the connection.
 type byeError string
 
 // Error implements error.
-func (b byeError) Error() string { return "the peer cut the connection: " + string(b) }
+func (b byeError) Error() string { return "disconnected by peer: " + string(b) }
 
 // conn is the part of a connection that is the same at both ends. [clientConn] and [serverConn] embed it, and each
 // adds a table of the calls in flight. Thousands of calls of many maps share one socket. So no call may hold up the

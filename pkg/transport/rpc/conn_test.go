@@ -195,15 +195,15 @@ func TestClientsThatBreakTheProtocol(t *testing.T) {
 		why    string
 	}{
 		"in flight":  {calls(MaxInFlight+1, 1), "too many requests in flight"},
-		"number":     {append(calls(1, 3), calls(1, 3)...), "a number that is in flight already"},
+		"number":     {append(calls(1, 3), calls(1, 3)...), "duplicate call number"},
 		"type":       {frame.Append(nil, 99, 0, make([]byte, 8)), "frame of type 99 from a client"},
 		"answer":     {appendPart(nil, framePart, 1, nil), "from a client"},
-		"no number":  {frame.Append(nil, frameCancel, 0, []byte("seven b")), "garbled"},
-		"no head":    {frame.Append(nil, frameCall, 0, make([]byte, 11)), "garbled"},
-		"head":       {garbled, "garbled"},
-		"long frame": {frame.AppendHeader(nil, frameCall, 0, maxPayload+1), "longer than its protocol allows"},
-		"much text":  {append(calls(1, 3), more("abcd")...), "longer than announced"},
-		"empty part": {append(calls(1, 3), more("")...), "longer than announced"},
+		"no number":  {frame.Append(nil, frameCancel, 0, []byte("seven b")), "malformed frame"},
+		"no head":    {frame.Append(nil, frameCall, 0, make([]byte, 11)), "malformed frame"},
+		"head":       {garbled, "malformed frame"},
+		"long frame": {frame.AppendHeader(nil, frameCall, 0, maxPayload+1), "exceeds the size limit"},
+		"much text":  {append(calls(1, 3), more("abcd")...), "exceeds its announced length"},
+		"empty part": {append(calls(1, 3), more("")...), "exceeds its announced length"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			play(t, func(t *testing.T, f *fixture) {
@@ -259,7 +259,7 @@ func TestClientThatAnnouncesTooMuch(t *testing.T) {
 		p.write(callFrame(99, methodTxn, pattern(MaxCall), 0))
 		got, payload := p.read()
 		require.Equal(t, frameBye, got)
-		require.Contains(t, string(payload), "too large together")
+		require.Contains(t, string(payload), "too many bytes in flight")
 		require.NoError(t, f.put(t.Context(), "k", "v"), "others go on")
 		require.NoError(t, p.conn.Close())
 	})
@@ -282,7 +282,7 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 			case framePing:
 				p.write(frame.Append(nil, framePong, 0, nil))
 			case frameReject:
-				require.Contains(t, string(payload), "did not come in time")
+				require.Contains(t, string(payload), "timed out waiting for the call body")
 				rejected++
 			}
 		}
@@ -315,19 +315,19 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 		frames []byte
 		why    string
 	}{
-		"part unasked": {appendPart(nil, frameLast, 7, []byte("x")), "that was not requested"},
-		"not fetched":  {append(longFrame(1, maxPart), okFrame(frameLast, 1, "1")...), "that was not requested"},
+		"part unasked": {appendPart(nil, frameLast, 7, []byte("x")), "unsolicited response"},
+		"not fetched":  {append(longFrame(1, maxPart), okFrame(frameLast, 1, "1")...), "unsolicited response"},
 		"end unasked":  {reasonFrame(frameAbort, 7, ""), "not in flight"},
 		"type":         {appendPart(nil, 99, 1, nil), "frame of type 99 from a server"},
 		"call":         {calls(1, 1), "from a server"},
-		"size twice":   {append(longFrame(1, 9), longFrame(1, 9)...), "that was not requested"},
-		"no size":      {longFrame(1, 0), "a size that is not allowed"},
-		"large size":   {longFrame(1, MaxResponse+1), "a size that is not allowed"},
-		"size length":  {appendPart(nil, frameLong, 1, []byte("abc")), "garbled"},
-		"no long one":  {okFrame(framePart, 1, "x"), "not the size that was announced"},
-		"too short":    {okFrame(frameLast, 1, "1234567"), "not the size that was announced"},
-		"too long":     {okFrame(framePart, 1, "123456789"), "not the size that was announced"},
-		"long frame":   {frame.AppendHeader(nil, framePart, 0, maxPayload+1), "longer than its protocol allows"},
+		"size twice":   {append(longFrame(1, 9), longFrame(1, 9)...), "unsolicited response"},
+		"no size":      {longFrame(1, 0), "invalid response size"},
+		"large size":   {longFrame(1, MaxResponse+1), "invalid response size"},
+		"size length":  {appendPart(nil, frameLong, 1, []byte("abc")), "malformed frame"},
+		"no long one":  {okFrame(framePart, 1, "x"), "does not match its announced size"},
+		"too short":    {okFrame(frameLast, 1, "1234567"), "does not match its announced size"},
+		"too long":     {okFrame(framePart, 1, "123456789"), "does not match its announced size"},
+		"long frame":   {frame.AppendHeader(nil, framePart, 0, maxPayload+1), "exceeds the size limit"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			told := make(chan string, 1)
@@ -374,7 +374,7 @@ func TestAnswersThatCannotBeRead(t *testing.T) {
 			}, func(t *testing.T, f *fixture) {
 				_, txn := f.Txn(t.Context(), &kv.Txn{})
 				require.ErrorIs(t, txn, ErrLost)
-				require.ErrorContains(t, txn, fmt.Sprintf("from %s: the answer cannot be read", address))
+				require.ErrorContains(t, txn, fmt.Sprintf("from %s: malformed response", address))
 			})
 		})
 	}

@@ -14,7 +14,7 @@ const (
 )
 
 // errPoolFull means that a call was not sent on the pool's connections, and must use the private ones of its client.
-var errPoolFull = errors.New("the common connections have no room for the call")
+var errPoolFull = errors.New("shared connections are at capacity")
 
 // Pool lets the clients of a process share their connections to other processes. There is a client for each map.
 // Without a pool, a failover of hundreds of maps would make hundreds of connections to each new primary, and each map

@@ -63,14 +63,14 @@ var (
 	// has refused it. A read that the server has dropped for lack of room counts as not executed.
 	ErrNotSent = errors.New("not sent")
 	// ErrLost means that the call may have been executed, and that its answer is lost.
-	ErrLost = errors.New("answer lost")
+	ErrLost = errors.New("response lost")
 	// ErrNoMemory means that the caller's account has no room now, and that the call may be sent to the same server
 	// again. It comes with ErrNotSent if the call has changed nothing. It comes with ErrLost if this process has no room
 	// for the answer. Unless the call was a write, it then also comes with the error of the account.
-	ErrNoMemory = errors.New("refused for now")
+	ErrNoMemory = errors.New("temporarily rejected")
 	// ErrConnReplaced comes with ErrNotSent or ErrLost if the connection was silent and a new one has replaced it. The
 	// server has accepted the new connection, so the error is no sign that the server has failed.
-	ErrConnReplaced = errors.New("only this connection has failed")
+	ErrConnReplaced = errors.New("connection replaced")
 	// ErrClosed comes with ErrNotSent or ErrLost if the client was closed.
 	ErrClosed = errors.New("connection closed")
 )

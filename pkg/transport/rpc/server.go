@@ -85,7 +85,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer s.removeConn(c)
 	socket, in, err := frame.Accept(w, r, Protocol)
 	if frame.IsRejection(err) {
-		s.log.Warn().Func(logs.Sampled()).Err(err).Msg("connection not opened")
+		s.log.Warn().Func(logs.Sampled()).Err(err).Msg("failed to accept connection")
 	}
 	if err != nil {
 		return
@@ -99,7 +99,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.cancelAll()
 	c.running.Wait()
 	c.dropAllIncomplete()
-	s.log.Debug().Func(logs.Sampled()).Err(cause).Str("peer", r.RemoteAddr).Msg("connection ended")
+	s.log.Debug().Func(logs.Sampled()).Err(cause).Str("peer", r.RemoteAddr).Msg("connection closed")
 }
 
 // Shutdown refuses new calls, and asks the clients to close their connections once they have their answers. When ctx

@@ -104,7 +104,7 @@ func TestAnswerThatIsNotFetched(t *testing.T) {
 			}
 		}
 		require.Equal(t, fetchTimeout, time.Since(start))
-		require.Contains(t, string(payload), "it was not read")
+		require.Contains(t, string(payload), "not fetched in time")
 		synctest.Wait()
 		require.Zero(t, f.memory.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())

@@ -18,7 +18,7 @@ func TestAUserCannotAskWhetherOtherMapsAreServed(t *testing.T) {
 		}
 		other := NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: 1, Map: 7})
 		defer other.Close()
-		require.EqualError(t, other.Serves(as("ann")), "user ann needs the right read for this map")
+		require.EqualError(t, other.Serves(as("ann")), "user ann lacks read permission for this map")
 		require.ErrorContains(t, other.Serves(as(protocol.RootUser)), "payroll")
 		require.ErrorContains(t, other.Serves(t.Context()), "payroll", "a member asks for itself")
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(f.Serves(as("carl"))), "all may ask for the default map")

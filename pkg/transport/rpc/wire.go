@@ -69,7 +69,7 @@ const (
 )
 
 // errMalformed means that a frame's payload does not have the format of its type.
-var errMalformed = errors.New("frame is garbled")
+var errMalformed = errors.New("malformed frame")
 
 // beginCallFrame reserves the bytes that precede the head of a frameCall. dst must be empty.
 func beginCallFrame(dst []byte) []byte {
@@ -113,7 +113,7 @@ func parseLongSize(payload []byte) (int, error) {
 	}
 	size := binary.LittleEndian.Uint32(payload)
 	if size == 0 || size > MaxResponse {
-		return 0, protocolError("an answer of a size that is not allowed")
+		return 0, protocolError("invalid response size")
 	}
 	return int(size), nil
 }

@@ -77,7 +77,7 @@ const closeNotifyTimeout = time.Millisecond
 // tls would buffer a message of 256 KiB for any stranger. A record of data has up to 17 KiB.
 const maxUndelivered = 32 << 10
 
-var errTooLong = errors.New("its messages to set up the encryption have over 32 KiB: show a shorter chain of certificates")
+var errTooLong = errors.New("TLS handshake messages exceed 32 KiB: present a shorter certificate chain")
 
 // socket is the connection below TLS. It can replay the first byte, which the listener reads to recognize TLS.
 type socket struct {

@@ -145,13 +145,13 @@ func explainSetupError(err error) error {
 	}
 	// Members verify each other at a fixed time, so only the certificate of --tls-cert can be outside of its dates.
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
-		return Mismatch("its certificate has expired, or is not valid yet (" + invalid.Detail +
-			"): renew the file of its --tls-cert, or correct the clock of this machine")
+		return Mismatch("peer certificate has expired or is not yet valid (" + invalid.Detail +
+			"): renew its --tls-cert, or correct the local clock")
 	}
 	if _, other := errors.AsType[*tls.CertificateVerificationError](err); other {
 		return errUnknownAuthority
 	}
-	return fmt.Errorf("set up encryption: %w", err)
+	return fmt.Errorf("TLS handshake: %w", err)
 }
 
 // setupError is the error of a TCP connection on which encryption could not be set up.

@@ -90,7 +90,7 @@ func Open(o Options) (*Keys, error) {
 	}
 	if info, err := os.Stat(o.SecretFile); err == nil && info.Mode()&0o007 != 0 {
 		o.Log.Warn().Str("file", o.SecretFile).
-			Msg("every user of this machine can read the secret, and so control the cluster: chmod 600")
+			Msg("secret file is world-accessible, so any local user can control the cluster: run chmod 600")
 	}
 	k.apply()
 	return k, nil
@@ -137,7 +137,7 @@ func (k *Keys) reread() {
 	certChanged := k.operatorCert.reread(k.opts.Log)
 	if secretChanged || certChanged {
 		k.apply()
-		k.opts.Log.Info().Int("lines", len(k.Lines())).Msg("secret or certificate read again")
+		k.opts.Log.Info().Int("lines", len(k.Lines())).Msg("secret or certificate reloaded")
 	}
 }
 
@@ -231,7 +231,7 @@ func certificateFiles(cert, key string) fileSource[operatorCertificate] {
 		parse: func(texts [][]byte) (operatorCertificate, error) {
 			pair, err := tls.X509KeyPair(texts[0], texts[1])
 			if err != nil {
-				return operatorCertificate{}, fmt.Errorf("%s and %s are no certificate with its key: %w", cert, key, err)
+				return operatorCertificate{}, fmt.Errorf("%s and %s are not a valid certificate and key pair: %w", cert, key, err)
 			}
 			return operatorCertificate{&pair, earliestExpiry(pair.Certificate)}, nil
 		},

@@ -104,6 +104,6 @@ func TestAHandshakeIsSmall(t *testing.T) {
 			require.NoError(f, raw.Close())
 		}
 		synctest.Wait()
-		require.Contains(f, b.log.String(), "have over 32 KiB")
+		require.Contains(f, b.log.String(), "exceed 32 KiB")
 	})
 }

@@ -32,9 +32,9 @@ func TestAPasswordCountsOnceItIsWhole(t *testing.T) {
 		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 		require.Equal(t, access.Authorization("ann", old), l.Authorization(), text)
 		_, err := NewLogin(Credentials{User: "ann", PasswordFile: file}, nil, zerolog.Nop())
-		require.ErrorContains(t, err, "one whole password of the user ann")
+		require.ErrorContains(t, err, "one complete password for user ann")
 	}
-	require.Equal(t, 1, strings.Count(log.String(), "cannot be used"), "the same error is logged once")
+	require.Equal(t, 1, strings.Count(log.String(), "failed to reload file"), "the same error is logged once")
 
 	require.NoError(t, os.WriteFile(file, []byte(next), 0o600))
 	require.Equal(t, access.Authorization("ann", next), l.Authorization())
@@ -58,10 +58,10 @@ func TestCertificatesCountOnceTheyAreWhole(t *testing.T) {
 
 func TestCredentialsThatContradictEachOther(t *testing.T) {
 	for says, c := range map[string]Credentials{
-		"secret or is a user":           {User: "ann", SecretFile: "secret"},
-		"add the user's name":           {PasswordFile: "password"},
-		"a password or a password file": {User: "ann", Password: "ann.x", PasswordFile: "password"},
-		"read the password: open":       {User: "ann", PasswordFile: filepath.Join(t.TempDir(), "none")},
+		"secret and a user":              {User: "ann", SecretFile: "secret"},
+		"requires a user name":           {PasswordFile: "password"},
+		"a password and a password file": {User: "ann", Password: "ann.x", PasswordFile: "password"},
+		"read the password: open":        {User: "ann", PasswordFile: filepath.Join(t.TempDir(), "none")},
 	} {
 		_, err := NewLogin(c, nil, zerolog.Nop())
 		require.ErrorContains(t, err, says)

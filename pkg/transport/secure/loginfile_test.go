@@ -46,10 +46,10 @@ func TestALoginFileCountsOnceItIsWhole(t *testing.T) {
 		{"\nnodes=", "\nnode=", "line 8 has an unknown or repeated name"},
 		{"\nnodes=", "\nmonitors=", "line 8 has an unknown or repeated name"},
 		{`password="`, `password=`, "line 6 is not of the form"},
-		{`user="shop"`, `user="ann"`, "no whole password"},
+		{`user="shop"`, `user="ann"`, "missing or invalid password"},
 		{"m1:80", "m1", "is no address"},
-		{"m1:80,[fd00::3]:80", "", "no address of a monitor"},
-		{"-----END CERTIFICATE-----\n", "-----END CERTIFICATE-----\n-----BEGIN", "its authority is not"},
+		{"m1:80,[fd00::3]:80", "", "missing monitor address"},
+		{"-----END CERTIFICATE-----\n", "-----END CERTIFICATE-----\n-----BEGIN", "invalid authority"},
 	} {
 		_, err := ParseLoginFile(bytes.Replace(text, []byte(c.old), []byte(c.new), 1))
 		require.ErrorContains(t, err, c.says)
@@ -97,7 +97,7 @@ func TestALoginFollowsItsFile(t *testing.T) {
 			require.Equal(f, access.Authorization("shop", next.Password), l.Authorization())
 		}
 		_, err = NewLogin(Credentials{LoginFile: name, CAFile: "ca.pem"}, nil, zerolog.Nop())
-		require.ErrorContains(f, err, "give no other credentials")
+		require.ErrorContains(f, err, "cannot be combined with other credentials")
 	})
 }
 

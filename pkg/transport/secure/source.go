@@ -71,7 +71,7 @@ func (s *fileSource[T]) reread(log zerolog.Logger) (changed bool) {
 	}
 	changed, err := s.read()
 	if err != nil {
-		log.Error().Err(err).Msg("a changed file cannot be used: going on with what was read before")
+		log.Error().Err(err).Msg("failed to reload file, keeping previous contents")
 	}
 	return changed
 }
@@ -79,7 +79,7 @@ func (s *fileSource[T]) reread(log zerolog.Logger) (changed bool) {
 // readSmall reads a file, unless it is larger than maxFileSize.
 func readSmall(name string) ([]byte, error) {
 	if info, err := os.Stat(name); err == nil && info.Size() > maxFileSize {
-		return nil, fmt.Errorf("%s has %d bytes: this is another kind of file", name, info.Size())
+		return nil, fmt.Errorf("%s is too large (%d bytes): check that it is the right file", name, info.Size())
 	}
 	return os.ReadFile(name)
 }

@@ -80,11 +80,11 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 		r.Body = BufferedBody(body)
 		left, err := c.timeLeft(r.Header.Get(wire.HeaderDeadline))
 		if err == nil && (r.Context().Err() != nil || senderHasClosed(r.Context())) {
-			err = problem.Errorf(problem.TooLate, "the sender has closed the connection: the order is not carried out")
+			err = problem.Errorf(problem.TooLate, "sender closed the connection: request not executed")
 		}
 		if err != nil {
 			c.log.Warn().Func(logs.Sampled()).Err(err).Str("method", r.Method).Str("path", r.URL.Path).
-				Str("by", r.RemoteAddr).Msg("order refused")
+				Str("by", r.RemoteAddr).Msg("admin request rejected")
 			WriteError(w, err)
 			return
 		}
@@ -106,13 +106,13 @@ func (c *Clock) timeLeft(deadline string) (time.Duration, error) {
 	switch {
 	case err != nil:
 		return 0, problem.Errorf(problem.BadRequest,
-			"%s %q is not of the form RUN.MS, as GET %s gives them", wire.HeaderDeadline, deadline, wire.PathClock)
+			"%s %q is not of the form RUN.MS, as returned by GET %s", wire.HeaderDeadline, deadline, wire.PathClock)
 	case run != c.runID:
 		return 0, problem.Errorf(problem.TooLate,
-			"this process has started since the order was prepared: the order is not carried out, send it again")
+			"process restarted after the request was prepared: request not executed, retry it")
 	case left <= 0:
 		return 0, problem.Errorf(problem.TooLate,
-			"the order was read %s after its deadline: it is not carried out, send it again", -left)
+			"request received %s after its deadline: request not executed, retry it", -left)
 	}
 	return left, nil
 }
@@ -123,7 +123,7 @@ func (c *Clock) timeLeft(deadline string) (time.Duration, error) {
 func SetDeadline(ctx context.Context, client *http.Client, req *http.Request) error {
 	deadline, ok := req.Context().Deadline()
 	if !ok {
-		return errors.New("an order needs a context with a deadline")
+		return errors.New("admin request requires a context with a deadline")
 	}
 	var now wire.Clock
 	if err := Call(ctx, client, http.MethodGet, req.URL.Host, wire.PathClock, nil, &now); err != nil {
@@ -210,7 +210,7 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 		return proxyErr // Nothing was sent.
 	}
 	WriteError(w, problem.Errorf(problem.OutcomeUnknown,
-		"the connection to the monitor at %s broke before it answered: %v", address, proxyErr))
+		"the connection to the monitor at %s was lost before it responded: %v", address, proxyErr))
 	return nil
 }
 

@@ -44,7 +44,7 @@ type Event struct {
 // constants or numbers, never a client's input. data may contain \n.
 func AppendEvent(dst []byte, id, name string, data []byte) []byte {
 	if strings.ContainsAny(id+name, "\r\n\x00") {
-		panic(fmt.Sprintf("event with id %q or name %q holds a line break", id, name))
+		panic(fmt.Sprintf("event id %q or name %q contains a line break", id, name))
 	}
 	if id != "" {
 		dst = append(dst, "id: "...)
@@ -169,7 +169,7 @@ const (
 // ErrSilent is the error for a monitor that has sent nothing for too long.
 var ErrSilent = errors.New("the monitor stopped responding")
 
-var errStreamEnded = errors.New("it ended the stream of events")
+var errStreamEnded = errors.New("monitor closed the event stream")
 
 // EventStream reads the events of a cluster from one monitor at a time. If that monitor fails, the stream continues at
 // the next one, after the last event that it has received. All exported fields are required. The two functions are

@@ -154,7 +154,7 @@ func TestFollower(t *testing.T) {
 	}
 	require.Equal(t, enough, f.Run(t.Context()))
 	require.Equal(t, []string{m1 + " 7", m1 + " 8", m3 + " 9"}, taken)
-	require.Equal(t, []string{m1 + ": it ended the stream of events", m2 + ": not now", m3 + ": not this one"}, left)
+	require.Equal(t, []string{m1 + ": monitor closed the event stream", m2 + ": not now", m3 + ": not this one"}, left)
 	for _, last := range []string{"", "8", "8"} {
 		require.Equal(t, last, <-asked)
 	}

@@ -89,7 +89,7 @@ func TestAnOrderIsCarriedOutBeforeItsDeadlineOnly(t *testing.T) {
 					return
 				}
 				require.Equal(t, problem.TooLate, code)
-				require.Contains(t, why, "not carried out")
+				require.Contains(t, why, "not executed")
 				require.Empty(t, r.taken)
 			})
 		})
@@ -102,7 +102,7 @@ func TestAnOrderForAnEarlierRunIsVoid(t *testing.T) {
 	r := newReceiver()
 	code, why := r.give(order)
 	require.Equal(t, problem.TooLate, code)
-	require.Contains(t, why, "has started")
+	require.Contains(t, why, "process restarted")
 	require.Empty(t, r.taken)
 }
 

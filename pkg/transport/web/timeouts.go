@@ -84,7 +84,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 			return buf, nil
 		}
 		if err != nil && int64(len(buf)) < size {
-			return nil, problem.Errorf(problem.BadRequest, "the body could not be read to its end: %v", err)
+			return nil, problem.Errorf(problem.BadRequest, "read request body: %v", err)
 		}
 	}
 	if int64(len(buf)) > limit {
@@ -95,7 +95,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 }
 
 func tooLarge(limit int64) error {
-	return problem.Errorf(problem.TooLarge, "the body is over %d bytes", limit)
+	return problem.Errorf(problem.TooLarge, "request body exceeds %d bytes", limit)
 }
 
 // BodyReader returns a reader of r's body that fails if the client sends too slowly. The caller must read at most limit

@@ -90,7 +90,7 @@ func Do(client *http.Client, req *http.Request, out any) error {
 		return err
 	}
 	if err := json.Unmarshal(response, out); err != nil {
-		return fmt.Errorf("the answer of %s to %s is not valid: %w", req.URL.Host, req.URL.Path, err)
+		return fmt.Errorf("invalid response from %s for %s: %w", req.URL.Host, req.URL.Path, err)
 	}
 	return nil
 }

@@ -233,7 +233,7 @@ const ProgressMap = "restore-progress"
 
 // RestoreUnfinished is shown while there is a [ProgressMap].
 const RestoreUnfinished = "the restore of the cluster is not finished, so keys, maps or users may be missing: " +
-	"if it was interrupted, repeat its command. To give it up, run understudy map delete " + ProgressMap + " --yes " + ProgressMap
+	"if it was interrupted, rerun the command. To abandon it, run understudy map delete " + ProgressMap + " --yes " + ProgressMap
 
 // MapSource says where to read a map.
 type MapSource struct {

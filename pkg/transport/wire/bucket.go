@@ -30,15 +30,15 @@ var bucketURL = regexp.MustCompile(`^https?://[\w.:\[\]-]+(/[\w-][\w.-]*)+/?$`)
 func CheckBucketURL(address string) error {
 	if strings.ContainsAny(address, "@?") { // The error must not quote a URL that may have a key in it.
 		return problem.Errorf(problem.BadRequest,
-			"the URL of a bucket has no @ and no ?: write https://HOST/BUCKET/PREFIX, and put the key in a file")
+			"bucket URL must not contain @ or ?: use https://HOST/BUCKET/PREFIX, and put the access key in a file")
 	}
 	if u, err := url.Parse(address); err != nil || u.Hostname() == "" || !bucketURL.MatchString(address) {
 		return problem.Errorf(problem.BadRequest,
-			"%.300q is no URL of a bucket: write https://HOST/BUCKET/PREFIX, with letters, digits, '.', '_' and '-'", address)
+			"%.300q is not a valid bucket URL: use https://HOST/BUCKET/PREFIX, with letters, digits, '.', '_' and '-'", address)
 	}
 	if len(address) > protocol.MaxAddress {
 		return problem.Errorf(problem.BadRequest,
-			"the URL of the bucket has %d bytes: at most %d are possible", len(address), protocol.MaxAddress)
+			"bucket URL too long: %d bytes, limit %d", len(address), protocol.MaxAddress)
 	}
 	return nil
 }

@@ -77,7 +77,7 @@ func DiskFault(monitor string, err error) string {
 	}
 	what := "has a failed disk: repair or replace it"
 	if disk.IsFull(err) {
-		what = "cannot write to its disk: make room on it"
+		what = "cannot write to its disk: free up disk space"
 	}
 	return fmt.Sprintf("monitor %s %s (%s)", monitor, what, problem.Head(err.Error(), protocol.MaxFaultLength))
 }

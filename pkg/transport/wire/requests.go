@@ -61,7 +61,7 @@ const (
 // Check returns an error if w is over a limit.
 func (w Waited) Check() error {
 	if w.Failed > MaxFailed || int64(w.LongestUS) > MaxLongest.Microseconds() {
-		return problem.Errorf(problem.BadRequest, "failed is %d and longest_us %d: they may be at most %d and %d",
+		return problem.Errorf(problem.BadRequest, "failed is %d and longest_us %d: the limits are %d and %d",
 			w.Failed, w.LongestUS, MaxFailed, MaxLongest.Microseconds())
 	}
 	return nil

@@ -32,7 +32,7 @@ const (
 // CheckFormat returns an error for a message of another format.
 func CheckFormat(v int) error {
 	if v != Format {
-		return problem.Errorf(problem.UnsupportedVersion, "the message has format %d, and this process speaks format %d: run the same release everywhere", v, Format)
+		return problem.Errorf(problem.UnsupportedVersion, "unsupported message format %d, expected %d: run the same release everywhere", v, Format)
 	}
 	return nil
 }

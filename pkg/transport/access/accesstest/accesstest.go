@@ -102,7 +102,7 @@ func identities() ([]identity, *access.Users) {
 		{"a monitor for an admin", monitor, forUser("ann"), admin, problem.Forbidden},
 		{"a node for a reader", node, forUser("eve"), reader, problem.Forbidden},
 		{"a node for a removed user", node, forUser("carl"), []Audience{Open}, problem.Forbidden},
-		{"who has the secret", root, nil, admin, problem.Forbidden},
+		{"a client with the secret", root, nil, admin, problem.Forbidden},
 		{"an admin", unauthenticated, ann, admin, problem.Forbidden},
 		{"an admin with the password alone", unauthenticated, bearer, admin, problem.Forbidden},
 		{"an admin who names another user", unauthenticated, forged, []Audience{Open}, problem.Forbidden},
@@ -110,7 +110,7 @@ func identities() ([]identity, *access.Users) {
 		{"a reader", unauthenticated, login("eve", protocol.MayRead, nil), reader, problem.Forbidden},
 		{"a writer of one map", unauthenticated, dan, one, problem.Forbidden},
 		{"a wrong password", unauthenticated, wrong, []Audience{Open}, problem.Unauthenticated},
-		{"a stranger", unauthenticated, nil, []Audience{Open}, problem.Unauthenticated},
+		{"an unauthenticated client", unauthenticated, nil, []Audience{Open}, problem.Unauthenticated},
 	}
 	users := new(access.Users)
 	users.Set(list)
@@ -152,7 +152,7 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 			key = route
 		}
 		audience, ok := audiences[key]
-		require.True(t, ok, "say who may call %s", route)
+		require.True(t, ok, "no audience declared for %s", route)
 		seen[key] = audience
 		for _, c := range headerCases {
 			passes := c.changes
@@ -190,7 +190,7 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 			}
 		}
 	}
-	require.Equal(t, audiences, seen, "there is no such path")
+	require.Equal(t, audiences, seen, "audience declared for an unknown path")
 }
 
 // requireResponse checks that a request has passed, or was refused with the code.

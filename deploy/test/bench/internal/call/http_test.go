@@ -70,7 +70,7 @@ func TestAnswersThatAreNoSuccess(t *testing.T) {
 		},
 		"no document": {
 			func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) },
-			Response{Status: 500, Code: "http_500", Detail: "the server answered 500: ", Sent: true},
+			Response{Status: 500, Code: "http_500", Detail: "server returned status 500: ", Sent: true},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
