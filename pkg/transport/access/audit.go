@@ -12,10 +12,10 @@ import (
 	"understudy.example/pkg/sys/logs"
 )
 
-// AuditKind is the value of the field "audit", which all lines of the audit log have.
+// AuditKind is the value of the "audit" field, which is present in every audit log entry.
 type AuditKind string
 
-// The kinds of audit lines. All but the first two are sampled, separately for each user.
+// Audit entry kinds. All but the first two are sampled per user.
 const (
 	AuditAdmin       AuditKind = "admin"
 	auditBulkDelete  AuditKind = "bulk_delete"
@@ -25,11 +25,10 @@ const (
 	auditLoginFailed AuditKind = "login_failed"
 )
 
-// maxAuditObject bounds the object and the reason of an audit line, in bytes.
+// maxAuditObject is the maximum length in bytes of an audit entry's object and reason.
 const maxAuditObject = 256
 
-// Audit starts a line of the audit log for the request of ctx, which the caller must finish with Msg. A nil u logs
-// nothing.
+// Audit starts an audit log entry for the request in ctx. The caller must finish it with Msg. A nil u logs nothing.
 func (u *Users) Audit(ctx context.Context, kind AuditKind, action, object string) *zerolog.Event {
 	if u == nil {
 		return nil
@@ -47,8 +46,8 @@ func (u *Users) Audit(ctx context.Context, kind AuditKind, action, object string
 	return e
 }
 
-// AuditDenial logs a request if err is a failed login or a missing permission, and otherwise does nothing. After a
-// failed login, ctx should be the one that [Users.Login] returned.
+// AuditDenial logs the request if err is an authentication or authorization failure. After a failed login, ctx should
+// be the context returned by [Users.Login].
 func (u *Users) AuditDenial(ctx context.Context, action, object string, err error) {
 	kind, message := auditDenied, "request denied"
 	if code := problem.CodeOf(err); code == problem.Unauthenticated {
@@ -59,7 +58,7 @@ func (u *Users) AuditDenial(ctx context.Context, action, object string, err erro
 	u.Audit(ctx, kind, action, object).Str("reason", problem.Head(err.Error(), maxAuditObject)).Msg(message)
 }
 
-// AuditMap returns the object of an audit line for a map.
+// AuditMap formats a map as the object of an audit entry.
 func (u *Users) AuditMap(id protocol.MapID) string {
 	if u == nil || u.MapName == nil {
 		return "map"
@@ -67,10 +66,11 @@ func (u *Users) AuditMap(id protocol.MapID) string {
 	return "map " + u.MapName(id)
 }
 
-// AuditTxn logs a transaction that has deleted a range of keys or replaced all keys by a restore, or may have. res and
-// err are its result. Only the process that the client reached calls it, because only that one knows the address.
+// AuditTxn logs a transaction that deleted a key range or replaced all keys in a restore, or may have done so. res and
+// err are its result. Only the process the client connected to calls it, because only that process knows the client's
+// address.
 //
-// A transaction gets one line, however many ranges it has. The line names the range with the most deleted keys.
+// Each transaction produces a single entry, which reports the range with the most deleted keys.
 func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err error) {
 	var found bulkChanges
 	if err == nil {
@@ -98,7 +98,7 @@ func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err 
 	e.Msg(message)
 }
 
-// bulkChanges sums up the operations of a transaction that belong in the audit log.
+// bulkChanges summarizes a transaction's auditable operations.
 type bulkChanges struct {
 	restores     bool
 	ranges, keys int

@@ -14,55 +14,56 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// Role is the kind of process that a certificate of the cluster belongs to.
+// Role is the kind of process a cluster certificate identifies.
 type Role string
 
 // The roles.
 const (
 	RoleMonitor Role = "monitor"
 	RoleNode    Role = "node"
-	RoleClient  Role = "client" // a client that has the cluster's secret
+	RoleClient  Role = "client" // a client holding the cluster secret
 )
 
-// Peer is the process at the other end of a connection, as its certificate describes it. The zero value stands for a
-// connection without encryption, where the peer is unknown.
+// Peer is the remote end of a connection, as identified by its certificate. The zero value denotes a plaintext
+// connection with an unknown peer.
 type Peer struct {
 	Encrypted   bool
-	Role        Role // empty if the peer has shown no certificate of the cluster
+	Role        Role // empty if the peer presented no cluster certificate
 	Name        string
-	UUID        protocol.UUID        // only for a node
-	Incarnation protocol.Incarnation // only for a node
-	// Key is the [KeyCredential] of a certificate that is not the cluster's, with which a user may log in. It is empty
-	// if the peer has shown no such certificate.
+	UUID        protocol.UUID        // nodes only
+	Incarnation protocol.Incarnation // nodes only
+	// Key is the [KeyCredential] of a client certificate not issued by the cluster, which a user may log in with. It is
+	// empty if the peer presented none.
 	Key string
 }
 
 // isMember reports whether the peer is a monitor or a node.
 func (p Peer) isMember() bool { return p.Role == RoleMonitor || p.Role == RoleNode }
 
-// IsUnauthenticated reports whether the connection is encrypted, but the peer has shown no certificate of the cluster. Its
-// requests may still log in as a user.
+// IsUnauthenticated reports whether the connection uses TLS but the peer presented no cluster certificate. Its requests
+// may still log in as a user.
 func (p Peer) IsUnauthenticated() bool { return p.Encrypted && p.Role == "" }
 
-// origin is what a context knows of the sender of its request. It is one value, because each lookup in a context passes
-// through all later values, and a small request needs a dozen. It does not change once it is in a context.
+// origin holds everything a context knows about the sender of its request. It is a single value because context lookups
+// are linear in the chain length, and even a small request makes a dozen of them. It is immutable once stored in a
+// context.
 type origin struct {
 	peer    Peer
 	user    user
-	address string        // the remote host; empty if the request does not belong to a single client
-	caller  *quota.Caller // nil unless WithCaller has named one
+	address string        // remote host; empty if the request is not from a single client
+	caller  *quota.Caller // nil unless set by WithCaller
 
-	// These fields are for the audit log.
-	remote  string // the host:port of the connection
-	client  string // the host:port of the client, if a member has forwarded the request
-	claimed string // the existing user for whom a wrong password was sent
+	// Used only by the audit log.
+	remote  string // host:port of the connection
+	client  string // host:port of the client, if a member forwarded the request
+	claimed string // existing user for whom an incorrect password was sent
 
 	connection *activeRequest // set by [Users.WithConnection]; may be nil
 }
 
 type originKey struct{}
 
-// noOrigin is the origin of a context that has none, such as that of a client program.
+// noOrigin is the default for contexts without an origin, such as those in a client program.
 var noOrigin origin
 
 func originOf(ctx context.Context) *origin {
@@ -72,7 +73,7 @@ func originOf(ctx context.Context) *origin {
 	return &noOrigin
 }
 
-// withOrigin returns a context with a changed copy of the origin.
+// withOrigin returns a context with a modified copy of the origin.
 func withOrigin(ctx context.Context, change func(*origin)) context.Context {
 	changed := *originOf(ctx)
 	change(&changed)
@@ -84,8 +85,8 @@ func WithSenderOf(ctx, from context.Context) context.Context {
 	return context.WithValue(ctx, originKey{}, originOf(from))
 }
 
-// WithPeer returns a context for the requests of a connection to p. Their user is root if the peer is a client with
-// the secret, or if the connection is not encrypted. Otherwise they have no user yet.
+// WithPeer returns the base context for requests on a connection to p. The user is root if p is a client with the
+// secret or the connection is plaintext, and is unset otherwise.
 func WithPeer(ctx context.Context, p Peer) context.Context {
 	var u user
 	if !p.Encrypted || p.Role == RoleClient {
@@ -97,12 +98,12 @@ func WithPeer(ctx context.Context, p Peer) context.Context {
 // PeerOf returns the peer that sent a request.
 func PeerOf(ctx context.Context) Peer { return originOf(ctx).peer }
 
-// user is the user on whose behalf a request is made. The zero value means that a member has sent the request on its
-// own behalf, or that the sender has not logged in.
+// user is the user on whose behalf a request is made. The zero value means that a member is acting on its own behalf,
+// or that the sender has not logged in.
 type user struct {
 	name string
-	// credential is the hash of the password or key with which the user has logged in at this process. It is nil if
-	// another process has checked the login.
+	// credential is the hash of the password or key the user logged in with. It is nil if another process authenticated
+	// the user.
 	credential []byte
 }
 
@@ -112,12 +113,11 @@ func withUser(ctx context.Context, u user) context.Context {
 
 func userOf(ctx context.Context) user { return originOf(ctx).user }
 
-// UserOf returns the name of a request's user. It is empty if the request has no user, and for the contexts of a
-// client program.
+// UserOf returns the name of the request's user, or "" if there is none, as in a client program's contexts.
 func UserOf(ctx context.Context) string { return userOf(ctx).name }
 
-// WithForwardedUser returns the context for a request that names its user, as members do when they forward a request.
-// It returns an error if a peer other than a member names a user. Without encryption the name is ignored.
+// WithForwardedUser returns the context for a request made on behalf of the named user, as when a member forwards it.
+// It returns an error if a non-member specifies a user. On plaintext connections, name is ignored.
 func WithForwardedUser(ctx context.Context, name string) (context.Context, error) {
 	switch p := PeerOf(ctx); {
 	case !p.Encrypted:
@@ -129,15 +129,15 @@ func WithForwardedUser(ctx context.Context, name string) (context.Context, error
 	return ctx, nil
 }
 
-// IsUnauthenticated reports whether the sender of a request on an encrypted connection has neither shown a certificate
-// of the cluster nor logged in.
+// IsUnauthenticated reports whether a request arrived over TLS from a sender that has neither presented a cluster
+// certificate nor logged in.
 func IsUnauthenticated(ctx context.Context) bool {
 	o := originOf(ctx)
 	return o.peer.IsUnauthenticated() && o.user.name == ""
 }
 
-// Sender describes the sender of a request for logs and the history. It returns the user's name, or the remote address
-// if there is no user or no encryption.
+// Sender identifies the sender of r for logs and the history. It returns the user name, or the remote address if there
+// is no user or the connection is plaintext.
 func Sender(r *http.Request) string {
 	if name := UserOf(r.Context()); name != "" && PeerOf(r.Context()).Encrypted {
 		return name
@@ -145,8 +145,8 @@ func Sender(r *http.Request) string {
 	return r.RemoteAddr
 }
 
-// WithAddress returns a context with the remote address of a request, for [ClientOf]. A port is ignored. An empty
-// address means that the request does not belong to a single client.
+// WithAddress returns a context carrying the request's remote address, for [ClientOf]. Any port is ignored. An empty
+// address means that the request is not from a single client.
 func WithAddress(ctx context.Context, address string) context.Context {
 	remote := address
 	if host, _, err := net.SplitHostPort(address); err == nil {
@@ -155,9 +155,9 @@ func WithAddress(ctx context.Context, address string) context.Context {
 	return withOrigin(ctx, func(o *origin) { o.address, o.remote = address, cmp.Or(remote, o.remote) })
 }
 
-// ClientOf returns the key under which the stored answer of a request counts in its map. That is its user, or its
-// address if the user is root or unknown. The key is empty if a member sends the request for root or for itself. The
-// process that the client has reached counts such a request.
+// ClientOf returns the key to which a request's deduplication cache entry is charged: its user, or its address if the
+// user is root or unknown. The key is empty if a member sends the request for root or for itself; such a request is
+// accounted for by the process the client connected to.
 func ClientOf(ctx context.Context) string {
 	o := originOf(ctx)
 	if name := o.user.name; name != "" && name != protocol.RootUser {
@@ -169,12 +169,12 @@ func ClientOf(ctx context.Context) string {
 	return o.address
 }
 
-// WithCaller returns a context for which [CallerOf] returns caller, whatever its user and its address are.
+// WithCaller returns a context for which [CallerOf] returns caller, regardless of user and address.
 func WithCaller(ctx context.Context, caller quota.Caller) context.Context {
 	return withOrigin(ctx, func(o *origin) { o.caller = &caller })
 }
 
-// CallerOf returns the owner of the account to which a request is charged.
+// CallerOf returns the owner of the quota account that a request is charged to.
 func CallerOf(ctx context.Context) quota.Caller {
 	o := originOf(ctx)
 	peer, name, address := &o.peer, o.user.name, o.address
@@ -193,8 +193,8 @@ func CallerOf(ctx context.Context) quota.Caller {
 	return quota.Caller{Kind: quota.Address, Name: address}
 }
 
-// AnonymousAt returns the caller that has not logged in, and comes from a host. All addresses of an IPv6 network with 64
-// bits are one caller, because one machine can use them all.
+// AnonymousAt returns the unauthenticated caller at host. An IPv6 /64 counts as one caller, because a single machine
+// can use all of its addresses.
 func AnonymousAt(host string) quota.Caller {
 	if ip, err := netip.ParseAddr(host); err == nil && ip.Unmap().Is6() {
 		host = netip.PrefixFrom(ip, 64).Masked().String()
@@ -202,8 +202,8 @@ func AnonymousAt(host string) quota.Caller {
 	return quota.Caller{Kind: quota.Anonymous, Name: host}
 }
 
-// callerOfRequest is [CallerOf] for an HTTP request. Without encryption a member has no certificate, and is recognized
-// by its Host and its path. That grants no rights.
+// callerOfRequest is [CallerOf] for an HTTP request. Without TLS a member has no certificate, so it is recognized by
+// Host header and path. This grants no permissions.
 func callerOfRequest(ctx context.Context, r *http.Request) quota.Caller {
 	caller, path := CallerOf(ctx), r.URL.Path
 	if caller.Kind != quota.Address || r.Host != MemberHost || PeerOf(ctx).Encrypted {
@@ -215,16 +215,16 @@ func callerOfRequest(ctx context.Context, r *http.Request) quota.Caller {
 	return caller
 }
 
-// IsHealthCheck reports whether a request is a check by a load balancer or a supervisor.
+// IsHealthCheck reports whether r is a load balancer or supervisor health check.
 func IsHealthCheck(r *http.Request) bool { return isHealthCheck(r.Method, r.URL.Path) }
 
-// IsReport reports whether a request that is not for keys asks for a description, such as the status or the metrics.
+// IsReport reports whether r, which must not be a key request, fetches a report such as the status or metrics.
 func IsReport(r *http.Request) bool {
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
 	return reads && !IsHealthCheck(r) && !IsStreaming(r) && !strings.HasPrefix(r.URL.Path, internalPrefix)
 }
 
-// streamingPaths are the paths whose requests last until their client disconnects.
+// streamingPaths lists the paths whose requests last until the client disconnects.
 var streamingPaths = []permission{
 	{path: "/v1/watch"},
 	{path: "/v1/maps/*/watch"},
@@ -236,21 +236,20 @@ var streamingPaths = []permission{
 	{path: "/v3/election/observe"},
 }
 
-// CancelsOnHalfClose reports whether a request should be cancelled when the client closes its sending side. That is true
-// of:
+// CancelsOnHalfClose reports whether r should be canceled when the client closes its sending side. This applies to:
 //
-//   - orders and requests between members, because their sender may have given up;
-//   - endless requests, which would otherwise stay for ever;
+//   - admin requests and requests between members, whose sender may have given up;
+//   - streaming requests, which would otherwise never end;
 //   - requests for unknown paths.
 //
-// All other requests go on. Their client may still read the answer, so a write must not be cancelled.
+// All other requests continue: the client may still read the response, so a write must not be canceled.
 func CancelsOnHalfClose(r *http.Request) bool {
 	row := permissionOf(r.Method, r.URL.Path)
 	return row == nil || row.users == admins || strings.HasPrefix(row.path, internalPrefix) || IsStreaming(r)
 }
 
-// IsStreaming reports whether a request lasts until its client disconnects. A server may end such a request at any time,
-// because its client reconnects.
+// IsStreaming reports whether r lasts until the client disconnects. A server may end such a request at any time,
+// because the client reconnects.
 func IsStreaming(r *http.Request) bool {
 	path := r.URL.Path
 	return path == pathRPC || slices.ContainsFunc(streamingPaths, func(p permission) bool { return p.covers(path) })

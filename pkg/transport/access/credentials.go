@@ -8,18 +8,18 @@ import (
 	"strings"
 )
 
-// HeaderUser names the user for whom a member sends a request. Only members may set it.
+// HeaderUser carries the user on whose behalf a member sends a request. Only members may set it.
 const HeaderUser = "Understudy-User"
 
-// headerClient has the address of the client for which a member sends a request. It is only used in the audit log.
+// headerClient carries the address of the client whose request a member forwards. It is used only in the audit log.
 const headerClient = "Understudy-Client"
 
-// passwordBytes is the number of random bytes in a password. So many cannot be guessed, neither by trying to log in
-// nor from the hash. That is why there is no slow hash and no lock-out.
+// passwordBytes is the number of random bytes in a password. It rules out both online and offline guessing, so neither
+// a slow hash nor account lockout is needed.
 const passwordBytes = 32
 
-// NewPassword returns a new password for a user, and its SHA-256. The password begins with the user's name, so that it
-// can be sent alone, as a Bearer token.
+// NewPassword generates a password for the named user and returns it with its SHA-256 hash. The password is prefixed
+// with the user name, so that it can be sent alone as a bearer token.
 func NewPassword(name string) (password string, hash []byte) {
 	b := make([]byte, passwordBytes)
 	_, _ = rand.Read(b) // It never fails.
@@ -27,26 +27,26 @@ func NewPassword(name string) (password string, hash []byte) {
 	return password, hashOf(password)
 }
 
-// IsPasswordOf reports whether text has the form that [NewPassword] returns for a user. It is false for a truncated
-// password, as in a file that is being written.
+// IsPasswordOf reports whether text has the format that [NewPassword] produces for the user. It rejects a truncated
+// password, such as one read from a partially written file.
 func IsPasswordOf(name, text string) bool {
 	random, ok := strings.CutPrefix(text, name+".")
 	b, err := base64.RawURLEncoding.DecodeString(random)
 	return ok && err == nil && len(b) == passwordBytes
 }
 
-// keyMark is the first byte of a public key's credential, and tells it from the hash of a password. A public key is no
-// secret, so its bytes must not work as a password.
+// keyMark is the first byte of a public key credential, and distinguishes it from a password hash. A public key is not
+// secret, so its bytes must not be usable as a password.
 const keyMark = 1
 
-// KeyCredential returns what the registry stores for a user who logs in with a certificate: a marker byte, and the
-// SHA-256 of the certificate's public key.
+// KeyCredential returns the credential the registry stores for certificate logins: a marker byte followed by the
+// SHA-256 hash of the public key.
 func KeyCredential(public []byte) []byte {
 	sum := sha256.Sum256(public)
 	return append([]byte{keyMark}, sum[:]...)
 }
 
-// IsKey reports whether a credential is of a public key.
+// IsKey reports whether credential is a public key credential.
 func IsKey(credential []byte) bool {
 	return len(credential) == 1+sha256.Size && credential[0] == keyMark
 }
@@ -56,7 +56,7 @@ func hashOf(password string) []byte {
 	return sum[:]
 }
 
-// Authorization returns the value of the header Authorization for a user's password. It returns "" if name is empty.
+// Authorization returns the Authorization header value for a user and password, or "" if name is empty.
 func Authorization(name, password string) string {
 	if name == "" {
 		return ""
@@ -64,8 +64,8 @@ func Authorization(name, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(name+":"+password))
 }
 
-// authorizationOf returns the header Authorization of a request, or its substitute. Web pages cannot set headers for a
-// WebSocket. By etcd's convention they offer two subprotocols instead: "Bearer", and their token.
+// authorizationOf returns the Authorization header of r, or its WebSocket equivalent. Web pages cannot set headers on a
+// WebSocket, so by etcd's convention they offer two subprotocols instead: "Bearer" and the token.
 func authorizationOf(r *http.Request) string {
 	scheme, token, found := strings.Cut(r.Header.Get("Sec-WebSocket-Protocol"), ",")
 	if found && scheme == "Bearer" && r.Header.Get("Authorization") == "" {
@@ -74,8 +74,8 @@ func authorizationOf(r *http.Request) string {
 	return r.Header.Get("Authorization")
 }
 
-// parseAuthorization returns the name and password in the value of a header Authorization. The name is empty if the
-// value has none.
+// parseAuthorization extracts the user name and password from an Authorization header value. name is empty if the value
+// contains none.
 func parseAuthorization(authorization string) (name, password string) {
 	scheme, rest, _ := strings.Cut(authorization, " ")
 	switch {

@@ -7,32 +7,32 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// permission says who may use a path, and everything below it.
+// permission specifies who may access a path and its subtree.
 type permission struct {
 	method  string // empty means all methods; GET includes HEAD
-	path    string // a * stands for one segment
+	path    string // * matches one segment
 	users   audience
-	members []Role // the members that may use it on their own behalf; all may forward a user's request
+	members []Role // roles allowed on their own behalf; any member may forward a user's request
 }
 
-// audience is the group of clients that may use a path. A client with the cluster's secret has all rights of users.
+// audience is the group of clients allowed to use a path. A client with the cluster secret has every user permission.
 type audience uint8
 
 const (
-	membersOnly  audience = iota // no client
-	statusPublic                 // health checks: no login is needed, but without one the answer has only its status
-	public                       // no login is needed for the whole answer
-	publicCheck                  // health checks that need no login for the whole answer
-	anyUser                      // users with any right; the handler checks the map by [Users.Enter]
+	membersOnly  audience = iota // no clients
+	statusPublic                 // health checks: without a login, only the status code is returned
+	public                       // full response without a login
+	publicCheck                  // health checks with a full response without a login
+	anyUser                      // any user; the handler checks the map with [Users.Enter]
 	readers                      // users who may read all maps
-	admins                       // users with the right admin
+	admins                       // users with admin permission
 )
 
-// The paths that are also used outside of the table.
+// Paths that are also referenced outside the table.
 const (
-	pathRPC   = "/internal/rpc" // clients' requests
-	pathProbe = "/heartbeat"    // members' probes
-	pathClock = "/v1/clock"     // members read it before they send an order
+	pathRPC   = "/internal/rpc" // client requests
+	pathProbe = "/heartbeat"    // probes between members
+	pathClock = "/v1/clock"     // read by members before they send an admin request
 )
 
 var (
@@ -41,11 +41,11 @@ var (
 	members  = []Role{RoleMonitor, RoleNode}
 )
 
-// permissions lists the paths of monitors and nodes. The first matching row applies, and the most frequent requests
-// come first. On an encrypted connection, a path without a row does not exist.
+// permissions lists the paths served by monitors and nodes. The first matching row wins, and the most frequent requests
+// come first. Over TLS, a path without a row does not exist.
 //
-// An end-to-end test reads this file as text, and attacks every path in it. It recognizes the audiences that need no
-// login by their names.
+// An end-to-end test parses this file and attacks every path in it. It recognizes the audiences that need no login by
+// name.
 var permissions = []permission{
 	// Data.
 	{"", "/v1/kv", anyUser, nil},
@@ -58,29 +58,29 @@ var permissions = []permission{
 	{"", "/v1/maps/*/watch", anyUser, nil},
 	{"", pathRPC, anyUser, members},
 
-	// Clients of etcd ask for these before they log in. Package etcdapi allows the same over gRPC.
+	// etcd clients request these before logging in. Package etcdapi allows the same over gRPC.
 	{"", "/v3/auth/authenticate", public, nil},
 	{"", "/v3/cluster/member/list", public, nil},
 	{"", "/version", public, nil},
 	{"", "/v3", anyUser, nil},
 
 	// Load balancers and supervisors.
-	{"OPTIONS", "/", statusPublic, nil}, // HAProxy's check if it names no path
+	{"OPTIONS", "/", statusPublic, nil}, // HAProxy's default check
 	{"", "/livez", statusPublic, nil},
 	{"", "/readyz", statusPublic, nil},
-	{"", "/health", publicCheck, nil}, // its answer reveals no names
+	{"", "/health", publicCheck, nil}, // its response reveals no names
 	{"", "/primary", statusPublic, nil},
 	{"", "/replica", statusPublic, nil},
 	{"", "/standby", statusPublic, nil},
 	{"", "/read-only", statusPublic, nil},
 
-	// The state of the cluster. A user with rights for one map sees only that one.
+	// Cluster state. A user restricted to one map sees only that map.
 	{"GET", "/v1/maps", anyUser, nil},
 	{"GET", "/v1/backup/maps", anyUser, nil},
 	{"GET", "/v1/events", anyUser, nil},
 	{"", "/v1/waited", anyUser, nil},
 	{"", pathClock, anyUser, members},
-	{"", "/", anyUser, nil}, // the page is for all users, the text for readers
+	{"", "/", anyUser, nil}, // web UI for all users, plain text for readers
 	{"GET", "/page", anyUser, nil},
 	{"", "/v1/openapi.yaml", anyUser, nil},
 	{"", "/status", readers, members},
@@ -91,7 +91,7 @@ var permissions = []permission{
 	{"", "/v1/explain", readers, nil},
 	{"GET", "/v1/adopt", readers, nil},
 
-	// Orders.
+	// Admin requests.
 	{"", "/v1/adopt", admins, nil},
 	{"", "/v1/backup", admins, nil},
 	{"", "/v1/config", admins, nil},
@@ -111,7 +111,7 @@ var permissions = []permission{
 	{"", "/internal/stream", membersOnly, nodes},
 	{"", "/internal/snapshot", membersOnly, nodes},
 	{"", "/internal/proposal", membersOnly, members}, // monitors forward them to the leader
-	{"", "/internal/assign", membersOnly, members},   // a primary informs nodes that no monitor reaches
+	{"", "/internal/assign", membersOnly, members},   // a primary informs nodes that no monitor can reach
 	{"", "/internal/ring", membersOnly, monitors},
 	{"", "/internal/seal", membersOnly, monitors},
 	{"", "/internal/test-disk", membersOnly, monitors},
@@ -119,7 +119,7 @@ var permissions = []permission{
 	{"", "/internal/monitor", membersOnly, monitors},
 }
 
-// permissionOf returns the row for a request, or nil.
+// permissionOf returns the row matching a request, or nil.
 func permissionOf(method, path string) *permission {
 	if method == http.MethodHead {
 		method = http.MethodGet
@@ -132,7 +132,7 @@ func permissionOf(method, path string) *permission {
 	return nil
 }
 
-// requirement returns the right that a user needs for the row's path.
+// requirement returns the permission a user needs for the row's path.
 func (p *permission) requirement() requirement {
 	switch p.users {
 	case anyUser:
@@ -144,13 +144,13 @@ func (p *permission) requirement() requirement {
 	return requirement{permission: protocol.MayAdmin}
 }
 
-// covers reports whether path is the row's path, or is below it.
+// covers reports whether path is the row's path or lies below it.
 func (p *permission) covers(path string) bool {
 	for i := range len(p.path) {
 		switch {
 		case p.path[i] == '*':
 			end := strings.IndexByte(path, '/')
-			if end <= 0 { // An empty segment must not match: the router may read such a path as another one.
+			if end <= 0 { // An empty segment must not match: the router may resolve the path differently.
 				return false
 			}
 			path = path[end:]
@@ -163,7 +163,7 @@ func (p *permission) covers(path string) bool {
 	return path == "" || path[0] == '/'
 }
 
-// isHealthCheck reports whether a request is a check by a load balancer or a supervisor.
+// isHealthCheck reports whether a request is a load balancer or supervisor health check.
 func isHealthCheck(method, path string) bool {
 	p := permissionOf(method, path)
 	return p != nil && (p.users == statusPublic || p.users == publicCheck)

@@ -1,10 +1,9 @@
-// Package dialer resolves host names and connects to them, even while the resolver fails or is slow.
+// Package dialer resolves and dials host names, tolerating a slow or failing resolver.
 //
-// A failover needs new connections, and the fault that caused it may have hit the resolver too. So a
-// [Dialer] remembers the addresses of every name. A cache with a lifetime would not do: it would
-// connect to an old address after a host has moved, and have none once the entry has expired.
-// Instead, every dial asks the resolver, and uses the remembered addresses if the lookup fails or
-// takes more than a moment. The lookup goes on in the background, and the next dial has its result.
+// A failover needs new connections, and the fault that caused it may also have affected DNS, so a [Dialer] remembers
+// the addresses of every name. A TTL cache would not work: it would dial a stale address after a host moves, and have
+// nothing once the entry expires. Instead, every dial queries the resolver and falls back to the cached addresses if
+// the lookup fails or is slow. The lookup continues in the background, and the next dial uses its result.
 package dialer
 
 import (
@@ -18,53 +17,52 @@ import (
 )
 
 const (
-	// fallbackDelay is how long Dial waits for the resolver if it knows earlier addresses. It is
-	// short compared to the interval between two probes.
+	// fallbackDelay is how long Dial waits for the resolver when it has cached addresses. It is short relative to the
+	// probe interval.
 	fallbackDelay = 20 * time.Millisecond
-	// lookupTimeout bounds a lookup.
 	lookupTimeout = 5 * time.Second
-	// freshFor is how long [Dialer.Learn] considers a name as known.
+	// freshFor is how long [Dialer.Learn] considers a lookup fresh.
 	freshFor = time.Minute
-	// maxNames bounds the number of remembered names. A cluster has only a few.
+	// maxNames limits the number of cached names. A cluster has only a few.
 	maxNames = 4096
 )
 
-// LookupFunc returns the addresses of a host: at least one, or an error.
+// LookupFunc resolves a host. It returns at least one address, or an error.
 type LookupFunc func(ctx context.Context, host string) ([]string, error)
 
 // DialFunc connects to an address, like [net.Dialer.DialContext].
 type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Dialer connects to hosts by name, and remembers their addresses. It is safe for concurrent use.
+// Dialer connects to hosts by name and caches their addresses. It is safe for concurrent use.
 type Dialer struct {
 	lookup LookupFunc
 	dial   DialFunc
 
-	mu    sync.Mutex // guards the fields below, and what names point to
+	mu    sync.Mutex // guards names and its values
 	names map[string]*hostState
 }
 
-// hostState is the state of a host name.
+// hostState is the cache entry for a host name.
 type hostState struct {
 	learned   bool          // Learn was called for the host
-	addresses []string      // of the last successful lookup; the last one that accepted a connection is first
-	err       error         // of the last lookup
+	addresses []string      // from the last successful lookup; the most recently reached comes first
+	err       error         // from the last lookup
 	started   time.Time     // start of the last lookup
-	done      chan struct{} // closed when the current lookup ends; nil if there is none
+	done      chan struct{} // closed when the in-flight lookup completes; nil if there is none
 }
 
-// New returns a dialer that resolves names by lookup and connects by dial.
+// New returns a Dialer that uses the given lookup and dial functions.
 func New(lookup LookupFunc, dial DialFunc) *Dialer {
 	return &Dialer{lookup: lookup, dial: dial, names: map[string]*hostState{}}
 }
 
-// TCP returns a dialer for the machine's resolver and network.
+// TCP returns a Dialer that uses the system resolver and network.
 func TCP() *Dialer {
 	return New(net.DefaultResolver.LookupHost, new(net.Dialer).DialContext)
 }
 
-// Dial connects to "host:port" within ctx. Like [net.Dialer.DialContext], it returns a
-// [*net.OpError] with the operation "dial" if there is no connection.
+// Dial connects to a "host:port" address. Like [net.Dialer.DialContext], it returns a [*net.OpError] with Op "dial" on
+// failure.
 func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	host, ok := hostName(address)
 	if !ok {
@@ -89,8 +87,8 @@ func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, e
 	return nil, firstErr
 }
 
-// Learn resolves the host of an address, unless that was done within the last minute. A later
-// Dial then does not depend on the resolver. Learn does not block.
+// Learn prefetches the host in address, unless it was resolved within the last minute, so that a later Dial does not
+// depend on the resolver. It does not block.
 func (d *Dialer) Learn(address string) {
 	host, named := hostName(address)
 	if host == "" {
@@ -109,7 +107,7 @@ func (d *Dialer) Learn(address string) {
 	h.learned = true
 }
 
-// Known returns true for the address of a host that Learn was called for.
+// Known reports whether address belongs to a host passed to Learn.
 func (d *Dialer) Known(address string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -121,7 +119,7 @@ func (d *Dialer) Known(address string) bool {
 	return false
 }
 
-// hostName returns the host of an address, and false if it is an IP address or empty.
+// hostName returns the host in address. named is false if it is empty or an IP address.
 func hostName(address string) (host string, named bool) {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil || host == "" {
@@ -131,7 +129,7 @@ func hostName(address string) (host string, named bool) {
 	return host, err != nil
 }
 
-// attempt connects to one of several addresses, within its share of the remaining time.
+// attempt dials one of several addresses, using an equal share of the remaining time.
 func (d *Dialer) attempt(ctx context.Context, network, address string, left int) (net.Conn, error) {
 	if deadline, ok := ctx.Deadline(); ok && left > 1 {
 		share, cancel := context.WithTimeout(ctx, time.Until(deadline)/time.Duration(left))
@@ -141,15 +139,14 @@ func (d *Dialer) attempt(ctx context.Context, network, address string, left int)
 	return d.dial(ctx, network, address)
 }
 
-// resolve returns the addresses of a host: the current ones or, if the resolver fails or is
-// slow, the earlier ones.
+// resolve returns the host's current addresses, or the cached ones if the resolver fails or is slow.
 func (d *Dialer) resolve(ctx context.Context, host string) ([]string, error) {
 	d.mu.Lock()
 	h := d.startLookup(host)
 	done, known := h.done, len(h.addresses) > 0
 	wait := fallbackDelay - time.Since(h.started)
 	d.mu.Unlock()
-	var late <-chan time.Time // nil, which never fires, if there are no earlier addresses
+	var late <-chan time.Time // nil, and so never fires, if nothing is cached
 	if known {
 		timer := time.NewTimer(wait)
 		defer timer.Stop()
@@ -169,17 +166,17 @@ func (d *Dialer) resolve(ctx context.Context, host string) ([]string, error) {
 	return slices.Clone(h.addresses), nil
 }
 
-// startLookup starts a lookup, unless one is already running. d.mu is held.
+// startLookup starts a lookup unless one is in flight. d.mu must be held.
 func (d *Dialer) startLookup(host string) *hostState {
 	h := d.state(host)
 	if h.done == nil {
 		h.started, h.done = time.Now(), make(chan struct{})
-		go d.runLookup(host, h) // ends within lookupTimeout
+		go d.runLookup(host, h) // exits within lookupTimeout
 	}
 	return h
 }
 
-// state returns the state of a host, and creates it if there is none. d.mu is held.
+// state returns the entry for host, creating it if needed. d.mu must be held.
 func (d *Dialer) state(host string) *hostState {
 	h := d.names[host]
 	if h == nil {
@@ -192,8 +189,8 @@ func (d *Dialer) state(host string) *hostState {
 	return h
 }
 
-// runLookup runs a lookup and stores the result. It continues after the caller of Dial has given
-// up: the next caller can use it.
+// runLookup resolves host and caches the result. It continues after Dial's caller gives up, for the benefit of the next
+// caller.
 func (d *Dialer) runLookup(host string, h *hostState) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
@@ -222,7 +219,7 @@ func (d *Dialer) markReached(host, address string) {
 	}
 }
 
-// prefer moves an address to the front, if the host has it.
+// prefer moves address to the front of the list, if present.
 func (h *hostState) prefer(address string) {
 	if i := slices.Index(h.addresses, address); i > 0 {
 		h.addresses = slices.Concat([]string{address}, h.addresses[:i], h.addresses[i+1:])

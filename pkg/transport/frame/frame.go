@@ -1,8 +1,9 @@
-// Package frame encodes the messages on long-lived connections between processes. Replication, heartbeats and package
-// rpc each build a protocol on it. A frame is a [Header], with a length, a [Type] and an epoch, followed by a payload.
+// Package frame implements message framing for long-lived connections between processes. Replication, heartbeats and
+// package rpc each build a protocol on it. A frame consists of a [Header] (length, [Type] and epoch) followed by a
+// payload.
 //
-// frame.go has the format. upgrade.go opens connections: each begins as an HTTP upgrade ([Dial], [Accept]), so all
-// protocols share the one port of a process.
+// frame.go defines the format, and upgrade.go establishes connections. Each connection starts as an HTTP upgrade
+// ([Dial], [Accept]), so all protocols share a single port.
 package frame
 
 import (
@@ -15,49 +16,47 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Type is the type of a frame. Each protocol defines its own.
+// Type identifies the kind of frame. Each protocol defines its own values.
 type Type uint8
 
-// HeaderSize is the size of a frame's header in bytes: the length of the payload (4), the type
-// (1) and the epoch (8), little-endian.
+// HeaderSize is the encoded header size in bytes: payload length (4), type (1) and epoch (8), little-endian.
 const HeaderSize = 13
 
-// MaxPayload is the largest payload, in bytes. A longer frame is refused before it is read.
+// MaxPayload is the maximum payload size in bytes. Larger frames are rejected without being read.
 const MaxPayload = 16 << 20
 
-// Part is how many bytes of a payload [ReadInParts] reads between two reports of progress.
+// Part is the number of payload bytes [ReadInParts] reads between progress callbacks.
 const Part = 256 << 10
 
-// ErrTooLong is returned for a frame whose header has a length above the limit. The peer probably uses another
-// protocol, and the connection cannot be read any further.
+// ErrTooLong is returned when a frame header declares a length above the limit. The peer is probably speaking a
+// different protocol, and the connection is unusable.
 var ErrTooLong = errors.New("frame exceeds the size limit")
 
-// Header is the header of a frame.
+// Header is a decoded frame header.
 type Header struct {
 	Type   Type
 	Epoch  protocol.Epoch
-	Length int // of the payload, in bytes
+	Length int // payload length in bytes
 }
 
-// AppendHeader appends a frame's header to dst. The caller appends the payload of the given
-// length.
+// AppendHeader appends a frame header to dst. The caller must then append length bytes of payload.
 func AppendHeader(dst []byte, t Type, epoch protocol.Epoch, length int) []byte {
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(length))
 	dst = append(dst, byte(t))
 	return binary.LittleEndian.AppendUint64(dst, uint64(epoch))
 }
 
-// Append appends a whole frame to dst.
+// Append appends a complete frame to dst.
 func Append(dst []byte, t Type, epoch protocol.Epoch, payload []byte) []byte {
 	return append(AppendHeader(dst, t, epoch, len(payload)), payload...)
 }
 
-// AppendNumber appends a frame with a single number as its payload.
+// AppendNumber appends a frame whose payload is a single uint64.
 func AppendNumber(dst []byte, t Type, epoch protocol.Epoch, n uint64) []byte {
 	return binary.LittleEndian.AppendUint64(AppendHeader(dst, t, epoch, 8), n)
 }
 
-// Number decodes the payload of a frame that [AppendNumber] has encoded.
+// Number decodes a payload written by [AppendNumber].
 func Number(payload []byte) (uint64, error) {
 	if len(payload) != 8 {
 		return 0, fmt.Errorf("invalid number frame: got %d bytes, want 8", len(payload))
@@ -68,21 +67,19 @@ func Number(payload []byte) (uint64, error) {
 // Retype changes the type of the frame at the start of b.
 func Retype(b []byte, t Type) { b[4] = byte(t) }
 
-// Read reads one frame. It reads the payload into buf if it fits, and otherwise into a new
-// slice. io.EOF means that the connection ended between two frames.
+// Read reads one frame, using buf for the payload if it fits and allocating otherwise. It returns io.EOF only at a
+// frame boundary.
 func Read(r *bufio.Reader, buf []byte) (Header, []byte, error) {
 	return ReadUpTo(r, buf, MaxPayload)
 }
 
-// ReadInParts is [Read] for a caller that must tell a slow connection from a dead one during a long frame. It calls
-// progress after every [Part] bytes of the payload, except at its end. If progress returns an error, so does
-// ReadInParts.
+// ReadInParts is like [Read] but calls progress after every [Part] bytes of payload except the last, so that the caller
+// can distinguish a slow connection from a dead one. An error from progress aborts the read and is returned.
 func ReadInParts(r *bufio.Reader, buf []byte, progress func() error) (Header, []byte, error) {
 	return read(r, buf, MaxPayload, progress)
 }
 
-// ReadUpTo is [Read] for payloads of at most limit bytes. It returns ErrTooLong for a longer
-// one, before it reads it.
+// ReadUpTo is like [Read] but returns ErrTooLong, without reading the payload, if it exceeds limit bytes.
 func ReadUpTo(r *bufio.Reader, buf []byte, limit int) (Header, []byte, error) {
 	return read(r, buf, limit, func() error { return nil })
 }
@@ -104,7 +101,7 @@ func read(r *bufio.Reader, buf []byte, limit int, progress func() error) (Header
 		Epoch:  protocol.Epoch(binary.LittleEndian.Uint64(head[5:])),
 		Length: int(length),
 	}
-	_, _ = r.Discard(HeaderSize) // This cannot fail, because the bytes are buffered.
+	_, _ = r.Discard(HeaderSize) // Cannot fail: the bytes are buffered.
 	if cap(buf) < h.Length {
 		buf = make([]byte, h.Length)
 	}

@@ -17,20 +17,20 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// readBufferSize is the default size of a connection's read buffer, in bytes. One read can take many small frames.
+// readBufferSize is the default read buffer size in bytes. It lets one read return many small frames.
 const readBufferSize = 32 << 10
 
-// NoWait is how many bytes can be written to a socket without blocking, if the peer has read all earlier bytes. The
-// smallest send buffer of Linux has 4,608 bytes, and each packet takes nearly 1 KiB of that for itself. The rest is
-// enough for NoWait bytes, their encryption, and a few frames of [AppendNumber].
+// NoWait is the number of bytes that can be written to a socket without blocking, provided the peer has read all
+// earlier data. Linux's minimum send buffer is 4,608 bytes, and each packet has nearly 1 KiB of overhead. The remainder
+// fits NoWait bytes, TLS overhead and a few [AppendNumber] frames.
 const NoWait = 2 << 10
 
-// maxResponse bounds the HTTP response to an upgrade, in bytes. Package http has no limit for its header fields.
+// maxResponse is the maximum size in bytes of the HTTP upgrade response. Package http does not limit its headers.
 const maxResponse = 64 << 10
 
-// Dial connects to address and upgrades path to protocol. All reads must use the returned reader, which may have
-// buffered data already. ctx bounds the dial and the handshake, and has no effect afterwards. A refusal by the peer is
-// a [problem.Error].
+// Dial connects to address and upgrades path to protocol. All reads must use the returned reader, which may already
+// hold buffered data. ctx applies only to the dial and the handshake. A rejection by the peer is returned as a
+// [problem.Error].
 func Dial(
 	ctx context.Context,
 	dial func(ctx context.Context, network, address string) (net.Conn, error),
@@ -39,7 +39,7 @@ func Dial(
 	return DialAs(ctx, dial, "", address, path, protocol)
 }
 
-// DialAs is [Dial] for a client that logs in with the value of [access.Authorization].
+// DialAs is like [Dial] but authenticates with a value from [access.Authorization].
 func DialAs(
 	ctx context.Context,
 	dial func(ctx context.Context, network, address string) (net.Conn, error),
@@ -49,7 +49,7 @@ func DialAs(
 	if err != nil {
 		return nil, nil, err
 	}
-	// When ctx ends, a deadline in the past interrupts the handshake.
+	// On cancellation, interrupt the handshake with a deadline in the past.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	r, err := upgrade(conn, authorization, path, protocol)
 	if !stop() && err == nil {
@@ -61,7 +61,7 @@ func DialAs(
 	return conn, r, nil
 }
 
-// upgrade makes the client's side of the handshake, and returns the reader for the frames.
+// upgrade performs the client side of the handshake and returns the frame reader.
 func upgrade(conn net.Conn, authorization, path, protocol string) (*bufio.Reader, error) {
 	if authorization != "" {
 		authorization = "Authorization: " + authorization + "\r\n"
@@ -78,25 +78,25 @@ func upgrade(conn net.Conn, authorization, path, protocol string) (*bufio.Reader
 		return nil, err
 	}
 	if res.StatusCode != http.StatusSwitchingProtocols {
-		body, _ := io.ReadAll(io.LimitReader(res.Body, web.MaxError)) // Without the body, the status is enough.
+		body, _ := io.ReadAll(io.LimitReader(res.Body, web.MaxError)) // The status suffices if the body is unreadable.
 		_ = res.Body.Close()
 		return nil, web.ParseError(res.StatusCode, res.Header, body)
 	}
-	limited.N = math.MaxInt64 // Frames have limits of their own.
+	limited.N = math.MaxInt64 // Frames have their own limits.
 	return r, nil
 }
 
-// Accept accepts an upgrade to protocol and returns the connection, without deadlines. All reads must use the
-// returned reader. After an error the caller must not use w: the request has been answered, or its connection closed.
+// Accept completes an upgrade to protocol and returns the connection with its deadlines cleared. All reads must use the
+// returned reader. After an error the caller must not use w, because a response was sent or the connection was closed.
 func Accept(w http.ResponseWriter, r *http.Request, protocol string) (net.Conn, *bufio.Reader, error) {
 	return AcceptSized(w, r, protocol, readBufferSize)
 }
 
-// IsRejection reports whether an error of [Accept] is worth a warning. All others mean that the other side has hung up,
+// IsRejection reports whether an error from [Accept] merits a warning. Any other error means the peer disconnected,
 // which it may do at any time.
 func IsRejection(err error) bool { return problem.CodeOf(err) != "" }
 
-// AcceptSized is [Accept] with a read buffer of at least size bytes.
+// AcceptSized is like [Accept] with a read buffer of at least size bytes.
 func AcceptSized(w http.ResponseWriter, r *http.Request, protocol string, size int) (net.Conn, *bufio.Reader, error) {
 	if !strings.EqualFold(r.Header.Get("Upgrade"), protocol) {
 		err := problem.Errorf(problem.UnsupportedVersion,

@@ -11,26 +11,26 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// minSize is the size in bytes below which all requests count as equally large.
+// minSize is the minimum size in bytes attributed to a request.
 const minSize = 1 << 10
 
-// backlog has the requests that found their caller's account full, for each user in the order of their first refusal.
+// backlog queues the requests that exceeded their caller's quota, per user and in order of first rejection.
 //
-// Such a request is sent again after a random delay. That alone is not enough for a program with more concurrent
-// requests than its account allows. Each goroutine that gets an answer takes the room again at once, so a refused
-// request could find the account full at every attempt, until its hold is over. So each request that ends also wakes
-// the oldest sleeping request of the same user. The delay remains for room that other clients or processes give back.
+// Such requests are retried after a random delay, but that alone can starve them when a program has more concurrent
+// requests than its quota allows. Each goroutine that gets a response immediately reclaims the capacity, so a rejected
+// request could fail on every attempt until it times out. Each completing request therefore also wakes the oldest
+// sleeping request of the same user. The delay still covers capacity released by other clients or processes.
 //
-// New requests do not wait behind the backlog: a small one usually has room while large ones have none. Requests about
-// leases go to its front, because a lock is lost if its renewal is late.
+// New requests bypass the backlog, because a small request usually fits when large ones do not. Lease requests join at
+// the front, because a late renewal loses a lock.
 type backlog struct {
-	length atomic.Int64 // counts all turns, so that requests need no lock while there are none
+	length atomic.Int64 // total waiters; avoids locking when there are none
 
-	mu    sync.Mutex            // guards users, and asleep of each turn
-	users map[string]*list.List // of *turn; has no empty list
+	mu    sync.Mutex            // guards users and waiter.asleep
+	users map[string]*list.List // of *waiter; lists are never empty
 }
 
-// waiter is the place of a request in the backlog, from its first refusal to its end.
+// waiter is a request's backlog entry, from its first rejection until it completes.
 type waiter struct {
 	element *list.Element
 	size    int // see [request.size]
@@ -38,7 +38,7 @@ type waiter struct {
 	woken   wake.Notifier
 }
 
-// size returns about how much room the request takes.
+// size estimates the request's quota usage in bytes.
 func (r *request) size() int {
 	if r.txn == nil {
 		return minSize
@@ -46,7 +46,7 @@ func (r *request) size() int {
 	return max(minSize, r.txn.Size())
 }
 
-// waitInBacklog sleeps for delay, or until another request passes its turn to this one, or until ctx ends.
+// waitInBacklog blocks until delay elapses, another request wakes this one, or ctx is done.
 func (r *request) waitInBacklog(ctx context.Context, delay time.Duration) {
 	b := &r.client.backlog
 	if r.waiter == nil {
@@ -64,7 +64,7 @@ func (r *request) waitInBacklog(ctx context.Context, delay time.Duration) {
 	}
 }
 
-// leaveBacklog takes a request that ends out of the backlog, and wakes the next one.
+// leaveBacklog removes a completed request from the backlog and wakes the next one.
 func (r *request) leaveBacklog(ctx context.Context) {
 	if b := &r.client.backlog; b.length.Load() > 0 {
 		b.pass(access.UserOf(ctx), r.waiter, r.size())
@@ -95,8 +95,8 @@ func (b *backlog) setAsleep(t *waiter, asleep bool) {
 	t.asleep = asleep
 }
 
-// pass removes ended, which may be nil, and wakes the first request that may fit into the room of size bytes. A much
-// larger one is not woken: each small request would make it be encoded and refused again.
+// pass removes ended, which may be nil, and wakes the first request that may fit in the size bytes released. Much
+// larger requests are skipped, or every small request would cause them to be encoded and rejected again.
 func (b *backlog) pass(user string, ended *waiter, size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

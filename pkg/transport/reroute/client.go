@@ -1,20 +1,19 @@
-// Package reroute sends requests to the primary of a map, and sends them again when the primary fails. Monitors, nodes
-// and the Go library all use it, so their clients see a pause during a failover instead of an error. It does not choose
-// the primary: pkg/protocol/failover does, and a [Route] names the result.
+// Package reroute routes requests to a map's primary and retries them when the primary fails. Monitors, nodes and the
+// Go library all use it, so clients see a failover as a pause rather than an error. It does not choose the primary:
+// pkg/protocol/failover does, and a [Route] carries the result.
 //
-// A [Client] is a [kv.Service] for one map, and [Maps] has a client for each map. While no primary is known to serve, a
-// client holds its requests in a queue. The hold is the longest time that a request may take, with all its attempts.
-// Every write gets an id, so it is applied once however often it is sent.
+// A [Client] is a [kv.Service] for one map, and [Maps] manages one client per map. While no primary is known to be
+// serving, a client buffers its requests. The request timeout covers all attempts of a request. Every write carries an
+// ID, which makes retries idempotent.
 //
-// Read request.go first: it says when a request is sent again, and when the outcome of a write is unknown. The other
-// files have one subject each:
+// Start with request.go, which decides when to retry and when a write's outcome is unknown. The other files are:
 //
-//   - resolver.go finds the route to the primary, and forwarder.go lets other processes use it.
-//   - backlog.go lets the requests of a full account take turns.
-//   - ids.go makes the ids of writes.
-//   - lease.go keeps late answers about leases from reaching the caller.
-//   - spread.go spreads reads over the standbys, and replicas.go reads from a replica that the caller names.
-//   - watch.go resumes watches at another replica.
+//   - resolver.go finds the route to the primary, and forwarder.go offers it to other processes.
+//   - backlog.go queues requests that are over quota.
+//   - ids.go allocates write IDs.
+//   - lease.go keeps stale lease responses from reaching the caller.
+//   - spread.go balances reads across standbys, and replicas.go reads from a replica the caller chooses.
+//   - watch.go resumes watches on another replica.
 package reroute
 
 import (
@@ -36,108 +35,110 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// DefaultRequestTimeout is how long a request may take, unless the settings say otherwise.
+// DefaultRequestTimeout is the request timeout used when none is configured.
 const DefaultRequestTimeout = 10 * time.Second
 
-// maxBuffered is how many requests of a map may wait for a primary. Further ones are refused as overloaded. It does not
-// apply with a ledger, where each request is charged to its caller: one caller could fill the queue for all.
+// maxBuffered is the maximum number of requests per map waiting for a primary. Further requests are rejected as
+// overloaded. The limit does not apply when a ledger charges each request to its caller, since it would let one caller
+// fill the queue for everyone.
 const maxBuffered = 10_000
 
 // Node is a connection to a replica, or to a process that forwards requests to the primary. [rpc.Client] implements it.
-// Its methods are called concurrently. If it has a method Close, that must end all its requests and wait for them.
+// Implementations must be safe for concurrent use. If a Close method exists, it must abort all requests and wait for
+// them.
 type Node interface {
 	kv.Service
-	// Serves returns nil if requests for the primary can be sent to this node now.
+	// Serves returns nil if this node can currently accept requests for the primary.
 	Serves(ctx context.Context) error
 }
 
-// LocalReplica is the replica in this process. It is called directly, and is never closed. It must bound its waits
-// itself: the context of a request's first attempt does not have the deadline of the hold.
+// LocalReplica is the in-process replica. It is called directly and never closed. It must enforce its own timeouts,
+// because the context of a request's first attempt does not carry the request deadline.
 type LocalReplica interface {
 	kv.Service
-	// Serves returns nil if the replica is the primary, and serves.
+	// Serves returns nil if the replica is the serving primary.
 	Serves(ctx context.Context) error
 }
 
-// localNode marks the replica in this process among the nodes. It also hides a method Close that the replica may have.
+// localNode marks a Node as the in-process replica, and hides any Close method it has.
 type localNode struct{ LocalReplica }
 
-// Options configure a [Client]. View and Dial are required.
+// Options configures a [Client]. Route and Dial are required.
 type Options struct {
-	// Route returns what is known about the map now, and a channel that is closed when that is out of date. It may be
-	// called at any time, and must not block.
+	// Route returns the map's current topology and a channel that is closed when it becomes stale. It may be called at
+	// any time and must not block.
 	Route func() (Route, <-chan struct{})
 	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
 	Map   protocol.MapID
-	// RequestTimeout bounds a request from its arrival to its answer. 0 means DefaultRequestTimeout.
+	// RequestTimeout limits the time from a request's arrival to its response. 0 means DefaultRequestTimeout.
 	RequestTimeout time.Duration
-	// Local is the replica in this process, or nil if there is none.
+	// Local is the in-process replica, or nil if there is none.
 	Local LocalReplica
 	// LocalAddress is the address of this process, or empty if it accepts no requests.
 	LocalAddress string
-	// Ledger is charged for the answers of other processes. nil means no bound.
+	// Ledger is charged for responses from other processes. Nil means no limit.
 	Ledger *quota.Ledger
-	// Pool has the connections that all clients of this process share. If it is nil, the client shares none.
+	// Pool holds the connections shared by all clients in this process. If nil, connections are not shared.
 	Pool *rpc.Pool
-	// Connect returns a connection to a process, without blocking. forward says whether that process may forward
-	// requests to the primary. If Connect is nil, the connection is an [rpc.Client].
+	// Connect returns a connection to a process without blocking. forward permits that process to forward requests to
+	// the primary. If Connect is nil, an [rpc.Client] is used.
 	Connect func(address string, forward bool) Node
-	// Reopened is called with the first answer after each time without a primary. It must not block. It may be nil.
+	// Reopened, if set, is called on the first response after each period without a primary. It must not block.
 	Reopened func(Reopening)
-	// Resent is called with the name of a standby that did not answer a read, which then went to the primary. It may be
-	// nil.
+	// Resent, if set, is called with the name of a standby that failed to serve a read, which then fell back to the
+	// primary.
 	Resent func(standby string)
-	// Stopped is the reason given to requests that would have to wait for a primary after Drain, or after Run has
-	// returned. nil means "this process is stopping".
+	// Stopped is the error for requests that would have to wait for a primary after Drain, or after Run returns. Nil
+	// means "this process is stopping".
 	Stopped error
-	// Log gets a line when a detour begins or ends.
+	// Log records when a detour starts or stops.
 	Log zerolog.Logger
 }
 
-// Reopening describes a time without a serving primary, after it has ended.
+// Reopening describes the end of a period without a serving primary.
 type Reopening struct {
-	Target Target    // the primary that serves now
-	First  time.Time // when the primary answered the first request
-	Held   int       // how many requests were waiting when the route was opened
+	Target Target    // the primary now serving
+	First  time.Time // time of the primary's first response
+	Held   int       // requests buffered when the route opened
 }
 
-// Client is a [kv.Service] for one map. [Client.Run] must be running. The methods may be called concurrently.
+// Client is a [kv.Service] for one map. [Client.Run] must be running. It is safe for concurrent use.
 type Client struct {
-	// Replicas reads from a replica that the caller names.
+	// Replicas reads from a replica chosen by the caller.
 	Replicas *Replicas
 
 	options        Options
 	timeout        atomic.Int64 // a time.Duration
 	ids            *idSource
-	latestRevision atomic.Uint64 // the highest revision in any answer
+	latestRevision atomic.Uint64 // highest revision seen in a response
 	topology       atomic.Pointer[Route]
 	spreader       spreader
 	backlog        backlog
-	disconnects    sync.WaitGroup // the goroutines that close nodes
-	// probesInFlight counts the probes of the resolver. The clients of a [Maps] share one counter.
+	disconnects    sync.WaitGroup // goroutines that are closing nodes
+	// probesInFlight counts resolver probes. All clients of a [Maps] share one counter.
 	probesInFlight *atomic.Int64
 
-	// route is where requests go now. It is nil, or closed, while no primary is known to serve. Requests read it
-	// without a lock. It is written only with mu held, so a request cannot join the queue just after it was opened.
+	// route is the current route, or nil ("closed") while no primary is known to be serving. Requests read it without
+	// locking. It is written only with mu held, so a request cannot join the queue just after the route opens.
 	route     atomic.Pointer[route]
-	routeLost wake.Notifier // wakes the resolver when a request has failed on a route
+	routeLost wake.Notifier // wakes the resolver when a request fails on a route
 
 	mu       sync.Mutex // guards the fields below
-	buffered list.List  // of chan struct{}, one for each request that waits for a route, in the order of arrival
+	buffered list.List  // of chan struct{}, one per request waiting for a route, in FIFO order
 	closed   bool       // there is no route
 	drainErr error      // if set, requests fail with it instead of waiting for a route
 }
 
-// route leads to a primary that has answered a probe.
+// route leads to a primary that has responded to a probe.
 type route struct {
 	target Target
 	node   *candidate
-	detour bool // node is another process, which forwards requests to the target
-	// reopening is reported with the first answer on this route, and is nil afterwards.
+	detour bool // node is a process that forwards requests to the target
+	// reopening is reported on the first response over this route, and is nil afterwards.
 	reopening atomic.Pointer[Reopening]
 }
 
-// New returns a client. It has no route until Run has found one.
+// New returns a Client. It has no route until Run finds one.
 func New(o Options) *Client {
 	c := &Client{options: o, ids: newIDSource(), routeLost: wake.NewNotifier(), probesInFlight: new(atomic.Int64)}
 	c.Replicas = &Replicas{client: c, nodes: map[string]Node{}}
@@ -164,20 +165,20 @@ func New(o Options) *Client {
 	return c
 }
 
-// Route returns what this client knows about its map. The result must not be modified.
+// Route returns the client's view of the map's topology. The caller must not modify it.
 func (c *Client) Route() *Route { return c.topology.Load() }
 
-// refreshTopology stores and returns the newest view. The channel is closed when there is a newer one.
+// refreshTopology caches and returns the latest topology, with a channel that is closed when it changes.
 func (c *Client) refreshTopology() (*Route, <-chan struct{}) {
 	view, changed := c.options.Route()
 	c.topology.Store(&view)
 	return &view, changed
 }
 
-// RequestTimeout returns how long a request may take.
+// RequestTimeout returns the current request timeout.
 func (c *Client) RequestTimeout() time.Duration { return time.Duration(c.timeout.Load()) }
 
-// SetRequestTimeout changes the hold for later requests. 0 means DefaultRequestTimeout.
+// SetRequestTimeout sets the timeout for subsequent requests. 0 means DefaultRequestTimeout.
 func (c *Client) SetRequestTimeout(d time.Duration) {
 	if d <= 0 {
 		d = DefaultRequestTimeout
@@ -185,24 +186,24 @@ func (c *Client) SetRequestTimeout(d time.Duration) {
 	c.timeout.Store(int64(d))
 }
 
-// SetSpread chooses where later reads go. If on is true, each goes to a random replica in sync, and the primary answers
-// those that a standby does not. Otherwise no read goes to the standby of another process.
+// SetSpread controls read balancing. If on is true, each subsequent read goes to a random in-sync replica and falls
+// back to the primary. Otherwise reads never go to a remote standby.
 func (c *Client) SetSpread(on bool) { c.spreader.enabled.Store(on) }
 
-// HasRoute reports whether a primary is known to serve.
+// HasRoute reports whether a primary is known to be serving.
 func (c *Client) HasRoute() bool { return c.route.Load() != nil }
 
-// Buffered returns how many requests wait for a primary.
+// Buffered returns the number of requests waiting for a primary.
 func (c *Client) Buffered() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.buffered.Len()
 }
 
-// LatestRevision returns the highest revision that this client has seen in an answer.
+// LatestRevision returns the highest revision this client has seen in a response.
 func (c *Client) LatestRevision() kv.Revision { return kv.Revision(c.latestRevision.Load()) }
 
-// noteRevision raises latestRevision to the revision of an answer.
+// noteRevision advances latestRevision to at least revision.
 func (c *Client) noteRevision(revision kv.Revision) {
 	for {
 		latest := c.latestRevision.Load()
@@ -212,10 +213,10 @@ func (c *Client) noteRevision(revision kv.Revision) {
 	}
 }
 
-// Drain fails the requests that wait for a primary, and all that would have to wait later. Attempts in flight go on.
+// Drain fails all requests that are waiting for a primary, or would have to in the future. In-flight attempts continue.
 func (c *Client) Drain() { c.drain(c.options.Stopped) }
 
-// drain is Drain with the reason for the requests. Only the first reason is kept.
+// drain is like Drain with an explicit reason. The first reason wins.
 func (c *Client) drain(reason error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -225,7 +226,7 @@ func (c *Client) drain(reason error) {
 	c.wakeBufferedLocked()
 }
 
-// awaitRoute sleeps for delay, and then returns the route as soon as there is one.
+// awaitRoute sleeps for delay, then blocks until a route is available.
 func (c *Client) awaitRoute(ctx context.Context, delay time.Duration) (*route, error) {
 	if err := wake.Sleep(ctx, delay); err != nil {
 		return nil, err
@@ -240,13 +241,13 @@ func (c *Client) awaitRoute(ctx context.Context, delay time.Duration) (*route, e
 	}
 }
 
-// waitInQueue holds a request until the queue is woken. It returns an error if the request must not wait, or if ctx
-// ends. After nil the caller must check the route again.
+// waitInQueue buffers a request until the queue is woken. It returns an error if the request must not wait or ctx is
+// done. After a nil return, the caller must recheck the route.
 func (c *Client) waitInQueue(ctx context.Context) error {
 	woken := make(chan struct{})
 	c.mu.Lock()
-	// The view is read with mu held. The resolver stores a view before it wakes the queue, so this request either sees
-	// a refusal here, or is in the queue when the resolver wakes it.
+	// Read the topology with mu held. The resolver stores it before waking the queue, so this request either sees a
+	// rejection here or is queued by the time of the wakeup.
 	view := c.Route()
 	switch {
 	case c.route.Load() != nil:
@@ -271,7 +272,7 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 	case <-ctx.Done():
 		c.mu.Lock()
 		select {
-		case <-woken: // The queue was emptied meanwhile. Removing the element now would corrupt the list.
+		case <-woken: // The queue was already cleared. Removing the element would corrupt the list.
 		default:
 			c.buffered.Remove(element)
 		}
@@ -280,8 +281,8 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 	}
 }
 
-// wakeBuffered empties the queue, and wakes its requests in the order of their arrival. Each checks again whether it has a
-// route, must fail, or goes on waiting.
+// wakeBuffered empties the queue and wakes its requests in FIFO order. Each then decides whether to proceed, fail or
+// keep waiting.
 func (c *Client) wakeBuffered() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -295,12 +296,12 @@ func (c *Client) wakeBufferedLocked() {
 	c.buffered.Init()
 }
 
-// openRoute makes rt the route, and wakes the requests that wait for one. Only the resolver calls it.
+// openRoute installs rt and wakes the buffered requests. Only the resolver calls it.
 func (c *Client) openRoute(rt *route) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		// This is stored before requests can see the route, because the first answer reports it.
+		// Store this before publishing the route, because the first response reports it.
 		rt.reopening.Store(&Reopening{Target: rt.target, Held: c.buffered.Len()})
 	}
 	c.route.Store(rt)
@@ -308,8 +309,8 @@ func (c *Client) openRoute(rt *route) {
 	c.closed = false
 }
 
-// closeRoute closes rt if it is still the route. So a late failure on an old route does not close a new one. rt may be
-// nil.
+// closeRoute closes rt only if it is still current, so that a late failure on an old route cannot close a new one. rt
+// may be nil.
 func (c *Client) closeRoute(rt *route) {
 	if rt == nil {
 		return
@@ -321,13 +322,13 @@ func (c *Client) closeRoute(rt *route) {
 	}
 }
 
-// suspectRoute closes a route on which a request has failed. The resolver opens a new one when a probe succeeds.
+// suspectRoute closes a route after a request fails on it. The resolver opens a new one once a probe succeeds.
 func (c *Client) suspectRoute(rt *route) {
 	c.closeRoute(rt)
 	c.routeLost.Notify()
 }
 
-// connect returns a connection to the replica at address, which may be the one in this process.
+// connect returns a connection to the replica at address, which may be the in-process one.
 func (c *Client) connect(address string) Node {
 	if c.options.Local != nil && address == c.options.LocalAddress {
 		return localNode{c.options.Local}
@@ -335,7 +336,7 @@ func (c *Client) connect(address string) Node {
 	return c.options.Connect(address, false)
 }
 
-// disconnect closes a node in the background, which fails the attempts in flight on it.
+// disconnect closes n in the background, failing its in-flight attempts.
 func (c *Client) disconnect(n Node) {
 	if closer, ok := n.(interface{ Close() }); ok {
 		c.disconnects.Go(closer.Close)

@@ -8,18 +8,17 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// Forwarder returns the service for requests that another process sends here as a detour. The service makes one attempt,
-// and only on a direct route, so requests cannot travel in a circle. It neither holds nor repeats a request, because
-// the process that sent it does both.
+// Forwarder returns the service for requests that another process detours through this one. It makes a single attempt,
+// and only over a direct route, which prevents forwarding loops. Buffering and retries are left to the sender.
 func (c *Client) Forwarder() kv.Service { return forwarder{c} }
 
-// CheckDirectRoute returns nil if the service of [Client.Forwarder] has a route to the primary now.
+// CheckDirectRoute returns nil if [Client.Forwarder] currently has a route to the primary.
 func (c *Client) CheckDirectRoute() error {
 	_, err := forwarder{c}.directRoute()
 	return err
 }
 
-// forwarder is the service of [Client.Forwarder].
+// forwarder implements [Client.Forwarder].
 type forwarder struct{ client *Client }
 
 // Range implements [kv.Service].
@@ -70,8 +69,8 @@ func (f forwarder) directRoute() (*route, error) {
 	return rt, nil
 }
 
-// asResponse gives a failure of the transport a code, from which the sender learns whether a write may have been applied.
-// It returns nil and the errors of the primary unchanged.
+// asResponse assigns a transport failure a code that tells the sender whether a write may have been applied. Nil and
+// errors from the primary are returned unchanged.
 func (f forwarder) asResponse(ctx context.Context, rt *route, err error) error {
 	if _, responded := errors.AsType[*problem.Error](err); responded || err == nil {
 		return err

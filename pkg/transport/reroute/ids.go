@@ -10,65 +10,66 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// maxSpan is how far the serials of a session may run ahead of the lowest unanswered one. Further writes get another
-// session. It is well below the number of answers that a map keeps for a session, so one write that stays unanswered
-// does not get the others refused.
+// maxSpan is how far a session's serials may run ahead of the lowest outstanding one. Further writes use another
+// session. It is well below the map's per-session deduplication cache limit, so one stuck write does not cause others
+// to be rejected.
 const maxSpan = 8192
 
-// staleAfter is the age at which an idle session is no longer used, and at which a position is no longer used as a
-// birth. The map may drop a session after ten minutes, or earlier if 10,000 others write. If a write in a dropped
-// session then loses its answer in a failover, its outcome is unknown. A new session avoids that risk.
+// staleAfter is the age at which an idle session is retired, and at which a position is no longer used as a session's
+// Birth. The map may evict a session after ten minutes, or sooner if 10,000 others write. If a write in an evicted
+// session then loses its response in a failover, its outcome is unknown. A new session avoids that risk.
 const staleAfter = time.Minute
 
-// idSource makes the ids of writes. See [kv.ID], and section 8 of pkg/protocol/DESIGN.md.
+// idSource allocates write IDs. See [kv.ID] and section 8 of pkg/protocol/DESIGN.md.
 //
-// An id is a serial number in a session. The map keeps the answer for each id, so that a repeated write is not applied
-// again. It cannot keep all answers forever, so an id has two more numbers:
+// An ID is a serial number within a session. The map caches the response for each ID so that a retried write is not
+// applied again. The cache must be bounded, so an ID carries two more fields:
 //
-//   - Lowest is the lowest serial of the session that is still unanswered here. The map forgets the answers below it,
-//     and refuses late copies of those writes. So Lowest must never pass a write that may be sent again.
-//   - Birth is a position that was committed before the session began. By it, the map tells a new session from one that
-//     it has dropped. Taking a dropped session for a new one would apply its writes a second time.
+//   - Lowest is the session's lowest outstanding serial. The map evicts the responses below it and rejects late
+//     duplicates of those writes, so Lowest must never pass a write that may be retried.
+//   - Birth is a position committed before the session started. It lets the map distinguish a new session from an
+//     evicted one, whose writes would otherwise be applied twice.
 //
-// The source learns positions from the answers to writes. Without a recent one, it gives a session the birth 0. Every
-// map refuses that, and names its position in the refusal. The write then moves to a session with a valid birth.
+// The source learns positions from write responses. Without a recent one, it starts a session with Birth 0. Every map
+// rejects that and reports its position, and the write then moves to a session with a valid Birth.
 //
-// Each user has its own sessions. One unanswered write keeps all later answers of its session in the map, where they
-// count towards the share of their user. In a common session, one user could fill the shares of the others.
+// Sessions are per user. One outstanding write pins all later responses of its session in the cache, where they count
+// against their user's quota, so a shared session would let one user exhaust the quotas of others.
 //
-// Only a later write of the same session confirms an answer. So a session that was full is used again. Otherwise the map
-// would keep all its answers for ten minutes, and many concurrent writes would soon use up their user's share.
+// A response is acknowledged only by a later write in the same session, so sessions that were full are reused.
+// Otherwise the map would cache all their responses for ten minutes, and many concurrent writes would soon exhaust the
+// user's quota.
 //
-// The methods of a source and of its tickets may be called concurrently.
+// A source and its tickets are safe for concurrent use.
 type idSource struct {
 	mu         sync.Mutex            // guards the fields below, and all sessions and tickets
-	position   protocol.Seq          // from the last answer; the birth of the next session
+	position   protocol.Seq          // from the last response; Birth of the next session
 	positionAt time.Time             // when position was learned
-	open       map[string][]*session // those of each user that may get further tickets; usually one
+	open       map[string][]*session // sessions accepting new tickets, by user; usually one
 }
 
-// session is a series of serial numbers. Its tickets keep it alive after the source has moved on to another one.
+// session is a sequence of serial numbers. Its tickets keep it alive after the source retires it.
 type session struct {
 	id        kv.SessionID
 	user      string
 	birth     protocol.Seq
-	lastUsed  time.Time // when the session began, or the write that succeeded last
-	lowest    uint64    // the lowest unanswered serial, or the next serial if all are answered
-	acked     uint64    // the value of lowest when the newest ticket was made
-	responded []bool    // answered[i] is for the serial lowest+i
+	lastUsed  time.Time // start of the session, or of its last successful write
+	lowest    uint64    // lowest outstanding serial, or the next serial if there is none
+	acked     uint64    // value of lowest when the latest ticket was issued
+	responded []bool    // responded[i] refers to serial lowest+i
 }
 
 func newIDSource() *idSource { return &idSource{open: map[string][]*session{}} }
 
-// notePosition records a committed position as the birth of later sessions. It also accepts one that is lower than the
-// last. Positions go back when acknowledged writes were lost, and the map refuses a birth beyond its own position.
+// notePosition records a committed position as the Birth of later sessions. It accepts a lower position than before,
+// because positions regress when acknowledged writes are lost, and the map rejects a Birth beyond its own position.
 func (s *idSource) notePosition(seq protocol.Seq) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position, s.positionAt = seq, time.Now()
 }
 
-// newTicket returns the ticket for a new write of a user, whose name may be empty.
+// newTicket returns a ticket for a new write. user may be empty.
 func (s *idSource) newTicket(user string) *ticket {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -81,18 +82,18 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 		s.position = 0
 	}
 	isStale := func(old *session) bool { return now.Sub(old.lastUsed) > staleAfter }
-	var current *session // the usable session in which this write confirms the most answers
+	var current *session // the usable session in which this write acknowledges the most responses
 	for _, open := range s.open[user] {
 		if !isStale(open) && len(open.responded) < maxSpan && (current == nil || open.unacked() > current.unacked()) {
 			current = open
 		}
 	}
 	if current == nil {
-		for name := range s.open { // This covers all users, because a removed one never writes again.
+		for name := range s.open { // Sweep all users, because a removed user never writes again.
 			s.retire(name, isStale)
 		}
 		current = &session{user: user, birth: s.position, lastUsed: now, lowest: 1}
-		_, _ = rand.Read(current.id[:]) // It never returns an error: without randomness it ends the process.
+		_, _ = rand.Read(current.id[:]) // Never returns an error: it crashes the process instead.
 		s.open[user] = append(s.open[user], current)
 	}
 	current.acked = current.lowest
@@ -101,10 +102,10 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 	return &ticket{source: s, session: current, serial: serial}
 }
 
-// unacked returns how many answers the next write of the session lets the map forget.
+// unacked returns the number of cached responses that the session's next write lets the map evict.
 func (s *session) unacked() uint64 { return s.lowest - s.acked }
 
-// retire keeps later tickets out of the sessions of a user that match. The mutex must be held.
+// retire stops issuing tickets from the user's sessions that match. s.mu must be held.
 func (s *idSource) retire(user string, match func(*session) bool) {
 	s.open[user] = slices.DeleteFunc(s.open[user], match)
 	if len(s.open[user]) == 0 {
@@ -112,8 +113,8 @@ func (s *idSource) retire(user string, match func(*session) bool) {
 	}
 }
 
-// ticket reserves a serial for one write, from its first attempt to its answer. One of finish, finishApplied, abandon
-// and reissue must end it. Only the first of them decides whether the serial counts as answered.
+// ticket reserves a serial for one write across all its attempts. It must be released by finish, finishApplied, abandon
+// or reissue. The first such call determines whether the serial counts as completed.
 type ticket struct {
 	source  *idSource
 	session *session
@@ -121,7 +122,7 @@ type ticket struct {
 	ended   bool
 }
 
-// id returns the id for the next attempt. Only its field Lowest differs between attempts.
+// id returns the ID for the next attempt. Only Lowest varies between attempts.
 func (t *ticket) id() kv.ID {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
@@ -133,16 +134,16 @@ func (t *ticket) id() kv.ID {
 	}
 }
 
-// finish ends the ticket of a write that will not be sent again. Later ids let the map forget its answer, and refuse a
-// copy of the write that is still in the network.
+// finish releases the ticket of a write that will not be retried. Later IDs let the map evict its response and reject
+// any duplicate still in the network.
 func (t *ticket) finish() {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
 	t.markResponded()
 }
 
-// finishApplied is finish for a write that has succeeded at the position seq. It also records that position, as
-// notePosition does. It dates the position by the start of the write, which saves reading the clock.
+// finishApplied is like finish for a write that succeeded at seq, and also records that position as notePosition does.
+// It timestamps the position with the write's start time to avoid a clock read.
 func (t *ticket) finishApplied(seq protocol.Seq, start time.Time) {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
@@ -151,9 +152,9 @@ func (t *ticket) finishApplied(seq protocol.Seq, start time.Time) {
 	t.markResponded()
 }
 
-// abandon ends the ticket of a write whose outcome is unknown. The caller has the id as a key, and may ask again. So
-// the serial stays unanswered forever, and the map keeps its answer as long as the session. Later writes get a new
-// session, because the map could never forget their answers in this one.
+// abandon releases the ticket of a write whose outcome is unknown. The caller may retry with the ID as an idempotency
+// key, so the serial stays outstanding and the map caches its response for the life of the session. Later writes use a
+// new session, because their responses could never be evicted from this one.
 func (t *ticket) abandon() {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
@@ -164,9 +165,9 @@ func (t *ticket) abandon() {
 	t.retireSession()
 }
 
-// reissue ends the ticket of a write whose session the map has refused, and returns a ticket of another session. The
-// caller must be sure that no attempt with the old id was or will be applied. It must first pass the position in the
-// refusal to notePosition.
+// reissue releases the ticket of a write whose session the map rejected, and returns a ticket from another session. The
+// caller must be certain that no attempt with the old ID was or will be applied, and must first pass the rejection's
+// position to notePosition.
 func (t *ticket) reissue() *ticket {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
@@ -175,7 +176,8 @@ func (t *ticket) reissue() *ticket {
 	return t.source.newTicketLocked(t.session.user)
 }
 
-// markResponded ends the ticket, and advances the session's lowest unanswered serial. The source's mutex must be held.
+// markResponded releases the ticket and advances the session's lowest outstanding serial. The source's mutex must be
+// held.
 func (t *ticket) markResponded() {
 	if t.ended {
 		return
@@ -191,7 +193,7 @@ func (t *ticket) markResponded() {
 	s.responded = s.responded[n:]
 }
 
-// retireSession keeps later tickets out of this ticket's session. The source's mutex must be held.
+// retireSession stops issuing tickets from this ticket's session. The source's mutex must be held.
 func (t *ticket) retireSession() {
 	t.source.retire(t.session.user, func(s *session) bool { return s == t.session })
 }

@@ -11,25 +11,25 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// A caller counts the time of a lease from the moment at which it gets the answer. But retries can deliver an answer
-// long after the primary gave it. The caller would then rely on a lock that has expired, and that another client may
-// hold. So an answer about a lease is returned only if it is recent. A lease request is simply repeated until it is. A
-// transaction must not be applied again, so the leases that it has granted are renewed instead, unless they have
-// only just begun. See section 4 of pkg/kv/DESIGN.md.
+// A caller measures a lease's TTL from the moment it receives the response, but retries can deliver a response long
+// after the primary produced it. The caller would then rely on an expired lock that another client may hold. Lease
+// responses are therefore returned only if they are fresh. A lease request is simply retried until it is. A transaction
+// must not be reapplied, so the leases it granted are renewed instead, unless they have only just started. See section
+// 4 of pkg/kv/DESIGN.md.
 
-// maxLeaseAge is the longest time that a request may have taken if its answer says how long a lease lasts. That is safe
-// because the primary lets a lock last two seconds longer than it says.
+// maxLeaseAge is the maximum latency of a request whose response reports a lease's TTL. It is safe because the primary
+// keeps a lock for two seconds longer than it reports.
 const maxLeaseAge = time.Second
 
-// maxParallelRenewals is how many leases of a transaction are renewed concurrently. One after the other, thousands of
-// them would take longer than maxLeaseAge.
+// maxParallelRenewals is the number of a transaction's leases renewed concurrently. Renewing thousands sequentially
+// would exceed maxLeaseAge.
 const maxParallelRenewals = 64
 
-// errStaleGrant means that too much of the time of a lease may have passed.
+// errStaleGrant means that too much of a lease's TTL may have elapsed.
 var errStaleGrant = errors.New("the lease must be renewed")
 
-// Lease implements [kv.Service]. It always asks the primary, because no other replica knows how much time a lease has
-// left. It repeats a request that took more than a second, until the hold is over.
+// Lease implements [kv.Service]. It always queries the primary, because no other replica knows a lease's remaining TTL.
+// A request that takes more than a second is retried until the request timeout expires.
 func (c *Client) Lease(ctx context.Context, req *kv.LeaseRequest) (*kv.LeaseResult, error) {
 	if err := req.Check(); err != nil {
 		return nil, err
@@ -50,20 +50,20 @@ func (c *Client) Lease(ctx context.Context, req *kv.LeaseRequest) (*kv.LeaseResu
 	}
 }
 
-// grant is a lease that a transaction has granted.
+// grant is a lease granted by a transaction.
 type grant struct {
 	id  kv.LeaseID
 	ttl time.Duration
-	key string // the key that was put with a time to live; empty if the lease itself was requested
+	key string // key put with a TTL; empty for an explicit lease grant
 }
 
-// renewStaleGrants renews the leases that a transaction has granted, if its answer is late or is a stored one. It
-// returns nil if the answer may be passed to the caller. The transaction has been applied even if it returns an error.
+// renewStaleGrants renews the leases granted by a transaction whose response is late or came from the deduplication
+// cache. It returns nil if the response may be passed to the caller. The transaction has been applied even on error.
 func (r *request) renewStaleGrants(ctx context.Context) error {
 	res := r.txnRes
 	storedWithoutResults := res.Truncated && res.Ops == nil
 	if storedWithoutResults && r.txn.Conditional() && r.anyMayHaveExpired(executedOps(r.txn, &res.Outcome)) {
-		return r.expiredError() // The answer does not name its leases, so they cannot be renewed.
+		return r.expiredError() // The response omits the lease IDs, so they cannot be renewed.
 	}
 	grants := appendGrants(nil, r.txn, &res.Outcome)
 	if len(grants) == 0 || (!res.Duplicate && time.Since(r.start) <= maxLeaseAge) {
@@ -79,18 +79,18 @@ func (r *request) renewStaleGrants(ctx context.Context) error {
 		if err := forEachGrant(ctx, grants, r.renew); err != nil {
 			return err
 		}
-		if time.Since(start) <= maxLeaseAge { // Otherwise the first renewals are stale again.
+		if time.Since(start) <= maxLeaseAge { // Otherwise the first renewals are already stale.
 			return nil
 		}
 	}
 }
 
-// areFresh reports whether all grants are of keys whose time began at most maxLeaseAge ago. That is usual for a
-// write that has waited for a failover. The answer is then as good as a recent one. A renewal would do harm: a renewed
-// lease starts anew in each epoch, so a key with a long time might never end.
+// areFresh reports whether all grants belong to keys whose TTL started at most maxLeaseAge ago, which is typical for a
+// write buffered during a failover. The response is then as good as a recent one. Renewing would be harmful: a renewed
+// lease restarts in every epoch, so a key with a long TTL might never expire.
 //
-// It asks the primary only if each lease belongs to a key, and the request is too recent for any of them to have
-// expired. Otherwise the renewal is needed, because only its refusal shows that there was a forced failover meanwhile.
+// It queries the primary only if every lease belongs to a key and the request is too recent for any to have expired.
+// Otherwise a renewal is required, because only its rejection reveals an intervening forced failover.
 func (r *request) areFresh(ctx context.Context, grants []grant) bool {
 	if slices.ContainsFunc(grants, func(g grant) bool { return g.key == "" || !r.tooRecentToExpire(g.ttl) }) {
 		return false
@@ -125,7 +125,7 @@ func forEachGrant(ctx context.Context, grants []grant, fn func(context.Context, 
 	return <-errs
 }
 
-// renew renews one lease. It returns nil if that succeeds, or if the lease has ended in a harmless way.
+// renew renews one lease. It returns nil on success, or if the lease ended harmlessly.
 func (r *request) renew(ctx context.Context, g grant) error {
 	_, err := r.client.Lease(ctx, &kv.LeaseRequest{Map: r.txn.Map, ID: g.id, Renew: true})
 	if problem.CodeOf(err) == problem.LeaseNotFound {
@@ -141,20 +141,20 @@ func (r *request) renew(ctx context.Context, g grant) error {
 	return nil
 }
 
-// endedHarmlessly reports whether the write counts as a success although the lease g is gone. The lease of a key also
-// ends when a later write replaces or deletes the key. That can happen before any answer arrives, so it is no error.
-// Only a lock that has expired must not be reported as taken, because another client may hold it now.
+// endedHarmlessly reports whether the write counts as successful even though lease g no longer exists. A key's lease is
+// also revoked when a later write replaces or deletes the key, which can happen before any response arrives and is not
+// an error. However, an expired lock must not be reported as acquired, because another client may now hold it.
 func (r *request) endedHarmlessly(ctx context.Context, g grant) (bool, error) {
 	if g.key == "" {
 		return false, nil
 	}
 	if !r.txn.Conditional() {
-		return true, nil // A write without a condition cannot have taken a lock.
+		return true, nil // An unconditional write cannot have acquired a lock.
 	}
 	if r.tooRecentToExpire(g.ttl) {
 		return true, nil
 	}
-	// An expiry deletes the key. So if the key has existed ever since the write, a later write has ended the lease.
+	// Expiry deletes the key, so if the key has existed continuously since the write, a later write revoked the lease.
 	res, err := r.client.Range(ctx, &kv.RangeRequest{Map: r.txn.Map, Key: g.key})
 	if err != nil {
 		return false, err
@@ -163,15 +163,15 @@ func (r *request) endedHarmlessly(ctx context.Context, g grant) (bool, error) {
 	return len(res.Entries) == 1 && res.Entries[0].Create <= r.txnRes.Revision && res.Entries[0].Lease != g.id, nil
 }
 
-// tooRecentToExpire reports whether a lock that this write has taken for ttl cannot have expired yet. The age of a
-// stored answer under the caller's own id is unknown: an earlier request may have been applied long ago.
+// tooRecentToExpire reports whether a lock acquired by this write for ttl cannot have expired yet. A cached response
+// under a caller-supplied ID is of unknown age, since an earlier request may have been applied long ago.
 func (r *request) tooRecentToExpire(ttl time.Duration) bool {
 	appliedByThisRequest := r.ticket != nil || !r.txnRes.Duplicate
 	return appliedByThisRequest && time.Since(r.start) <= ttl+maxLeaseAge
 }
 
-// anyMayHaveExpired reports whether the time to live of any of ops may be over. It checks both branches of a nested
-// transaction, because an answer without results does not say which was executed.
+// anyMayHaveExpired reports whether the TTL of any of ops may have expired. It checks both branches of nested
+// transactions, because a response without results does not show which one ran.
 func (r *request) anyMayHaveExpired(ops []kv.Op) bool {
 	return slices.ContainsFunc(ops, func(op kv.Op) bool {
 		if op.TTL != 0 && !r.tooRecentToExpire(op.TTL) {
@@ -181,14 +181,14 @@ func (r *request) anyMayHaveExpired(ops []kv.Op) bool {
 	})
 }
 
-// expiredError returns the error for a write that was applied, and whose lock may have expired.
+// expiredError returns the error for an applied write whose lock may have expired.
 func (r *request) expiredError() error {
 	return problem.Errorf(problem.LeaseNotFound,
 		"the write was applied at revision %s, but its TTL may have expired: do not rely on it as a lock",
 		r.txnRes.Revision)
 }
 
-// appendGrants appends the leases that t and its nested transactions have granted.
+// appendGrants appends the leases granted by t and its nested transactions.
 func appendGrants(grants []grant, t *kv.Txn, outcome *kv.Outcome) []grant {
 	ops := executedOps(t, outcome)
 	for i := range ops {

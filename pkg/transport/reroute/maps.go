@@ -12,30 +12,30 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// newClientTimeout is how long [Maps.CheckDirectRoute] waits for a route. A client that was just made for the question
-// has none yet. Without the wait, the process that asks would turn to the next one.
+// newClientTimeout is how long [Maps.CheckDirectRoute] waits for a route. A client created on demand has none yet, and
+// without the wait the requesting process would move on to the next one.
 const newClientTimeout = 100 * time.Millisecond
 
-// Maps has a [Client] for each map. It makes and runs a client when the map is first used. [Maps.Run] must be running.
-// The methods may be called concurrently.
+// Maps manages one [Client] per map, created and started on first use. [Maps.Run] must be running. It is safe for
+// concurrent use.
 type Maps struct {
 	newClient func(protocol.MapID) (*Client, error)
-	// clients is copied on write, with mu held. So requests find their client without a lock.
+	// clients is copy-on-write under mu, so lookups need no lock.
 	clients        atomic.Pointer[map[protocol.MapID]*Client]
 	probesInFlight atomic.Int64 // shared by all clients
 
 	mu      sync.Mutex      // guards the fields below
-	ctx     context.Context // the parent of the contexts in which the clients run
+	ctx     context.Context // parent context of all clients
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	stops   map[protocol.MapID]context.CancelFunc // each ends the Run of one client
+	stops   map[protocol.MapID]context.CancelFunc // each stops one client's Run
 	timeout time.Duration                         // for new clients
 	spread  bool                                  // for new clients
-	drained bool                                  // no more clients are made
+	drained bool                                  // no new clients are created
 }
 
-// NewMaps returns a Maps without clients. newClient makes the client of a map, or returns an error if there is no such
-// map. It is called with a lock held, and must not call the Maps.
+// NewMaps returns an empty Maps. newClient creates the client for a map, or returns an error if the map does not exist.
+// It is called with a lock held and must not call back into Maps.
 func NewMaps(newClient func(protocol.MapID) (*Client, error)) *Maps {
 	m := &Maps{newClient: newClient, stops: map[protocol.MapID]context.CancelFunc{}}
 	m.clients.Store(&map[protocol.MapID]*Client{})
@@ -43,7 +43,7 @@ func NewMaps(newClient func(protocol.MapID) (*Client, error)) *Maps {
 	return m
 }
 
-// Run waits until ctx ends. Then it drains and stops all clients, and waits for them. It always returns nil.
+// Run blocks until ctx is done, then drains and stops all clients and waits for them. It always returns nil.
 func (m *Maps) Run(ctx context.Context) error {
 	<-ctx.Done()
 	m.Drain()
@@ -52,7 +52,7 @@ func (m *Maps) Run(ctx context.Context) error {
 	return nil
 }
 
-// Of returns the client of a map, and makes it if necessary. That fails if there is no such map, and after Drain.
+// Of returns the client for a map, creating it if necessary. Creation fails if the map does not exist, or after Drain.
 func (m *Maps) Of(id protocol.MapID) (*Client, error) {
 	if c := m.All()[id]; c != nil {
 		return c, nil
@@ -82,10 +82,10 @@ func (m *Maps) Of(id protocol.MapID) (*Client, error) {
 	return c, nil
 }
 
-// All returns the clients that exist now. The result must not be modified.
+// All returns the current clients. The caller must not modify the result.
 func (m *Maps) All() map[protocol.MapID]*Client { return *m.clients.Load() }
 
-// Route returns what this process knows about a map. The view is empty if [Maps.Of] fails.
+// Route returns this process's view of a map's topology. It is empty if [Maps.Of] fails.
 func (m *Maps) Route(id protocol.MapID) *Route {
 	c, err := m.Of(id)
 	if err != nil {
@@ -94,8 +94,8 @@ func (m *Maps) Route(id protocol.MapID) *Route {
 	return c.Route()
 }
 
-// Retain stops the clients of dropped maps, which are those for which exists returns false. Their held requests fail.
-// exists is called with a lock held, and must not call the Maps.
+// Retain stops the clients of deleted maps, for which exists returns false, and fails their buffered requests. exists
+// is called with a lock held and must not call back into Maps.
 func (m *Maps) Retain(exists func(protocol.MapID) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -111,7 +111,7 @@ func (m *Maps) Retain(exists func(protocol.MapID) bool) {
 	m.clients.Store(&next)
 }
 
-// SetRequestTimeout is [Client.SetRequestTimeout] for all present and future clients.
+// SetRequestTimeout applies [Client.SetRequestTimeout] to all current and future clients.
 func (m *Maps) SetRequestTimeout(timeout time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -121,7 +121,7 @@ func (m *Maps) SetRequestTimeout(timeout time.Duration) {
 	}
 }
 
-// SetSpread is [Client.SetSpread] for all present and future clients.
+// SetSpread applies [Client.SetSpread] to all current and future clients.
 func (m *Maps) SetSpread(on bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -131,7 +131,7 @@ func (m *Maps) SetSpread(on bool) {
 	}
 }
 
-// Drain is [Client.Drain] for all clients. No more clients are made afterwards.
+// Drain calls [Client.Drain] on all clients and prevents new ones from being created.
 func (m *Maps) Drain() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -141,7 +141,7 @@ func (m *Maps) Drain() {
 	}
 }
 
-// Service returns a [kv.Service] that passes each request to the client of its map.
+// Service returns a [kv.Service] that dispatches each request to its map's client.
 func (m *Maps) Service() kv.Service {
 	return kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return m.Of(id) })
 }
@@ -169,7 +169,7 @@ func (m *Maps) CheckDirectRoute(ctx context.Context, id protocol.MapID) error {
 	return c.CheckDirectRoute()
 }
 
-// Range is [Replicas.Range] for the map that r names.
+// Range calls [Replicas.Range] for r.Map.
 func (m *Maps) Range(ctx context.Context, from string, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	c, err := m.Of(r.Map)
 	if err != nil {

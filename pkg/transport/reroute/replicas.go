@@ -16,18 +16,17 @@ import (
 )
 
 const (
-	// maxReplicas bounds the nodes to which connections are kept. When one more is needed, all are closed. That is good
-	// enough, because addresses seldom change.
+	// maxReplicas limits the number of cached node connections. All are closed on overflow, which is acceptable because
+	// addresses rarely change.
 	maxReplicas = 32
-	// standbyTimeout bounds a read from any standby. It is long enough for a failover, which changes the standbys. It
-	// is not meant to wait for a standby to be started.
+	// standbyTimeout limits a read from an unspecified standby. It covers a failover, which changes the standbys, but
+	// not the startup of a standby.
 	standbyTimeout = time.Second
-	// standbyRetryDelay is the time between two attempts of such a read.
+	// standbyRetryDelay is the delay between attempts of such a read.
 	standbyRetryDelay = 20 * time.Millisecond
 )
 
-// Replicas reads from a replica that the caller chooses, even if that replica is behind. Its methods may be called
-// concurrently.
+// Replicas reads from a replica chosen by the caller, even if it is lagging. It is safe for concurrent use.
 type Replicas struct {
 	client *Client
 
@@ -35,9 +34,9 @@ type Replicas struct {
 	nodes map[string]Node // by address; nil after close
 }
 
-// Range reads from the replica that from names: "primary", "standby" for the best standby, or the name of a node. The
-// primary answers at the level of the request. At a standby or a named node, a session read is not older than its
-// revision, and any other read is [kv.Stale]. The error is a [problem.Error], with the code not_found for an unknown
+// Range reads from the replica selected by from: "primary", "standby" for the best standby, or a node name. The primary
+// serves the requested consistency level. On a standby or named node, a session read is at least as recent as its
+// revision, and any other read is [kv.Stale]. Errors are of type [problem.Error], with code not_found for an unknown
 // name.
 func (r *Replicas) Range(ctx context.Context, from string, req *kv.RangeRequest) (*kv.RangeResult, error) {
 	res, err := r.readPage(ctx, from, req)
@@ -59,8 +58,8 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 	adjusted := *req
 	switch {
 	case req.Node != "":
-		// This is a further page, so the first page has fixed the replica and the state. Another replica takes over
-		// only if the caller accepts any standby.
+		// This is a continuation page, so the first page has pinned the replica and the state. Another replica takes
+		// over only if the caller accepts any standby.
 		if address, ok := view.Address(req.Node); ok {
 			res, err := r.readAtNode(ctx, req.Node, address, req)
 			if err == nil || isFinal(err) || from != "standby" {
@@ -83,7 +82,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 		return nil, unknownNodeError(view, from)
 	}
 	if adjusted.Consistency == kv.Stale && adjusted.At == 0 {
-		adjusted.Node = cmp.Or(adjusted.Node, from) // A spare answers from its old copy only if the request names it.
+		adjusted.Node = cmp.Or(adjusted.Node, from) // A spare serves its stray replica only when named.
 	}
 	return r.readAtNode(ctx, from, address, &adjusted)
 }
@@ -97,9 +96,9 @@ func unknownNodeError(view *Route, name string) error {
 	return problem.Errorf(problem.NotFound, "unknown node %q; the nodes are: %s", name, strings.Join(names, ", "))
 }
 
-// checkRevisionExists returns an error if the primary refuses a session read, as it does when the revision does not
-// exist yet. Another replica would wait for that revision for the whole hold. If the primary does not answer soon, the
-// check passes.
+// checkRevisionExists returns an error if the primary rejects a session read, as it does for a future revision. Any
+// other replica would wait for that revision until the request timed out. The check passes if the primary does not
+// respond promptly.
 func (r *Replicas) checkRevisionExists(ctx context.Context, req *kv.RangeRequest) error {
 	if req.MinRevision <= r.client.LatestRevision() {
 		return nil
@@ -117,7 +116,7 @@ func (r *Replicas) checkRevisionExists(ctx context.Context, req *kv.RangeRequest
 	return nil
 }
 
-// readAtStandby reads from the best standby of the newest view. It tries again until standbyTimeout is over.
+// readAtStandby reads from the best standby in the latest topology, retrying until standbyTimeout expires.
 func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
 	defer cancel()
@@ -130,7 +129,7 @@ func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv
 				return res, err
 			}
 			lastErr = err
-			if req.Consistency == kv.Session && ctx.Err() != nil { // A standby holds such a read until it has the revision.
+			if req.Consistency == kv.Session && ctx.Err() != nil { // A standby blocks such a read until it has the revision.
 				lastErr = problem.RetryLater(problem.NoPrimary,
 					"standby %s has not reached revision %s, or is not responding", best.Name, req.MinRevision)
 			}
@@ -141,8 +140,8 @@ func (r *Replicas) readAtStandby(ctx context.Context, req *kv.RangeRequest) (*kv
 	}
 }
 
-// readAtNode reads from one node. It tries again only if the caller's account was full, or if the connection was closed
-// here to stay within maxReplicas.
+// readAtNode reads from one node. It retries only if the caller was over quota, or the connection was closed locally to
+// stay within maxReplicas.
 func (r *Replicas) readAtNode(
 	ctx context.Context, name, address string, req *kv.RangeRequest,
 ) (*kv.RangeResult, error) {
@@ -168,7 +167,7 @@ func (r *Replicas) readAtNode(
 	}
 }
 
-// node returns the connection to an address, and makes one if necessary. It returns nil after close.
+// node returns the connection to address, creating it if necessary. It returns nil after close.
 func (r *Replicas) node(address string) Node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -183,7 +182,7 @@ func (r *Replicas) node(address string) Node {
 	return n
 }
 
-// close closes all connections, which fails the reads on them. No connection is made afterwards.
+// close closes all connections, failing their reads, and prevents new ones.
 func (r *Replicas) close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -191,7 +190,7 @@ func (r *Replicas) close() {
 	r.nodes = nil
 }
 
-// disconnectAll closes and forgets all connections. mu must be held.
+// disconnectAll closes and removes all connections. r.mu must be held.
 func (r *Replicas) disconnectAll() {
 	for _, n := range r.nodes {
 		r.client.disconnect(n)

@@ -13,83 +13,81 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// localTimeout bounds a call after which the primary can be asked instead: mainly a read or the start of a watch at
-// the replica in this process, which may be far behind.
+// localTimeout limits calls that can fall back to the primary, mainly reads and watch creation on the local replica,
+// which may be far behind.
 const localTimeout = time.Second
 
-// overloadDelay is the mean delay before the next attempt if the primary was overloaded, or if the connection of the
-// last attempt was replaced.
+// overloadDelay is the mean backoff after the primary was overloaded or the last attempt's connection was replaced.
 const overloadDelay = 250 * time.Millisecond
 
-// attemptDelaysMS has the delay before each attempt, in milliseconds. The last value is repeated. The first retry is
-// usually immediate, because one broken connection says nothing about the next.
+// attemptDelaysMS is the backoff schedule in milliseconds; the last value repeats. The first retry is usually
+// immediate, because one broken connection does not imply that the next will fail.
 var attemptDelaysMS = []time.Duration{0, 0, 5, 10, 20, 40, 50}
 
-// request is one read, transaction or lease request, through all its attempts. It waits for a route to the primary,
-// sends an attempt, and classifies the result. It repeats that until an answer is final or the hold is over. The hold
-// is the setting that says how long a request may wait in all.
+// request tracks one read, transaction or lease request across all its attempts. It waits for a route to the primary,
+// sends an attempt and classifies the result, until it has a final response or the request timeout expires.
 //
-// The problem. Reads can simply be repeated, but writes cannot. When a connection breaks, the primary may have applied
-// the write, and only the answer is lost. Sending it again as a new write could apply it twice. Reporting a failure
-// could deny a write that took effect. So the attempts of a write share an id: the caller's, or else one from a
-// [ticket]. The map replicates the first answer together with the write, and any later primary repeats that answer for
-// the same id. See section 8, "Exactly once", of pkg/protocol/DESIGN.md.
+// Reads can simply be retried, but writes cannot. When a connection breaks, the primary may have applied the write and
+// only the response was lost. Resending it as a new write could apply it twice, and reporting failure could deny a
+// write that took effect. All attempts of a write therefore share an ID, supplied by the caller or by a [ticket]. The
+// map replicates the first response along with the write, and any later primary replays it for the same ID. See section
+// 8, "Exactly once", of pkg/protocol/DESIGN.md.
 //
-// The invariant. A write is applied at most once, and is never reported as not applied if it may have been. To that end
-// maybeApplied is set as soon as an attempt may have been applied: its answer was lost, or was outcome_unknown. An
-// attempt that was certainly not sent does not set it. It is never reset, and while it is set:
+// The invariant is that a write is applied at most once, and is never reported as not applied if it may have been.
+// maybeApplied is set as soon as an attempt's response is lost or is outcome_unknown, but not by an attempt that was
+// definitely not sent. It is never cleared, and while it is set:
 //
-//   - Only a result, or a refusal that would be the same for every attempt, is passed to the caller. It is not enough
-//     to return the error of the last attempt. "Disk full" or "no primary" describes that attempt alone, and the map
-//     does not remember it. An earlier attempt may still be committed. So the write is sent again.
-//   - The id does not change. If the map has dropped the id's session, it has dropped the stored answers too. Under a
-//     new id the write could be applied a second time. A write moves to a new session only while maybeApplied is false.
-//   - If the request cannot go on, its error is outcome_unknown. That happens when the hold or the caller's context
-//     ends, when the request may not wait for a route, and when the session, the map or the user's right is gone. The
-//     error has the id as an idempotency key, with which the caller can ask again. If the caller does so after the
-//     session is gone, it gets session_expired, which also leaves the outcome open.
+//   - The caller receives only a result, or a rejection that every attempt would get. Returning the last attempt's
+//     error is not enough: "disk full" or "no primary" describes only that attempt and is not cached by the map, while
+//     an earlier attempt may still commit. The write is retried instead.
+//   - The ID does not change. If the map has evicted the session, its cached responses are gone too, and a new ID could
+//     apply the write twice. A write moves to a new session only while maybeApplied is false.
+//   - If the request cannot continue, it fails with outcome_unknown. This happens when it times out or is canceled,
+//     when it may not wait for a route, and when the session, the map or the user's permission is gone. The error
+//     includes the ID as an idempotency key for the caller to retry with. A retry after the session is evicted gets
+//     session_expired, which also leaves the outcome unknown.
 //
-// Goroutines and locks. A request belongs to the goroutine of its caller, and has no lock. It reads the client's route
-// atomically, and takes the client's mutex only to wait for a route or to close one. It never looks for the primary
-// itself, or thousands of requests would each try a dead node. It closes the route that has failed, and the client's
-// one [resolver] opens the next. When the primary is replaced, the resolver closes the old connection, which ends the
-// attempts on it. A node may still be using an attempt that has ended, so what was sent is copied, never modified.
+// A request is owned by its caller's goroutine and has no lock. It loads the client's route atomically, and takes the
+// client's mutex only to wait for or close a route. It never searches for the primary, or thousands of requests would
+// each try a dead node. Instead it closes the failed route, and the client's single [resolver] opens the next. When the
+// primary is replaced, the resolver closes the old connection, aborting its attempts. A node may still reference a
+// finished attempt, so a sent request is copied rather than modified.
 type request struct {
 	client *Client
 	start  time.Time
 
-	// One of these three is set. A watch sets none, and uses only the delays and the handling of errors.
+	// At most one of these is set. A watch sets none, and uses only the backoff and error handling.
 	rangeReq *kv.RangeRequest
 	leaseReq *kv.LeaseRequest
 	txn      *kv.Txn
 
-	// The matching one of these three is set after an attempt has succeeded.
+	// The corresponding result is set when an attempt succeeds.
 	rangeRes *kv.RangeResult
 	leaseRes *kv.LeaseResult
 	txnRes   *kv.TxnResult
 
-	isWrite      bool    // txn can change the map
-	ticket       *ticket // has the id of a write; nil for a read, and if the caller has brought an id
-	maybeApplied bool    // an attempt of the write may have been applied, and its answer is unknown
+	isWrite      bool    // txn can modify the map
+	ticket       *ticket // holds the write ID; nil for reads and caller-supplied IDs
+	maybeApplied bool    // an attempt may have been applied, with an unknown result
 
-	lastTarget Target // of the last attempt that failed
-	// lastErr is the last failure at lastTarget, for the caller's error. An attempt that only ran into the end of its
-	// context does not count, so lastErr may be nil.
+	lastTarget Target // target of the last failed attempt
+	// lastErr is the last failure at lastTarget, for error reporting. It may be nil, because attempts that merely hit
+	// the end of their context are ignored.
 	lastErr      *problem.Error
 	connReplaced bool    // the last attempt failed with rpc.ErrConnReplaced
 	overQuota    bool    // the last attempt failed with rpc.ErrNoMemory
-	waiter       *waiter // in the client's backlog; nil until an attempt has had no room
+	waiter       *waiter // backlog entry; nil until an attempt exceeds the quota
 }
 
-// Txn implements [kv.Service]. It ends with ctx or the hold, whichever ends first. The error is a [problem.Error]. The
-// codes no_primary and overloaded mean that this call has applied nothing, and never will. The code outcome_unknown
-// means that the write may have been applied, and comes with the key to ask again.
+// Txn implements [kv.Service]. It gives up when ctx is done or the request timeout expires. Errors are of type
+// [problem.Error]. The codes no_primary and overloaded guarantee that this call has not applied anything and never
+// will. The code outcome_unknown means the write may have been applied, and includes the idempotency key for a retry.
 func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if err := t.Check(); err != nil {
 		return nil, err
 	}
 	r := request{client: c, txn: t, isWrite: t.Writes(), start: time.Now()}
-	// A caller has the id of a session only from an outcome_unknown, so an earlier request may have been applied.
+	// A caller can only obtain a session ID from an outcome_unknown error, so an earlier request may have been applied.
 	r.maybeApplied = r.isWrite && t.ID.OfSession()
 	if r.isWrite && t.ID.IsZero() {
 		r.ticket = c.ids.newTicket(access.UserOf(ctx))
@@ -107,8 +105,8 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return r.txnRes, nil
 }
 
-// endTicket ends the ticket of a write that returns err. The map may then forget the answer, unless the outcome is
-// unknown: in that case the caller has the key, and may ask again.
+// endTicket releases the ticket of a write that is returning err. The map may then evict the response, unless the
+// outcome is unknown and the caller may retry with the key.
 func (r *request) endTicket(err error) {
 	switch {
 	case err == nil:
@@ -120,9 +118,9 @@ func (r *request) endTicket(err error) {
 	}
 }
 
-// run makes attempts until one has a final answer, or the request must give up. If it returns nil, the result is in r.
+// run retries until it gets a final response or must give up. On success the result is stored in r.
 func (r *request) run(ctx context.Context) error {
-	// A primary in this process bounds its waits itself, so the first attempt there needs no timer for the hold.
+	// A local primary enforces its own timeouts, so the first attempt needs no timer.
 	if rt := r.client.route.Load(); rt != nil && rt.node.isLocal {
 		if retry, err := r.attempt(ctx, rt); !retry {
 			return err
@@ -147,12 +145,12 @@ func (r *request) run(ctx context.Context) error {
 	}
 }
 
-// retryDelay returns how long to wait before an attempt. The first attempt is number 0. An earlier one at a primary in
-// this process is not counted.
+// retryDelay returns the backoff before the given zero-based attempt. An initial attempt on a local primary is not
+// counted.
 //
-// In two cases the delay is random, so that requests which failed together do not return together. After an overload
-// they would cause the next one. After a stalled connection was replaced they would fill packets of the full size. A
-// path with a wrong MTU drops exactly those, so the new connection would stall, too.
+// The delay is jittered in two cases, to avoid a thundering herd. After an overload, synchronized retries would cause
+// the next one. After a stalled connection is replaced, they would fill full-size packets, which are exactly what a
+// path with a misconfigured MTU drops, so the new connection would stall too.
 func (r *request) retryDelay(attempt int) time.Duration {
 	if r.connReplaced || r.overQuota || (r.lastErr != nil && r.lastErr.Code == problem.Overloaded) {
 		return randomOverloadDelay()
@@ -162,7 +160,7 @@ func (r *request) retryDelay(attempt int) time.Duration {
 
 func randomOverloadDelay() time.Duration { return overloadDelay/2 + rand.N(overloadDelay) }
 
-// attempt sends the request once. Unless retry is true, the request ends with err.
+// attempt sends the request once. If retry is false, err is the final result.
 func (r *request) attempt(ctx context.Context, rt *route) (retry bool, err error) {
 	if r.ticket != nil {
 		withID := *r.txn // The caller owns the original, and an earlier attempt may still use the last copy.
@@ -194,7 +192,7 @@ func (r *request) send(ctx context.Context, rt *route) (err error) {
 	return err
 }
 
-// noteResponse records the revision of an answer. The first answer on a route also reports the end of the outage.
+// noteResponse records a response's revision. The first response on a route also reports the end of the outage.
 func (r *request) noteResponse(rt *route, revision kv.Revision) {
 	r.client.noteRevision(revision)
 	reopening := rt.reopening.Load()
@@ -204,8 +202,8 @@ func (r *request) noteResponse(rt *route, revision kv.Revision) {
 	}
 }
 
-// classify decides what follows from the error of an attempt. Unless retry is true, the request ends with final. It
-// also records the failure in r, and closes a route that no longer seems to lead to the primary.
+// classify decides whether to retry after err. If retry is false, final is the request's result. It also records the
+// failure in r, and closes a route that no longer appears to lead to the primary.
 func (r *request) classify(ctx context.Context, rt *route, err error) (retry bool, final error) {
 	if err == nil {
 		return false, nil
@@ -224,7 +222,7 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 
 	switch code := failure.Code; {
 	case code == problem.NotPrimary || code == problem.Fenced || code == problem.NoPrimary:
-		if responded { // Otherwise classifyUnanswered has decided about the route.
+		if responded { // Otherwise classifyUnanswered has handled the route.
 			r.client.suspectRoute(rt)
 		}
 		return true, nil
@@ -234,26 +232,26 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 	case code == problem.SessionExpired && r.ticket != nil:
 		return r.changeSession(failure)
 	case code == problem.Overloaded:
-		// An overload passes. After a failover, it may come from all the held requests arriving at once.
+		// Overload is transient. After a failover it may be caused by all buffered requests arriving together.
 		return true, nil
 	case r.maybeApplied && (code == problem.TooFewReplicas || code == problem.DiskFull):
-		// The map does not remember these refusals, so they say nothing about the earlier attempt.
+		// The map does not cache these rejections, so they reveal nothing about the earlier attempt.
 		return true, nil
 	case r.maybeApplied && (code == problem.NoSuchMap || code == problem.Forbidden || code == problem.Unauthenticated):
-		// The earlier attempt may have been applied before the map was dropped, or before the user lost the right.
+		// The earlier attempt may have been applied before the map was deleted or the permission revoked.
 		return false, r.giveUp(failure)
 	}
 	return false, failure
 }
 
-// classifyUnanswered gives a failure of the transport the code that an answer would have had:
+// classifyUnanswered maps a transport failure to a response code:
 //
-//   - overloaded, if the caller's account at the node had no room for the request;
-//   - no_primary, if the request was certainly not executed for another reason;
+//   - overloaded, if the request exceeded the caller's quota on the node;
+//   - no_primary, if it was definitely not executed for another reason;
 //   - outcome_unknown otherwise.
 //
-// It also closes the route, unless the failure says nothing about the node: an account was full, the caller has given
-// up, or a new connection to it works.
+// It also closes the route, unless the failure does not implicate the node: a quota was exceeded, the caller gave up,
+// or a replacement connection works.
 func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *problem.Error {
 	overQuota := errors.Is(err, rpc.ErrNoMemory)
 	if overQuota && !errors.Is(err, rpc.ErrLost) {
@@ -269,16 +267,16 @@ func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *
 	return problem.RetryLater(code, "%s did not respond: %v", rt.target.Name, err)
 }
 
-// canBeApplied reports whether an attempt would change the map if it arrived. That is false for a write whose session
-// has the birth 0, because every map refuses such a session. A new client sends its first write that way, only to learn
-// a valid birth from the refusal. See [idSource].
+// canBeApplied reports whether an attempt would modify the map if it arrived. It is false for a session with Birth 0,
+// which every map rejects. A new client sends its first write that way to learn a valid Birth from the rejection. See
+// [idSource].
 func (r *request) canBeApplied() bool {
 	return r.isWrite && (r.ticket == nil || r.ticket.id().StartSeq > 0)
 }
 
-// changeSession gives a write an id in a new session, because the map has refused the old session. If an attempt may
-// have been applied, it gives up instead: the stored answer may have been dropped with the session, and under another
-// id the write could be applied twice.
+// changeSession moves a write to a new session after the map rejected the old one. If an attempt may have been applied
+// it gives up instead, because the cached response may have been evicted with the session, and a new ID could apply the
+// write twice.
 func (r *request) changeSession(rejection *problem.Error) (retry bool, final error) {
 	if r.maybeApplied {
 		return false, r.giveUp(rejection)
@@ -288,15 +286,15 @@ func (r *request) changeSession(rejection *problem.Error) (retry bool, final err
 	return true, nil
 }
 
-// giveUp returns the error of a request that ends without a final answer. cause is what keeps it from going on. The
-// code is outcome_unknown if a write may have been applied, and otherwise no_primary, overloaded or no_such_map.
+// giveUp returns the error for a request that cause stopped before a final response. The code is outcome_unknown if a
+// write may have been applied, and otherwise no_primary, overloaded or no_such_map.
 func (r *request) giveUp(cause error) error {
 	timedOut := errors.Is(cause, context.DeadlineExceeded)
 	reason := cause
 	switch rt := r.client.route.Load(); {
 	case errors.Is(cause, context.Canceled):
 		reason = errors.New("the request was cancelled")
-	case !timedOut: // The cause explains itself. A timeout does not.
+	case !timedOut: // The cause is self-explanatory, unlike a timeout.
 	case r.lastErr != nil:
 		reason = r.lastErr
 	case rt != nil:
@@ -320,7 +318,7 @@ func (r *request) giveUp(cause error) error {
 		prefix = "nothing was applied by this request: "
 	}
 	if timedOut {
-		// The time is measured, because the caller's deadline may have come before the end of the hold.
+		// Report the elapsed time, because the caller's deadline may be shorter than the request timeout.
 		prefix += "waited for " + time.Since(r.start).Round(time.Millisecond).String() + ": "
 	}
 	if problem.CodeOf(reason) == problem.NoSuchMap {
@@ -329,7 +327,7 @@ func (r *request) giveUp(cause error) error {
 	return problem.RetryLater(code, "%s%s", prefix, reason)
 }
 
-// outcomeUnknownError returns an error with the write's id as an idempotency key, so that the caller can ask again.
+// outcomeUnknownError returns an error that carries the write's ID as an idempotency key for a retry.
 func (r *request) outcomeUnknownError(summary string, reason error) error {
 	id := r.txn.ID
 	if r.ticket != nil {
@@ -342,9 +340,9 @@ func (r *request) outcomeUnknownError(summary string, reason error) error {
 	return err
 }
 
-// Range implements [kv.Service]. It tries a standby in this process first. Then it asks the primary, or any replica in
-// sync if reads are spread. It ends with ctx or the hold, whichever ends first. The error is a [problem.Error], with
-// the code no_primary if there was no primary in time, and overloaded if the primary did not answer.
+// Range implements [kv.Service]. It tries the local standby first, then the primary, or any in-sync replica if reads
+// are spread. It gives up when ctx is done or the request timeout expires. Errors are of type [problem.Error], with
+// code no_primary if no primary became available in time, and overloaded if the primary did not respond.
 func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResult, error) {
 	if err := req.Check(); err != nil {
 		return nil, err
@@ -353,7 +351,7 @@ func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResu
 		res.SetPageReader(req, c.Range)
 		return res, nil
 	}
-	if c.spreader.enabled.Load() && c.HasRoute() { // A standby needs the primary to confirm a read.
+	if c.spreader.enabled.Load() && c.HasRoute() { // A standby needs a read index from the primary.
 		return c.spreader.read(ctx, req)
 	}
 	res, err := c.rangeAtPrimary(ctx, req)
@@ -363,8 +361,8 @@ func (c *Client) Range(ctx context.Context, req *kv.RangeRequest) (*kv.RangeResu
 	return res, err
 }
 
-// rangeAtLocalStandby reads from the replica in this process, unless that is the primary. A standby in sync can answer
-// linearizable reads, too. The result is nil if another replica must be asked.
+// rangeAtLocalStandby reads from the local replica unless it is the primary. An in-sync standby can also serve
+// linearizable reads. It returns nil if the read must go to another replica.
 func (c *Client) rangeAtLocalStandby(ctx context.Context, req *kv.RangeRequest) *kv.RangeResult {
 	if c.options.Local == nil {
 		return nil
@@ -405,7 +403,7 @@ func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.
 		r.rangeReq = &atLevel
 		err := r.run(ctx)
 		if level == kv.Stale && problem.CodeOf(err) == problem.FutureRevision {
-			continue // The node may be a former primary that is behind.
+			continue // The node may be a lagging former primary.
 		}
 		if err != nil {
 			return nil, err

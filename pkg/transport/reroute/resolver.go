@@ -11,62 +11,62 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// probeDelaysMS has the delay before each probe of a target, in milliseconds. The last value is repeated. The first
-// delays are short, because a new primary serves a few milliseconds after a view has named it.
+// probeDelaysMS is the probe backoff schedule in milliseconds; the last value repeats. The first delays are short
+// because a new primary starts serving a few milliseconds after it appears in the topology.
 var probeDelaysMS = []time.Duration{0, 1, 2, 2, 3, 5, 5, 10, 20, 40, 50}
 
 const (
-	// probeDelayPerMap is the least delay of a repeated probe, for each other map of this process that is probing. So
-	// all maps together repeat at most 2,000 probes a second. More would take the CPU that their failovers need.
+	// probeDelayPerMap is the minimum delay of a repeated probe, per other map that this process is probing. It caps
+	// the total at 2,000 repeated probes per second, leaving CPU for the failovers themselves.
 	probeDelayPerMap = 500 * time.Microsecond
-	// probeTimeout bounds one probe, together with the dial that it may need.
+	// probeTimeout limits one probe, including any dial.
 	probeTimeout = 500 * time.Millisecond
-	// detourDelay is how long the primary must be unreachable before detours are tried. A primary that has failed is
-	// replaced in less time.
+	// detourDelay is how long the primary must be unreachable before detours are tried. A failed primary is replaced
+	// sooner than this.
 	detourDelay = 500 * time.Millisecond
-	// directProbeInterval is how often the primary is probed directly while requests take a detour.
+	// directProbeInterval is how often the primary is probed directly while a detour is in use.
 	directProbeInterval = 3 * time.Second
 )
 
-// resolver finds the route to the primary, for all requests of a client.
+// resolver finds the route to the primary on behalf of all of a client's requests.
 //
-// A view only names the primary, which is called the target here. The target may not serve yet, may have died since, or
-// may be unreachable from this process. If each held request found that out by itself, ten thousand of them would try a
-// dead node again and again. So requests wait in the client's queue, and the resolver asks the target whether it
-// serves. It has at most one such probe in flight, and repeats it until it succeeds. Then it opens the route.
+// The topology only identifies the primary, called the target here. The target may not be serving yet, may have died,
+// or may be unreachable from this process. If each buffered request discovered that on its own, ten thousand of them
+// would hammer a dead node. Requests therefore wait in the client's queue while the resolver probes the target, with at
+// most one probe in flight, and opens the route once a probe succeeds.
 //
-// Only the resolver opens a route, and only to its present target. A request closes the route when it fails on it. The
-// resolver closes it when a view names another target. It then also closes the old connections, so that the attempts
-// on them end and are sent to the new primary, instead of waiting for a timeout. An open, direct route is not probed.
+// Only the resolver opens a route, and only to its current target. A request closes the route when it fails on it. The
+// resolver closes it when the target changes, and also closes the old connections so that their attempts are retried on
+// the new primary instead of timing out. An open direct route is not probed.
 //
-// A network fault may cut this process off from a primary that the monitors still reach, so no failover comes. After
-// detourDelay, every second probe therefore asks another process whether it reaches the primary. If it does, the route
-// is a detour through that process (see [Client.Forwarder]), until a direct probe succeeds again.
+// This process may be partitioned from a primary that the monitors can still reach, in which case no failover occurs.
+// After detourDelay, every second probe therefore asks another process whether it can reach the primary. If so,
+// requests detour through that process (see [Client.Forwarder]) until a direct probe succeeds.
 //
-// The resolver's fields belong to the goroutine of [Client.Run], and need no lock. A probe runs on a goroutine of its
-// own, so that a node that hangs does not delay the reaction to a new view.
+// The resolver's fields are owned by the [Client.Run] goroutine and need no lock. Probes run on a separate goroutine,
+// so that a hung node does not delay the reaction to a topology change.
 type resolver struct {
 	client *Client
 	target Target
-	direct *candidate // the target itself; nil if the view names no primary
-	detour *candidate // the process that was tried last as a detour; nil if there is none
+	direct *candidate // the target itself; nil if there is no primary
+	detour *candidate // the last process tried as a detour, or nil
 
-	unreachableSince time.Time // since when direct probes get no answer; zero if the last one got one
+	unreachableSince time.Time // when direct probes started going unanswered; zero if the last got a response
 	detoursTried     int       // selects the next process to try
 
-	probing     bool               // a probe is in flight, or its result is not yet received
-	lastProbed  *candidate         // the node of the last probe that was started
-	probeCount  int                // the index into probeDelaysMS; reset by a new view and by a change of the route
+	probing     bool               // a probe is in flight or its result is unread
+	lastProbed  *candidate         // node of the most recent probe
+	probeCount  int                // index into probeDelaysMS; reset when the topology or route changes
 	cancelProbe context.CancelFunc // cancels the probe in flight
-	skipDelay   wake.Notifier      // ends the delay before the probe in flight
+	skipDelay   wake.Notifier      // cuts short the pending probe's delay
 	results     chan probeResult   // has capacity 1, so a probe never blocks
 }
 
-// candidate is a node that the resolver probes. It becomes the node of the route if it serves. The resolver compares
-// candidates by pointer, to recognize the result of a probe of an earlier target.
+// candidate is a node being probed, which becomes the route's node if it is serving. Candidates are compared by pointer
+// to detect probe results for an earlier target.
 type candidate struct {
 	Node
-	isLocal bool // it is the replica in this process
+	isLocal bool // the in-process replica
 }
 
 func newCandidate(n Node) *candidate {
@@ -80,8 +80,8 @@ type probeResult struct {
 	err   error
 }
 
-// Run keeps the route to the primary up to date until ctx ends. Then it fails the requests that wait for a primary, and
-// closes all connections. It always returns nil.
+// Run maintains the route to the primary until ctx is done, then fails buffered requests and closes all connections. It
+// always returns nil.
 func (c *Client) Run(ctx context.Context) error {
 	r := &resolver{client: c, results: make(chan probeResult, 1), skipDelay: wake.NewNotifier(), cancelProbe: func() {}}
 	defer r.stop()
@@ -95,7 +95,7 @@ func (r *resolver) run(ctx context.Context) {
 	var lastViewChanged <-chan struct{}
 	for {
 		view, viewChanged := r.client.refreshTopology()
-		// A new view is detected here and not in the select below, which may have chosen another event that was ready.
+		// Detect topology changes here, because the select below may have picked another ready case.
 		select {
 		case <-lastViewChanged:
 			r.probeCount = 0
@@ -132,7 +132,7 @@ func (r *resolver) run(ctx context.Context) {
 	}
 }
 
-// stop closes all connections of the client, fails the held requests, and waits for the probe in flight.
+// stop closes all the client's connections, fails buffered requests and waits for the in-flight probe.
 func (r *resolver) stop() {
 	r.dropTarget()
 	r.client.Drain()
@@ -144,7 +144,7 @@ func (r *resolver) stop() {
 	}
 }
 
-// setTarget turns to the primary that the view names, if that has changed.
+// setTarget switches to t if it differs from the current target.
 func (r *resolver) setTarget(t Target) {
 	if t == r.target {
 		return
@@ -158,8 +158,8 @@ func (r *resolver) setTarget(t Target) {
 	}
 }
 
-// dropTarget closes the route and the connections that lead to the present target. Their attempts fail, and are sent
-// again when there is a new route.
+// dropTarget closes the route and connections to the current target. Their attempts fail and are retried on the next
+// route.
 func (r *resolver) dropTarget() {
 	r.cancelProbe()
 	r.client.closeRoute(r.client.route.Load())
@@ -177,8 +177,8 @@ func (r *resolver) dropDetour() {
 	}
 }
 
-// nextCandidate returns the node to probe. That is the target, but every second time another process if the target has
-// been unreachable for detourDelay.
+// nextCandidate returns the node to probe: the target, alternating with other processes once the target has been
+// unreachable for detourDelay.
 func (r *resolver) nextCandidate() *candidate {
 	if r.unreachableSince.IsZero() || time.Since(r.unreachableSince) < detourDelay || r.lastProbed != r.direct {
 		return r.direct
@@ -195,7 +195,7 @@ func (r *resolver) nextCandidate() *candidate {
 	return r.detour
 }
 
-// startProbe starts a goroutine that waits for the next delay, and then asks node whether it serves.
+// startProbe starts a goroutine that probes node after the next backoff delay.
 func (r *resolver) startProbe(ctx context.Context, node *candidate) {
 	inFlight := r.client.probesInFlight
 	delay := probeDelaysMS[min(r.probeCount, len(probeDelaysMS)-1)] * time.Millisecond
@@ -206,7 +206,7 @@ func (r *resolver) startProbe(ctx context.Context, node *candidate) {
 	r.probing, r.lastProbed = true, node
 	inFlight.Add(1)
 	select {
-	case <-r.skipDelay: // This signal was meant for an earlier probe.
+	case <-r.skipDelay: // Discard a signal meant for an earlier probe.
 	default:
 	}
 	ctx, cancel := context.WithTimeout(ctx, delay+probeTimeout)
@@ -223,7 +223,7 @@ func (r *resolver) startProbe(ctx context.Context, node *candidate) {
 	}()
 }
 
-// sleep waits for the delay before a probe. A new view ends the wait early.
+// sleep waits out the delay before a probe, or until the topology changes.
 func (r *resolver) sleep(ctx context.Context, delay time.Duration) error {
 	if delay == 0 {
 		return ctx.Err()
@@ -238,7 +238,7 @@ func (r *resolver) sleep(ctx context.Context, delay time.Duration) error {
 	return ctx.Err()
 }
 
-// handleResult records whether the target is reachable, and opens the route if the probed node serves.
+// handleResult records whether the target is reachable, and opens the route if the probed node is serving.
 func (r *resolver) handleResult(res probeResult) {
 	if res.node != r.direct && res.node != r.detour {
 		return // The probe was for an earlier target.
@@ -246,7 +246,8 @@ func (r *resolver) handleResult(res probeResult) {
 	if res.node == r.direct {
 		switch {
 		case problem.CodeOf(res.err) == problem.NoSuchMap:
-			// The view may never show the drop, for example while no monitor answers. No other map gets the same id.
+			// The topology may never reflect the deletion, for example while no monitor responds. Map IDs are not
+			// reused.
 			r.client.drain(res.err)
 			r.dropTarget()
 		case gotResponse(res.err):
@@ -273,7 +274,7 @@ func (r *resolver) handleResult(res probeResult) {
 	}
 }
 
-// gotResponse reports whether a probe that returned err has reached its node. A refusal is an answer, too.
+// gotResponse reports whether a probe that returned err reached its node. A rejection counts as a response.
 func gotResponse(err error) bool {
 	if errors.Is(err, rpc.ErrNoMemory) {
 		return true

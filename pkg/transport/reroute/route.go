@@ -9,36 +9,36 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Route is what a process knows about a map: its primary, its standbys, and the processes that can forward requests.
-// Monitors, nodes and the Go library each make it from their own sources. It may be out of date. It is replaced, never
-// modified. It is not the primary's view of the in-sync set, of which pkg/protocol speaks.
+// Route is a process's view of a map's topology: the primary, the standbys and the processes that can forward requests.
+// Monitors, nodes and the Go library each build it from their own sources. It is immutable and may be stale. It is
+// unrelated to the primary's maximal in-sync set in pkg/protocol.
 type Route struct {
 	// Primary has an empty name if the map has no primary.
 	Primary wire.PrimaryEvent
-	// InSync are the standbys that can answer linearizable reads: they are up, in sync, and not about to leave.
+	// InSync lists the standbys that can serve linearizable reads: those that are up, in sync and not leaving.
 	InSync []Target
-	// Standby is the best standby to read from, one in sync if there is any. Its name is empty if there is none.
+	// Standby is the best standby to read from, preferably in sync. Its name is empty if there is none.
 	Standby Target
-	// Nodes are all nodes of the cluster, and Monitors the addresses of the monitors. The views of all maps share these
+	// Nodes lists all nodes in the cluster, and Monitors the monitor addresses. The routes of all maps share these
 	// slices.
 	Nodes    []wire.NodeInfo
 	Monitors []string
-	// AsyncStandbys are the nodes that copy all maps without being members. They may be behind a slow link.
+	// AsyncStandbys lists the nodes that replicate all maps without being members. They may be behind a slow link.
 	AsyncStandbys []protocol.UUID
-	// Refused is the reason why this process cannot learn of a primary, for example that the monitors refuse it. While
-	// it is not empty, requests fail with this reason instead of waiting for a primary.
+	// Refused explains why this process cannot discover a primary, for example because the monitors reject it. While it
+	// is set, requests fail with this reason instead of waiting.
 	Refused string
 }
 
-// Target is a replica in one epoch. The same node in a later epoch is another target.
+// Target identifies a replica in one epoch. The same node in a later epoch is a different target.
 type Target struct {
-	Name    string // of the node; empty in the absence of a replica
+	Name    string // node name; empty if there is no replica
 	Address string // host:port
 	Epoch   protocol.Epoch
 }
 
-// RouteOf returns a view with the primary and the followers of a map's configuration, and without standbys. The view
-// refers to the slices, so they must not be modified afterwards.
+// RouteOf returns a Route with the primary and asynchronous standbys of a map configuration, but no other standbys. It
+// retains the slices, which must not be modified afterwards.
 func RouteOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, monitors []string) Route {
 	v := Route{
 		Primary: wire.PrimaryEvent{
@@ -54,7 +54,7 @@ func RouteOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, m
 	return v
 }
 
-// rejection returns the error of a request that must not wait, because Refused is set.
+// rejection returns the error for a request that must not wait because Refused is set.
 func (v *Route) rejection() error {
 	if v.Primary.Dropped {
 		return problem.Errorf(problem.NoSuchMap, "%s", v.Refused)
@@ -67,7 +67,7 @@ func (v *Route) target() Target {
 	return Target{Name: v.Primary.Name, Address: v.Primary.Address, Epoch: v.Primary.Epoch}
 }
 
-// Address returns the address of the node with a name, or false if there is no such node.
+// Address returns the address of the named node, and whether the node exists.
 func (v *Route) Address(node string) (address string, ok bool) {
 	i := slices.IndexFunc(v.Nodes, func(n wire.NodeInfo) bool { return n.Name == node })
 	if i < 0 {
@@ -76,8 +76,8 @@ func (v *Route) Address(node string) (address string, ok bool) {
 	return v.Nodes[i].Address, true
 }
 
-// Processes returns the addresses of the processes that can forward requests to the primary, monitors first. It leaves
-// out a follower unless that is the primary, because requests would cross the follower's link twice.
+// Processes returns the addresses of the processes that can forward requests to the primary, monitors first. It omits
+// asynchronous standbys other than the primary, because requests would cross their link twice.
 func (v *Route) Processes() []string {
 	all := slices.Clone(v.Monitors)
 	for _, n := range v.Nodes {

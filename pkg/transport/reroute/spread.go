@@ -13,49 +13,50 @@ import (
 )
 
 const (
-	// hedgeDelay is how long a standby may take for a read before the primary is asked as well.
+	// hedgeDelay is how long a standby read may take before it is also sent to the primary.
 	hedgeDelay = 50 * time.Millisecond
-	// standbyBackoff is how long a standby gets no reads after it has failed one, or was late with one.
+	// standbyBackoff is how long a standby is skipped after a failed or slow read.
 	standbyBackoff = time.Second
 )
 
-// spreader spreads reads evenly over the primary and the standbys in sync.
+// spreader balances reads evenly across the primary and the in-sync standbys.
 //
-// The choice of the replica does not affect consistency. A standby answers a linearizable read only after the primary
-// has confirmed what it must have applied: see "A read at a standby" in section 4 of pkg/protocol/DESIGN.md. So a list
-// of standbys that is out of date can cost time, but cannot cause a stale read.
+// The choice of replica does not affect consistency, because a standby serves a linearizable read only after obtaining
+// a read index from the primary: see "A read at a standby" in section 4 of pkg/protocol/DESIGN.md. An outdated standby
+// list can add latency but cannot cause a stale read.
 //
-// But a standby must not make reads fail or hang, and a frozen standby stays in the view for a while. A plain timeout
-// would be either too long for the caller, or too short for a busy standby. So reads are hedged. If a standby has not
-// answered after hedgeDelay, the primary is asked as well, and the first answer counts. If a standby fails, the primary
-// is asked at once. Such a standby then gets no reads for standbyBackoff, after which a single read tests it. A late
-// standby is not blamed if the primary was slow, too: otherwise one stall of the primary would move all reads to it.
+// A standby must not make reads fail or hang, however, and a frozen standby remains in the topology for a while. Any
+// fixed timeout would be too long for the caller or too short for a busy standby, so reads are hedged. If the standby
+// has not responded within hedgeDelay, the read is also sent to the primary and the first response wins. If the standby
+// fails, the primary is tried immediately. Such a standby is skipped for standbyBackoff, after which a single read
+// probes it. A slow standby is not penalized if the primary was also slow, or one primary stall would shift all reads
+// to the primary.
 //
-// The further pages of a long read go to the replica that answered the first one, because it keeps that state.
+// Continuation pages go to the replica that served the first page, because it retains that state.
 //
-// Only the resolver's goroutine replaces the list of standbys. Reads run on the goroutines of their callers, and never
-// hold mu while they wait for a replica.
+// Only the resolver goroutine replaces the standby list. Reads run on their callers' goroutines and never hold mu while
+// waiting for a replica.
 type spreader struct {
 	client  *Client
 	enabled atomic.Bool
 
-	mu       sync.Mutex // guards standbys, and the skipUntil of each
+	mu       sync.Mutex // guards standbys and their skipUntil
 	standbys []*standby
 }
 
-// standby is a replica that gets reads, for as long as it is in sync in one epoch.
+// standby is a replica that receives reads while it remains in sync within one epoch.
 type standby struct {
 	Target
 	node      Node
-	skipUntil time.Time // the end of its backoff; zero if it has answered a read since, or never had one
+	skipUntil time.Time // end of the backoff; zero if there was none or a read has since succeeded
 }
 
 func (s *standby) is(t Target) bool { return s.Target == t }
 
-// setStandbys replaces the list of standbys in sync. It keeps the connection and the backoff of those that stay. It
-// disconnects the others, so their reads in flight go to the primary.
+// setStandbys replaces the list of in-sync standbys. Those that remain keep their connection and backoff. The rest are
+// disconnected, so their in-flight reads fall back to the primary.
 func (s *spreader) setStandbys(targets []Target) {
-	if slices.EqualFunc(s.standbys, targets, (*standby).is) { // Only this goroutine writes the list, so it needs no lock.
+	if slices.EqualFunc(s.standbys, targets, (*standby).is) { // No lock: only this goroutine writes the list.
 		return
 	}
 	s.mu.Lock()
@@ -76,7 +77,7 @@ func (s *spreader) setStandbys(targets []Target) {
 	}
 }
 
-// read reads one page from any replica in sync.
+// read reads one page from any in-sync replica.
 func (s *spreader) read(ctx context.Context, req *kv.RangeRequest) (res *kv.RangeResult, err error) {
 	if chosen := s.choose(req); chosen == nil {
 		res, err = s.client.rangeAtPrimary(ctx, req)
@@ -93,14 +94,14 @@ func (s *spreader) read(ctx context.Context, req *kv.RangeRequest) (res *kv.Rang
 func (s *spreader) choose(req *kv.RangeRequest) *standby {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if req.Node != "" && req.Node != kv.Uncounted { // A further page names the replica of the page before.
+	if req.Node != "" && req.Node != kv.Uncounted { // A continuation page is pinned to the previous page's replica.
 		if i := slices.IndexFunc(s.standbys, func(other *standby) bool { return other.Name == req.Node }); i >= 0 {
 			return s.standbys[i]
 		}
 		return nil
 	}
 	now := time.Now()
-	eligible := make([]*standby, 1, 8) // The first element is nil, and stands for the primary.
+	eligible := make([]*standby, 1, 8) // The nil first element represents the primary.
 	for _, other := range s.standbys {
 		if other.skipUntil.Before(now) {
 			eligible = append(eligible, other)
@@ -108,19 +109,19 @@ func (s *spreader) choose(req *kv.RangeRequest) *standby {
 	}
 	chosen := eligible[rand.IntN(len(eligible))]
 	if chosen != nil && !chosen.skipUntil.IsZero() {
-		chosen.skipUntil = now.Add(standbyBackoff) // This read tests the standby. Others avoid it until that succeeds.
+		chosen.skipUntil = now.Add(standbyBackoff) // This read is the probe. Others skip the standby until it succeeds.
 	}
 	return chosen
 }
 
-// hedgeResult is the primary's answer to a read for which a standby was late.
+// hedgeResult is the primary's response to a hedged read.
 type hedgeResult struct {
 	res  *kv.RangeResult
 	err  error
 	took time.Duration
 }
 
-// readHedged reads from a standby, and from the primary if the standby fails or is late.
+// readHedged reads from a standby, and also from the primary if the standby fails or is slow.
 func (s *spreader) readHedged(ctx context.Context, chosen *standby, req *kv.RangeRequest) (*kv.RangeResult, error) {
 	start := time.Now()
 	standbyCtx, cancelStandby := context.WithCancel(ctx)
@@ -142,7 +143,7 @@ func (s *spreader) readHedged(ctx context.Context, chosen *standby, req *kv.Rang
 	hedged := !hedgeTimer.Stop()
 	if err == nil || isFinal(err) {
 		if hedged {
-			// The primary's page is not needed, but its memory must be freed. This goroutine ends within the hold.
+			// Release the primary's unused page. This goroutine exits within the request timeout.
 			go func() {
 				if hedge := <-hedgeDone; hedge.res != nil {
 					hedge.res.Close()
@@ -156,7 +157,7 @@ func (s *spreader) readHedged(ctx context.Context, chosen *standby, req *kv.Rang
 		return res, err
 	}
 
-	// The standby has no answer. That is not its fault if the caller has given up.
+	// The standby did not serve the read. Do not penalize it if the caller gave up.
 	if ctx.Err() == nil {
 		s.client.options.Resent(chosen.Name)
 	}
@@ -179,7 +180,7 @@ func (s *spreader) setSkipUntil(chosen *standby, until time.Time) {
 	chosen.skipUntil = until
 }
 
-// isFinal reports whether err is about the request and not about the replica, so that asking another replica is no use.
+// isFinal reports whether err concerns the request rather than the replica, so that retrying elsewhere would not help.
 func isFinal(err error) bool {
 	code := problem.CodeOf(err)
 	return code != "" && !code.Meaning().Retryable && code != problem.OutcomeUnknown

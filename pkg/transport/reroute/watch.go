@@ -8,35 +8,34 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// minPartWait is the least time that one call of the source waits for the rest of an event. Next cannot return before
-// that rest arrives, so with a quiet time of 0 it would otherwise spin.
+// minPartWait is the minimum time one call to the source waits for the rest of an event. Next cannot return until the
+// rest arrives, so it would otherwise spin when quiet is 0.
 const minPartWait = time.Second
 
-// watcher is a [kv.Watcher] that survives the loss of its replica, and neither misses nor repeats a change.
+// watcher is a [kv.Watcher] that survives the loss of its replica without missing or duplicating changes.
 //
-// It reads from a source, which is a watch at one replica. It prefers the replica in this process, and otherwise uses
-// the primary. When the source fails, it opens another one. That works because all replicas have the same history: see
-// section 5 of pkg/kv/DESIGN.md.
+// It reads from a source, a watch on one replica, preferring the local replica to the primary. When the source fails it
+// opens another, which is safe because all replicas have the same history: see section 5 of pkg/kv/DESIGN.md.
 //
-// The invariant is that request asks for exactly the changes that Next has not yet returned. Remembering the last
-// revision would not be enough. A large transaction comes in several events, and the source can fail between two of
-// them. So request also counts the changes that were returned of the next revision. A source may repeat these.
-// [kv.WatchRequest.Acquire] removes them from each event, and advances the request.
+// The invariant is that request selects exactly the changes Next has not yet returned. Tracking the last revision is
+// not enough, because a large transaction spans several events and the source can fail between them. request therefore
+// also counts the changes already returned from the next revision. A source may resend those; [kv.WatchRequest.Take]
+// strips them from each event and advances the request.
 //
-// A watcher has no goroutine and no lock. It finds a new source within the call of Next that has lost the old one.
+// A watcher has no goroutine or lock. It reconnects within the Next call that lost the source.
 type watcher struct {
 	client        *Client
 	request       kv.WatchRequest
 	source        kv.Watcher // nil if Next must open one
-	sourceIsLocal bool       // the source, or the one being opened, is at the replica in this process
-	failures      int        // counts the sources that have failed since the last new event
+	sourceIsLocal bool       // the current or pending source is the local replica
+	failures      int        // source failures since the last new event
 }
 
-// Watch implements [kv.Service]. It waits for a primary at most for the hold, and so does Next when the watch has lost
-// its replica. After such a wait has failed, Next may be called again, and goes on where it was.
+// Watch implements [kv.Service]. It waits up to the request timeout for a primary, as does Next after losing its
+// replica. If that wait fails, Next may be called again and resumes where it left off.
 //
-// A refusal ends the watch. Its code is compacted if the changes after the revision are no longer kept, or another one
-// that is about the request, such as bad_request.
+// A rejection terminates the watch. Its code is compacted if the changes after the revision are no longer retained, or
+// another code that concerns the request, such as bad_request.
 func (c *Client) Watch(ctx context.Context, req *kv.WatchRequest) (kv.Watcher, error) {
 	if err := req.Check(); err != nil {
 		return nil, err
@@ -70,7 +69,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 				return event, nil
 			}
 			if !midRevision && len(event.Entries) == 0 {
-				// The source may be behind an earlier one, so its own revision could make the progress go back.
+				// This source may lag the previous one, so using its revision could move progress backwards.
 				return kv.Event{Revision: w.request.After}, nil
 			}
 		case ctx.Err() != nil || w.endsWatch(err):
@@ -91,8 +90,8 @@ func (w *watcher) Close() {
 	}
 }
 
-// openSource opens a watch for w.request at a replica, within the hold. It skips the replica in this process after a
-// source has failed, because that may have been the one. The delay before it asks the primary grows with the failures.
+// openSource opens a watch for w.request within the request timeout. After a source failure it skips the local replica,
+// which may be the one that failed, and backs off increasingly before trying the primary.
 func (w *watcher) openSource(ctx context.Context) (err error) {
 	r := request{client: w.client, start: time.Now()}
 	ctx, cancel := context.WithTimeout(ctx, w.client.RequestTimeout())
@@ -116,12 +115,12 @@ func (w *watcher) openSource(ctx context.Context) (err error) {
 		if err == nil || w.endsWatch(err) {
 			return err
 		}
-		_, _ = r.classify(ctx, rt, err) // Only its effects matter: it records the failure, and may close the route.
+		_, _ = r.classify(ctx, rt, err) // Called for its side effects: records the failure and may close the route.
 	}
 }
 
-// endsWatch reports whether another source would return the same error. That is not so if the replica in this process
-// has compacted the changes. The primary may still have them, for example because it has been running for longer.
+// endsWatch reports whether any other source would return the same error. Compaction on the local replica does not
+// qualify, because the primary may still have the changes, for example if it has been running longer.
 func (w *watcher) endsWatch(err error) bool {
 	return isFinal(err) && (!w.sourceIsLocal || problem.CodeOf(err) != problem.Compacted)
 }

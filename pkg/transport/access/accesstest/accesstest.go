@@ -1,5 +1,5 @@
-// Package accesstest tests which callers can use the paths of a process. The tests of monitors and nodes pass all
-// their routes to [Check], so a new path fails until its audience is stated.
+// Package accesstest verifies which callers can reach each path of a process. The monitor and node tests pass all their
+// routes to [Check], so a new path fails until its audience is declared.
 package accesstest
 
 import (
@@ -20,31 +20,31 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// Audience is the group of callers that may use a path on an encrypted connection. Without encryption, only the
-// headers Host and Origin are checked.
+// Audience is the group of callers allowed to use a path over TLS. Without TLS, only the Host and Origin headers are
+// checked.
 type Audience string
 
 // The audiences.
 const (
 	Open     Audience = "open"     // all requests, with any Host
-	Users    Audience = "users"    // users with any right: the handler decides what they see
+	Users    Audience = "users"    // any user; the handler filters what they see
 	Readers  Audience = "readers"  // users who may read all maps
-	Admins   Audience = "admins"   // users with the right admin
+	Admins   Audience = "admins"   // users with admin permission
 	Status   Audience = "status"   // readers and members
 	Callers  Audience = "callers"  // users and members
-	Members  Audience = "members"  // members of the cluster: monitors and nodes
+	Members  Audience = "members"  // cluster members: monitors and nodes
 	Monitors Audience = "monitors" // monitors
 	Nodes    Audience = "nodes"    // nodes
 )
 
 const (
 	name    = "db.example.org:8080" // a host name of the process
-	rebound = "evil.example:8080"   // the name of a web page that resolves to the process
-	site    = "http://evil.example" // the origin of a page of another site
+	rebound = "evil.example:8080"   // a web page's host name, rebound to the process
+	site    = "http://evil.example" // the origin of a cross-site page
 )
 
-// headerCases lists combinations of the headers Host and Origin. The flags say which requests are accepted with them:
-// those to open paths, those that read, those that change something, and those to paths for members.
+// headerCases lists combinations of the Host and Origin headers. The flags give the expected result for open paths,
+// reads, mutations and member-only paths.
 var headerCases = []struct {
 	who, host, origin            string
 	open, reads, changes, member bool
@@ -62,13 +62,13 @@ var headerCases = []struct {
 	{"a member", access.MemberHost, "", true, true, true, true},
 }
 
-// identity is a caller on an encrypted connection.
+// identity is a caller on a TLS connection.
 type identity struct {
 	who    string
 	peer   access.Peer
 	header map[string]string
-	in     []Audience   // the audiences that it belongs to
-	code   problem.Code // the error code with which it is refused elsewhere
+	in     []Audience   // audiences it belongs to
+	code   problem.Code // expected error code for all other audiences
 }
 
 var (
@@ -78,7 +78,7 @@ var (
 	unauthenticated = access.Peer{Encrypted: true}
 )
 
-// identities returns one identity of each kind, and the users that they log in as.
+// identities returns one identity of each kind, and the users they log in as.
 func identities() ([]identity, *access.Users) {
 	list := protocol.Users{Version: 1}
 	login := func(name string, can protocol.Permission, on *protocol.MapID) map[string]string {
@@ -123,14 +123,14 @@ func passwordOf(header map[string]string) string {
 	return password
 }
 
-// concretePath replaces the placeholders in a route by names and keys.
+// concretePath fills in the placeholders of a route pattern.
 var concretePath = strings.NewReplacer("{map}/*", "orders/kv/a", "*", "a", "{name}", "x")
 
-// Check sends requests to every route through an [access.Guard], and requires that exactly the route's audience
-// passes. It tries each combination of Host and Origin, without encryption and as each kind of caller.
+// Check sends requests to every route through an [access.Guard] and asserts that exactly the route's audience is
+// admitted. It tries each combination of Host and Origin, in plaintext and as each kind of caller.
 //
-// A route has the form "METHOD /path". paths must list the paths of all routes by their audience. An entry needs a
-// method only if the methods of its path have different audiences.
+// A route has the form "METHOD /path". paths must list every route's path under its audience. An entry needs a method
+// only if the path's methods have different audiences.
 func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 	t.Helper()
 	audiences := map[string]Audience{}
@@ -183,7 +183,7 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 			for _, v := range all {
 				code := v.code
 				if slices.Contains(v.in, audience) {
-					code = problem.Forbidden // Only its Host or Origin can be refused.
+					code = problem.Forbidden // Only its Host or Origin can be rejected.
 				}
 				w, what := send(v)
 				requireResponse(t, w, passes && slices.Contains(v.in, audience), code, what)
@@ -193,7 +193,7 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 	require.Equal(t, audiences, seen, "audience declared for an unknown path")
 }
 
-// requireResponse checks that a request has passed, or was refused with the code.
+// requireResponse asserts that a request passed, or was rejected with code.
 func requireResponse(t *testing.T, w *httptest.ResponseRecorder, passes bool, code problem.Code, what string) {
 	t.Helper()
 	if passes {
