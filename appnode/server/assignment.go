@@ -68,7 +68,7 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 		n.generation.Store(new(protocol.Generation))
 		n.log.Info().Str("cluster", a.Cluster).Msg("joined the cluster")
 	default:
-		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, and the assignment is for cluster %s",
+		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, but the assignment is for cluster %s",
 			n.opts.Name, cluster, a.Cluster)
 	}
 	if !n.cacheAssignment(a) {
@@ -89,10 +89,10 @@ func checkPlausible(a *wire.Assignment, now time.Time) error {
 		}
 	}
 	if s := registry.Generations(a.Generations).Latest().Count; !protocol.IsPossible(s, now) {
-		return problem.Errorf(problem.BadRequest, "the assignment has stamp number %d, which no cluster reaches", s)
+		return problem.Errorf(problem.BadRequest, "assignment has implausibly high registry generation %d", s)
 	}
 	if !protocol.IsPossible(a.Event, now) {
-		return problem.Errorf(problem.BadRequest, "the assignment has event number %d, which no cluster reaches", a.Event)
+		return problem.Errorf(problem.BadRequest, "assignment has implausibly high event number %d", a.Event)
 	}
 	return nil
 }
@@ -176,7 +176,7 @@ func (n *node) pushToMembersOnce(ctx context.Context) {
 		err := web.Call(attempt, n.client, http.MethodPost, address, wire.PathAssign, assignment, new(wire.Heartbeat))
 		cancel()
 		if err != nil {
-			n.log.Debug().Err(err).Str("member", n.registry.nameOf(u)).Msg("member not informed")
+			n.log.Debug().Err(err).Str("member", n.registry.nameOf(u)).Msg("failed to push assignment to member")
 		}
 	}
 }
@@ -298,7 +298,7 @@ func (c *registryCache) mayAwaitRestore(id protocol.MapID) bool {
 // unknownMapError returns the error for a map that this node does not know yet. The map may exist, so the client
 // must try again and must not take it for missing.
 func (c *registryCache) unknownMapError() error {
-	return problem.RetryLater(problem.NoPrimary, "%s does not know this map yet: ask again in a moment", c.self.Name)
+	return problem.RetryLater(problem.NoPrimary, "map is not yet known to %s: retry shortly", c.self.Name)
 }
 
 // registryFiles stores the parts of the registry's state that a node needs at its next start, before any monitor
@@ -325,16 +325,16 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 	var err error
 	f.monitors, err = dir.Monitors()
 	if err != nil {
-		log.Warn().Err(err).Msg("cannot read the stored monitor addresses, using those of --monitors")
+		log.Warn().Err(err).Msg("failed to read stored monitor addresses, falling back to --monitors")
 	}
 	users, err := dir.Users()
 	if err != nil {
-		log.Warn().Err(err).Msg("cannot read the stored users: logins are refused here until a monitor answers")
+		log.Warn().Err(err).Msg("failed to read stored users, rejecting logins until a monitor responds")
 	}
 	f.usersVersion = users.Version
 	f.level, err = dir.FeatureLevel()
 	if err != nil {
-		log.Warn().Err(err).Msg("cannot read the stored feature level: a rebuilt registry does not get it from this node")
+		log.Warn().Err(err).Msg("failed to read stored feature level: a registry rebuild cannot recover it from this node")
 	}
 	return f, users
 }
@@ -342,7 +342,7 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 // save writes the values that differ from those on disk. After a failed write, the next call tries again.
 func (f *registryFiles) save(monitors []string, users protocol.Users, level protocol.FeatureLevel) {
 	if !slices.Equal(monitors, f.monitors) {
-		f.log.Info().Strs("monitors", monitors).Msg("the registry has new monitor addresses")
+		f.log.Info().Strs("monitors", monitors).Msg("monitor addresses changed")
 		if f.checkStored("monitors", f.dir.SetMonitors(monitors)) {
 			f.monitors = monitors
 		}
@@ -358,7 +358,7 @@ func (f *registryFiles) save(monitors []string, users protocol.Users, level prot
 // checkStored reports whether a write has succeeded, and logs its error otherwise.
 func (f *registryFiles) checkStored(what string, err error) bool {
 	if err != nil {
-		f.log.Warn().Err(err).Str("what", what).Msg("cannot store what the registry says")
+		f.log.Warn().Err(err).Str("what", what).Msg("failed to persist registry state")
 	}
 	return err == nil
 }

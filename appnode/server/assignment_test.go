@@ -48,7 +48,7 @@ func TestAnImpossibleNumberIsNotLearnt(t *testing.T) {
 		a.V, a.Cluster = wire.Format, "c-1"
 		n := newTestNode(t)
 		err := n.applyAssignment(a, true)
-		require.ErrorContains(t, err, "no cluster reaches", what)
+		require.Regexp(t, "no cluster reaches|implausibl", err, what)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 		require.Nil(t, n.registry.Load())
 	}

@@ -35,7 +35,7 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 		})
 	}
 	if err == nil {
-		a.users.Audit(r.Context(), access.AuditBackup, r.Method, r.URL.Path).Msg("a backup begins without a monitor")
+		a.users.Audit(r.Context(), access.AuditBackup, r.Method, r.URL.Path).Msg("backup started without a monitor")
 	}
 	a.endpoint.RespondOrFail(w, r, out, err)
 }
@@ -44,7 +44,7 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 func (n *node) monitorsInventory(r *http.Request) (out wire.Inventory, err error) {
 	monitors := n.monitors.byPreference()
 	if n.responsiveMonitors.Load() == 0 || len(monitors) == 0 {
-		return out, problem.Errorf(problem.NoLeader, "%s reaches no monitor", n.opts.Name)
+		return out, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor", n.opts.Name)
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), n.settings().RequestTimeout(totalStatusTimeout))
 	defer cancel()
@@ -76,7 +76,7 @@ func (n *node) localInventory() (wire.Inventory, error) {
 	}
 	out := endpoint.InventoryOf(reg)
 	if len(out.Maps) == 0 {
-		return out, problem.Errorf(problem.NoLeader, "%s reaches no monitor, and knows no map: ask another node", n.opts.Name)
+		return out, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor and has no maps: try another node", n.opts.Name)
 	}
 	out.ByNode, out.Restarted = n.opts.Name, assignment == nil
 	out.Addresses[n.opts.Name] = n.registry.self.Address

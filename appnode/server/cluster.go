@@ -20,7 +20,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 	own := n.Status()
 	assignment := n.registry.Load()
 	if assignment == nil {
-		status.Unknown = "no monitor has answered " + n.opts.Name + " since it started, so it does not know the cluster"
+		status.Unknown = "cluster state is unknown: " + n.opts.Name + " has not reached a monitor since it started"
 		assignment = &wire.Assignment{
 			Monitors: addresses,
 			Nodes:    []wire.NodeInfo{{Name: own.Name, UUID: own.UUID, Incarnation: own.Incarnation, Address: own.Address}},
@@ -42,7 +42,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 		m := n.mapStatus(config, heartbeats[config.Primary.UUID])
 		// Only a monitor can remove a standby that is gone. Until then the primary commits no write.
 		m.Serving = m.Serving && !slices.ContainsFunc(config.InSync, isUnresponsive)
-		m.Failover.Reason = "it needs a monitor, and none answers " + n.opts.Name
+		m.Failover.Reason = "failover requires a monitor, and none is reachable from " + n.opts.Name
 		status.Maps = append(status.Maps, m)
 		ends[m.Map] = m.Size.Writes
 	}

@@ -102,7 +102,7 @@ func (a nodeAPI) withReplica(handle func(*replica.Replica, http.ResponseWriter, 
 		param := r.URL.Query().Get("map")
 		id, err := strconv.ParseUint(param, 10, 64)
 		if err != nil {
-			a.endpoint.Fail(w, r, problem.Errorf(problem.BadRequest, "map %q is no id of a map", param))
+			a.endpoint.Fail(w, r, problem.Errorf(problem.BadRequest, "invalid map ID %q", param))
 			return
 		}
 		local, err := a.replicaOf(protocol.MapID(id))
@@ -141,7 +141,7 @@ func (a nodeAPI) checkQuiesce(o wire.QuiesceRequest) error {
 		return err
 	}
 	if o.Cluster != a.dir.Cluster() {
-		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, and the order is for cluster %s",
+		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, but the request is for cluster %s",
 			a.opts.Name, a.dir.Cluster(), o.Cluster)
 	}
 	return nil
@@ -157,7 +157,7 @@ func readMessage(w http.ResponseWriter, r *http.Request, message any) error {
 		err = json.Unmarshal(body, message)
 	}
 	if err != nil {
-		return problem.Errorf(problem.BadRequest, "the message to %s is not valid: %v", r.URL.Path, err)
+		return problem.Errorf(problem.BadRequest, "invalid request to %s: %v", r.URL.Path, err)
 	}
 	return nil
 }
@@ -167,7 +167,7 @@ func readMessage(w http.ResponseWriter, r *http.Request, message any) error {
 func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	self := string(a.dir.UUID())
 	if slices.Contains(r.Header.Values(headerThroughNode), self) {
-		a.respondWithoutMonitor(w, r, errors.New("its --monitors names a node: name only monitors there"))
+		a.respondWithoutMonitor(w, r, errors.New("its --monitors flag lists a node, but must list only monitors"))
 		return
 	}
 	r = r.Clone(r.Context())
@@ -183,7 +183,7 @@ func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 		}
 		defer time.AfterFunc(timeout, cancel).Stop()
 	}
-	err := errors.New("it knows no monitor")
+	err := errors.New("no monitor address is known")
 	for _, address := range a.monitors.byPreference() {
 		if err = a.forwardTo(ctx, w, r, address); err == nil {
 			return
@@ -222,7 +222,7 @@ func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, e
 		may.Admin = false // orders need a monitor
 		a.endpoint.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), may))
 	default:
-		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s reaches no monitor: %v", a.opts.Name, err))
+		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor: %v", a.opts.Name, err))
 	}
 }
 
@@ -267,7 +267,7 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	sent := map[protocol.MapID]wire.PrimaryEvent{}
 	for first := true; first || a.responsiveMonitors.Load() == 0; first = false {
 		changed := a.routeChanged.Next() // before the state is read, so that no change is missed
-		events := a.appendPrimaries(r.Context(), web.AppendComment(nil, "no monitor answers "+a.opts.Name), sent)
+		events := a.appendPrimaries(r.Context(), web.AppendComment(nil, "no monitor is reachable from "+a.opts.Name), sent)
 		if web.ChargeOf(r.Context()).Hold(r.Context(), int64(cap(events)+sentCost*len(sent))) != nil {
 			return // The client connects again.
 		}

@@ -55,8 +55,8 @@ type statusAPI struct {
 // addStatusRoutes adds the paths of [statusAPI] to a router. users decides which callers may read the status at "/".
 func addStatusRoutes(r *endpoint.Router, users *access.Users, n statusSource) {
 	a := &statusAPI{Router: r, users: users, node: n}
-	r.NotFoundHint = fmt.Sprintf(", because %s is a node: name a monitor for orders, the history and explanations. "+
-		"A node has data at %s and %s/KEY, that of other maps at %s/NAME/state and %[4]s/NAME/kv/KEY, "+
+	r.NotFoundHint = fmt.Sprintf(", because %s is a node: use a monitor for admin requests, history and explanations. "+
+		"A node serves data at %s and %s/KEY, other maps at %s/NAME/state and %[4]s/NAME/kv/KEY, "+
 		"and its own status at /status",
 		r.Process.Name, httpapi.PathState, httpapi.PathKeys, httpapi.PathMaps)
 	r.Get(uiserver.Path, uiserver.Index(users, a.serveStatus))
@@ -100,7 +100,7 @@ func (a *statusAPI) serveHeartbeat(w http.ResponseWriter, r *http.Request) {
 		hb.Maps = slices.DeleteFunc(hb.Maps, func(m protocol.MapReport) bool { return m.Map != protocol.DefaultMap })
 	default:
 		web.WriteError(w, problem.Errorf(problem.BadRequest,
-			"only=%q is not known: give only=default, or leave it out", only))
+			"invalid only=%q: use only=default or omit the parameter", only))
 		return
 	}
 	a.Respond(w, r, http.StatusOK, hb)
@@ -114,7 +114,7 @@ func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
 	}
 	a.Respond(w, r, http.StatusAccepted, wire.Killed{Node: a.Process.Name})
 	if err := http.NewResponseController(w).Flush(); err != nil {
-		a.Process.Log.Debug().Err(err).Msg("client went away")
+		a.Process.Log.Debug().Err(err).Msg("client disconnected")
 	}
 	a.Users.Audit(r.Context(), access.AuditAdmin, "kill", a.Process.Name).Msg("killed on request")
 	a.node.Kill()
@@ -178,7 +178,7 @@ func (a *statusAPI) roleCheck(hasRole func(protocol.MapReport) bool) http.Handle
 // rejection returns a sentence that says why the monitors refuse this node, or "".
 func (a *statusAPI) rejection() string {
 	if reason := a.node.Rejection().Detail; reason != "" {
-		return "the monitors refuse this node: " + reason
+		return "the monitors reject this node: " + reason
 	}
 	return ""
 }
@@ -255,11 +255,11 @@ func checkReady(hb wire.Heartbeat) error {
 	}
 	for _, m := range hb.Maps {
 		if !isServing(m) && m.State != protocol.StateSpare && m.State != protocol.StateAsync {
-			return fmt.Errorf("the copy of map %s is not in sync: its state is %s", m.Name, m.State)
+			return fmt.Errorf("the replica of map %s is not in sync: its state is %s", m.Name, m.State)
 		}
 	}
 	if hb.State == protocol.StateStarting {
-		return errors.New("this node has not heard of the cluster yet")
+		return errors.New("this node has not received the cluster state yet")
 	}
 	return nil
 }

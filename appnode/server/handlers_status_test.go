@@ -67,8 +67,8 @@ func TestOrdersThatAreNotCarriedOut(t *testing.T) {
 // Paths of the monitors are the most likely ones to be looked for at a node.
 func TestPathsThatANodeDoesNotHave(t *testing.T) {
 	n := newFakeNode(t)
-	rejected(t, n.do("GET", "/v1/maps/orders", ""), http.StatusNotFound, problem.NotFound, "A node has data at /v1/state and /v1/kv/KEY, that of other maps at /v1/maps/NAME/state and /v1/maps/NAME/kv/KEY,")
-	rejected(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "no such path: /v1/failover, because app1 is a node: name a monitor")
+	rejected(t, n.do("GET", "/v1/maps/orders", ""), http.StatusNotFound, problem.NotFound, "A node serves data at /v1/state and /v1/kv/KEY, other maps at /v1/maps/NAME/state and /v1/maps/NAME/kv/KEY,")
+	rejected(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "no such path: /v1/failover, because app1 is a node: use a monitor")
 }
 
 func TestAHeartbeatWithOnlyTheDefaultMap(t *testing.T) {
@@ -148,11 +148,11 @@ func TestReadyz(t *testing.T) {
 		reason    string
 	}{
 		"all copies in use":  {protocol.StatePrimary, []protocol.MapReport{primary, standby, unused}, "", http.StatusOK, ""},
-		"one is catching up": {protocol.StatePrimary, []protocol.MapReport{primary, standby, late}, "", http.StatusServiceUnavailable, "the copy of map users is not in sync: its state is catching-up"},
+		"one is catching up": {protocol.StatePrimary, []protocol.MapReport{primary, standby, late}, "", http.StatusServiceUnavailable, "the replica of map users is not in sync: its state is catching-up"},
 		"no copy":            {protocol.StateSpare, nil, "", http.StatusOK, ""},
-		"no cluster yet":     {protocol.StateStarting, nil, "", http.StatusServiceUnavailable, "this node has not heard of the cluster yet"},
-		"removed":            {protocol.StateSpare, []protocol.MapReport{unused}, "it was removed", http.StatusServiceUnavailable, "the monitors refuse this node: it was removed"},
-		"refused, but used":  {protocol.StatePrimary, []protocol.MapReport{primary}, "the registry is new", http.StatusOK, "the monitors refuse this node: the registry is new"},
+		"no cluster yet":     {protocol.StateStarting, nil, "", http.StatusServiceUnavailable, "this node has not received the cluster state yet"},
+		"removed":            {protocol.StateSpare, []protocol.MapReport{unused}, "it was removed", http.StatusServiceUnavailable, "the monitors reject this node: it was removed"},
+		"refused, but used":  {protocol.StatePrimary, []protocol.MapReport{primary}, "the registry is new", http.StatusOK, "the monitors reject this node: the registry is new"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newFakeNode(t)

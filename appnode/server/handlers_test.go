@@ -43,11 +43,11 @@ func TestWhatANodeTakesFromOthers(t *testing.T) {
 		code                 problem.Code
 		words                string
 	}{
-		{"POST", wire.PathAssign, `{"v":1,"cluster":"c-2","event":8}`, problem.WrongCluster, "app1 belongs to cluster c-1, and the assignment is for cluster c-2"},
+		{"POST", wire.PathAssign, `{"v":1,"cluster":"c-2","event":8}`, problem.WrongCluster, "app1 belongs to cluster c-1, but the assignment is for cluster c-2"},
 		{"POST", wire.PathAssign, `{"v":9,"cluster":"c-1"}`, problem.UnsupportedVersion, "format 9"},
-		{"POST", wire.PathAssign, `c-1`, problem.BadRequest, "the message to /internal/assign is not valid"},
-		{"GET", wire.PathSnapshot + "?map=1", "", problem.NotPrimary, "app1 holds no copy of map 1"},
-		{"GET", wire.PathSnapshot + "?map=x", "", problem.BadRequest, `map "x" is no id of a map`},
+		{"POST", wire.PathAssign, `c-1`, problem.BadRequest, "invalid request to /internal/assign"},
+		{"GET", wire.PathSnapshot + "?map=1", "", problem.NotPrimary, "app1 has no replica of map 1"},
+		{"GET", wire.PathSnapshot + "?map=x", "", problem.BadRequest, `invalid map ID "x"`},
 	} {
 		w := send(c.method, c.target, c.body)
 		e := web.ParseError(w.Code, w.Header(), w.Body.Bytes())
@@ -226,5 +226,5 @@ func TestARequestIsNotForwardedInCircles(t *testing.T) {
 	w := httptest.NewRecorder()
 	n.endpoint.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, wire.PathEvents, http.NoBody))
 	require.EqualValues(t, 1, requests.Load())
-	require.Contains(t, w.Body.String(), "its --monitors names a node")
+	require.Contains(t, w.Body.String(), "its --monitors flag lists a node")
 }

@@ -76,19 +76,19 @@ func (n *node) handOverRoles(ctx context.Context) {
 	if !needed && n.mayExit(start) {
 		return
 	}
-	n.log.Info().Msg("stopping: handing over first")
+	n.log.Info().Msg("handing off roles before shutdown")
 	ticker := time.NewTicker(handOverPollInterval)
 	defer ticker.Stop()
 	for !n.mayExit(start) {
 		switch waited := time.Since(start); {
 		case n.responsiveMonitors.Load() == 0:
-			n.log.Info().Msg("stopping without a hand-over: no monitor answers")
+			n.log.Info().Msg("stopping without handoff: no monitor is reachable")
 			return
 		case waited >= n.opts.HandOff && !n.hasInSyncPeer():
-			n.log.Info().Dur("waited_ms", waited).Msg("stopping without a hand-over: no other node is in sync")
+			n.log.Info().Dur("waited_ms", waited).Msg("stopping without handoff: no other node is in sync")
 			return
 		case waited >= n.opts.HandOff:
-			n.log.Warn().Dur("waited_ms", waited).Msg("stopping without a hand-over: it took too long")
+			n.log.Warn().Dur("waited_ms", waited).Msg("stopping without handoff: timed out")
 			return
 		}
 		select {
@@ -97,7 +97,7 @@ func (n *node) handOverRoles(ctx context.Context) {
 		case <-ticker.C:
 		}
 	}
-	n.log.Info().Dur("took_ms", time.Since(start)).Msg("handed over")
+	n.log.Info().Dur("took_ms", time.Since(start)).Msg("handoff complete")
 }
 
 // mayExit reports whether this node, which began to stop at a certain time, can exit without making clients wait.

@@ -40,10 +40,10 @@ func (n *node) loadMemoryLimits() map[protocol.UUID]wire.MemoryLimits {
 	if own.Maps > 0 {
 		allMaps = protocol.Size(own.Maps)
 	}
-	n.log.Info().Str("all_maps", allMaps).Str("history", protocol.Size(own.History)).Msg("limits for the maps chosen")
+	n.log.Info().Str("all_maps", allMaps).Str("history", protocol.Size(own.History)).Msg("configured map memory limits")
 	stored, err := n.dir.MemoryLimits()
 	if err != nil {
-		n.log.Warn().Err(err).Msg("cannot read the stored limits of the other nodes: each counts again once it answers")
+		n.log.Warn().Err(err).Msg("failed to read stored peer memory limits: each applies again once the peer responds")
 	}
 	for u, limits := range stored {
 		n.siblings.SetLimits(u, limits)
@@ -78,7 +78,7 @@ func (n *node) trackMemoryLimits(ctx context.Context, stored map[protocol.UUID]w
 			continue
 		}
 		if err := n.dir.SetMemoryLimits(limits); err != nil {
-			failures.Event(&n.log, "not stored").Err(err).Msg("cannot store the limits of the other nodes")
+			failures.Event(&n.log, "not stored").Err(err).Msg("failed to persist peer memory limits")
 			continue
 		}
 		failures.End()

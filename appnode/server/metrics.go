@@ -18,57 +18,57 @@ var statusMetrics = []struct {
 	name, help string
 	labels     []string
 }{
-	{"node_state", "1 for the node's state.", []string{"state"}},
+	{"node_state", "1 for the node's current state, 0 for all others.", []string{"state"}},
 	{"disk_unsynced_seconds", "Age of the oldest write that the disk has not completed.", nil},
-	{"disk_full", "1 while the disk has no room for records.", nil},
+	{"disk_full", "1 while the disk has no space for journal records.", nil},
 	{"disk_repairing", "1 while this node is repairing a corrupt file.", nil},
-	{"all_maps_bytes", "Memory that all maps of this node take, as --all-maps-bytes counts it.", nil},
+	{"all_maps_bytes", "Memory used by all maps on this node, as counted toward --all-maps-bytes.", nil},
 	{"all_maps_limit_bytes", "The limit of --all-maps-bytes, or its default; absent if there is none.", nil},
 	{"monitors", "Monitors that this node sends heartbeats to.", nil},
-	{"monitors_answering", "Monitors that answered this node's last heartbeat.", nil},
-	{"peer_up", "1 while this node reaches the peer.", []string{"peer"}},
-	{"peer_heard_age_seconds", "Time since the peer last answered this node.", []string{"peer"}},
+	{"monitors_answering", "Monitors that responded to this node's last heartbeat.", nil},
+	{"peer_up", "1 while the peer is reachable from this node.", []string{"peer"}},
+	{"peer_heard_age_seconds", "Time since the peer last responded to this node.", []string{"peer"}},
 
 	{"is_primary", "1 while this node serves as primary.", []string{"map"}},
 	{"epoch", "The highest epoch that this node has accepted.", []string{"map"}},
-	{"in_sync_replicas", "Replicas in the in-sync set of the newest record held.", []string{"map"}},
-	{"view_replicas", "At a primary: replicas that must hold a record before it is acknowledged.", []string{"map"}},
-	{"journal_seq", "The seq of the newest record in the journal.", []string{"map"}},
-	{"commit_seq", "The highest seq known to be committed.", []string{"map"}},
+	{"in_sync_replicas", "Size of the in-sync set in the latest map configuration on this node.", []string{"map"}},
+	{"view_replicas", "On a primary: replicas that must store a record before it is acknowledged.", []string{"map"}},
+	{"journal_seq", "Sequence number of the last journal record.", []string{"map"}},
+	{"commit_seq", "Highest sequence number known to be committed.", []string{"map"}},
 	{
 		"scrub_completed_timestamp_seconds",
 		"Unix time at which a scrub last found the journal intact; absent until the first one after a start.",
 		[]string{"map"},
 	},
-	{"upstream_connected", "At a standby: 1 while records come from the primary.", []string{"map"}},
-	{"upstream_heard_age_seconds", "At a standby: time since the last message of the primary's stream.", []string{"map"}},
+	{"upstream_connected", "On a standby: 1 while it is streaming from the primary.", []string{"map"}},
+	{"upstream_heard_age_seconds", "On a standby: time since the last message from the primary.", []string{"map"}},
 
-	{"stream_connected", "At a primary: 1 while a standby is connected.", []string{"map", "standby"}},
-	{"replication_lag_records", "At a primary: records that a standby has not acknowledged.", []string{"map", "standby"}},
+	{"stream_connected", "On a primary: 1 while a standby is connected.", []string{"map", "standby"}},
+	{"replication_lag_records", "On a primary: records that a standby has not acknowledged.", []string{"map", "standby"}},
 	{
 		"replication_lag_bytes",
-		"At a primary: about how many bytes of the journal a standby has not acknowledged.",
+		"On a primary: approximate journal bytes that a standby has not acknowledged.",
 		[]string{"map", "standby"},
 	},
 	{
 		"replication_lag_seconds",
-		"At a primary: age of the oldest record that a standby in sync has not acknowledged. " +
-			"The monitors have it for all copies.",
+		"On a primary: age of the oldest record that an in-sync standby has not acknowledged. " +
+			"The monitors export it for all replicas.",
 		[]string{"map", "standby"},
 	},
 
-	{"watchers", "Watches of committed changes that are open at this node.", []string{"map"}},
-	{"state_keys", "Keys of the map.", []string{"map"}},
-	{"state_bytes", "Memory that the map takes, as --max-bytes counts it.", []string{"map"}},
+	{"watchers", "Open watches on this node.", []string{"map"}},
+	{"state_keys", "Number of keys in the map.", []string{"map"}},
+	{"state_bytes", "Memory used by the map, as counted toward --max-bytes.", []string{"map"}},
 	{"state_limit_bytes", "The limit of --max-bytes; absent if there is none.", []string{"map"}},
 	{
 		"remembered_requests",
-		"Sessions and idempotency keys whose answers are kept, so that each request is applied once, and their bytes.",
+		"Sessions, idempotency keys and bytes in the deduplication cache, which ensures that requests apply only once.",
 		[]string{"map", "kind"},
 	},
 	{
 		"remembered_requests_limit",
-		"The limit of remembered requests. Beyond it new sessions replace the oldest ones, or new writes are refused.",
+		"Capacity of the deduplication cache. When it is full, the oldest sessions are evicted or new writes are rejected.",
 		[]string{"map", "kind"},
 	},
 }
@@ -83,7 +83,7 @@ type statusCollector struct {
 func newStatusCollector(n *node) *statusCollector {
 	c := &statusCollector{n: n, desc: map[string]*prometheus.Desc{}}
 	c.desc[journalBytesMetric] = prometheus.NewDesc("understudy_"+journalBytesMetric,
-		"Bytes of records written to the journal since the start.", []string{"map"}, nil)
+		"Total bytes of records written to the journal since startup.", []string{"map"}, nil)
 	for _, m := range statusMetrics {
 		c.desc[m.name] = prometheus.NewDesc("understudy_"+m.name, m.help, m.labels, nil)
 	}

@@ -85,9 +85,9 @@ func DefaultOptions() Options {
 func (o Options) Validate() error {
 	switch {
 	case o.Name == "":
-		return errors.New("a node needs a name: --name app1")
+		return errors.New("node name is required, for example --name app1")
 	case len(o.Monitors) == 0:
-		return errors.New("a node needs at least one monitor: --monitors host:port")
+		return errors.New("at least one monitor is required: --monitors host:port")
 	case o.Priority < 0 || o.Priority > 100:
 		return fmt.Errorf("priority %d is out of range: 0 (never promoted) to 100", o.Priority)
 	case o.AllMapsBytes < 0 && o.AllMapsBytes != FromMemory:
@@ -95,11 +95,11 @@ func (o Options) Validate() error {
 	case o.HistoryBytes < 0 && o.HistoryBytes != FromMemory:
 		return fmt.Errorf("history-bytes %d is negative", o.HistoryBytes)
 	case o.SnapshotBytes < 1<<16:
-		return fmt.Errorf("snapshot-bytes %d is too small: at least 65536", o.SnapshotBytes)
+		return fmt.Errorf("snapshot-bytes %d is too small: must be at least 65536", o.SnapshotBytes)
 	case o.ScrubInterval != 0 && o.ScrubInterval < time.Second:
-		return fmt.Errorf("scrub-interval %s is too short: at least 1s, or 0s to disable scrubbing", o.ScrubInterval)
+		return fmt.Errorf("scrub-interval %s is too short: must be at least 1s, or 0s to disable scrubbing", o.ScrubInterval)
 	case o.HandOff < 0 || o.HandOff > time.Minute:
-		return fmt.Errorf("hand-off %s is out of range: 0s (just stop) to 1m", o.HandOff)
+		return fmt.Errorf("hand-off %s is out of range: 0s (stop immediately) to 1m", o.HandOff)
 	case o.MaxBytes < 0:
 		return fmt.Errorf("max-bytes %d is negative: 0 means no limit", o.MaxBytes)
 	}
@@ -133,7 +133,7 @@ func (o Options) checkVIP() error {
 		host, _, _ := net.SplitHostPort(address)
 		if ip, _ := netip.ParseAddr(host); ip.Unmap() == a.IP {
 			return fmt.Errorf("--vip %s is also in --listen, --advertise or --monitors: "+
-				"those need addresses that stay on their machines, so choose a free one", a.IP)
+				"those flags require static addresses, so choose an unused one", a.IP)
 		}
 	}
 	if o.SecretFile == "" && !o.Insecure {

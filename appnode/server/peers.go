@@ -385,7 +385,7 @@ func withStream(
 			return states
 		}
 		i = len(states)
-		states = append(states, peerState{info: info, failure: "not asked yet"})
+		states = append(states, peerState{info: info, failure: "not polled yet"})
 	}
 	s := &states[i]
 	if seen.After(s.lastSeen) {

@@ -95,7 +95,7 @@ func (p *peerWatcher) withAsyncStandbys(states []peerState, replicas []*replica.
 		case (unpolled || config.IsAsync(s.info.UUID)) && time.Since(s.lastSeen) <= protocol.AsyncStandbyTimeout:
 			s.failure = ""
 		case unpolled:
-			s.failure = "its stream has been silent for " + protocol.AsyncStandbyTimeout.String()
+			s.failure = "no message on its replication stream for " + protocol.AsyncStandbyTimeout.String()
 		}
 	}
 	return states

@@ -28,7 +28,7 @@ func (n *node) refreshAssignment(ctx context.Context) error {
 		}
 	}
 	return problem.RetryLater(problem.NoLeader,
-		"%s does not know this map, and reaches no leading monitor to ask whether it exists", n.opts.Name)
+		"map is not known to %s, which cannot reach the monitor leader to check whether it exists", n.opts.Name)
 }
 
 // refreshes numbers the calls of [node.refreshAssignment]. A heartbeat serves those that began before it was sent.

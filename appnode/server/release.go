@@ -90,7 +90,7 @@ func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, strays []*l
 		if err != nil && ctx.Err() == nil && !c.loggedKept {
 			c.loggedKept = true
 			n.log.Info().Str("map", c.Name).Str("primary", n.registry.nameOf(primary)).Str("reason", err.Error()).
-				Msg("keeping this copy of the map until the primary confirms the others")
+				Msg("keeping stray replica until the primary confirms the other replicas")
 		}
 	}
 }
@@ -181,10 +181,10 @@ func (m *replicaManager) release(c *localReplica) error {
 	}
 	if reason := s.Loss(*confirmation); reason != "" {
 		m.opts.Log.Warn().Str("map", c.Name).Str("reason", reason).
-			Msg("other nodes hold all copies of the map, setting this one aside")
+			Msg("map is fully replicated elsewhere, quarantining stray replica")
 		return m.opts.Dir.Quarantine(c.ID, reason, s.Config.Epoch)
 	}
-	m.opts.Log.Info().Str("map", c.Name).Msg("other nodes hold all copies of the map, deleting this one")
+	m.opts.Log.Info().Str("map", c.Name).Msg("map is fully replicated elsewhere, deleting stray replica")
 	return m.opts.Dir.Release(c.ID, s.Config.Epoch)
 }
 

@@ -177,7 +177,7 @@ func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*l
 		return m.markCorrupt(c, opened.Corrupt), nil
 	}
 	if opened.Torn.File != "" {
-		log.Warn().Str("file", opened.Torn.File).Int64("bytes", opened.Torn.Bytes).Msg("an unfinished batch was set aside")
+		log.Warn().Str("file", opened.Torn.File).Int64("bytes", opened.Torn.Bytes).Msg("quarantined torn batch")
 	}
 	err = o.Dir.SetMap(id, name)
 	if err == nil {
@@ -202,7 +202,7 @@ func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*l
 // markCorrupt records why the journal of c could not be opened, and returns c.
 func (m *replicaManager) markCorrupt(c *localReplica, reason string) *localReplica {
 	m.opts.Log.Error().Str("map", c.Name).Str("reason", reason).
-		Msg("the journal is corrupt, waiting until this replica is removed from the in-sync set")
+		Msg("journal is corrupt, waiting for removal from the in-sync set")
 	m.opts.Replica.Metrics.CountCorruption()
 	c.Corrupt = reason
 	return c
@@ -371,7 +371,7 @@ func (m *replicaManager) start(ctx context.Context, c *localReplica) {
 		defer close(c.done)
 		err := c.Replica.Run(ctx)
 		if errors.Is(err, replication.ErrHistoryLost) {
-			m.opts.Log.Warn().Err(err).Str("map", c.Name).Msg("a forced failover gave up this replica's history")
+			m.opts.Log.Warn().Err(err).Str("map", c.Name).Msg("a forced failover discarded this replica's history")
 			err = m.opts.Dir.MarkFailed(c.ID, err.Error())
 			m.reconcileNeeded.Notify()
 		}
@@ -409,7 +409,7 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 	}
 	for _, id := range a.Dropped {
 		if c := m.Get(id); c != nil {
-			m.opts.Log.Info().Str("map", c.Name).Msg("the map was dropped, deleting its data")
+			m.opts.Log.Info().Str("map", c.Name).Msg("map was deleted, removing its data")
 			if err := errors.Join(m.stopAndClose(c), m.opts.Dir.Drop(id)); err != nil {
 				return err
 			}
@@ -468,7 +468,7 @@ func (m *replicaManager) handleCorruption(ctx context.Context, config protocol.M
 		m.put(c)
 	}
 	if c != nil && c.excluded.Load() {
-		m.opts.Log.Warn().Str("map", c.Name).Msg("the in-sync set no longer contains this replica, setting its data aside")
+		m.opts.Log.Warn().Str("map", c.Name).Msg("replica was removed from the in-sync set, quarantining its data")
 		if err := errors.Join(m.stopAndClose(c), m.opts.Dir.Quarantine(c.ID, c.Corrupt, config.Epoch)); err != nil {
 			return err
 		}

@@ -67,7 +67,7 @@ func TestWhatANodeSaysOfAMapThatItDoesNotHold(t *testing.T) {
 			require.ErrorContains(t, err, words)
 		}
 	}
-	const unsure = "app1 does not know this map yet: ask again in a moment"
+	const unsure = "map is not yet known to app1: retry shortly"
 	_, err := n.registry.mapNamed("orders")
 	require.EqualError(t, err, unsure)
 	requireCode(problem.NoPrimary, 7, unsure)

@@ -312,7 +312,7 @@ func (n *node) statusChanged() {
 func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
 	switch c := n.replicas.Get(id); {
 	case c == nil:
-		return nil, problem.Errorf(problem.NotPrimary, "%s holds no copy of map %s", n.opts.Name, n.registry.mapName(id))
+		return nil, problem.Errorf(problem.NotPrimary, "%s has no replica of map %s", n.opts.Name, n.registry.mapName(id))
 	case c.Replica == nil:
 		return nil, problem.Errorf(problem.NotPrimary, "the journal of %s for map %s is corrupt: %s",
 			n.opts.Name, c.Name, c.Corrupt)
@@ -328,7 +328,7 @@ func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
 // and other nodes can load it. When no in-sync set contains this node any more, the function returns err, which
 // stops the node. Its next start copies the maps from the others.
 func (n *node) stopAfterDataLoss(ctx context.Context, err error) error {
-	n.log.Error().Err(err).Msg("the data is gone: taking no more writes, and stopping once others have it")
+	n.log.Error().Err(err).Msg("data directory is gone: rejecting writes, and stopping once other nodes have the data")
 	n.dataGone.Store(true)
 	n.stopping.Store(true)
 	n.heartbeatNow()

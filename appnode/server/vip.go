@@ -135,6 +135,6 @@ func (v vipNode) CheckedAddress() string {
 // SetCheckedAddress implements [vip.Node].
 func (v vipNode) SetCheckedAddress(address string) {
 	if err := v.dir.SetVIP(address); err != nil {
-		v.log.Warn().Err(err).Msg("cannot store that the virtual address is free: the next start checks it again")
+		v.log.Warn().Err(err).Msg("failed to persist virtual IP conflict check, repeating it on the next start")
 	}
 }

@@ -47,7 +47,7 @@ const (
 )
 
 // ErrOtherCluster means that the data directory belongs to another cluster.
-var ErrOtherCluster = errors.New("the data directory belongs to another cluster")
+var ErrOtherCluster = errors.New("data directory belongs to another cluster")
 
 // identity is the content of identity.json. It says which replicas this directory holds.
 //
@@ -120,11 +120,11 @@ type Dir struct {
 // beside other data, Open fails and creates no new identity.
 func Open(fsys disk.FS, dir string, random io.Reader) (*Dir, error) {
 	if err := disk.MakeDir(fsys, op, dir); err != nil {
-		return nil, fmt.Errorf("make data directory: %w", err)
+		return nil, fmt.Errorf("create data directory: %w", err)
 	}
 	lock, err := fsys.Lock(op, filepath.Join(dir, lockName))
 	if errors.Is(err, disk.ErrLocked) {
-		return nil, fmt.Errorf("data directory %s: %w: stop that process or give this node a directory of its own",
+		return nil, fmt.Errorf("data directory %s: %w: stop that process or use a separate directory for this node",
 			dir, err)
 	}
 	if err != nil {
@@ -206,7 +206,7 @@ func (d *Dir) newIdentity() error {
 	}
 	for _, n := range names {
 		if n.Name() == mapsName || n.Name() == acceptedName || n.Name() == quarantineName {
-			return fmt.Errorf("%s is missing, and %s shows that there was one: "+
+			return fmt.Errorf("%s is missing, but the directory contains %s: "+
 				"restore it, or start the node on an empty directory", identityName, n.Name())
 		}
 	}
@@ -253,7 +253,7 @@ func (d *Dir) SetCluster(id string) error {
 	case stored == id:
 		return nil
 	case stored != "" && len(d.identity.Maps) > 0:
-		return fmt.Errorf("%w: to %s, not to %s", ErrOtherCluster, d.identity.Cluster, id)
+		return fmt.Errorf("%w: %s, expected %s", ErrOtherCluster, d.identity.Cluster, id)
 	}
 	next := d.identity
 	next.Cluster = id

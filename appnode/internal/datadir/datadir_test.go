@@ -60,7 +60,7 @@ func TestADirectoryHasOneUser(t *testing.T) {
 			require.NoError(t, err)
 			_, err = datadir.Open(fs, dir, rand.Reader)
 			require.ErrorIs(t, err, disk.ErrLocked)
-			require.ErrorContains(t, err, "give this node a directory of its own")
+			require.ErrorContains(t, err, "use a separate directory for this node")
 			require.NoError(t, d.Close())
 			d, err = datadir.Open(fs, dir, rand.Reader)
 			require.NoError(t, err)
@@ -132,10 +132,10 @@ func TestNoSilentNewIdentity(t *testing.T) {
 		return fs
 	}
 	for name, text := range map[string]string{
-		"it cannot be read": `{"format": 1, "uu`,
-		"cannot be read":    "",
-		"it is of format 2": `{"format": 2, "uuid": "00112233445566778899aabbccddeeff"}`,
-		"checksum is wrong": `{"format": 1, "uuid": "00112233445566778899aabbccddeeff", "boots": 3}`,
+		"identity.json: invalid JSON": `{"format": 1, "uu`,
+		"invalid JSON":                "",
+		"unsupported format 2":        `{"format": 2, "uuid": "00112233445566778899aabbccddeeff"}`,
+		"checksum mismatch":           `{"format": 1, "uuid": "00112233445566778899aabbccddeeff", "boots": 3}`,
 	} {
 		fs := good(t)
 		require.NoError(t, disk.WriteFile(fs, "write", "/node/identity.json", []byte(text)))
@@ -175,7 +175,7 @@ func TestAcceptedEpochsNeverGoBack(t *testing.T) {
 		require.NoError(t, d.SetAcceptedEpoch(0, e))
 		require.NoError(t, d.SetAcceptedEpoch(0, e))
 		require.NoError(t, d.SetAcceptedEpoch(7, e*10))
-		require.ErrorContains(t, d.SetAcceptedEpoch(0, e-1), "is over")
+		require.ErrorContains(t, d.SetAcceptedEpoch(0, e-1), "is stale")
 		fs = fs.PowerLoss(mathrand.New(mathrand.NewPCG(uint64(e), 1)))
 		d = open(t, fs)
 		require.Equal(t, e, d.AcceptedEpoch(0))
@@ -251,7 +251,7 @@ func TestAMarkThatCouldNotBeWrittenInFullStillCounts(t *testing.T) {
 	d = open(t, mem.PowerLoss(mathrand.New(mathrand.NewPCG(1, 2))))
 	reason, ok := d.Failed(0)
 	require.True(t, ok)
-	require.Contains(t, reason, "could not write down why")
+	require.Contains(t, reason, "reason not recorded")
 }
 
 func precious(t *testing.T, fs disk.FS, d *datadir.Dir) {
@@ -494,7 +494,7 @@ func TestADroppedMapIsNotCreatedAgain(t *testing.T) {
 	require.NoError(t, d.SetDropped([]protocol.MapID{7, 8}))
 	require.NoError(t, d.SetDropped([]protocol.MapID{8, 9}))
 	require.Equal(t, []protocol.MapID{7, 8, 9}, d.Dropped())
-	require.ErrorContains(t, d.SetMap(7, "orders"), "was dropped")
+	require.ErrorContains(t, d.SetMap(7, "orders"), "was deleted")
 	require.NoError(t, d.SetMap(6, "orders"))
 }
 
@@ -534,7 +534,7 @@ func TestANewerFormatIsRefusedBeforeAnythingIsWritten(t *testing.T) {
 		before, err := disk.ReadFile(fs, "read", "/node/identity.json")
 		require.NoError(t, err)
 		_, err = datadir.Open(fs, "/node", rand.Reader)
-		require.EqualError(t, err, "data directory /node: read "+name+": it is of format 2, and this program reads format 1: use the program that wrote it")
+		require.EqualError(t, err, "data directory /node: read "+name+": unsupported format 2 (this binary reads format 1): use the version that wrote it")
 		after, err := disk.ReadFile(fs, "read", "/node/identity.json")
 		require.NoError(t, err)
 		require.Equal(t, before, after)

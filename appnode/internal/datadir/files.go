@@ -243,13 +243,13 @@ func (f *fileHeader) header() *fileHeader { return f }
 // jsonFile is a pointer to a struct that embeds fileHeader.
 type jsonFile interface{ header() *fileHeader }
 
-var errCorrupt = errors.New("it is damaged: its checksum is wrong")
+var errCorrupt = errors.New("file is corrupt: checksum mismatch")
 
 // formatError is the error for a file of a newer format. Its value is that format.
 type formatError uint32
 
 func (e formatError) Error() string {
-	return fmt.Sprintf("it is of format %d, and this program reads format %d: use the program that wrote it",
+	return fmt.Sprintf("unsupported format %d (this binary reads format %d): use the version that wrote it",
 		uint32(e), format)
 }
 
@@ -271,7 +271,7 @@ func decode(b []byte, v jsonFile) error {
 	var header fileHeader
 	var text bytes.Buffer
 	if err := cmp.Or(json.Compact(&text, b), json.Unmarshal(b, &header)); err != nil {
-		return fmt.Errorf("it cannot be read: %w", err)
+		return fmt.Errorf("invalid JSON: %w", err)
 	}
 	summed := bytes.Replace(text.Bytes(), []byte(`"checksum":"`+header.Checksum+`"`), []byte(`"checksum":""`), 1)
 	// A flipped bit can make the format look newer. So the checksum is computed with this program's format in its
@@ -287,7 +287,7 @@ func decode(b []byte, v jsonFile) error {
 		return errCorrupt
 	}
 	if err := json.Unmarshal(b, v); err != nil {
-		return fmt.Errorf("it cannot be read: %w", err)
+		return fmt.Errorf("invalid JSON: %w", err)
 	}
 	return nil
 }

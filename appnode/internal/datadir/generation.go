@@ -76,7 +76,7 @@ func (d *Dir) checkRelease() error {
 	var f generationFile
 	if d.readOptional(generationName, &f) == nil && f.Format != 0 && f.Write == 0 {
 		return problem.Errorf(problem.UnsupportedVersion,
-			"it was written by version 0.1.0, which is no longer supported: upgrade the cluster to 0.2.0 first")
+			"written by version 0.1.0, which is no longer supported: upgrade the cluster to 0.2.0 first")
 	}
 	return nil
 }

@@ -86,7 +86,7 @@ func (d *Dir) loadAccepted() error {
 	if err != nil {
 		// Without the accepted epoch, a replica could acknowledge records of a replaced
 		// primary. So no replica may be used until it has been set aside.
-		reason := fmt.Sprintf("the accepted epochs are not known: %s: %v", acceptedName, err)
+		reason := fmt.Sprintf("accepted epochs are unknown: %s: %v", acceptedName, err)
 		for id := range d.identity.Maps {
 			d.failed[id], d.pendingMarkers = reason, append(d.pendingMarkers, id)
 		}
@@ -146,12 +146,12 @@ func (d *Dir) SetMap(id protocol.MapID, name string) error {
 		return nil
 	}
 	if slices.Contains(d.identity.Dropped, id) {
-		return fmt.Errorf("map %s (%d) was dropped", name, id)
+		return fmt.Errorf("map %s (%d) was deleted", name, id)
 	}
 	if len(d.Maps()) == 0 {
 		// Create accepted.json before the first map is listed. From then on, a missing file means that the epochs
 		// were lost.
-		if err := d.writeAccepted("begin " + acceptedName); err != nil {
+		if err := d.writeAccepted("create " + acceptedName); err != nil {
 			return err
 		}
 	}
@@ -164,7 +164,7 @@ func (d *Dir) SetMap(id protocol.MapID, name string) error {
 	maps.Copy(next.Maps, d.pendingNames)
 	d.mu.Unlock()
 	if err := d.replaceIdentity(next); err != nil {
-		return fmt.Errorf("remember map %s: %w", name, err)
+		return fmt.Errorf("register map %s: %w", name, err)
 	}
 	return nil
 }
@@ -184,7 +184,7 @@ func (d *Dir) SetAcceptedEpoch(id protocol.MapID, epoch protocol.Epoch) error {
 	d.pendingEpochs[id] = max(highest, epoch)
 	d.mu.Unlock()
 	if epoch < highest {
-		return fmt.Errorf("epoch %d of map %d has been accepted: epoch %d is over", highest, id, epoch)
+		return fmt.Errorf("already accepted epoch %d of map %d: epoch %d is stale", highest, id, epoch)
 	}
 	defer d.lockWrites()()
 	if d.AcceptedEpoch(id) >= epoch {
@@ -256,7 +256,7 @@ func (d *Dir) writeFailureMarker(id protocol.MapID, reason string) error {
 func cleanReason(s string) string {
 	s = strings.Trim(s, "\x00\n ")
 	if s == "" {
-		return "an earlier process gave the data up, and could not write down why"
+		return "marked as failed by a previous process, reason not recorded"
 	}
 	return s[:min(len(s), maxReason)]
 }
@@ -280,7 +280,7 @@ func (d *Dir) Quarantine(id protocol.MapID, reason string, epoch protocol.Epoch)
 // caller has closed the map's files.
 func (d *Dir) Release(id protocol.MapID, epoch protocol.Epoch) error {
 	defer d.lockWrites()()
-	quarantined, err := d.quarantine(id, "other nodes hold the map now", epoch)
+	quarantined, err := d.quarantine(id, "the map has moved to other nodes", epoch)
 	if err != nil || quarantined == "" {
 		return err
 	}
@@ -299,13 +299,13 @@ func (d *Dir) quarantine(id protocol.MapID, reason string, epoch protocol.Epoch)
 			quarantined, err = d.moveToQuarantine(id)
 		}
 		if err != nil {
-			return "", fmt.Errorf("set map %d aside: %w", id, err)
+			return "", fmt.Errorf("quarantine map %d: %w", id, err)
 		}
 	}
 	d.mu.Lock()
 	d.pendingEpochs[id] = max(d.pendingEpochs[id], epoch)
 	d.mu.Unlock()
-	if err := d.writeAccepted(fmt.Sprintf("set map %d aside", id)); err != nil {
+	if err := d.writeAccepted(fmt.Sprintf("quarantine map %d", id)); err != nil {
 		return "", err
 	}
 	return quarantined, d.forget(id)
@@ -340,10 +340,10 @@ func (d *Dir) forget(id protocol.MapID) error {
 	next.Maps = maps.Clone(next.Maps)
 	delete(next.Maps, id)
 	if err := d.replaceIdentity(next); err != nil {
-		return fmt.Errorf("forget map %d: %w", id, err)
+		return fmt.Errorf("unregister map %d: %w", id, err)
 	}
 	if err := d.fs.Remove(op, d.mapPath(id, failedSuffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("forget map %d: %w", id, err)
+		return fmt.Errorf("unregister map %d: %w", id, err)
 	}
 	d.mu.Lock()
 	delete(d.failed, id)
@@ -373,7 +373,7 @@ func (d *Dir) SetDropped(dropped []protocol.MapID) error {
 	}
 	next.Dropped = next.Dropped[max(0, len(next.Dropped)-maxDropped):]
 	if err := d.replaceIdentity(next); err != nil {
-		return fmt.Errorf("remember dropped maps: %w", err)
+		return fmt.Errorf("record deleted maps: %w", err)
 	}
 	return nil
 }
@@ -383,7 +383,7 @@ func (d *Dir) SetDropped(dropped []protocol.MapID) error {
 func (d *Dir) Drop(id protocol.MapID) error {
 	defer d.lockWrites()()
 	if err := d.removeAll(d.MapDir(id)); err != nil {
-		return fmt.Errorf("drop map %d: %w", id, err)
+		return fmt.Errorf("delete map %d: %w", id, err)
 	}
 	if err := d.forget(id); err != nil {
 		return err
@@ -391,7 +391,7 @@ func (d *Dir) Drop(id protocol.MapID) error {
 	d.mu.Lock()
 	delete(d.pendingEpochs, id)
 	d.mu.Unlock()
-	return d.writeAccepted(fmt.Sprintf("drop map %d", id))
+	return d.writeAccepted(fmt.Sprintf("delete map %d", id))
 }
 
 // finishDrops deletes what is left of dropped maps, in case a crash interrupted or prevented Drop.

@@ -36,7 +36,7 @@ func corruptionReason(err error) (string, bool) {
 // formatError returns the error for an intact file of another format version. It is not a corruption: another
 // version of the program can read the file, so the data must not be given up.
 func formatError(name string, got uint32) error {
-	return fmt.Errorf("%s is of format %d, and this program reads format %d: use the program that wrote it",
+	return fmt.Errorf("%s has unsupported format %d (this binary reads format %d): use the version that wrote it",
 		name, got, format)
 }
 
@@ -71,10 +71,10 @@ func (h segmentHeader) encode() []byte {
 // parseSegmentHeader decodes the header at the start of b. name is the file's name, for errors.
 func parseSegmentHeader(name string, b []byte) (h segmentHeader, err error) {
 	if len(b) < segmentHeaderSize || string(b[:8]) != segmentMagic {
-		return h, corrupt("%s does not begin as a segment does", name)
+		return h, corrupt("%s has no segment header", name)
 	}
 	if crc32.Checksum(b[:60], castagnoli) != binary.LittleEndian.Uint32(b[60:]) {
-		return h, corrupt("the header of %s is damaged", name)
+		return h, corrupt("header of %s is corrupt", name)
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != format {
 		return h, formatError(name, v)

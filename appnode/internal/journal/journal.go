@@ -56,16 +56,16 @@ const minSegmentBytes = 1 << 10
 // ErrAtRisk means that a sync of records failed, so it is unknown what reached the disk. A later start could still
 // read the records from the file cache, and must not treat them as durable. The caller therefore stores the
 // failure, and passes it to the next Open in Options.Failed.
-var ErrAtRisk = errors.New("the disk may have lost records")
+var ErrAtRisk = errors.New("disk may have lost records")
 
 // ErrClosed is returned by calls on a closed journal.
-var ErrClosed = errors.New("the journal is closed")
+var ErrClosed = errors.New("journal is closed")
 
 // ErrTrimmed is returned by Read for a record that was replaced by the snapshot.
-var ErrTrimmed = errors.New("the journal no longer reaches back to that record")
+var ErrTrimmed = errors.New("record has been trimmed from the journal")
 
 // ErrNoSnapshot is returned by OpenSnapshot if no snapshot has been written.
-var ErrNoSnapshot = errors.New("there is no snapshot")
+var ErrNoSnapshot = errors.New("no snapshot")
 
 // Options configure a journal.
 type Options struct {
@@ -98,10 +98,10 @@ func (o *Options) validate() error {
 		o.SegmentBytes = DefaultSegmentBytes
 	}
 	if o.FS == nil || o.Dir == "" {
-		return errors.New("a journal needs a file system and a directory")
+		return errors.New("journal requires a file system and a directory")
 	}
 	if o.SegmentBytes < minSegmentBytes || o.SegmentBytes > 1<<30 {
-		return fmt.Errorf("segments of %d bytes are out of range: %d to %d", o.SegmentBytes, minSegmentBytes, 1<<30)
+		return fmt.Errorf("segment size %d is out of range [%d, %d]", o.SegmentBytes, minSegmentBytes, 1<<30)
 	}
 	return nil
 }
@@ -379,7 +379,7 @@ func (d directory) removeFiles(op string, names []string) error {
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove %s: %w", name, err)
 		}
-		d.Log.Debug().Str("file", name).Msg("journal file removed")
+		d.Log.Debug().Str("file", name).Msg("removed journal file")
 	}
 	if len(names) == 0 {
 		return nil

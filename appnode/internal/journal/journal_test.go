@@ -83,14 +83,14 @@ func TestBatchesThatDoNotContinueTheJournalAreRefusedAndChangeNothing(t *testing
 	corrupt := batchOf(3, 3)
 	corrupt[len(corrupt)-1] ^= 1
 	for says, b := range map[string][]byte{
-		"cannot follow 3.2": batchOf(4, 3),
-		"record 3.2 cannot": batchOf(2, 3),
-		"record 2.3 cannot": batchOf(3, 2),
-		"3.4":               batchOf(3, 4, 3),
-		"of map 1":          foreign,
-		"damaged":           corrupt,
-		"cut short":         batchOf(3, 3)[:BatchHeaderSize+10],
-		"holds no record":   make([]byte, BatchHeaderSize),
+		"cannot follow 3.2":   batchOf(4, 3),
+		"record 3.2 cannot":   batchOf(2, 3),
+		"record 2.3 cannot":   batchOf(3, 2),
+		"3.4":                 batchOf(3, 4, 3),
+		"belongs to map 1":    foreign,
+		"is corrupt":          corrupt,
+		"is truncated":        batchOf(3, 3)[:BatchHeaderSize+10],
+		"contains no records": make([]byte, BatchHeaderSize),
 	} {
 		require.ErrorContains(t, j.Write(b, nil), says)
 	}
@@ -234,7 +234,7 @@ func TestTrimKeepsWhatTheSnapshotDoesNotHold(t *testing.T) {
 	_, _, err := j.Read(first-1, nil, 100)
 	require.ErrorIs(t, err, ErrTrimmed)
 	_, err = j.Truncate(30)
-	require.ErrorContains(t, err, "the snapshot holds those up to 31")
+	require.ErrorContains(t, err, "snapshot includes records up to 31")
 	_, err = j.Truncate(31)
 	require.NoError(t, err)
 
@@ -318,7 +318,7 @@ func TestTheJournalOfAnotherMapOrFormatIsNotCorruptButRefused(t *testing.T) {
 	h[8] = 9
 	resum(h[:60], h[60:])
 	_, _, err = Open(options(holding(t, all)))
-	require.ErrorContains(t, err, "is of format 9, and this program reads format 2")
+	require.ErrorContains(t, err, "unsupported format 9 (this binary reads format 2)")
 }
 
 func TestOpenReportsWhatItCannotRead(t *testing.T) {
@@ -397,7 +397,7 @@ func TestACutThatCannotBeTakenBackEndsTheJournal(t *testing.T) {
 		require.NoError(t, j.preparer.dropNext()) // so that the intent is the first to meet the full disk
 		faulty.FailAlways("journal cut", syscall.ENOSPC)
 		_, err := j.Truncate(7)
-		require.ErrorContains(t, err, "take back the note of a cut")
+		require.ErrorContains(t, err, "roll back truncation intent")
 		require.False(t, disk.IsFull(err), "%v", err)
 		require.Error(t, j.Err())
 	})

@@ -82,7 +82,7 @@ func (e extent) read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol
 			return out, last, err
 		}
 		if n == size {
-			return nil, 0, fmt.Errorf("%w: it is not where the index says", ErrCorrupt)
+			return nil, 0, fmt.Errorf("%w: not found at the indexed offset", ErrCorrupt)
 		}
 	}
 }
@@ -95,7 +95,7 @@ func extractRecords(b []byte, seed uint32, at int64, from protocol.Seq, limit in
 	for pos := 0; len(b)-pos >= BatchHeaderSize; {
 		m, ok := parseBatchHeader(b[pos:], seed, at+int64(pos))
 		if !ok {
-			return nil, 0, fmt.Errorf("%w: no mark at byte %d of the segment", ErrCorrupt, at+int64(pos))
+			return nil, 0, fmt.Errorf("%w: no batch header at segment offset %d", ErrCorrupt, at+int64(pos))
 		}
 		pos += BatchHeaderSize
 		end := pos + int(m.length)

@@ -34,10 +34,10 @@ const (
 )
 
 // ErrShort is returned by ParseRecord if the bytes end before the record does.
-var ErrShort = errors.New("record is cut short")
+var ErrShort = errors.New("record is truncated")
 
 // ErrCorrupt is wrapped by ParseRecord's errors for bytes that are not a valid record.
-var ErrCorrupt = errors.New("record is damaged")
+var ErrCorrupt = errors.New("record is corrupt")
 
 // Kind is the kind of a record. It determines the meaning of the payload.
 type Kind uint8
@@ -100,13 +100,13 @@ func (r *Record) Position() protocol.Position {
 func (r *Record) check() error {
 	switch {
 	case r.Kind < EpochStart || r.Kind > lastKind:
-		return fmt.Errorf("kind %d is not known", r.Kind)
+		return fmt.Errorf("unknown kind %d", r.Kind)
 	case r.Epoch == 0 || r.Seq == 0:
-		return fmt.Errorf("position %s is no record's: epochs and seqs begin at 1", r.Position())
+		return fmt.Errorf("invalid position %s: epochs and seqs start at 1", r.Position())
 	case r.Commit >= r.Seq:
 		return fmt.Errorf("commit seq %d must be below the record's own seq %d", r.Commit, r.Seq)
 	case len(r.Payload) > MaxPayload:
-		return fmt.Errorf("a payload of %d bytes is too long: at most %d", len(r.Payload), MaxPayload)
+		return fmt.Errorf("payload of %d bytes exceeds the limit of %d", len(r.Payload), MaxPayload)
 	}
 	return nil
 }
@@ -144,7 +144,7 @@ func ParseRecord(b []byte) (Record, int, error) {
 	}
 	b = b[:size:size]
 	if sum := crc32.Checksum(b[offLength:], castagnoli); sum != binary.LittleEndian.Uint32(b[offCRC:]) {
-		return Record{}, 0, fmt.Errorf("%w: the checksum is wrong", ErrCorrupt)
+		return Record{}, 0, fmt.Errorf("%w: checksum mismatch", ErrCorrupt)
 	}
 	if b[offVersion] != recordVersion || b[offZero] != 0 || b[offZero+1] != 0 || Kind(b[offKind]) > lastKind {
 		return Record{}, 0, recordVersionError{b[offVersion], b[offKind], binary.LittleEndian.Uint16(b[offZero:])}
@@ -171,7 +171,7 @@ func PeekRecord(b []byte) (int, error) {
 	}
 	length := binary.LittleEndian.Uint32(b[offLength:])
 	if length > MaxPayload {
-		return 0, fmt.Errorf("%w: it claims a payload of %d bytes", ErrCorrupt, length)
+		return 0, fmt.Errorf("%w: invalid payload length %d", ErrCorrupt, length)
 	}
 	return RecordHeader + int(length), nil
 }
@@ -209,7 +209,7 @@ func SeqRange(b []byte) (first, last protocol.Seq, err error) {
 			first = seq
 		}
 		if seq == 0 || (at > 0 && seq != last+1) {
-			return 0, 0, fmt.Errorf("%w: seq %d at byte %d comes after %d", ErrCorrupt, seq, at, last)
+			return 0, 0, fmt.Errorf("%w: seq %d at byte %d does not follow %d", ErrCorrupt, seq, at, last)
 		}
 		last = seq
 		at += n
@@ -225,8 +225,8 @@ type recordVersionError struct {
 }
 
 func (r recordVersionError) Error() string {
-	return fmt.Sprintf("a record is of format %d, kind %d, with flags %d, "+
-		"and this program reads format %d up to kind %d without flags: use the program that wrote it",
+	return fmt.Sprintf("unsupported record with format %d, kind %d, flags %d "+
+		"(this binary reads format %d, kinds up to %d, no flags): use the version that wrote it",
 		r.format, r.kind, r.flags, recordVersion, lastKind)
 }
 

@@ -76,13 +76,13 @@ func forge(change func(b []byte)) []byte {
 
 func TestParseRefusesWhatNoPrimaryWrites(t *testing.T) {
 	for says, b := range map[string][]byte{
-		"of format 1,":    forge(func(b []byte) { b[8] = 1 }),
-		"kind 0":          forge(func(b []byte) { b[9] = 0 }),
-		"kind 7":          forge(func(b []byte) { b[9] = 7 }),
-		"of format 3,":    forge(func(b []byte) { b[11] = 1 }), // a byte that is zero
-		"begin at 1":      forge(func(b []byte) { binary.LittleEndian.PutUint64(b[20:], 0) }),
-		"must be below":   forge(func(b []byte) { binary.LittleEndian.PutUint64(b[36:], 1042) }),
-		"payload of 9437": forge(func(b []byte) { binary.LittleEndian.PutUint32(b[4:], journal.MaxPayload+1) }),
+		"with format 1,":      forge(func(b []byte) { b[8] = 1 }),
+		"kind 0":              forge(func(b []byte) { b[9] = 0 }),
+		"kind 7":              forge(func(b []byte) { b[9] = 7 }),
+		"with format 3,":      forge(func(b []byte) { b[11] = 1 }), // a byte that is zero
+		"start at 1":          forge(func(b []byte) { binary.LittleEndian.PutUint64(b[20:], 0) }),
+		"must be below":       forge(func(b []byte) { binary.LittleEndian.PutUint64(b[36:], 1042) }),
+		"payload length 9437": forge(func(b []byte) { binary.LittleEndian.PutUint32(b[4:], journal.MaxPayload+1) }),
 	} {
 		_, _, err := journal.ParseRecord(b)
 		require.ErrorIs(t, err, journal.ErrCorrupt, says)

@@ -152,10 +152,10 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 		}
 	}
 	if len(indexes) == 0 && s.dir.Existing && s.snapshot == nil {
-		return nil, corrupt("its files are gone: it was made here, and no segment is left of it")
+		return nil, corrupt("all segments of an existing journal are missing")
 	}
 	if len(indexes) == 0 && (otherGeneration || s.snapshot != nil) {
-		return nil, corrupt("no segment of generation %d is there, to which the snapshot belongs", s.generation)
+		return nil, corrupt("missing segments for snapshot generation %d", s.generation)
 	}
 	slices.Sort(indexes)
 	// If a crash interrupted Trim, any of the old segments may still exist. If the gap has another cause, verify
@@ -185,7 +185,7 @@ func (s *scan) readSegments(indexes []uint64) error {
 			return err
 		}
 		if seg.header.generation != s.generation || seg.header.index != index {
-			return corrupt("%s says that it is %s", seg.name, seg.header.fileName())
+			return corrupt("%s has the header of %s", seg.name, seg.header.fileName())
 		}
 		if seg.header.mapID != s.dir.Map {
 			return fmt.Errorf("%s belongs to map %d, not to map %d", seg.name, seg.header.mapID, s.dir.Map)
@@ -197,10 +197,10 @@ func (s *scan) readSegments(indexes []uint64) error {
 			return fmt.Errorf("%s, after %s: %w", seg.name, s.history.last, seg.content.versionErr)
 		}
 		if tailSeen && seg.content.hasBatch() {
-			return corrupt("records after %s are damaged, and %s was written later", before, seg.name)
+			return corrupt("corrupt records after %s, followed by later writes in %s", before, seg.name)
 		}
 		if seg.content.hasLaterHeader {
-			return corrupt("records after %s are damaged, and later ones in %s are not", s.history.last, seg.name)
+			return corrupt("corrupt records after %s, followed by a valid batch in %s", s.history.last, seg.name)
 		}
 		s.segments = append(s.segments, seg)
 		if seg.content.hasBatch() {
@@ -230,12 +230,12 @@ func (s *scan) verify() error {
 	}
 	switch {
 	case first > snapshot+1:
-		return corrupt("the journal begins at record %d, and nothing is left of those from %d on",
+		return corrupt("journal starts at record %d: missing records from %d",
 			first, snapshot+1)
 	case last < snapshot:
-		return corrupt("the journal ends at record %d, and the snapshot shows that %d was committed", last, snapshot)
+		return corrupt("journal ends at record %d, but the snapshot shows that %d was committed", last, snapshot)
 	case last < tornCommit:
-		return corrupt("the journal ends at record %d, and a later one shows that %d was committed", last, tornCommit)
+		return corrupt("journal ends at record %d, but a later record shows that %d was committed", last, tornCommit)
 	}
 	if first == 0 {
 		s.history.last = s.history.snapshot
@@ -428,7 +428,7 @@ func (s *scan) repair() (Quarantined, *scan, error) {
 		// The node must be able to start on a full disk, so the batch is dropped without a copy. A torn batch was
 		// never acknowledged. If it is a damaged one instead, other replicas have its records.
 		s.dir.Log.Error().Err(err).Stringer("after", s.history.last).
-			Msg("an unfinished batch is dropped, there is no room to set it aside")
+			Msg("discarding torn batch: insufficient disk space to quarantine it")
 		quarantined, err = Quarantined{}, nil
 	}
 	if err != nil {
@@ -447,7 +447,7 @@ func (s *scan) repair() (Quarantined, *scan, error) {
 		return quarantined, nil, err
 	}
 	if rescan.torn || rescan.history.last != s.history.last {
-		return quarantined, nil, fmt.Errorf("%s cannot be repaired: what was written to it is not what it reads",
+		return quarantined, nil, fmt.Errorf("repair %s: data read back differs from data written",
 			seg.name)
 	}
 	return quarantined, rescan, nil

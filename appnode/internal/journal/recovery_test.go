@@ -238,7 +238,7 @@ func TestAJournalThatEndsBeforeItsSnapshotIsCorruption(t *testing.T) {
 	clear(all[segmentName(1, 0)][end:])
 	_, opened, err := Open(options(holding(t, all)))
 	require.NoError(t, err)
-	require.Contains(t, opened.Corrupt, "ends at record 5, and the snapshot shows that 10 was committed")
+	require.Contains(t, opened.Corrupt, "ends at record 5, but the snapshot shows that 10 was committed")
 }
 
 func TestATornBatchKeepsItsWholeRecords(t *testing.T) {
@@ -323,7 +323,7 @@ func TestARecordOfALaterVersionIsLeftAlone(t *testing.T) {
 			resum(b[offLength:], b)
 			later := holding(t, all)
 			_, _, err := Open(options(later))
-			require.ErrorContains(t, err, "use the program that wrote it")
+			require.ErrorContains(t, err, "use the version that wrote it")
 			require.Equal(t, all, files(t, later))
 		}
 	}

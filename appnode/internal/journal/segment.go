@@ -175,7 +175,7 @@ func (s *segment) eraseBatch(n int, reserve *disk.Reserve) error {
 		return s.releaseTail(reserve)
 	}
 	if err != nil {
-		return fmt.Errorf("take records back: %w", err)
+		return fmt.Errorf("roll back batch: %w", err)
 	}
 	return s.syncTail()
 }
@@ -184,7 +184,7 @@ func (s *segment) eraseBatch(n int, reserve *disk.Reserve) error {
 // reads as zeros. After an error the segment is unusable.
 func (s *segment) releaseTail(reserve *disk.Reserve) error {
 	if err := reserve.Do(func() error { return punchHole(s.file, s.end, s.size) }); err != nil {
-		return fmt.Errorf("free the end of the segment: %w", err)
+		return fmt.Errorf("deallocate segment tail: %w", err)
 	}
 	return s.syncTail()
 }
@@ -193,7 +193,7 @@ func (s *segment) releaseTail(reserve *disk.Reserve) error {
 // another segment.
 func (s *segment) syncTail() error {
 	if err := s.file.Datasync("journal sync"); err != nil {
-		return fmt.Errorf("sync the end of the segment: %w: %w", ErrAtRisk, err)
+		return fmt.Errorf("sync segment tail: %w: %w", ErrAtRisk, err)
 	}
 	return nil
 }

@@ -71,7 +71,7 @@ func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 		return fmt.Errorf("write snapshot at %s: %w", m.Position, err)
 	}
 	if err := j.opts.FS.SyncDir("journal snapshot", j.opts.Dir); err != nil {
-		return j.fail(fmt.Errorf("sync the directory of the snapshot at %s: %w", m.Position, err))
+		return j.fail(fmt.Errorf("sync directory for snapshot at %s: %w", m.Position, err))
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -82,7 +82,7 @@ func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 // withBoundaries returns m with the boundaries up to m.Position. It refuses the description of another map.
 func (j *Journal) withBoundaries(m Meta) (Meta, error) {
 	if m.Map != j.opts.Map {
-		return m, fmt.Errorf("a snapshot of map %d does not belong to the journal of map %d", m.Map, j.opts.Map)
+		return m, fmt.Errorf("snapshot belongs to map %d, not to map %d", m.Map, j.opts.Map)
 	}
 	all := j.Boundaries()
 	n := slices.IndexFunc(all, func(b protocol.Boundary) bool { return b.First > m.Position.Seq })
@@ -102,7 +102,7 @@ func (j *Journal) beginSnapshot(p protocol.Position) error {
 	defer j.mu.Unlock()
 	epoch, ok := epochAt(j.boundaries, p.Seq)
 	if !ok || epoch != p.Epoch || p.Seq > j.last.Seq || p.Seq < j.snapshot.Seq {
-		return fmt.Errorf("a snapshot at %s does not fit the journal, whose snapshot is at %s and whose end at %s",
+		return fmt.Errorf("invalid snapshot position %s: current snapshot is at %s and journal ends at %s",
 			p, j.snapshot, j.last)
 	}
 	j.pendingSnapshot = p.Seq
@@ -125,7 +125,7 @@ func (j *Journal) Trim(keep protocol.Seq) error {
 	if err != nil || len(old)+len(j.undeleted) == 0 {
 		return err
 	}
-	j.opts.Log.Debug().Int("segments", len(old)).Uint64("first", uint64(j.First())).Msg("journal trimmed")
+	j.opts.Log.Debug().Int("segments", len(old)).Uint64("first", uint64(j.First())).Msg("trimmed journal")
 	for _, s := range old {
 		j.undeleted = append(j.undeleted, s.header.fileName())
 	}
@@ -196,7 +196,7 @@ func openSnapshotFile(d directory, op string) (*snapshotFile, error) {
 		// The file is either damaged or of another map. Only the checksum at its end tells which.
 		_, err = io.Copy(io.Discard, f)
 		if err == nil {
-			err = fmt.Errorf("the snapshot belongs to map %d, not to map %d", f.meta.Map, d.Map)
+			err = fmt.Errorf("snapshot belongs to map %d, not to map %d", f.meta.Map, d.Map)
 		}
 	}
 	if err != nil {
@@ -283,7 +283,7 @@ func (d directory) receiveSnapshot(
 		}
 		m = dec.meta
 		if m.Map != d.Map {
-			return fmt.Errorf("it is of map %d, and the journal of map %d", m.Map, d.Map)
+			return fmt.Errorf("snapshot belongs to map %d, not to map %d", m.Map, d.Map)
 		}
 		if err := read(m, dec); err != nil {
 			return err
@@ -319,10 +319,10 @@ func (j *Journal) switchGeneration(temp string, generation uint64, m Meta) error
 	if err != nil {
 		// It is unknown whether the rename took effect, and so which segments are
 		// valid. The next Open finds out.
-		return errors.Join(j.fail(fmt.Errorf("rename the snapshot: %w", err)), s.file.Close())
+		return errors.Join(j.fail(fmt.Errorf("rename snapshot: %w", err)), s.file.Close())
 	}
 	if err := j.preparer.dropNext(); err != nil {
-		j.opts.Log.Warn().Err(err).Msg("a prepared segment could not be removed")
+		j.opts.Log.Warn().Err(err).Msg("failed to remove preallocated segment")
 	}
 	j.mu.Lock()
 	old := j.segments
@@ -334,7 +334,7 @@ func (j *Journal) switchGeneration(temp string, generation uint64, m Meta) error
 	j.mu.Unlock()
 	j.preparer.start(j.active(), 0)
 	if err := j.dir.removeSegments("journal install", old); err != nil {
-		j.opts.Log.Warn().Err(err).Msg("replaced segments could not be removed")
+		j.opts.Log.Warn().Err(err).Msg("failed to remove obsolete segments")
 	}
 	return nil
 }
@@ -385,7 +385,7 @@ func (p *pacedWriter) Write(b []byte) (int, error) {
 	}
 	p.unsynced = 0
 	if err := p.file.Datasync(p.op); err != nil {
-		return n, fmt.Errorf("sync a part: %w", err)
+		return n, fmt.Errorf("sync partial snapshot: %w", err)
 	}
 	if p.awaited != nil && !p.awaited.Load() {
 		time.Sleep(min(max(time.Since(p.start), minSyncPause), maxSyncPause))

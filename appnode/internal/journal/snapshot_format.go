@@ -41,7 +41,7 @@ type Meta struct {
 // check returns an error unless the boundaries begin at record 1, ascend, and end in the epoch of the position.
 func (m *Meta) check() error {
 	if len(m.Boundaries) == 0 || m.Boundaries[0].First != 1 {
-		return fmt.Errorf("the epochs of the snapshot at %s do not begin at record 1", m.Position)
+		return fmt.Errorf("epoch boundaries of snapshot at %s do not start at record 1", m.Position)
 	}
 	var before protocol.Boundary
 	for _, b := range m.Boundaries {
@@ -52,7 +52,7 @@ func (m *Meta) check() error {
 		before = b
 	}
 	if before.Epoch != m.Position.Epoch || before.First > m.Position.Seq {
-		return fmt.Errorf("the snapshot is at %s, and its last epoch %d begins at record %d",
+		return fmt.Errorf("snapshot position %s does not match its last epoch %d, which starts at record %d",
 			m.Position, before.Epoch, before.First)
 	}
 	return nil
@@ -70,10 +70,10 @@ func encodeHead(generation uint64) []byte {
 func parseHead(b []byte) (generation uint64, err error) {
 	sum := binary.LittleEndian.Uint32(b[20:])
 	if string(b[:8]) != snapshotMagic || crc32.Checksum(b[:20], castagnoli) != sum {
-		return 0, corrupt("the head of the snapshot is damaged")
+		return 0, corrupt("snapshot header is corrupt")
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != format {
-		return 0, formatError("the snapshot", v)
+		return 0, formatError("snapshot", v)
 	}
 	return binary.LittleEndian.Uint64(b[12:]), nil
 }
@@ -88,8 +88,8 @@ func encodeSnapshot(w io.Writer, generation uint64, m Meta, state func(io.Writer
 		return fmt.Errorf("encode snapshot meta: %w", err)
 	}
 	if len(meta) > maxMeta {
-		return fmt.Errorf("the meta part of the snapshot would have %d bytes, "+
-			"and at most %d can be read: too many epochs", len(meta), maxMeta)
+		return fmt.Errorf("snapshot metadata of %d bytes "+
+			"exceeds the limit of %d: too many epochs", len(meta), maxMeta)
 	}
 	if _, err := w.Write(encodeHead(generation)); err != nil {
 		return err
@@ -189,14 +189,14 @@ func (d *decoder) readHead() error {
 	}
 	n := binary.LittleEndian.Uint32(size[:])
 	if n > maxMeta {
-		return corrupt("the meta part of the snapshot claims %d bytes, and at most %d are written", n, maxMeta)
+		return corrupt("snapshot metadata length %d exceeds the limit of %d", n, maxMeta)
 	}
 	meta := make([]byte, n)
 	if err := d.readFull(meta); err != nil {
 		return err
 	}
 	if err := json.Unmarshal(meta, &d.meta); err != nil {
-		return corrupt("the meta part of the snapshot cannot be read: %v", err)
+		return corrupt("invalid snapshot metadata: %v", err)
 	}
 	if err := d.meta.check(); err != nil {
 		return corrupt("%v", err)
@@ -233,7 +233,7 @@ func (d *decoder) nextChunk() error {
 	}
 	n := binary.LittleEndian.Uint32(size[:])
 	if n > chunkSize {
-		return corrupt("a chunk of the snapshot claims %d bytes, and at most %d are written", n, chunkSize)
+		return corrupt("snapshot chunk length %d exceeds the limit of %d", n, chunkSize)
 	}
 	d.remaining = int(n)
 	if n > 0 {
@@ -249,7 +249,7 @@ func (d *decoder) nextChunk() error {
 		return err
 	}
 	if binary.LittleEndian.Uint32(sum[:]) != want || binary.LittleEndian.Uint64(total[:]) != d.total {
-		return corrupt("the checksum of the snapshot is wrong")
+		return corrupt("snapshot checksum mismatch")
 	}
 	return io.EOF
 }
@@ -267,7 +267,7 @@ func (d *decoder) readFull(b []byte) error {
 // returns other errors unchanged.
 func eofAsCorruption(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return corrupt("the snapshot is cut short")
+		return corrupt("snapshot is truncated")
 	}
 	return err
 }

@@ -65,7 +65,7 @@ func TestSnapshotsThatDoNotFitTheJournalAreRefused(t *testing.T) {
 	p := protocol.Position{Epoch: 2, Seq: 8}
 	require.NoError(t, j.WriteSnapshot(meta(p), writeState(p)))
 	for _, bad := range []protocol.Position{{Epoch: 2, Seq: 11}, {Epoch: 1, Seq: 9}, {Epoch: 2, Seq: 7}, {}} {
-		require.ErrorContains(t, j.WriteSnapshot(meta(bad), writeState(bad)), "does not fit the journal")
+		require.ErrorContains(t, j.WriteSnapshot(meta(bad), writeState(bad)), "invalid snapshot position")
 	}
 	m := meta(j.Last())
 	m.Map = 1
@@ -107,7 +107,7 @@ func TestACutWaitsForNoSnapshotAndGoesNotBelowIt(t *testing.T) {
 	p := protocol.Position{Epoch: 1, Seq: 3}
 	require.NoError(t, j.WriteSnapshot(meta(p), func(w io.Writer) error {
 		_, err := j.Truncate(2)
-		require.ErrorContains(t, err, "the snapshot holds those up to 3")
+		require.ErrorContains(t, err, "snapshot includes records up to 3")
 		_, err = j.Truncate(3)
 		require.NoError(t, err)
 		write(t, j, 2, 1)
@@ -165,7 +165,7 @@ func TestASnapshotThatIsNotWholeChangesNothing(t *testing.T) {
 	}
 	for n := range good {
 		_, err := j.InstallSnapshot(bytes.NewReader(good[:n]), accept)
-		require.ErrorContains(t, err, "cut short", "%d bytes", n)
+		require.ErrorContains(t, err, "is truncated", "%d bytes", n)
 		bad := bytes.Clone(good)
 		bad[n] ^= 1 << (n % 8)
 		_, err = j.InstallSnapshot(bytes.NewReader(bad), accept)
@@ -233,7 +233,7 @@ func TestADamagedSnapshotFileIsCorruption(t *testing.T) {
 	b[8] = 9
 	resum(b[:20], b[20:])
 	_, _, err := Open(options(holding(t, all)))
-	require.ErrorContains(t, err, "the snapshot is of format 9")
+	require.ErrorContains(t, err, "snapshot has unsupported format 9")
 	b[8] = format
 	resum(b[:20], b[20:])
 
@@ -244,7 +244,7 @@ func TestADamagedSnapshotFileIsCorruption(t *testing.T) {
 	delete(all, segmentName(1, 1))
 	_, opened, err = Open(options(holding(t, all)))
 	require.NoError(t, err)
-	require.Contains(t, opened.Corrupt, "no segment of generation 1")
+	require.Contains(t, opened.Corrupt, "missing segments for snapshot generation 1")
 }
 
 func TestMetaOfNoPossibleSnapshotIsRefused(t *testing.T) {

@@ -74,12 +74,12 @@ func (j *Journal) Truncate(after protocol.Seq) (Quarantined, error) {
 	floor := max(j.snapshot.Seq, j.pendingSnapshot)
 	j.mu.RUnlock()
 	if after < floor || after+1 < j.First() {
-		return Quarantined{}, fmt.Errorf("the journal cannot be cut after record %d: the snapshot holds those up to %d",
+		return Quarantined{}, fmt.Errorf("cannot truncate after record %d: snapshot includes records up to %d",
 			after, floor)
 	}
 	quarantined, err := j.quarantineRecords(after+1, last.Seq)
 	if err != nil {
-		return Quarantined{}, fmt.Errorf("set records from %d aside: %w", after+1, err)
+		return Quarantined{}, fmt.Errorf("quarantine records from %d: %w", after+1, err)
 	}
 	committed, err := j.truncateAt(after)
 	if !committed && (disk.IsFull(err) || IsCorrupt(err)) {
@@ -87,7 +87,7 @@ func (j *Journal) Truncate(after protocol.Seq) (Quarantined, error) {
 		return Quarantined{}, errors.Join(err, j.opts.FS.Remove("journal aside", quarantined.File))
 	}
 	if err != nil {
-		return quarantined, j.fail(fmt.Errorf("cut after record %d: %w", after, err))
+		return quarantined, j.fail(fmt.Errorf("truncate after record %d: %w", after, err))
 	}
 	return quarantined, nil
 }
@@ -131,7 +131,7 @@ func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
 	for at := base; ; {
 		m, ok := parseBatchHeader(b[at-base:], s.seed, at)
 		if !ok {
-			return batch{}, fmt.Errorf("%w: no mark at byte %d of the segment", ErrCorrupt, at)
+			return batch{}, fmt.Errorf("%w: no batch header at segment offset %d", ErrCorrupt, at)
 		}
 		next := at + BatchHeaderSize + int64(m.length)
 		if m.first+protocol.Seq(m.count) <= seq {
@@ -218,13 +218,13 @@ func (c truncateIntent) encode() []byte {
 // parseTruncateIntent is the inverse of encode. name is the file's name, for errors.
 func parseTruncateIntent(name string, b []byte) (c truncateIntent, err error) {
 	if len(b) != intentSize || string(b[:8]) != intentMagic {
-		return c, corrupt("%s is not the note of a cut", name)
+		return c, corrupt("%s is not a truncation intent", name)
 	}
 	sum := binary.LittleEndian.Uint32(b[12:])
 	b = append([]byte(nil), b...)
 	binary.LittleEndian.PutUint32(b[12:], 0)
 	if crc32.Checksum(b, castagnoli) != sum {
-		return c, corrupt("%s is damaged", name)
+		return c, corrupt("%s is corrupt", name)
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != format {
 		return c, formatError(name, v)
@@ -259,7 +259,7 @@ func (d directory) finishTruncation() error {
 		return err
 	}
 	d.Log.Info().Uint64("segment", intent.index).Int64("offset", intent.offset).
-		Msg("finishing an interrupted cut of the journal")
+		Msg("resuming interrupted journal truncation")
 	return d.applyIntent(intent)
 }
 
@@ -273,7 +273,7 @@ func (d directory) writeIntent(intent truncateIntent) error {
 		// The error may have come after the rename, so the file may exist.
 		if removeErr := d.removeFiles("journal cut", []string{intentName}); removeErr != nil {
 			// The cause is not wrapped: even if it is a full disk, the journal must not take further writes.
-			return errors.New("take back the note of a cut: " + removeErr.Error())
+			return errors.New("roll back truncation intent: " + removeErr.Error())
 		}
 	}
 	return err
@@ -308,7 +308,7 @@ func (d directory) zeroTail(intent truncateIntent) (err error) {
 	name := segmentName(intent.generation, intent.index)
 	f, err := d.FS.OpenFile("journal cut", d.path(name), os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
-		return corrupt("%s is missing, which was being cut", name)
+		return corrupt("cannot finish truncation: %s is missing", name)
 	}
 	if err != nil {
 		return err

@@ -137,7 +137,7 @@ func (f expectedFile) checkSnapshot(r io.Reader) error {
 		return err
 	}
 	if dec.generation != f.generation || dec.meta.Position.Seq < f.last {
-		return corrupt("the snapshot is an older copy: it ends at record %d instead of %d", dec.meta.Position.Seq, f.last)
+		return corrupt("snapshot is stale: it ends at record %d instead of %d", dec.meta.Position.Seq, f.last)
 	}
 	return nil
 }
@@ -153,7 +153,7 @@ func (f expectedFile) checkSegment(r io.Reader) error {
 		return corrupt("%s is truncated: it has %d bytes instead of %d", f.name, n, f.size)
 	}
 	if !slices.Equal(b[:segmentHeaderSize], f.header.encode()) {
-		return corrupt("the header of %s is corrupt", f.name)
+		return corrupt("header of %s is corrupt", f.name)
 	}
 	// Up to its snapshot position, a history checks the epoch of each record against the boundaries.
 	h := history{mapID: f.header.mapID, boundaries: f.boundaries, snapshot: protocol.Position{Seq: f.last}}
@@ -177,7 +177,7 @@ func (j *Journal) Rotate() (protocol.Seq, error) {
 	}
 	defer func() { j.preparer.start(j.active(), 0) }()
 	if err := j.preparer.dropNext(); err != nil {
-		return 0, fmt.Errorf("remove prepared segment: %w", err)
+		return 0, fmt.Errorf("remove preallocated segment: %w", err)
 	}
 	s, err := j.dir.createSegment("journal prepare", j.generation, j.active().header.index+1,
 		j.opts.firstSegmentSize(), j.stop)

@@ -48,7 +48,7 @@ func (j *Journal) Write(batch []byte, written func() error) error {
 		return err
 	}
 	if len(batch) <= BatchHeaderSize {
-		return fmt.Errorf("a batch of %d bytes holds no record: %d are for the mark", len(batch), BatchHeaderSize)
+		return fmt.Errorf("batch of %d bytes contains no records after its %d-byte header", len(batch), BatchHeaderSize)
 	}
 	checked, err := j.checkBatch(batch[BatchHeaderSize:])
 	if err != nil {
@@ -118,7 +118,7 @@ func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 func checkFollows(r *Record, mapID protocol.MapID, last protocol.Position) error {
 	switch {
 	case r.Map != mapID:
-		return fmt.Errorf("record %s is of map %d, and the journal of map %d", r.Position(), r.Map, mapID)
+		return fmt.Errorf("record %s belongs to map %d, not to map %d", r.Position(), r.Map, mapID)
 	case r.Seq != last.Seq+1 || r.Epoch < last.Epoch:
 		return fmt.Errorf("record %s cannot follow %s", r.Position(), last)
 	}
@@ -250,7 +250,7 @@ func (j *Journal) ensureSegment(n int64, epochStart bool) error {
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("prepare a segment: %w", err)
+	err = fmt.Errorf("preallocate segment: %w", err)
 	if disk.IsFull(err) {
 		return err
 	}

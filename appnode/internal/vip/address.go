@@ -23,14 +23,14 @@ func Parse(text string) (Address, error) {
 	ip, err := netip.ParseAddr(host)
 	switch {
 	case err != nil || ip.Zone() != "":
-		return Address{}, fmt.Errorf("--vip %q is no IP address: "+
-			"give one without a port or a prefix length, such as 10.0.0.100, fd00::100 or 10.0.0.100@eth0", text)
+		return Address{}, fmt.Errorf("--vip %q is not an IP address: "+
+			"omit the port and prefix length, for example 10.0.0.100, fd00::100 or 10.0.0.100@eth0", text)
 	case !ip.IsGlobalUnicast():
-		return Address{}, fmt.Errorf("--vip %s is a loopback, link-local or group address: "+
-			"choose a free one in the network of the nodes", ip)
+		return Address{}, fmt.Errorf("--vip %s is a loopback, link-local or multicast address: "+
+			"choose an unused address in the nodes' subnet", ip)
 	case named && (name == "" || len(name) > maxInterfaceName):
-		return Address{}, fmt.Errorf("--vip %q needs the name of an interface after the @, "+
-			"of 1 to %d bytes, such as eth0", text, maxInterfaceName)
+		return Address{}, fmt.Errorf("--vip %q requires an interface name "+
+			"of 1 to %d bytes after the @, such as eth0", text, maxInterfaceName)
 	}
 	return Address{ip.Unmap(), name}, nil
 }
@@ -51,10 +51,10 @@ func (a Address) chooseInterface(interfaces []netInterface) (int, error) {
 		for _, p := range iface.addresses {
 			switch {
 			case p.Addr() == a.IP:
-				return 0, fmt.Errorf("it is already an address of %s on this machine: remove it there, or choose a free one",
+				return 0, fmt.Errorf("address is already assigned to %s on this machine: remove it, or choose an unused one",
 					iface.name)
 			case p.Contains(a.IP) && isReserved(p, a.IP):
-				return 0, fmt.Errorf("it stands for the whole network %s: choose the address of a single machine", p.Masked())
+				return 0, fmt.Errorf("address is the network or broadcast address of %s: choose a host address", p.Masked())
 			case a.Interface == "" && p.Contains(a.IP):
 				candidates = append(candidates, iface.name)
 			case iface.isEthernet && p.Addr().IsGlobalUnicast() && !slices.Contains(networks, p.Masked().String()):
@@ -69,17 +69,17 @@ func (a Address) chooseInterface(interfaces []netInterface) (int, error) {
 	candidates = slices.Compact(candidates) // an interface can have several addresses in one network
 	switch {
 	case len(candidates) == 0 && a.Interface != "":
-		return 0, fmt.Errorf("this machine has no interface %s: name one of %s", a.Interface, strings.Join(names, ", "))
+		return 0, fmt.Errorf("interface %s not found: specify one of %s", a.Interface, strings.Join(names, ", "))
 	case len(candidates) == 0:
-		return 0, fmt.Errorf("it is in no network of this machine: add @INTERFACE, or choose an address in one of [%s]",
+		return 0, fmt.Errorf("address is not in a local subnet: add @INTERFACE, or choose an address in one of [%s]",
 			strings.Join(networks, ", "))
 	case len(candidates) > 1:
-		return 0, fmt.Errorf("several interfaces are in its network: add @%s", strings.Join(candidates, " or @"))
+		return 0, fmt.Errorf("several interfaces are in the address's subnet: add @%s", strings.Join(candidates, " or @"))
 	}
 	i := slices.Index(names, candidates[0])
 	if !interfaces[i].isEthernet {
-		return 0, fmt.Errorf("%s has no ARP or neighbor discovery, so other machines would not find the address: "+
-			"choose one in an Ethernet network", candidates[0])
+		return 0, fmt.Errorf("%s does not support ARP or neighbor discovery, so the address would be unreachable: "+
+			"choose an address on an Ethernet network", candidates[0])
 	}
 	return i, nil
 }

@@ -196,7 +196,7 @@ func (h *Holder) prepare(ctx context.Context, n Node) bool {
 		case err != nil:
 			h.publishFault(err)
 		case time.Since(start) >= conflictDelay:
-			h.publishFault(fmt.Errorf("the machine with the hardware address %s has it, and is no node of this cluster: "+
+			h.publishFault(fmt.Errorf("address is in use by a machine outside this cluster (MAC address %s): "+
 				"remove the address there, or choose another one", owner))
 		}
 		if wake.Sleep(ctx, prepareInterval) != nil {
@@ -330,11 +330,11 @@ func (h *Holder) publishState(next protocol.AddressState) {
 	case next == was:
 		return
 	case next == protocol.AddressHeld:
-		h.log.Info().Msg("took the virtual address")
+		h.log.Info().Msg("acquired virtual IP")
 	case was == protocol.AddressHeld && next == protocol.AddressAwaited:
-		h.log.Warn().Msg("lost the virtual address: it could not be renewed")
+		h.log.Warn().Msg("lost virtual IP: failed to renew it")
 	case was == protocol.AddressReleasing:
-		h.log.Info().Msg("released the virtual address")
+		h.log.Info().Msg("released virtual IP")
 	}
 	status.State = next
 	h.status.Store(&status)
@@ -348,10 +348,10 @@ func (h *Holder) publishFault(err error) {
 		text = problem.Head(err.Error(), protocol.MaxFaultLength)
 	}
 	if text != status.Fault && err != nil {
-		h.log.Error().Err(err).Msg("cannot use the virtual address, and trying again")
+		h.log.Error().Err(err).Msg("virtual IP is unusable, retrying")
 	}
 	if status.Fault != "" && err == nil {
-		h.log.Info().Msg("can use the virtual address again")
+		h.log.Info().Msg("virtual IP is usable again")
 	}
 	status.Usable, status.Fault = err == nil, text
 	h.status.Store(&status)

@@ -65,11 +65,11 @@ func (k *kernel) Check() error {
 	k.link = link
 	switch name, flags := link.Attrs().Name, link.Attrs().RawFlags; {
 	case flags&unix.IFF_UP == 0:
-		return fmt.Errorf("%s is down: set it up", name)
+		return fmt.Errorf("%s is down: bring it up", name)
 	case flags&unix.IFF_LOWER_UP == 0:
 		return fmt.Errorf("%s has no carrier: check its cable and the switch", name)
 	case k.IP.Is6() && isIPv6Disabled(name):
-		return fmt.Errorf("IPv6 is off on %s: set its sysctl disable_ipv6 to 0", name)
+		return fmt.Errorf("IPv6 is disabled on %s: set its sysctl disable_ipv6 to 0", name)
 	}
 	return nil
 }
@@ -90,11 +90,11 @@ func (k *kernel) findLink() (err error) {
 func (k *kernel) lookupLink() (netlink.Link, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
-		return nil, wrapError("list the interfaces", err)
+		return nil, wrapError("list interfaces", err)
 	}
 	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
-		return nil, wrapError("list the addresses", err)
+		return nil, wrapError("list addresses", err)
 	}
 	interfaces := make([]netInterface, len(links))
 	for i, l := range links {
@@ -359,7 +359,7 @@ func wrapError(op string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EAFNOSUPPORT):
-		return fmt.Errorf("no right to %s: the node needs CAP_NET_ADMIN and CAP_NET_RAW. "+
+		return fmt.Errorf("no permission to %s: the node requires CAP_NET_ADMIN and CAP_NET_RAW. "+
 			"For systemd, add the drop-in /usr/share/understudy/virtual-address.conf", op)
 	}
 	return fmt.Errorf("%s: %w", op, err)

@@ -39,7 +39,7 @@ func TestAnAddressThatTheNodeDidNotSetStays(t *testing.T) {
 		before := found()
 		require.NoError(t, k.Remove())
 		require.Equal(t, before, found(), text)
-		require.ErrorContains(t, k.Set(lifetime), "already an address of eth0", text)
+		require.ErrorContains(t, k.Set(lifetime), "already assigned to eth0", text)
 		require.Equal(t, before, found(), text)
 
 		require.NoError(t, netlink.AddrDel(link, static))
@@ -70,7 +70,7 @@ func TestCheckFollowsTheInterface(t *testing.T) {
 		require.NoError(t, k.Check(), "the address that the node has set is no conflict")
 
 		if os.WriteFile("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", []byte("1"), 0) == nil { // read-only in containers
-			require.ErrorContains(t, k.Check(), "IPv6 is off on eth0")
+			require.ErrorContains(t, k.Check(), "IPv6 is disabled on eth0")
 		}
 		require.NoError(t, netlink.LinkDel(link))
 	}

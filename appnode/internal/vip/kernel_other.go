@@ -6,5 +6,5 @@ import "errors"
 
 // Kernel returns an error: only Linux has addresses with a lifetime for both IPv4 and IPv6.
 func Kernel(Address) (Machine, error) {
-	return nil, errors.New("--vip needs Linux: start the node without it")
+	return nil, errors.New("--vip requires Linux: start the node without it")
 }

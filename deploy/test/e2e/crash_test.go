@@ -52,7 +52,7 @@ func TestAPrimaryThatRestartsEmptyIsNeverTrusted(t *testing.T) {
 	fresh, err := f.Heartbeat(t.Context(), primary)
 	require.NoError(t, err)
 	require.NotEqual(t, old.UUID, fresh.UUID)
-	require.Empty(t, f.said(primary, 0, "the journal is corrupt, waiting until this replica is removed from the in-sync set"))
+	require.Empty(t, f.said(primary, 0, "journal is corrupt, waiting for removal from the in-sync set"))
 }
 
 func TestAStandbyThatRestartsEmptyIsNeverPromoted(t *testing.T) {

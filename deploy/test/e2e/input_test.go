@@ -96,7 +96,7 @@ func (f *fixture) wrongCommandLines(t *testing.T) {
 	rejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
 	rejected(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
 	rejected(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
-	rejected(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "a node needs a name: --name app1")
+	rejected(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "node name is required, for example --name app1")
 }
 
 func (f *fixture) wrongRequests(t *testing.T, name string) {

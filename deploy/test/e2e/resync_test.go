@@ -27,7 +27,7 @@ func (f *fixture) fallBehind() {
 	// A segment of the journal goes with the second snapshot after it was filled. The first
 	// one may end where app2 does.
 	value, n := strings.Repeat("x", 1<<20), 0
-	trimmed := func() bool { return len(f.said("app1", 0, "journal trimmed")) > 1 }
+	trimmed := func() bool { return len(f.said("app1", 0, "trimmed journal")) > 1 }
 	f.await("app1 trims its journal", func() bool {
 		require.Equal(f.t, 204, f.put(soon, f.MonitorURL(), fmt.Sprintf("big-%d", n%3), value))
 		n++

@@ -297,12 +297,12 @@ func TestVirtualAddressesThatCannotBeUsed(t *testing.T) {
 			l := onEthernet(t, six)
 			l.restart("app1", "-vip", l.hosts["app2"].Address())
 			l.restart("app2", "-vip", map[bool]string{false: "192.0.2.100", true: "2001:db8::100"}[six])
-			l.awaitStatus("it is in no network of this machine: add @INTERFACE")
-			l.awaitStatus("has it, and is no node of this cluster")
+			l.awaitStatus("address is not in a local subnet: add @INTERFACE")
+			l.awaitStatus("address is in use by a machine outside this cluster")
 
 			require.NoError(t, l.Install("app2", cluster.Binaries{Appnode: l.withoutPermissions()}))
 			l.restart("app2", "-vip", l.address.String())
-			l.awaitStatus("the node needs CAP_NET_ADMIN and CAP_NET_RAW")
+			l.awaitStatus("the node requires CAP_NET_ADMIN and CAP_NET_RAW")
 			require.Equal(t, http.StatusNoContent, l.put(soon, l.URL("app2"), "k", "v"))
 		})
 	}

@@ -159,7 +159,7 @@ func TestALostRegistryIsAdoptedByForce(t *testing.T) {
 				}
 				c.net.HealAll()
 				c.waitInSync(first, second)
-				require.Equal(t, 1, c.logs.count("a forced failover gave up this replica's history"))
+				require.Equal(t, 1, c.logs.count("a forced failover discarded this replica's history"))
 				for _, name := range c.names() {
 					s, err := c.http.replica(name)
 					require.NoError(t, err)
@@ -342,7 +342,7 @@ func TestWhoWasAwayDuringAnAdoptionFollows(t *testing.T) {
 		c.mustPut("kept", "2")
 		c.start("app3")
 		c.waitInSync(c.names()...)
-		require.Zero(t, c.logs.count("a forced failover gave up this replica's history"), "it had nothing but what counts")
+		require.Zero(t, c.logs.count("a forced failover discarded this replica's history"), "it had nothing but what counts")
 		c.finish()
 	})
 }

@@ -28,7 +28,7 @@ func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
 		shows(spare, "first")
 		a := c.http.send(http.MethodGet, monitorAddress+"/v1/state?from="+spare, "")
 		require.Equal(t, problem.NotPrimary, a.code(), "%s", a.body)
-		require.ErrorContains(t, a.failure(), spare+" holds no copy of map default")
+		require.ErrorContains(t, a.failure(), spare+" has no replica of map default")
 
 		require.Equal(t, http.StatusOK, c.remove(leaver).status)
 		c.eventually("the spare is in its place", func() bool {
@@ -98,7 +98,7 @@ func TestARefusedNodeSaysWhyItIsNotReady(t *testing.T) {
 		time.Sleep(time.Second)
 		a := ready()
 		require.Equal(t, http.StatusServiceUnavailable, a.status)
-		require.Contains(t, string(a.body), "the monitors refuse this node: the data directory of "+spare+" was removed from the cluster: start it with an empty one to have it join again")
+		require.Contains(t, string(a.body), "the monitors reject this node: the data directory of "+spare+" was removed from the cluster: start it with an empty one to have it join again")
 	})
 }
 

@@ -123,7 +123,7 @@ func TestASpareDeletesItsCopyOnceItReachesThePrimary(t *testing.T) {
 		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
 		c.createMap("orders")
 		c.reconnect(far)
-		c.eventually("default is deleted", func() bool { return c.logs.count("deleting this one") > 0 })
+		c.eventually("default is deleted", func() bool { return c.logs.count("deleting stray replica") > 0 })
 		c.link(far, "app1", memnet.Link{}) // it may be a member of the new map
 		c.link(far, "app2", memnet.Link{})
 		c.waitMaps("all copies", whole)

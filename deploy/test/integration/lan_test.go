@@ -46,7 +46,7 @@ type addressFault string
 
 const (
 	noCarrier  addressFault = "eth1 has no carrier"
-	noRight    addressFault = "no right to set the address"
+	noRight    addressFault = "no permission to set the address"
 	noAnnounce addressFault = "cannot send on eth1"
 	filtered   addressFault = "a firewall drops all packets to the address"
 )

@@ -109,7 +109,7 @@ func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
 		time.Sleep(3 * daemon.FaultWarnDelay)
 		warnings := strings.Join(logs.matching(warning), "")
 		require.Regexp(c.t, `WRN cluster is unhealthy summary=.*no failover is possible.*`+primary+` is down.*`+gone, warnings)
-		require.Regexp(c.t, `WRN heartbeat not answered .*monitor=`+gone, warnings)
+		require.Regexp(c.t, `WRN heartbeat failed .*monitor=`+gone, warnings)
 		require.Len(c.t, logs.matching(warning), 2, "each once")
 
 		well := logs.count("cluster is healthy")

@@ -50,7 +50,7 @@ func TestAnOverrideLosesWhatItSaysAndNothingElse(t *testing.T) {
 		c.start(first)
 		c.waitInSync(first, second)
 		require.Equal(t, second, c.mapStatus().Primary)
-		require.Equal(t, 1, c.logs.count("a forced failover gave up this replica's history"))
+		require.Equal(t, 1, c.logs.count("a forced failover discarded this replica's history"))
 		for _, name := range c.names() {
 			s, err := c.http.replica(name)
 			require.NoError(t, err)

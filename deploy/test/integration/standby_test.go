@@ -196,7 +196,7 @@ func TestFailedSyncAtPrimary(t *testing.T) {
 		c.net.Crash(primary)
 		c.start(primary)
 		c.finish()
-		require.Equal(t, 1, c.logs.count("setting its data aside"))
+		require.Equal(t, 1, c.logs.count("quarantining its data"))
 	})
 }
 

@@ -325,7 +325,7 @@ func TestAStrangerHasTheAddress(t *testing.T) {
 	inBubble(t, two(), func(t *testing.T, c *cluster) {
 		v := addAddress(c, &lan{anonymous: true})
 		c.eventually("both nodes say so", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
-		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual IP 10.0.0.100: the machine with the hardware address 02:00:00:00:00:09 has it")
+		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual IP 10.0.0.100: address is in use by a machine outside this cluster (MAC address 02:00:00:00:00:09)")
 		require.Empty(t, v.lan.holders())
 		c.mustPut("k", "v")
 		v.lan.with(func() { v.lan.anonymous = false })
