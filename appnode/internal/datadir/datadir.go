@@ -1,25 +1,25 @@
-// Package datadir manages a node's data directory: its lock, its identity, and the small files that must survive a
-// restart. [Open] returns a [Dir], which has all operations.
+// Package datadir manages a node's data directory: its lock, its identity, and the metadata files that must survive a
+// restart. All operations are methods of the [Dir] returned by [Open].
 //
-//	identity.json          cluster, uuid, boot count, maps with data here, dropped maps
-//	accepted.json          the accepted epoch of each map
-//	monitors.json          addresses of the monitors
-//	users.json             users with their rights, and the SHA-256 of their passwords
-//	stamp.json             the newest stamp of the monitors' registry
-//	stamp-2.json           the same; the two files take turns
-//	level.json             the cluster's feature level, if it is above 0
-//	memory.json            the limits of the other nodes, if they differ from this node's
-//	virtual-address.json   the virtual address that was found to be free
-//	lock                   locked while a process uses the directory
-//	reserve                disk space for necessary writes when the disk is full
-//	maps/ID/               the journal of a map, which package journal manages
-//	maps/ID.failed         why the data of a map must not be used
-//	aside/                 damaged and replaced data, kept for the operator
+//	identity.json         cluster ID, UUID, incarnation count, local maps, deleted maps
+//	accepted.json         accepted epoch of each map
+//	monitors.json         monitor addresses
+//	users.json            users, their permissions and SHA-256 password hashes
+//	stamp.json            latest registry generation
+//	stamp-2.json          the same; writes alternate between the two files
+//	level.json            cluster feature level, if above 0
+//	memory.json           peer memory limits, if they differ from this node's
+//	virtual-address.json  virtual IP that passed the conflict check
+//	lock                  locked while a process uses the directory
+//	reserve               space reserved for essential writes on a full disk
+//	maps/ID/              a map's journal, managed by package journal
+//	maps/ID.failed        failure marker: why the map's data must not be used
+//	aside/                quarantined data (corrupt or replaced), retained for the operator
 //
-// Read datadir.go first, for the identity. maps.go has what is stored about each map, stamp.go the stamp, and
-// files.go the other small files and their common format. scrub.go verifies and rewrites them.
+// Start with datadir.go, which manages the identity. maps.go stores per-map state, generation.go the registry
+// generation, and files.go the remaining metadata files and their common format. scrub.go verifies and repairs them.
 //
-// For package disk, the operation name of every file access is "datadir", except for the reserve, the stamp and
+// All file accesses use the package disk operation name "datadir", except those for the reserve, the generation and
 // scrubbing.
 package datadir
 
@@ -46,78 +46,78 @@ const (
 	quarantineName = "aside"
 )
 
-// ErrOtherCluster means that the data directory belongs to another cluster.
+// ErrOtherCluster indicates that the data directory belongs to a different cluster.
 var ErrOtherCluster = errors.New("data directory belongs to another cluster")
 
-// identity is the content of identity.json. It says which replicas this directory holds.
+// identity is the content of identity.json. It identifies the replicas stored in this directory.
 //
-// The monitors know a replica by the uuid of its directory, and not by the node's name or address. A uuid in the
-// in-sync set is a promise that this directory has every acknowledged write. A node that restarts on an empty disk
-// has the same name, but it gets a new uuid, and so cannot be promoted in place of the old replica.
+// The monitors identify a replica by its directory's UUID rather than by node name or address. Membership of a UUID in
+// the in-sync set guarantees that this directory contains every acknowledged write. A node that restarts on an empty
+// disk keeps its name but gets a new UUID, so it cannot be promoted in place of the old replica.
 //
-// The invariant is that a uuid never outlives its data unnoticed, and data never gets a new uuid. The obvious
-// start, which creates whatever is missing, would break both halves:
+// The invariant is that a UUID never silently outlives its data, and that data never gets a new UUID. Simply creating
+// whatever is missing at startup would violate both, so:
 //
-//   - If identity.json is damaged, or is missing beside other data, Open fails. A new uuid would present old data
+//   - Open fails if identity.json is corrupt, or is missing while other data exists. A new UUID would present old data
 //     as a new replica.
-//   - Maps lists each map whose data was created here. If that data is missing later, it counts as lost. It would
-//     otherwise pass for an empty replica that is in sync.
-//   - Boots is raised durably at each Open, so a restarted primary does not continue its old epoch. Copies of one
-//     directory have the same uuid and count, so a boot also has a random nonce, which is not stored.
-//   - Cluster cannot change once there is data, so one cluster's data is never offered to another.
+//   - Maps lists every map whose data was created here, so that missing data is detected as lost instead of being
+//     mistaken for an empty in-sync replica.
+//   - Every Open durably increments Incarnations, so a restarted primary does not resume its old epoch. Because clones
+//     of a directory share the UUID and count, an incarnation also includes a random nonce, which is not persisted.
+//   - Cluster is immutable once data exists, so one cluster's data is never offered to another.
 //
-// The file is replaced as a whole, under Dir.writeLock. After Open, the copy in memory changes only when the new
-// file is durable. Its map and slice are replaced and never modified, because callers keep them. See sections 3 and
-// 7 of pkg/protocol/DESIGN.md.
+// The file is replaced atomically under Dir.writeLock. After Open, the in-memory value is updated only once the new
+// file is durable. Its map and slice are copy-on-write, because callers retain them. See sections 3 and 7 of
+// pkg/protocol/DESIGN.md.
 type identity struct {
 	fileHeader
 	Cluster      string        `json:"cluster,omitempty"`
 	UUID         protocol.UUID `json:"uuid"`
 	Incarnations uint64        `json:"boots"`
-	// Maps has the names of the maps whose data was created here.
+	// Maps holds the names of the maps whose data was created here.
 	Maps map[protocol.MapID]string `json:"maps,omitempty"`
-	// Dropped lists the dropped maps, newest last, so that a rebuilt registry does not adopt them again.
+	// Dropped lists deleted maps, oldest first, so that a registry rebuild does not resurrect them.
 	Dropped []protocol.MapID `json:"dropped,omitempty"`
 }
 
-// Dir is an open and locked data directory. It is safe for concurrent use, except where a method says otherwise.
-// Queries of the identity and of the maps are answered from memory, and never wait for the disk.
+// Dir is an open, locked data directory. It is safe for concurrent use unless a method states otherwise. Identity and
+// map queries are served from memory and never block on I/O.
 type Dir struct {
-	// These fields do not change after Open.
+	// These fields are immutable after Open.
 	fs       disk.FS
 	dir      string
-	lock     io.Closer   // releases the lock on the file "lock"
-	lockInfo fs.FileInfo // describes that file, to notice when the directory is replaced
+	lock     io.Closer   // releases the file lock
+	lockInfo fs.FileInfo // of the lock file; used to detect that the directory was replaced
 	reserve  *disk.Reserve
 	random   io.Reader
-	nonce    string                   // the random part of this boot
-	scrubbed map[string]*scrubbedFile // by path
+	nonce    string                   // random part of this incarnation
+	scrubbed map[string]*scrubbedFile // keyed by path
 
-	// writeLock is held while identity.json, accepted.json or the files under maps/ change. It is acquired before
-	// mu. It is a channel, because tests stall the disk in virtual time, which does not advance while a goroutine
-	// waits for a mutex.
+	// writeLock serializes changes to identity.json, accepted.json and the files under maps/. It is acquired before mu.
+	// It is a channel because tests stall the disk in virtual time, which does not advance while a goroutine is blocked
+	// on a mutex.
 	writeLock chan struct{}
-	// pendingMarkers lists the failed maps whose marks must be stored before accepted.json is next written. writeLock
-	// guards it.
+	// pendingMarkers lists the failed maps whose markers must be persisted before the next write of accepted.json. It
+	// is guarded by writeLock.
 	pendingMarkers []protocol.MapID
 
-	// mu guards the fields below, and is never held during I/O. A change of the first three also needs writeLock,
-	// so its holder may read them without mu.
+	// mu guards the fields below and is never held during I/O. Modifying the first three also requires writeLock, so
+	// the holder of writeLock may read them without mu.
 	mu       sync.Mutex
 	identity identity
-	accepted map[protocol.MapID]protocol.Epoch // the content of accepted.json
-	failed   map[protocol.MapID]string         // the reason for each map that is marked as failed
-	// Callers enter their changes here before they wait for writeLock. One write of a file then stores the changes
-	// of all waiting callers.
-	pendingEpochs map[protocol.MapID]protocol.Epoch // the next content of accepted.json
+	accepted map[protocol.MapID]protocol.Epoch // contents of accepted.json
+	failed   map[protocol.MapID]string         // failure reason for each map marked as failed
+	// Callers stage their changes here before waiting for writeLock, so that a single write persists the changes of all
+	// waiters (group commit).
+	pendingEpochs map[protocol.MapID]protocol.Epoch // next contents of accepted.json
 	pendingNames  map[protocol.MapID]string         // maps to add to identity.Maps
 }
 
-// Open opens and locks the data directory dir, and creates it if it is new. It durably counts one more boot. random
-// provides the uuid of a new directory, and the random part of the boot.
+// Open opens and locks the data directory dir, creating it if necessary, and durably increments the incarnation count.
+// It reads the incarnation nonce, and the UUID of a new directory, from random.
 //
-// If another process uses the directory, the error wraps disk.ErrLocked. If identity.json is damaged, or is missing
-// beside other data, Open fails and creates no new identity.
+// If another process is using the directory, the error wraps disk.ErrLocked. If identity.json is corrupt, or is missing
+// while other data exists, Open fails without creating a new identity.
 func Open(fsys disk.FS, dir string, random io.Reader) (*Dir, error) {
 	if err := disk.MakeDir(fsys, op, dir); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
@@ -141,8 +141,8 @@ func Open(fsys disk.FS, dir string, random io.Reader) (*Dir, error) {
 	return d, nil
 }
 
-// load reads the locked directory, counts the boot, and finishes interrupted drops. The Dir is not shared yet, so
-// load uses its fields without locks.
+// load reads the locked directory, starts a new incarnation, and completes interrupted map deletions. It takes no locks
+// because d is not yet shared.
 func (d *Dir) load() (err error) {
 	if d.lockInfo, err = d.fs.Stat(op, filepath.Join(d.dir, lockName)); err != nil {
 		return err
@@ -177,10 +177,10 @@ func (d *Dir) load() (err error) {
 	if err := d.reserve.Fill(); !disk.IsFull(err) {
 		return err
 	}
-	return nil // the node must start on a full disk, even with an incomplete reserve
+	return nil // the node must start on a full disk, even if the reserve is incomplete
 }
 
-// readIdentity sets d.identity from identity.json, or to a new identity if there is no such file.
+// readIdentity loads d.identity from identity.json, or generates a new identity if the file does not exist.
 func (d *Dir) readIdentity() error {
 	b, err := disk.ReadFile(d.fs, op, filepath.Join(d.dir, identityName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -197,8 +197,7 @@ func (d *Dir) readIdentity() error {
 	return nil
 }
 
-// newIdentity sets d.identity to a new one with a random uuid. It refuses a directory that shows signs of earlier
-// use.
+// newIdentity initializes d.identity with a random UUID. It fails if the directory shows signs of previous use.
 func (d *Dir) newIdentity() error {
 	names, err := d.fs.ReadDir(op, d.dir)
 	if err != nil {
@@ -215,7 +214,7 @@ func (d *Dir) newIdentity() error {
 	return err
 }
 
-// randomHex returns n random bytes as hexadecimal digits.
+// randomHex returns n random bytes, hex-encoded.
 func (d *Dir) randomHex(n int) (string, error) {
 	b := make([]byte, n)
 	if _, err := io.ReadFull(d.random, b); err != nil {
@@ -224,29 +223,29 @@ func (d *Dir) randomHex(n int) (string, error) {
 	return hex.EncodeToString(b), nil
 }
 
-// UUID returns the directory's uuid, which names its replicas. It never changes.
+// UUID returns the directory's UUID, which identifies its replicas and never changes.
 func (d *Dir) UUID() protocol.UUID {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity.UUID
 }
 
-// Incarnation returns the identifier of this start of the node.
+// Incarnation returns the identifier of the current run of the node.
 func (d *Dir) Incarnation() protocol.Incarnation {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return protocol.Incarnation{Count: d.identity.Incarnations, Nonce: d.nonce}
 }
 
-// Cluster returns the id of the directory's cluster, or "" before it has joined one.
+// Cluster returns the ID of the directory's cluster, or "" if it has not joined one.
 func (d *Dir) Cluster() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity.Cluster
 }
 
-// SetCluster durably stores the cluster's id. If the directory belongs to another cluster and has the data of a
-// map, the error wraps ErrOtherCluster.
+// SetCluster persists the cluster ID. If the directory belongs to another cluster and contains map data, the error
+// wraps ErrOtherCluster.
 func (d *Dir) SetCluster(id string) error {
 	defer d.lockWrites()()
 	switch stored := d.identity.Cluster; {
@@ -260,7 +259,7 @@ func (d *Dir) SetCluster(id string) error {
 	return d.replaceIdentity(next)
 }
 
-// replaceIdentity writes a new identity, and uses it once it is durable. The caller holds writeLock.
+// replaceIdentity writes next and publishes it once it is durable. The caller must hold writeLock.
 func (d *Dir) replaceIdentity(next identity) error {
 	if err := d.writeIdentity(next); err != nil {
 		return err
@@ -279,20 +278,20 @@ func (d *Dir) writeIdentity(i identity) error {
 	return d.writeFile(filepath.Join(d.dir, identityName), b)
 }
 
-// lockWrites acquires writeLock, and returns the function that releases it.
+// lockWrites acquires writeLock and returns a function that releases it.
 func (d *Dir) lockWrites() (unlock func()) {
 	d.writeLock <- struct{}{}
 	return func() { <-d.writeLock }
 }
 
-// Reserve returns the disk space that is kept for necessary writes on a full disk.
+// Reserve returns the space reserved for essential writes on a full disk.
 func (d *Dir) Reserve() *disk.Reserve { return d.reserve }
 
-// LockFile returns the path of a file that exists as long as the directory is open, and whose contents do not matter.
+// LockFile returns the path of a file that exists while the directory is open. Its contents are irrelevant.
 func (d *Dir) LockFile() string { return filepath.Join(d.dir, lockName) }
 
-// CheckPath returns an error that wraps disk.ErrGone if the directory was deleted, renamed or replaced since Open,
-// or if its identity was deleted. The next start would not find the data.
+// CheckPath returns an error wrapping disk.ErrGone if the directory has been deleted, renamed or replaced since Open,
+// or if identity.json has been deleted. In those cases a restart would not find the data.
 func (d *Dir) CheckPath() error {
 	if err := disk.CheckPath(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo); err != nil {
 		return err

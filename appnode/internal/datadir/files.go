@@ -31,7 +31,7 @@ type monitorsFile struct {
 	Monitors []string `json:"monitors"`
 }
 
-// Monitors reads the addresses that [Dir.SetMonitors] stored last. It returns nil if there are none.
+// Monitors reads the addresses last stored by [Dir.SetMonitors], or returns nil if there are none.
 func (d *Dir) Monitors() ([]string, error) {
 	var f monitorsFile
 	if err := d.readOptional(monitorsName, &f); err != nil {
@@ -40,8 +40,7 @@ func (d *Dir) Monitors() ([]string, error) {
 	return f.Monitors, nil
 }
 
-// SetMonitors stores the addresses of the monitors, so that the node finds them after a
-// restart. It must not be called concurrently.
+// SetMonitors persists the monitor addresses for use after a restart. It must not be called concurrently.
 func (d *Dir) SetMonitors(addresses []string) error {
 	return d.writeJSON(monitorsName, &monitorsFile{Monitors: addresses})
 }
@@ -52,7 +51,7 @@ type usersFile struct {
 	Users protocol.Users `json:"users"`
 }
 
-// Users reads the list that [Dir.SetUsers] stored last. It returns the zero value if there is none.
+// Users reads the list last stored by [Dir.SetUsers], or returns the zero value if there is none.
 func (d *Dir) Users() (protocol.Users, error) {
 	var f usersFile
 	if err := d.readOptional(usersName, &f); err != nil {
@@ -61,7 +60,7 @@ func (d *Dir) Users() (protocol.Users, error) {
 	return f.Users, nil
 }
 
-// SetUsers stores the list of users. It must not be called concurrently.
+// SetUsers persists the user list. It must not be called concurrently.
 func (d *Dir) SetUsers(users protocol.Users) error {
 	return d.writeJSON(usersName, &usersFile{Users: users})
 }
@@ -72,7 +71,7 @@ type levelFile struct {
 	FeatureLevel protocol.FeatureLevel `json:"level"`
 }
 
-// FeatureLevel reads the feature level that [Dir.SetFeatureLevel] stored last. It returns 0 if there is none.
+// FeatureLevel reads the level last stored by [Dir.SetFeatureLevel], or returns 0 if there is none.
 func (d *Dir) FeatureLevel() (protocol.FeatureLevel, error) {
 	var f levelFile
 	if err := d.readOptional(levelName, &f); err != nil {
@@ -81,7 +80,7 @@ func (d *Dir) FeatureLevel() (protocol.FeatureLevel, error) {
 	return f.FeatureLevel, nil
 }
 
-// SetFeatureLevel stores the cluster's feature level. It must not be called concurrently.
+// SetFeatureLevel persists the cluster's feature level. It must not be called concurrently.
 func (d *Dir) SetFeatureLevel(level protocol.FeatureLevel) error {
 	return d.writeJSON(levelName, &levelFile{FeatureLevel: level})
 }
@@ -92,7 +91,7 @@ type memoryFile struct {
 	Nodes map[protocol.UUID]wire.MemoryLimits `json:"nodes"`
 }
 
-// MemoryLimits reads what [Dir.SetMemoryLimits] stored last. It returns nil if there is nothing.
+// MemoryLimits reads the limits last stored by [Dir.SetMemoryLimits], or returns nil if there are none.
 func (d *Dir) MemoryLimits() (map[protocol.UUID]wire.MemoryLimits, error) {
 	var f memoryFile
 	if err := d.readOptional(memoryName, &f); err != nil {
@@ -101,7 +100,7 @@ func (d *Dir) MemoryLimits() (map[protocol.UUID]wire.MemoryLimits, error) {
 	return f.Nodes, nil
 }
 
-// SetMemoryLimits stores the limits of other nodes. It must not be called concurrently.
+// SetMemoryLimits persists the memory limits of other nodes. It must not be called concurrently.
 func (d *Dir) SetMemoryLimits(nodes map[protocol.UUID]wire.MemoryLimits) error {
 	return d.writeJSON(memoryName, &memoryFile{Nodes: nodes})
 }
@@ -112,7 +111,7 @@ type vipFile struct {
 	Address string `json:"address"`
 }
 
-// VIP reads the address that [Dir.SetVIP] stored last. It returns "" if there is none.
+// VIP reads the address last stored by [Dir.SetVIP], or returns "" if there is none.
 func (d *Dir) VIP() (string, error) {
 	var f vipFile
 	if err := d.readOptional(vipName, &f); err != nil {
@@ -121,15 +120,15 @@ func (d *Dir) VIP() (string, error) {
 	return f.Address, nil
 }
 
-// SetVIP stores that no other machine was found to use a virtual address, so that the next
-// start need not check it again. It must not be called concurrently.
+// SetVIP records that a virtual IP passed the conflict check, so that later starts can skip the check. It must not be
+// called concurrently.
 func (d *Dir) SetVIP(address string) error {
 	return d.writeJSON(vipName, &vipFile{Address: address})
 }
 
-// checkFormats returns an error if any small file has a newer format. It runs before any of them is written, so an
-// older program leaves such a directory as it is. Other errors are left to the code that reads each file. It
-// also records the content of each valid file for [Dir.Scrub].
+// checkFormats returns an error if any metadata file has a newer format. It runs before any of them is written, so an
+// older binary leaves such a directory untouched. Other errors are left to each file's reader. It also caches the
+// contents of each valid file for [Dir.Scrub].
 func (d *Dir) checkFormats() error {
 	for _, name := range []string{
 		identityName, acceptedName, monitorsName, usersName, generationName, secondGenerationName, levelName, memoryName,
@@ -150,8 +149,8 @@ func (d *Dir) checkFormats() error {
 	return nil
 }
 
-// readOptional reads the small file name into v. If the file does not exist, v stays unchanged. After an error, v
-// may be filled in part.
+// readOptional decodes the named metadata file into v, leaving v unchanged if the file does not exist. On error, v may
+// be partially filled.
 func (d *Dir) readOptional(name string, v jsonFile) error {
 	b, err := disk.ReadFile(d.fs, op, filepath.Join(d.dir, name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -166,7 +165,7 @@ func (d *Dir) readOptional(name string, v jsonFile) error {
 	return nil
 }
 
-// writeJSON replaces the small file name by the encoding of v.
+// writeJSON replaces the named metadata file with the encoding of v.
 func (d *Dir) writeJSON(name string, v jsonFile) error {
 	b, err := encode(v)
 	if err == nil {
@@ -178,7 +177,7 @@ func (d *Dir) writeJSON(name string, v jsonFile) error {
 	return nil
 }
 
-// writeFile calls replaceFile, and records the new content for [Dir.Scrub].
+// writeFile calls replaceFile and caches the new contents for [Dir.Scrub].
 func (d *Dir) writeFile(name string, b []byte) error {
 	f := d.scrubbed[name]
 	if f == nil {
@@ -193,11 +192,11 @@ func (d *Dir) writeFile(name string, b []byte) error {
 	return nil
 }
 
-// replaceFile replaces the file at the path name atomically and durably. It uses the reserve if the disk is full.
+// replaceFile atomically and durably replaces the file at path name, using the reserve if the disk is full.
 //
-// If the data directory was deleted or replaced, it writes nothing: no start would read the file, and the path may
-// belong to another directory now. It still returns nil. An error would stop a replica whose data is now only in
-// memory, and that may be the last copy. [Dir.CheckPath] reports the condition instead.
+// If the data directory has been deleted or replaced, it skips the write, because the file would never be read and the
+// path may now belong to another directory. It returns nil in that case, since an error would stop a replica that now
+// exists only in memory and may be the last one. [Dir.CheckPath] reports the condition instead.
 func (d *Dir) replaceFile(name string, b []byte) error {
 	if disk.CheckPath(d.fs, op, filepath.Join(d.dir, lockName), d.lockInfo) != nil {
 		return nil
@@ -210,7 +209,7 @@ func (d *Dir) makeDir(name string) error {
 	return d.reserve.Do(func() error { return disk.MakeDir(d.fs, op, name) })
 }
 
-// removeAll removes a directory with everything in it.
+// removeAll removes dir recursively.
 func (d *Dir) removeAll(dir string) error {
 	names, err := d.fs.ReadDir(op, dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -231,8 +230,8 @@ func (d *Dir) removeAll(dir string) error {
 	return d.fs.Remove(op, dir)
 }
 
-// fileHeader is embedded in the content of every JSON file of the directory. Without its checksum, a flipped bit
-// could change a uuid or an epoch unnoticed.
+// fileHeader is embedded in every JSON file in the directory. Its checksum prevents a bit flip from silently changing a
+// UUID or an epoch.
 type fileHeader struct {
 	Format   uint32 `json:"format"`
 	Checksum string `json:"checksum"` // CRC-32C of the file as compact JSON, with this field empty
@@ -245,7 +244,7 @@ type jsonFile interface{ header() *fileHeader }
 
 var errCorrupt = errors.New("file is corrupt: checksum mismatch")
 
-// formatError is the error for a file of a newer format. Its value is that format.
+// formatError reports a file with a newer format. Its value is the format version.
 type formatError uint32
 
 func (e formatError) Error() string {
@@ -253,7 +252,7 @@ func (e formatError) Error() string {
 		uint32(e), format)
 }
 
-// encode fills in the header of v, and returns v as indented JSON.
+// encode fills in v's header and returns v as indented JSON.
 func encode(v jsonFile) ([]byte, error) {
 	*v.header() = fileHeader{Format: format}
 	b, err := json.Marshal(v)
@@ -265,8 +264,8 @@ func encode(v jsonFile) ([]byte, error) {
 	return append(b, '\n'), err
 }
 
-// decode verifies the format and the checksum of the file b, and decodes it into v. It ignores fields that a later
-// version has added. The checksum covers those fields too, so it is computed from the file's text and not from v.
+// decode verifies the format and checksum of b and decodes it into v, ignoring fields added by later versions. Because
+// the checksum also covers those fields, it is computed from b rather than from v.
 func decode(b []byte, v jsonFile) error {
 	var header fileHeader
 	var text bytes.Buffer
@@ -274,8 +273,8 @@ func decode(b []byte, v jsonFile) error {
 		return fmt.Errorf("invalid JSON: %w", err)
 	}
 	summed := bytes.Replace(text.Bytes(), []byte(`"checksum":"`+header.Checksum+`"`), []byte(`"checksum":""`), 1)
-	// A flipped bit can make the format look newer. So the checksum is computed with this program's format in its
-	// place. If it then matches, a different number is damage and not a newer version.
+	// A bit flip can make the format look newer, so compute the checksum with our own format substituted. If it then
+	// matches, a different format number indicates corruption rather than a newer version.
 	storedFormat := fmt.Appendf(nil, `"format":%d`, header.Format)
 	ourFormat := fmt.Appendf(nil, `"format":%d`, format)
 	summed = bytes.Replace(summed, storedFormat, ourFormat, 1)
@@ -292,7 +291,7 @@ func decode(b []byte, v jsonFile) error {
 	return nil
 }
 
-// checksum returns the CRC-32C of b as eight hexadecimal digits.
+// checksum returns the CRC-32C of b as eight hex digits.
 func checksum(b []byte) string {
 	return fmt.Sprintf("%08x", crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 }

@@ -12,23 +12,23 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// This file stores the newest [protocol.Generation] that the node has seen. That is the one thing that an idle node writes,
-// once a minute. Replacing a file by a rename costs ext4 several times as much as overwriting it. But a power cut can
-// tear a file that is overwritten.
+// This file persists the latest [protocol.Generation] that the node has seen. It is an idle node's only write, made
+// once a minute. On ext4, replacing a file by rename costs several times as much as overwriting it in place, but a
+// power loss can tear an in-place write.
 //
-// So there are two files, and they take turns. The invariant is that the file with the newest stamp is durable, and is
-// not written. A torn file fails its checksum, and the other one still has the last stamp whose write had ended. Each
-// file has the number of its write. The stamp's count would not do: it begins anew when a node joins another cluster.
+// Writes therefore alternate between two files. The invariant is that the file with the latest generation is durable
+// and is not being written. A torn file fails its checksum, and the other file still contains the last completed write.
+// Each file carries a write number, because the generation's own count resets when a node joins another cluster.
 //
-// If an operator has removed stamp.json, the second file is out of date.
+// If an operator has removed stamp.json, the second file is considered stale.
 
 const (
 	generationName       = "stamp.json"
 	secondGenerationName = "stamp-2.json"
-	// generationBytes is the size to whose multiple a stamp's file is filled with spaces, so that its size does not change.
-	// It is one sector, which most disks write completely or not at all.
+	// Generation files are padded with spaces to a multiple of generationBytes, so that their size stays constant. It
+	// is one sector, which most disks write atomically.
 	generationBytes = 512
-	// generationOp is the operation name of overwriting a stamp.
+	// generationOp is the operation name for overwriting a generation file.
 	generationOp = "disk probe"
 )
 
@@ -36,18 +36,18 @@ const (
 type generationFile struct {
 	fileHeader
 	Generation protocol.Generation `json:"stamp"`
-	Write      uint64              `json:"write,omitempty"` // counts the writes of both files, from 1
+	Write      uint64              `json:"write,omitempty"` // write number across both files, starting at 1
 }
 
-// GenerationStore stores the newest stamp of the registry. It is not safe for concurrent use.
+// GenerationStore persists the latest registry generation. It is not safe for concurrent use.
 type GenerationStore struct {
 	dir    *Dir
 	stored protocol.Generation
-	writes uint64 // the highest number in the files
-	next   string // the file that may be written
+	writes uint64 // highest write number in either file
+	next   string // file to write next
 }
 
-// OpenGenerations reads the stored stamp. After an error the store has no stamp, and can still be used.
+// OpenGenerations loads the stored generation. On error, the returned store is empty but usable.
 func (d *Dir) OpenGenerations() (*GenerationStore, error) {
 	var first, second generationFile
 	firstErr := d.readOptional(generationName, &first)
@@ -58,20 +58,20 @@ func (d *Dir) OpenGenerations() (*GenerationStore, error) {
 	switch {
 	case firstErr != nil && second.Write == 0: // Neither file is usable.
 		return s, firstErr
-	case firstErr != nil || (first.Write > 0 && second.Write > first.Write): // The first file is torn, or older.
+	case firstErr != nil || (first.Write > 0 && second.Write > first.Write): // The first file is torn or older.
 		s.stored = second.Generation
 	case first.Write == 0: // The first file is missing.
 		return s, nil
-	default: // The first file is the newer one.
+	default: // The first file is newer.
 		s.stored, s.writes, s.next = first.Generation, first.Write, secondGenerationName
 	}
-	// The last process may have been killed before its sync. If the disk refuses this one, the next write reports that.
+	// The previous process may have been killed before its sync. If this sync fails, the next write reports the error.
 	_ = s.overwrite(otherGenerationName(s.next), nil)
 	return s, nil
 }
 
-// checkRelease rejects a directory that version 0.1.0 used last. Only that version writes an intact stamp file without
-// a write number. A missing or corrupt file is no evidence, and is left to [Dir.OpenGenerations].
+// checkRelease rejects a directory last used by version 0.1.0, the only version that writes an intact generation file
+// without a write number. A missing or corrupt file is inconclusive and is left to [Dir.OpenGenerations].
 func (d *Dir) checkRelease() error {
 	var f generationFile
 	if d.readOptional(generationName, &f) == nil && f.Format != 0 && f.Write == 0 {
@@ -88,13 +88,13 @@ func otherGenerationName(name string) string {
 	return generationName
 }
 
-// Generation returns the stamp that was stored last, or the zero value.
+// Generation returns the most recently stored generation, or the zero value.
 func (s *GenerationStore) Generation() protocol.Generation { return s.stored }
 
-// Set stores a stamp durably. It writes even if the stamp is the same, so that it can serve as the probe of the disk.
+// Set persists generation. It writes even if the value is unchanged, so that it can double as the disk probe.
 //
-// A disk that copies on write may be too full to overwrite a file. A new stamp then uses the reserve. The error says
-// that the disk is full even if that succeeds.
+// A full copy-on-write file system may fail to overwrite a file. Set then uses the reserve if the generation has
+// changed, and returns the disk-full error even if that succeeds.
 func (s *GenerationStore) Set(generation protocol.Generation) error {
 	b, err := encode(&generationFile{Generation: generation, Write: s.writes + 1})
 	if err != nil {
@@ -103,7 +103,7 @@ func (s *GenerationStore) Set(generation protocol.Generation) error {
 	b = append(b, bytes.Repeat([]byte{' '}, generationBytes-len(b)%generationBytes)...)
 	d, name := s.dir, filepath.Join(s.dir.dir, s.next)
 	var full error
-	// An unreadable file is replaced too, because overwriting a part of a bad block would fail every time.
+	// Replace an unreadable file too, because a partial overwrite of a bad block would fail every time.
 	if old, readErr := disk.ReadFile(d.fs, "stamp check", name); readErr != nil || len(old) != len(b) {
 		err = d.writeFile(name, b)
 	} else {
@@ -120,8 +120,8 @@ func (s *GenerationStore) Set(generation protocol.Generation) error {
 	return full
 }
 
-// overwrite writes b at the start of an existing file, and syncs the file. Like [Dir.replaceFile], it does nothing if
-// the data directory was replaced.
+// overwrite writes b at the start of an existing file and syncs it. Like [Dir.replaceFile], it is a no-op if the data
+// directory has been replaced.
 func (s *GenerationStore) overwrite(name string, b []byte) (err error) {
 	d := s.dir
 	if disk.CheckPath(d.fs, op, d.LockFile(), d.lockInfo) != nil {

@@ -21,17 +21,17 @@ const (
 	maxReason    = 4 << 10
 )
 
-// maxDropped is how many dropped maps a node remembers.
+// maxDropped is the maximum number of deleted map IDs that a node retains.
 const maxDropped = protocol.MaxDropped
 
-// acceptedFile is the content of accepted.json. The accepted epoch of a map is the newest one in which this replica
-// was primary or standby. The replica refuses older primaries, so the epoch must never go back.
+// acceptedFile is the content of accepted.json. A map's accepted epoch is the latest epoch in which this replica was a
+// primary or standby. The replica uses it to fence older primaries, so it must never decrease.
 type acceptedFile struct {
 	fileHeader
 	Epochs map[protocol.MapID]protocol.Epoch `json:"epochs"`
 }
 
-// loadMaps reads the marks of failed maps and the accepted epochs.
+// loadMaps reads the failure markers and the accepted epochs.
 func (d *Dir) loadMaps() error {
 	d.accepted = map[protocol.MapID]protocol.Epoch{}
 	d.failed = map[protocol.MapID]string{}
@@ -41,9 +41,8 @@ func (d *Dir) loadMaps() error {
 	if err := d.makeDir(dir); err != nil {
 		return err
 	}
-	// An earlier process may have renamed a file and crashed before the name was
-	// durable. Sync it now, or a power cut could undo it after this process has used
-	// it.
+	// A previous process may have crashed between a rename and the directory sync. Sync now, or a power loss could undo
+	// the rename after this process has relied on it.
 	if err := errors.Join(d.fs.SyncDir(op, dir), d.fs.SyncDir(op, d.dir)); err != nil {
 		return err
 	}
@@ -58,7 +57,7 @@ func (d *Dir) loadMaps() error {
 			continue
 		}
 		b, err := disk.ReadFile(d.fs, op, d.mapPath(id, failedSuffix))
-		if err != nil && !disk.IsCorrupt(err) { // The mark is valid without its text.
+		if err != nil && !disk.IsCorrupt(err) { // The marker is valid even without its text.
 			return err
 		}
 		d.failed[id] = cleanReason(string(b))
@@ -66,7 +65,7 @@ func (d *Dir) loadMaps() error {
 	return d.loadAccepted()
 }
 
-// loadAccepted reads accepted.json. If the file is lost or cannot be read, it marks all maps as failed.
+// loadAccepted reads accepted.json. If the file is missing or unreadable, it marks all maps as failed.
 func (d *Dir) loadAccepted() error {
 	b, err := disk.ReadFile(d.fs, op, filepath.Join(d.dir, acceptedName))
 	if errors.Is(err, fs.ErrNotExist) && len(d.identity.Maps) == 0 {
@@ -84,14 +83,14 @@ func (d *Dir) loadAccepted() error {
 		return fmt.Errorf("%s: %w", acceptedName, newer)
 	}
 	if err != nil {
-		// Without the accepted epoch, a replica could acknowledge records of a replaced
-		// primary. So no replica may be used until it has been set aside.
+		// Without its accepted epoch, a replica could acknowledge records from a deposed primary, so no replica may be
+		// used until it has been quarantined.
 		reason := fmt.Sprintf("accepted epochs are unknown: %s: %v", acceptedName, err)
 		for id := range d.identity.Maps {
 			d.failed[id], d.pendingMarkers = reason, append(d.pendingMarkers, id)
 		}
 		if unreadable {
-			return nil // The error may be transient, so the next start retries unless the file was replaced.
+			return nil // The error may be transient, so the next start retries unless the file has been replaced.
 		}
 		return d.flushMarkers()
 	}
@@ -101,7 +100,7 @@ func (d *Dir) loadAccepted() error {
 	return nil
 }
 
-// flushMarkers makes the marks of the maps in d.unmarked durable. The caller holds writeLock.
+// flushMarkers persists the failure markers of the maps in d.pendingMarkers. The caller must hold writeLock.
 func (d *Dir) flushMarkers() error {
 	for _, id := range d.pendingMarkers {
 		if reason, failed := d.Failed(id); failed {
@@ -114,24 +113,24 @@ func (d *Dir) flushMarkers() error {
 	return nil
 }
 
-// MapDir returns the directory of a map's journal.
+// MapDir returns a map's journal directory.
 func (d *Dir) MapDir(id protocol.MapID) string { return d.mapPath(id, "") }
 
-// mapPath returns the path maps/ID, with suffix appended.
+// mapPath returns the path maps/ID with suffix appended.
 func (d *Dir) mapPath(id protocol.MapID, suffix string) string {
 	return filepath.Join(d.dir, mapsName, fmt.Sprintf("%d%s", id, suffix))
 }
 
-// Maps returns the maps whose data was created here, with their names. If the data of such a map is missing, it was
-// lost, and the replica must not pass for a new one. The caller must not modify the result.
+// Maps returns the IDs and names of the maps whose data was created here. If a listed map's data is missing, it has
+// been lost, and the replica must not be treated as new. The caller must not modify the result.
 func (d *Dir) Maps() map[protocol.MapID]string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity.Maps
 }
 
-// SetMap durably stores that the data of a map was created. It refuses a dropped map. Concurrent calls share one
-// write of the file.
+// SetMap durably records that a map's data has been created. It rejects a deleted map. Concurrent calls are batched
+// into one write.
 func (d *Dir) SetMap(id protocol.MapID, name string) error {
 	d.mu.Lock()
 	d.pendingNames[id] = name
@@ -149,8 +148,8 @@ func (d *Dir) SetMap(id protocol.MapID, name string) error {
 		return fmt.Errorf("map %s (%d) was deleted", name, id)
 	}
 	if len(d.Maps()) == 0 {
-		// Create accepted.json before the first map is listed. From then on, a missing file means that the epochs
-		// were lost.
+		// Create accepted.json before listing the first map, so that from then on a missing file means the epochs were
+		// lost.
 		if err := d.writeAccepted("create " + acceptedName); err != nil {
 			return err
 		}
@@ -169,15 +168,15 @@ func (d *Dir) SetMap(id protocol.MapID, name string) error {
 	return nil
 }
 
-// AcceptedEpoch returns the accepted epoch of a map, 0 if there is none.
+// AcceptedEpoch returns a map's accepted epoch, or 0 if it has none.
 func (d *Dir) AcceptedEpoch(id protocol.MapID) protocol.Epoch {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.accepted[id]
 }
 
-// SetAcceptedEpoch durably stores the accepted epoch of a map. It refuses an epoch below one that was passed
-// before. Concurrent calls share one write of the file, since a failover changes the epochs of many maps at once.
+// SetAcceptedEpoch persists a map's accepted epoch. It rejects an epoch lower than one passed previously. Concurrent
+// calls are batched into one write, because a failover changes the epochs of many maps at the same time.
 func (d *Dir) SetAcceptedEpoch(id protocol.MapID, epoch protocol.Epoch) error {
 	d.mu.Lock()
 	highest := d.pendingEpochs[id]
@@ -188,12 +187,13 @@ func (d *Dir) SetAcceptedEpoch(id protocol.MapID, epoch protocol.Epoch) error {
 	}
 	defer d.lockWrites()()
 	if d.AcceptedEpoch(id) >= epoch {
-		return nil // an earlier write has stored it
+		return nil // already persisted by an earlier write
 	}
 	return d.writeAccepted(fmt.Sprintf("accept epoch %d of map %d", epoch, id))
 }
 
-// writeAccepted stores the pending epochs of all maps. An error begins with what. The caller holds writeLock.
+// writeAccepted persists the pending epochs of all maps, prefixing any error with action. The caller must hold
+// writeLock.
 func (d *Dir) writeAccepted(action string) error {
 	if err := d.flushMarkers(); err != nil {
 		return fmt.Errorf("%s: %w", action, err)
@@ -210,7 +210,7 @@ func (d *Dir) writeAccepted(action string) error {
 	return nil
 }
 
-// Failed returns why the map's data was marked as failed, and false if it was not.
+// Failed reports whether the map's data is marked as failed, and why.
 func (d *Dir) Failed(id protocol.MapID) (reason string, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -218,9 +218,9 @@ func (d *Dir) Failed(id protocol.MapID) (reason string, ok bool) {
 	return reason, ok
 }
 
-// MarkFailed marks the map's data as unusable, for this and every later start, until it is set aside. A broken disk
-// may be the reason, so writing the mark can fail too. After an error the mark holds for this process, but may not
-// be durable.
+// MarkFailed marks the map's data as unusable until it is quarantined, including across restarts. Writing the marker
+// can itself fail, since the cause may be a broken disk. On error, the marker applies to this process but may not be
+// durable.
 func (d *Dir) MarkFailed(id protocol.MapID, reason string) error {
 	defer d.lockWrites()()
 	return d.markFailed(id, reason)
@@ -238,9 +238,8 @@ func (d *Dir) markFailed(id protocol.MapID, reason string) error {
 	return nil
 }
 
-// writeFailureMarker creates the file maps/ID.failed. The existence of the file is the mark, and its text is only an
-// explanation. So it uses no temporary file, and makes the name durable first: a failing disk may still manage that
-// much.
+// writeFailureMarker creates maps/ID.failed. The file's existence is the marker and its text is only informational, so
+// this uses no temporary file and syncs the directory entry first, which a failing disk may still manage.
 func (d *Dir) writeFailureMarker(id protocol.MapID, reason string) error {
 	f, err := d.fs.OpenFile(op, d.mapPath(id, failedSuffix), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -251,8 +250,8 @@ func (d *Dir) writeFailureMarker(id protocol.MapID, reason string) error {
 	return errors.Join(err, werr, f.Sync(op), f.Close())
 }
 
-// cleanReason trims the reason of a failure and limits its length. It never returns an empty text, although a crash
-// can leave the file of a mark empty.
+// cleanReason trims and truncates a failure reason. It never returns "", even though a crash can leave a marker file
+// empty.
 func cleanReason(s string) string {
 	s = strings.Trim(s, "\x00\n ")
 	if s == "" {
@@ -261,23 +260,23 @@ func cleanReason(s string) string {
 	return s[:min(len(s), maxReason)]
 }
 
-// Quarantine moves the data of a map to aside/, together with a file that says why. The caller has closed the map's
+// Quarantine moves a map's data to aside/, along with a file containing reason. The caller must have closed the map's
 // files.
 //
-// Afterwards the replica is empty, and its accepted epoch is at least epoch. Pass the epoch of the configuration
-// which shows that this replica is not in sync. Otherwise a replica whose accepted epoch was lost could follow a
-// replaced primary.
+// Afterwards the replica is empty and its accepted epoch is at least epoch. Pass the epoch of the configuration that
+// shows this replica to be out of sync; otherwise a replica that lost its accepted epoch could follow a deposed
+// primary.
 //
-// After a crash or an error the map may still be marked as failed, or be listed without its data. It must then be
-// set aside again.
+// After a crash or an error, the map may remain marked as failed or be listed without data, and must be quarantined
+// again.
 func (d *Dir) Quarantine(id protocol.MapID, reason string, epoch protocol.Epoch) error {
 	defer d.lockWrites()()
 	_, err := d.quarantine(id, reason, epoch)
 	return err
 }
 
-// Release deletes the data of a map that other nodes hold now. It treats the accepted epoch as Quarantine does. The
-// caller has closed the map's files.
+// Release deletes the data of a map that has moved to other nodes. It updates the accepted epoch as Quarantine does.
+// The caller must have closed the map's files.
 func (d *Dir) Release(id protocol.MapID, epoch protocol.Epoch) error {
 	defer d.lockWrites()()
 	quarantined, err := d.quarantine(id, "the map has moved to other nodes", epoch)
@@ -287,15 +286,15 @@ func (d *Dir) Release(id protocol.MapID, epoch protocol.Epoch) error {
 	return d.removeAll(quarantined)
 }
 
-// quarantine does the work of Quarantine, and returns the new path of the data, or "" if there was none. The map is
-// marked as failed first and unmarked last, so no start uses a state in between. The caller holds writeLock.
+// quarantine implements Quarantine and returns the data's new path, or "" if there was no data. The failure marker is
+// written first and removed last, so a restart never uses an intermediate state. The caller must hold writeLock.
 func (d *Dir) quarantine(id protocol.MapID, reason string, epoch protocol.Epoch) (quarantined string, err error) {
 	if err := d.markFailed(id, reason); err != nil {
 		return "", err
 	}
 	if _, err := d.fs.Stat(op, d.MapDir(id)); err == nil {
 		err = d.writeFile(filepath.Join(d.MapDir(id), "reason"), []byte(reason+"\n"))
-		if err == nil || disk.IsCorrupt(err) { // A corrupt directory may still be renamed.
+		if err == nil || disk.IsCorrupt(err) { // Renaming a corrupt directory may still succeed.
 			quarantined, err = d.moveToQuarantine(id)
 		}
 		if err != nil {
@@ -311,7 +310,7 @@ func (d *Dir) quarantine(id protocol.MapID, reason string, epoch protocol.Epoch)
 	return quarantined, d.forget(id)
 }
 
-// moveToQuarantine durably renames the map's directory to an unused name under aside/, and returns the new path.
+// moveToQuarantine durably renames the map's directory to an unused name under aside/ and returns the new path.
 func (d *Dir) moveToQuarantine(id protocol.MapID) (to string, err error) {
 	quarantined := filepath.Join(d.dir, quarantineName)
 	if err := d.makeDir(quarantined); err != nil {
@@ -333,8 +332,8 @@ func (d *Dir) moveToQuarantine(id protocol.MapID) (to string, err error) {
 	}
 }
 
-// forget removes a map without data from the identity, and deletes its mark of failure. The accepted epoch stays.
-// The caller holds writeLock.
+// forget removes a map that no longer has data from the identity and deletes its failure marker. It retains the
+// accepted epoch. The caller must hold writeLock.
 func (d *Dir) forget(id protocol.MapID) error {
 	next := d.identity
 	next.Maps = maps.Clone(next.Maps)
@@ -351,15 +350,15 @@ func (d *Dir) forget(id protocol.MapID) error {
 	return d.fs.SyncDir(op, filepath.Join(d.dir, mapsName))
 }
 
-// Dropped returns the dropped maps that this node knows of, newest last. The caller must not modify the result.
+// Dropped returns the deleted maps known to this node, oldest first. The caller must not modify the result.
 func (d *Dir) Dropped() []protocol.MapID {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.identity.Dropped
 }
 
-// SetDropped durably adds maps to the list of dropped ones, newest last. Only the newest protocol.MaxDropped are
-// kept. [Dir.Drop] deletes their data.
+// SetDropped durably appends to the list of deleted maps, retaining only the latest protocol.MaxDropped entries. Call
+// [Dir.Drop] to delete their data.
 func (d *Dir) SetDropped(dropped []protocol.MapID) error {
 	defer d.lockWrites()()
 	next := d.identity
@@ -378,8 +377,8 @@ func (d *Dir) SetDropped(dropped []protocol.MapID) error {
 	return nil
 }
 
-// Drop deletes the data and the accepted epoch of a map. The caller has closed the map's files, and has passed the
-// map to SetDropped. After a crash, the next Open then deletes what is left.
+// Drop deletes a map's data and accepted epoch. The caller must have closed the map's files and passed its ID to
+// SetDropped, so that the next Open can finish the deletion after a crash.
 func (d *Dir) Drop(id protocol.MapID) error {
 	defer d.lockWrites()()
 	if err := d.removeAll(d.MapDir(id)); err != nil {
@@ -394,7 +393,7 @@ func (d *Dir) Drop(id protocol.MapID) error {
 	return d.writeAccepted(fmt.Sprintf("delete map %d", id))
 }
 
-// finishDrops deletes what is left of dropped maps, in case a crash interrupted or prevented Drop.
+// finishDrops removes the remains of deleted maps, in case a crash interrupted or prevented Drop.
 func (d *Dir) finishDrops() error {
 	for _, id := range d.identity.Dropped {
 		delete(d.accepted, id)

@@ -13,17 +13,18 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// scrubbedNames lists the small files that [Dir.Scrub] verifies. The stamps are rewritten every minute anyway.
+// scrubbedNames lists the metadata files verified by [Dir.Scrub]. The generation files are omitted because they are
+// rewritten every minute.
 var scrubbedNames = []string{identityName, acceptedName, monitorsName, usersName, levelName, memoryName, vipName}
 
-// scrubbedFile holds the expected content of a small file.
+// scrubbedFile holds the expected contents of a metadata file.
 type scrubbedFile struct {
 	lock    chan struct{}          // held while the file is written; acquired after Dir.writeLock
 	content atomic.Pointer[[]byte] // as read by Open or last written; nil if there is no valid file
 }
 
-// Scrub compares the small files on the device with their content in memory, and rewrites those that are corrupt,
-// outdated or missing. It calls found with the cause before each rewrite, and writes nothing to a healthy disk.
+// Scrub compares the metadata files on the device with their cached contents, and rewrites any that are corrupt, stale
+// or missing. It calls found with the cause before each rewrite, and never writes to a healthy disk.
 func (d *Dir) Scrub(ctx context.Context, found func(cause error)) error {
 	if d.CheckPath() != nil {
 		return nil // The node is stopping, and the path may belong to another directory.

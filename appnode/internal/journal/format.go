@@ -9,13 +9,13 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// format is the version of the layout of all files of a journal. Numbers in them are little-endian.
+// format is the on-disk format version of all journal files. Integers are little-endian.
 const format = 2
 
-// castagnoli is the checksum table for the files' headers and the records.
+// castagnoli is the CRC table for file headers and records.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// corruption is the error for a journal whose files are damaged. Open reports it as Opened.Corrupt.
+// corruption is the error type for corrupt journal files. Open reports it as Opened.Corrupt.
 type corruption struct{ reason string }
 
 func (c *corruption) Error() string { return c.reason }
@@ -24,7 +24,7 @@ func corrupt(format string, args ...any) error {
 	return &corruption{fmt.Sprintf(format, args...)}
 }
 
-// corruptionReason returns the reason if err wraps a *corruption, and false otherwise.
+// corruptionReason reports whether err wraps a *corruption, and returns its reason.
 func corruptionReason(err error) (string, bool) {
 	c, ok := errors.AsType[*corruption](err)
 	if !ok {
@@ -33,8 +33,8 @@ func corruptionReason(err error) (string, bool) {
 	return c.reason, true
 }
 
-// formatError returns the error for an intact file of another format version. It is not a corruption: another
-// version of the program can read the file, so the data must not be given up.
+// formatError returns the error for an intact file with a different format version. This is not corruption: another
+// version of the binary can read the file, so the data must not be discarded.
 func formatError(name string, got uint32) error {
 	return fmt.Errorf("%s has unsupported format %d (this binary reads format %d): use the version that wrote it",
 		name, got, format)
@@ -46,7 +46,7 @@ const (
 	segmentMagic      = "UNDERSEG"
 )
 
-// segmentHeader is at the start of every segment file.
+// segmentHeader is the header of a segment file.
 type segmentHeader struct {
 	mapID      protocol.MapID
 	generation uint64
@@ -54,8 +54,8 @@ type segmentHeader struct {
 	salt       [saltSize]byte
 }
 
-// encode returns the header's bytes: magic, format u32, map u64, generation u64, index u64, salt, zeros, and a
-// checksum u32 of everything before it.
+// encode serializes the header: magic, format u32, map u64, generation u64, index u64, salt, zero padding, and a
+// checksum u32 of all preceding bytes.
 func (h segmentHeader) encode() []byte {
 	b := make([]byte, segmentHeaderSize)
 	copy(b, segmentMagic)
@@ -68,7 +68,7 @@ func (h segmentHeader) encode() []byte {
 	return b
 }
 
-// parseSegmentHeader decodes the header at the start of b. name is the file's name, for errors.
+// parseSegmentHeader decodes the header at the start of b. name is used in errors.
 func parseSegmentHeader(name string, b []byte) (h segmentHeader, err error) {
 	if len(b) < segmentHeaderSize || string(b[:8]) != segmentMagic {
 		return h, corrupt("%s has no segment header", name)
@@ -86,30 +86,29 @@ func parseSegmentHeader(name string, b []byte) (h segmentHeader, err error) {
 	return h, nil
 }
 
-// fileName returns the name of the segment's file.
+// fileName returns the segment's file name.
 func (h segmentHeader) fileName() string { return segmentName(h.generation, h.index) }
 
-// seed returns the initial value for the checksums of the segment's marks. It depends on the random salt, so a mark
-// is valid in only one segment.
+// seed returns the initial CRC value for the segment's batch headers. It is derived from the random salt, so a batch
+// header is valid in only one segment.
 func (h segmentHeader) seed() uint32 { return crc32.Checksum(h.salt[:], castagnoli) }
 
-// BatchHeaderSize is the number of bytes that the caller of Write leaves free before the
-// records. The journal writes the batch's mark there.
+// BatchHeaderSize is the number of bytes that callers of Write must reserve before the records, for the batch header.
 const BatchHeaderSize = 24
 
 const batchMagic = 0x4b524d55 // "UMRK"
 
-// batchHeader begins every batch on disk. Recovery takes a valid mark as proof that everything before it was synced; see
-// recovery.go. Its checksum covers the segment's random salt and the mark's own offset. So neither a value that a
-// client stored nor an old copy of a batch can pass for a mark.
+// batchHeader precedes every batch on disk. Recovery treats a valid header as proof that everything before it was
+// synced; see recovery.go. Its checksum covers the segment's random salt and the header's own offset, so neither a
+// client's value nor a stale copy of a batch can be mistaken for a header.
 type batchHeader struct {
-	first  protocol.Seq // of the first record
-	length uint32       // bytes of the records after it
+	first  protocol.Seq // seq of the first record
+	length uint32       // total size of the records in bytes
 	count  uint32       // number of records
 }
 
-// encode writes the mark to the start of b, for offset at of the segment with this seed. The layout is magic u32,
-// checksum u32, first u64, length u32, count u32.
+// encode writes the header to the start of b, for offset at in the segment with the given seed. The layout is magic
+// u32, checksum u32, first u64, length u32, count u32.
 func (m batchHeader) encode(b []byte, seed uint32, at int64) {
 	binary.LittleEndian.PutUint32(b, batchMagic)
 	binary.LittleEndian.PutUint64(b[8:], uint64(m.first))
@@ -118,8 +117,7 @@ func (m batchHeader) encode(b []byte, seed uint32, at int64) {
 	binary.LittleEndian.PutUint32(b[4:], batchHeaderChecksum(b, seed, at))
 }
 
-// parseBatchHeader returns the mark at the start of b, if there is a valid one. at is the
-// offset of b in its segment.
+// parseBatchHeader decodes the header at the start of b and reports whether it is valid. at is the segment offset of b.
 func parseBatchHeader(b []byte, seed uint32, at int64) (m batchHeader, ok bool) {
 	if len(b) < BatchHeaderSize || binary.LittleEndian.Uint32(b) != batchMagic {
 		return m, false
@@ -133,7 +131,7 @@ func parseBatchHeader(b []byte, seed uint32, at int64) (m batchHeader, ok bool) 
 	return m, m.first > 0 && m.count > 0
 }
 
-// batchHeaderChecksum returns the checksum of the encoded mark in b. It covers the seed, the offset at, and the mark's
+// batchHeaderChecksum returns the checksum of the encoded header in b, covering seed, the offset at, and the header's
 // fields.
 func batchHeaderChecksum(b []byte, seed uint32, at int64) uint32 {
 	var offset [8]byte

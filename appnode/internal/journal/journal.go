@@ -1,30 +1,29 @@
-// Package journal is the durable write-ahead log of one replica of a map, with a snapshot that replaces the oldest
+// Package journal implements the write-ahead log of one map replica, with a snapshot that supersedes the oldest
 // records.
 //
-// [Open] returns a [Journal]. Its items are of type [Record], and are numbered without gaps. On disk a journal is a
-// directory:
+// [Open] returns a [Journal], a sequence of consecutively numbered [Record] values. On disk, a journal is a directory:
 //
-//	segment-G-N   records; filled with zeros in advance; N counts up within generation G
-//	snapshot      the newest snapshot; it names the generation whose segments are valid
-//	cut           a removal of records that has begun; the next Open finishes it
-//	aside/        removed records, for the operator; the journal never reads them
+//	segment-G-N  records, in a zero-filled file; N increases within generation G
+//	snapshot     the latest snapshot, which specifies the generation of valid segments
+//	cut          intent file of a truncation in progress; the next Open completes it
+//	aside/       quarantined records for the operator; never read by the journal
 //
-// Read journal.go first, then the file for your question:
+// Start with journal.go. The other files cover one topic each:
 //
-//	write.go      how a batch becomes durable, and what happens on a full disk
-//	recovery.go   what Open does after a crash: a torn last batch, or a damaged journal?
-//	truncate.go        how the newest records are removed
-//	snapshot.go   how snapshots are written, sent and installed
-//	segment.go    segment files, and their creation in the background
-//	read.go       how records are read while the journal changes
-//	verify.go     how the files of an open journal are scrubbed
+//	write.go     appending batches, and handling a full disk
+//	recovery.go  crash recovery: distinguishing a torn write from corruption
+//	truncate.go  removing records from the end
+//	snapshot.go  writing, sending and installing snapshots
+//	segment.go   segment files and their background preallocation
+//	read.go      reading concurrently with modifications
+//	verify.go    scrubbing an open journal
 //
-// The layouts in bytes are in record.go, format.go and snapshot_format.go. DESIGN.md lists the guarantees and their
+// The binary formats are in record.go, format.go and snapshot_format.go. DESIGN.md lists the guarantees and their
 // tests.
 //
-// Tests inject faults by the operation names of package disk. This package uses "journal segment" (writes of
-// records count as "journal segment write"), "journal sync", "journal prepare", "journal cut", "journal aside",
-// "journal snapshot", "journal install", "journal trim", "journal place", "journal scrub" and "journal open".
+// Tests inject faults by package disk operation name. This package uses "journal segment" (record writes appear as
+// "journal segment write"), "journal sync", "journal prepare", "journal cut", "journal aside", "journal snapshot",
+// "journal install", "journal trim", "journal place", "journal scrub" and "journal open".
 package journal
 
 import (
@@ -43,56 +42,55 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// DefaultSegmentBytes is the largest size of a segment file if Options does not set one.
+// DefaultSegmentBytes is the default maximum size of a segment file.
 const DefaultSegmentBytes = 16 << 20
 
-// firstSegmentBytes is the size of the first segment. Each later segment is four times as large as the one before,
-// up to Options.SegmentBytes. So a small map takes little space.
+// firstSegmentBytes is the size of the first segment. Segment sizes then quadruple up to Options.SegmentBytes, so a
+// small map uses little disk space.
 const firstSegmentBytes = 64 << 10
 
-// minSegmentBytes is the lowest valid Options.SegmentBytes. It holds a header and a few records.
+// minSegmentBytes is the minimum Options.SegmentBytes, enough for a header and a few records.
 const minSegmentBytes = 1 << 10
 
-// ErrAtRisk means that a sync of records failed, so it is unknown what reached the disk. A later start could still
-// read the records from the file cache, and must not treat them as durable. The caller therefore stores the
-// failure, and passes it to the next Open in Options.Failed.
+// ErrAtRisk indicates that an fsync of records failed, so their state on disk is unknown. A restarted process could
+// still read them from the page cache, and must not treat them as durable. The caller must therefore persist the
+// failure and pass it to the next Open in Options.Failed.
 var ErrAtRisk = errors.New("disk may have lost records")
 
-// ErrClosed is returned by calls on a closed journal.
+// ErrClosed is returned by operations on a closed journal.
 var ErrClosed = errors.New("journal is closed")
 
-// ErrTrimmed is returned by Read for a record that was replaced by the snapshot.
+// ErrTrimmed is returned by Read for a record that has been superseded by the snapshot and removed.
 var ErrTrimmed = errors.New("record has been trimmed from the journal")
 
 // ErrNoSnapshot is returned by OpenSnapshot if no snapshot has been written.
 var ErrNoSnapshot = errors.New("no snapshot")
 
-// Options configure a journal.
+// Options configures a journal.
 type Options struct {
 	FS  disk.FS
 	Dir string // created if missing
 	Map protocol.MapID
-	// SegmentBytes is the largest size of a segment file; 0 means DefaultSegmentBytes. A batch
-	// that does not fit gets a larger segment of its own.
+	// SegmentBytes is the maximum size of a segment file; 0 means DefaultSegmentBytes. An oversized batch gets a larger
+	// segment to itself.
 	SegmentBytes int64
-	// NoSync disables the sync of each batch. A power cut can then lose acknowledged
-	// records, or leave a journal that counts as corrupt.
+	// NoSync disables the fsync after each batch. A power loss can then lose acknowledged records or corrupt the
+	// journal.
 	NoSync bool
-	// Existing means that the journal was opened here before. If it has no files, it
-	// then counts as corrupt and not as new.
+	// Existing indicates that the journal has been opened here before, so an empty directory is treated as corrupt
+	// rather than new.
 	Existing bool
-	// Failed, if not empty, is the reason for which an earlier process marked this
-	// journal as corrupt.
+	// Failed, if non-empty, is the reason a previous process marked this journal as corrupt.
 	Failed string
-	// Reserve, if set, provides disk space for necessary writes on a full disk: for
-	// epoch-start records, for cuts, and for opening the journal.
+	// Reserve, if set, provides space for essential writes on a full disk: epoch-start records, truncation, and opening
+	// the journal.
 	Reserve *disk.Reserve
-	// OnSync, if set, receives the duration of each sync of a batch.
+	// OnSync, if set, is called with the duration of each batch sync.
 	OnSync func(time.Duration)
 	Log    zerolog.Logger
 }
 
-// validate fills in the defaults, and returns an error for options that cannot be used.
+// validate applies defaults and rejects invalid options.
 func (o *Options) validate() error {
 	if o.SegmentBytes == 0 {
 		o.SegmentBytes = DefaultSegmentBytes
@@ -106,88 +104,87 @@ func (o *Options) validate() error {
 	return nil
 }
 
-// firstSegmentSize returns the size in bytes of the first segment of a generation.
+// firstSegmentSize returns the size in bytes of a generation's first segment.
 func (o *Options) firstSegmentSize() int64 { return min(firstSegmentBytes, o.SegmentBytes) }
 
-// epochStartBytes returns how much space [Journal.EnsureSpace] keeps free for epoch-start records. Without that space,
-// a node with a full disk could not take over as primary.
+// epochStartBytes returns the headroom that [Journal.EnsureSpace] reserves for epoch-start records. Without it, a node
+// with a full disk could not take over as primary.
 func (o *Options) epochStartBytes() int64 { return min(4<<10, o.SegmentBytes/16) }
 
-// Journal is the open log of one replica. It is safe for concurrent use.
+// Journal is one replica's open write-ahead log. It is safe for concurrent use.
 //
-// Three kinds of work overlap: a writer appends batches, readers fetch records, and a snapshot is written, which
-// takes long. One mutex for all would make every read wait for a sync, and every write for a snapshot. So there are
-// three locks, which are acquired in this order:
+// Appends, reads and long-running snapshot writes all overlap. With a single mutex, reads would block on syncs and
+// appends on snapshots, so there are three locks, acquired in this order:
 //
-//  1. snapshotLock serializes the calls that replace the snapshot or rely on it: WriteSnapshot, InstallSnapshot and
-//     Trim. It is held for the whole call.
-//  2. writeLock serializes the calls that change records or the list of segments: Write, [Journal.EnsureSpace] and Cut.
-//     It is held during their disk operations. The three calls above take it only for one step each, so writes go
-//     on while a snapshot is written.
-//  3. mu guards the description of the journal in memory. It is not held while a file is read, written or synced.
-//     Read, Last and the other queries take only mu, so they never wait for a write.
+//  1. snapshotLock serializes the operations that replace or depend on the snapshot: WriteSnapshot, InstallSnapshot and
+//     Trim. It is held for the entire call.
+//  2. writeLock serializes the operations that modify records or the segment list: Write, [Journal.EnsureSpace] and
+//     Truncate. It is held during their I/O. The three operations above hold it for only one step each, so writes
+//     continue during a snapshot.
+//  3. mu guards the in-memory state, and is never held while reading, writing or syncing a file. Read, Last and the
+//     other queries take only mu, so they never block on a write.
 //
-// The invariant is that the state under mu describes only durable records (unless Options.NoSync is set). A batch
-// is added to it after its sync. Records are removed from it before their bytes are overwritten or deleted.
+// The invariant is that the state under mu describes only durable records (unless Options.NoSync is set). A batch is
+// added after its sync, and records are removed before their bytes are overwritten or deleted.
 //
-// Close takes all three locks. The journal's only goroutine creates the next segment file, and takes none of them;
-// see preparer.
+// Close takes all three locks. The journal's only goroutine preallocates the next segment and takes none of them; see
+// preparer.
 //
-// The first two locks are channels of capacity one. Tests stall the disk in virtual time, and testing/synctest
-// advances its clock while a goroutine waits for a channel, but not while it waits for a mutex.
+// The first two locks are channels of capacity one, because tests stall the disk in virtual time, and testing/synctest
+// advances its clock while a goroutine is blocked on a channel but not on a mutex.
 type Journal struct {
 	opts     Options
 	dir      directory
 	openedAt time.Time
 	stop     chan struct{} // closed by Close
 
-	// writeStart is when the running write began, in nanoseconds since openedAt, plus 1. It is 0 if there is none.
+	// writeStart is the start time of the write in progress, as nanoseconds since openedAt plus 1, or 0 if there is
+	// none.
 	writeStart atomic.Int64
-	// snapshotAwaited is set while Close or InstallSnapshot waits for snapshotLock. WriteSnapshot then stops
-	// pausing.
+	// snapshotAwaited is set while Close or InstallSnapshot is waiting for snapshotLock. It disables throttling in
+	// WriteSnapshot.
 	snapshotAwaited atomic.Bool
 
 	snapshotLock chan struct{} // guards undeleted
-	undeleted    []string      // the files of trimmed segments that Trim has failed to delete
+	undeleted    []string      // trimmed segment files that Trim failed to delete
 
 	writeLock chan struct{} // guards the three fields below
 	preparer  preparer
-	fullErr   error     // why the disk refused a write into the active segment; nil again after it has taken one
+	fullErr   error     // disk-full error from writing the active segment; cleared by a successful write
 	fullAt    time.Time // when fullErr was set
 
-	// mu guards the fields below, and first, last, end and index of each segment. A change of generation, segments,
-	// last or boundaries also needs writeLock, so the holder of writeLock may read them without mu.
+	// mu guards the fields below, as well as each segment's first, last, end and index. Modifying generation, segments,
+	// last or boundaries also requires writeLock, so the holder of writeLock may read them without mu.
 	mu sync.RWMutex
-	// generation is part of the segments' names. Each installed snapshot begins the next one. It changes only under
+	// generation is part of each segment's name, and is incremented when a snapshot is installed. Modifying it requires
 	// all three locks.
 	generation      uint64
-	segments        []*segment          // oldest first, never empty; the last one is the active segment
-	last            protocol.Position   // of the newest durable record, or else of the snapshot
-	boundaries      []protocol.Boundary // replaced, never modified, because callers keep the slice
-	snapshot        protocol.Position   // of the newest snapshot; zero if there is none
-	pendingSnapshot protocol.Seq        // of the snapshot that is being written; 0 if there is none
-	removals        uint64              // counts how often records were removed; see Read
+	segments        []*segment          // oldest first, never empty; the last is the active segment
+	last            protocol.Position   // last durable record, or the snapshot if there is none
+	boundaries      []protocol.Boundary // copy-on-write, because callers retain the slice
+	snapshot        protocol.Position   // position of the latest snapshot; zero if none
+	pendingSnapshot protocol.Seq        // seq of the snapshot in progress; 0 if none
+	removals        uint64              // incremented whenever records are removed; see Read
 	err             error               // see Err
 }
 
-// Opened describes what Open found in the directory.
+// Opened describes the outcome of recovery.
 type Opened struct {
-	// Corrupt, if not empty, says why the journal cannot be used. Open then returns no
-	// Journal. The files are unchanged, except that a cut that had begun may have been
-	// finished.
+	// Corrupt, if non-empty, is the reason the journal is unusable, in which case Open returns no Journal. The files
+	// are unmodified, except that an interrupted truncation may have been completed.
 	Corrupt string
-	// Torn describes the copy of a batch that an interrupted write left incomplete.
+	// Torn describes the quarantined copy of a partially written batch.
 	Torn Quarantined
 	// Commit is the highest commit seq in any record or in the snapshot.
 	Commit protocol.Seq
 }
 
-// Open opens the journal in a directory, or creates an empty one. It repairs what a crash left behind: it finishes
-// an interrupted cut, and cuts off the torn part of the last batch after copying it to the directory aside. All
-// records of the returned journal are durable. recovery.go has the details.
+// Open opens the journal in o.Dir, or creates an empty one. It performs crash recovery by completing an interrupted
+// truncation and by quarantining and truncating a torn final batch. All records in the returned journal are durable.
+// See recovery.go for details.
 //
-// If the files are damaged, Open returns no journal and no error, and Opened.Corrupt says why. An error means that
-// the files could not be read or repaired, or that they belong to another map or another version of the format.
+// If the files are corrupt, Open returns a nil journal and a nil error, and sets Opened.Corrupt. An error means that
+// the files could not be read or repaired, or that they belong to another map or format version.
 func Open(o Options) (*Journal, Opened, error) {
 	if err := o.validate(); err != nil {
 		return nil, Opened{}, err
@@ -205,16 +202,14 @@ func Open(o Options) (*Journal, Opened, error) {
 	return j, opened, nil
 }
 
-// Last returns the position of the newest durable record. If there is none since the
-// snapshot, it returns the snapshot's position.
+// Last returns the position of the last durable record, or that of the snapshot if no record follows it.
 func (j *Journal) Last() protocol.Position {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
 	return j.last
 }
 
-// First returns the oldest seq that Read can return. If the journal has no records,
-// that is Last().Seq+1.
+// First returns the lowest seq available to Read, or Last().Seq+1 if the journal has no records.
 func (j *Journal) First() protocol.Seq {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
@@ -231,16 +226,15 @@ func (j *Journal) firstLocked() protocol.Seq {
 	return j.last.Seq + 1
 }
 
-// Boundaries returns where each epoch began since seq 1, oldest first. The caller must
-// not modify the slice.
+// Boundaries returns the start of every epoch since seq 1, oldest first. The caller must not modify the slice.
 func (j *Journal) Boundaries() []protocol.Boundary {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
 	return j.boundaries
 }
 
-// EpochAt returns the epoch of the record at seq, even if the snapshot has replaced the record. It returns false if
-// seq is 0 or beyond the end.
+// EpochAt returns the epoch of the record at seq, even if the record has been trimmed. It returns false if seq is 0 or
+// past the end.
 func (j *Journal) EpochAt(seq protocol.Seq) (protocol.Epoch, bool) {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
@@ -250,7 +244,7 @@ func (j *Journal) EpochAt(seq protocol.Seq) (protocol.Epoch, bool) {
 	return epochAt(j.boundaries, seq)
 }
 
-// epochAt returns the epoch of the last boundary at or before seq, and false if there is none.
+// epochAt returns the epoch of the last boundary at or before seq, or false if there is none.
 func epochAt(boundaries []protocol.Boundary, seq protocol.Seq) (protocol.Epoch, bool) {
 	for _, b := range slices.Backward(boundaries) {
 		if b.First <= seq {
@@ -260,16 +254,15 @@ func epochAt(boundaries []protocol.Boundary, seq protocol.Seq) (protocol.Epoch, 
 	return 0, false
 }
 
-// BytesAfter estimates how many bytes the records after seq take on disk. If some of them have been trimmed, it
-// returns the size of all records. The estimate can be too high by 16 KiB plus one batch. It never waits for the
-// disk.
+// BytesAfter estimates the on-disk size of the records after seq. If some of them have been trimmed, it returns the
+// size of all records. It may overestimate by 16 KiB plus one batch, and never blocks on I/O.
 func (j *Journal) BytesAfter(seq protocol.Seq) int64 {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
 	var n int64
 	for _, s := range j.segments {
 		switch {
-		case s.first == 0 || s.last <= seq: // the segment has no record after seq
+		case s.first == 0 || s.last <= seq: // no records after seq
 		case s.first > seq:
 			n += s.end - segmentHeaderSize
 		default:
@@ -279,8 +272,8 @@ func (j *Journal) BytesAfter(seq protocol.Seq) int64 {
 	return n
 }
 
-// Unsynced returns how long the running Write or [Journal.EnsureSpace] has been waiting for the disk, or 0 if none is
-// running. It takes no lock, so it can report a disk that hangs.
+// Unsynced returns how long the current Write or [Journal.EnsureSpace] has been blocked on the disk, or 0 if none is in
+// progress. It is lock-free, so it can report a stalled disk.
 func (j *Journal) Unsynced(now time.Time) time.Duration {
 	start := j.writeStart.Load()
 	if start == 0 {
@@ -289,9 +282,8 @@ func (j *Journal) Unsynced(now time.Time) time.Duration {
 	return max(0, now.Sub(j.openedAt)-time.Duration(start-1))
 }
 
-// CheckPath returns an error that wraps disk.ErrGone if the active segment's file was deleted, renamed or replaced
-// from outside. Writes would still succeed, but the next start would not find them. It does not wait for running
-// writes.
+// CheckPath returns an error wrapping disk.ErrGone if the active segment has been externally deleted, renamed or
+// replaced. Writes would still succeed, but would be lost on restart. It does not wait for writes in progress.
 func (j *Journal) CheckPath() error {
 	s := j.loadActive()
 	info, err := s.file.Stat()
@@ -299,7 +291,7 @@ func (j *Journal) CheckPath() error {
 		err = disk.CheckPath(j.opts.FS, "journal place", j.dir.path(s.header.fileName()), info)
 	}
 	if j.isClosed() || s != j.loadActive() {
-		// The file is no longer in use, so it may have been removed on purpose.
+		// The file is no longer in use, so its removal may have been intentional.
 		return nil
 	}
 	return err
@@ -312,18 +304,18 @@ func (j *Journal) loadActive() *segment {
 	return j.active()
 }
 
-// active returns the segment to which batches are appended. The caller holds writeLock or mu.
+// active returns the segment to which batches are appended. The caller must hold writeLock or mu.
 func (j *Journal) active() *segment { return j.segments[len(j.segments)-1] }
 
-// Err returns the error that made the journal unusable, or nil. After a failed write or sync the journal accepts no
-// more changes: it is unknown what reached the disk, and a repeated sync could wrongly succeed.
+// Err returns the error that made the journal unusable, or nil. After a failed write or sync, the journal rejects all
+// modifications, because the on-disk state is unknown and a retried fsync could falsely report success.
 func (j *Journal) Err() error {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
 	return j.err
 }
 
-// fail makes the journal unusable, and returns the first error that did so.
+// fail marks the journal as unusable and returns the first error that did so.
 func (j *Journal) fail(err error) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -333,9 +325,8 @@ func (j *Journal) fail(err error) error {
 	return j.err
 }
 
-// Close stops the background work and closes the files. It syncs nothing. It waits for running calls that change
-// the journal, and so for the disk, or for the source of a snapshot that is being installed. It may be called more
-// than once.
+// Close stops background work and closes the files without syncing them. It waits for modifications in progress, so it
+// may block on the disk or on the source of a snapshot being installed. Close is idempotent.
 func (j *Journal) Close() error {
 	j.snapshotAwaited.Store(true)
 	j.snapshotLock <- struct{}{}
@@ -346,7 +337,7 @@ func (j *Journal) Close() error {
 		return nil
 	}
 	close(j.stop)
-	_ = j.fail(ErrClosed) // an earlier error stays
+	_ = j.fail(ErrClosed) // an earlier error takes precedence
 	errs := []error{j.preparer.close()}
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -365,14 +356,14 @@ func (j *Journal) isClosed() bool {
 	}
 }
 
-// directory performs the file operations in a journal's directory. It has no state but the options, so recovery can
-// use it before a Journal exists. Its other methods are in the files of the features that need them.
+// directory performs file operations in a journal's directory. Its only state is the options, so recovery can use it
+// before a Journal exists. Its other methods are defined alongside the features that use them.
 type directory struct{ *Options }
 
 // path returns the path of a file in the directory.
 func (d directory) path(name string) string { return filepath.Join(d.Dir, name) }
 
-// removeFiles removes files in the given order, and then syncs the directory. A missing file is no error.
+// removeFiles removes the named files in order and then syncs the directory. It ignores missing files.
 func (d directory) removeFiles(op string, names []string) error {
 	for _, name := range names {
 		err := d.FS.Remove(op, d.path(name))

@@ -8,16 +8,17 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Read returns encoded records, beginning at seq from, and the seq of the last one. It returns at most limit bytes,
-// but always at least one record, and only whole ones. It may stop early, for example at the end of a segment. buf
-// is used if it is large enough.
+// Read returns encoded records starting at seq from, and the seq of the last one. It returns only complete records,
+// totaling at most limit bytes, but always at least one. It may stop early, for example at a segment boundary. It
+// reuses buf if that is large enough.
 //
-// Beyond the end it returns no bytes and from-1. Before First it returns ErrTrimmed. It returns only durable
-// records, and may run concurrently with all other calls. If they are corrupt, the error satisfies IsCorrupt.
+// If from is past the end, Read returns no bytes and from-1. If from precedes First, it returns ErrTrimmed. If the
+// records are corrupt, the error satisfies IsCorrupt. Read returns only durable records, and may run concurrently with
+// any other method.
 func (j *Journal) Read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol.Seq, error) {
-	// The file is read without a lock, so that a slow read delays no write. Meanwhile Cut can overwrite the bytes,
-	// and Trim or InstallSnapshot can close the file. Each of them raises j.removals first. So a result, even an
-	// error, counts only if that number is the same afterwards.
+	// Read the file without a lock, so that slow reads do not delay writes. Truncate may concurrently overwrite the
+	// bytes, and Trim or InstallSnapshot may close the file, but each increments j.removals first. As with a seqlock,
+	// the result, even an error, is valid only if that counter is unchanged afterwards.
 	for {
 		ext, err := j.locate(from)
 		if err != nil {
@@ -37,15 +38,15 @@ func (j *Journal) Read(from protocol.Seq, buf []byte, limit int) ([]byte, protoc
 	}
 }
 
-// extent is the part of a segment that contains a wanted record. It reaches from a batch at or before the record to
+// extent is the range of a segment that contains a requested record. It spans from a batch at or before the record to
 // the end of the durable batches.
 type extent struct {
 	segment  *segment
-	at, end  int64  // offsets in the file
+	at, end  int64  // file offsets
 	removals uint64 // Journal.removals when the extent was located
 }
 
-// locate returns the extent with the record at from. Its segment is nil if from is beyond the end.
+// locate returns the extent containing the record at from. Its segment is nil if from is past the end.
 func (j *Journal) locate(from protocol.Seq) (extent, error) {
 	j.mu.RLock()
 	defer j.mu.RUnlock()
@@ -67,8 +68,8 @@ func (j *Journal) removedSince(ext extent) bool {
 	return j.removals != ext.removals
 }
 
-// read returns records of the extent, as Read does. It first reads limit bytes plus the distance of the index,
-// which is usually enough. It doubles that amount until it has the first wanted record.
+// read implements Read for one extent. It initially reads limit plus indexStride bytes, which usually suffices, and
+// doubles the amount until it includes the first requested record.
 func (e extent) read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol.Seq, error) {
 	size := int(e.end - e.at)
 	wanted := min(max(limit, 0), size)
@@ -87,9 +88,9 @@ func (e extent) read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol
 	}
 }
 
-// extractRecords moves the records that begin at seq from to the start of b, leaving out the marks between them. It
-// returns them and the seq of the last one. b holds the bytes of a segment from the mark at offset at, and may end
-// within a batch. The result is empty if the first wanted record is not completely in b.
+// extractRecords compacts the records starting at seq from to the front of b, stripping the batch headers, and returns
+// them with the seq of the last one. b holds segment data starting with the batch header at offset at, and may end
+// mid-batch. The result is empty if b does not contain the entire first record.
 func extractRecords(b []byte, seed uint32, at int64, from protocol.Seq, limit int) ([]byte, protocol.Seq, error) {
 	out, last := b[:0], from-1
 	for pos := 0; len(b)-pos >= BatchHeaderSize; {

@@ -9,55 +9,55 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// These are the sizes in bytes of a record's header and of the largest payload.
+// The record header size and the maximum payload size, in bytes.
 const (
 	RecordHeader = 44
 	MaxPayload   = 9 << 20
 )
 
-// recordVersion is the version of a record's layout. It is separate from the files' format, because records also
-// travel on connections.
+// recordVersion is the record format version. It is independent of the file format, because records are also sent over
+// the network.
 const recordVersion = 3
 
-// These are the offsets of the fields in a record's header. Numbers are little-endian. The checksum covers the rest
-// of the header and the payload.
+// Field offsets in a record header. Integers are little-endian. The checksum covers the rest of the header and the
+// payload.
 const (
 	offCRC     = 0
-	offLength  = 4 // of the payload
+	offLength  = 4 // payload length
 	offVersion = 8
 	offKind    = 9
-	offZero    = 10 // two bytes for flags, of which none is defined
+	offZero    = 10 // two bytes reserved for flags
 	offMap     = 12
 	offEpoch   = 20
 	offSeq     = 28
 	offCommit  = 36
 )
 
-// ErrShort is returned by ParseRecord if the bytes end before the record does.
+// ErrShort is returned by ParseRecord if the input ends mid-record.
 var ErrShort = errors.New("record is truncated")
 
-// ErrCorrupt is wrapped by ParseRecord's errors for bytes that are not a valid record.
+// ErrCorrupt is wrapped by the errors that ParseRecord returns for an invalid record.
 var ErrCorrupt = errors.New("record is corrupt")
 
-// Kind is the kind of a record. It determines the meaning of the payload.
+// Kind is the record type, which determines how the payload is interpreted.
 type Kind uint8
 
-// The kinds of records.
+// The record kinds.
 const (
 	EpochStart Kind = 1 // the first record of an epoch
 	Profile    Kind = 2 // the map's profile
 	Txn        Kind = 3 // a transaction
-	LargeTxn   Kind = 4 // a transaction that changes many keys, and so takes long to apply
+	LargeTxn   Kind = 4 // a transaction that changes many keys and is slow to apply
 
-	// The kinds below need feature level 1.
+	// The kinds below require feature level 1.
 
-	LeaseClock   Kind = 5 // how far the primary's lease clock is
+	LeaseClock   Kind = 5 // a checkpoint of the primary's lease clock
 	LeaseRenewal Kind = 6 // marks a lease as renewed
 
 	lastKind = LeaseRenewal
 )
 
-// String returns the kind as the documentation writes it.
+// String returns the kind's name as used in the documentation.
 func (k Kind) String() string {
 	switch k {
 	case EpochStart:
@@ -76,18 +76,16 @@ func (k Kind) String() string {
 	return fmt.Sprintf("kind(%d)", uint8(k))
 }
 
-// Record is one record of a map's journal. It has the same format on disk and on connections: the
-// primary encodes it once, with its checksum. Journals and replication streams then copy the
-// bytes unchanged.
+// Record is an entry in a map's journal. Its disk and wire formats are identical: the primary encodes and checksums it
+// once, and journals and replication streams copy the bytes verbatim.
 type Record struct {
 	Map   protocol.MapID
-	Epoch protocol.Epoch // from 1
-	Seq   protocol.Seq   // from 1
-	// Commit is the primary's commit seq when it appended the record. It is always
-	// below Seq.
+	Epoch protocol.Epoch // starts at 1
+	Seq   protocol.Seq   // starts at 1
+	// Commit is the primary's commit seq at the time it appended the record. It is always less than Seq.
 	Commit protocol.Seq
 	Kind   Kind
-	// Payload is encoded and decoded by package store. It has at most MaxPayload bytes.
+	// Payload is encoded and decoded by package store, and is limited to MaxPayload bytes.
 	Payload []byte
 }
 
@@ -96,7 +94,7 @@ func (r *Record) Position() protocol.Position {
 	return protocol.Position{Epoch: r.Epoch, Seq: r.Seq}
 }
 
-// check returns an error if r has values that no primary writes.
+// check returns an error if r is not a record that a primary could have written.
 func (r *Record) check() error {
 	switch {
 	case r.Kind < EpochStart || r.Kind > lastKind:
@@ -131,9 +129,8 @@ func AppendRecord(dst []byte, r *Record) []byte {
 	return dst
 }
 
-// ParseRecord decodes the record at the start of b, and returns it with its length. Its
-// Payload shares the memory of b. The error is ErrShort if b ends before the record
-// does, and wraps ErrCorrupt if b does not begin with a valid record.
+// ParseRecord decodes the record at the start of b and returns it with its encoded length. The Payload aliases b. The
+// error is ErrShort if b ends mid-record, and wraps ErrCorrupt if the record is invalid.
 func ParseRecord(b []byte) (Record, int, error) {
 	size, err := PeekRecord(b)
 	if err != nil {
@@ -163,8 +160,8 @@ func ParseRecord(b []byte) (Record, int, error) {
 	return r, size, nil
 }
 
-// PeekRecord returns the length of the record at the start of b, according to its header. b need only hold the
-// header. It checks the limit of the length, but not the checksum. The errors are those of ParseRecord.
+// PeekRecord returns the encoded length of the record at the start of b, which need only contain the header. It checks
+// the length limit but not the checksum. Errors are as for ParseRecord.
 func PeekRecord(b []byte) (int, error) {
 	if len(b) < RecordHeader {
 		return 0, ErrShort
@@ -176,8 +173,7 @@ func PeekRecord(b []byte) (int, error) {
 	return RecordHeader + int(length), nil
 }
 
-// EachRecord calls fn for every record in b, with its encoded bytes. It stops at the first
-// error of fn, or at an invalid record with an error as from ParseRecord.
+// EachRecord calls fn with each record in b and its encoding. It stops at the first error from fn or from ParseRecord.
 func EachRecord(b []byte, fn func(r Record, raw []byte) error) error {
 	for at := 0; at < len(b); {
 		r, n, err := ParseRecord(b[at:])
@@ -192,9 +188,9 @@ func EachRecord(b []byte, fn func(r Record, raw []byte) error) error {
 	return nil
 }
 
-// SeqRange returns the first and the last seq of the records in b, or zeros if b is empty. It reads only their headers,
-// and checks only the lengths and that the seqs have no gaps. The journal that stores the records checks everything
-// else. The errors are those of ParseRecord.
+// SeqRange returns the first and last seq of the records in b, or zeros if b is empty. It reads only the headers, and
+// validates only the lengths and that the seqs are consecutive; the journal that stores the records validates the rest.
+// Errors are as for ParseRecord.
 func SeqRange(b []byte) (first, last protocol.Seq, err error) {
 	for at := 0; at < len(b); {
 		n, err := PeekRecord(b[at:])
@@ -217,8 +213,8 @@ func SeqRange(b []byte) (first, last protocol.Seq, err error) {
 	return first, last, nil
 }
 
-// recordVersionError is the error for a record with an unknown version, kind or flag. Its checksum is right, so
-// another version of the program wrote it. It is not a torn write, and recovery must not cut it off.
+// recordVersionError reports a record with an unknown version, kind or flag. Its checksum is valid, so it was written
+// by a different version of the binary. It is not a torn write, and recovery must not truncate it.
 type recordVersionError struct {
 	format, kind uint8
 	flags        uint16

@@ -14,42 +14,41 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// This file recovers a journal at Open. Its main question is whether bad bytes are a torn last batch or a damaged
-// journal.
+// This file implements crash recovery. Its main task is to decide whether invalid bytes are a torn final batch or
+// corruption.
 //
-// A crash during a write can leave any subset of the batch's bytes on disk. Such a torn batch was never synced, so
-// this replica never acknowledged it, and its bad part can be cut off. Damage, such as a flipped bit, looks the
-// same: a checksum is wrong. But cutting there would silently drop acknowledged records, and the replica would
-// still count as in sync. So the obvious rule, "the log ends at the first bad record", is not safe.
+// A crash during a write can persist any subset of a batch's bytes. A torn batch was never synced, so this replica
+// never acknowledged it, and its invalid part can be truncated. Corruption such as a bit flip also appears as a
+// checksum mismatch, but truncating there would silently drop acknowledged records while the replica remained in the
+// in-sync set. The usual rule, "the log ends at the first invalid record", is therefore unsafe.
 //
-// The two are told apart by what follows the bad bytes. Each batch begins with a mark, and a batch is written only
-// after the one before it has been synced. So a valid mark proves that everything before it was once durable.
-// Batches are read in order until one is incomplete or missing, and then the rest of all segments is searched:
+// Recovery distinguishes the two by what follows the invalid bytes. Every batch starts with a header and is written
+// only after the previous batch has been synced, so a valid header proves that everything before it was once durable.
+// Recovery reads batches in order until one is incomplete or missing, and then searches the remainder of all segments:
 //
-//   - Only zeros follow. This is the clean end of the journal.
-//   - Other bytes follow, but no further valid mark. The last write was torn. Its records before the first bad one
-//     stay. The batch is copied to the directory aside, and the rest of it is cut off (scan.repair).
-//   - A further valid mark follows. The journal is damaged. Open repairs nothing, and reports Opened.Corrupt
+//   - If only zeros follow, the journal ends cleanly.
+//   - If non-zero bytes follow but no further valid header, the last write was torn. The batch is quarantined and
+//     truncated at its first invalid record (scan.repair).
+//   - If another valid header follows, the journal is corrupt. Open repairs nothing and reports Opened.Corrupt
 //     (scan.readSegments).
 //
-// A client's value cannot pass for a mark, because a mark's checksum covers its offset and the segment's random
-// salt. A valid record behind the bad one proves nothing by itself, because the disk may write the parts of one
-// batch in any order.
+// A client's value cannot be mistaken for a batch header, because the header's checksum covers its offset and the
+// segment's random salt. A valid record after the invalid one proves nothing on its own, because the disk may persist
+// the parts of a batch in any order.
 //
-// The journal is also damaged if it lacks a record that is known to be committed (scan.verify). Apart from that,
-// damage within the very last batch cannot be told from a torn write, and is cut off.
+// The journal is also corrupt if it lacks a record known to be committed (scan.verify). Otherwise, corruption within
+// the final batch is indistinguishable from a torn write, and is truncated.
 //
-// Recovery runs in the goroutine that calls Open, before the Journal is shared, and takes no locks. It may itself
-// crash at any point: scanning changes nothing, and the repair is an ordinary cut (truncate.go). See "Opening: the end,
-// or damage?" in DESIGN.md.
+// Recovery runs on the goroutine that calls Open, before the Journal is shared, so it takes no locks. It is itself
+// crash-safe: scanning is read-only, and the repair is an ordinary truncation (truncate.go). See "Opening: the end, or
+// damage?" in DESIGN.md.
 
-// recoverJournal does the work of Open. If the files are damaged, the error is a *corruption.
+// recoverJournal implements Open. If the files are corrupt, the error is a *corruption.
 func (d directory) recoverJournal() (*Journal, Opened, error) {
 	if err := d.Reserve.Do(func() error { return disk.MakeDir(d.FS, "journal open", d.Dir) }); err != nil {
 		return nil, Opened{}, err
 	}
-	// Names that an earlier process created may not be durable yet. Sync them before
-	// anything depends on them.
+	// Directory entries created by a previous process may not be durable yet. Sync them before relying on them.
 	if err := d.FS.SyncDir("journal open", d.Dir); err != nil {
 		return nil, Opened{}, err
 	}
@@ -71,16 +70,16 @@ func (d directory) recoverJournal() (*Journal, Opened, error) {
 	return j, opened, err
 }
 
-// scan is the result of reading all files of a journal.
+// scan is the result of reading all of a journal's files.
 type scan struct {
 	dir        directory
-	generation uint64           // the snapshot's, or 1 if there is no snapshot
+	generation uint64           // from the snapshot, or 1 if there is none
 	snapshot   *Meta            // nil if there is none
-	segments   []scannedSegment // the valid segments, oldest first
-	lastUsed   int              // the index in segments of the last one with a batch; 0 if none has one
-	leftovers  []string         // the names of files that are no longer valid
+	segments   []scannedSegment // valid segments, oldest first
+	lastUsed   int              // index of the last segment that contains a batch; 0 if none does
+	leftovers  []string         // names of obsolete files
 	history    history
-	torn       bool // bytes other than zeros follow the last whole batch
+	torn       bool // non-zero bytes follow the last complete batch
 }
 
 // scannedSegment is a segment file that has been read.
@@ -91,8 +90,8 @@ type scannedSegment struct {
 	content segmentContent
 }
 
-// scanDir reads and verifies the snapshot and the segments. It changes nothing on disk. If the files are damaged,
-// the error is a *corruption.
+// scanDir reads and verifies the snapshot and segments without modifying them. If the files are corrupt, the error is a
+// *corruption.
 func scanDir(d directory) (*scan, error) {
 	s := &scan{dir: d, generation: 1}
 	meta, generation, err := d.verifySnapshot()
@@ -118,8 +117,8 @@ func scanDir(d directory) (*scan, error) {
 	return s, s.verify()
 }
 
-// verifySnapshot reads the whole snapshot to verify its checksum. It returns the snapshot's description and
-// generation, or ErrNoSnapshot.
+// verifySnapshot reads the entire snapshot to verify its checksum. It returns the snapshot's metadata and generation,
+// or ErrNoSnapshot.
 func (d directory) verifySnapshot() (Meta, uint64, error) {
 	f, err := openSnapshotFile(d, "journal open")
 	if err != nil {
@@ -132,9 +131,8 @@ func (d directory) verifySnapshot() (Meta, uint64, error) {
 	return f.meta, f.generation, err
 }
 
-// listSegments returns the indexes of the valid segments, in order. These are the segments of the snapshot's
-// generation, from the newest one back to the first gap. Other segments and temporary files were left by
-// interrupted operations, and are added to s.leftovers.
+// listSegments returns the sorted indexes of the valid segments: the last contiguous run in the snapshot's generation.
+// Other segments and temporary files are remnants of interrupted operations, and are added to s.leftovers.
 func (s *scan) listSegments() (indexes []uint64, err error) {
 	files, err := s.dir.FS.ReadDir("journal open", s.dir.Dir)
 	if err != nil {
@@ -158,8 +156,8 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 		return nil, corrupt("missing segments for snapshot generation %d", s.generation)
 	}
 	slices.Sort(indexes)
-	// If a crash interrupted Trim, any of the old segments may still exist. If the gap has another cause, verify
-	// notices that records are missing.
+	// An interrupted Trim can leave any subset of the old segments. If the gap has another cause, verify detects the
+	// missing records.
 	for i := len(indexes) - 1; i > 0; i-- {
 		if indexes[i-1] != indexes[i]-1 {
 			for _, old := range indexes[:i] {
@@ -171,10 +169,10 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 	return indexes, nil
 }
 
-// readSegments reads the segments in order, and adds their records to s.history. It returns a *corruption if a
-// valid mark follows bad bytes, in the same segment or in a later one.
+// readSegments reads the segments in order and adds their records to s.history. It returns a *corruption if a valid
+// batch header follows invalid bytes, in the same segment or a later one.
 func (s *scan) readSegments(indexes []uint64) error {
-	tailSeen := false // an earlier segment has bad bytes after its last whole batch
+	tailSeen := false // an earlier segment has invalid bytes after its last complete batch
 	for _, index := range indexes {
 		seg := scannedSegment{name: segmentName(s.generation, index)}
 		b, err := disk.ReadFile(s.dir.FS, "journal open", s.dir.path(seg.name))
@@ -211,11 +209,10 @@ func (s *scan) readSegments(indexes []uint64) error {
 	return nil
 }
 
-// verify returns a *corruption if records are missing that must exist: between the snapshot and the first record,
-// or up to a seq that is known to be committed. It also sets s.torn, and lets a journal without records end at its
-// snapshot.
+// verify returns a *corruption if required records are missing, either between the snapshot and the first record or up
+// to a seq known to be committed. It also sets s.torn, and sets the end of an empty journal to the snapshot's position.
 func (s *scan) verify() error {
-	var first protocol.Seq // of the oldest record; 0 if there is none
+	var first protocol.Seq // seq of the oldest record; 0 if none
 	var tornCommit protocol.Seq
 	for _, seg := range s.segments {
 		s.torn = s.torn || seg.content.hasTail
@@ -243,25 +240,25 @@ func (s *scan) verify() error {
 	return nil
 }
 
-// segmentContent describes what parseSegment found in one segment.
+// segmentContent is the result of parseSegment.
 type segmentContent struct {
-	batches []batch // the whole batches
-	end     int64   // the offset after the last whole batch
-	// hasTail means that bytes other than zeros follow the last whole batch.
+	batches []batch // complete batches
+	end     int64   // offset after the last complete batch
+	// hasTail is set if non-zero bytes follow the last complete batch.
 	hasTail bool
-	// hasLaterHeader means that a valid mark follows the point where reading stopped. That mark was written after
-	// everything before it had been synced. So the tail is damage, and not a torn write.
+	// hasLaterHeader is set if a valid batch header follows the point where parsing stopped. That header was written
+	// after everything before it had been synced, so the tail is corrupt rather than torn.
 	hasLaterHeader bool
-	// kept describes the records before the first bad one, if the tail begins with the valid mark of an incomplete
-	// batch. Otherwise it is zero.
+	// kept describes the valid prefix of an incomplete batch, if the tail starts with a valid header. Otherwise it is
+	// zero.
 	kept batchHeader
-	// tornCommit is the highest commit seq in the records behind the first bad one of that batch.
+	// tornCommit is the highest commit seq among that batch's records after the first invalid one.
 	tornCommit protocol.Seq
-	// versionErr is set if reading stopped at an intact record that this program does not understand.
+	// versionErr is set if parsing stopped at an intact record that this version does not support.
 	versionErr error
 }
 
-// hasBatch reports whether the segment has a valid mark, even that of an incomplete batch.
+// hasBatch reports whether the segment contains a valid batch header, even for an incomplete batch.
 func (s *segmentContent) hasBatch() bool { return s.first() > 0 || s.hasLaterHeader }
 
 // first returns the first seq of the segment's first batch, or 0 if it has none.
@@ -272,14 +269,14 @@ func (s *segmentContent) first() protocol.Seq {
 	return s.kept.first
 }
 
-// parseSegment reads the batches of the segment b as long as they are whole and continue h, and adds their records
-// to h. Then it examines the bytes that remain.
+// parseSegment adds the batches of segment b to h for as long as they are complete and contiguous with h, and then
+// classifies the remaining bytes.
 func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 	content := segmentContent{end: segmentHeaderSize}
 	for {
 		m, ok := parseBatchHeader(b[content.end:], seed, content.end)
 		if !ok || !h.expects(m.first) {
-			// No batch continues here. A valid mark with the wrong seq counts as a later mark.
+			// The log ends here. A valid header with an unexpected seq counts as a later header.
 			content.hasTail = !isZero(b[content.end:])
 			content.hasLaterHeader = hasBatchHeader(b, seed, content.end)
 			return content
@@ -288,7 +285,7 @@ func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 		stop := min(start+int64(m.length), int64(len(b)))
 		kept, complete := h.addBatch(b[start:stop], m)
 		if !complete {
-			// The mark is valid, but a record is not. The search for a later mark begins behind this one.
+			// The header is valid but a record is not, so search for a later header starting past this one.
 			content.hasTail, content.kept = true, kept
 			rest := b[start+int64(kept.length) : stop]
 			if _, _, err := ParseRecord(rest); errors.As(err, new(recordVersionError)) {
@@ -303,8 +300,8 @@ func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 	}
 }
 
-// hasBatchHeader reports whether the segment b has a valid mark at or after offset from. It tries every offset, because
-// lengths cannot be trusted behind bad bytes.
+// hasBatchHeader reports whether segment b contains a valid batch header at or after offset from. It tries every
+// offset, because lengths cannot be trusted after invalid bytes.
 func hasBatchHeader(b []byte, seed uint32, from int64) bool {
 	magic := binary.LittleEndian.AppendUint32(nil, batchMagic)
 	for from < int64(len(b)) {
@@ -321,9 +318,9 @@ func hasBatchHeader(b []byte, seed uint32, from int64) bool {
 	return false
 }
 
-// highestCommitIn returns the highest commit seq in the valid records of b, which is the rest of a batch from its
-// first bad record on. It skips a bad record by the length in its header. That length may be wrong, so it stops at
-// a record that does not have the expected map and seq.
+// highestCommitIn returns the highest commit seq among the valid records in b, the remainder of a batch starting at its
+// first invalid record. It skips invalid records using the length in their header. Because that length may be corrupt,
+// it stops at a record with an unexpected map or seq.
 func highestCommitIn(b []byte, h *history) protocol.Seq {
 	var commit protocol.Seq
 	for seq := h.last.Seq + 1; ; seq++ {
@@ -343,7 +340,7 @@ func highestCommitIn(b []byte, h *history) protocol.Seq {
 	}
 }
 
-// zeroChunk lets isZero use bytes.Equal, which is much faster than a loop over bytes. It is never written.
+// zeroChunk lets isZero use bytes.Equal, which is much faster than a byte loop. It is read-only.
 var zeroChunk [4096]byte
 
 func isZero(b []byte) bool {
@@ -356,24 +353,24 @@ func isZero(b []byte) bool {
 	return bytes.Equal(b, zeroChunk[:len(b)])
 }
 
-// history sums up the snapshot and the records that have been read so far.
+// history summarizes the snapshot and the records read so far.
 type history struct {
 	mapID      protocol.MapID
-	last       protocol.Position // of the last record that was read; zero before the first
+	last       protocol.Position // position of the last record read; initially zero
 	boundaries []protocol.Boundary
-	commit     protocol.Seq // the highest commit seq in the snapshot and the records
-	// snapshot is the snapshot's position, or zero. The boundaries up to it come from the snapshot, and the records
-	// up to it must agree with them.
+	commit     protocol.Seq // highest commit seq in the snapshot and records
+	// snapshot is the snapshot's position, or zero. Boundaries up to this position come from the snapshot, and records
+	// up to it must be consistent with them.
 	snapshot protocol.Position
 }
 
-// expects reports whether a batch that begins at seq can come next.
+// expects reports whether the next batch may start at seq.
 func (h *history) expects(seq protocol.Seq) bool {
 	return h.last == protocol.Position{} || seq == h.last.Seq+1
 }
 
-// addBatch adds the records in b, which follow the mark m, up to the first bad one. It returns a mark for the added
-// records, and whether they are the whole batch.
+// addBatch adds the records in b, the body of the batch with header m, stopping at the first invalid one. It returns a
+// header for the added records, and whether they form the complete batch.
 func (h *history) addBatch(b []byte, m batchHeader) (kept batchHeader, complete bool) {
 	if h.last == (protocol.Position{}) {
 		h.startAt(m.first)
@@ -390,13 +387,13 @@ func (h *history) addBatch(b []byte, m batchHeader) (kept batchHeader, complete 
 	return kept, kept.length == m.length
 }
 
-// startAt sets h to the state before the oldest record in the segments, whose seq is first.
+// startAt positions h just before first, the seq of the oldest record in the segments.
 func (h *history) startAt(first protocol.Seq) {
 	h.last.Seq = first - 1
 	h.last.Epoch, _ = epochAt(h.boundaries, first-1)
 }
 
-// addRecord adds r if it can come next, and reports whether it did.
+// addRecord adds r if it is a valid successor, and reports whether it did.
 func (h *history) addRecord(r *Record) bool {
 	if checkFollows(r, h.mapID, h.last) != nil {
 		return false
@@ -420,13 +417,13 @@ func (h *history) lastEpoch() protocol.Epoch {
 	return h.boundaries[len(h.boundaries)-1].Epoch
 }
 
-// repair copies the torn batch to the directory aside, and cuts it off behind its last valid record. It returns the
-// copy's description, and a new scan of the repaired files.
+// repair quarantines the torn batch and truncates it after its last valid record. It returns the quarantine file and a
+// fresh scan of the repaired journal.
 func (s *scan) repair() (Quarantined, *scan, error) {
 	quarantined, err := s.quarantineTornBatch()
 	if disk.IsFull(err) {
-		// The node must be able to start on a full disk, so the batch is dropped without a copy. A torn batch was
-		// never acknowledged. If it is a damaged one instead, other replicas have its records.
+		// The node must be able to start on a full disk, so discard the batch without a copy. A torn batch was never
+		// acknowledged, and if it is actually corrupt, other replicas have its records.
 		s.dir.Log.Error().Err(err).Stringer("after", s.history.last).
 			Msg("discarding torn batch: insufficient disk space to quarantine it")
 		quarantined, err = Quarantined{}, nil
@@ -453,8 +450,8 @@ func (s *scan) repair() (Quarantined, *scan, error) {
 	return quarantined, rescan, nil
 }
 
-// quarantineTornBatch copies the bytes after the last whole batch to a new file in the directory aside. It leaves out the
-// zeros at the end of each segment.
+// quarantineTornBatch copies the bytes after the last complete batch to a new quarantine file, omitting each segment's
+// trailing zeros.
 func (s *scan) quarantineTornBatch() (Quarantined, error) {
 	var a Quarantined
 	var tail []byte
@@ -482,7 +479,7 @@ func trimZeros(b []byte) []byte {
 	return b[:n]
 }
 
-// newJournal returns the Journal for a scan that found no torn batch.
+// newJournal builds a Journal from a scan that found no torn batch.
 func (s *scan) newJournal() (*Journal, error) {
 	j := &Journal{
 		opts:         *s.dir.Options,
@@ -511,8 +508,8 @@ func (s *scan) newJournal() (*Journal, error) {
 	return j, nil
 }
 
-// openSegments opens the segments for j, and removes the leftovers. The first empty segment after the records
-// becomes the prepared one. A new journal gets its first segment here.
+// openSegments opens j's segments and removes the leftovers. The first empty segment after the records becomes the
+// preallocated segment. For a new journal, it creates the first segment.
 func (s *scan) openSegments(j *Journal) error {
 	for i, scanned := range s.segments {
 		if i > s.lastUsed+1 {
@@ -531,8 +528,8 @@ func (s *scan) openSegments(j *Journal) error {
 		for _, b := range scanned.content.batches {
 			seg.addBatch(b.header, b.at)
 		}
-		// The earlier process may have died between a write and its sync. Its records would then be only in the
-		// file cache, and this process is about to report them as durable.
+		// The previous process may have crashed between a write and its sync, leaving records only in the page cache.
+		// Sync them before reporting them as durable.
 		if err := seg.file.Sync("journal open"); err != nil {
 			return fmt.Errorf("sync %s: %w", scanned.name, err)
 		}

@@ -15,61 +15,61 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// indexStride is the least distance in bytes between two entries of a segment's index. Entries point to the starts
-// of batches, so long batches make the distance larger.
+// indexStride is the minimum distance in bytes between entries in a segment's sparse index. Entries point to batch
+// starts, so large batches increase the distance.
 const indexStride = 16 << 10
 
-// zeroWriteBytes is how many zeros are written at once into a new segment. Linux caches a file in units as large as
-// the writes that filled it. Each later write and sync of a batch goes through a whole unit, so large units make
-// every batch slower.
+// zeroWriteBytes is the write size for zero-filling a new segment. Linux caches a file in units (folios) as large as
+// the writes that filled it, and each later batch write and sync processes an entire unit, so larger writes would slow
+// down every batch.
 const zeroWriteBytes = 16 << 10
 
-// fullRetryDelay is how long a full disk is not tried again. Each attempt fills the disk completely for a moment,
-// which disturbs other processes.
+// fullRetryDelay is the backoff after a disk-full error. Each attempt briefly fills the disk completely, which disrupts
+// other processes.
 const fullRetryDelay = time.Second
 
 // segment is an open segment file:
 //
-//	header | mark, records | mark, records | ... | zeros
-//	                                               ^ end ^ size
+//	header | batch | batch | ... | zeros
+//	                             ^ end   ^ size
 //
-// The obvious log appends to a growing file. Then every sync must also write the file's new size, which costs a
-// commit of the file system's own journal. Space from fallocate has a similar cost at its first write. So a segment
-// is filled with real zeros before its first use, and batches overwrite them. A sync then writes only data, and on
-// most file systems a full disk cannot refuse the write.
+// Appending to a growing file would make every sync persist the new size too, which costs a file system journal commit.
+// Space from fallocate incurs a similar cost on first write. Segments are therefore filled with actual zeros before
+// use, and batches overwrite them in place. A sync then writes only data, and on most file systems the write cannot
+// fail with ENOSPC.
 //
-// The price is that the file's size does not say where the records end. Instead, only zeros follow the last batch,
-// and recovery reports any other byte there as a torn write or as damage. That is why removed bytes are turned into
-// zeros again, and why an old segment file is never reused. See "Files" and "Why not simpler" in DESIGN.md.
+// The drawback is that the file size does not mark the end of the records. Instead, only zeros may follow the last
+// batch, and recovery treats any other byte as a torn write or corruption. This is why truncated bytes are zeroed and
+// segment files are never recycled. See "Files" and "Why not simpler" in DESIGN.md.
 //
-// header, file, seed and size never change. The other fields describe the durable batches. They change only under
-// both writeLock and mu of the Journal, so either lock is enough to read them. Only the holder of writeLock writes
-// to the file, while readers may read below end.
+// header, file, seed and size are immutable. The other fields describe the durable batches; modifying them requires
+// both the Journal's writeLock and mu, so either suffices for reading. Only the holder of writeLock writes to the file,
+// while readers may read below end.
 type segment struct {
 	header segmentHeader
 	file   disk.File
-	seed   uint32 // for the checksums of marks; see segmentHeader.seed
-	size   int64  // of the file, in bytes
+	seed   uint32 // batch header checksum seed; see segmentHeader.seed
+	size   int64  // file size in bytes
 
-	first protocol.Seq // of the first record; 0 if there is none
-	last  protocol.Seq // of the last record; 0 if there is none
-	end   int64        // the offset at which the next batch begins
-	index []indexEntry // some of the batches, in order; see indexStride
+	first protocol.Seq // seq of the first record; 0 if none
+	last  protocol.Seq // seq of the last record; 0 if none
+	end   int64        // offset of the next batch
+	index []indexEntry // sparse, ordered index of batches; see indexStride
 }
 
-// indexEntry gives the first seq of a batch, and the offset of its mark.
+// indexEntry maps a batch's first seq to its offset.
 type indexEntry struct {
 	first protocol.Seq
 	at    int64
 }
 
-// batch is a batch in a segment: its mark, and the offset of that mark.
+// batch is a batch header and its offset in a segment.
 type batch struct {
 	header batchHeader
 	at     int64
 }
 
-// segmentName returns the file name of a segment. The names sort by generation, then by index.
+// segmentName returns a segment's file name. Names sort by generation, then by index.
 func segmentName(generation, index uint64) string {
 	return fmt.Sprintf("segment-%08x-%08x", generation, index)
 }
@@ -80,14 +80,14 @@ func parseSegmentName(name string) (generation, index uint64, ok bool) {
 	return generation, index, err == nil && n == 2 && segmentName(generation, index) == name
 }
 
-// createSegment creates and opens a segment file of size bytes, filled with zeros. The file gets its name only when
-// it is complete and durable, so a crash leaves no partial segment. If stop is closed meanwhile, the error wraps
+// createSegment creates and opens a zero-filled segment file of size bytes. The file is renamed into place only once it
+// is complete and durable, so a crash cannot leave a partial segment. If stop is closed first, the error wraps
 // ErrClosed.
 func (d directory) createSegment(
 	op string, generation, index uint64, size int64, stop <-chan struct{},
 ) (*segment, error) {
 	h := segmentHeader{mapID: d.Map, generation: generation, index: index}
-	_, _ = rand.Read(h.salt[:]) // its error is always nil
+	_, _ = rand.Read(h.salt[:]) // never fails
 	name := d.path(h.fileName())
 	err := disk.Replace(d.FS, op, name, func(w io.Writer) error {
 		if _, err := w.Write(h.encode()); err != nil {
@@ -119,7 +119,7 @@ func writeZeros(w io.Writer, n int64, stop <-chan struct{}) error {
 	return nil
 }
 
-// createSmallSegment creates a segment with space only for epoch-start records. It may use the disk's reserve.
+// createSmallSegment creates a segment just large enough for epoch-start records, using the disk reserve if necessary.
 func (d directory) createSmallSegment(op string, generation, index uint64) (s *segment, err error) {
 	err = d.Reserve.Do(func() error {
 		s, err = d.createSegment(op, generation, index, segmentHeaderSize+BatchHeaderSize+d.epochStartBytes(), nil)
@@ -128,7 +128,7 @@ func (d directory) createSmallSegment(op string, generation, index uint64) (s *s
 	return s, err
 }
 
-// openSegment opens an existing segment file. The result describes no batches yet; see addBatch.
+// openSegment opens an existing segment file. The caller registers its batches with addBatch.
 func (d directory) openSegment(h segmentHeader, size int64) (*segment, error) {
 	name := d.path(h.fileName())
 	f, err := d.FS.OpenFile("journal segment", name, os.O_RDWR, 0)
@@ -138,10 +138,10 @@ func (d directory) openSegment(h segmentHeader, size int64) (*segment, error) {
 	return &segment{header: h, file: f, seed: h.seed(), size: size, end: segmentHeaderSize}, nil
 }
 
-// free returns how many bytes of records fit into one more batch. It is negative if not even a mark fits.
+// free returns the number of record bytes that fit in one more batch. It is negative if not even a batch header fits.
 func (s *segment) free() int64 { return s.size - s.end - BatchHeaderSize }
 
-// addBatch adds the durable batch at offset at to the segment's state in memory.
+// addBatch adds the durable batch at offset at to the segment's in-memory state.
 func (s *segment) addBatch(m batchHeader, at int64) {
 	if s.first == 0 {
 		s.first = m.first
@@ -167,8 +167,8 @@ func (s *segment) seek(seq protocol.Seq) int64 {
 	return s.index[i].at
 }
 
-// eraseBatch durably overwrites the n bytes of a refused batch at s.end with zeros. Otherwise the next Open could
-// find the batch. After an error the segment is unusable.
+// eraseBatch durably zeroes the n bytes of a rejected batch at s.end, so that the next Open cannot recover it. On
+// error, the segment is unusable.
 func (s *segment) eraseBatch(n int, reserve *disk.Reserve) error {
 	_, err := s.file.WriteAt(make([]byte, n), s.end)
 	if disk.IsFull(err) {
@@ -180,8 +180,8 @@ func (s *segment) eraseBatch(n int, reserve *disk.Reserve) error {
 	return s.syncTail()
 }
 
-// releaseTail durably gives the space after s.end back to the file system. The file then has a hole there, which
-// reads as zeros. After an error the segment is unusable.
+// releaseTail durably deallocates the space after s.end, leaving a hole that reads as zeros. On error, the segment is
+// unusable.
 func (s *segment) releaseTail(reserve *disk.Reserve) error {
 	if err := reserve.Do(func() error { return punchHole(s.file, s.end, s.size) }); err != nil {
 		return fmt.Errorf("deallocate segment tail: %w", err)
@@ -189,7 +189,7 @@ func (s *segment) releaseTail(reserve *disk.Reserve) error {
 	return s.syncTail()
 }
 
-// syncTail makes the zeros after s.end durable. That cannot be left to the sync of the next batch, which may go to
+// syncTail makes the zeros after s.end durable. It cannot rely on the next batch's sync, because that batch may go to
 // another segment.
 func (s *segment) syncTail() error {
 	if err := s.file.Datasync("journal sync"); err != nil {
@@ -198,7 +198,7 @@ func (s *segment) syncTail() error {
 	return nil
 }
 
-// punchHole replaces everything from offset at on by a hole. Afterwards the file has size bytes again.
+// punchHole deallocates f from offset at onward, then restores its length to size.
 func punchHole(f disk.File, at, size int64) error {
 	if err := f.Truncate(at); err != nil {
 		return err
@@ -206,7 +206,7 @@ func punchHole(f disk.File, at, size int64) error {
 	return f.Truncate(size)
 }
 
-// removeSegments closes the segments and removes their files, in the given order.
+// removeSegments closes the segments and removes their files in order.
 func (d directory) removeSegments(op string, old []*segment) error {
 	errs := []error{closeSegments(old)}
 	var names []string
@@ -224,19 +224,19 @@ func closeSegments(segments []*segment) error {
 	return errors.Join(errs...)
 }
 
-// preparer creates the next segment in the background. Filling 16 MiB with zeros takes much longer than a batch,
-// and a write should not wait for it.
+// preparer preallocates the next segment in the background, because zero-filling 16 MiB takes much longer than writing
+// a batch.
 //
-// The Journal's writeLock guards the preparer. At most one goroutine runs at a time. It takes no lock of the
-// Journal and writes only to its own preparation, so the holder of writeLock can wait for it.
+// It is guarded by the Journal's writeLock and runs at most one goroutine at a time. That goroutine takes no Journal
+// locks and writes only to its own preparation, so the holder of writeLock can safely wait for it.
 type preparer struct {
 	dir     directory
-	stop    <-chan struct{} // closing it ends a preparation early
+	stop    <-chan struct{} // closed to abort a preparation
 	running sync.WaitGroup
-	next    *preparation // running or finished; nil if there is none
+	next    *preparation // in progress or finished; nil if none
 }
 
-// preparation is one attempt to create the next segment. Its other fields may be read after done is closed.
+// preparation is one attempt to preallocate the next segment. Its other fields may be read once done is closed.
 type preparation struct {
 	done       chan struct{}
 	segment    *segment
@@ -244,14 +244,14 @@ type preparation struct {
 	finishedAt time.Time
 }
 
-// finishedPreparation returns a finished preparation for a segment that exists.
+// finishedPreparation returns a completed preparation for an existing segment.
 func finishedPreparation(s *segment) *preparation {
 	p := &preparation{done: make(chan struct{}), segment: s}
 	close(p.done)
 	return p
 }
 
-// start begins to create the segment after last, with space for at least n bytes of records.
+// start asynchronously creates the segment after last, with space for at least n bytes of records.
 func (p *preparer) start(last *segment, n int64) {
 	next := &preparation{done: make(chan struct{})}
 	p.next = next
@@ -259,7 +259,7 @@ func (p *preparer) start(last *segment, n int64) {
 	generation, index := last.header.generation, last.header.index+1
 	p.running.Go(func() {
 		defer close(next.done)
-		// The reserve is filled first: necessary writes matter more than space for clients' records.
+		// Refill the reserve first, because essential writes take priority over client records.
 		next.err = p.dir.Reserve.Fill()
 		if next.err == nil {
 			next.segment, next.err = p.dir.createSegment("journal prepare", generation, index, size, p.stop)
@@ -268,9 +268,9 @@ func (p *preparer) start(last *segment, n int64) {
 	})
 }
 
-// awaitNext waits until the segment after last exists and has space for n bytes of records. A prepared segment that
-// is too small is replaced. A failed preparation is repeated, since its error may be old. But a full disk is not
-// tried again within fullRetryDelay.
+// awaitNext waits until the segment after last exists and has space for n bytes of records, replacing a preallocated
+// segment that is too small. It retries a failed preparation, whose error may be stale, except within fullRetryDelay of
+// a disk-full error.
 func (p *preparer) awaitNext(last *segment, n int64) error {
 	if p.next != nil {
 		next := p.next
@@ -290,7 +290,7 @@ func (p *preparer) awaitNext(last *segment, n int64) error {
 	return p.next.err
 }
 
-// ready returns the prepared segment, or nil if there is none yet. It does not wait.
+// ready returns the preallocated segment, or nil if it is not ready. It does not block.
 func (p *preparer) ready() *segment {
 	if p.next == nil {
 		return nil
@@ -303,8 +303,8 @@ func (p *preparer) ready() *segment {
 	}
 }
 
-// createSmallNext makes the next segment a small one, for epoch-start records. It is the fallback if the disk has
-// no space for a normal segment.
+// createSmallNext makes the next segment a small one for epoch-start records. It is the fallback when there is no space
+// for a regular segment.
 func (p *preparer) createSmallNext(last *segment) error {
 	if err := p.dropNext(); err != nil {
 		return err
@@ -317,7 +317,7 @@ func (p *preparer) createSmallNext(last *segment) error {
 	return nil
 }
 
-// dropNext waits for the preparation, if there is one, and removes its segment.
+// dropNext waits for the current preparation, if any, and removes its segment.
 func (p *preparer) dropNext() error {
 	next := p.next
 	if next == nil {
@@ -332,7 +332,7 @@ func (p *preparer) dropNext() error {
 	return errors.Join(next.close(), p.dir.FS.Remove("journal prepare", name))
 }
 
-// close waits for the preparation and closes its file. The file stays on disk for the next Open.
+// close waits for the preparation and closes its file, leaving it on disk for the next Open.
 func (p *preparer) close() error {
 	p.running.Wait()
 	next := p.next
@@ -340,7 +340,7 @@ func (p *preparer) close() error {
 	return next.close()
 }
 
-// close closes the prepared segment, if there is one. p may be nil.
+// close closes the preallocated segment, if any. p may be nil.
 func (p *preparation) close() error {
 	if p == nil || p.segment == nil {
 		return nil

@@ -14,37 +14,37 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// This file handles snapshots. A snapshot holds the map's state at one position, and makes the records up to that
-// position unnecessary. The journal has at most one. A new one is written to a temporary file, synced, and renamed
-// over the old one, so a crash leaves one of the two. The invariant is that the snapshot and the segments together
-// have no gap.
+// This file implements snapshots. A snapshot holds the map's state at one position and supersedes the records up to it.
+// A journal has at most one. A new snapshot is written to a temporary file, synced, and renamed over the old one, so a
+// crash leaves one or the other. The invariant is that there is no gap between the snapshot and the segments.
 //
-// WriteSnapshot stores the replica's own state. The segments stay valid, and Trim deletes the old ones later, when
-// the snapshot is durable. Batches are written meanwhile. Writing the whole file and syncing it once would stall
-// their syncs behind all of its data, so the file is written in small synced pieces; see pacedWriter.
+// WriteSnapshot stores the replica's own state. The segments remain valid until Trim deletes the old ones, after the
+// snapshot is durable. Appends continue in the meantime. A single sync at the end would stall their syncs behind the
+// entire snapshot, so the file is synced incrementally; see pacedWriter.
 //
-// InstallSnapshot stores a snapshot from another replica, which sends it with StreamSnapshot. All existing records
-// become invalid. Deleting them first would lose the data in a crash. Deleting them afterwards could leave a
-// snapshot with records of another history. So the snapshot file names a generation, and only segments of that
-// generation count. The first segment of the next generation is created beforehand, and the one rename then
-// replaces snapshot and records together.
+// InstallSnapshot stores a snapshot sent by another replica's StreamSnapshot, which invalidates all existing records.
+// Deleting them first would lose data in a crash, and deleting them afterwards could pair the snapshot with records
+// from a divergent history. The snapshot file therefore specifies a generation, and only that generation's segments are
+// valid. The next generation's first segment is created in advance, so a single rename atomically replaces both
+// snapshot and records.
 //
-// WriteSnapshot, InstallSnapshot and Trim hold snapshotLock throughout. They take writeLock only to announce the
-// snapshot's position, to switch the generation, and to detach old segments. OpenSnapshot and StreamSnapshot take
-// neither lock. See "Files" and "Snapshots do not stop writers" in DESIGN.md.
+// WriteSnapshot, InstallSnapshot and Trim hold snapshotLock throughout. They take writeLock only to publish the
+// snapshot's position, switch generations, and detach old segments. OpenSnapshot and StreamSnapshot take neither lock.
+// See "Files" and "Snapshots do not stop writers" in DESIGN.md.
 
-// snapshotName is the name of the file that holds the newest snapshot.
+// snapshotName is the file name of the latest snapshot.
 const snapshotName = "snapshot"
 
-// WriteSnapshot durably replaces the snapshot by a newer one. After a crash the journal has either the old snapshot
-// or the new. write must write the map's state at m.Position. That position must be a record of this journal, and
-// not older than the present snapshot. The journal sets m.Boundaries.
+// WriteSnapshot atomically and durably replaces the snapshot with a newer one. write must serialize the map's state at
+// m.Position, which must be a record of this journal that does not precede the current snapshot. The journal sets
+// m.Boundaries.
 //
-// It may run concurrently with Write, Read and Cut; Cut refuses to cut below it. It pauses so that they have half
-// of the disk's time, unless the disk is very slow, or Close or InstallSnapshot is waiting.
+// It may run concurrently with Write, Read and Truncate; Truncate rejects positions below the new snapshot. It
+// throttles itself to leave them half of the disk's time, unless the disk is very slow or Close or InstallSnapshot is
+// waiting.
 //
-// After an error the old snapshot and the journal are unchanged. But if the sync of the directory failed, the
-// journal is unusable.
+// On error, the old snapshot and the journal are unchanged, except that a failed directory sync makes the journal
+// unusable.
 func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 	j.snapshotLock <- struct{}{}
 	defer func() { <-j.snapshotLock }()
@@ -67,7 +67,7 @@ func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 		err = j.opts.FS.Rename("journal snapshot", temp, j.dir.path(snapshotName))
 	}
 	if err != nil {
-		_ = j.opts.FS.Remove("journal snapshot", temp) // if this fails, the next Open removes it
+		_ = j.opts.FS.Remove("journal snapshot", temp) // on failure, the next Open removes it
 		return fmt.Errorf("write snapshot at %s: %w", m.Position, err)
 	}
 	if err := j.opts.FS.SyncDir("journal snapshot", j.opts.Dir); err != nil {
@@ -79,7 +79,7 @@ func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 	return nil
 }
 
-// withBoundaries returns m with the boundaries up to m.Position. It refuses the description of another map.
+// withBoundaries returns m with the boundaries up to m.Position. It rejects metadata for another map.
 func (j *Journal) withBoundaries(m Meta) (Meta, error) {
 	if m.Map != j.opts.Map {
 		return m, fmt.Errorf("snapshot belongs to map %d, not to map %d", m.Map, j.opts.Map)
@@ -93,8 +93,8 @@ func (j *Journal) withBoundaries(m Meta) (Meta, error) {
 	return m, nil
 }
 
-// beginSnapshot checks that p is a record of the journal, and keeps Cut from removing it until endSnapshot. It
-// takes writeLock to wait for a Cut that is already running.
+// beginSnapshot checks that p is a record of the journal and protects it from truncation until endSnapshot. It takes
+// writeLock to wait for any Truncate in progress.
 func (j *Journal) beginSnapshot(p protocol.Position) error {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
@@ -115,9 +115,9 @@ func (j *Journal) endSnapshot() {
 	j.pendingSnapshot = 0
 }
 
-// Trim removes the oldest segments, as far as all of their records are below keep and included in the snapshot. It
-// never removes a part of a segment, nor the active segment. Writes do not wait while the files are deleted. After
-// an error the journal remains usable, and the next Trim retries the files that it could not delete.
+// Trim removes the oldest segments whose records are all below keep and included in the snapshot. It removes only
+// entire segments, and never the active one. Deleting the files does not block writes. On error, the journal remains
+// usable and the next Trim retries the failed deletions.
 func (j *Journal) Trim(keep protocol.Seq) error {
 	j.snapshotLock <- struct{}{}
 	defer func() { <-j.snapshotLock }()
@@ -129,7 +129,7 @@ func (j *Journal) Trim(keep protocol.Seq) error {
 	for _, s := range old {
 		j.undeleted = append(j.undeleted, s.header.fileName())
 	}
-	// A file that cannot be deleted must not keep the later ones, or the disk would fill up. Open tolerates the gap.
+	// Continue past a failed deletion, or the disk would fill up. Open tolerates the gap.
 	errs := []error{closeSegments(old)}
 	j.undeleted = slices.DeleteFunc(j.undeleted, func(name string) bool {
 		err := j.dir.removeFiles("journal trim", []string{name})
@@ -142,7 +142,7 @@ func (j *Journal) Trim(keep protocol.Seq) error {
 	return nil
 }
 
-// detachBelow removes the segments that Trim may delete from the state in memory, and returns them.
+// detachBelow removes the segments that Trim may delete from the in-memory state and returns them.
 func (j *Journal) detachBelow(keep protocol.Seq) ([]*segment, error) {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
@@ -154,7 +154,7 @@ func (j *Journal) detachBelow(keep protocol.Seq) ([]*segment, error) {
 	keep = min(keep, j.snapshot.Seq+1)
 	n := 0
 	for n < len(j.segments)-1 && j.segments[n].last < keep {
-		n++ // a segment without records has last 0, and is removed with its neighbours
+		n++ // an empty segment has last == 0 and is removed with its neighbors
 	}
 	old := j.segments[:n]
 	j.segments = slices.Clone(j.segments[n:])
@@ -164,9 +164,9 @@ func (j *Journal) detachBelow(keep protocol.Seq) ([]*segment, error) {
 	return old, nil
 }
 
-// OpenSnapshot opens the newest snapshot, or returns ErrNoSnapshot. The reader returns the map's state. The
-// checksum is at the end, so the state is known to be valid only when the reader returns io.EOF. The reader stays
-// usable when a newer snapshot replaces this one. The caller must close it.
+// OpenSnapshot opens the latest snapshot, or returns ErrNoSnapshot. The reader yields the map's state. Because the
+// checksum is in the trailer, the state is verified only once the reader returns io.EOF. The reader remains valid if
+// the snapshot is replaced. The caller must close it.
 func (j *Journal) OpenSnapshot() (Meta, io.ReadCloser, error) {
 	f, err := openSnapshotFile(j.dir, "journal snapshot")
 	if err != nil {
@@ -181,7 +181,7 @@ type snapshotFile struct {
 	file disk.File
 }
 
-// openSnapshotFile opens the snapshot and reads its description, or returns ErrNoSnapshot.
+// openSnapshotFile opens the snapshot and reads its metadata, or returns ErrNoSnapshot.
 func openSnapshotFile(d directory, op string) (*snapshotFile, error) {
 	file, err := d.FS.OpenFile(op, d.path(snapshotName), os.O_RDONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -193,7 +193,7 @@ func openSnapshotFile(d directory, op string) (*snapshotFile, error) {
 	f := &snapshotFile{decoder: decoder{r: file}, file: file}
 	err = f.readHead()
 	if err == nil && f.meta.Map != d.Map {
-		// The file is either damaged or of another map. Only the checksum at its end tells which.
+		// The file is either corrupt or belongs to another map. Only the trailing checksum can distinguish the two.
 		_, err = io.Copy(io.Discard, f)
 		if err == nil {
 			err = fmt.Errorf("snapshot belongs to map %d, not to map %d", f.meta.Map, d.Map)
@@ -207,9 +207,9 @@ func openSnapshotFile(d directory, op string) (*snapshotFile, error) {
 
 func (f *snapshotFile) Close() error { return f.file.Close() }
 
-// StreamSnapshot writes a snapshot to w, in the form that InstallSnapshot reads, without creating a file. write
-// must write the map's state at m.Position, which must be a record of this journal or the position of its snapshot.
-// The journal sets m.Boundaries. The first skip bytes are left out, so that an interrupted transfer can resume.
+// StreamSnapshot writes a snapshot to w for InstallSnapshot, without creating a file. write must serialize the map's
+// state at m.Position, which must be a record of this journal or its snapshot's position. The journal sets
+// m.Boundaries. The first skip bytes are omitted, so that an interrupted transfer can resume.
 func (j *Journal) StreamSnapshot(w io.Writer, skip uint64, m Meta, write func(io.Writer) error) error {
 	m, err := j.withBoundaries(m)
 	if err == nil {
@@ -221,7 +221,7 @@ func (j *Journal) StreamSnapshot(w io.Writer, skip uint64, m Meta, write func(io
 	return nil
 }
 
-// skipWriter drops the first skip bytes that are written to it, and passes the rest on to w.
+// skipWriter discards the first skip bytes and forwards the rest to w.
 type skipWriter struct {
 	w    io.Writer
 	skip uint64
@@ -237,16 +237,15 @@ func (s *skipWriter) Write(p []byte) (int, error) {
 	return drop + n, err
 }
 
-// InstallSnapshot reads a snapshot from r, in the form that StreamSnapshot writes, and replaces the whole journal
-// by it. Afterwards Last is the snapshot's position, and the journal has no records. It reads no byte of r beyond
-// the snapshot.
+// InstallSnapshot replaces the entire journal with a snapshot read from r, as written by StreamSnapshot. Afterwards the
+// journal has no records, and Last returns the snapshot's position. It does not read past the end of the snapshot.
 //
-// read receives the snapshot's description and the map's state. It can refuse the snapshot with an error, and need
-// not read all of the state.
+// read receives the snapshot's metadata and the map's state. It may reject the snapshot by returning an error, and need
+// not consume all of the state.
 //
-// The old data stays until read has accepted the new snapshot, and that is complete, verified and durable. After a
-// crash the journal has either the old data or the new. After an error it is unchanged, unless Err returns an error
-// too.
+// The old data is retained until read has accepted the new snapshot and the snapshot is complete, verified and durable,
+// so a crash leaves either the old data or the new. On error, the journal is unchanged unless Err also returns an
+// error.
 func (j *Journal) InstallSnapshot(r io.Reader, read func(Meta, io.Reader) error) (Meta, error) {
 	j.snapshotAwaited.Store(true)
 	j.snapshotLock <- struct{}{}
@@ -262,14 +261,14 @@ func (j *Journal) InstallSnapshot(r io.Reader, read func(Meta, io.Reader) error)
 		err = j.switchGeneration(temp, generation, m)
 	}
 	if err != nil {
-		_ = j.opts.FS.Remove("journal install", temp) // if this fails, the next Open removes it
+		_ = j.opts.FS.Remove("journal install", temp) // on failure, the next Open removes it
 		return Meta{}, fmt.Errorf("install snapshot: %w", err)
 	}
 	return m, nil
 }
 
-// receiveSnapshot copies the snapshot from r to the file temp, verifies it, and syncs the file. The copy gets a new
-// head, which names generation. read sees the state while it is copied.
+// receiveSnapshot copies the snapshot from r to the file temp, verifies it, and syncs it. It rewrites the head to
+// specify generation. read observes the state as it is copied.
 func (d directory) receiveSnapshot(
 	temp string, generation uint64, r io.Reader, read func(Meta, io.Reader) error,
 ) (m Meta, err error) {
@@ -288,16 +287,16 @@ func (d directory) receiveSnapshot(
 		if err := read(m, dec); err != nil {
 			return err
 		}
-		// Copy and verify what read has left. The struct hides ReadFrom of io.Discard, which would use a smaller
-		// buffer.
+		// Copy and verify whatever read did not consume. The struct hides io.Discard's ReadFrom, which would use a
+		// smaller buffer.
 		_, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, dec, make([]byte, chunkSize))
 		return err
 	})
 	return m, err
 }
 
-// switchGeneration makes the snapshot in the file temp the journal's only content. The rename does that atomically,
-// because the snapshot names the generation whose segments are valid. The caller holds snapshotLock.
+// switchGeneration makes the snapshot in temp the journal's sole content. The rename does so atomically, because the
+// snapshot specifies the generation of valid segments. The caller must hold snapshotLock.
 func (j *Journal) switchGeneration(temp string, generation uint64, m Meta) error {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
@@ -317,8 +316,7 @@ func (j *Journal) switchGeneration(temp string, generation uint64, m Meta) error
 		err = j.opts.FS.SyncDir("journal install", j.opts.Dir)
 	}
 	if err != nil {
-		// It is unknown whether the rename took effect, and so which segments are
-		// valid. The next Open finds out.
+		// The rename may or may not have taken effect, so only the next Open can determine which segments are valid.
 		return errors.Join(j.fail(fmt.Errorf("rename snapshot: %w", err)), s.file.Close())
 	}
 	if err := j.preparer.dropNext(); err != nil {
@@ -339,8 +337,8 @@ func (j *Journal) switchGeneration(temp string, generation uint64, m Meta) error
 	return nil
 }
 
-// writeTemp writes and syncs the temporary file of a snapshot, through a pacedWriter. It pauses between pieces
-// until awaited is set. If awaited is nil, it never pauses.
+// writeTemp writes and syncs a snapshot's temporary file through a pacedWriter. It throttles until awaited is set, and
+// not at all if awaited is nil.
 func (d directory) writeTemp(op, temp string, awaited *atomic.Bool, fill func(io.Writer) error) (err error) {
 	f, err := d.FS.OpenFile(op, temp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -354,24 +352,24 @@ func (d directory) writeTemp(op, temp string, awaited *atomic.Bool, fill func(io
 }
 
 const (
-	// bytesPerSync is how much of a snapshot file is written between two syncs. The sync of a batch waits for about
-	// that much at most.
+	// bytesPerSync is the amount of snapshot data written between syncs. It roughly bounds the data that a batch's sync
+	// has to wait for.
 	bytesPerSync = 1 << 20
-	// minSyncPause is the shortest pause after a piece. It limits a snapshot to 125 MiB a second.
+	// minSyncPause is the minimum pause after each sync. It limits snapshot throughput to 125 MiB/s.
 	minSyncPause = 8 * time.Millisecond
-	// maxSyncPause is the longest pause after a piece, so that a snapshot also ends on a slow disk.
+	// maxSyncPause is the maximum pause after each sync, so that a snapshot completes even on a slow disk.
 	maxSyncPause = 100 * time.Millisecond
 )
 
-// pacedWriter writes a long file without delaying the syncs of batches for long. It syncs each piece before it
-// writes the next. It can also pause after each piece for as long as the piece took, within minSyncPause and
-// maxSyncPause. Other writes then have at least half of the disk's time, unless the disk is overloaded.
+// pacedWriter writes a large file without stalling batch syncs, by syncing every bytesPerSync bytes. It can also
+// throttle, pausing after each sync for as long as that portion took to write, clamped to [minSyncPause, maxSyncPause].
+// This leaves other writes at least half of the disk's time unless the disk is overloaded.
 type pacedWriter struct {
 	file     disk.File
 	op       string
-	awaited  *atomic.Bool // the writer pauses only if this is not nil and not set
-	unsynced int          // bytes that are not synced yet
-	start    time.Time    // when the present piece began
+	awaited  *atomic.Bool // throttling is disabled if nil or set
+	unsynced int          // bytes written since the last sync
+	start    time.Time    // time of the first write since the last sync
 }
 
 func (p *pacedWriter) Write(b []byte) (int, error) {

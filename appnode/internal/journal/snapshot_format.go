@@ -11,15 +11,15 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// A snapshot has the same form in a file and on a connection, and marks its own end. All numbers are little-endian:
+// The snapshot format is self-delimiting, and is the same on disk and on the wire. Integers are little-endian:
 //
-//	head      magic, format u32, generation u64, checksum u32 of the head
-//	meta      length u32, then a Meta as JSON
-//	state     chunks, each a length u32 and that many bytes; an empty chunk is the last
-//	trailer   length of the state u64, checksum u32 of everything after the head
+//	head     magic, format u32, generation u64, checksum u32 of the head
+//	meta     length u32, then a Meta as JSON
+//	state    chunks, each a length u32 and that many bytes, terminated by an empty chunk
+//	trailer  state length u64, checksum u32 of everything after the head
 //
-// The generation has a meaning only on the disk where it was written; on a connection it is 0. The trailer's
-// checksum leaves out the head, so a receiver can replace the head and copy the rest unchanged.
+// The generation is meaningful only on the local disk, and is 0 on the wire. The trailer's checksum excludes the head,
+// so a receiver can replace the head and copy the rest verbatim.
 const (
 	snapshotMagic = "UNDERSNP"
 	headSize      = 24
@@ -27,18 +27,18 @@ const (
 	maxMeta       = 16 << 20
 )
 
-// Meta describes a snapshot.
+// Meta is a snapshot's metadata.
 type Meta struct {
 	Cluster  string            `json:"cluster"`
 	Map      protocol.MapID    `json:"map"`
-	Position protocol.Position `json:"position"` // of the last record that it includes
-	MapTime  int64             `json:"map_time"` // unix nanoseconds
-	// Boundaries has the boundaries of all epochs up to Position. The journal sets it
-	// when a snapshot is written.
+	Position protocol.Position `json:"position"` // last included record
+	MapTime  int64             `json:"map_time"` // Unix nanoseconds
+	// Boundaries lists all epoch boundaries up to Position. The journal sets it when writing a snapshot.
 	Boundaries []protocol.Boundary `json:"boundaries"`
 }
 
-// check returns an error unless the boundaries begin at record 1, ascend, and end in the epoch of the position.
+// check returns an error unless the boundaries start at record 1, are strictly increasing, and end with Position's
+// epoch.
 func (m *Meta) check() error {
 	if len(m.Boundaries) == 0 || m.Boundaries[0].First != 1 {
 		return fmt.Errorf("epoch boundaries of snapshot at %s do not start at record 1", m.Position)
@@ -78,7 +78,7 @@ func parseHead(b []byte) (generation uint64, err error) {
 	return binary.LittleEndian.Uint64(b[12:]), nil
 }
 
-// encodeSnapshot writes a complete snapshot to w. state writes the map's state.
+// encodeSnapshot writes a complete snapshot to w, calling state to serialize the map's state.
 func encodeSnapshot(w io.Writer, generation uint64, m Meta, state func(io.Writer) error) error {
 	if err := m.check(); err != nil {
 		return err
@@ -104,13 +104,13 @@ func encodeSnapshot(w io.Writer, generation uint64, m Meta, state func(io.Writer
 	return c.finish()
 }
 
-// chunkWriter writes the chunks and the trailer of a snapshot. Chunks let the state be written without knowing its
+// chunkWriter writes a snapshot's chunks and trailer. Chunking allows the state to be streamed without knowing its
 // length in advance.
 type chunkWriter struct {
 	w     io.Writer
-	buf   []byte // four bytes for the length, then the present chunk
-	sum   uint32 // the checksum so far
-	total uint64 // bytes of state so far
+	buf   []byte // 4-byte length prefix, then the current chunk
+	sum   uint32 // running checksum
+	total uint64 // state bytes written
 }
 
 func (c *chunkWriter) Write(p []byte) (int, error) {
@@ -144,14 +144,14 @@ func (c *chunkWriter) emit(b []byte) error {
 	return err
 }
 
-// finish writes the rest of the state, the empty chunk and the trailer.
+// finish writes the remaining state, the terminating chunk and the trailer.
 func (c *chunkWriter) finish() error {
 	if len(c.buf) > 4 {
 		if err := c.flush(); err != nil {
 			return err
 		}
 	}
-	if err := c.flush(); err != nil { // the empty chunk
+	if err := c.flush(); err != nil { // empty terminating chunk
 		return err
 	}
 	if err := c.emit(binary.LittleEndian.AppendUint64(nil, c.total)); err != nil {
@@ -161,19 +161,19 @@ func (c *chunkWriter) finish() error {
 	return err
 }
 
-// decoder reads the state of a snapshot, and verifies the checksum at its end. It reads no byte beyond the trailer.
-// readHead must be called before the first Read.
+// decoder reads a snapshot's state and verifies the trailing checksum. It never reads past the trailer. readHead must
+// be called before the first Read.
 type decoder struct {
 	r          io.Reader
 	generation uint64
 	meta       Meta
-	sum        uint32 // the checksum so far
-	total      uint64 // bytes of state so far
-	remaining  int    // bytes left in the present chunk
-	err        error  // what every further Read returns; io.EOF after a valid trailer
+	sum        uint32 // running checksum
+	total      uint64 // state bytes read
+	remaining  int    // unread bytes in the current chunk
+	err        error  // sticky Read error; io.EOF after a valid trailer
 }
 
-// readHead reads the head and the meta part, and sets d.generation and d.meta.
+// readHead reads the head and metadata into d.generation and d.meta.
 func (d *decoder) readHead() error {
 	head := make([]byte, headSize)
 	if _, err := io.ReadFull(d.r, head); err != nil {
@@ -224,8 +224,8 @@ func (d *decoder) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// nextChunk begins the next chunk. After the last one it reads the trailer, and returns
-// io.EOF if the checksum is correct.
+// nextChunk advances to the next chunk. After the last one, it reads the trailer and returns io.EOF if the checksum
+// matches.
 func (d *decoder) nextChunk() error {
 	var size [4]byte
 	if err := d.readFull(size[:]); err != nil {
@@ -263,8 +263,8 @@ func (d *decoder) readFull(b []byte) error {
 	return nil
 }
 
-// eofAsCorruption turns the end of the input into a *corruption, since a whole snapshot marks its own end. It
-// returns other errors unchanged.
+// eofAsCorruption converts EOF to a *corruption, since a complete snapshot is self-delimiting. It returns other errors
+// unchanged.
 func eofAsCorruption(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return corrupt("snapshot is truncated")

@@ -15,51 +15,49 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// This file removes the newest records of a journal, which is called a cut. A standby cuts when it has records that
-// the new primary does not have. Recovery cuts off a torn batch.
+// This file implements truncation, which removes records from the end of the journal. A standby truncates records that
+// the new primary lacks, and recovery truncates a torn batch.
 //
-// Segment files have a fixed size. They hold batches of records, and then only zeros. Each batch begins with a
-// mark, which gives its length. So a cut is not one file operation. It may shorten a batch, which then needs a new
-// mark. It turns the rest of that segment into zeros, and deletes all later segments.
+// Segment files have a fixed size and contain batches followed by zeros. Each batch starts with a header that gives its
+// length. Truncation therefore takes several file operations: it may shorten a batch and rewrite its header, it zeroes
+// the rest of that segment, and it deletes all later segments.
 //
-// Doing just that is not safe, because a power cut can persist any subset of these writes. Recovery would then find
-// zeros with valid batches behind them, and report a healthy journal as damaged. Truncating the file does not help.
-// It covers neither the mark nor the other segments, and every later sync would have to write the file's new size.
+// A power loss can persist any subset of these writes. Recovery would then find zeros followed by valid batches and
+// report a healthy journal as corrupt. Shrinking the file does not help: it covers neither the batch header nor the
+// other segments, and every later sync would have to persist the new file size.
 //
-// So the cut is first written down as a truncateIntent, in the file "cut":
+// Truncation therefore first logs a truncateIntent in the file "cut":
 //
-//  1. Copy the records to the directory aside, for the operator.
-//  2. Write the file "cut", atomically and durably. This decides the cut.
-//  3. Remove the records from the state in memory, so that no reader is sent to them.
-//  4. Write the new mark and the zeros, sync them, and delete the later segments.
-//  5. Delete the file "cut", durably.
+//  1. Copy the records to the quarantine directory for the operator.
+//  2. Write the intent file atomically and durably. This is the commit point.
+//  3. Remove the records from the in-memory state, so that readers no longer locate them.
+//  4. Write and sync the new header and the zeros, and delete the later segments.
+//  5. Durably delete the intent file.
 //
-// The invariant: while "cut" exists, the records count as removed, and no batch is written. After a crash before
-// step 2, all records are still there. After a later crash, Open repeats steps 4 and 5 before it reads any segment;
-// step 4 has the same result however often it runs. Step 5 must be durable before the next batch is written, or the
-// next Open would erase that batch. If the disk is full in step 2, Cut durably removes "cut" and the copy again, and
-// nothing is cut. If even that fails, the journal ends.
+// The invariant is that while the intent file exists, the records are considered removed and no batch is written. A
+// crash before step 2 leaves all records intact. After a later crash, Open replays steps 4 and 5 before reading any
+// segment; step 4 is idempotent. Step 5 must be durable before the next batch is written, or the next Open would erase
+// that batch. If the disk is full in step 2, Truncate durably removes the intent file and the quarantined copy, and
+// truncates nothing. If that fails too, the journal becomes unusable.
 //
-// Cut holds the Journal's writeLock through all steps, which keeps batches out. It takes mu only for moments, to
-// read the state and for step 3. Readers do not wait: one that overlaps a cut sees that Journal.removals has
-// changed, and reads again. Cut does not take snapshotLock, so it does not wait for a snapshot that is being
-// written. Instead it refuses to go below Journal.pendingSnapshot. During Open no Journal exists yet, and no lock
-// is needed.
+// Truncate holds writeLock throughout to exclude writers, and takes mu only briefly, to read the state and for step 3.
+// Readers do not block: a read that overlaps a truncation sees that Journal.removals has changed and retries. Truncate
+// does not take snapshotLock, so it never waits for a snapshot in progress; instead it rejects positions below
+// Journal.pendingSnapshot. Truncation during Open needs no locks, because no Journal exists yet.
 //
 // See "Cutting off records" and "Why not simpler" in DESIGN.md.
 
 // intentName is the name of the file that holds a truncateIntent.
 const intentName = "cut"
 
-// quarantineDir is the name of the subdirectory for copies of removed records.
+// quarantineDir is the subdirectory that holds copies of truncated records.
 const quarantineDir = "aside"
 
-// Truncate durably removes every record with a seq above after. It first copies these records to a file in the directory
-// aside, which the result describes. It refuses to remove records that a snapshot includes, even one that is still
-// being written.
+// Truncate durably removes all records with a seq greater than after. It first copies them to a quarantine file, which
+// the result describes. It fails if a snapshot, even one in progress, includes any of the records.
 //
-// If the disk is too full to begin the cut, the records stay, and the error satisfies disk.IsFull. They also
-// stay if the error satisfies IsCorrupt. After any other error the journal may be unusable; see Err.
+// If the disk is too full to start the truncation, the records remain and the error satisfies disk.IsFull. They also
+// remain if the error satisfies IsCorrupt. Any other error may leave the journal unusable; see Err.
 func (j *Journal) Truncate(after protocol.Seq) (Quarantined, error) {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
@@ -83,7 +81,7 @@ func (j *Journal) Truncate(after protocol.Seq) (Quarantined, error) {
 	}
 	committed, err := j.truncateAt(after)
 	if !committed && (disk.IsFull(err) || IsCorrupt(err)) {
-		// Remove the copy: the caller will repeat the cut, which copies the same records again.
+		// Remove the copy, because the caller's retry will quarantine the same records again.
 		return Quarantined{}, errors.Join(err, j.opts.FS.Remove("journal aside", quarantined.File))
 	}
 	if err != nil {
@@ -92,8 +90,8 @@ func (j *Journal) Truncate(after protocol.Seq) (Quarantined, error) {
 	return quarantined, nil
 }
 
-// truncateAt performs steps 2 to 5 of a cut. decided reports whether step 2 succeeded: the records then count as
-// removed, even if there is an error. The caller holds writeLock.
+// truncateAt performs steps 2 to 5 of a truncation. committed reports whether step 2 succeeded, in which case the
+// records are considered removed even if err is non-nil. The caller must hold writeLock.
 func (j *Journal) truncateAt(after protocol.Seq) (committed bool, err error) {
 	i := slices.IndexFunc(j.segments, func(s *segment) bool { return s.first > 0 && after < s.last })
 	s := j.segments[i]
@@ -105,7 +103,7 @@ func (j *Journal) truncateAt(after protocol.Seq) (committed bool, err error) {
 	if prefix.header.count > 0 {
 		intent.keepPrefix(prefix.header, s.seed, prefix.at)
 	}
-	// The prepared segment is deleted like all later ones. Doing that first frees space for the intent.
+	// The preallocated segment must be deleted like all later segments. Doing so first frees space for the intent.
 	if err := j.preparer.dropNext(); err != nil {
 		return false, err
 	}
@@ -120,10 +118,10 @@ func (j *Journal) truncateAt(after protocol.Seq) (committed bool, err error) {
 	return true, nil
 }
 
-// batchPrefixBefore finds the batch that contains the record at seq, and returns the part of it before that record. The
-// count of the returned mark is 0 if the record is the first of its batch.
+// batchPrefixBefore finds the batch containing seq and returns the prefix that precedes that record. The returned
+// header's count is 0 if the record is the first in its batch.
 func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
-	base := s.seek(seq) // the offset of b in the file
+	base := s.seek(seq) // file offset of b
 	b := make([]byte, s.end-base)
 	if _, err := s.file.ReadAt(b, base); err != nil {
 		return batch{}, err
@@ -150,8 +148,8 @@ func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
 	}
 }
 
-// detachAfter removes the records above after from the state in memory. Segment i becomes the active one, and its
-// batches end at offset end. It returns the later segments, which the caller must close.
+// detachAfter removes the records beyond after from the in-memory state. Segment i becomes the active segment, ending
+// at offset end. It returns the later segments, which the caller must close.
 func (j *Journal) detachAfter(after protocol.Seq, i int, end int64) (detached []*segment) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -167,7 +165,7 @@ func (j *Journal) detachAfter(after protocol.Seq, i int, end int64) (detached []
 	return detached
 }
 
-// dropAfter removes the records above after from the segment's state in memory. The remaining batches end at offset
+// dropAfter removes the records beyond after from the segment's in-memory state. The remaining batches end at offset
 // end.
 func (s *segment) dropAfter(after protocol.Seq, end int64) {
 	s.end, s.last = end, after
@@ -182,26 +180,26 @@ const (
 	intentMagic = "UNDERCUT"
 )
 
-// truncateIntent is the content of the file "cut". It names bytes and not records, so it can be applied without reading
-// the segments, in whatever state a crash left them.
+// truncateIntent is the content of the file "cut". It refers to byte offsets rather than records, so it can be replayed
+// without parsing the segments, whatever state a crash left them in.
 type truncateIntent struct {
 	generation uint64
-	index      uint64                // the segment that becomes the last
-	offset     int64                 // the segment is filled with zeros from here on
-	headerAt   int64                 // the offset of the shortened batch; 0 if the cut lies between batches
-	header     [BatchHeaderSize]byte // the new mark of the shortened batch
+	index      uint64                // segment that becomes the last
+	offset     int64                 // start of the range to zero
+	headerAt   int64                 // offset of the shortened batch; 0 when truncating at a batch boundary
+	header     [BatchHeaderSize]byte // new header of the shortened batch
 }
 
-// keepPrefix makes the cut keep the first records of the batch at offset at. m describes these records, and becomes
-// the batch's new mark.
+// keepPrefix makes the truncation retain a prefix of the batch at offset at. m describes the retained records and
+// becomes the batch's new header.
 func (c *truncateIntent) keepPrefix(m batchHeader, seed uint32, at int64) {
 	m.encode(c.header[:], seed, at)
 	c.headerAt = at
 	c.offset = at + BatchHeaderSize + int64(m.length)
 }
 
-// encode returns the content of the file: magic, format u32, checksum u32, generation u64, index u64, offset u64,
-// headerAt u64, mark. The checksum is computed with zeros in its own place.
+// encode returns the file contents: magic, format u32, checksum u32, generation u64, index u64, offset u64, headerAt
+// u64, header. The checksum is computed with its own field zeroed.
 func (c truncateIntent) encode() []byte {
 	b := make([]byte, intentSize)
 	copy(b, intentMagic)
@@ -215,7 +213,7 @@ func (c truncateIntent) encode() []byte {
 	return b
 }
 
-// parseTruncateIntent is the inverse of encode. name is the file's name, for errors.
+// parseTruncateIntent is the inverse of encode. name is used in errors.
 func parseTruncateIntent(name string, b []byte) (c truncateIntent, err error) {
 	if len(b) != intentSize || string(b[:8]) != intentMagic {
 		return c, corrupt("%s is not a truncation intent", name)
@@ -237,7 +235,7 @@ func parseTruncateIntent(name string, b []byte) (c truncateIntent, err error) {
 	return c, nil
 }
 
-// truncateDuringRecovery performs steps 2, 4 and 5 of a cut. It is for recovery, which has no open Journal to update.
+// truncateDuringRecovery performs steps 2, 4 and 5 of a truncation. Recovery has no in-memory Journal to update.
 func (d directory) truncateDuringRecovery(intent truncateIntent) error {
 	if err := d.writeIntent(intent); err != nil {
 		return err
@@ -245,7 +243,7 @@ func (d directory) truncateDuringRecovery(intent truncateIntent) error {
 	return d.applyIntent(intent)
 }
 
-// finishTruncation finishes the cut that an earlier process has decided, if there is one.
+// finishTruncation completes any truncation committed by a previous process.
 func (d directory) finishTruncation() error {
 	b, err := disk.ReadFile(d.FS, "journal open", d.path(intentName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -263,23 +261,23 @@ func (d directory) finishTruncation() error {
 	return d.applyIntent(intent)
 }
 
-// writeIntent writes the file "cut" durably. From then on the cut will happen, at the latest in the next Open.
-// If the error satisfies disk.IsFull, the file does not exist.
+// writeIntent durably writes the intent file, which guarantees that the truncation completes by the next Open at the
+// latest. If the error satisfies disk.IsFull, the file does not exist.
 func (d directory) writeIntent(intent truncateIntent) error {
 	err := d.Reserve.Do(func() error {
 		return disk.WriteFile(d.FS, "journal cut", d.path(intentName), intent.encode())
 	})
 	if disk.IsFull(err) {
-		// The error may have come after the rename, so the file may exist.
+		// The error may have occurred after the rename, so the file may exist.
 		if removeErr := d.removeFiles("journal cut", []string{intentName}); removeErr != nil {
-			// The cause is not wrapped: even if it is a full disk, the journal must not take further writes.
+			// Do not wrap the cause: the journal must reject further writes even if it is only a full disk.
 			return errors.New("roll back truncation intent: " + removeErr.Error())
 		}
 	}
 	return err
 }
 
-// applyIntent performs steps 4 and 5 of a cut. It can be repeated after a crash at any point.
+// applyIntent performs steps 4 and 5 of a truncation. It can safely be replayed after a crash at any point.
 func (d directory) applyIntent(intent truncateIntent) error {
 	if err := d.Reserve.Do(func() error { return d.zeroTail(intent) }); err != nil {
 		return err
@@ -298,12 +296,12 @@ func (d directory) applyIntent(intent truncateIntent) error {
 	if err := d.removeFiles("journal cut", later); err != nil {
 		return err
 	}
-	// The intent is removed last, and durably. Otherwise the next Open would cut off new records.
+	// Remove the intent last, and durably, or the next Open would truncate newer records.
 	return d.removeFiles("journal cut", []string{intentName})
 }
 
-// zeroTail durably changes the segment in which the cut lies. It writes the new mark of a shortened batch, and
-// turns everything after the cut into zeros.
+// zeroTail durably updates the segment containing the truncation point. It rewrites the header of a shortened batch and
+// zeroes everything past that point.
 func (d directory) zeroTail(intent truncateIntent) (err error) {
 	name := segmentName(intent.generation, intent.index)
 	f, err := d.FS.OpenFile("journal cut", d.path(name), os.O_RDWR, 0)
@@ -329,8 +327,8 @@ func (d directory) zeroTail(intent truncateIntent) (err error) {
 	return f.Sync("journal cut")
 }
 
-// zeroFrom makes f read as zeros from offset at up to size. It writes only the pieces that are not zero yet. If the
-// disk is too full to overwrite them, it makes a hole instead.
+// zeroFrom zeroes f from offset at up to size, skipping chunks that are already zero. If the disk is too full to
+// overwrite them, it punches a hole instead.
 func zeroFrom(f disk.File, at, size int64) error {
 	b := make([]byte, 64<<10)
 	for at < size {
@@ -354,15 +352,15 @@ func zeroFrom(f disk.File, at, size int64) error {
 	return nil
 }
 
-// Quarantined describes data that was copied to the directory aside before its removal. The zero value means that nothing
+// Quarantined describes data copied to the quarantine directory before its removal. The zero value means that nothing
 // was copied.
 type Quarantined struct {
-	File    string // the path of the copy
+	File    string // path of the copy
 	Bytes   int64
-	Records int // the number of records in the copy; 0 for a torn batch
+	Records int // number of records copied; 0 for a torn batch
 }
 
-// quarantineRecords durably copies the records with seqs in [from, to] to a new file in the directory aside.
+// quarantineRecords durably copies the records with seqs in [from, to] to a new quarantine file.
 func (j *Journal) quarantineRecords(from, to protocol.Seq) (Quarantined, error) {
 	epoch, _ := j.EpochAt(from - 1)
 	after := protocol.Position{Epoch: epoch, Seq: from - 1}
@@ -385,14 +383,14 @@ func (j *Journal) quarantineRecords(from, to protocol.Seq) (Quarantined, error) 
 	return a, err
 }
 
-// writeQuarantine creates a file in the directory aside, with the content that fill writes, and sets a.File and a.Bytes.
-// size estimates the content's length. The copy stays after the cut, so it may use only a part of the disk's reserve.
+// writeQuarantine creates a quarantine file with the contents written by fill, and sets a.File and a.Bytes. size is the
+// estimated length. Because the file outlives the truncation, it may use only part of the disk reserve.
 func (d directory) writeQuarantine(a *Quarantined, name string, size int64, fill func(io.Writer) error) error {
 	return d.Reserve.DoPermanent(size, func() error { return d.createQuarantineFile(a, name, fill) })
 }
 
-// createQuarantineFile is one attempt of writeQuarantine. It appends the first unused number to name, so an earlier copy is
-// never replaced.
+// createQuarantineFile makes one attempt for writeQuarantine. It appends the first unused number to name, so it never
+// overwrites an earlier file.
 func (d directory) createQuarantineFile(a *Quarantined, name string, fill func(io.Writer) error) error {
 	dir := d.path(quarantineDir)
 	if err := disk.MakeDir(d.FS, "journal aside", dir); err != nil {
@@ -417,7 +415,7 @@ func (d directory) createQuarantineFile(a *Quarantined, name string, fill func(i
 	return err
 }
 
-// countingWriter counts the bytes that are written to w.
+// countingWriter counts the bytes written to w.
 type countingWriter struct {
 	w io.Writer
 	n int64

@@ -12,16 +12,16 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// This file verifies an open journal, and provides the first step of its repair.
+// This file implements scrubbing of an open journal, and the first step of its repair.
 //
-// Verify compares the files with the state in memory instead of running recovery on them. Recovery would take a
-// corrupt last batch for a torn write, and an older copy of a file for the current one.
+// Verify compares the files with the in-memory state rather than running recovery, which would mistake a corrupt final
+// batch for a torn write, and a stale version of a file for the current one.
 //
-// Files are read without a lock, so a concurrent Cut, Trim or InstallSnapshot can make a healthy file look corrupt.
-// A mismatch therefore counts only if a second read confirms it, and nothing was removed during that read. See
+// Files are read without a lock, so a concurrent Truncate, Trim or InstallSnapshot can make a healthy file look
+// corrupt. A mismatch therefore counts only if a second read confirms it and nothing was removed during that read. See
 // "Scrubbing and repair" in DESIGN.md.
 
-// IsCorrupt reports whether an error of Read, Cut or Verify means that stored data is invalid or unreadable.
+// IsCorrupt reports whether an error from Read, Truncate or Verify means that stored data is invalid or unreadable.
 func IsCorrupt(err error) bool {
 	_, ok := corruptionReason(err)
 	return ok
@@ -40,9 +40,9 @@ func classifyRead(name string, err error) error {
 // expectedFile describes what the snapshot or a segment must contain.
 type expectedFile struct {
 	name       string
-	removals   uint64 // Journal.removals at the time of the description
+	removals   uint64 // Journal.removals when this value was created
 	generation uint64
-	last       protocol.Seq // of the last record that the file includes
+	last       protocol.Seq // last record included in the file
 
 	// The remaining fields are set only for a segment.
 	header     segmentHeader
@@ -51,8 +51,8 @@ type expectedFile struct {
 	boundaries []protocol.Boundary
 }
 
-// expectedFiles describes all files that the next Open would read. It takes writeLock to wait for a Cut or a change
-// of generation that is in progress.
+// expectedFiles describes all files that the next Open would read. It takes writeLock to wait for any truncation or
+// generation switch in progress.
 func (j *Journal) expectedFiles() (files []expectedFile) {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
@@ -120,14 +120,15 @@ func (d directory) verifyFile(ctx context.Context, f expectedFile) error {
 	if err != nil {
 		return classifyRead(f.name, err)
 	}
-	defer func() { _ = r.Close() }() // nothing was written
+	defer func() { _ = r.Close() }() // read-only
 	if f.name == snapshotName {
 		return classifyRead(f.name, f.checkSnapshot(r))
 	}
 	return classifyRead(f.name, f.checkSegment(r))
 }
 
-// checkSnapshot accepts a later position than expected, because WriteSnapshot may have replaced the file.
+// checkSnapshot verifies the snapshot file. It accepts a later position than expected, because WriteSnapshot may have
+// replaced the file.
 func (f expectedFile) checkSnapshot(r io.Reader) error {
 	dec := &decoder{r: r}
 	if err := dec.readHead(); err != nil {
@@ -142,7 +143,7 @@ func (f expectedFile) checkSnapshot(r io.Reader) error {
 	return nil
 }
 
-// checkSegment also reads the unused part of the file, because a bad sector there would fail the next Open.
+// checkSegment verifies a segment file, including its unused tail, where a bad sector would fail the next Open.
 func (f expectedFile) checkSegment(r io.Reader) error {
 	b := make([]byte, f.size)
 	n, err := io.ReadFull(r, b)
@@ -155,7 +156,7 @@ func (f expectedFile) checkSegment(r io.Reader) error {
 	if !slices.Equal(b[:segmentHeaderSize], f.header.encode()) {
 		return corrupt("header of %s is corrupt", f.name)
 	}
-	// Up to its snapshot position, a history checks the epoch of each record against the boundaries.
+	// Setting the snapshot position makes history check each record's epoch against the boundaries.
 	h := history{mapID: f.header.mapID, boundaries: f.boundaries, snapshot: protocol.Position{Seq: f.last}}
 	content := parseSegment(b[:f.end], f.header.seed(), &h)
 	if content.end != f.end || h.last.Seq != f.last || (f.sealed && !isZero(b[f.end:])) {
@@ -164,10 +165,10 @@ func (f expectedFile) checkSegment(r io.Reader) error {
 	return nil
 }
 
-// Rotate starts a new segment, and returns the last seq before it. Once a snapshot includes that seq, Trim can
-// delete every segment that existed before the call. An error leaves the journal usable.
+// Rotate starts a new segment and returns the last seq before it. Once a snapshot includes that seq, Trim can delete
+// every segment that existed before the call. An error leaves the journal usable.
 //
-// The prepared segment is discarded because it may be corrupt too. Its replacement is small, so that writes wait
+// The preallocated segment is discarded because it may be corrupt too. Its replacement is small, so that writes block
 // only briefly.
 func (j *Journal) Rotate() (protocol.Seq, error) {
 	j.writeLock <- struct{}{}

@@ -10,37 +10,36 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// This file appends batches. A batch is a mark (see format.go) followed by records. It costs one write into the
-// zeros of the active segment and one fdatasync. No other file says where the journal ends, because that would cost
-// a second write and sync.
+// This file implements appends. A batch is a header (see format.go) followed by records, and costs one write to the
+// zero-filled active segment plus one fdatasync. The end of the journal is not recorded in a separate file, which would
+// cost a second write and sync.
 //
-// Recovery relies on two invariants. A batch is written only after the batch before it has been synced. And between
-// calls, only zeros follow the last batch. So a batch that is refused after some of its bytes were written is
-// erased durably before Write returns. Otherwise the next start could find records that the caller believes were
-// never stored.
+// Recovery relies on two invariants: a batch is written only after the previous batch has been synced, and between
+// calls only zeros follow the last batch. A batch that is rejected after being partly written is therefore durably
+// erased before Write returns. Otherwise a restart could recover records that the caller believes were never stored.
 //
-// A full disk is the one disk error that leaves the journal usable. It can show in two places:
+// A full disk is the only I/O error that leaves the journal usable. It can occur in two places:
 //
-//   - The next segment cannot be created. [Journal.EnsureSpace] reports that before the caller builds a batch. It also
-//     keeps a little space for epoch-start records, so that a failover works on a full disk.
-//   - A write into an existing segment fails. That happens on copy-on-write file systems such as btrfs, where
-//     overwriting needs new blocks. See writeAtEnd.
+//   - Creating the next segment fails. [Journal.EnsureSpace] reports this before the caller builds a batch. It also
+//     reserves headroom for epoch-start records, so that failover works on a full disk.
+//   - Writing to an existing segment fails. This happens on copy-on-write file systems such as btrfs, where overwrites
+//     allocate new blocks. See writeAtEnd.
 //
-// Any other error makes the journal unusable, because the state of the file is then unknown.
+// Any other error leaves the file in an unknown state and makes the journal unusable.
 //
-// Write and [Journal.EnsureSpace] hold writeLock throughout, and all other methods here run under it. See "Writing a
-// batch" and "A full disk" in DESIGN.md.
+// Write and [Journal.EnsureSpace] hold writeLock throughout, and all other methods in this file require it. See
+// "Writing a batch" and "A full disk" in DESIGN.md.
 
-// Write appends a batch and makes it durable. The first BatchHeaderSize bytes of batch are overwritten with its mark.
-// Records follow, with seqs that continue from Last. If Write returns nil, the whole batch is durable.
+// Write durably appends a batch. The first BatchHeaderSize bytes of batch are overwritten with the header, and must be
+// followed by records whose seqs continue from Last. If Write returns nil, the entire batch is durable.
 //
-// written, if not nil, is called between the write and the sync. From then on a full disk cannot refuse the batch,
-// so a primary can send it to the standbys while its own disk syncs. If written returns an error, the batch is
-// erased, and Write returns that error. written must not call methods that change the journal.
+// If written is non-nil, it is called between the write and the sync. At that point a full disk can no longer reject
+// the batch, so a primary can replicate it in parallel with its own sync. If written returns an error, Write erases the
+// batch and returns that error. written must not modify the journal.
 //
-// An invalid batch is refused and changes nothing. The same holds if the disk is full; the error then satisfies
-// disk.IsFull. If Err returns an error afterwards, the journal is unusable, and it is unknown whether the batch is
-// on disk.
+// An invalid batch is rejected without side effects. So is a batch that does not fit on the disk, with an error that
+// satisfies disk.IsFull. If Err returns an error afterwards, the journal is unusable and the batch may or may not be on
+// disk.
 func (j *Journal) Write(batch []byte, written func() error) error {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
@@ -77,16 +76,16 @@ func (j *Journal) Write(batch []byte, written func() error) error {
 	return j.syncBatch(checked)
 }
 
-// checkedBatch describes a valid batch that is not durable yet.
+// checkedBatch describes a validated batch that is not yet durable.
 type checkedBatch struct {
 	header     batchHeader
 	last       protocol.Position
-	boundaries []protocol.Boundary // of the epochs that begin in the batch
-	epochStart bool                // all records of the batch are epoch-start records
+	boundaries []protocol.Boundary // epochs that start in the batch
+	epochStart bool                // the batch contains only epoch-start records
 }
 
-// checkBatch checks that the records continue the journal. It parses each of them, so that nothing is written that
-// could not be read back.
+// checkBatch verifies that records continue the journal. It parses every record, so that nothing unreadable is ever
+// written.
 func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 	j.mu.RLock()
 	last := j.last
@@ -114,7 +113,7 @@ func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 	return checked, nil
 }
 
-// checkFollows returns an error if r cannot come after the record at last in the journal of mapID.
+// checkFollows returns an error if r is not a valid successor of last in the journal of mapID.
 func checkFollows(r *Record, mapID protocol.MapID, last protocol.Position) error {
 	switch {
 	case r.Map != mapID:
@@ -125,14 +124,14 @@ func checkFollows(r *Record, mapID protocol.MapID, last protocol.Position) error
 	return nil
 }
 
-// trackWrite makes Unsynced count from now, until end is called.
+// trackWrite starts the timer reported by Unsynced and returns a function that stops it.
 func (j *Journal) trackWrite() (end func()) {
 	j.writeStart.Store(int64(time.Since(j.openedAt)) + 1)
 	return func() { j.writeStart.Store(0) }
 }
 
-// rollOver makes the prepared segment the active one, and starts to prepare the next. ensureSegment must have
-// succeeded before.
+// rollOver activates the preallocated segment and starts preallocating the next. It requires a prior successful
+// ensureSegment.
 func (j *Journal) rollOver() {
 	s := j.preparer.next.segment
 	j.mu.Lock()
@@ -141,12 +140,12 @@ func (j *Journal) rollOver() {
 	j.preparer.start(j.active(), 0)
 }
 
-// writeAtEnd writes b after the last batch of the active segment, without a sync. If the disk is full, nothing of b
-// stays and the journal remains usable. Any other error makes it unusable. If epochStart is set, the write may use
-// the disk's reserve.
+// writeAtEnd writes b after the active segment's last batch, without syncing. If the disk is full, no part of b remains
+// and the journal stays usable; any other error makes it unusable. If epochStart is set, the write may use the disk
+// reserve.
 //
-// Only a copy-on-write file system can be full here, because the segment was filled with zeros in advance. There
-// the zeros occupy space, but overwriting them needs more. So writeAtEnd releases the zeros and tries again.
+// Because the segment is zero-filled in advance, only a copy-on-write file system can run out of space here. The zeros
+// occupy blocks but overwriting them needs new ones, so writeAtEnd deallocates the zeros and retries.
 func (j *Journal) writeAtEnd(b []byte, epochStart bool) error {
 	s := j.active()
 	write := func() error {
@@ -156,7 +155,7 @@ func (j *Journal) writeAtEnd(b []byte, epochStart bool) error {
 	err := write()
 	if disk.IsFull(err) {
 		if j.preparer.next != nil {
-			// The creation of the next segment may have taken the last space. If it fails, it frees that space.
+			// Preallocation may have consumed the remaining space, which it frees if it fails.
 			<-j.preparer.next.done
 		}
 		if err := s.releaseTail(j.opts.Reserve); err != nil {
@@ -176,7 +175,7 @@ func (j *Journal) writeAtEnd(b []byte, epochStart bool) error {
 	case !disk.IsFull(err):
 		return j.fail(err)
 	}
-	// The disk is still full. Remove the part of b that may have been written.
+	// The disk is still full. Remove any partial write.
 	if err := s.releaseTail(j.opts.Reserve); err != nil {
 		return j.fail(err)
 	}
@@ -184,7 +183,7 @@ func (j *Journal) writeAtEnd(b []byte, epochStart bool) error {
 	return err
 }
 
-// syncBatch makes a written batch durable, and then visible to readers.
+// syncBatch makes a written batch durable and then publishes it to readers.
 func (j *Journal) syncBatch(checked checkedBatch) error {
 	s := j.active()
 	if !j.opts.NoSync {
@@ -206,9 +205,9 @@ func (j *Journal) syncBatch(checked checkedBatch) error {
 	return nil
 }
 
-// EnsureSpace ensures that there is space for a batch with n bytes of records, and after it for epoch-start records. It
-// is cheap if the active segment has that space. On a copy-on-write file system the disk can still be full when the
-// batch is written.
+// EnsureSpace allocates space for a batch with n bytes of records, plus headroom for epoch-start records. It is cheap
+// if the active segment already has the space. On a copy-on-write file system, the subsequent write can still fail with
+// a full disk.
 //
 // If the error satisfies disk.IsFull, the journal remains usable. Any other error makes it unusable.
 func (j *Journal) EnsureSpace(n int) error {
@@ -224,8 +223,8 @@ func (j *Journal) EnsureSpace(n int) error {
 	return j.ensureSegment(int64(n)+j.opts.epochStartBytes(), false)
 }
 
-// probeFullDisk returns an error if the disk has refused a write into the active segment and is still full. At most
-// once in fullRetryDelay it finds out, by writing zeros where a batch with n bytes of records would go.
+// probeFullDisk returns an error if a write to the active segment failed on a full disk and the disk is still full. It
+// probes at most once per fullRetryDelay, by writing zeros where a batch with n bytes of records would go.
 func (j *Journal) probeFullDisk(n int) error {
 	switch {
 	case j.fullErr == nil:
@@ -237,8 +236,8 @@ func (j *Journal) probeFullDisk(n int) error {
 	return j.writeAtEnd(zeros, false)
 }
 
-// ensureSegment ensures that the active segment or the prepared one has space for n bytes of records. If they are
-// epoch-start records and the disk is full, it falls back to a small segment.
+// ensureSegment ensures that the active or preallocated segment has space for n bytes of records. For epoch-start
+// records on a full disk, it falls back to a small segment.
 func (j *Journal) ensureSegment(n int64, epochStart bool) error {
 	if j.active().free() >= n {
 		return nil
