@@ -13,47 +13,46 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// ErrMalformed is wrapped by every error of a [Decoder], except those of a limit and of a [Meter].
+// ErrMalformed is wrapped by every [Decoder] error except size limit errors and errors from a [Meter].
 var ErrMalformed = errors.New("malformed encoding")
 
-// Decoder reads the binary form of requests, answers and records. This codec is for Understudy's own programs, and
-// not for applications.
+// Decoder decodes the binary encoding of requests, responses and records. The codec is internal to Understudy and not
+// intended for applications.
 //
-// For each function AppendX, a method of Decoder reads what the function writes. Numbers are uvarints, and strings
-// and lists are preceded by their length. Journals, snapshots and the connections between processes use this form, so
-// it must not change.
+// Each AppendX function has a corresponding Decoder method. Integers are encoded as uvarints, and strings and lists are
+// length-prefixed. The encoding is used in journals, in snapshots and on the wire, so it must not change.
 //
-// The input need not be trusted. After the first error, the methods return zero values, so a caller can read a whole
-// message and then check [Decoder.End] once. Returned strings share the memory of the input. A Decoder is not safe
-// for concurrent use.
+// The input may be untrusted. Errors are sticky: after the first one, all methods return zero values, so a caller can
+// decode a whole message and check [Decoder.End] once. Returned strings alias the input. A Decoder is not safe for
+// concurrent use.
 //
-// An item of two bytes can take over a hundred in memory. So what comes from a caller is read with a [Meter], and
-// [Decoder.Txn] stops at the limits of a request. The methods that read records and snapshots have no such limits: what
-// was stored once must stay readable.
+// A two-byte item can occupy over a hundred bytes once decoded, so requests are decoded with a [Meter], and
+// [Decoder.Txn] enforces the request limits. The methods that decode records and snapshots enforce no such limits,
+// because persisted data must remain readable.
 type Decoder struct {
 	rest  string
 	err   error
-	meter Meter // nil if there is none
-	// txnSize is at most the [Txn.Size] of what was read of a request. It is 0 outside of [Decoder.Txn].
+	meter Meter // may be nil
+	// txnSize is a lower bound on the [Txn.Size] of the request decoded so far. It is 0 outside [Decoder.Txn].
 	txnSize int64
-	// skimming means that lists are read without being kept, and that a write stops the decoder. See [TxnWrites].
+	// skimming makes the decoder discard list items and stop at the first write. See [TxnWrites].
 	skimming bool
 }
 
 // Meter accounts for the memory that a [Decoder] allocates.
 type Meter interface {
-	// Allocate is called before a list, a nested transaction or a nested outcome of so many bytes is allocated. An
-	// error stops the decoder, and becomes its error.
+	// Allocate is called before the decoder allocates a list, nested transaction or nested outcome of the given size.
+	// An error aborts decoding and becomes the decoder's error.
 	Allocate(bytes int64) error
 }
 
-// NewDecoder returns a decoder of text.
+// NewDecoder returns a decoder that reads from text.
 func NewDecoder(text string) *Decoder { return &Decoder{rest: text} }
 
-// NewMeteredDecoder returns a decoder of text that asks m before it allocates.
+// NewMeteredDecoder returns a decoder that reads from text and charges its allocations to m.
 func NewMeteredDecoder(text string, m Meter) *Decoder { return &Decoder{rest: text, meter: m} }
 
-// End returns the first error, or an error if not everything was read.
+// End returns the first error encountered, or an error if unread input remains.
 func (d *Decoder) End() error {
 	if d.err == nil && d.rest != "" {
 		d.fail("%d trailing bytes", len(d.rest))
@@ -61,14 +60,13 @@ func (d *Decoder) End() error {
 	return d.err
 }
 
-// Err returns the first error.
+// Err returns the first error encountered.
 func (d *Decoder) Err() error { return d.err }
 
-// More reports whether there is more to read.
+// More reports whether unread input remains and no error has occurred.
 func (d *Decoder) More() bool { return d.err == nil && d.rest != "" }
 
-// Fail makes the decoder return an error from now on. Callers use it for values that
-// they find invalid.
+// Fail puts the decoder into the error state. Callers use it to reject invalid values.
 func (d *Decoder) Fail(format string, args ...any) { d.fail(format, args...) }
 
 func (d *Decoder) fail(format string, args ...any) {
@@ -78,8 +76,8 @@ func (d *Decoder) fail(format string, args ...any) {
 	d.rest = ""
 }
 
-// admit reports whether n items may be allocated, and stops the decoder if not. Each takes so many bytes of memory, and
-// adds cost to the size of a transaction.
+// admit reports whether n items may be allocated, and aborts decoding if not. Each item occupies memory bytes and adds
+// cost to the transaction size.
 func (d *Decoder) admit(n uint64, memory uintptr, cost int64) bool {
 	if d.txnSize > 0 {
 		d.txnSize += int64(n) * cost
@@ -115,7 +113,7 @@ func (d *Decoder) Number() uint64 {
 	return 0
 }
 
-// Fixed reads a little-endian number of eight bytes.
+// Fixed reads a little-endian uint64.
 func (d *Decoder) Fixed() uint64 {
 	if len(d.rest) < 8 {
 		d.fail("truncated 64-bit integer")
@@ -143,15 +141,15 @@ func (d *Decoder) Byte() byte {
 // Bytes reads n bytes.
 func (d *Decoder) Bytes(n int) string { return d.take(uint64(n)) }
 
-// Rest reads all that is left.
+// Rest reads the remaining input.
 func (d *Decoder) Rest() string { return d.take(uint64(len(d.rest))) }
 
-// AppendText appends a string, preceded by its length.
+// AppendText appends a length-prefixed string.
 func AppendText(b []byte, text string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(text))), text...)
 }
 
-// Text reads a string that is preceded by its length.
+// Text reads a length-prefixed string.
 func (d *Decoder) Text() string { return d.take(d.Number()) }
 
 func (d *Decoder) take(n uint64) string {
@@ -164,10 +162,10 @@ func (d *Decoder) take(n uint64) string {
 	return s
 }
 
-// MapID reads the id of a map.
+// MapID reads a map ID.
 func (d *Decoder) MapID() protocol.MapID { return protocol.MapID(d.Number()) }
 
-// seconds reads a number of seconds, at most MaxTTL.
+// seconds reads a duration in seconds, which must not exceed MaxTTL.
 func (d *Decoder) seconds() time.Duration {
 	n := d.Number()
 	if n > uint64(MaxTTL/time.Second) {
@@ -177,29 +175,30 @@ func (d *Decoder) seconds() time.Duration {
 	return time.Duration(n) * time.Second
 }
 
-// duration reads a duration in nanoseconds, and caps it at MaxTTL. So callers can add some seconds without an
+// duration reads a duration in nanoseconds and clamps it to MaxTTL, so that callers can add a few seconds without
 // overflow.
 func (d *Decoder) duration() time.Duration { return time.Duration(min(d.Number(), uint64(MaxTTL))) }
 
-// limit reads a count or a limit, at most maxLimit.
+// limit reads a count or limit, which must not exceed maxLimit.
 func (d *Decoder) limit() int {
 	n := d.Number()
 	if n > maxLimit {
 		d.fail("limit %d out of range", n)
 		return 0
 	}
-	return int(min(n, math.MaxInt)) // With 32 bits, maxLimit is one too many. No map has so many entries.
+	return int(min(n, math.MaxInt)) // maxLimit overflows a 32-bit int by one; no map is that large
 }
 
-// item describes the items of a list.
+// item describes a list's element type for size checks.
 type item struct {
-	minSize int     // the least bytes that one has in the input
-	pointee uintptr // the bytes of memory that one takes outside of the list, if it is a pointer
-	cost    int64   // the least that one adds to [Txn.Size]
+	minSize int     // minimum encoded size
+	pointee uintptr // size of the pointed-to value, if the element is a pointer
+	cost    int64   // minimum contribution to [Txn.Size]
 }
 
-// listOf reads a count and that many items. With a meter, it allocates the whole list once that is admitted. Otherwise
-// it allocates only as items arrive, so that a wrong count cannot allocate much memory, even in nested transactions.
+// listOf reads a count-prefixed list. With a meter, it allocates the whole list once the meter admits it. Otherwise it
+// grows the list as items are decoded, so that a bogus count cannot force a large allocation, even in nested
+// transactions.
 func listOf[T any](d *Decoder, each item, read func() T) []T {
 	n := d.Number()
 	if n > uint64(len(d.rest)/each.minSize) {
@@ -221,7 +220,7 @@ func listOf[T any](d *Decoder, each item, read func() T) []T {
 	}
 	list := make([]T, 0, capacity)
 	for left := n; left > 0; left-- {
-		if len(list) == cap(list) { // append grows a long list by only a quarter, and copies it too often
+		if len(list) == cap(list) { // double; append's 25% growth copies long lists too often
 			list = slices.Grow(list, int(min(left, uint64(len(list)))))
 		}
 		list = append(list, read())
@@ -232,7 +231,7 @@ func listOf[T any](d *Decoder, each item, read func() T) []T {
 	return list
 }
 
-// bit returns b if set is true, and otherwise 0.
+// bit returns b if set is true and 0 otherwise.
 func bit(set bool, b byte) byte {
 	if set {
 		return b
@@ -245,8 +244,8 @@ func AppendTxn(b []byte, t *Txn) []byte {
 	return AppendBranches(AppendID(binary.AppendUvarint(b, uint64(t.Map)), t.ID), t)
 }
 
-// Txn reads the transaction of a request. It stops with the code too_large before it allocates more operations,
-// conditions or numbers than fit into [MaxTxn]. The caller must still call [Txn.Check].
+// Txn reads a transaction request. It fails with too_large before allocating more operations, conditions or numbers
+// than fit in [MaxTxn]. The caller must still call [Txn.Check].
 func (d *Decoder) Txn() *Txn {
 	t := &Txn{Map: d.MapID(), ID: d.ID()}
 	d.txnSize = itemCost
@@ -255,19 +254,19 @@ func (d *Decoder) Txn() *Txn {
 	return t
 }
 
-// errWrite stops a decoder that is skimming.
+// errWrite aborts a skimming decoder at the first write.
 var errWrite = errors.New("transaction contains a write")
 
-// TxnWrites is [Txn.Writes] for the encoded transaction of a request. It allocates none of its items. The result is false
-// if the text is malformed or too large before its first write. [Decoder.Txn] then stops at the same place.
+// TxnWrites is like [Txn.Writes] for an encoded transaction request, but does not allocate the transaction's items. It
+// returns false if text is malformed or exceeds the size limit before its first write, in which case [Decoder.Txn]
+// fails at the same offset.
 func TxnWrites(text string) bool {
 	d := Decoder{rest: text, skimming: true}
 	d.Txn()
 	return errors.Is(d.err, errWrite)
 }
 
-// AppendBranches appends the part of a transaction that decides what it does:
-// conditions and operations.
+// AppendBranches appends a transaction's conditions and operations, without its map and ID.
 func AppendBranches(b []byte, t *Txn) []byte {
 	b = binary.AppendUvarint(b, uint64(len(t.If)))
 	for i := range t.If {
@@ -276,7 +275,7 @@ func AppendBranches(b []byte, t *Txn) []byte {
 	return AppendOps(AppendOps(b, t.Then), t.Else)
 }
 
-// Branches reads the conditions and operations of a transaction.
+// Branches reads a transaction's conditions and operations.
 func (d *Decoder) Branches() *Txn {
 	t := new(Txn)
 	d.branches(t, 1)
@@ -310,7 +309,7 @@ func (d *Decoder) cond() Cond {
 	return c
 }
 
-// AppendOps appends operations.
+// AppendOps appends a list of operations.
 func AppendOps(b []byte, ops []Op) []byte {
 	b = binary.AppendUvarint(b, uint64(len(ops)))
 	for i := range ops {
@@ -319,7 +318,7 @@ func AppendOps(b []byte, ops []Op) []byte {
 	return b
 }
 
-// Ops reads operations.
+// Ops reads a list of operations.
 func (d *Decoder) Ops() []Op { return d.ops(1) }
 
 func (d *Decoder) ops(depth int) []Op {
@@ -330,13 +329,13 @@ func (d *Decoder) ops(depth int) []Op {
 	return listOf(d, item{minSize: 2, cost: itemCost}, func() Op { return d.op(depth) })
 }
 
-// The bits of an operation's first byte. If opExtra is set, a byte with the bits of the second group follows the
-// range.
+// Flags in an operation's first byte. If opExtra is set, the range is followed by a byte holding the second group of
+// flags.
 const (
 	opKind  = 0x0f
 	opPrev  = 0x10
 	opEnd   = 0x20 // the operation has an End
-	opExtra = 0x40 // the operation has a Lease or a TTL, or keeps something
+	opExtra = 0x40 // the operation sets Lease, TTL, KeepValue or KeepLease
 
 	keepValue = 1
 	keepLease = 2
@@ -416,14 +415,14 @@ func (d *Decoder) op(depth int) Op {
 	return op
 }
 
-// skimOp reads the part of an operation that depends on its kind, and keeps nothing.
+// skimOp skips the kind-specific part of an operation.
 func (d *Decoder) skimOp(kind OpKind, depth int) {
 	switch {
 	case d.err != nil:
 	case kind == OpRange:
 		d.limit()
 		d.Number()
-	case kind != OpTxn: // All other kinds write.
+	case kind != OpTxn: // all other kinds are writes
 		d.err, d.rest = errWrite, ""
 	case d.admit(1, 0, itemCost):
 		var nested Txn
@@ -431,14 +430,14 @@ func (d *Decoder) skimOp(kind OpKind, depth int) {
 	}
 }
 
-// The kinds of ids, by their first byte.
+// ID kinds, stored in the first byte of an encoded ID.
 const (
 	idNone = iota
 	idSession
 	idKey
 )
 
-// AppendID appends an id.
+// AppendID appends a request ID.
 func AppendID(b []byte, id ID) []byte {
 	switch {
 	case id.OfSession():
@@ -451,7 +450,7 @@ func AppendID(b []byte, id ID) []byte {
 	return append(b, idNone)
 }
 
-// ID reads an id, and checks it.
+// ID reads and validates a request ID.
 func (d *Decoder) ID() (id ID) {
 	switch kind := d.Byte(); kind {
 	case idNone:
@@ -472,14 +471,14 @@ func (d *Decoder) ID() (id ID) {
 	return id
 }
 
-// AppendRange appends a request for a range.
+// AppendRange appends a range request.
 func AppendRange(b []byte, r *RangeRequest) []byte {
 	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(r.Map)), r.Key), r.End)
 	b = append(binary.AppendUvarint(b, uint64(r.Limit)), byte(r.Consistency), byte(r.Source))
 	return AppendText(binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.MinRevision)), uint64(r.At)), r.Node)
 }
 
-// Range reads a request for a range.
+// Range reads a range request.
 func (d *Decoder) Range() *RangeRequest {
 	return &RangeRequest{
 		Map:         d.MapID(),
@@ -494,22 +493,22 @@ func (d *Decoder) Range() *RangeRequest {
 	}
 }
 
-// The bits of a watch.
+// Watch request flags.
 const (
 	watchBefore  = 1
 	watchResumed = 2
-	// The remaining bits hold the progress interval of a poll, in seconds. Version 0.2.0 ignores them, and sends 0.
+	// The remaining bits hold a poll's progress interval in seconds. Version 0.2.0 ignores them and sends 0.
 	watchIntervalShift = 2
 )
 
-// AppendWatch appends a request for a watch.
+// AppendWatch appends a watch request.
 func AppendWatch(b []byte, w *WatchRequest) []byte {
 	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(w.Map)), w.Key), w.End)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(w.After)), uint64(w.Delivered))
 	return append(b, bit(w.Before, watchBefore)|bit(w.Resumed, watchResumed))
 }
 
-// Watch reads a request for a watch.
+// Watch reads a watch request.
 func (d *Decoder) Watch() *WatchRequest {
 	w, _ := d.watch()
 	return w
@@ -522,15 +521,15 @@ func (d *Decoder) watch() (w *WatchRequest, bits byte) {
 	return w, bits
 }
 
-// AppendPoll appends a poll for the events of a watch. interval is how long the server may wait for an event before it
-// reports progress, in whole seconds up to 63. If it is 0, the server responds immediately.
+// AppendPoll appends a long-poll request for watch events. interval is how long the server may wait for an event before
+// it reports progress, in whole seconds up to 63. If it is 0, the server responds immediately.
 func AppendPoll(b []byte, w *WatchRequest, interval time.Duration) []byte {
 	b = AppendWatch(b, w)
 	b[len(b)-1] |= byte(interval/time.Second) << watchIntervalShift
 	return append(b, bit(interval > 0, 1))
 }
 
-// Poll reads what [AppendPoll] has written. A waiting poll of version 0.2.0 has an interval of one second.
+// Poll reads a request written by [AppendPoll]. A blocking poll from version 0.2.0 has an interval of one second.
 func (d *Decoder) Poll() (w *WatchRequest, interval time.Duration) {
 	w, bits := d.watch()
 	if d.Byte() != 1 {
@@ -539,13 +538,13 @@ func (d *Decoder) Poll() (w *WatchRequest, interval time.Duration) {
 	return w, time.Duration(max(1, bits>>watchIntervalShift)) * time.Second
 }
 
-// AppendLeaseRequest appends a request for leases.
+// AppendLeaseRequest appends a lease request.
 func AppendLeaseRequest(b []byte, r *LeaseRequest) []byte {
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Map)), uint64(r.ID))
 	return append(b, bit(r.Renew, 1)|bit(r.Keys, 2))
 }
 
-// LeaseRequest reads a request for leases.
+// LeaseRequest reads a lease request.
 func (d *Decoder) LeaseRequest() *LeaseRequest {
 	r := &LeaseRequest{Map: d.MapID(), ID: LeaseID(d.Number())}
 	bits := d.Byte()
@@ -553,11 +552,11 @@ func (d *Decoder) LeaseRequest() *LeaseRequest {
 	return r
 }
 
-// The flags in answers. Each kind of answer has its own byte, so the values repeat.
+// Response flags. Each response type has its own flags byte, so the values overlap.
 const (
 	bitSucceeded = 1 // Outcome
 	bitTruncated = 2 // Outcome
-	bitMore      = 1 // OpResult, RangeResult, and Partial of an Event
+	bitMore      = 1 // OpResult, RangeResult and Event.Partial
 	bitTxn       = 2 // OpResult
 	bitLease     = 4 // OpResult
 	bitBefore    = 2 // Event
@@ -565,18 +564,18 @@ const (
 	bitDetails   = 2 // RangeResult
 )
 
-// AppendHeader appends the header of an answer.
+// AppendHeader appends a response header.
 func AppendHeader(b []byte, h *Header) []byte {
 	b = binary.AppendUvarint(AppendText(b, h.Node), uint64(h.Revision))
 	return binary.AppendUvarint(b, uint64(h.Seq))
 }
 
-// Header reads the header of an answer.
+// Header reads a response header.
 func (d *Decoder) Header() Header {
 	return Header{Node: d.Text(), Revision: Revision(d.Number()), Seq: protocol.Seq(d.Number())}
 }
 
-// minEntrySize is the smallest encoded size of an entry.
+// minEntrySize is the minimum encoded size of an entry.
 const minEntrySize = 6
 
 // AppendEntry appends an entry.
@@ -601,7 +600,7 @@ func (d *Decoder) entry() Entry {
 	}
 }
 
-// AppendEntries appends entries.
+// AppendEntries appends a list of entries.
 func AppendEntries(b []byte, entries []*Entry) []byte {
 	b = binary.AppendUvarint(b, uint64(len(entries)))
 	for _, e := range entries {
@@ -610,21 +609,21 @@ func AppendEntries(b []byte, entries []*Entry) []byte {
 	return b
 }
 
-// Entries reads entries.
+// Entries reads a list of entries.
 func (d *Decoder) Entries() []*Entry { return d.entries(d.Entry) }
 
 func (d *Decoder) entries(read func() *Entry) []*Entry {
 	return listOf(d, item{minSize: minEntrySize, pointee: unsafe.Sizeof(Entry{})}, read)
 }
 
-// AppendPage appends a page of an answer to a read.
+// AppendPage appends one page of a range response.
 func AppendPage(b []byte, r *RangeResult) []byte {
 	b = binary.AppendUvarint(AppendHeader(b, &r.Header), uint64(r.Count))
 	b = append(b, bit(r.More, bitMore)|bit(r.Details != nil, bitDetails))
 	return appendDetails(AppendEntries(b, r.Entries), r.Details)
 }
 
-// Page reads a page of an answer to a read.
+// Page reads one page of a range response.
 func (d *Decoder) Page() *RangeResult {
 	r := &RangeResult{Header: d.Header(), Count: d.limit()}
 	bits := d.Byte()
@@ -658,20 +657,20 @@ func (d *Decoder) details(entries int) *Details {
 	return details
 }
 
-// AppendStage appends the description of a stage.
+// AppendStage appends a stage descriptor.
 func AppendStage(b []byte, s Stage) []byte {
 	return append(binary.AppendUvarint(binary.AppendUvarint(b, s.ID), uint64(s.Revision)), bit(s.Swapped, 1))
 }
 
-// Stage reads the description of a stage.
+// Stage reads a stage descriptor.
 func (d *Decoder) Stage() Stage { return Stage{d.Number(), Revision(d.Number()), d.Byte() == 1} }
 
-// AppendBackupEntry appends an entry of a backup.
+// AppendBackupEntry appends a backup entry.
 func AppendBackupEntry(b []byte, s *BackupEntry) []byte {
 	return binary.AppendUvarint(AppendEntry(b, &s.Entry), uint64(s.TTL/time.Second))
 }
 
-// BackupEntry reads an entry of a backup.
+// BackupEntry reads a backup entry.
 func (d *Decoder) BackupEntry() BackupEntry { return BackupEntry{d.entry(), d.seconds()} }
 
 // AppendOutcome appends an outcome.
@@ -716,20 +715,20 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 	return o
 }
 
-// AppendResult appends the answer to a transaction.
+// AppendResult appends a transaction response.
 func AppendResult(b []byte, r *TxnResult) []byte {
 	b = append(AppendHeader(b, &r.Header), bit(r.Duplicate, bitDuplicate))
 	return AppendOutcome(binary.AppendUvarint(b, uint64(r.Replicas)), &r.Outcome)
 }
 
-// Result reads the answer to a transaction.
+// Result reads a transaction response.
 func (d *Decoder) Result() *TxnResult {
 	r := &TxnResult{Header: d.Header(), Duplicate: d.Byte()&bitDuplicate != 0, Replicas: d.limit()}
 	r.Outcome = d.Outcome()
 	return r
 }
 
-// AppendEvent appends an event of a watch.
+// AppendEvent appends a watch event.
 func AppendEvent(b []byte, e *Event) []byte {
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(e.Revision)), uint64(e.Offset))
 	b = append(b, bit(e.Partial, bitMore)|bit(e.Before != nil, bitBefore))
@@ -745,7 +744,7 @@ func AppendEvent(b []byte, e *Event) []byte {
 	return AppendEntries(b, e.Entries)
 }
 
-// Event reads an event of a watch.
+// Event reads a watch event.
 func (d *Decoder) Event() Event {
 	e := Event{Revision: Revision(d.Number()), Offset: d.limit()}
 	bits := d.Byte()
@@ -765,7 +764,7 @@ func (d *Decoder) Event() Event {
 	return e
 }
 
-// Events reads events up to the end of the input.
+// Events reads events until the input is exhausted.
 func (d *Decoder) Events() (events []Event) {
 	for d.More() {
 		if len(events) == cap(events) {
@@ -793,7 +792,7 @@ func (d *Decoder) lease() Lease {
 	return Lease{ID: LeaseID(d.Number()), TTL: d.seconds(), Remaining: d.duration(), Keys: listOf(d, item{minSize: 1}, d.Text)}
 }
 
-// AppendLeases appends the answer to a request for leases.
+// AppendLeases appends a lease response.
 func AppendLeases(b []byte, r *LeaseResult) []byte {
 	b = binary.AppendUvarint(AppendHeader(b, &r.Header), uint64(len(r.Leases)))
 	for i := range r.Leases {
@@ -802,18 +801,18 @@ func AppendLeases(b []byte, r *LeaseResult) []byte {
 	return b
 }
 
-// Leases reads the answer to a request for leases.
+// Leases reads a lease response.
 func (d *Decoder) Leases() *LeaseResult {
 	return &LeaseResult{Header: d.Header(), Leases: listOf(d, item{minSize: 4}, d.lease)}
 }
 
-// AppendError appends an error. It shortens the detail to [problem.MaxDetail].
+// AppendError appends an error, truncating its detail to [problem.MaxDetail].
 func AppendError(b []byte, e *problem.Error) []byte {
 	b = AppendText(AppendText(AppendText(b, string(e.Code)), problem.Head(e.Detail, problem.MaxDetail)), e.Key)
 	return binary.AppendUvarint(binary.AppendUvarint(b, uint64(max(0, e.RetryAfter))), e.Seq)
 }
 
-// Error reads an error that [AppendError] wrote. For the decoder's own error, see [Decoder.Err].
+// Error reads an error written by [AppendError]. For the decoder's own error, see [Decoder.Err].
 func (d *Decoder) Error() *problem.Error {
 	return &problem.Error{
 		Code:       problem.Code(d.Text()),

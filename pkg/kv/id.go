@@ -11,35 +11,32 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// SessionID is the random id of a session: the numbered transactions of one process.
-// The zero value means none.
+// SessionID is the random identifier of a session, a sequence of numbered transactions from one process. The zero value
+// means no session.
 type SessionID [16]byte
 
-// ID identifies a transaction, so that it is applied at most once. The zero value means
-// none. There are two kinds:
+// ID identifies a transaction so that it is applied at most once. The zero value means no ID. There are two kinds:
 //
-//   - A number within a session. The first process that handles a transaction assigns
-//     it. Each transaction also names the lowest number that is still unanswered, so
-//     the map keeps only the answers that may be requested again.
-//   - A key that the client chose. The map keeps its answer for ten minutes.
+//   - A serial number within a session, assigned by the first process that handles the transaction. Each transaction
+//     also carries the lowest outstanding serial, so the map caches only responses that may still be needed for a
+//     retry.
+//   - An idempotency key chosen by the client. The map caches the response for ten minutes.
 type ID struct {
-	Session SessionID // zero if Key is the id
-	// StartSeq is a position that was committed before the session began. A map that does
-	// not know the session can tell from it whether the session is new, or old and
-	// dropped.
+	Session SessionID // zero for an idempotency key
+	// StartSeq is a journal position that was committed before the session started. It lets a map distinguish a new
+	// session from one that has been evicted.
 	StartSeq protocol.Seq
-	Serial   uint64 // from 1
-	// Lowest is the lowest unanswered serial of the session when this copy was sent, at
-	// most Serial; 0 means unknown.
+	Serial   uint64 // starts at 1
+	// Lowest is the session's lowest outstanding serial when this attempt was sent. It is at most Serial; 0 means
+	// unknown.
 	Lowest uint64
-	Key    string // chosen by the client; printable ASCII
-	// Client is a hash of the client that chose Key, or 0 if that is not known. A map uses it to limit the keys of
-	// one client. Two ids that differ only in Client name the same transaction.
+	Key    string // client-chosen idempotency key; printable ASCII
+	// Client is a hash of the client that chose Key, or 0 if unknown. Maps use it to enforce per-client limits. IDs
+	// that differ only in Client identify the same transaction.
 	Client uint32
 }
 
-// ChosenBy returns the id with Client set for the named client. It returns the id unchanged if client is empty or the
-// id has no Key.
+// ChosenBy returns id with Client set to the hash of client. It returns id unchanged if client or id.Key is empty.
 func (id ID) ChosenBy(client string) ID {
 	if id.Key != "" && client != "" {
 		id.Client = max(1, uint32(xxhash.Sum64String(client)))
@@ -47,24 +44,23 @@ func (id ID) ChosenBy(client string) ID {
 	return id
 }
 
-// MaxIDKey is the longest key that a client may choose, in bytes.
+// MaxIDKey is the maximum length of an idempotency key in bytes.
 const MaxIDKey = 64
 
-// IsZero reports whether the transaction has no id.
+// IsZero reports whether id is unset.
 func (id ID) IsZero() bool { return id == ID{} }
 
-// OfSession reports whether the id is a number within a session.
+// OfSession reports whether id is a serial number within a session.
 func (id ID) OfSession() bool { return id.Session != SessionID{} }
 
-// sessionKeyPrefix marks the text form of a session's id. Keys that clients choose must not
-// begin with it.
+// sessionKeyPrefix marks the text form of a session-based ID. Client-chosen keys must not start with it.
 const sessionKeyPrefix = "us1."
 
-// sessionEncoding is strict, so that each id has only one text form.
+// sessionEncoding is strict so that each ID has exactly one text form.
 var sessionEncoding = base64.RawURLEncoding.Strict()
 
-// AsKey returns the text with which a client can request the transaction's answer
-// again: its own key, or us1.SESSION.BIRTH.SERIAL. It is "" if there is no id.
+// AsKey returns the idempotency key with which a client can retry the transaction: either the client's own key or
+// us1.SESSION.STARTSEQ.SERIAL. It returns "" for the zero ID.
 func (id ID) AsKey() string {
 	if !id.OfSession() {
 		return id.Key
@@ -74,7 +70,7 @@ func (id ID) AsKey() string {
 	return string(strconv.AppendUint(append(b, '.'), id.Serial, 10))
 }
 
-// ParseKey parses an idempotency key: one that a client chose, or one that [ID.AsKey] returned. The error is a
+// ParseKey parses an idempotency key that was chosen by a client or returned by [ID.AsKey]. Any error is a
 // [problem.Error].
 func ParseKey(text string) (ID, error) {
 	if rest, reserved := strings.CutPrefix(text, sessionKeyPrefix); reserved {
@@ -91,7 +87,7 @@ func ParseKey(text string) (ID, error) {
 	return ID{Key: text}, nil
 }
 
-// CheckIDKey returns a [problem.Error] unless a client may choose key as an idempotency key.
+// CheckIDKey returns a [problem.Error] if key is not a valid client-chosen idempotency key.
 func CheckIDKey(key string) error {
 	if key == "" || len(key) > MaxIDKey {
 		return problem.Errorf(problem.BadRequest,
@@ -110,7 +106,7 @@ func CheckIDKey(key string) error {
 	return nil
 }
 
-// parseSession parses SESSION.BIRTH.SERIAL.
+// parseSession parses SESSION.STARTSEQ.SERIAL.
 func parseSession(text string) (id ID, ok bool) {
 	parts := strings.Split(text, ".")
 	if len(parts) != 3 || len(parts[0]) != sessionEncoding.EncodedLen(len(id.Session)) {
@@ -128,7 +124,7 @@ func parseSession(text string) (id ID, ok bool) {
 	return id, true
 }
 
-// parseNumber parses digits without a sign and without leading zeros.
+// parseNumber parses an unsigned decimal number without leading zeros.
 func parseNumber(text string) (uint64, bool) {
 	if len(text) > 1 && text[0] == '0' {
 		return 0, false

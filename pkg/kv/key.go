@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// CheckKey returns a [problem.Error] if the key is not valid.
+// CheckKey returns a [problem.Error] if key is invalid.
 func CheckKey(key string) error {
 	switch {
 	case key == "":
@@ -21,8 +21,8 @@ func CheckKey(key string) error {
 	return nil
 }
 
-// checkRange returns an error unless key and end form a valid range. A bound may be one byte longer than a key, so
-// that [After] works for every key.
+// checkRange validates the range from key to end. A bound may be one byte longer than [MaxKey] so that [After] works
+// for every key.
 func checkRange(key, end string) error {
 	switch {
 	case end == "":
@@ -36,10 +36,10 @@ func checkRange(key, end string) error {
 	return nil
 }
 
-// NoEnd as the end of a range means that the range has no end.
+// NoEnd is the range end that denotes an unbounded range.
 const NoEnd = "\x00"
 
-// PrefixEnd returns the end of the range of all keys that begin with prefix. The range begins at prefix itself.
+// PrefixEnd returns the exclusive end of the range that starts at prefix and contains all keys with that prefix.
 func PrefixEnd(prefix string) string {
 	for i := len(prefix) - 1; i >= 0; i-- {
 		if prefix[i] < 0xff {
@@ -52,8 +52,8 @@ func PrefixEnd(prefix string) string {
 // After returns the smallest key that sorts after key. Use it to continue a range after its last entry.
 func After(key string) string { return key + "\x00" }
 
-// Covers reports whether key is in the range from begin up to, but not including, end. An empty end selects begin
-// alone, and [NoEnd] all keys from begin on.
+// Covers reports whether key is in the half-open range [begin, end). An empty end selects only begin, and [NoEnd]
+// selects all keys greater than or equal to begin.
 func Covers(begin, end, key string) bool {
 	switch end {
 	case "":
@@ -64,10 +64,10 @@ func Covers(begin, end, key string) bool {
 	return key >= begin && key < end
 }
 
-// maxQuoted bounds the bytes of a key in an error message.
+// maxQuoted is the maximum number of key bytes included in an error message.
 const maxQuoted = 64
 
-// Quote returns a key in quotes for an error message, shortened if it is long.
+// Quote quotes key for use in an error message, truncating it if it is long.
 func Quote(key string) string {
 	if len(key) <= maxQuoted {
 		return strconv.Quote(key)
@@ -79,11 +79,11 @@ func Quote(key string) string {
 	return strconv.Quote(key[:cut]) + "…"
 }
 
-// binaryKeyPrefix marks the text form of a key that is encoded in base64.
+// binaryKeyPrefix marks a base64-encoded key.
 const binaryKeyPrefix = "base64:"
 
-// KeyText returns the form that a key has in JSON and in output for people. Most keys stay as they are. A key that is
-// not UTF-8, or that begins with "base64:", becomes "base64:" followed by its bytes in base64url without padding.
+// KeyText returns the text form of key, as used in JSON and human-readable output. Most keys are returned unchanged. A
+// key that is not valid UTF-8 or starts with "base64:" is encoded as "base64:" followed by unpadded base64url.
 func KeyText(key string) string {
 	if utf8.ValidString(key) && !strings.HasPrefix(key, binaryKeyPrefix) {
 		return key
@@ -91,13 +91,12 @@ func KeyText(key string) string {
 	return BinaryKeyText(key)
 }
 
-// BinaryKeyText returns the base64 form of [KeyText], even for a key that does not need it. [ParseKeyText] accepts
-// this form for every key.
+// BinaryKeyText is like [KeyText] but always returns the base64 form, which [ParseKeyText] accepts for any key.
 func BinaryKeyText(key string) string {
 	return binaryKeyPrefix + base64.RawURLEncoding.EncodeToString([]byte(key))
 }
 
-// ParseKeyText is the inverse of [KeyText]. It returns a [problem.Error] if the text or the key is not valid.
+// ParseKeyText is the inverse of [KeyText]. It returns a [problem.Error] if the encoding or the key is invalid.
 func ParseKeyText(text string) (key string, err error) {
 	key = text
 	if encoded, binary := strings.CutPrefix(text, binaryKeyPrefix); binary {

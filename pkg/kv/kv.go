@@ -1,34 +1,33 @@
-// Package kv is the data model of Understudy: the requests that a client can make to a map, and their answers. The
-// model is that of etcd, and is the same for HTTP, the Go library and the API of etcd. DESIGN.md in this directory
-// describes it.
+// Package kv defines Understudy's data model: the requests that a client can send to a map, and their responses. The
+// model follows etcd's and is shared by the HTTP API, the Go client and the etcd API. See DESIGN.md in this directory.
 //
-// A map holds keys in the order of their bytes. Keys and values are strings of any bytes. Each transaction that
-// changes a key gives the map its next [Revision].
+// A map stores keys in lexicographic byte order. Keys and values are arbitrary byte strings. Each transaction that
+// changes a key advances the map's [Revision].
 //
-// # For applications
+// # Application API
 //
-// An application connects with package understudy, which is enough for single keys and the usual transactions. It
-// needs this package to build other transactions, and to read their results:
-//   - A [Txn] has conditions ([Cond], [Exists], [Absent]) and operations ([Op]).
-//   - A [TxnResult] has the [Outcome], with an [OpResult] for each operation. That may hold an [Entry] for each key.
-//   - [PrefixEnd], [After] and [NoEnd] give the bounds of ranges.
-//   - [MaxKey], [MaxValue], [MaxTxn] and [MaxRead] are the limits.
-//   - [KeyText] and [ParseKeyText] convert keys to and from their form in JSON.
+// Applications connect with package understudy, which covers single-key operations and common transactions. Use this
+// package to build other transactions and to inspect their results:
+//   - A [Txn] consists of conditions ([Cond], [Exists], [Absent]) and operations ([Op]).
+//   - A [TxnResult] contains the [Outcome], with one [OpResult] per operation, which may hold an [Entry] per key.
+//   - [PrefixEnd], [After] and [NoEnd] construct range bounds.
+//   - [MaxKey], [MaxValue], [MaxTxn] and [MaxRead] are the size limits.
+//   - [KeyText] and [ParseKeyText] convert keys to and from their JSON representation.
 //
-// Errors of requests have a code from package [problem]. To read the source, begin with txn.go.
+// Request errors carry a code from package [problem]. To read the source, start with txn.go.
 //
-// # Not for applications
+// # Internal API
 //
-// The rest is exported because Understudy's own programs need it: the servers, the command-line client and the
-// library. Applications should not use it:
-//   - The binary codec: [Decoder], [Meter], [ErrMalformed], [TxnWrites], and all functions whose names begin with
-//     Append.
-//   - The interface between the parts of a cluster: [Service], [ByMap] and [Rejecting], with [RangeRequest],
-//     [RangeResult], [Read], [Consistency], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
+// Everything else is exported only for Understudy's servers, command-line client and Go client. Applications should not
+// use it:
+//   - The binary codec: [Decoder], [Meter], [ErrMalformed], [TxnWrites] and all Append functions.
+//   - The interface between cluster components: [Service], [ByMap] and [Rejecting], with [RangeRequest], [RangeResult],
+//     [Read], [Consistency], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
 //     [MemoryQuota], [ReadWithQuota] and [NoLease].
-//   - Request ids, which the library assigns by itself: [ID], [SessionID], [ParseKey], [CheckIDKey] and [Txn.Hash].
-//   - Backups and restores: [Restore], [ParseRestore], [Step], [BackupEntry], [Stage], [Source], [Details], [RevisionBump],
-//     [MaxRestored] and [EpochAbove].
+//   - Request IDs, which the Go client assigns automatically: [ID], [SessionID], [ParseKey], [CheckIDKey] and
+//     [Txn.Hash].
+//   - Backup and restore: [Restore], [ParseRestore], [Step], [BackupEntry], [Stage], [Source], [Details],
+//     [RevisionBump], [MaxRestored] and [EpochAbove].
 //   - Helpers for HTTP bodies and error messages: [ParsePatch], [ParseState], [ParseTxn], [CheckUTF8] and [Quote].
 package kv
 
@@ -40,8 +39,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Revision numbers the states of a map. It never goes back, and never identifies two
-// different states. An empty map is at [Empty].
+// Revision identifies a state of a map. Revisions increase monotonically and are never reused for a different state. A
+// new map starts at [Empty].
 type Revision uint64
 
 // Empty is the revision of a map before its first write.
@@ -50,8 +49,8 @@ const Empty Revision = 1
 // String returns the revision in decimal.
 func (r Revision) String() string { return strconv.FormatUint(uint64(r), 10) }
 
-// MarshalText implements [encoding.TextMarshaler]. JSON has revisions as strings,
-// because many programs read JSON numbers as floats and would round them.
+// MarshalText implements [encoding.TextMarshaler]. Revisions are JSON strings because many decoders parse JSON numbers
+// as floats and would lose precision.
 func (r Revision) MarshalText() ([]byte, error) { return strconv.AppendUint(nil, uint64(r), 10), nil }
 
 // UnmarshalText implements [encoding.TextUnmarshaler].
@@ -69,37 +68,37 @@ func ParseRevision(text string) (Revision, error) {
 	return Revision(n), nil
 }
 
-// Entry is a key with its value. An entry that stands for a deletion has only Key and Mod. Entries may be shared, so
-// they must not be changed.
+// Entry is a key/value pair with its metadata. A tombstone sets only Key and Mod. Entries may be shared and must not be
+// modified.
 type Entry struct {
-	Key, Value string   // any bytes
-	Create     Revision // the revision at which the key was created
-	Mod        Revision // the revision of the last write
-	Version    uint64   // the number of writes since the key was created, from 1
-	Lease      LeaseID  // the key is deleted when this lease ends; 0 if it has none
+	Key, Value string   // arbitrary bytes
+	Create     Revision // revision at which the key was created
+	Mod        Revision // revision of the last write
+	Version    uint64   // number of writes since creation, starting at 1
+	Lease      LeaseID  // lease the key is attached to and deleted with, or 0
 }
 
-// Deleted reports whether the entry stands for a deletion.
+// Deleted reports whether e is a tombstone.
 func (e *Entry) Deleted() bool { return e.Version == 0 }
 
-// Size returns an upper bound for the encoded size, in bytes.
+// Size returns an upper bound on the entry's encoded size in bytes.
 func (e *Entry) Size() int { return EntryCost + len(e.Key) + len(e.Value) }
 
-// Header is the common part of all answers.
+// Header holds the fields common to all responses.
 type Header struct {
-	Node     string   // the node that answered
-	Revision Revision // the state that was read, or that the transaction produced
-	// Seq is a committed position in the map's journal. The library uses it as [ID.StartSeq] of a new session.
-	// Applications do not need it.
+	Node     string   // node that served the request
+	Revision Revision // revision that was read, or that the transaction produced
+	// Seq is a committed position in the map's journal. The Go client uses it as the [ID.StartSeq] of a new session.
+	// Applications can ignore it.
 	Seq protocol.Seq
 }
 
-// Service executes requests on a map. It is the interface between Understudy's own components, and not for
-// applications. All methods may be called concurrently. Errors are of type [problem.Error]. The context limits only
-// the call itself: a [RangeResult] and a [Watcher] remain usable after it ends.
+// Service executes requests against a map. It is the internal interface between Understudy's components and is not
+// intended for applications. Implementations are safe for concurrent use and return errors of type [problem.Error]. The
+// context applies only to the call itself: a [RangeResult] or [Watcher] remains usable after it is done.
 //
-// A Service that is a single replica returns not_primary, no_primary or fenced for requests that it cannot answer. A
-// Service that stands for the whole cluster waits for a replica that can, and sends the request again.
+// A Service backed by a single replica rejects requests that it cannot serve with not_primary, no_primary or fenced. A
+// Service that represents the whole cluster waits for a suitable replica and retries.
 type Service interface {
 	Range(ctx context.Context, r *RangeRequest) (*RangeResult, error)
 	Txn(ctx context.Context, t *Txn) (*TxnResult, error)
@@ -107,8 +106,8 @@ type Service interface {
 	Lease(ctx context.Context, r *LeaseRequest) (*LeaseResult, error)
 }
 
-// ByMap is a [Service] for several maps. The function returns the service of one map, and ByMap passes the request to
-// it. If the function fails, its error is the answer.
+// ByMap is a [Service] that dispatches each request to the service that the function returns for the request's map. If
+// the function fails, the request fails with its error.
 type ByMap func(protocol.MapID) (Service, error)
 
 // Range implements [Service].
@@ -147,8 +146,7 @@ func (m ByMap) Watch(ctx context.Context, w *WatchRequest) (Watcher, error) {
 	return s.Watch(ctx, w)
 }
 
-// Rejecting is the [Service] of a process without a replica. It returns Why for every
-// request.
+// Rejecting is a [Service] that fails every request with Err. It is used by processes that have no replica.
 type Rejecting struct{ Err error }
 
 // Range implements [Service].

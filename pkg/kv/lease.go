@@ -7,31 +7,31 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// LeaseID identifies a lease of a map. The zero value means none.
+// LeaseID identifies a lease within a map. The zero value means no lease.
 //
-// A lease ends when it was not renewed for its full time. The map then deletes all keys that are attached to it. A
-// put with a TTL grants a lease for its key. Such a lease also ends when no key is attached to it any more, usually
-// because its key was written again or deleted.
+// A lease expires if it is not renewed within its TTL, and the map then deletes all keys attached to it. A put with a
+// TTL grants a per-key lease, which is also revoked when its last key is detached, usually because the key was
+// overwritten or deleted.
 type LeaseID uint64
 
-// MaxLeaseID is the highest id of a lease. The API of etcd has ids as signed numbers.
+// MaxLeaseID is the largest lease ID. The etcd API represents lease IDs as signed integers.
 const MaxLeaseID LeaseID = 1<<63 - 1
 
-// Limits of a lease's time.
+// Bounds on a lease's TTL.
 const (
 	MinTTL = time.Second
 	MaxTTL = 9_000_000_000 * time.Second
 )
 
-// LeaseRequest asks for the leases of a map, or renews one.
+// LeaseRequest lists a map's leases, or inspects or renews one of them.
 type LeaseRequest struct {
 	Map   protocol.MapID
 	ID    LeaseID // 0 lists all leases, without their keys
-	Renew bool    // start the full time of the lease anew
-	Keys  bool    // return the keys of the lease
+	Renew bool    // restart the lease's TTL
+	Keys  bool    // include the attached keys
 }
 
-// Check returns a [problem.Error] if the request is not valid.
+// Check returns a [problem.Error] if the request is invalid.
 func (r *LeaseRequest) Check() error {
 	if (r.ID == 0 && (r.Renew || r.Keys)) || r.ID > MaxLeaseID {
 		return problem.Errorf(problem.BadRequest, "missing or invalid lease ID")
@@ -39,18 +39,18 @@ func (r *LeaseRequest) Check() error {
 	return nil
 }
 
-// LeaseResult is the answer to a [LeaseRequest].
+// LeaseResult is the response to a [LeaseRequest].
 type LeaseResult struct {
 	Header
-	Leases []Lease // in the order of their ids
+	Leases []Lease // sorted by ID
 }
 
 // Lease describes a lease.
 type Lease struct {
 	ID        LeaseID
-	TTL       time.Duration // the full time, in whole seconds
-	Remaining time.Duration // the lease lasts at least this much longer, even without a renewal
-	Keys      []string      // the attached keys, if the request asked for them
+	TTL       time.Duration // granted TTL, in whole seconds
+	Remaining time.Duration // lower bound on the time until expiry without a renewal
+	Keys      []string      // attached keys, if requested
 }
 
 // NoLease returns the error for a lease that does not exist.

@@ -11,14 +11,13 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// ParsePatch parses a JSON merge patch (RFC 7396) whose values are strings, or null for keys to
-// delete. It is stricter than encoding/json, which accepts duplicate keys, invalid UTF-8 and half a
-// surrogate pair, and loses data silently. Every error is a bad_request. It names the key or the
-// byte, and says what would be correct.
+// ParsePatch parses a JSON merge patch (RFC 7396) whose values are strings, or null to delete a key. It is stricter
+// than encoding/json, which silently loses data by accepting duplicate keys, invalid UTF-8 and unpaired surrogates. All
+// errors have the code bad_request and report the offending key or byte offset and what was expected.
 func ParsePatch(text []byte) (map[string]*string, error) { return (&patchParser{text: text}).parse() }
 
-// ParseState parses the JSON form of a whole map. It accepts what [ParsePatch] accepts, and also values of the form
-// {"base64": "…"}. Unlike ParsePatch, it decodes the keys with [ParseKeyText].
+// ParseState parses the JSON representation of a whole map. It is like [ParsePatch], but also accepts values of the
+// form {"base64": "…"} and decodes keys with [ParseKeyText].
 func ParseState(text []byte) (map[string]*string, error) {
 	byText, err := (&patchParser{text: text, allowBinary: true}).parse()
 	if err != nil {
@@ -38,7 +37,7 @@ func ParseState(text []byte) (map[string]*string, error) {
 	return state, nil
 }
 
-// CheckUTF8 returns an error that names the first byte that is not valid UTF-8.
+// CheckUTF8 returns an error with the offset of the first invalid byte if text is not valid UTF-8.
 func CheckUTF8(text []byte) error {
 	if utf8.Valid(text) {
 		return nil
@@ -60,8 +59,8 @@ func invalidPatch(format string, args ...any) error {
 // patchParser parses one JSON object with string values.
 type patchParser struct {
 	text        []byte
-	pos         int  // the index of the next byte
-	allowBinary bool // a value may be {"base64": "…"}
+	pos         int  // offset of the next byte
+	allowBinary bool // accept {"base64": "…"} values
 }
 
 func (p *patchParser) parse() (map[string]*string, error) {
@@ -90,7 +89,7 @@ func (p *patchParser) parse() (map[string]*string, error) {
 	return out, nil
 }
 
-// member parses a key and its value, with the white space around them.
+// member parses a key/value pair and the surrounding whitespace.
 func (p *patchParser) member(out map[string]*string) error {
 	p.skipSpace()
 	if p.peek() != '"' {
@@ -116,7 +115,7 @@ func (p *patchParser) member(out map[string]*string) error {
 	return nil
 }
 
-// value parses a string, or null as nil.
+// value parses a string or null. It returns nil for null.
 func (p *patchParser) value(key string) (*string, error) {
 	if p.peek() == '"' {
 		s, err := p.str()
@@ -182,7 +181,7 @@ func (p *patchParser) str() (string, error) {
 	return p.escapedStr()
 }
 
-// escapedStr parses a string with escapes.
+// escapedStr is the slow path of str for strings that contain escape sequences.
 func (p *patchParser) escapedStr() (string, error) {
 	begin := p.pos
 	p.pos++
@@ -210,12 +209,12 @@ func (p *patchParser) escapedStr() (string, error) {
 	return "", invalidPatch("unterminated string at byte %d", begin)
 }
 
-// patchEscapes are the characters of the two-character escapes.
+// patchEscapes maps two-character escape sequences to the runes they denote.
 var patchEscapes = map[byte]rune{
 	'"': '"', '\\': '\\', '/': '/', 'b': '\b', 'f': '\f', 'n': '\n', 'r': '\r', 't': '\t',
 }
 
-// escape parses one escape. A surrogate pair consists of two.
+// escape parses one escape sequence, or two if they form a surrogate pair.
 func (p *patchParser) escape() (rune, error) {
 	begin := p.pos
 	if p.pos+1 < len(p.text) {
@@ -252,7 +251,7 @@ func (p *patchParser) unicodeEscape() (rune, bool) {
 	return rune(v), true
 }
 
-// atWord reports whether the text continues with w as a whole word.
+// atWord reports whether the next token is the word w.
 func (p *patchParser) atWord(w string) bool {
 	rest, ok := bytes.CutPrefix(p.text[p.pos:], []byte(w))
 	return ok && (len(rest) == 0 || rest[0] < 'a' || rest[0] > 'z')
@@ -269,7 +268,7 @@ func (p *patchParser) skipSpace() {
 	}
 }
 
-// peek returns the next byte, 0 at the end.
+// peek returns the next byte, or 0 at the end of the input.
 func (p *patchParser) peek() byte {
 	if p.pos == len(p.text) {
 		return 0
@@ -277,7 +276,7 @@ func (p *patchParser) peek() byte {
 	return p.text[p.pos]
 }
 
-// take skips the next byte if it is c, and reports whether it was.
+// take consumes the next byte if it is c, and reports whether it did.
 func (p *patchParser) take(c byte) bool {
 	if p.peek() != c {
 		return false
@@ -286,12 +285,12 @@ func (p *patchParser) take(c byte) bool {
 	return true
 }
 
-// expected returns the error for a place where the text should continue with what.
+// expected returns a syntax error stating that what was expected at the current offset.
 func (p *patchParser) expected(what string) error {
 	return invalidPatch("found %s at byte %d, expected %s", p.describeNext(), p.pos, what)
 }
 
-// describeNext describes the next character for an error message.
+// describeNext describes the next token for an error message.
 func (p *patchParser) describeNext() string {
 	if p.pos == len(p.text) {
 		return "end of input"

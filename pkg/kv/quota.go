@@ -2,16 +2,16 @@ package kv
 
 import "context"
 
-// MemoryQuota is the memory that a server has for the pages of one answer.
+// MemoryQuota limits the memory that a server may use for the pages of one response.
 type MemoryQuota interface {
-	// Charge charges a page if it fits now, and returns 0. Otherwise it returns how many bytes to wait for.
+	// Charge charges page to the quota and returns 0 if it fits. Otherwise it returns the number of bytes to wait for.
 	Charge(page *RangeResult) (shortfall int64)
-	// Await waits until there is room for so many bytes. Its error ends the read.
+	// Await blocks until the given number of bytes is available. An error aborts the read.
 	Await(ctx context.Context, bytes int64) error
 }
 
-// ReadWithQuota reads a range, and charges each of its pages to room. A page that does not fit is dropped, and read again
-// after the wait. If it were kept meanwhile, its values would stay in memory without a charge after they were overwritten.
+// ReadWithQuota reads a range and charges each page to quota. A page that does not fit is discarded and read again
+// after waiting, because retaining it would pin overwritten values in memory without accounting for them.
 func ReadWithQuota(ctx context.Context, quota MemoryQuota, read Read, r *RangeRequest) (*RangeResult, error) {
 	for {
 		page, err := read(ctx, r)

@@ -8,33 +8,34 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// RangeRequest reads one key, or the keys from Key up to, but not including, End.
+// RangeRequest reads a single key or the half-open range [Key, End).
 type RangeRequest struct {
 	Map         protocol.MapID
-	Key, End    string // End is empty for Key alone, and [NoEnd] for all keys from Key on
-	Limit       int    // the most entries to return; 0 means no limit
+	Key, End    string // an empty End selects only Key; [NoEnd] selects all keys >= Key
+	Limit       int    // maximum number of entries; 0 means no limit
 	Consistency Consistency
 	Source      Source
-	// MinRevision is the revision that a read of level [Session] requires. The read waits until the replica has it.
+	// MinRevision is the lowest revision that a [Session] read may observe. The read blocks until the replica reaches
+	// it.
 	MinRevision Revision
-	// At is the revision to read, or 0 for the present state. The error is compacted if the map no longer keeps that
-	// revision, and future_revision if the map has not reached it.
+	// At is the revision to read, or 0 for the current state. The read fails with compacted if that revision has been
+	// compacted, and with future_revision if the map has not reached it.
 	At Revision
-	// Node is empty for the first page of an answer. For a further page it names the node that answered the previous
-	// one. That node keeps the state for some time, so it does not need the history, but any replica can answer.
-	// Only first pages count as requests of clients: see [Uncounted].
+	// Node is empty when requesting the first page. For subsequent pages it is the node that served the previous page.
+	// That node caches the state for a while and so does not need the history, but any replica can serve the page. Only
+	// first pages are counted as client requests; see [Uncounted].
 	//
-	// A stale read without At is always a first page. If it has a Node, it asks for that node's copy as it is, even
-	// if the node is a spare.
+	// A stale read without At is always a first page. If it sets Node, it reads that node's replica as is, even if the
+	// node is a spare.
 	Node string
 }
 
-// Uncounted as [RangeRequest.Node] marks a read that a process makes for itself, which metrics must not count as a
-// client's request. No node has this name, so any replica answers. A separate field would change the format of the
-// request, which older programs could not read.
+// Uncounted is a [RangeRequest.Node] value that marks an internal read, which is excluded from client request metrics.
+// It is not a valid node name, so any replica may serve the read. A separate field would change the wire format and
+// break older versions.
 const Uncounted = "*"
 
-// Check returns a [problem.Error] if the request is not valid.
+// Check returns a [problem.Error] if the request is invalid.
 func (r *RangeRequest) Check() error {
 	if r.Limit < 0 || int64(r.Limit) > maxLimit || r.Consistency > Recent {
 		return problem.Errorf(problem.BadRequest, "invalid limit %d or consistency level %d", r.Limit, r.Consistency)
@@ -48,52 +49,52 @@ func (r *RangeRequest) Check() error {
 	return checkRange(r.Key, r.End)
 }
 
-// Consistency is the consistency of a read.
+// Consistency is the consistency level of a read.
 type Consistency uint8
 
-// The levels of reads.
+// The consistency levels.
 const (
-	Linearizable Consistency = iota // shows every write that was acknowledged before the read began
-	Session                         // shows at least the revision that the request names
-	Stale                           // shows the replica's present state, however old
-	Recent                          // shows a state that is at most about a second old
+	Linearizable Consistency = iota // observes every write acknowledged before the read started
+	Session                         // observes at least the request's MinRevision
+	Stale                           // observes the replica's current state, however old
+	Recent                          // observes a state at most about one second old
 )
 
 // Source selects what a [RangeRequest] reads.
 type Source uint8
 
-// The sources.
+// The read sources.
 const (
 	FromMap   Source = iota // the map
 	ForBackup               // the map, with [Details]
-	FromStage               // the present stage of a restore, with [Details]; it needs the right admin
+	FromStage               // the restore stage, with [Details]; requires the admin permission
 )
 
-// PageBytes bounds the entries of a page, as [Entry.Size] counts them. A page with a single entry can be larger.
+// PageBytes is the maximum total [Entry.Size] of a page. A page with a single entry may exceed it.
 const PageBytes = 64 << 10
 
-// RangeResult is the answer to a read: the entries of a range, in the order of their keys. A [Service] returns only
-// the first page of a long answer. [RangeResult.Next] requests the others, at the same revision. So a slow reader
-// holds only one page, and another replica can continue the answer after a failover.
+// RangeResult is the response to a range read, with entries sorted by key. A [Service] returns only the first page of a
+// large response, and [RangeResult.Next] fetches the remaining pages at the same revision. A slow reader therefore pins
+// only one page, and another replica can continue the response after a failover.
 //
 // The caller must close the result. It is not safe for concurrent use.
 type RangeResult struct {
 	Header
-	Count   int      // the number of entries in the range, regardless of the limit
-	Entries []*Entry // the entries of this page that Next has not returned yet
-	// More means that the range has entries after this page. If it is still true after [RangeResult.Next] has returned
-	// no entries, the request's limit has ended the answer.
+	Count   int      // number of entries in the range, ignoring the limit
+	Entries []*Entry // entries of the current page not yet returned by Next
+	// More reports that the range has entries beyond this page. If it is still set after [RangeResult.Next] returns no
+	// entries, the response was truncated by the request's limit.
 	More    bool
-	Details *Details // for the first page, if the [Source] has details
+	Details *Details // describes the first page, if the [Source] provides details
 
-	Free func() // returns the page's memory to a quota; nil if it counts towards none
+	Free func() // releases the page's memory quota; nil if the page was not charged
 
-	read Read         // requests the next page; nil if there is none to request
-	next RangeRequest // the request for the next page
+	read Read         // fetches the next page; nil if there is none
+	next RangeRequest // request for the next page
 }
 
-// Next returns the entries of the next page, beginning with the first, or none at the end. After an error it can be
-// called again.
+// Next returns the entries of the next page, starting with the first page. It returns no entries at the end of the
+// response. It may be retried after an error.
 func (r *RangeResult) Next(ctx context.Context) ([]*Entry, error) {
 	if len(r.Entries) == 0 && !r.Last() {
 		r.Close()
@@ -109,17 +110,17 @@ func (r *RangeResult) Next(ctx context.Context) ([]*Entry, error) {
 		r.next.Key = After(entries[n-1].Key)
 		r.next.Limit -= n
 		if r.next.Limit == 0 {
-			r.read = nil // the limit is reached
+			r.read = nil // limit reached
 		}
-		r.next.Limit = max(0, r.next.Limit) // a request without a limit keeps 0
+		r.next.Limit = max(0, r.next.Limit) // 0 continues to mean no limit
 	}
 	return entries, nil
 }
 
-// Last reports whether no entries follow those that [RangeResult.Next] has returned.
+// Last reports whether [RangeResult.Next] has returned all entries.
 func (r *RangeResult) Last() bool { return len(r.Entries) == 0 && (r.read == nil || !r.More) }
 
-// Close releases the memory of the answer. The caller need not have read all of it.
+// Close releases the response's memory. It may be called before all pages have been read.
 func (r *RangeResult) Close() {
 	if r.Free != nil {
 		r.Free()
@@ -127,16 +128,16 @@ func (r *RangeResult) Close() {
 	}
 }
 
-// Read is a function that reads a page, such as the method Range of a [Service].
+// Read is a function that fetches one page, such as a [Service]'s Range method.
 type Read func(ctx context.Context, r *RangeRequest) (*RangeResult, error)
 
-// SetPageReader makes [RangeResult.Next] request further pages with read. request is the request that r answers.
+// SetPageReader makes [RangeResult.Next] fetch subsequent pages with read. request is the request that produced r.
 func (r *RangeResult) SetPageReader(request *RangeRequest, read Read) {
 	if !r.More {
 		return
 	}
 	r.read, r.next = read, *request
 	r.next.At = cmp.Or(request.At, r.Revision)
-	// The revision is fixed now, so any replica that has reached it can answer, without asking the primary.
+	// The revision is now fixed, so any replica that has reached it can serve the page without contacting the primary.
 	r.next.Consistency, r.next.MinRevision, r.next.Node = Session, r.next.At, r.Node
 }

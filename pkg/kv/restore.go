@@ -8,47 +8,48 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// RevisionBump is the unit in which revisions jump after a forced takeover or a restore. In epoch e, the map then continues
-// at e × Leap or above, so no revision names two states.
+// RevisionBump is the unit by which revisions jump after a forced failover or a restore. In epoch e, the map resumes at
+// or above e × RevisionBump, so no revision is reused for a different state.
 const RevisionBump Revision = 1 << 40
 
-// MaxRestored is the highest revision above which a restore can go on. It leaves two million epochs for later leaps.
+// MaxRestored is the highest revision that a restore can continue from. It leaves two million epochs for later bumps.
 const MaxRestored = RevisionBump << 21
 
-// EpochAbove returns the first epoch in which all revisions of a restore are above r.
+// EpochAbove returns the first epoch in which all restored revisions are greater than r.
 func EpochAbove(r Revision) protocol.Epoch { return protocol.Epoch(r/RevisionBump) + 1 }
 
-// Step is a step of a restore.
+// Step identifies a restore step.
 type Step uint8
 
-// The steps, in their order. A restore collects keys in the map's stage, which clients do not see.
+// The restore steps, in order. A restore accumulates keys in the map's stage, which is invisible to clients.
 const (
-	StepBegin   Step = iota + 1 // makes an empty stage, and discards the stage of an unfinished restore
+	StepBegin   Step = iota + 1 // creates an empty stage, discarding that of any unfinished restore
 	StepAdd                     // adds keys to the stage
-	StepSwap                    // exchanges the keys of the map and of the stage
-	StepAbort                   // discards the stage, unless it was swapped
-	StepRelease                 // discards the stage, also if it has the former keys of the map
+	StepSwap                    // swaps the map's keys with the staged keys
+	StepAbort                   // discards the stage unless it has been swapped
+	StepRelease                 // discards the stage even if it holds the map's previous keys
 )
 
-// Restore is one step of a restore: the content of an [OpRestore]. Only users with the right admin may send it.
-// Section 6 of DESIGN.md describes the steps.
+// Restore is a single restore step, the payload of an [OpRestore]. It requires the admin permission. See section 6 of
+// DESIGN.md.
 type Restore struct {
 	Step Step
-	ID   uint64 // random, and the same in all steps
+	ID   uint64 // random; identical in all steps of a restore
 
-	Revision Revision // StepBegin: the revision of the backup
-	// Replace allows StepBegin and StepSwap in a map with keys. After the swap, the stage has those keys.
+	Revision Revision // StepBegin: revision of the backup
+	// Replace permits StepBegin and StepSwap on a non-empty map. After the swap, the stage holds the map's previous
+	// keys.
 	Replace bool
-	Entries []BackupEntry // StepAdd: in the order of their keys, after those of earlier steps
+	Entries []BackupEntry // StepAdd: sorted by key, following those of earlier steps
 }
 
-// BackupEntry is an entry of a backup.
+// BackupEntry is an entry as stored in a backup.
 type BackupEntry struct {
 	Entry
-	TTL time.Duration // the full time of its lease
+	TTL time.Duration // granted TTL of the entry's lease
 }
 
-// Check returns a [problem.Error] unless a map at revision at can have the entry.
+// Check returns a [problem.Error] if the entry is invalid for a map at revision at.
 func (s *BackupEntry) Check(at Revision) error {
 	put := Op{Kind: OpPut, Key: s.Key, Value: s.Value, Lease: s.Lease, TTL: s.TTL}
 	switch {
@@ -62,7 +63,7 @@ func (s *BackupEntry) Check(at Revision) error {
 	return put.check(1)
 }
 
-// Op returns the operation for the step.
+// Op encodes the step as an operation.
 func (r *Restore) Op() Op {
 	b := binary.AppendUvarint([]byte{byte(r.Step), bit(r.Replace, 1)}, r.ID)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Revision)), uint64(len(r.Entries)))
@@ -72,7 +73,7 @@ func (r *Restore) Op() Op {
 	return Op{Kind: OpRestore, Value: string(b)}
 }
 
-// ParseRestore reads the value of an [OpRestore]. The error is a [problem.Error].
+// ParseRestore decodes the value of an [OpRestore]. Any error is a [problem.Error].
 func ParseRestore(value string) (*Restore, error) {
 	d := NewDecoder(value)
 	r := &Restore{
@@ -91,15 +92,15 @@ func ParseRestore(value string) (*Restore, error) {
 	return r, nil
 }
 
-// Details is what backups and restores need to know of a page besides its entries.
+// Details holds the additional page metadata needed by backup and restore.
 type Details struct {
-	TTLs  []time.Duration // for each entry the full time of its lease, or 0 if it has none
+	TTLs  []time.Duration // granted TTL of each entry's lease, or 0 if it has none
 	Stage Stage           // set if the source is [FromStage]
 }
 
-// Stage describes the stage of a map: the place where a restore collects keys before they replace those of the map.
+// Stage describes a map's staging area, where a restore accumulates keys before swapping them in.
 type Stage struct {
-	ID       uint64   // the id of the restore, or 0 if there is no stage
-	Revision Revision // no key in the stage has a higher revision
-	Swapped  bool     // the swap is done, and the stage has the former keys of the map
+	ID       uint64   // restore ID, or 0 if there is no stage
+	Revision Revision // upper bound on the revisions of staged keys
+	Swapped  bool     // the swap has completed, and the stage holds the map's previous keys
 }

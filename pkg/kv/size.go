@@ -1,12 +1,12 @@
 package kv
 
-// This file has upper bounds for the encoded sizes of answers, in bytes. A server charges them to the caller before it
-// encodes an answer.
+// This file computes upper bounds on encoded response sizes, in bytes. Servers charge them to the caller before
+// encoding a response.
 
-// Size returns an upper bound for the encoded size of the result.
+// Size returns an upper bound on the result's encoded size.
 func (r *TxnResult) Size() int { return itemCost + len(r.Node) + r.Outcome.Size() }
 
-// Size returns an upper bound for the encoded size of the present page.
+// Size returns an upper bound on the current page's encoded size.
 func (r *RangeResult) Size() int {
 	return 2*itemCost + len(r.Node) + sizeOfEntries(r.Entries) + r.Details.size()
 }
@@ -18,19 +18,19 @@ func (d *Details) size() int {
 	return 8 * len(d.TTLs)
 }
 
-// Size returns an upper bound for the encoded size of the result.
+// Size returns an upper bound on the result's encoded size.
 func (r *LeaseResult) Size() int {
 	n := itemCost + len(r.Node)
 	for i := range r.Leases {
 		n += itemCost
 		for _, key := range r.Leases[i].Keys {
-			n += 2 + len(key) // The length of a key takes two bytes at most.
+			n += 2 + len(key) // a key's length prefix is at most two bytes
 		}
 	}
 	return n
 }
 
-// Size returns an upper bound for the encoded size of the event.
+// Size returns an upper bound on the event's encoded size.
 func (e *Event) Size() int {
 	n := itemCost + sizeOfEntries(e.Entries)
 	for _, before := range e.Before {

@@ -11,35 +11,34 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Limits of a transaction.
+// Transaction limits.
 const (
-	MaxKey   = 1024    // bytes of a key, which must not be empty
-	MaxValue = 3 << 19 // bytes of a value: 1.5 MiB, as in etcd
-	MaxTxn   = 8 << 20 // bytes of a transaction, as [Txn.Size] counts them
-	MaxRead  = 8 << 20 // bytes of the entries that a transaction returns, as [Entry.Size] counts them
-	maxDepth = 8       // levels of nested transactions
-	maxLimit = 1 << 31 // entries that a read asks for
+	MaxKey   = 1024    // maximum key size in bytes; keys must not be empty
+	MaxValue = 3 << 19 // maximum value size: 1.5 MiB, as in etcd
+	MaxTxn   = 8 << 20 // maximum [Txn.Size]
+	MaxRead  = 8 << 20 // maximum total [Entry.Size] returned by a transaction
+	maxDepth = 8       // maximum nesting depth
+	maxLimit = 1 << 31 // maximum entry limit of a read
 )
 
-// Txn is a transaction, the only kind of write. If all conditions in If hold on the state before it, the operations
-// in Then are executed, and otherwise those in Else. They are executed in order, and completely or not at all. A
+// Txn is a transaction, the only form of write. If all conditions in If hold on the state before the transaction, the
+// operations in Then are executed; otherwise those in Else are. Operations are executed atomically and in order. A
 // failed condition is an outcome, not an error.
 //
-// A branch must not name the same key in two puts or deletions of single keys. A Txn must not be changed after it was
-// submitted.
+// A branch must not contain two puts or single-key deletes for the same key. A Txn must not be modified after it has
+// been submitted.
 type Txn struct {
-	// Map is the map to change. The library sets it.
+	// Map is the target map. The Go client sets it.
 	Map protocol.MapID
-	// ID makes the transaction apply only once, however often it is sent. If it is zero, the library or the first
-	// server that handles the transaction assigns one.
+	// ID makes the transaction idempotent: it is applied only once, however often it is retried. If ID is zero, the Go
+	// client or the first server that handles the transaction assigns one.
 	ID ID
 
 	If         []Cond
 	Then, Else []Op
 }
 
-// Writes reports whether the transaction can change anything. If not, it is handled as
-// a read.
+// Writes reports whether t contains a write. A transaction without writes is handled as a read.
 func (t *Txn) Writes() bool { return writes(t.Then) || writes(t.Else) }
 
 func writes(ops []Op) bool {
@@ -48,24 +47,24 @@ func writes(ops []Op) bool {
 	})
 }
 
-// Conditional reports whether the transaction, or one nested in it, has a condition.
+// Conditional reports whether t or any nested transaction has a condition.
 func (t *Txn) Conditional() bool {
 	return len(t.If) > 0 || slices.ContainsFunc(t.Then, conditional) || slices.ContainsFunc(t.Else, conditional)
 }
 
 func conditional(op Op) bool { return op.Kind == OpTxn && op.Txn.Conditional() }
 
-// Restores reports whether a transaction has a step of a restore. [Txn.Check] refuses nested ones.
+// Restores reports whether t contains a top-level restore step. [Txn.Check] rejects nested steps.
 func (t *Txn) Restores() bool {
 	is := func(op Op) bool { return op.Kind == OpRestore }
 	return slices.ContainsFunc(t.Then, is) || slices.ContainsFunc(t.Else, is)
 }
 
-// itemCost is an upper bound for the encoded size of an operation, a condition or a result, without its strings and
-// its list of numbers.
+// itemCost is an upper bound on the encoded size of an operation, condition or result, excluding its strings and its
+// list of numbers.
 const itemCost = 40
 
-// Size returns an upper bound for the encoded size of the transaction without its ID, in bytes. It must not exceed
+// Size returns an upper bound on the transaction's encoded size in bytes, excluding its ID. The size must not exceed
 // [MaxTxn].
 func (t *Txn) Size() int {
 	n := itemCost
@@ -86,8 +85,8 @@ func sizeOf(ops []Op) (n int) {
 	return n
 }
 
-// Check returns a [problem.Error] if the transaction is not valid or exceeds a limit. A map may still refuse a valid
-// transaction because of its state, for example if a lease does not exist.
+// Check returns a [problem.Error] if t is invalid or exceeds a limit. A map may still reject a valid transaction
+// depending on its state, for example if a lease does not exist.
 func (t *Txn) Check() error {
 	if err := t.check(1); err != nil {
 		return err
@@ -126,8 +125,8 @@ func (t *Txn) check(depth int) error {
 	return nil
 }
 
-// checkDuplicateWrites refuses two operations that write the same key. The result would depend on their order, which
-// not every protocol defines.
+// checkDuplicateWrites rejects multiple writes to the same key. The result would depend on their order, which not every
+// protocol defines.
 func checkDuplicateWrites(ops []Op) error {
 	keys := make([]string, 0, len(ops))
 	for i := range ops {
@@ -146,9 +145,9 @@ func checkDuplicateWrites(ops []Op) error {
 	return nil
 }
 
-// checkAlone refuses a grant, a revocation, a compaction or a step of a restore that is nested or has other
-// operations beside it. The map checks all operations against the state before the transaction, and these four would
-// invalidate such checks.
+// checkAlone rejects a grant, revoke, compaction or restore step that is nested or combined with other operations. The
+// map validates all operations against the state before the transaction, and these four kinds would invalidate those
+// checks.
 func checkAlone(ops []Op, depth int) error {
 	for i := range ops {
 		if k := ops[i].Kind; (k == OpGrant || k == OpRevoke || k == OpCompact || k == OpRestore) && (len(ops) > 1 || depth > 1) {
@@ -159,45 +158,45 @@ func checkAlone(ops []Op, depth int) error {
 	return nil
 }
 
-// Op is one operation of a transaction. Kind decides which of the other fields apply.
+// Op is a single operation in a transaction. Kind determines which other fields apply.
 type Op struct {
 	Kind OpKind
-	// Key and End select the keys from Key up to, but not including, End. An empty End selects Key alone, and
-	// [NoEnd] all keys from Key on. An OpPut has no End.
+	// Key and End select the half-open range [Key, End). An empty End selects only Key, and [NoEnd] selects all keys
+	// greater than or equal to Key. End must be empty for OpPut.
 	Key, End string
 	Value    string // OpPut: the new value
-	// Limit is the most entries that an OpRange returns; 0 means no limit. In an OpCompact the map sets it, to the
-	// bytes that it may use to remember deleted keys.
+	// Limit is the maximum number of entries that an OpRange returns; 0 means no limit. For OpCompact, the map sets it
+	// to the number of bytes available for tombstones.
 	Limit int
 	Prev  bool // OpPut, OpDelete: return the previous entries
 	Txn   *Txn // OpTxn: the nested transaction, whose Map and ID are ignored
 
 	Lease     LeaseID       // OpPut: the lease to attach the key to; OpGrant, OpRevoke: the lease itself
-	TTL       time.Duration // OpGrant, or OpPut instead of a Lease: the time to live, in whole seconds
-	KeepValue bool          // OpPut: keep the value, and set only the lease; the key must exist
-	KeepLease bool          // OpPut: keep the lease, and set only the value; the key must exist
-	// At is the first revision that an OpCompact keeps. In an OpRange it only makes the transaction fail if that
-	// revision cannot be read: the result always shows the present state.
+	TTL       time.Duration // OpGrant, or OpPut without a Lease: time to live, in whole seconds
+	KeepValue bool          // OpPut: keep the value and set only the lease; the key must exist
+	KeepLease bool          // OpPut: keep the lease and set only the value; the key must exist
+	// At is the first revision that an OpCompact retains. For OpRange, it only makes the transaction fail if that
+	// revision is unreadable; the result always reflects the current state.
 	At Revision
-	// Auto marks an OpCompact that the primary makes by itself. A new watch may begin before such a compaction, if
-	// its keys have not changed since.
+	// Auto marks an automatic compaction issued by the primary. A new watch may start before such a compaction if its
+	// keys have not changed since.
 	Auto bool
 }
 
 // OpKind is the kind of an operation.
 type OpKind uint8
 
-// The kinds of operations. An OpGrant, OpRevoke, OpCompact or OpRestore must be the only operation of its branch, and
-// must not be nested.
+// The operation kinds. OpGrant, OpRevoke, OpCompact and OpRestore must be the only operation in their branch and must
+// not be nested.
 const (
 	OpPut     OpKind = iota + 1 // sets Key to Value
-	OpDelete                    // deletes the keys from Key up to End
-	OpRange                     // reads the keys, with the effects of earlier operations
+	OpDelete                    // deletes the selected keys
+	OpRange                     // reads the selected keys, observing earlier operations
 	OpTxn                       // executes Txn; its conditions see the state before the outermost transaction
-	OpGrant                     // grants Lease for TTL; if Lease is 0, the map chooses the id
-	OpRevoke                    // ends Lease, and deletes its keys
-	OpCompact                   // forgets the states before revision At
-	OpRestore                   // a step of a restore, as [Restore.Op] returns it
+	OpGrant                     // grants Lease with TTL; if Lease is 0, the map chooses an ID
+	OpRevoke                    // revokes Lease and deletes its keys
+	OpCompact                   // discards the history before revision At
+	OpRestore                   // executes a restore step; see [Restore.Op]
 )
 
 func (o *Op) check(depth int) error {
@@ -239,7 +238,7 @@ func (o *Op) check(depth int) error {
 		}
 		return o.Txn.check(depth + 1)
 	case OpRestore:
-		return nil // the map checks the step
+		return nil // validated by the map
 	case OpGrant:
 		return o.checkTTL()
 	case OpRevoke:
@@ -272,21 +271,21 @@ func (o *Op) checkTTL() error {
 	return nil
 }
 
-// Cond is a condition of a transaction. It compares the Target of an entry with Numbers or Value, and must hold for
-// every key of its range. If the range has no keys, it is evaluated as for a missing key.
+// Cond is a transaction condition. It compares an entry's Target with Numbers or Value, and must hold for every key in
+// its range. An empty range is treated as a missing key.
 type Cond struct {
-	Key, End string // the range, as in an [Op]
+	Key, End string // key range, as in [Op]
 	Target   Target
 	Is       Relation
-	Numbers  []uint64 // for all targets but TargetValue: one number, or several for Equal and NotEqual
+	Numbers  []uint64 // unless Target is TargetValue: one number, or several for Equal and NotEqual
 	Value    string   // for TargetValue
 }
 
-// Target is the part of an entry that a condition compares.
+// Target selects the entry field that a condition compares.
 type Target uint8
 
-// The targets. For a missing key all numbers are 0, and no condition on the value
-// holds. The lease of a key without one is 0, too.
+// The comparison targets. For a missing key, all numeric targets are 0 and every value comparison is false. The lease
+// is also 0 for a key without a lease.
 const (
 	TargetMod     Target = iota // [Entry.Mod]
 	TargetCreate                // [Entry.Create]
@@ -295,11 +294,11 @@ const (
 	TargetLease                 // [Entry.Lease]
 )
 
-// Relation is the comparison of a condition.
+// Relation is a condition's comparison operator.
 type Relation uint8
 
-// The relations, with the entry on the left: Less holds if the entry's number or value is less than the condition's.
-// Equal holds if any of several numbers is equal, NotEqual if none is.
+// The comparison operators. The entry is the left operand, so Less holds if the entry's field is less than the
+// condition's operand. With several numbers, Equal holds if any of them matches and NotEqual if none does.
 const (
 	Equal Relation = iota
 	NotEqual
@@ -307,17 +306,17 @@ const (
 	Greater
 )
 
-// Exists returns the condition that a key exists.
+// Exists returns a condition that holds if key exists.
 func Exists(key string) Cond {
 	return Cond{Key: key, Target: TargetVersion, Is: NotEqual, Numbers: []uint64{0}}
 }
 
-// Absent returns the condition that a key does not exist.
+// Absent returns a condition that holds if key does not exist.
 func Absent(key string) Cond {
 	return Cond{Key: key, Target: TargetVersion, Is: Equal, Numbers: []uint64{0}}
 }
 
-// Holds reports whether the condition holds for an entry; nil stands for a missing key.
+// Holds reports whether the condition holds for e. A nil e denotes a missing key.
 func (c *Cond) Holds(e *Entry) bool {
 	if c.Target == TargetValue {
 		return e != nil && c.holdsValue(e.Value)
@@ -373,39 +372,38 @@ func (c *Cond) check() error {
 	return checkRange(c.Key, c.End)
 }
 
-// TxnResult is the answer to a transaction.
+// TxnResult is the response to a transaction.
 type TxnResult struct {
 	Header
 	Outcome
-	Replicas int // number of replicas that have the write on disk
-	// Duplicate means that the transaction was applied before, and this is the stored
-	// answer.
+	Replicas int // number of replicas that have persisted the write
+	// Duplicate reports that the transaction had already been applied, and this response came from the deduplication
+	// cache.
 	Duplicate bool
 }
 
-// Outcome says which branch was executed, and has the results of its operations.
+// Outcome reports which branch was executed and holds the results of its operations.
 type Outcome struct {
 	Succeeded bool // the conditions held
-	// Truncated means that the transaction was repeated, and its stored answer lacks the entries that the operations had
-	// returned, or lacks all results. That happens with an idempotency key, with an answer above 1 MiB, and when
-	// the stored answers of the map have reached 64 MiB.
+	// Truncated reports that the transaction was a duplicate and its cached response omits the returned entries, or all
+	// results. This happens for client-chosen idempotency keys, for responses larger than 1 MiB, and once the map's
+	// cached responses total 64 MiB.
 	Truncated bool
-	// Ops has a result for each operation of the branch, in order. It is nil if no
-	// operation has a result, so use [Outcome.Op] to read it.
+	// Ops holds one result per operation of the executed branch. It is nil if no operation produced a result, so access
+	// it through [Outcome.Op].
 	Ops []OpResult
 }
 
 // OpResult is the result of an operation.
 type OpResult struct {
-	Count   int      // OpDelete: the number of deleted keys; OpRange: the keys in the range, regardless of Limit
+	Count   int      // OpDelete: number of keys deleted; OpRange: number of keys in the range, ignoring Limit
 	Entries []*Entry // OpRange: the entries; OpPut and OpDelete with Prev: the previous entries
 	More    bool     // OpRange: the range has more entries than Limit
 	Txn     *Outcome // OpTxn: the outcome of the nested transaction
 	Lease   Lease    // OpGrant, and OpPut with a TTL: the new lease
 }
 
-// Op returns the result of operation i of the executed branch, counted from 0. It returns the zero value if there is
-// no result.
+// Op returns the result of the executed branch's operation at index i, or the zero value if there is none.
 func (o *Outcome) Op(i int) OpResult {
 	if i >= len(o.Ops) {
 		return OpResult{}
@@ -413,10 +411,10 @@ func (o *Outcome) Op(i int) OpResult {
 	return o.Ops[i]
 }
 
-// EntryCost is an upper bound for the encoded size of an entry without its key and value, in bytes.
+// EntryCost is an upper bound on an entry's encoded size in bytes, excluding its key and value.
 const EntryCost = 48
 
-// Size returns an upper bound for the encoded size of the outcome.
+// Size returns an upper bound on the outcome's encoded size.
 func (o *Outcome) Size() int {
 	n := itemCost
 	for i := range o.Ops {
@@ -439,9 +437,8 @@ func sizeOfEntries(entries []*Entry) (n int) {
 	return n
 }
 
-// Hash returns a hash of everything that decides what the transaction does. It detects
-// a different transaction with the same id. It covers exactly what is sent over
-// connections, so a received copy has the same hash.
+// Hash returns a hash of the transaction's conditions and operations, used to detect reuse of an ID for a different
+// transaction. It covers exactly the fields sent on the wire, so it is preserved by encoding and decoding.
 func (t *Txn) Hash() uint64 {
 	h := hasher{}
 	h.Reset()
@@ -449,14 +446,14 @@ func (t *Txn) Hash() uint64 {
 	return h.Sum64()
 }
 
-// hasher feeds a transaction to a digest without allocating. Hashes are stored in records and snapshots, so what it
-// writes must not change.
+// hasher writes a transaction to a digest without allocating. Hashes are persisted in records and snapshots, so the
+// hashed byte sequence must not change.
 type hasher struct {
 	xxhash.Digest
 	scratch [3 * binary.MaxVarintLen64]byte
 }
 
-// numbers hashes three numbers. It ignores the error of Write, because a digest never returns one.
+// numbers hashes three integers. Writes to a digest never fail.
 func (h *hasher) numbers(a, b, c uint64) {
 	buf := binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(h.scratch[:0], a), b), c)
 	_, _ = h.Write(buf)

@@ -10,12 +10,12 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// ParseTxn parses and checks a transaction in the JSON form of the HTTP interface:
+// ParseTxn parses and validates a transaction in the HTTP API's JSON format:
 //
 //	{"if": [{"key": "a", "exists": false}], "then": [{"key": "a", "value": "1"}]}
 //
-// It is as strict as [ParsePatch], and also refuses unknown fields and null. Otherwise a misspelt or repeated "if"
-// would make a write without its conditions. The error is a [problem.Error].
+// It is as strict as [ParsePatch] and also rejects unknown fields and null, because a misspelled or duplicated "if"
+// would otherwise turn a conditional write into an unconditional one. Any error is a [problem.Error].
 func ParseTxn(text []byte) (*Txn, error) {
 	if err := CheckUTF8(text); err != nil {
 		return nil, err
@@ -41,19 +41,19 @@ func ParseTxn(text []byte) (*Txn, error) {
 	return &p.txn, p.txn.Check()
 }
 
-// txnParser adds each condition and change that it parses to txn.
+// txnParser accumulates the parsed conditions and changes in txn.
 type txnParser struct {
 	patchParser
 	txn Txn
 }
 
-// These are the fields of a condition and of a change.
+// The valid fields of a condition and of a change.
 var (
 	conditionFields = []string{"key", "etag", "exists", "value", "base64"}
 	changeFields    = []string{"key", "value", "base64", "delete", "ttl"}
 )
 
-// condition parses an item of "if".
+// condition parses an element of "if".
 func (p *txnParser) condition() error {
 	key, fields, err := p.item(conditionFields)
 	if err != nil {
@@ -84,7 +84,7 @@ func (p *txnParser) condition() error {
 	return err
 }
 
-// change parses an item of "then".
+// change parses an element of "then".
 func (p *txnParser) change() error {
 	key, fields, err := p.item(changeFields)
 	if err != nil {
@@ -114,7 +114,7 @@ func (p *txnParser) change() error {
 	return err
 }
 
-// valueOf returns the value of an item that has either the field "value" or "base64".
+// valueOf returns the value held in an item's "value" or "base64" field.
 func valueOf(key string, fields map[string]string) (string, error) {
 	encoded, isEncoded := fields["base64"]
 	if !isEncoded {
@@ -128,7 +128,7 @@ func valueOf(key string, fields map[string]string) (string, error) {
 	return string(value), nil
 }
 
-// item parses a condition or a change. It returns the key, and the other fields as text.
+// item parses a condition or change, and returns its key and its remaining fields as text.
 func (p *txnParser) item(names []string) (key string, fields map[string]string, err error) {
 	fields = map[string]string{}
 	err = p.object(names, func(name string) (err error) {
@@ -150,7 +150,7 @@ func (p *txnParser) item(names []string) (key string, fields map[string]string, 
 	return key, fields, err
 }
 
-// boolean parses true or false, and returns that word.
+// boolean parses true or false and returns it as text.
 func (p *txnParser) boolean() (string, error) {
 	word := strconv.FormatBool(p.peek() == 't')
 	if !p.atWord(word) {
@@ -160,7 +160,7 @@ func (p *txnParser) boolean() (string, error) {
 	return word, nil
 }
 
-// object parses an object that may have each of the named fields once. value parses the value of a field.
+// object parses an object in which each of names may appear at most once. It calls value to parse each field's value.
 func (p *txnParser) object(names []string, value func(name string) error) error {
 	seen := make([]bool, len(names))
 	return p.sequence('{', '}', "an object", func() error {
@@ -194,7 +194,8 @@ func (p *txnParser) array(element func() error) error {
 	return p.sequence('[', ']', "an array", element)
 }
 
-// sequence parses elements between two brackets, separated by commas. what names the whole for an error.
+// sequence parses comma-separated elements between the delimiters begin and end. what describes the sequence in error
+// messages.
 func (p *txnParser) sequence(begin, end byte, what string, element func() error) error {
 	p.skipSpace()
 	if !p.take(begin) {

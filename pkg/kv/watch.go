@@ -7,25 +7,25 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// WatchRequest asks for all changes of a key or a range after revision After. Key and End are as in a [RangeRequest].
+// WatchRequest subscribes to all changes to a key or range after revision After. Key and End are as in [RangeRequest].
 type WatchRequest struct {
 	Map      protocol.MapID
 	Key, End string
 	After    Revision
-	// Delivered is how many changes of revision After+1 the caller already has. One transaction can have more changes
-	// than fit into an event. A service may still send them again, and [WatchRequest.Advance] removes them.
+	// Delivered is the number of changes at revision After+1 that the caller has already received, since a large
+	// transaction can span several events. A service may resend them; [WatchRequest.Advance] filters them out.
 	Delivered int
-	Before    bool // also return the entry before each change
-	// Resumed means that the request continues a watch that has seen everything up to After. A compaction that a
-	// client asked for ends such a watch only if the watch has missed a change.
+	Before    bool // include the previous entry with each change
+	// Resumed marks the continuation of a watch that has received everything up to After. A client-requested compaction
+	// cancels such a watch only if it has missed a change.
 	Resumed bool
 }
 
-// Check returns a [problem.Error] if the request is not valid.
+// Check returns a [problem.Error] if the request is invalid.
 func (w *WatchRequest) Check() error { return checkRange(w.Key, w.End) }
 
-// Advance advances the request past an event, so that sending it again continues the watch. It removes from the event
-// the changes that the caller already has. It returns false if the event has nothing new.
+// Advance moves the request past e, so that resending the request resumes the watch. It strips already delivered
+// changes from e and reports whether e contains anything new.
 func (w *WatchRequest) Advance(e *Event) bool {
 	if e.Revision <= w.After {
 		return false
@@ -47,28 +47,27 @@ func (w *WatchRequest) Advance(e *Event) bool {
 
 // Watcher reads the events of a watch. It is not safe for concurrent use.
 type Watcher interface {
-	// Next waits for the next event. If nothing changes for the duration quiet, it returns an event without
-	// entries. Such an event reports progress: all changes up to its revision have been returned. Progress may
-	// also be reported earlier. An idle watcher costs work whenever quiet elapses, so pass the longest acceptable time.
+	// Next blocks until the next event. If nothing changes for the duration quiet, it returns a progress event: an
+	// event without entries, indicating that all changes up to its revision have been delivered. Progress may also be
+	// reported earlier. An idle watcher incurs work each time quiet elapses, so pass the longest acceptable duration.
 	Next(ctx context.Context, quiet time.Duration) (Event, error)
-	// Close ends the watch and releases its resources.
+	// Close cancels the watch and releases its resources.
 	Close()
 }
 
-// Event holds the changes that one transaction made to the watched keys, or a part of
-// them.
+// Event holds all or some of the changes that one transaction made to the watched keys.
 type Event struct {
 	Revision Revision
-	Offset   int      // how many changes of this revision are in earlier events
-	Entries  []*Entry // in the order of the transaction
-	// Before has, for each of Entries, the entry before the change, or nil if the key did not exist. The slice is
-	// nil unless the request has set [WatchRequest.Before].
+	Offset   int      // number of this revision's changes delivered in earlier events
+	Entries  []*Entry // in transaction order
+	// Before holds the previous entry for each element of Entries, or nil if the key did not exist. The slice is nil
+	// unless [WatchRequest.Before] was set.
 	Before  []*Entry
-	Partial bool // the next event has more of this revision
+	Partial bool // the revision continues in the next event
 }
 
-// Split splits an event into a first part of at most the given bytes, as [Entry.Size] counts them, and the rest. The
-// part has at least one change, even if that is larger. The rest has no changes if the whole event fits.
+// Split divides e into a first part whose total [Entry.Size] is at most bytes, and the remainder. The first part always
+// contains at least one change, even if that exceeds the limit. The remainder is empty if the whole event fits.
 func (e *Event) Split(bytes int) (part, rest Event) {
 	n := 0
 	for size := 0; n < len(e.Entries); n++ {

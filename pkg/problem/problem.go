@@ -1,19 +1,18 @@
-// Package problem defines the errors of Understudy. An [Error] has a [Code] for programs and a sentence for people.
-// The codes are the same in the Go library and in HTTP answers.
+// Package problem defines Understudy's errors. An [Error] carries a machine-readable [Code] and a human-readable
+// message. The Go client and the HTTP API use the same codes.
 //
-// An application calls [CodeOf] to tell errors apart:
+// Use [CodeOf] to distinguish errors:
 //
 //	switch problem.CodeOf(err) {
 //	case problem.PreconditionFailed:
-//		// Another client has changed the key. Read it again.
+//	\t// Another client changed the key. Read it again.
 //	case problem.OutcomeUnknown:
-//		// The write may have been applied. Repeat it only with the Key of the error.
+//	\t// The write may have been applied. Retry only with the error's Key.
 //	}
 //
-// [Code.Meaning] says whether a request can simply be sent again. Compare codes and never sentences, which may
-// change.
+// [Code.Meaning] reports whether a request is safe to retry. Always compare codes, because messages may change.
 //
-// [Errorf], [RetryLater], [Head], [MaxDetail] and the exit codes are for Understudy's own programs.
+// [Errorf], [RetryLater], [Head], [MaxDetail] and the exit codes are for Understudy's internal use.
 package problem
 
 import (
@@ -24,72 +23,72 @@ import (
 	"time"
 )
 
-// Code says which kind of error has occurred. A newer server may return codes that this package does not list.
+// Code identifies a class of errors. A newer server may return codes that this package does not define.
 type Code string
 
-// The codes for requests that are wrong or not allowed. Sending the same request again does not help.
+// Codes for invalid or unauthorized requests. Retrying the same request will not succeed.
 const (
-	BadRequest      Code = "bad_request"     // the request is not valid
-	TooLarge        Code = "too_large"       // a key, a value, the request or its answer is over a limit
-	NotFound        Code = "not_found"       // there is no such key, node, user or path
-	NoSuchMap       Code = "no_such_map"     // the map does not exist, or was dropped
+	BadRequest      Code = "bad_request"     // the request is invalid
+	TooLarge        Code = "too_large"       // a key, value, request or response exceeds a limit
+	NotFound        Code = "not_found"       // the key, node, user or path does not exist
+	NoSuchMap       Code = "no_such_map"     // the map does not exist or was deleted
 	NotUpdatable    Code = "not_updatable"   // the map's profile makes the key read-only
-	IDReused        Code = "id_reused"       // the idempotency key was used for another request
-	Unauthenticated Code = "unauthenticated" // the credentials are missing or wrong
-	Forbidden       Code = "forbidden"       // the user lacks a right, or the action is never allowed
+	IDReused        Code = "id_reused"       // the idempotency key was used for a different request
+	Unauthenticated Code = "unauthenticated" // the credentials are missing or invalid
+	Forbidden       Code = "forbidden"       // the user lacks permission, or the action is never allowed
 )
 
-// The codes for requests that do not fit the present state of the map.
+// Codes for requests that conflict with the map's current state.
 const (
-	PreconditionFailed Code = "precondition_failed" // the condition of a write does not hold
-	Compacted          Code = "compacted"           // the revision is no longer kept; see [Error.Seq]
+	PreconditionFailed Code = "precondition_failed" // a write's condition failed
+	Compacted          Code = "compacted"           // the revision has been compacted; see [Error.Seq]
 	FutureRevision     Code = "future_revision"     // the map has not reached the revision
-	KeyNotFound        Code = "key_not_found"       // a put should keep the value or lease of a missing key
-	LeaseNotFound      Code = "lease_not_found"     // the lease has ended, or was never granted
-	LeaseExists        Code = "lease_exists"        // a lease with this id exists already
-	OutOfMemory        Code = "out_of_memory"       // the map has reached its limit of bytes or of leases
-	SessionExpired     Code = "session_expired"     // the map no longer knows whether it has applied this write
+	KeyNotFound        Code = "key_not_found"       // a put set KeepValue or KeepLease for a missing key
+	LeaseNotFound      Code = "lease_not_found"     // the lease expired, was revoked or was never granted
+	LeaseExists        Code = "lease_exists"        // a lease with this ID already exists
+	OutOfMemory        Code = "out_of_memory"       // the map has reached its size or lease limit
+	SessionExpired     Code = "session_expired"     // the map can no longer deduplicate this write
 )
 
-// The codes for a cluster that cannot answer now. The request was not carried out, and may be sent again.
+// Codes for temporary unavailability. The request was not executed and is safe to retry.
 const (
 	NotPrimary     Code = "not_primary"    // the node is not the primary
-	Fenced         Code = "fenced"         // the node has been replaced as the primary
+	Fenced         Code = "fenced"         // the node has been superseded as primary
 	NoPrimary      Code = "no_primary"     // no primary could be reached in time
 	NoLeader       Code = "no_leader"      // the monitors have no leader
 	TooFewReplicas Code = "too_few_copies" // too few replicas are in sync
 	DiskFull       Code = "disk_full"      // the primary's disk is full
-	Overloaded     Code = "overloaded"     // too many requests are waiting, or an answer took too long
-	TooLate        Code = "too_late"       // an operator's order arrived after its sender had given up
+	Overloaded     Code = "overloaded"     // too many requests are queued, or a response took too long
+	TooLate        Code = "too_late"       // an admin request arrived after its sender timed out
 )
 
-// OutcomeUnknown means that a write may or may not have been applied. See [Error.Key] for how to repeat it safely.
+// OutcomeUnknown indicates that a write may or may not have been applied. See [Error.Key] for how to retry it safely.
 const OutcomeUnknown Code = "outcome_unknown"
 
-// The codes for operators' orders and for messages between the processes of a cluster.
+// Codes for admin requests and for messages between cluster processes.
 const (
-	WouldLoseData      Code = "would_lose_data"     // the order could lose acknowledged writes
-	StaleVersion       Code = "stale_version"       // the order does not fit the present state
+	WouldLoseData      Code = "would_lose_data"     // the request could lose acknowledged writes
+	StaleVersion       Code = "stale_version"       // the request conflicts with the current state
 	WrongCluster       Code = "wrong_cluster"       // the sender or its data belongs to another cluster
 	DuplicateNode      Code = "duplicate_node"      // another node has this name or data directory
 	RegistryBehind     Code = "registry_behind"     // the monitors' registry is older than the nodes' data
-	UnsupportedVersion Code = "unsupported_version" // the message has a version that the receiver does not know
+	UnsupportedVersion Code = "unsupported_version" // the receiver does not support the message version
 )
 
-// The exit codes of the command-line client.
+// Exit codes of the command-line client.
 const (
-	ExitDone        = 0 // the command has succeeded
-	ExitFailed      = 1 // the command has failed for a reason not listed here
-	ExitUsage       = 2 // the command line is not valid
-	ExitUnavailable = 3 // the cluster could not answer
-	ExitRejected    = 4 // the cluster has refused the request
+	ExitDone        = 0 // success
+	ExitFailed      = 1 // any failure not listed here
+	ExitUsage       = 2 // invalid command line
+	ExitUnavailable = 3 // the cluster is unavailable
+	ExitRejected    = 4 // the cluster rejected the request
 )
 
 // Meaning describes a code.
 type Meaning struct {
-	Retryable bool   // the request was not carried out, and may succeed later
-	Exit      int    // the exit code of the command-line client
-	Title     string // a short description for people
+	Retryable bool   // the request was not executed and may succeed later
+	Exit      int    // exit code of the command-line client
+	Title     string // short human-readable summary
 }
 
 var meanings = map[Code]Meaning{
@@ -126,11 +125,10 @@ var meanings = map[Code]Meaning{
 	UnsupportedVersion: {false, ExitFailed, "unsupported message version"},
 }
 
-// Codes returns the description of every known code. The caller may change the result.
+// Codes returns the descriptions of all known codes. The caller may modify the result.
 func Codes() map[Code]Meaning { return maps.Clone(meanings) }
 
-// Meaning returns the description of a code. An unknown code is not retryable, because the request may have been
-// carried out.
+// Meaning returns the description of c. Unknown codes are not retryable, because the request may have been executed.
 func (c Code) Meaning() Meaning {
 	if m, ok := meanings[c]; ok {
 		return m
@@ -138,16 +136,16 @@ func (c Code) Meaning() Meaning {
 	return Meaning{false, ExitFailed, "unknown error"}
 }
 
-// Error is an error with a code for programs and a sentence for people.
+// Error is an error with a machine-readable code and a human-readable message.
 type Error struct {
 	Code       Code
-	Detail     string        // says what was wrong, and often what would be right
-	RetryAfter time.Duration // how long to wait before repeating the request; 0 if the server gave no advice
-	// Key is set with [OutcomeUnknown], if the write had an id. Repeating the write with Key as its idempotency key
-	// applies it only if it was not applied before.
+	Detail     string        // describes the problem and often the remedy
+	RetryAfter time.Duration // suggested delay before retrying; 0 if unspecified
+	// Key is set for [OutcomeUnknown] if the write had an ID. Retrying with Key as the idempotency key applies the
+	// write only if it has not already been applied.
 	Key string
-	// Seq depends on the code. With [Compacted] it is the first revision that can be read. With [SessionExpired] it
-	// is the map's newest position, at which the library begins a new session.
+	// Seq depends on Code. For [Compacted], it is the oldest readable revision. For [SessionExpired], it is the map's
+	// latest journal position, at which the Go client starts a new session.
 	Seq uint64
 }
 
@@ -156,7 +154,7 @@ func Errorf(code Code, format string, args ...any) *Error {
 	return &Error{Code: code, Detail: fmt.Sprintf(format, args...)}
 }
 
-// RetryLater is like [Errorf], and asks the client to repeat its request after a second.
+// RetryLater is like [Errorf] but also tells the client to retry after one second.
 func RetryLater(code Code, format string, args ...any) *Error {
 	e := Errorf(code, format, args...)
 	e.RetryAfter = time.Second
@@ -166,7 +164,7 @@ func RetryLater(code Code, format string, args ...any) *Error {
 // Error returns Detail, without the code.
 func (e *Error) Error() string { return e.Detail }
 
-// Text returns the message of err, or "" if err is nil. It fills the text fields of a status.
+// Text returns err's message, or "" if err is nil. It is used to populate status fields.
 func Text(err error) string {
 	if err == nil {
 		return ""
@@ -174,12 +172,12 @@ func Text(err error) string {
 	return err.Error()
 }
 
-// MaxDetail bounds the Detail of an error that is sent to another process, in bytes. Receivers limit the size of an
-// error, and would lose the code of a larger one.
+// MaxDetail is the maximum size in bytes of a Detail sent to another process. Receivers limit the size of errors and
+// would lose the code of an oversized error.
 const MaxDetail = 8 << 10
 
-// Head shortens a text for an error message, such as a long input of a client. It returns at most limit bytes of it,
-// followed by "…" if there were more.
+// Head truncates text, such as long client input, for use in an error message. It returns at most limit bytes, followed
+// by "…" if text was truncated.
 func Head(text string, limit int) string {
 	if len(text) <= limit {
 		return text
@@ -187,7 +185,7 @@ func Head(text string, limit int) string {
 	return strings.ToValidUTF8(text[:limit], "") + "…"
 }
 
-// CodeOf returns the code of the first [Error] that err is or wraps. It returns "" if there is none, also for nil.
+// CodeOf returns the code of the first [Error] in err's chain, or "" if there is none or err is nil.
 func CodeOf(err error) Code {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Code

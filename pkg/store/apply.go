@@ -13,21 +13,21 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// txnRecord is the payload of a transaction's record: the id that it answers, and the operations that every replica
-// executes with the same result.
+// txnRecord is the payload of a transaction record. It holds the request ID and the operations, which execute
+// deterministically on every replica.
 type txnRecord struct {
 	id       kv.ID
-	hash     uint64 // of the transaction as it was sent, if it has an id
-	time     int64  // the map's time, in Unix nanoseconds
+	hash     uint64 // hash of the original request, if it has an ID
+	time     int64  // map time in Unix nanoseconds
 	rejected rejection
-	txn      *kv.Txn // resolved: its conditions are already decided
+	txn      *kv.Txn // resolved: conditions have already been evaluated
 
-	step *kv.Restore // the step of a restore that txn has, if any; parsed from txn, and not encoded
-	// sender is the [NextRecord.Sender] at the primary, and 0 at other replicas. It is not encoded.
+	step *kv.Restore // restore step parsed from txn, if any; not encoded
+	// sender is [NextRecord.Sender] on the primary and 0 on other replicas. It is not encoded.
 	sender uint32
 }
 
-// clientOf returns the client whose share the answer for an id counts towards.
+// clientOf returns the client that is charged for the cached response to id.
 func clientOf(id kv.ID, sender uint32) uint32 {
 	if id.OfSession() {
 		return sender
@@ -60,11 +60,10 @@ func parseTxnRecord(payload []byte) (*txnRecord, error) {
 	return r, nil
 }
 
-// rejection is the stored reason for which a transaction was refused: an index of refusals. 0 means
-// that it was accepted.
+// rejection is the persisted reason why a transaction was rejected, as an index into rejections. 0 means accepted.
 type rejection uint8
 
-// rejections are the reasons that depend on the state. Records and snapshots have their numbers, so the
+// rejections lists the state-dependent rejection reasons. Their indexes are persisted in records and snapshots, so the
 // order must not change.
 var rejections = [...]struct {
 	code   problem.Code
@@ -80,10 +79,10 @@ var rejections = [...]struct {
 	{problem.Compacted, "the revision had been compacted"},
 	{problem.FutureRevision, "the revision was in the future"},
 	{problem.StaleVersion, "the map was not ready for this restore step"},
-	{problem.BadRequest, "it could not be executed"}, // the last one stands for all others
+	{problem.BadRequest, "it could not be executed"}, // catch-all; must be last
 }
 
-// rejectionOf returns the refusal to store for an error, or 0 for nil.
+// rejectionOf returns the rejection to persist for err, or 0 if err is nil.
 func rejectionOf(err error) rejection {
 	if err == nil {
 		return 0
@@ -96,7 +95,7 @@ func rejectionOf(err error) rejection {
 	return rejection(len(rejections) - 1)
 }
 
-// readRejection reads a refusal from a record or a snapshot.
+// readRejection decodes a rejection from a record or snapshot.
 func readRejection(d *kv.Decoder) rejection {
 	r := d.Byte()
 	if int(r) >= len(rejections) {
@@ -106,20 +105,20 @@ func readRejection(d *kv.Decoder) rejection {
 	return rejection(r)
 }
 
-// Applied describes what a record has changed.
+// Applied describes the effects of applying a record.
 type Applied struct {
-	Changed bool  // the map has a new revision
-	Steps   int64 // the work of applying the record, as a [Meter] counts it
-	Swapped bool  // a restore has replaced all keys and leases
+	Changed bool  // the revision advanced
+	Steps   int64 // cost of applying the record, in [Meter] steps
+	Swapped bool  // a restore replaced all keys and leases
 	Granted []kv.Lease
 	Ended   []kv.LeaseID
-	Locks   []kv.LeaseID // the leases of keys that were written under a condition, and so may be locks
+	Locks   []kv.LeaseID // leases of conditionally written keys, which may be locks
 
-	maintenance bool // the record is a compaction or a step of a restore
+	maintenance bool // the record is a compaction or restore step
 }
 
-// ApplyTxn applies the record of a transaction, whose payload [Map.Execute] has returned. pos must be the next
-// position. If ApplyTxn returns an error, the map is unchanged.
+// ApplyTxn applies a transaction record whose payload was returned by [Map.Execute]. pos must be the next position. On
+// error, the map is unchanged.
 func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
 	record, err := parseTxnRecord(payload)
 	if err == nil && !record.id.IsZero() {
@@ -135,9 +134,8 @@ func (m *Map) ApplyTxn(pos protocol.Position, payload []byte) error {
 	return err
 }
 
-// ApplyProfile applies a profile record, whose payload is the profile as JSON. The
-// first profile of a map also creates its initial entries, if their keys are missing.
-// If it returns an error, the map is unchanged.
+// ApplyProfile applies a profile record, whose payload is the profile's JSON. A map's first profile also creates any of
+// its initial entries that do not exist. On error, the map is unchanged.
 func (m *Map) ApplyProfile(pos protocol.Position, payload []byte) error {
 	if err := m.checkNext(pos); err != nil {
 		return err
@@ -159,8 +157,8 @@ func (m *Map) ApplyProfile(pos protocol.Position, payload []byte) error {
 	return nil
 }
 
-// apply executes a record and stores its answer. The primary and all other replicas use it alike, so it must depend
-// only on the record and the replicated state. meter is nil or committed.
+// apply executes a record and caches its response. It runs on the primary and on every other replica, so it must depend
+// only on the record and the replicated state. meter must be nil or committed.
 func (m *Map) apply(pos protocol.Position, record *txnRecord, meter *Meter) (kv.Outcome, Applied, error) {
 	if err := m.checkNext(pos); err != nil {
 		return kv.Outcome{}, Applied{}, err
@@ -183,7 +181,7 @@ func (m *Map) apply(pos protocol.Position, record *txnRecord, meter *Meter) (kv.
 
 var errOrder = errors.New("record out of order")
 
-// checkNext returns an error unless the record at pos is the next one.
+// checkNext returns an error unless pos immediately follows the map's position.
 func (m *Map) checkNext(pos protocol.Position) error {
 	if pos.Seq != m.position.Seq+1 || pos.Epoch < m.position.Epoch {
 		return fmt.Errorf("record %s does not follow %s: %w", pos, m.position, errOrder)
@@ -191,21 +189,21 @@ func (m *Map) checkNext(pos protocol.Position) error {
 	return nil
 }
 
-// finish completes the work of an executor. It adds the changes to the history, ends the per-key leases that have
-// lost their last key, and advances the revision.
+// finish completes an execution by appending its changes to the history, revoking per-key leases that have no keys
+// left, and advancing the revision.
 func (m *Map) finish(exec *executor) {
 	if len(exec.changes) > 0 {
 		m.history.reserve(exec.next, len(exec.changes))
 	}
 	for _, c := range exec.changes {
 		if !exec.meter.Pace(itemSteps) {
-			return // Only a trial stops, and its state is discarded.
+			return // only a dry run can be aborted, and its state is discarded
 		}
 		if vacated := m.track(c); vacated != 0 {
 			exec.vacated = append(exec.vacated, vacated)
 		}
 	}
-	// Leases end only after all changes are tracked, because a later change may attach another key.
+	// Revoke leases only after tracking all changes, because a later change may attach another key.
 	for _, id := range exec.vacated {
 		if m.leases.revokeIfUnused(id) {
 			exec.ended = append(exec.ended, id)
@@ -216,8 +214,8 @@ func (m *Map) finish(exec *executor) {
 	}
 }
 
-// track adds a change of the tree to the history, and to the index of keys by lease. It returns the lease from which
-// the key was detached, or 0.
+// track records a tree change in the history and the lease index. It returns the lease from which the key was detached,
+// or 0.
 func (m *Map) track(c change) (vacated kv.LeaseID) {
 	after, before := c.unpack()
 	m.history.add(c, &after, &before)
@@ -228,28 +226,28 @@ func (m *Map) track(c change) (vacated kv.LeaseID) {
 	return before.Lease
 }
 
-// MaxRead bounds the bytes that one transaction returns, because the whole answer is held in memory and sent as one
-// message.
+// MaxRead is the maximum number of bytes that a transaction may return. The whole response is held in memory and sent
+// as a single message.
 const MaxRead = kv.MaxRead
 
-// executor executes the operations of one resolved transaction. It changes the state at once, so later operations see
-// earlier ones. [Map.finish] then updates the history and the revision. If the transaction only reads, an executor
-// does not write to the state, so it can also run on a view. If the meter stops it, its results must be discarded.
+// executor runs the operations of one resolved transaction. It mutates the state in place, so later operations observe
+// earlier ones; [Map.finish] then updates the history and revision. A read-only transaction never writes to the state
+// and can therefore run on a read view. If the meter aborts execution, the results must be discarded.
 type executor struct {
 	*state
 	meter *Meter
-	next  kv.Revision // the map's revision if any key changes
-	now   int64       // the map's time
+	next  kv.Revision // the map's new revision if any key changes
+	now   int64       // map time
 	step  *kv.Restore // as in [txnRecord]
 
-	// The fields below collect what the operations have done.
+	// The fields below accumulate the effects of the operations.
 
 	changes   []change
 	granted   []kv.Lease
-	vacated   []kv.LeaseID // the leases that have lost a key
+	vacated   []kv.LeaseID // leases from which a key was detached
 	ended     []kv.LeaseID
-	readBytes int  // the size of the returned entries, as MaxRead counts it
-	swapped   bool // a restore has replaced all keys and leases
+	readBytes int  // size of the returned entries, checked against MaxRead
+	swapped   bool // a restore replaced all keys and leases
 }
 
 func (e *executor) txn(t *kv.Txn) kv.Outcome {
@@ -297,7 +295,7 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 	case kv.OpGrant:
 		res.Lease = e.grant(op, false)
 	case kv.OpRevoke:
-		e.leases.allocate() // a damaged record may name any lease
+		e.leases.allocate() // a corrupt record may refer to a nonexistent lease
 		var removed []*packed
 		e.leases.ascendKeys(op.Lease, func(key string) bool {
 			p, _ := e.get(key)
@@ -319,9 +317,9 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 	return res
 }
 
-// deleteRange executes a deletion. It collects the result first, so that a trial stops early if that is too large.
+// deleteRange executes a delete. It builds the result first so that a dry run aborts early if the result is too large.
 func (e *executor) deleteRange(op *kv.Op) (res kv.OpResult) {
-	e.meter.Pace(e.countSteps(op.Key, op.End)) // [state.forecast] has spent as much.
+	e.meter.Pace(e.countSteps(op.Key, op.End)) // already spent by [state.forecast]
 	var removed []*packed
 	if op.End != "" {
 		removed = make([]*packed, 0, count(e.tree, op.Key, op.End))
@@ -345,7 +343,7 @@ func (e *executor) grant(op *kv.Op, perKey bool) kv.Lease {
 	return l
 }
 
-// removeAll deletes existing entries, which are sorted by key.
+// removeAll deletes the given entries, which must exist and be sorted by key.
 func (e *executor) removeAll(removed []*packed) {
 	e.changes = slices.Grow(e.changes, len(removed))
 	var hint btree.PathHint
@@ -358,7 +356,7 @@ func (e *executor) removeAll(removed []*packed) {
 	}
 }
 
-// appendResult appends an entry to the result of an operation, and counts it towards MaxRead.
+// appendResult appends an entry to an operation's result and counts it against MaxRead.
 func (e *executor) appendResult(entries []*kv.Entry, p *packed) []*kv.Entry {
 	entry := p.entry()
 	e.readBytes += entry.Size()

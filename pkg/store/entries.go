@@ -10,22 +10,22 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// packed is an entry in memory: one immutable allocation without pointers. A small entry therefore takes little more
-// than its key and value, and the garbage collector need not scan it.
+// packed is the in-memory representation of an entry: a single immutable, pointer-free allocation. A small entry
+// therefore needs little more than its key and value, and the garbage collector does not scan it.
 //
-// The struct declares only the head. The rest follows it in the same allocation, so a packed must be used by pointer
-// and never copied. The layout is:
+// The struct declares only the header. The remaining bytes follow it in the same allocation, so a packed must always be
+// accessed by pointer and never copied. The layout is:
 //
-//	4 bytes    the length of everything after the head
-//	2 bytes    the length of the key; the highest bit marks a deletion
-//	bytes      the key
-//	uvarints   Mod, Mod - Create, Version, Lease
-//	bytes      the value
+//	4 bytes   length of everything after the header
+//	2 bytes   key length; the high bit marks a tombstone
+//	bytes     key
+//	uvarints  Mod, Mod - Create, Version, Lease
+//	bytes     value
 type packed struct{ head [packedHead]byte }
 
 const (
-	packedHead   = 6       // the bytes of the two lengths
-	tombstoneBit = 1 << 15 // the bit in the key's length that marks a deletion
+	packedHead   = 6       // size of the two length fields
+	tombstoneBit = 1 << 15 // flag in the key length field
 )
 
 // pack copies an entry into a new allocation.
@@ -43,7 +43,7 @@ func pack(e *kv.Entry) *packed {
 	return (*packed)(unsafe.Pointer(unsafe.SliceData(b)))
 }
 
-// packedKey returns an entry that has only a key, for searching a tree. It must not be unpacked.
+// packedKey returns a key-only entry for tree lookups. It must not be unpacked.
 func packedKey(key string) *packed {
 	b := make([]byte, packedHead+len(key))
 	binary.LittleEndian.PutUint32(b, uint32(len(key)))
@@ -52,7 +52,7 @@ func packedKey(key string) *packed {
 	return (*packed)(unsafe.Pointer(unsafe.SliceData(b)))
 }
 
-// unpack returns the entry. Its key and value share the memory of p.
+// unpack decodes the entry. The key and value alias p's memory.
 func (p *packed) unpack() kv.Entry {
 	text, n := p.text(), p.keySize()
 	d := kv.NewDecoder(text[n:])
@@ -86,32 +86,33 @@ func (p *packed) mod() kv.Revision {
 
 func (p *packed) deleted() bool { return binary.LittleEndian.Uint16(p.head[4:])&tombstoneBit != 0 }
 
-// text returns everything after the head. It shares the memory of p.
+// text returns the bytes after the header, aliasing p's memory.
 func (p *packed) text() string {
 	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHead+p.size())[packedHead:]
 }
 
-// size returns the length of text.
+// size returns len(p.text()).
 func (p *packed) size() int { return int(binary.LittleEndian.Uint32(p.head[:4])) }
 
 func (p *packed) keySize() int { return int(binary.LittleEndian.Uint16(p.head[4:]) &^ tombstoneBit) }
 
-// entryOverhead is the memory of an entry besides its key and value, in bytes. The
-// measured value is 26 to 30, with 200,000 entries.
+// entryOverhead is the per-entry memory overhead in bytes, excluding the key and value. It was measured at 26 to 30
+// bytes with 200,000 entries.
 const entryOverhead = 32
 
 func entrySize(key, value int) int64 { return int64(key + value + entryOverhead) }
 
 func sizeOf(e *kv.Entry) int64 { return entrySize(len(e.Key), len(e.Value)) }
 
-// entries is a copy-on-write B-tree of entries, in the order of their keys.
+// entries is a copy-on-write B-tree of entries ordered by key.
 type entries = btree.BTreeG[*packed]
 
-// degree is the degree of all B-trees. The first change after a view was taken copies one node on each level, so the
-// nodes are smaller than would be best for lookups.
+// degree is the degree of all B-trees. The first write after a read view is taken copies one node per level, so nodes
+// are smaller than would be optimal for lookups.
 const degree = 24
 
-// nodeSize is about the size of a leaf, in bytes. It estimates what a change must copy if a view shares the leaf.
+// nodeSize is the approximate size of a leaf in bytes. It estimates how much a write copies when a read view shares the
+// leaf.
 const nodeSize = 2 * degree * 8
 
 func newEntries() *entries {
@@ -119,8 +120,9 @@ func newEntries() *entries {
 	return btree.NewBTreeGOptions(less, btree.Options{Degree: degree, NoLocks: true})
 }
 
-// ascend calls fn with the entries of a range in order, until fn returns false. Everywhere in this package, key and
-// end mean the same as in [kv.RangeRequest]: an empty end selects key alone, and [kv.NoEnd] all keys from key on.
+// ascend calls fn for each entry in a range, in key order, until fn returns false. Throughout this package, key and end
+// are as in [kv.RangeRequest]: an empty end selects only key, and [kv.NoEnd] selects all keys greater than or equal to
+// key.
 func ascend(tree *entries, key, end string, fn func(*packed) bool) {
 	if end == "" {
 		if p, ok := tree.Get(packedKey(key)); ok {
@@ -147,7 +149,7 @@ func count(tree *entries, key, end string) int {
 	return rank(tree, end) - rank(tree, key)
 }
 
-// rank returns how many keys are before key.
+// rank returns the number of keys less than key.
 func rank(tree *entries, key string) int {
 	return sort.Search(tree.Len(), func(i int) bool {
 		p, _ := tree.GetAt(i)

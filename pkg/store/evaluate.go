@@ -9,64 +9,64 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Evaluation is the result of evaluating a transaction on the newest state, which may include uncommitted records. The
-// caller must not answer the client before that state is committed.
+// Evaluation is the result of evaluating a transaction against the latest state, which may include uncommitted records.
+// The caller must not respond to the client until that state is committed.
 type Evaluation struct {
 	Outcome  kv.Outcome
-	Err      error       // why the transaction was refused, a [problem.Error]
-	Revision kv.Revision // the map's revision after it
-	// Duplicate means that the transaction was evaluated before, and this is the stored answer. Seq is its record.
+	Err      error       // the rejection, a [problem.Error]; nil if accepted
+	Revision kv.Revision // the map's revision after the transaction
+	// Duplicate reports that the transaction was already evaluated and this response came from the deduplication cache.
+	// Seq then identifies the original record.
 	Duplicate bool
 	Seq       protocol.Seq
-	// Recorded means that the caller must append a record with the returned payload. It
-	// has the changes, or only the answer, so that a repeated request gets the same
-	// one.
+	// Recorded reports that the caller must append a record with the returned payload. The record contains either the
+	// changes or just the response, so that a retry receives the same response.
 	Recorded bool
-	// Interrupted means that the [Pacer] has stopped the evaluation with Err. Nothing was changed or stored.
+	// Interrupted reports that the [Pacer] aborted the evaluation with Err. Nothing was changed or cached.
 	Interrupted bool
-	// Retry means that the record only drops expired answers. The caller should repeat its call, instead of answering
+	// Retry reports that the record only expires cached responses. The caller should call again instead of responding
 	// with Err.
 	Retry bool
 	Applied
 }
 
-// Wrote reports whether the transaction has changed the map's keys, leases, history or stage. It also reports true
-// for every repeated transaction that was not refused.
+// Wrote reports whether the transaction changed the map's keys, leases, history or stage. It also returns true for any
+// duplicate that was not rejected.
 func (e *Evaluation) Wrote() bool {
 	return e.Err == nil && (e.Duplicate || e.Changed || e.maintenance || len(e.Granted)+len(e.Ended) > 0)
 }
 
-// NextRecord describes the record that a transaction may get.
+// NextRecord describes the record to create if the transaction needs one.
 type NextRecord struct {
-	Position protocol.Position // must be the next one
-	Time     int64             // the map's time
-	// Sender is the client of a transaction whose id is of a session, in the form of [kv.ID.Client].
+	Position protocol.Position // must be the map's next position
+	Time     int64             // map time
+	// Sender identifies the client of a transaction with a session-based ID, in the same form as [kv.ID.Client].
 	Sender uint32
 }
 
-// Execute is [Map.ExecuteMetered] without a pacer.
+// Execute is like [Map.ExecuteMetered] without a pacer.
 func (m *Map) Execute(t *kv.Txn, pos protocol.Position, now int64, buf []byte) (Evaluation, []byte, error) {
 	return m.ExecuteMetered(new(Meter), t, NextRecord{Position: pos, Time: now}, buf)
 }
 
-// ExecuteMetered evaluates a transaction on the newest state and applies it. t must have passed [kv.Txn.Check]. If the
-// result says Recorded, the payload of the new record was appended to buf. A refusal is returned in the result's Err.
-// The error return means that the position was wrong, and the map is unchanged.
+// ExecuteMetered evaluates t against the latest state and applies it. t must have passed [kv.Txn.Check]. If
+// [Evaluation.Recorded] is set, the new record's payload has been appended to buf. Rejections are reported in
+// [Evaluation.Err]. A non-nil error means that the position was invalid, and the map is unchanged.
 //
-// Every replica must reach the same state from the record. Recording the request as it was sent would not ensure
-// that: lease ids are random, and limits are settings that can differ between nodes. So only the primary decides, and
-// the record has the decisions. The steps are:
-//  1. Look up the id. A known id gets its stored answer, and makes no record.
-//  2. Resolve: evaluate all conditions on the state before the transaction, and keep only the branches taken.
-//  3. Complete: fill in the ids of new leases, and the values and leases that a put keeps.
-//  4. Check the profile and the limits. Where the order of operations matters, run them on a copy of the state.
-//  5. Encode the record, and apply it with the same code as every other replica.
+// Records must apply deterministically on every replica. Logging the original request would not guarantee that, because
+// lease IDs are random and limits are per-node settings. The primary therefore makes all decisions and logs the
+// outcome:
+//  1. Look up the ID. A duplicate receives its cached response and produces no record.
+//  2. Resolve: evaluate all conditions against the state before the transaction, keeping only the branches taken.
+//  3. Complete: fill in new lease IDs, and the values and leases that puts keep.
+//  4. Check the profile and limits. Where operation order matters, do a dry run on a clone of the state.
+//  5. Encode the record and apply it through the same code path as every other replica.
 //
-// Steps 1 to 4 do not change the map, and the operations in step 5 cannot fail. So a transaction is atomic without
-// any rollback. If steps 2 to 4 refuse a transaction that has an id, it still gets a record, without operations, so
-// that a repetition gets the same refusal. See section 2 of pkg/kv/DESIGN.md.
+// Steps 1 to 4 do not modify the map and the operations in step 5 cannot fail, so transactions are atomic without
+// rollback. A transaction that has an ID and is rejected in steps 2 to 4 still produces a record, without operations,
+// so that a retry receives the same rejection. See section 2 of pkg/kv/DESIGN.md.
 func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byte) (Evaluation, []byte, error) {
-	meter.Pace(sizeSteps(t.Size())) // This is for the hash and the record. The steps below stop if it has failed.
+	meter.Pace(sizeSteps(t.Size())) // hashing and encoding; on failure, the steps below abort
 	hash := uint64(0)
 	if !t.ID.IsZero() {
 		hash = t.Hash()
@@ -88,8 +88,8 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 	record := txnRecord{id: t.ID, hash: hash, time: next.Time, sender: next.Sender}
 	err := m.decide(&record, t, meter)
 	if err == nil && t.ID.OfSession() && meter.returned > largeResponseBytes && meter.returned <= maxResponseBytes {
-		// Large answers have a share of their own, so they count for a second client: the complement of the sender.
-		// Those above maxResponseBytes need none, because they are stored without their entries.
+		// Large responses have a separate budget, so charge them to a pseudo-client, the bitwise complement of the
+		// sender. Responses above maxResponseBytes are exempt because they are cached without their entries.
 		record.sender = ^record.sender
 		need := outcomeFactor * int64(meter.returned)
 		if rejection := m.checkCapacity(t.ID, record.sender, need, meter); rejection != nil {
@@ -122,7 +122,7 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 	return v, buf, err
 }
 
-// decide does steps 2 to 4 of [Map.ExecuteMetered], and fills in the operations of the record. An error is a refusal,
+// decide performs steps 2 to 4 of [Map.ExecuteMetered] and fills in the record's operations. An error is a rejection
 // unless the meter was interrupted.
 func (m *Map) decide(record *txnRecord, t *kv.Txn, meter *Meter) (err error) {
 	if record.txn, err = m.resolve(t, meter); err != nil {
@@ -143,8 +143,8 @@ func (m *Map) decide(record *txnRecord, t *kv.Txn, meter *Meter) (err error) {
 	return m.check(record.txn, meter)
 }
 
-// cachedEvaluation returns the stored answer, if it belongs to the same transaction. Otherwise it
-// refuses the reused id.
+// cachedEvaluation returns the cached response if it belongs to the same transaction, and otherwise rejects the reused
+// ID.
 func cachedEvaluation(id kv.ID, hash uint64, first dedupEntry) Evaluation {
 	if first.hash != hash {
 		return Evaluation{Err: problem.Errorf(problem.IDReused,
@@ -160,7 +160,7 @@ func cachedEvaluation(id kv.ID, hash uint64, first dedupEntry) Evaluation {
 	return v
 }
 
-// modifies reports whether a resolved transaction would change anything. A deletion of missing keys does not.
+// modifies reports whether a resolved transaction would change anything. Deleting missing keys is a no-op.
 func (m *Map) modifies(t *kv.Txn) bool {
 	ops, _ := takenBranch(t)
 	for i := range ops {
@@ -180,9 +180,8 @@ func (m *Map) modifies(t *kv.Txn) bool {
 	})
 }
 
-// lockLeases returns the leases of the keys that a transaction with a condition has written. Such a key may be a
-// lock, so its lease must last longer: see [LeaseLifetime]. t is the transaction as it was sent, and executed its resolved
-// form.
+// lockLeases returns the leases of the keys written by a conditional transaction. Such keys may be locks, so their
+// leases need a safety margin; see [LeaseLifetime]. t is the original transaction and executed is its resolved form.
 func (s *state) lockLeases(t, executed *kv.Txn) (ids []kv.LeaseID) {
 	if s.leases.byID == nil || !t.Conditional() {
 		return nil
@@ -196,13 +195,13 @@ func (s *state) lockLeases(t, executed *kv.Txn) (ids []kv.LeaseID) {
 	return ids
 }
 
-// alwaysFalse is a condition that fails on every state, because no number equals one of an empty list. In a resolved
-// transaction it marks that the conditions failed.
+// alwaysFalse is a condition that fails on every state, because its list of accepted numbers is empty. In a resolved
+// transaction, it records that the conditions failed.
 var alwaysFalse = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
 
-// resolve evaluates all conditions of a transaction on this state, nested ones too. The result is a resolved
-// transaction, which takes the same branches on every state. It has either no condition and only Then, or
-// [alwaysFalse] and only Else. resolve does not change t, but may return it.
+// resolve evaluates all of t's conditions against s, including nested ones, and returns a resolved transaction, which
+// takes the same branches on any state. A resolved transaction has either only Then, or [alwaysFalse] and only Else.
+// resolve does not modify t but may return it.
 func (s *state) resolve(t *kv.Txn, meter *Meter) (*kv.Txn, error) {
 	meter.bound(s)
 	r := resolver{s, meter}
@@ -210,7 +209,7 @@ func (s *state) resolve(t *kv.Txn, meter *Meter) (*kv.Txn, error) {
 	return resolved, meter.err
 }
 
-// resolver resolves one transaction.
+// resolver holds the state for resolving one transaction.
 type resolver struct {
 	*state
 	meter *Meter
@@ -243,8 +242,7 @@ func (r *resolver) txn(t *kv.Txn) *kv.Txn {
 	return &kv.Txn{If: alwaysFalse, Else: ops}
 }
 
-// holds reports whether a condition holds for all keys of its range. The result is meaningless once the meter has
-// stopped.
+// holds reports whether c holds for every key in its range. The result is undefined if the meter has aborted.
 func (r *resolver) holds(c *kv.Cond) bool {
 	listSteps := int64(len(c.Numbers) / numbersPerStep)
 	if !r.meter.spend(r.searchSteps(c.Key) + listSteps) {
@@ -264,11 +262,11 @@ func (r *resolver) holds(c *kv.Cond) bool {
 	return holds
 }
 
-// complete returns a resolved transaction with the primary's choices filled in: the ids of new leases, the values and
-// leases that puts keep, and the limit of a compaction. It refuses operations on missing keys, leases or revisions.
+// complete fills in the primary's decisions in a resolved transaction: new lease IDs, the values and leases that puts
+// keep, and a compaction's tombstone limit. It rejects operations on missing keys, leases or revisions.
 //
-// Kept values can make the result much larger than the request, so complete checks it again. A record above the
-// limits would be refused by every replica that reads it.
+// Kept values can make the result much larger than the request, so complete validates it again. Every replica would
+// reject an oversized record when decoding it.
 func (m *Map) complete(t *kv.Txn, meter *Meter) (*kv.Txn, error) {
 	c := completer{Map: m, meter: meter}
 	completed, err := c.txn(t)
@@ -278,7 +276,7 @@ func (m *Map) complete(t *kv.Txn, meter *Meter) (*kv.Txn, error) {
 	return completed, err
 }
 
-// completer completes one transaction. It copies the operations before it changes them.
+// completer holds the state for completing one transaction. It clones operations before modifying them.
 type completer struct {
 	*Map
 	meter     *Meter
@@ -290,7 +288,7 @@ func (c *completer) txn(t *kv.Txn) (*kv.Txn, error) {
 	if !slices.ContainsFunc(ops, func(op kv.Op) bool {
 		return op.Kind >= kv.OpTxn || op.At != 0 || op.Lease != 0 || op.TTL != 0 || op.KeepValue || op.KeepLease
 	}) {
-		return t, nil // plain puts, deletions and reads need nothing
+		return t, nil // nothing to fill in for plain puts, deletes and reads
 	}
 	completed := *t
 	ops = slices.Clone(ops)
@@ -361,7 +359,7 @@ func (c *completer) put(op *kv.Op) error {
 	return nil
 }
 
-// grant chooses an unused id for a new lease, or checks that the client's choice is unused.
+// grant picks an unused ID for a new lease, or verifies that the client's ID is unused.
 func (c *completer) grant(op *kv.Op) error {
 	for op.Lease == 0 {
 		op.Lease = kv.LeaseID(rand.Uint64()) & kv.MaxLeaseID
@@ -385,7 +383,7 @@ func (m *Map) checkCompaction(at kv.Revision) error {
 	return nil
 }
 
-// check refuses a resolved transaction that violates the profile or a limit.
+// check rejects a resolved transaction that violates the profile or a limit.
 func (m *Map) check(t *kv.Txn, meter *Meter) error {
 	if err := m.profile.check(&m.state, t, meter); err != nil {
 		return err
@@ -399,7 +397,7 @@ func (m *Map) check(t *kv.Txn, meter *Meter) error {
 	if !returnsEntries(t) && (m.maxBytes == 0 || m.bytes+maxAddedBytes(t) <= m.maxBytes) {
 		return nil
 	}
-	// The result depends on the order of the operations, so try them on a copy.
+	// The result depends on operation order, so do a dry run on a clone.
 	after := m.clone()
 	trial := executor{state: &after, meter: meter}
 	trial.txn(t)
@@ -414,7 +412,7 @@ func (m *Map) check(t *kv.Txn, meter *Meter) error {
 	return nil
 }
 
-// maxAddedLeases returns an upper bound for the leases that a resolved transaction adds to the map.
+// maxAddedLeases returns an upper bound on the number of leases that a resolved transaction adds.
 func maxAddedLeases(t *kv.Txn) (added int) {
 	if soleKind(t) == kv.OpGrant {
 		added = 1
@@ -428,7 +426,7 @@ func maxAddedLeases(t *kv.Txn) (added int) {
 	return added
 }
 
-// try returns a copy of the map after a resolved transaction. The error is that of the meter.
+// try applies a resolved transaction to a clone of the map and returns the clone. Any error comes from the meter.
 func (m *Map) try(t *kv.Txn, meter *Meter) (*Map, error) {
 	after := &Map{state: m.clone()}
 	trial := executor{state: &after.state, meter: meter, next: after.revision + 1}
@@ -437,13 +435,13 @@ func (m *Map) try(t *kv.Txn, meter *Meter) (*Map, error) {
 	return after, meter.err
 }
 
-// checkLeases refuses a resolved transaction after which the map would have more than MaxLeases.
+// checkLeases rejects a resolved transaction that would leave the map with more than MaxLeases leases.
 func (m *Map) checkLeases(t *kv.Txn, meter *Meter) error {
 	added := maxAddedLeases(t)
 	if added == 0 || m.leases.len()+added <= MaxLeases {
 		return nil
 	}
-	// The transaction may also end leases, by replacing their only keys. Run it on a copy to get the exact number.
+	// The transaction may also revoke leases by overwriting their only keys. A dry run gives the exact count.
 	after, err := m.try(t, meter)
 	if err != nil {
 		return err
@@ -457,7 +455,7 @@ func (m *Map) checkLeases(t *kv.Txn, meter *Meter) error {
 		m.leases.len(), added, MaxLeases)
 }
 
-// checkReads refuses a resolved transaction that reads a revision which is not kept.
+// checkReads rejects a resolved transaction that reads an unavailable revision.
 func (s *state) checkReads(t *kv.Txn) error {
 	ops, _ := takenBranch(t)
 	for i := range ops {
@@ -474,7 +472,7 @@ func (s *state) checkReads(t *kv.Txn) error {
 	return nil
 }
 
-// takenBranch returns the operations of a resolved transaction, and whether its conditions held.
+// takenBranch returns a resolved transaction's operations and whether its conditions held.
 func takenBranch(t *kv.Txn) (ops []kv.Op, succeeded bool) {
 	if len(t.If) > 0 {
 		return t.Else, false
@@ -482,8 +480,8 @@ func takenBranch(t *kv.Txn) (ops []kv.Op, succeeded bool) {
 	return t.Then, true
 }
 
-// soleKind returns the kind of the only operation of a resolved transaction, or 0 if it has none or several. A grant,
-// a revocation, a compaction and a step of a restore are always the only operation.
+// soleKind returns the kind of a resolved transaction's operation, or 0 unless it has exactly one. Grants, revokes,
+// compactions and restore steps always appear alone.
 func soleKind(t *kv.Txn) kv.OpKind {
 	if ops, _ := takenBranch(t); len(ops) == 1 {
 		return ops[0].Kind
@@ -491,8 +489,8 @@ func soleKind(t *kv.Txn) kv.OpKind {
 	return 0
 }
 
-// eachWrite calls fn with every put and deletion of a resolved transaction in order, nested ones too. It stops and
-// returns false if fn does.
+// eachWrite calls fn for each put and delete in a resolved transaction, in order and including nested ones. If fn
+// returns false, eachWrite stops and returns false.
 func eachWrite(t *kv.Txn, fn func(*kv.Op) bool) bool {
 	ops, _ := takenBranch(t)
 	for i := range ops {
@@ -519,8 +517,7 @@ func returnsEntries(t *kv.Txn) bool {
 	})
 }
 
-// maxAddedBytes returns an upper bound for the bytes that a resolved transaction adds to the
-// map.
+// maxAddedBytes returns an upper bound on the number of bytes that a resolved transaction adds to the map.
 func maxAddedBytes(t *kv.Txn) (n int64) {
 	eachWrite(t, func(op *kv.Op) bool {
 		if op.Kind == kv.OpPut {

@@ -9,32 +9,34 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// RevisionBump is added to the revision after acknowledged writes may have been lost. No client can then have seen one of the
-// new revisions with another state.
+// RevisionBump is added to the revision when acknowledged writes may have been lost, so that no client can have
+// observed a different state at any of the new revisions.
 const RevisionBump = kv.RevisionBump
 
-// maxBumpEpoch caps the epoch in [epochRevision], so that revisions stay well within 64 bits.
+// maxBumpEpoch caps the epoch in [epochRevision] to keep revisions well within 64 bits.
 const maxBumpEpoch = 1 << 22
 
-// maxForks is how many forks a map remembers. They are needed only for stored answers, which expire within minutes.
+// maxForks is the number of forks that a map retains. They are needed only to translate cached responses, which expire
+// within minutes.
 const maxForks = 8
 
-// fork describes a forced takeover or adoption, in which acknowledged writes may have been lost.
+// fork describes a forced failover or forced registry rebuild that may have lost acknowledged writes.
 //
-// The lost primary may have used the revisions after known for other states, and clients may have seen those. If the
-// map simply continued, a condition on such a revision could hold for a value that the client has never read. So the
-// map skips the revisions between known and leap. Those that it has used itself move to after leap. They keep their
-// order, because a queue for a lock is ordered by the revisions of its keys. See section 1 of pkg/kv/DESIGN.md.
+// The lost primary may have assigned the revisions after known to other states, which clients may have observed. If the
+// map simply continued, a compare-and-swap on such a revision could succeed against a value that the client never read.
+// The map therefore skips the revisions between known and resume, and renumbers those it has already used to follow
+// resume. Renumbering preserves their order, because lock queues are ordered by key revision. See section 1 of
+// pkg/kv/DESIGN.md.
 type fork struct{ known, resume kv.Revision }
 
-// AppendFork appends the payload of an epoch-start record after acknowledged writes may have been lost. known is the
-// last revision that is certainly unchanged. Keys that changed after it get new revisions, because clients may have
-// seen other values under the old ones.
+// AppendFork appends the payload of an epoch-start record for use when acknowledged writes may have been lost. known is
+// the last revision guaranteed not to have diverged. Keys modified after it are renumbered, because clients may have
+// seen different values at their old revisions.
 func AppendFork(b []byte, known kv.Revision) []byte { return binary.AppendUvarint(b, uint64(known)) }
 
-// ApplyEpochStart applies an epoch-start record. Without a payload it changes only the position. With one from
-// [AppendFork], the revision leaps, the history is dropped, and no existing lease can be renewed any more. If it
-// returns an error, the map is unchanged.
+// ApplyEpochStart applies an epoch-start record. An empty payload only advances the position. A payload from
+// [AppendFork] also bumps the revision, discards the history and makes all existing leases non-renewable. On error, the
+// map is unchanged.
 func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 	if err := m.checkNext(pos); err != nil {
 		return err
@@ -48,25 +50,25 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
-	// The revisions up to a restore name no other state. Moving them would add the restore's leap a second time.
+	// Revisions up to the last restore cannot have diverged, and renumbering them would apply the restore's bump twice.
 	known = min(max(known, m.restored), m.revision)
 	f := fork{known, max(m.revision+RevisionBump, epochRevision(pos.Epoch))}
 	m.position = pos
 	m.revision += f.resume - known
-	m.history.reset(m.revision) // the earlier revisions may have named other states
+	m.history.reset(m.revision) // earlier revisions may have identified other states
 	m.leases.disableRenewals()
-	m.clock.starts = nil // a renewal record may be lost, so each lease counts from the next clock record
+	m.clock.starts = nil // renewal records may be lost, so restart all leases at the next checkpoint
 	m.renumber(f)
-	m.forks = slices.Concat(m.forks[max(0, len(m.forks)+1-maxForks):], []fork{f}) // views share the old array
+	m.forks = slices.Concat(m.forks[max(0, len(m.forks)+1-maxForks):], []fork{f}) // read views share the old array
 	return nil
 }
 
-// epochRevision returns the lowest revision to which a map leaps in an epoch.
+// epochRevision returns the lowest revision that a map can be bumped to in epoch e.
 func epochRevision(e protocol.Epoch) kv.Revision {
 	return kv.Revision(min(e, maxBumpEpoch)) * RevisionBump
 }
 
-// renumber gives new revisions to all keys that changed after the last known one.
+// renumber assigns new revisions to all keys modified after f.known.
 func (m *Map) renumber(f fork) {
 	var newer []kv.Entry
 	m.tree.Scan(func(p *packed) bool {
@@ -81,7 +83,7 @@ func (m *Map) renumber(f fork) {
 	}
 }
 
-// translate returns the number that a revision from before the fork has after it.
+// translate maps a pre-fork revision to its post-fork equivalent.
 func (f fork) translate(r kv.Revision) kv.Revision {
 	if r > f.known && r < f.resume {
 		return f.resume + r - f.known
@@ -89,7 +91,7 @@ func (f fork) translate(r kv.Revision) kv.Revision {
 	return r
 }
 
-// translate returns the number that the revision of a stored answer has after all forks since.
+// translate maps the revision of a cached response through all subsequent forks.
 func (s *state) translate(r kv.Revision) kv.Revision {
 	for _, f := range s.forks {
 		r = f.translate(r)

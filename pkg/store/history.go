@@ -15,62 +15,60 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// HistoryRetention is how long a primary keeps changes for reads and watches before it compacts them. It compacts earlier
-// if they take too much memory.
+// HistoryRetention is how long the primary retains changes for historical reads and watches before compacting them. It
+// compacts earlier under memory pressure.
 const HistoryRetention = 10 * time.Minute
 
-// history has the changes since the last compaction, in the order of their revisions.
+// history is the log of changes since the last compaction, ordered by revision.
 //
-// Clients read earlier revisions and watch from them, also at another replica after a failover. The obvious way is to
-// keep a [ReadView] for each revision. But then every write would copy a path of tree nodes and keep it alive, and a
-// watch would have to compare trees to find its events. Several versions of each key in the tree, as in etcd, would
-// make reads of the present skip old versions and deleted keys. So the tree has only the present, and the history is
-// a log beside it. A change is two pointers to immutable entries: the key's entry before and after. A watch reads the
-// log forwards. A read of an earlier revision takes the present tree and undoes the later changes: see [undoReader].
+// Clients read and watch from earlier revisions, possibly on another replica after a failover. Keeping a [ReadView] per
+// revision would make every write copy and retain a path of tree nodes, and watches would have to diff trees to find
+// their events. Storing multiple versions per key in the tree, as etcd does, would force current reads to skip old
+// versions and tombstones. Instead, the tree holds only the current state and the history is a separate undo log. Each
+// change is a pair of pointers to immutable entries, the key's before and after images. A watch scans the log forward.
+// A historical read starts from the current tree and undoes later changes; see [undoReader].
 //
-// The invariants are:
-//   - The log has every change after revision from. So the state at from, and at each later revision, can be
-//     computed.
-//   - A compaction also keeps the changes of revision from itself, so that a watch can begin with them.
-//   - The log is a sequence of immutable runs, followed by a tail that still grows. A revision is never split between
-//     two of them.
-//   - Only records change the history, a compaction is a record, and snapshots include the history. So all replicas
-//     have the same changes at the same position.
+// Invariants:
+//   - The log contains every change after revision from, so the state at from and at every later revision can be
+//     reconstructed.
+//   - Compaction also retains the changes at revision from itself, so that a watch can start with them.
+//   - The log is a sequence of immutable runs followed by a growing tail. A revision never spans two of these.
+//   - Only records modify the history, compactions are records, and snapshots include the history. All replicas at the
+//     same position therefore hold the same changes.
 //
-// The history has no lock. Only the goroutine that owns the [Map] changes it, and each view has its own copy of this
-// struct, made by [history.clone]. The copies share the tree of runs, which is copy-on-write, and the array of the
-// tail. The Map appends to that array only beyond the length that any view has. A compaction copies what it keeps of
-// a run or of the tail, and never changes them in place. A single slice for the whole log would be simpler, but each
-// compaction would have to copy all of it to free any memory. The mutexes in [Run] and [baseEntries] guard only
-// caches that readers fill.
+// The history is not locked. Only the goroutine that owns the [Map] modifies it, and each read view has its own copy of
+// this struct, made by [history.clone]. Copies share the copy-on-write tree of runs and the tail's backing array, to
+// which the Map appends only beyond every view's length. Compaction copies the surviving part of a run or the tail
+// instead of modifying it in place. A single slice would be simpler, but each compaction would have to copy the entire
+// log to free any memory. The mutexes in [Run] and [baseEntries] guard only caches populated by readers.
 //
-// A watch of a quiet range may resume from before the history, if nothing in its range has changed. [tombstones] keeps
-// what is needed to prove that. See section 5 of pkg/kv/DESIGN.md.
+// A watch may resume from before the start of the history if nothing in its range has changed. [tombstones] retains the
+// information needed to prove this. See section 5 of pkg/kv/DESIGN.md.
 type history struct {
-	from     kv.Revision                   // the first revision that can be read
-	runs     *btree.Map[kv.Revision, *Run] // by their first revision; nil until there is one
-	tail     []change                      // the changes after the last run
+	from     kv.Revision                   // oldest readable revision
+	runs     *btree.Map[kv.Revision, *Run] // keyed by first revision; allocated lazily
+	tail     []change                      // changes after the last run
 	tailSize footprint
-	bytes    int64 // the memory of all changes, in the runs and the tail
-	latest   int64 // the part of bytes that belongs to the newest revision
+	bytes    int64 // memory used by all changes, in both runs and tail
+	latest   int64 // portion of bytes used by the latest revision
 
-	// clientFrom is the revision of the last compaction that a client asked for. As in etcd, no new watch can begin
-	// before it, even if its range has not changed.
+	// clientFrom is the revision of the last client-requested compaction. As in etcd, a new watch cannot start before
+	// it, even if its range is unchanged.
 	clientFrom kv.Revision
-	tombstones tombstones   // the deletions that compactions have dropped from the log
-	base       *baseEntries // a cache for [ReadView.Resume]; replaced whenever from changes
+	tombstones tombstones   // deletes that were compacted out of the log
+	base       *baseEntries // cache for [MeteredReadView.Resume]; replaced whenever from changes
 }
 
-// change is one write or deletion of a key.
+// change is a single put or delete of a key.
 type change struct {
-	after  *packed // for a deletion, an entry with only the key and the revision
+	after  *packed // a tombstone for a delete
 	before *packed // nil if the key did not exist
-	// beforeTTL is the full time of the lease that the entry before had. A backup of an earlier revision needs it, and
-	// the lease may have ended since. It is 0 without a lease, and in a change that was loaded from a snapshot.
+	// beforeTTL is the granted TTL of the previous entry's lease. Backups of earlier revisions need it because the
+	// lease may since have expired. It is 0 if there was no lease or the change was loaded from a snapshot.
 	beforeTTL time.Duration
 }
 
-// changeCost is the memory of a change besides the entries, in bytes.
+// changeCost is the size of a change in bytes, excluding its entries.
 const changeCost = 24
 
 func (c change) revision() kv.Revision { return c.after.mod() }
@@ -88,35 +86,35 @@ func changesAfter(changes []change, at kv.Revision) []change {
 	return changes[sort.Search(len(changes), func(i int) bool { return changes[i].revision() > at }):]
 }
 
-// A tail with runChanges changes, or runBytes of memory, becomes a run when the next revision begins. The second bound
-// keeps runs of large values short, because RevisionToFree counts whole runs.
+// Once the tail reaches runChanges changes or runBytes bytes, it is sealed into a run at the next revision. The byte
+// limit keeps runs of large values short, because RevisionToFree counts whole runs.
 const (
 	runChanges = 64
 	runBytes   = 1 << 20
 )
 
-// Run is a stretch of the history: all changes of some consecutive revisions. The changes are immutable, and its
-// methods may be called concurrently.
+// Run is a segment of the history that holds all changes of consecutive revisions. The changes are immutable, and a Run
+// is safe for concurrent use.
 type Run struct {
-	changes []change // never empty in a run of the history
+	changes []change // non-empty for sealed runs
 	size    footprint
 
-	// The fields below are caches for watchers, which watch.go fills on demand.
+	// The fields below are watcher caches, populated lazily in watch.go.
 
-	once  sync.Once // sets parts
+	once  sync.Once // initializes parts
 	parts []*part
 
 	mu    sync.Mutex // guards prior
 	prior weak.Pointer[priorEntries]
 }
 
-// last returns the newest revision of the run.
+// last returns the run's latest revision.
 func (r *Run) last() kv.Revision { return r.changes[len(r.changes)-1].revision() }
 
-// footprint is the memory that some changes keep alive, in bytes.
+// footprint is the memory retained by a set of changes, in bytes.
 type footprint struct {
 	total       int64
-	deletedKeys int64 // the part of total that [tombstones] keeps after a compaction
+	deletedKeys int64 // portion of total that [tombstones] retains after compaction
 }
 
 func footprintOf(changes []change) (size footprint) {
@@ -127,8 +125,8 @@ func footprintOf(changes []change) (size footprint) {
 	return size
 }
 
-// add counts one change, and returns its memory. The entry after a write does not count: it counts for the map, or
-// for the next change of its key.
+// add accounts for one change and returns its size. A put's new entry is excluded, because it is charged to the map or
+// to the key's next change.
 func (f *footprint) add(after, before *kv.Entry) int64 {
 	n := int64(changeCost)
 	if before.Key != "" {
@@ -146,7 +144,7 @@ func (f footprint) minus(o footprint) footprint {
 	return footprint{f.total - o.total, f.deletedKeys - o.deletedKeys}
 }
 
-// clone returns a copy that can be changed independently. Only the owner of h may call it.
+// clone returns a copy that can be modified independently. Only h's owner may call it.
 func (h *history) clone() history {
 	c := *h
 	c.tail = slices.Clip(h.tail) // only the original may append in place
@@ -157,8 +155,8 @@ func (h *history) clone() history {
 	return c
 }
 
-// reserve prepares the tail for n changes of revision at. If the tail is long enough and ends with an earlier
-// revision, it first becomes a run.
+// reserve prepares the tail for n changes at revision at. If the tail is large enough and ends at an earlier revision,
+// it is first sealed into a run.
 func (h *history) reserve(at kv.Revision, n int) {
 	begins := len(h.tail) > 0 && h.tail[len(h.tail)-1].revision() < at
 	if begins {
@@ -178,7 +176,7 @@ func (h *history) reserve(at kv.Revision, n int) {
 	}
 }
 
-// add appends a change, after a call of reserve for its revision. after and before are its unpacked entries.
+// add appends c, whose unpacked entries are after and before. The caller must have called reserve for c's revision.
 func (h *history) add(c change, after, before *kv.Entry) {
 	h.tail = append(h.tail, c)
 	n := h.tailSize.add(after, before)
@@ -186,8 +184,9 @@ func (h *history) add(c change, after, before *kv.Entry) {
 	h.latest += n
 }
 
-// compact drops the changes before revision op.At. The state at op.At can still be read, and a watch can begin with
-// its changes. The rest of a partly dropped run or tail is copied: a subslice would keep the dropped entries alive.
+// compact discards the changes before revision op.At. The state at op.At remains readable, and a watch can start with
+// its changes. The remainder of a partially compacted run or tail is copied, because a subslice would keep the
+// discarded entries reachable.
 func (h *history) compact(op *kv.Op) {
 	at := op.At
 	h.from, h.base = at, new(baseEntries)
@@ -201,7 +200,7 @@ func (h *history) compact(op *kv.Op) {
 		freed.total += size.total
 		freed.deletedKeys += size.deletedKeys
 	}
-	allDropped := true // no run so far has a change to keep
+	allDropped := true // every run so far was discarded entirely
 	for allDropped && h.runs != nil && h.runs.Len() > 0 {
 		first, r, _ := h.runs.Min()
 		if first >= at {
@@ -231,21 +230,20 @@ func (h *history) compact(op *kv.Op) {
 	h.tombstones.addCompacted(dropped, freed.deletedKeys, at, int64(op.Limit))
 }
 
-// reset empties the history, so that it begins at revision at. A fork and a restore call it, because they change keys
-// without logging the changes.
+// reset clears the history and restarts it at revision at. Forks and restores call it because they modify keys without
+// logging the changes.
 func (h *history) reset(at kv.Revision) {
 	*h = history{from: at, tombstones: tombstones{completeFrom: at}, base: new(baseEntries)}
 }
 
-// runsAfter returns the runs that have changes after revision at, and the changes of the tail after it. The first run may
-// also have earlier changes. If it reaches limit runs, it stops and returns nothing of the tail. runs reuses the
-// memory of buf.
+// runsAfter returns the runs that contain changes after revision at, and the tail's changes after at. The first run may
+// also contain earlier changes. If the result reaches limit runs, the tail is omitted. runs reuses buf's storage.
 func (h *history) runsAfter(at kv.Revision, limit int, buf []*Run) (runs []*Run, tail []change) {
 	runs = buf[:0]
 	if h.runs != nil {
 		first := at
 		h.runs.Descend(at, func(r kv.Revision, _ *Run) bool {
-			first = r // this run may have revisions on both sides of at
+			first = r // this run may straddle at
 			return false
 		})
 		h.runs.Ascend(first, func(_ kv.Revision, r *Run) bool {
@@ -261,7 +259,7 @@ func (h *history) runsAfter(at kv.Revision, limit int, buf []*Run) (runs []*Run,
 	return runs, changesAfter(h.tail, at)
 }
 
-// ascend calls fn with all changes, the oldest first, until fn returns false.
+// ascend calls fn for each change, oldest first, until fn returns false.
 func (h *history) ascend(fn func(change) bool) {
 	runs, tail := h.runsAfter(0, math.MaxInt, nil)
 	for _, r := range runs {
@@ -278,7 +276,7 @@ func (h *history) ascend(fn func(change) bool) {
 	}
 }
 
-// descend calls fn with the changes after a revision, the newest first, until fn returns false.
+// descend calls fn for each change after revision at, newest first, until fn returns false.
 func (h *history) descend(at kv.Revision, fn func(change) bool) {
 	visit := func(changes []change) bool {
 		for _, c := range slices.Backward(changesAfter(changes, at)) {
@@ -293,15 +291,15 @@ func (h *history) descend(at kv.Revision, fn func(change) bool) {
 	}
 }
 
-// scanRuns calls fn with each run, the oldest first, until fn returns false.
+// scanRuns calls fn for each run, oldest first, until fn returns false.
 func (h *history) scanRuns(fn func(*Run) bool) {
 	if h.runs != nil {
 		h.runs.Scan(func(_ kv.Revision, r *Run) bool { return fn(r) })
 	}
 }
 
-// beforeFirstChange returns the revision before the oldest change. If there is no change, it returns its argument,
-// which is the map's revision.
+// beforeFirstChange returns the revision preceding the oldest change. If the history is empty, it returns revision,
+// which must be the map's current revision.
 func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
 	h.ascend(func(c change) bool {
 		revision = c.revision() - 1
@@ -310,16 +308,15 @@ func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
 	return revision
 }
 
-// History returns the first revision that can be read, and the memory of the changes since then,
-// in bytes.
+// History returns the oldest readable revision and the memory used by the history, in bytes.
 func (s *state) History() (from kv.Revision, bytes int64) { return s.history.from, s.history.bytes }
 
-// LatestChanges returns the memory of the changes of the newest revision, in bytes. No compaction frees it before the
-// map has a further revision.
+// LatestChanges returns the memory used by the latest revision's changes, in bytes. Compaction cannot free it until the
+// revision advances.
 func (s *state) LatestChanges() int64 { return s.history.latest }
 
-// RevisionToFree returns the revision at which a compaction frees the given bytes. It counts only whole runs and not
-// the tail, so the compaction frees less if all runs together have less.
+// RevisionToFree returns the revision to compact to in order to free the given number of bytes. It considers only whole
+// runs and ignores the tail, so the compaction frees less if the runs total less than bytes.
 func (s *state) RevisionToFree(bytes int64) kv.Revision {
 	at := s.history.from
 	s.history.scanRuns(func(r *Run) bool {
@@ -330,12 +327,12 @@ func (s *state) RevisionToFree(bytes int64) kv.Revision {
 	return min(at, s.revision)
 }
 
-// compactionChanges is about how many changes one compaction should drop. Dropping a million at once takes so long
-// that a standby would be removed from the in-sync set.
+// compactionChanges is the target number of changes to discard per compaction. Discarding a million at once takes long
+// enough to get a standby removed from the in-sync set.
 const compactionChanges = 10_000
 
-// NextCompaction returns the revision for the next of several compactions that together reach revision to. Each drops about
-// 10,000 changes, or more if one revision has more.
+// NextCompaction returns the target revision of the next step in an incremental compaction up to revision to. Each step
+// discards about 10,000 changes, or more if a single revision is larger.
 func (s *state) NextCompaction(to kv.Revision) kv.Revision {
 	at, n := to, 0
 	s.history.scanRuns(func(r *Run) bool {
@@ -348,33 +345,32 @@ func (s *state) NextCompaction(to kv.Revision) kv.Revision {
 	return at
 }
 
-// undoReader reads a range as it was at an earlier revision. It merges the present entries with the first change of
-// each key after that revision, whose entry "before" is what the key had then.
+// undoReader reads a range as of an earlier revision. It merges the current entries with each key's first change after
+// that revision, whose before image is the key's state at the time.
 //
-// The history is ordered by revision, so these changes must be collected and sorted by key. Sorting them all for one
-// page of a long range would be wasteful. The reader therefore works on a window of keys, and collects again when it
-// reaches the window's end. Each window is four times as large as the one before, because each costs a pass over all
-// later changes.
+// Because the history is ordered by revision, these changes must be collected and sorted by key. Sorting all of them
+// for one page of a large range would be wasteful, so the reader works on a window of keys and collects again when the
+// window is exhausted. Each window costs a pass over all later changes, so the window size quadruples each time.
 //
-// An undoReader is not safe for concurrent use. Once its meter has stopped, its results must be discarded.
+// An undoReader is not safe for concurrent use. If its meter aborts, its results must be discarded.
 type undoReader struct {
 	view  *ReadView
-	meter *Meter // of the request that reads now
+	meter *Meter // meter of the current request
 	at    kv.Revision
 
-	// The present window is the range from begin up to until. undo has the first change after at of each key in it,
-	// sorted by key.
+	// The current window is [begin, until). undo holds the first change after at for each key in the window, sorted by
+	// key.
 	undo   []change
 	begin  string
 	until  string
-	window int // how many present keys the next window spans
+	window int // number of current keys in the next window
 
-	// earlierTTLs has the full times that leases had at revision at, if one of their keys has changed since. It is nil
-	// until the first call of ttl.
+	// earlierTTLs holds the TTL at revision at of each lease that has had a key modified since. It is built on the
+	// first call to ttl.
 	earlierTTLs map[kv.LeaseID]time.Duration
 }
 
-// checkRevision returns an error unless the state at a revision can be read.
+// checkRevision returns an error if revision at is not readable.
 func (s *state) checkRevision(at kv.Revision) error {
 	switch {
 	case at > s.revision:
@@ -385,7 +381,7 @@ func (s *state) checkRevision(at kv.Revision) error {
 	return nil
 }
 
-// Compacted returns the error for a revision that is no longer kept. from is the first one that is kept.
+// Compacted returns the error for a compacted revision. from is the oldest readable revision.
 func Compacted(from kv.Revision) error {
 	err := problem.Errorf(problem.Compacted,
 		"revisions before %s have been compacted: read the current state and watch from its revision", from)
@@ -393,8 +389,8 @@ func Compacted(from kv.Revision) error {
 	return err
 }
 
-// readAt returns a reader for a range at revision at, and how many keys the range had then. limit is how many entries
-// the caller expects to read at first, or 0 for all. It only sizes the first window.
+// readAt returns a reader for a range as of revision at, and the number of keys in the range at that revision. limit is
+// a hint that sizes the first window: the number of entries the caller expects to read initially, or 0 for all.
 func (v MeteredReadView) readAt(at kv.Revision, key, end string, limit int) (reader *undoReader, keys int) {
 	reader = &undoReader{view: v.ReadView, meter: v.meter, at: at, window: math.MaxInt}
 	if limit > 0 {
@@ -403,8 +399,8 @@ func (v MeteredReadView) readAt(at kv.Revision, key, end string, limit int) (rea
 	return reader, count(v.tree, key, end) + reader.collect(key, end)
 }
 
-// collect moves the window so that it begins at key, and collects its changes. It returns how many more keys the
-// whole range had at u.at than it has now, which may be negative.
+// collect moves the window to start at key and collects its changes. It returns the whole range's key count at u.at
+// minus its current key count, which may be negative.
 func (u *undoReader) collect(key, end string) (extra int) {
 	u.until = end
 	if u.window < u.view.Len() && end != "" {
@@ -431,11 +427,11 @@ func (u *undoReader) collect(key, end string) (extra int) {
 		}
 		return more
 	})
-	// A key that was deleted and created again is in the list several times. Keep only its oldest change.
+	// A key that was deleted and recreated appears more than once. Keep only its oldest change.
 	slices.Reverse(u.undo)
 	slices.SortStableFunc(u.undo, func(a, b change) int {
 		if !u.meter.Pace(itemSteps + sizeSteps(a.after.keySize())) {
-			return 0 // A sort of equal items ends soon.
+			return 0 // treating all items as equal finishes the sort quickly
 		}
 		return cmp.Compare(a.after.key(), b.after.key())
 	})
@@ -443,11 +439,11 @@ func (u *undoReader) collect(key, end string) (extra int) {
 	return extra
 }
 
-// ascend implements [ascender]. A later call must continue where the previous one stopped, because the window only
-// moves forwards.
+// ascend implements [ascender]. The window only moves forward, so each call must resume where the previous call
+// stopped.
 func (u *undoReader) ascend(key, end string, fn func(*packed) bool) {
 	if end != "" {
-		key = max(key, u.begin) // earlier calls have returned all entries before the window
+		key = max(key, u.begin) // earlier calls returned all entries before the window
 	}
 	for u.merge(key, fn) && u.until != end && u.meter.Err() == nil {
 		key = u.until
@@ -455,12 +451,12 @@ func (u *undoReader) ascend(key, end string, fn func(*packed) bool) {
 	}
 }
 
-// merge calls fn with the earlier entries from key up to the end of the window. It returns false if fn did.
+// merge calls fn for each historical entry from key to the end of the window. It returns false if fn does.
 func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 	undo := u.undo[sort.Search(len(u.undo), func(i int) bool { return u.undo[i].after.key() >= key }):]
 	more = true
 	emit := func(p *packed) bool {
-		more = u.meter.Pace(1) && (p == nil || fn(p)) // nil means that the key did not exist yet
+		more = u.meter.Pace(1) && (p == nil || fn(p)) // nil: the key did not exist yet
 		return more
 	}
 	u.view.ascend(key, u.until, func(p *packed) bool {
@@ -485,10 +481,10 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 	return more
 }
 
-// ttl returns the full time of the lease of an entry at u.at. It returns 0 if the history does not have that time.
+// ttl returns the granted TTL of an entry's lease as of u.at, or 0 if the history did not record it.
 //
-// A lease can end only when each of its keys changes. After that, another lease may have got its id. So the present
-// lease counts only if the history has no such change.
+// Expiring or revoking a lease changes all of its keys, after which its ID may be reused. The current lease is
+// therefore consulted only if the history contains no such change.
 func (u *undoReader) ttl(id kv.LeaseID) time.Duration {
 	if u.earlierTTLs == nil {
 		u.earlierTTLs = map[kv.LeaseID]time.Duration{}
@@ -505,40 +501,40 @@ func (u *undoReader) ttl(id kv.LeaseID) time.Duration {
 	return u.view.leases.ttl(id)
 }
 
-// earlierTTLCost is about the memory of one item of [undoReader.earlierTTLs], in bytes.
+// earlierTTLCost is the approximate size in bytes of one [undoReader.earlierTTLs] element.
 const earlierTTLCost = 32
 
-// bytes returns the memory that the reader does not share with its view.
+// bytes returns the reader's memory usage, excluding memory shared with its read view.
 func (u *undoReader) bytes() int64 {
 	return changeCost*int64(cap(u.undo)) + earlierTTLCost*int64(len(u.earlierTTLs))
 }
 
-// MaxTombstoneBytes bounds the memory for deletions of all maps of a node, in bytes.
+// MaxTombstoneBytes is the maximum memory used for tombstones across all maps on a node.
 const MaxTombstoneBytes = 16 << 20
 
-// tombstones remembers when keys were last deleted, for deletions that a compaction has dropped from the history.
+// tombstones records when keys were last deleted, for deletes that have been compacted out of the history.
 //
-// A watch can resume from before the history if nothing in its range has changed since. For a key that exists, the
-// revision of its last write shows that. A deleted key would leave no trace without this set.
+// A watch can resume from before the start of the history if nothing in its range has changed since. For an existing
+// key, its modification revision proves this, but a deleted key would otherwise leave no trace.
 //
-// The set has two halves. When the newer half is full, the older one is dropped. That depends only on the records, so
-// all replicas drop the same deletions.
+// The set has two generations. When the newer one fills up, the older one is discarded. Rotation depends only on the
+// records, so all replicas discard the same tombstones.
 type tombstones struct {
-	completeFrom kv.Revision // deletions before this revision may be missing
+	completeFrom kv.Revision // deletes before this revision may be missing
 	older        tombstoneSet
 	newer        tombstoneSet
 }
 
-// tombstoneSet is one half of [tombstones].
+// tombstoneSet is one generation of [tombstones].
 type tombstoneSet struct {
 	keys  *entries // nil while the set is empty
 	bytes int64
-	last  kv.Revision // the newest deletion
+	last  kv.Revision // revision of the latest delete
 }
 
-// addCompacted adds the deletions among the changes that a compaction at revision at has dropped. size is the memory
-// of those deletions, and limit bounds both halves together, in bytes. If the deletions do not fit into one half, the
-// set starts empty at that revision.
+// addCompacted adds the tombstones among the changes discarded by a compaction at revision at. size is their memory
+// usage, and limit is the byte limit for both generations combined. If they do not fit in one generation, the set is
+// reset to empty at that revision.
 func (d *tombstones) addCompacted(dropped [][]change, size int64, at kv.Revision, limit int64) {
 	if size > limit/2 || limit == 0 {
 		*d = tombstones{completeFrom: at}
@@ -560,7 +556,7 @@ func (d *tombstones) addCompacted(dropped [][]change, size int64, at kv.Revision
 	}
 }
 
-// anyAfter reports whether the set has a key of the range that was deleted after a revision.
+// anyAfter reports whether the set contains a key in the range that was deleted after revision after.
 func (d *tombstones) anyAfter(key, end string, after kv.Revision, meter *Meter) (found bool) {
 	for _, s := range []*tombstoneSet{&d.older, &d.newer} {
 		if s.keys == nil || s.last <= after || found {
@@ -574,7 +570,7 @@ func (d *tombstones) anyAfter(key, end string, after kv.Revision, meter *Meter) 
 	return found
 }
 
-// copyWith returns a copy that can be changed independently. It copies the trees with copyTree.
+// copyWith returns a copy that can be modified independently, using copyTree to copy the trees.
 func (d *tombstones) copyWith(copyTree func(*entries) *entries) tombstones {
 	c := *d
 	for _, s := range []*tombstoneSet{&c.older, &c.newer} {
