@@ -142,9 +142,9 @@ func outOfSync(f *fixture, b *member) {
 // older than what is known to be committed.
 func TestSnapshotsThatAreNotInstalled(t *testing.T) {
 	for name, change := range map[string]func(m *journal.Meta){
-		"is of cluster other":  func(m *journal.Meta) { m.Cluster = "other" },
-		"before commit seq":    func(*journal.Meta) {},
-		"the state is damaged": func(*journal.Meta) {},
+		"belongs to cluster other": func(m *journal.Meta) { m.Cluster = "other" },
+		"before commit seq":        func(*journal.Meta) {},
+		"the state is damaged":     func(*journal.Meta) {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
