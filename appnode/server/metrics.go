@@ -109,7 +109,7 @@ func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
 		s.gauge("commit_seq", float64(report.Commit.Seq), report.Name)
 		if local, err := c.n.replicaOf(report.Map); err == nil {
 			s.gauge("in_sync_replicas", float64(local.InSyncCount()), report.Name)
-			s.addReplica(report.Name, report.Role, local.Measures())
+			s.addReplica(report.Name, report.Role, local.Stats())
 		}
 	}
 }
@@ -147,14 +147,14 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 }
 
 // addReplica sends the metrics of the replica of the named map.
-func (s scrape) addReplica(name string, role protocol.Role, m replica.Measures) {
+func (s scrape) addReplica(name string, role protocol.Role, m replica.Stats) {
 	switch role {
 	case protocol.RolePrimary:
-		s.gauge("view_replicas", float64(m.View), name)
+		s.gauge("view_replicas", float64(m.MaximalSetSize), name)
 	case protocol.RoleStandby:
 		s.gauge("upstream_connected", boolValue(m.Connected), name)
-		if m.Heard >= 0 {
-			s.gauge("upstream_heard_age_seconds", m.Heard.Seconds(), name)
+		if m.ContactAge >= 0 {
+			s.gauge("upstream_heard_age_seconds", m.ContactAge.Seconds(), name)
 		}
 	case protocol.RoleNone:
 	}

@@ -364,7 +364,7 @@ func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 	out := slices.Collect(maps.Values(p.states))
 	p.mu.Unlock()
 	for _, r := range replicas {
-		if primary, seen := r.PrimaryHeard(); !seen.IsZero() {
+		if primary, seen := r.PrimaryLastContact(); !seen.IsZero() {
 			out = withStream(out, primary, seen, p.registry.node)
 		}
 	}

@@ -84,7 +84,7 @@ func (p *peerWatcher) withAsyncStandbys(states []peerState, replicas []*replica.
 		return states
 	}
 	for _, r := range replicas {
-		for u, seen := range r.AsyncStandbysHeard() {
+		for u, seen := range r.AsyncLastContacts() {
 			states = withStream(states, u, seen, p.registry.node)
 		}
 	}

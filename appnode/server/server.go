@@ -262,7 +262,7 @@ func (n *node) open() error {
 			Async:         n.opts.Async,
 			Dial:          n.opts.Network.Dial,
 			Address:       n.registry.addressOf,
-			BootAt:        n.peers.incarnationAt,
+			IncarnationAt: n.peers.incarnationAt,
 			NameOf:        n.registry.nameOf,
 			Propose:       n.proposals.add,
 			Changed:       n.statusChanged,

@@ -28,7 +28,7 @@ const (
 const faultReasonLabel = "trouble"
 
 // Metrics has the counters and histograms of a replica's work. It is safe for concurrent use. The gauges that mirror
-// the replica's state are made by the server, from [Measures].
+// the replica's state are made by the server, from [Stats].
 type Metrics struct {
 	syncs    prometheus.Histogram
 	repeats  prometheus.Counter
@@ -214,13 +214,13 @@ func (c countingWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Measures describes the size and the load of a replica at one moment.
-type Measures struct {
-	View      int           // the size of the primary's view; 0 in other roles
-	Lags      []Lag         // one for each standby of a primary
-	Connected bool          // this standby has a stream from its primary
-	Heard     time.Duration // the age of the primary's last frame; -1 if there was none
-	Scrubbed  time.Time     // when a scrub last found the journal intact; zero if none has since the start
+// Stats describes the size and the load of a replica at one moment.
+type Stats struct {
+	MaximalSetSize int           // the size of the primary's view; 0 in other roles
+	Lags           []Lag         // one for each standby of a primary
+	Connected      bool          // this standby has a stream from its primary
+	ContactAge     time.Duration // the age of the primary's last frame; -1 if there was none
+	Scrubbed       time.Time     // when a scrub last found the journal intact; zero if none has since the start
 
 	Watchers               int
 	Keys                   int
@@ -240,24 +240,24 @@ type Lag struct {
 	Age          time.Duration // of the oldest record that it has not acknowledged; known only in the view
 }
 
-// Measures returns the present measures. It never waits for the disk.
-func (r *Replica) Measures() Measures {
+// Stats returns the present measures. It never waits for the disk.
+func (r *Replica) Stats() Stats {
 	view := r.published.view.Load()
-	m := Measures{
-		Heard: -1, Connected: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
+	m := Stats{
+		ContactAge: -1, Connected: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
 		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.opts.MaxBytes,
 		JournalBytes: r.records.writtenBytes.Load(), Scrubbed: r.scrubber.completed.load(),
 	}
 	m.Sessions, m.RequestKeys = view.RequestIDCounts()
 	m.DedupBytes, m.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Remaining())
 	now := time.Now()
-	if _, at := r.PrimaryHeard(); !at.IsZero() {
-		m.Heard = now.Sub(at)
+	if _, at := r.PrimaryLastContact(); !at.IsZero() {
+		m.ContactAge = now.Sub(at)
 	}
 	core := r.core.lock()
 	last, peers := core.Last().Seq, core.Primary().Peers(now)
 	if core.Role() == protocol.RolePrimary {
-		m.View = core.Primary().Replicas()
+		m.MaximalSetSize = core.Primary().Replicas()
 	}
 	core.unlock()
 	for _, p := range peers {

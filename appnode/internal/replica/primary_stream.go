@@ -249,7 +249,7 @@ func (s *streams) handshake(
 	}
 	ctx, cancel := context.WithTimeout(ctx, incarnationQueryTimeout)
 	defer cancel()
-	incarnation, err := s.opts.BootAt(ctx, verifyAddr)
+	incarnation, err := s.opts.IncarnationAt(ctx, verifyAddr)
 	if err != nil || incarnation != (protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}) {
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Incarnation).
 			Str("address", verifyAddr).Msg("rejected standby: a clone of its data directory is in sync")
