@@ -15,58 +15,58 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// This file has the core's lock and the control loop.
+// This file implements the core lock and the control loop.
 //
-// The protocol's state machine (replication.Replica) does no I/O, and is not safe for concurrent use. Its events come
-// from many goroutines: requests, acknowledgements, syncs, configurations and ticks. Each goroutine takes the core's
-// lock and calls the state machine itself. Sending all events to one owning goroutine would be the obvious design,
-// but it would add a wake-up to every step of every write.
+// The protocol state machine (replication.Replica) performs no I/O and is not safe for concurrent use. Its events
+// (requests, acknowledgements, fsync completions, configurations and ticks) originate in many goroutines, each of which
+// acquires the core lock and calls the state machine directly. Funneling all events through a single owning goroutine
+// would add a wakeup to every step of every write.
 //
-// The same lock guards the primary's queue, the tail of the journal, the streams and the published state. They must
-// change in one step with the state machine. For example, the writer checks that its epoch goes on and adds a batch
-// to that epoch under one lock. The lock is never held during disk or network access. Otherwise a stalled disk would
-// stop heartbeats and confirms, and the node would look dead.
+// The same lock guards the primary's write queue, the journal tail, the streams and the published state, because they
+// must change atomically with the state machine. For example, the writer checks that its epoch is still current and
+// adds a batch to it in one critical section. The lock is never held across disk or network I/O; otherwise a stalled
+// disk would block heartbeats and confirms, and the node would appear dead.
 //
-// So the state machine only queues the work that can block or that changes the role, as effects. A goroutine that
-// causes effects rings core.wake. The control loop alone executes them, in order and without the lock. It also passes
-// new configurations to the state machine, and runs its ticks.
+// Work that can block or that changes the role is therefore queued by the state machine as effects. A goroutine that
+// produces effects notifies core.wake, and only the control loop executes them, in order and without the lock. The loop
+// also delivers new configurations and ticks to the state machine.
 //
-// A change of the role is a fixed sequence of effects (pkg/protocol/DESIGN.md, section 3):
-//  1. End the old role: answer the requests that wait, cancel its goroutines, and wait for them.
-//  2. If the epoch is new, store it on disk.
-//  3. Report that to the state machine, which chooses the role from the newest configuration.
-//  4. Start the goroutine of the new role.
+// A role transition is a fixed sequence of effects (pkg/protocol/DESIGN.md, section 3):
+//  1. End the old role: respond to pending requests, cancel the role's goroutines and wait for them to exit.
+//  2. If the epoch is new, persist it.
+//  3. Report completion to the state machine, which derives the new role from the latest configuration.
+//  4. Start the new role's goroutine.
 //
-// This order keeps two invariants. At most one role changes the journal at a time. And a replica acts in an epoch
-// only after it has stored the epoch, so that it cannot follow an older primary after a restart.
+// This order maintains two invariants: at most one role modifies the journal at a time, and a replica acts in an epoch
+// only after persisting it, so it cannot follow an older primary after a restart.
 
-// core is the protocol's state machine behind the lock of the replica. The fields of other types that this lock
-// guards are marked there.
+// core wraps the protocol state machine in the replica's main lock, the core lock. Fields of other types that the lock
+// guards are marked where they are declared.
 type core struct {
-	wake  wake.Notifier // wakes the control loop for effects, a configuration or an earlier tick
-	fatal chan error    // holds the first error that ends the replica
-	// serving mirrors the state machine's Serving, for readers that take no lock.
+	wake  wake.Notifier // wakes the control loop for effects, a new configuration or an earlier tick
+	fatal chan error    // holds the first fatal error
+	// serving mirrors the state machine's Serving for lock-free readers.
 	serving atomic.Bool
 
 	state lockedCore
 }
 
-// lockedCore is the state machine as core.lock returns it. A parameter of this type shows that the caller holds the
-// lock. A function that only uses other guarded fields takes it too, with the name _.
+// lockedCore is the state machine as returned by core.lock. A parameter of this type documents that the caller holds
+// the lock. Functions that access only other guarded fields take it as a blank parameter.
 type lockedCore struct {
 	mu sync.Mutex
 	*replication.Replica
 	opts          *Options
-	pendingConfig *protocol.MapConfig // the newest one that the state machine has not seen yet, or nil
-	lastConnID    replication.ConnID  // counts the streams in both directions
-	closed        bool                // the replica has ended
+	pendingConfig *protocol.MapConfig // latest configuration not yet seen by the state machine, or nil
+	lastConnID    replication.ConnID  // shared by incoming and outgoing streams
+	closed        bool                // the replica has shut down
 }
 
 func newCore(opts *Options) *core {
 	return &core{wake: wake.NewNotifier(), fatal: make(chan error, 1), state: lockedCore{opts: opts}}
 }
 
-// lock takes the lock and returns the state machine. The caller must call unlock on the result.
+// lock acquires the core lock and returns the state machine. The caller must call unlock on the result.
 func (c *core) lock() *lockedCore {
 	c.state.mu.Lock()
 	return &c.state
@@ -74,16 +74,16 @@ func (c *core) lock() *lockedCore {
 
 func (l *lockedCore) unlock() { l.mu.Unlock() }
 
-// fail has the control loop end the replica, because its disk has failed or an invariant is broken. It does not
-// block, and may be called with or without the lock.
+// fail tells the control loop to stop the replica after a disk failure or an invariant violation. It does not block and
+// may be called with or without the lock.
 func (c *core) fail(err error) {
 	select {
 	case c.fatal <- err:
-	default: // An earlier error is ending the replica.
+	default: // The replica is already stopping because of an earlier error.
 	}
 }
 
-// assign passes a configuration to the control loop, unless a newer one is known.
+// assign hands config to the control loop unless a newer configuration is already known.
 func (c *core) assign(config protocol.MapConfig) {
 	core := c.lock()
 	defer core.unlock()
@@ -94,20 +94,20 @@ func (c *core) assign(config protocol.MapConfig) {
 	}
 }
 
-// commitSeq returns the commit seq, for callers that do not hold the lock.
+// commitSeq returns the commit seq. The caller must not hold the lock.
 func (c *core) commitSeq() protocol.Seq {
 	core := c.lock()
 	defer core.unlock()
 	return core.Commit()
 }
 
-// newConnID numbers a new stream. The state machine ignores the events of a stream that a newer one has replaced.
+// newConnID allocates an ID for a new stream. The state machine ignores events from superseded streams.
 func (l *lockedCore) newConnID() replication.ConnID {
 	l.lastConnID++
 	return l.lastConnID
 }
 
-// notServingError returns the error for a request that only a serving primary can answer.
+// notServingError returns the error for a request that requires a serving primary.
 func (l *lockedCore) notServingError() error {
 	config, o := l.MapConfig(), l.opts
 	switch {
@@ -125,14 +125,14 @@ func (l *lockedCore) notServingError() error {
 	return problem.RetryLater(problem.NotPrimary, "%s is not the primary, %s is", o.Name, o.NameOf(config.Primary.UUID))
 }
 
-// An idle replica ticks at the multiples of tickAlignment on the wall clock, as do the heartbeats of all nodes. So an
-// idle process wakes up once for all its work. A tick may be up to tickSlack late for that.
+// An idle replica aligns its ticks to wall-clock multiples of tickAlignment, as all nodes do their heartbeats, so that
+// an idle process coalesces its work into one wakeup. Alignment may delay a tick by up to tickSlack.
 const (
 	tickAlignment = 100 * time.Millisecond
 	tickSlack     = 12 * time.Millisecond
 )
 
-// control is the control loop. Its goroutine owns the fields from cancelRole on.
+// control is the control loop. Its goroutine owns cancelRole and the fields after it.
 type control struct {
 	opts    *Options
 	core    *core
@@ -141,19 +141,20 @@ type control struct {
 	standby *standby
 	streams *streams
 
-	lastIteration *timestamp // shows that the loop is not stuck
-	busySince     *timestamp // when the loop began its present work; unset while it waits
+	lastIteration *timestamp // used to detect a stuck loop
+	busySince     *timestamp // start of the loop's current work; unset while idle
 
-	cancelRole   context.CancelFunc // ends the goroutine of the present role; nil if there is none
-	roleGroup    sync.WaitGroup     // waits for that goroutine
+	cancelRole   context.CancelFunc // cancels the current role's goroutine; nil if there is none
+	roleGroup    sync.WaitGroup     // tracks that goroutine
 	lastTick     time.Time
 	lastProposal protocol.ChangeInSync
-	// smallestProposal is the one with the smallest set on the version of lastProposal. The registry may accept it
-	// although a later one has replaced it. It gives a removal its reason in the log and the metrics.
+	// smallestProposal is the proposal with the smallest in-sync set among those based on lastProposal's version. The
+	// registry may accept it even after a later proposal has superseded it. It supplies the removal reason for logs and
+	// metrics.
 	smallestProposal protocol.ChangeInSync
 }
 
-// run is the loop. It returns nil when ctx ends, or the error with which the replica cannot go on.
+// run executes the control loop. It returns nil when ctx is done, or the fatal error that stopped the replica.
 func (c *control) run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -167,7 +168,7 @@ func (c *control) run(ctx context.Context) error {
 			return err
 		case <-c.primary.roundTimer.C:
 			c.primary.handleRoundTimer()
-			continue // Starting a round causes no effects.
+			continue // Starting a round produces no effects.
 		case <-c.core.wake:
 		case <-timer.C:
 			c.tick(time.Now())
@@ -180,7 +181,7 @@ func (c *control) run(ctx context.Context) error {
 	}
 }
 
-// untilTick returns how long the loop may sleep if nothing wakes it.
+// untilTick returns how long the loop may sleep unless it is woken.
 func (c *control) untilTick() time.Duration {
 	core := c.core.lock()
 	wait := max(0, time.Until(core.NextTick()))
@@ -189,9 +190,9 @@ func (c *control) untilTick() time.Duration {
 	}
 	core.unlock()
 	if wait < tickAlignment/2 {
-		// A timeout is close, so the tick is not aligned. But if a node is lost, hundreds of replicas get here
-		// together, so ticks keep a distance that grows with their number. It counts from the last tick: otherwise
-		// each event would postpone the next tick.
+		// A timeout is imminent, so skip alignment. When a node fails, however, hundreds of replicas reach this point
+		// at the same time, so enforce a minimum tick spacing that grows with the replica count. Measure it from the
+		// last tick, or every event would postpone the next one.
 		pause := time.Duration(c.opts.Siblings.replicas.Load()/20) * time.Millisecond
 		return max(wait, time.Until(c.lastTick.Add(pause)))
 	}
@@ -206,7 +207,7 @@ func (c *control) tick(now time.Time) {
 	c.primary.tick(core, now)
 }
 
-// runEffects executes the effects of the state machine until none is left.
+// runEffects executes the state machine's effects until none remain.
 func (c *control) runEffects(ctx context.Context) error {
 	for {
 		effects := c.nextEffects()
@@ -219,13 +220,13 @@ func (c *control) runEffects(ctx context.Context) error {
 			}
 		}
 		if ctx.Err() != nil {
-			// An epoch that could not be stored on a full disk would be requested again and again.
+			// Otherwise the state machine would endlessly request an epoch that could not be persisted to a full disk.
 			return nil
 		}
 	}
 }
 
-// nextEffects passes a pending configuration to the state machine, and returns the effects that are waiting.
+// nextEffects delivers any pending configuration to the state machine and returns the queued effects.
 func (c *control) nextEffects() []replication.Effect {
 	core := c.core.lock()
 	before, taken := core.MapConfig(), false
@@ -250,10 +251,10 @@ func (c *control) nextEffects() []replication.Effect {
 	return effects
 }
 
-// logConfig logs a new configuration and the standbys that it removes, and has the chain checked.
+// logConfig logs a new configuration and the standbys it removes, and triggers a reevaluation of the chain.
 func (c *control) logConfig(before, config protocol.MapConfig) {
 	for _, u := range c.opts.Metrics.countRemovals(c.smallestProposal, before, config) {
-		// This may be the only warning: the standby can be back before its fault causes another one.
+		// This may be the only warning, because the standby can recover before its fault triggers another.
 		if replication.IsFault(c.smallestProposal.Reason) {
 			c.opts.Log.Warn().Str("standby", c.opts.NameOf(u)).Str("reason", c.smallestProposal.Reason).
 				Msg("standby removed from the in-sync set")
@@ -264,13 +265,13 @@ func (c *control) logConfig(before, config protocol.MapConfig) {
 		Str("primary", c.opts.NameOf(config.Primary.UUID)).Int("in_sync", len(config.InSync)).Msg("applied map configuration")
 }
 
-// execute carries out one effect. An error ends the replica.
+// execute performs one effect. Any error is fatal to the replica.
 func (c *control) execute(ctx context.Context, e replication.Effect) error {
 	switch e.Kind {
 	case replication.EffectEndRole:
 		c.endRole()
 		select {
-		case err := <-c.core.fatal: // The journal has failed under the old role.
+		case err := <-c.core.fatal: // The journal failed during the old role.
 			return err
 		default:
 		}
@@ -305,8 +306,8 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 	return nil
 }
 
-// propose asks the monitors for another in-sync set. The state machine repeats a proposal until a new configuration
-// arrives, so only the first one is logged.
+// propose sends an in-sync set change to the monitors. The state machine repeats a proposal until a new configuration
+// arrives, so only the first attempt is logged.
 func (c *control) propose(change protocol.ChangeInSync) {
 	if change.Version != c.lastProposal.Version || !slices.Equal(change.InSync, c.lastProposal.InSync) {
 		c.opts.Log.Info().Uint64("version", uint64(change.Version)).Int("in_sync", len(change.InSync)).
@@ -319,8 +320,8 @@ func (c *control) propose(change protocol.ChangeInSync) {
 	c.opts.Propose(change)
 }
 
-// persistEpoch stores the accepted epoch. On a full disk it tries until there is space, and the replica has no role
-// meanwhile.
+// persistEpoch durably stores the accepted epoch. If the disk is full, it retries until space is available, during
+// which the replica has no role.
 func (c *control) persistEpoch(ctx context.Context, epoch protocol.Epoch) error {
 	defer c.space.smallFileBlocked.Store(false)
 	for {
@@ -331,7 +332,7 @@ func (c *control) persistEpoch(ctx context.Context, epoch protocol.Epoch) error 
 		case !disk.IsFull(err):
 			return fmt.Errorf("persist epoch %d: %w", epoch, err)
 		case ctx.Err() != nil:
-			return nil // EffectSettle reads the stored epoch, and finds the old one.
+			return nil // EffectSettle will read back the old epoch.
 		}
 		c.space.smallFileBlocked.Store(true)
 		c.space.markFull(err)
@@ -340,14 +341,14 @@ func (c *control) persistEpoch(ctx context.Context, epoch protocol.Epoch) error 
 	}
 }
 
-// startRole runs the goroutine of a role, until endRole is called.
+// startRole runs a role's goroutine until endRole is called.
 func (c *control) startRole(ctx context.Context, work func(context.Context)) {
 	ctx, c.cancelRole = context.WithCancel(ctx)
 	c.roleGroup.Go(func() { work(ctx) })
 }
 
-// endRole ends the present role, and waits for its goroutine. Afterwards no goroutine appends to the journal or cuts
-// it, and all writes and confirm rounds that waited are answered.
+// endRole ends the current role and waits for its goroutine to exit. On return, no goroutine is appending to or
+// truncating the journal, and all pending writes and read-index rounds have been completed.
 func (c *control) endRole() {
 	c.core.serving.Store(false)
 	core := c.core.lock()
@@ -357,7 +358,7 @@ func (c *control) endRole() {
 	upstream := c.standby.stream
 	core.unlock()
 	if wasPrimary {
-		// The node must release its virtual address now, even if it reaches no monitor.
+		// The node must release its VIP now, even if no monitor is reachable.
 		c.opts.Changed()
 	}
 	if upstream != nil {
@@ -370,11 +371,11 @@ func (c *control) endRole() {
 	}
 }
 
-// timestamp is a time that may be unset, and is safe for concurrent use. It uses the monotonic clock, so its age
-// stays right when the wall clock jumps.
+// timestamp is an optional point in time that is safe for concurrent use. It uses the monotonic clock, so wall-clock
+// jumps do not affect its age.
 type timestamp struct {
 	base   time.Time
-	offset atomic.Int64 // nanoseconds after base; 0 means unset
+	offset atomic.Int64 // nanoseconds since base; 0 means unset
 }
 
 func newTimestamp() *timestamp { return &timestamp{base: time.Now()} }
@@ -383,7 +384,7 @@ func (t *timestamp) setNow() { t.offset.Store(max(1, int64(time.Since(t.base))))
 
 func (t *timestamp) clear() { t.offset.Store(0) }
 
-// load returns the time, or the zero time if it is unset.
+// load returns the stored time, or the zero time if unset.
 func (t *timestamp) load() time.Time {
 	if since := t.offset.Load(); since > 0 {
 		return t.base.Add(time.Duration(since))
@@ -391,7 +392,7 @@ func (t *timestamp) load() time.Time {
 	return time.Time{}
 }
 
-// age returns how long ago the time was set, or 0 if it is unset.
+// age returns the time elapsed since t was set, or 0 if unset.
 func (t *timestamp) age() time.Duration {
 	since := t.offset.Load()
 	if since == 0 {

@@ -10,23 +10,23 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// This file keeps the stored answers of all maps together within the memory of each member.
+// This file keeps the combined deduplication caches of all maps within each member's memory budget.
 //
-// A map stores the answer to each write that has an id, so that a repeated write is applied only once: see
-// pkg/store/dedup_budget.go. The answers are counted like the sizes of the maps: see memory.go. The budget is not divided
-// among the maps, because one busy map among hundreds would get too little. Any map may use what the others leave. For
-// that to be fair, a client's answers in all maps count towards its share, and a map that is not written does not keep
-// expired answers.
+// A map caches the response to every write that carries a request ID, so that a retried write is applied only once (see
+// pkg/store/idbudget.go). Cache usage is accounted in the same way as map sizes (see memory.go). The budget is shared
+// rather than partitioned, because a fixed share would starve one busy map among hundreds: any map may use whatever the
+// others leave free. Two rules keep this fair. A client's entries in all maps count toward its quota, and a map evicts
+// expired entries even if it receives no writes.
 
-// expiryInterval is how often a primary drops expired answers, while more than a quarter of the budget is used.
+// expiryInterval is how often a primary evicts expired cache entries while more than a quarter of the budget is in use.
 const expiryInterval = time.Minute
 
-// expireDedupTxn is the transaction of a write that only drops expired answers. [primaryEpoch.execute] recognizes it by
-// comparing the pointer.
+// expireDedupTxn is a sentinel transaction that only evicts expired cache entries. [primaryEpoch.execute] recognizes it
+// by pointer identity.
 var expireDedupTxn = new(kv.Txn)
 
-// dedupBudget returns the budget for the stored answers at the member that has the least room for them. A node's
-// budget applies only where its limit for all maps does: an upgraded cluster may have more answers already.
+// dedupBudget returns the deduplication cache budget of the most constrained member. A node's budget is enforced only
+// if its limit on total map size is, because the caches of an upgraded cluster may already exceed it.
 func (a *memoryAccount) dedupBudget() store.DedupBudget {
 	cluster := a.opts.Cluster()
 	a.table.mu.Lock()
@@ -48,7 +48,7 @@ func (a *memoryAccount) dedupBudget() store.DedupBudget {
 	return least
 }
 
-// dedupBytesElsewhere returns what the answers of a client count in the other maps of this node.
+// dedupBytesElsewhere returns the cache bytes charged to client in this node's other maps.
 func (a *memoryAccount) dedupBytesElsewhere(client uint32) (bytes int64) {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
@@ -60,15 +60,16 @@ func (a *memoryAccount) dedupBytesElsewhere(client uint32) (bytes int64) {
 	return bytes
 }
 
-// setEvaluatedView counts the answers of a primary's writes before they are committed. view is nil after its epoch.
+// setEvaluatedView accounts for the cache entries of a primary's uncommitted writes. view is nil once the epoch has
+// ended.
 func (a *memoryAccount) setEvaluatedView(view *store.ReadView) {
 	a.update(func() { a.evaluatedView = view })
 }
 
-// latestView returns the state whose answers count, or nil. The caller holds the table's mutex.
+// latestView returns the state whose cache is accounted for, or nil. The caller must hold the table's mutex.
 func (a *memoryAccount) latestView() *store.ReadView { return cmp.Or(a.evaluatedView, a.publishedView) }
 
-// queueExpiry makes the writer drop the expired answers of the map, if other maps or clients may need their room.
+// queueExpiry asks the writer to evict the map's expired cache entries if other maps or clients may need the space.
 func (p *primary) queueExpiry(core *lockedCore) {
 	e := p.current
 	if e == nil || !core.Serving() || time.Since(e.expiryQueuedAt) < expiryInterval {
@@ -79,7 +80,7 @@ func (p *primary) queueExpiry(core *lockedCore) {
 		return
 	}
 	w := newWrite(expireDedupTxn)
-	w.ctx = context.Background() // With a context, it ends its batch as a client's write does.
+	w.ctx = context.Background() // A write with a context is subject to the batch's work limit, like a client write.
 	e.expiryQueuedAt = w.queuedAt
-	_ = e.addToQueue(core, w) // If it is refused, the next one follows.
+	_ = e.addToQueue(core, w) // If rejected, it is retried after the next interval.
 }

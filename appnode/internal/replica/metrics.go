@@ -15,20 +15,20 @@ import (
 	"understudy.example/pkg/store"
 )
 
-// transferBuckets are the histogram buckets for work on the whole map, from 10 ms to 10 min.
+// transferBuckets are the histogram buckets for whole-map operations, from 10 ms to 10 min.
 var transferBuckets = []float64{.01, .03, .1, .3, 1, 3, 10, 30, 60, 120, 300, 600}
 
-// These are the values of the label "result".
+// Values of the "result" label.
 const (
 	resultOK     = "ok"
 	resultFailed = "failed"
 )
 
-// faultReasonLabel is the reason of a removal that the standby has reported itself: its disk is full, or has failed.
+// faultReasonLabel is the removal reason for a standby that reported its own disk as full or failed.
 const faultReasonLabel = "trouble"
 
-// Metrics has the counters and histograms of a replica's work. It is safe for concurrent use. The gauges that mirror
-// the replica's state are made by the server, from [Stats].
+// Metrics holds a replica's counters and histograms. It is safe for concurrent use. The server derives the gauges that
+// mirror replica state from [Stats].
 type Metrics struct {
 	syncs    prometheus.Histogram
 	repeats  prometheus.Counter
@@ -37,17 +37,17 @@ type Metrics struct {
 	relayed  prometheus.Counter
 	corrupt  prometheus.Counter
 
-	// These measure snapshots that are written to this disk.
+	// Snapshots written to the local disk.
 	written *prometheus.CounterVec
 	writing prometheus.Histogram
 
-	// These measure snapshots that are fetched from the primary.
+	// Snapshots fetched from the primary.
 	fetched    *prometheus.CounterVec
 	fetching   prometheus.Gauge
 	fetchTime  prometheus.Histogram
 	fetchBytes prometheus.Counter
 
-	// These measure snapshots that are sent to standbys.
+	// Snapshots sent to standbys.
 	sent      *prometheus.CounterVec
 	sending   prometheus.Gauge
 	sentBytes prometheus.Counter
@@ -55,7 +55,7 @@ type Metrics struct {
 	collectors []prometheus.Collector // all of the above, for NewMetrics to register
 }
 
-// NewMetrics returns the metrics for a replica, and registers them with reg.
+// NewMetrics creates a replica's metrics and registers them with reg.
 func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m := &Metrics{}
 	m.syncs = m.histogram("journal_sync_duration_seconds",
@@ -115,7 +115,8 @@ func (m *Metrics) histogram(name, help string, buckets []float64) prometheus.His
 	return addCollector(m, prometheus.NewHistogram(opts))
 }
 
-// counters creates the counters for all values of a label at once, so that the first event shows as a rise from 0.
+// counters creates a counter vector and initializes it for every label value, so that the first event appears as an
+// increase from 0.
 func (m *Metrics) counters(name, help, label string, values ...string) *prometheus.CounterVec {
 	vec := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "understudy_" + name, Help: help}, []string{label})
 	for _, v := range values {
@@ -129,13 +130,13 @@ func addCollector[C prometheus.Collector](m *Metrics, c C) C {
 	return c
 }
 
-// ObserveSync measures one sync of the journal, which took d.
+// ObserveSync records the duration of one journal sync.
 func (m *Metrics) ObserveSync(d time.Duration) { m.syncs.Observe(d.Seconds()) }
 
 // CountCorruption counts one corrupt journal or state file.
 func (m *Metrics) CountCorruption() { m.corrupt.Inc() }
 
-// observeSnapshotWrite measures a snapshot that was written to this disk, or has failed with err.
+// observeSnapshotWrite records the outcome of a local snapshot write.
 func (m *Metrics) observeSnapshotWrite(start time.Time, err error) {
 	m.written.WithLabelValues(resultOf(err)).Inc()
 	if err == nil {
@@ -143,7 +144,7 @@ func (m *Metrics) observeSnapshotWrite(start time.Time, err error) {
 	}
 }
 
-// beginFetch begins to measure the fetch of a snapshot. The caller passes the result to the returned function.
+// beginFetch records the start of a snapshot fetch. The caller must pass the outcome to the returned function.
 func (m *Metrics) beginFetch() func(error) {
 	start := time.Now()
 	m.fetching.Inc()
@@ -154,7 +155,7 @@ func (m *Metrics) beginFetch() func(error) {
 	}
 }
 
-// beginSend begins to measure the sending of a snapshot. The caller passes the result to the returned function.
+// beginSend records the start of a snapshot send. The caller must pass the outcome to the returned function.
 func (m *Metrics) beginSend() func(error) {
 	m.sending.Inc()
 	return func(err error) {
@@ -170,8 +171,8 @@ func resultOf(err error) string {
 	return resultOK
 }
 
-// countRemovals counts and returns the standbys that config has removed from the in-sync set of before. It returns
-// none unless config directly follows the version on which this primary made the proposal.
+// countRemovals counts and returns the standbys that are in sync in before but not in config. It returns nil unless
+// config immediately follows the version on which this primary based its proposal.
 func (m *Metrics) countRemovals(
 	proposal protocol.ChangeInSync, before, config protocol.MapConfig,
 ) (standbys []protocol.UUID) {
@@ -188,7 +189,7 @@ func (m *Metrics) countRemovals(
 	return standbys
 }
 
-// countingReader and countingWriter add the bytes that pass through them to a counter.
+// countingReader and countingWriter add the number of bytes transferred to a counter.
 type (
 	countingReader struct {
 		io.Reader
@@ -214,33 +215,33 @@ func (c countingWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Stats describes the size and the load of a replica at one moment.
+// Stats is a point-in-time summary of a replica's size and load.
 type Stats struct {
-	MaximalSetSize int           // the size of the primary's view; 0 in other roles
-	Lags           []Lag         // one for each standby of a primary
-	Connected      bool          // this standby has a stream from its primary
-	ContactAge     time.Duration // the age of the primary's last frame; -1 if there was none
-	Scrubbed       time.Time     // when a scrub last found the journal intact; zero if none has since the start
+	MaximalSetSize int           // size of the primary's maximal in-sync set; 0 in other roles
+	Lags           []Lag         // one per standby; set only on a primary
+	Connected      bool          // whether this standby has a stream from its primary
+	ContactAge     time.Duration // time since the primary's last frame; -1 if there was none
+	Scrubbed       time.Time     // last scrub that found the journal intact; zero if none since startup
 
 	Watchers               int
 	Keys                   int
-	StateBytes, StateLimit int64 // as --max-bytes counts them; a limit of 0 means none
-	Sessions, RequestKeys  int   // the sessions and idempotency keys whose answers are stored
-	DedupBytes, DedupLimit int64 // what those answers count towards their budget, and what other maps leave of it
-	JournalBytes           int64 // the growth of the journal since the snapshot that was loaded at the start
+	StateBytes, StateLimit int64 // as counted by --max-bytes; a limit of 0 means unlimited
+	Sessions, RequestKeys  int   // sessions and idempotency keys in the deduplication cache
+	DedupBytes, DedupLimit int64 // the cache's usage, and the budget left to it by other maps
+	JournalBytes           int64 // journal growth since the snapshot loaded at startup
 }
 
-// Lag is how far a standby is behind, as its primary sees it.
+// Lag describes a standby's replication lag as seen by its primary.
 type Lag struct {
 	UUID         protocol.UUID
 	Connected    bool
 	InMaximalSet bool
 	Records      uint64
-	Bytes        int64         // an estimate, in the journal
-	Age          time.Duration // of the oldest record that it has not acknowledged; known only in the view
+	Bytes        int64         // estimated journal bytes
+	Age          time.Duration // age of the oldest unacknowledged record; known only in the maximal in-sync set
 }
 
-// Stats returns the present measures. It never waits for the disk.
+// Stats returns the replica's current statistics. It never blocks on disk I/O.
 func (r *Replica) Stats() Stats {
 	view := r.published.view.Load()
 	m := Stats{

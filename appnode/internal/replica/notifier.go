@@ -16,43 +16,42 @@ import (
 )
 
 const (
-	// After each pass, the notifier sleeps for minNotifyDelay, plus notifyDelayPerWatcher for each watcher that it
-	// has woken. So watchers take only a part of the CPU, and get the commits of that time together.
+	// After each pass, the notifier sleeps for minNotifyDelay plus notifyDelayPerWatcher for each watcher it woke. This
+	// bounds the CPU share of watchers and batches the commits made in the meantime.
 	minNotifyDelay        = time.Millisecond
 	notifyDelayPerWatcher = 5 * time.Microsecond
-	// wakeGroupSize is how many watchers the notifier wakes before it yields to other goroutines.
+	// wakeGroupSize is the number of watchers the notifier wakes before yielding to other goroutines.
 	wakeGroupSize = 32
-	// sweepInterval is the time between two periodic calls of [notifier.sweep].
+	// sweepInterval is the interval between periodic calls to [notifier.sweep].
 	sweepInterval = time.Second
-	// progressPerSweep is how many idle watchers a periodic sweep wakes only because the map has advanced.
+	// progressPerSweep limits how many idle watchers a periodic sweep wakes solely because the map has advanced.
 	progressPerSweep = 64
 )
 
-// notifier wakes the idle watchers whose keys have changed. Publishing a state only signals the notifier's goroutine,
-// which looks up each changed key in an index of the idle watchers. A write therefore costs nothing for the watchers
-// that it does not affect.
+// notifier wakes idle watchers whose keys have changed. Publishing a state only signals the notifier goroutine, which
+// looks up each changed key in an index of idle watchers, so a write incurs no cost for watchers it does not affect.
 //
-// The invariant is that no change up to scanned concerns an idle watcher. So an idle watcher can report progress up to
-// there without reading anything, however long it has slept. To keep the invariant, a watcher may become idle only if
-// it has read at least up to scanned. Otherwise the notifier could have passed a change while the watcher was still
-// busy with an older state, and would never wake it for that change.
+// Invariant: no change up to scanned affects an idle watcher. An idle watcher can therefore report progress up to
+// scanned without reading anything, however long it has slept. To maintain the invariant, a watcher may become idle
+// only after reading at least up to scanned. Otherwise the notifier could pass a change while the watcher was still
+// processing an older state, and would never wake it for that change.
 //
-// A client, however, resumes from the last revision that it was told. Telling every client each second would cost more
-// than the writes do, so [notifier.sweep] selects the watchers that report progress before their timers fire.
+// A client, however, resumes from the last revision reported to it. Notifying every client every second would cost more
+// than the writes themselves, so [notifier.sweep] selects which watchers report progress before their timers fire.
 //
-// The history is read without mu or the core's lock.
+// The history is read without holding mu or the core lock.
 type notifier struct {
 	view     func() *store.ReadView // returns the published state
 	dirty    wake.Notifier          // signaled when a new state is published
 	joined   wake.Notifier          // signaled when the first watcher joins, to start the sweeps
-	watchers atomic.Int32           // mirrors len(waiters), so that ring needs no lock
+	watchers atomic.Int32           // mirrors len(waiters), so that notify needs no lock
 
-	// mu guards the fields below, and seen and idle of each waiter. Nothing blocks under it.
+	// mu guards the fields below, as well as each waiter's seen and idle. It is never held while blocking.
 	mu      sync.Mutex
 	waiters waiterSet
-	// index maps each range that an idle watcher watches to the waiterSet of those watchers.
+	// index maps each range watched by an idle watcher to the waiterSet for that range.
 	index   adt.IntervalTree
-	scanned kv.Revision // no change up to here concerns an idle watcher
+	scanned kv.Revision // no change up to this revision affects an idle watcher
 	closed  bool
 }
 
@@ -63,8 +62,8 @@ type waiterSet map[*waiter]struct{}
 type waiter struct {
 	keys adt.Interval  // the watched range
 	wake wake.Notifier // signaled when the range may have changed, progress is due, or the replica has stopped
-	seen kv.Revision   // the watcher has read all changes up to here
-	idle bool          // the watcher is in the index, and reads nothing until it is woken
+	seen kv.Revision   // the watcher has read all changes up to this revision
+	idle bool          // the watcher is in the index and reads nothing until woken
 
 	reported    atomic.Uint64 // the revision from which the watcher's caller would resume
 	progressDue atomic.Bool   // the watcher should report progress without waiting for its timer
@@ -72,7 +71,8 @@ type waiter struct {
 
 func (w *waiter) setReported(at kv.Revision) { w.reported.Store(uint64(at)) }
 
-// intervalOf converts a range, as [kv.Covers] defines it. Package adt sorts the empty string after all keys.
+// intervalOf converts a key range, as defined by [kv.Covers], to an interval. Package adt sorts the empty string after
+// all keys.
 func intervalOf(key, end string) adt.Interval {
 	switch end {
 	case "":
@@ -90,7 +90,7 @@ func newNotifier(view func() *store.ReadView) *notifier {
 	}
 }
 
-// notify reports that a new state is published. It never blocks.
+// notify signals that a new state has been published. It never blocks.
 func (n *notifier) notify() {
 	if n.watchers.Load() == 0 {
 		return
@@ -101,7 +101,7 @@ func (n *notifier) notify() {
 // run wakes watchers until ctx is done. isDetached is [Replica.isDetached].
 func (n *notifier) run(ctx context.Context, isDetached func() bool) {
 	var sweepDue <-chan time.Time // nil while there are no watchers
-	var oldest kv.Revision        // where the history began at the last scan
+	var oldest kv.Revision        // start of the history at the last scan
 	for {
 		if sweepDue == nil && n.watchers.Load() > 0 {
 			sweepDue = time.After(sweepInterval)
@@ -115,7 +115,7 @@ func (n *notifier) run(ctx context.Context, isDetached func() bool) {
 		case <-sweepDue:
 			found, sweepDue = n.sweep(isDetached(), progressPerSweep), nil
 		case <-n.dirty:
-			// The history is read first, so that the scan reaches at least the revision at which it begins.
+			// Read the history bound first, so that the scan reaches at least that revision.
 			from, _ := n.view().History()
 			found = n.findAffected()
 			if from != oldest { // Until a watcher reports progress, its client may be unable to resume.
@@ -132,8 +132,8 @@ func (n *notifier) run(ctx context.Context, isDetached func() bool) {
 	}
 }
 
-// findAffected scans the changes up to the published state. It returns the idle watchers that they may concern, which
-// are then no longer idle.
+// findAffected scans the changes up to the published state. It returns the idle watchers that may be affected and marks
+// them as active.
 func (n *notifier) findAffected() (found []*waiter) {
 	view := n.view()
 	changed := changedKeys(view, n.advance(view.Revision()))
@@ -141,8 +141,8 @@ func (n *notifier) findAffected() (found []*waiter) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, keys := range changed {
-		// A matched range leaves the index, so that further changes in it cost nothing. Deleting from the tree moves
-		// values between its nodes, so the matches are copied first.
+		// Remove each matched range from the index, so that further changes within it cost nothing. Deletion moves
+		// values between tree nodes, so copy the matches first.
 		var matches []adt.IntervalValue
 		n.index.Visit(keys, func(match *adt.IntervalValue) bool {
 			matches = append(matches, *match)
@@ -160,17 +160,17 @@ func (n *notifier) findAffected() (found []*waiter) {
 	return found
 }
 
-// waitersOf returns the watchers of an entry of the index.
+// waitersOf returns the watchers stored in an index entry.
 func waitersOf(entry *adt.IntervalValue) waiterSet {
 	waiters, _ := entry.Val.(waiterSet)
 	return waiters
 }
 
-// changedKeys returns ranges that cover all keys that changed in view after revision at.
+// changedKeys returns ranges covering every key that changed in view after revision at.
 func changedKeys(view *store.ReadView, at kv.Revision) (changed []adt.Interval) {
 	for at < view.Revision() {
 		runs, seen, err := view.Changes(at, maxRunsPerScan, nil)
-		if err != nil { // The history is compacted. Each watcher finds out whether it has missed a change.
+		if err != nil { // Compacted. Each watcher must check whether it missed a change.
 			return []adt.Interval{intervalOf("", kv.NoEnd)}
 		}
 		for _, r := range runs {
@@ -183,7 +183,7 @@ func changedKeys(view *store.ReadView, at kv.Revision) (changed []adt.Interval) 
 	return changed
 }
 
-// advance returns the revision after which the scan must begin. If no watcher is idle, it skips to the revision now.
+// advance returns the revision after which the scan must start. If no watcher is idle, it skips ahead to now.
 func (n *notifier) advance(now kv.Revision) kv.Revision {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -193,12 +193,12 @@ func (n *notifier) advance(now kv.Revision) kv.Revision {
 	return n.scanned
 }
 
-// sweep returns the idle watchers that should report progress now, and marks them:
+// sweep marks and returns the idle watchers that should report progress now:
 //
 //   - all of them if the replica is detached, so that they fail and their clients move to another replica;
-//   - those whose reported revision has left the history, because a client that resumed from it could get the error
-//     compacted although it has missed nothing;
-//   - up to budget others that are behind, so that a few watchers are always current, at a fixed cost.
+//   - those whose reported revision has been compacted, because a client resuming from it could get a compacted error
+//     despite having missed nothing;
+//   - up to budget others that are behind, so that a small number of watchers stay current at a fixed cost.
 func (n *notifier) sweep(detached bool, budget int) (found []*waiter) {
 	from, _ := n.view().History()
 	n.mu.Lock()
@@ -221,7 +221,7 @@ func (n *notifier) sweep(detached bool, budget int) (found []*waiter) {
 	return found
 }
 
-// join adds a watcher of a range that has read all changes up to at. It is not idle yet.
+// join registers a watcher for a key range that has read all changes up to at. The watcher is initially active.
 func (n *notifier) join(key, end string, at kv.Revision) (*waiter, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -244,7 +244,7 @@ func (n *notifier) leave(w *waiter) {
 	n.watchers.Add(-1)
 }
 
-// progress returns the revision up to which a watcher has read all that concerns it, and whether it is idle.
+// progress returns the revision up to which w has read all relevant changes, and reports whether w is idle.
 func (n *notifier) progress(w *waiter) (at kv.Revision, idle bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -257,20 +257,20 @@ func (n *notifier) progress(w *waiter) (at kv.Revision, idle bool, err error) {
 	return w.seen, false, nil
 }
 
-// setProgress notes that a watcher has read all changes up to at. The watcher becomes idle if that was the end of its
-// state (upToDate), and the notifier has not scanned further in the meantime.
+// setProgress records that w has read all changes up to at. w becomes idle if it reached the end of its read view
+// (upToDate) and the notifier has not scanned further in the meantime.
 func (n *notifier) setProgress(w *waiter, at kv.Revision, upToDate bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	w.seen = at
 	idle := upToDate && at >= n.scanned && !n.closed
-	if idle && n.index.Len() == 0 { // Earlier changes concern nobody, and may be many after a time without watchers.
+	if idle && n.index.Len() == 0 { // Skip earlier changes: they affect no one and may be numerous.
 		n.scanned = max(n.scanned, min(at, n.view().Revision()))
 	}
 	n.setIdle(w, idle)
 }
 
-// setIdle adds a watcher to the index or removes it. The caller must hold mu.
+// setIdle adds w to the index or removes it. The caller must hold mu.
 func (n *notifier) setIdle(w *waiter, idle bool) {
 	if w.idle == idle {
 		return
@@ -288,7 +288,7 @@ func (n *notifier) setIdle(w *waiter, idle bool) {
 	}
 }
 
-// close ends every watch.
+// close terminates all watches.
 func (n *notifier) close() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// primary is the part of a replica that serves clients as the primary. It exists in every role, and refuses requests
-// in the others. The state of one epoch is in primaryEpoch.
+// primary implements the primary role. It exists in every role but rejects requests unless the replica is the primary.
+// Per-epoch state lives in primaryEpoch.
 type primary struct {
 	opts      *Options
 	core      *core
@@ -24,53 +24,53 @@ type primary struct {
 	published *published
 	streams   *streams
 
-	// alone is set while this primary serves and no standby is in its view. Reads then need neither a confirm round
-	// nor the lock. It is cleared before the addition of a standby is proposed, so before that standby can be
-	// promoted.
+	// alone is set while this primary is serving and its maximal in-sync set contains no standby, in which case reads
+	// need neither a read-index round nor the lock. It is cleared before a standby's addition is proposed, and
+	// therefore before that standby can be promoted.
 	alone     atomic.Bool
-	busySince *timestamp // when the writer began the present batch, or last made progress; unset between batches
-	// roundTimer wakes the control loop when an overlapping round is due. The core's lock guards roundTimerSet.
+	busySince *timestamp // start of the current batch or the writer's last progress; unset between batches
+	// roundTimer wakes the control loop when an overlapping round is due. roundTimerSet is guarded by the core lock.
 	roundTimer    *time.Timer
 	roundTimerSet bool
-	// current is nil while this replica is not the primary. The core's lock guards it.
+	// current is nil unless this replica is the primary. It is guarded by the core lock.
 	current *primaryEpoch
 }
 
-// primaryEpoch is the state that lasts for one epoch as primary. Each epoch gets a new value, so no request, confirm
-// round or lease timer can reach the next epoch by mistake.
+// primaryEpoch holds the primary's state for one epoch. Each epoch allocates a new value, so no request, read-index
+// round or lease timer can leak into the next.
 type primaryEpoch struct {
 	*primary
 	epoch protocol.Epoch
 	wake  wake.Notifier // wakes the writer
 
-	// The core's lock guards the fields from here to leaseClock.
+	// The fields from here through leaseClock are guarded by the core lock.
 	queue            writeQueue
 	expiryQueuedAt   time.Time       // see queueExpiry
-	inFlight         *batch          // the batch that is being written and is not in the tail yet, or nil
-	uncommittedBytes int             // the size of the records in the tail
-	quiesce          *quiesceRequest // the request to seal that is not answered yet, or nil
-	unquiesced       chan struct{}   // closed when the present seal ends; nil if there is none
-	// rounds are the confirm rounds that have waiters, in order: those in flight, and the next one.
+	inFlight         *batch          // batch being written but not yet in the tail, or nil
+	uncommittedBytes int             // size of the records in the tail
+	quiesce          *quiesceRequest // pending quiesce request, or nil
+	unquiesced       chan struct{}   // closed when the current quiesce ends; nil if not quiesced
+	// rounds lists, in order, the read-index rounds that have waiters: those in flight, then the next one.
 	rounds          []*readIndexRound
-	lastRoundShared bool // the last round had several waiters
+	lastRoundShared bool // the last round had multiple waiters
 	leaseClock      leaseClock
 
-	// The writer owns the fields below, and uses them without the lock.
-	latest          *store.Map      // the state after all evaluated requests, committed or not
-	lastAppended    *store.ReadView // the state after the last batch in the journal; newest falls back to it
-	lastBatchShared bool            // the last batch had several requests
-	work            writeWork       // of the write that is being evaluated; it is here to save an allocation for each
-	stepsSinceLarge int64           // the work of applying the records after the last large transaction
+	// The fields below are owned by the writer, which accesses them without the lock.
+	latest          *store.Map      // state after all evaluated requests, committed or not
+	lastAppended    *store.ReadView // state after the last journaled batch; latest rolls back to it
+	lastBatchShared bool            // the last batch contained multiple requests
+	work            writeWork       // meters the current write; stored here to avoid an allocation per write
+	stepsSinceLarge int64           // cost of applying the records since the last large transaction
 	revisionSamples []revisionSample
-	compactTo       kv.Revision // the history before this revision is too old, or too large for a node
+	compactTo       kv.Revision // history before this revision is too old, or too large for some node
 	mapClock        mapClock
 }
 
-// hasEnded reports whether the control loop has ended the epoch. The writer can outlive that moment, so it
-// checks before it uses the queue or the tail.
+// hasEnded reports whether the control loop has ended the epoch. The writer can outlive the epoch, so it must check
+// before touching the queue or the tail.
 func (e *primaryEpoch) hasEnded(_ *lockedCore) bool { return e.current != e }
 
-// begin begins an epoch, and returns the function that runs its writer.
+// begin starts an epoch and returns the function that runs its writer.
 func (p *primary) begin(epoch protocol.Epoch) (work func(context.Context), err error) {
 	latest, err := p.records.evaluateTail()
 	if err != nil {
@@ -90,8 +90,7 @@ func (p *primary) begin(epoch protocol.Epoch) (work func(context.Context), err e
 	return p.current.runWriter, nil
 }
 
-// end ends the present epoch, if there is one, and answers all requests that wait in it. It does not wait for the
-// writer.
+// end ends the current epoch, if any, and fails all its pending requests. It does not wait for the writer to exit.
 func (p *primary) end(core *lockedCore) {
 	e := p.current
 	if e == nil {
@@ -109,8 +108,8 @@ func (p *primary) end(core *lockedCore) {
 	e.failRounds(core)
 }
 
-// tick does the primary's periodic work: it answers requests that have waited too long, and begins the confirm rounds
-// that no read has asked for.
+// tick performs the primary's periodic work: it times out pending requests and starts the read-index rounds that are
+// due without a read.
 func (p *primary) tick(core *lockedCore, now time.Time) {
 	if p.current == nil {
 		return
@@ -126,8 +125,8 @@ func (p *primary) tick(core *lockedCore, now time.Time) {
 	p.publish(core)
 }
 
-// canIdle reports whether other maps send the keepalives to all standbys of this one. It claims those that no other
-// map sends.
+// canIdle reports whether other maps send the keepalives to all of this map's standbys. It claims the keepalives that
+// no other map sends.
 func (p *primary) canIdle(_ *lockedCore, now time.Time) bool {
 	rest := true
 	for _, c := range p.streams.conns {
@@ -138,8 +137,8 @@ func (p *primary) canIdle(_ *lockedCore, now time.Time) bool {
 	return rest
 }
 
-// afterProgress is called after an event that may have committed records, completed a confirm round or caused
-// effects. The commit seq was at before when the event began.
+// afterProgress is called after any event that may have committed records, completed a read-index round or produced
+// effects. before is the commit seq prior to the event.
 func (p *primary) afterProgress(core *lockedCore, before protocol.Seq) {
 	if core.Commit() > before {
 		p.publish(core)
@@ -151,7 +150,8 @@ func (p *primary) afterProgress(core *lockedCore, before protocol.Seq) {
 	}
 }
 
-// publish publishes the committed records. At a serving primary it also has the new commit seq sent to the standbys.
+// publish publishes the committed records. On a serving primary, it also arranges for the new commit seq to be sent to
+// the standbys.
 func (p *primary) publish(core *lockedCore) {
 	before := p.records.applied.Position()
 	p.records.publish(core)
@@ -159,18 +159,18 @@ func (p *primary) publish(core *lockedCore) {
 		return
 	}
 	if before.Epoch < p.streams.epoch {
-		// This commit must not be delayed. A standby sends no query before it has applied the epoch-start.
+		// Send this commit without delay, because a standby sends no queries until it has applied the epoch-start.
 		p.streams.wakeSenders(core)
 	} else {
 		p.streams.scheduleCommit(core)
 	}
 }
 
-// completeBatch answers the requests of a committed batch, whose state is published.
+// completeBatch responds to the requests of a committed batch whose state has been published.
 //
-// If the batch has records, every replica that could have been promoted has acknowledged them in this epoch. That
-// proves that this replica was still the primary. A batch without records has no such proof, although its answers
-// show something of the state. So it waits for a confirm round, like a read.
+// If the batch contains records, every replica eligible for promotion has acknowledged them in this epoch, which proves
+// that this replica was still the primary. A batch without records offers no such proof, yet its responses reveal
+// state, so it must wait for a read-index round like a read.
 func (p *primary) completeBatch(core *lockedCore, b *batch) {
 	e := p.current
 	if e == nil {
@@ -181,7 +181,7 @@ func (p *primary) completeBatch(core *lockedCore, b *batch) {
 		e.restartGranted(core, b.granted)
 	}
 	if len(e.queue.writes) > 0 {
-		e.wake.Notify() // The writer may have paused at the limit of uncommitted batches.
+		e.wake.Notify() // The writer may have paused at the limit on uncommitted batches.
 	}
 	switch wrote := len(b.chunk.data) > 0; {
 	case len(b.writes) == 0:
@@ -195,8 +195,8 @@ func (p *primary) completeBatch(core *lockedCore, b *batch) {
 	}
 }
 
-// sendResults answers the requests of a batch with their results. If the view has become smaller than the required
-// number of copies, the writes are committed but must not be reported as successful.
+// sendResults delivers the results of a batch to its requests. If the maximal in-sync set has shrunk below the required
+// number of replicas, the writes are committed but must not be reported as successful.
 func (p *primary) sendResults(core *lockedCore, b *batch) {
 	h := p.published.header(p.published.view.Load())
 	replicas, required := core.Primary().Replicas(), p.settings.minReplicas()
@@ -217,8 +217,8 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 	b.writes = nil
 }
 
-// expireWrites answers the requests that have waited for the hold timeout, in the queue or for their commit. The
-// records of the latter stay in the tail, and may still be committed.
+// expireWrites fails requests that have exceeded the request timeout while queued or awaiting commit. The records of
+// the latter remain in the tail and may still commit.
 func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, timeout time.Duration) {
 	if late := e.queue.remove(func(w *write) bool { return now.Sub(w.queuedAt) >= timeout }); len(late) > 0 {
 		rejectAll(late, problem.RetryLater(problem.Overloaded, "request timed out after %s in the write queue", timeout))
@@ -233,7 +233,7 @@ func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, timeout tim
 	}
 }
 
-// uncommitted returns the batches that wait for their commit, in order.
+// uncommitted returns the batches awaiting commit, in order.
 func (e *primaryEpoch) uncommitted(_ *lockedCore) []*batch {
 	if e.inFlight == nil {
 		return e.records.tail
@@ -241,14 +241,14 @@ func (e *primaryEpoch) uncommitted(_ *lockedCore) []*batch {
 	return append(slices.Clip(e.records.tail), e.inFlight)
 }
 
-// fail is abandon for a batch whose primary was deposed.
+// fail abandons a batch because its primary was deposed.
 func (b *batch) fail(notApplied error) {
 	b.abandon(notApplied, "the primary was deposed before the write was committed")
 }
 
-// abandon answers the requests of a batch without waiting for its commit. A request that certainly has no effect gets
-// notApplied. A request whose change may be in the journal, from this attempt or an earlier one, gets outcome_unknown
-// with the reason unknownReason. This primary or the next one may still commit it.
+// abandon fails the requests of a batch without waiting for it to commit. A request that definitely had no effect
+// receives notApplied. A request whose change may be in the journal, from this or an earlier attempt, receives
+// outcome_unknown with unknownReason, because this primary or its successor may still commit it.
 func (b *batch) abandon(notApplied error, unknownReason string) {
 	appended := b.registeredAt != (time.Time{})
 	for _, ew := range b.writes {
@@ -261,39 +261,38 @@ func (b *batch) abandon(notApplied error, unknownReason string) {
 	b.writes = nil
 }
 
-// readIndexRound holds the requests that wait for one confirm round.
+// readIndexRound holds the requests waiting for one read-index round.
 //
-// A primary cannot answer a read from its memory alone. The monitor may have promoted a standby, which may have
-// acknowledged newer writes. So the primary sends a numbered confirm to its standbys, and waits until all in the view
-// have answered. Only one of them can have been promoted, and it would have stopped answering in this epoch first. A
-// timed read lease would save the round trip, but it would be wrong after a clock has stopped. See
-// pkg/protocol/DESIGN.md, section 4.
+// A primary cannot serve a read from local state alone, because the monitor may have promoted a standby that has since
+// acknowledged newer writes. The primary therefore sends a numbered confirm to its standbys and waits for a response
+// from the entire maximal in-sync set. Only a member of that set can have been promoted, and it would first have
+// stopped responding in this epoch. A time-based read lease would save the round trip, but is unsafe if a clock stops.
+// See pkg/protocol/DESIGN.md, section 4.
 //
-// The invariant is that a request waits for a confirm that is sent after the request arrived. It must not join the
-// round in flight: a standby may have answered that round, and been promoted since. So all requests that arrive
-// during a round share the next one, which bounds the cost. On a slow link, that round starts after a short delay and
-// overlaps the earlier ones.
+// Invariant: a request waits for a confirm sent after the request arrived. It must not join the round in flight,
+// because a standby may have responded to that round and been promoted since. All requests that arrive during a round
+// share the next one, which bounds the cost. On a slow link, that round starts after a short delay and overlaps earlier
+// rounds.
 //
-// Linearizable reads, requests for leases, and batches without records wait for rounds. The lease clock moves with
-// them.
+// Linearizable reads, lease requests and batches without records wait for rounds. Rounds also drive the lease clock.
 //
-// The state machine numbers the rounds and counts the answers. The goroutine that brings the last answer, or a
-// smaller view, ends the round in completeRounds. A round fails after the hold timeout, or with its epoch. The core's
-// lock guards the fields, but a waiter may read err without it once done is closed.
+// The state machine numbers the rounds and counts the responses. Whichever goroutine delivers the last response, or
+// shrinks the maximal in-sync set, finishes the round in completeRounds. A round fails after the request timeout or
+// when its epoch ends. The fields are guarded by the core lock, but a waiter may read err without it once done is
+// closed.
 type readIndexRound struct {
 	number    uint64
-	startedAt time.Time // when its first waiter arrived
+	startedAt time.Time // arrival time of the first waiter
 	done      chan struct{}
-	err       error    // why the round has failed, or nil
-	batches   []*batch // committed batches without records, which are answered when the round ends
-	shared    bool     // it has several waiters
+	err       error    // non-nil if the round failed
+	batches   []*batch // committed batches without records, completed when the round ends
+	shared    bool     // the round has multiple waiters
 }
 
-// read returns the state for a linearizable read, after a confirm round.
+// read waits for a read-index round and returns the state for a linearizable read.
 func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 	if p.alone.Load() {
-		// The state must be loaded after the flag. One that was loaded before could be from before this epoch, and
-		// lack acknowledged writes.
+		// Load the state after the flag. A state loaded earlier could predate this epoch and lack acknowledged writes.
 		return p.published.view.Load(), nil
 	}
 	core := p.lockUnquiesced(ctx)
@@ -308,8 +307,8 @@ func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 		return view, nil
 	}
 	round, started := p.current.enterRound(core)
-	// Without load, this goroutine sends the confirm itself, which saves waking the senders. Under load the senders
-	// do it: they yield first, so that other reads can get as far as joining a round.
+	// When idle, send the confirm from this goroutine to avoid waking the senders. Under load, leave it to the senders,
+	// which yield first so that other reads have a chance to join a round.
 	lone := started && !p.current.lastRoundShared
 	if started && !lone {
 		p.streams.wakeSenders(core)
@@ -318,7 +317,7 @@ func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 	if lone {
 		p.streams.push()
 	}
-	// The round ends after the hold timeout at the latest. To watch ctx as well would cost more than the wait.
+	// The request timeout bounds the round. Selecting on ctx as well would cost more than the wait.
 	<-round.done
 	return view, round.err
 }
@@ -332,7 +331,8 @@ func (e *primaryEpoch) joinRound(core *lockedCore) *readIndexRound {
 	return round
 }
 
-// enterRound is joinRound without waking the senders. If begun is true, the caller must have the confirm sent.
+// enterRound is like joinRound but does not wake the senders. If started is true, the caller must ensure that the
+// confirm is sent.
 func (e *primaryEpoch) enterRound(core *lockedCore) (_ *readIndexRound, started bool) {
 	now, before := time.Now(), core.Primary().LatestRound()
 	if core.Primary().MarkActive(now) {
@@ -370,8 +370,8 @@ func (p *primary) handleRoundTimer() {
 	p.completeRounds(core)
 }
 
-// completeRounds ends the rounds that the whole view has answered, and begins the next one if it is due. It must
-// be called after each answer, and after each change of the view.
+// completeRounds finishes the rounds acknowledged by the entire maximal in-sync set and starts the next one if it is
+// due. It must be called after every response and every change to that set.
 func (p *primary) completeRounds(core *lockedCore) {
 	before := core.Primary().LatestRound()
 	confirmed := core.Primary().EndRound(time.Now())
@@ -398,7 +398,7 @@ func (e *primaryEpoch) endRound(core *lockedCore, round *readIndexRound) {
 	close(round.done)
 }
 
-// expireRounds fails the rounds that have lasted for the hold timeout.
+// expireRounds fails the rounds that have exceeded the request timeout.
 func (e *primaryEpoch) expireRounds(_ *lockedCore, now time.Time, timeout time.Duration) {
 	for len(e.rounds) > 0 && now.Sub(e.rounds[0].startedAt) >= timeout {
 		e.rounds[0].fail(problem.RetryLater(problem.NoPrimary,
@@ -407,7 +407,7 @@ func (e *primaryEpoch) expireRounds(_ *lockedCore, now time.Time, timeout time.D
 	}
 }
 
-// failRounds fails all rounds at the end of the epoch.
+// failRounds fails all rounds when the epoch ends.
 func (e *primaryEpoch) failRounds(_ *lockedCore) {
 	for _, round := range e.rounds {
 		round.fail(problem.RetryLater(problem.NotPrimary,
@@ -416,7 +416,7 @@ func (e *primaryEpoch) failRounds(_ *lockedCore) {
 	e.rounds = nil
 }
 
-// fail answers all waiters of the round with err.
+// fail completes the round and returns err to all its waiters.
 func (r *readIndexRound) fail(err error) {
 	for _, b := range r.batches {
 		b.fail(err)
@@ -425,17 +425,17 @@ func (r *readIndexRound) fail(err error) {
 	close(r.done)
 }
 
-// quiesceRequest asks the primary to pause for a switchover (pkg/protocol/DESIGN.md, section 6).
+// quiesceRequest asks the primary to quiesce for a switchover (pkg/protocol/DESIGN.md, section 6).
 //
-// The writer passes it to the state machine between two batches. At any other time a batch could be evaluated and not
-// yet appended, and the sealed position would miss it. The control loop answers the request once the whole journal is
-// committed. New requests wait until the epoch ends or the primary reopens.
+// The writer submits it to the state machine between batches. At any other time, a batch could be evaluated but not yet
+// appended, and the quiesced position would exclude it. The control loop responds once the entire journal is committed.
+// New requests block until the epoch ends or the primary reopens.
 type quiesceRequest struct {
 	epoch               protocol.Epoch
 	to                  protocol.UUID
-	submitted           bool               // the state machine has received it
-	checkpointAttempted bool               // the writer has tried to record the lease clock, or need not
-	done                chan quiesceResult // has capacity 1, so that the answer never blocks
+	submitted           bool               // submitted to the state machine
+	checkpointAttempted bool               // the writer has attempted a lease checkpoint, or none is needed
+	done                chan quiesceResult // buffered, so that responding never blocks
 }
 
 type quiesceResult struct {
@@ -458,7 +458,7 @@ func (p *primary) quiesceFor(ctx context.Context, epoch protocol.Epoch, to proto
 	}
 }
 
-// requestQuiesce passes a request to the writer. Only one can wait at a time.
+// requestQuiesce hands req to the writer. At most one request may be pending.
 func (p *primary) requestQuiesce(req *quiesceRequest) error {
 	core := p.core.lock()
 	defer core.unlock()
@@ -474,8 +474,8 @@ func (p *primary) requestQuiesce(req *quiesceRequest) error {
 	}
 }
 
-// cancelQuiesce drops a request whose caller has given up. A seal that has begun goes on until the state machine ends
-// it.
+// cancelQuiesce withdraws a request whose caller has given up. A quiesce already in progress continues until the state
+// machine ends it.
 func (p *primary) cancelQuiesce(req *quiesceRequest) {
 	core := p.core.lock()
 	defer core.unlock()
@@ -484,8 +484,8 @@ func (p *primary) cancelQuiesce(req *quiesceRequest) {
 	}
 }
 
-// tryQuiesce submits a waiting request to the state machine, and reports whether the primary is sealed. The writer calls
-// it between two batches.
+// tryQuiesce submits any pending request to the state machine and reports whether the primary is quiesced. The writer
+// calls it between batches.
 func (e *primaryEpoch) tryQuiesce(core *lockedCore) (quiesced bool) {
 	req := e.quiesce
 	if req == nil || req.submitted {
@@ -501,7 +501,7 @@ func (e *primaryEpoch) tryQuiesce(core *lockedCore) (quiesced bool) {
 	return core.Primary().Quiesced()
 }
 
-// reportQuiesced answers the request to seal: all records up to at are committed.
+// reportQuiesced completes the quiesce request once all records up to at are committed.
 func (p *primary) reportQuiesced(at protocol.Position) {
 	core := p.core.lock()
 	if p.current != nil {
@@ -511,7 +511,7 @@ func (p *primary) reportQuiesced(at protocol.Position) {
 	p.opts.Log.Info().Stringer("position", at).Msg("quiesced, all records committed")
 }
 
-// reopen ends a seal after which no standby has taken over. Reads and writes go on.
+// reopen resumes reads and writes after a quiesce in which no standby took over.
 func (p *primary) reopen() {
 	core := p.core.lock()
 	defer core.unlock()
@@ -521,17 +521,17 @@ func (p *primary) reopen() {
 	}
 }
 
-// unquiesce fails a waiting request to seal with why, and releases the requests that the seal has held up.
+// unquiesce fails any pending quiesce request with why and releases the requests blocked by the quiesce.
 func (e *primaryEpoch) unquiesce(_ *lockedCore, why error) {
 	e.completeQuiesce(quiesceResult{err: why})
 	if e.unquiesced != nil {
 		close(e.unquiesced)
 		e.unquiesced = nil
-		e.leaseClock.skipTo(time.Now()) // No lease could be renewed under the seal.
+		e.leaseClock.skipTo(time.Now()) // No lease could be renewed while quiesced.
 	}
 }
 
-// completeQuiesce answers the waiting request to seal, if there is one.
+// completeQuiesce responds to the pending quiesce request, if any.
 func (e *primaryEpoch) completeQuiesce(res quiesceResult) {
 	if e.quiesce != nil {
 		e.quiesce.done <- res
@@ -539,7 +539,7 @@ func (e *primaryEpoch) completeQuiesce(res quiesceResult) {
 	}
 }
 
-// lockUnquiesced waits until the primary is not sealed or ctx has ended, and returns with the core's lock.
+// lockUnquiesced waits until the primary is not quiesced or ctx is done, and returns with the core lock held.
 func (p *primary) lockUnquiesced(ctx context.Context) *lockedCore {
 	for {
 		core := p.core.lock()

@@ -11,90 +11,91 @@ import (
 	"understudy.example/pkg/store"
 )
 
-// This file has the lease clock, the requests for leases, and the writes that a primary makes by itself.
+// This file implements the lease clock, lease requests and the primary's housekeeping writes.
 
 const (
-	// maxLeaseStep is the most by which one confirm round advances the lease clock.
+	// maxLeaseStep caps how far one read-index round advances the lease clock.
 	maxLeaseStep = 200 * time.Millisecond
-	// leaseTickInterval is how often a round is begun for the clock, while there are leases.
+	// leaseTickInterval is how often a round is started to drive the clock while leases exist.
 	leaseTickInterval = 100 * time.Millisecond
-	// leaseRoundTimeout is how long a round may take and still count. If confirms or commits take longer, renewals
-	// are not answered in time either.
+	// leaseRoundTimeout is the maximum duration of a round that still advances the clock. If confirms or commits take
+	// longer, renewals are not served in time either.
 	leaseRoundTimeout = time.Second
-	// leaseScanInterval is the longest time between two searches for expired leases. It prevents an overflow: the
-	// longest lease lasts nearly the highest time.Duration.
+	// leaseScanInterval is the maximum interval between scans for expired leases. It prevents overflow, since the
+	// maximum TTL is close to the largest time.Duration.
 	leaseScanInterval = time.Hour
-	// maxExpiredPerBatch bounds the leases that end in one batch.
+	// maxExpiredPerBatch limits the number of leases revoked in one batch.
 	maxExpiredPerBatch = 1000
 )
 
-// leaseClock decides when leases expire. Only the primary has one, in memory. Grants and ends of leases are records of
-// the journal. So is the first renewal of a lease, but no later one.
+// leaseClock determines when leases expire. It exists only on the primary, in memory. Grants and revocations are
+// journaled, as is a lease's first renewal, but later renewals are not.
 //
-// The invariant is that a lease never ends early: it lasts at least its TTL from its grant or its last renewal.
-// Otherwise two clients could hold the same lock. And a time in which the primary could answer no renewal counts for
-// 200 ms at most.
+// Invariant: a lease never expires early. It lasts at least its TTL from its grant or last renewal; otherwise two
+// clients could hold the same lock. In addition, a period in which the primary could not serve renewals counts as at
+// most 200 ms.
 //
-// A timer for each lease would be the obvious way. But it runs on while the primary is frozen, cut off from a standby,
-// sealed for a switchover, or waiting for a disk. No renewal is answered in such a time, so afterwards all leases
-// would end at once, although their holders are alive. Instead, the clock advances only on proof that the primary
-// works:
-//   - On each tick, the control loop joins a confirm round, and notes the time and the end of the journal. In such a
-//     round the standbys confirm that this replica is still the primary, as for Raft's ReadIndex.
-//   - When the round is confirmed and that end is committed, the clock advances to the noted time.
-//   - It advances by maxLeaseStep at most, so a long pause counts as one step.
-//   - A round that takes longer than leaseRoundTimeout does not count, nor does the time under a seal.
+// A plain timer per lease would keep running while the primary is frozen, partitioned from a standby, quiesced for a
+// switchover or blocked on a disk. No renewals are served during such a period, so afterwards all leases would expire
+// together even though their holders are alive. Instead, the clock advances only on proof that the primary is
+// functioning:
+//   - On each tick, the control loop joins a read-index round and records the current time and the end of the journal.
+//     In the round, the standbys confirm that this replica is still the primary, as in Raft's ReadIndex.
+//   - Once the round is confirmed and the recorded seq is committed, the clock advances to the recorded time.
+//   - Each step is capped at maxLeaseStep, so a long pause counts as a single step.
+//   - Rounds that take longer than leaseRoundTimeout do not count, nor does time spent quiesced.
 //
-// So the clock lags behind real time by the rounds that have not counted yet. A lease must not be charged for that
-// time, which passed before it started. Therefore a lease starts at upperBound, and is tested against elapsed. Both
-// choices can only make it end later.
+// The clock thus lags real time by the rounds that have not yet been counted. A new lease must not be charged for that
+// time, which passed before it started, so a lease starts at upperBound and is checked against elapsed. Both choices
+// can only delay expiry.
 //
-// A new primary does not know the last renewals, so each epoch starts the renewed leases with their full time. The
-// others go on: see primary_lease_checkpoint.go.
+// A new primary does not know when leases were last renewed, so each epoch restarts renewed leases with their full TTL.
+// Unrenewed leases carry over; see primary_lease_checkpoint.go.
 //
-// The core's lock guards the fields. Callers renew leases, the goroutine that completes a round advances the clock,
-// and only the writer ends leases. A renewal can arrive after the writer has chosen a lease to end. So the writer
-// checks again and removes the timer under one lock, just before it executes the revocation (claimExpired). A renewal
-// either comes before that and saves the lease, or finds no timer. See pkg/kv/DESIGN.md, section 4.
+// The fields are guarded by the core lock. Request goroutines renew leases, the goroutine that completes a round
+// advances the clock, and only the writer revokes leases. Because a renewal can arrive after the writer has selected a
+// lease for revocation, the writer atomically rechecks and removes the timer just before executing the revocation
+// (claimExpired). A renewal either precedes that step and saves the lease, or finds no timer. See pkg/kv/DESIGN.md,
+// section 4.
 type leaseClock struct {
-	elapsed      time.Duration // the clock's value: the sum of all time that has counted
-	countedUntil time.Time     // the real time up to which time is counted or skipped
-	rounds       []leaseRound  // the rounds that may still count, in order
-	confirmed    uint64        // the latest round that was confirmed at the previous tick
+	elapsed      time.Duration // the clock's value: the total time counted so far
+	countedUntil time.Time     // real time up to which time has been counted or skipped
+	rounds       []leaseRound  // pending rounds, in order
+	confirmed    uint64        // latest confirmed round as of the previous tick
 	leases       map[kv.LeaseID]leaseTimer
-	nextExpiry   time.Duration // no lease expires before elapsed has reached it
-	lastEndSeq   protocol.Seq  // the newest record that may have ended a lease; "no such lease" waits for its commit
+	nextExpiry   time.Duration // no lease expires before elapsed reaches this value
+	lastEndSeq   protocol.Seq  // last record that may have ended a lease; "no such lease" waits for it to commit
 }
 
-// leaseRound is a confirm round that can advance the clock.
+// leaseRound is a read-index round that can advance the clock.
 type leaseRound struct {
 	number    uint64
 	startedAt time.Time    // the round's confirm is sent after this time
-	lastSeq   protocol.Seq // the end of the journal at that time
+	lastSeq   protocol.Seq // end of the journal at startedAt
 }
 
-// leaseTimer is the time of one lease.
+// leaseTimer tracks the expiry of one lease.
 type leaseTimer struct {
 	ttl       time.Duration
-	startedAt time.Duration // the clock's upper bound when the lease's time last began
+	startedAt time.Duration // the clock's upper bound when the timer was last started
 	grantSeq  protocol.Seq  // the record that granted the lease, or a later one
-	final     bool          // the lease is from before a forced failover, and cannot be renewed
-	// mayHoldLock is set if a lock can depend on the lease. It then lasts a little longer than its TTL, because the
-	// holder's clock may be slower.
+	final     bool          // the lease predates a forced failover and cannot be renewed
+	// mayHoldLock is set if a lock may depend on the lease. Such a lease lasts slightly longer than its TTL, because
+	// the holder's clock may run slow.
 	mayHoldLock bool
 }
 
 func (t leaseTimer) lifetime() time.Duration { return store.LeaseLifetime(t.ttl, t.mayHoldLock) }
 
-// restartAll starts all leases of a map with their full time, after an override or a restore.
+// restartAll restarts all leases in m with their full TTL after a forced failover or a restore.
 func (c *leaseClock) restartAll(m *store.Map, now time.Time) {
 	c.leases = nil
 	c.skipTo(now)
 	c.reconcile(m, now)
 }
 
-// reconcile makes the clock have exactly the leases of m, for example after a batch was undone. A lease whose grant
-// is in m keeps its timer, if it has one. The others start with their full time.
+// reconcile makes the clock track exactly the leases in m, for example after a batch is rolled back. A lease whose
+// grant is in m keeps its existing timer, if any. All others start with their full TTL.
 func (c *leaseClock) reconcile(m *store.Map, now time.Time) {
 	old, at := c.leases, m.Position().Seq
 	c.leases, c.nextExpiry, c.lastEndSeq = make(map[kv.LeaseID]leaseTimer, m.LeaseCount()), 0, at
@@ -108,14 +109,14 @@ func (c *leaseClock) reconcile(m *store.Map, now time.Time) {
 	})
 }
 
-// fullTimer returns a timer with the full time and the margin, for a lease that the state at the seq at has.
+// fullTimer returns a timer with the full TTL plus the lock margin, for a lease that exists in the state at seq at.
 func (c *leaseClock) fullTimer(l store.LeaseTime, at protocol.Seq, now time.Time) leaseTimer {
 	return leaseTimer{ttl: l.TTL, startedAt: c.upperBound(now), grantSeq: at, final: l.Final, mayHoldLock: true}
 }
 
-// start starts or restarts a lease with its full time.
+// start starts or restarts a lease with its full TTL.
 func (c *leaseClock) start(id kv.LeaseID, t leaseTimer, now time.Time) {
-	if len(c.leases) == 0 { // Without leases, no rounds have advanced the clock.
+	if len(c.leases) == 0 { // No rounds advance the clock while there are no leases.
 		c.skipTo(now)
 		c.nextExpiry = c.elapsed + leaseScanInterval
 	}
@@ -124,17 +125,16 @@ func (c *leaseClock) start(id kv.LeaseID, t leaseTimer, now time.Time) {
 	c.leases[id] = t
 }
 
-// upperBound returns the highest value that elapsed can have once all time up to now is counted. The pending rounds
-// and the next one can each add maxLeaseStep.
+// upperBound returns the maximum value elapsed can reach once all time up to now has been counted. Each pending round,
+// and the next one, can add maxLeaseStep.
 func (c *leaseClock) upperBound(now time.Time) time.Duration {
 	return c.elapsed + min(now.Sub(c.countedUntil), time.Duration(len(c.rounds)+1)*maxLeaseStep)
 }
 
-// skipTo discards the time up to now that has not counted yet.
+// skipTo discards any uncounted time up to now.
 func (c *leaseClock) skipTo(now time.Time) { c.countedUntil, c.rounds = now, nil }
 
-// addRound adds a round that may count. If an earlier tick has joined the same round, the later time replaces its
-// entry.
+// addRound adds a pending round. If an earlier tick joined the same round, r replaces that entry.
 func (c *leaseClock) addRound(r leaseRound) {
 	if n := len(c.rounds); n > 0 && c.rounds[n-1].number == r.number {
 		c.rounds[n-1] = r
@@ -153,8 +153,8 @@ func (c *leaseClock) dropStalledRound(confirmed uint64) {
 	c.confirmed = confirmed
 }
 
-// advance counts the time up to the start of each round that is confirmed, and whose lastSeq is committed. It skips
-// the time of rounds that have timed out.
+// advance counts the time up to the start of each confirmed round whose lastSeq is committed. It skips the time of
+// rounds that have timed out.
 func (c *leaseClock) advance(confirmed uint64, commit protocol.Seq, now time.Time) {
 	for len(c.rounds) > 0 {
 		r := c.rounds[0]
@@ -169,11 +169,11 @@ func (c *leaseClock) advance(confirmed uint64, commit protocol.Seq, now time.Tim
 	}
 }
 
-// isExpired reports whether the lifetime of a lease has passed on the clock.
+// isExpired reports whether t's lifetime has elapsed on the clock.
 func (c *leaseClock) isExpired(t leaseTimer) bool { return c.elapsed-t.startedAt >= t.lifetime() }
 
-// expired returns up to maxExpiredPerBatch expired leases, and does not remove them. It searches all leases, but only
-// when nextExpiry is reached.
+// expired returns up to maxExpiredPerBatch expired leases without removing them. It scans all leases, but only once
+// nextExpiry is reached.
 func (c *leaseClock) expired() (ids []kv.LeaseID) {
 	if len(c.leases) == 0 || c.elapsed < c.nextExpiry {
 		return nil
@@ -188,14 +188,15 @@ func (c *leaseClock) expired() (ids []kv.LeaseID) {
 	return ids
 }
 
-// remaining returns for how long the holder of a lease can still rely on it.
+// remaining returns how much longer the holder can rely on the lease.
 func (c *leaseClock) remaining(t leaseTimer, now time.Time) time.Duration {
 	return min(t.ttl, max(0, t.ttl-(c.upperBound(now)-t.startedAt)))
 }
 
-// beginLeaseRound joins a confirm round for the clock, if there are leases. The control loop calls it on each tick.
+// beginLeaseRound joins a read-index round to drive the clock if any leases exist. The control loop calls it on every
+// tick.
 func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
-	now := time.Now() // The time of the tick could be before the start of a lease.
+	now := time.Now() // The tick's timestamp could precede the start of a lease.
 	switch {
 	case len(e.leaseClock.leases) == 0:
 		return
@@ -211,8 +212,8 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, written})
 }
 
-// advanceLeaseClock counts the completed rounds, and wakes the writer if a lease may have expired, or a clock
-// record is due.
+// advanceLeaseClock counts completed rounds and wakes the writer if a lease may have expired or a lease checkpoint is
+// due.
 func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 	c := &e.leaseClock
 	if len(c.rounds) == 0 || e.unquiesced != nil {
@@ -224,8 +225,8 @@ func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 	}
 }
 
-// claimExpired removes the timer of an expired lease, which the record with the seq at is about to end. It returns
-// false if the lease was renewed or has ended meanwhile. The writer must not revoke it then.
+// claimExpired removes the timer of an expired lease that the record at seq at is about to revoke. It returns false if
+// the lease has been renewed or revoked in the meantime, in which case the writer must not revoke it.
 func (e *primaryEpoch) claimExpired(id kv.LeaseID, at protocol.Seq) bool {
 	core := e.core.lock()
 	defer core.unlock()
@@ -238,8 +239,8 @@ func (e *primaryEpoch) claimExpired(id kv.LeaseID, at protocol.Seq) bool {
 	return true
 }
 
-// trackLeases updates the clock with the leases that a transaction has granted, used for a lock, or ended. The writer
-// calls it after each transaction, with the seq of its record.
+// trackLeases updates the clock with the leases that a transaction granted, used for a lock or revoked. The writer
+// calls it after each transaction, passing the seq of its record.
 func (e *primaryEpoch) trackLeases(a *store.Applied, at protocol.Seq) {
 	if len(a.Granted)+len(a.Ended)+len(a.Locks) == 0 && !a.Swapped {
 		return
@@ -247,13 +248,13 @@ func (e *primaryEpoch) trackLeases(a *store.Applied, at protocol.Seq) {
 	core := e.core.lock()
 	defer core.unlock()
 	now := time.Now()
-	if a.Swapped { // A restore has replaced the whole map.
+	if a.Swapped { // A restore replaced the entire map.
 		e.leaseClock.restartAll(e.latest, now)
 		e.core.wake.Notify()
 	}
 	for _, l := range a.Granted {
 		e.leaseClock.start(l.ID, leaseTimer{ttl: l.TTL, grantSeq: at}, now)
-		e.core.wake.Notify() // The control loop must now tick for the clock.
+		e.core.wake.Notify() // The control loop must start ticking to drive the clock.
 	}
 	for _, id := range a.Locks {
 		if t, ok := e.leaseClock.leases[id]; ok {
@@ -267,8 +268,8 @@ func (e *primaryEpoch) trackLeases(a *store.Applied, at protocol.Seq) {
 	}
 }
 
-// restartGranted restarts new leases when their grant is committed. The holders count from the answer, so the wait
-// for the commit must not shorten the leases.
+// restartGranted restarts new leases once their grant commits. Holders measure the TTL from the response, so commit
+// latency must not shorten a lease.
 func (e *primaryEpoch) restartGranted(_ *lockedCore, granted []kv.Lease) {
 	now := time.Now()
 	for i := range granted {
@@ -279,10 +280,10 @@ func (e *primaryEpoch) restartGranted(_ *lockedCore, granted []kv.Lease) {
 	}
 }
 
-// lease renews or describes one lease, or lists all if r.ID is 0. The clock includes uncommitted grants and ends. So
-// the answer waits until the record on which it depends is committed, and for a confirm round if there are standbys.
-// The first renewal of a lease also waits for its own record. Only the refusal to renew a final lease waits for
-// nothing: such a lease never becomes renewable.
+// lease renews or describes one lease, or lists all leases if r.ID is 0. Because the clock reflects uncommitted grants
+// and revocations, the response waits for the record it depends on to commit and, if there are standbys, for a
+// read-index round. A lease's first renewal also waits for its own record. Only a rejected renewal of a final lease
+// returns immediately, since such a lease never becomes renewable.
 func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
 	v, err := p.evaluateLease(ctx, r)
 	if err == nil {
@@ -310,11 +311,11 @@ func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 			return nil, err
 		}
 	}
-	if !v.hasTimer { // The map has the lease, but its timer was claimed for a record that is not in the state.
+	if !v.hasTimer { // The lease exists, but its timer was claimed for a revocation that is not in the state.
 		return nil, problem.RetryLater(problem.Overloaded, "failed to write the lease revocation")
 	}
 	l := view.LeaseTime(r.ID)
-	if r.Renew && l.Unrenewed { // The lease was granted again under the same id meanwhile.
+	if r.Renew && l.Unrenewed { // The lease was granted again with the same ID in the meantime.
 		return nil, problem.RetryLater(problem.Overloaded, "lease renewal has not been written yet")
 	}
 	found.Remaining = min(v.left, remainingInAnyEpoch(l, v.clock))
@@ -322,28 +323,29 @@ func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResul
 	return res, nil
 }
 
-// leaseEvaluation is the answer to a request for leases, and what it must wait for.
+// leaseEvaluation holds the result of a lease request and the events that the response must wait for.
 type leaseEvaluation struct {
 	epoch    *primaryEpoch
-	hasTimer bool            // the lease that the request names has a timer
-	left     time.Duration   // its remaining time, according to the timer
-	clock    time.Duration   // the clock's upper bound at that moment
-	seq      protocol.Seq    // must be committed
+	hasTimer bool            // the requested lease has a timer
+	left     time.Duration   // remaining time according to that timer
+	clock    time.Duration   // the clock's upper bound at evaluation
+	seq      protocol.Seq    // must be committed before responding
 	round    *readIndexRound // nil if the primary is alone
 	renewal  *write          // nil if no renewal record is needed
 }
 
 const (
-	// leaseSteps is the work for a lease in each pass of a list, in the steps of a [store.Meter].
+	// leaseSteps is the cost per lease of each listing pass, in [store.Meter] steps.
 	leaseSteps = 4
-	// leasesPerLock is how many timers a list reads each time that it holds the core's lock.
+	// leasesPerLock is the number of timers a listing reads per acquisition of the core lock.
 	leasesPerLock = 1024
 )
 
-// listLeases returns the leases of a view, with their remaining times. clock is that of the [leaseEvaluation].
+// listLeases returns the leases in view with their remaining TTLs. clock comes from the [leaseEvaluation].
 //
-// Reading 200,000 timers at once would keep the core's lock from heartbeats. So they are read in parts, and after the
-// confirm round. A renewal that came after the evaluation is not confirmed, so it counts only from the evaluation.
+// Reading 200,000 timers in one critical section would block heartbeats on the core lock, so they are read in chunks,
+// after the read-index round. A renewal that arrived after the evaluation is unconfirmed, so it is counted only from
+// the time of the evaluation.
 func (e *primaryEpoch) listLeases(view *store.ReadView, clock time.Duration, meter *store.Meter) ([]kv.Lease, error) {
 	var all []kv.Lease
 	view.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
@@ -361,7 +363,7 @@ func (e *primaryEpoch) listLeases(view *store.ReadView, clock time.Duration, met
 	return all, nil
 }
 
-// limitByTimers lowers the remaining time of each lease to that of its timer, or to 0 if it has none.
+// limitByTimers caps each lease's remaining TTL at that of its timer, or at 0 if it has no timer.
 func (e *primaryEpoch) limitByTimers(leases []kv.Lease, clock time.Duration) error {
 	core := e.core.lock()
 	defer core.unlock()
@@ -377,7 +379,7 @@ func (e *primaryEpoch) limitByTimers(leases []kv.Lease, clock time.Duration) err
 	return nil
 }
 
-// awaitLease waits until an evaluated request may be answered.
+// awaitLease blocks until it is safe to respond to an evaluated request.
 func (p *primary) awaitLease(ctx context.Context, v *leaseEvaluation) error {
 	if v.round != nil {
 		select {
@@ -399,7 +401,7 @@ func (p *primary) awaitLease(ctx context.Context, v *leaseEvaluation) error {
 	return nil
 }
 
-// evaluateLease does the part of lease that needs the lock, and renews the lease if r says so.
+// evaluateLease performs the part of lease that requires the lock, renewing the lease if r.Renew is set.
 func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leaseEvaluation, err error) {
 	core := p.lockUnquiesced(ctx)
 	defer core.unlock()
@@ -430,8 +432,8 @@ func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leas
 	t.mayHoldLock = true
 	c.start(r.ID, t, now)
 	v.left, v.seq = t.ttl, t.grantSeq
-	// If the grant is not published yet, the view cannot show whether the lease is unrenewed. So a renewal record is
-	// queued, and leaseRecord leaves it out if it is not needed.
+	// Until the grant is published, the read view cannot show whether the lease is unrenewed. Queue a renewal record
+	// anyway; leaseRecord omits it if it turns out to be unnecessary.
 	if t.grantSeq > p.records.publishedSeq(core) || p.published.view.Load().LeaseTime(r.ID).Unrenewed {
 		v.renewal = newLeaseWrite(r.ID)
 		err = e.addToQueue(core, v.renewal)
@@ -440,27 +442,29 @@ func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leas
 }
 
 const (
-	// revisionSampleInterval is how often the writer notes the map's revision, to know later how old the history is.
+	// revisionSampleInterval is how often the writer samples the map's revision in order to determine the age of the
+	// history later.
 	revisionSampleInterval = 30 * time.Second
-	// restoreTimeout is how long the staged keys of a restore are kept after its last step. It is long because the
-	// restore of a cluster fills all other maps between two steps of the first one.
+	// restoreTimeout is how long a restore's staged keys are retained after its last step. It is long because a cluster
+	// restore loads all other maps between two steps of the first map.
 	restoreTimeout = 24 * time.Hour
-	// maxTailExcess is the excess of history at a node from which a map also compacts its newest changes, in bytes. They
-	// usually stay, so that watchers can keep up. But they take up to a megabyte, and a node may have many maps.
+	// maxTailExcess is the history excess on a node, in bytes, above which a map also compacts its latest changes. They
+	// are normally retained so that watchers can keep up, but they occupy up to a megabyte per map, and a node may host
+	// many maps.
 	maxTailExcess = 4 << 20
 )
 
-// revisionSample is the revision of the map at a time.
+// revisionSample is the map's revision at a point in time.
 type revisionSample struct {
 	at       time.Time
 	revision kv.Revision
 }
 
-// housekeeping returns the internal writes that are needed now. They end expired leases and abandoned restores, and
-// compact the history. Each is a transaction like those of clients. The writer calls it before each batch.
+// housekeeping returns the internal writes that are due: revoking expired leases, aborting abandoned restores and
+// compacting the history. Each is an ordinary transaction. The writer calls it before every batch.
 //
-// On a full disk it returns none, or the writer would retry them in a busy loop. They resume when [Replica.CheckDiskSpace]
-// or a client's write finds space.
+// It returns nil while the disk is full, because the writer would retry the writes in a busy loop. Housekeeping resumes
+// when [Replica.CheckDiskSpace] or a client write finds free space.
 func (e *primaryEpoch) housekeeping() (writes []*write) {
 	if e.space.full.Load() {
 		return nil
@@ -487,8 +491,8 @@ func (e *primaryEpoch) housekeeping() (writes []*write) {
 	return writes
 }
 
-// housekeepingTimer returns a channel that wakes an idle writer for housekeeping. It is nil if the map has neither a
-// history nor a restore that could grow old.
+// housekeepingTimer returns a channel that wakes an idle writer for housekeeping, or nil if the map has no history or
+// restore that could expire.
 func (e *primaryEpoch) housekeepingTimer() <-chan time.Time {
 	stage, _, _ := e.latest.Stage()
 	if from, _ := e.latest.History(); from == e.latest.Revision() && stage.ID == 0 {
@@ -497,7 +501,7 @@ func (e *primaryEpoch) housekeepingTimer() <-chan time.Time {
 	return time.After(revisionSampleInterval)
 }
 
-// abandonedRestore returns the id of an unfinished restore that has had no step for restoreTimeout, or 0.
+// abandonedRestore returns the ID of an unfinished restore that has been inactive for restoreTimeout, or 0.
 func abandonedRestore(m *store.Map, c *mapClock) uint64 {
 	stage, _, lastStep := m.Stage()
 	if stage.ID != 0 && !stage.Swapped && time.Duration(c.now()-lastStep) > restoreTimeout {
@@ -506,8 +510,8 @@ func abandonedRestore(m *store.Map, c *mapClock) uint64 {
 	return 0
 }
 
-// compactionTarget returns the revision up to which the history is to be compacted now, or 0. The history is
-// compacted if it is too old, or takes too much memory. A large compaction takes several steps.
+// compactionTarget returns the revision up to which the history should be compacted now, or 0. History is compacted
+// when it is too old or uses too much memory. Large compactions proceed in several steps.
 func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 	from, bytes := e.latest.History()
 	if n := len(e.revisionSamples); n == 0 || now.Sub(e.revisionSamples[n-1].at) >= revisionSampleInterval {
@@ -517,10 +521,10 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 		e.compactTo, e.revisionSamples = e.revisionSamples[0].revision, e.revisionSamples[1:]
 	}
 	to := e.compactTo
-	// The siblings' total shrinks only when a compaction is published. Until then it must not cause another one.
+	// The node's total shrinks only when a compaction is published, and must not trigger another one before then.
 	publishedFrom, _ := e.published.view.Load().History()
 	if ofNode, ofMap := e.published.memory.excessHistory(bytes); publishedFrom == from && ofNode > 0 {
-		if ofMap > bytes/4 { // A node with less memory has joined. Compact in steps, without a pause between them.
+		if ofMap > bytes/4 { // A node with less memory has joined. Compact in back-to-back steps.
 			e.compactTo = max(e.compactTo, e.latest.RevisionToFree(ofMap))
 		}
 		to = max(e.compactTo, e.latest.RevisionToFree(bytes/4))
@@ -534,21 +538,21 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 	return e.latest.NextCompaction(to)
 }
 
-// mapClock gives the times in the records of an epoch. It continues from the time of the last record with the
-// monotonic clock. So the map's time never goes back, whatever the wall clocks of its primaries do. It is independent
-// of the lease clock, and the writer owns it.
+// mapClock supplies the timestamps for an epoch's records. It continues from the last record's timestamp using the
+// monotonic clock, so map time never goes backward regardless of the primaries' wall clocks. It is independent of the
+// lease clock and owned by the writer.
 type mapClock struct {
-	base  int64 // the map's time at since, in Unix nanoseconds; 0 if the map has none yet
+	base  int64 // map time at since, in Unix nanoseconds; 0 if not yet initialized
 	since time.Time
 }
 
 func newMapClock(base int64) mapClock { return mapClock{base: base, since: time.Now()} }
 
-// now returns the map's time in Unix nanoseconds.
+// now returns the map time in Unix nanoseconds.
 func (c *mapClock) now() int64 {
 	now := time.Now()
 	if c.base == 0 {
-		// The wall clock is used only once, for the first time of a new map.
+		// The wall clock is used only once, to initialize a new map's time.
 		c.base, c.since = now.UnixNano(), now
 	}
 	return c.base + int64(now.Sub(c.since))

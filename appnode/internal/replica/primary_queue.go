@@ -7,22 +7,22 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// writeQueue has the writes that wait for the writer. The zero value is empty. The core's lock guards it.
+// writeQueue holds the writes waiting for the writer. The zero value is an empty queue. It is guarded by the core lock.
 //
-// Writes wait in the order of their arrival, as long as one batch can take them all. Otherwise, after each batch, the
-// caller whose writes took the most work in it goes to the end, with all its writes. So a write waits for a few
-// batches, and not for the thousands of writes that another caller has sent before it. The writes of one caller keep
-// their order, except for one that has the turn for costly writes: see admission.go.
+// Writes are served in FIFO order as long as they all fit in one batch. Otherwise, after each batch, all writes of that
+// batch's most expensive caller move to the back. A write therefore waits for a few batches rather than for the
+// thousands of writes that another caller queued ahead of it. Each caller's writes stay in order, except for one that
+// holds the CPU slot for expensive writes (see admission.go).
 type writeQueue struct {
 	writes   []*write
 	total    queueUsage
-	byCaller map[quota.Caller]queueUsage // has no entry for a caller without writes
+	byCaller map[quota.Caller]queueUsage // contains only callers with queued writes
 }
 
-// queueUsage is the number and the size of some writes.
+// queueUsage is the count and total size of a set of writes.
 type queueUsage struct{ writes, bytes int }
 
-// count adds a write to the loads, or subtracts it if sign is -1.
+// count adds w to the usage totals, or subtracts it if sign is -1.
 func (q *writeQueue) count(w *write, sign int) {
 	own := q.byCaller[w.caller]
 	own = queueUsage{own.writes + sign, own.bytes + sign*w.size}
@@ -37,13 +37,14 @@ func (q *writeQueue) count(w *write, sign int) {
 	q.byCaller[w.caller] = own
 }
 
-// add queues a write, unless its caller has its share. As in a [quota.Ledger], that is half of what the others leave.
+// add queues w unless its caller has exhausted its quota. As in a [quota.Ledger], the quota is half of what other
+// callers leave free.
 func (q *writeQueue) add(w *write) error {
 	own := q.byCaller[w.caller]
 	if own.writes+q.total.writes >= 2*maxQueuedWrites || own.bytes+q.total.bytes >= 2*maxQueuedBytes {
 		return problem.RetryLater(problem.Overloaded, "write queue is full: %d requests pending", len(q.writes))
 	}
-	if w.holdsSlot() { // The costly writes of all maps wait until it is evaluated.
+	if w.holdsSlot() { // Expensive writes of all maps are blocked until this one is evaluated.
 		q.pushFront([]*write{w})
 		return nil
 	}
@@ -52,7 +53,7 @@ func (q *writeQueue) add(w *write) error {
 	return nil
 }
 
-// pushFront adds writes at the front.
+// pushFront inserts writes at the front of the queue.
 func (q *writeQueue) pushFront(writes []*write) {
 	q.writes = slices.Concat(writes, q.writes)
 	for _, w := range writes {
@@ -60,10 +61,10 @@ func (q *writeQueue) pushFront(writes []*write) {
 	}
 }
 
-// popFront removes the first n writes, and returns them.
+// popFront removes and returns the first n writes.
 func (q *writeQueue) popFront(n int) []*write {
 	taken := slices.Clone(q.writes[:n])
-	clear(q.writes[:n]) // Otherwise the array would keep the requests in memory.
+	clear(q.writes[:n]) // Don't let the backing array pin the requests.
 	for _, w := range taken {
 		q.count(w, -1)
 	}
@@ -74,7 +75,7 @@ func (q *writeQueue) popFront(n int) []*write {
 	return taken
 }
 
-// extract removes the writes that match from the list, and returns them. It does not change the loads.
+// extract removes and returns the matching writes without updating the usage totals.
 func (q *writeQueue) extract(match func(*write) bool) (found []*write) {
 	q.writes = slices.DeleteFunc(q.writes, func(w *write) bool {
 		if !match(w) {
@@ -86,7 +87,7 @@ func (q *writeQueue) extract(match func(*write) bool) (found []*write) {
 	return found
 }
 
-// remove removes the writes that match, and returns them.
+// remove removes and returns the matching writes.
 func (q *writeQueue) remove(match func(*write) bool) []*write {
 	removed := q.extract(match)
 	for _, w := range removed {
@@ -95,13 +96,13 @@ func (q *writeQueue) remove(match func(*write) bool) []*write {
 	return removed
 }
 
-// moveToEnd moves the writes of a caller behind all others.
+// moveToEnd moves the writes of caller to the back of the queue.
 func (q *writeQueue) moveToEnd(caller quota.Caller) {
 	moved := q.extract(func(w *write) bool { return w.caller == caller && !w.holdsSlot() })
 	q.writes = append(q.writes, moved...)
 }
 
-// costliestCaller returns the caller whose evaluated writes have taken the most steps.
+// costliestCaller returns the caller whose evaluated writes consumed the most steps.
 func costliestCaller(writes []*write) (costliest quota.Caller) {
 	steps := map[quota.Caller]int64{}
 	for _, w := range writes {
