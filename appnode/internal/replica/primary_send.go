@@ -15,43 +15,44 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// This file has what a primary sends to its standbys: records, the commit seq, and confirms.
+// This file implements the primary's send path to its standbys: records, the commit seq and confirms.
 //
-// Each connection has a sender goroutine, and no queue of frames. The connection only notes how far it has got, and
-// gather computes from that what is missing. So a slow standby holds up no other one, and needs no memory of its own.
-// Records come from memory if they are recent, and otherwise from the journal. The sender stops sending records while
-// windowBytes are unacknowledged.
+// Each connection has a sender goroutine but no frame queue. The connection only tracks its progress, from which gather
+// computes what to send next, so a slow standby neither delays other standbys nor needs a buffer of its own. Recent
+// records are sent from memory and older ones from the journal. For flow control, the sender stops sending records
+// while windowBytes are unacknowledged.
 //
-// A lone request spends more CPU on waking threads than on its work. Two shortcuts avoid such wake-ups.
+// An isolated request spends more CPU on thread wakeups than on useful work. Two optimizations avoid such wakeups.
 //
-// The first is the push: the goroutine that has new records or a new confirm writes them to the standbys itself. It
-// must never wait for a socket. If the writer did, one frozen standby would stop all writes, and the primary's disk
-// would look stuck to the monitors. A deadline does not help, because a write that times out breaks an encrypted
-// connection. A bound on unacknowledged records does not either: confirms and commit frames fill a socket too, and
-// its buffer may be small. So a push is short, and goes only into a socket that the standby's answers prove to be
-// empty. Everything else is left to the sender.
+// The first is the push: the goroutine that produces new records or a new confirm writes them to the standbys directly.
+// A push must never block on a socket. If the writer did, one frozen standby would stall all writes, and the monitors
+// would take the primary's disk to be stuck. A write deadline does not help, because a timed-out write breaks an
+// encrypted connection. Nor does a limit on unacknowledged records, because confirm and commit frames also fill the
+// socket buffer, which may be small. A push is therefore small and goes only to a socket that the standby's responses
+// prove to be drained. Everything else is left to the sender.
 //
-// The second is the delayed commit: a new commit seq waits for the next records or confirm, for commitDelay at most.
-// No read waits for that delay. A standby that needs the commit seq for a read sends a query. The query causes a
-// confirm round, and gather puts the commit seq before the confirm. See pkg/protocol/DESIGN.md, section 4.
+// The second is the delayed commit: a new commit seq waits up to commitDelay to piggyback on the next records or
+// confirm. Reads are not affected by this delay. A standby that needs the commit seq for a read sends a query, which
+// triggers a read-index round, and gather places the commit seq before the confirm. See pkg/protocol/DESIGN.md, section
+// 4.
 //
-// Frames stay in order because only one goroutine at a time gathers and writes for a connection. The fields sending
-// and pushing say which. They change under the core's lock, which is not held during the write.
+// Frames stay in order because only one goroutine at a time gathers and writes for a connection, as indicated by the
+// sending and pushing fields. They are modified under the core lock, which is not held during the write.
 
-// maxFrameBytes is the usual limit for the records of one frame.
+// maxFrameBytes is the default limit on the size of the records in one frame.
 const maxFrameBytes = 1 << 20
 
-// outgoing is what is sent to a standby in one write.
+// outgoing is the data sent to a standby in a single write.
 type outgoing struct {
 	records     []chunk
-	journalFrom protocol.Seq // if not 0, the records must first be read from the journal, from this seq on
+	journalFrom protocol.Seq // if nonzero, records must first be read from the journal starting at this seq
 	trailer     []byte       // small frames that follow the records
 	closeAfter  bool
 	empty       bool // there is nothing to send
-	caughtUp    bool // all records were sent
+	caughtUp    bool // all records have been sent
 }
 
-// runSender sends to one standby until the connection ends.
+// runSender sends frames to one standby until the connection is closed.
 func (s *streams) runSender(c *standbyConn) {
 	defer c.close()
 	var buf []byte
@@ -59,14 +60,14 @@ func (s *streams) runSender(c *standbyConn) {
 		out := s.nextOutgoing(c)
 		if out.empty {
 			if out.caughtUp {
-				buf = nil // Otherwise each stream that has once caught up would keep its largest frame.
+				buf = nil // Otherwise every stream that ever had to catch up would pin its largest frame.
 			}
 			select {
 			case <-c.done:
 				return
 			case <-c.wake:
-				// Let goroutines that are about to add records or begin a round run first, so that one write serves
-				// them all. Without any, this takes no time.
+				// Yield to goroutines that are about to add records or start a round, so that a single write covers
+				// them all. This is free if there are none.
 				runtime.Gosched()
 			case <-c.commitTimer.C:
 			}
@@ -88,8 +89,8 @@ func (s *streams) runSender(c *standbyConn) {
 	}
 }
 
-// nextOutgoing returns what the sender is to write now. Unless that is empty, the connection is the sender's until
-// the next call.
+// nextOutgoing returns what the sender should write next. Unless the result is empty, the sender owns the connection
+// until the next call.
 func (s *streams) nextOutgoing(c *standbyConn) outgoing {
 	core := s.core.lock()
 	defer core.unlock()
@@ -103,8 +104,8 @@ func (s *streams) nextOutgoing(c *standbyConn) outgoing {
 	return out
 }
 
-// gather returns what a standby is missing, and notes it as sent. Records from the journal are noted later, by
-// readJournal.
+// gather returns the data that the standby is missing and marks it as sent. Records read from the journal are marked
+// later, by readJournal.
 func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	if c.rejection != nil {
 		return outgoing{trailer: c.rejection, closeAfter: true}
@@ -116,11 +117,11 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	if c.next <= core.Last().Seq && c.unackedBytes < c.window {
 		switch chunks := s.recent.from(c.next); {
 		case c.chained:
-			// The records are only announced, but they count against the window as if they were sent.
+			// The records are only announced, but count against the window as if they had been sent.
 			for _, ch := range chunks {
 				c.markSent(core, ch.last, len(ch.data))
 			}
-			c.next = core.Last().Seq + 1 // The oldest of them may not be in memory.
+			c.next = core.Last().Seq + 1 // The oldest records may no longer be in memory.
 			out.trailer = frame.AppendNumber(out.trailer, frameAnnounce, c.epoch, uint64(c.next-1))
 		case chunks == nil:
 			out.journalFrom = c.next
@@ -149,9 +150,9 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	return out
 }
 
-// shouldSendConfirm reports whether a new confirm is sent now, and if so starts the interval until the next one. To a
-// passive follower a confirm only shows that the stream works, so most are left out. Records and the commit seq never
-// wait for that.
+// shouldSendConfirm reports whether a new confirm should be sent now and, if so, starts the interval until the next.
+// For a passive asynchronous standby, confirms serve only as keepalives, so most are skipped. Records and the commit
+// seq are never delayed by this.
 func (c *standbyConn) shouldSendConfirm(core *lockedCore) bool {
 	if !core.Primary().MaySkipRounds(c.uuid) {
 		return true
@@ -164,25 +165,25 @@ func (c *standbyConn) shouldSendConfirm(core *lockedCore) bool {
 	return true
 }
 
-// markSent notes that the records up to last are on their way.
+// markSent records that everything up to last is in flight.
 func (c *standbyConn) markSent(_ *lockedCore, last protocol.Seq, bytes int) {
-	c.next = max(c.next, last+1) // More may have been acknowledged while the journal was read.
+	c.next = max(c.next, last+1) // More may have been acknowledged during the journal read.
 	c.unackedBytes += int64(bytes)
 	c.unacked = append(c.unacked, inflightRange{last, int64(bytes)})
 }
 
-// upToBytes returns as many of the first chunks as fit into limit bytes, and at least one.
+// upToBytes returns the longest prefix of chunks that fits in limit bytes, but at least one chunk.
 func upToBytes(chunks []chunk, limit int) []chunk {
 	n, size := 1, len(chunks[0].data)
 	for n < len(chunks) && size+len(chunks[n].data) <= limit {
 		size += len(chunks[n].data)
 		n++
 	}
-	return slices.Clone(chunks[:n]) // The caller uses them without the lock that guards the original.
+	return slices.Clone(chunks[:n]) // The caller uses the result without the lock that guards chunks.
 }
 
-// readJournal reads one frame of records for a standby that is too far behind for memory. After an error the stream
-// must end. The next handshake then finds that the standby needs a snapshot.
+// readJournal reads one frame of records for a standby that is too far behind to be served from memory. After an error
+// the stream must be closed; the next handshake will determine that the standby needs a snapshot.
 func (s *streams) readJournal(c *standbyConn, from protocol.Seq, buf []byte) ([]byte, error) {
 	limit := min(c.limits.frameBytes, int(s.records.published.memory.window(c.uuid)))
 	buf, last, err := s.opts.Journal.Read(from, buf[:0], limit)
@@ -201,7 +202,7 @@ func (s *streams) readJournal(c *standbyConn, from protocol.Seq, buf []byte) ([]
 	return buf, nil
 }
 
-// write writes out to the connection. The caller must not hold the core's lock.
+// write writes out to the connection. The caller must not hold the core lock.
 func (s *streams) write(c *standbyConn, out outgoing) error {
 	pieces := append(recordsFrame(c.epoch, out.records), out.trailer)
 	n, err := s.opts.Siblings.write(chunkedDeadlineWriter{c.conn, c.limits.writeTimeout}, pieces)
@@ -209,7 +210,7 @@ func (s *streams) write(c *standbyConn, out outgoing) error {
 	return err
 }
 
-// recordsFrame returns the header and the payload of a frame of records, as pieces. It returns nil without chunks.
+// recordsFrame returns the header and payload of a records frame as separate buffers, or nil if chunks is empty.
 func recordsFrame(epoch protocol.Epoch, chunks []chunk) [][]byte {
 	if len(chunks) == 0 {
 		return nil
@@ -223,8 +224,8 @@ func recordsFrame(epoch protocol.Epoch, chunks []chunk) [][]byte {
 	return pieces
 }
 
-// chunkedDeadlineWriter writes to a connection in parts, each with its own deadline. One deadline for the largest record would
-// be too short on a slow link.
+// chunkedDeadlineWriter splits writes into parts and gives each part its own deadline. On a slow link, a single
+// deadline would be too short for the largest record.
 type chunkedDeadlineWriter struct {
 	net.Conn
 	timeout time.Duration
@@ -243,7 +244,7 @@ func (w chunkedDeadlineWriter) Write(b []byte) (n int, err error) {
 	return n, err
 }
 
-// add makes new records available to the senders. The caller must call push after it has released the lock.
+// add makes new records available to the senders. The caller must call push after releasing the lock.
 func (s *streams) add(_ *lockedCore, c chunk) { s.recent.add(c) }
 
 func (s *streams) wakeSenders(_ *lockedCore) {
@@ -252,31 +253,15 @@ func (s *streams) wakeSenders(_ *lockedCore) {
 	}
 }
 
-// A lone request spends more CPU on waking threads than on its work. Two things here spare wakings.
-//
-// The goroutine that has new records or a new confirm writes them to the standbys itself: it pushes
-// them. It must never wait for a socket. If the writer did, one frozen standby would stop all writes, and
-// the primary's disk would look stuck to the monitors. A deadline does not help, because a write that
-// times out breaks an encrypted connection. A bound on unacknowledged records does not either: confirms
-// and commit frames fill a socket too, and its buffer may be small. So a push is short, and goes only into a
-// socket that the standby's answers prove to be empty. Everything else is left to the sender.
-//
-// One goroutine at a time gathers and writes for a connection, so frames stay in order. The fields sending
-// and pushing say which. They change under the lock of the core, which is not held during the write.
-//
-// A new commit seq waits for the next records or confirm, and for commitDelay at most. No read waits
-// for that delay. A standby that needs the commit seq for a read sends a query. The query causes a confirm
-// round, and gather puts the commit seq before the confirm. See section 4 of pkg/protocol/DESIGN.md.
-
-// commitDelay is how long a new commit seq waits for records or a confirm that take it along.
+// commitDelay is how long a new commit seq waits to piggyback on records or a confirm.
 const commitDelay = 5 * time.Millisecond
 
-// scheduleCommit has a new commit seq sent within commitDelay. A later commit does not postpone that time.
+// scheduleCommit ensures that the new commit seq is sent within commitDelay. Later commits do not extend the deadline.
 func (s *streams) scheduleCommit(core *lockedCore) {
 	for _, c := range s.conns {
 		switch {
 		case !core.Primary().InMaximalSet(c.uuid):
-			// This standby cannot end the delay. If the primary is alone, a query causes no confirm round.
+			// This standby cannot cut the delay short: if the primary is alone, a query triggers no read-index round.
 			c.wake.Notify()
 		case !c.commitScheduled:
 			c.commitScheduled = true
@@ -285,8 +270,8 @@ func (s *streams) scheduleCommit(core *lockedCore) {
 	}
 }
 
-// push has new records and confirms sent to all standbys. It writes them itself where that cannot block, and wakes
-// the other senders. The caller must not hold the core's lock.
+// push sends new records and confirms to all standbys. It writes directly to connections that cannot block and wakes
+// the senders of the rest. The caller must not hold the core lock.
 func (s *streams) push() {
 	type pendingPush struct {
 		conn *standbyConn
@@ -305,13 +290,13 @@ func (s *streams) push() {
 	core.unlock()
 	for _, p := range pushes {
 		if err := s.write(p.conn, p.out); err != nil {
-			p.conn.close() // The reader of the connection then ends the stream.
+			p.conn.close() // The connection's reader will tear down the stream.
 		}
 		s.endPush(p.conn)
 	}
 }
 
-// canPush reports whether the connection is free, and its socket certainly takes all that is missing without
+// canPush reports whether the connection is free and its socket is guaranteed to accept all pending data without
 // blocking.
 func (s *streams) canPush(core *lockedCore, c *standbyConn) bool {
 	if c.sending || c.pushing || c.rejection != nil || !c.isDrained(core) {
@@ -324,12 +309,12 @@ func (s *streams) canPush(core *lockedCore, c *standbyConn) bool {
 	return len(chunks) == 1 && len(chunks[0].data) <= frame.NoWait
 }
 
-// isDrained reports whether the standby has read all that was sent, except for a commit frame or two.
+// isDrained reports whether the standby has read everything sent to it, except for a commit frame or two.
 func (c *standbyConn) isDrained(_ *lockedCore) bool {
 	return !c.wasChained && len(c.unacked) == 0 && c.ackedConfirm == c.sentConfirm && c.trailingCommits <= 1
 }
 
-// endPush returns the connection to its sender.
+// endPush hands the connection back to its sender.
 func (s *streams) endPush(c *standbyConn) {
 	core := s.core.lock()
 	defer core.unlock()
@@ -339,26 +324,27 @@ func (s *streams) endPush(c *standbyConn) {
 	c.pushing, c.senderWaiting = false, false
 }
 
-// recordPool counts the recent records of all maps of a node. A busy map may use what the others leave.
+// recordPool accounts for the recent records cached by all maps on a node. A busy map may use whatever the others leave
+// free.
 type recordPool struct {
-	limit    int64 // in bytes; 0 means none
+	limit    int64 // in bytes; 0 means unlimited
 	replicas *atomic.Int64
 	bytes    atomic.Int64
 }
 
-// isOverQuota reports whether the pool is full, and a map that keeps so many bytes has more than its share.
+// isOverQuota reports whether the pool is full and a map that caches kept bytes exceeds its fair share.
 func (p *recordPool) isOverQuota(kept int64) bool {
 	return p != nil && p.limit > 0 && p.bytes.Load() > p.limit && kept*p.replicas.Load() > p.limit
 }
 
-// recentRecords keeps about recentBytes of the newest records, so that a standby that keeps up causes no read of the
-// journal. It has no lock of its own.
+// recentRecords caches about recentBytes of the latest records, so that a standby that keeps up causes no journal
+// reads. It is not safe for concurrent use.
 type recentRecords struct {
 	pool          *recordPool // may be nil
 	chunks        []chunk
-	ends          []int64 // the value of totalBytes after each chunk
-	totalBytes    int64   // the size of all chunks that were ever added
-	retainedBytes int64   // the size of chunks
+	ends          []int64 // value of totalBytes after each chunk
+	totalBytes    int64   // cumulative size of all chunks ever added
+	retainedBytes int64   // total size of chunks
 }
 
 func (r *recentRecords) add(c chunk) {
@@ -369,10 +355,10 @@ func (r *recentRecords) add(c chunk) {
 	r.trim(1)
 }
 
-// shrink drops what the other maps need. Unlike add, it may drop the newest chunk.
+// shrink evicts chunks to free memory for other maps. Unlike add, it may evict the latest chunk.
 func (r *recentRecords) shrink() { r.trim(0) }
 
-// trim drops the oldest chunks while there are too many bytes, but leaves at least keep chunks.
+// trim evicts the oldest chunks while the cache is over its limit, but retains at least keep chunks.
 func (r *recentRecords) trim(keep int) {
 	for len(r.chunks) > keep && ((r.retainedBytes > recentBytes && len(r.chunks) > 1) || r.pool.isOverQuota(r.retainedBytes)) {
 		r.count(-int64(len(r.chunks[0].data)))
@@ -381,7 +367,7 @@ func (r *recentRecords) trim(keep int) {
 	}
 }
 
-// clear drops all chunks.
+// clear evicts all chunks.
 func (r *recentRecords) clear() {
 	r.count(-r.retainedBytes)
 	*r = recentRecords{pool: r.pool}
@@ -394,8 +380,8 @@ func (r *recentRecords) count(bytes int64) {
 	}
 }
 
-// from returns chunks that begin with the record next, or nil if that record is not in memory. If next is inside a
-// chunk, it returns only the rest of that chunk.
+// from returns the chunks starting at record next, or nil if that record is not cached. If next lies inside a chunk, it
+// returns only the remainder of that chunk.
 func (r *recentRecords) from(next protocol.Seq) []chunk {
 	i := sort.Search(len(r.chunks), func(i int) bool { return r.chunks[i].last >= next })
 	if i == len(r.chunks) || r.chunks[i].first > next {
@@ -406,13 +392,13 @@ func (r *recentRecords) from(next protocol.Seq) []chunk {
 	}
 	c, err := r.chunks[i].after(next - 1)
 	if err != nil {
-		return nil // In a standby's inbox, the records are not verified yet.
+		return nil // Records in a standby's inbox have not been verified yet.
 	}
 	return []chunk{c}
 }
 
-// bytesAfter returns about how many bytes of records follow seq, in a journal that ends at last. If memory does not
-// reach back to seq, it returns fallback.
+// bytesAfter estimates the size of the records after seq in a journal that ends at last. It returns fallback if the
+// cache does not reach back to seq.
 func (r *recentRecords) bytesAfter(seq, last protocol.Seq, fallback int64) int64 {
 	if seq >= last {
 		return 0

@@ -24,43 +24,44 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Bounds of a stream's waits.
+// Stream timeouts.
 const (
-	// helloTimeout bounds the handshake of a stream at the primary.
+	// helloTimeout bounds the primary's side of the stream handshake.
 	helloTimeout = 2 * time.Second
-	// incarnationQueryTimeout bounds the question which boot runs at an address.
+	// incarnationQueryTimeout bounds the query for the incarnation running at an address.
 	incarnationQueryTimeout = 500 * time.Millisecond
-	// streamIdleTimeout is how long either side of a stream waits for a frame. Even a resting primary sends a confirm
-	// each second. A passive follower gets fewer, and its stream has a longer timeout: see [linkLimitsOf].
+	// streamIdleTimeout is how long either side of a stream waits for a frame. Even an idle primary sends a confirm
+	// every second. A passive asynchronous standby receives fewer, and its stream has a longer timeout (see
+	// [linkLimitsOf]).
 	streamIdleTimeout = 2 * time.Second
-	// sendTimeout bounds one write to a stream. It is longer than the time after which a standby is removed from the
-	// in-sync set.
+	// sendTimeout bounds a single write to a stream. It exceeds the timeout for removing a standby from the in-sync
+	// set.
 	sendTimeout = 2 * time.Second
 )
 
-// streams is the primary's side of the streams to its standbys.
+// streams manages the primary's side of the replication streams.
 //
-// A standby opens its stream with an HTTP request that is upgraded (wire.go has the frames). The handler of that
-// request, serve, answers the hello and then reads the standby's frames. It reports each to the state machine, and
-// publishes what has become committed. A second goroutine sends to the standby: see primary_send.go.
+// A standby opens its stream with an HTTP upgrade request (see wire.go for the frames). The request handler, serve,
+// responds to the hello and then reads the standby's frames, reporting each to the state machine and publishing newly
+// committed records. A second goroutine sends to the standby; see primary_send.go.
 type streams struct {
 	opts    *Options
 	core    *core
 	records *records
-	// onProgress is called after each event of a standby that may have committed records or completed a confirm
-	// round. The commit seq was at before when the event began.
+	// onProgress is called after every standby event that may have committed records or completed a read-index round.
+	// before is the commit seq prior to the event.
 	onProgress func(core *lockedCore, before protocol.Seq)
-	// onHello is called when a standby was accepted, whose limits may be new.
+	// onHello is called after a standby is accepted, since its memory limits may have changed.
 	onHello func(*lockedCore)
 
-	// The core's lock guards the fields below.
+	// The fields below are guarded by the core lock.
 	conns      map[replication.ConnID]*standbyConn
-	epoch      protocol.Epoch // the epoch of which this replica is the primary, or 0
-	recent     recentRecords  // the newest records of that epoch
+	epoch      protocol.Epoch // epoch in which this replica is the primary, or 0
+	recent     recentRecords  // latest records of that epoch
 	retentions []*retention
-	// unreadableFrom is the highest seq at which a read of the journal has failed, or 0.
+	// unreadableFrom is the highest seq at which a journal read has failed, or 0.
 	unreadableFrom protocol.Seq
-	// asyncLastSeen has when each follower last answered in that epoch. It outlasts their connections.
+	// asyncLastSeen records when each asynchronous standby last responded in that epoch. Entries outlive connections.
 	asyncLastSeen map[protocol.UUID]time.Time
 }
 
@@ -71,45 +72,45 @@ type standbyConn struct {
 	uuid   protocol.UUID
 	conn   net.Conn
 	wake   wake.Notifier // wakes the sender
-	done   chan struct{} // closed with the connection
+	done   chan struct{} // closed when the connection is closed
 	once   sync.Once
 	limits linkLimits
-	// commitTimer wakes the sender for a commit seq that no other frame has taken along. It runs no function, so
-	// nothing of it outlives the sender.
+	// commitTimer wakes the sender for a commit seq that has not piggybacked on another frame. It has no callback, so
+	// nothing outlives the sender.
 	commitTimer *time.Timer
 
-	// The core's lock guards all fields below. These say what was sent and answered.
-	next            protocol.Seq // the next record to send
-	acked           protocol.Seq // the standby has the records up to here on disk
+	// All fields below are guarded by the core lock. This group tracks what has been sent and acknowledged.
+	next            protocol.Seq // next record to send
+	acked           protocol.Seq // last record known to be durable on the standby
 	unacked         []inflightRange
 	unackedBytes    int64
-	window          int64 // no further records are sent once unackedBytes has reached it
+	window          int64 // sending of records pauses once unackedBytes reaches this limit
 	sentCommit      protocol.Seq
 	sentConfirm     uint64
-	nextConfirmAt   time.Time // until then, confirms that no round waits for are left out
+	nextConfirmAt   time.Time // until then, confirms that no round depends on are skipped
 	ackedConfirm    uint64
-	trailingCommits int  // commit frames since the last records or confirm; a standby does not answer them
-	commitScheduled bool // commitTimer runs for a commit seq that is not sent yet
+	trailingCommits int  // commit frames since the last records or confirm; they are not acknowledged
+	commitScheduled bool // commitTimer is running for an unsent commit seq
 
-	// These say what is to be sent.
-	rejection     []byte // if set, the last frame before the connection is closed
-	needsSnapshot bool   // nothing is sent: the standby fetches a snapshot, and connects again
-	chained       bool   // another standby sends the records, and the primary only announces them
-	wasChained    bool   // chained is or was set, so an acknowledgement may be for records from elsewhere
+	// This group determines what to send.
+	rejection     []byte // if set, the final frame to send before closing the connection
+	needsSnapshot bool   // send nothing; the standby will fetch a snapshot and reconnect
+	chained       bool   // another standby relays the records; the primary only announces them
+	wasChained    bool   // chained is or was set, so an ack may cover records from another source
 
-	// These say which goroutine writes to the connection.
-	sending       bool // the sender does
-	pushing       bool // a caller of push does
-	senderWaiting bool // the sender was woken during a push, and must be woken again after it
+	// This group tracks which goroutine is writing to the connection.
+	sending       bool // the sender is writing
+	pushing       bool // a caller of push is writing
+	senderWaiting bool // the sender woke during a push and must be woken again afterwards
 }
 
-// inflightRange is a run of records that a standby has not acknowledged yet.
+// inflightRange is a range of records that a standby has not yet acknowledged.
 type inflightRange struct {
 	last  protocol.Seq
 	bytes int64
 }
 
-// close closes the connection, which ends its reader and its sender. It may be called several times.
+// close closes the connection, which stops its reader and sender. It is idempotent.
 func (c *standbyConn) close() {
 	c.once.Do(func() {
 		close(c.done)
@@ -117,8 +118,8 @@ func (c *standbyConn) close() {
 	})
 }
 
-// reject has the sender end the stream. The last frame carries config, from which the standby learns its next
-// primary.
+// reject tells the sender to terminate the stream. The final frame carries config, from which the standby learns its
+// new primary.
 func (c *standbyConn) reject(_ *lockedCore, config protocol.MapConfig) {
 	c.rejection = encodeJSON(frameReject, config.Epoch, rejectMessage{
 		V: wire.Format, Code: problem.NotPrimary, Detail: "this node is no longer the primary", Config: &config,
@@ -126,17 +127,18 @@ func (c *standbyConn) reject(_ *lockedCore, config protocol.MapConfig) {
 	c.wake.Notify()
 }
 
-// linkLimits says how fast a standby must be to keep its stream.
+// linkLimits holds the timeouts and size limits of a standby's stream.
 type linkLimits struct {
 	readTimeout  time.Duration
 	writeTimeout time.Duration
-	frameBytes   int // bounds the records of one frame, unless the first ones alone are larger
-	// confirmInterval is the least time between two confirms that no round waits for.
+	frameBytes   int // limits the records per frame, unless the first chunk alone is larger
+	// confirmInterval is the minimum interval between confirms that no round depends on.
 	confirmInterval time.Duration
 }
 
-// linkLimitsOf returns the limits for the standby u. If a follower is at either end, the link may be slow. It then
-// gets more time, and smaller frames, because a break loses the incomplete frame. With more time it needs fewer confirms.
+// linkLimitsOf returns the limits for standby u. If either end is an asynchronous standby, the link may be slow, so it
+// gets longer timeouts and smaller frames, because a disconnect discards the partial frame. Longer timeouts also
+// require fewer confirms.
 func linkLimitsOf(config protocol.MapConfig, u protocol.UUID) linkLimits {
 	if config.IsAsync(u) || config.IsAsync(config.Primary.UUID) {
 		return linkLimits{protocol.AsyncStandbyTimeout, protocol.AsyncStandbyTimeout, 64 << 10, protocol.AsyncHeartbeatInterval}
@@ -150,7 +152,7 @@ func (s *streams) begin(_ *lockedCore, epoch protocol.Epoch) {
 	s.recent.clear()
 }
 
-// end ends all streams and transfers of snapshots when the role ends. Each standby is sent config first.
+// end terminates all streams and snapshot transfers when the role ends. Each standby is sent config first.
 func (s *streams) end(core *lockedCore, config protocol.MapConfig) {
 	s.epoch, s.asyncLastSeen = 0, nil
 	s.recent.clear()
@@ -170,7 +172,7 @@ func (s *streams) close(_ *lockedCore) {
 	}
 }
 
-// drop closes a connection that the state machine has given up.
+// drop closes a connection that the state machine has abandoned.
 func (s *streams) drop(id replication.ConnID) {
 	core := s.core.lock()
 	c := s.conns[id]
@@ -181,14 +183,14 @@ func (s *streams) drop(id replication.ConnID) {
 	}
 }
 
-// sampled starts a log line that another process can trigger at will. Each map has its own limit.
+// sampled starts a rate-limited log event, for messages that another process can trigger at will. The limit is per map.
 func (o *Options) sampled(level zerolog.Level) *zerolog.Event {
 	return o.Log.WithLevel(level).Func(logs.Sampled("map_id", uint64(o.Map)))
 }
 
-// serve runs a standby's stream until its connection ends.
+// serve runs a standby's stream until the connection is closed.
 func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
-	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // A standby's frames are short.
+	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // A standby's frames are small.
 	if frame.IsRejection(err) {
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to open stream")
 	}
@@ -196,7 +198,7 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(helloTimeout)) // On a dead connection the read fails too.
+	_ = conn.SetDeadline(time.Now().Add(helloTimeout)) // If the connection is dead, the read fails too.
 	h, payload, err := frame.Read(in, nil)
 	if err != nil {
 		return
@@ -230,12 +232,12 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	s.opts.sampled(zerolog.InfoLevel).Err(err).Str("standby", hello.Name).Msg("standby disconnected")
 }
 
-// handshake answers a standby's hello. It returns the connection, or nil if the standby is refused, and the frame to
-// send.
+// handshake processes a standby's hello. It returns the connection, or nil if the standby is rejected, and the response
+// frame.
 //
-// A copy of a data directory has the same uuid as the original. If the state machine cannot tell which of them is
-// calling, it names the address of the replica in sync. The standby is accepted only if its boot answers there
-// (pkg/protocol/DESIGN.md, section 7).
+// A clone of a data directory has the same UUID as the original. If the state machine cannot tell which of the two is
+// connecting, it returns the address of the in-sync replica, and the standby is accepted only if its incarnation is
+// running at that address (pkg/protocol/DESIGN.md, section 7).
 func (s *streams) handshake(
 	ctx context.Context, conn net.Conn, epoch protocol.Epoch, m helloMessage,
 ) (*standbyConn, []byte) {
@@ -260,8 +262,8 @@ func (s *streams) handshake(
 	return c, response
 }
 
-// handleHello passes a hello to the state machine, and registers the connection if it is accepted. If ask is set, the
-// refusal is provisional: the caller may look for the standby at that address, and call again.
+// handleHello passes a hello to the state machine and registers the connection if it is accepted. If verifyAddr is set,
+// the rejection is provisional: the caller may verify the standby at that address and call again.
 func (s *streams) handleHello(
 	conn net.Conn, id replication.ConnID, h replication.Hello, m helloMessage,
 ) (c *standbyConn, message []byte, verifyAddr string) {
@@ -286,7 +288,7 @@ func (s *streams) handleHello(
 		id: id, epoch: response.Epoch, uuid: m.UUID, conn: conn, limits: linkLimitsOf(config, m.UUID),
 		wake: wake.NewNotifier(), done: make(chan struct{}), next: response.CommonEnd + 1, acked: response.CommonEnd,
 		commitTimer: time.NewTimer(commitDelay),
-		sending:     true, // Nothing may be pushed before the welcome is written.
+		sending:     true, // Block pushes until the welcome has been written.
 	}
 	s.opts.Siblings.SetLimits(m.UUID, m.Memory)
 	s.records.published.memory.setConfig(config)
@@ -295,15 +297,15 @@ func (s *streams) handleHello(
 	c.needsSnapshot = s.needsSnapshot(core, response.CommonEnd) || s.isReplayTooLarge(core, m.UUID, response.CommonEnd)
 	s.conns[id] = c
 	s.endTransfers(core, m.UUID)
-	c.wake.Notify() // The standby needs the commit seq, and the confirm in flight.
+	c.wake.Notify() // The standby needs the commit seq and the in-flight confirm.
 	s.core.wake.Notify()
 	welcome := welcomeMessage{V: wire.Format, CommonEnd: response.CommonEnd, Snapshot: c.needsSnapshot}
 	welcome.Memory = s.opts.Siblings.Memory().MemoryLimits
 	return c, encodeJSON(frameWelcome, response.Epoch, welcome), ""
 }
 
-// needsSnapshot reports whether a standby cannot catch up from the journal after commonEnd. Either the journal begins
-// later, or it cannot be read there and a snapshot would take the standby further.
+// needsSnapshot reports whether a standby cannot catch up from the journal after commonEnd, either because those
+// records have been trimmed, or because they are unreadable and a snapshot would advance the standby.
 func (s *streams) needsSnapshot(_ *lockedCore, commonEnd protocol.Seq) bool {
 	if commonEnd+1 < s.opts.Journal.First() {
 		return true
@@ -311,11 +313,13 @@ func (s *streams) needsSnapshot(_ *lockedCore, commonEnd protocol.Seq) bool {
 	return commonEnd < s.unreadableFrom && commonEnd < s.records.applied.Position().Seq
 }
 
-// isReplayTooLarge reports whether a standby with less memory than this node should get a snapshot, although the
-// journal reaches back to commonEnd. The journal may be from before its limit was known. The standby would then build
-// up a history that does not fit, before it gets to the compaction. The snapshot is also less to send.
+// isReplayTooLarge reports whether a standby with less memory than this node should receive a snapshot even though the
+// journal reaches back to commonEnd. The journal may predate the discovery of the standby's limit, in which case
+// replaying it would build up an oversized history before reaching the compaction record. The snapshot is also smaller
+// to transfer.
 //
-// A standby that has just been sent a snapshot gets the journal, or under load it might never get further.
+// A standby that has just been sent a snapshot always gets the journal; otherwise it might never make progress under
+// load.
 func (s *streams) isReplayTooLarge(_ *lockedCore, standby protocol.UUID, commonEnd protocol.Seq) bool {
 	limit, smaller := s.records.published.memory.smallerHistory(standby)
 	if !smaller || commonEnd >= s.records.applied.Position().Seq ||
@@ -325,7 +329,7 @@ func (s *streams) isReplayTooLarge(_ *lockedCore, standby protocol.UUID, commonE
 	return s.opts.Journal.BytesAfter(commonEnd) > s.records.applied.Bytes()+limit+windowBytes
 }
 
-// remove closes a connection, and reports to the state machine that it has ended.
+// remove closes a connection and reports the disconnect to the state machine.
 func (s *streams) remove(c *standbyConn) {
 	c.close()
 	core := s.core.lock()
@@ -336,7 +340,7 @@ func (s *streams) remove(c *standbyConn) {
 	s.onProgress(core, before)
 }
 
-// readFrames handles a standby's frames until the connection ends.
+// readFrames handles a standby's frames until the connection is closed.
 func (s *streams) readFrames(c *standbyConn, in *bufio.Reader) error {
 	buf := make([]byte, 0, 4096)
 	for {
@@ -385,7 +389,7 @@ func (s *streams) handleFrame(c *standbyConn, h frame.Header, payload []byte) er
 	return nil
 }
 
-// handleAck handles a standby's report that it has the records up to seq on disk.
+// handleAck handles a standby's acknowledgement that the records up to seq are durable.
 func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.Seq) error {
 	now := time.Now()
 	core := s.core.lock()
@@ -393,7 +397,7 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	if last := core.Last(); seq > last.Seq {
 		return fmt.Errorf("standby acknowledged record %d, but the journal ends at %s", seq, last)
 	}
-	// The standby may be ahead of what was sent here, with records that came along the chain.
+	// Records received through the chain may put the standby ahead of what was sent on this connection.
 	c.next = max(c.next, seq+1)
 	c.acked = max(c.acked, seq)
 	for len(c.unacked) > 0 && c.unacked[0].last <= seq {
@@ -409,12 +413,12 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Behind: behind}, now)
 	s.onProgress(core, before)
 	if c.next <= core.Last().Seq {
-		c.wake.Notify() // The sender may have stopped at windowBytes.
+		c.wake.Notify() // The sender may have paused on a full window.
 	}
 	return nil
 }
 
-// handleConfirmed handles a standby's answer to a confirm.
+// handleConfirmed handles a standby's response to a confirm.
 func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number uint64) {
 	core := s.core.lock()
 	defer core.unlock()
@@ -424,7 +428,7 @@ func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number u
 	s.onProgress(core, core.Commit())
 }
 
-// updateLastSeen notes the time of an answer if the standby is a follower.
+// updateLastSeen records the time of a response from an asynchronous standby. It ignores other standbys.
 func (s *streams) updateLastSeen(core *lockedCore, c *standbyConn, now time.Time) {
 	if s.epoch == c.epoch && core.MapConfig().IsAsync(c.uuid) {
 		s.asyncLastSeen[c.uuid] = now
@@ -442,8 +446,7 @@ func (s *streams) handleFault(c *standbyConn, epoch protocol.Epoch, text string)
 	s.onProgress(core, before)
 }
 
-// handleFrom handles a standby's choice of the source of its records. It wants them from the primary, beginning at
-// from. If from is 0, it gets them along the chain.
+// handleFrom handles a standby's choice of record source: the primary, starting at seq from, or the chain if from is 0.
 func (s *streams) handleFrom(c *standbyConn, from protocol.Seq) error {
 	core := s.core.lock()
 	defer core.unlock()
@@ -454,36 +457,36 @@ func (s *streams) handleFrom(c *standbyConn, from protocol.Seq) error {
 	if last := core.Last(); from > last.Seq+1 {
 		return fmt.Errorf("standby requested records from %d, but the journal ends at %s", from, last)
 	}
-	// More records may have reached the standby since it asked.
+	// The standby may have received more records since it sent the request.
 	c.next, c.unacked, c.unackedBytes = max(from, c.acked+1), nil, 0
 	c.wake.Notify()
 	return nil
 }
 
 const (
-	// installTimeout is how long the journal is kept for a standby to install its snapshot and connect, if the
-	// transfer cannot be resumed.
+	// installTimeout is how long the journal is retained for a standby to install its snapshot and reconnect, if the
+	// transfer is not resumable.
 	installTimeout = time.Minute
-	// resumeTimeout is how long after a break the transfer of a snapshot can be resumed.
+	// resumeTimeout is how long an interrupted snapshot transfer remains resumable.
 	resumeTimeout = 10 * time.Minute
 )
 
-// retention keeps the journal after seq from being trimmed, for a standby that is sent the snapshot at seq. Until
-// that standby connects again, it also keeps the snapshot's state, so that the transfer can resume after a break. At
-// most one state is kept for each standby.
+// retention prevents the journal after seq from being trimmed while a standby receives the snapshot at seq. Until that
+// standby reconnects, it also pins the snapshot's state so that an interrupted transfer can resume. At most one state
+// is pinned per standby.
 type retention struct {
 	seq     protocol.Seq
-	id      string // names the transfer in a request to resume it
+	id      string // identifies the transfer in resume requests
 	standby protocol.UUID
 
-	// The core's lock guards the fields below.
-	state     *store.ReadView // nil if the transfer cannot be resumed
-	senders   int             // can exceed 1, because the connection from before a break may still be open
+	// The fields below are guarded by the core lock.
+	state     *store.ReadView // nil if the transfer is not resumable
+	senders   int             // may exceed 1, because an interrupted connection may still be open
 	expiresAt time.Time       // applies only while there are no senders
 }
 
-// beginTransfer returns the retention for a new transfer of a snapshot. The state is kept only if the configuration
-// wants a copy at that standby. The caller must call finishSending.
+// beginTransfer returns the retention for a new snapshot transfer. The state is pinned only if the configuration
+// assigns a replica to standby. The caller must call finishSending.
 func (s *streams) beginTransfer(seq protocol.Seq, standby protocol.UUID, state *store.ReadView) *retention {
 	r := &retention{seq: seq, id: rand.Text(), standby: standby, senders: 1}
 	core := s.core.lock()
@@ -496,7 +499,7 @@ func (s *streams) beginTransfer(seq protocol.Seq, standby protocol.UUID, state *
 	return r
 }
 
-// resumeTransfer is beginTransfer after a break. It returns nil if the state is no longer kept.
+// resumeTransfer is like beginTransfer for an interrupted transfer. It returns nil if the state is no longer pinned.
 func (s *streams) resumeTransfer(id string) (*retention, *store.ReadView) {
 	core := s.core.lock()
 	defer core.unlock()
@@ -509,7 +512,7 @@ func (s *streams) resumeTransfer(id string) (*retention, *store.ReadView) {
 	return nil, nil
 }
 
-// finishSending starts the timeout of a retention. The state is kept even after a complete sending, because the last
+// finishSending starts a retention's timeout. The state stays pinned even after a complete send, because the final
 // bytes may not have arrived.
 func (s *streams) finishSending(r *retention) {
 	core := s.core.lock()
@@ -522,7 +525,7 @@ func (s *streams) finishSending(r *retention) {
 	r.expiresAt = time.Now().Add(timeout)
 }
 
-// endTransfers drops the state that is kept for a standby. The journal stays for installTimeout.
+// endTransfers releases the state pinned for standby. The journal is retained for another installTimeout.
 func (s *streams) endTransfers(_ *lockedCore, standby protocol.UUID) {
 	for _, r := range s.retentions {
 		if r.standby == standby && r.state != nil {
@@ -531,7 +534,7 @@ func (s *streams) endTransfers(_ *lockedCore, standby protocol.UUID) {
 	}
 }
 
-// expireRetentions drops the retentions whose time is over.
+// expireRetentions removes expired retentions.
 func (s *streams) expireRetentions(now time.Time) {
 	core := s.core.lock()
 	defer core.unlock()

@@ -20,66 +20,68 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// This file has the writer: the one goroutine of a primary that turns requests into records.
+// This file implements the writer, the single goroutine on a primary that turns requests into records.
 //
-// Callers queue their transactions and wait. The writer does this for each batch of them:
-//  1. It reserves space in the journal for the waiting requests, and then takes them from the queue.
-//  2. It evaluates the requests on the newest state, which includes uncommitted records. On the committed state, two
-//     requests could both pass the same condition.
-//  3. It writes the records to the journal's file.
-//  4. It hands them to the standbys' streams, and then syncs the file. So all disks sync at the same time.
+// Callers queue their transactions and wait. For each batch, the writer:
+//  1. Reserves journal space for the queued requests, then dequeues them.
+//  2. Evaluates the requests against the latest state, including uncommitted records. Against the committed state, two
+//     requests could both satisfy the same condition.
+//  3. Writes the records to the journal file.
+//  4. Hands the records to the standby streams and then fsyncs the file, so that all disks sync in parallel.
 //
-// Then it begins the next batch, without waiting for the standbys. A batch is committed when this disk and all
-// standbys in the view have synced it. The view is the in-sync set and the standbys that are being added to it. The
-// goroutine that brings the last of these events publishes the state and answers (primary.completeBatch). Until then, no
-// reader sees the batch.
+// It then starts the next batch without waiting for the standbys. A batch commits once it is durable locally and on
+// every standby in the maximal in-sync set, which consists of the in-sync set and the standbys being added to it. The
+// goroutine that delivers the last of these events publishes the state and responds (primary.completeBatch). Until
+// then, the batch is invisible to readers.
 //
-// Why may a batch be sent before this disk has it? Syncing first is the obvious way, but each write would wait for
-// two syncs in a row. Sending early is safe because the commit still waits for the local sync, and because of this
-// invariant: once a record has been sent, its position (epoch and seq) never names another record. If the primary
-// crashes before its sync, a standby may have records that the primary has lost. But an epoch belongs to one boot, so
-// the restarted node cannot write in that epoch again. The next primary either has these records and commits them, or
-// the standbys cut them off. Both are correct, since no client was given a result. A failed sync is handled like a
-// crash: it ends the replica.
+// A batch is sent before it is locally durable, because syncing first would make every write wait for two sequential
+// fsyncs. This is safe because the commit still waits for the local fsync, and because of the following invariant: once
+// a record has been sent, its position (epoch and seq) never identifies a different record. If the primary crashes
+// before its fsync, a standby may have records that the primary lost. However, an epoch belongs to a single
+// incarnation, so the restarted node cannot write in that epoch again. The next primary either has those records and
+// commits them, or the standbys truncate them. Both outcomes are correct, since no client has received a result. A
+// failed fsync is treated like a crash and stops the replica.
 //
-// What if the disk is full? That must not end the epoch, because reads are to go on. So the seqs of a refused batch
-// are used again, and no standby may have seen them. This is why the batch is sent only after step 3, when the disk
-// can no longer refuse it. Usually step 1 fails, before anything is evaluated. On a copy-on-write file system step 3
-// can fail as well. Then the writer drops the batch, and resets the newest state and the lease clock to the batch
-// before. In both cases the requests have no effect, and are refused with disk_full. Only a repeat of an earlier
-// write may get outcome_unknown instead. The writer tries again with the next request, and the monitor may promote a
-// standby that has space.
+// A full disk must not end the epoch, because reads should continue. The seqs of a rejected batch are therefore reused,
+// so no standby may have seen them. This is why a batch is sent only after step 3, when the disk can no longer reject
+// it. Usually step 1 fails, before anything is evaluated. On a copy-on-write file system step 3 can fail too, in which
+// case the writer discards the batch and rolls the latest state and the lease clock back to the previous batch. Either
+// way, the requests have no effect and are rejected with disk_full; only a retry of an earlier write may receive
+// outcome_unknown instead. The writer tries again on the next request, and the monitor may promote a standby that has
+// free space.
 //
-// The writer alone uses the newest state, without a lock. It takes the core's lock briefly for the queue, the tail,
-// the lease clock and the state machine, never while it executes a transaction or waits for the disk. So the control
-// loop can end the epoch between any two steps, and the writer checks hasEnded before it goes on. See
-// pkg/protocol/DESIGN.md, sections 4 and 10.
+// Only the writer accesses the latest state, so it needs no lock. The writer briefly acquires the core lock for the
+// queue, the tail, the lease clock and the state machine, but never holds it while executing a transaction or waiting
+// for the disk. The control loop can therefore end the epoch between any two steps, and the writer checks hasEnded
+// before continuing. See pkg/protocol/DESIGN.md, sections 4 and 10.
 
-// idOverhead is an upper bound for the bytes that the id of a transaction adds to its record.
+// idOverhead is an upper bound on the number of bytes that a transaction's request ID adds to its record.
 const idOverhead = 128
 
-// maxSlackBytes bounds the unused part of a batch's buffer, unless the records are larger. A large request that is
-// refused leaves a small record. The streams count only that, but would keep the whole buffer alive.
+// maxSlackBytes limits the unused capacity of a batch's buffer, unless the records themselves are larger. A large
+// request that is rejected leaves only a small record, and the streams would account for that record while pinning the
+// entire buffer.
 const maxSlackBytes = 512
 
-// errDeposed means that the writer's epoch has ended.
+// errDeposed indicates that the writer's epoch has ended.
 var errDeposed = errors.New("the primary was deposed")
 
-// write is a transaction or a record about leases, whose caller waits for the result. It is answered at most once, by
-// the goroutine that removes it from the queue or from its batch.
+// write is a pending transaction or lease record. It is completed at most once, by the goroutine that removes it from
+// the queue or from its batch.
 type write struct {
-	txn      *kv.Txn    // nil for a record about leases
-	renews   kv.LeaseID // the lease that such a record marks as renewed; 0 for a clock record
-	size     int        // the expected size of its record, without the header
+	txn      *kv.Txn    // nil for a lease record
+	renews   kv.LeaseID // lease that a renewal record marks as renewed; 0 for a lease checkpoint
+	size     int        // estimated record size, excluding the header
 	queuedAt time.Time
-	done     chan writeResult // has capacity 1, so that the answer never blocks
-	internal bool             // it comes from housekeeping, and has no caller
+	done     chan writeResult // buffered, so that responding never blocks
+	internal bool             // issued by housekeeping; has no caller
 
-	ctx    context.Context // of the caller; nil for a write that must not be dropped
+	ctx    context.Context // the caller's context; nil for a write that must not be dropped
 	caller quota.Caller
 	sender uint32 // see [store.NextRecord]
-	steps  int64  // the work of its evaluation
-	// evaluated receives how long the evaluation took. It has capacity 1, and is nil unless the write has the turn.
+	steps  int64  // evaluation cost
+	// evaluated receives the duration of the evaluation. It has capacity 1 and is nil unless the write holds the CPU
+	// slot.
 	evaluated chan time.Duration
 }
 
@@ -92,8 +94,8 @@ type writeResult struct {
 	err error
 }
 
-// outcomeUnknown returns the error for a write that may or may not be applied. Its text says how the client can find
-// out.
+// outcomeUnknown returns the error for a write that may or may not have been applied. The message tells the client how
+// to find out.
 func (w *write) outcomeUnknown(why string) error {
 	key := w.txn.ID.AsKey()
 	if key == "" {
@@ -107,14 +109,14 @@ func (w *write) outcomeUnknown(why string) error {
 	return err
 }
 
-// rejectAll answers requests that are in no batch with err.
+// rejectAll fails writes with err. They must not belong to a batch.
 func rejectAll(writes []*write, err error) {
 	for _, w := range writes {
 		w.done <- writeResult{err: err}
 	}
 }
 
-// journalSize returns how many bytes to reserve in the journal for the records of writes.
+// journalSize returns the journal space, in bytes, to reserve for writes.
 func journalSize(writes []*write) (n int) {
 	for _, w := range writes {
 		n += w.size + journal.RecordHeader
@@ -122,9 +124,8 @@ func journalSize(writes []*write) (n int) {
 	return n
 }
 
-// write queues a transaction and waits for its result. The wait does not end with ctx: the hold timeout bounds the waits
-// in the queue and for the commit, and to watch a context as well would cost more than the wait. But the writer drops
-// a write whose context has ended.
+// write queues a transaction and waits for its result. It does not select on ctx, which would cost more than the wait;
+// the request timeout bounds both queueing and commit. The writer does, however, drop a write whose context is done.
 func (p *primary) write(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	w := newWrite(t)
 	w.ctx, w.caller = ctx, access.CallerOf(ctx)
@@ -140,11 +141,12 @@ func (p *primary) write(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return res.txn, res.err
 }
 
-// senderOf returns the client whose share the stored answer of a write counts towards, if its id is of a session.
+// senderOf returns the client whose deduplication quota is charged for w, provided that its request ID belongs to a
+// session.
 //
-// The clients of root behind one process cannot be told apart here. If one of them could fill their share with
-// idempotency keys, all their writes would be refused. So the ids that processes make, which confirm earlier answers,
-// have a share of their own.
+// Root clients behind the same process are indistinguishable here. If one of them could fill their common quota with
+// idempotency keys, writes from all of them would be rejected. Process-generated IDs, which acknowledge earlier
+// responses, therefore have a separate quota.
 func senderOf(ctx context.Context, w *write) uint32 {
 	if !w.txn.ID.OfSession() {
 		return 0
@@ -153,10 +155,10 @@ func senderOf(ctx context.Context, w *write) uint32 {
 	if w.caller.Kind != quota.User && w.txn.ID.Lowest > 0 {
 		client = "the processes of root"
 	}
-	return kv.ID{Key: "any"}.ChosenBy(client).Client // ChosenBy hashes the name only for an id that has a key.
+	return kv.ID{Key: "any"}.ChosenBy(client).Client // ChosenBy hashes the name only if the ID has a key.
 }
 
-// enqueue adds a write to the queue and wakes the writer, or returns why the write is refused.
+// enqueue queues w and wakes the writer, or returns the reason for rejecting it.
 func (p *primary) enqueue(w *write) error {
 	core := p.core.lock()
 	defer core.unlock()
@@ -170,7 +172,7 @@ func (p *primary) enqueue(w *write) error {
 	return e.addToQueue(core, w)
 }
 
-// addToQueue adds a write to the queue and wakes the writer, unless the queue is full.
+// addToQueue queues w and wakes the writer, unless the queue is full.
 func (e *primaryEpoch) addToQueue(_ *lockedCore, w *write) error {
 	if err := e.queue.add(w); err != nil {
 		return err
@@ -179,7 +181,7 @@ func (e *primaryEpoch) addToQueue(_ *lockedCore, w *write) error {
 	return nil
 }
 
-// hasMinReplicas reports whether as many replicas are in sync as a write needs.
+// hasMinReplicas reports whether enough replicas are in sync to accept writes.
 func (p *primary) hasMinReplicas(core *lockedCore) bool {
 	return len(core.MapConfig().InSync) >= p.settings.minReplicas()
 }
@@ -190,7 +192,7 @@ func (p *primary) tooFewReplicasError(core *lockedCore) error {
 		len(core.MapConfig().InSync), p.settings.minReplicas())
 }
 
-// runWriter is the writer. It runs until the epoch ends or the journal fails.
+// runWriter runs the writer until the epoch ends or the journal fails.
 func (e *primaryEpoch) runWriter(ctx context.Context) {
 	e.opts.Log.Info().Uint64("epoch", uint64(e.epoch)).Stringer("position", e.opts.Journal.Last()).
 		Msg("taking over as primary")
@@ -209,7 +211,7 @@ func (e *primaryEpoch) runWriter(ctx context.Context) {
 		for {
 			internal := e.housekeeping()
 			if e.lastBatchShared {
-				// Under load, let callers that are about to queue a request run first. They share this batch.
+				// Under load, yield to callers that are about to queue a request, so that they can join this batch.
 				runtime.Gosched()
 			}
 			internal, size := e.planBatch(internal)
@@ -226,26 +228,26 @@ func (e *primaryEpoch) runWriter(ctx context.Context) {
 	}
 }
 
-// planBatch returns the internal writes of the next batch, and how many bytes to reserve for the whole batch. The size
-// is 0 if the writer has nothing to do, or must pause. It also seals the primary if a switchover waits for that, and
-// refuses all transactions while there are too few copies.
+// planBatch returns the internal writes of the next batch and the number of bytes to reserve for the entire batch. The
+// size is 0 if the writer has nothing to do or must pause. planBatch also quiesces the primary if a switchover is
+// pending, and rejects all transactions while too few replicas are in sync.
 //
-// The requests stay in the queue until the space is reserved. The disk may take long for that, and only requests in
-// the queue can time out meanwhile.
+// Requests remain queued until the space is reserved, because the reservation may block on the disk and only queued
+// requests can time out in the meantime.
 func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 	core := e.core.lock()
 	defer core.unlock()
 	if e.hasEnded(core) {
-		return nil, 0 // primary.end has answered the queue.
+		return nil, 0 // primary.end has already failed the queued writes.
 	}
 	behind := len(e.records.tail) >= maxUncommittedBatches ||
 		(e.uncommittedBytes >= minBufferBytes && e.uncommittedBytes >= e.published.memory.uncommittedLimit())
 	quiesceFollows := !behind && e.needsQuiesceCheckpoint(core)
 	switch {
 	case !quiesceFollows && e.tryQuiesce(core):
-		return nil, 0 // The primary is sealed. If no standby takes over, primary.reopen wakes the writer.
+		return nil, 0 // Quiesced. If no standby takes over, primary.reopen wakes the writer.
 	case behind:
-		return nil, 0 // The standbys are too far behind. At the next commit, primary.completeBatch wakes the writer.
+		return nil, 0 // Backpressure from lagging standbys. primary.completeBatch wakes the writer on the next commit.
 	case !e.hasMinReplicas(core):
 		e.rejectTxns(core, e.tooFewReplicasError(core))
 		internal = nil
@@ -260,13 +262,13 @@ func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 	return internal, size
 }
 
-// rejectTxns answers the transactions in the queue with err. Renewal records stay in it.
+// rejectTxns fails the queued transactions with err. Renewal records remain queued.
 func (e *primaryEpoch) rejectTxns(_ *lockedCore, err error) {
 	rejectAll(e.queue.remove(func(w *write) bool { return w.txn != nil }), err)
 }
 
-// measureBatch returns how many requests from the front of the queue make the next batch, and its size in the
-// journal. That size is at most limit. The first request may exceed maxBatchBytes. The caller holds the core's lock.
+// measureBatch returns the number of requests at the front of the queue that form the next batch, and the batch's
+// journal size, which is at most limit. The first request may exceed maxBatchBytes. The caller must hold the core lock.
 func (e *primaryEpoch) measureBatch(limit int) (n, size int) {
 	requestBytes := 0
 	for _, w := range e.queue.writes {
@@ -280,12 +282,12 @@ func (e *primaryEpoch) measureBatch(limit int) (n, size int) {
 	return n, size
 }
 
-// writeBatch reserves size bytes, evaluates the next requests, and appends their records. It reports whether the
-// writer can go on, which it can on a full disk.
+// writeBatch reserves size bytes, evaluates the next requests and appends their records. It reports whether the writer
+// can continue; a full disk does not stop it.
 func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	err := e.space.reserve(size)
-	// Internal writes come first, or clients that fill every batch would starve them. Their records are small, so
-	// they are never requeued.
+	// Internal writes go first, or clients that fill every batch would starve them. Their records are small, so they
+	// are never requeued.
 	taken, moreQueued := e.dequeue(size - journalSize(internal))
 	writes := append(internal, taken...)
 	if err != nil {
@@ -298,7 +300,7 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	}
 	e.lastBatchShared = len(writes) > 1
 	if len(writes) == 0 {
-		return true // The requests have timed out meanwhile, or the epoch has ended.
+		return true // The requests timed out in the meantime, or the epoch ended.
 	}
 	b, rest, err := e.evaluate(writes, make([]byte, journal.BatchHeaderSize, size))
 	if err != nil {
@@ -313,10 +315,10 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 		stopped.request.done <- writeResult{err: stopped.err}
 	}
 	b.interrupted = nil
-	state := b.state // From append on, other goroutines may change the batch.
+	state := b.state // Other goroutines may modify the batch once append is called.
 	err = e.append(b)
 	if e.space.markIfFull(err) {
-		// The batch was evaluated, but neither stored nor sent. Undo its effects.
+		// The batch was evaluated but neither stored nor sent. Roll it back.
 		e.latest = e.lastAppended.Map(e.opts.MaxBytes)
 		core := e.core.lock()
 		e.leaseClock.reconcile(e.latest, time.Now())
@@ -329,8 +331,7 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	return err == nil
 }
 
-// dequeue removes the requests of the next batch from the queue, as many as fit into limit bytes of the journal. It
-// reports whether it has left any.
+// dequeue removes the next batch of requests from the queue, up to limit journal bytes, and reports whether any remain.
 func (e *primaryEpoch) dequeue(limit int) (taken []*write, moreQueued bool) {
 	core := e.core.lock()
 	defer core.unlock()
@@ -342,8 +343,8 @@ func (e *primaryEpoch) dequeue(limit int) (taken []*write, moreQueued bool) {
 	return taken, len(e.queue.writes) > 0
 }
 
-// requeue prepares the queue after a batch that could not take all writes. It returns rest to the front, and moves the
-// caller that has cost most to the end.
+// requeue rearranges the queue after a batch that could not hold all writes. It puts rest back at the front and moves
+// the most expensive caller to the back.
 func (e *primaryEpoch) requeue(rest []*write, costliest quota.Caller) {
 	core := e.core.lock()
 	defer core.unlock()
@@ -358,23 +359,23 @@ func (e *primaryEpoch) requeue(rest []*write, costliest quota.Caller) {
 	e.wake.Notify()
 }
 
-// evaluatedWrite is a request with its result, which is held back until its batch is committed.
+// evaluatedWrite is a request and its result, which is withheld until the batch commits.
 type evaluatedWrite struct {
 	request  *write
-	err      error // why the transaction is refused, or nil
+	err      error // non-nil if the transaction was rejected
 	outcome  kv.Outcome
 	revision kv.Revision
-	wrote    bool // it has changed the map, in this attempt or an earlier one
-	repeated bool // its id was known, and this is the stored answer
+	wrote    bool // this or an earlier attempt modified the map
+	repeated bool // the response came from the deduplication cache
 }
 
-// evaluate executes transactions in order on the newest state, and returns their batch. It appends the records to
-// buf, whose first journal.BatchHeaderSize bytes are left for the batch's header. A record can be much larger than its
-// request, and a small request can be costly. So evaluate stops when the batch is full or has taken batchSteps, and
-// returns the remaining writes. An error means that the state is broken.
+// evaluate executes the writes in order against the latest state and returns the resulting batch. Records are appended
+// to buf, whose first journal.BatchHeaderSize bytes are reserved for the batch header. Because a record can be much
+// larger than its request and a small request can be expensive, evaluate stops once the batch is full or has consumed
+// batchSteps, and returns the remaining writes. An error means that the state is inconsistent.
 func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*write, err error) {
 	core := e.core.lock()
-	commit := e.records.publishedSeq(core) // These records carry it, for the standbys and for the next start.
+	commit := e.records.publishedSeq(core) // Stored in each record, for the standbys and for recovery.
 	core.unlock()
 	pos := protocol.Position{Epoch: e.epoch, Seq: e.latest.Position().Seq}
 	b = &batch{writes: make([]evaluatedWrite, 0, len(writes))}
@@ -404,7 +405,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		}
 		next := protocol.Position{Epoch: e.epoch, Seq: pos.Seq + 1}
 		if w.internal && w.txn.Then[0].Kind == kv.OpRevoke && !e.claimExpired(w.txn.Then[0].Lease, next.Seq) {
-			continue // The lease was renewed or has ended since housekeeping chose it.
+			continue // The lease was renewed or revoked after housekeeping selected it.
 		}
 		var v store.Evaluation
 		var err error
@@ -413,10 +414,10 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		if err != nil {
 			return nil, nil, fmt.Errorf("execute accepted transaction: %w", err)
 		}
-		if !w.internal { // Otherwise the end of many leases would leave no batch to the clients.
+		if !w.internal { // Otherwise mass lease expiry would starve clients.
 			steps += w.steps - before
 		}
-		if v.Interrupted { // Its answer shows nothing of the state, so it need not wait for a commit.
+		if v.Interrupted { // The response reveals no state, so it need not wait for a commit.
 			b.interrupted = append(b.interrupted, evaluatedWrite{request: w, err: v.Err})
 			continue
 		}
@@ -430,7 +431,7 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 				Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: kind, Payload: payload,
 			})
 		}
-		if v.Retry { // The record has only dropped expired answers, so the same write is evaluated again.
+		if v.Retry { // The record only evicted expired cache entries; evaluate the same write again.
 			i--
 			continue
 		}
@@ -455,16 +456,16 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 	return b, rest, nil
 }
 
-// append writes a batch to the journal, has it sent to the standbys, and syncs it.
+// append writes a batch to the journal, sends it to the standbys and syncs it.
 //
-// If the error is that of a full disk, the batch was not sent and is no part of the epoch, and its requests are
-// answered. After any other error the writer must stop.
+// After a disk-full error, the batch has not been sent, is not part of the epoch, and its requests have been failed.
+// After any other error, the writer must stop.
 func (e *primaryEpoch) append(b *batch) error {
 	empty := len(b.chunk.data) == 0
 	if err := e.registerBatch(b); err != nil || empty {
 		return err
 	}
-	// The journal calls release and then push between its write and its sync.
+	// The journal calls release and then push between the write and the fsync.
 	release := func(core *lockedCore) error { return e.releaseToStandbys(core, b) }
 	err := e.records.append(b, release, e.streams.push)
 	core := e.core.lock()
@@ -474,7 +475,7 @@ func (e *primaryEpoch) append(b *batch) error {
 		e.core.fail(err)
 		return err
 	case err != nil:
-		// The disk is full, or the epoch has ended. In the second case, primary.end has answered the requests.
+		// The disk is full or the epoch has ended. In the latter case, primary.end has already failed the requests.
 		e.inFlight, b.registeredAt = nil, time.Time{}
 		b.abandon(e.space.writeError(), "the disk filled up before the write was committed")
 		return err
@@ -488,9 +489,9 @@ func (e *primaryEpoch) append(b *batch) error {
 	return nil
 }
 
-// registerBatch registers a batch as uncommitted, unless the epoch has ended. From then on a timeout or the end of the
-// epoch can answer its requests, even while the writer waits for the disk. A batch without records goes directly to
-// the tail, where it waits for the commit of the batches before it.
+// registerBatch registers b as uncommitted unless the epoch has ended. From then on, a timeout or the end of the epoch
+// can fail its requests even while the writer is blocked on the disk. A batch without records goes straight to the
+// tail, where it waits for the preceding batches to commit.
 func (e *primaryEpoch) registerBatch(b *batch) error {
 	core := e.core.lock()
 	defer core.unlock()
@@ -508,13 +509,13 @@ func (e *primaryEpoch) registerBatch(b *batch) error {
 	return nil
 }
 
-// releaseToStandbys makes a written batch part of the epoch, unless that has ended. It reports the records to the
-// state machine, and gives them to the streams. They cannot be taken back afterwards.
+// releaseToStandbys makes a written batch part of the epoch unless the epoch has ended. It reports the records to the
+// state machine and hands them to the streams, after which they cannot be rolled back.
 func (e *primaryEpoch) releaseToStandbys(core *lockedCore, b *batch) error {
 	if e.hasEnded(core) {
 		return errDeposed
 	}
-	e.inFlight = nil // records.append adds it to the tail under this lock.
+	e.inFlight = nil // records.append adds the batch to the tail in this critical section.
 	e.uncommittedBytes += len(b.chunk.data)
 	now := time.Now()
 	if core.Primary().MarkActive(now) {
@@ -526,8 +527,8 @@ func (e *primaryEpoch) releaseToStandbys(core *lockedCore, b *batch) error {
 	return nil
 }
 
-// writeEpochStart appends the epoch-start, followed by the profile if the map is new. On a full disk it tries until
-// there is space. It reports whether the writer can go on.
+// writeEpochStart appends the epoch-start record, followed by the profile if the map is new. If the disk is full, it
+// retries until space is available. It reports whether the writer can continue.
 func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
 	pos := protocol.Position{Epoch: e.epoch, Seq: e.latest.Position().Seq + 1}
 	commit, fork := e.forkPayload()
@@ -538,11 +539,11 @@ func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
 	err := e.latest.ApplyEpochStart(pos, start.Payload)
 	if len(fork) > 0 {
 		core := e.core.lock()
-		// The override has made all leases final. Each runs once more, so that its holder notices in time.
+		// The forced failover made all leases final. Each gets one more full TTL, so that its holder notices in time.
 		e.leaseClock.restartAll(e.latest, time.Now())
 		core.unlock()
 	}
-	// The map also counts as new if an earlier primary has written nothing but its epoch-start.
+	// The map also counts as new if earlier primaries wrote nothing but their epoch-start.
 	if isNew := e.latest.MapTime() == 0 && e.latest.Profile() == nil; err == nil && isNew && e.opts.Profile != nil {
 		pos.Seq++
 		buf = journal.AppendRecord(buf, &journal.Record{
@@ -565,9 +566,9 @@ func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
 	return false
 }
 
-// forkPayload returns the published seq, and the payload of the epoch-start. The payload is empty except in the first
-// epoch-start after an override, which may have lost acknowledged writes. Then it names the last revision that is
-// certainly unchanged (see store.AppendFork).
+// forkPayload returns the published seq and the epoch-start payload. The payload is empty except in the first
+// epoch-start after a forced failover, which may have lost acknowledged writes. In that case it contains the last
+// revision known to be unchanged (see store.AppendFork).
 func (e *primaryEpoch) forkPayload() (commit protocol.Seq, payload []byte) {
 	core := e.core.lock()
 	defer core.unlock()

@@ -19,43 +19,43 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// records is this replica's copy of the map: the journal, and the state that results from it.
+// records holds this replica's data: the journal and the state derived from it.
 //
-// In both roles a record takes the same way. First append writes it to the journal and adds its batch to the tail.
-// When the commit seq has reached it, publish applies it and drops it from the tail. So the tail always has exactly
-// the records of the journal that come after the applied state, and readers never see a record that could be lost.
+// A record follows the same path in both roles. append writes it to the journal and adds its batch to the tail. Once
+// the commit seq reaches it, publish applies it and removes it from the tail. The tail therefore always contains
+// exactly the journal records that follow the applied state, and readers never see a record that could be lost.
 //
-// The roles differ in how a batch is applied. A primary has computed the state after the batch when it evaluated the
-// requests, and only publishes that state. A standby has just the encoded records, and replays them.
+// The roles differ in how they apply a batch. A primary has already computed the resulting state while evaluating the
+// requests, and simply publishes it. A standby has only the encoded records, which it replays.
 //
-// Only one goroutine at a time appends, cuts or installs: the writer of a primary, or the syncer of a standby.
-// Between two streams it is standby.follow.
+// Only one goroutine at a time appends, truncates or installs snapshots: the writer on a primary, the syncer on a
+// standby, or standby.follow between streams.
 type records struct {
 	opts      *Options
 	core      *core
 	space     *diskSpace
 	published *published
-	// onCommit is called for each committed batch, after its state is published.
+	// onCommit is called for each committed batch after its state is published.
 	onCommit func(*lockedCore, *batch)
-	// reportCorruption must be called with the error of each read of the journal. See [scrubber.report].
+	// reportCorruption must be called with the error from every journal read. See [scrubber.report].
 	reportCorruption func(error) bool
 
-	writtenBytes      atomic.Int64 // the growth of the journal since the snapshot that was loaded at the start
-	writtenAtSnapshot atomic.Int64 // the value of writtenBytes at the newest snapshot
-	snapshotSize      atomic.Int64 // the estimated size of the newest snapshot
+	writtenBytes      atomic.Int64 // journal growth since the snapshot loaded at startup
+	writtenAtSnapshot atomic.Int64 // value of writtenBytes at the latest snapshot
+	snapshotSize      atomic.Int64 // estimated size of the latest snapshot
 
 	largeReady wake.Notifier // wakes runLargeApplier when large is set
 
-	// The core's lock guards the fields below.
+	// The fields below are guarded by the core lock.
 	applied *store.ReadView // the published state
 	tail    []*batch        // the batches after applied, in order
-	// replay is the map to which encoded records are applied. If it is nil, it is made from applied when needed.
+	// replay is the map to which encoded records are applied. If nil, it is created lazily from applied.
 	replay *store.Map
-	large  *largeTxn // the large transaction that is being applied, or nil
+	large  *largeTxn // large transaction being applied, or nil
 }
 
-// load reads the snapshot and the journal. It applies the records that the disk shows to be committed, and leaves the
-// others in the tail. It returns the seq of the snapshot.
+// load reads the snapshot and the journal. It applies the records known from disk to be committed and leaves the rest
+// in the tail. It returns the snapshot's seq.
 func (r *records) load(core *lockedCore) (protocol.Seq, error) {
 	m, err := r.openSnapshot()
 	if err != nil {
@@ -78,7 +78,7 @@ func (r *records) load(core *lockedCore) (protocol.Seq, error) {
 		r.writtenBytes.Add(int64(len(data)))
 		next = end + 1
 	}
-	// A view is taken only at the end. After each view, the map must copy the nodes of its tree that it changes.
+	// Take a read view only at the end, because each one forces the map to copy the tree nodes it modifies next.
 	r.applied = m.ReadView()
 	r.published.set(core, r.applied)
 	return snapshot, nil
@@ -100,7 +100,7 @@ func (r *records) openSnapshot() (*store.Map, error) {
 	return m, nil
 }
 
-// reset replaces the state and the tail by the state of a snapshot, and publishes it.
+// reset replaces the state with the snapshot state m, clears the tail and publishes the result.
 func (r *records) reset(core *lockedCore, m *store.Map) {
 	m.LimitBytes(r.opts.MaxBytes)
 	r.applied, r.tail, r.replay, r.large = m.ReadView(), nil, m, nil
@@ -108,17 +108,17 @@ func (r *records) reset(core *lockedCore, m *store.Map) {
 	r.published.set(core, r.applied)
 }
 
-// errJournalFailed means that the journal cannot be used any more. The replica must end.
+// errJournalFailed indicates that the journal is no longer usable and the replica must stop.
 var errJournalFailed = errors.New("write the journal")
 
-// append writes a batch to the journal, adds it to the tail, and syncs it.
+// append writes a batch to the journal, adds it to the tail and syncs it.
 //
-// Both callbacks run between the write and the sync, when the disk can no longer be too full for the batch. First
-// accept is called with the core's lock. It reports the records to the state machine, or refuses them with an error.
-// Unless it refuses, accepted is called without the lock.
+// Both callbacks run between the write and the fsync, when the batch can no longer fail for lack of space. accept is
+// called first, with the core lock held, and either reports the records to the state machine or rejects them with an
+// error. If it succeeds, accepted is called without the lock.
 //
-// After errJournalFailed it is unknown whether the batch is in the journal. After any other error it is not: accept
-// has refused it, or the disk is full.
+// After errJournalFailed, the batch may or may not be in the journal. After any other error it is not: either accept
+// rejected it or the disk is full.
 func (r *records) append(b *batch, accept func(*lockedCore) error, accepted func()) error {
 	rejected := false
 	err := r.opts.Journal.Write(b.buf, func() error {
@@ -150,14 +150,13 @@ func (r *records) addToTail(b *batch, accept func(*lockedCore) error) error {
 	return nil
 }
 
-// publishedSeq returns the seq up to which readers see the records.
+// publishedSeq returns the seq of the last record visible to readers.
 //
-// At a primary this can be less than the commit seq, because only whole batches are published. The standbys are sent
-// this seq as the commit seq. Otherwise a read there could show a write that a later read at the primary does not
-// show.
+// On a primary it can trail the commit seq, because only whole batches are published. Standbys are sent this value as
+// the commit seq; otherwise a read on a standby could observe a write that a later read on the primary does not.
 func (r *records) publishedSeq(_ *lockedCore) protocol.Seq { return r.applied.Position().Seq }
 
-// publish applies the committed records, publishes the new state, and then answers the requests that waited for it.
+// publish applies the committed records, publishes the new state and then responds to the requests waiting for it.
 func (r *records) publish(core *lockedCore) {
 	if !r.canPublish(core) || r.large != nil {
 		return
@@ -167,16 +166,17 @@ func (r *records) publish(core *lockedCore) {
 	}
 }
 
-// canPublish reports whether the role allows new states to be published. Between two roles it does not, nor before a
-// new primary serves. After an override, the epoch-start gives new revisions to changes before it.
+// canPublish reports whether the current role may publish new states. It may not during a role transition or before a
+// new primary is serving, because after a forced failover the epoch-start assigns new revisions to the changes that
+// precede it.
 func (r *records) canPublish(core *lockedCore) bool {
 	return core.Role() == protocol.RoleStandby || core.Serving()
 }
 
-// apply applies the tail up to commit. It stops before a large transaction, and passes that to runLargeApplier.
+// apply applies the tail up to commit. It stops at a large transaction and hands it to runLargeApplier.
 func (r *records) apply(core *lockedCore, commit protocol.Seq) error {
 	before := r.applied.Position()
-	n := 0 // counts the batches that are applied completely
+	n := 0 // number of fully applied batches
 	var largeBatch *batch
 	for n < len(r.tail) {
 		err := r.applyBatch(r.tail[n], commit)
@@ -208,8 +208,8 @@ func (r *records) apply(core *lockedCore, commit protocol.Seq) error {
 	return nil
 }
 
-// applyBatch applies one batch. If the batch has a state, that is adopted once the whole batch is committed.
-// Otherwise its records up to commit are replayed, and the later ones stay in the batch.
+// applyBatch applies one batch. If the batch carries a precomputed state, that state is adopted once the whole batch is
+// committed. Otherwise its records up to commit are replayed, and the rest remain in the batch.
 func (r *records) applyBatch(b *batch, commit protocol.Seq) (err error) {
 	switch {
 	case b.state != nil && b.chunk.last <= commit:
@@ -223,26 +223,27 @@ func (r *records) applyBatch(b *batch, commit protocol.Seq) (err error) {
 	return err
 }
 
-// errLargeTxn means that the next record is a large transaction.
+// errLargeTxn indicates that the next record is a large transaction.
 var errLargeTxn = errors.New("next record is a large transaction")
 
-// largeTxn is a transaction that a standby applies without the core's lock. Nothing else is applied meanwhile.
+// largeTxn is a transaction that a standby applies without holding the core lock. Nothing else is applied in the
+// meantime.
 //
-// One transaction can delete a million keys. A standby that held the lock for that long would answer neither its
-// primary nor the monitors, and would be taken for dead.
+// A single transaction can delete a million keys. A standby that held the lock that long would respond to neither its
+// primary nor the monitors, and would be declared dead.
 type largeTxn struct {
 	batch *batch     // its first record is the transaction
-	state *store.Map // the state before it; runLargeApplier owns it until endLarge
+	state *store.Map // state before the transaction; owned by runLargeApplier until endLarge
 }
 
-// beginLarge passes the first record of a batch, and the replay map, to runLargeApplier.
+// beginLarge hands the first record of b and the replay map to runLargeApplier.
 func (r *records) beginLarge(_ *lockedCore, b *batch) {
 	r.large = &largeTxn{b, r.replay}
 	r.replay = nil
 	r.largeReady.Notify()
 }
 
-// runLargeApplier applies large transactions until ctx ends.
+// runLargeApplier applies large transactions until ctx is done.
 func (r *records) runLargeApplier(ctx context.Context) {
 	for {
 		select {
@@ -270,15 +271,15 @@ func (r *records) runLargeApplier(ctx context.Context) {
 	}
 }
 
-// endLarge publishes the state after a large transaction, and goes on with the tail. It discards that state if a
-// snapshot was installed or the role has changed meanwhile.
+// endLarge publishes the result of a large transaction and resumes applying the tail. It discards the result if a
+// snapshot was installed or the role changed in the meantime.
 func (r *records) endLarge(core *lockedCore, l *largeTxn, rec journal.Record, err error) {
 	if r.large != l {
 		return
 	}
 	r.large = nil
 	if !r.canPublish(core) {
-		return // The transaction is still in the tail, and will be applied again.
+		return // The transaction is still in the tail and will be reapplied.
 	}
 	if err == nil {
 		l.batch.chunk, err = l.batch.chunk.after(rec.Seq)
@@ -291,11 +292,11 @@ func (r *records) endLarge(core *lockedCore, l *largeTxn, rec journal.Record, er
 	r.publish(core)
 }
 
-// evaluateTail prepares the tail for a new primary: it gives each batch the state after it, as the writer does for
-// its own batches. It returns the newest state.
+// evaluateTail prepares the tail for a new primary by computing each batch's resulting state, as the writer does for
+// its own batches. It returns the latest state.
 //
-// The tail can have large transactions, so it is applied without the lock. That is safe because nothing else uses the
-// tail between two roles.
+// The tail may contain large transactions, so it is applied without the lock. This is safe because nothing else
+// accesses the tail during a role transition.
 func (r *records) evaluateTail() (latest *store.Map, err error) {
 	core := r.core.lock()
 	applied, tail, last := r.applied, r.tail, core.Last().Seq
@@ -311,8 +312,8 @@ func (r *records) evaluateTail() (latest *store.Map, err error) {
 	return latest, nil
 }
 
-// dropTailStates reduces the tail to its records, at the end of a primary's epoch. The states are of no use any more,
-// because the next primary may keep only a part of a batch.
+// dropTailStates strips the tail down to its records when a primary's epoch ends. The precomputed states are no longer
+// useful, because the next primary may keep only part of a batch.
 func (r *records) dropTailStates(_ *lockedCore) {
 	r.tail = slices.DeleteFunc(r.tail, func(b *batch) bool { return len(b.chunk.data) == 0 })
 	for _, b := range r.tail {
@@ -320,8 +321,9 @@ func (r *records) dropTailStates(_ *lockedCore) {
 	}
 }
 
-// truncate moves the records after commonEnd from the journal to a file, because the primary does not have them. If the
-// disk is too full for that file, or the records are corrupt, nothing changes. Any other error ends the replica.
+// truncate moves the records after commonEnd, which the primary does not have, from the journal to a quarantine file.
+// If there is no space for that file or the records are corrupt, nothing changes. Any other error is fatal to the
+// replica.
 func (r *records) truncate(commonEnd protocol.Seq) error {
 	core := r.core.lock()
 	last := core.Last()
@@ -353,7 +355,7 @@ func (r *records) truncate(commonEnd protocol.Seq) error {
 	return nil
 }
 
-// truncateTail returns the batches without the records whose seq is above after.
+// truncateTail returns tail without the records whose seq is greater than after.
 func truncateTail(tail []*batch, after protocol.Seq) ([]*batch, error) {
 	tail = slices.DeleteFunc(tail, func(b *batch) bool { return b.chunk.first > after })
 	if len(tail) == 0 {
@@ -365,8 +367,8 @@ func truncateTail(tail []*batch, after protocol.Seq) ([]*batch, error) {
 	return tail, err
 }
 
-// install replaces the journal and the state by a snapshot from the primary. The old journal stays until the whole
-// snapshot is read and verified.
+// install replaces the journal and the state with a snapshot from the primary. The old journal is retained until the
+// entire snapshot has been read and verified.
 func (r *records) install(body io.Reader) error {
 	committed := r.core.commitSeq()
 	var m *store.Map
@@ -396,31 +398,32 @@ func (r *records) install(body io.Reader) error {
 	return nil
 }
 
-// checkJournal ends the replica if its journal has become unusable.
+// checkJournal stops the replica if its journal has become unusable.
 func (r *records) checkJournal() {
 	if err := r.opts.Journal.Err(); err != nil {
 		r.core.fail(err)
 	}
 }
 
-// batch is a run of records that are written and synced together. At a primary it can be without records: none of its
-// requests changed anything.
+// batch is a sequence of records that are written and synced together. On a primary, a batch has no records if none of
+// its requests changed anything.
 type batch struct {
 	chunk chunk
-	buf   []byte // journal.BatchHeaderSize free bytes, followed by chunk.data; nil after the write
+	buf   []byte // journal.BatchHeaderSize bytes of headroom, then chunk.data; nil once written
 
-	// Only a primary sets the fields below.
-	state        *store.ReadView // the state after the batch; nil if it has no records
-	registeredAt time.Time       // when it began to wait for its commit; zero if it never did, or the disk refused it
-	// writes are the requests that are not answered yet. They are answered when all records up to chunk.last are
-	// committed. Refused requests wait too, because they were evaluated on a state with these records.
+	// The fields below are set only on a primary.
+	state        *store.ReadView // state after the batch; nil if it has no records
+	registeredAt time.Time       // when it started waiting for commit; zero if it never did or the disk rejected it
+	// writes are the requests awaiting a response, which is sent once all records up to chunk.last are committed.
+	// Rejected requests wait too, because they were evaluated against a state that includes those records.
 	writes  []evaluatedWrite
-	granted []kv.Lease // the leases that these requests have granted
-	// interrupted are the requests whose evaluation was interrupted. The writer answers them before it appends the batch.
+	granted []kv.Lease // leases granted by these requests
+	// interrupted are the requests whose evaluation was cut short. The writer responds to them before appending the
+	// batch.
 	interrupted []evaluatedWrite
 }
 
-// chunk is a run of encoded records with the seqs first to last, back to back.
+// chunk is a contiguous sequence of encoded records with seqs first through last.
 type chunk struct {
 	first, last protocol.Seq
 	data        []byte
@@ -440,7 +443,7 @@ func (c chunk) upTo(seq protocol.Seq) (chunk, error) {
 	return c, nil
 }
 
-// after returns the records after seq, which must not be above c.last.
+// after returns the records after seq, which must not exceed c.last.
 func (c chunk) after(seq protocol.Seq) (chunk, error) {
 	for c.first <= seq {
 		_, n, err := journal.ParseRecord(c.data)
@@ -452,8 +455,8 @@ func (c chunk) after(seq protocol.Seq) (chunk, error) {
 	return c, nil
 }
 
-// apply applies the records up to upTo to m, and returns the others. Unless allowLarge is set, it stops before a
-// large transaction with errLargeTxn.
+// apply applies the records through upTo to m and returns the rest. Unless allowLarge is set, it stops at a large
+// transaction and returns errLargeTxn.
 func (c chunk) apply(m *store.Map, upTo protocol.Seq, allowLarge bool) (rest chunk, err error) {
 	for len(c.data) > 0 && c.first <= upTo {
 		rec, n, err := journal.ParseRecord(c.data)
@@ -494,26 +497,25 @@ func applyRecord(m *store.Map, rec journal.Record) error {
 type published struct {
 	opts *Options
 	core *core
-	// view has only committed records. It is stored under the core's lock, and loaded without it.
+	// view reflects only committed records. It is stored under the core lock and loaded without it.
 	view     atomic.Pointer[store.ReadView]
 	notifier *notifier
 	memory   *memoryAccount
 
 	started      time.Time
-	recoveredSeq protocol.Seq // the end of the journal at the start
+	recoveredSeq protocol.Seq // end of the journal at startup
 
-	// The core's lock guards the fields below.
+	// The fields below are guarded by the core lock.
 	waiting []stateWaiter
 }
 
-// stateWaiter is a reader that waits until ready accepts the published state. The function is called with the core's
-// lock.
+// stateWaiter is a reader waiting for the published state to satisfy ready, which is called with the core lock held.
 type stateWaiter struct {
 	ready func(*store.ReadView) bool
 	done  chan struct{}
 }
 
-// set publishes a state, and wakes the readers and watchers that wait for it.
+// set publishes view and wakes the readers and watchers waiting for it.
 func (p *published) set(core *lockedCore, view *store.ReadView) {
 	p.opts.Siblings.changes.Add(1)
 	p.view.Store(view)
@@ -536,15 +538,15 @@ func (p *published) wakeReaders(_ *lockedCore) {
 	})
 }
 
-// header returns the header of an answer from a state.
+// header returns the header for a response served from view.
 func (p *published) header(view *store.ReadView) kv.Header {
 	h := view.Header()
 	h.Node = p.opts.Name
 	return h
 }
 
-// await waits until ready accepts the published state, and reports whether it does. It gives up after limit, or when
-// ctx or the replica ends.
+// await waits until the published state satisfies ready and reports whether it does. It gives up after limit, when ctx
+// is done or when the replica stops.
 func (p *published) await(ctx context.Context, limit time.Duration, ready func(*store.ReadView) bool) bool {
 	if ready(p.view.Load()) {
 		return true
@@ -571,21 +573,21 @@ func (p *published) await(ctx context.Context, limit time.Duration, ready func(*
 	return false
 }
 
-// awaitSeq waits until the record at seq is published, and reports whether it is.
+// awaitSeq waits until the record at seq is published and reports whether it was.
 func (p *published) awaitSeq(ctx context.Context, seq protocol.Seq, limit time.Duration) bool {
 	return p.await(ctx, limit, func(v *store.ReadView) bool { return v.Position().Seq >= seq })
 }
 
-// awaitRecovery waits until the records that the journal had at the start are published, but not beyond
-// recoveryTimeout after the start. Only the primary knows which of them are committed. Without the wait, a stale read
-// could show an older state than before the restart.
+// awaitRecovery waits until the records that were in the journal at startup are published, but no later than
+// recoveryTimeout after startup. Only the primary knows which of them are committed, so without this wait a stale read
+// could observe an older state than before the restart.
 func (p *published) awaitRecovery(ctx context.Context) {
 	if left := recoveryTimeout - time.Since(p.started); left > 0 {
 		p.awaitSeq(ctx, p.recoveredSeq, left)
 	}
 }
 
-// close releases the waiting readers, and takes the replica out of the counts of its siblings.
+// close releases waiting readers and removes the replica from the node-wide accounting.
 func (p *published) close(_ *lockedCore) {
 	for _, w := range p.waiting {
 		close(w.done)
@@ -599,21 +601,21 @@ func (p *published) close(_ *lockedCore) {
 type diskSpace struct {
 	opts *Options
 	core *core
-	// full is set when a write finds no space, and cleared when a reservation succeeds.
+	// full is set when a write runs out of space and cleared when a reservation succeeds.
 	full atomic.Bool
-	// smallFileBlocked is set while there is no space for a file that must be written first: the accepted epoch, or
-	// the records that are cut off. It keeps full set, even if the journal has space.
+	// smallFileBlocked is set while there is no space for a prerequisite file: the accepted epoch or the quarantined
+	// records. It keeps full set even if the journal has space.
 	smallFileBlocked atomic.Bool
-	// gone is set when the data directory was deleted, renamed or replaced. That counts as a disk that stays full.
-	// Reads go on, because the state in memory may be the last copy.
+	// gone is set if the data directory was deleted, renamed or replaced, which is treated as a permanently full disk.
+	// Reads are still served, because the in-memory state may be the last surviving replica.
 	gone atomic.Bool
 }
 
-// errGone wraps ENOSPC, so that all code that writes handles it as a full disk.
+// errGone wraps ENOSPC so that every write path treats it as a full disk.
 var errGone = fmt.Errorf("the journal was deleted, renamed or replaced: %w", syscall.ENOSPC)
 
-// reserve makes sure that the journal has space for n bytes, and updates full. It may wait for the disk. Any error
-// but a full disk ends the replica.
+// reserve ensures that the journal has space for n bytes and updates full. It may block on the disk. Any error other
+// than a full disk is fatal to the replica.
 func (d *diskSpace) reserve(n int) error {
 	if d.gone.Load() {
 		return errGone
@@ -632,8 +634,7 @@ func (d *diskSpace) reserve(n int) error {
 	return err
 }
 
-// markIfFull reports whether err means that the disk is full and the journal is still usable. If so, it calls
-// markFull.
+// markIfFull reports whether err indicates a full disk with the journal still usable. If so, it calls markFull.
 func (d *diskSpace) markIfFull(err error) bool {
 	if !disk.IsFull(err) || d.opts.Journal.Err() != nil {
 		return false
@@ -642,7 +643,7 @@ func (d *diskSpace) markIfFull(err error) bool {
 	return true
 }
 
-// markFull sets full. If it was not set, it logs err and has the monitors informed.
+// markFull sets full. If it was previously clear, markFull logs err and triggers a report to the monitors.
 func (d *diskSpace) markFull(err error) {
 	if !d.full.Swap(true) {
 		d.opts.Log.Error().Err(err).Msg("disk full, rejecting writes")
@@ -650,8 +651,8 @@ func (d *diskSpace) markFull(err error) {
 	}
 }
 
-// writeError returns the answer to a write while the disk is full. If the data directory is gone, its code lets the
-// write wait for the next primary.
+// writeError returns the error for a write while the disk is full. If the data directory is gone, the error code allows
+// the write to wait for the next primary.
 func (d *diskSpace) writeError() error {
 	if d.gone.Load() {
 		return problem.RetryLater(problem.NoPrimary,
