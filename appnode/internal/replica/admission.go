@@ -13,49 +13,50 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// This file keeps costly requests from taking the processors and the writer. A [store.Meter] counts the work of each
-// request in steps, and calls the request's method Pace when the free steps are used up. Small requests never get there.
+// This file implements admission control, which prevents expensive requests from monopolizing the CPUs and the writer.
+// A [store.Meter] counts each request's work in steps and calls the request's Pace method once its free steps are
+// exhausted. Small requests never reach that point.
 //
-// A read runs in its caller's goroutine. It waits for one of the node's turns for reads, and yields it to other callers
-// as it goes. It ends when its context does.
+// A read runs on its caller's goroutine. It acquires one of the node's CPU slots for reads and periodically yields it
+// to other callers. It is aborted when its context is done.
 //
-// A write runs in the writer, which must not wait for a turn: all other writes of the map would wait too. So the writer
-// stops a write that has none, before it has changed anything. The caller's goroutine waits for the node's one turn for
-// writes, and queues the write again. The writer then evaluates it without a pause, unless its caller has gone.
-// Afterwards the turn stays taken for as long again. So the small writes of a map wait for one costly write at most, and
-// have the writer for half of the time.
+// A write runs on the writer, which must not wait for a slot because that would block all other writes to the map.
+// Instead, the writer interrupts a write that holds no slot before it has modified anything. The caller's goroutine
+// acquires the node's single write slot and requeues the write, which the writer then evaluates to completion unless
+// the caller has canceled. Afterwards the slot remains held for as long as the evaluation took. A map's small writes
+// therefore wait for at most one expensive write, and get the writer half of the time.
 //
-// Reads and writes have separate turns, because a write cannot yield. See pkg/kv/DESIGN.md, section 7.
+// Reads and writes use separate slots because a write cannot yield. See pkg/kv/DESIGN.md, section 7.
 
-// Amounts of work, in the steps of a [store.Meter].
+// Work limits, in [store.Meter] steps.
 const (
-	// freeReadSteps is what a read may do without a turn. Thousands of reads can be runnable at once, so it is about
-	// what any request costs anyway.
+	// freeReadSteps is the work a read may perform without a CPU slot. Thousands of reads can be runnable concurrently,
+	// so it is roughly the baseline cost of any request.
 	freeReadSteps = 512
-	// freeWriteSteps is what a write may do without the turn: about a thousand puts. It can be higher than for reads,
-	// because a map evaluates only one write at a time, and [writeQueue] makes the callers alternate.
+	// freeWriteSteps is the work a write may perform without the CPU slot: about a thousand puts. It can be higher than
+	// the limit for reads because a map evaluates only one write at a time and [writeQueue] alternates between callers.
 	freeWriteSteps = 64_000
-	// batchSteps is the work after which a batch ends. It also bounds what a standby applies while it holds the core's
-	// lock. It takes about 10 ms.
+	// batchSteps is the work limit of a batch, about 10 ms. It also bounds how much a standby applies while holding the
+	// core lock.
 	batchSteps = 320_000
 )
 
-// maxSlotCooldown bounds how long the turn for writes stays taken after a write.
+// maxSlotCooldown limits how long the write slot remains held after a write.
 const maxSlotCooldown = 200 * time.Millisecond
 
-// readSlots returns how many costly reads may run at a time.
+// readSlots returns the number of expensive reads that may run concurrently.
 func readSlots() int { return max(1, runtime.GOMAXPROCS(0)/2) }
 
-// readWork is the work of one read. It implements [store.Pacer].
+// readWork meters one read. It implements [store.Pacer].
 type readWork struct {
 	meter   store.Meter
 	ctx     context.Context
 	slots   *quota.CPUSlots
-	timeout time.Duration  // of each wait for a turn
-	slot    *quota.CPUSlot // nil until the free steps are used up
+	timeout time.Duration  // for each wait for a slot
+	slot    *quota.CPUSlot // nil until the free steps are exhausted
 }
 
-// beginRead returns the work of a read. The caller must end it before it waits for anything but the core's lock.
+// beginRead starts metering a read. The caller must call end before blocking on anything other than the core lock.
 func (s *Siblings) beginRead(ctx context.Context, timeout time.Duration) *readWork {
 	w := &readWork{ctx: ctx, slots: s.readSlots, timeout: timeout}
 	w.meter = store.NewMeter(freeReadSteps, w)
@@ -71,15 +72,15 @@ func (w *readWork) Pace() (err error) {
 	return err
 }
 
-// on returns a view whose reads count as this work.
+// on returns a read view whose reads are charged to w.
 func (w *readWork) on(view *store.ReadView) store.MeteredReadView { return view.Metered(&w.meter) }
 
 func (w *readWork) end() { w.slot.Release() }
 
-// errNeedsSlot means that a write was stopped because it is costly. It never reaches a client.
+// errNeedsSlot indicates that a write was interrupted because it is expensive. It is never returned to a client.
 var errNeedsSlot = errors.New("expensive write requires the CPU slot")
 
-// writeWork is the work of the write that the writer evaluates. It implements [store.Pacer].
+// writeWork meters the write being evaluated. It implements [store.Pacer].
 type writeWork struct {
 	meter     store.Meter
 	write     *write
@@ -88,18 +89,18 @@ type writeWork struct {
 
 // Pace implements [store.Pacer].
 func (w *writeWork) Pace() error {
-	w.busySince.setNow() // A writer that makes progress is not stalled. A standby would need as long for the same write.
+	w.busySince.setNow() // A writer making progress is not stalled, and a standby would take just as long.
 	if !w.write.internal && !w.write.holdsSlot() {
 		return errNeedsSlot
 	}
 	return w.write.checkCaller()
 }
 
-// holdsSlot reports whether the caller of the write has the turn for costly writes.
+// holdsSlot reports whether the write's caller holds the CPU slot for expensive writes.
 func (w *write) holdsSlot() bool { return w.evaluated != nil }
 
-// checkCaller returns an error if the caller of the write has gone. Such a write can be dropped until it changes the
-// map: it has no record then, so a repetition with its id is new.
+// checkCaller returns an error if the write's caller has canceled. Such a write can be dropped as long as it has not
+// modified the map: it leaves no record, so a retry with the same ID is treated as a new request.
 func (w *write) checkCaller() error {
 	if w.ctx == nil || w.ctx.Err() == nil {
 		return nil
@@ -107,7 +108,7 @@ func (w *write) checkCaller() error {
 	return problem.RetryLater(problem.Overloaded, "request canceled before the request was applied")
 }
 
-// writeWithSlot waits for the turn for costly writes, and queues a stopped write again.
+// writeWithSlot acquires the CPU slot for expensive writes and requeues an interrupted write.
 func (p *primary) writeWithSlot(ctx context.Context, w *write) (*kv.TxnResult, error) {
 	slot, err := p.opts.Siblings.writeSlot.Acquire(ctx, w.caller, max(0, p.settings.requestTimeout()-time.Since(w.queuedAt)))
 	if err != nil {
@@ -118,7 +119,7 @@ func (p *primary) writeWithSlot(ctx context.Context, w *write) (*kv.TxnResult, e
 		slot.Release()
 		return nil, err
 	}
-	// The turn does not wait for the commit: a slow standby of one map would hold up the costly writes of all others.
+	// Do not hold the slot until commit, or one map's slow standby would block the expensive writes of all other maps.
 	var res writeResult
 	select {
 	case took := <-w.evaluated:
@@ -130,7 +131,7 @@ func (p *primary) writeWithSlot(ctx context.Context, w *write) (*kv.TxnResult, e
 	return res.txn, res.err
 }
 
-// execute evaluates the transaction of a write on the newest state, as [store.Map.Execute] does, and counts its work.
+// execute evaluates w's transaction against the latest state, like [store.Map.Execute], and meters its work.
 func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v store.Evaluation, _ []byte, err error) {
 	if err := w.checkCaller(); err != nil {
 		return store.Evaluation{Err: err, Interrupted: true}, buf, nil
@@ -147,16 +148,16 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v s
 		v, buf, err = e.latest.ExecuteMetered(&work.meter, w.txn, next, buf)
 	}
 	w.steps += work.meter.Steps()
-	work.write = nil // Otherwise the request would stay in memory until the next one.
+	work.write = nil // Don't pin the request until the next write.
 	if w.holdsSlot() && !v.Retry {
 		w.evaluated <- time.Since(start)
 	}
 	return v, buf, err
 }
 
-// isLarge reports whether a record that takes so many steps to apply must be marked as a large transaction. A standby
-// releases the core's lock for such a record. The steps add up, because a standby that is behind applies thousands of
-// records at once. With the lock, it would answer neither its primary nor the monitors meanwhile.
+// isLarge reports whether a record that takes the given number of steps to apply must be marked as a large transaction,
+// for which a standby releases the core lock. Steps accumulate across records, because a lagging standby applies
+// thousands at a time and could respond to neither its primary nor the monitors while holding the lock.
 func (e *primaryEpoch) isLarge(steps int64) bool {
 	e.stepsSinceLarge += steps
 	if e.stepsSinceLarge < batchSteps {

@@ -13,29 +13,31 @@ import (
 )
 
 const (
-	// FirstScrubDelay bounds the time from a start to the first scrub. Without it, a node that restarts more often
-	// than the interval would never scrub. Recovery is no substitute, because it may read from the page cache.
+	// FirstScrubDelay bounds the time from startup to the first scrub. Without it, a node that restarts more often than
+	// the scrub interval would never scrub. Recovery is no substitute, because it may read from the page cache.
 	FirstScrubDelay = time.Minute
 	// A failed repair is retried with exponential backoff between these delays.
 	minRepairDelay = time.Second
 	maxRepairDelay = time.Minute
 )
 
-// scrubber verifies the journal periodically, and repairs it from the state in memory, whoever found the corruption.
+// scrubber periodically verifies the journal and repairs it from the in-memory state, regardless of who detected the
+// corruption.
 //
-// A snapshot alone would repair nothing, because Trim keeps the active segment and Open verifies every segment. So a
-// repair starts a new segment, waits until all earlier records are applied, writes a snapshot, trims, and verifies
-// the result. The replica keeps its role and stays in sync throughout, because its memory may be the last intact copy.
+// A snapshot alone would repair nothing, because Trim keeps the active segment and Open verifies every segment. A
+// repair therefore rotates to a new segment, waits until all earlier records are applied, writes a snapshot, trims the
+// journal and verifies the result. The replica keeps its role and stays in sync throughout, because its memory may hold
+// the last intact state.
 type scrubber struct {
 	opts      *Options
 	snapshots *snapshots
 	found     wake.Notifier // wakes run when corruption is set
 
-	corruption atomic.Pointer[error] // why a repair is in progress; nil if none is
+	corruption atomic.Pointer[error] // cause of the repair in progress, or nil
 	completed  *timestamp            // when the journal was last found intact
 }
 
-// report starts a repair if err means that the journal is corrupt, and reports whether it does. It never blocks.
+// report reports whether err indicates journal corruption and, if so, starts a repair. It never blocks.
 func (s *scrubber) report(err error) bool {
 	if !journal.IsCorrupt(err) {
 		return false
@@ -73,7 +75,7 @@ func (s *scrubber) run(ctx context.Context) {
 	}
 }
 
-// verify verifies the journal. The replicas of a node do so one at a time, so the rate limit applies to the node.
+// verify verifies the journal. A node's replicas verify one at a time, so the rate limit applies to the whole node.
 func (s *scrubber) verify(ctx context.Context) error {
 	select {
 	case s.opts.Siblings.scrubSlot <- struct{}{}:

@@ -25,35 +25,36 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file has snapshots. They bound the journal, and fill a standby that cannot catch up from the journal.
+// This file implements snapshots, which bound the size of the journal and resync standbys that cannot catch up from it.
 //
-// A snapshot is the encoded published state. That state is committed and never changes, so it is encoded without a
-// lock, while writes go on. Each replica writes snapshots to its own disk, in any role, and then trims its journal.
+// A snapshot is the encoded published state. Because that state is committed and immutable, it is encoded without a
+// lock while writes continue. Every replica, whatever its role, writes snapshots to its own disk and then trims its
+// journal.
 //
-// Trimming all records up to the newest snapshot would be the obvious way. But a standby that was away for a moment
-// would then need the whole map. And under load, a standby that has loaded a snapshot would find the records after it
-// trimmed, and would begin again forever. So the journal is trimmed only up to the snapshot before the newest.
-// Records that a connected standby or a transfer (see retention) still needs stay longer, within a limit.
+// Trimming up to the latest snapshot would force a standby that was briefly unavailable to transfer the whole map.
+// Worse, under load a standby that had just installed a snapshot would find the subsequent records trimmed and would
+// start over forever. The journal is therefore trimmed only up to the previous snapshot. Records still needed by a
+// connected standby or a transfer (see retention) are retained longer, up to a limit.
 //
-// A standby fetches a snapshot with an HTTP request of its own. The primary encodes its published state directly into
-// the answer, and does not use its snapshot file. The standby keeps its old journal until the whole snapshot is
+// A standby fetches a snapshot with a separate HTTP request. The primary encodes its published state directly into the
+// response rather than sending its snapshot file. The standby keeps its old journal until the entire snapshot has been
 // verified (records.install).
 //
-// A transfer can resume after a break, which matters on a slow link. The primary keeps the state with which it began,
-// and a state always encodes to the same bytes. So the primary encodes it again, and skips what has arrived. That
-// needs no file and no buffer. The checksum at the end covers all parts.
+// Interrupted transfers are resumable, which matters on slow links. The primary pins the state with which the transfer
+// started, and encoding is deterministic, so it can encode the state again and skip the bytes already received. This
+// requires no file or buffer. The trailing checksum covers all parts.
 //
-// Skipping gigabytes can take longer than a standby waits for an answer. So the primary sends the status
-// 102 Processing meanwhile, and the standby begins its wait anew with each one.
+// Skipping gigabytes can take longer than the standby's response timeout, so the primary sends 102 Processing responses
+// in the meantime, each of which resets that timeout.
 
 const (
-	// snapshotCheckInterval is how often the growth of the journal is checked.
+	// snapshotCheckInterval is how often journal growth is checked.
 	snapshotCheckInterval = time.Second
-	// retentionFactor bounds the journal that is kept for standbys, as a multiple of thresholdBytes.
+	// retentionFactor limits the journal retained for standbys, as a multiple of thresholdBytes.
 	retentionFactor = 4
 )
 
-// snapshots writes snapshots to this disk, trims the journal, and sends snapshots to standbys.
+// snapshots writes local snapshots, trims the journal and sends snapshots to standbys.
 type snapshots struct {
 	opts      *Options
 	space     *diskSpace
@@ -62,15 +63,15 @@ type snapshots struct {
 	streams   *streams
 	writeLock chan struct{} // serializes write, which a repair also calls, so that positions only advance
 
-	// The goroutine of run owns the fields below.
-	latestSeq  protocol.Seq // the seq of the newest snapshot
-	trimBefore protocol.Seq // earlier records may be trimmed, unless a standby needs them
+	// The fields below are owned by the run goroutine.
+	latestSeq  protocol.Seq // seq of the latest snapshot
+	trimBefore protocol.Seq // earlier records may be trimmed unless a standby needs them
 }
 
-// run writes a snapshot whenever the journal has grown by thresholdBytes, until ctx ends. On a full disk it also
-// trims what was kept for standbys: the journal cannot grow there, so no further snapshot would do that.
+// run writes a snapshot whenever the journal has grown by thresholdBytes, until ctx is done. If the disk is full, it
+// also trims the records retained for standbys, because the journal cannot grow to trigger another snapshot.
 //
-// It calls onTick once a second, so that an idle map needs no second timer.
+// It calls onTick once per second, so that an idle map needs only one timer.
 func (s *snapshots) run(ctx context.Context, onTick func()) {
 	ticker := time.NewTicker(snapshotCheckInterval)
 	defer ticker.Stop()
@@ -95,20 +96,20 @@ func (s *snapshots) run(ctx context.Context, onTick func()) {
 			return
 		}
 		if err != nil {
-			// The journal still has all records. Try again after SnapshotBytes more, however large the map is.
+			// The journal still contains all records. Retry after another SnapshotBytes, regardless of the map's size.
 			s.records.writtenAtSnapshot.Add(s.opts.SnapshotBytes - s.thresholdBytes())
 			s.handleError(err, "failed to write snapshot")
 		}
 	}
 }
 
-// thresholdBytes returns how much the journal grows between two snapshots. It is at least the size of the last
-// snapshot, so that snapshots write no more bytes than the journal does, however large the map is.
+// thresholdBytes returns the journal growth between snapshots. It is at least the size of the last snapshot, so that
+// snapshots never write more bytes than the journal does, regardless of the map's size.
 func (s *snapshots) thresholdBytes() int64 {
 	return max(s.opts.SnapshotBytes, s.records.snapshotSize.Load())
 }
 
-// handleError logs err unless it is nil, and ends the replica if the journal has become unusable.
+// handleError logs a non-nil err and stops the replica if the journal has become unusable.
 func (s *snapshots) handleError(err error, message string) {
 	if err != nil {
 		s.opts.Log.Error().Err(err).Msg(message)
@@ -116,7 +117,7 @@ func (s *snapshots) handleError(err error, message string) {
 	}
 }
 
-// writeAndTrim writes a snapshot, and trims the journal before the previous one.
+// writeAndTrim writes a snapshot and trims the journal up to the previous snapshot.
 func (s *snapshots) writeAndTrim(ctx context.Context) error {
 	at, err := s.write(ctx)
 	if err != nil {
@@ -130,7 +131,7 @@ func (s *snapshots) writeAndTrim(ctx context.Context) error {
 	return nil
 }
 
-// write writes the published state to the disk as a snapshot, and returns its seq.
+// write writes the published state to disk as a snapshot and returns its seq.
 func (s *snapshots) write(ctx context.Context) (protocol.Seq, error) {
 	s.writeLock <- struct{}{}
 	defer func() { <-s.writeLock }()
@@ -148,7 +149,7 @@ func (s *snapshots) write(ctx context.Context) (protocol.Seq, error) {
 	return view.Position().Seq, nil
 }
 
-// meta describes a snapshot of view. The journal adds the boundaries.
+// meta returns the metadata for a snapshot of view. The journal adds the epoch boundaries.
 func (s *snapshots) meta(view *store.ReadView) journal.Meta {
 	return journal.Meta{
 		Cluster: s.opts.Cluster(), Map: s.opts.Map, Position: view.Position(), MapTime: view.MapTime(),
@@ -163,8 +164,8 @@ func (s *snapshots) trim() error {
 	return s.opts.Journal.Trim(s.retainFrom(s.trimBefore))
 }
 
-// retainFrom returns the oldest record to keep: seq, or an earlier one that a standby needs. A standby that is too far
-// behind is ignored, and so are all on a full disk.
+// retainFrom returns the oldest record to retain: seq, or an earlier record that a standby needs. Standbys that lag too
+// far are ignored, as are all standbys if the disk is full.
 func (s *snapshots) retainFrom(seq protocol.Seq) protocol.Seq {
 	if s.space.full.Load() {
 		return seq
@@ -178,14 +179,14 @@ func (s *snapshots) retainFrom(seq protocol.Seq) protocol.Seq {
 	return keep
 }
 
-// sizeOfSnapshot estimates the size of a snapshot of a state, in bytes.
+// sizeOfSnapshot estimates the size in bytes of a snapshot of view.
 func sizeOfSnapshot(view *store.ReadView) int64 {
 	_, history := view.History()
 	_, staged, _ := view.Stage()
 	return view.Bytes() + history + staged
 }
 
-// contextWriter is a writer that fails once ctx has ended. It interrupts the encoding of a large state.
+// contextWriter is a writer that fails once ctx is done, which makes encoding a large state cancelable.
 type contextWriter struct {
 	ctx context.Context
 	w   io.Writer
@@ -199,20 +200,20 @@ func (c contextWriter) Write(p []byte) (int, error) {
 	return c.w.Write(p)
 }
 
-// These query parameters and this header let the transfer of a snapshot resume.
+// Query parameters and header for resumable snapshot transfers.
 const (
-	paramStandby   = "standby"             // the standby's uuid; without it, no state is kept
-	paramTransfer  = "transfer"            // after a break: the value of headerTransfer
-	paramOffset    = "offset"              // after a break: how many bytes have arrived
-	headerTransfer = "Understudy-Transfer" // names the transfer
+	paramStandby   = "standby"             // the standby's UUID; without it, no state is pinned
+	paramTransfer  = "transfer"            // when resuming: the value of headerTransfer
+	paramOffset    = "offset"              // when resuming: the number of bytes received
+	headerTransfer = "Understudy-Transfer" // transfer ID
 )
 
-// snapshotStallTimeout is how long a standby may read nothing of a snapshot, for example because its disk stalls.
-// Without a limit, a frozen standby would keep the state and the journal here forever. A standby waits as long for
-// the first byte.
+// snapshotStallTimeout is how long a standby may go without reading any snapshot data, for example because its disk has
+// stalled. Without a limit, a frozen standby would pin the primary's state and journal forever. It is also the
+// standby's timeout for the first byte.
 const snapshotStallTimeout = 30 * time.Second
 
-// send sends the published state to a standby, or the rest of an interrupted transfer.
+// send sends the published state, or the remainder of an interrupted transfer, to a standby.
 func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	r, state, offset, err := s.openTransfer(req)
 	if err != nil {
@@ -232,13 +233,13 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	err = s.opts.Journal.StreamSnapshot(out, offset, s.meta(state), encode)
 	done(err)
 	if err != nil {
-		// The standby sees a snapshot without its end and asks again.
+		// The standby will see a truncated snapshot and retry.
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to send snapshot")
 	}
 }
 
-// openTransfer begins or resumes the transfer that a request asks for. The offset is the number of bytes that the
-// standby has already.
+// openTransfer starts or resumes the transfer requested by req. offset is the number of bytes the standby has already
+// received.
 func (s *snapshots) openTransfer(req *http.Request) (r *retention, state *store.ReadView, offset uint64, err error) {
 	query := req.URL.Query()
 	if !query.Has(paramTransfer) {
@@ -258,9 +259,9 @@ func (s *snapshots) openTransfer(req *http.Request) (r *retention, state *store.
 	return r, state, offset, nil
 }
 
-// awaitCompaction waits until the history fits into a standby that has less memory than this node. That standby's hello
-// has started the compaction. The wait ends long before the standby would give up, because a primary that cannot write
-// cannot compact.
+// awaitCompaction waits until the history fits on a standby that has less memory than this node. The standby's hello
+// has already triggered the compaction. The wait times out well before the standby would, because a primary that cannot
+// write cannot compact.
 func (s *snapshots) awaitCompaction(ctx context.Context, standby protocol.UUID) {
 	if _, smaller := s.published.memory.smallerHistory(standby); !smaller {
 		return
@@ -272,14 +273,15 @@ func (s *snapshots) awaitCompaction(ctx context.Context, standby protocol.UUID) 
 	})
 }
 
-// progressInterval is the time between two signs of progress while a primary skips the start of a snapshot. A standby
-// that does not know these signs takes the first for the start of the answer, and then waits only streamIdleTimeout.
+// progressInterval is the interval between interim responses while the primary skips the start of a snapshot. A standby
+// that does not support interim responses mistakes the first for the start of the final response, after which it waits
+// only streamIdleTimeout.
 const progressInterval = streamIdleTimeout / 4
 
-// snapshotResponse is an HTTP answer on which each write may take snapshotStallTimeout.
+// snapshotResponse is an HTTP response in which each write has a deadline of snapshotStallTimeout.
 type snapshotResponse struct {
 	w            http.ResponseWriter
-	started      bool // the first byte of the body is written
+	started      bool // the first body byte has been written
 	lastProgress time.Time
 }
 
@@ -290,7 +292,7 @@ func (a *snapshotResponse) Write(b []byte) (int, error) {
 	return a.w.Write(b)
 }
 
-// sendProgress sends an interim status, unless the answer has begun or the last one is recent.
+// sendProgress sends an interim response unless the final response has started or one was sent recently.
 func (a *snapshotResponse) sendProgress() {
 	if a.started || time.Since(a.lastProgress) < progressInterval {
 		return
@@ -301,12 +303,12 @@ func (a *snapshotResponse) sendProgress() {
 }
 
 func (a *snapshotResponse) extendDeadline() {
-	// The error is ignored: a ResponseWriter without deadlines has no connection, and does not block.
+	// Ignore the error: a ResponseWriter that does not support deadlines has no connection and cannot block.
 	_ = http.NewResponseController(a.w).SetWriteDeadline(time.Now().Add(snapshotStallTimeout))
 }
 
-// progressWriter takes the encoded state before its start is skipped, and shows progress on the answer. A timer
-// would also show progress if the encoder hung.
+// progressWriter receives the encoded state before any prefix is skipped, and sends interim responses as data flows. A
+// timer would keep signaling progress even if the encoder hung.
 type progressWriter struct {
 	w        io.Writer
 	response *snapshotResponse
@@ -318,15 +320,15 @@ func (p progressWriter) Write(b []byte) (int, error) {
 	return p.w.Write(b)
 }
 
-// errSnapshotFailed means that the primary's snapshot could not be fetched or installed.
+// errSnapshotFailed indicates that the primary's snapshot could not be fetched or installed.
 var errSnapshotFailed = errors.New("snapshot transfer failed")
 
-// errSnapshotInstalled is no failure. It ends an attempt to follow the primary, so that the next one asks for the
-// records after the snapshot.
+// errSnapshotInstalled is not a failure. It ends the current attempt to follow the primary, so that the next attempt
+// requests the records after the snapshot.
 var errSnapshotInstalled = errors.New("reconnecting with the snapshot installed")
 
-// fetchSnapshot replaces this copy by the primary's snapshot. It never returns nil: success is errSnapshotInstalled.
-// No syncer may be running.
+// fetchSnapshot replaces this replica's data with the primary's snapshot. It never returns nil; success is reported as
+// errSnapshotInstalled. The syncer must not be running.
 func (s *standby) fetchSnapshot(ctx context.Context, primary protocol.UUID, welcome welcomeMessage) error {
 	address, ok := s.opts.Address(primary)
 	if !ok {
@@ -355,7 +357,7 @@ func (s *standby) fetchFrom(ctx context.Context, address string) error {
 	return s.records.install(countingReader{d, s.opts.Metrics.fetchBytes})
 }
 
-// download reads a snapshot from the primary. It resumes after a break, which its reader does not notice.
+// download reads a snapshot from the primary, transparently resuming after interruptions.
 type download struct {
 	ctx     context.Context
 	standby *standby
@@ -363,12 +365,12 @@ type download struct {
 	address string
 
 	body          io.ReadCloser
-	id            string    // names the transfer; empty if the primary cannot resume it
-	offset        int64     // how many bytes have arrived
-	interruptedAt time.Time // when the present break began; zero if there is none
+	id            string    // transfer ID; empty if the primary cannot resume
+	offset        int64     // bytes received so far
+	interruptedAt time.Time // start of the current interruption; zero if there is none
 }
 
-// open requests the bytes that have not arrived.
+// open requests the bytes that have not been received yet.
 func (d *download) open() error {
 	o := d.standby.opts
 	query := url.Values{"map": {strconv.FormatUint(uint64(o.Map), 10)}, paramStandby: {string(o.Me.UUID)}}
@@ -387,7 +389,7 @@ func (d *download) open() error {
 	}
 	switch id := res.Header.Get(headerTransfer); {
 	case res.StatusCode != http.StatusOK:
-		body, _ := io.ReadAll(io.LimitReader(res.Body, 64<<10)) // Without a body, the status is enough.
+		body, _ := io.ReadAll(io.LimitReader(res.Body, 64<<10)) // The status suffices if the body is unreadable.
 		err = web.ParseError(res.StatusCode, res.Header, body)
 	case d.id != "" && id != d.id:
 		err = problem.Errorf(problem.NotFound, "a different process is listening at %s", d.address)
@@ -399,8 +401,8 @@ func (d *download) open() error {
 	return err
 }
 
-// progressContext returns the context for one request. After each sign of progress, the request waits for the answer
-// as long as at first. The transport reports such a sign on the goroutine that reads the connection.
+// progressContext returns the context for one request. Each interim response resets the request's first-byte timeout.
+// The transport invokes the callback on the goroutine that reads the connection.
 func (d *download) progressContext() context.Context {
 	var conn *deadlineConn
 	fault := fmt.Errorf("the snapshot was interrupted after %s, and the primary is preparing the rest",
@@ -415,7 +417,8 @@ func (d *download) progressContext() context.Context {
 	})
 }
 
-// Read implements [io.Reader]. A snapshot marks its own end, and its reader stops there. So even io.EOF is a break.
+// Read implements [io.Reader]. A snapshot is self-delimiting and its consumer stops at the end marker, so even io.EOF
+// is treated as an interruption.
 func (d *download) Read(b []byte) (int, error) {
 	for {
 		n, err := d.body.Read(b)
@@ -425,7 +428,7 @@ func (d *download) Read(b []byte) (int, error) {
 		}
 		d.offset += int64(n)
 		if n > 0 || err == nil {
-			return n, nil // If there was an error, the next read returns it again.
+			return n, nil // The next read will return any error again.
 		}
 		if err = d.resume(err); err != nil {
 			return 0, err
@@ -433,8 +436,8 @@ func (d *download) Read(b []byte) (int, error) {
 	}
 }
 
-// resume requests the rest of the snapshot after a break. It tries until the primary sends or refuses it, or
-// resumeTimeout has passed.
+// resume requests the remainder of an interrupted snapshot. It retries until the primary accepts or rejects the
+// request, or resumeTimeout elapses.
 func (d *download) resume(cause error) error {
 	_ = d.body.Close()
 	if d.id == "" || d.ctx.Err() != nil {
@@ -458,8 +461,8 @@ func (d *download) resume(cause error) error {
 	return cause
 }
 
-// dialSnapshot dials a connection whose reads time out. A transfer that stalls on a half-open connection must fail,
-// so that it can resume on a new one.
+// dialSnapshot dials a connection with read timeouts. A transfer that stalls on a half-open connection must fail so
+// that it can resume on a new one.
 func (s *standby) dialSnapshot(ctx context.Context, network, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.linkTimeout(streamIdleTimeout))
 	defer cancel()
@@ -470,13 +473,13 @@ func (s *standby) dialSnapshot(ctx context.Context, network, address string) (ne
 	return &deadlineConn{Conn: conn, timeout: s.linkTimeout(streamIdleTimeout)}, nil
 }
 
-// deadlineConn is a connection for one snapshot, with a deadline for each read. The first byte may take
-// snapshotStallTimeout, because the primary may have to sort a long history first. If the primary dies meanwhile, the
-// failover ends the role, and with it the wait.
+// deadlineConn is a snapshot connection that sets a deadline for each read. The first byte may take up to
+// snapshotStallTimeout, because the primary may first have to sort a long history. If the primary dies in the meantime,
+// the failover ends the role and cancels the wait.
 type deadlineConn struct {
 	net.Conn
 	timeout time.Duration
-	started bool // the first byte of the final answer has arrived
+	started bool // the first byte of the final response has arrived
 }
 
 // Read implements [net.Conn].

@@ -21,38 +21,38 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// This file has the chain, in which each standby gets the records from the standby before it, its predecessor. The
-// primary then sends each record once instead of once for each standby. See docs/topology.md.
+// This file implements the chain topology, in which each standby receives records from the standby before it, its
+// predecessor. The primary then sends each record once instead of once per standby. See docs/topology.md.
 //
-// Only records take this way. Each standby keeps its own stream to the primary for acknowledgements, confirms and the
-// commit seq, so the rules for a commit are the same as without a chain. If these passed along the chain too, one
-// slow standby would make all behind it look slow, and the primary would remove them all.
+// Only records travel along the chain. Each standby keeps its own stream to the primary for acknowledgements, confirms
+// and the commit seq, so the commit rules are the same as without a chain. If those were relayed too, one slow standby
+// would make all its successors appear slow, and the primary would remove them all.
 //
-// A standby always begins with records from the primary. If the configuration gives it a predecessor, it connects
-// there, and sends the primary frameFrom with 0. From then on the primary only announces new records. If announced
-// records do not arrive within chainTimeout, or the connection fails, the standby asks the primary for records again.
-// That happens before the primary would remove it. It tries the predecessor again after a growing delay.
+// A standby always starts by receiving records from the primary. If the configuration assigns it a predecessor, it
+// connects to that standby and sends the primary frameFrom with 0, after which the primary only announces new records.
+// If announced records do not arrive within chainTimeout, or the connection fails, the standby falls back to the
+// primary before the primary would remove it. It retries the predecessor with backoff.
 //
-// Both sources put their records into the stream's inbox, which drops duplicates and refuses gaps. That is safe only
-// if both send the records of one primary in one epoch. So a predecessor refuses the connection unless its own stream
-// has the same epochName.
+// Both sources feed the stream's inbox, which drops duplicates and rejects gaps. This is safe only if both deliver
+// records from the same primary in the same epoch, so a predecessor rejects the connection unless its own stream has
+// the same epochName.
 //
-// The goroutine of followChain watches the configuration, and runs one more that reads from the predecessor. At the
-// predecessor, the HTTP handler serveRelay sends from its inbox, without waiting for its disk.
+// The followChain goroutine watches the configuration and starts a second goroutine that reads from the predecessor. On
+// the predecessor, the HTTP handler serveRelay forwards records from the inbox without waiting for the local disk.
 
-// These are the query parameters with which a standby requests records from its predecessor.
+// Query parameters with which a standby requests records from its predecessor.
 const (
-	paramEpoch = "epoch" // as epochName returns it
-	paramFrom  = "from"  // the seq of the first record that is wanted
+	paramEpoch = "epoch" // as returned by epochName
+	paramFrom  = "from"  // seq of the first requested record
 )
 
 const (
-	// chainTimeout is how long records may take along the chain after the primary has announced them. The primary
-	// removes a standby that has not acknowledged them after 500 ms. So there is time to fall back, and a frozen or
-	// slow standby costs only its own copy.
+	// chainTimeout is how long records may take to arrive through the chain after the primary announces them. The
+	// primary removes a standby that has not acknowledged them within 500 ms, so there is time to fall back, and a
+	// frozen or slow standby causes only its own removal.
 	chainTimeout = 300 * time.Millisecond
-	// A standby waits for minChainDelay before it connects to a new predecessor. Each failure doubles the delay, up
-	// to maxChainDelay. A connection that has lasted for stableChainAge resets it.
+	// A standby waits minChainDelay before connecting to a new predecessor. Each failure doubles the delay, up to
+	// maxChainDelay. A connection that lasts for stableChainAge resets it.
 	minChainDelay  = time.Second
 	maxChainDelay  = 32 * time.Second
 	stableChainAge = 10 * time.Second
@@ -64,19 +64,19 @@ type predecessor struct {
 	conn net.Conn
 }
 
-// expect breaks the connection unless the announced records up to seq are in the inbox within chainTimeout.
+// expect aborts the connection unless the announced records up to seq reach the inbox within chainTimeout.
 func (p *predecessor) expect(seq protocol.Seq, in *inbox) {
 	if in.last() >= seq {
 		return
 	}
 	time.AfterFunc(chainTimeout, func() {
 		if in.last() < seq {
-			_ = p.conn.SetReadDeadline(time.Unix(1, 0)) // A deadline in the past ends readRecords.
+			_ = p.conn.SetReadDeadline(time.Unix(1, 0)) // A deadline in the past unblocks readRecords.
 		}
 	})
 }
 
-// upstream returns the replica that sends the records.
+// upstream returns the replica from which records are currently received.
 func (s *incomingStream) upstream() protocol.UUID {
 	if n := s.predecessor.Load(); n != nil {
 		return n.uuid
@@ -84,13 +84,13 @@ func (s *incomingStream) upstream() protocol.UUID {
 	return s.primary
 }
 
-// epochName identifies an epoch by its number and its primary's boot. The number alone could be that of another
-// history, for example in a copy of the cluster.
+// epochName identifies an epoch by its number and its primary's incarnation. The number alone could belong to a
+// different history, for example in a clone of the cluster.
 func epochName(epoch protocol.Epoch, primary protocol.ReplicaIncarnation) string {
 	return fmt.Sprintf("%d %s %s", epoch, primary.UUID, primary.Incarnation)
 }
 
-// followChain runs pullFrom whenever the configuration gives this standby a predecessor, until ctx ends.
+// followChain runs pullFrom whenever the configuration assigns this standby a predecessor, until ctx is done.
 func (s *standby) followChain(ctx context.Context, stream *incomingStream) {
 	for ctx.Err() == nil {
 		from := s.desiredPredecessor()
@@ -110,7 +110,8 @@ func (s *standby) followChain(ctx context.Context, stream *incomingStream) {
 	}
 }
 
-// desiredPredecessor returns the standby that should send the records, or "" if the primary should.
+// desiredPredecessor returns the standby that should relay records to this one, or "" if they should come from the
+// primary.
 func (s *standby) desiredPredecessor() protocol.UUID {
 	if !s.settings.chained.Load() {
 		return ""
@@ -124,9 +125,9 @@ func (s *standby) desiredPredecessor() protocol.UUID {
 	return ""
 }
 
-// pullFrom gets the records from another standby until ctx ends. After each failure it waits longer.
+// pullFrom receives records from another standby until ctx is done, retrying with backoff.
 func (s *standby) pullFrom(ctx context.Context, stream *incomingStream, from protocol.UUID) {
-	lastLogged := "" // The same error is logged only once.
+	lastLogged := "" // suppresses repeats of the same error
 	for delay := minChainDelay; wake.Sleep(ctx, delay) == nil; {
 		start := time.Now()
 		err := s.pullOnce(ctx, stream, from)
@@ -142,8 +143,8 @@ func (s *standby) pullFrom(ctx context.Context, stream *incomingStream, from pro
 	}
 }
 
-// pullOnce gets the records from another standby until the connection fails or ctx ends. Then it asks the primary to
-// send them again.
+// pullOnce receives records from another standby until the connection fails or ctx is done, and then asks the primary
+// to resume sending them.
 func (s *standby) pullOnce(ctx context.Context, stream *incomingStream, from protocol.UUID) error {
 	conn, in, err := s.dial(ctx, from, url.Values{
 		paramEpoch: {stream.epochName},
@@ -164,8 +165,8 @@ func (s *standby) pullOnce(ctx context.Context, stream *incomingStream, from pro
 	return errors.Join(err, stream.sendNumber(frameFrom, uint64(stream.inbox.last()+1)))
 }
 
-// readRecords puts the predecessor's records into the inbox until the connection ends. Unlike the stream's reader, it
-// waits if the syncer is behind.
+// readRecords adds the predecessor's records to the inbox until the connection is closed. Unlike the stream's reader,
+// it blocks if the syncer falls behind.
 func (s *standby) readRecords(stream *incomingStream, in *bufio.Reader) error {
 	for {
 		h, payload, err := frame.Read(in, nil)
@@ -182,7 +183,7 @@ func (s *standby) readRecords(stream *incomingStream, in *bufio.Reader) error {
 	}
 }
 
-// serveRelay serves the next standby of the chain: it passes on the records that arrive here.
+// serveRelay forwards incoming records to the next standby in the chain.
 func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	query := req.URL.Query()
 	next, err := strconv.ParseUint(query.Get(paramFrom), 10, 64)
@@ -197,7 +198,7 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 		web.WriteError(w, problem.RetryLater(problem.NotPrimary, "%s has no stream to relay for that epoch", s.opts.Name))
 		return
 	}
-	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The other side sends no frames.
+	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The peer sends no frames.
 	if frame.IsRejection(err) {
 		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to open relay connection")
 	}
@@ -208,7 +209,7 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
-		_, _ = in.ReadByte() // This returns when the connection ends.
+		_, _ = in.ReadByte() // Returns when the connection is closed.
 	}()
 	err = s.relayRecords(conn, gone, stream, protocol.Seq(next))
 	_ = conn.Close()
@@ -217,8 +218,8 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 		Msg("stopped relaying records")
 }
 
-// relayRecords sends the records of a stream to another standby, beginning at next. It returns when gone is closed,
-// the stream ends, or the records are no longer in memory.
+// relayRecords sends a stream's records to another standby, starting at next. It returns when gone is closed, the
+// stream ends or the records are no longer in memory.
 func (s *standby) relayRecords(conn net.Conn, gone <-chan struct{}, stream *incomingStream, next protocol.Seq) error {
 	for {
 		chunks, grown, err := stream.inbox.from(next)

@@ -13,44 +13,44 @@ import (
 	"understudy.example/pkg/store"
 )
 
-// This file has watches. They work in every role, because they read only the published state.
+// This file implements watches. They work in every role, because they read only the published state.
 //
-// A watcher has no queue of events. It keeps the revision that it has reached, and reads the later changes from the
-// history of the published state, in its caller's goroutine. Queueing each event for each watcher at the commit would
-// be the obvious way. But a commit would then take longer with every watcher, and a slow client would either need
-// unbounded memory or lose events. Here a slow watcher fails only if the history is compacted past its revision.
+// A watcher has no event queue. It tracks the revision it has reached and reads later changes from the published
+// history on its caller's goroutine. Queueing every event for every watcher at commit time would make commit latency
+// grow with the number of watchers, and a slow client would either need unbounded memory or lose events. In this
+// design, a slow watcher fails only if the history is compacted past its revision.
 //
-// A watcher that has read everything becomes idle, and the [notifier] wakes it.
+// A watcher that has caught up becomes idle until the [notifier] wakes it.
 //
-// The number of watchers has no limit here. Each protocol charges a watch to its caller's account before it opens one.
-// See pkg/kv/DESIGN.md, section 5.
+// This package does not limit the number of watchers. Each client protocol charges a watch to its caller's account
+// before opening it. See pkg/kv/DESIGN.md, section 5.
 
-// maxRunsPerScan bounds the runs of changes that are read from the history at once.
+// maxRunsPerScan limits the number of change runs read from the history in one call.
 const maxRunsPerScan = 256
 
-// errClosed means that the replica has ended.
+// errClosed indicates that the replica has stopped.
 var errClosed = errors.New("replica closed")
 
-// watcher implements [kv.Watcher]. It is for one goroutine.
+// watcher implements [kv.Watcher]. It is not safe for concurrent use.
 type watcher struct {
 	r       *Replica
-	request kv.WatchRequest // moves on with the events that are returned
+	request kv.WatchRequest // advances as events are returned
 	waiter  *waiter
-	// unread has the events that are read and not returned yet. The pointer is weak, because they keep the values of a whole
-	// part of the history in memory, and the caller is charged only for the event that it has got.
+	// unread holds events that have been read but not yet returned. The pointer is weak because the events pin the
+	// values of an entire section of the history, while the caller is charged only for the event it has received.
 	unread weak.Pointer[store.Events]
 	timer  *time.Timer
-	runs   []*store.Run // a buffer for collect
+	runs   []*store.Run // scratch buffer for collect
 }
 
-// Watch implements [kv.Service]. It refuses a revision that the map has not reached. The error's code is compacted if
-// changes of the range after that revision are no longer kept.
+// Watch implements [kv.Service]. It rejects a revision that the map has not reached, and fails with the code compacted
+// if changes to the range after that revision are no longer retained.
 func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
 	if err := w.Check(); err != nil {
 		return nil, err
 	}
 	if w.After > r.published.view.Load().Revision() {
-		// This replica may only be behind. A linearizable read shows what the map has reached.
+		// This replica may merely be lagging. A linearizable read reveals the map's current revision.
 		view, err := r.readState(ctx, kv.Linearizable, 0)
 		if err != nil {
 			return nil, err
@@ -60,7 +60,7 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 				"revision %s is in the future: the map is at %s", w.After, now)
 		}
 	}
-	after := max(w.After, kv.Empty) // No revision is older than the empty map.
+	after := max(w.After, kv.Empty) // No revision precedes the empty map.
 	work := r.beginRead(ctx)
 	after, err := work.on(r.published.view.Load()).Resume(w, after)
 	work.end()
@@ -79,7 +79,7 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 	return &watcher{r: r, request: resumed, waiter: waiter, timer: timer}, nil
 }
 
-// watchError translates errClosed into an error with which the client goes on at another node.
+// watchError translates errClosed into an error that makes the client resume on another node.
 func (r *Replica) watchError(err error) error {
 	if errors.Is(err, errClosed) {
 		return problem.RetryLater(problem.NoPrimary,
@@ -88,17 +88,18 @@ func (r *Replica) watchError(err error) error {
 	return err
 }
 
-// isDetached reports whether the replica gets no changes, because it neither is a serving primary nor follows one.
+// isDetached reports whether the replica receives no changes because it is neither a serving primary nor connected to
+// one.
 func (r *Replica) isDetached() bool { return !r.core.serving.Load() && !r.standby.connected.Load() }
 
-// Next implements [kv.Watcher]. An event has at most a page of changes, and keeps no others in memory.
+// Next implements [kv.Watcher]. Each event contains at most one page of changes and pins no others in memory.
 func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	w.timer.Reset(quiet)
 	defer w.timer.Stop()
 	var events store.Events
 	if unread := w.unread.Value(); unread != nil {
 		events = *unread
-	} else if w.unread != (weak.Pointer[store.Events]{}) { // The events were collected as garbage, and must be read again.
+	} else if w.unread != (weak.Pointer[store.Events]{}) { // The events were garbage collected; read them again.
 		w.r.published.notifier.setProgress(w.waiter, w.request.After, false)
 	}
 	for timedOut := false; ; {
@@ -116,7 +117,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 			}
 			continue
 		case w.waiter.progressDue.Swap(false) || timedOut:
-			// A replica without a primary gets no changes. Progress from it would hide that the watch is stuck.
+			// A detached replica receives no changes, so reporting progress would hide that the watch is stuck.
 			if w.r.isDetached() {
 				return kv.Event{}, problem.RetryLater(problem.NotPrimary,
 					"%s is not connected to a primary: resume on another node", w.r.opts.Name)
@@ -135,7 +136,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 	}
 }
 
-// take returns the first page of events that is new to the caller, if there is one. It leaves the rest in unread.
+// take returns the first page of events that the caller has not seen, if any, and leaves the rest in unread.
 func (w *watcher) take(events *store.Events) (next kv.Event, ok bool) {
 	for !ok && len(events.Found) > 0 {
 		next, events.Found[0] = events.Found[0].Split(kv.PageBytes)
@@ -152,12 +153,12 @@ func (w *watcher) take(events *store.Events) (next kv.Event, ok bool) {
 	default:
 		w.unread = weak.Make(new(*events))
 	}
-	next.Entries, next.Before = slices.Clone(next.Entries), slices.Clone(next.Before) // They share an array with the rest.
+	next.Entries, next.Before = slices.Clone(next.Entries), slices.Clone(next.Before) // Unshare the backing arrays.
 	return next, ok
 }
 
-// collect reads the next events after the revision at. If that reaches the end of the published state, the
-// watcher may become idle.
+// collect reads the next events after revision at. If it reaches the end of the published state, the watcher may become
+// idle.
 func (w *watcher) collect(ctx context.Context, at kv.Revision) (store.Events, error) {
 	if at > w.request.After {
 		w.request.After, w.request.Delivered = at, 0

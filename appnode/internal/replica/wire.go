@@ -11,28 +11,27 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// StreamProtocol names the protocol that a stream connection is upgraded to.
+// StreamProtocol is the protocol name to which a stream connection is upgraded.
 const StreamProtocol = "understudy-stream/2"
 
-// These are the types of a stream's frames. Each comment names the sender and the payload. Every frame also has an
-// epoch.
+// Stream frame types. Each comment gives the sender and the payload. Every frame also carries an epoch.
 const (
 	frameHello     frame.Type = 1  // standby: JSON helloMessage
 	frameWelcome   frame.Type = 2  // primary: JSON welcomeMessage
-	frameReject    frame.Type = 3  // either: JSON rejectMessage; it ends the connection
-	frameRecords   frame.Type = 4  // primary: encoded records, back to back
+	frameReject    frame.Type = 3  // either: JSON rejectMessage; terminates the connection
+	frameRecords   frame.Type = 4  // primary: concatenated encoded records
 	frameCommit    frame.Type = 5  // primary: the commit seq
-	frameConfirm   frame.Type = 6  // primary: number of a confirm round
+	frameConfirm   frame.Type = 6  // primary: read-index round number
 	frameAck       frame.Type = 7  // standby: durable up to this seq
-	frameConfirmed frame.Type = 8  // standby: answer to a confirm
+	frameConfirmed frame.Type = 8  // standby: response to a confirm
 	frameFault     frame.Type = 9  // standby: why it cannot store records, as text
-	frameFrom      frame.Type = 10 // standby: send records from this seq on; 0: another standby does
-	frameAnnounce  frame.Type = 11 // primary: records up to this seq are coming along the chain
-	frameMemory    frame.Type = 12 // standby: JSON usage of its other maps; only if the welcome has limits
+	frameFrom      frame.Type = 10 // standby: send records starting at this seq; 0 means use the chain
+	frameAnnounce  frame.Type = 11 // primary: records up to this seq will arrive through the chain
+	frameMemory    frame.Type = 12 // standby: JSON usage of its other maps; only if the welcome included limits
 )
 
-// helloMessage begins a standby's stream, and describes the standby's journal. It also carries the standby's newest
-// configuration. From that, a primary that is cut off from the monitors learns that it is deposed.
+// helloMessage opens a stream and describes the standby's journal. It also carries the standby's latest configuration,
+// from which a primary that is partitioned from the monitors learns that it has been deposed.
 type helloMessage struct {
 	V           int                  `json:"v"`
 	Cluster     string               `json:"cluster"`
@@ -46,8 +45,8 @@ type helloMessage struct {
 	Memory      wire.MemoryLimits    `json:"memory,omitzero"`
 }
 
-// welcomeMessage accepts a hello. The two journals are equal up to CommonEnd. If Snapshot is set, the primary cannot
-// send the records after that, and the standby must fetch a snapshot.
+// welcomeMessage accepts a hello. The two journals match up to CommonEnd. If Snapshot is set, the primary cannot send
+// the subsequent records, and the standby must fetch a snapshot.
 type welcomeMessage struct {
 	V         int               `json:"v"`
 	CommonEnd protocol.Seq      `json:"part"`
@@ -55,7 +54,7 @@ type welcomeMessage struct {
 	Memory    wire.MemoryLimits `json:"memory,omitzero"`
 }
 
-// rejectMessage ends a stream. It has the reason, and may have the sender's newest configuration.
+// rejectMessage terminates a stream. It carries the reason and, optionally, the sender's latest configuration.
 type rejectMessage struct {
 	V      int                 `json:"v"`
 	Code   problem.Code        `json:"code"`
@@ -63,7 +62,7 @@ type rejectMessage struct {
 	Config *protocol.MapConfig `json:"record,omitempty"`
 }
 
-// encodeJSON returns a frame whose payload is v as JSON.
+// encodeJSON returns a frame whose payload is the JSON encoding of v.
 func encodeJSON(t frame.Type, epoch protocol.Epoch, v any) []byte {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -72,7 +71,7 @@ func encodeJSON(t frame.Type, epoch protocol.Epoch, v any) []byte {
 	return frame.Append(nil, t, epoch, b)
 }
 
-// parseHello reads and checks a standby's first frame.
+// parseHello decodes and validates a standby's first frame.
 func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, error) {
 	var m helloMessage
 	if h.Type != frameHello {
@@ -94,8 +93,8 @@ func (o *Options) parseHello(h frame.Header, payload []byte) (helloMessage, erro
 	return m, nil
 }
 
-// handleRejection returns the error in a frame with which the other side ends a stream. It passes the frame's
-// configuration to the control loop. A frame of any other type is an error too.
+// handleRejection returns the error carried by the peer's reject frame and passes the frame's configuration to the
+// control loop. A frame of any other type is also an error.
 func (c *core) handleRejection(h frame.Header, payload []byte) error {
 	var m rejectMessage
 	if h.Type != frameReject || json.Unmarshal(payload, &m) != nil {
