@@ -144,7 +144,7 @@ func TestSnapshotsThatAreNotInstalled(t *testing.T) {
 	for name, change := range map[string]func(m *journal.Meta){
 		"belongs to cluster other": func(m *journal.Meta) { m.Cluster = "other" },
 		"before commit seq":        func(*journal.Meta) {},
-		"the state is damaged":     func(*journal.Meta) {},
+		"corrupt state":            func(*journal.Meta) {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
@@ -159,7 +159,7 @@ func TestSnapshotsThatAreNotInstalled(t *testing.T) {
 				change(&meta)
 				var snapshot bytes.Buffer
 				encode := view.EncodeTo
-				if name == "the state is damaged" {
+				if name == "corrupt state" {
 					encode = func(w io.Writer) error { // with a right checksum, as by a primary that has written it wrong
 						_, err := w.Write([]byte{2, 99, 0})
 						return err

@@ -13,7 +13,7 @@ import (
 // This file keeps the combined deduplication caches of all maps within each member's memory budget.
 //
 // A map caches the response to every write that carries a request ID, so that a retried write is applied only once (see
-// pkg/store/idbudget.go). Cache usage is accounted in the same way as map sizes (see memory.go). The budget is shared
+// pkg/store/dedup_budget.go). Cache usage is accounted in the same way as map sizes (see memory.go). The budget is shared
 // rather than partitioned, because a fixed share would starve one busy map among hundreds: any map may use whatever the
 // others leave free. Two rules keep this fair. A client's entries in all maps count toward its quota, and a map evicts
 // expired entries even if it receives no writes.

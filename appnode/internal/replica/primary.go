@@ -350,8 +350,8 @@ func (e *primaryEpoch) enterRound(core *lockedCore) (_ *readIndexRound, started 
 	return round, started
 }
 
-// scheduleRound sets roundTimer if requests are waiting for a round that has not started. A running timer is never
-// stopped or moved: on a fast link nearly every round starts before it fires, and resetting it each time costs CPU.
+// scheduleRound arms roundTimer if requests are waiting for a round that has not started. A running timer is never
+// stopped or reset: on a fast link nearly every round starts before it fires, and resetting it each time costs CPU.
 func (p *primary) scheduleRound(core *lockedCore) {
 	if p.roundTimerSet {
 		return
