@@ -88,7 +88,7 @@ func TestFlagsOfBackups(t *testing.T) {
 		"requires --reason TEXT": {"backup", "restore", "f", "--force"},
 		"require --force":        {"backup", "restore", "f", "--confirm-stopped"},
 		"--from requires --map":  {"backup", "restore", "f", "--from", "a"},
-		"no name for a map":      {"backup", "restore", "f", "--map", "a/b"},
+		"not a valid map name":   {"backup", "restore", "f", "--map", "a/b"},
 		"--map is empty":         {"backup", "restore", "f", "--map", "", "--replace"},
 	} {
 		_, err := parseWords(args, noEnv)

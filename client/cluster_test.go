@@ -209,7 +209,7 @@ func TestSettings(t *testing.T) {
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings()})
 	r := f.run(t, "config", "list")
 	require.Zero(t, r.code, r.errors)
-	require.Contains(t, r.out, "SETTING             VALUE    MEANING\nwant-copies         2        wanted copies of a map\n")
+	require.Contains(t, r.out, "SETTING             VALUE    MEANING\nwant-copies         2        replication factor: replicas per map\n")
 	f.on("GET /v1/cluster", wire.Cluster{})
 	require.Contains(t, f.run(t, "config", "list").errors, "has no cluster state yet")
 	for set, why := range map[string]string{
@@ -239,16 +239,16 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 		{[]string{"status", "--to", "app2"}, "unknown flag"},
 		{[]string{"switchover", "--force"}, "unknown flag"},
 		{[]string{"failover", "--force", "--to", "app2"}, "--reason TEXT"},
-		{[]string{"switchover", "--reason", strings.Repeat("a", 1001)}, "--reason: the reason has 1001 bytes, and at most 1000 are possible"},
-		{[]string{"switchover", "--reason", "a\nb"}, "one line of text"},
+		{[]string{"switchover", "--reason", strings.Repeat("a", 1001)}, "--reason: the reason is too long: 1001 bytes, limit 1000"},
+		{[]string{"switchover", "--reason", "a\nb"}, "not a single line"},
 		{[]string{"failover", "--force", "--reason", "r"}, "--to NAME"},
 		{[]string{"failover", "--confirm-stopped"}, "--force"},
 		{[]string{"failover", "--discard", "far"}, "--discard needs"},
-		{[]string{"failover", "--discard", "far,"}, "no name for a node"},
+		{[]string{"failover", "--discard", "far,"}, "not a valid node name"},
 		{[]string{"cluster", "recover", "--to", "app1"}, "--reason TEXT"},
 		{[]string{"cluster", "recover", "--to", "", "--reason", "lost"}, "--to is empty"},
 		{[]string{"cluster", "recover"}, "--reason TEXT"},
-		{[]string{"map", "create", "a b"}, `"a b" is no name for a map`},
+		{[]string{"map", "create", "a b"}, `"a b" is not a valid map name`},
 		{[]string{"map", "delete", "orders"}, "deletes all data in map orders: confirm with --yes orders"},
 		{[]string{"map", "delete", "orders", "--yes", "order"}, "confirm with --yes orders"},
 		{[]string{"map", "create", "orders", "--yes", "orders"}, "unknown flag"},

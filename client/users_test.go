@@ -33,7 +33,7 @@ func TestALoginIsWholeOrRefused(t *testing.T) {
 		says string
 		args []string
 	}{
-		{`"" is no right`, []string{"user", "add", "ann"}},
+		{`"" is not a valid permission`, []string{"user", "add", "ann"}},
 		{"choose another name", []string{"user", "add", "root", "--can", "read"}},
 		{"unknown flag", []string{"user", "list", "--can", "read"}},
 		{"--user requires --password-file", []string{"status", "--user", "ann"}},

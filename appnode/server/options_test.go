@@ -42,7 +42,7 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		says   string // "": it is accepted
 	}{
 		{func(o *Options) { o.Name = name }, ""},
-		{func(o *Options) { o.Name = name + "n" }, "is no name for a node: use 1 to 63 letters"},
+		{func(o *Options) { o.Name = name + "n" }, "is not a valid node name: use 1 to 63 letters"},
 		{func(o *Options) { o.Advertise = host + ":65535" }, ""},
 		{func(o *Options) { o.Advertise = host + "h:1" }, "with a host of up to 253 letters"},
 		{func(o *Options) { o.Monitors = []string{host + ":1"} }, ""},

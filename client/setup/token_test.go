@@ -43,7 +43,7 @@ func TestWrongTokens(t *testing.T) {
 		Token{Monitors: monitors}.Text():         "the secret in the token",
 		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b\nX=y"}}.Text(): "is not a valid bucket URL",
 		Token{Secret: secret, Monitors: monitors, Bucket: Bucket{URL: "https://s/b"}}.Text():      "must contain the access key ID",
-		Token{Secret: secret, Monitors: []string{"a:1\nX=y"}}.Text():                              "is no address",
+		Token{Secret: secret, Monitors: []string{"a:1\nX=y"}}.Text():                              "is not a valid address",
 		Token{Secret: secret, Monitors: monitors, VIP: "::2@$(id)"}.Text():                        "invalid virtual IP",
 	} {
 		_, err := ParseToken(text)

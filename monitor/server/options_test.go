@@ -57,11 +57,11 @@ func TestPeersAreReadAndChecked(t *testing.T) {
 		"--peers has m1 at 127.0.0.2:8080, but --listen is 127.0.0.1:8080": func(o *Options) {
 			o.Peers = []Peer{{Name: "m1", Address: "127.0.0.2:8080"}}
 		},
-		"is not of the form host:port":     func(o *Options) { o.Peers = []Peer{{Name: "m1", Address: "h1"}} },
-		"is listed twice":                  func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m2", Address: "h3:1"}) },
-		"m3=h2:8080 is listed":             func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m3", Address: "h2:8080"}) },
-		"\"m@3\" is no name for a monitor": func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m@3", Address: "h3:1"}) },
-		"needs a data director":            func(o *Options) { o.Data = "" },
+		"is not of the form host:port":        func(o *Options) { o.Peers = []Peer{{Name: "m1", Address: "h1"}} },
+		"is listed twice":                     func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m2", Address: "h3:1"}) },
+		"m3=h2:8080 is listed":                func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m3", Address: "h2:8080"}) },
+		"\"m@3\" is not a valid monitor name": func(o *Options) { o.Peers = append(o.Peers, Peer{Name: "m@3", Address: "h3:1"}) },
+		"needs a data director":               func(o *Options) { o.Data = "" },
 	} {
 		bad := o
 		bad.Peers = append([]Peer(nil), o.Peers...)
@@ -84,7 +84,7 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		says   string // "": it is accepted
 	}{
 		{func(o *Options) { o.Name = name }, ""},
-		{func(o *Options) { o.Name = name + "m" }, "is no name for a monitor: use 1 to 63 letters"},
+		{func(o *Options) { o.Name = name + "m" }, "is not a valid monitor name: use 1 to 63 letters"},
 		{func(o *Options) { o.Advertise = host + ":65535" }, ""},
 		{func(o *Options) { o.Advertise = host + "h:1" }, "with a host of up to 253 letters"},
 		{func(o *Options) { o.Listen = host + "h:1" }, "with a host of up to 253 letters"},

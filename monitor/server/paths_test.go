@@ -81,7 +81,7 @@ func TestBadMessages(t *testing.T) {
 		}
 	}
 	for part, words := range map[string]string{
-		"app1": "is no name for a node", "u1": "which data directory", "1-aa": "which data directory", "127.0.0.1:8081": "is no address",
+		"app1": "is not a valid node name", "u1": "invalid data directory", "1-aa": "invalid data directory", "127.0.0.1:8081": "is not a valid address",
 	} {
 		for _, wrong := range []string{"", strings.Repeat("1-a", 100), `1-\u0000`} {
 			body := strings.Replace(beat, part, wrong, 1)

@@ -99,7 +99,7 @@ func (c MapConfig) Upstream(standby UUID) UUID {
 func (c MapConfig) CheckVisible() error {
 	if c.Hidden {
 		return problem.Errorf(problem.NoSuchMap,
-			"there is no map %q yet: its restore has not ended. If that was interrupted, repeat it", c.Name)
+			"there is no map %q yet: its restore has not finished. If it was interrupted, run it again", c.Name)
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func (c MapConfig) CheckPossible(now time.Time) error {
 		return nil
 	}
 	return problem.Errorf(problem.BadRequest,
-		"the record of map %d has epoch %d and version %d, which no cluster reaches", c.Map, c.Epoch, c.Version)
+		"invalid configuration of map %d: epoch %d or version %d is out of range", c.Map, c.Epoch, c.Version)
 }
 
 // Clone returns a copy that shares no slice or map with c, and so may be modified.

@@ -24,7 +24,7 @@ func orderMutants() []mutant.Mutant {
 		mutant.One("a primary that is well keeps its place before a full disk", "failover/admin.go", `err != nil && f.cause == ""`, "err != nil && false"),
 		// The seal.
 		mutant.One("a seal ends in time", "replication/quiesce.go", "now.Sub(p.quiesce.since) >= p.limits.QuiesceTimeout", "false"),
-		mutant.One("a newer record ends a seal", "replication/insync.go", "\tp.reopen(\"the map's record has changed\")\n", ""),
+		mutant.One("a newer record ends a seal", "replication/insync.go", "\tp.reopen(\"the map configuration has changed\")\n", ""),
 		mutant.One("a primary is sealed only when everything is committed", "replication/quiesce.go", "!p.quiesce.reported && p.last.Seq == p.commit", "!p.quiesce.reported"),
 		mutant.One("no standby is added during a seal", "replication/insync.go", "case p.Quiesced():", "case false:"),
 		// Copies of a directory.

@@ -127,14 +127,14 @@ func (n NodeReport) LongestBusy() time.Duration {
 func (n NodeReport) CheckPossible(now time.Time) error {
 	if !IsPossible(n.Generation.Count, now) {
 		return problem.Errorf(problem.BadRequest,
-			"%s reports stamp %d of the registry, which no cluster reaches: stop it, remove stamp.json from its data directory, and start it again",
+			"%s reports registry generation %d, which is out of range: stop it, remove stamp.json from its data directory, and start it again",
 			n.Name, n.Generation.Count)
 	}
 	for _, replica := range n.Maps {
 		if !IsPossible(replica.Epoch, now) || !IsPossible(replica.Version, now) ||
 			!IsPossible(replica.Position.Epoch, now) || !IsPossible(replica.Commit.Epoch, now) {
 			return problem.Errorf(problem.BadRequest,
-				"%s reports epoch %d, version %d and position %s of map %d, which no cluster reaches: start it again, and if that does not help, with an empty data directory",
+				"%s reports epoch %d, version %d and position %s of map %d, which are out of range: restart it, and if that does not help, use an empty data directory",
 				n.Name, replica.Epoch, replica.Version, replica.Position, replica.Map)
 		}
 	}

@@ -96,9 +96,9 @@ func (s Settings) Validate() error {
 	case s.ReplaceAfter > Duration(maxReplaceAfter):
 		return fmt.Errorf("replace-after %s is too long: at most 8760h, or 0s for never", s.ReplaceAfter)
 	case s.Reads != "" && s.Reads != ReadsPrimary && s.Reads != ReadsSpread:
-		return fmt.Errorf("reads %q is not known: %s or %s", s.Reads, ReadsPrimary, ReadsSpread)
+		return fmt.Errorf("reads %q is invalid: use %s or %s", s.Reads, ReadsPrimary, ReadsSpread)
 	case s.Topology != "" && s.Topology != Star && s.Topology != Chain:
-		return fmt.Errorf("topology %q is not known: %s or %s", s.Topology, Star, Chain)
+		return fmt.Errorf("topology %q is invalid: use %s or %s", s.Topology, Star, Chain)
 	}
 	return nil
 }
@@ -130,11 +130,11 @@ type Setting struct {
 // List returns all settings, each with its value and its meaning.
 func (s Settings) List() []Setting {
 	return []Setting{
-		{"want-copies", strconv.Itoa(s.ReplicationFactor), "wanted copies of a map"},
+		{"want-copies", strconv.Itoa(s.ReplicationFactor), "replication factor: replicas per map"},
 		{"min-copies", strconv.Itoa(s.MinReplicas), "in-sync replicas that a write needs"},
 		{"hold", s.Hold.String(), "how long a request waits for a primary"},
-		{"replace-after", s.ReplaceAfter.String(), "time without a member before a spare replaces it, 0s for never"},
-		{"reads", cmp.Or(s.Reads, ReadsPrimary), "who answers reads: primary, or spread over all in-sync replicas"},
+		{"replace-after", s.ReplaceAfter.String(), "how long a member may be down before a spare replaces it, 0s for never"},
+		{"reads", cmp.Or(s.Reads, ReadsPrimary), "which replicas serve reads: primary, or spread over all in-sync replicas"},
 		{"topology", cmp.Or(s.Topology, Star), "how records reach the standbys: star or chain"},
 		{"heartbeat-interval", s.HeartbeatInterval.String(), "interval of each node's heartbeats"},
 		{"heartbeat-expiry", s.HeartbeatExpiry.String(), "time without a heartbeat before a node is suspected"},

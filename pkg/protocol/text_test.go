@@ -13,9 +13,9 @@ func TestReasonsAreOneLineOfBoundedLength(t *testing.T) {
 	} {
 		require.NoError(t, CheckReason(good), good)
 	}
-	require.ErrorContains(t, CheckReason(strings.Repeat("<", MaxReason+1)), "the reason has 1001 bytes, and at most 1000 are possible")
+	require.ErrorContains(t, CheckReason(strings.Repeat("<", MaxReason+1)), "the reason is too long: 1001 bytes, limit 1000")
 	for _, bad := range []string{"a\x00", "a\nb", "a\tb", "\x1b[2J", "a\u2028b", "a\u0085b", "a\xff"} {
-		require.ErrorContains(t, CheckReason(bad), "leave out line breaks and control characters", "%q", bad)
+		require.ErrorContains(t, CheckReason(bad), "remove line breaks and control characters", "%q", bad)
 	}
 }
 
@@ -29,7 +29,7 @@ func TestAddressesAreBounded(t *testing.T) {
 		"a", ":1", "a:", "a:0", "a:65536", "a:-1", "a:http", "fe80::1:1", "a]:1", "[]:1", "[::1:1", "::1", "a:1:1", strings.Repeat("\x00", 1<<20),
 	} {
 		err := CheckAddress(bad)
-		require.ErrorContains(t, err, "is no address: use host:port")
+		require.ErrorContains(t, err, "is not a valid address: use host:port")
 		require.Less(t, len(err.Error()), 2000)
 	}
 	require.ErrorContains(t, CheckAddress("[fe80::1%eth0]:8080"), "has a zone")
@@ -41,6 +41,6 @@ func TestNames(t *testing.T) {
 		require.NoError(t, CheckName("node", good), good)
 	}
 	for _, bad := range []string{"", ".", "..", "-x", "a b", "a/b", "é", "a\n", long + "n"} {
-		require.ErrorContains(t, CheckName("node", bad), "is no name for a node: use 1 to 63 letters", bad)
+		require.ErrorContains(t, CheckName("node", bad), "is not a valid node name: use 1 to 63 letters", bad)
 	}
 }

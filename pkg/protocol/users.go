@@ -65,12 +65,12 @@ func CheckUser(name string, can Permission, oneMap bool) error {
 	}
 	switch {
 	case name == RootUser:
-		return problem.Errorf(problem.BadRequest, "%s is the user of the secret file: choose another name", name)
+		return problem.Errorf(problem.BadRequest, "%s is reserved for the cluster secret: choose another name", name)
 	case !slices.Contains(permissions, can):
-		return problem.Errorf(problem.BadRequest, "%q is no right: use read, write or admin", can)
+		return problem.Errorf(problem.BadRequest, "%q is not a valid permission: use read, write or admin", can)
 	case can == MayAdmin && oneMap:
 		return problem.Errorf(problem.BadRequest,
-			"the right admin is for the whole cluster: leave out the map, or use write")
+			"the admin permission applies to the whole cluster: omit the map, or use write")
 	}
 	return nil
 }

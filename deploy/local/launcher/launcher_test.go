@@ -26,7 +26,7 @@ func TestMain(m *testing.M) { os.Exit(clustertest.Main(m)) }
 func TestUsageErrors(t *testing.T) {
 	for want, args := range map[string][]string{
 		"-monitors 6 is out of range: 1 to 5":             {"-monitors", "6"},
-		`-maps: "-x" is no name for a map`:                {"-maps", "a,-x"},
+		`-maps: "-x" is not a valid map name`:             {"-maps", "a,-x"},
 		"-nodes 0 is out of range: 1 to 9":                {"-nodes", "0"},
 		"-nodes 10 is out of range: 1 to 9":               {"-nodes", "10"},
 		"-want-copies 3 is out of range: 1 to -nodes (2)": {"-want-copies", "3"},

@@ -61,7 +61,7 @@ func TestTheMonitorRestartsAndWakesUnderLoad(t *testing.T) {
 	time.Sleep(700 * time.Millisecond) // longer than anything expires
 	f.thaw("m1")
 	f.await("the monitor notices", func() bool {
-		return len(f.said("m1", lines, "monitor was suspended, waiting for heartbeats before judging any node")) > 0
+		return len(f.said("m1", lines, "monitor was suspended, starting grace period")) > 0
 	})
 	f.moreAcknowledged(50)
 	f.rest()

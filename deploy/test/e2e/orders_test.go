@@ -124,8 +124,8 @@ func TestAMonitorWithAnOldRegistryChangesNothing(t *testing.T) {
 	f.copyDir(f.DataDir("m1"), f.DataDir("m1")+".new")
 	f.copyDir(f.DataDir("m1")+".old", f.DataDir("m1"))
 	f.start("m1")
-	f.await("the monitor sees that its registry is old", func() bool { return len(f.said("m1", 0, "failover refused")) > 0 })
-	rejected := f.said("m1", 0, "failover refused")
+	f.await("the monitor sees that its registry is old", func() bool { return len(f.said("m1", 0, "failover blocked")) > 0 })
+	rejected := f.said("m1", 0, "failover blocked")
 	require.Contains(t, rejected[0]["detail"], "the registry is older than the nodes")
 	for _, n := range f.Nodes() {
 		require.Equal(t, epoch, f.status(n).Epoch)

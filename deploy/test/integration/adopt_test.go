@@ -258,7 +258,7 @@ func TestAnOldCopyOfTheRegistryPromotesNoOldStandby(t *testing.T) {
 		c.start(standby)
 		time.Sleep(5 * time.Minute) // the copy has more stamps than the lost registry by then
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
-		require.Contains(t, c.mapStatus().Failover.Reason, standby+" has followed a newer registry")
+		require.Contains(t, c.mapStatus().Failover.Reason, standby+" has seen a newer registry")
 		c.rejectsRebuild(standby, problem.WouldLoseData, primary)
 
 		c.start(primary)

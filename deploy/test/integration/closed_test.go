@@ -57,7 +57,7 @@ func TestClosedPrimaryIsReplaced(t *testing.T) {
 		time.Sleep(4 * time.Second)
 		require.Equal(t, standby, c.mapStatus().Primary)
 		c.mustPut("after", "v")
-		require.Contains(t, c.mapStatus().Failover.Reason, "answers no new connections at "+address(primary))
+		require.Contains(t, c.mapStatus().Failover.Reason, "does not respond on new connections at "+address(primary))
 		closed[primary].Store(false)
 		c.eventually("it is reached again", func() bool { return c.mapStatus().Failover.Possible })
 		closed[standby].Store(true)

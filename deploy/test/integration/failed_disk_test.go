@@ -106,7 +106,7 @@ func TestTheStatusNamesTheFailedDisksOfMonitors(t *testing.T) {
 				c.makeReadOnly(name)
 			}
 		}
-		c.awaitProblem("only 1 of 3 monitors can store a change")
+		c.awaitProblem("only 1 of 3 monitors can persist changes")
 		require.False(t, c.mapStatus().Failover.Possible)
 		c.repairDisks()
 		c.waitReady(c.monitorNames()...)

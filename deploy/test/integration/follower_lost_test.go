@@ -91,7 +91,7 @@ func TestAFollowerGivesUpWhatAForcedFailoverLost(t *testing.T) {
 		c.start(standby)
 		time.Sleep(2 * time.Second)
 		order := `{"to":"` + standby + `","force":true,"primary_is_stopped":true,"reason":"fire"`
-		require.Contains(t, string(c.order(http.MethodPost, "/v1/failover", order+"}").body), "the follower far runs, and has more")
+		require.Contains(t, string(c.order(http.MethodPost, "/v1/failover", order+"}").body), "the follower far is running and is ahead")
 		c.mustOrder(http.MethodPost, "/v1/failover", order+`,"discard":["far"]}`)
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the follower far has more")
 		c.timedPut("/v1/kv/after", "1")

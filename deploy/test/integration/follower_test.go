@@ -276,7 +276,7 @@ func TestFollowersAreLimited(t *testing.T) {
 		}
 		c.addAsyncStandby(far, memnet.Link{})
 		time.Sleep(time.Second)
-		require.Equal(t, []string{"far does not follow: there are 4 followers, and no more are possible. Remove one with understudy node remove"}, c.problems())
+		require.Equal(t, []string{"far cannot be an asynchronous standby: the limit of 4 is reached. Remove one with understudy node remove"}, c.problems())
 		require.Empty(t, c.mapStatus().Spares)
 
 		c.mustOrder(http.MethodDelete, "/v1/nodes/far0", "")
@@ -296,7 +296,7 @@ func TestAFollowerWaitsForItsFeatureLevel(t *testing.T) {
 	inBubble(t, o, func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		time.Sleep(levelTime)
-		require.Contains(t, c.nodeStatus(far).NotFollowing, "far does not follow yet: that needs feature level 1")
+		require.Contains(t, c.nodeStatus(far).NotFollowing, "far cannot be an asynchronous standby yet: that needs feature level 1")
 		require.Empty(t, c.mapStatus().Spares)
 		l.install(c, "app2", 1)
 		require.Contains(t, c.nodeStatus(far).NotFollowing, "run understudy cluster finish-upgrade")

@@ -70,7 +70,7 @@ func TestASwitchoverToABadDiskIsRefused(t *testing.T) {
 	t.Parallel()
 	for want, fault := range map[string]func(*cluster, string){
 		syscall.EIO.Error():  (*cluster).breakDisk,
-		"waits for its disk": (*cluster).stallDisk,
+		"has a stalled disk": (*cluster).stallDisk,
 	} {
 		inBubble(t, two(), func(t *testing.T, c *cluster) {
 			time.Sleep(lastWriteDelay)
@@ -78,7 +78,7 @@ func TestASwitchoverToABadDiskIsRefused(t *testing.T) {
 			fault(c, standby)
 			require.Contains(t, string(c.order(http.MethodPost, "/v1/switchover", "").body), want)
 			require.EqualValues(t, 1, c.mapStatus().Epoch)
-			require.Zero(t, c.logs.count("primary sealed"))
+			require.Zero(t, c.logs.count("primary quiesced"))
 		})
 	}
 }

@@ -53,7 +53,7 @@ func TestAFormerFollowerKeepsTheLastCopy(t *testing.T) {
 		c.restartAsSpare()
 		require.Equal(t, 2, c.filesIn(far, "/data/maps"))
 		require.Contains(t, c.problems(), keeps("maps default, orders"))
-		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/explain", "").body), "keeps an earlier copy")
+		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/explain", "").body), "with a stray replica")
 
 		c.mustOrder(http.MethodPost, "/v1/failover",
 			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, far))

@@ -123,7 +123,7 @@ func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
 	l := levels{"m1": 2, "m2": 2, "m3": 2, "app1": 2, "app2": 2}
 	inBubble(t, l.options(), func(t *testing.T, c *cluster) {
 		time.Sleep(levelTime)
-		const says = " runs version 0.2.0, which knows level 1: install the newer version there"
+		const says = " runs version 0.2.0, which supports level 1: install the newer version there"
 		primary, standby := c.roles()
 		c.crash(primary)
 		l.install(c, primary, 1)

@@ -138,7 +138,7 @@ func TestOneLineTellsAFailover(t *testing.T) {
 		require.Equal(c.t, 1, logs.count("WRN primary down, failing over"))
 
 		c.crash(standby)
-		c.eventually("an outage is an error at once", func() bool { return logs.count("ERR failover refused") == 1 })
+		c.eventually("an outage is an error at once", func() bool { return logs.count("ERR failover blocked") == 1 })
 	})
 }
 

@@ -25,9 +25,9 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 			code               problem.Code
 			words              string
 		}{
-			{http.MethodPost, "/v1/maps", `{"name":"orders"}`, problem.StaleVersion, "there is a map orders already"},
-			{http.MethodPost, "/v1/maps", `{"name":"a b"}`, problem.BadRequest, "is no name for a map: use 1 to 63 letters"},
-			{http.MethodPost, "/v1/maps", `{}`, problem.BadRequest, "is no name for a map"},
+			{http.MethodPost, "/v1/maps", `{"name":"orders"}`, problem.StaleVersion, "map orders already exists"},
+			{http.MethodPost, "/v1/maps", `{"name":"a b"}`, problem.BadRequest, "is not a valid map name: use 1 to 63 letters"},
+			{http.MethodPost, "/v1/maps", `{}`, problem.BadRequest, "is not a valid map name"},
 			{http.MethodDelete, "/v1/maps/orders", "", problem.BadRequest, "confirm with"},
 			{http.MethodDelete, "/v1/maps/orders?yes=order", "", problem.BadRequest, "confirm with"},
 			{http.MethodDelete, "/v1/maps/nope?yes=nope", "", problem.NoSuchMap, "there is no map"},
@@ -51,7 +51,7 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 		c.waitMaps("app1 holds the only copies", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 1 })
 		a := c.order(http.MethodDelete, "/v1/nodes/app1", "")
 		require.Equal(t, problem.WouldLoseData, a.code())
-		require.Contains(t, string(a.body), "app1 is the only replica of map default in sync that is well: start another one first")
+		require.Contains(t, string(a.body), "app1 is the only healthy in-sync replica of map default: start another node first")
 	})
 }
 

@@ -162,7 +162,7 @@ func TestALeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	const leads, noMajority = "leads, and its disk has not completed a write", "only 1 of 3 monitors can store a change"
+	const leads, noMajority = "is the leader, and its disk has not completed a write", "only 1 of 3 monitors can persist changes"
 	// The lists have positions: the leader is 0, and the other monitors follow.
 	for name, tc := range map[string]struct {
 		monitors   int

@@ -46,7 +46,7 @@ func TestANewcomerDoesNotDisplaceTheOnlyNodeInSync(t *testing.T) {
 		c.freeze("app1")
 		c.startReplacement("app1")
 		time.Sleep(2 * time.Second)
-		c.requireReplacementWaits("may have the last copy in sync of map default")
+		c.requireReplacementWaits("may have the last in-sync replica of map default")
 		c.unfreeze("app1")
 		c.mustPut("after the freeze", "v")
 		time.Sleep(time.Second)
@@ -100,7 +100,7 @@ func TestANewcomerReplacesALostPrimaryAfterASilence(t *testing.T) {
 		c.moveTo(lost, elsewhere)
 		c.start(lost)
 		time.Sleep(1500 * time.Millisecond)
-		c.requireReplacementWaits("has been silent for 2 s")
+		c.requireReplacementWaits("has been unresponsive for 2 s")
 		c.finish()
 	})
 }

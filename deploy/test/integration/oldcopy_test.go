@@ -79,7 +79,7 @@ func TestAnOldCopyOfTheRegistryStaysOld(t *testing.T) {
 				c.start(standby)
 				time.Sleep(3 * time.Second)
 				require.EqualValues(t, 1, c.mapStatus().Epoch)
-				require.Contains(t, c.mapStatus().Failover.Reason, "old copy")
+				require.Contains(t, c.mapStatus().Failover.Reason, "registry is stale")
 
 				c.start(primary)
 				time.Sleep(2 * time.Second)

@@ -119,7 +119,7 @@ func TestARestoreOfLostMapsPassesNoFollower(t *testing.T) {
 		file := a.savedAndWritten()
 		c.waitFollowing(far)
 		c.replaceMachines("app1", "app2")
-		a.rejects(file, forced(), "the follower far runs, and has a copy of map default")
+		a.rejects(file, forced(), "the follower far is running and has a replica of map default")
 		c.forceFailover(far)
 		a.rejects(file, forced(), "add --discard far")
 		require.Contains(t, a.restoreNotes(file, forced(far)), "map default is not lost and was left unchanged")

@@ -34,7 +34,7 @@ func TestMaps(t *testing.T) {
 	require.Len(t, created.Members, 2)
 	require.Contains(t, created.Members, created.Primary)
 	require.Equal(t, "orders", c.reg.Maps[created.Map].Name)
-	c.rejects(problem.StaleVersion, "there is a map orders already", "POST", "/v1/maps", `{"name":"orders"}`)
+	c.rejects(problem.StaleVersion, "map orders already exists", "POST", "/v1/maps", `{"name":"orders"}`)
 
 	c.rejects(problem.BadRequest, "destroys all its data: confirm with", "DELETE", "/v1/maps/orders", "")
 	c.rejects(problem.BadRequest, "destroys all its data: confirm with", "DELETE", "/v1/maps/orders?yes=order", "")
@@ -58,7 +58,7 @@ func TestNodes(t *testing.T) {
 	require.True(t, c.reg.Nodes["app3"].Maintenance)
 	answerOf[wire.Maintenance](c, "PUT", "/v1/nodes/app3/maintenance", `{"on":false}`)
 	require.False(t, c.reg.Nodes["app3"].Maintenance)
-	c.rejects(problem.StaleVersion, "app1 is the primary and serves", "POST", "/v1/nodes/app2/moved", "")
+	c.rejects(problem.StaleVersion, "app1 is the serving primary", "POST", "/v1/nodes/app2/moved", "")
 	require.Contains(t, answerOf[wire.Removed](c, "DELETE", "/v1/nodes/app2", "").Why, "a spare replaces it in each of its maps")
 	require.True(t, c.reg.Nodes["app2"].Removed)
 	for _, order := range [][2]string{
@@ -99,7 +99,7 @@ func TestSettings(t *testing.T) {
 
 func TestAdoption(t *testing.T) {
 	c := newFixture(t)
-	c.rejects(problem.StaleVersion, "the registry is well", "POST", "/v1/adopt", `{"reason":"lost","force":true}`)
+	c.rejects(problem.StaleVersion, "the registry is up to date", "POST", "/v1/adopt", `{"reason":"lost","force":true}`)
 }
 
 func TestUsers(t *testing.T) {

@@ -44,7 +44,7 @@ func TestALeaderStaysIfAnotherDiskIsUnknown(t *testing.T) {
 		m1.stall(3 * time.Second)
 		time.Sleep(2500 * time.Millisecond)
 		require.True(t, m1.Store.IsLeader())
-		require.ErrorContains(t, m1.CheckCanStore("m1"), "monitor m1 leads, and its disk has not completed a write for 2s")
+		require.ErrorContains(t, m1.CheckCanStore("m1"), "monitor m1 is the leader, and its disk has not completed a write for 2s")
 		time.Sleep(time.Second)
 		require.NoError(t, m1.CheckCanStore("m1"))
 	})

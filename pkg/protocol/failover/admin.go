@@ -37,7 +37,7 @@ func (m *Monitor) Switchover(o AdminRequest, now time.Time) (uint64, error) {
 	}
 	if !f.isSettled() {
 		return 0, problem.Errorf(problem.StaleVersion,
-			"%s does not serve at the moment, and a switchover needs the old primary: use understudy failover, which does not",
+			"%s is not serving, and a switchover requires the old primary: use understudy failover instead",
 			f.primaryName())
 	}
 	to, err := f.requestedNode(o.To)
@@ -119,7 +119,7 @@ func (f *facts) checkAdminRequest(o AdminRequest) error {
 	}
 	switch {
 	case !f.m.leader || f.m.reg.Cluster == "":
-		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")
+		return problem.Errorf(problem.NoLeader, "this monitor is not the leader: send the request to the leader")
 	case f.config.Epoch == 0:
 		return problem.Errorf(problem.StaleVersion, "map %s has no primary yet", f.m.reg.MapName(f.id))
 	case f.m.inGracePeriod(f.now):
@@ -127,10 +127,10 @@ func (f *facts) checkAdminRequest(o AdminRequest) error {
 	case f.checkRegistryCurrent() != nil:
 		return problem.Errorf(problem.RegistryBehind, "%v", f.checkRegistryCurrent())
 	case f.watched.plan != nil:
-		return problem.Errorf(problem.StaleVersion, "another change is under way: %s", f.describePlan())
+		return problem.Errorf(problem.StaleVersion, "another change is in progress: %s", f.describePlan())
 	case f.isOutcomeAwaited():
 		return problem.Errorf(problem.StaleVersion,
-			"another change of map %s is being decided: try again in a moment", f.m.reg.MapName(f.id))
+			"another change of map %s is pending: retry shortly", f.m.reg.MapName(f.id))
 	}
 	return nil
 }
@@ -146,7 +146,7 @@ func (f *facts) requestedNode(name string) (*watchedNode, error) {
 	case w == nil:
 		return nil, problem.Errorf(problem.NotFound, "no node is named %q", name)
 	case w.incarnation() == f.config.Primary:
-		return nil, problem.Errorf(problem.StaleVersion, "%s is the primary already", name)
+		return nil, problem.Errorf(problem.StaleVersion, "%s is already the primary", name)
 	case !f.config.IsInSync(w.entry.UUID):
 		return nil, problem.Errorf(problem.WouldLoseData,
 			"%s is not in the in-sync set: acknowledged writes may be missing from it", name)
@@ -161,9 +161,9 @@ func (f *facts) requestedNode(name string) (*watchedNode, error) {
 func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped bool) error {
 	switch {
 	case strings.TrimSpace(o.Reason) == "":
-		return problem.Errorf(problem.BadRequest, "an override needs a reason, for the history")
+		return problem.Errorf(problem.BadRequest, "a forced failover requires a reason")
 	case o.To == "":
-		return problem.Errorf(problem.BadRequest, "an override names a node")
+		return problem.Errorf(problem.BadRequest, "a forced failover requires a target node")
 	case to == nil:
 		return problem.Errorf(problem.NotFound, "no node is named %q", o.To)
 	case f.checkUsable(to.entry.UUID, to) != nil:
@@ -187,8 +187,8 @@ func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped boo
 	if longer := f.longerReplicas(end, o.Discard); len(longer) > 0 {
 		best := longer[0]
 		return problem.Errorf(problem.WouldLoseData,
-			"%s runs, and has more of map %s: its journal ends at %s, and that of %s at %s. Use --to %s; "+
-				"or, to lose those writes too, add %s",
+			"%s is running and is ahead in map %s: its journal ends at %s, and that of %s at %s. Use --to %s; "+
+				"or, to discard those writes too, add %s",
 			f.m.describeProcess(best), f.config.Name, best.Map(f.id).Position, to.name, end, best.Name,
 			discardFlag(o.Discard, longer))
 	}
@@ -197,7 +197,7 @@ func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped boo
 	}
 	if to.isStandIn() && !stopped {
 		return problem.Errorf(problem.WouldLoseData,
-			"%s has a new data directory, and the old one may still run on another machine: "+
+			"%s has a new data directory, and the old one may still be running on another machine: "+
 				"make sure that it is stopped, and add --confirm-stopped", to.name)
 	}
 	return nil
@@ -207,18 +207,18 @@ func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped boo
 // fences such a primary, because the promoted standby no longer acknowledges its records, but a forced failover or a
 // drop does not. stopped is the operator's confirmation that the primary is not running.
 func (f *facts) checkOldPrimaryStopped(stopped bool) error {
-	const advice = "and may still answer clients: make sure that it is stopped, and add --confirm-stopped"
+	const advice = "and may still be serving clients: make sure that it is stopped, and add --confirm-stopped"
 	heardAt, known := f.primaryHeardAt()
 	ago := f.now.Sub(heardAt)
 	switch {
 	case stopped || f.cause == causeRestarted || (known && ago >= f.m.cfg.ForcedFailoverDelay):
 		return nil
 	case f.cause == causeReplaced:
-		return errors.New(f.primaryName() + " may still run on another machine, " + advice)
+		return errors.New(f.primaryName() + " may still be running on another machine, " + advice)
 	case !known:
-		return errors.New(f.primaryName() + " has not been heard since this monitor started, " + advice)
+		return errors.New(f.primaryName() + " has sent no heartbeat since this monitor started, " + advice)
 	}
-	return fmt.Errorf("%s was heard %s ago, %s", f.primaryName(), ago.Round(time.Millisecond), advice)
+	return fmt.Errorf("%s was last seen %s ago, %s", f.primaryName(), ago.Round(time.Millisecond), advice)
 }
 
 // describeForcedLoss says what an override to a replica would lose, by the positions last reported.
@@ -271,7 +271,7 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 func (m *Monitor) checkReady(now time.Time) error {
 	switch {
 	case !m.leader || m.reg.Cluster == "":
-		return problem.Errorf(problem.NoLeader, "this monitor does not lead: ask the leader")
+		return problem.Errorf(problem.NoLeader, "this monitor is not the leader: send the request to the leader")
 	case m.inGracePeriod(now):
 		return problem.Errorf(problem.NoLeader, "%v", m.CheckGraceOver(now))
 	}
@@ -290,7 +290,7 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 	}
 	claim, moved := w.mayHaveMoved()
 	if !moved && (w.isDead() || w.live().HeardAt.IsZero()) {
-		return nil, problem.Errorf(problem.StaleVersion, "%s is not heard: start it where its data directory is now", node)
+		return nil, problem.Errorf(problem.StaleVersion, "%s is not sending heartbeats: start it where its data directory is now", node)
 	}
 	// A serving primary removes the replica and adds it again, which relies on no statement. So the order is refused
 	// if all maps that have the replica in sync have such a primary.
@@ -308,7 +308,7 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 	}
 	if servingPrimary != "" && !needed {
 		return nil, problem.Errorf(problem.StaleVersion,
-			"%s is the primary and serves: it takes %s in by itself", servingPrimary, node)
+			"%s is the serving primary and will add %s automatically", servingPrimary, node)
 	}
 	if moved { // The new process is only a claim so far, so the command registers it, too.
 		report := claim.Report
@@ -330,7 +330,7 @@ func (m *Monitor) CheckRemove(name string, now time.Time) error {
 		}
 		if config := m.reg.Maps[id]; config.IsInSync(entry.UUID) && !slices.ContainsFunc(config.InSync, isHealthyOther) {
 			return problem.Errorf(problem.WouldLoseData,
-				"%s is the only replica of map %s in sync that is well: start another one first", name, m.reg.MapName(id))
+				"%s is the only healthy in-sync replica of map %s: start another node first", name, m.reg.MapName(id))
 		}
 	}
 	return nil
@@ -363,21 +363,21 @@ func (m *Monitor) CheckCanStop(node string, now time.Time) (temporary bool, err 
 		f := m.facts(id, now)
 		if !f.config.IsInSync(w.entry.UUID) {
 			if minReplicas := m.reg.Settings.MinReplicas; f.config.IsMember(w.entry.UUID) && len(f.config.InSync) < minReplicas {
-				return false, fmt.Errorf("all writes are refused without it, since min_copies is %d", minReplicas)
+				return false, fmt.Errorf("all writes are rejected without it, because min_copies is %d", minReplicas)
 			}
 			continue
 		}
 		_, noTarget := f.switchoverTarget()
 		switch {
 		case len(f.config.InSync) == 1:
-			return false, errors.New(node + " holds the only copy of every acknowledged write: " +
-				"bring another node in sync first, which understudy status shows")
+			return false, errors.New(node + " is the only replica with every acknowledged write: " +
+				"wait until understudy status shows another node in sync")
 		case w != f.primary && f.cause != "":
 			return false, fmt.Errorf("%s cannot serve, and %s may have to take over: bring %[1]s back first", f.primaryName(), node)
 		case w == f.primary && noTarget != nil:
 			return false, fmt.Errorf("%s is the primary, and no other node can take over: %w", node, noTarget)
 		}
-		temporary, err = true, errors.New(node+" is still in sync: understudy status shows when it is not")
+		temporary, err = true, errors.New(node+" is still in sync: check understudy status until it has left the in-sync set")
 	}
 	return temporary, err
 }
@@ -396,7 +396,7 @@ func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (
 		return &registry.CreateMap{Map: protocol.DefaultMap, Name: name, By: by}, nil
 	}
 	if _, err := m.reg.MapNamed(name); err == nil {
-		return nil, problem.Errorf(problem.StaleVersion, "there is a map %s already", name)
+		return nil, problem.Errorf(problem.StaleVersion, "map %s already exists", name)
 	}
 	for lostID, lost := range m.housekeeping.lostMaps {
 		if lost.name == name {
@@ -408,7 +408,7 @@ func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (
 		command.Nodes = append(command.Nodes, m.nodes[spare].incarnation())
 	}
 	if len(command.Nodes) == 0 {
-		return nil, problem.Errorf(problem.TooFewReplicas, "no node can hold map %s now: start one, and try again", name)
+		return nil, problem.Errorf(problem.TooFewReplicas, "no node is available for map %s: start one and retry", name)
 	}
 	return command, nil
 }
@@ -427,7 +427,7 @@ func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*regist
 	if f := m.facts(config.Map, now); config.Epoch > 0 && f.cause != "" {
 		if f.candidate != nil && !m.reg.Settings.Paused {
 			return nil, problem.Errorf(problem.NoPrimary,
-				"%s is about to take over map %s: ask again in a moment", f.candidate.name, name)
+				"%s is about to take over map %s: retry shortly", f.candidate.name, name)
 		}
 		if err := f.checkOldPrimaryStopped(stopped); err != nil {
 			return nil, problem.Errorf(problem.WouldLoseData, "%v", err)
@@ -462,7 +462,7 @@ func (m *Monitor) RaiseEpoch(name, by string, minEpoch protocol.Epoch, now time.
 		return nil, err
 	}
 	if f := m.facts(config.Map, now); !f.isSettled() || f.watched.plan != nil || f.isOutcomeAwaited() {
-		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary now, or is changing it: see understudy status", name)
+		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary, or a primary change is in progress: see understudy status", name)
 	}
 	return &registry.RaiseEpoch{Map: config.Map, Version: config.Version, Epoch: minEpoch, By: by}, nil
 }

@@ -24,7 +24,7 @@ func (m *Monitor) checkDiscard(names []string) error {
 	for _, w := range m.registered {
 		if w.live().HeardAt.IsZero() && !w.isDead() && !slices.Contains(names, w.name) {
 			return problem.Errorf(problem.StaleVersion,
-				"%s has not been heard yet, and may have more writes: try again in a moment", w.name)
+				"%s has not sent a heartbeat yet and may have more writes: retry shortly", w.name)
 		}
 	}
 	return nil

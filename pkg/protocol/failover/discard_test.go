@@ -36,8 +36,8 @@ func TestOverridePastARunningNodeThatHasMore(t *testing.T) {
 	withoutPrimary(t, inEpoch1(7), inEpoch1(7)).overrides(toC, true)
 
 	f := withoutPrimary(t, inEpoch1(8), inEpoch1(7))
-	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "B runs, and has more of map default: "+
-		"its journal ends at 1.8, and that of C at 1.7. Use --to B; or, to lose those writes too, add --discard B")
+	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "B is running and is ahead in map default: "+
+		"its journal ends at 1.8, and that of C at 1.7. Use --to B; or, to discard those writes too, add --discard B")
 	toC.Discard = []string{"A"}
 	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "add --discard A,B")
 	toC.Discard = []string{"B", "X"}
@@ -64,12 +64,12 @@ func TestOverridePastAnUnregisteredProcessThatHasMore(t *testing.T) {
 	f.passes(2 * time.Second)
 	toC := AdminRequest{To: "C", Reason: "burnt"}
 	_, _, err := f.m.ForcedFailover(toC, false, f.now)
-	require.ErrorContains(t, err, "A (a replaced data directory) may still run on another machine")
+	require.ErrorContains(t, err, "A (a replaced data directory) may still be running on another machine")
 
 	old.Incarnation, old.Address = incarnation(2), "elsewhere:1"
 	require.Error(t, f.m.Heard(old, f.now))
 	f.carryOut()
-	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 runs")
+	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 is running")
 	f.passes(protocol.AsyncStandbyTimeout + 10*ms)
 	f.overrides(toC, true)
 }
@@ -81,7 +81,7 @@ func TestOverridePastAClaimThatHasMore(t *testing.T) {
 	moved.Incarnation, moved.Address = incarnation(2), "elsewhere:1"
 	require.NoError(t, f.m.Heard(moved, f.now))
 	rejection := f.rejectsOverride(AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData)
-	require.Contains(t, rejection, "the unregistered A at elsewhere:1 runs")
+	require.Contains(t, rejection, "the unregistered A at elsewhere:1 is running")
 }
 
 func TestOverrideWaitsUntilAFollowerIsHeardOrDown(t *testing.T) {
@@ -93,7 +93,7 @@ func TestOverrideWaitsUntilAFollowerIsHeardOrDown(t *testing.T) {
 	f.rejecting["A"], f.silent["B"] = true, true
 	f.passes(2 * time.Second)
 	toC := AdminRequest{To: "C", Reason: "burnt"}
-	require.Contains(t, f.rejectsOverride(toC, problem.StaleVersion), "B has not been heard yet")
+	require.Contains(t, f.rejectsOverride(toC, problem.StaleVersion), "B has not sent a heartbeat yet")
 	f.passes(2 * protocol.AsyncStandbyTimeout)
 	f.overrides(toC, true)
 }

@@ -105,7 +105,7 @@ func TestClosedStandbyIsNotPromoted(t *testing.T) {
 	f.crashes("A")
 	f.asks(time.Second)
 	require.Empty(t, f.promotions())
-	f.rejectsBecause("B sends heartbeats, but answers no new connections at B:1", "firewall")
+	f.rejectsBecause("B sends heartbeats, but does not respond on new connections at B:1", "firewall")
 	f.closes()
 	f.asks(time.Second)
 	f.promotes("B", "primary-down")
@@ -116,8 +116,8 @@ func TestClosedNodesKeepTheirRoles(t *testing.T) {
 	f.closes("A", "B")
 	f.asks(time.Minute)
 	require.Empty(t, f.promotions())
-	require.Len(t, f.logged("primary not reached"), 1)
-	require.Contains(t, f.m.Nodes()[0].Closed, "neither the monitor nor B or C reaches it")
+	require.Len(t, f.logged("primary unreachable"), 1)
+	require.Contains(t, f.m.Nodes()[0].Closed, "neither the monitor nor B or C can reach it")
 	f.closed = []string{"A"}
 	f.asks(time.Second)
 	require.Empty(t, f.promotions(), "the same repair may have opened A")
@@ -238,9 +238,9 @@ func TestBalanceLeavesRelievedMapsAlone(t *testing.T) {
 	f.live(20 * time.Second)
 	f.forget()
 	f.live(9 * time.Minute)
-	require.Empty(t, f.logged("switchover begins"))
+	require.Empty(t, f.logged("switchover started"))
 	f.live(2 * time.Minute)
-	require.NotEmpty(t, f.logged("switchover begins"))
+	require.NotEmpty(t, f.logged("switchover started"))
 }
 
 // B and the monitor are behind the same broken switch. The other nodes and their clients do not

@@ -55,7 +55,7 @@ func TestHoleLostRegistry(t *testing.T) {
 	f.crashes("A")
 	f.passes(time.Second)
 	require.Empty(t, f.promotions())
-	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B knows epoch 3")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B reports epoch 3")
 }
 
 // The monitor hears B, and not A. It decides on the configuration that it knows.

@@ -168,7 +168,7 @@ func (m *Monitor) compareMaps(now time.Time) {
 		// Wait first: a node may learn of a new map from another monitor before this one has applied its creation.
 		if lost := lostMaps[id]; !lost.logged && now.Sub(lost.since) >= m.cfg.ProposalTimeout {
 			lost.logged = true
-			m.log(LogError, lost.node, "a map is missing in the registry", lost.describe(id))
+			m.log(LogError, lost.node, "map missing from registry", lost.describe(id))
 			note := &registry.HistoryEvent{Kind: "registry-behind", Node: lost.node, Detail: lost.describe(id)}
 			m.propose(lost.node, registry.Command{Note: note})
 		}

@@ -85,7 +85,7 @@ func TestAnOldCopyOfTheRegistryPromotesNothing(t *testing.T) {
 	require.Empty(t, f.promotions())
 	require.Equal(t, protocol.Epoch(1), f.reg.Maps[0].Epoch)
 	require.True(t, f.rules["registry-behind"])
-	f.rejectsBecause("B has followed a newer registry")
+	f.rejectsBecause("B has seen a newer registry")
 	f.rejectsBecause("understudy cluster recover")
 	_, err := f.m.FailOver(AdminRequest{To: "B", Reason: "r"}, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
@@ -129,7 +129,7 @@ func TestAnOldCopyIsAdoptedByItsStamps(t *testing.T) {
 	f.passes(time.Second)
 	f.learns("A", "B")
 	require.Equal(t, f.reg.Generations.Latest(), f.nodes["A"].Generation)
-	f.rejectsRebuild(RebuildRequest{Reason: "r", Force: true}, problem.StaleVersion, "the registry is well")
+	f.rejectsRebuild(RebuildRequest{Reason: "r", Force: true}, problem.StaleVersion, "the registry is up to date")
 }
 
 // A primary that serves has not restarted, so it knows all others.
@@ -158,7 +158,7 @@ func TestAnOldCopyIsShownByARefusedNode(t *testing.T) {
 	f.crashes("A")
 	f.passes(2 * time.Second)
 	require.Empty(t, f.promotions())
-	f.rejectsBecause("D has followed a newer registry")
+	f.rejectsBecause("D has seen a newer registry")
 }
 
 func TestAnImpossibleStampIsRefused(t *testing.T) {

@@ -256,9 +256,9 @@ func (w *watchedNode) absenceLevel(level LogLevel) LogLevel {
 
 func (w *watchedNode) describeSilence(now time.Time) string {
 	if w.live().HeardAt.IsZero() {
-		return "not heard since this monitor started"
+		return "no heartbeat since this monitor started"
 	}
-	return "last heard " + now.Sub(w.live().HeardAt).Round(time.Millisecond).String() + " ago"
+	return "last seen " + now.Sub(w.live().HeardAt).Round(time.Millisecond).String() + " ago"
 }
 
 // partitionedAt returns when the node begins to count as unable to reach this monitor, if it sends no heartbeat before.
@@ -340,7 +340,7 @@ func (d *decision) transferLead() {
 	name := f.primary.name
 	why := fmt.Sprintf("this monitor does not hear %s, and monitor %s does: "+
 		"that monitor leads from now on, and there is no failover", name, to)
-	d.log(LogWarn, name, "leadership handed over", why)
+	d.log(LogWarn, name, "transferring leadership", why)
 	note := &registry.HistoryEvent{Kind: "leader-deaf", Map: f.id, Epoch: f.config.Epoch, Node: name, Detail: why}
 	d.m.emit(Effect{Kind: EffectTransferLead, Map: f.id, Peer: to, Command: registry.Command{Note: note}})
 }

@@ -72,7 +72,7 @@ func TestAnySignOfLifeClearsASuspicion(t *testing.T) {
 			f.passes(300 * ms)
 			require.False(t, f.suspects("A"), "the suspicion begins again")
 			require.Empty(t, f.promotions())
-			require.Len(t, f.logged("node heard again, suspicion cleared"), 1)
+			require.Len(t, f.logged("node responded, suspicion cleared"), 1)
 		})
 	}
 }
@@ -212,7 +212,7 @@ func TestNotHeardYetIsNotDown(t *testing.T) {
 	require.Empty(t, f.promotions())
 	f.passes(10 * ms) // down after the expiry and the retries
 	require.Equal(t, protocol.UUID("B"), f.promotion().Primary.UUID)
-	require.Equal(t, "not heard since this monitor started", f.logged("heartbeat expired, retrying")[0].Detail)
+	require.Equal(t, "no heartbeat since this monitor started", f.logged("heartbeat expired, retrying")[0].Detail)
 }
 
 func TestMonitorThatSleptLearnsAnew(t *testing.T) {
@@ -226,7 +226,7 @@ func TestMonitorThatSleptLearnsAnew(t *testing.T) {
 	f.carryOut()
 	require.True(t, f.suspects("A"), "the silence before the suspension still counts")
 	require.True(t, f.m.inGracePeriod(f.now))
-	require.Len(t, f.logged("monitor was suspended, waiting for heartbeats before judging any node"), 1)
+	require.Len(t, f.logged("monitor was suspended, starting grace period"), 1)
 	f.passes(100 * ms)
 	require.False(t, f.down("A"), "the probes in flight are resent")
 	f.silent["A"], f.silent["B"] = false, false

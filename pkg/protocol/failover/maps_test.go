@@ -155,7 +155,7 @@ func TestAnOperatorsChoiceStays(t *testing.T) {
 func TestMapsAreCreatedAndDropped(t *testing.T) {
 	f := mapsOf(t, 1, "a", "b")
 	_, err := f.m.CreateMap("m00", "", 7, f.now)
-	require.ErrorContains(t, err, "there is a map m00 already")
+	require.ErrorContains(t, err, "map m00 already exists")
 	for _, name := range []string{"", "a b", "-x", "/", string(make([]byte, 65))} {
 		_, err = f.m.CreateMap(name, "", 7, f.now)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err), "%q", name)
@@ -303,7 +303,7 @@ func TestDroppingAMapWaitsForItsOldPrimary(t *testing.T) {
 	f.passes(2 * time.Second)
 	_, err := f.m.DropMap("m00", "ann", false, f.now)
 	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
-	require.ErrorContains(t, err, primary+" was heard")
+	require.ErrorContains(t, err, primary+" was last seen")
 	c, err := f.m.DropMap("m00", "ann", true, f.now)
 	require.NoError(t, err)
 	require.Equal(t, r.Map, c.Map)
@@ -516,7 +516,7 @@ func TestASuspensionIsLoggedOnceForAllMaps(t *testing.T) {
 			lines[e.Map] = append(lines[e.Map], e.Text)
 		}
 	}
-	require.Equal(t, map[protocol.MapID][]string{protocol.DefaultMap: {"monitor was suspended, waiting for heartbeats before judging any node", "rule applies", "rule applies"}}, lines)
+	require.Equal(t, map[protocol.MapID][]string{protocol.DefaultMap: {"monitor was suspended, starting grace period", "rule applies", "rule applies"}}, lines)
 }
 
 func BenchmarkJudge(b *testing.B) {

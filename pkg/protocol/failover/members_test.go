@@ -269,7 +269,7 @@ func TestMayRemove(t *testing.T) {
 	err := f.m.CheckRemove("B", f.now)
 	require.Error(t, err)
 	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
-	require.ErrorContains(t, err, "B is the only replica of map default in sync that is well")
+	require.ErrorContains(t, err, "B is the only healthy in-sync replica of map default")
 }
 
 func TestRemove_KeepsLastStandby(t *testing.T) {

@@ -120,7 +120,7 @@ func (f *facts) checkPromotable(u protocol.UUID, w *watchedNode) error {
 func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	if w == nil {
 		return errors.New(f.m.reg.NameOf(u) +
-			" has an empty data directory in place of the one that was in sync: bring the old one back")
+			" has an empty data directory in place of the one that was in sync: restore the old one")
 	}
 	if err := cmp.Or(w.checkHealthy(f.id, f.now), w.checkReachedByLeader()); err != nil {
 		return err
@@ -137,7 +137,7 @@ func (w *watchedNode) checkReachedByLeader() error {
 	if incarnation, ok := w.m.unreachedByLeader[w.name]; !ok || incarnation != w.entry.Incarnation || w.m.leader {
 		return nil
 	}
-	return errors.New("the leading monitor does not reach " + w.name + ": check the network and the firewall between them")
+	return errors.New("the leading monitor cannot reach " + w.name + ": check the network and the firewall between them")
 }
 
 // failOver promotes the candidate.

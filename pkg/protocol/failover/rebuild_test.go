@@ -110,7 +110,7 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 	require.Empty(t, f.proposed, "no node counts as down or as new")
 	require.True(t, f.rules["steady"])
 	require.Empty(t, slices.Collect(f.m.admission.Rejected()))
-	f.rejectsRebuild(rebuildA(), problem.StaleVersion, "the registry is well")
+	f.rejectsRebuild(rebuildA(), problem.StaleVersion, "the registry is up to date")
 }
 
 // Under load a standby's last report may be newer than its primary's, and so show a
@@ -234,12 +234,12 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 		code    problem.Code
 		why     string
 	}{
-		{"no such node", func(*fixture) {}, RebuildRequest{Node: "X", Reason: "r"}, problem.NotFound, "heard were: A, B"},
-		{"gone again", func(f *fixture) { f.silent["A"] = true; f.passes(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is heard at the moment`},
-		{"no reason", func(*fixture) {}, RebuildRequest{Node: "A", Reason: " "}, problem.BadRequest, "needs a reason"},
-		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, rebuildA(), problem.NoLeader, "ask the leader"},
-		{"learning", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, rebuildA(), problem.NoLeader, "ask again in a moment"},
-		{"damaged", func(f *fixture) { f.damages("A") }, rebuildA(), problem.StaleVersion, "A has a damaged journal"},
+		{"no such node", func(*fixture) {}, RebuildRequest{Node: "X", Reason: "r"}, problem.NotFound, "nodes seen: A, B"},
+		{"gone again", func(f *fixture) { f.silent["A"] = true; f.passes(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is sending heartbeats`},
+		{"no reason", func(*fixture) {}, RebuildRequest{Node: "A", Reason: " "}, problem.BadRequest, "requires a reason"},
+		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, rebuildA(), problem.NoLeader, "not the leader"},
+		{"learning", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, rebuildA(), problem.NoLeader, "retry shortly"},
+		{"damaged", func(f *fixture) { f.damages("A") }, rebuildA(), problem.StaleVersion, "A has a corrupt journal"},
 		{"stopping", func(f *fixture) { f.nodes["A"].Stopping = true }, rebuildA(), problem.StaleVersion, "A is stopping"},
 		{"two of one name", func(f *fixture) {
 			other := *f.nodes["A"]
@@ -250,7 +250,7 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 			other := *f.nodes["B"]
 			other.UUID, other.Address = "B2", "elsewhere:1"
 			f.nodes["another"] = &other
-		}, rebuildA(), problem.DuplicateNode, "two processes named B are heard"},
+		}, rebuildA(), problem.DuplicateNode, "two processes named B are running"},
 		{"of no cluster", func(f *fixture) {
 			f.nodes["A"].Cluster, f.nodes["A"].Maps = "", nil
 			f.nodes["A"].UUID = "A3"
@@ -274,7 +274,7 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 // by its own nodes either, unless they know a newer state.
 func TestARegistryInUseIsNotAdopted(t *testing.T) {
 	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.rejectsRebuild(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is well")
+	f.rejectsRebuild(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is up to date")
 	f.nodes["S"] = &protocol.NodeReport{Cluster: "c-0", Name: "S", UUID: "S", Incarnation: incarnation(1), Address: "S:1", Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}}}
 	f.passes(200 * ms)
 	err := f.m.Heard(*f.nodes["S"], f.now)

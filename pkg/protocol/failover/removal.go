@@ -84,7 +84,7 @@ func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (ret
 	}
 	primary.checkForDeferral(now)
 	return primary.deferralChecks.firstAt.Add(responseTimeout), problem.Errorf(problem.NoPrimary,
-		"%s has not answered a new connection at %s, so its standbys stay in sync for up to %s: repeat the request",
+		"%s is not responding on new connections at %s, so standby removal is deferred for up to %s: retry the request",
 		primary.name, primary.entry.Address, timeout)
 }
 
@@ -108,7 +108,7 @@ func (w *watchedNode) checkForDeferral(now time.Time) {
 	case now.Sub(checks.lastAt) < ReachInterval:
 		return
 	default:
-		w.m.log(LogWarn, w.name, "removal of a standby held", "the primary has not answered a new connection")
+		w.m.log(LogWarn, w.name, "standby removal deferred", "the primary is not responding on new connections")
 	}
 	checks.lastAt = now
 	w.m.emit(Effect{Kind: EffectReach, Node: w.name, Address: w.entry.Address})

@@ -18,13 +18,13 @@ func (w *watchedNode) standIn(now time.Time) (*watchedNode, error) {
 	switch {
 	case len(waiting) == 0:
 		return nil, problem.Errorf(problem.StaleVersion,
-			"no new data directory waits for the name %s: start the new node first. "+
-				"For a data directory that was moved, leave --confirm-stopped out", w.name)
+			"no replacement node is waiting for the name %s: start the new node first. "+
+				"For a data directory that was moved, omit --confirm-stopped", w.name)
 	case len(waiting) > 1:
 		return nil, rebuild.DuplicateNameError(waiting[0].Report, waiting[1].Report)
 	case !w.isDead() || incumbentRuns:
 		return nil, problem.Errorf(problem.WouldLoseData,
-			"the old %s at %s is not down: stop it, and repeat the command", w.name, w.entry.Address)
+			"the old %s at %s is not down: stop it and retry", w.name, w.entry.Address)
 	}
 	entry := registry.EntryOf(waiting[0].Report)
 	entry.Maintenance = w.entry.Maintenance && !w.entry.Removed

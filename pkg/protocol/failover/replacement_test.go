@@ -73,7 +73,7 @@ func TestANewcomerNeverDisplacesTheLastCopyByItself(t *testing.T) {
 		f.crashes("A")
 		require.ErrorContains(t, f.replacementRuns("A", address, 2*nameDelay), "understudy node admit A --confirm-stopped")
 		f.hasDirectory("A", "A")
-		require.Len(t, f.logged("node refused"), 1)
+		require.Len(t, f.logged("node rejected"), 1)
 		require.Empty(t, f.logged("probe answered by another process"))
 		f.admits("A")
 		f.hasDirectory("A", "A2")
@@ -150,7 +150,7 @@ func TestHowLongANewcomerWaits(t *testing.T) {
 				if name == "frozen, and the connection times out" {
 					wait -= time.Second // The fault has already taken that long.
 				}
-				require.ErrorContains(t, f.replacementRuns("B", c.address, wait), "has been silent for 5 s")
+				require.ErrorContains(t, f.replacementRuns("B", c.address, wait), "has been unresponsive for 5 s")
 				f.hasDirectory("B", "B")
 				require.NoError(t, f.replacementRuns("B", c.address, 100*ms))
 			} else {
@@ -198,7 +198,7 @@ func TestANewcomerThatIsInSyncReturnsAtOnce(t *testing.T) {
 	delete(f.rejecting, "A")
 	require.ErrorContains(t, f.m.Heard(old, f.now), "another process named A is running")
 	_, _, err := f.m.ForcedFailover(AdminRequest{To: "A", Reason: "lost"}, true, f.now)
-	require.ErrorContains(t, err, "the unregistered A at A:1 runs")
+	require.ErrorContains(t, err, "the unregistered A at A:1 is running")
 
 	f.elsewhere = &old
 	f.crashes("A")
@@ -222,7 +222,7 @@ func TestOrdersThatAdmitANewcomer(t *testing.T) {
 	_, err = f.m.AdmitForForcedFailover(AdminRequest{To: "A", Reason: "lost"}, false, f.now)
 	require.ErrorContains(t, err, "add --confirm-stopped")
 	_, err = f.m.AdmitForForcedFailover(AdminRequest{To: "A"}, true, f.now)
-	require.ErrorContains(t, err, "needs a reason")
+	require.ErrorContains(t, err, "requires a reason")
 	require.Equal(t, 0, admitted(f.m.AdmitForForcedFailover(AdminRequest{To: "B", Reason: "lost"}, false, f.now)))
 	require.Equal(t, 1, admitted(f.m.AdmitForForcedFailover(AdminRequest{To: "B", Reason: "lost"}, true, f.now)))
 	require.Equal(t, 1, admitted(f.m.AdmitForForcedFailover(AdminRequest{To: "A", Reason: "lost"}, true, f.now)))
@@ -283,7 +283,7 @@ func TestANewcomerWaitsForAFailover(t *testing.T) {
 	f.crashes("A")
 	err := f.replacementRuns("A", "A:1", time.Second)
 	require.ErrorContains(t, err, "understudy failover --map default")
-	require.NotContains(t, err.Error(), "last copy")
+	require.NotContains(t, err.Error(), "last in-sync replica")
 	_, err = f.m.FailOver(AdminRequest{}, f.now)
 	require.NoError(t, err)
 	f.carryOut()

@@ -24,9 +24,9 @@ import (
 // See ../DESIGN.md, "An old copy of the registry".
 
 // errStaleRegistry is the reason for no failover while the registry has the mark, and no node that is heard is ahead.
-var errStaleRegistry = errors.New("the monitors' registry is an old copy: a node has followed a newer one, " +
+var errStaleRegistry = errors.New("the monitors' registry is stale: a node has seen a newer one, " +
 	"and acknowledged writes may be missing on the nodes that it counts as in sync. " +
-	"Start all nodes, then have the registry rebuilt from them with understudy cluster recover")
+	"Start all nodes, then rebuild the registry with understudy cluster recover")
 
 // rejectStaleRegistry is the action of the rule "registry-behind". It takes the next step towards the mark.
 func (d *decision) rejectStaleRegistry() {

@@ -22,7 +22,7 @@ func TestAnOldCopyStaysOldThroughRestarts(t *testing.T) {
 		f.restarts(fmt.Sprint("start", i))
 		f.passes(time.Second)
 		f.learns("B")
-		f.rejectsBecause("old copy", "understudy cluster recover")
+		f.rejectsBecause("registry is stale", "understudy cluster recover")
 	}
 	require.Empty(t, f.promotions())
 	require.False(t, f.reg.Generations.Knows(f.nodes["B"].Generation))
@@ -46,12 +46,12 @@ func markedByVersion(t *testing.T) *fixture {
 func TestAnOldCopyStaysOldWithoutTheNodeThatShowedIt(t *testing.T) {
 	f := markedByVersion(t)
 	require.Empty(t, f.promotions())
-	f.rejectsBecause("old copy", "understudy cluster recover")
+	f.rejectsBecause("registry is stale", "understudy cluster recover")
 	require.False(t, f.m.Explain(0, f.now).Nodes[1].Promotable)
 	_, err := f.m.ReviewChange(*registrytest.Change(f.reg.Maps[0].Version, 1, of("A", 1), "A", "B").ChangeInSync, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 	f.m.SetLeader(false, f.now)
-	f.rejectsBecause("old copy", "understudy cluster recover")
+	f.rejectsBecause("registry is stale", "understudy cluster recover")
 }
 
 func TestAnAdoptionEndsTheMarkOfAnOldCopy(t *testing.T) {
@@ -124,5 +124,5 @@ func TestAMonitorThatDoesNotLeadWaitsLongerForAStamp(t *testing.T) {
 	f.passes(990 * ms)
 	require.NoError(t, f.m.facts(0, f.now).checkRegistryCurrent())
 	f.passes(10 * ms)
-	require.ErrorContains(t, f.m.facts(0, f.now).checkRegistryCurrent(), "old copy")
+	require.ErrorContains(t, f.m.facts(0, f.now).checkRegistryCurrent(), "registry is stale")
 }

@@ -72,7 +72,7 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	report.Kind, report.Cause = p.kind, p.cause
 	report.Epoch, report.To = f.config.Epoch+1, p.toName
 	report.Reason, report.By, report.Asked = p.reason, p.by, f.now
-	d.log(LogInfo, report.From, p.kind+" begins",
+	d.log(LogInfo, report.From, p.kind+" started",
 		fmt.Sprintf("from %s to %s (%s)", report.From, report.To, report.describeCause()))
 	return p.requestID
 }
@@ -122,7 +122,7 @@ func (m *Monitor) QuiesceResponded(response QuiesceResponse, now time.Time) {
 		p.phase = planQuiesced
 		watched.report.Quiesced = now
 		m.emit(Effect{
-			Kind: EffectLog, Map: response.Map, Node: p.toName, Text: "primary sealed",
+			Kind: EffectLog, Map: response.Map, Node: p.toName, Text: "primary quiesced",
 			Detail: "everything up to " + response.Position.String() + " is in sync",
 		})
 	}
@@ -165,15 +165,15 @@ func (f *facts) checkPlan() error {
 	late := !f.now.Before(p.deadline)
 	switch {
 	case !f.m.leader:
-		return errors.New("this monitor does not lead any more: the leader decides")
+		return errors.New("this monitor is no longer the leader")
 	case f.config.Epoch == p.epoch:
 		return f.checkPlanTarget(late)
 	case f.config.Epoch != p.epoch+1 || f.config.Primary != p.to:
-		return fmt.Errorf("%s has become the primary of epoch %d meanwhile", f.primaryName(), f.config.Epoch)
+		return fmt.Errorf("%s has become the primary of epoch %d in the meantime", f.primaryName(), f.config.Epoch)
 	case f.cause != "":
 		return fmt.Errorf("%s took over in epoch %d and cannot serve (%s)", p.toName, f.config.Epoch, f.cause)
 	case late:
-		return fmt.Errorf("%s took over in epoch %d and does not serve yet: look at its standbys", p.toName, f.config.Epoch)
+		return fmt.Errorf("%s took over in epoch %d but is not serving yet: check its standbys", p.toName, f.config.Epoch)
 	}
 	return nil
 }
@@ -186,13 +186,13 @@ func (f *facts) checkPlanTarget(late bool) error {
 	case p.phase == planPromoting && f.isOutcomeAwaited():
 		return nil // The promotion cannot be taken back, so wait for its outcome.
 	case p.kind == registry.KindSwitchover && f.cause != "":
-		return fmt.Errorf("the primary failed (%s): a failover is decided instead", f.cause)
+		return fmt.Errorf("the primary failed (%s): failing over instead", f.cause)
 	case p.quiesceError != "":
-		return errors.New("the primary did not seal: " + p.quiesceError)
+		return errors.New("failed to quiesce the primary: " + p.quiesceError)
 	case late:
-		return errors.New("it was not done within " + (f.m.cfg.SwitchoverTimeout + f.m.networkSlack()).String())
+		return errors.New("timed out after " + (f.m.cfg.SwitchoverTimeout + f.m.networkSlack()).String())
 	case to == nil || to.entry.Incarnation != p.to.Incarnation:
-		return errors.New(p.toName + " has been started again meanwhile")
+		return errors.New(p.toName + " has restarted in the meantime")
 	case f.checkUsable(p.to.UUID, to) != nil:
 		return f.checkUsable(p.to.UUID, to)
 	case p.kind != registry.KindForcedFailover && f.checkPromotable(p.to.UUID, to) != nil:

@@ -23,7 +23,7 @@ func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T
 	f.m.SetUnreachedByLeader(unreached)
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "it leads now, so its own view counts")
 	f.m.leader = false
-	require.Contains(t, f.m.Prediction(0, f.now).Reason, "the leading monitor does not reach B")
+	require.Contains(t, f.m.Prediction(0, f.now).Reason, "the leading monitor cannot reach B")
 	f.m.SetUnreachedByLeader(map[string]protocol.Incarnation{"B": incarnation(7)})
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "that was another boot")
 }

@@ -38,7 +38,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		require.Equal(t, "comparison-awaited", prediction.Rule)
 		require.Contains(t, prediction.Reason, "waits up to 11s more for A")
 		require.Contains(t, prediction.Loss, "understudy failover --map default: that loses acknowledged writes if the disk of B")
-		require.Len(t, f.logged("failover refused"), 1)
+		require.Len(t, f.logged("failover blocked"), 1)
 		f.restartsWith("A", seq(f, 10))
 		f.passes(time.Second)
 		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)

@@ -68,8 +68,8 @@ func (f *facts) vipTarget() (*watchedNode, error) {
 	case f.m.reg.Settings.Paused:
 		return nil, errPaused
 	case f.inDegradedCooldown():
-		return nil, errors.New("less than ten minutes ago, the primary was changed for the address, a closed port, " +
-			"or a full or failed disk: understudy switchover does not wait for that")
+		return nil, errors.New("the primary was replaced less than ten minutes ago for a virtual IP fault, an unreachable port, " +
+			"or a full or failed disk: run understudy switchover to skip the wait")
 	}
 	candidates, err := f.candidates(false)
 	for _, w := range candidates {
@@ -78,5 +78,5 @@ func (f *facts) vipTarget() (*watchedNode, error) {
 			return w, nil
 		}
 	}
-	return nil, cmp.Or(err, errors.New("no healthy standby has been able to hold the address for 3 s"))
+	return nil, cmp.Or(err, errors.New("no healthy standby has been able to hold the virtual IP for 3 s"))
 }

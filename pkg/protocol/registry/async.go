@@ -10,13 +10,13 @@ import (
 
 // CheckAsyncStandby returns why the named node cannot be registered as a follower now, or nil.
 func (r Registry) CheckAsyncStandby(name string) error {
-	if err := r.FeatureLevel.Require(protocol.AsyncStandbyLevel, name+" does not follow yet: that"); err != nil {
+	if err := r.FeatureLevel.Require(protocol.AsyncStandbyLevel, name+" cannot be an asynchronous standby yet: that"); err != nil {
 		return err
 	}
 	others := slices.DeleteFunc(r.asyncStandbys(), func(u protocol.UUID) bool { return u == r.Nodes[name].UUID })
 	if len(others) >= protocol.MaxAsyncStandbys {
 		return problem.Errorf(problem.Forbidden,
-			"%s does not follow: there are %d followers, and no more are possible. Remove one with understudy node remove",
+			"%s cannot be an asynchronous standby: the limit of %d is reached. Remove one with understudy node remove",
 			name, len(others))
 	}
 	return nil

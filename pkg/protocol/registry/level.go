@@ -32,7 +32,7 @@ func (r Registry) CommonLevel(monitors protocol.FeatureLevel) protocol.FeatureLe
 func (r Registry) raiseLevel(to protocol.FeatureLevel, at time.Time) (Registry, error) {
 	if to == r.FeatureLevel || r.NextLevel(to) != to {
 		return r, problem.Errorf(problem.StaleVersion,
-			"the feature level cannot go from %d to %d: it only rises, to a level that all nodes know", r.FeatureLevel, to)
+			"cannot change the feature level from %d to %d: it can only increase, to a level that all nodes support", r.FeatureLevel, to)
 	}
 	r.FeatureLevel = to
 	detail := fmt.Sprintf("all monitors and nodes know feature level %d: its features are on", to)

@@ -70,18 +70,18 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 	nameTaken := err == nil
 	switch {
 	case reg.Cluster == "":
-		return reg, problem.Errorf(problem.WrongCluster, "the registry has not been founded yet")
+		return reg, problem.Errorf(problem.WrongCluster, "the registry is not initialized yet")
 	case c.Map == protocol.DefaultMap && reg.Held != nil:
 		reg.Held = nil
 		return reg.withEvent(HistoryEvent{
 			Kind: "map-created", Detail: "the map " + c.Name + " begins empty" + byOperator(c.By),
 		}, at), nil
 	case nameTaken:
-		return reg, problem.Errorf(problem.StaleVersion, "there is a map %s already", c.Name)
+		return reg, problem.Errorf(problem.StaleVersion, "map %s already exists", c.Name)
 	case idTaken || slices.Contains(reg.Dropped, c.Map) || c.Map == protocol.DefaultMap || c.Map == protocol.NoMapID:
-		return reg, problem.Errorf(problem.StaleVersion, "the id %d of the new map is in use: try again", c.Map)
+		return reg, problem.Errorf(problem.StaleVersion, "map ID %d is already in use: retry", c.Map)
 	case len(reg.Maps) >= protocol.MaxMaps:
-		return reg, problem.Errorf(problem.StaleVersion, "there are %d maps, and no more are possible: drop one first",
+		return reg, problem.Errorf(problem.StaleVersion, "the limit of %d maps is reached: delete one first",
 			len(reg.Maps))
 	}
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(b protocol.ReplicaIncarnation) bool {
@@ -89,7 +89,7 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 		return !ok || n.Incarnation != b.Incarnation || n.Maintenance || n.Removed || n.Async
 	})
 	if len(nodes) == 0 {
-		return reg, problem.Errorf(problem.TooFewReplicas, "no node can hold map %s now: start one, and try again", c.Name)
+		return reg, problem.Errorf(problem.TooFewReplicas, "no node is available for map %s: start one and retry", c.Name)
 	}
 	config := reg.placeReplicas(nodes)
 	config.Name, config.Hidden = c.Name, c.Restore > 0
@@ -167,9 +167,9 @@ func (d DropMap) apply(reg Registry, at time.Time) (Registry, error) {
 	config, ok := reg.Maps[d.Map]
 	switch {
 	case !ok:
-		return reg, problem.Errorf(problem.NoSuchMap, "map %s was dropped already", d.Name)
+		return reg, problem.Errorf(problem.NoSuchMap, "map %s was already deleted", d.Name)
 	case d.Map == protocol.DefaultMap:
-		return reg, problem.Errorf(problem.Forbidden, "the map %s cannot be dropped: delete its keys instead", d.Name)
+		return reg, problem.Errorf(problem.Forbidden, "the map %s cannot be deleted: delete its keys instead", d.Name)
 	}
 	delete(reg.Maps, d.Map)
 	reg.Committed = maps.Clone(reg.Committed)

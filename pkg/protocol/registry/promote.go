@@ -40,10 +40,10 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 	node, ok := reg.NodeOf(p.Primary.UUID)
 	switch {
 	case !ok || node.Incarnation != p.Primary.Incarnation:
-		return reg, problem.Errorf(problem.DuplicateNode, "boot %s of %s is not the one that is registered",
+		return reg, problem.Errorf(problem.DuplicateNode, "incarnation %s of %s is not registered",
 			p.Primary.Incarnation, p.Primary.UUID)
 	case slices.Contains(p.Down, p.Primary.UUID):
-		return reg, problem.Errorf(problem.BadRequest, "%s cannot be promoted and marked as down at once", node.Name)
+		return reg, problem.Errorf(problem.BadRequest, "%s cannot be both promoted and marked as down", node.Name)
 	case bootstrap && !config.IsMember(p.Primary.UUID):
 		return reg, problem.Errorf(problem.WouldLoseData, "%s is not a member of map %s", node.Name, reg.MapName(p.Map))
 	case !bootstrap && !config.IsInSync(p.Primary.UUID):
@@ -111,13 +111,13 @@ func (o ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 	node, ok := reg.NodeOf(u)
 	switch {
 	case config.Epoch == 0:
-		return reg, problem.Errorf(problem.BadRequest, "map %s has no primary yet: there is nothing to override",
+		return reg, problem.Errorf(problem.BadRequest, "map %s has no primary yet: a failover cannot be forced",
 			reg.MapName(o.Map))
 	case !ok || node.Incarnation != o.Primary.Incarnation:
-		return reg, problem.Errorf(problem.DuplicateNode, "boot %s of %s is not the one that is registered",
+		return reg, problem.Errorf(problem.DuplicateNode, "incarnation %s of %s is not registered",
 			o.Primary.Incarnation, u)
 	case strings.TrimSpace(o.Reason) == "":
-		return reg, problem.Errorf(problem.BadRequest, "an override needs a reason, for the history")
+		return reg, problem.Errorf(problem.BadRequest, "a forced failover requires a reason")
 	}
 	config = config.Clone()
 	config.Epoch++

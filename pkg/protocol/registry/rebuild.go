@@ -102,24 +102,24 @@ func (a Rebuild) check(reg Registry, at time.Time) error {
 		}
 		switch {
 		case m.Name == "" || nameTaken:
-			return problem.Errorf(problem.BadRequest, "an adoption gives each map a name of its own, and map %d has %q",
+			return problem.Errorf(problem.BadRequest, "a registry rebuild requires unique, nonempty map names, but map %d has %q",
 				m.Map, m.Name)
 		case protocol.CheckName("map", m.Name) != nil:
 			return protocol.CheckName("map", m.Name)
 		case config.Version != m.DecidedOn:
 			return problem.Errorf(problem.StaleVersion,
-				"map %s is at version %d, and the adoption was decided on version %d",
+				"map %s is at version %d, but the rebuild was based on version %d",
 				reg.MapName(m.Map), config.Version, m.DecidedOn)
 		case a.Cluster != reg.Cluster && config.Epoch > 0:
 			return problem.Errorf(problem.WouldLoseData,
-				"map %s of this registry has a primary: it cannot become the one of another cluster any more",
+				"map %s of this registry has a primary: the registry can no longer be rebuilt for another cluster",
 				reg.MapName(m.Map))
 		case m.Epoch <= config.Epoch || m.Version <= config.Version:
-			return problem.Errorf(problem.BadRequest, "an adoption does not go back: map %s is at epoch %d, version %d",
+			return problem.Errorf(problem.BadRequest, "a registry rebuild must increase the epoch and version: map %s is at epoch %d, version %d",
 				reg.MapName(m.Map), config.Epoch, config.Version)
 		case !protocol.IsPossible(m.Epoch, at) || !protocol.IsPossible(m.Version, at):
 			return problem.Errorf(problem.BadRequest,
-				"the adoption would go to epoch %d and version %d of map %s, which is too high for now: give the order again in two seconds",
+				"the rebuild would use epoch %d and version %d of map %s, which is currently out of range: retry in two seconds",
 				m.Epoch, m.Version, reg.MapName(m.Map))
 		case !slices.Contains(m.Members, m.Primary.UUID) || !slices.ContainsFunc(a.Nodes, isPrimary):
 			return problem.Errorf(problem.BadRequest,
@@ -133,18 +133,18 @@ func (a Rebuild) check(reg Registry, at time.Time) error {
 	}
 	for id := range reg.Maps {
 		if a.Cluster == reg.Cluster && !ids[id] && !slices.Contains(a.Dropped, id) {
-			return problem.Errorf(problem.StaleVersion, "map %s was created after the adoption was decided: repeat it",
+			return problem.Errorf(problem.StaleVersion, "map %s was created after the rebuild was planned: retry",
 				reg.MapName(id))
 		}
 	}
 	switch {
 	case a.DecidedOn != reg.Cluster:
 		return problem.Errorf(problem.StaleVersion,
-			"the registry is of cluster %s, and the adoption was decided on one of cluster %q", reg.Cluster, a.DecidedOn)
+			"the registry belongs to cluster %s, but the rebuild was based on cluster %q", reg.Cluster, a.DecidedOn)
 	case a.Cluster == "" || len(a.Maps) == 0:
-		return problem.Errorf(problem.BadRequest, "an adoption names the nodes' cluster and its maps")
+		return problem.Errorf(problem.BadRequest, "a registry rebuild requires a cluster ID and at least one map")
 	case strings.TrimSpace(a.Reason) == "":
-		return problem.Errorf(problem.BadRequest, "an adoption needs a reason, for the history")
+		return problem.Errorf(problem.BadRequest, "a registry rebuild requires a reason")
 	}
 	return nil
 }

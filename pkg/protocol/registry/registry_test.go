@@ -63,7 +63,7 @@ func TestMinCopiesThatCannotBeMet(t *testing.T) {
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min_copies
 	s.MinReplicas = 3
 	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
-	require.Contains(t, why, "all writes would be refused: replicas in sync now: 2. Bring more in sync first, or repeat it with --force (HTTP: ?force=true)")
+	require.Contains(t, why, "all writes would be rejected (in-sync replicas: 2). Bring more in sync first, or retry with --force (HTTP: ?force=true)")
 	s.MinReplicas = 2
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	s.MinReplicas = 3
@@ -207,7 +207,7 @@ func TestMapsAreBoundedInNumber(t *testing.T) {
 	}
 	c.MustApply(create(protocol.MaxMaps - 1))
 	require.Len(t, c.Reg.Maps, 1000, "with the map default")
-	require.Contains(t, c.Rejects(problem.StaleVersion, create(protocol.MaxMaps)), "there are 1000 maps, and no more are possible: drop one first")
+	require.Contains(t, c.Rejects(problem.StaleVersion, create(protocol.MaxMaps)), "the limit of 1000 maps is reached: delete one first")
 	c.MustApply(drop(7))
 	c.MustApply(create(protocol.MaxMaps))
 

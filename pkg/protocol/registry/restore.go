@@ -24,7 +24,7 @@ func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 	config, err := reg.checkVersion(r.Map, r.Version)
 	node, ok := reg.NodeOf(config.Primary.UUID)
 	if err != nil || !ok || node.Incarnation != config.Primary.Incarnation {
-		return reg, problem.Errorf(problem.NoPrimary, "map %s is changing: try again in a moment", reg.MapName(r.Map))
+		return reg, problem.Errorf(problem.NoPrimary, "map %s is being reconfigured: retry shortly", reg.MapName(r.Map))
 	}
 	config = config.Clone()
 	config.Epoch = max(config.Epoch+1, r.Epoch)
@@ -58,7 +58,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 			// The map is gone, or is visible and stays.
 		case !ok:
 			return before, problem.Errorf(problem.StaleVersion,
-				"a map of this restore was dropped, by an operator or by another restore")
+				"a map of this restore was deleted by an operator or by another restore")
 		default:
 			config = config.Clone()
 			config.Hidden = false
@@ -79,7 +79,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	}
 	if len(reg.Users.List) > 0 {
 		return before, problem.Errorf(problem.StaleVersion,
-			"the cluster has got users during the restore: remove them first")
+			"users were added during the restore: remove them first")
 	}
 	reg.Settings = e.Saved.Settings
 	reg.Settings.Paused = before.Settings.Paused // A backup made during maintenance must not turn failovers off.
@@ -141,7 +141,7 @@ func CheckSaved(s *protocol.Saved, isMap func(name string) bool) error {
 		return problem.Errorf(problem.BadRequest, "%v", err)
 	}
 	if len(s.Users) > MaxUsers {
-		return problem.Errorf(problem.BadRequest, "there are %d users: at most %d are possible", len(s.Users), MaxUsers)
+		return problem.Errorf(problem.BadRequest, "too many users: %d, limit %d", len(s.Users), MaxUsers)
 	}
 	// The hash of a public key has one more byte, which marks it.
 	isNoHash := func(p []byte) bool { return len(p) != sha256.Size && len(p) != sha256.Size+1 }
@@ -150,7 +150,7 @@ func CheckSaved(s *protocol.Saved, isMap func(name string) bool) error {
 		case err != nil:
 			return err
 		case i > 0 && u.Name <= s.Users[i-1].Name:
-			return problem.Errorf(problem.BadRequest, "user %s comes after user %s: they are listed by name",
+			return problem.Errorf(problem.BadRequest, "user %s comes after user %s: users must be sorted by name",
 				u.Name, s.Users[i-1].Name)
 		case u.Map != "" && !isMap(u.Map):
 			return problem.Errorf(problem.BadRequest, "the map %.70q of user %s is missing", u.Map, u.Name)

@@ -274,7 +274,7 @@ func (p *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
 		standby.entering = standby.entering && p.config.MayAdd(u)
 		standby.lostRecords = standby.lostRecords && p.config.IsInSync(u)
 	}
-	p.reopen("the map's record has changed")
+	p.reopen("the map configuration has changed")
 	p.advanceCommit(now)
 	p.reviewInSync(now)
 }

@@ -213,7 +213,7 @@ func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloResponse {
 	}
 	standby := p.peer(h.UUID)
 	if conn <= standby.latestConn {
-		return HelloResponse{Rejected: problem.StaleVersion, Why: "a newer connection of this standby has begun"}
+		return HelloResponse{Rejected: problem.StaleVersion, Why: "superseded by a newer connection from this standby"}
 	}
 	standby.latestConn = conn
 	if standby.conn != 0 {
@@ -258,15 +258,15 @@ func (p *Primary) locate(h Hello) (address string, rejection *HelloResponse) {
 	case promotable && h.VerifiedAddress != "" && h.VerifiedAddress == required:
 		return required, nil
 	case isRegistered:
-		why := fmt.Sprintf("this process runs at %s, and the copy of its data directory at %s is in sync",
+		why := fmt.Sprintf("this process runs at %s, but the in-sync replica with its UUID is at %s",
 			entry.Address, required)
 		return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: why}
 	case promotable:
-		why := fmt.Sprintf("the copy of this data directory that is in sync is at %s, where this process does not answer",
+		why := fmt.Sprintf("the in-sync replica with this UUID is at %s, where this process does not respond",
 			required)
 		return "", &HelloResponse{Rejected: problem.DuplicateNode, AddressToVerify: required, Why: why}
 	}
-	why := fmt.Sprintf("this process is not registered: boot %s is", entry.Incarnation)
+	why := fmt.Sprintf("this process is not registered: the registered incarnation is %s", entry.Incarnation)
 	return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: why}
 }
 

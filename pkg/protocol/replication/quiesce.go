@@ -30,7 +30,7 @@ func (p *Primary) Quiesce(epoch protocol.Epoch, successor protocol.UUID, now tim
 	}
 	if !p.Quiesced() {
 		p.quiesce.successor, p.quiesce.since = successor, now
-		p.log(successor, "sealed for a switchover")
+		p.log(successor, "quiesced for switchover")
 	}
 	p.quiesce.reported = false
 	p.reportQuiesced()
@@ -41,7 +41,7 @@ func (p *Primary) Quiesce(epoch protocol.Epoch, successor protocol.UUID, now tim
 func (p *Primary) checkQuiesce(epoch protocol.Epoch, successor protocol.UUID) error {
 	if p == nil || !p.serving || epoch != p.epoch {
 		return problem.Errorf(problem.NotPrimary,
-			"this node does not serve as the primary of epoch %d: it cannot hand that over", epoch)
+			"cannot hand over: this node is not the serving primary of epoch %d", epoch)
 	}
 	standby := p.peers[successor]
 	switch {
@@ -58,7 +58,7 @@ func (p *Primary) checkQuiesce(epoch protocol.Epoch, successor protocol.UUID) er
 	case standby == nil || standby.conn == 0:
 		return problem.Errorf(problem.StaleVersion, "%s is not connected to the primary", successor)
 	case standby.fault != "":
-		return problem.Errorf(problem.StaleVersion, "%s cannot hold records (%s)", successor, standby.fault)
+		return problem.Errorf(problem.StaleVersion, "%s cannot store records (%s)", successor, standby.fault)
 	}
 	return nil
 }

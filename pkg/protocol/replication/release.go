@@ -35,9 +35,9 @@ type StrayReplica struct {
 func (s StrayReplica) CheckRelease(c Confirmation) error {
 	switch version := s.Config.Version; {
 	case s.Config.WantsReplica(s.UUID):
-		return fmt.Errorf("version %d of the configuration needs this copy", version)
+		return fmt.Errorf("version %d of the configuration needs this replica", version)
 	case s.Report.Version != version:
-		return fmt.Errorf("the copy has version %d of the configuration, and the registry has %d", s.Report.Version, version)
+		return fmt.Errorf("the replica has version %d of the configuration, and the registry has %d", s.Report.Version, version)
 	case c.VersionBeforeRead != version:
 		return fmt.Errorf("the read began before version %d of the configuration arrived", version)
 	case c.By != s.Config.Primary || !c.Report.Serving:
@@ -46,7 +46,7 @@ func (s StrayReplica) CheckRelease(c Confirmation) error {
 		return fmt.Errorf("the primary has version %d of the configuration, and the registry has %d",
 			c.Report.Version, version)
 	case s.confirmedReplicas(c) < s.ReplicationFactor:
-		return fmt.Errorf("the primary has confirmed %d of %d copies", s.confirmedReplicas(c), s.ReplicationFactor)
+		return fmt.Errorf("the primary has confirmed %d of %d replicas", s.confirmedReplicas(c), s.ReplicationFactor)
 	}
 	return nil
 }
@@ -72,9 +72,9 @@ func (s StrayReplica) confirmedReplicas(c Confirmation) int {
 func (s StrayReplica) Loss(c Confirmation) string {
 	switch {
 	case s.Config.ForcedEpoch > s.Report.Position.Epoch:
-		return "the map went on without this copy, after an override"
+		return "the map continued without this replica after a forced failover"
 	case s.Report.Commit.Seq > c.Report.Commit.Seq: // A rebuilt registry does not know of earlier overrides.
-		return "this copy has committed records that the primary lacks"
+		return "this replica has committed records that the primary lacks"
 	}
 	return ""
 }

@@ -52,7 +52,7 @@ func TestASpareWithWritesThatThePrimaryMayLackIsSetAside(t *testing.T) {
 	s.Config.ForcedEpoch = s.Report.Position.Epoch
 	require.Empty(t, s.Loss(c), "it has followed since the override")
 	s.Config.ForcedEpoch++
-	require.Contains(t, s.Loss(c), "after an override")
+	require.Contains(t, s.Loss(c), "after a forced failover")
 
 	s, c = confirmedSpare()
 	c.Report.Commit = protocol.Position{Epoch: 4, Seq: 1}

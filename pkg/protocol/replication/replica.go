@@ -268,8 +268,8 @@ func (r *Replica) requestSettle() {
 // Settled carries out [EffectSettle]: the old role has ended, and accepted is the epoch on disk. The replica enters
 // the role that the newest configuration assigns.
 func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
-	assert(r.phase == phaseChanging, "settled outside of a change")
-	assert(accepted >= r.accepted, "the accepted epoch went back")
+	assert(r.phase == phaseChanging, "Settled called outside a role change")
+	assert(accepted >= r.accepted, "the accepted epoch decreased")
 	assert(r.durable == r.last.Seq, "a role ended with an unsynced tail")
 	r.accepted = accepted
 	switch {
@@ -321,7 +321,7 @@ func (r *Replica) AppendedTo(p protocol.Position, now time.Time) {
 // extendTo moves the end of the journal to p. A standby may append only while its whole journal equals the primary's.
 func (r *Replica) extendTo(p protocol.Position) {
 	if r.phase == phaseStandby {
-		assert(r.last.Seq == r.standby.matched, "appended %s where the histories part after %d", p, r.standby.matched)
+		assert(r.last.Seq == r.standby.matched, "appended %s but the histories diverge after %d", p, r.standby.matched)
 		r.standby.matched = p.Seq
 	}
 	r.last = p

@@ -156,7 +156,7 @@ func TestSealReopens(t *testing.T) {
 		for _, e := range s.effects(EffectLog) {
 			told = append(told, e.Text)
 		}
-		require.Equal(t, []string{"sealed for a switchover", "reopened: no standby took over within 2s"}, told)
+		require.Equal(t, []string{"quiesced for switchover", "reopened: no standby took over within 2s"}, told)
 	})
 	t.Run("not when it is deposed", func(t *testing.T) {
 		s := primary(t, "A", "B")

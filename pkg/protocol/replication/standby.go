@@ -19,7 +19,7 @@ var ErrWouldUndo = errors.New("the primary's history would undo committed record
 
 // ErrHistoryLost means that an override has given up records that this replica knows to be committed. The caller
 // must set the replica's data aside unchanged, and start the replica empty.
-var ErrHistoryLost = errors.New("the history of this replica was given up by an override")
+var ErrHistoryLost = errors.New("the history of this replica was discarded by a forced failover")
 
 // Hello is the first message of a standby on a new connection. It describes the standby's journal.
 type Hello struct {
@@ -84,14 +84,14 @@ func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol
 		return err
 	}
 	if commonEnd < r.commit && r.predatesForcedFailover() {
-		return fmt.Errorf("histories part after %d and %d was committed, before the override of epoch %d: %w",
+		return fmt.Errorf("histories diverge after %d, but %d was committed before the forced failover of epoch %d: %w",
 			commonEnd, r.commit, r.config.ForcedEpoch, ErrHistoryLost)
 	}
 	if commonEnd < r.commit {
-		return fmt.Errorf("histories part after %d and %d is committed: %w", commonEnd, r.commit, ErrWouldUndo)
+		return fmt.Errorf("histories diverge after %d, but %d is committed: %w", commonEnd, r.commit, ErrWouldUndo)
 	}
 	if commonEnd > r.last.Seq {
-		return fmt.Errorf("the primary welcomes at %d, and the journal ends at %s", commonEnd, r.last)
+		return fmt.Errorf("the primary reports common end %d, but the journal ends at %s", commonEnd, r.last)
 	}
 	r.standby.welcomed, r.standby.matched = true, commonEnd
 	r.deposed = false
@@ -106,8 +106,8 @@ func (r *Replica) predatesForcedFailover() bool {
 
 // TruncateTo reports that the records after seq are cut off, also on disk.
 func (r *Replica) TruncateTo(seq protocol.Seq) {
-	assert(seq >= r.commit, "cut to %d below the commit seq %d", seq, r.commit)
-	assert(seq <= r.last.Seq, "cut to %d beyond the end %s", seq, r.last)
+	assert(seq >= r.commit, "truncated to %d below the commit seq %d", seq, r.commit)
+	assert(seq <= r.last.Seq, "truncated to %d beyond the end %s", seq, r.last)
 	r.boundaries = slices.DeleteFunc(r.boundaries, func(b protocol.Boundary) bool { return b.First > seq })
 	r.last = protocol.Position{Epoch: EpochAt(r.boundaries, seq), Seq: seq}
 	r.durable = seq
@@ -204,7 +204,7 @@ func CheckBoundaries(boundaries []protocol.Boundary, last protocol.Seq) error {
 	var before protocol.Boundary
 	for i, b := range boundaries {
 		if b.Epoch <= before.Epoch || b.First <= before.First || b.First > last || (i == 0 && b.First != 1) {
-			return fmt.Errorf("boundary %d of epoch %d after %d of epoch %d, in a history of %d records",
+			return fmt.Errorf("invalid boundary %d of epoch %d after %d of epoch %d, in a history of %d records",
 				b.First, b.Epoch, before.First, before.Epoch, last)
 		}
 		before = b

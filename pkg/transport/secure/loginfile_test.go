@@ -47,7 +47,7 @@ func TestALoginFileCountsOnceItIsWhole(t *testing.T) {
 		{"\nnodes=", "\nmonitors=", "line 8 has an unknown or repeated name"},
 		{`password="`, `password=`, "line 6 is not of the form"},
 		{`user="shop"`, `user="ann"`, "missing or invalid password"},
-		{"m1:80", "m1", "is no address"},
+		{"m1:80", "m1", "is not a valid address"},
 		{"m1:80,[fd00::3]:80", "", "missing monitor address"},
 		{"-----END CERTIFICATE-----\n", "-----END CERTIFICATE-----\n-----BEGIN", "invalid authority"},
 	} {

@@ -70,7 +70,7 @@ func (c *Cluster) MustApply(cmd registry.Command) {
 	cmd.At = commandTime
 	before := toJSON(c.T, c.Reg)
 	next, err := c.Reg.Apply(cmd)
-	require.NoError(c.T, err, "refused")
+	require.NoError(c.T, err, "rejected")
 	require.Equal(c.T, before, toJSON(c.T, c.Reg), "an older registry was changed")
 	c.Reg = next
 }
@@ -80,7 +80,7 @@ func (c *Cluster) Rejects(code problem.Code, cmd registry.Command) string {
 	c.T.Helper()
 	before := toJSON(c.T, c.Reg)
 	next, err := c.Reg.Apply(cmd)
-	require.Error(c.T, err, "not refused")
+	require.Error(c.T, err, "not rejected")
 	require.Equal(c.T, code, problem.CodeOf(err), err.Error())
 	require.NotEmpty(c.T, err.Error())
 	require.Equal(c.T, c.Reg, next)

@@ -106,8 +106,8 @@ func (s *slot) advance(c *claim, overdue time.Duration, now time.Time) (step Ste
 	}
 	if c.oldUnresponsive {
 		return step, problem.Errorf(problem.DuplicateNode,
-			"%s is registered at %s, where connections are neither accepted nor refused, so that its old process "+
-				"may be alive: start this one at that address; or, if its data directory was moved and no other "+
+			"%s is registered at %s, where connections time out, so its old process "+
+				"may still be running: start this one at that address; or, if its data directory was moved and no other "+
 				"machine has it any more, confirm that with understudy join --confirm-stopped on its machine, "+
 				"or with understudy node admit %s", s.name, s.entry.Address, s.name)
 	}
@@ -155,7 +155,7 @@ func (c *Controller) ProbeDone(
 		}
 	case response != nil:
 		pending.oldAliveAt = now
-		return Step{Warning: "second process refused, the registered one is running", Detail: pending.Report.Incarnation.String()}
+		return Step{Warning: "duplicate process rejected", Detail: pending.Report.Incarnation.String()}
 	default:
 		pending.oldUnresponsive = true
 	}

@@ -58,7 +58,7 @@ func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time
 	}
 	i, _ := c.find(report)
 	c.rejected = slices.Insert(c.rejected, i, p)
-	return Step{Warning: "node refused", Detail: p.Rejection}, err
+	return Step{Warning: "node rejected", Detail: p.Rejection}, err
 }
 
 // Rejected yields the rejected processes in the order of their [Location].
@@ -97,7 +97,7 @@ func ForeignNodeError(reg *registry.Registry, report protocol.NodeReport) error 
 	advice := "point it at its own monitors, or give it an empty data directory"
 	if !reg.InUse() {
 		advice = "if this registry is new because the old one was lost, " +
-			"have it rebuilt from the nodes with understudy cluster recover --reason TEXT; else " + advice
+			"rebuild it from the nodes with understudy cluster recover --reason TEXT; otherwise " + advice
 	}
 	return problem.Errorf(problem.WrongCluster,
 		"%s belongs to cluster %s and this monitor to %s: %s", report.Name, report.Cluster, reg.Cluster, advice)
@@ -106,6 +106,6 @@ func ForeignNodeError(reg *registry.Registry, report protocol.NodeReport) error 
 // UnknownJournalError returns the rejection of a node whose journal was written under another state of the registry.
 func UnknownJournalError(name string) error {
 	return problem.Errorf(problem.RegistryBehind,
-		"%s has a journal that this registry does not know: if the registry is an old copy, "+
-			"bring back the newest one, or have it rebuilt from the nodes with understudy cluster recover", name)
+		"%s has a journal that this registry does not know: if the registry is stale, "+
+			"restore its latest copy, or rebuild it from the nodes with understudy cluster recover", name)
 }

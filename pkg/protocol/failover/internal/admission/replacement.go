@@ -34,7 +34,7 @@ func (s *slot) checkNameFree(report protocol.NodeReport, now time.Time) error {
 	if s.isDirectoryRunning(now) {
 		return s.runningError()
 	}
-	conflict := fmt.Sprintf("%s at %s has another data directory than the %[1]s that is registered at %[3]s",
+	conflict := fmt.Sprintf("%s at %s has a different data directory than the %[1]s that is registered at %[3]s",
 		s.name, report.Address, s.entry.Address)
 	if err := s.checkNotInSync(); err != nil {
 		return problem.Errorf(problem.DuplicateNode, "%s, which %v", conflict, err)
@@ -43,7 +43,7 @@ func (s *slot) checkNameFree(report protocol.NodeReport, now time.Time) error {
 		return nil
 	}
 	return problem.Errorf(problem.DuplicateNode,
-		"%s, which may still run: the new one takes its place when the old one has been silent for %.0f s. "+
+		"%s, which may still be running: the new node replaces it once it has been unresponsive for %.0f s. "+
 			"If both are to run, give the new one another name", conflict, s.ReplaceDelay.Seconds())
 }
 
@@ -58,12 +58,12 @@ func (s *slot) checkNotInSync() (err error) {
 		switch config := s.Registry.Maps[id]; {
 		case !config.IsInSync(s.entry.UUID):
 		case !slices.ContainsFunc(config.InSync, isOtherUp):
-			return fmt.Errorf("may have the last copy in sync of map %s: start the old one again, "+
-				"and give the new one another name. Only if the old one is lost for good and stays off, "+
+			return fmt.Errorf("may have the last in-sync replica of map %s: restart the old node, "+
+				"and give the new one another name. Only if the old one is permanently lost and stays off, "+
 				"run understudy node admit %s --confirm-stopped. See When something is lost (docs/lost.md)",
 				s.Registry.MapName(id), s.name)
 		case err == nil:
-			err = fmt.Errorf("is still in sync in map %s: the new one waits until that map goes on without the old one. "+
+			err = fmt.Errorf("is still in sync in map %s: the new one waits until that map continues without the old one. "+
 				"If failover is paused, run understudy failover --map %[1]s", s.Registry.MapName(id))
 		}
 	}

@@ -66,7 +66,7 @@ type NodeEvidence struct {
 // must be sorted by name. The registry rejects the command if its cluster ID or a map's version changes in the meantime.
 func Plan(reg registry.Registry, evidence []NodeEvidence, req Request) (*registry.Rebuild, error) {
 	if strings.TrimSpace(req.Reason) == "" {
-		return nil, problem.Errorf(problem.BadRequest, "an adoption needs a reason, for the history")
+		return nil, problem.Errorf(problem.BadRequest, "a registry rebuild requires a reason")
 	}
 	if err := protocol.CheckReason(req.Reason); err != nil {
 		return nil, err
@@ -88,8 +88,8 @@ func Plan(reg registry.Registry, evidence []NodeEvidence, req Request) (*registr
 	p.findRisks()
 	if len(p.risks) > 0 && !req.Force {
 		return nil, problem.Errorf(problem.WouldLoseData,
-			"acknowledged writes could be lost with %s: %s. Heard: %s. "+
-				"Start the missing nodes and leave out --to, which gives each map the node with the longest journal; "+
+			"acknowledged writes could be lost with %s: %s. Node reports: %s. "+
+				"Start the missing nodes and omit --to, which gives each map the node with the longest journal; "+
 				"or add --force, and lose the writes that only another node has",
 			p.primaryNames(), strings.Join(p.risks, "; "), p.describeEvidence())
 	}
@@ -151,13 +151,13 @@ func (p *planner) findCluster(name string, all []NodeEvidence) error {
 		return DuplicateNameError(running[0].NodeReport, running[1].NodeReport)
 	case len(joined) == 0:
 		return problem.Errorf(problem.BadRequest,
-			"%s belongs to no cluster yet: there is nothing to adopt from it", running[0].Name)
+			"%s belongs to no cluster yet: there is nothing to recover from it", running[0].Name)
 	}
 	p.cluster = joined[0].Cluster
 	for _, n := range joined {
 		if n.Cluster != p.cluster {
 			return problem.Errorf(problem.BadRequest,
-				"%s belongs to cluster %s, and %s to cluster %s: name a node of the one to adopt",
+				"%s belongs to cluster %s, and %s to cluster %s: specify a node of the cluster to recover",
 				joined[0].Name, p.cluster, n.Name, n.Cluster)
 		}
 	}
@@ -184,13 +184,13 @@ func notRunningError(name string, all []NodeEvidence) error {
 		names = []string{"none"}
 	}
 	return problem.Errorf(problem.NotFound,
-		"no node%s is heard at the moment; heard were: %s", named, strings.Join(slices.Compact(names), ", "))
+		"no node%s is sending heartbeats; nodes seen: %s", named, strings.Join(slices.Compact(names), ", "))
 }
 
 // DuplicateNameError reports that two running processes have the same name.
 func DuplicateNameError(first, second protocol.NodeReport) error {
 	return problem.Errorf(problem.DuplicateNode,
-		"two processes named %s are heard, at %s and %s: stop one", first.Name, first.Address, second.Address)
+		"two processes named %s are running, at %s and %s: stop one", first.Name, first.Address, second.Address)
 }
 
 // choosePrimaries collects the maps that the nodes or a stale registry know. For each that was not dropped, it chooses
@@ -231,7 +231,7 @@ func (p *planner) checkNeeded() error {
 		for _, id := range sortedKeys(p.reg.Maps) {
 			if config := p.reg.Maps[id]; config.Epoch > 0 {
 				return problem.Errorf(problem.StaleVersion,
-					"this registry is in use, with %s as the primary of map %s, and %s is of another cluster: "+
+					"this registry is in use, with %s as the primary of map %s, and %s belongs to another cluster: "+
 						"to rebuild that one, start a monitor with an empty data directory",
 					p.reg.NameOf(config.Primary.UUID), p.reg.MapName(id), p.evidence[0].Name)
 			}
@@ -252,7 +252,7 @@ func (p *planner) checkNeeded() error {
 		}
 	}
 	return problem.Errorf(problem.StaleVersion,
-		"the registry is well: no node knows anything newer. To change the primary, use understudy switchover or understudy failover")
+		"the registry is up to date: no node reports newer state. To change the primary, use understudy switchover or understudy failover")
 }
 
 // checkNodes returns an error if two running processes share a name or a data directory, or if a chosen node cannot be
@@ -270,16 +270,16 @@ func (p *planner) checkNodes() error {
 		for _, other := range p.evidence {
 			if other.Running && other.UUID == n.UUID && other.Name != n.Name {
 				return problem.Errorf(problem.DuplicateNode,
-					"%s and %s have copies of the same data directory: stop the one that has the copy", n.Name, other.Name)
+					"%s and %s have clones of the same data directory: stop the one that runs on the clone", n.Name, other.Name)
 			}
 		}
 	}
 	for _, id := range sortedKeys(p.primaries) {
 		switch n := p.primaries[id]; {
 		case n.Map(id).IsCorrupt():
-			return problem.Errorf(problem.StaleVersion, "%s has a damaged journal: name another", n.Name)
+			return problem.Errorf(problem.StaleVersion, "%s has a corrupt journal: specify another node", n.Name)
 		case n.Stopping:
-			return problem.Errorf(problem.StaleVersion, "%s is stopping: start it again", n.Name)
+			return problem.Errorf(problem.StaleVersion, "%s is stopping: restart it", n.Name)
 		}
 	}
 	return nil
