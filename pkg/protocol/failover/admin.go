@@ -12,24 +12,24 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// Operators' orders are checked here, because the registry does not know which nodes are up. There are two kinds. An
-// order for another primary begins a plan, which the rules carry out (switchover.go). Every other order changes
-// nothing in the monitor: the caller gets a command or a permission, and proposes the change itself.
+// Admin requests are validated here, because the registry does not know which nodes are up. A request to change the
+// primary starts a plan, which the rules execute (switchover.go). All other requests leave the monitor unchanged: the
+// caller receives a command or an approval, and proposes the change itself.
 //
-// An error is a refusal with a code of package problem, and a text that says what to do.
+// Errors carry a code from package problem, and their messages include the remedy.
 
-// AdminRequest is an operator's request for another primary.
+// AdminRequest is an operator's request to change a map's primary.
 type AdminRequest struct {
 	Map    protocol.MapID
-	To     string // the name of the next primary; empty means the best candidate
+	To     string // name of the new primary; empty selects the best candidate
 	Reason string // for the history
 	By     string // the operator's name, for the history
-	// Discard names the running nodes whose records an override may give up, although the next primary lacks them.
+	// Discard lists the running nodes whose records a forced failover may discard if the new primary lacks them.
 	Discard []string
 }
 
-// Switchover orders a change of the primary with its help, so the primary must serve. It returns the number under
-// which [EffectRequestDone] reports the outcome.
+// Switchover starts a graceful primary change, which requires the current primary to be serving. It returns the request
+// ID under which [EffectRequestDone] reports the outcome.
 func (m *Monitor) Switchover(o AdminRequest, now time.Time) (uint64, error) {
 	f := m.facts(o.Map, now)
 	if err := f.checkAdminRequest(o); err != nil {
@@ -55,8 +55,8 @@ func (m *Monitor) Switchover(o AdminRequest, now time.Time) (uint64, error) {
 	return m.startAdminRequest(f, o, plan{kind: registry.KindSwitchover}, to), nil
 }
 
-// FailOver orders a change of the primary without its help. A replica in sync is promoted at once, even while failover
-// is paused. No acknowledged write is lost. The result is that of [Monitor.Switchover].
+// FailOver promotes an in-sync replica immediately, without the primary's cooperation and even while failover is
+// paused. No acknowledged write is lost. Its results are as for [Monitor.Switchover].
 func (m *Monitor) FailOver(o AdminRequest, now time.Time) (uint64, error) {
 	f := m.facts(o.Map, now)
 	if err := f.checkAdminRequest(o); err != nil {
@@ -75,7 +75,7 @@ func (m *Monitor) FailOver(o AdminRequest, now time.Time) (uint64, error) {
 	if err := to.checkFreeSpace(); err != nil && f.cause == "" {
 		return 0, problem.Errorf(problem.StaleVersion, "%v", err)
 	}
-	// The registry would refuse a leaving replica while there is another. Say so now, and not when the plan expires.
+	// The registry rejects a leaving replica if there is an alternative. Fail now instead of when the plan expires.
 	promotion := registry.Promote{Primary: to.incarnation()}
 	promotion.Down, promotion.Unfit = f.downAndUnfit()
 	if f.config.IsLeaving(to.entry.UUID) && promotion.HasOther(f.config) {
@@ -85,10 +85,11 @@ func (m *Monitor) FailOver(o AdminRequest, now time.Time) (uint64, error) {
 	return m.startAdminRequest(f, o, plan{kind: registry.KindFailover}, to), nil
 }
 
-// ForcedFailover orders the promotion of a replica that may lack acknowledged writes. It returns the number of the order, and
-// a sentence about the expected loss. It is refused while a replica in sync can take over. It is also refused while
-// the old primary may still be running, unless the operator states that it is stopped. And it is refused while a running
-// node has more records, unless the order names that node.
+// ForcedFailover starts the promotion of a replica that may lack acknowledged writes. It returns the request ID and a
+// description of the expected loss. The request is rejected if:
+//   - an in-sync replica can take over;
+//   - the old primary may still be running, unless stopped confirms otherwise; or
+//   - a running node that is not listed in o.Discard has more records.
 func (m *Monitor) ForcedFailover(o AdminRequest, stopped bool, now time.Time) (requestID uint64, loss string, err error) {
 	f := m.facts(o.Map, now)
 	if err := f.checkAdminRequest(o); err != nil {
@@ -103,7 +104,7 @@ func (m *Monitor) ForcedFailover(o AdminRequest, stopped bool, now time.Time) (r
 	return m.startAdminRequest(f, o, p, to), p.loss, nil
 }
 
-// startAdminRequest begins the plan of an accepted order, and applies the rules at once. It returns the order's number.
+// startAdminRequest starts the plan for a validated request, applies the rules, and returns the request ID.
 func (m *Monitor) startAdminRequest(f *facts, o AdminRequest, p plan, to *watchedNode) uint64 {
 	p.cause, p.reason, p.by = causeOperator, o.Reason, o.By
 	d := &decision{facts: f}
@@ -112,7 +113,7 @@ func (m *Monitor) startAdminRequest(f *facts, o AdminRequest, p plan, to *watche
 	return requestID
 }
 
-// checkAdminRequest makes the checks that all orders for another primary share.
+// checkAdminRequest performs the validation common to all primary changes.
 func (f *facts) checkAdminRequest(o AdminRequest) error {
 	if err := protocol.CheckReason(o.Reason); err != nil {
 		return err
@@ -135,8 +136,8 @@ func (f *facts) checkAdminRequest(o AdminRequest) error {
 	return nil
 }
 
-// requestedNode returns the node that an order names, or an error if it cannot be promoted without loss. It returns nil
-// and no error if name is empty.
+// requestedNode returns the named node, or an error if it cannot be promoted without data loss. It returns nil, nil if
+// name is empty.
 func (f *facts) requestedNode(name string) (*watchedNode, error) {
 	if name == "" {
 		return nil, nil
@@ -156,8 +157,8 @@ func (f *facts) requestedNode(name string) (*watchedNode, error) {
 	return w, nil
 }
 
-// checkForcedFailover refuses an override that cannot work, is not needed, or could leave two primaries. to is the node that
-// the order names, or nil.
+// checkForcedFailover rejects a forced failover that is impossible or unnecessary, or that risks split brain. to is the
+// requested node, or nil.
 func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped bool) error {
 	switch {
 	case strings.TrimSpace(o.Reason) == "":
@@ -203,9 +204,9 @@ func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped boo
 	return nil
 }
 
-// checkOldPrimaryStopped returns an error if a primary that counts as failed may still serve clients. A failover
-// fences such a primary, because the promoted standby no longer acknowledges its records, but a forced failover or a
-// drop does not. stopped is the operator's confirmation that the primary is not running.
+// checkOldPrimaryStopped returns an error if a primary that is considered failed may still be serving clients. A
+// failover fences such a primary, because the promoted standby no longer acknowledges its records, but a forced
+// failover or a map deletion does not. stopped is the operator's confirmation that the primary is not running.
 func (f *facts) checkOldPrimaryStopped(stopped bool) error {
 	const advice = "and may still be serving clients: make sure that it is stopped, and add --confirm-stopped"
 	heardAt, known := f.primaryHeardAt()
@@ -221,7 +222,8 @@ func (f *facts) checkOldPrimaryStopped(stopped bool) error {
 	return fmt.Errorf("%s was last seen %s ago, %s", f.primaryName(), ago.Round(time.Millisecond), advice)
 }
 
-// describeForcedLoss says what an override to a replica would lose, by the positions last reported.
+// describeForcedLoss describes what a forced failover to the given node would lose, based on the last reported
+// positions.
 func (f *facts) describeForcedLoss(to *watchedNode) string {
 	end := to.report.Map(f.id).Position
 	positions := []string{fmt.Sprintf("%s ends at %s", to.name, end)}
@@ -250,7 +252,7 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 			lost = max(lost, at.Seq-end.Seq)
 		}
 	}
-	// The reports of a replaced data directory are forgotten, but not what it had committed.
+	// The reports of a replaced data directory are discarded, but its committed position is retained.
 	if at := f.m.highestCommitted()[f.id]; at.Compare(end) > 0 && at.Seq > end.Seq {
 		lost = max(lost, at.Seq-end.Seq)
 	}
@@ -267,7 +269,7 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 	return text + ", and whatever was acknowledged later"
 }
 
-// checkReady refuses an order unless this monitor leads, and knows which nodes are up.
+// checkReady returns an error unless this monitor is the leader and its grace period is over.
 func (m *Monitor) checkReady(now time.Time) error {
 	switch {
 	case !m.leader || m.reg.Cluster == "":
@@ -278,8 +280,8 @@ func (m *Monitor) checkReady(now time.Time) error {
 	return nil
 }
 
-// ConfirmMove checks an operator's statement that the data directory of a replica in sync was moved to the node's present
-// address, and that no other machine has it. It returns the command that stores the move.
+// ConfirmMove validates an operator's confirmation that an in-sync replica's data directory was moved to the node's
+// current address and exists on no other machine. It returns the command that records the move.
 func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
@@ -292,8 +294,8 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 	if !moved && (w.isDead() || w.live().HeardAt.IsZero()) {
 		return nil, problem.Errorf(problem.StaleVersion, "%s is not sending heartbeats: start it where its data directory is now", node)
 	}
-	// A serving primary removes the replica and adds it again, which relies on no statement. So the order is refused
-	// if all maps that have the replica in sync have such a primary.
+	// A serving primary removes and re-adds the replica without relying on any confirmation, so reject the request if
+	// every map in which the replica is in sync has one.
 	servingPrimary, needed := "", false
 	for _, id := range sortedKeys(m.reg.Maps) {
 		f := m.facts(id, now)
@@ -310,18 +312,18 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 		return nil, problem.Errorf(problem.StaleVersion,
 			"%s is the serving primary and will add %s automatically", servingPrimary, node)
 	}
-	if moved { // The new process is only a claim so far, so the command registers it, too.
+	if moved { // The new process is still only a claim, so the command must also register it.
 		report := claim.Report
 		return &registry.Move{Node: node, UUID: report.UUID, Incarnation: report.Incarnation, By: by, Register: w.registration(report)}, nil
 	}
 	return &registry.Move{Node: node, UUID: w.entry.UUID, Incarnation: w.entry.Incarnation, By: by}, nil
 }
 
-// CheckRemove refuses to remove a node if it is in sync in a map that has no other healthy replica in sync.
+// CheckRemove rejects the removal of a node that is in sync in a map with no other healthy in-sync replica.
 func (m *Monitor) CheckRemove(name string, now time.Time) error {
 	entry, ok := m.reg.Nodes[name]
 	if !ok {
-		return nil // The registry refuses an unknown name.
+		return nil // The registry rejects unknown names.
 	}
 	for _, id := range sortedKeys(m.reg.Maps) {
 		isHealthyOther := func(u protocol.UUID) bool {
@@ -352,8 +354,8 @@ func (m *Monitor) CheckStandbys(name string, now time.Time) error {
 	return nil
 }
 
-// CheckCanStop returns an error, with a remedy, if a node is in maintenance and cannot be switched off yet. temporary
-// means that the cause will resolve automatically in a moment.
+// CheckCanStop returns an error, with a remedy, if a node is in maintenance and cannot be shut down yet. temporary
+// reports whether the cause will resolve automatically soon.
 func (m *Monitor) CheckCanStop(node string, now time.Time) (temporary bool, err error) {
 	w := m.nodes[node]
 	if w == nil || !w.entry.Maintenance {
@@ -382,8 +384,8 @@ func (m *Monitor) CheckCanStop(node string, now time.Time) (temporary bool, err 
 	return temporary, err
 }
 
-// CreateMap checks an order for a new map. It returns the command that creates the map, with the healthy nodes from
-// which the registry chooses the members. id must be a random number.
+// CreateMap validates a request for a new map and returns the command that creates it. The command lists the healthy
+// nodes from which the registry chooses the members. id must be random.
 func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (*registry.CreateMap, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
@@ -391,7 +393,8 @@ func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (
 	if err := protocol.CheckName("map", name); err != nil {
 		return nil, err
 	}
-	// Creating the default map ends a hold of its birth, once no refused node with data is running: see checkBootstrap.
+	// Creating the default map resumes a deferred bootstrap, once no rejected node with data is running. See
+	// checkBootstrap.
 	if _, found := m.admission.RejectedWithData(now); name == protocol.DefaultMapName && m.reg.Held != nil && !found {
 		return &registry.CreateMap{Map: protocol.DefaultMap, Name: name, By: by}, nil
 	}
@@ -413,9 +416,9 @@ func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (
 	return command, nil
 }
 
-// DropMap checks an order to delete a map, and returns the command. It is refused while the primary counts as failed
-// but may still be running, unless the operator states that it is stopped. That primary would not learn of the drop,
-// and would go on acknowledging writes.
+// DropMap validates a request to delete a map and returns the command. Unless stopped is set, it rejects the request
+// while the primary is considered failed but may still be running, because that primary would miss the deletion and
+// continue to acknowledge writes.
 func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*registry.DropMap, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
@@ -436,7 +439,7 @@ func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*regist
 	return &registry.DropMap{Map: config.Map, Name: name, By: by}, nil
 }
 
-// CheckCurrent refuses a backup or a restore while the registry may lack maps or users.
+// CheckCurrent rejects a backup or restore while the registry may be missing maps or users.
 func (m *Monitor) CheckCurrent(now time.Time) error {
 	if err := m.checkReady(now); err != nil {
 		return err
@@ -451,8 +454,8 @@ func (m *Monitor) CheckCurrent(now time.Time) error {
 	return nil
 }
 
-// RaiseEpoch returns the command that raises the epoch of a map before a restore. That is a promotion of the present
-// primary. So the primary must serve, and no other change may be under way. See ../DESIGN.md, section 12.
+// RaiseEpoch returns the command that raises a map's epoch before a restore. This re-promotes the current primary, so
+// the primary must be serving and no other change may be in progress. See ../DESIGN.md, section 12.
 func (m *Monitor) RaiseEpoch(name, by string, minEpoch protocol.Epoch, now time.Time) (*registry.RaiseEpoch, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err

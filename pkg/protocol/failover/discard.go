@@ -8,13 +8,14 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// After an override, every other copy of the map is cut back or set aside. The operator has accepted the loss of the
-// writes that only lost nodes had. But a running node outside the in-sync set may have them too: a follower, a standby
-// that had fallen behind, or a spare that keeps its copy. To give those up is a second decision, so the order must name
-// each such node in [Admin.Discard]. See "Override" in ../DESIGN.md.
+// After a forced failover, every other replica of the map is truncated or quarantined. The operator has accepted the
+// loss of writes that existed only on lost nodes, but a running node outside the in-sync set may have them too: an
+// asynchronous standby, a lagging standby, or a spare with a stray replica. Discarding those writes is a separate
+// decision, so the request must list each such node in [AdminRequest.Discard]. See "Override" in ../DESIGN.md.
 
-// checkDiscard refuses a list of nodes to discard that has an unknown name. It also refuses while the monitor does not
-// know whether a node runs. That ends when the node is heard or declared down, which can take 10 s for a follower.
+// checkDiscard returns an error if names contains an unknown node, or if the liveness of an unlisted node is still
+// unknown. The latter lasts until the node reports or is declared dead, which can take 10 s for an asynchronous
+// standby.
 func (m *Monitor) checkDiscard(names []string) error {
 	for _, name := range names {
 		if m.nodes[name] == nil {
@@ -30,9 +31,9 @@ func (m *Monitor) checkDiscard(names []string) error {
 	return nil
 }
 
-// longerReplicas returns the reports of the running processes whose journal of the map ends after end, the longest first.
-// It leaves out the nodes in discard. A process counts even if it is not registered: it may be a node that was thought
-// lost, and whose name a new one has taken.
+// longerReplicas returns the reports of running processes whose journal for the map extends past end, longest first,
+// excluding the nodes in discard. Unregistered processes are included, because one may be a node that was presumed lost
+// and whose name has been reused.
 func (f *facts) longerReplicas(end protocol.Position, discard []string) (longer []protocol.NodeReport) {
 	for _, name := range sortedKeys(f.m.nodes) {
 		w := f.m.nodes[name]
@@ -56,7 +57,7 @@ func (f *facts) longerReplicas(end protocol.Position, discard []string) (longer 
 	return longer
 }
 
-// describeProcess names the process of a report for an operator.
+// describeProcess returns an operator-facing name for the process that sent report.
 func (m *Monitor) describeProcess(report protocol.NodeReport) string {
 	switch {
 	case !m.nodes[report.Name].matches(report):
@@ -67,7 +68,7 @@ func (m *Monitor) describeProcess(report protocol.NodeReport) string {
 	return report.Name
 }
 
-// discardFlag returns the flag that names the nodes of the reports, besides those that are named already.
+// discardFlag formats a --discard flag that lists the nodes in named and reports.
 func discardFlag(named []string, reports []protocol.NodeReport) string {
 	names := slices.Clone(named)
 	for _, report := range reports {

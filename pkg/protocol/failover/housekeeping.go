@@ -10,23 +10,24 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// housekeeping is the state of the leader's work that no rule of a single map covers. The leader stamps the registry,
-// stores what is committed, deletes the entries of removed nodes, and finds out what an old copy of the registry lacks.
+// housekeeping holds the state of the leader's tasks that are not specific to one map: advancing the registry
+// generation, persisting committed positions, deleting the entries of removed nodes, and detecting what a stale
+// registry lacks.
 //
-// Like a rule, each task compares the registry with the nodes' reports, and proposes a command if they differ. A command
-// that changes the registry is repeated after ProposalTimeout, until the registry shows it. Notes for the history are
-// proposed once.
+// Like a rule, each task reconciles the registry with the nodes' reports and proposes a command if they differ.
+// Commands that change the registry are retried every ProposalTimeout until they take effect. History notes are
+// proposed only once.
 type housekeeping struct {
-	generationAt    time.Time // when the registry's newest stamp last changed
-	storeWanted     bool      // a node is stopping or down, so the committed positions must be stored soon
-	wantedStaleFlag string    // the mark to stamp the registry with: see stale_registry.go
+	generationAt    time.Time // when the registry generation last changed
+	storeWanted     bool      // a node is stopping or dead, so persist the committed positions soon
+	wantedStaleFlag string    // stale flag to write to the registry; see stale_registry.go
 	lostMaps        map[protocol.MapID]*lostMap
 
 	// When each kind of command was last proposed.
 	storeProposedAt, dropProposedAt, usersProposedAt, noteProposedAt time.Time
 }
 
-// runHousekeeping proposes what is needed now. It follows each application of the rules.
+// runHousekeeping proposes any commands that are due. It runs after each evaluation of the rules.
 func (m *Monitor) runHousekeeping(now time.Time) {
 	if !m.leader || m.reg.Cluster == "" {
 		return
@@ -39,7 +40,7 @@ func (m *Monitor) runHousekeeping(now time.Time) {
 	m.storeCommitted(now)
 }
 
-// addHousekeepingDeadlines adds the times at which runHousekeeping may have something to do.
+// addHousekeepingDeadlines adds the times at which runHousekeeping may have work to do.
 func (m *Monitor) addHousekeepingDeadlines(d *deadlines) {
 	cfg := &m.cfg
 	d.addAfter(m.housekeeping.generationAt, cfg.GenerationInterval)
@@ -52,13 +53,13 @@ func (m *Monitor) addHousekeepingDeadlines(d *deadlines) {
 	}
 }
 
-// notePositions notes the committed positions that a node reports, and how the journals of its primaries grow.
+// notePositions records a node's committed positions and the journal growth of its primaries.
 func (m *Monitor) notePositions(report protocol.NodeReport, now time.Time) {
 	incarnation := protocol.ReplicaIncarnation{UUID: report.UUID, Incarnation: report.Incarnation}
 	for _, replica := range report.Maps {
 		config, ok := m.reg.Maps[replica.Map]
 		if !ok {
-			continue // The map was dropped, or the registry has lost it.
+			continue // The map was deleted, or the registry has lost it.
 		}
 		watched := m.watchMap(replica.Map)
 		if config.Primary == incarnation && replica.Serving && replica.Epoch == config.Epoch {
@@ -73,7 +74,7 @@ func (m *Monitor) notePositions(report protocol.NodeReport, now time.Time) {
 	}
 }
 
-// highestCommitted returns the highest committed position of each map, from the registry and the nodes' reports.
+// highestCommitted returns each map's highest committed position, according to the registry and the nodes' reports.
 func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 	reported := map[protocol.MapID]protocol.Position{}
 	for id, watched := range m.maps {
@@ -84,11 +85,11 @@ func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 	return registry.MaxPositions(m.reg.Committed, reported)
 }
 
-// storeCommitted proposes to store the committed positions, together with a new stamp. It does so when this monitor
-// begins to lead, when a node stops or is down, and otherwise once per GenerationInterval.
+// storeCommitted proposes a new registry generation together with the committed positions. It does so when this monitor
+// becomes the leader, when a node stops or dies, and otherwise once per GenerationInterval.
 //
-// With the positions, even a monitor that has just started can detect that a node has returned with an older copy of
-// its data. The stamps detect an old copy of the registry. See ../DESIGN.md, sections 6 and 7.
+// The positions let even a freshly started monitor detect a node that returns with stale data. The generations detect a
+// stale registry. See ../DESIGN.md, sections 6 and 7.
 func (m *Monitor) storeCommitted(now time.Time) {
 	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() || now.Sub(m.housekeeping.generationAt) >= m.cfg.GenerationInterval
 	needsGeneration = needsGeneration || m.hasLevelWaitReset()
@@ -97,7 +98,7 @@ func (m *Monitor) storeCommitted(now time.Time) {
 	}
 	committed := m.highestCommitted()
 	if maps.Equal(committed, m.reg.Committed) {
-		m.housekeeping.storeWanted = false // Only now, so that a lost command is repeated.
+		m.housekeeping.storeWanted = false // Cleared only now, so that a lost command is retried.
 		if !needsGeneration {
 			return
 		}
@@ -107,7 +108,7 @@ func (m *Monitor) storeCommitted(now time.Time) {
 	m.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Generation: m.generationID()}})
 }
 
-// forgetRemoved proposes to delete the entries of removed nodes that are down and in no map.
+// forgetRemoved proposes deleting the entries of removed nodes that are dead and belong to no map.
 func (m *Monitor) forgetRemoved(now time.Time) {
 	for _, w := range m.registered {
 		if !w.entry.Removed || !w.isDead() || m.reg.IsUsed(w.entry.UUID) ||
@@ -119,8 +120,8 @@ func (m *Monitor) forgetRemoved(now time.Time) {
 	}
 }
 
-// compareUsers proposes that the registry takes a newer list of users from a node. So a registry that was rebuilt from
-// the nodes, or restored from an old copy, knows the users again, and removed ones stay removed.
+// compareUsers proposes importing a newer user list from a node. This lets a rebuilt or stale registry recover its
+// users, and ensures that removed users stay removed.
 func (m *Monitor) compareUsers(now time.Time) {
 	if now.Sub(m.housekeeping.usersProposedAt) < m.cfg.ProposalTimeout {
 		return
@@ -137,9 +138,9 @@ func (m *Monitor) compareUsers(now time.Time) {
 	}
 }
 
-// compareMaps compares the registry's maps with those of the nodes. A registry that was restored from an old copy may
-// lack maps that were created since: these are logged and noted in the history. It may also have maps that were
-// dropped since: these are dropped again.
+// compareMaps reconciles the registry's maps with the nodes' maps. Maps that a stale registry lacks, because they were
+// created after it was copied, are logged and noted in the history. Maps that were deleted since then are deleted
+// again.
 func (m *Monitor) compareMaps(now time.Time) {
 	lostMaps := map[protocol.MapID]*lostMap{}
 	for _, w := range m.registered {
@@ -165,7 +166,7 @@ func (m *Monitor) compareMaps(now time.Time) {
 	}
 	m.housekeeping.lostMaps = lostMaps
 	for _, id := range sortedKeys(lostMaps) {
-		// Wait first: a node may learn of a new map from another monitor before this one has applied its creation.
+		// Wait first, because a node may learn of a new map from another monitor before this one has applied it.
 		if lost := lostMaps[id]; !lost.logged && now.Sub(lost.since) >= m.cfg.ProposalTimeout {
 			lost.logged = true
 			m.log(LogError, lost.node, "map missing from registry", lost.describe(id))
@@ -175,8 +176,8 @@ func (m *Monitor) compareMaps(now time.Time) {
 	}
 }
 
-// requestSpares writes an event to the history for each missing member that no spare can replace. A hook or an operator
-// can then start another machine.
+// requestSpares records a history event for each missing member that no spare can replace, so that a hook or an
+// operator can start another machine.
 func (m *Monitor) requestSpares(now time.Time) {
 	needsRequest := func(w *watchedNode) bool { return !w.spareRequested && w.isMissing(now) }
 	if !m.leader || m.inGracePeriod(now) || !slices.ContainsFunc(m.registered, needsRequest) {
@@ -203,12 +204,12 @@ func (m *Monitor) requestSpares(now time.Time) {
 	}
 }
 
-// propose proposes a command. node is the node that it concerns, or "".
+// propose emits a proposal of command. node is the affected node, or "".
 func (m *Monitor) propose(node string, command registry.Command) {
 	m.emit(Effect{Kind: EffectPropose, Node: node, Command: command})
 }
 
-// lostMap is a map that a node holds, and that the registry does not know.
+// lostMap is a map that exists on a node but not in the registry.
 type lostMap struct {
 	name, node string
 	since      time.Time // when it was first reported

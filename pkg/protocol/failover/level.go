@@ -6,33 +6,33 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// levelWait decides when the feature level rises without an operator's order.
+// levelWait decides when to raise the feature level automatically.
 //
-// Once the level has risen, the previous version cannot run in the cluster. So after an upgrade the leader waits until
-// all monitors and nodes have known the new level for LevelDelay. Two clusters have no upgrade to take back, and do not
-// wait: a new one, and a rebuilt one whose nodes have used the level.
+// Once the level is raised, the previous version can no longer run in the cluster. After an upgrade, the leader
+// therefore waits until all monitors and nodes have supported the new level for LevelDelay. The wait is skipped if
+// there is no upgrade to roll back: in a new cluster, and in a rebuilt one whose nodes have already used the level.
 //
-// The wait must never be too short. A stored date would make it so if a clock is set forward, or if the next leader's
-// clock is ahead. So the leader adds up the time in which it runs, and stores the sum with each stamp: see
-// Registry.WaitedForLevel. The next leader goes on from the stored sum. A restart thus loses up to one
-// GenerationInterval, and gains nothing.
+// The wait must never be cut short, as it would be with a stored deadline if a clock were set forward or the next
+// leader's clock were ahead. Instead, the leader accumulates its own running time and persists the total with each
+// registry generation (see Registry.WaitedForLevel), and the next leader resumes from there. A restart can lose up to
+// one GenerationInterval but never gains time.
 //
-// The sum returns to 0 when an older program is seen. It stands still while a monitor does not answer, because that
-// monitor's program is not known. See "Feature levels" in ../DESIGN.md.
+// The total is reset when an older version is seen, and is paused while any monitor is unresponsive, because its
+// version is then unknown. See "Feature levels" in ../DESIGN.md.
 type levelWait struct {
 	// See SetMonitorLevel.
 	monitors   protocol.FeatureLevel
 	allRespond bool
 
-	waited   time.Duration         // the sum; only the leader's is up to date
+	waited   time.Duration         // accumulated time; up to date only on the leader
 	at       protocol.FeatureLevel // the cluster's level during that time
-	rebuilt  protocol.Epoch        // the registry's last adoption; after another one, an unused registry is not a new cluster
-	counting bool                  // the sum grows
+	rebuilt  protocol.Epoch        // epoch of the last registry rebuild; a rebuilt registry is not a new cluster
+	counting bool                  // time is currently being accumulated
 	raisedAt time.Time             // when EffectRaiseLevel was last emitted
 }
 
-// SetMonitorLevel sets the highest feature level that all answering monitors know, and whether all monitors answer.
-// The caller must call it before this monitor leads.
+// SetMonitorLevel sets the highest feature level that all responding monitors support, and whether all monitors are
+// responding. It must be called before this monitor becomes the leader.
 func (m *Monitor) SetMonitorLevel(level protocol.FeatureLevel, allRespond bool) {
 	if l := &m.level; level != l.monitors || allRespond != l.allRespond {
 		l.monitors, l.allRespond = level, allRespond
@@ -40,8 +40,8 @@ func (m *Monitor) SetMonitorLevel(level protocol.FeatureLevel, allRespond bool) 
 	}
 }
 
-// LevelDelay returns how much longer all monitors and nodes must know a higher feature level until it rises by itself.
-// It returns 0 if they know none, or if the cluster does not wait.
+// LevelDelay returns the time remaining until the feature level is raised automatically. It returns 0 if the monitors
+// and nodes do not all support a higher level, or if the cluster skips the wait.
 func (m *Monitor) LevelDelay() time.Duration {
 	if m.reg.NextLevel(m.level.monitors) == m.reg.FeatureLevel || m.UsedLevel() > m.reg.FeatureLevel {
 		return 0
@@ -49,8 +49,8 @@ func (m *Monitor) LevelDelay() time.Duration {
 	return max(0, m.cfg.LevelDelay-m.reg.WaitedForLevel())
 }
 
-// UsedLevel returns the highest feature level that the cluster has used, so that each node must know it. It is above
-// the registry's level if a registered node has seen a higher one, under a registry that was lost.
+// UsedLevel returns the highest feature level that the cluster has used, which every node must support. It exceeds the
+// registry's level if a registered node saw a higher one under a registry that has been lost.
 func (m *Monitor) UsedLevel() protocol.FeatureLevel {
 	level := m.reg.FeatureLevel
 	for _, w := range m.registered {
@@ -59,15 +59,15 @@ func (m *Monitor) UsedLevel() protocol.FeatureLevel {
 	return level
 }
 
-// count adds the time since the monitor's last event. Events follow each other within SuspensionTimeout, so the rest
-// of a longer gap is a suspension or a jump of the clock.
+// count adds the time since the monitor's previous event. Events are at most SuspensionTimeout apart, so any excess is
+// a suspension or a clock jump and is ignored.
 func (l *levelWait) count(gap, suspensionTimeout time.Duration) {
 	if l.counting {
 		l.waited += min(max(gap, 0), suspensionTimeout)
 	}
 }
 
-// runLevelWait updates the sum, and raises the level if that is due. It follows each application of the rules.
+// runLevelWait updates the accumulated time and raises the level when due. It runs after each evaluation of the rules.
 func (m *Monitor) runLevelWait(now time.Time) {
 	l, reg := &m.level, &m.reg
 	l.counting = false
@@ -82,7 +82,7 @@ func (m *Monitor) runLevelWait(now time.Time) {
 		l.waited = 0
 	case !l.allRespond:
 	case !reg.InUse():
-		l.waited = m.cfg.LevelDelay // The level rises with the first primary.
+		l.waited = m.cfg.LevelDelay // Raise the level as soon as there is a primary.
 	case l.waited >= m.cfg.LevelDelay:
 		m.raiseLevel(next, now)
 	case m.UsedLevel() > reg.FeatureLevel:
@@ -92,7 +92,7 @@ func (m *Monitor) runLevelWait(now time.Time) {
 	}
 }
 
-// raiseLevel asks the caller to raise the level, at most once per ProposalTimeout.
+// raiseLevel emits [EffectRaiseLevel], at most once per ProposalTimeout.
 func (m *Monitor) raiseLevel(to protocol.FeatureLevel, now time.Time) {
 	if now.Sub(m.level.raisedAt) >= m.cfg.ProposalTimeout {
 		m.level.raisedAt = now
@@ -100,6 +100,6 @@ func (m *Monitor) raiseLevel(to protocol.FeatureLevel, now time.Time) {
 	}
 }
 
-// hasLevelWaitReset reports whether the registry still has the sum from before an older program was seen. A stamp must
-// then replace it immediately, or the next leader could continue from it.
+// hasLevelWaitReset reports whether the registry still holds a total from before an older version was seen. A new
+// generation must then overwrite it immediately, or the next leader could resume from it.
 func (m *Monitor) hasLevelWaitReset() bool { return m.level.waited < m.reg.WaitedForLevel() }

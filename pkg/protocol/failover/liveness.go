@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// minProbeTimeout is how long to wait for the response to a probe, unless the heartbeat expiry allows more.
+	// minProbeTimeout is the minimum probe timeout. A long heartbeat expiry raises it.
 	minProbeTimeout = 100 * time.Millisecond
-	// asyncStandbyProbeTimeout is the same for a follower, which may be far away. An encrypted connection and a request
-	// take four round trips.
+	// asyncStandbyProbeTimeout is the minimum for an asynchronous standby, which may be distant. A TLS connection and
+	// one request take four round trips.
 	asyncStandbyProbeTimeout = 2 * time.Second
-	// partitionTimeout is how long a node may answer probes without sending heartbeats, before it counts as unable to
-	// reach this monitor.
+	// partitionTimeout is how long a node may respond to probes without sending heartbeats before it is considered
+	// unable to reach this monitor.
 	partitionTimeout = 2 * time.Second
-	// leadTransferTimeout is how long a transfer of the leadership may take. After it, this monitor decides itself.
+	// leadTransferTimeout bounds a leadership transfer. After it expires, this monitor makes the decision itself.
 	leadTransferTimeout = 500 * time.Millisecond
 )
 
@@ -45,8 +45,8 @@ func (w *watchedNode) live() detector.Status {
 func (w *watchedNode) isDead() bool    { return w.live().State == detector.Dead }
 func (w *watchedNode) isSuspect() bool { return w.live().State == detector.Suspect }
 
-// ConnClosed handles the end of a node's heartbeat connection. The node is suspected at once, but only failed probes
-// declare it down.
+// ConnClosed handles the closing of a node's heartbeat connection. The node becomes suspect immediately, but is
+// declared dead only after failed probes.
 func (m *Monitor) ConnClosed(name string, incarnation protocol.Incarnation, now time.Time) {
 	w := m.nodes[name]
 	if w != nil && w.isRegistered() && w.entry.Incarnation == incarnation && m.detector.ConnClosed(name, now) {
@@ -55,17 +55,17 @@ func (m *Monitor) ConnClosed(name string, incarnation protocol.Incarnation, now 
 	}
 }
 
-// ProbeOutcome says how a probe has ended.
+// ProbeOutcome is the result of a probe.
 type ProbeOutcome uint8
 
 // The outcomes of a probe.
 const (
-	ProbeResponded ProbeOutcome = iota // a process has answered; its report says which boot it is
-	ProbeRefused                       // no process listens at the address
-	ProbeSilent                        // there was no answer in time
+	ProbeResponded ProbeOutcome = iota // a process responded; its report identifies the incarnation
+	ProbeRefused                       // the connection was refused
+	ProbeSilent                        // the probe timed out
 )
 
-// ProbeDone handles the outcome of an [EffectProbe]. answer is used only if the outcome is [ProbeResponded].
+// ProbeDone handles the outcome of an [EffectProbe]. report is used only if outcome is [ProbeResponded].
 func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, report protocol.NodeReport, now time.Time) {
 	w := m.nodes[name]
 	if w == nil {
@@ -81,8 +81,9 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, re
 		return
 	}
 	if outcome == ProbeResponded {
-		// An answer of the registered boot ends the suspicion here. That of another boot is a claim, and counts as a
-		// failed probe below. A newcomer that waits answers each poll, and is logged once among the refused nodes.
+		// A response from the registered incarnation clears the suspicion here. One from another incarnation is a
+		// claim, and counts as a failed probe below. A waiting replacement node responds to every poll, so it is logged
+		// only once, as a rejected node.
 		err := m.HeardResponse(report, number, now)
 		if err != nil && !m.admission.IsReplacement(m.cluster(), name, report) {
 			m.log(LogWarn, name, "probe answered by another process", err.Error())
@@ -101,21 +102,21 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, re
 	}
 }
 
-// NextProbeNumber returns the next number for a probe. The caller takes one before it sends a request of its own to a
-// node, and passes it to [Monitor.HeardResponse] with the answer.
+// NextProbeNumber allocates a probe ID. The caller obtains one before sending its own request to a node, and passes it
+// to [Monitor.HeardResponse] with the response.
 func (m *Monitor) NextProbeNumber() uint64 { return m.detector.NextProbeID() }
 
 // GetsHeartbeats reports whether the named node has sent this monitor a heartbeat within three expiries, on a
-// connection that is still open. Answers to probes do not count.
+// connection that is still open. Probe responses do not count.
 //
-// The caller sends the configurations of all maps to a node that sends no heartbeats. So one expiry would be too
-// short: these messages would make the heartbeats of an overloaded node later still.
+// The caller pushes all map configurations to a node that sends no heartbeats. A threshold of one expiry would be too
+// short, because those messages would further delay the heartbeats of an overloaded node.
 func (m *Monitor) GetsHeartbeats(name string, now time.Time) bool {
 	w := m.nodes[name]
 	return w != nil && !w.live().Disconnected && now.Sub(w.live().HeartbeatAt) <= 3*w.expiry()
 }
 
-// tick runs the failure detector for the node and carries out its action.
+// tick runs the failure detector for the node and performs the resulting action.
 func (w *watchedNode) tick(now time.Time) {
 	if !w.isRegistered() || w.m.reg.Cluster == "" {
 		return
@@ -132,7 +133,7 @@ func (w *watchedNode) tick(now time.Time) {
 	}
 }
 
-// probeSuspect logs and sends a probe of a suspect. The first one also prepares for a failover.
+// probeSuspect logs and sends a probe to a suspect. On the first attempt it also prepares for a failover.
 func (w *watchedNode) probeSuspect(action detector.Action, timeout time.Duration, now time.Time) {
 	text := "heartbeat expired, retrying"
 	if w.live().PortClosed {
@@ -151,22 +152,22 @@ func (w *watchedNode) probeSuspect(action detector.Action, timeout time.Duration
 	w.queryPeers()
 }
 
-// sendRetry has the caller probe a suspect.
+// sendRetry emits a probe of a suspect.
 func (w *watchedNode) sendRetry(id uint64, timeout time.Duration) {
 	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: w.entry.Address, Probe: id, Timeout: timeout})
 }
 
-// probeCandidates probes the in-sync standbys of the maps whose primary is on this node. If the node is then declared
-// down, the monitor already knows which of them are up. One probe of a standby's node is enough for all of its maps.
+// probeCandidates probes the in-sync standbys of this node's primaries, so that the monitor already knows which are up
+// if the node is declared dead. One probe per node covers all of its maps.
 func (w *watchedNode) probeCandidates() {
 	for _, other := range w.standbyNodes() {
 		other.probe(w.m.NextProbeNumber(), other.entry.Address)
 	}
 }
 
-// testStandbyDisks has the standbys of this node's primaries test their disks, because one may be promoted soon. In an
-// idle cluster their last write can be a minute old. No decision waits for the results: a standby whose disk fails at
-// its promotion is replaced like any other primary.
+// testStandbyDisks requests a disk test from the standbys of this node's primaries, because one may be promoted soon
+// and in an idle cluster its last write can be a minute old. No decision waits for the results: a standby whose disk
+// fails on promotion is replaced like any other primary.
 func (w *watchedNode) testStandbyDisks() {
 	if !w.m.leader {
 		return
@@ -176,7 +177,7 @@ func (w *watchedNode) testStandbyDisks() {
 	}
 }
 
-// standbyNodes returns the nodes with in-sync standbys of the maps whose primary is on this node.
+// standbyNodes returns the nodes that host in-sync standbys of this node's primaries.
 func (w *watchedNode) standbyNodes() (nodes []*watchedNode) {
 	candidates := map[protocol.UUID]bool{}
 	for _, config := range w.m.reg.Maps {
@@ -194,14 +195,14 @@ func (w *watchedNode) standbyNodes() (nodes []*watchedNode) {
 	return nodes
 }
 
-// probe has the caller send a probe for which no failover waits, so it gets a longer timeout than sendRetry.
+// probe emits a probe that is not on the failover path, and therefore has a longer timeout than sendRetry.
 func (w *watchedNode) probe(id uint64, address string) {
 	timeout := w.m.reg.Settings.RequestTimeout(w.probeTimeout())
 	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: id, Timeout: timeout})
 }
 
-// declareDown handles the death of a node. For each map whose primary is on it, it begins the report of a failover. The
-// failover itself is left to the rules, which also log it.
+// declareDown handles a node's death by starting a failover report for each of its primaries. The rules perform and log
+// the failover itself.
 func (w *watchedNode) declareDown(now time.Time) {
 	w.m.housekeeping.storeWanted = true
 	isPrimary := false
@@ -210,7 +211,7 @@ func (w *watchedNode) declareDown(now time.Time) {
 			continue
 		}
 		isPrimary = true
-		if watched := w.m.watchMap(id); watched.plan == nil { // A plan has a report already.
+		if watched := w.m.watchMap(id); watched.plan == nil { // A plan already has a report.
 			watched.report = &Failover{
 				Map: id, Kind: registry.KindFailover, From: w.name, Cause: causeDown,
 				LastHeard: later(w.live().HeardAt, w.m.detector.ListeningSince()), Suspected: w.live().SuspectedAt, Declared: now,
@@ -222,22 +223,22 @@ func (w *watchedNode) declareDown(now time.Time) {
 	}
 }
 
-// isStaleResponse reports whether the registered boot has answered a probe that was sent before its connection closed.
-// The process may have died since.
+// isStaleResponse reports whether response is from the registered incarnation, to a probe sent before its connection
+// closed. The process may have died since.
 func (w *watchedNode) isStaleResponse(response protocol.NodeReport, probe uint64) bool {
 	return w.matches(response) && w.m.detector.IsStale(w.name, probe)
 }
 
-// expiry returns how long the node may be silent before it is suspected.
+// expiry returns how long the node may be unresponsive before it becomes suspect.
 func (w *watchedNode) expiry() time.Duration { return w.m.detector.Expiry(w.isAsync()) }
 
-// probeTimeout returns the shortest timeout for a probe of the node.
+// probeTimeout returns the minimum probe timeout for the node.
 func (w *watchedNode) probeTimeout() time.Duration {
 	claim, _ := w.m.admission.Claim(w.name)
 	return w.probeTimeoutWith(claim.Report)
 }
 
-// probeTimeoutWith is probeTimeout while the process of claim reports under the node's name.
+// probeTimeoutWith is like probeTimeout, given the report of a process that claims the node's name.
 func (w *watchedNode) probeTimeoutWith(claim protocol.NodeReport) time.Duration {
 	if w.isAsync() || claim.Async {
 		return asyncStandbyProbeTimeout
@@ -245,8 +246,9 @@ func (w *watchedNode) probeTimeoutWith(claim protocol.NodeReport) time.Duration 
 	return minProbeTimeout
 }
 
-// absenceLevel returns the level for a log line about the node's absence. It lowers level to LogInfo if the absence is
-// normal: the node was never heard, as while a cluster starts, or it has announced its stop. w may be nil.
+// absenceLevel returns the log level for a message about the node's absence. It returns LogInfo instead of level if the
+// absence is expected: the node has never reported, as during cluster startup, or has announced its shutdown. w may be
+// nil.
 func (w *watchedNode) absenceLevel(level LogLevel) LogLevel {
 	if w != nil && (w.live().HeardAt.IsZero() || w.report.Stopping) {
 		return LogInfo
@@ -261,7 +263,8 @@ func (w *watchedNode) describeSilence(now time.Time) string {
 	return "last seen " + now.Sub(w.live().HeardAt).Round(time.Millisecond).String() + " ago"
 }
 
-// partitionedAt returns when the node begins to count as unable to reach this monitor, if it sends no heartbeat before.
+// partitionedAt returns the time at which the node will be considered unable to reach this monitor, unless a heartbeat
+// arrives first.
 func (w *watchedNode) partitionedAt() time.Time {
 	since := later(w.live().HeartbeatAt, w.m.detector.GraceStart())
 	if w.isAsync() {
@@ -270,14 +273,14 @@ func (w *watchedNode) partitionedAt() time.Time {
 	return since.Add(partitionTimeout)
 }
 
-// peerContact says when another monitor last heard a node, by this monitor's clock.
+// peerContact is another monitor's last contact with a node, by this monitor's clock.
 type peerContact struct {
 	peer    string
 	heardAt time.Time
 }
 
-// queryPeers has the leader ask the other monitors whether they hear the node, if that is a primary. The suspicion does
-// not wait for the answers.
+// queryPeers makes the leader query the other monitors for their last contact with the node, if it hosts a primary.
+// Failure detection does not wait for the responses.
 func (w *watchedNode) queryPeers() {
 	for _, config := range w.m.reg.Maps {
 		if w.m.leader && config.Epoch > 0 && config.Primary.UUID == w.entry.UUID {
@@ -287,7 +290,8 @@ func (w *watchedNode) queryPeers() {
 	}
 }
 
-// PeerContact handles an answer to [EffectQueryPeers]: how long ago the monitor peer heard the node.
+// PeerContact handles a response to [EffectQueryPeers]. ago is the time since monitor peer last had contact with the
+// node.
 func (m *Monitor) PeerContact(peer, node string, ago time.Duration, now time.Time) {
 	w := m.nodes[node]
 	if w == nil {
@@ -299,9 +303,9 @@ func (m *Monitor) PeerContact(peer, node string, ago time.Duration, now time.Tim
 	}
 }
 
-// betterLeader returns the monitor that still hears the primary if this one does not, or "". The fault is then
-// probably this monitor's, and a transfer of the leadership spares the clients a failover. If a recent transfer has
-// left this monitor as the leader, it returns "", so that the failover is not held up again.
+// betterLeader returns a monitor that is still in contact with the primary although this one is not, or "". The fault
+// is then probably local, and a leadership transfer avoids a failover. It also returns "" if this monitor is still the
+// leader after a recent transfer, so that the failover is not delayed again.
 func (f *facts) betterLeader() string {
 	if at := f.m.leadTransferAt; !at.IsZero() {
 		if ago := f.now.Sub(at); ago >= leadTransferTimeout && ago < f.m.cfg.LeadTransferInterval {
@@ -323,17 +327,17 @@ func (f *facts) betterLeader() string {
 	return ""
 }
 
-// isClearlyLater reports whether another process has heard the primary later than this monitor. Nodes send heartbeats
-// to the monitors in turn, so a small difference proves nothing.
+// isClearlyLater reports whether another process had contact with the primary significantly later than this monitor.
+// Nodes send heartbeats to the monitors in turn, so a small difference proves nothing.
 func (f *facts) isClearlyLater(heardThere, heardHere time.Time) bool {
 	return heardThere.Sub(heardHere) > 2*time.Duration(f.m.reg.Settings.HeartbeatInterval)
 }
 
-// transferLead transfers the leadership to the monitor that hears the primary.
+// transferLead transfers leadership to the monitor that is in contact with the primary.
 func (d *decision) transferLead() {
 	f := d.facts
 	if !d.m.leadTransferAt.IsZero() && f.now.Sub(d.m.leadTransferAt) < leadTransferTimeout {
-		return // The transfer is under way.
+		return // A transfer is in progress.
 	}
 	to := f.betterLeader()
 	d.m.leadTransferAt = f.now

@@ -30,8 +30,8 @@ func (f *facts) checkBootstrap() error {
 	return admission.ForeignNodeError(&f.m.reg, node)
 }
 
-// deferBootstrap refuses the first primary. It stores the reason in the registry, so that it still holds when the refused
-// node is down.
+// deferBootstrap blocks the first promotion. It persists the reason in the registry, so that the block remains in
+// effect if the rejected node goes down.
 func (d *decision) deferBootstrap() {
 	d.reject(LogError, d.facts.checkBootstrap())
 	if node, found := d.m.admission.RejectedWithData(d.facts.now); found && d.m.reg.Held == nil {
@@ -39,8 +39,8 @@ func (d *decision) deferBootstrap() {
 	}
 }
 
-// firstMembers returns the nodes that become the members of a map without any. It returns none until enough nodes were
-// heard, or BootstrapTimeout has passed.
+// firstMembers returns the initial members for a map that has none. It returns no nodes until enough have reported or
+// BootstrapTimeout has expired.
 func (f *facts) firstMembers() []*watchedNode {
 	if len(f.config.Members) > 0 {
 		return nil
@@ -63,8 +63,8 @@ func (d *decision) setFirstMembers() {
 	d.propose(registry.Command{SetMembers: d.facts.withMembers("", "born with "+strings.Join(names, ", "), nodes...)})
 }
 
-// promoteFirst promotes the first available member by name. One with priority 0 is chosen only if there is no other,
-// and so is one that cannot use the virtual address.
+// promoteFirst promotes the first available member by name. A member that has priority 0 or cannot use the virtual IP
+// is chosen only as a last resort.
 func (d *decision) promoteFirst() {
 	f := d.facts
 	usable := slices.DeleteFunc(f.availableNodes(), func(w *watchedNode) bool {
@@ -80,7 +80,7 @@ func (d *decision) promoteFirst() {
 	}
 }
 
-// availableNodes returns the nodes that are up and are meant to hold copies, in the order of their names.
+// availableNodes returns the nodes that are up and eligible to host replicas, sorted by name.
 func (f *facts) availableNodes() []*watchedNode {
 	return slices.DeleteFunc(slices.Clone(f.m.registered), func(w *watchedNode) bool { return !w.isAvailable() })
 }
@@ -90,33 +90,33 @@ func (w *watchedNode) isAvailable() bool {
 	return isUp && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping && !w.isAsync()
 }
 
-// byReplicaCount orders nodes by how many maps they hold, the fewest first.
+// byReplicaCount orders nodes by ascending number of replicas.
 func (f *facts) byReplicaCount(a, b *watchedNode) int {
 	return cmp.Compare(f.m.load[a.entry.UUID].Replicas, f.m.load[b.entry.UUID].Replicas)
 }
 
-// zeroPriorityLast orders nodes with priority 0 after the others. All other priorities are equal to it.
+// zeroPriorityLast orders nodes with priority 0 last, and treats all other priorities as equal.
 func zeroPriorityLast(a, b *watchedNode) int {
 	return cmp.Compare(min(b.entry.Priority, 1), min(a.entry.Priority, 1))
 }
 
-// neededMemberChange returns the next change of the members and its kind, or [placement.None] and nil.
+// neededMemberChange returns the next membership change and its kind, or [placement.None] and nil.
 func (f *facts) neededMemberChange() (placement.Kind, *registry.SetMembers) {
 	if len(f.config.Members) == f.m.reg.Settings.ReplicationFactor && !f.hasMemberToReplace() {
-		return placement.None, nil // This is the usual case, and it needs no snapshot.
+		return placement.None, nil // Fast path: the common case needs no snapshot.
 	}
 	return f.placement().Next(f.isSettled())
 }
 
-// hasMemberToReplace reports whether the node of any member is removed, a follower or missing.
+// hasMemberToReplace reports whether any member's node is removed, missing or an asynchronous standby.
 func (f *facts) hasMemberToReplace() bool {
 	return slices.ContainsFunc(f.m.registered, func(w *watchedNode) bool {
 		return (w.entry.Removed || w.entry.Async || w.isMissing(f.now)) && f.config.IsMember(w.entry.UUID)
 	})
 }
 
-// withMembers returns the command that sets the members to the present ones and the added nodes. kind and reason are
-// for the history.
+// withMembers returns a command that sets the membership to the current members plus added. kind and reason are
+// recorded in the history.
 func (f *facts) withMembers(kind, reason string, added ...*watchedNode) *registry.SetMembers {
 	members := slices.Clone(f.config.Members)
 	for _, w := range added {
@@ -130,8 +130,8 @@ func (d *decision) changeMembers() {
 	d.propose(registry.Command{SetMembers: change})
 }
 
-// rebalanceReplica makes a spare an additional member, to spread the load. When it is in sync, there is one member too many,
-// and the standby whose node has the most copies leaves.
+// rebalanceReplica adds a spare as an extra member to spread load. Once it is in sync, the map has a surplus member,
+// and the standby on the node with the most replicas is removed.
 func (d *decision) rebalanceReplica() {
 	d.m.changedAt = d.facts.now
 	d.propose(registry.Command{SetMembers: d.facts.placement().Rebalance()})

@@ -12,24 +12,26 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// reportSkew is how far apart two processes may notice the same event. For example, a standby may notice before the
-// monitor that its primary is gone, and send a heartbeat at once.
+// reportSkew bounds the difference between the times at which two processes notice the same event. For example, a
+// standby may notice before the monitor that its primary is gone, and send a heartbeat immediately.
 const reportSkew = 20 * time.Millisecond
 
-// candidates returns the replicas that can be promoted now, the best first, or a noCandidateError. A failover promotes
-// the first one.
+// candidates returns the replicas that can be promoted now, best first, or a noCandidateError. A failover promotes the
+// first one.
 //
 // A replica is a candidate if all of the following hold (see checkPromotable):
 //   - It is in the map's in-sync set. A write is acknowledged only when the whole set has it on disk.
 //   - Its data directory is the one that was added to the set, and not a clone or a backup: see checkSameReplica.
-//   - Its node is healthy (see checkHealthy) and does not have priority 0.
-//   - If it has restarted, no other such replica has a longer journal, because its disk may have lost records. Its
-//     promotion may also wait for that comparison: see unverified.go.
+//   - Its node is healthy (see checkHealthy) and does not have priority 0. An asynchronous standby always has priority
+//     0 but is exempt, because after a forced failover to it, it may be the only in-sync replica.
+//   - If it is unverified, no other such replica has a longer journal, because its disk may have lost records. A
+//     replica is unverified if it is empty, or has restarted and not caught up with a primary since. Its promotion may
+//     also wait for that comparison: see unverified.go.
 //
 // Candidates are ranked by these criteria, each of which only breaks ties in the preceding ones (see penalties):
 //  1. Its disk is not full.
 //  2. It is not leaving the set, in maintenance or removed; then, it is not stopping.
-//  3. It is not the former primary; then, it has not restarted.
+//  3. It is not the former primary; then, it is not unverified.
 //  4. It has reported since the dead primary became suspect.
 //  5. It can hold the virtual IP (default map only).
 //  6. It has the higher priority.
@@ -38,20 +40,20 @@ const reportSkew = 20 * time.Millisecond
 //  9. Its name sorts first.
 //
 // Safety comes from the in-sync set, and the ranking only improves availability. Choosing the longest journal, as Raft
-// does, would be unsafe because there is no quorum to ask: the only running replica may have been removed from the set,
-// and the primary may have continued without it. Reported positions are also a heartbeat old.
+// does, would be unsafe because there is no quorum to consult: the only running replica may have been removed from the
+// set, and the primary may have continued without it. Reported positions are also a heartbeat old.
 //
 // The registry checks the set and the address again when it applies the promotion. Without a candidate, the map has no
 // primary until one returns or an operator forces a failover. See ../DESIGN.md, sections 6 and 7.
 //
-// The current primary is a candidate only with includePrimary, so that it can begin the next epoch after a restart.
+// The current primary is a candidate only with includePrimary, so that it can start the next epoch after a restart.
 func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err error) {
 	var reasons []string
 	for _, u := range f.config.InSync {
 		w := f.m.byUUID[u]
 		isExcluded := u == f.config.Primary.UUID && !includePrimary
 		if isExcluded && w != nil && !w.isDead() {
-			continue // The reasons name the primary only if it is gone: then its return would help.
+			continue // Mention the primary only if it is dead, in which case its return would help.
 		}
 		if err := f.checkPromotable(u, w); err != nil || isExcluded {
 			reasons = append(reasons, message(err))
@@ -82,29 +84,29 @@ type noCandidateError string
 
 func (e noCandidateError) Error() string { return string(e) }
 
-// penalties returns what speaks against a candidate, the most important first. Lower is better.
+// penalties returns a candidate's ranking key, most significant element first. Lower is better.
 func (f *facts) penalties(w *watchedNode) [7]int {
 	p := f.primary
 	leaving := f.config.IsLeaving(w.entry.UUID) || w.entry.Maintenance || w.entry.Removed
 	silentSincePrimaryFailed := p != nil && p.isDead() && w.live().HeardAt.Before(p.live().SuspectedAt.Add(-reportSkew))
 	return [...]int{
-		// With a full disk it can answer only reads.
+		// With a full disk it can serve only reads.
 		oneIf(w.report.Disk.Full),
-		// Leaving is worse than stopping: the registry accepts a leaving replica only if there is no other.
+		// Leaving is worse than stopping, because the registry accepts a leaving replica only as a last resort.
 		max(2*oneIf(leaving), oneIf(w.report.Stopping)),
-		// It has restarted and depends on its disk, whereas a running standby has the map in memory.
+		// An unverified replica depends on its disk, whereas a running standby has the map in memory.
 		oneIf(w.isUnverified(f.id)) + 2*oneIf(w == p),
 		// It may have failed together with the primary.
 		oneIf(silentSincePrimaryFailed),
-		// Clients of the virtual address would get no answer. In other maps, and without an address, all are equal.
+		// Clients of the virtual IP would get no response. This is a tie in other maps, or without a virtual IP.
 		oneIf(!f.canHoldVIP(w)),
 		-w.entry.Priority,
 		f.m.load[w.entry.UUID].Primaries,
 	}
 }
 
-// checkPromotable returns an error if the replica u cannot be promoted. w is its node, or nil if it has none. The
-// caller checks that u is in sync.
+// checkPromotable returns an error if replica u cannot be promoted. w is its node, or nil if it has none. The caller
+// must check that u is in sync.
 func (f *facts) checkPromotable(u protocol.UUID, w *watchedNode) error {
 	if err := f.checkUsable(u, w); err != nil || !f.config.IsInSync(u) {
 		return err
@@ -115,7 +117,7 @@ func (f *facts) checkPromotable(u protocol.UUID, w *watchedNode) error {
 	return w.checkSameReplica(f.config)
 }
 
-// checkUsable returns an error if the replica u cannot be a primary, whatever its data. A forced failover checks only
+// checkUsable returns an error if replica u cannot be a primary, regardless of its data. A forced failover checks only
 // this.
 func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	if w == nil {
@@ -125,14 +127,15 @@ func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	if err := cmp.Or(w.checkHealthy(f.id, f.now), w.checkReachedByLeader()); err != nil {
 		return err
 	}
-	// A follower has priority 0, too. But after an override it may have the only copy, until a member is in sync.
+	// An asynchronous standby also has priority 0, but after a forced failover it may hold the only replica until a
+	// member is in sync.
 	if w.entry.Priority == 0 && !w.entry.Async {
 		return errors.New(w.name + " has priority 0, so it is never promoted")
 	}
 	return nil
 }
 
-// checkReachedByLeader returns an error if another monitor leads and does not reach this incarnation of the node.
+// checkReachedByLeader returns an error if the leader is another monitor and cannot reach this incarnation of the node.
 func (w *watchedNode) checkReachedByLeader() error {
 	if incarnation, ok := w.m.unreachedByLeader[w.name]; !ok || incarnation != w.entry.Incarnation || w.m.leader {
 		return nil
@@ -149,7 +152,7 @@ func (d *decision) failOver() {
 	report.Epoch, report.To = f.config.Epoch+1, f.candidate.name
 	level := f.primary.absenceLevel(LogWarn)
 	if f.cause == causeRestarted {
-		level = LogInfo // This happens at each start of a cluster. A crash has had its warning already.
+		level = LogInfo // This happens on every cluster start, and a crash has already been logged as a warning.
 	}
 	d.log(level, report.From, "primary down, failing over",
 		fmt.Sprintf("%s; %s takes over in epoch %d", report.Cause, report.To, report.Epoch))
@@ -158,11 +161,11 @@ func (d *decision) failOver() {
 	d.promote(f.candidate.incarnation(), down, unfit)
 }
 
-// promote proposes the next primary. The map's report must have been started: it gives the reason.
+// promote proposes the next primary. The map's failover report, which supplies the reason, must have been started.
 func (d *decision) promote(to protocol.ReplicaIncarnation, down, unfit []protocol.UUID) {
 	f := d.facts
 	report := f.watched.report
-	// Count the promotion at once. Otherwise all maps of a failed node would choose the same successor.
+	// Count the promotion immediately, or all maps of a failed node would choose the same successor.
 	load := d.m.load[to.UUID]
 	load.Primaries++
 	d.m.load[to.UUID] = load
@@ -180,9 +183,9 @@ func (d *decision) promote(to protocol.ReplicaIncarnation, down, unfit []protoco
 	}})
 }
 
-// downAndUnfit returns two lists of in-sync replicas for a promotion. The new primary does not wait for those in down:
-// they are gone or damaged, or they are the old primary whose disk has stalled. Those in unfit are up, but are full or
-// cannot be promoted. The registry does not count them as an alternative to a candidate that is leaving.
+// downAndUnfit classifies the in-sync replicas for a promotion. The new primary does not wait for those in down, which
+// are dead, corrupt, or the old primary with a stalled disk. Those in unfit are up but have a full disk or cannot be
+// promoted; the registry does not count them as alternatives to a leaving candidate.
 func (f *facts) downAndUnfit() (down, unfit []protocol.UUID) {
 	for _, u := range f.config.InSync {
 		switch w := f.m.byUUID[u]; {

@@ -14,7 +14,7 @@ import (
 // RebuildRequest is an operator's request for a registry rebuild.
 type RebuildRequest = rebuild.Request
 
-// Rebuild checks an order for an adoption. It returns the command that rebuilds the registry, or a refusal.
+// Rebuild validates a registry rebuild request and returns the command that performs it.
 func (m *Monitor) Rebuild(o RebuildRequest, now time.Time) (*registry.Rebuild, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
@@ -25,7 +25,7 @@ func (m *Monitor) Rebuild(o RebuildRequest, now time.Time) (*registry.Rebuild, e
 // NodeEvidence is a process that has reported to this monitor, with its last report.
 type NodeEvidence = rebuild.NodeEvidence
 
-// Evidence returns the processes that this monitor has heard, in the order of their names. Several can have one name.
+// Evidence returns the processes that have reported to this monitor, sorted by name. Names may repeat.
 func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 	var evidence []NodeEvidence
 	add := func(report protocol.NodeReport, heardAt time.Time, down bool, rejection string) {
@@ -43,7 +43,7 @@ func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 		if !ok {
 			continue
 		}
-		// A mere restart of the registered node is left out, unless its program is too old to be registered.
+		// Omit a plain restart of the registered node, unless its version is too old to be registered.
 		isRestart := admission.Location(c.Report) == admission.Location(w.report) &&
 			c.Report.Program.CheckSupported(name, m.UsedLevel()) == nil
 		if !isRestart && !m.admission.IsRejected(c.Report) {

@@ -8,64 +8,67 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// A primary that loses a standby requests its removal from the in-sync set. The fault may be the primary's own:
-// standbys connect to its port, so a firewall that drops everything to that port cuts them all off. The request comes
-// within half a second, and the monitor needs up to four to find the primary closed. If the removal were applied at
-// once, no replica could take over by then.
+// A primary that loses a standby requests its removal from the in-sync set, but the fault may be the primary's own.
+// Standbys connect to the primary's port, so a firewall that drops all traffic to that port disconnects all of them.
+// The request arrives within half a second, whereas the monitor needs up to four seconds to find the primary
+// unreachable. If the removal were applied immediately, no replica could take over by then.
 //
-// So before the removal of a standby that it hears, the monitor makes a reach check of the primary. Any answer after
-// the request lets the removal pass. Without one the monitor holds it: it refuses the request, which the primary keeps
-// repeating. If "primary-closed" promotes a standby meanwhile, the registry refuses the request for its old version.
+// Before removing a standby that is still sending heartbeats, the monitor therefore runs a reachability check of the
+// primary. Any response after the request allows the removal. Without one, the monitor defers the removal by rejecting
+// the request, which the primary keeps retrying. If a standby is promoted in the meantime because the primary is
+// unreachable, the registry rejects the request for its stale version.
 //
-// Writes wait during a hold, and the monitor alone may be unable to connect. So a hold ends after deferralTimeout, counted
-// from the first request. Each monitor counts for itself. A new leader needs the whole time for its own reach checks,
-// and a monitor that leads again goes on where it was.
+// Writes block during a deferral, and the monitor may be the only process that cannot connect, so a deferral expires
+// deferralTimeout after the first request. Each monitor keeps its own timer: a new leader needs the full time for its
+// own checks, and a re-elected leader resumes where it left off.
 //
-// A hold only delays a request, so it cannot lose a write. See ../DESIGN.md, section 11.
+// A deferral only delays a request, so it cannot lose a write. See ../DESIGN.md, section 11.
 
 const (
-	// deferralTimeout bounds the hold of a removal. It covers the wait for the next reach check, and
+	// deferralTimeout bounds the deferral of a removal. It covers the wait for the next reachability check, plus
 	// [protocol.UnreachableAfter] checks that time out.
 	deferralTimeout = 5 * time.Second
-	// deferralGap is the longest pause between two requests on different versions that still belong to one hold.
+	// deferralGap is the maximum gap between two requests on different versions that belong to the same deferral.
 	deferralGap = time.Second
-	// responseTimeout is how long requests wait at the monitor for the primary's answer. Later ones are refused at once,
-	// because a node sends only a few requests at a time, and those of its other maps would queue up.
+	// responseTimeout is how long requests block at the monitor for the primary's response. Later requests are rejected
+	// immediately, because a node limits its concurrent requests and those for its other maps would queue up.
 	responseTimeout = 400 * time.Millisecond
 )
 
-// deferredRemoval is the newest hold of a removal from a map's in-sync set. It may have ended.
+// deferredRemoval is the latest deferral of a removal from a map's in-sync set. It may have ended.
 type deferredRemoval struct {
-	// These three are of the newest request.
+	// The next three fields describe the latest request.
 	epoch       protocol.Epoch
 	version     protocol.Version
 	requestedAt time.Time
 
 	since     time.Time // when the first request arrived
-	responses uint64    // how many reach checks the primary had answered by then
+	responses uint64    // the primary's count of successful reachability checks at that time
 }
 
-// covers reports whether a request repeats the one that began the hold. Other commands may have raised the version.
+// covers reports whether change is a retry of the request that started the deferral. Other commands may have increased
+// the version.
 func (r deferredRemoval) covers(change protocol.ChangeInSync, now time.Time) bool {
 	return r.epoch == change.Epoch && (r.version == change.Version || now.Sub(r.requestedAt) < deferralGap)
 }
 
-// deferralChecks is the state of the reach checks that the holds of one primary's maps share.
+// deferralChecks is the reachability check state shared by the deferrals of all maps on one primary node.
 type deferralChecks struct {
-	responses uint64 // counts all reach checks that the node has answered
-	// firstAt and lastAt are when the first and the last check for a hold began. An answer resets both.
+	responses uint64 // total number of successful reachability checks
+	// firstAt and lastAt are the start times of the first and last checks for a deferral. A response resets both.
 	firstAt, lastAt time.Time
 }
 
-// ReviewChange handles a primary's request for another in-sync set. If it returns no error, the caller proposes the
-// request to the registry. After an error the caller waits until retryUntil, which may be in the past. If a reach check
-// is answered meanwhile, it calls ReviewChange again. Otherwise it refuses the request with the error.
+// ReviewChange vets a primary's request to change the in-sync set. If err is nil, the caller proposes the request to
+// the registry. Otherwise the caller waits until retryUntil, which may be in the past, and calls ReviewChange again if
+// a reachability check succeeds in the meantime. If none does, it rejects the request with err.
 func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
-	if m.staleFlag != "" { // The registry refuses only primaries with an unknown stamp. Others may have been replaced, too.
+	if m.staleFlag != "" { // The registry rejects only unknown generations, but any primary may have been replaced.
 		return time.Time{}, problem.Errorf(problem.RegistryBehind, "%v", errStaleRegistry)
 	}
 	config, primary := m.reg.Maps[change.Map], m.byUUID[change.Primary.UUID]
-	// The registry refuses an old request. A follower never counts as closed, so a hold would gain nothing.
+	// The registry rejects a stale request. An asynchronous standby never counts as unreachable, so deferring would
+	// gain nothing.
 	if change.Version < config.Version || config.Primary != change.Primary || primary == nil || primary.isAsync() {
 		return time.Time{}, nil
 	}
@@ -88,8 +91,8 @@ func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (ret
 		primary.name, primary.entry.Address, timeout)
 }
 
-// removesLiveStandby reports whether a request removes a standby that is up, and that the monitor has not marked for
-// removal itself. So nothing waits after a crash. A mere suspicion does not end a hold that has begun.
+// removesLiveStandby reports whether change removes a standby that is up and that the monitor has not itself marked for
+// removal. Removals after a crash are therefore not delayed. Suspicion alone does not end a deferral in progress.
 func (m *Monitor) removesLiveStandby(change protocol.ChangeInSync, isRepeat bool) bool {
 	config := m.reg.Maps[change.Map]
 	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
@@ -99,7 +102,7 @@ func (m *Monitor) removesLiveStandby(change protocol.ChangeInSync, isRepeat bool
 	})
 }
 
-// checkForDeferral has the caller make a reach check of the node, unless one may still be under way.
+// checkForDeferral emits a reachability check of the node, unless one may still be in flight.
 func (w *watchedNode) checkForDeferral(now time.Time) {
 	checks := &w.deferralChecks
 	switch {

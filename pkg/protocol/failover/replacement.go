@@ -11,8 +11,9 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// standIn returns a stand-in: the node as it would be with its newcomer registered. With it, an order can be checked
-// before it changes anything. The error says why an operator's statement cannot admit a newcomer.
+// standIn returns a stand-in: the node as it would be if its replacement were registered. This allows an admin request
+// to be validated before it changes anything. It returns an error if an operator's confirmation cannot admit a
+// replacement.
 func (w *watchedNode) standIn(now time.Time) (*watchedNode, error) {
 	waiting, incumbentRuns := w.m.admission.Replacements(w.m.cluster(), w.name, now)
 	switch {
@@ -31,11 +32,11 @@ func (w *watchedNode) standIn(now time.Time) (*watchedNode, error) {
 	return &watchedNode{m: w.m, name: w.name, entry: entry, report: waiting[0].Report, standInHeardAt: waiting[0].HeardAt}, nil
 }
 
-// isStandIn reports whether w is a result of standIn, and not a registered node.
+// isStandIn reports whether w was returned by standIn, rather than being a registered node.
 func (w *watchedNode) isStandIn() bool { return !w.standInHeardAt.IsZero() }
 
-// standIns returns the stand-ins for the map's replicas in sync. An override gives up only those, so its statement says
-// nothing about other nodes.
+// standIns returns the stand-ins for the map's in-sync replicas. A forced failover abandons only those replicas, so its
+// confirmation does not cover other nodes.
 func (f *facts) standIns() (nodes []*watchedNode) {
 	for _, w := range f.m.registered {
 		if !f.config.IsInSync(w.entry.UUID) {
@@ -48,8 +49,8 @@ func (f *facts) standIns() (nodes []*watchedNode) {
 	return nodes
 }
 
-// AdmitReplacement checks an operator's statement that the old process of a node is stopped for good. It returns the
-// command that registers the newcomer that waits for the name. No primary changes, and no write is given up.
+// AdmitReplacement validates an operator's confirmation that a node's old process is permanently stopped, and returns
+// the command that registers the waiting replacement node. It changes no primary and discards no writes.
 func (m *Monitor) AdmitReplacement(node string, now time.Time) (*registry.Register, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
@@ -65,9 +66,10 @@ func (m *Monitor) AdmitReplacement(node string, now time.Time) (*registry.Regist
 	return w.registration(next.report), nil
 }
 
-// AdmitForForcedFailover returns the commands that must be applied before [Monitor.ForcedFailover]. With stopped, they register the
-// newcomers that wait for the names of the map's lost nodes, so that these can get the map. If there are newcomers, it
-// returns the refusal that the override would get afterwards. So a refused order changes nothing.
+// AdmitForForcedFailover returns the commands that must be applied before [Monitor.ForcedFailover]. If stopped is set,
+// they register the replacements waiting for the names of the map's lost nodes, so that those can host the map. If
+// there are replacements, it returns any error that the forced failover would then return, so that a rejected request
+// has no side effects.
 func (m *Monitor) AdmitForForcedFailover(o AdminRequest, stopped bool, now time.Time) ([]*registry.Register, error) {
 	f := m.facts(o.Map, now)
 	standIns := f.standIns()
@@ -84,8 +86,8 @@ func (m *Monitor) AdmitForForcedFailover(o AdminRequest, stopped bool, now time.
 	return m.admissions(map[protocol.MapID]string{o.Map: o.To}, stopped, now), nil
 }
 
-// AdmitForRestore is [Monitor.AdmitForForcedFailover] for the lost maps of a restore. It always returns the refusal of
-// [Monitor.CheckForceLostMap].
+// AdmitForRestore is like [Monitor.AdmitForForcedFailover] for the lost maps of a restore. It always returns any error
+// from [Monitor.CheckForceLostMap].
 func (m *Monitor) AdmitForRestore(
 	ids []protocol.MapID, o AdminRequest, stopped bool, now time.Time,
 ) ([]*registry.Register, error) {
@@ -99,11 +101,11 @@ func (m *Monitor) AdmitForRestore(
 	return m.admissions(targets, stopped, now), nil
 }
 
-// admissions returns the commands that register the stand-ins of some maps, if the operator has stated that the old
-// nodes are stopped. targets has the next primary of each map.
+// admissions returns the commands that register the stand-ins of the maps in targets, if the operator has confirmed
+// that the old nodes are stopped. targets gives the new primary of each map.
 //
-// The primary of another map may only be frozen, and the order does not replace it. So it keeps its name, unless it
-// is the old or the next primary of one of these maps.
+// The primary of any other map may merely be frozen, and the request does not replace it. It therefore keeps its name,
+// unless it is also the old or new primary of a map in targets.
 func (m *Monitor) admissions(targets map[protocol.MapID]string, stopped bool, now time.Time) []*registry.Register {
 	if !stopped {
 		return nil

@@ -11,13 +11,13 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// firstResponseTimeout is how long the report of a change waits for the new primary's first answer, before it is written
-// to the history. Without requests there is no answer.
+// firstResponseTimeout is how long a failover report waits for the new primary's first response before it is written to
+// the history. An idle cluster never produces one.
 const firstResponseTimeout = time.Second
 
-// describeCandidateStatus says whether the candidate still heard the old primary after this monitor had lost it. It
-// returns "" if that is not known. The text helps operators to tell a crash from a network fault. No decision depends
-// on it: a primary that no monitor hears cannot serve clients through them.
+// describeCandidateStatus describes whether the candidate was still in contact with the old primary after this monitor
+// lost it, or returns "" if that is unknown. This helps operators distinguish a crash from a network fault. It affects
+// no decision, because a primary that no monitor can reach cannot serve clients through the monitors.
 func (f *facts) describeCandidateStatus() string {
 	c := f.candidate
 	heardHere, known := f.primaryHeardAt()
@@ -37,8 +37,8 @@ func (f *facts) describeCandidateStatus() string {
 	return fmt.Sprintf("%s did not hear %s any more either", c.name, f.primary.name)
 }
 
-// startReport returns the report of the change that is being decided. It begins one, unless there is one whose
-// promotion is not committed yet: declareDown or an earlier attempt may have begun it.
+// startReport returns the report for the change being decided. It reuses an uncommitted report from declareDown or an
+// earlier attempt, and otherwise starts a new one.
 func (d *decision) startReport() *Failover {
 	f := d.facts
 	if report := f.watched.report; report != nil && !report.isCommitted() {
@@ -52,30 +52,30 @@ func (d *decision) startReport() *Failover {
 	return report
 }
 
-// updateReport notes in the report of the change under way that the map's configuration has gone from old to config.
+// updateReport updates the in-progress report after the map configuration has changed from old to config.
 //
-// A monitor that does not lead keeps its report up to date, too. If the leader fails before the end, the next one can
-// then still write the report to the history.
+// Followers maintain their reports too, so that a new leader can still write the report to the history if the old
+// leader fails before completion.
 func (w *watchedMap) updateReport(reg registry.Registry, old, config protocol.MapConfig, now time.Time) {
 	report := w.report
 	if report == nil {
 		return
 	}
-	if report.Epoch == 0 && config.Epoch > old.Epoch { // Another monitor has decided the change.
+	if report.Epoch == 0 && config.Epoch > old.Epoch { // Another monitor made the decision.
 		report.Epoch, report.Cause = config.Epoch, causeDown
 	}
 	switch {
 	case report.Epoch == 0 || report.isCommitted() || config.Epoch < report.Epoch:
-		// The promotion is still to come, or was noted before.
+		// The promotion is still pending, or has already been recorded.
 	case config.Epoch > report.Epoch:
 		w.report = nil // This monitor never saw the report's epoch.
 	default:
-		// The registry may have accepted an earlier promotion on the same version, of another replica.
+		// The registry may have accepted an earlier promotion of a different replica on the same version.
 		report.Committed, report.To = now, reg.NameOf(config.Primary.UUID)
 	}
 }
 
-// finishFailover reports that the new primary serves, and ends the plan if there is one.
+// finishFailover reports that the new primary is serving, and completes the plan, if any.
 func (d *decision) finishFailover() {
 	f, watched := d.facts, d.facts.watched
 	report := watched.report
@@ -84,7 +84,7 @@ func (d *decision) finishFailover() {
 	d.again = true
 	d.m.emit(Effect{Kind: EffectFailover, Map: f.id, Node: report.To, Report: *report})
 	if earlier := watched.finished; earlier != nil {
-		// Write the earlier report now, as if its time were up, before this one takes its place.
+		// Flush the earlier report, as if it had timed out, before overwriting it.
 		watched.writeHistory(d.m, earlier.Serving.Add(firstResponseTimeout))
 	}
 	watched.finished, watched.finishedVersion = report, f.config.Version
@@ -95,8 +95,8 @@ func (d *decision) finishFailover() {
 	}
 }
 
-// dropFinishedReport is the action of a monitor that does not lead. It drops the report of a finished change, and the
-// reasons for not promoting a replica, because the leader reports both.
+// dropFinishedReport is the action on a follower. It discards the report of a finished change and any reason for a
+// blocked promotion, because the leader reports both.
 func (d *decision) dropFinishedReport() {
 	f, watched := d.facts, d.facts.watched
 	watched.rejection, watched.loggedWait = nil, ""
@@ -105,8 +105,8 @@ func (d *decision) dropFinishedReport() {
 	}
 }
 
-// Responded notes when the primary of a new epoch first answered a request through this monitor, and how many requests
-// had been held for it. Both go into the report of the change.
+// Responded adds to the failover report when the primary of a new epoch first served a request through this monitor,
+// and how many requests had been buffered for it.
 func (m *Monitor) Responded(id protocol.MapID, epoch protocol.Epoch, first time.Time, held int, now time.Time) {
 	watched := m.watchMap(id)
 	for _, report := range []*Failover{watched.report, watched.finished} {
@@ -118,8 +118,8 @@ func (m *Monitor) Responded(id protocol.MapID, epoch protocol.Epoch, first time.
 	m.tickDue = true
 }
 
-// writeHistory writes the report of a finished change to the registry's history, once it has the first answer or
-// firstResponseTimeout has passed.
+// writeHistory writes the report of a finished change to the registry's history, once the first response has been
+// recorded or firstResponseTimeout has expired.
 func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 	report := w.finished
 	if report == nil || (report.FirstResponse.IsZero() && now.Sub(report.Serving) < firstResponseTimeout) {
@@ -127,7 +127,7 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 	}
 	w.finished = nil
 	if slices.ContainsFunc(m.reg.History, report.isRecordedAs) {
-		return // A former leader saw the end before this monitor did.
+		return // A previous leader has already recorded it.
 	}
 	if !report.FirstResponse.IsZero() {
 		m.emit(Effect{Kind: EffectResponded, Map: report.Map, Node: report.To, Report: *report})
@@ -145,28 +145,28 @@ func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 	}}})
 }
 
-// Failover is the report of one change of the primary, planned or not: what caused it, and when each step happened.
-// The times are by the clock of the reporting monitor. Those of steps that it has not seen are zero.
+// Failover reports the cause and timeline of one primary change, planned or not. Times are by the reporting monitor's
+// clock, and are zero for steps that it did not observe.
 type Failover struct {
 	Map        protocol.MapID
 	Kind       string         // registry.KindFailover, KindSwitchover or KindForcedFailover
 	Epoch      protocol.Epoch // the new epoch; 0 until a promotion is decided
-	From, To   string         // the names of the old and the new primary
-	Cause      string         // the name of the rule, or "operator"
-	Reason, By string         // why a planned change was begun, and by which operator
-	// CandidateStatus is a sentence about whether the new primary still heard the old one. It may be empty.
+	From, To   string         // names of the old and new primaries
+	Cause      string         // rule name, or "operator"
+	Reason, By string         // reason and operator of a planned change
+	// CandidateStatus describes whether the new primary was still in contact with the old one. It may be empty.
 	CandidateStatus string
 
-	LastHeard time.Time // the old primary's last sign of life
-	Suspected time.Time // when the suspicion of the old primary began
-	Declared  time.Time // when the old primary was declared down
+	LastHeard time.Time // last contact with the old primary
+	Suspected time.Time // when the old primary became suspect
+	Declared  time.Time // when the old primary was declared dead
 	Asked     time.Time // when a planned change was requested
-	Quiesced  time.Time // when the next primary had every record
-	Committed time.Time // when the registry showed the promotion
-	Accepted  time.Time // when the new primary was heard in its epoch
-	Serving   time.Time // when it reported that it serves
-	// FirstResponse is when the new primary first answered a request through the monitor. Held is how many requests had
-	// waited there for it.
+	Quiesced  time.Time // when the new primary had every record
+	Committed time.Time // when the promotion appeared in the registry
+	Accepted  time.Time // when the new primary first reported its epoch
+	Serving   time.Time // when it reported that it was serving
+	// FirstResponse is when the new primary first served a request through the monitor. Held is the number of requests
+	// that the monitor had buffered for it.
 	FirstResponse time.Time
 	Held          int
 }
@@ -174,8 +174,8 @@ type Failover struct {
 // isCommitted reports whether the registry has accepted the promotion. f may be nil.
 func (f *Failover) isCommitted() bool { return f != nil && !f.Committed.IsZero() }
 
-// Timeline returns the milliseconds to each step that was seen. They count from the old primary's last sign of life,
-// or for a switchover from its request.
+// Timeline returns the offset of each observed step in milliseconds, measured from the last contact with the old
+// primary or, for a switchover, from the request.
 func (f Failover) Timeline() map[string]float64 {
 	type step struct {
 		name string
@@ -202,9 +202,9 @@ func (f Failover) Timeline() map[string]float64 {
 	return timeline
 }
 
-// Summary describes a complete change from its beginning to its end, in one line for the log.
+// Summary returns a one-line description of a completed change, for the log.
 func (f Failover) Summary() string {
-	const timeOfDay = "15:04:05.000Z" // The log line has the date.
+	const timeOfDay = "15:04:05.000Z" // The log line includes the date.
 	timeline := f.Timeline()
 	outcome := f.To + " took over from " + f.From
 	if f.To == f.From {
@@ -231,7 +231,7 @@ func (f Failover) Summary() string {
 	return text.String()
 }
 
-// describeCause returns the cause, followed by all that is known about it.
+// describeCause returns the cause, followed by any known details.
 func (f Failover) describeCause() string {
 	// Stored format: package eventlog expects the cause first and the candidate's view last.
 	text := f.Cause
@@ -247,7 +247,7 @@ func (f Failover) describeCause() string {
 	return text
 }
 
-// isRecordedAs reports whether an event of the history is a report of the same change.
+// isRecordedAs reports whether history event e describes the same change.
 func (f *Failover) isRecordedAs(e registry.HistoryEvent) bool {
 	return e.Map == f.Map && e.Epoch == f.Epoch && (e.Kind == registry.KindFailover || e.Kind == registry.KindSwitchover)
 }

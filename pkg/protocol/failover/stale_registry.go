@@ -10,30 +10,31 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// A node that is ahead shows that the registry is an old copy. That evidence does not last. The node may stop, or lose
-// its disk. It forgets versions when it restarts. And after [registry.MaxGenerations] more starts of monitors, the registry
-// accepts its stamp. A stale standby would then be promoted. So the leader stores the finding in the registry, as a
-// mark that only an adoption ends: see [registry.Stamps.StaleFlag].
+// A node that is ahead of the registry proves that the registry is stale, but this evidence is transient. The node may
+// stop or lose its disk, it forgets versions on restart, and after [registry.MaxGenerations] further monitor starts the
+// registry accepts its generation. A stale standby could then be promoted. The leader therefore persists the finding as
+// a stale flag, which only a registry rebuild clears; see [registry.Generations.StaleFlag].
 //
-// A wrong mark would stop all failovers of a healthy cluster, and a node is also ahead of a monitor that is late in
-// applying its log. No timeout tells the two apart. So the leader takes two steps:
-//  1. It writes what the node reports to the history.
-//  2. A registry with that event has every command that was committed before the report. If the node is still ahead
-//     of it, the leader stamps it with the mark.
+// A false positive would block all failovers in a healthy cluster. A node is also ahead of a monitor that lags in
+// applying its log, and no timeout can distinguish the two cases. The leader therefore proceeds in two steps:
+//  1. It writes the node's report to the history.
+//  2. A registry that contains this event also contains every command committed before the report. If the node is still
+//     ahead, the leader sets the flag.
 //
 // See ../DESIGN.md, "An old copy of the registry".
 
-// errStaleRegistry is the reason for no failover while the registry has the mark, and no node that is heard is ahead.
+// errStaleRegistry is the reason reported while the registry is flagged as stale and no reporting node is ahead of it.
 var errStaleRegistry = errors.New("the monitors' registry is stale: a node has seen a newer one, " +
 	"and acknowledged writes may be missing on the nodes that it counts as in sync. " +
 	"Start all nodes, then rebuild the registry with understudy cluster recover")
 
-// rejectStaleRegistry is the action of the rule "registry-behind". It takes the next step towards the mark.
+// rejectStaleRegistry is the action of the rule "registry-behind". It performs the next step toward setting the stale
+// flag.
 func (d *decision) rejectStaleRegistry() {
 	f, m := d.facts, d.m
 	d.reject(LogError, f.checkRegistryCurrent())
 	if m.generationID() != m.cfg.Generation {
-		return // The registry has the mark, or is about to get it.
+		return // The flag is already set, or about to be.
 	}
 	report, replica := f.ahead.report, f.ahead.report.Map(f.id)
 	detail := protocol.Line(fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and stamp %d (%s)",
@@ -49,7 +50,8 @@ func (d *decision) rejectStaleRegistry() {
 	}
 }
 
-// generationID returns the id of the next stamp: the mark if the registry is an old copy, and otherwise this monitor's own.
+// generationID returns the ID for the next generation: the stale flag if the registry is stale, and otherwise this
+// monitor's own ID.
 func (m *Monitor) generationID() string {
 	switch {
 	case m.staleFlag != "":

@@ -9,36 +9,36 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// causeOperator is the cause of a change that an operator has ordered.
+// causeOperator is the cause of a change requested by an operator.
 const causeOperator = "operator"
 
-// plan is a planned change of the primary: an operator's order, or a switchover that a rule has begun. A map has at
-// most one. The rules move it through its phases:
+// plan is a planned primary change: either an admin request, or a switchover started by a rule. A map has at most one.
+// The rules advance it through these phases:
 //
-//	switchover:          begun -> sealing -> sealed -> promoting
-//	failover, override:  begun ----------------------> promoting
+//	switchover:         begun -> quiescing -> quiesced -> promoting
+//	(forced) failover:  begun --------------------------> promoting
 //
-// A sealed primary holds new requests back, and waits until its successor has every record. So the old primary has
-// nothing to cut off afterwards, and stays in sync. The plan ends when the new primary serves (finishFailover), or
-// when it can no longer succeed (checkPlan).
+// A quiesced primary buffers new requests and waits until its successor has every record, so it has nothing to truncate
+// afterwards and stays in sync. The plan ends when the new primary is serving (finishFailover), or when it can no
+// longer succeed (checkPlan).
 //
-// A plan lives only in the leader's memory, and is dropped with the leadership. It need not be stored in the registry,
-// because nothing has to be undone: a sealed primary reopens by itself, and the promotion is a single command. That
-// command is safe even if the primary has reopened, as in any failover. See ../DESIGN.md, section 6.
+// A plan exists only in the leader's memory and is discarded on loss of leadership. It need not be persisted because
+// there is nothing to roll back: a quiesced primary resumes automatically, and the promotion is a single command. As in
+// any failover, that command is safe even if the primary has resumed. See ../DESIGN.md, section 6.
 type plan struct {
-	requestID uint64 // the number under which EffectRequestDone reports the end
+	requestID uint64 // reported in EffectRequestDone
 	kind      string // registry.KindSwitchover, KindFailover or KindForcedFailover
 	phase     planPhase
-	epoch     protocol.Epoch              // the epoch that the plan ends
-	to        protocol.ReplicaIncarnation // the next primary
-	toName    string                      // the name of its node
+	epoch     protocol.Epoch              // the epoch being replaced
+	to        protocol.ReplicaIncarnation // the new primary
+	toName    string                      // its node name
 	deadline  time.Time
 
-	cause        string // causeOperator, or the name of the rule that began the plan
+	cause        string // causeOperator, or the name of the rule that started the plan
 	reason, by   string
-	quiesceError string // why the primary did not seal
+	quiesceError string // why the primary failed to quiesce
 
-	// loss and lastHeard go into the history entry of an override.
+	// loss and lastHeard are recorded in the history event of a forced failover.
 	loss      string
 	lastHeard time.Time
 }
@@ -48,12 +48,12 @@ type planPhase uint8
 
 const (
 	planBegun     planPhase = iota // nothing has been requested yet
-	planQuiescing                  // the primary was asked to seal
-	planQuiesced                   // the next primary has every record
-	planPromoting                  // the promotion was proposed
+	planQuiescing                  // the primary has been asked to quiesce
+	planQuiesced                   // the new primary has every record
+	planPromoting                  // the promotion has been proposed
 )
 
-// beginPlan stores a plan that makes a node the primary, and returns its number. The rules then carry it out.
+// beginPlan stores a plan to promote the given node and returns its ID. The rules then execute it.
 func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	f := d.facts
 	d.m.lastRequestID++
@@ -66,7 +66,7 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	d.again = true
 
 	if p.kind == registry.KindSwitchover {
-		f.watched.report = nil // The primary serves, so the report of an earlier failure does not apply.
+		f.watched.report = nil // The primary is serving, so any earlier failure report is obsolete.
 	}
 	report := d.startReport()
 	report.Kind, report.Cause = p.kind, p.cause
@@ -77,14 +77,14 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	return p.requestID
 }
 
-// isPlanBetween reports whether the map has a plan of this kind in one of the phases from first to last, and its
-// promotion is not committed yet. The rules that promote include planPromoting, so they repeat a lost proposal.
+// isPlanBetween reports whether the map has a plan of the given kind whose phase is in [first, last] and whose
+// promotion is not yet committed. The promotion rules include planPromoting so that they retry a lost proposal.
 func (f *facts) isPlanBetween(kind string, first, last planPhase) bool {
 	p := f.watched.plan
 	return p != nil && p.kind == kind && f.config.Epoch == p.epoch && first <= p.phase && p.phase <= last
 }
 
-// requestQuiesce asks the primary to seal.
+// requestQuiesce asks the primary to quiesce.
 func (d *decision) requestQuiesce() {
 	f := d.facts
 	p := f.watched.plan
@@ -95,21 +95,21 @@ func (d *decision) requestQuiesce() {
 	})
 }
 
-// QuiesceResponse is the primary's answer to [EffectQuiesce].
+// QuiesceResponse is the primary's response to [EffectQuiesce].
 type QuiesceResponse struct {
 	Map      protocol.MapID
 	Request  uint64
 	Position protocol.Position // the standby has every record up to here
-	Err      string            // why the primary did not seal; empty if it did
+	Err      string            // why the primary failed to quiesce; empty on success
 }
 
-// AwaitsQuiesce reports whether the plan with this number still needs the answer to its [EffectQuiesce].
+// AwaitsQuiesce reports whether the given plan is still waiting for the response to its [EffectQuiesce].
 func (m *Monitor) AwaitsQuiesce(id protocol.MapID, requestID uint64) bool {
 	p := m.watchMap(id).plan
 	return p != nil && p.requestID == requestID && p.phase == planQuiescing
 }
 
-// QuiesceResponded handles the answer to [EffectQuiesce]. It ignores answers that belong to an earlier plan.
+// QuiesceResponded handles the response to [EffectQuiesce]. It ignores responses for earlier plans.
 func (m *Monitor) QuiesceResponded(response QuiesceResponse, now time.Time) {
 	if !m.AwaitsQuiesce(response.Map, response.Request) {
 		return
@@ -129,15 +129,15 @@ func (m *Monitor) QuiesceResponded(response QuiesceResponse, now time.Time) {
 	m.decide(now)
 }
 
-// promoteQuiesced promotes the standby for which the primary has sealed. No replica is marked as down: the old primary
-// becomes a standby in sync.
+// promoteQuiesced promotes the standby for which the primary has quiesced. No replica is marked as down, so the old
+// primary becomes an in-sync standby.
 func (d *decision) promoteQuiesced() {
 	p := d.facts.watched.plan
 	p.phase = planPromoting
 	d.promote(p.to, nil, nil)
 }
 
-// promoteRequested promotes the replica of an operator's failover, without the old primary's help.
+// promoteRequested promotes the target of a manual failover, without the old primary's cooperation.
 func (d *decision) promoteRequested() {
 	p := d.facts.watched.plan
 	p.phase = planPromoting
@@ -178,13 +178,13 @@ func (f *facts) checkPlan() error {
 	return nil
 }
 
-// checkPlanTarget returns an error if the plan's next primary can no longer be promoted.
+// checkPlanTarget returns an error if the plan's target can no longer be promoted.
 func (f *facts) checkPlanTarget(late bool) error {
 	p := f.watched.plan
 	to := f.m.byUUID[p.to.UUID]
 	switch {
 	case p.phase == planPromoting && f.isOutcomeAwaited():
-		return nil // The promotion cannot be taken back, so wait for its outcome.
+		return nil // The proposal cannot be withdrawn, so wait for its outcome.
 	case p.kind == registry.KindSwitchover && f.cause != "":
 		return fmt.Errorf("the primary failed (%s): failing over instead", f.cause)
 	case p.quiesceError != "":
@@ -205,7 +205,7 @@ func (f *facts) checkPlanTarget(late bool) error {
 	return nil
 }
 
-// abortPlan gives the plan up, and reports why.
+// abortPlan aborts the plan and reports the reason.
 func (d *decision) abortPlan() {
 	f := d.facts
 	why := f.checkPlan().Error()
@@ -213,7 +213,7 @@ func (d *decision) abortPlan() {
 	f.watched.plan = nil
 	d.again = true
 	if report := f.watched.report; report != nil && !report.Asked.IsZero() && f.config.Primary != p.to {
-		f.watched.report = nil // This was the plan's report. A failover that follows gets a new one.
+		f.watched.report = nil // The report belongs to the plan. A subsequent failover starts a new one.
 	}
 	if p.cause != causeOperator {
 		d.backOff(p.cause)
@@ -222,8 +222,8 @@ func (d *decision) abortPlan() {
 	d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: p.toName, Request: p.requestID, Text: why})
 }
 
-// backoff is the pause after a failed automatic switchover. Without it the monitor would seal the primary again and
-// again. It applies to one cause in one epoch.
+// backoff delays the retry of a failed automatic switchover, so that the monitor does not quiesce the primary
+// repeatedly. It applies to one cause in one epoch.
 type backoff struct {
 	epoch protocol.Epoch
 	cause string
@@ -231,7 +231,7 @@ type backoff struct {
 	until time.Time
 }
 
-// backOff postpones the next automatic switchover for this cause, twice as long as last time.
+// backOff doubles the delay before the next automatic switchover for the given cause.
 func (d *decision) backOff(cause string) {
 	f := d.facts
 	b := &f.watched.backoff
@@ -242,14 +242,14 @@ func (d *decision) backOff(cause string) {
 	b.until = f.now.Add(b.delay)
 }
 
-// isBackingOff reports whether an automatic switchover for this cause has failed a short time ago.
+// isBackingOff reports whether an automatic switchover for the given cause has failed recently.
 func (f *facts) isBackingOff(cause string) bool {
 	b := f.watched.backoff
 	return b.epoch == f.config.Epoch && b.cause == cause && f.now.Before(b.until)
 }
 
-// neededSwitchover returns the plan for a healthy primary that must hand over, and the standby that takes over. If no
-// standby can, err says why. All results are zero if the primary can stay.
+// neededSwitchover returns the plan and target for a healthy primary that must hand over its role, or an error if no
+// standby can take over. All results are zero if no switchover is needed.
 func (f *facts) neededSwitchover() (p plan, to *watchedNode, err error) {
 	if !f.isSettled() {
 		return plan{}, nil, nil
@@ -278,8 +278,8 @@ func (f *facts) neededSwitchover() (p plan, to *watchedNode, err error) {
 	return p, to, nil
 }
 
-// switchoverTarget returns the standby for a switchover, or why there is none. Unlike a failover, a switchover can
-// wait. So it never chooses a replica that is stopping, leaving or out of disk space.
+// switchoverTarget returns the standby to switch over to, or an error if there is none. Unlike a failover, a switchover
+// can wait, so it never chooses a replica that is stopping, leaving or out of disk space.
 func (f *facts) switchoverTarget() (*watchedNode, error) {
 	candidates, err := f.candidates(false)
 	if err == nil {
@@ -297,21 +297,21 @@ func (f *facts) checkSwitchover() error {
 	return err
 }
 
-// switchOver begins the switchover that the primary needs.
+// switchOver starts the switchover returned by neededSwitchover.
 func (d *decision) switchOver() {
 	p, to, _ := d.facts.neededSwitchover()
 	d.beginPlan(p, to)
 }
 
-// rebalanceTarget returns the standby that is to become the primary to spread the load, or nil. Its node must be the
-// primary of at least two maps fewer: a difference of one would only be reversed. See ../DESIGN.md, section 12.
+// rebalanceTarget returns the standby to promote in order to spread load, or nil. Its node must be the primary of at
+// least two fewer maps, because a difference of one would merely be reversed. See ../DESIGN.md, section 12.
 func (f *facts) rebalanceTarget() *watchedNode {
-	// The virtual address and services follow the primary of the default map, so its move costs more than that of
-	// another map. A node with two primaries too many always has another map.
+	// The virtual IP and services follow the default map's primary, so moving it is more expensive. A node with two
+	// excess primaries always has another map to move.
 	if f.id == protocol.DefaultMap {
 		return nil
 	}
-	// A primary stays if an operator has placed it, or if it has just relieved another.
+	// Leave a primary in place if an operator chose it, or if it has just replaced a degraded one.
 	if f.config.Placed || f.inDegradedCooldown() || !f.canRebalance() || f.isBackingOff(causeBalance) {
 		return nil
 	}
@@ -320,7 +320,7 @@ func (f *facts) rebalanceTarget() *watchedNode {
 		return nil
 	}
 	if !to.stalledAt.IsZero() && f.now.Sub(to.stalledAt) < degradedCooldown {
-		return nil // Its next slow write would drive the map back.
+		return nil // Its next slow write would move the primary back.
 	}
 	if f.m.load[to.entry.UUID].Primaries+1 >= f.m.load[f.primary.entry.UUID].Primaries {
 		return nil
@@ -328,7 +328,7 @@ func (f *facts) rebalanceTarget() *watchedNode {
 	return to
 }
 
-// rebalancePrimary begins a switchover to spread the load.
+// rebalancePrimary starts a switchover to spread load.
 func (d *decision) rebalancePrimary() {
 	f := d.facts
 	from, to := f.primary, f.rebalanceTarget()
@@ -338,7 +338,7 @@ func (d *decision) rebalancePrimary() {
 	d.beginPlan(plan{kind: registry.KindSwitchover, cause: causeBalance, reason: reason}, to)
 }
 
-// stoppingStandby returns a standby in sync that is stopping and not marked as leaving yet, or nil.
+// stoppingStandby returns an in-sync standby that is stopping but not yet marked as leaving, or nil.
 func (f *facts) stoppingStandby() *watchedNode {
 	for _, u := range f.config.InSync {
 		w := f.m.byUUID[u]
@@ -349,8 +349,8 @@ func (f *facts) stoppingStandby() *watchedNode {
 	return nil
 }
 
-// markStopping marks the stopping standby as leaving. The primary then removes it from the in-sync set before it
-// exits, so that no write waits for it.
+// markStopping marks the stopping standby as leaving. The primary then removes it from the in-sync set before the
+// standby exits, so that no write blocks on it.
 func (d *decision) markStopping() {
 	entry := d.facts.stoppingStandby().entry
 	d.propose(registry.Command{Leave: &registry.Leave{Node: entry.Name, UUID: entry.UUID, Incarnation: entry.Incarnation}})

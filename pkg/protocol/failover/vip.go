@@ -9,38 +9,38 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// The virtual address follows the primary of the default map. A primary may be unable to use it: it lacks the rights,
-// or the cable to the clients' network is pulled, while heartbeats and records go over another one. Then the map is
-// served, but no client of the address gets an answer.
+// The virtual IP follows the default map's primary. A primary may be unable to use it, for example because it lacks the
+// privileges, or because its client-facing link is down while heartbeats and replication use another. The map is then
+// being served, but clients of the virtual IP get no response.
 //
-// Each node reports whether it could hold the address. The monitor uses that in two ways:
-//   - A primary that has been unable for vipDelay hands over to a standby that has been able for as long. The
-//     primary still works, so this is a switchover. It counts as a relief, and there is one per degradedCooldown.
-//     Otherwise a fault that shows only at the holder would move the map back and forth.
-//   - Wherever the monitor chooses a node for the default map, it prefers one that can hold the address.
+// Each node reports whether it could hold the virtual IP. The monitor uses this in two ways:
+//   - A primary that has been unable to for vipDelay hands over to a standby that has been able to for as long. The
+//     primary still works, so this is a switchover. It is subject to degradedCooldown, because a fault that appears
+//     only on the current holder would otherwise cause flapping.
+//   - Whenever the monitor chooses a node for the default map, it prefers one that can hold the virtual IP.
 //
-// Only what a node says about its own machine counts. A standby that gets no answer at the address may be at fault
-// itself, and a handover would then take the address from all clients. A node that says nothing neither loses the map
-// nor gets it by a handover. See "The virtual address" in ../DESIGN.md.
+// Only a node's report about its own machine counts. A standby that gets no response at the virtual IP may itself be at
+// fault, and a handover would then cut off all clients. A node that reports nothing about the virtual IP is neither the
+// source nor the target of such a handover. See "The virtual address" in ../DESIGN.md.
 
-// vipDelay is how long a primary must have been unable to use the virtual address, and a standby able to. A switch
-// that restarts takes the carrier from both nodes, and they notice its loss and its return at different times.
+// vipDelay is how long the primary must have been unable to use the virtual IP, and a standby able to. When a network
+// switch restarts, both nodes lose carrier, but they notice the loss and the recovery at different times.
 const vipDelay = 3 * time.Second
 
-// noteVIP remembers what the node's newest report says about the virtual address.
+// noteVIP records the virtual IP state from the node's latest report.
 func (w *watchedNode) noteVIP(now time.Time) {
 	if v := w.report.VIP; v.Address != "" && !v.Usable {
 		w.vipUnusableAt = now
 	}
 }
 
-// hasVIPFault reports whether this is the default map, and the node says that it cannot use the virtual address.
+// hasVIPFault reports whether this is the default map and the node reports that it cannot use the virtual IP.
 func (f *facts) hasVIPFault(w *watchedNode) bool {
 	return f.id == protocol.DefaultMap && w.report.VIP.Fault != ""
 }
 
-// canHoldVIP reports whether this is the default map, and the node says that it could hold the virtual address. If
-// the primary has one, it must be the same: clients know no other.
+// canHoldVIP reports whether this is the default map and the node reports that it could hold the virtual IP. The
+// address must match the primary's, if it has one, because clients know no other.
 func (f *facts) canHoldVIP(w *watchedNode) bool {
 	v := w.report.VIP
 	if f.id != protocol.DefaultMap || !v.Usable {
@@ -49,7 +49,7 @@ func (f *facts) canHoldVIP(w *watchedNode) bool {
 	return f.primary == nil || cmp.Or(f.primary.report.VIP.Address, v.Address) == v.Address
 }
 
-// wouldLackVIP reports whether the map needs a virtual address that the node cannot hold, or says nothing about.
+// wouldLackVIP reports whether the map needs a virtual IP that the node cannot hold or does not report on.
 func (f *facts) wouldLackVIP(w *watchedNode) bool {
 	hasAddress := func(member *watchedNode) bool {
 		return f.config.IsMember(member.entry.UUID) && member.report.VIP.Address != ""
@@ -57,12 +57,13 @@ func (f *facts) wouldLackVIP(w *watchedNode) bool {
 	return f.id == protocol.DefaultMap && !f.canHoldVIP(w) && slices.ContainsFunc(f.m.registered, hasAddress)
 }
 
-// hasLostVIP reports whether the primary has served for vipDelay without being able to use the virtual address.
+// hasLostVIP reports whether the primary has been serving for vipDelay without being able to use the virtual IP.
 func (f *facts) hasLostVIP() bool {
 	return !f.noVIPSince.IsZero() && f.now.Sub(f.noVIPSince) >= vipDelay
 }
 
-// vipTarget returns the standby that takes over from a primary without the virtual address, or why there is none.
+// vipTarget returns the standby to take over from a primary that cannot use the virtual IP, or an error if there is
+// none.
 func (f *facts) vipTarget() (*watchedNode, error) {
 	switch {
 	case f.m.reg.Settings.Paused:

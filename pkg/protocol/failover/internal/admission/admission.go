@@ -120,7 +120,7 @@ func (c *Controller) slot(cluster Cluster, name string) *slot {
 func (s *slot) isRegistered() bool { return s.entry.Name != "" }
 func (s *slot) isDead() bool       { return s.live.State == detector.Dead }
 
-// checkUsable rejects a process whose data directory was removed, or whose program is too old.
+// checkUsable rejects a process whose data directory was removed, or whose version is too old.
 func (s *slot) checkUsable(report protocol.NodeReport) error {
 	return cmp.Or(s.Registry.RejectRemoved(s.name, report.UUID), report.Program.CheckSupported(s.name, s.FeatureLevel))
 }

@@ -1,33 +1,38 @@
 // Package detector decides when a node is dead, from heartbeats, their expiry and retries.
 //
-//	         no heartbeat for Expiry,              Retries probes
-//	         or the connection closes              have failed
+//	       no heartbeat for Expiry,          Retries probes
+//	       or the connection closes          have failed
 //	Alive ------------------------------> Suspect ----------------> Dead
 //
-// A node is declared dead in two steps. The values are the defaults.
+// A node is declared dead in two steps. The values are the defaults. A remote node is one on a distant network, which
+// in practice means an asynchronous standby; all other nodes are local.
 //
 //  1. It becomes suspect when nothing has been received from it for longer than Expiry (300 ms; heartbeats are sent
 //     every 100 ms), or immediately when its heartbeat connection closes. A remote node expires after 10 s.
 //  2. A suspect is sent Retries probes (3), RetryInterval apart (50 ms), or FastRetryInterval apart (5 ms) once a
-//     connection was closed or refused. It is dead when all of them have failed: each was refused, timed out (100 ms;
-//     2 s for a remote node) or reached another process.
+//     connection was closed or refused. It is dead when all of them have failed: each was refused, timed out or reached
+//     another process. The caller supplies the timeout, which is a third of Expiry, up to 5 s, but at least 100 ms for
+//     a local node and 2 s for a remote one.
 //
 // A heartbeat or a probe response makes the node alive again, from either state. So a crashed process is dead after
 // about 10 ms, and a frozen or partitioned one 500 ms after its last heartbeat: 300 + 2*50 + 100.
 //
-// Silence alone is not proof of failure, because heartbeats share one connection, which can stall or be reset while the
-// node is healthy. A longer expiry would make that rarer but would delay every real failover. Instead, probes use new
-// connections, and their timeouts overlap. A false positive costs an unnecessary failover but never a write, because
-// the next epoch fences the old primary.
+// Missing heartbeats alone do not prove a failure, because heartbeats share one connection, which can stall or be reset
+// while the node is healthy. A longer expiry would make that rarer but would delay every real failover. Instead, probes
+// use new connections, and their timeouts overlap. A false positive costs an unnecessary failover but never a write,
+// because the next epoch fences the old primary.
 //
-// Silence counts only while the monitor itself can listen:
+// A node's expiry timer runs only while the monitor itself can receive heartbeats:
 //
-//   - After it starts, and when a period in which it received nothing from any local node ends, every node gets a
-//     full Expiry again.
-//   - A pause of its own process (over 200 ms) stops the clock but does not reset it. Otherwise a monitor that stalls
-//     more often than once per Expiry would never detect a failure.
+//   - All timers restart from zero when the monitor starts, and when heartbeats resume after a period in which none
+//     arrived from any local node.
+//   - A pause of the monitor's own process (over 200 ms) suspends the timers, which then continue where they were. If
+//     they restarted, a monitor that stalls more often than once per Expiry would never detect a failure.
 //
-// Each of these events also starts a grace period of one Expiry, within which every running node sends a heartbeat.
+// Independently of the timers, each of these events starts a grace period of one Expiry, within which every running
+// node sends a heartbeat. The grace period does not delay the transitions above. It only tells the caller, through
+// [Detector.InGrace], that the nodes' reports may be out of date. After a pause the caller defers its other decisions,
+// but still replaces a dead primary.
 //
 // The detector knows nodes only by name. The caller verifies that a message comes from the process being watched,
 // supplies the time, and sends the probes. [Detector.Check] makes both transitions. A Detector is not safe for
@@ -45,7 +50,7 @@ const deadPollInterval = time.Second
 // Config holds the detector's timing.
 type Config struct {
 	HeartbeatInterval time.Duration // how often nodes send heartbeats
-	Expiry            time.Duration // silence after which a node is suspected
+	Expiry            time.Duration // time without a heartbeat after which a node is suspected
 	RemoteExpiry      time.Duration // lower bound of Expiry for remote nodes
 	Retries           int           // failed probes after which a suspect is dead
 	RetryInterval     time.Duration // time between probes of a suspect

@@ -126,7 +126,7 @@ type planner struct {
 	reg       registry.Registry               // the registry that is to be replaced
 	cluster   string                          // the ID of the nodes' cluster
 	evidence  []NodeEvidence                  // the processes of that cluster, running or not
-	dropped   []protocol.MapID                // the maps that must not be recreated
+	dropped   []protocol.MapID                // deleted maps, which must not be recreated
 	primaries map[protocol.MapID]NodeEvidence // the next primary of each map
 	risks     []string                        // the reasons why acknowledged writes may be lost
 }
@@ -193,8 +193,8 @@ func DuplicateNameError(first, second protocol.NodeReport) error {
 		"two processes named %s are running, at %s and %s: stop one", first.Name, first.Address, second.Address)
 }
 
-// choosePrimaries collects the maps that the nodes or a stale registry know. For each that was not dropped, it chooses
-// the best running node as the next primary.
+// choosePrimaries collects the maps known to the nodes or to a stale registry. For each that was not deleted, it
+// chooses the best running node as the next primary.
 func (p *planner) choosePrimaries(requested string) {
 	ids := map[protocol.MapID]bool{protocol.DefaultMap: true}
 	if p.cluster == p.reg.Cluster {
@@ -326,7 +326,7 @@ func (p *planner) findRisks() {
 
 // missingNodes describes, by name, each node that is known to exist and is not running.
 func (p *planner) missingNodes() map[string]string {
-	// present has the names that are accounted for, and runningDirs the data directories.
+	// present contains the names that are accounted for, and runningDirs the data directories.
 	present, runningDirs := map[string]bool{}, map[protocol.UUID]bool{}
 	for _, n := range p.evidence {
 		if n.Running {
