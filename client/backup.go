@@ -144,7 +144,7 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 
 // checkRestore requires a reason for a restore that gives up lost maps.
 func checkRestore(args *arguments) error {
-	switch o := args.order; {
+	switch o := args.change; {
 	case args.given["map"] && args.mapName == "":
 		return errors.New("--map is empty: specify a map, or omit the flag to restore the whole cluster")
 	case o.Force && o.Reason == "":
@@ -171,7 +171,7 @@ func (r runner) restore(ctx context.Context) error {
 			if err := verifyBackupFile(ctx, f, info.Size()); err != nil {
 				return fmt.Errorf("%s: %w (nothing was restored)", r.args.operand, err)
 			}
-			if r.args.order.Force {
+			if r.args.change.Force {
 				// A lost map that the file lacks must not be overridden. The restore reports any error itself.
 				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, info.Size())})
 			}
@@ -180,7 +180,7 @@ func (r runner) restore(ctx context.Context) error {
 	}
 	return r.runBackupOrRestore(r.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
 		target := backup.Target{Map: r.args.mapName, From: r.args.from, Replace: r.args.replace}
-		if o := r.args.order; o.Force {
+		if o := r.args.change; o.Force {
 			target.Force = &backup.Force{
 				Reason: o.Reason, PrimaryIsStopped: o.PrimaryIsStopped, Discard: o.Discard, Missing: contents.Missing,
 			}

@@ -37,7 +37,7 @@ func (r runner) listMaps(ctx context.Context) error {
 	if r.args.json {
 		return show.JSON(r.Stdout, before)
 	}
-	began := time.Now()
+	start := time.Now()
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -47,14 +47,14 @@ func (r runner) listMaps(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return show.Maps(r.Stdout, before, now, time.Since(began))
+	return show.Maps(r.Stdout, before, now, time.Since(start))
 }
 
 func checkMapName(args *arguments) error { return protocol.CheckName("map", args.operand) }
 
 func (r runner) createMap(ctx context.Context) error {
-	order := wire.MapRequest{Name: r.args.operand}
-	return sendOrder(ctx, r, http.MethodPost, wire.PathMaps, order, func(created wire.MapChanged) string {
+	req := wire.MapRequest{Name: r.args.operand}
+	return sendRequest(ctx, r, http.MethodPost, wire.PathMaps, req, func(created wire.MapChanged) string {
 		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") +
 			", with " + created.Primary + " as primary"
 		if !created.Serving {
@@ -75,13 +75,13 @@ func checkDeleteMap(args *arguments) error {
 	return nil
 }
 
-func (r runner) dropMap(ctx context.Context) error {
+func (r runner) deleteMap(ctx context.Context) error {
 	query := url.Values{"yes": {r.args.operand}}
-	if r.args.order.PrimaryIsStopped {
+	if r.args.change.PrimaryIsStopped {
 		query.Set("primary_is_stopped", "true")
 	}
 	path := r.operandPath(wire.PathMaps) + "?" + query.Encode()
-	return sendOrder(ctx, r, http.MethodDelete, path, nil, func(dropped wire.MapChanged) string {
+	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(dropped wire.MapChanged) string {
 		text := "deleted map " + dropped.Name + " and all its data"
 		if dropped.Unconfirmed != "" {
 			text += "; " + dropped.Unconfirmed + " has not confirmed the deletion and may still serve clients"
@@ -137,10 +137,10 @@ func (r runner) changeSettings(ctx context.Context) error {
 		return err
 	}
 	path := wire.PathConfig
-	if r.args.order.Force {
+	if r.args.change.Force {
 		path += "?force=true"
 	}
-	return sendOrder(ctx, r, http.MethodPatch, path, changes, func(now wire.Configured) string {
+	return sendRequest(ctx, r, http.MethodPatch, path, changes, func(now wire.Configured) string {
 		var changed []string
 		for _, s := range now.List() {
 			if _, named := changes[jsonName(s.Name)]; named {
@@ -207,7 +207,7 @@ func jsonName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 
 // checkFailover requires a target and a reason for a failover that may lose writes.
 func checkFailover(args *arguments) error {
-	switch o := args.order; {
+	switch o := args.change; {
 	case args.dryRun && (o.Force || o.PrimaryIsStopped || len(o.Discard) > 0 || cmp.Or(o.To, o.Map, o.Reason) != ""):
 		return errors.New("--dry-run reports on all maps and nodes, and cannot be combined with other flags")
 	case o.Force && (o.To == "" || o.Reason == ""):
@@ -227,7 +227,7 @@ func (a *arguments) addDiscarded(text string) error {
 		if err := protocol.CheckName("node", name); err != nil {
 			return err
 		}
-		a.order.Discard = append(a.order.Discard, name)
+		a.change.Discard = append(a.change.Discard, name)
 	}
 	return nil
 }
@@ -243,9 +243,9 @@ func (r runner) switchover(ctx context.Context) error { return r.changePrimary(c
 
 // changePrimary sends a switchover or a failover. kind is the last element of the request's path.
 func (r runner) changePrimary(ctx context.Context, kind string) error {
-	to := r.args.order.To
+	to := r.args.change.To
 	send := func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
-		changed, err := admin.Send[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+kind, r.args.order)
+		changed, err := admin.Send[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+kind, r.args.change)
 		if kind == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
 			// The monitors refuse a switchover to the current primary. Report it as a success, so that a timer can
 			// repeat "switchover --to NAME" to keep the primary on a preferred node.
@@ -258,7 +258,7 @@ func (r runner) changePrimary(ctx context.Context, kind string) error {
 	return printResult(send, func(w io.Writer, changed wire.PrimaryChanged) error {
 		var change webui.Change
 		if changed.Kind != "" {
-			_, change = r.awaitWait(ctx, changed.Map, changed.Epoch)
+			_, change = r.awaitChange(ctx, changed.Map, changed.Epoch)
 		}
 		return show.PrimaryChanged(w, changed, change)
 	})(r, ctx)
@@ -274,7 +274,7 @@ func checkMaintenance(args *arguments) error {
 func (r runner) setMaintenance(ctx context.Context) error {
 	name, on := r.args.operand, r.args.operands[1] == "on"
 	path := pathNodes + "/" + url.PathEscape(name) + "/maintenance" + r.forceQuery()
-	return sendOrder(ctx, r, http.MethodPut, path, wire.Maintenance{On: on}, func(set wire.Maintenance) string {
+	return sendRequest(ctx, r, http.MethodPut, path, wire.Maintenance{On: on}, func(set wire.Maintenance) string {
 		switch {
 		case set.Needed != "":
 			return set.Node + " is in maintenance, but do not stop it or remove its data yet: " + set.Needed
@@ -285,23 +285,23 @@ func (r runner) setMaintenance(ctx context.Context) error {
 	})
 }
 
-// recordMove implements node admit: it reports that the data directory of a node is on another machine now. With
+// admitNode implements node admit: it reports that the data directory of a node is on another machine now. With
 // --confirm-stopped, the node has a new data directory there.
-func (r runner) recordMove(ctx context.Context) error {
-	if r.args.order.PrimaryIsStopped {
+func (r runner) admitNode(ctx context.Context) error {
+	if r.args.change.PrimaryIsStopped {
 		send := func(c *admin.Client, ctx context.Context) (wire.Moved, error) {
 			return c.AdmitReplacement(ctx, r.args.operand)
 		}
 		return printResult(send, show.Admitted)(r, ctx)
 	}
-	return sendOrder(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/moved", nil, func(m wire.Moved) string {
+	return sendRequest(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/moved", nil, func(m wire.Moved) string {
 		return fmt.Sprintf("the in-sync replica of %s is now at %s (previously %s)", m.Node, m.Address, m.From)
 	})
 }
 
 // forceQuery returns the URL query for --force, or "" without that flag.
 func (r runner) forceQuery() string {
-	if r.args.order.Force {
+	if r.args.change.Force {
 		return "?force=true"
 	}
 	return ""
@@ -309,14 +309,14 @@ func (r runner) forceQuery() string {
 
 func (r runner) removeNode(ctx context.Context) error {
 	path := r.operandPath(pathNodes) + r.forceQuery()
-	return sendOrder(ctx, r, http.MethodDelete, path, nil, func(removed wire.Removed) string {
+	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(removed wire.Removed) string {
 		return removed.Node + " was removed: " + removed.Why
 	})
 }
 
 func checkRecover(args *arguments) error {
 	switch {
-	case args.order.Reason == "":
+	case args.change.Reason == "":
 		return errors.New("--reason TEXT is required for the event history")
 	case args.given["to"] && args.operand == "":
 		return errors.New("--to is empty")
@@ -327,12 +327,12 @@ func checkRecover(args *arguments) error {
 // rebuild rebuilds a lost registry from the nodes. It prints what the nodes have reported
 // even if the adoption is refused, because the operator needs that to choose another node.
 func (r runner) rebuild(ctx context.Context) error {
-	o := wire.RebuildRequest{Node: r.args.operand, Reason: r.args.order.Reason, Force: r.args.order.Force}
+	o := wire.RebuildRequest{Node: r.args.operand, Reason: r.args.change.Reason, Force: r.args.change.Force}
 	rebuilt, err := admin.Send[wire.Rebuilt](ctx, r.monitors, http.MethodPost, wire.PathRebuild, o)
 	switch {
 	case problem.CodeOf(err) == problem.WouldLoseData || problem.CodeOf(err) == problem.NotFound:
-		if witnesses, readErr := r.monitors.Evidence(ctx); readErr == nil {
-			_ = show.Evidence(r.Stderr, witnesses.Heard) // The refusal is the error to report.
+		if evidence, readErr := r.monitors.Evidence(ctx); readErr == nil {
+			_ = show.Evidence(r.Stderr, evidence.Heard) // The refusal is the error to report.
 		}
 		return err
 	case err != nil:
@@ -358,12 +358,12 @@ func checkNewMonitor(args *arguments) error {
 }
 
 func (r runner) addMonitor(ctx context.Context) error {
-	order := wire.MonitorRequest{Name: r.args.operands[0], Address: r.args.operands[1]}
-	return sendOrder(ctx, r, http.MethodPost, wire.PathMonitors, order, monitorNames)
+	req := wire.MonitorRequest{Name: r.args.operands[0], Address: r.args.operands[1]}
+	return sendRequest(ctx, r, http.MethodPost, wire.PathMonitors, req, monitorNames)
 }
 
 func (r runner) removeMonitor(ctx context.Context) error {
-	return sendOrder(ctx, r, http.MethodDelete, r.operandPath(wire.PathMonitors), nil, monitorNames)
+	return sendRequest(ctx, r, http.MethodDelete, r.operandPath(wire.PathMonitors), nil, monitorNames)
 }
 
 // monitorNames names the monitors and the bucket after a change. It says what the bucket still lacks.
@@ -390,7 +390,7 @@ func monitorNames(now wire.Monitors) string {
 
 // finishUpgrade raises the cluster's feature level.
 func (r runner) finishUpgrade(ctx context.Context) error {
-	return sendOrder(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeFinished) string {
+	return sendRequest(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeFinished) string {
 		if !f.Raised {
 			return fmt.Sprintf("the cluster is already at feature level %d: no upgrade to finish", f.FeatureLevel)
 		}

@@ -42,9 +42,9 @@ func (r runner) history(ctx context.Context) error {
 	return show.History(r.Stdout, history, view)
 }
 
-// awaitWait polls until the monitors have measured the change that began an epoch of a map. It returns the change, and
+// awaitChange polls until the monitors have measured the change that began an epoch of a map. It returns the change, and
 // the event with its timeline. Each is zero if the monitors do not have it.
-func (r runner) awaitWait(
+func (r runner) awaitChange(
 	ctx context.Context, mapName string, epoch protocol.Epoch,
 ) (report registry.HistoryEvent, change webui.Change) {
 	ctx, cancel := context.WithTimeout(ctx, min(waitTimeout, r.args.timeout))

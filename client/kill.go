@@ -50,7 +50,7 @@ func (r runner) killPrimary(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	report, change := r.awaitWait(ctx, before.Name, after.Epoch)
+	report, change := r.awaitChange(ctx, before.Name, after.Epoch)
 	return show.Takeover(r.Stdout, before.Primary, after, report, change)
 }
 
@@ -189,8 +189,8 @@ func checkFreeze(args *arguments) error {
 
 // freeze stops the process of a node or a monitor for the duration of --for.
 func (r runner) freeze(ctx context.Context) error {
-	order := wire.Freeze{For: protocol.Duration(r.args.freezeDuration)}
-	return sendOrder(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/freeze", order, func(f wire.Freeze) string {
+	req := wire.Freeze{For: protocol.Duration(r.args.freezeDuration)}
+	return sendRequest(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/freeze", req, func(f wire.Freeze) string {
 		return fmt.Sprintf("%s is frozen for %s", f.Node, time.Duration(f.For))
 	})
 }

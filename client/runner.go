@@ -47,8 +47,8 @@ func printResult[T any](
 	}
 }
 
-// sendOrder sends an order to the monitors and prints the answer, as JSON or as the sentence that text returns.
-func sendOrder[T any](ctx context.Context, r runner, method, path string, message any, text func(T) string) error {
+// sendRequest sends an order to the monitors and prints the answer, as JSON or as the sentence that text returns.
+func sendRequest[T any](ctx context.Context, r runner, method, path string, message any, text func(T) string) error {
 	response, err := admin.Send[T](ctx, r.monitors, method, path, message)
 	switch {
 	case err != nil:

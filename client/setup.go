@@ -42,7 +42,7 @@ func checkSetup(args *arguments) error {
 	if hasBucket && args.setup.BucketURL == "" && args.setup.BucketKeyFile == "" {
 		return errors.New("empty flag value: specify --bucket https://HOST/BUCKET/PREFIX and --bucket-key-file FILE")
 	}
-	args.setup.Replace, args.setup.PrimaryIsStopped = args.replace, args.order.PrimaryIsStopped
+	args.setup.Replace, args.setup.PrimaryIsStopped = args.replace, args.change.PrimaryIsStopped
 	return args.setup.Check()
 }
 
@@ -172,8 +172,8 @@ func (r runner) printToken(ctx context.Context) error {
 	return err
 }
 
-// silentMonitorAdvice says what to do on a machine that is set up, if no monitor answers.
-const silentMonitorAdvice = "see systemctl status understudy-monitor on its machine. " +
+// monitorDownAdvice says what to do on a machine that is set up, if no monitor answers.
+const monitorDownAdvice = "see systemctl status understudy-monitor on its machine. " +
 	"Failover is unavailable until it is running. For the last known state, run understudy status on a running node. " +
 	"If the monitor is permanently lost, see understudy help init"
 
@@ -193,7 +193,7 @@ func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 		return err
 	}
 	if !hasAddresses && len(access.Monitors) > 0 {
-		a.monitors, a.advice = addressesFor(a.command.route, access), silentMonitorAdvice
+		a.monitors, a.advice = addressesFor(a.command.route, access), monitorDownAdvice
 	}
 	// A cluster on loopback that is not the machine's own is a trial, which has no secret or another one.
 	isTrial := func(address string) bool {

@@ -18,8 +18,8 @@ import (
 // because such a copy is needed most when there is no primary.
 const compareTimeout = 2 * time.Second
 
-// hintNameANode ends the errors of "-get-state standby" with what the user can do instead.
-const hintNameANode = "-get-state NAME shows a node's replica even if it is behind"
+// nodeNameHint ends the errors of "-get-state standby" with what the user can do instead.
+const nodeNameHint = "-get-state NAME shows a node's replica even if it is behind"
 
 // getState prints one replica's copy of a map: that of the primary, of a standby, or of a named node.
 //
@@ -33,7 +33,7 @@ func (r runner) getState(ctx context.Context) error {
 	var err error
 	switch r.args.operand {
 	case "primary":
-		response, err = r.readCopy(ctx, "primary", nil)
+		response, err = r.readReplica(ctx, "primary", nil)
 	case "standby":
 		response, err = r.readStandby(ctx)
 	default:
@@ -54,16 +54,16 @@ func (r runner) readStandby(ctx context.Context) (*admin.Response, error) {
 	latest, err := r.latestRevision(ctx)
 	if problem.CodeOf(err) == problem.NoPrimary {
 		return nil, fmt.Errorf("only the primary knows whether a standby has every acknowledged write: %w; %s",
-			err, hintNameANode)
+			err, nodeNameHint)
 	}
 	if err != nil {
 		return nil, err
 	}
-	response, err := r.readCopy(ctx, "such standby", map[string]string{
+	response, err := r.readReplica(ctx, "such standby", map[string]string{
 		wire.HeaderConsistency: wire.Session, wire.HeaderRevision: latest.String(),
 	})
 	if problem.CodeOf(err) == problem.NoPrimary {
-		return nil, fmt.Errorf("found no standby with every acknowledged write: %w; %s", err, hintNameANode)
+		return nil, fmt.Errorf("found no standby with every acknowledged write: %w; %s", err, nodeNameHint)
 	}
 	return response, err
 }
@@ -78,7 +78,7 @@ func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 		// The node waits a moment for this revision, so that a standby in sync is not reported as behind.
 		header[wire.HeaderRevision] = latest.String()
 	}
-	response, err := r.readCopy(ctx, "running node "+r.args.operand, header)
+	response, err := r.readReplica(ctx, "running node "+r.args.operand, header)
 	if err != nil {
 		return nil, err
 	}
@@ -106,8 +106,8 @@ func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
 	return revisionOf(response)
 }
 
-// readCopy reads the whole map from the replica that the operand names. For awaits, see [admin.Request].
-func (r runner) readCopy(ctx context.Context, awaits string, header map[string]string) (*admin.Response, error) {
+// readReplica reads the whole map from the replica that the operand names. For awaits, see [admin.Request].
+func (r runner) readReplica(ctx context.Context, awaits string, header map[string]string) (*admin.Response, error) {
 	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
 	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
 }

@@ -14,15 +14,15 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-func checkPage(args *arguments) error {
+func checkUI(args *arguments) error {
 	if args.port < 0 || args.port > math.MaxUint16 {
 		return fmt.Errorf("invalid --port %d: use 1 to %d, or omit it to pick a free port", args.port, math.MaxUint16)
 	}
 	return nil
 }
 
-// page shows the cluster's page on loopback, until it is interrupted.
-func (r runner) page(ctx context.Context) error {
+// serveUI shows the cluster's page on loopback, until it is interrupted.
+func (r runner) serveUI(ctx context.Context) error {
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:"+strconv.Itoa(r.args.port))
 	if err != nil {
 		return fmt.Errorf("%w: choose another --port, or omit it to pick a free port", err)
@@ -37,14 +37,14 @@ func (r runner) page(ctx context.Context) error {
 		Monitors:  r.args.monitors,
 		Transport: r.monitors.HTTP().Transport,
 		Timeout:   r.args.timeout,
-		Ready:     r.printPageURL,
+		Ready:     r.printUIURL,
 		Notify:    r.notify,
 	})
 }
 
-// printPageURL prints the address of the page. It starts no browser, because other users can read the command line of
+// printUIURL prints the address of the page. It starts no browser, because other users can read the command line of
 // a process, and the token would be in it.
-func (r runner) printPageURL(url string) error {
+func (r runner) printUIURL(url string) error {
 	r.notify("open this URL in a browser. It grants your permissions until Ctrl-C, so do not share it")
 	if r.args.json {
 		return show.JSON(r.Stdout, map[string]string{"url": url})

@@ -25,7 +25,7 @@ import (
 )
 
 func checkNewUser(args *arguments) error {
-	return protocol.CheckUser(args.operand, args.right, args.mapName != "")
+	return protocol.CheckUser(args.operand, args.permission, args.mapName != "")
 }
 
 func checkRotation(args *arguments) error {
@@ -39,7 +39,7 @@ func checkRotation(args *arguments) error {
 }
 
 func (r runner) addUser(ctx context.Context) error {
-	user := wire.UserRequest{Name: r.args.operand, Can: r.args.right, Map: r.args.mapName}
+	user := wire.UserRequest{Name: r.args.operand, Can: r.args.permission, Map: r.args.mapName}
 	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "now has "+string(user.Can)+" permission",
 		func(login wire.Login) any { return wire.NewUser{UserRequest: user, Login: login} })
 }

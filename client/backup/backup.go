@@ -156,11 +156,11 @@ func (c Cluster) saveMap(
 	defer end()
 	first, all, err := readPages(ctx, read, kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
 	if err != nil {
-		node := from.latestCopy(ctx, m)
+		node := from.latestReplica(ctx, m)
 		if node == "" {
 			return Map{}, false, err
 		}
-		read, end := from.copyAt(node, m.Map, copyTimeout)
+		read, end := from.replicaAt(node, m.Map, replicaTimeout)
 		defer end()
 		first, all, err = readPages(ctx, read, staleRead(node, m.Map))
 		if err != nil {
@@ -199,13 +199,13 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 	if r.Source == kv.ForBackup {
 		r.Consistency, r.At, r.MinRevision = kv.Session, first.Revision, first.Revision
 	}
-	return first, func(take func(kv.BackupEntry) error) (err error) {
+	return first, func(yield func(kv.BackupEntry) error) (err error) {
 		for page := first; err == nil; page, err = next() {
 			if page.Details.Stage != first.Details.Stage {
 				return problem.Errorf(problem.StaleVersion, "another restore of the map has started")
 			}
 			for i, e := range page.Entries {
-				if err := take(kv.BackupEntry{Entry: *e, TTL: page.Details.TTLs[i]}); err != nil {
+				if err := yield(kv.BackupEntry{Entry: *e, TTL: page.Details.TTLs[i]}); err != nil {
 					return err
 				}
 			}
@@ -220,12 +220,12 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 
 // withProgress returns a source with the entries of all, which calls Progress for each of them.
 func (c Cluster) withProgress(verb string, m mapLine, all keySource) keySource {
-	return func(take func(kv.BackupEntry) error) error {
+	return func(yield func(kv.BackupEntry) error) error {
 		done := 0
 		return all(func(e kv.BackupEntry) error {
 			done++
 			c.Progress(verb, m.Map, done, m.Keys)
-			return take(e)
+			return yield(e)
 		})
 	}
 }

@@ -188,4 +188,4 @@ func sumLine(h hash.Hash) string {
 
 // keySource streams the entries of one map, from a backup or from a cluster. It calls take with each entry in the
 // order of the keys, and stops at the first error of take or of its own reading. It can be called only once.
-type keySource func(take func(kv.BackupEntry) error) error
+type keySource func(yield func(kv.BackupEntry) error) error

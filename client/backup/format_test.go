@@ -26,9 +26,9 @@ func write(h header, maps map[string][]kv.BackupEntry) ([]byte, error) {
 		if err != nil {
 			break
 		}
-		err = w.writeMap(mapLine{Map: name, Revision: 9, Keys: len(maps[name])}, func(take func(kv.BackupEntry) error) error {
+		err = w.writeMap(mapLine{Map: name, Revision: 9, Keys: len(maps[name])}, func(yield func(kv.BackupEntry) error) error {
 			for _, e := range maps[name] {
-				if err := take(e); err != nil {
+				if err := yield(e); err != nil {
 					return err
 				}
 			}

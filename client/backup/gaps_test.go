@@ -19,9 +19,9 @@ func withGap(t *testing.T, keys []kv.BackupEntry) []byte {
 	w, err := newWriter(&out, header{Maps: []string{"a", "b"}})
 	require.NoError(t, err)
 	if keys != nil {
-		require.Error(t, w.writeMap(mapLine{Map: "a", Revision: 9, Keys: 2}, func(take func(kv.BackupEntry) error) error {
+		require.Error(t, w.writeMap(mapLine{Map: "a", Revision: 9, Keys: 2}, func(yield func(kv.BackupEntry) error) error {
 			for _, e := range keys {
-				if err := take(e); err != nil {
+				if err := yield(e); err != nil {
 					return err
 				}
 			}
@@ -29,8 +29,8 @@ func withGap(t *testing.T, keys []kv.BackupEntry) []byte {
 		}))
 	}
 	require.NoError(t, w.writeMissing(newMissing("a", "no primary")))
-	require.NoError(t, w.writeMap(mapLine{Map: "b", Revision: 9, Keys: 1}, func(take func(kv.BackupEntry) error) error {
-		return take(saved("k", "v"))
+	require.NoError(t, w.writeMap(mapLine{Map: "b", Revision: 9, Keys: 1}, func(yield func(kv.BackupEntry) error) error {
+		return yield(saved("k", "v"))
 	}))
 	return out.Bytes()
 }

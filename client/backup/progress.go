@@ -103,8 +103,8 @@ func (r *restore) beginProgress(ctx context.Context) error {
 	return err
 }
 
-// noteProgress stores the entry of a map.
-func (r *restore) noteProgress(ctx context.Context, name string, entry progressEntry) error {
+// recordProgress stores the entry of a map.
+func (r *restore) recordProgress(ctx context.Context, name string, entry progressEntry) error {
 	entry.Made, entry.Forced = r.file.Made, r.Force != nil
 	value, err := json.Marshal(entry)
 	if err != nil {
@@ -166,7 +166,7 @@ func (r *restore) finishMap(ctx context.Context, name string) (restored bool, er
 	}
 	note := "map " + name + " was restored by an earlier run and was left unchanged"
 	if page.Details.Stage.Swapped {
-		kept, err := r.keepEarlierKeys(ctx, name, page)
+		kept, err := r.retainStagedKeys(ctx, name, page)
 		if err != nil {
 			return false, err
 		}

@@ -18,8 +18,8 @@ const (
 	standbyTimeout = 3 * time.Second
 	// failedPrimaryTimeout bounds the wait for a primary that has failed for an earlier map.
 	failedPrimaryTimeout = time.Second
-	// copyTimeout is how long an unconfirmed copy may take for a page. It is long, because no other source is left.
-	copyTimeout = time.Minute
+	// replicaTimeout is how long an unconfirmed copy may take for a page. It is long, because no other source is left.
+	replicaTimeout = time.Minute
 )
 
 // sources chooses where one backup reads each map. It tries these in turn:
@@ -36,13 +36,13 @@ type sources struct {
 
 	failedStandbys  map[string]bool // by address
 	failedPrimaries map[string]bool // by name
-	silentCopies    map[string]bool // by name
+	unresponsive    map[string]bool // by name
 }
 
 func newSources(c Cluster, inventory wire.Inventory) *sources {
 	return &sources{
 		cluster: c, inventory: inventory,
-		failedStandbys: map[string]bool{}, failedPrimaries: map[string]bool{}, silentCopies: map[string]bool{},
+		failedStandbys: map[string]bool{}, failedPrimaries: map[string]bool{}, unresponsive: map[string]bool{},
 	}
 }
 
@@ -102,20 +102,20 @@ func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
 	}, end
 }
 
-// latestCopy returns the node whose copy of a map has the highest revision, or "" if no copy answers.
-func (s *sources) latestCopy(ctx context.Context, m wire.MapSource) (latest string) {
+// latestReplica returns the node whose copy of a map has the highest revision, or "" if no copy answers.
+func (s *sources) latestReplica(ctx context.Context, m wire.MapSource) (latest string) {
 	var highest kv.Revision
 	for _, node := range m.Replicas {
-		if s.silentCopies[node] {
+		if s.unresponsive[node] {
 			continue
 		}
 		r := staleRead(node, m.Map)
 		r.Key = "\x00" // Any one key gives the revision.
-		read, end := s.copyAt(node, m.Map, standbyTimeout)
+		read, end := s.replicaAt(node, m.Map, standbyTimeout)
 		page, err := read(ctx, &r)
 		end()
 		if err != nil {
-			s.silentCopies[node] = problem.CodeOf(err) == "" // A refusal is only about this map.
+			s.unresponsive[node] = problem.CodeOf(err) == "" // A refusal is only about this map.
 			continue
 		}
 		page.Close()
@@ -131,8 +131,8 @@ func staleRead(node string, id protocol.MapID) kv.RangeRequest {
 	return kv.RangeRequest{Map: id, Source: kv.ForBackup, Consistency: kv.Stale, Node: node}
 }
 
-// copyAt is connect for the name of a node.
-func (s *sources) copyAt(node string, id protocol.MapID, timeout time.Duration) (_ kv.Read, end func()) {
+// replicaAt is connect for the name of a node.
+func (s *sources) replicaAt(node string, id protocol.MapID, timeout time.Duration) (_ kv.Read, end func()) {
 	return s.connect(s.inventory.Addresses[node], id, timeout)
 }
 

@@ -112,7 +112,7 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, 
 // taken. The source returns only after all has returned. So after an error of take, it waits for a read that is under
 // way.
 func readAhead(all keySource) keySource {
-	return func(take func(kv.BackupEntry) error) error {
+	return func(yield func(kv.BackupEntry) error) error {
 		batches, stop := make(chan []kv.BackupEntry, 1), make(chan struct{})
 		var reading sync.WaitGroup
 		var readErr error
@@ -124,7 +124,7 @@ func readAhead(all keySource) keySource {
 		})
 		for batch := range batches {
 			for _, e := range batch {
-				if err := take(e); err != nil {
+				if err := yield(e); err != nil {
 					return err
 				}
 			}

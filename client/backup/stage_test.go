@@ -19,12 +19,12 @@ type source struct {
 	ended   bool
 }
 
-func (s *source) all(take func(kv.BackupEntry) error) error {
+func (s *source) all(yield func(kv.BackupEntry) error) error {
 	defer func() { s.ended = true }()
 	value := strings.Repeat("x", stepBytes/2)
 	for s.read < s.n {
 		s.read++
-		if err := take(saved(strconv.Itoa(s.read), value)); err != nil {
+		if err := yield(saved(strconv.Itoa(s.read), value)); err != nil {
 			return err
 		}
 	}

@@ -4,7 +4,7 @@
 // [Command.Start] starts the command and returns a [Run]. Between the caller and the command stands a keeper, which
 // is a second process of the caller's executable. So the caller's main function must check [IsShim] first.
 //
-// Read keeper_linux.go first: it explains why the keeper is needed. start_linux.go is the caller's side.
+// Read shim_linux.go first: it explains why the keeper is needed. start_linux.go is the caller's side.
 package program
 
 import (

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// orderTimeout bounds the sending of an order. The socket fills up only if the keeper is stopped.
-const orderTimeout = time.Second
+// sendTimeout bounds the sending of an order. The socket fills up only if the keeper is stopped.
+const sendTimeout = time.Second
 
 // uptimeAt converts a time to nanoseconds of [uptime]. It reads the uptime before the other clock. If the process is
 // paused between the two readings, the deadline then becomes earlier and not later.
@@ -22,8 +22,8 @@ func uptimeAt(t time.Time) int64 { return int64(uptime() + min(time.Until(t), ma
 
 // shimRun implements [Run]. It is the caller's end of the socket to a [shim].
 type shimRun struct {
-	orders *os.File
-	done   chan int
+	control *os.File
+	done    chan int
 }
 
 // Start starts a keeper, which starts the command. See the type [Start] for the parameters. If the keeper cannot
@@ -41,15 +41,15 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
-	shimEnd := os.NewFile(uintptr(ends[0]), "orders")
+	shimEnd := os.NewFile(uintptr(ends[0]), "control")
 	defer shimEnd.Close()
-	orders := os.NewFile(uintptr(ends[1]), "orders")
+	control := os.NewFile(uintptr(ends[1]), "control")
 	// This path is valid even after an upgrade has replaced the executable.
 	shim := exec.CommandContext(context.Background(), "/proc/self/exe")
 	shim.Args = []string{shimName, strconv.FormatInt(uptimeAt(deadline), 10), strconv.FormatBool(c.Detach)}
 	shim.Args = append(shim.Args, c.Args...)
 	shim.Env = append(os.Environ(), env...)
-	shim.ExtraFiles = []*os.File{shimEnd} // The keeper finds it at ordersFD.
+	shim.ExtraFiles = []*os.File{shimEnd} // The keeper finds it at controlFD.
 	if c.Stdin != nil {
 		shim.Stdin = c.Stdin
 	}
@@ -60,10 +60,10 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 		shim.Stderr = c.Stderr
 	}
 	if err := shim.Start(); err != nil {
-		orders.Close()
+		control.Close()
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
-	k := &shimRun{orders: orders, done: make(chan int, 1)}
+	k := &shimRun{control: control, done: make(chan int, 1)}
 	go k.wait(shim, c) // Its last step is to deliver the exit code to Done.
 	return k, nil
 }
@@ -80,12 +80,12 @@ func (k *shimRun) wait(shim *exec.Cmd, c Command) {
 		select {
 		case s := <-c.Signals:
 			if number, ok := s.(syscall.Signal); ok && !fromTerminal(number) {
-				k.send(orderSignal, int64(number))
+				k.send(msgSignal, int64(number))
 			}
 		case <-ended:
 			code := shim.ProcessState.ExitCode()
 			// A keeper that has finished has sent one byte. Its end is closed now, so this read does not block.
-			n, _ := k.orders.Read(make([]byte, 1))
+			n, _ := k.control.Read(make([]byte, 1))
 			if n == 0 || code < 0 {
 				code = exitSignal + int(syscall.SIGKILL)
 				// This is not done after a normal end. The caller may have inherited other children from a shell,
@@ -94,7 +94,7 @@ func (k *shimRun) wait(shim *exec.Cmd, c Command) {
 					killDescendants()
 				}
 			}
-			k.orders.Close()
+			k.control.Close()
 			k.done <- code
 			return
 		}
@@ -119,10 +119,10 @@ func fromTerminal(s syscall.Signal) bool {
 // send sends an order to the keeper. It ignores errors: a keeper that misses an order has ended, or still enforces
 // its previous deadline.
 func (k *shimRun) send(word string, number int64) {
-	_ = k.orders.SetWriteDeadline(time.Now().Add(orderTimeout))
-	_, _ = fmt.Fprintln(k.orders, word, number)
+	_ = k.control.SetWriteDeadline(time.Now().Add(sendTimeout))
+	_, _ = fmt.Fprintln(k.control, word, number)
 }
 
-func (k *shimRun) Terminate()                { k.send(orderTerminate, 0) }
-func (k *shimRun) KillAt(deadline time.Time) { k.send(orderKillAt, uptimeAt(deadline)) }
+func (k *shimRun) Terminate()                { k.send(msgTerminate, 0) }
+func (k *shimRun) KillAt(deadline time.Time) { k.send(msgKillAt, uptimeAt(deadline)) }
 func (k *shimRun) Done() <-chan int          { return k.done }

@@ -18,10 +18,10 @@ const (
 
 // preferStable returns the longest-lived address in the subnet of ip, other than the virtual IP. Other subnets are not
 // considered, because their static addresses are often those of container bridges.
-func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Addr]Lifetime, virtual string) netip.Addr {
+func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Addr]Lifetime, vip string) netip.Addr {
 	best := ip
 	for _, n := range networks {
-		if n.Contains(ip) && n.Addr() != virtualIP(virtual) && lifetimes[n.Addr()] < lifetimes[best] {
+		if n.Contains(ip) && n.Addr() != virtualIP(vip) && lifetimes[n.Addr()] < lifetimes[best] {
 			best = n.Addr()
 		}
 	}
@@ -31,7 +31,7 @@ func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Ad
 // warnIfUnstable prints a warning if the machine may lose the address listen.
 func (s *session) warnIfUnstable(listen string) {
 	if ip, _ := netip.ParseAddr(hostOf(listen)); s.machine.Lifetimes()[ip] != Static {
-		s.say("warning: %s was assigned dynamically and may not last. Reserve it on the DHCP server, "+
+		s.printf("warning: %s was assigned dynamically and may not last. Reserve it on the DHCP server, "+
 			"or rerun the command with --listen and a static address", ip)
 	}
 }

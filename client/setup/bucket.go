@@ -89,40 +89,40 @@ func (s *session) testBucket(ctx context.Context, b Bucket) error {
 	if err := os.WriteFile(file, []byte(b.Key), 0o600); err != nil {
 		return err
 	}
-	said, err := s.machine.Run(ctx, monitorProgram, "-test-bucket", b.URL, "-bucket-key-file", file)
+	printed, err := s.machine.Run(ctx, monitorProgram, "-test-bucket", b.URL, "-bucket-key-file", file)
 	switch {
 	case err == nil:
-		s.say("the bucket passed the test from this machine: %s", b.URL)
+		s.printf("the bucket passed the test from this machine: %s", b.URL)
 		return nil
-	case ctx.Err() != nil || said == "":
+	case ctx.Err() != nil || printed == "":
 		return fmt.Errorf("test the bucket: %w", cmp.Or(ctx.Err(), err))
 	}
-	return reject("%s", strings.ReplaceAll(strings.TrimPrefix(said, monitorProgram+": "), file, "the key file"))
+	return reject("%s", strings.ReplaceAll(strings.TrimPrefix(printed, monitorProgram+": "), file, "the key file"))
 }
 
 // installBucket writes the bucket's key and URL, and names the key in the monitor's settings present. It reports
 // whether the monitor must restart. Another key in an existing file needs no restart: the monitor reads it for each
 // request, and the file keeps its owner. The unit gives a new file to the monitor's user.
-func (c *changes) installBucket(st state, present settings, b Bucket) (after settings, restart bool, err error) {
-	file := cmp.Or(present.get(keyBucketKeyFile), defaultBucketKeyFile)
+func (c *changes) installBucket(st state, current settings, b Bucket) (after settings, restart bool, err error) {
+	file := cmp.Or(current.get(keyBucketKeyFile), defaultBucketKeyFile)
 	if st.bucket.Key != b.Key {
 		if err := c.writeFile(file, b.Key, 0o600); err != nil {
-			return present, false, err
+			return current, false, err
 		}
 		fmt.Fprintf(c.out, "wrote the bucket's access key to %s\n", file)
 	}
 	// The operator may have put the key in this very place, with the mode that an editor gives.
 	if st.bucket.Key == "" && file == defaultBucketKeyFile {
 		if err := os.Chmod(c.path(file), 0o600); err != nil {
-			return present, false, err
+			return current, false, err
 		}
 	}
 	if st.bucket.URL != b.URL {
 		if err := c.writeFile(bucketURLFile, b.URL+"\n", 0o640); err != nil {
-			return present, false, err
+			return current, false, err
 		}
 	}
 	named := setting{keyBucketKeyFile, file}
-	_, err = c.set(present, named)
-	return present.with(named), st.bucket.Key == "", err
+	_, err = c.set(current, named)
+	return current.with(named), st.bucket.Key == "", err
 }

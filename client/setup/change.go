@@ -93,21 +93,21 @@ func replaceFile(file string, text []byte, mode fs.FileMode) error {
 
 // set gives variables of a daemon's settings these values, and reports whether any had another one.
 func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
-	var said []string
+	var printed []string
 	for _, v := range values {
 		if s.get(v.key) != v.value {
 			s = s.with(v)
-			said = append(said, v.key+"="+v.value)
+			printed = append(printed, v.key+"="+v.value)
 		}
 	}
-	if len(said) == 0 {
+	if len(printed) == 0 {
 		return false, nil
 	}
 	// Other users must not read the settings: the URL of a webhook may be a secret.
 	if err := c.writeFile(settingsFile(s.kind), s.text, 0o640); err != nil {
 		return false, err
 	}
-	fmt.Fprintf(c.out, "set in %s: %s\n", settingsFile(s.kind), strings.Join(said, " "))
+	fmt.Fprintf(c.out, "set in %s: %s\n", settingsFile(s.kind), strings.Join(printed, " "))
 	return true, nil
 }
 
@@ -191,9 +191,9 @@ func (c *changes) start(ctx context.Context, unit string, restart bool) error {
 		return err // The two answers above are wrong then, and undo would stop a unit that was running.
 	}
 	c.units = append(c.units, unitState{unit, enabled, active, restart})
-	verb, said := "start", "started"
+	verb, printed := "start", "started"
 	if restart && active {
-		verb, said = "restart", "restarted"
+		verb, printed = "restart", "restarted"
 	}
 	if err := c.systemctl(ctx, "enable", unit); err != nil {
 		return err
@@ -205,7 +205,7 @@ func (c *changes) start(ctx context.Context, unit string, restart bool) error {
 		}
 		return fmt.Errorf("%s failed to start. Last log lines:\n%s", unit, log)
 	}
-	fmt.Fprintf(c.out, "%s %s; enabled at boot\n", said, unit)
+	fmt.Fprintf(c.out, "%s %s; enabled at boot\n", printed, unit)
 	return nil
 }
 

@@ -48,16 +48,16 @@ func (j *joinSession) checkMonitor(ctx context.Context) error {
 // the machine gets only a node. Otherwise a third join would take the monitor of a machine that reboots.
 func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
 	// The node that is replaced has passed this test already.
-	if j.plan.replaces && nodeBeside(j.facts.status, j.monitor.lost).Name == j.plan.name {
+	if j.plan.replaces && colocatedNode(j.facts.status, j.monitor.lost).Name == j.plan.name {
 		return nil
 	}
-	for began, said := time.Now(), false; j.monitor.lost.Name != ""; said = true {
-		left := monitorSilenceLeft(j.facts.status, j.monitor.lost, time.Since(began))
+	for start, printed := time.Now(), false; j.monitor.lost.Name != ""; printed = true {
+		left := monitorDelayLeft(j.facts.status, j.monitor.lost, time.Since(start))
 		if left == 0 {
 			break
 		}
-		if !said {
-			j.say("waiting %s until monitor %s has been unresponsive for a minute; this machine will then replace it",
+		if !printed {
+			j.printf("waiting %s until monitor %s has been unresponsive for a minute; this machine will then replace it",
 				left.Round(time.Second), j.monitor.lost.Name)
 		}
 		if err := wake.Sleep(ctx, min(left, time.Second)); err != nil {
@@ -77,7 +77,7 @@ func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
 func (j *joinSession) addMonitor(ctx context.Context) error {
 	if j.monitor.name == "" {
 		if j.monitor.note != "" {
-			j.say("%s", j.monitor.note)
+			j.printf("%s", j.monitor.note)
 		}
 		return nil
 	}
@@ -85,8 +85,8 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 	c := &changes{machine: j.machine, out: j.out, undone: "rolled back the changes for the monitor"}
 	restart, err := j.writeMonitor(c)
 	if err == nil && restart && !hasSystemd(j.machine) {
-		j.sayCommand(kindMonitor)
-		j.say("then rerun this command to add the monitor and the witness")
+		j.printStartCommand(kindMonitor)
+		j.printf("then rerun this command to add the monitor and the witness")
 		return nil
 	}
 	if err == nil && hasSystemd(j.machine) {
@@ -96,7 +96,7 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 		err = j.addVoters(ctx)
 	}
 	if err != nil {
-		return j.withdrawMonitor(ctx, c, err)
+		return j.rollBackMonitor(ctx, c, err)
 	}
 	return j.awaitFailover(ctx)
 }
@@ -104,12 +104,12 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 // writeMonitor writes the monitor's files, and reports whether it must start anew.
 func (j *joinSession) writeMonitor(c *changes) (restart bool, err error) {
 	p := j.monitor
-	present, restart, err := c.installBucket(j.state, j.state.monitor, p.bucket)
+	current, restart, err := c.installBucket(j.state, j.state.monitor, p.bucket)
 	if err != nil {
 		return false, err
 	}
 	// A monitor that runs needs no restart for its peers. They keep an empty one from beginning a registry of its own.
-	_, err = c.set(present, setting{keyName, p.name}, setting{keyListen, p.listen}, setting{keyPeers, p.peers()},
+	_, err = c.set(current, setting{keyName, p.name}, setting{keyListen, p.listen}, setting{keyPeers, p.peers()},
 		setting{keyAdvertise, p.advertise}, setting{keySecretFile, j.state.secretFile})
 	return restart || !j.state.hasRegistry || j.facts.running.err != nil, err
 }
@@ -124,7 +124,7 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 		return fmt.Errorf("add monitor %s: %w", p.name, err)
 	}
 	if !p.isListed {
-		j.say("added monitor %s at %s", p.name, p.address)
+		j.printf("added monitor %s at %s", p.name, p.address)
 	}
 	row, _ := j.facts.status.Bucket()
 	if err := j.addVoter(ctx, cmp.Or(row.Name, bucketName), p.bucket.URL); err != nil {
@@ -137,9 +137,9 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 func (j *joinSession) addVoter(ctx context.Context, name, address string) error {
 	c := j.client(j.monitor.other.Address)
 	defer c.Close()
-	order := wire.MonitorRequest{Name: name, Address: address}
+	req := wire.MonitorRequest{Name: name, Address: address}
 	for deadline := time.Now().Add(settleDelay); ; {
-		_, err := admin.Send[wire.Monitors](ctx, c, http.MethodPost, wire.PathMonitors, order)
+		_, err := admin.Send[wire.Monitors](ctx, c, http.MethodPost, wire.PathMonitors, req)
 		if problem.CodeOf(err) != problem.StaleVersion || time.Now().After(deadline) || wake.Sleep(ctx, pollInterval) != nil {
 			return err
 		}
@@ -150,38 +150,38 @@ func (j *joinSession) addVoter(ctx context.Context, name, address string) error 
 // of the maps possible, it says why, and returns nil.
 func (j *joinSession) awaitFailover(ctx context.Context) error {
 	var cause error
-	for began := time.Now(); ; {
+	for start := time.Now(); ; {
 		own, ownErr := j.status(ctx, []string{localAddress(j.monitor.listen)})
 		other, otherErr := j.status(ctx, []string{j.monitor.other.Address})
 		if err := cmp.Or(ownErr, otherErr); err == nil {
-			cause = cmp.Or(checkEitherAlone(own), checkEitherAlone(other))
+			cause = cmp.Or(checkRedundancy(own), checkRedundancy(other))
 		} else if ctx.Err() == nil {
 			cause = err
 		}
 		if cause == nil && ctx.Err() == nil {
 			text, isPossible := describeFailover(other)
-			if _, isAgreed := describeFailover(own); (isPossible && isAgreed) || time.Since(began) >= settleDelay {
-				j.say("%s", text)
+			if _, isAgreed := describeFailover(own); (isPossible && isAgreed) || time.Since(start) >= settleDelay {
+				j.printf("%s", text)
 				return nil
 			}
 		}
-		if time.Since(began) >= startTimeout || wake.Sleep(ctx, pollInterval) != nil {
-			return j.monitorStays(unavailable("no failover is possible yet: %s", cmp.Or(problem.Text(cause), "stopped waiting")))
+		if time.Since(start) >= startTimeout || wake.Sleep(ctx, pollInterval) != nil {
+			return j.keepMonitor(unavailable("no failover is possible yet: %s", cmp.Or(problem.Text(cause), "stopped waiting")))
 		}
 	}
 }
 
-func (j *joinSession) monitorStays(cause error) error {
+func (j *joinSession) keepMonitor(cause error) error {
 	return fmt.Errorf("%w\nMonitor %s and the node remain set up because the cluster may depend on them. "+
 		"Keep this machine running, fix the cause, then rerun this command", cause, j.monitor.name)
 }
 
-// withdrawMonitor undoes the changes c after a failure, and then those for the node. It returns the cause. The monitor
+// rollBackMonitor undoes the changes c after a failure, and then those for the node. It returns the cause. The monitor
 // stays if the cluster may count on it: see the top of this file.
-func (j *joinSession) withdrawMonitor(parent context.Context, c *changes, cause error) error {
+func (j *joinSession) rollBackMonitor(parent context.Context, c *changes, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(parent), undoTimeout)
 	defer cancel()
-	stays, unit := j.monitorStays(cause), unitOf(kindMonitor)
+	stays, unit := j.keepMonitor(cause), unitOf(kindMonitor)
 	if j.monitor.isListed || !hasSystemd(j.machine) {
 		return stays
 	}
@@ -194,7 +194,7 @@ func (j *joinSession) withdrawMonitor(parent context.Context, c *changes, cause 
 	}
 	err = c.systemctl(ctx, "stop", unit)
 	for deadline := time.Now().Add(settleDelay); ; {
-		if isListed, askErr := j.listsMonitor(ctx); err != nil || askErr != nil || isListed {
+		if isListed, listErr := j.listsMonitor(ctx); err != nil || listErr != nil || isListed {
 			return errors.Join(stays, err, c.systemctl(ctx, "start", unit))
 		}
 		if time.Now().After(deadline) {
@@ -204,7 +204,7 @@ func (j *joinSession) withdrawMonitor(parent context.Context, c *changes, cause 
 	}
 	// Data of an earlier run goes too. The plan has made sure that it was of no registry.
 	c.discardOnUndo(kindMonitor)
-	return j.withdraw(ctx, c.undo(ctx, cause), parent.Err() == nil)
+	return j.rollBack(ctx, c.undo(ctx, cause), parent.Err() == nil)
 }
 
 // listsMonitor reports whether the other monitor, which must know a leader, lists that of this machine.

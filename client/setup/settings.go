@@ -19,7 +19,7 @@ const (
 	keyMovedFrom    = "UNDERSTUDY_MOVED_FROM"
 	keyMonitors     = "UNDERSTUDY_MONITORS"
 	keyAsyncStandby = "UNDERSTUDY_FOLLOWER"
-	keyVirtual      = "UNDERSTUDY_VIRTUAL_ADDRESS"
+	keyVIP          = "UNDERSTUDY_VIRTUAL_ADDRESS"
 
 	keyBucketKeyFile = "UNDERSTUDY_BUCKET_KEY_FILE"
 )
@@ -27,7 +27,7 @@ const (
 // newKeys maps variables to their current names. Both names are read, but only the former ones are written, because
 // 0.2.0 ignores the others: after a downgrade, a node would start without its virtual IP, or as a synchronous standby.
 // Writing both would leave conflicting values as soon as an operator or 0.2.0 changed one.
-var newKeys = map[string]string{keyAsyncStandby: "UNDERSTUDY_ASYNC", keyVirtual: "UNDERSTUDY_VIP"}
+var newKeys = map[string]string{keyAsyncStandby: "UNDERSTUDY_ASYNC", keyVIP: "UNDERSTUDY_VIP"}
 
 // These are the defaults of the daemons' flags.
 const (
@@ -65,8 +65,8 @@ func (s settings) lines() (all []string) {
 	return all
 }
 
-// valueIn returns the value that a line gives to key, if it sets that key.
-func valueIn(line, key string) (value string, ok bool) {
+// parseAssignment returns the value that a line gives to key, if it sets that key.
+func parseAssignment(line, key string) (value string, ok bool) {
 	name, value, ok := strings.Cut(line, "=")
 	if !ok || strings.TrimSpace(name) != key {
 		return "", false
@@ -89,7 +89,7 @@ func (s settings) get(key string) string {
 // last returns the value in the last line that sets key, or "".
 func (s settings) last(key string) string {
 	for _, line := range slices.Backward(s.lines()) {
-		if value, ok := valueIn(line, key); ok {
+		if value, ok := parseAssignment(line, key); ok {
 			return value
 		}
 	}
@@ -109,14 +109,14 @@ func (s settings) with(v setting) settings {
 	if newKey, ok := newKeys[v.key]; ok {
 		keys = append(keys, "#"+newKey)
 		for i := range lines {
-			if _, ok := valueIn(lines[i], newKey); ok {
+			if _, ok := parseAssignment(lines[i], newKey); ok {
 				lines[i] = strings.Replace(lines[i], newKey, v.key, 1)
 			}
 		}
 	}
 	for _, key := range keys {
 		for i := range slices.Backward(lines) {
-			if _, ok := valueIn(lines[i], key); ok {
+			if _, ok := parseAssignment(lines[i], key); ok {
 				lines[i] = line
 				return settings{s.kind, strings.Join(lines, "")}
 			}

@@ -27,7 +27,7 @@ func TestASettingChangesOneLine(t *testing.T) {
 // Version 0.2.0 ignores the new names, so writing one would lose the setting in a downgrade.
 func TestSettings_ReadBothNamesAndWriteTheFormer(t *testing.T) {
 	for key, names := range map[string]*strings.Replacer{
-		keyVirtual:      strings.NewReplacer("OLD", "UNDERSTUDY_VIRTUAL_ADDRESS", "NEW", "UNDERSTUDY_VIP"),
+		keyVIP:          strings.NewReplacer("OLD", "UNDERSTUDY_VIRTUAL_ADDRESS", "NEW", "UNDERSTUDY_VIP"),
 		keyAsyncStandby: strings.NewReplacer("OLD", "UNDERSTUDY_FOLLOWER", "NEW", "UNDERSTUDY_ASYNC"),
 	} {
 		for _, c := range []struct{ before, value, after string }{

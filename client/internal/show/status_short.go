@@ -34,7 +34,7 @@ func ShortStatus(w io.Writer, c wire.Cluster) error {
 	if findings.Worst() > diagnose.Info {
 		return faultStatus(w, verdict, findings)
 	}
-	if !isOrdinary(c) {
+	if !fitsShortStatus(c) {
 		return Status(w, c)
 	}
 	// Scripts read the tables of the map and of several monitors, so each is kept while there is room for it.
@@ -84,9 +84,9 @@ func findingLines(verdict string, findings diagnose.Findings, columns int) []str
 // wordOrCommand matches the units between which a line may break. A command stays on one line, so it can be copied.
 var wordOrCommand = regexp.MustCompile(`understudy( [^\s,;]*[^\s,;.]){1,6}\S*|\S+`)
 
-// isOrdinary reports whether a healthy cluster has nothing that only the tables of [Status] would show, such as an
+// fitsShortStatus reports whether a healthy cluster has nothing that only the tables of [Status] would show, such as an
 // upgrade, a follower, a chain or a change of the secret.
-func isOrdinary(c wire.Cluster) bool {
+func fitsShortStatus(c wire.Cluster) bool {
 	if len(c.Maps) != 1 || len(c.Monitors) == 0 || c.Leader == "" {
 		return false
 	}

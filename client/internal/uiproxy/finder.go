@@ -29,10 +29,10 @@ const (
 type rank int
 
 const (
-	rankNone    rank = iota // It has given no view.
-	rankAlone               // Its view names no leader of the monitors, so it may be old, and orders would fail.
-	rankNode                // It is a node that reaches the leader. An order of the page may kill it.
-	rankMonitor             // It is a monitor that reaches the leader, or is the leader.
+	rankNone     rank = iota // It has given no view.
+	rankIsolated             // Its view names no leader of the monitors, so it may be old, and orders would fail.
+	rankNode                 // It is a node that reaches the leader. An order of the page may kill it.
+	rankMonitor              // It is a monitor that reaches the leader, or is the leader.
 )
 
 // source is the process to which the page's requests go. Its fields never change.
@@ -40,7 +40,7 @@ type source struct {
 	address string
 	err     error              // If no process has answered, this says why, and address is empty.
 	chosen  context.Context    // It ends when another source replaces this one.
-	end     context.CancelFunc // It ends chosen.
+	cancel  context.CancelFunc // It ends chosen.
 }
 
 // finder chooses the source of the page.
@@ -61,9 +61,9 @@ type finder struct {
 	timeout time.Duration
 	notify  func(string)
 
-	source   atomic.Pointer[source]
-	hurry    wake.Notifier // It asks for a search now.
-	searched wake.Signal   // It is sent after each search.
+	source    atomic.Pointer[source]
+	searchNow wake.Notifier // It asks for a search now.
+	searched  wake.Signal   // It is sent after each search.
 
 	// Only the goroutine that searches uses these fields.
 	learned []string // the addresses of the cluster's monitors and nodes
@@ -71,7 +71,7 @@ type finder struct {
 }
 
 func newFinder(client *http.Client, o Options) *finder {
-	return &finder{client: client, given: o.Monitors, timeout: o.Timeout, notify: o.Notify, hurry: wake.NewNotifier()}
+	return &finder{client: client, given: o.Monitors, timeout: o.Timeout, notify: o.Notify, searchNow: wake.NewNotifier()}
 }
 
 // current returns the result of the last search. [finder.update] must have been called once.
@@ -82,7 +82,7 @@ func (f *finder) current() *source { return f.source.Load() }
 func (f *finder) replacement(ctx context.Context, failed *source) *source {
 	searched := f.searched.Next()
 	if f.current() == failed {
-		f.hurry.Notify()
+		f.searchNow.Notify()
 		select {
 		case <-searched:
 		case <-ctx.Done():
@@ -97,7 +97,7 @@ func (f *finder) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-f.hurry:
+		case <-f.searchNow:
 		case <-time.After(searchInterval):
 		}
 		f.update(ctx)
@@ -109,7 +109,7 @@ func (f *finder) update(ctx context.Context) {
 	defer f.searched.Send()
 	old := f.current()
 	best := f.search(ctx, old)
-	if best.rank > rankAlone || (best.rank == rankAlone && len(f.learned) == 0) {
+	if best.rank > rankIsolated || (best.rank == rankIsolated && len(f.learned) == 0) {
 		f.learn(best.view)
 	}
 	next := &source{address: best.address}
@@ -119,12 +119,12 @@ func (f *finder) update(ctx context.Context) {
 	if old != nil && old.err == nil && next.address == old.address {
 		return
 	}
-	next.chosen, next.end = context.WithCancel(ctx)
+	next.chosen, next.cancel = context.WithCancel(ctx)
 	f.source.Store(next)
 	if old == nil {
 		return
 	}
-	old.end()
+	old.cancel()
 	switch {
 	case ctx.Err() != nil:
 	case next.err == nil:
@@ -172,19 +172,19 @@ type response struct {
 // search returns the best answer. If there is no view, it prefers a refusal to a failed connection, because that says
 // more.
 func (f *finder) search(ctx context.Context, current *source) response {
-	var asking sync.WaitGroup
-	defer asking.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	ctx, cancel := context.WithTimeoutCause(ctx, f.timeout, errNoResponse)
 	defer cancel()
 
 	addresses := f.addresses(current)
 	responses := make(chan response, len(addresses))
-	askOthers := sync.OnceFunc(func() {
+	queryOthers := sync.OnceFunc(func() {
 		for _, address := range addresses[1:] {
-			asking.Go(func() { responses <- f.ask(ctx, address) })
+			wg.Go(func() { responses <- f.query(ctx, address) })
 		}
 	})
-	asking.Go(func() { responses <- f.ask(ctx, addresses[0]) })
+	wg.Go(func() { responses <- f.query(ctx, addresses[0]) })
 	late := time.After(preferenceDelay)
 	var enough <-chan time.Time // It is nil until there is a view.
 	var best response
@@ -200,7 +200,7 @@ func (f *finder) search(ctx context.Context, current *source) response {
 			}
 		}
 		if best.rank < rankMonitor {
-			askOthers()
+			queryOthers()
 		}
 		if best.rank > rankNone && enough == nil {
 			enough = time.After(preferenceDelay)
@@ -225,8 +225,8 @@ var (
 	errOtherCluster = errors.New("it belongs to another cluster")
 )
 
-// ask reads the view of one process, and ranks it.
-func (f *finder) ask(ctx context.Context, address string) response {
+// query reads the view of one process, and ranks it.
+func (f *finder) query(ctx context.Context, address string) response {
 	a := response{address: address}
 	a.err = web.Call(ctx, f.client, http.MethodGet, address, webui.PathView, nil, &a.view)
 	if urlErr, ok := errors.AsType[*url.Error](a.err); ok {
@@ -237,7 +237,7 @@ func (f *finder) ask(ctx context.Context, address string) response {
 	case a.view.Cluster != f.cluster && !slices.Contains(f.given, address):
 		a.err = errOtherCluster
 	case !slices.ContainsFunc(a.view.Monitors, func(m webui.Monitor) bool { return m.Leader }):
-		a.rank = rankAlone
+		a.rank = rankIsolated
 	case slices.ContainsFunc(a.view.Nodes, func(n webui.Node) bool { return n.Address == address }):
 		a.rank = rankNode
 	default:

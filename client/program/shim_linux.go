@@ -21,17 +21,17 @@ import (
 // long timer would miss the deadline.
 const clockCheckInterval = 100 * time.Millisecond
 
-// ordersFD is the keeper's file descriptor of the socket to the caller.
-const ordersFD = 3
+// controlFD is the keeper's file descriptor of the socket to the caller.
+const controlFD = 3
 
 // The caller sends orders through the socket. Each is a line with one of these words and a number.
 const (
-	orderKillAt    = "kill-at"   // Replace the deadline. The number is an [uptime] in nanoseconds.
-	orderTerminate = "terminate" // Send SIGTERM to all processes. The number is ignored.
-	orderSignal    = "signal"    // Send the signal with this number to the command's first process.
+	msgKillAt    = "kill-at"   // Replace the deadline. The number is an [uptime] in nanoseconds.
+	msgTerminate = "terminate" // Send SIGTERM to all processes. The number is ignored.
+	msgSignal    = "signal"    // Send the signal with this number to the command's first process.
 )
 
-type order struct {
+type message struct {
 	word   string
 	number int64
 }
@@ -76,7 +76,7 @@ type shim struct {
 
 // ShimMain is the main function of a keeper. It returns the exit code of the command.
 func ShimMain(args []string) int {
-	caller := os.NewFile(ordersFD, "orders")
+	caller := os.NewFile(controlFD, "control")
 	code := runShim(args, caller)
 	// One byte tells the caller that the work is done. The exit code cannot, because the runtime exits with 2 at a
 	// fatal error, and so may a command. The write is not deferred, because a panic must not send the byte. It fails
@@ -95,34 +95,34 @@ func runShim(args []string, caller io.Reader) int {
 	// signal.Ignore.
 	signal.Notify(make(chan os.Signal, 1), ForwardedSignals()...)
 
-	k, err := startCommand(args[1:])
+	s, err := startCommand(args[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "understudy:", err)
 		return ExitCannotRun
 	}
-	orders := make(chan order)
-	go readOrders(caller, orders) // This goroutine ends with the process.
-	for k.reap() {
-		wait := min(k.deadline-uptime(), clockCheckInterval)
+	control := make(chan message)
+	go readMessages(caller, control) // This goroutine ends with the process.
+	for s.reap() {
+		wait := min(s.deadline-uptime(), clockCheckInterval)
 		if wait <= 0 {
-			k.detach = false
-			k.deadlineFinal = true
+			s.detach = false
+			s.deadlineFinal = true
 			signalDescendants(syscall.SIGKILL)
 			wait = killInterval
 		}
 		select {
 		case <-childEnded:
 		case <-time.After(wait):
-		case o, open := <-orders:
+		case msg, open := <-control:
 			if open {
-				k.apply(o)
+				s.apply(msg)
 			} else { // The caller has died.
-				orders = nil
-				k.beginGracePeriod()
+				control = nil
+				s.beginGracePeriod()
 			}
 		}
 	}
-	return k.exitCode
+	return s.exitCode
 }
 
 // startCommand starts the command's first process. args are those that [Command.Start] has written: the deadline,
@@ -138,7 +138,7 @@ func startCommand(args []string) (*shim, error) {
 	if err := becomeSubreaper(); err != nil {
 		return nil, err
 	}
-	syscall.CloseOnExec(ordersFD)
+	syscall.CloseOnExec(controlFD)
 	cmd := exec.CommandContext(context.Background(), args[2], args[3:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -160,64 +160,64 @@ func startCommand(args []string) (*shim, error) {
 	return &shim{commandPID: cmd.Process.Pid, deadline: time.Duration(deadline), detach: args[1] == "true"}, nil
 }
 
-// readOrders passes the caller's orders to the channel, and closes the channel when the socket closes or a line is
+// readMessages passes the caller's orders to the channel, and closes the channel when the socket closes or a line is
 // malformed.
-func readOrders(caller io.Reader, orders chan<- order) {
-	defer close(orders)
+func readMessages(caller io.Reader, control chan<- message) {
+	defer close(control)
 	in := bufio.NewReader(caller)
 	for {
-		var o order
-		if _, err := fmt.Fscanln(in, &o.word, &o.number); err != nil {
+		var msg message
+		if _, err := fmt.Fscanln(in, &msg.word, &msg.number); err != nil {
 			return
 		}
-		orders <- o
+		control <- msg
 	}
 }
 
 // apply carries out an order of the caller.
-func (k *shim) apply(o order) {
-	switch at := time.Duration(o.number); {
-	case o.word == orderKillAt && (!k.deadlineFinal || at < k.deadline):
-		k.deadline = at
-	case o.word == orderTerminate:
-		k.terminate()
-	case o.word == orderSignal && k.commandPID != 0:
+func (s *shim) apply(msg message) {
+	switch at := time.Duration(msg.number); {
+	case msg.word == msgKillAt && (!s.deadlineFinal || at < s.deadline):
+		s.deadline = at
+	case msg.word == msgTerminate:
+		s.terminate()
+	case msg.word == msgSignal && s.commandPID != 0:
 		// The process is not reaped yet, so its id cannot belong to another one.
-		_ = syscall.Kill(k.commandPID, syscall.Signal(o.number))
+		_ = syscall.Kill(s.commandPID, syscall.Signal(msg.number))
 	}
 }
 
 // reap collects the children that have exited, and reports whether the keeper must go on waiting. If the first
 // process has ended by itself and left others, reap begins to end them.
-func (k *shim) reap() bool {
+func (s *shim) reap() bool {
 	left := reapChildren(func(pid int, status syscall.WaitStatus) {
-		if pid == k.commandPID {
-			k.commandPID, k.exitCode = 0, exitCode(status)
+		if pid == s.commandPID {
+			s.commandPID, s.exitCode = 0, exitCode(status)
 		}
 	})
-	if !left || (k.commandPID == 0 && k.detach) {
+	if !left || (s.commandPID == 0 && s.detach) {
 		return false
 	}
-	if k.commandPID == 0 && !k.terminated {
-		k.beginGracePeriod()
+	if s.commandPID == 0 && !s.terminated {
+		s.beginGracePeriod()
 	}
 	return true
 }
 
 // terminate sends SIGTERM to all processes, once. From then on the keeper waits for all of them, even with detach.
-func (k *shim) terminate() {
-	if !k.terminated {
-		k.terminated = true
-		k.detach = false
+func (s *shim) terminate() {
+	if !s.terminated {
+		s.terminated = true
+		s.detach = false
 		signalDescendants(syscall.SIGTERM)
 	}
 }
 
 // beginGracePeriod terminates all processes, and leaves them at most [GracePeriod] until SIGKILL.
-func (k *shim) beginGracePeriod() {
-	k.deadline = min(k.deadline, uptime()+GracePeriod)
-	k.deadlineFinal = true
-	k.terminate()
+func (s *shim) beginGracePeriod() {
+	s.deadline = min(s.deadline, uptime()+GracePeriod)
+	s.deadlineFinal = true
+	s.terminate()
 }
 
 // exitCode returns the exit code that a shell would report for a process.

@@ -46,8 +46,8 @@ func (r *restore) formerMapOf(user string) string {
 	return ""
 }
 
-// passPermissions gives a restored map that existed before to the users of a dropped map with its name.
-func (r *restore) passPermissions(ctx context.Context, s *stage) error {
+// regrantPermissions gives a restored map that existed before to the users of a dropped map with its name.
+func (r *restore) regrantPermissions(ctx context.Context, s *stage) error {
 	permissions := r.permissionsFor(s)
 	if len(permissions) == 0 {
 		return nil

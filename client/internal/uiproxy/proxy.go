@@ -2,7 +2,7 @@
 // on loopback, and needs neither a certificate nor a password. The proxy forwards the page's requests with the login of
 // the command line.
 //
-// Read pageproxy.go first: it decides which requests are accepted. forward.go sends them to the cluster, finder.go
+// Read proxy.go first: it decides which requests are accepted. forward.go sends them to the cluster, finder.go
 // chooses the monitor or node that gets them, and connections.go bounds the connections to the port.
 package uiproxy
 
@@ -68,7 +68,7 @@ type Options struct {
 type proxy struct {
 	token   string
 	guard   *access.Guard
-	paths   http.Handler // It gets the requests that have passed the checks, with the token still in their path.
+	handler http.Handler // It gets the requests that have passed the checks, with the token still in their path.
 	conns   *connections
 	finder  *finder
 	cluster *http.Client
@@ -86,7 +86,7 @@ func Run(ctx context.Context, o Options) error {
 		finder:  newFinder(cluster, o),
 		cluster: cluster,
 	}
-	p.paths = http.StripPrefix("/"+p.token, p.newPaths())
+	p.handler = http.StripPrefix("/"+p.token, p.newMux())
 
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -121,13 +121,13 @@ func Run(ctx context.Context, o Options) error {
 	return fmt.Errorf("accept web UI connections: %w", err)
 }
 
-// newPaths returns the handler for all requests that the page makes. If the page begins to use another path of the
+// newMux returns the handler for all requests that the page makes. If the page begins to use another path of the
 // cluster, that path needs a line here.
-func (p *proxy) newPaths() http.Handler {
+func (p *proxy) newMux() http.Handler {
 	// The page gives an order a deadline on this clock, and web.Forward moves it to the clock of the receiver. The
 	// receiver's own clock would not do, because the order may go to another process than the question for the time.
 	clock := web.NewClock(zerolog.Nop())
-	order := clock.Guard(http.HandlerFunc(p.serveWrite))
+	guarded := clock.Guard(http.HandlerFunc(p.serveWrite))
 
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", webui.ServeIndex)
@@ -143,10 +143,10 @@ func (p *proxy) newPaths() http.Handler {
 	mux.HandleFunc("DELETE /v1/maps/{map}/kv/{key...}", p.serveWrite)
 	mux.HandleFunc("PATCH /v1/maps/{map}/state", p.serveWrite)
 
-	mux.Handle("POST /v1/switchover", order)
-	mux.Handle("PUT /v1/nodes/{name}/maintenance", order)
-	mux.Handle("POST /v1/nodes/{name}/kill", order)
-	mux.Handle("POST /v1/nodes/{name}/freeze", order)
+	mux.Handle("POST /v1/switchover", guarded)
+	mux.Handle("PUT /v1/nodes/{name}/maintenance", guarded)
+	mux.Handle("POST /v1/nodes/{name}/kill", guarded)
+	mux.Handle("POST /v1/nodes/{name}/freeze", guarded)
 
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		web.WriteError(w, problem.Errorf(problem.Forbidden,
@@ -173,7 +173,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, r.URL.Path+"/", http.StatusFound)
 		return
 	}
-	p.paths.ServeHTTP(w, r)
+	p.handler.ServeHTTP(w, r)
 }
 
 // check refuses a request that lacks the token, is for another host than loopback, or is a change that a page of
