@@ -19,7 +19,7 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// checkBackup checks the operand and the flags that the backup commands share.
+// checkBackup validates the operand and flags common to all backup commands.
 func checkBackup(args *arguments) error {
 	if args.operand == "" {
 		return errors.New("missing file: specify a path, or - for standard input or output")
@@ -67,23 +67,24 @@ func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Clus
 	return errors.Join(err, show.Backup(w, verb, result))
 }
 
-// backup writes a backup to the file that the operand names, or to standard output.
+// backup writes a backup to the file given by the operand, or to standard output.
 func (r runner) backup(ctx context.Context) error {
 	summary := r.Stdout
 	if r.args.operand == "-" {
-		// A terminal changes the line ends and mixes in standard error, so a captured backup could not be restored.
+		// A terminal translates line endings and interleaves standard error, so a captured backup could not be
+		// restored.
 		if show.IsTerminal(r.Stdout) {
 			return usageError("standard output is a terminal, which would corrupt the backup: " +
 				"specify a file or redirect the output. With ssh, podman or docker, omit -t")
 		}
-		summary = r.Stderr // Otherwise it would become a part of the backup.
+		summary = r.Stderr // keep the summary out of the backup stream
 	}
 	return r.runBackupOrRestore(summary, "saved", func(c backup.Cluster) (backup.Result, error) {
 		result, err := r.save(ctx, c)
 		if err != nil {
 			return result, err
 		}
-		// The backup is good in any case. If its record fails again and again, the status lists a problem.
+		// The backup is valid regardless. If recording fails repeatedly, the cluster status reports a problem.
 		if err := c.Record(ctx, result); err != nil {
 			r.notify("backup complete, but failed to record it in the cluster status: " + err.Error())
 		}
@@ -91,7 +92,7 @@ func (r runner) backup(ctx context.Context) error {
 	})
 }
 
-// save writes the backup. A file is on the disk when save returns.
+// save writes the backup. If the destination is a file, it is durable when save returns.
 func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Result, err error) {
 	if r.args.operand == "-" {
 		return c.Save(ctx, r.Stdout, r.args.mapName)
@@ -103,10 +104,10 @@ func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Resul
 	return result, err
 }
 
-// writeAtomically replaces a file by what fill writes. If fill fails, the old file stays as it is. Only the owner can
-// read the new file. The temporary file has a random name, because other users may be able to write to the directory.
+// writeAtomically replaces the named file with the output of fill, leaving it untouched if fill fails. The new file is
+// readable only by its owner. The temporary name is random because the directory may be writable by other users.
 //
-// An incomplete backup is kept, but replaces no earlier one. It gets the name with ".incomplete" in that case.
+// An incomplete backup is retained but never replaces an existing one; it gets the suffix ".incomplete" instead.
 func writeAtomically(name string, fill func(io.Writer) error) error {
 	earlier, err := os.Lstat(name)
 	exists := err == nil
@@ -142,7 +143,7 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 	return errors.Join(fmt.Errorf("%w (%s was not changed)", err, name), os.Remove(f.Name()))
 }
 
-// checkRestore requires a reason for a restore that gives up lost maps.
+// checkRestore validates the restore flags. A forced restore requires a reason.
 func checkRestore(args *arguments) error {
 	switch o := args.change; {
 	case args.given["map"] && args.mapName == "":
@@ -155,7 +156,7 @@ func checkRestore(args *arguments) error {
 	return checkBackup(args)
 }
 
-// restore reads a backup from the file that the operand names, or from standard input.
+// restore restores the backup in the file given by the operand, or on standard input.
 func (r runner) restore(ctx context.Context) error {
 	from := r.Stdin
 	var contents backup.Contents
@@ -165,14 +166,15 @@ func (r runner) restore(ctx context.Context) error {
 			return err
 		}
 		defer f.Close()
-		// Verify the file first, so that a damaged one puts no load on the cluster. A pipe cannot be read twice, so
-		// it is verified only during the restore.
+		// Verify the file first so that a corrupt one puts no load on the cluster. A pipe cannot be read twice and is
+		// verified only during the restore.
 		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
 			if err := verifyBackupFile(ctx, f, info.Size()); err != nil {
 				return fmt.Errorf("%s: %w (nothing was restored)", r.args.operand, err)
 			}
 			if r.args.change.Force {
-				// A lost map that the file lacks must not be overridden. The restore reports any error itself.
+				// A lost map that is missing from the file must not be failed over. The restore itself reports any
+				// error.
 				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, info.Size())})
 			}
 		}
@@ -190,7 +192,7 @@ func (r runner) restore(ctx context.Context) error {
 	})
 }
 
-// checkRestored returns an error if the restore of a cluster has left out maps that the backup lacks.
+// checkRestored returns an error if a cluster restore skipped maps that are missing from the backup.
 func checkRestored(result backup.Result, target backup.Target) error {
 	if target.Map != "" || len(result.Missing) == 0 {
 		return nil
@@ -199,8 +201,8 @@ func checkRestored(result backup.Result, target backup.Target) error {
 		backup.ErrIncomplete)
 }
 
-// verifyBackupFile returns an error if a backup is cut off or was changed. It tests the checksums first, which is
-// fast. Only if that fails does it decode the keys, to name the first line that is wrong.
+// verifyBackupFile returns an error if the backup is truncated or modified. It verifies the checksums first, which is
+// fast, and decodes the keys only on failure, to locate the first invalid line.
 func verifyBackupFile(ctx context.Context, f io.ReaderAt, size int64) error {
 	fromStart := func() io.Reader { return &interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, size)} }
 	if backup.Intact(fromStart()) {
@@ -210,8 +212,7 @@ func verifyBackupFile(ctx context.Context, f io.ReaderAt, size int64) error {
 	return err
 }
 
-// verifyBackup reads the whole backup from the file that the operand names, or from standard input, and prints its
-// contents.
+// verifyBackup reads the entire backup from the operand's file or standard input, and prints a summary.
 func (r runner) verifyBackup(ctx context.Context) error {
 	from, name := r.Stdin, "standard input"
 	if r.args.operand != "-" {
@@ -236,15 +237,15 @@ func (r runner) verifyBackup(ctx context.Context) error {
 	return errors.Join(err, show.BackupContents(r.Stdout, contents))
 }
 
-// interruptibleReader is a reader whose Read returns when ctx ends, so that Ctrl-C ends a restore from a silent pipe.
+// interruptibleReader is a reader whose Read returns when ctx is done, so that Ctrl-C aborts a restore from a stalled
+// pipe.
 //
-// A read of standard input cannot be cancelled. So each read runs in a goroutine, and an interrupted one is left
-// behind until the process exits. It reads into a buffer of its own, because it must not write to the caller's after
-// Read has returned.
+// Reads of standard input cannot be canceled, so each read runs in a goroutine, which leaks until process exit if it is
+// interrupted. The goroutine uses a private buffer because it must not write to the caller's after Read returns.
 type interruptibleReader struct {
 	ctx    context.Context
 	from   io.Reader
-	buffer []byte // reused by the next read; nil while a goroutine has it
+	buffer []byte // reused across reads; nil while a goroutine owns it
 }
 
 func (i *interruptibleReader) Read(b []byte) (int, error) {

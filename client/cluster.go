@@ -23,12 +23,12 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// This file has the commands that manage a cluster: its maps, events, settings, primaries, nodes and monitors.
+// This file implements the cluster administration commands: maps, events, settings, primaries, nodes and monitors.
 
-// rateInterval is the time between the two readings from which map list computes the writes per second.
+// rateInterval is the interval between the two samples from which map list computes write rates.
 const rateInterval = 500 * time.Millisecond
 
-// listMaps prints all maps. The table has their rates of writes, so it takes two readings. JSON needs only one.
+// listMaps prints all maps. The table includes write rates and takes two samples; JSON output takes one.
 func (r runner) listMaps(ctx context.Context) error {
 	before, err := r.monitors.Maps(ctx)
 	if err != nil {
@@ -91,7 +91,7 @@ func (r runner) deleteMap(ctx context.Context) error {
 }
 
 func checkEvents(args *arguments) error {
-	if args.follow { // Only the monitors have the history.
+	if args.follow { // only monitors store the history
 		args.command.route = toAny
 	}
 	return nil
@@ -104,7 +104,7 @@ func (r runner) eventsOrHistory(ctx context.Context) error {
 	return r.history(ctx)
 }
 
-// events prints the primary of each map, and then new events, until it is interrupted.
+// events prints each map's primary and then streams new events until interrupted.
 func (r runner) events(ctx context.Context) error {
 	known := map[protocol.MapID]wire.PrimaryEvent{}
 	err := r.monitors.Events(ctx, func(e admin.Event) error {
@@ -115,7 +115,7 @@ func (r runner) events(ctx context.Context) error {
 			return show.HistoryLine(r.Stdout, *e.History)
 		}
 		now := *e.Primary
-		now.Version = 0 // The line does not show the version, so a new version alone is no news.
+		now.Version = 0 // the version is not printed, so ignore changes to it
 		if now == known[now.Map] {
 			return nil
 		}
@@ -130,7 +130,7 @@ func checkSettings(args *arguments) error {
 	return err
 }
 
-// changeSettings implements config set. The monitors change all settings that the operands name, or none.
+// changeSettings implements config set. The changes are applied atomically.
 func (r runner) changeSettings(ctx context.Context) error {
 	changes, err := parseSettings(r.args.operands)
 	if err != nil {
@@ -158,7 +158,7 @@ func (r runner) changeSettings(ctx context.Context) error {
 	})
 }
 
-// parseSettings parses NAME=VALUE pairs. The result has the names and the types that the settings have in JSON.
+// parseSettings parses NAME=VALUE pairs into the settings' JSON names and types.
 func parseSettings(pairs []string) (map[string]any, error) {
 	changes := map[string]any{}
 	for _, pair := range pairs {
@@ -183,8 +183,7 @@ func parseSettings(pairs []string) (map[string]any, error) {
 	return changes, nil
 }
 
-// parseLike converts value to the type of example, which is the default of the same setting. The type is a whole
-// number, a boolean or a string. The error continues the sentence "NAME is".
+// parseLike converts value to the type of example, the setting's default: an integer, a boolean or a string.
 func parseLike(example, value string) (any, error) {
 	if _, err := strconv.Atoi(example); err == nil {
 		n, err := strconv.Atoi(value)
@@ -199,13 +198,13 @@ func parseLike(example, value string) (any, error) {
 		}
 		return value == "true", nil
 	}
-	return value, nil // The monitor checks strings, such as durations.
+	return value, nil // the monitor validates strings such as durations
 }
 
-// jsonName returns the name that a setting has in JSON.
+// jsonName returns a setting's JSON field name.
 func jsonName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 
-// checkFailover requires a target and a reason for a failover that may lose writes.
+// checkFailover validates the failover flags. A forced failover requires a target and a reason.
 func checkFailover(args *arguments) error {
 	switch o := args.change; {
 	case args.dryRun && (o.Force || o.PrimaryIsStopped || len(o.Discard) > 0 || cmp.Or(o.To, o.Map, o.Reason) != ""):
@@ -221,7 +220,7 @@ func checkFailover(args *arguments) error {
 	return nil
 }
 
-// addDiscarded parses a value of --discard: names of nodes, separated by commas.
+// addDiscarded parses a --discard value, a comma-separated list of node names.
 func (a *arguments) addDiscarded(text string) error {
 	for name := range strings.SplitSeq(text, ",") {
 		if err := protocol.CheckName("node", name); err != nil {
@@ -241,14 +240,14 @@ func (r runner) failover(ctx context.Context) error {
 
 func (r runner) switchover(ctx context.Context) error { return r.changePrimary(ctx, "switchover") }
 
-// changePrimary sends a switchover or a failover. kind is the last element of the request's path.
+// changePrimary requests a switchover or failover. kind is the last element of the request path.
 func (r runner) changePrimary(ctx context.Context, kind string) error {
 	to := r.args.change.To
 	send := func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
 		changed, err := admin.Send[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+kind, r.args.change)
 		if kind == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
-			// The monitors refuse a switchover to the current primary. Report it as a success, so that a timer can
-			// repeat "switchover --to NAME" to keep the primary on a preferred node.
+			// The monitors reject a switchover to the current primary. Report success instead, so that a timer can run
+			// "switchover --to NAME" periodically to pin the primary to a preferred node.
 			if m, readErr := c.Map(ctx, r.args.mapName); readErr == nil && m.Primary == to && m.Serving {
 				return wire.PrimaryChanged{Map: m.Name, From: to, To: to, Epoch: m.Epoch}, nil
 			}
@@ -285,8 +284,8 @@ func (r runner) setMaintenance(ctx context.Context) error {
 	})
 }
 
-// admitNode implements node admit: it reports that the data directory of a node is on another machine now. With
-// --confirm-stopped, the node has a new data directory there.
+// admitNode implements node admit, which reports that a node's data directory has moved to another machine or, with
+// --confirm-stopped, has been replaced by a new one there.
 func (r runner) admitNode(ctx context.Context) error {
 	if r.args.change.PrimaryIsStopped {
 		send := func(c *admin.Client, ctx context.Context) (wire.Moved, error) {
@@ -299,7 +298,7 @@ func (r runner) admitNode(ctx context.Context) error {
 	})
 }
 
-// forceQuery returns the URL query for --force, or "" without that flag.
+// forceQuery returns the URL query for --force, or "" if the flag is unset.
 func (r runner) forceQuery() string {
 	if r.args.change.Force {
 		return "?force=true"
@@ -324,15 +323,15 @@ func checkRecover(args *arguments) error {
 	return nil
 }
 
-// rebuild rebuilds a lost registry from the nodes. It prints what the nodes have reported
-// even if the adoption is refused, because the operator needs that to choose another node.
+// rebuild rebuilds a lost registry from the nodes. It prints the nodes' reports even if the rebuild is rejected,
+// because the operator needs them to choose another node.
 func (r runner) rebuild(ctx context.Context) error {
 	o := wire.RebuildRequest{Node: r.args.operand, Reason: r.args.change.Reason, Force: r.args.change.Force}
 	rebuilt, err := admin.Send[wire.Rebuilt](ctx, r.monitors, http.MethodPost, wire.PathRebuild, o)
 	switch {
 	case problem.CodeOf(err) == problem.WouldLoseData || problem.CodeOf(err) == problem.NotFound:
 		if evidence, readErr := r.monitors.Evidence(ctx); readErr == nil {
-			_ = show.Evidence(r.Stderr, evidence.Heard) // The refusal is the error to report.
+			_ = show.Evidence(r.Stderr, evidence.Heard) // the rejection is the error to report
 		}
 		return err
 	case err != nil:
@@ -346,7 +345,7 @@ func (r runner) rebuild(ctx context.Context) error {
 func checkNewMonitor(args *arguments) error {
 	name, address := args.operands[0], args.operands[1]
 	switch {
-	case name == "" || wire.IsBucket(name): // The URL is not quoted: it may have a key in it.
+	case name == "" || wire.IsBucket(name): // do not echo the URL, which may contain an access key
 		return errors.New("expected a name followed by an address")
 	case wire.IsBucket(address):
 		return wire.CheckBucketURL(address)
@@ -366,7 +365,8 @@ func (r runner) removeMonitor(ctx context.Context) error {
 	return sendRequest(ctx, r, http.MethodDelete, r.operandPath(wire.PathMonitors), nil, monitorNames)
 }
 
-// monitorNames names the monitors and the bucket after a change. It says what the bucket still lacks.
+// monitorNames lists the monitors and the witness after a membership change, and warns if the witness is not yet
+// effective.
 func monitorNames(now wire.Monitors) string {
 	c := wire.Cluster{Monitors: now.Monitors}
 	var names []string
@@ -398,7 +398,7 @@ func (r runner) finishUpgrade(ctx context.Context) error {
 	})
 }
 
-// status prints the cluster's status. With "-o table" it prints all tables, also if all is well.
+// status prints the cluster status. With "-o table" it prints all tables even if the cluster is healthy.
 func (r runner) status(ctx context.Context) error {
 	text := show.ShortStatus
 	if r.args.format == "table" {

@@ -11,14 +11,14 @@ import (
 	"understudy.example/client/program"
 )
 
-// health exits with 0 if all maps are served and a failover is possible, with 1 if they are
-// only served, and with 3 if they are not. A script takes 1 for "served", so no error of the client has that code.
+// health exits with 0 if all maps are served and failover is possible, 1 if they are only served, and 3 otherwise.
+// Scripts interpret 1 as "served", so no client error may use that code.
 func (r runner) health(ctx context.Context) error {
-	// All requests share the timeout, so that a supervisor knows how long the check can take.
+	// All requests share one timeout, so that a supervisor can bound the duration of the check.
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
-	// They run at the same time, because each waits a second for each silent address. One after the other, they would
-	// use up the timeout while the cluster is served.
+	// Run them concurrently. Each spends a second on every unresponsive address, so sequential requests could time out
+	// although the cluster is serving.
 	var self admin.Readiness
 	var selfErr, readErr error
 	var checks sync.WaitGroup

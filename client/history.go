@@ -13,18 +13,20 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// This file prints the event history, and finds out how long clients waited in a change of the primary. The client does not
-// measure that itself, because its number would differ from that on the page. After an error the number is left out.
+// This file prints the event history and fetches the client-visible downtime of a primary change. The client does not
+// measure the downtime itself, because its figure would disagree with the web UI. On error the figure is omitted.
 
 const (
 	waitPollInterval = 100 * time.Millisecond
-	// waitTimeout bounds the time until the monitors have measured a wait. One monitor needs 1.25 s, and several 3.25 s.
+	// waitTimeout bounds the wait for the monitors' measurement, which takes 1.25s with one monitor and 3.25s with
+	// several.
 	waitTimeout = 8 * time.Second
-	// historyViewTimeout bounds the request for the waits. It goes to the leader, and the history must work without one.
+	// historyViewTimeout bounds the request for the measurements. It needs the leader, but the history must work
+	// without one.
 	historyViewTimeout = time.Second
 )
 
-// history prints the cluster's history.
+// history prints the event history.
 func (r runner) history(ctx context.Context) error {
 	history, err := r.monitors.History(ctx)
 	switch {
@@ -42,14 +44,14 @@ func (r runner) history(ctx context.Context) error {
 	return show.History(r.Stdout, history, view)
 }
 
-// awaitChange polls until the monitors have measured the change that began an epoch of a map. It returns the change, and
-// the event with its timeline. Each is zero if the monitors do not have it.
+// awaitChange polls until the monitors have measured the primary change that started the given epoch. It returns the
+// event with its timeline, and the change. Either is zero if unavailable.
 func (r runner) awaitChange(
 	ctx context.Context, mapName string, epoch protocol.Epoch,
 ) (report registry.HistoryEvent, change webui.Change) {
 	ctx, cancel := context.WithTimeout(ctx, min(waitTimeout, r.args.timeout))
 	defer cancel()
-	monitors := r.monitors.Quiet() // A notice about retries would read as if the order were sent again.
+	monitors := r.monitors.Quiet() // a retry notice would suggest that the admin request was being resent
 	for {
 		history, err := monitors.History(ctx)
 		if err != nil {
@@ -58,7 +60,7 @@ func (r runner) awaitChange(
 		for _, e := range history.Events {
 			switch {
 			case cmp.Or(e.MapName, protocol.DefaultMapName) != mapName:
-			case e.Kind == "map-dropped": // The earlier events are about another map of this name.
+			case e.Kind == "map-dropped": // earlier events belong to a previous map of this name
 				report = registry.HistoryEvent{}
 			case e.Epoch == epoch && e.TimelineMS != nil:
 				report = e

@@ -18,9 +18,9 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// This file has the commands on keys: get, put, delete, list and watch.
+// This file implements the key commands: get, put, delete, list and watch.
 
-// checkKey replaces the operand by the bytes of the key that it stands for.
+// checkKey decodes the operand in place into the key's bytes.
 func checkKey(args *arguments) (err error) {
 	args.operand, err = kv.ParseKeyText(args.operand)
 	return err
@@ -68,11 +68,11 @@ func (r runner) put(ctx context.Context) error {
 	return r.write(ctx, "set", kv.Op{Kind: kv.OpPut, Key: key, Value: value, TTL: r.args.ttl})
 }
 
-// checkDelete requires that --yes repeats the prefix of a deletion by prefix.
+// checkDelete validates the delete flags. A prefix deletion must be confirmed by repeating the prefix with --yes.
 func checkDelete(args *arguments) error {
 	text := args.operand
-	// An empty prefix is confirmed by the name of the map. Otherwise "$P --prefix --yes $P" would delete all keys if a
-	// script had not set P.
+	// An empty prefix is confirmed with the map name. Otherwise "$P --prefix --yes $P" would delete all keys if P were
+	// unset.
 	name := cmp.Or(args.mapName, protocol.DefaultMapName)
 	switch {
 	case !args.hasPrefix && args.yes != "":
@@ -96,8 +96,8 @@ func (r runner) delete(ctx context.Context) error {
 	return r.write(ctx, "deleted", kv.Op{Kind: kv.OpDelete, Key: r.args.operand})
 }
 
-// deletePrefix deletes all keys with the prefix in one transaction. With several transactions, a read-only key or a
-// failure could leave some of the keys.
+// deletePrefix deletes all keys with the prefix in a single transaction, so that a read-only key or a failure cannot
+// cause a partial deletion.
 func (r runner) deletePrefix(ctx context.Context) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
 		op := kv.Op{Kind: kv.OpDelete, Key: r.args.prefix, End: kv.PrefixEnd(r.args.prefix)}
@@ -120,7 +120,7 @@ func (r runner) deletePrefix(ctx context.Context) error {
 	})
 }
 
-// write runs one operation, and prints its revision and the number of copies. verb is "set" or "deleted".
+// write executes one operation and prints its revision and replica count. verb is "set" or "deleted".
 func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
 		res, err := c.Txn(ctx, kv.Txn{Then: []kv.Op{op}}, r.idempotencyKey())
@@ -141,7 +141,7 @@ func (r runner) write(ctx context.Context, verb string, op kv.Op) error {
 	})
 }
 
-// atRevision returns the library's option for --revision. Without the flag, the option does nothing.
+// atRevision returns the read option for --revision, which is a no-op if the flag is unset.
 func (r runner) atRevision() understudy.ReadOption {
 	if r.args.revision == 0 {
 		return nil
@@ -149,7 +149,7 @@ func (r runner) atRevision() understudy.ReadOption {
 	return understudy.At(kv.Revision(r.args.revision))
 }
 
-// idempotencyKey returns the library's option for --idempotency-key. Without the flag, the option does nothing.
+// idempotencyKey returns the write option for --idempotency-key, which is a no-op if the flag is unset.
 func (r runner) idempotencyKey() understudy.WriteOption {
 	if r.args.idempotencyKey == "" {
 		return nil
@@ -157,7 +157,7 @@ func (r runner) idempotencyKey() understudy.WriteOption {
 	return understudy.IdempotencyKey(r.args.idempotencyKey)
 }
 
-// withRetryHint adds to the error of a write with an unknown outcome how the user can repeat that write safely.
+// withRetryHint adds safe retry instructions to the error of a write whose outcome is unknown.
 func (r runner) withRetryHint(err error) error {
 	if key := understudy.RetryKey(err); key != "" {
 		return fmt.Errorf("%w: to retry safely, rerun the command with --idempotency-key %s", err, key)
@@ -165,7 +165,7 @@ func (r runner) withRetryHint(err error) error {
 	return err
 }
 
-// list prints the keys with the prefix while they arrive, so that a large map need not fit into memory.
+// list streams the keys with the prefix, so that a large map need not fit in memory.
 func (r runner) list(ctx context.Context) error {
 	return r.withMap(ctx, func(c *understudy.Client) error {
 		out := show.NewList(r.Stdout, r.args.json)
@@ -181,11 +181,10 @@ func (r runner) list(ctx context.Context) error {
 	})
 }
 
-// watch prints all keys, and then every change, until it is interrupted. The timeout applies
-// only to the first answer.
+// watch prints all keys and then every change until interrupted. The timeout applies only to the first response.
 func (r runner) watch(ctx context.Context) error {
 	o := r.libraryOptions()
-	o.Log = r.warningLog() // Without warnings, an outage would look like a map without changes.
+	o.Log = r.warningLog() // without warnings, an outage would look like an idle map
 	c, err := understudy.Open(o)
 	if err != nil {
 		return err
@@ -197,7 +196,7 @@ func (r runner) watch(ctx context.Context) error {
 		stop(problem.Errorf(problem.NoPrimary, "no response within %s: see understudy status", r.args.timeout))
 	})
 	defer firstResponse.Stop()
-	// explain replaces a cancellation by its cause: the timeout, or no error after Ctrl-C.
+	// explain replaces a cancellation with its cause: the timeout, or nil after Ctrl-C.
 	explain := func(err error) error {
 		if errors.Is(err, context.Canceled) {
 			err = context.Cause(watchCtx)
@@ -226,7 +225,7 @@ func (r runner) watch(ctx context.Context) error {
 	return nil
 }
 
-// printWatchEvent prints an event as one line of JSON, or as one line of text for each key.
+// printWatchEvent prints an event as one JSON line, or as one text line per key.
 func (r runner) printWatchEvent(e understudy.Event) error {
 	eventRevision := ""
 	if e.Revision > 0 {
@@ -250,7 +249,7 @@ func (r runner) printWatchEvent(e understudy.Event) error {
 	return nil
 }
 
-// watchEvent is the JSON form of an event of watch.
+// watchEvent is the JSON form of a watch event.
 type watchEvent struct {
 	Snapshot bool             `json:"snapshot,omitempty"`
 	Reset    bool             `json:"reset,omitempty"`
@@ -259,7 +258,7 @@ type watchEvent struct {
 	Changes  []wire.KeyChange `json:"changes"`
 }
 
-// keyChanges returns the changes of an event in their JSON form. A value that is not UTF-8 is encoded as base64.
+// keyChanges converts an event's changes to their JSON form, encoding non-UTF-8 values as base64.
 func keyChanges(e understudy.Event) []wire.KeyChange {
 	out := make([]wire.KeyChange, 0, len(e.Changes))
 	for _, c := range e.Changes {

@@ -18,13 +18,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file has the commands that test a failover: -kill-primary, node kill and node freeze.
+// This file implements the failover testing commands: -kill-primary, node kill and node freeze.
 
 const takeoverPollInterval = 20 * time.Millisecond
 
 var errNoMap = errors.New("no maps exist yet: no node has joined")
 
-// kill kills the process of the node that the operand names.
+// kill kills the node given by the operand.
 func (r runner) kill(ctx context.Context) error { return r.killNode(ctx, r.args.operand) }
 
 func (r runner) killNode(ctx context.Context, name string) error {
@@ -36,8 +36,8 @@ func (r runner) killNode(ctx context.Context, name string) error {
 	return err
 }
 
-// killPrimary kills the primary of a map, and waits for a new one. The wait for the standbys and the wait for the
-// takeover each get the full timeout.
+// killPrimary kills a map's primary and waits for its successor. The waits for the standbys and for the failover each
+// get the full timeout.
 func (r runner) killPrimary(ctx context.Context) error {
 	before, err := r.awaitStandbys(ctx)
 	if err != nil {
@@ -54,8 +54,8 @@ func (r runner) killPrimary(ctx context.Context) error {
 	return show.Takeover(r.Stdout, before.Primary, after, report, change)
 }
 
-// awaitStandbys polls until the map that --map names lacks no standby, and returns its status. Without this wait, a
-// second -kill-primary would kill the only in-sync replica while the first victim is still restarting.
+// awaitStandbys polls until the selected map's standbys are in sync, and returns its status. Otherwise a second
+// -kill-primary could kill the only in-sync replica while the first victim is still restarting.
 func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
@@ -79,8 +79,7 @@ func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
 		"a standby of map %s is not in sync after %s, so nothing was killed: see understudy status", name, r.args.timeout)
 }
 
-// mapToKill returns the status of the map that --map names, and the result of [lacksStandby]. It fails unless the
-// map's primary is known.
+// mapToKill returns the selected map's status and the result of [lacksStandby]. It fails if the primary is unknown.
 func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, lacking bool, err error) {
 	cluster, err := r.monitors.Cluster(ctx)
 	if err != nil {
@@ -105,16 +104,16 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, lacking bool, 
 	return m, lacksStandby(cluster, m), nil
 }
 
-// lacksStandby reports whether a standby that the map should have is not in sync. It is false if the map can have only
-// one replica, and if the failover is limited, which means that it covers a killed process but not a lost machine.
+// lacksStandby reports whether an expected standby is out of sync. It returns false if the map can have only one
+// replica, or if failover is limited, meaning that it covers a killed process but not a lost machine.
 func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
 	wanted := min(cluster.Settings.ReplicationFactor, len(m.Members)+len(m.Spares))
 	hasCandidate := m.Failover.Candidate != ""
 	if wanted <= 1 || (hasCandidate && !m.Failover.Possible) {
 		return false
 	}
-	// A standby that has just died or restarted is still in the in-sync set, but is no candidate. While failover is
-	// paused there is never a candidate, so only the state of the node shows this.
+	// A standby that just died or restarted is still in the in-sync set but is not a candidate. While failover is
+	// paused there is never a candidate, so only the node's state reveals this.
 	inSync := slices.DeleteFunc(slices.Clone(m.InSync), func(name string) bool {
 		isDown := func(n wire.NodeStatus) bool { return n.Name == name && n.State == protocol.StateUnreachable }
 		return slices.Contains(m.Leaving, name) || slices.ContainsFunc(cluster.Nodes, isDown)
@@ -122,9 +121,9 @@ func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
 	return len(inSync) < wanted || (!hasCandidate && !cluster.Settings.Paused)
 }
 
-// awaitTakeover polls until the map has a serving primary in a later epoch, or the timeout ends. If the monitor
-// reports that no failover is possible, it prints the reason and keeps waiting: the killed node may start again. A
-// reason that still holds at the timeout becomes the error.
+// awaitTakeover polls until the map has a serving primary in a later epoch, or times out. If the monitor reports that
+// failover is impossible, it prints the reason and keeps waiting, because the killed node may restart. A reason that
+// persists until the timeout becomes the error.
 func (r runner) awaitTakeover(ctx context.Context, before wire.MapStatus) (wire.MapStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
@@ -148,7 +147,7 @@ func (r runner) awaitTakeover(ctx context.Context, before wire.MapStatus) (wire.
 	}
 }
 
-// currentStatus reads the current status of the map that before describes.
+// currentStatus fetches the current status of the map described by before.
 func (r runner) currentStatus(ctx context.Context, before wire.MapStatus) (wire.MapStatus, error) {
 	cluster, err := r.monitors.Cluster(ctx)
 	if err != nil {
@@ -162,13 +161,13 @@ func (r runner) currentStatus(ctx context.Context, before wire.MapStatus) (wire.
 	return wire.MapStatus{}, errNoMap
 }
 
-// failoverImpossible reports whether the map is still in its old epoch, and the monitor gives a reason why it cannot
-// fail over. A failover with a candidate is limited only for the loss of a machine, and just a process was killed.
+// failoverImpossible reports whether the map is still in its old epoch and the monitor gives a reason why it cannot
+// fail over. If there is a candidate, the limitation concerns only machine loss, and only a process was killed.
 func failoverImpossible(now, before wire.MapStatus) bool {
 	return now.Epoch == before.Epoch && now.Failover.Candidate == "" && now.Failover.Reason != ""
 }
 
-// noTakeoverError returns the error for a wait that ended without a takeover. reason is the monitor's, and may be
+// noTakeoverError returns the error for a wait that ended without a failover. reason comes from the monitor and may be
 // empty.
 func (r runner) noTakeoverError(ctx context.Context, reason string) error {
 	switch {
@@ -187,7 +186,7 @@ func checkFreeze(args *arguments) error {
 	return nil
 }
 
-// freeze stops the process of a node or a monitor for the duration of --for.
+// freeze suspends a node or monitor process for the duration given by --for.
 func (r runner) freeze(ctx context.Context) error {
 	req := wire.Freeze{For: protocol.Duration(r.args.freezeDuration)}
 	return sendRequest(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/freeze", req, func(f wire.Freeze) string {

@@ -17,8 +17,8 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// This file connects lock and node on-role to the cluster and to the process. Packages lock and role have their logic,
-// and commands.go has their options.
+// This file wires lock and node on-role to the cluster and the process. Their logic is in packages lock and role, and
+// their flags are in commands.go.
 
 var errNoCommand = errors.New("missing command: specify it last, after --")
 
@@ -34,7 +34,7 @@ func checkOnRole(args *arguments) error {
 	return err
 }
 
-// lockOptions returns the part of the lock's options that the command line gives.
+// lockOptions returns the lock options given on the command line.
 func (a *arguments) lockOptions() lock.Options {
 	o := a.lock
 	o.Name = a.operand
@@ -59,10 +59,10 @@ func (a *arguments) parseWatchedNode() (name, address string, err error) {
 	return name, address, nil
 }
 
-// lock runs the command while it holds the lock that the operand names. If the command fails, the error is a
-// [program.ExitError] with its exit code.
+// lock runs the command while holding the lock given by the operand. If the command fails, it returns a
+// [program.ExitError] with the exit code.
 func (r runner) lock(ctx context.Context) error {
-	// Each of these signals ends the wait for the lock. Once the command runs, they are passed on to it.
+	// These signals cancel the wait for the lock. Once the command is running, they are forwarded to it.
 	forwarded := program.ForwardedSignals()
 	signals := make(chan os.Signal, len(forwarded))
 	signal.Notify(signals, forwarded...)
@@ -93,7 +93,7 @@ func (r runner) lock(ctx context.Context) error {
 	})
 }
 
-// onRole runs the command at each change of the node's role, until it is interrupted.
+// onRole runs the command whenever the node's role changes, until interrupted.
 func (r runner) onRole(ctx context.Context) error {
 	cmd := program.Command{Args: r.args.program, Stdout: os.Stdout, Stderr: os.Stderr, Detach: true}
 	if err := cmd.Check(); err != nil {

@@ -16,8 +16,8 @@ import (
 
 const pathNodes = "/v1/nodes"
 
-// runner runs one command. Each command is one of its methods, and this file contains what several of them use. login
-// and monitors are nil if the command's route is [noLogin].
+// runner executes one command. Each command is a method, and this file contains their shared helpers. login and
+// monitors are nil if the command's route is [noLogin].
 type runner struct {
 	Process
 	args     *arguments
@@ -25,12 +25,11 @@ type runner struct {
 	monitors *admin.Client
 }
 
-// operandPath returns the URL path of the node, map, user or monitor that the operand names. root is the path of all
-// of that kind.
+// operandPath returns the URL path of the node, map, user or monitor given by the operand, under the collection path
+// root.
 func (r runner) operandPath(root string) string { return root + "/" + url.PathEscape(r.args.operand) }
 
-// printResult returns the function of a command that only reads a value from the monitors and prints it. The value is
-// printed by text, or as JSON.
+// printResult returns a command that fetches a value from the monitors and prints it with text or as JSON.
 func printResult[T any](
 	read func(*admin.Client, context.Context) (T, error),
 	text func(io.Writer, T) error,
@@ -47,7 +46,7 @@ func printResult[T any](
 	}
 }
 
-// sendRequest sends an order to the monitors and prints the answer, as JSON or as the sentence that text returns.
+// sendRequest sends an admin request and prints the response, either as JSON or as formatted by text.
 func sendRequest[T any](ctx context.Context, r runner, method, path string, message any, text func(T) string) error {
 	response, err := admin.Send[T](ctx, r.monitors, method, path, message)
 	switch {
@@ -60,20 +59,19 @@ func sendRequest[T any](ctx context.Context, r runner, method, path string, mess
 	return err
 }
 
-// libraryOptions returns the options with which the Go library reaches the cluster.
+// libraryOptions returns the Go library's connection options.
 func (r runner) libraryOptions() understudy.Options {
 	return understudy.Options{Monitors: r.args.monitors, Login: r.login}
 }
 
-// openLibrary returns a client of the Go library whose requests wait for a primary for at most --timeout. The caller
-// must close it.
+// openLibrary returns a Go library client whose requests wait up to --timeout for a primary. The caller must close it.
 func (r runner) openLibrary() (*understudy.Client, error) {
 	o := r.libraryOptions()
 	o.RequestTimeout = r.args.timeout
 	return understudy.Open(o)
 }
 
-// withMap calls fn with a client of the map that --map names, or of the default map.
+// withMap calls fn with a client for the map given by --map, or for the default map.
 func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) error {
 	c, err := r.openLibrary()
 	if err != nil {
@@ -92,7 +90,7 @@ func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) 
 	return err
 }
 
-// untilInterrupted returns err, or nil after Ctrl-C. That is the normal end of watch and cluster events --follow.
+// untilInterrupted returns err, or nil after Ctrl-C, which is how watch and cluster events --follow normally exit.
 func untilInterrupted(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil

@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// These functions are values of [command.printsSecret].
+// Values for [command.printsSecret].
 
 func always(*arguments) bool { return true }
 
@@ -18,8 +18,8 @@ func printsBackup(a *arguments) bool { return a.operand == "-" }
 
 func printsPassword(a *arguments) bool { return a.certDir == "" && a.newLoginFile == "" && !a.finish }
 
-// makePrivate leaves only the owner's permissions on the file to which standard output is redirected, if there is
-// one. A shell usually creates that file readable by all users of the machine.
+// makePrivate removes group and other permissions from the file that standard output is redirected to, if any. Shells
+// usually create it world-readable.
 func makePrivate(stdout io.Writer) error {
 	f, ok := stdout.(*os.File)
 	if !ok {

@@ -18,7 +18,7 @@ import (
 	"understudy.example/client/setup"
 )
 
-// This file contains the commands that set up a machine, and finds the cluster of a machine that is set up.
+// This file implements the machine setup commands, and locates the cluster of a configured machine.
 
 // optionalTokenWait is how long a machine that has already joined waits for a token on standard input. Provisioning
 // tools and ssh keep it open without writing.
@@ -172,13 +172,13 @@ func (r runner) printToken(ctx context.Context) error {
 	return err
 }
 
-// monitorDownAdvice says what to do on a machine that is set up, if no monitor answers.
+// monitorDownAdvice is the remedy shown on a configured machine if no monitor responds.
 const monitorDownAdvice = "see systemctl status understudy-monitor on its machine. " +
 	"Failover is unavailable until it is running. For the last known state, run understudy status on a running node. " +
 	"If the monitor is permanently lost, see understudy help init"
 
-// useMachine takes the addresses and the secret from the settings of this machine, unless a flag or a variable gives
-// them. m may be nil.
+// useMachine loads the addresses and the secret from this machine's settings, unless flags or environment variables
+// override them. m may be nil.
 func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 	hasAddresses := a.monitorsText != "" || env(envMonitor) != ""
 	hasLogin := a.secretFile != "" || a.user != "" || a.given["secret-file"]
@@ -195,7 +195,7 @@ func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 	if !hasAddresses && len(access.Monitors) > 0 {
 		a.monitors, a.advice = addressesFor(a.command.route, access), monitorDownAdvice
 	}
-	// A cluster on loopback that is not the machine's own is a trial, which has no secret or another one.
+	// A loopback cluster other than the machine's own is a trial cluster, with a different secret or none.
 	isTrial := func(address string) bool {
 		host, _, _ := net.SplitHostPort(address)
 		ip, _ := netip.ParseAddr(host)
@@ -207,7 +207,7 @@ func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 	return nil
 }
 
-// addressesFor returns the addresses of the machine's cluster for a route, in the order in which to try them.
+// addressesFor returns the cluster's addresses for a route, in order of preference.
 func addressesFor(to route, access setup.Access) []string {
 	switch {
 	case to == toLocalNode && access.Node != "":

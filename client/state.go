@@ -14,18 +14,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// compareTimeout bounds the wait for the primary's revision before the copy of a named node is read. It is short,
-// because such a copy is needed most when there is no primary.
+// compareTimeout bounds the wait for the primary's revision before reading a named node's replica. It is short because
+// such reads matter most when there is no primary.
 const compareTimeout = 2 * time.Second
 
-// nodeNameHint ends the errors of "-get-state standby" with what the user can do instead.
+// nodeNameHint suggests an alternative in the errors of "-get-state standby".
 const nodeNameHint = "-get-state NAME shows a node's replica even if it is behind"
 
-// getState prints one replica's copy of a map: that of the primary, of a standby, or of a named node.
+// getState prints the replica of a map held by the primary, a standby or a named node.
 //
-// The cluster's status cannot show whether a copy has every acknowledged write. A monitor's in-sync set may be old,
-// and a standby in sync applies a write only after it was acknowledged. So the client compares revisions. A
-// linearizable read first gives the revision of the map, and the copy must have reached it.
+// The cluster status cannot prove that a replica has every acknowledged write: a monitor's in-sync set may be stale,
+// and an in-sync standby applies a write only after it is acknowledged. The client therefore gets the map's revision
+// with a linearizable read and requires the replica to have reached it.
 func (r runner) getState(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
@@ -49,7 +49,7 @@ func (r runner) getState(ctx context.Context) error {
 	return show.JSON(r.Stdout, state)
 }
 
-// readStandby waits for a standby that has applied every acknowledged write, and reads its copy.
+// readStandby waits for a standby that has applied every acknowledged write, and reads its replica.
 func (r runner) readStandby(ctx context.Context) (*admin.Response, error) {
 	latest, err := r.latestRevision(ctx)
 	if problem.CodeOf(err) == problem.NoPrimary {
@@ -68,14 +68,14 @@ func (r runner) readStandby(ctx context.Context) (*admin.Response, error) {
 	return response, err
 }
 
-// readNode reads the copy of a node as it is. It warns if the copy is behind, or may be.
+// readNode performs a stale read of a node's replica, and warns if it is or may be behind.
 func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 	compareCtx, cancel := context.WithTimeout(ctx, min(compareTimeout, r.args.timeout/2))
 	defer cancel()
 	latest, primaryErr := r.latestRevision(compareCtx)
 	header := map[string]string{wire.HeaderConsistency: wire.Stale}
 	if primaryErr == nil {
-		// The node waits a moment for this revision, so that a standby in sync is not reported as behind.
+		// The node waits briefly for this revision, so that an in-sync standby is not reported as behind.
 		header[wire.HeaderRevision] = latest.String()
 	}
 	response, err := r.readReplica(ctx, "running node "+r.args.operand, header)
@@ -106,13 +106,13 @@ func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
 	return revisionOf(response)
 }
 
-// readReplica reads the whole map from the replica that the operand names. For awaits, see [admin.Request].
+// readReplica reads the entire map from the replica given by the operand. For awaits, see [admin.Request].
 func (r runner) readReplica(ctx context.Context, awaits string, header map[string]string) (*admin.Response, error) {
 	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
 	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
 }
 
-// dataPath returns the URL path of the map that --map names, followed by rest.
+// dataPath returns the URL path of the selected map, followed by rest.
 func (r runner) dataPath(rest string) string {
 	if r.args.mapName == "" {
 		return "/v1" + rest
@@ -120,7 +120,7 @@ func (r runner) dataPath(rest string) string {
 	return wire.PathMaps + "/" + url.PathEscape(r.args.mapName) + rest
 }
 
-// revisionOf returns the revision of the state that an answer shows.
+// revisionOf returns the revision reported in a response.
 func revisionOf(response *admin.Response) (kv.Revision, error) {
 	revision, err := kv.ParseRevision(response.Header.Get(wire.HeaderRevision))
 	if err != nil {

@@ -21,14 +21,14 @@ func checkUI(args *arguments) error {
 	return nil
 }
 
-// serveUI shows the cluster's page on loopback, until it is interrupted.
+// serveUI serves the web UI on loopback until interrupted.
 func (r runner) serveUI(ctx context.Context) error {
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:"+strconv.Itoa(r.args.port))
 	if err != nil {
 		return fmt.Errorf("%w: choose another --port, or omit it to pick a free port", err)
 	}
 	defer listener.Close()
-	// A wrong address or login is reported here, as by every other command, and not later in the browser.
+	// Report a bad address or bad credentials here, as other commands do, rather than later in the browser.
 	if _, err := r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: webui.PathView}); err != nil {
 		return err
 	}
@@ -42,8 +42,8 @@ func (r runner) serveUI(ctx context.Context) error {
 	})
 }
 
-// printUIURL prints the address of the page. It starts no browser, because other users can read the command line of
-// a process, and the token would be in it.
+// printUIURL prints the web UI's URL. It does not launch a browser, because that would expose the token to other users
+// on the browser's command line.
 func (r runner) printUIURL(url string) error {
 	r.notify("open this URL in a browser. It grants your permissions until Ctrl-C, so do not share it")
 	if r.args.json {

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// This file has -update. The formats of its file are in package keyfile.
+// This file implements -update. Package keyfile parses its input.
 
 func checkUpdate(args *arguments) error {
 	if args.file == "" {
@@ -23,8 +23,7 @@ func checkUpdate(args *arguments) error {
 	return nil
 }
 
-// update sets the keys of a file in one transaction, and then prints the map. It reads the whole file before it sends
-// anything.
+// update sets a file's keys in one transaction and prints the map. The entire file is read before anything is sent.
 func (r runner) update(ctx context.Context) error {
 	u, err := readUpdate(r.args.file, r.Stdin)
 	if err != nil {
@@ -46,7 +45,7 @@ func (r runner) update(ctx context.Context) error {
 	})
 }
 
-// stateForJSON returns the keys and values of a map in the form that -get-state prints.
+// stateForJSON converts a map's contents to the form that -get-state prints.
 func stateForJSON(state map[string]string) map[string]any {
 	out := make(map[string]any, len(state))
 	for key, value := range state {
@@ -55,14 +54,14 @@ func stateForJSON(state map[string]string) map[string]any {
 	return out
 }
 
-// readUpdate reads the file of -update. If the name is "-", it reads the reader from.
+// readUpdate parses the named file, or from if name is "-".
 func readUpdate(name string, from io.Reader) (u keyfile.Update, err error) {
 	if name == "-" {
 		name = "standard input"
 	} else {
 		f, err := os.Open(name)
 		if err != nil {
-			return u, err // The error already names the file.
+			return u, err // the error already includes the file name
 		}
 		defer f.Close()
 		if info, err := f.Stat(); err == nil && info.IsDir() {

@@ -82,7 +82,7 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 		if err := file.finish(changed.Password); err != nil {
 			return err
 		}
-		changed.Password = "" // Only the file gets it.
+		changed.Password = "" // only the file receives it
 		defer r.describeLoginFile(&file.login)
 	}
 	if r.args.json {
@@ -103,9 +103,9 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 	return err
 }
 
-// createCertificate makes a key and a certificate for a user, and writes them to the directory of --cert. The private
-// key never leaves this machine: login is derived from the public key. undo removes both files. Without --cert it does
-// nothing and login is empty, so the monitors make a password.
+// createCertificate generates a user's key and certificate and writes them to the --cert directory. The private key
+// never leaves this machine; login is derived from the public key. undo removes both files. Without --cert it returns
+// an empty login, and the monitors generate a password.
 func (a *arguments) createCertificate() (login wire.Login, undo func(), err error) {
 	if a.certDir == "" {
 		return wire.Login{}, func() {}, nil
@@ -114,7 +114,7 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 	if err != nil {
 		return login, nil, fmt.Errorf("generate key: %w", err)
 	}
-	// The servers verify only the public key. So the certificate is self-signed, and never expires.
+	// Servers verify only the public key, so the certificate is self-signed and never expires.
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
 		Subject:      pkix.Name{CommonName: a.operand},
@@ -143,7 +143,7 @@ func (a *arguments) createCertificate() (login wire.Login, undo func(), err erro
 		return login, nil, errors.Join(err, os.Remove(name+".key"))
 	}
 	undo = func() {
-		// The caller reports the failed order, which matters more than these errors.
+		// The caller reports the failed request, which matters more.
 		_ = os.Remove(name + ".key")
 		_ = os.Remove(name + ".crt")
 	}

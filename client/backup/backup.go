@@ -1,9 +1,9 @@
-// Package backup writes the data of a cluster to a stream, and restores it from there. It runs in the client, and
-// keeps only a few pages of keys in memory.
+// Package backup saves a cluster's data to a stream and restores it. It runs in the client and holds only a few pages
+// of keys in memory.
 //
-// A [Cluster] has the two entry points: Save in backup.go, and Restore in restore.go. [Check] and [Intact] verify a
-// backup without a cluster. Read format.go first, which describes the file. sources.go chooses the copy from which a
-// map is saved. Section 6 of pkg/kv/DESIGN.md describes what a map does during a restore.
+// The entry points are [Cluster.Save] and [Cluster.Restore]. [Check] and [Intact] verify a backup offline. Start with
+// format.go, which describes the file format; sources.go selects the replica that each map is read from. Section 6 of
+// pkg/kv/DESIGN.md describes the server side of a restore.
 package backup
 
 import (
@@ -23,44 +23,44 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Cluster gives backups and restores access to a cluster. Its connections need the right admin, or the right read to
-// save one map. All fields are required.
+// Cluster provides access to the cluster being saved or restored. Its connections require admin permission, or read
+// permission to save a single map. All fields are required.
 type Cluster struct {
-	// Request sends a request to the monitors, and decodes the JSON answer. It must have a timeout of its own, because
-	// a restore also calls it with a context that never ends.
+	// Request sends a request to the monitors and decodes the JSON response. It must apply its own timeout, because a
+	// restore also calls it with a context that is never canceled.
 	Request func(ctx context.Context, method, path string, message, response any) error
-	// Primary returns a service that follows the primary of a map, until end is called.
+	// Primary returns a service that tracks the map's primary until end is called.
 	Primary func(protocol.MapID) (_ kv.Service, end func())
-	// Standby has Dial and Authorization for connections to standbys and other copies.
+	// Standby supplies Dial and Authorization for direct connections to standbys and other replicas.
 	Standby rpc.ClientOptions
 	// Progress is called for each key, on the goroutine of Save or Restore. verb is "saving", "restoring" or
 	// "checking".
 	Progress func(verb, mapName string, done, total int)
 }
 
-// Map is a map that was saved, restored or checked.
+// Map summarizes a map that was saved, restored or checked.
 type Map struct {
 	Name     string      `json:"name"`
 	Keys     int         `json:"keys"`
 	Revision kv.Revision `json:"revision"`
-	Node     string      `json:"node,omitempty"`   // after a backup: the node from which the first page was read
-	Kept     string      `json:"kept,omitempty"`   // after a restore with Replace: the map that has the former keys
-	Leased   int         `json:"leased,omitempty"` // after a check: how many of the keys have a lease
+	Node     string      `json:"node,omitempty"`   // set by Save: the node that served the first page
+	Kept     string      `json:"kept,omitempty"`   // set by Restore with Replace: the map holding the previous keys
+	Leased   int         `json:"leased,omitempty"` // set by Check: number of keys with a lease
 }
 
-// Result is what was saved or restored.
+// Result summarizes a backup or restore.
 type Result struct {
 	Maps     []Map `json:"maps"`
 	Settings bool  `json:"settings"`
 	Users    int   `json:"users"`
-	// Notes has a sentence for each other thing that a restore has done, or has left to the operator.
+	// Notes describes anything else that a restore did or left to the operator.
 	Notes []string `json:"notes,omitempty"`
 	Gaps
 
-	record *wire.BackupMade // after a backup: the order for [Cluster.Record]; nil if there is nothing to record
+	record *wire.BackupMade // set by Save: the request for [Cluster.Record]; nil if there is nothing to record
 }
 
-// resultOf returns a result without maps. s has the settings and users, and is nil if they were left out.
+// resultOf returns a result with no maps. s holds the settings and users, or is nil if they were omitted.
 func resultOf(s *protocol.Saved) Result {
 	if s == nil {
 		return Result{}
@@ -68,14 +68,14 @@ func resultOf(s *protocol.Saved) Result {
 	return Result{Settings: true, Users: len(s.Users)}
 }
 
-// Save writes a backup of the named map. With an empty name it writes all maps, the users and the settings.
+// Save writes a backup of the named map or, if name is empty, of all maps, users and settings.
 //
-// Each map is saved as it was at one revision, while clients go on writing. The maps are read one after the other, so
-// they are not from the same moment.
+// Each map is a consistent snapshot at one revision, and writes continue during the backup. Maps are read sequentially,
+// so the snapshots are not consistent with each other.
 //
-// With an empty name, Save notes a map that cannot be read in the output, and goes on. If a backup is intact but has
-// such [Gaps], Save returns the result together with [ErrIncomplete]. After any other error the output is cut off, and
-// a restore refuses it.
+// If name is empty, an unreadable map is marked as missing in the output and skipped. If the backup is intact but has
+// such [Gaps], Save returns both the result and [ErrIncomplete]. After any other error the output is truncated, and a
+// restore rejects it.
 func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, error) {
 	inventory, err := c.inventory(ctx, name)
 	if err != nil {
@@ -125,7 +125,7 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 	return out, nil
 }
 
-// inventory asks what belongs into a backup of the named map, or of the cluster.
+// inventory fetches the list of what to back up for the named map, or for the cluster.
 func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory, err error) {
 	path := wire.PathBackup
 	if name != "" {
@@ -138,8 +138,8 @@ func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory
 	return out, err
 }
 
-// Record reports a result of [Cluster.Save] to the monitors, so that the status shows the time of the last backup. Call
-// it only when the output is stored. It does nothing for one map, for an incomplete backup, and if the cluster does not
+// Record reports a result of [Cluster.Save] to the monitors so that the status shows the time of the last backup. Call
+// it only after the output is durable. It is a no-op for a single-map or incomplete backup, and if the cluster does not
 // record backups.
 func (c Cluster) Record(ctx context.Context, saved Result) error {
 	if saved.record == nil {
@@ -148,7 +148,7 @@ func (c Cluster) Record(ctx context.Context, saved Result) error {
 	return c.Request(ctx, http.MethodPut, wire.PathBackup, saved.record, new(struct{}))
 }
 
-// saveMap writes one map. If its newest state cannot be read, it writes the newest copy that answers.
+// saveMap writes one map. If its latest state is unavailable, it falls back to the most recent reachable replica.
 func (c Cluster) saveMap(
 	ctx context.Context, w *writer, m wire.MapSource, from *sources,
 ) (_ Map, mayBeOld bool, _ error) {
@@ -173,11 +173,11 @@ func (c Cluster) saveMap(
 	return saved, mayBeOld, w.writeMap(line, c.withProgress("saving", line, all))
 }
 
-// readPages starts to read a whole map, or its stage. It returns the first page at once, because the caller needs the
-// revision and the number of keys before the keys. all yields the entries of that page and reads the others.
+// readPages starts a paginated read of a map or its stage. It fetches the first page eagerly, because the caller needs
+// the revision and key count up front. all yields that page's entries and fetches the remaining pages.
 //
-// Later pages of a map are read at the revision of the first. A stage has no history, so all fails if the stage
-// changes between two pages.
+// Later pages of a map are read at the first page's revision. A stage has no history, so all fails if the stage changes
+// between pages.
 func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, all keySource, err error) {
 	r.End = kv.NoEnd
 	next := func() (*kv.RangeResult, error) {
@@ -186,7 +186,7 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 		if err != nil {
 			return nil, err
 		}
-		page.Close() // This only releases a server's memory quota. In a client the entries stay valid.
+		page.Close() // only releases server-side memory quota; in a client the entries stay valid
 		if page.Details == nil || (page.More && len(page.Entries) == 0) {
 			return nil, errors.New("incomplete page in response: check that all processes run the same release")
 		}
@@ -218,7 +218,7 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 	}, nil
 }
 
-// withProgress returns a source with the entries of all, which calls Progress for each of them.
+// withProgress wraps all so that Progress is called for each entry.
 func (c Cluster) withProgress(verb string, m mapLine, all keySource) keySource {
 	return func(yield func(kv.BackupEntry) error) error {
 		done := 0

@@ -14,29 +14,29 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// A backup is a text with one JSON object on each line, so that tools such as jq can read it. These constants are the
-// values of each line's field "type". The lines have this order:
+// A backup is in JSON Lines format, so that tools such as jq can read it. These constants are the values of each line's
+// "type" field. Lines appear in this order:
 //
-//	understudy-backup   the [header]: format, names of the maps, settings and users
+//	understudy-backup  the [header]: format, map names, settings and users
 //	sum
-//	map                 a [mapLine]: name, revision and number of keys   \
-//	sum                                                                  | for each map
-//	key                 a [keyLine] for each key, in ascending order     | of the header
-//	sum                                                                  /
+//	map                a [mapLine]: name, revision and key count     \
+//	sum                                                              | for each map
+//	key                a [keyLine] for each key, in ascending order  | in the header
+//	sum                                                              /
 //
-// A [missingLine] may stand for a map line, or for the rest of a map's keys. A sum follows it, and then the next map.
-// It is not in the header, because a map can fail after a part of it has gone into a pipe.
+// A [missingLine] may replace a map line or the remainder of a map's keys, and is followed by a sum and then the next
+// map. It cannot be part of the header, because a map can fail after some of it has been written to a pipe.
 //
-// Every cut and every changed byte is detected. A sum line has the SHA-256 of all bytes before it, earlier sum lines
-// included. The header lists the maps, and each map line counts its keys. So the reader always knows which line must
-// come next, and a file that ends after a valid sum is still recognized as cut off.
+// All truncation and corruption is detected. A sum line holds the SHA-256 of all preceding bytes, including earlier sum
+// lines. Because the header lists the maps and each map line has a key count, the reader always knows which line to
+// expect, and detects truncation even directly after a valid sum.
 //
-// One sum at the end would not be enough. A backup may come from a pipe, so a restore acts on lines before it has
-// seen the end. It raises the epoch of a map according to the revision in the map line, and cannot undo that. So the
-// header and each map line are followed by a sum at once. Keys can wait for theirs, because a restore keeps them
-// invisible until it has read the whole file.
+// A single trailing checksum would not suffice. A backup may be read from a pipe, so a restore acts on lines before it
+// reaches the end; in particular, it irreversibly raises a map's epoch based on the revision in the map line. The
+// header and each map line are therefore checksummed immediately. Keys can be verified later, because they stay
+// invisible until the entire file has been read.
 //
-// Every later release must read this format. testdata/format1.jsonl is an example, and never changes.
+// All future releases must be able to read this format. testdata/format1.jsonl is a golden file and must not change.
 // "The format of a backup" in docs/reference.md lists the fields.
 const (
 	typeHeader  = "understudy-backup"
@@ -46,12 +46,12 @@ const (
 	typeSum     = "sum"
 )
 
-// formatVersion must rise with each change that an earlier release must not ignore. A reader refuses a higher
-// version, but ignores fields that it does not know.
+// formatVersion must be incremented for any change that older releases cannot safely ignore. Readers reject higher
+// versions but ignore unknown fields.
 const formatVersion = 1
 
-// maxLineBytes bounds a line. It fits the largest key and value, although JSON takes up to six bytes for one byte of
-// text.
+// maxLineBytes limits the line length. It fits the largest key and value even if JSON escaping expands each byte to
+// six.
 const maxLineBytes = 6*(kv.MaxKey+kv.MaxValue) + 1024
 
 // header is the first line of a backup.
@@ -60,9 +60,9 @@ type header struct {
 	Format  int             `json:"format"`
 	Release string          `json:"release"`
 	Made    time.Time       `json:"made"`
-	Maps    []string        `json:"maps"`              // the names, in ascending order
-	Cluster *protocol.Saved `json:"cluster,omitempty"` // settings and users; nil in the backup of one map
-	// These three are as in [Gaps].
+	Maps    []string        `json:"maps"`              // map names, in ascending order
+	Cluster *protocol.Saved `json:"cluster,omitempty"` // settings and users; nil in a single-map backup
+	// See [Gaps] for these three fields.
 	ByNode    string `json:"by_node,omitempty"`
 	Restarted bool   `json:"restarted,omitempty"`
 	Restoring bool   `json:"restoring,omitempty"`
@@ -87,13 +87,13 @@ func (h *header) check() error {
 	return nil
 }
 
-// mapLine begins a map. Keys is the number of key lines that follow.
+// mapLine starts a map. Keys is the number of key lines that follow.
 type mapLine struct {
 	Type     string      `json:"type"`
 	Map      string      `json:"map"`
 	Revision kv.Revision `json:"revision"`
 	Keys     int         `json:"keys"`
-	MayBeOld bool        `json:"may_be_old,omitempty"` // no primary has confirmed that this was the newest state
+	MayBeOld bool        `json:"may_be_old,omitempty"` // no primary confirmed that this was the latest state
 }
 
 func (m mapLine) check() error {
@@ -103,14 +103,14 @@ func (m mapLine) check() error {
 	return nil
 }
 
-// maxRevision is the highest revision of a map that a restore takes from a file.
+// maxRevision is the highest map revision that a restore accepts.
 //
-// A restore raises the map above the file's revision, and with it all maps that are created after that one is dropped.
-// That happens even if the restore fails, and cannot be undone. So the limit is far below [kv.MaxRestored], which
-// leaves a million epochs for further restores. A backup has no limit: it must save whatever a restore has left.
+// A restore irreversibly raises the map's revision above the file's, even if the restore fails, and this carries over
+// to every map created after that map is deleted. The limit is therefore far below [kv.MaxRestored], leaving a million
+// epochs for later restores. Saving has no limit, because it must handle whatever a restore has produced.
 const maxRevision = kv.MaxRestored / 2
 
-// checkRestorable returns an error if a restore must not take the map.
+// checkRestorable returns an error if the map's revision is too high to restore.
 func (m mapLine) checkRestorable() error {
 	if m.Revision > maxRevision {
 		return fmt.Errorf("map %s has revision %s, which exceeds the restore limit of %s: use an earlier backup, "+
@@ -119,26 +119,26 @@ func (m mapLine) checkRestorable() error {
 	return nil
 }
 
-// missingLine says that a map could not be saved. The keys of that map before it must not be used.
+// missingLine marks a map that could not be saved. Any preceding keys of that map must be discarded.
 type missingLine struct {
 	Type   string `json:"type"`
 	Map    string `json:"map"`
 	Reason string `json:"reason"`
 }
 
-// keyLine is one entry of a map. Exactly one of Value and Base64 is set. A new field also needs a case in
-// [keyLine.set], or restores become slow.
+// keyLine is one map entry. Exactly one of Value and Base64 is set. A new field must also be handled in [keyLine.set],
+// or restores fall back to the slow path.
 type keyLine struct {
 	Type    string      `json:"type"`
 	Map     string      `json:"map"`
-	Key     string      `json:"key"`              // as [kv.KeyText] returns it
-	Value   *string     `json:"value,omitempty"`  // a value that is UTF-8
-	Base64  []byte      `json:"base64,omitempty"` // any other value
+	Key     string      `json:"key"`              // encoded by [kv.KeyText]
+	Value   *string     `json:"value,omitempty"`  // set if the value is valid UTF-8
+	Base64  []byte      `json:"base64,omitempty"` // set otherwise
 	Create  kv.Revision `json:"create_revision"`
 	Mod     kv.Revision `json:"mod_revision"`
 	Version uint64      `json:"version"`
 	Lease   kv.LeaseID  `json:"lease,omitempty,string"`
-	TTL     uint64      `json:"ttl,omitempty"` // the full time of the lease, in seconds
+	TTL     uint64      `json:"ttl,omitempty"` // granted lease TTL, in seconds
 }
 
 func newKeyLine(mapName string, e *kv.BackupEntry) keyLine {
@@ -159,7 +159,7 @@ func newKeyLine(mapName string, e *kv.BackupEntry) keyLine {
 	return l
 }
 
-// entry converts the line to an entry. It fails unless the line is a valid key of the map in.
+// entry converts the line to an entry, and verifies that it is a valid key of the map described by in.
 func (l *keyLine) entry(in mapLine) (e kv.BackupEntry, err error) {
 	switch {
 	case l.Type != typeKey || l.Map != in.Map:
@@ -186,6 +186,6 @@ func sumLine(h hash.Hash) string {
 	return `{"type":"` + typeSum + `","sha256":"` + hex.EncodeToString(h.Sum(nil)) + "\"}\n"
 }
 
-// keySource streams the entries of one map, from a backup or from a cluster. It calls take with each entry in the
-// order of the keys, and stops at the first error of take or of its own reading. It can be called only once.
+// keySource streams one map's entries from a backup or a cluster. It calls yield for each entry in key order and stops
+// at the first read or callback error. It may be called only once.
 type keySource func(yield func(kv.BackupEntry) error) error

@@ -13,19 +13,19 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// ErrIncomplete marks the error for a backup that is intact and can be restored, but has [Gaps].
+// ErrIncomplete indicates a backup that is intact and restorable but has [Gaps].
 var ErrIncomplete = errors.New("the backup is incomplete")
 
-// Gaps is what a backup lacks, or may lack.
+// Gaps describes what is or may be missing from a backup.
 type Gaps struct {
 	Missing []Missing `json:"missing,omitempty"`
-	// MayBeOld names the maps that were read from a copy which no primary has confirmed.
+	// MayBeOld lists the maps that were read from a replica without confirmation by a primary.
 	MayBeOld []string `json:"may_be_old,omitempty"`
-	// ByNode names the node that has listed the maps, users and settings, because no monitor did.
+	// ByNode is the node that supplied the map list, users and settings because no monitor did.
 	ByNode string `json:"by_node,omitempty"`
-	// Restarted means that this node knew only its own copies and the users. The settings are the defaults.
+	// Restarted is set if that node knew only its own replicas and the users. The settings are then the defaults.
 	Restarted bool `json:"restarted,omitempty"`
-	// Restoring means that this node knew of a restore of the cluster that was not finished.
+	// Restoring is set if that node knew of an unfinished cluster restore.
 	Restoring bool `json:"restoring,omitempty"`
 }
 
@@ -33,7 +33,7 @@ type Gaps struct {
 type Missing struct {
 	Map    string   `json:"map"`
 	Reason string   `json:"reason"`
-	Users  []string `json:"users,omitempty"` // after a restore: the users of this map, which were left out
+	Users  []string `json:"users,omitempty"` // set by Restore: this map's users, which were skipped
 }
 
 // maxReasonBytes bounds [Missing.Reason].
@@ -43,8 +43,8 @@ func newMissing(name, reason string) Missing {
 	return Missing{Map: name, Reason: protocol.Line(reason, maxReasonBytes)}
 }
 
-// check returns an error with [ErrIncomplete] if the backup is incomplete. Without a monitor an old copy is no error:
-// no primary can take over then, so that copy is the best that the backup can get.
+// check returns an error wrapping [ErrIncomplete] if the backup is incomplete. A stale replica is not an error when no
+// monitor is available: failover is impossible then, so it is the best source there is.
 func (g Gaps) check() error {
 	switch n := len(g.Missing); {
 	case g.Restoring:
@@ -59,7 +59,7 @@ func (g Gaps) check() error {
 	return nil
 }
 
-// discard takes a map out of a restore, because it breaks off in the backup.
+// discard removes a map from the restore because its data in the backup is cut short.
 func (r *restore) discard(ctx context.Context, s *stage) error {
 	if s == r.visible {
 		r.visible = nil
@@ -69,9 +69,9 @@ func (r *restore) discard(ctx context.Context, s *stage) error {
 	return r.endMaps(ctx, wire.EndRestore{Abort: true}, s)
 }
 
-// acceptGaps is called when the whole backup is read. It fails if the one map to restore is missing. A restore of the
-// cluster goes on without the missing maps and their users. It does not create such a map, because applications
-// would take its keys for deleted.
+// acceptGaps runs after the entire backup has been read. A single-map restore fails if its map is missing. A cluster
+// restore skips missing maps and their users. It does not create them empty, because applications would conclude that
+// their keys had been deleted.
 func (r *restore) acceptGaps() error {
 	for i := range r.file.gaps.Missing {
 		m := &r.file.gaps.Missing[i]

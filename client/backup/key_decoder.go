@@ -12,11 +12,11 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// keyDecoder decodes key lines faster than package json, which would take most of the time of a restore.
+// keyDecoder is a fast path for decoding key lines, where encoding/json would dominate the restore time.
 //
-// Package json still defines what a line means. The fast path reads tokens, and handles only lines with the fields
-// and types that the writer produces. It gives up on anything else, and package json then decodes the line or
-// explains what is wrong with it. A fuzz test checks that both give the same results.
+// encoding/json still defines the semantics. The fast path reads tokens and handles only the fields and types that the
+// writer produces. Any other input falls back to encoding/json, which decodes it or reports the error. A fuzz test
+// verifies that the two agree.
 type keyDecoder struct {
 	in     bytes.Reader
 	tokens jsontext.Decoder
@@ -32,12 +32,12 @@ func (k *keyDecoder) decode(line []byte, to *keyLine) error {
 	return json.Unmarshal(line, to)
 }
 
-// decodeFast decodes a line exactly as package json does, or returns an error. An error does not mean that the line
-// is invalid.
+// decodeFast either decodes line exactly as encoding/json would or returns an error. An error does not imply that the
+// line is invalid.
 func (k *keyDecoder) decodeFast(line []byte, to *keyLine) error {
 	*to = keyLine{}
 	k.in.Reset(line)
-	k.tokens.Reset(&k.in, jsontext.AllowDuplicateNames(true)) // As in package json, the last duplicate counts.
+	k.tokens.Reset(&k.in, jsontext.AllowDuplicateNames(true)) // last duplicate wins, as in encoding/json
 	if first, err := k.tokens.ReadToken(); err != nil || first.Kind() != '{' {
 		return errNeedsSlowPath
 	}
@@ -61,8 +61,8 @@ func (k *keyDecoder) decodeFast(line []byte, to *keyLine) error {
 	return nil
 }
 
-// readValue returns the text of the next name or value. A string loses its quotes and escapes. The result points into
-// line where possible, because the decoder's own buffer is valid only until its next call.
+// readValue returns the next name or value, unquoting strings. The result aliases line where possible, because the
+// decoder's buffer is valid only until its next call.
 func (k *keyDecoder) readValue(line []byte) ([]byte, error) {
 	raw, err := k.tokens.ReadValue()
 	end := int(k.tokens.InputOffset())
@@ -77,7 +77,7 @@ func (k *keyDecoder) readValue(line []byte) ([]byte, error) {
 	return jsontext.AppendUnquote(make([]byte, 0, len(raw)), raw)
 }
 
-// set sets the field that has the given name in JSON.
+// set assigns the field with the given JSON name.
 func (l *keyLine) set(name []byte, kind jsontext.Kind, value []byte) (err error) {
 	isString := kind == '"'
 	wantsString := string(name) != "version" && string(name) != "ttl"

@@ -10,10 +10,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// permissionsFor returns the users whose right is for a dropped map with the name of one of the stages, each with the id of
-// the restored map. A right names the id of its map, so without this the user would be locked out. It adds a note for
-// each of them, and for each user whose map has no known name. It removes all these users from r.state.Orphans, so that
-// a later call does not repeat a note.
+// permissionsFor maps each user whose permission refers to a deleted map to the ID of the restored map of the same
+// name. Permissions refer to maps by ID, so these users would otherwise be locked out. It adds a note for each of them
+// and for each user whose map name is unknown, and removes both kinds from r.state.Orphans so that later calls do not
+// repeat the notes.
 func (r *restore) permissionsFor(stages ...*stage) map[string]protocol.MapID {
 	permissions := map[string]protocol.MapID{}
 	for _, user := range slices.Sorted(maps.Keys(r.state.Orphans)) {
@@ -32,8 +32,8 @@ func (r *restore) permissionsFor(stages ...*stage) map[string]protocol.MapID {
 	return permissions
 }
 
-// formerMapOf returns the name of the dropped map of a user, or "". The backup counts only if the monitors have
-// forgotten that name, because the user may have got another map since the backup.
+// formerMapOf returns the name of the user's deleted map, or "". The backup is consulted only if the monitors no longer
+// know the name, because the user may have been reassigned since the backup.
 func (r *restore) formerMapOf(user string) string {
 	if name := r.state.Orphans[user]; name != "" || r.file.Cluster == nil {
 		return name
@@ -46,7 +46,7 @@ func (r *restore) formerMapOf(user string) string {
 	return ""
 }
 
-// regrantPermissions gives a restored map that existed before to the users of a dropped map with its name.
+// regrantPermissions grants the users of a deleted map access to the restored, preexisting map of the same name.
 func (r *restore) regrantPermissions(ctx context.Context, s *stage) error {
 	permissions := r.permissionsFor(s)
 	if len(permissions) == 0 {

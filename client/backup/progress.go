@@ -11,43 +11,43 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// progress is what the runs of one restore of a cluster have done so far.
+// progress records what the successive runs of one cluster restore have completed.
 //
-// Such a restore becomes visible in several steps, because the journals of the maps and the registry share no
-// transaction. If it ends between two steps, the cluster serves, and looks whole. So the restore first creates the
-// hidden map [wire.ProgressMap], and drops it last. While that map exists, the status says that the restore is not
-// finished, and the monitors refuse backups. A field in the registry would need a feature level, and the restore must
-// also work in a cluster whose upgrade is not finished.
+// A cluster restore becomes visible in several steps, because no transaction spans the map journals and the registry.
+// If it is interrupted between steps, the cluster serves requests and appears complete. The restore therefore creates
+// the hidden map [wire.ProgressMap] first and deletes it last. While that map exists, the status reports an unfinished
+// restore and the monitors reject backups. A registry field would require a feature level, and restores must also work
+// before an upgrade is finalized.
 //
-// A later run must not restore a map again, because clients may have written to it since. To note "done" after the swap
-// would leave a gap. So the note comes before the swap, and has the revision that the swap will give the map. The map
-// is restored if it has reached that revision.
+// A later run must not restore a map twice, because clients may have written to it since. Recording completion after
+// the swap would leave a window, so the entry is written before the swap and holds the revision that the swap will
+// produce. The map is restored once it has reached that revision.
 //
-// The zero value has no map, and notes nothing. That is so for the restore of one map without Force, and in a cluster
-// that has no room for one more map.
+// The zero value has no map and records nothing. It is used for an unforced single-map restore, and when the cluster is
+// at its map limit.
 type progress struct {
 	mapID   protocol.MapID
-	entries map[string]progressEntry // by the name of the map; only those of earlier runs
-	// resumed means that an earlier run has created the map. changed means that clients may see a step of this run.
+	entries map[string]progressEntry // by map name; entries of previous runs only
+	// resumed is set if a previous run created the progress map, and changed if this run may be visible to clients.
 	resumed, changed bool
 }
 
-// progressEntry is the value of a key in the progress map. The key is the name of a map that is being restored.
+// progressEntry is a value in the progress map, keyed by the name of the map being restored.
 type progressEntry struct {
 	Map      protocol.MapID `json:"map"`
-	Made     time.Time      `json:"made"`     // of the backup
-	Revision kv.Revision    `json:"revision"` // of the map after the swap; 0 until the stage is full
-	// New means that the restore has created the map, and has not filled its stage yet.
+	Made     time.Time      `json:"made"`     // when the backup was taken
+	Revision kv.Revision    `json:"revision"` // map revision after the swap; 0 until the stage is filled
+	// New is set if the restore created the map and has not filled its stage yet.
 	New bool `json:"new,omitempty"`
-	// Forced means that the restore has Force. Overridden is the epoch of the map's last override before the restore.
+	// Forced is set for a forced restore. Overridden is the epoch of the map's last forced failover before the restore.
 	Forced     bool           `json:"forced,omitempty"`
 	Overridden protocol.Epoch `json:"overridden,omitempty"`
 }
 
-// isEmpty reports whether an earlier run has created the progress map, and has changed nothing else.
+// isEmpty reports whether a previous run created the progress map but changed nothing else.
 func (p progress) isEmpty() bool { return p.resumed && len(p.entries) == 0 }
 
-// wasForced reports whether an earlier run had Force.
+// wasForced reports whether a previous run was forced.
 func (p progress) wasForced() bool {
 	for _, entry := range p.entries {
 		if entry.Forced {
@@ -57,7 +57,7 @@ func (p progress) wasForced() bool {
 	return false
 }
 
-// readProgress reads the entries of earlier runs, if there were any.
+// readProgress loads the entries of previous runs, if any.
 func (r *restore) readProgress(ctx context.Context) error {
 	id := r.state.Progress
 	if id == 0 {
@@ -81,7 +81,7 @@ func (r *restore) readProgress(ctx context.Context) error {
 	return nil
 }
 
-// beginProgress creates the progress map, unless it exists, or the restore needs its place.
+// beginProgress creates the progress map, unless it exists or would leave too few map slots for the restore.
 func (r *restore) beginProgress(ctx context.Context) error {
 	needed := len(r.existing)
 	for _, name := range r.file.Maps {
@@ -90,7 +90,7 @@ func (r *restore) beginProgress(ctx context.Context) error {
 		}
 	}
 	if r.Replace {
-		needed++ // This is the map for the former keys.
+		needed++ // the map for the previous keys
 	}
 	_, taken := r.existing[wire.ProgressMap]
 	if r.progress.resumed || needed >= protocol.MaxMaps || taken {
@@ -103,7 +103,7 @@ func (r *restore) beginProgress(ctx context.Context) error {
 	return err
 }
 
-// recordProgress stores the entry of a map.
+// recordProgress stores a map's progress entry.
 func (r *restore) recordProgress(ctx context.Context, name string, entry progressEntry) error {
 	entry.Made, entry.Forced = r.file.Made, r.Force != nil
 	value, err := json.Marshal(entry)
@@ -126,7 +126,7 @@ func (r *restore) writeProgress(ctx context.Context, op kv.Op) error {
 	return nil
 }
 
-// endProgress drops the progress map. The restore of one map leaves it if earlier runs have begun with other maps.
+// endProgress deletes the progress map. A single-map restore keeps it if previous runs started on other maps.
 func (r *restore) endProgress(ctx context.Context) error {
 	delete(r.progress.entries, r.Map)
 	if r.progress.mapID == 0 || (r.Map != "" && len(r.progress.entries) > 0) {
@@ -135,26 +135,26 @@ func (r *restore) endProgress(ctx context.Context) error {
 	return r.endMaps(ctx, wire.EndRestore{Abort: true}, &stage{mapID: r.progress.mapID})
 }
 
-// wasStaged reports whether an earlier run has filled the stage of an existing map from the same backup.
+// wasStaged reports whether a previous run filled an existing map's stage from the same backup.
 func (r *restore) wasStaged(name string) bool {
 	entry := r.progress.entries[name]
 	id, ok := r.existing[name]
 	return ok && !r.isLost(name) && entry.Revision > 0 && entry.Map == id && entry.Made.Equal(r.file.Made)
 }
 
-// wasCreated reports whether an earlier run has created an existing map, and has not filled its stage. An adoption has
-// then made the map visible.
+// wasCreated reports whether a previous run created an existing map without filling its stage. Such a map was made
+// visible by a registry rebuild.
 func (r *restore) wasCreated(name string) bool {
 	entry := r.progress.entries[name]
 	return entry.New && entry.Map == r.existing[name]
 }
 
-// wasRestored reports whether an earlier run has restored a map that now has the given revision.
+// wasRestored reports whether a previous run restored the map, given its current revision.
 func (r *restore) wasRestored(name string, revision kv.Revision) bool {
 	return r.wasStaged(name) && revision >= r.progress.entries[name].Revision
 }
 
-// finishMap reports whether an earlier run has restored a map. If so, it also moves former keys that are still in the
+// finishMap reports whether a previous run restored the map. If so, it also moves out any previous keys left in the
 // stage.
 func (r *restore) finishMap(ctx context.Context, name string) (restored bool, err error) {
 	if !r.wasStaged(name) {

@@ -13,23 +13,23 @@ import (
 )
 
 const (
-	// standbyTimeout is how long a standby may take for a page. After that, the backup reads from the primary. It also
-	// bounds the question for a copy's revision, and the wait for a primary while no monitor could replace it.
+	// standbyTimeout is the per-page timeout at a standby, after which the backup falls back to the primary. It also
+	// bounds the query for a replica's revision, and the wait for a primary when no monitor is available to replace it.
 	standbyTimeout = 3 * time.Second
-	// failedPrimaryTimeout bounds the wait for a primary that has failed for an earlier map.
+	// failedPrimaryTimeout bounds the wait for a primary that already failed for another map.
 	failedPrimaryTimeout = time.Second
-	// replicaTimeout is how long an unconfirmed copy may take for a page. It is long, because no other source is left.
+	// replicaTimeout is the per-page timeout at an unconfirmed replica. It is long because this is the last resort.
 	replicaTimeout = time.Minute
 )
 
-// sources chooses where one backup reads each map. It tries these in turn:
+// sources selects the replica from which a backup reads each map, in order of preference:
 //
-//  1. A standby in sync, to spare the primary. The primary confirms the first page.
-//  2. The primary. It also continues a map if the standby fails.
-//  3. The copy with the highest revision, if neither gives a first page. It may lack acknowledged writes.
+//  1. An in-sync standby, to offload the primary. The primary confirms the first page.
+//  2. The primary, which also takes over if the standby fails mid-map.
+//  3. The replica with the highest revision, if neither returns a first page. It may be missing acknowledged writes.
 //
-// It remembers the nodes that have failed. To wait for a dead node again for each of 1,000 maps would take hours. It
-// is not safe for concurrent use.
+// Failed nodes are remembered, because timing out on a dead node for each of 1,000 maps would take hours. sources is
+// not safe for concurrent use.
 type sources struct {
 	cluster   Cluster
 	inventory wire.Inventory
@@ -46,7 +46,7 @@ func newSources(c Cluster, inventory wire.Inventory) *sources {
 	}
 }
 
-// confirmed returns a function that reads the newest state of a map, until end is called.
+// confirmed returns a reader for the map's latest state, valid until end is called.
 func (s *sources) confirmed(m wire.MapSource) (_ kv.Read, end func()) {
 	atPrimary, endPrimary := s.primary(m)
 	i := slices.IndexFunc(m.Standbys, func(address string) bool { return !s.failedStandbys[address] })
@@ -70,14 +70,14 @@ func (s *sources) confirmed(m wire.MapSource) (_ kv.Read, end func()) {
 	}, end
 }
 
-// primary returns a function that reads at the primary of a map, until end is called. Only the wait for the first
-// page is ever cut short, because no other copy can continue a map that is begun.
+// primary returns a reader for the map's primary, valid until end is called. Only the first page gets a shortened
+// timeout, because no other replica can continue a partially read map.
 func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
 	primary, end := s.cluster.Primary(m.Map)
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 		var timeout time.Duration
 		switch {
-		case r.At != 0: // This is a later page.
+		case r.At != 0: // not the first page
 		case s.inventory.Restarted:
 			return nil, problem.Errorf(problem.NoPrimary, "%s knows of no primary, and its own replica is unreadable",
 				s.inventory.ByNode)
@@ -102,7 +102,7 @@ func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
 	}, end
 }
 
-// latestReplica returns the node whose copy of a map has the highest revision, or "" if no copy answers.
+// latestReplica returns the node whose replica has the highest revision, or "" if none responds.
 func (s *sources) latestReplica(ctx context.Context, m wire.MapSource) (latest string) {
 	var highest kv.Revision
 	for _, node := range m.Replicas {
@@ -110,12 +110,12 @@ func (s *sources) latestReplica(ctx context.Context, m wire.MapSource) (latest s
 			continue
 		}
 		r := staleRead(node, m.Map)
-		r.Key = "\x00" // Any one key gives the revision.
+		r.Key = "\x00" // any single key yields the revision
 		read, end := s.replicaAt(node, m.Map, standbyTimeout)
 		page, err := read(ctx, &r)
 		end()
 		if err != nil {
-			s.unresponsive[node] = problem.CodeOf(err) == "" // A refusal is only about this map.
+			s.unresponsive[node] = problem.CodeOf(err) == "" // a rejection concerns only this map
 			continue
 		}
 		page.Close()
@@ -126,17 +126,17 @@ func (s *sources) latestReplica(ctx context.Context, m wire.MapSource) (latest s
 	return latest
 }
 
-// staleRead returns the request for the copy of a node as it is.
+// staleRead returns a stale read request for a node's replica.
 func staleRead(node string, id protocol.MapID) kv.RangeRequest {
 	return kv.RangeRequest{Map: id, Source: kv.ForBackup, Consistency: kv.Stale, Node: node}
 }
 
-// replicaAt is connect for the name of a node.
+// replicaAt is like connect, but takes a node name.
 func (s *sources) replicaAt(node string, id protocol.MapID, timeout time.Duration) (_ kv.Read, end func()) {
 	return s.connect(s.inventory.Addresses[node], id, timeout)
 }
 
-// connect returns a function that reads at one address, with a timeout for each page, until end is called.
+// connect returns a reader for one address with a per-page timeout, valid until end is called.
 func (s *sources) connect(address string, id protocol.MapID, timeout time.Duration) (_ kv.Read, end func()) {
 	o := s.cluster.Standby
 	o.Address, o.Map = address, id

@@ -13,28 +13,27 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// stepBytes is about how much one step adds to a stage. It is small, because the writes of clients wait behind each
-// step.
+// stepBytes is the approximate batch size of one step. It is small because client writes queue behind each step.
 const stepBytes = 256 << 10
 
-// stage is the client's handle on the stage of one map. That is the place in the map where a restore collects keys,
-// and which other clients do not see. Each step is a transaction, so it is applied once even across a failover.
+// stage is a handle to a map's staging area, where a restore accumulates keys invisibly to other clients. Each step is
+// a transaction, so it is applied exactly once even across a failover.
 type stage struct {
-	Map       // the result, as far as it is known
+	Map       // result so far
 	cluster   Cluster
 	mapID     protocol.MapID
-	restoreID uint64 // random; it tells the steps of this restore from those of another
-	replace   bool   // the map may have keys
+	restoreID uint64 // random; distinguishes this restore's steps from another's
+	replace   bool   // the map may be non-empty
 }
 
-// send sends one step of the restore to the primary.
+// send sends one restore step to the primary.
 func (s *stage) send(ctx context.Context, primary kv.Service, r kv.Restore) error {
 	r.ID, r.Replace = s.restoreID, s.replace
 	_, err := primary.Txn(ctx, &kv.Txn{Map: s.mapID, Then: []kv.Op{r.Op()}})
 	return err
 }
 
-// step sends a step without data. It connects only for this step, because a restore of 1,000 maps must not keep
+// step sends a step that carries no data. It uses a temporary connection so that a restore of 1,000 maps does not hold
 // connections for all of them.
 func (s *stage) step(ctx context.Context, step kv.Step) error {
 	primary, end := s.cluster.Primary(s.mapID)
@@ -42,8 +41,7 @@ func (s *stage) step(ctx context.Context, step kv.Step) error {
 	return s.send(ctx, primary, kv.Restore{Step: step})
 }
 
-// fill begins an empty stage and sends the entries of all to it. Then it reads them back, and fails if their checksum
-// differs from that of the entries sent.
+// fill starts an empty stage and writes the entries of all to it, then reads them back and compares checksums.
 func (s *stage) fill(ctx context.Context, m mapLine, all keySource) error {
 	primary, end := s.cluster.Primary(s.mapID)
 	defer end()
@@ -70,8 +68,8 @@ func (s *stage) fill(ctx context.Context, m mapLine, all keySource) error {
 	return err
 }
 
-// addKeys sends the entries of all in steps of about stepBytes, and adds them to the digest sent. Each lease gets a
-// new id, so that its former holder cannot renew it.
+// addKeys sends the entries of all in batches of about stepBytes and adds them to sent. Each lease gets a new ID so
+// that its previous holder cannot renew it.
 func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, sent *digest) error {
 	step, size := kv.Restore{Step: kv.StepAdd}, 0
 	flush := func() error {
@@ -79,7 +77,7 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, 
 		step.Entries, size = step.Entries[:0], 0
 		return err
 	}
-	// leases has the new lease for each id in the backup. The id 0 means no lease, and stays 0.
+	// leases maps lease IDs in the backup to new leases. ID 0 means no lease and maps to itself.
 	leases := map[kv.LeaseID]kv.Lease{0: {}}
 	lastID := rand.N(kv.MaxLeaseID / 2)
 	err := all(func(e kv.BackupEntry) error {
@@ -104,13 +102,11 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, 
 	return flush()
 }
 
-// readAhead returns a source that runs all in a goroutine, so that the next keys are read while take waits for the
-// cluster.
+// readAhead returns a source that runs all in a goroutine, prefetching keys while yield waits for the cluster.
 //
-// take is still called in order, on the caller's goroutine. To send two steps at once would be faster, but a failover
-// could change their order. At most three batches are in memory: one being read, one in the channel, and one being
-// taken. The source returns only after all has returned. So after an error of take, it waits for a read that is under
-// way.
+// yield is still called in order on the caller's goroutine. Sending steps concurrently would be faster, but a failover
+// could reorder them. At most three batches are in memory: one being read, one in the channel and one being consumed.
+// The source returns only after all does, so if yield fails it waits for any read in progress.
 func readAhead(all keySource) keySource {
 	return func(yield func(kv.BackupEntry) error) error {
 		batches, stop := make(chan []kv.BackupEntry, 1), make(chan struct{})
@@ -133,7 +129,7 @@ func readAhead(all keySource) keySource {
 	}
 }
 
-// sendBatches sends the entries of all to a channel, in batches of about stepBytes, until stop is closed.
+// sendBatches sends the entries of all to a channel in batches of about stepBytes, until stop is closed.
 func sendBatches(all keySource, to chan<- []kv.BackupEntry, stop <-chan struct{}) error {
 	var batch []kv.BackupEntry
 	size := 0
@@ -164,14 +160,14 @@ func sendBatches(all keySource, to chan<- []kv.BackupEntry, stop <-chan struct{}
 	return err
 }
 
-// digest is the checksum of a sequence of entries.
+// digest computes a checksum over a sequence of entries.
 type digest struct {
 	hash.Hash
 	buffer []byte
 }
 
 func (d *digest) add(e kv.BackupEntry) {
-	e.Mod = 0 // The map assigns a new revision of the last change, so that cannot be compared.
+	e.Mod = 0 // the map assigns a new modification revision, so it cannot be compared
 	d.buffer = kv.AppendBackupEntry(d.buffer[:0], &e)
 	d.Write(d.buffer)
 }

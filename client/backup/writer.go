@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// writer writes a backup in the format that format.go describes. It checks the header, the maps and the entries as a
-// reader does, so that invalid data fails the backup and not the restore.
+// writer produces the backup format described in format.go. It applies the reader's validation to the header, maps and
+// entries, so that invalid data fails the backup rather than the restore.
 type writer struct {
 	out   *bufio.Writer
 	hash  hash.Hash
@@ -33,8 +33,8 @@ func newWriter(to io.Writer, h header) (*writer, error) {
 	return w, w.writeSum()
 }
 
-// writeMap writes a map line and the entries of all, each followed by a sum. It writes no line that is invalid, so
-// writeMissing can follow any error but one of the output.
+// writeMap writes a map line and the entries of all, with a sum after each of the two. It never writes an invalid line,
+// so writeMissing may be called after any error other than an output error.
 func (w *writer) writeMap(m mapLine, all keySource) error {
 	m.Type = typeMap
 	if err := m.check(); err != nil {
@@ -50,7 +50,7 @@ func (w *writer) writeMap(m mapLine, all keySource) error {
 	err := all(func(e kv.BackupEntry) error {
 		n++
 		if n > m.Keys {
-			return nil // This is reported below.
+			return nil // reported below
 		}
 		if err := e.Check(m.Revision); err != nil {
 			return err
@@ -66,7 +66,7 @@ func (w *writer) writeMap(m mapLine, all keySource) error {
 	return w.writeSum()
 }
 
-// writeMissing ends a map that could not be saved. If the output has failed before, it returns that error again.
+// writeMissing terminates a map that could not be saved. A previous output error is returned again.
 func (w *writer) writeMissing(m Missing) error {
 	if err := w.lines.Encode(missingLine{Type: typeMissing, Map: m.Map, Reason: m.Reason}); err != nil {
 		return err

@@ -7,6 +7,6 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// WriteStatus writes the default output of understudy status. It lets tests of whole clusters, which cannot import the
-// client's internal packages, compare that output with the result of [Assess].
+// WriteStatus writes the default output of understudy status. It lets cluster tests, which cannot import the client's
+// internal packages, compare that output with the result of [Assess].
 func WriteStatus(w io.Writer, c wire.Cluster) error { return show.ShortStatus(w, c) }

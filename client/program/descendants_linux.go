@@ -12,14 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// killInterval is the time between two rounds of SIGKILL. One round is not enough, because a process may fork during
+// killInterval is the interval between rounds of SIGKILL. One round is not enough, because a process may fork during
 // it.
 const killInterval = 20 * time.Millisecond
 
-// becomeSubreaper makes this process the new parent of each descendant whose own parent ends. It fails if /proc
-// cannot be used to find the descendants.
+// becomeSubreaper makes this process adopt its orphaned descendants. It fails if /proc cannot be used to find them.
 func becomeSubreaper() error {
-	// If /proc belongs to another PID namespace, its process ids would name the wrong processes here.
+	// If /proc belongs to another PID namespace, its PIDs would refer to the wrong processes here.
 	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
 		return errors.New("cannot track the command's processes: mount /proc for this PID namespace")
 	}
@@ -32,7 +31,7 @@ func becomeSubreaper() error {
 // signalDescendants sends a signal to all descendants of this process, parents first.
 func signalDescendants(s syscall.Signal) {
 	children := map[int][]int{}
-	entries, _ := os.ReadDir("/proc") // After an error, signal at least the processes that were listed.
+	entries, _ := os.ReadDir("/proc") // on error, still signal the processes that were listed
 	for _, e := range entries {
 		if pid, err := strconv.Atoi(e.Name()); err == nil {
 			parent := parentOf(pid)
@@ -42,12 +41,12 @@ func signalDescendants(s syscall.Signal) {
 	queue := children[os.Getpid()]
 	for len(queue) > 0 {
 		pid := queue[0]
-		_ = syscall.Kill(pid, s) // The process may have ended meanwhile.
+		_ = syscall.Kill(pid, s) // the process may already have exited
 		queue = append(queue[1:], children[pid]...)
 	}
 }
 
-// parentOf returns the id of a process's parent, or 0 if the process has ended.
+// parentOf returns the parent PID of a process, or 0 if it has exited.
 func parentOf(pid int) int {
 	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	// The line is "PID (NAME) STATE PARENT ...", and NAME may contain spaces and parentheses.
@@ -59,7 +58,7 @@ func parentOf(pid int) int {
 	return parent
 }
 
-// reapChildren calls ended for each child that has exited, and reports whether any child is left. It does not block.
+// reapChildren calls ended for each exited child and reports whether any children remain. It does not block.
 func reapChildren(ended func(pid int, status syscall.WaitStatus)) (left bool) {
 	for {
 		var status syscall.WaitStatus
@@ -74,7 +73,7 @@ func reapChildren(ended func(pid int, status syscall.WaitStatus)) (left bool) {
 	}
 }
 
-// killDescendants kills the descendants of a subreaper, and returns when none is left.
+// killDescendants kills a subreaper's descendants and returns once none remain.
 func killDescendants() {
 	for reapChildren(func(int, syscall.WaitStatus) {}) {
 		signalDescendants(syscall.SIGKILL)

@@ -1,10 +1,10 @@
-// Package program runs a command whose processes must not outlive a deadline or their caller. The client uses it for
-// lock and node on-role. It works only on Linux.
+// Package program runs a command whose processes must not outlive a deadline or their caller. It is used by lock and
+// node on-role, and works only on Linux.
 //
-// [Command.Start] starts the command and returns a [Run]. Between the caller and the command stands a keeper, which
-// is a second process of the caller's executable. So the caller's main function must check [IsShim] first.
+// [Command.Start] starts the command and returns a [Run]. The command is supervised by a shim, a second instance of the
+// caller's executable, so the caller's main function must check [IsShim] first.
 //
-// Read shim_linux.go first: it explains why the keeper is needed. start_linux.go is the caller's side.
+// Start with shim_linux.go, which explains why the shim is needed. start_linux.go is the caller's side.
 package program
 
 import (
@@ -20,48 +20,47 @@ import (
 	"time"
 )
 
-// GracePeriod is the time between SIGTERM and SIGKILL for processes that are left when the command or its
-// caller has ended.
+// GracePeriod is the delay between SIGTERM and SIGKILL for processes that remain after the command or its caller exits.
 const GracePeriod = 2 * time.Second
 
-// These exit codes have the same meaning as in a shell.
+// Exit codes with the same meaning as in a shell.
 const (
 	ExitCannotRun = 126
 	ExitNotFound  = 127
-	exitSignal    = 128 // plus the number of the signal that ended the command
+	exitSignal    = 128 // plus the number of the terminating signal
 )
 
 var errUnsupported = errors.New("requires Linux: other systems cannot track and terminate all of a command's processes")
 
-// Run is a command that was started. Its methods may be called concurrently, also after the command has ended.
+// Run is a started command. Its methods are safe for concurrent use, even after the command has exited.
 type Run interface {
 	// Terminate sends SIGTERM to all processes of the command. Only the first call has an effect.
 	Terminate()
-	// KillAt replaces the deadline, at which all processes of the command get SIGKILL. Once the keeper has begun to
-	// end the processes on its own, the deadline can only become earlier.
+	// KillAt sets the deadline at which all the command's processes get SIGKILL. Once the shim has started terminating
+	// them on its own, the deadline can only move earlier.
 	KillAt(deadline time.Time)
-	// Done delivers the exit code of the command's first process once, after all processes have ended. With
-	// [Command.Detach], processes that are left may still be running.
+	// Done delivers the main process's exit code once, after all processes have exited. With [Command.Detach], other
+	// processes may still be running.
 	Done() <-chan int
 }
 
-// Start starts a command whose processes get SIGKILL at the deadline. env has additional environment variables, each
-// as NAME=value. [Command.Start] is the real implementation. Tests in virtual time have their own.
+// Start starts a command whose processes get SIGKILL at deadline. env lists additional environment variables as
+// NAME=value. [Command.Start] is the real implementation; tests that use virtual time supply their own.
 type Start func(deadline time.Time, env ...string) (Run, error)
 
 // Command describes a program to run, with its arguments and streams.
 type Command struct {
-	Args                  []string // Args[0] is the program, which is looked up in PATH.
-	Stdin, Stdout, Stderr *os.File // nil means /dev/null.
-	// Signals are passed on to the command's first process.
+	Args                  []string // Args[0] is looked up in PATH
+	Stdin, Stdout, Stderr *os.File // nil means /dev/null
+	// Signals are forwarded to the command's main process.
 	Signals <-chan os.Signal
-	// Detach spares the processes that are left when the command ends by itself, such as a server that it has
-	// started. Without Detach they are ended.
+	// Detach leaves background processes, such as a server, running when the command exits on its own. By default they
+	// are terminated.
 	Detach bool
 }
 
-// ForwardedSignals returns the signals that a caller should pass on to the command. It leaves out those that the
-// caller ignores, as under nohup, so that the command ignores them too.
+// ForwardedSignals returns the signals that a caller should forward to the command. Signals that the caller ignores, as
+// under nohup, are omitted so that the command ignores them too.
 func ForwardedSignals() []os.Signal {
 	all := []os.Signal{
 		syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2,
@@ -69,7 +68,7 @@ func ForwardedSignals() []os.Signal {
 	return slices.DeleteFunc(all, signal.Ignored)
 }
 
-// ExitError is an error for which the caller should exit with a certain code.
+// ExitError is an error that carries the exit code for the caller's process.
 type ExitError struct {
 	Code int
 	// Reason is the message for the user. It is empty if Code is the command's own exit code.
@@ -99,9 +98,9 @@ func (c Command) Check() error {
 		"it must be a file executable by this user", c.Args[0], errors.Unwrap(err))}
 }
 
-// shimName is os.Args[0] of a keeper.
+// shimName is the shim's os.Args[0].
 const shimName = "understudy-keeper"
 
-// IsShim reports whether a process with these arguments was started as a keeper. Its main function
-// must then exit with the result of [ShimMain].
+// IsShim reports whether a process with these arguments was started as a shim. If so, its main function must exit with
+// the result of [ShimMain].
 func IsShim(args []string) bool { return args[0] == shimName }

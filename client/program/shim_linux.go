@@ -17,18 +17,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// clockCheckInterval bounds each wait of the keeper. Go's timers stand still while the machine is suspended, so one
+// clockCheckInterval bounds each wait in the shim. Go timers do not advance while the machine is suspended, so a single
 // long timer would miss the deadline.
 const clockCheckInterval = 100 * time.Millisecond
 
-// controlFD is the keeper's file descriptor of the socket to the caller.
+// controlFD is the shim's file descriptor for the control socket.
 const controlFD = 3
 
-// The caller sends orders through the socket. Each is a line with one of these words and a number.
+// Control messages from the caller. Each is a line containing one of these words and a number.
 const (
-	msgKillAt    = "kill-at"   // Replace the deadline. The number is an [uptime] in nanoseconds.
-	msgTerminate = "terminate" // Send SIGTERM to all processes. The number is ignored.
-	msgSignal    = "signal"    // Send the signal with this number to the command's first process.
+	msgKillAt    = "kill-at"   // set the deadline; the number is an [uptime] in nanoseconds
+	msgTerminate = "terminate" // send SIGTERM to all processes; the number is ignored
+	msgSignal    = "signal"    // send the numbered signal to the command's main process
 )
 
 type message struct {
@@ -36,62 +36,60 @@ type message struct {
 	number int64
 }
 
-// shim is the state of the process that stands between the caller and the command:
+// shim holds the state of the supervisor process between the caller and the command:
 //
-//	caller (understudy lock) ── orders ──▶ keeper ──▶ command's first process ──▶ its descendants
+//	caller (understudy lock) ── control socket ──▶ shim ──▶ command's main process ──▶ its descendants
 //
-// The problem: a command that runs under a lock must be gone before the lock's lease ends, or two machines run it at
-// once. That must hold for every process that the command has started, whatever happens to the caller.
+// A command that runs under a lock must exit before the lease expires, or it could run on two machines concurrently.
+// This must hold for every process the command has started, whatever happens to the caller.
 //
-// The invariant: the keeper always has a deadline, at which it sends SIGKILL to all its descendants until none is
-// left. The caller can postpone the deadline, but need not do anything to enforce it. The keeper exits only when it
-// has no descendant left, and writes one byte to the caller first. That byte proves that the command is gone. There is
-// one exception: with detach, if the first process ends before any SIGTERM, the keeper exits and leaves the others
-// running.
+// The invariant is that the shim always has a deadline, at which it sends SIGKILL to its descendants until none remain.
+// The caller can extend the deadline but plays no part in enforcing it. The shim exits only when it has no descendants,
+// and first writes one byte to the caller as proof that the command is gone. The exception is detach mode: if the main
+// process exits before any SIGTERM, the shim exits and leaves the others running.
 //
-// The simpler ways fail. A timer in the caller does not fire if the caller is killed or stopped, as by Ctrl-Z.
-// Pdeathsig alone reaches only the first process, and does nothing for a stopped caller. A signal to a process group
-// misses daemons, which call setsid. So the keeper is a process of its own, outside the caller's process group. It is
-// also a subreaper: orphans become its children instead of init's, and it finds them all in /proc.
+// Simpler approaches fail. A timer in the caller does not fire if the caller is killed or suspended, as by Ctrl-Z.
+// Pdeathsig reaches only the main process and does nothing for a suspended caller. Signaling the process group misses
+// daemons, which call setsid. The shim is therefore a separate process outside the caller's process group. It is also a
+// subreaper, so orphans are reparented to it rather than to init, and it can find them all in /proc.
 //
-// If the first process ends by itself or the caller dies, the remaining processes get SIGTERM, and SIGKILL after at
-// most [GracePeriod]. If the caller has ordered the SIGTERM, only the caller's deadline applies. The keeper notices
-// the caller's death when the socket closes. If the keeper itself dies, Pdeathsig kills the first process. Without
-// detach the caller is a subreaper too, and kills the rest. The keeper cannot end processes of other users, or those
-// that a daemon starts on the command's behalf.
+// If the main process exits or the caller dies, the remaining processes get SIGTERM, then SIGKILL within [GracePeriod].
+// If the caller requested the SIGTERM, only the caller's deadline applies. The shim detects the caller's death by the
+// socket closing. If the shim itself dies, Pdeathsig kills the main process and, unless detached, the caller, also a
+// subreaper, kills the rest. The shim cannot kill other users' processes, or those that a daemon starts on the
+// command's behalf.
 //
-// There are no locks. The main goroutine owns this struct, and is the only one that reaps children and sends signals.
-// So commandPID cannot be reused for another process while it is set. A second goroutine only reads orders from the
-// socket into a channel.
+// There are no locks. The main goroutine owns this struct and alone reaps children and sends signals, so commandPID
+// cannot be recycled while it is set. A second goroutine only reads control messages into a channel.
 //
-// "The command lock" in docs/reference.md has the user's view.
+// See "The command lock" in docs/reference.md for the user-facing behavior.
 type shim struct {
-	commandPID    int           // the command's first process; 0 once it is reaped
-	exitCode      int           // of the first process, once it is reaped
+	commandPID    int           // the command's main process; 0 once reaped
+	exitCode      int           // exit code of the main process, once reaped
 	deadline      time.Duration // the uptime at which all processes get SIGKILL
-	deadlineFinal bool          // an order can no longer postpone the deadline
-	detach        bool          // exit with the first process, and leave the others running
+	deadlineFinal bool          // the deadline can no longer be extended
+	detach        bool          // exit with the main process, leaving the others running
 	terminated    bool          // SIGTERM has been sent
 }
 
-// ShimMain is the main function of a keeper. It returns the exit code of the command.
+// ShimMain is the shim's main function. It returns the command's exit code.
 func ShimMain(args []string) int {
 	caller := os.NewFile(controlFD, "control")
 	code := runShim(args, caller)
-	// One byte tells the caller that the work is done. The exit code cannot, because the runtime exits with 2 at a
-	// fatal error, and so may a command. The write is not deferred, because a panic must not send the byte. It fails
-	// only if the caller is gone.
+	// One byte tells the caller that the shim finished. The exit code cannot, because both a fatal runtime error and
+	// the command may yield 2. The write is not deferred, since a panic must not send it. It fails only if the caller
+	// is gone.
 	_, _ = caller.Write([]byte{0})
 	return code
 }
 
-// runShim starts the command, and supervises it until no process is left to wait for. It returns the exit code.
+// runShim starts the command, supervises it until no processes remain to wait for, and returns its exit code.
 func runShim(args []string, caller io.Reader) int {
-	// The kernel sends Pdeathsig when the thread that started the command ends, so that thread must stay.
+	// The kernel sends Pdeathsig when the thread that started the command exits, so that thread must stay alive.
 	runtime.LockOSThread()
 	childEnded := make(chan os.Signal, 1)
 	signal.Notify(childEnded, syscall.SIGCHLD)
-	// The keeper must survive these signals. It catches and drops them, because the command would inherit
+	// The shim must survive these signals. It catches and discards them because the command would inherit
 	// signal.Ignore.
 	signal.Notify(make(chan os.Signal, 1), ForwardedSignals()...)
 
@@ -101,7 +99,7 @@ func runShim(args []string, caller io.Reader) int {
 		return ExitCannotRun
 	}
 	control := make(chan message)
-	go readMessages(caller, control) // This goroutine ends with the process.
+	go readMessages(caller, control) // runs until the process exits
 	for s.reap() {
 		wait := min(s.deadline-uptime(), clockCheckInterval)
 		if wait <= 0 {
@@ -116,7 +114,7 @@ func runShim(args []string, caller io.Reader) int {
 		case msg, open := <-control:
 			if open {
 				s.apply(msg)
-			} else { // The caller has died.
+			} else { // the caller died
 				control = nil
 				s.beginGracePeriod()
 			}
@@ -125,13 +123,13 @@ func runShim(args []string, caller io.Reader) int {
 	return s.exitCode
 }
 
-// startCommand starts the command's first process. args are those that [Command.Start] has written: the deadline,
-// "true" or "false" for detach, and then the command.
+// startCommand starts the command's main process. args come from [Command.Start]: the deadline, "true" or "false" for
+// detach, and the command.
 func startCommand(args []string) (*shim, error) {
 	if len(args) < 3 {
 		return nil, errors.New(shimName + " is internal to lock and node on-role")
 	}
-	deadline, _ := strconv.ParseInt(args[0], 10, 64) // A text that is no number gives 0, which has passed.
+	deadline, _ := strconv.ParseInt(args[0], 10, 64) // a parse error yields 0, which is in the past
 	if time.Duration(deadline) <= uptime() {
 		return nil, fmt.Errorf("%s was not started: deadline already passed", args[2])
 	}
@@ -142,9 +140,9 @@ func startCommand(args []string) (*shim, error) {
 	cmd := exec.CommandContext(context.Background(), args[2], args[3:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	// The command runs in the caller's process group, so that it can use the terminal. The keeper leaves that group,
-	// because it must go on when the group is stopped or killed. The id 0 stands for a group outside this PID
-	// namespace. The command could not join such a group, so the keeper stays in it.
+	// The command runs in the caller's process group so that it can use the terminal. The shim leaves that group
+	// because it must keep running when the group is stopped or killed. ID 0 denotes a group outside this PID
+	// namespace, which the command could not join, so in that case the shim stays in it.
 	group := syscall.Getpgrp()
 	if group != 0 && syscall.Setpgid(0, 0) == nil {
 		cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Pgid = true, group
@@ -160,8 +158,7 @@ func startCommand(args []string) (*shim, error) {
 	return &shim{commandPID: cmd.Process.Pid, deadline: time.Duration(deadline), detach: args[1] == "true"}, nil
 }
 
-// readMessages passes the caller's orders to the channel, and closes the channel when the socket closes or a line is
-// malformed.
+// readMessages forwards the caller's messages to the channel, and closes it on EOF or a malformed line.
 func readMessages(caller io.Reader, control chan<- message) {
 	defer close(control)
 	in := bufio.NewReader(caller)
@@ -174,7 +171,7 @@ func readMessages(caller io.Reader, control chan<- message) {
 	}
 }
 
-// apply carries out an order of the caller.
+// apply executes a control message.
 func (s *shim) apply(msg message) {
 	switch at := time.Duration(msg.number); {
 	case msg.word == msgKillAt && (!s.deadlineFinal || at < s.deadline):
@@ -182,13 +179,13 @@ func (s *shim) apply(msg message) {
 	case msg.word == msgTerminate:
 		s.terminate()
 	case msg.word == msgSignal && s.commandPID != 0:
-		// The process is not reaped yet, so its id cannot belong to another one.
+		// The process has not been reaped, so its PID cannot have been reused.
 		_ = syscall.Kill(s.commandPID, syscall.Signal(msg.number))
 	}
 }
 
-// reap collects the children that have exited, and reports whether the keeper must go on waiting. If the first
-// process has ended by itself and left others, reap begins to end them.
+// reap collects exited children and reports whether the shim must keep waiting. If the main process exited on its own
+// and left others behind, reap starts terminating them.
 func (s *shim) reap() bool {
 	left := reapChildren(func(pid int, status syscall.WaitStatus) {
 		if pid == s.commandPID {
@@ -204,7 +201,7 @@ func (s *shim) reap() bool {
 	return true
 }
 
-// terminate sends SIGTERM to all processes, once. From then on the keeper waits for all of them, even with detach.
+// terminate sends SIGTERM to all processes, at most once. The shim then waits for all of them, even in detach mode.
 func (s *shim) terminate() {
 	if !s.terminated {
 		s.terminated = true
@@ -213,7 +210,7 @@ func (s *shim) terminate() {
 	}
 }
 
-// beginGracePeriod terminates all processes, and leaves them at most [GracePeriod] until SIGKILL.
+// beginGracePeriod terminates all processes and schedules SIGKILL within [GracePeriod].
 func (s *shim) beginGracePeriod() {
 	s.deadline = min(s.deadline, uptime()+GracePeriod)
 	s.deadlineFinal = true
@@ -228,10 +225,10 @@ func exitCode(status syscall.WaitStatus) int {
 	return status.ExitStatus()
 }
 
-// uptime reads the clock for deadlines, which the caller and the keeper have in common. Unlike the monotonic clock of
-// package time, it goes on while the machine is suspended, as the lease does on another machine.
+// uptime reads the deadline clock shared by the caller and the shim. Unlike Go's monotonic clock, it advances while the
+// machine is suspended, as does the lease on the remote machine.
 func uptime() time.Duration {
 	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // Every kernel that Go runs on has this clock.
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // supported by every kernel that Go runs on
 	return time.Duration(now.Nano())
 }

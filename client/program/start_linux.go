@@ -13,24 +13,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sendTimeout bounds the sending of an order. The socket fills up only if the keeper is stopped.
+// sendTimeout bounds the write of a control message. The socket fills up only if the shim is suspended.
 const sendTimeout = time.Second
 
-// uptimeAt converts a time to nanoseconds of [uptime]. It reads the uptime before the other clock. If the process is
-// paused between the two readings, the deadline then becomes earlier and not later.
+// uptimeAt converts t to [uptime] nanoseconds. It reads the uptime first, so that a pause between the two clock
+// readings makes the deadline earlier rather than later.
 func uptimeAt(t time.Time) int64 { return int64(uptime() + min(time.Until(t), math.MaxInt64/2)) }
 
-// shimRun implements [Run]. It is the caller's end of the socket to a [shim].
+// shimRun implements [Run]. It holds the caller's end of the control socket to a [shim].
 type shimRun struct {
 	control *os.File
 	done    chan int
 }
 
-// Start starts a keeper, which starts the command. See the type [Start] for the parameters. If the keeper cannot
-// start the command, the run ends with [ExitCannotRun].
+// Start starts a shim, which starts the command. See the type [Start] for the parameters. If the shim cannot start the
+// command, the run exits with [ExitCannotRun].
 //
-// Without Detach, the calling process becomes a subreaper for good. If the keeper dies, the caller kills all its own
-// descendants, including those that do not belong to the command.
+// Unless Detach is set, the calling process permanently becomes a subreaper. If the shim dies, the caller kills all its
+// own descendants, including those unrelated to the command.
 func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 	if !c.Detach {
 		if err := becomeSubreaper(); err != nil {
@@ -44,12 +44,12 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 	shimEnd := os.NewFile(uintptr(ends[0]), "control")
 	defer shimEnd.Close()
 	control := os.NewFile(uintptr(ends[1]), "control")
-	// This path is valid even after an upgrade has replaced the executable.
+	// This path stays valid even if an upgrade replaces the executable.
 	shim := exec.CommandContext(context.Background(), "/proc/self/exe")
 	shim.Args = []string{shimName, strconv.FormatInt(uptimeAt(deadline), 10), strconv.FormatBool(c.Detach)}
 	shim.Args = append(shim.Args, c.Args...)
 	shim.Env = append(os.Environ(), env...)
-	shim.ExtraFiles = []*os.File{shimEnd} // The keeper finds it at controlFD.
+	shim.ExtraFiles = []*os.File{shimEnd} // becomes controlFD
 	if c.Stdin != nil {
 		shim.Stdin = c.Stdin
 	}
@@ -64,17 +64,17 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
 	k := &shimRun{control: control, done: make(chan int, 1)}
-	go k.wait(shim, c) // Its last step is to deliver the exit code to Done.
+	go k.wait(shim, c) // exits after delivering the exit code to Done
 	return k, nil
 }
 
-// wait passes signals on until the keeper has ended, and then delivers the exit code. If the keeper died before its
-// work was done, wait reports the command as killed. Without Detach it first kills the processes that are left.
+// wait forwards signals until the shim exits, then delivers the exit code. If the shim died prematurely, wait reports
+// the command as killed and, unless Detach is set, first kills the remaining processes.
 func (k *shimRun) wait(shim *exec.Cmd, c Command) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		_ = shim.Wait() // ProcessState has the outcome.
+		_ = shim.Wait() // the outcome is in ProcessState
 	}()
 	for {
 		select {
@@ -84,12 +84,12 @@ func (k *shimRun) wait(shim *exec.Cmd, c Command) {
 			}
 		case <-ended:
 			code := shim.ProcessState.ExitCode()
-			// A keeper that has finished has sent one byte. Its end is closed now, so this read does not block.
+			// A shim that finished normally has sent one byte. Its end is now closed, so this read cannot block.
 			n, _ := k.control.Read(make([]byte, 1))
 			if n == 0 || code < 0 {
 				code = exitSignal + int(syscall.SIGKILL)
-				// This is not done after a normal end. The caller may have inherited other children from a shell,
-				// such as the reader of its output.
+				// Not done after a normal exit, because the caller may have inherited other children from a shell, such
+				// as the reader of its output.
 				if !c.Detach {
 					killDescendants()
 				}
@@ -101,8 +101,8 @@ func (k *shimRun) wait(shim *exec.Cmd, c Command) {
 	}
 }
 
-// fromTerminal reports whether a signal probably comes from a key such as Ctrl-C. The terminal has then sent it to
-// the command too. It must not be passed on, because many programs exit without cleaning up at a second one.
+// fromTerminal reports whether a signal probably came from the keyboard, as with Ctrl-C. The terminal has then already
+// sent it to the command. It must not be forwarded, because many programs skip their cleanup on a second signal.
 func fromTerminal(s syscall.Signal) bool {
 	if s != syscall.SIGINT && s != syscall.SIGQUIT {
 		return false
@@ -116,8 +116,8 @@ func fromTerminal(s syscall.Signal) bool {
 	return err == nil && int(foreground) == syscall.Getpgrp()
 }
 
-// send sends an order to the keeper. It ignores errors: a keeper that misses an order has ended, or still enforces
-// its previous deadline.
+// send sends a control message. Errors are ignored: a shim that misses one has either exited or still enforces its
+// previous deadline.
 func (k *shimRun) send(word string, number int64) {
 	_ = k.control.SetWriteDeadline(time.Now().Add(sendTimeout))
 	_, _ = fmt.Fprintln(k.control, word, number)

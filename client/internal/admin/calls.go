@@ -16,9 +16,9 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// Cluster reads the cluster's status. A monitor that knows no leader may be isolated or removed, and its status may
-// be old. So may that of a node that reaches no monitor. In these cases Cluster asks each address once, and prefers a
-// status that names a leader.
+// Cluster fetches the cluster status. The status may be stale if it comes from a monitor with no leader, which may be
+// isolated or removed, or from a node that cannot reach a monitor. In that case Cluster queries each address once and
+// prefers a status that reports a leader.
 func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 	view, err := read[wire.Cluster](ctx, c, wire.PathCluster)
 	if err != nil || view.Leader != "" {
@@ -36,8 +36,8 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 	return view, nil
 }
 
-// CheckRead returns nil if a read of the default map succeeds now through one of the addresses. It asks each once,
-// and otherwise returns the error of the last.
+// CheckRead tries a read of the default map once through each address. It returns nil on the first success, and
+// otherwise the last error.
 func (c *Client) CheckRead(ctx context.Context) (err error) {
 	for i, address := range c.monitors {
 		var response *Response
@@ -58,16 +58,16 @@ func (c *Client) CheckRead(ctx context.Context) (err error) {
 	return err
 }
 
-// Readiness is what a node or a monitor says about itself.
+// Readiness is the self-reported state of a node or monitor.
 type Readiness struct {
 	Name   string // empty for a monitor
-	Reason string // why it is not ready, or why the monitors refuse it; empty if neither is so
+	Reason string // why it is not ready or is rejected by the monitors; empty otherwise
 	// Rejection is the error code with which the monitors reject a node. Nodes of 0.2.0 omit it.
 	Rejection problem.Code
 }
 
-// Readiness asks the first process that answers whether it is ready. It asks each address once, and returns an
-// [UnreachableError] if none answers.
+// Readiness returns the readiness of the first process that responds. It tries each address once and returns an
+// [UnreachableError] if all fail.
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 	var last error
 	for i := range c.monitors {
@@ -80,7 +80,7 @@ func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 	return Readiness{}, &UnreachableError{Monitors: c.monitors, Cause: last, advice: c.advice}
 }
 
-// decodeReadiness decodes the answer of /readyz. A node answers with JSON, and a monitor with plain text.
+// decodeReadiness decodes a /readyz response, which is JSON from a node and plain text from a monitor.
 func decodeReadiness(response *Response) (Readiness, error) {
 	if json.Valid(response.Body) {
 		return Decode[Readiness](response)
@@ -89,17 +89,17 @@ func decodeReadiness(response *Response) (Readiness, error) {
 	return Readiness{Reason: strings.TrimSpace(reason)}, nil
 }
 
-// Maps reads the status of all maps that the user may read.
+// Maps fetches the status of all maps that the user may read.
 func (c *Client) Maps(ctx context.Context) ([]wire.MapStatus, error) {
 	return read[[]wire.MapStatus](ctx, c, wire.PathMaps)
 }
 
-// Map reads the status of one map. An empty name is the default map.
+// Map fetches the status of one map. An empty name selects the default map.
 func (c *Client) Map(ctx context.Context, name string) (wire.MapStatus, error) {
 	return read[wire.MapStatus](ctx, c, wire.PathMaps+"/"+url.PathEscape(cmp.Or(name, protocol.DefaultMapName)))
 }
 
-// Settings reads the cluster's settings.
+// Settings fetches the cluster settings.
 func (c *Client) Settings(ctx context.Context) ([]protocol.Setting, error) {
 	view, err := c.Cluster(ctx)
 	switch {
@@ -111,40 +111,41 @@ func (c *Client) Settings(ctx context.Context) ([]protocol.Setting, error) {
 	return view.Settings.List(), nil
 }
 
-// Users reads all users.
+// Users fetches all users.
 func (c *Client) Users(ctx context.Context) (wire.Users, error) {
 	return read[wire.Users](ctx, c, wire.PathUsers)
 }
 
-// History reads the cluster's history.
+// History fetches the event history.
 func (c *Client) History(ctx context.Context) (registry.History, error) {
 	return read[registry.History](ctx, c, "/v1/history")
 }
 
-// UIStatus reads what the page shows. Only that has the time that clients waited in each change of a primary.
+// UIStatus fetches the web UI's status, the only source for how long clients waited during each primary change.
 func (c *Client) UIStatus(ctx context.Context) (webui.View, error) {
 	return read[webui.View](ctx, c, webui.PathView)
 }
 
-// Explain reads which nodes could take over, and why others could not.
+// Explain fetches which nodes are eligible for promotion, and why the others are not.
 func (c *Client) Explain(ctx context.Context) (wire.Explain, error) {
 	return read[wire.Explain](ctx, c, "/v1/explain")
 }
 
-// Evidence reads the nodes' last reports to the leading monitor.
+// Evidence fetches the nodes' latest reports to the leader.
 func (c *Client) Evidence(ctx context.Context) (wire.Evidence, error) {
 	return read[wire.Evidence](ctx, c, wire.PathRebuild)
 }
 
-// AdmitReplacement states that the old process of a node is stopped for good. The monitors then register the process that
-// waits for its name with another data directory. They refuse if none waits, or if the old process is not down.
+// AdmitReplacement confirms that a node's old process is permanently stopped, so that the monitors register the
+// replacement node waiting under its name. They reject the request if no replacement is waiting or the old process is
+// not down.
 func (c *Client) AdmitReplacement(ctx context.Context, node string) (wire.Moved, error) {
 	path := "/v1/nodes/" + url.PathEscape(node) + "/moved?primary_is_stopped=true"
 	return Send[wire.Moved](ctx, c, http.MethodPost, path, nil)
 }
 
-// Send sends an order with message as its JSON body, and decodes the answer. A nil message gives no body. The caller
-// must have escaped the path. [Client.Do] describes the errors.
+// Send sends an admin request with message, if non-nil, as its JSON body, and decodes the response. path must already
+// be escaped. See [Client.Do] for the errors.
 func Send[T any](ctx context.Context, c *Client, method, path string, message any) (response T, err error) {
 	req := Request{Method: method, Path: path}
 	if message != nil {
@@ -170,7 +171,7 @@ func read[T any](ctx context.Context, c *Client, path string) (T, error) {
 	return Decode[T](response)
 }
 
-// Decode returns the JSON value in the body of an answer.
+// Decode decodes a JSON response body.
 func Decode[T any](response *Response) (v T, err error) {
 	if err := json.Unmarshal(response.Body, &v); err != nil {
 		return v, fmt.Errorf("invalid JSON in response (is this a monitor of the same release?): %w", err)

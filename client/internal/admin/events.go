@@ -13,18 +13,17 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Event is a change of the primary, or a new event of the history. Exactly one of the fields is
-// set.
+// Event is a primary change or a new history event. Exactly one field is set.
 type Event struct {
 	Primary *wire.PrimaryEvent     `json:"primary,omitempty"`
 	History *registry.HistoryEvent `json:"history,omitempty"`
 }
 
-// Events calls handle with the primary of each map, and then with each new event, until ctx ends or handle returns an
-// error. If a monitor stops sending, it continues at the next monitor. The error is an [UnreachableError] if no
-// monitor answers within the timeout.
+// Events calls handle with each map's primary and then with each new event, until ctx is done or handle fails. If a
+// monitor stops sending, it switches to the next one. It returns an [UnreachableError] if no monitor responds within
+// the timeout.
 func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
-	// After an error of OnEvent, the stream would go on at the next monitor. OnLost returns fatalErr to end it instead.
+	// An OnEvent error would only make the stream reconnect to the next monitor, so OnLost returns fatalErr to stop it.
 	var fatalErr error
 	lastReceived := time.Now()
 	primaries := map[protocol.MapID]wire.PrimaryEvent{}
@@ -37,7 +36,7 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 			return fatalErr
 		}
 		if p := e.Primary; p != nil {
-			// Each monitor begins with the current primaries, which the previous monitor may have sent already.
+			// Each stream starts with the current primaries, which the previous monitor may already have sent.
 			if *p == primaries[p.Map] {
 				return nil
 			}
@@ -51,7 +50,7 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 		case fatalErr != nil:
 			return fatalErr
 		case web.StatusOf(err) < http.StatusInternalServerError:
-			return err // Every other monitor would refuse the request too.
+			return err // the other monitors would reject the request too
 		case time.Since(lastReceived) >= c.timeout:
 			return &UnreachableError{Monitors: c.monitors, Cause: rootCause(ctx, err), advice: c.advice}
 		}
@@ -60,7 +59,7 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 	return stream.Run(ctx)
 }
 
-// parseEvent returns the event in a block of the stream. For a block of any other kind it returns the zero Event.
+// parseEvent decodes a server-sent event. It returns the zero Event for other event types.
 func parseEvent(block web.Event) (e Event, err error) {
 	switch block.Name {
 	case wire.EventPrimary:

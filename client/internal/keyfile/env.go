@@ -11,20 +11,20 @@ import (
 	"github.com/hashicorp/go-envparse"
 )
 
-// The format of *.env has no standard. Shells, Compose, systemd and the dotenv libraries agree on simple lines, and
-// differ on others: A=p#1 is "p" for some and "p#1" for others, and some remove the quotes in A={"b":1}.
+// There is no standard for *.env files. Shells, Compose, systemd and the dotenv libraries agree only on simple lines:
+// A=p#1 is "p" for some and "p#1" for others, and some strip the quotes in A={"b":1}.
 //
-// Package envparse never expands variables, but it silently chooses one meaning here. It also cuts the last byte
-// off A=ö if a comment follows, and reads no value of several lines. So envEntry finds each entry, and accepts only the
-// forms on which the programs agree. The library then reads that entry alone, without its comment.
+// Package envparse never expands variables, but it silently picks one interpretation. It also drops the last byte of
+// A=ö if a comment follows, and does not support multiline values. envEntry therefore delimits each entry and accepts
+// only unambiguous forms, and the library parses each entry separately, without its comment.
 var envEntry = regexp.MustCompile(`^[ \t]*(?:export[ \t]+)?([^\s=#]+)[ \t]*=(?:[ \t]*(` +
 	`'[^']*'|` +
 	`"(?:[^"\\]|\\["\\nrt])*"|` +
-	`[^\s'"#\x60](?:[^\n'"#]*[^\s'"#])?` + // Without quotes. Some programs take the backquote for one.
+	`[^\s'"#\x60](?:[^\n'"#]*[^\s'"#])?` + // unquoted; some parsers treat a backquote as a quote
 	`))?(?:[ \t]+#.*|[ \t]*)(?:\n|$)`)
 
-// The library refuses line ends and tabs in a value, so they become escapes. Only double quotes have escapes, but the
-// library joins parts in different quotes.
+// The library rejects literal newlines and tabs in values, so they are escaped. Escapes work only in double quotes, but
+// the library concatenates differently quoted parts.
 var (
 	escapeInDoubleQuotes = strings.NewReplacer("\n", `\n`, "\t", `\t`)
 	escapeInSingleQuotes = strings.NewReplacer("\n", `'"\n"'`, "\t", `'"\t"'`)
@@ -33,7 +33,7 @@ var (
 var errAmbiguousEnv = errors.New(`expected KEY=value; quote values that contain #, \ or quotes: ` +
 	`KEY='p#1' or KEY="it's". In double quotes, only \n, \r, \t, \" and \\ are escapes`)
 
-// readEnv reads a file in the format of *.env.
+// readEnv parses a *.env file.
 func readEnv(p *pairs, data []byte) error {
 	text := strings.ReplaceAll(string(data), "\r\n", "\n")
 	for number := 1; text != ""; {
@@ -55,8 +55,8 @@ func readEnv(p *pairs, data []byte) error {
 	return nil
 }
 
-// firstEnvEntry reads the entry with which text begins. length is the number of its bytes, with the line end. Errors
-// do not quote the value, which is often a password.
+// firstEnvEntry parses the entry at the start of text. length is its size in bytes, including the line ending. Errors
+// never include the value, which is often a password.
 func firstEnvEntry(text string) (key, value string, length int, err error) {
 	match := envEntry.FindStringSubmatch(text)
 	if line, _, _ := strings.Cut(text, "\n"); match == nil && utf8.ValidString(line) {
@@ -71,14 +71,14 @@ func firstEnvEntry(text string) (key, value string, length int, err error) {
 		value = escapeInDoubleQuotes.Replace(value)
 	case strings.HasPrefix(value, `'`):
 		value = escapeInSingleQuotes.Replace(value)
-	case strings.HasSuffix(value, `\`): // Shells and systemd would continue with the next line.
+	case strings.HasSuffix(value, `\`): // a line continuation in shells and systemd
 		return "", "", 0, errAmbiguousEnv
-	default: // Without quotes, the library would trim spaces such as U+00A0.
+	default: // unquoted, the library would trim spaces such as U+00A0
 		value = escapeInSingleQuotes.Replace("'" + value + "'")
 	}
 	values, err := envparse.Parse(strings.NewReader(key + "=" + value))
 	if wrong, ok := errors.AsType[*envparse.ParseError](err); ok {
-		err = wrong.Err // The library's line number is always 1.
+		err = wrong.Err // the library's line number is always 1
 	}
 	if errors.Is(err, bufio.ErrTooLong) {
 		return "", "", 0, errors.New("*.env entries must be smaller than 64 KiB: use JSON for larger values")
@@ -87,7 +87,7 @@ func firstEnvEntry(text string) (key, value string, length int, err error) {
 		return "", "", 0, fmt.Errorf("%w: correct it, or use JSON", err)
 	}
 	value, ok := values[key]
-	if !ok { // The library has trimmed the key.
+	if !ok { // the library trimmed the key
 		return "", "", 0, fmt.Errorf("key %q has leading or trailing whitespace: remove it", shorten(key))
 	}
 	return key, value, len(match[0]), nil

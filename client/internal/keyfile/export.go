@@ -12,17 +12,17 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// This file reads the exports of etcd and Consul.
+// This file parses etcd and Consul exports.
 
-// errExportTooLarge refuses an export that needs several transactions. After a failure between two of them, the map
-// would have a part of the keys.
+// errExportTooLarge rejects an export that would need several transactions, because a failure between them would leave
+// a partial import.
 var errExportTooLarge = errors.New("an update is limited to 8 MiB of keys and values, plus 40 bytes of overhead " +
 	"per key: split the export with etcdctl get --prefix P -w json or consul kv export P. " +
 	"For etcd, etcdctl make-mirror has no size limit")
 
 var errEmptyExport = errors.New("the export has no keys: check its prefix")
 
-// parseExport returns the update for the export that read reads.
+// parseExport parses data with read and returns the resulting update.
 func parseExport(read func(*pairs, []byte) error, data []byte, tooLarge bool) (Update, error) {
 	if tooLarge {
 		return Update{}, errExportTooLarge
@@ -38,8 +38,8 @@ func parseExport(read func(*pairs, []byte) error, data []byte, tooLarge bool) (U
 	return u, nil
 }
 
-// decodeExport decodes JSON, and refuses all that would be ignored or replaced: unknown fields, a field that is given
-// twice, text that is not UTF-8, and a second value.
+// decodeExport decodes JSON strictly. It rejects anything that would be silently ignored or replaced: unknown or
+// duplicate fields, invalid UTF-8, and trailing values.
 func decodeExport(data []byte, to any) error {
 	if !jsontext.Value(data).IsValid() {
 		return errors.New("invalid JSON: the file may be truncated or contain several exports. Export it again")
@@ -50,7 +50,7 @@ func decodeExport(data []byte, to any) error {
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	decoder.DisallowUnknownFields()
 	err := decoder.Decode(to)
-	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok { // Its text has the names of Go's types.
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok { // its message exposes Go type names
 		err = fmt.Errorf("unexpected %s at byte %d", shorten(wrong.Value), wrong.Offset)
 	}
 	if err != nil {
@@ -59,11 +59,11 @@ func decodeExport(data []byte, to any) error {
 	return nil
 }
 
-// maxExportKeys is more than fit into one write, where each key counts 40 bytes more.
+// maxExportKeys exceeds the number of keys that fit in one write, given 40 bytes of overhead per key.
 const maxExportKeys = kv.MaxTxn / 40
 
-// hasLongList reports whether valid JSON has a list of more than [maxExportKeys] items. To decode millions of items
-// such as {} would take gigabytes.
+// hasLongList reports whether data, which must be valid JSON, contains an array of more than [maxExportKeys] items.
+// Decoding millions of items such as {} would allocate gigabytes.
 func hasLongList(data []byte) bool {
 	tokens := jsontext.NewDecoder(bytes.NewBuffer(data))
 	for {
@@ -76,7 +76,7 @@ func hasLongList(data []byte) bool {
 	}
 }
 
-// setExported adds a key of an export, which has each key once.
+// setExported adds an exported key and rejects duplicates.
 func setExported(p *pairs, key string, value []byte) error {
 	err := p.set(key, string(value))
 	if len(p.replaced) > 0 {
@@ -85,26 +85,26 @@ func setExported(p *pairs, key string, value []byte) error {
 	return err
 }
 
-// etcdHeader matches the header of an answer of etcd. The JSON of -get-state has no such object.
+// etcdHeader matches an etcd response header, which never appears in the output of -get-state.
 var etcdHeader = regexp.MustCompile(`"header"\s*:\s*\{\s*"(cluster_id|member_id|revision|raft_term)"`)
 
-// etcdExport is what "etcdctl get -w json" prints. It leaves out fields that are zero or empty.
+// etcdExport is the output of "etcdctl get -w json", which omits zero and empty fields.
 type etcdExport struct {
 	Header json.RawMessage `json:"header"`
 	KVs    []struct {
 		Key            []byte          `json:"key"`
 		Value          []byte          `json:"value"`
-		Lease          json.RawMessage `json:"lease"` // a number, or with --hex a string
+		Lease          json.RawMessage `json:"lease"` // a number, or a string with --hex
 		CreateRevision json.RawMessage `json:"create_revision"`
 		ModRevision    json.RawMessage `json:"mod_revision"`
 		Version        json.RawMessage `json:"version"`
 	} `json:"kvs"`
 	More  bool  `json:"more"`
-	Count int64 `json:"count"` // of all keys in the range
+	Count int64 `json:"count"` // total number of keys in the range
 }
 
-// readEtcd reads an export of etcd. It leaves out keys with a lease. The export does not have their time, and a lock or
-// a leader's key that never ends would block its application.
+// readEtcd parses an etcd export. Leased keys are skipped: the export does not include their TTL, and a lock or leader
+// key that never expired would block its application.
 func readEtcd(p *pairs, data []byte) error {
 	var export etcdExport
 	if err := decodeExport(data, &export); err != nil {
@@ -127,7 +127,7 @@ func readEtcd(p *pairs, data []byte) error {
 	switch {
 	case len(export.KVs) == 0:
 		return errEmptyExport
-	case !hasValue: // An empty value looks the same as one that was not exported.
+	case !hasValue: // an empty value is indistinguishable from an omitted one
 		return errors.New("the etcd export contains no values: export it again, without --keys-only. " +
 			"If all values are empty, write the keys as key= lines")
 	case len(p.values) == 0:
@@ -138,7 +138,7 @@ func readEtcd(p *pairs, data []byte) error {
 	return nil
 }
 
-// consulEntry is an item of the list that "consul kv export" prints. It always has the first three fields.
+// consulEntry is an element of the output of "consul kv export". The first three fields are always present.
 type consulEntry struct {
 	Key       *string `json:"key"`
 	Flags     *uint64 `json:"flags"`
@@ -147,7 +147,7 @@ type consulEntry struct {
 	Partition string  `json:"partition"`
 }
 
-// readConsul reads an export of Consul. A folder is an ordinary key there, with an empty value, and stays one.
+// readConsul parses a Consul export. Folders are ordinary keys with empty values, and are imported as such.
 func readConsul(p *pairs, data []byte) error {
 	var export []consulEntry
 	if err := decodeExport(data, &export); err != nil {
@@ -158,7 +158,7 @@ func readConsul(p *pairs, data []byte) error {
 	}
 	var flagged, scoped []string
 	for i, entry := range export {
-		// Without this check, another list of keys and values could pass, and its text would be taken for base64.
+		// Without this check, an unrelated list of keys and values could be accepted and misread as base64.
 		if entry.Key == nil || entry.Flags == nil || entry.Value == nil {
 			return fmt.Errorf(`list item %d is missing "key", "flags" or "value": %w`, i+1, errOtherJSON)
 		}

@@ -1,8 +1,8 @@
-// Package keyfile turns the file of -update into a transaction. Read [Parse] first: it chooses the format. Each format
-// has a file of its own.
+// Package keyfile converts the input file of -update into a transaction. Start with [Parse], which detects the format.
+// Each format is implemented in its own file.
 //
-// No key is stored with another value than its format gives it, and none is left out silently. What is ambiguous or
-// incomplete is refused. What a map cannot keep gets a note.
+// Values are stored exactly as their format defines them, and no key is dropped silently. Ambiguous or incomplete input
+// is rejected, and data that a map cannot represent produces a note.
 package keyfile
 
 import (
@@ -20,24 +20,24 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// MaxBytes bounds the size of a file of JSON. It is enough for every object that fits into one request, although JSON
-// takes up to six bytes for one byte of text.
+// MaxBytes is the size limit for JSON files. It fits any object that fits in one request, even if JSON escaping expands
+// each byte to six.
 const MaxBytes = 32 << 20
 
-// maxLinesBytes bounds the size of all other files.
+// maxLinesBytes is the size limit for all other formats.
 const maxLinesBytes = 8 << 20
 
-// A file is JSON if its beginning matches beginsAsJSON and does not match objectAsKey, or if all of it is valid JSON.
+// A file is treated as JSON if its prefix matches beginsAsJSON but not objectAsKey, or if it is entirely valid JSON.
 //
-// The first brace is not enough to decide, because a key may begin with one, or even be an object, as in {"id":1}=a.
-// But JSON never has its first "=" outside of a string. Nor can the file be tried as JSON first and as lines
-// afterwards: the text of broken JSON would then become keys.
+// A leading brace is not conclusive, because a key may start with one or even be an object, as in {"id":1}=a. In JSON,
+// however, the first "=" is never outside a string. Trying JSON first and falling back to lines would turn malformed
+// JSON into keys.
 var (
 	beginsAsJSON = regexp.MustCompile(`^\s*(\[\s*)?\{\s*("|\}\s*$|$)`)
 	objectAsKey  = regexp.MustCompile(`^\s*(\[\s*)?\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=`)
 )
 
-// beginningBytes is how much of a file is searched to recognize its format.
+// beginningBytes is the length of the prefix used for format detection.
 const beginningBytes = 4096
 
 var (
@@ -47,16 +47,16 @@ var (
 		"or the output of etcdctl get -w json or consul kv export")
 )
 
-// Update is the content of a file.
+// Update is a parsed file.
 type Update struct {
 	Txn kv.Txn
-	// Notes are sentences for the user about what is left out or was assumed.
+	// Notes tells the user what was skipped or assumed.
 	Notes []string
 }
 
-// Parse returns the update for a file. The content decides whether it is JSON, and otherwise the name decides the
-// format. One mistake makes the whole file invalid. JSON may have [MaxBytes] bytes, and all other formats 8 MiB. So the
-// caller need not read more than MaxBytes+1 bytes.
+// Parse converts a file into an update. JSON is detected by content and other formats by name. Any error invalidates
+// the entire file. The size limit is [MaxBytes] for JSON and 8 MiB otherwise, so the caller need not read more than
+// MaxBytes+1 bytes.
 func Parse(name string, data []byte) (Update, error) {
 	size := len(data)
 	data = bytes.TrimPrefix(data, []byte("\ufeff"))
@@ -86,7 +86,7 @@ func Parse(name string, data []byte) (Update, error) {
 	return p.update(), nil
 }
 
-// parseJSON returns the update for JSON of one of the three known shapes. first is the beginning of data.
+// parseJSON parses one of the three supported JSON layouts. first is a prefix of data.
 func parseJSON(data, first []byte, tooLarge bool) (Update, error) {
 	switch start := bytes.TrimSpace(data)[0]; {
 	case start == '[':
@@ -102,16 +102,16 @@ func parseJSON(data, first []byte, tooLarge bool) (Update, error) {
 	return Update{Txn: t}, err
 }
 
-// pairs collects the keys and values of a file, and the notes about it.
+// pairs accumulates a file's keys, values and notes.
 type pairs struct {
 	values   map[string]string
-	replaced []string // the keys whose value has replaced another one
+	replaced []string // keys whose earlier value was overwritten
 	notes    []string
 }
 
 func newPairs() *pairs { return &pairs{values: map[string]string{}} }
 
-// set checks a key and its value, and adds them.
+// set validates and adds a key and its value.
 func (p *pairs) set(key, value string) error {
 	if err := kv.CheckKey(key); err != nil {
 		return err
@@ -123,13 +123,13 @@ func (p *pairs) set(key, value string) error {
 	return checkValue(key, value)
 }
 
-// noteReplaced is the note about keys that a file has with several values.
+// noteReplaced is the note for keys that appear with different values.
 const noteReplaced = "using the last value of duplicate keys"
 
-// maxNamedKeys is how many keys a note names. The rest are only counted.
+// maxNamedKeys is the maximum number of keys listed in a note. The rest are only counted.
 const maxNamedKeys = 5
 
-// note adds a note about the keys, unless there are none.
+// note adds a note about keys, unless keys is empty.
 func (p *pairs) note(text string, keys []string) {
 	keys = slices.Compact(slices.Sorted(slices.Values(keys)))
 	if len(keys) == 0 {
@@ -148,7 +148,7 @@ func (p *pairs) note(text string, keys []string) {
 	p.notes = append(p.notes, text+": "+strings.Join(list, ", "))
 }
 
-// update returns the update that sets all keys. They are sorted, so that the same file always gives the same request.
+// update returns an update that sets all keys, in sorted order so that the request is deterministic.
 func (p *pairs) update() Update {
 	u := Update{Notes: p.notes}
 	for _, key := range slices.Sorted(maps.Keys(p.values)) {

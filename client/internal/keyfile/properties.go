@@ -13,17 +13,17 @@ import (
 	"github.com/magiconair/properties"
 )
 
-// readProperties reads a file as java.util.Properties does.
+// readProperties parses a file with the semantics of java.util.Properties.
 //
-// Package properties differs from Java in three cases, without an error. It does not continue a line that ends in CRLF,
-// nor one that ends within a key, and it turns a pair of surrogates such as \uD83D\uDE00 into two U+FFFD. It also hides
-// that a key is given twice. So the library gets one joined line at a time, without surrogates.
+// Package properties silently deviates from Java in three ways: it does not continue a line that ends in CRLF or in the
+// middle of a key, and it decodes a surrogate pair such as \uD83D\uDE00 as two U+FFFD. It also hides duplicate keys.
+// The library is therefore given one logical line at a time, with surrogates already decoded.
 func readProperties(p *pairs, data []byte) error {
-	if bytes.IndexByte(data, 0) >= 0 { // It is probably UTF-16, which would pass as ISO-8859-1.
+	if bytes.IndexByte(data, 0) >= 0 { // probably UTF-16, which would pass as ISO-8859-1
 		return errNotUTF8
 	}
 	text := string(data)
-	if !utf8.Valid(data) { // Java's resource bundles choose the encoding in the same way.
+	if !utf8.Valid(data) { // the same fallback as in Java's resource bundles
 		text = fromLatin1(data)
 		p.notes = append(p.notes, "the file is not valid UTF-8; reading it as ISO-8859-1")
 	}
@@ -48,14 +48,14 @@ func fromLatin1(data []byte) string {
 	return text.String()
 }
 
-// joinedLines yields each entry with the number of its first line. A line that ends with an odd number of backslashes
-// is continued by the next one. Comments and blank lines are left out.
+// joinedLines yields each logical line with its starting line number, skipping comments and blank lines. An odd number
+// of trailing backslashes continues a line.
 func joinedLines(text string) iter.Seq2[int, string] {
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 	return func(yield func(int, string) bool) {
 		var entry strings.Builder
 		number, first := 0, 0
-		for line := range strings.SplitSeq(text+"\n", "\n") { // The added line ends an entry that is still open.
+		for line := range strings.SplitSeq(text+"\n", "\n") { // the extra line terminates a pending continuation
 			number++
 			line = strings.TrimLeft(line, " \t\f")
 			if entry.Len() == 0 {
@@ -76,11 +76,11 @@ func joinedLines(text string) iter.Seq2[int, string] {
 	}
 }
 
-// surrogates matches a pair of surrogates, or else one. It also matches an escaped backslash, after which a "u" begins
-// no escape.
+// surrogates matches a surrogate pair or a lone surrogate. It also matches an escaped backslash, so that a following
+// "u" is not mistaken for an escape.
 var surrogates = regexp.MustCompile(`\\\\|\\u[dD][89abAB][[:xdigit:]]{2}\\u[dD][c-fC-F][[:xdigit:]]{2}|\\u[dD][89a-fA-F]`)
 
-// parseProperty reads one entry that [joinedLines] has yielded.
+// parseProperty parses one logical line from [joinedLines].
 func parseProperty(line string) (key, value string, err error) {
 	if line[0] == '=' || line[0] == ':' {
 		return "", "", errors.New("the key is empty: expected key=value")
@@ -90,13 +90,13 @@ func parseProperty(line string) (key, value string, err error) {
 		case len(`\\`):
 			return escape
 		case len(`\uD83D\uDE00`):
-			high, _ := strconv.ParseUint(escape[2:6], 16, 16) // The pattern has checked the digits.
+			high, _ := strconv.ParseUint(escape[2:6], 16, 16) // the pattern validated the digits
 			low, _ := strconv.ParseUint(escape[8:], 16, 16)
 			return string(utf16.DecodeRune(rune(high), rune(low)))
 		}
-		return `\u-` // Half of a pair is no character. The library refuses this escape.
+		return `\u-` // a lone surrogate is invalid, so substitute an escape that the library rejects
 	})
-	// The space keeps the library from taking U+FEFF for the mark at the beginning of a file.
+	// The leading space stops the library from treating U+FEFF as a byte order mark.
 	loader := properties.Loader{Encoding: properties.UTF8, DisableExpansion: true}
 	entry, err := loader.LoadBytes([]byte(" " + line))
 	if err != nil || entry.Len() != 1 {

@@ -36,7 +36,7 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 	return err
 }
 
-// writeGaps says what a backup lacks, or may lack.
+// writeGaps describes what is or may be missing from a backup.
 func writeGaps(text *strings.Builder, r backup.Result) {
 	switch node := oneLine(r.ByNode); {
 	case node == "" || !r.Settings:
@@ -61,7 +61,7 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 	}
 }
 
-// BackupContents prints what a check has found in a backup.
+// BackupContents prints the result of verifying a backup.
 func BackupContents(w io.Writer, c backup.Contents) error {
 	made := c.Made.UTC().Format(time.RFC3339)
 	if _, err := fmt.Fprintf(w, "the backup is intact, taken at %s by release %s\n", made, oneLine(c.Release)); err != nil {
@@ -72,25 +72,23 @@ func BackupContents(w io.Writer, c backup.Contents) error {
 
 const (
 	progressInterval = 200 * time.Millisecond
-	// clearLine moves the cursor of a terminal to the start of its line, and erases the line.
+	// clearLine moves the cursor to the start of the line and erases it.
 	clearLine = "\r\x1b[K"
 )
 
-// Progress shows the progress of a backup or a restore on one line of a terminal, which it overwrites. It is not safe
-// for concurrent use.
+// Progress displays backup or restore progress on a single terminal line. It is not safe for concurrent use.
 type Progress struct {
-	to        io.Writer // the terminal without its escaping, which would disable clearLine; nil if there is none
+	to        io.Writer // the raw terminal, since escaping would disable clearLine; nil if there is none
 	lastShown time.Time
 }
 
-// NewProgress returns a Progress that writes to w, which [Terminal] has returned. If w is a file or a pipe, it writes
-// nothing.
+// NewProgress returns a Progress that writes to w, a result of [Terminal]. It is silent if w is a file or pipe.
 func NewProgress(w io.Writer) *Progress {
 	t, _ := w.(terminal)
 	return &Progress{to: t.w}
 }
 
-// Show shows how many keys of a map are done. It updates the line at most five times a second.
+// Show displays the number of keys processed in a map, at most five times per second.
 func (p *Progress) Show(verb, name string, done, total int) {
 	if p.to != nil && time.Since(p.lastShown) >= progressInterval {
 		p.lastShown = time.Now()
@@ -98,7 +96,7 @@ func (p *Progress) Show(verb, name string, done, total int) {
 	}
 }
 
-// End removes the line.
+// End erases the progress line.
 func (p *Progress) End() {
 	if !p.lastShown.IsZero() {
 		fmt.Fprint(p.to, clearLine)

@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Explain prints which nodes could take over, and what would happen if a primary failed now.
+// Explain prints which nodes are eligible for promotion, and what would happen if a primary failed now.
 func Explain(w io.Writer, e wire.Explain) error {
 	if e.Paused {
 		if _, err := fmt.Fprintln(w, wire.Paused); err != nil {
@@ -46,7 +46,7 @@ func explanation(w io.Writer, m wire.Explanation) error {
 	return t.flush()
 }
 
-// takeover returns which node would be promoted and how soon, or why none would.
+// takeover describes which node would be promoted and how soon, or why none would be.
 func takeover(d wire.IfPrimaryDied) string {
 	if d.Candidate == "" {
 		return "  no node would take over: " + cmp.Or(d.Reason, "no reason given")

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// History prints the cluster's history, oldest event first. v has the waits of clients, and may be zero.
+// History prints the event history, oldest first. v supplies the client wait times and may be zero.
 func History(w io.Writer, h registry.History, v webui.View) error {
 	t := newTable(w, "TIME", "KIND", "MAP", "EPOCH", "NODE", "DETAIL")
 	for _, e := range h.Events {
@@ -35,7 +35,7 @@ func History(w io.Writer, h registry.History, v webui.View) error {
 	return t.flush()
 }
 
-// waitClause returns a text such as ": clients waited at most 26 ms", or "" if the wait is not known.
+// waitClause returns a clause such as ": clients waited at most 26 ms", or "" if the wait is unknown.
 func waitClause(c webui.Change) string {
 	if c.Wait == "" {
 		return ""
@@ -43,8 +43,7 @@ func waitClause(c webui.Change) string {
 	return ": " + c.Wait
 }
 
-// timeline returns the steps of a change of the primary, and how many requests waited for it. It is empty for other
-// events.
+// timeline formats the steps of a primary change and the number of buffered requests. It returns "" for other events.
 func timeline(e registry.HistoryEvent) string {
 	text := steps(e.Kind, e.TimelineMS)
 	if e.Held > 0 {
@@ -58,8 +57,7 @@ var stepNames = map[string]string{
 	"asked": "requested", "sealed": "quiesced", "declared": "declared down", "first_answer": "first response",
 }
 
-// steps returns the steps of a change of the primary, in the order of their times. ms has the time of each step in
-// milliseconds.
+// steps formats the steps of a primary change chronologically. ms maps each step to its time in milliseconds.
 func steps(kind string, ms map[string]float64) string {
 	if len(ms) == 0 {
 		return ""
@@ -77,7 +75,7 @@ func steps(kind string, ms map[string]float64) string {
 	return "; steps since " + start + ": " + strings.Join(names, ", ")
 }
 
-// HistoryLine prints one event of the history.
+// HistoryLine prints one history event.
 func HistoryLine(w io.Writer, e registry.HistoryEvent) error {
 	name, epoch := "", ""
 	if e.MapName != "" {
@@ -91,7 +89,7 @@ func HistoryLine(w io.Writer, e registry.HistoryEvent) error {
 	return err
 }
 
-// PrimaryLine prints the current primary of a map, for cluster events. It names the map, unless that is the default map.
+// PrimaryLine prints a map's current primary for cluster events, omitting the name of the default map.
 func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 	text := fmt.Sprintf("primary is %s at %s, epoch %d", e.Name, e.Address, e.Epoch)
 	switch {
@@ -109,8 +107,8 @@ func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 	return err
 }
 
-// Takeover prints which node took over a map from one that was killed. If no wait of clients is known, it says how
-// long the map may have had no primary. report and change may be zero.
+// Takeover prints which node replaced a killed primary. If the client wait is unknown, it prints how long the map may
+// have had no primary. report and change may be zero.
 func Takeover(w io.Writer, killed string, m wire.MapStatus, report registry.HistoryEvent, change webui.Change) error {
 	text := fmt.Sprintf("%s took over in epoch %d (%s)%s", m.Primary, m.Epoch, registry.KindFailover, waitClause(change))
 	if change.WaitedMS == 0 && report.TimelineMS != nil {
@@ -120,8 +118,7 @@ func Takeover(w io.Writer, killed string, m wire.MapStatus, report registry.Hist
 	return err
 }
 
-// PrimaryChanged prints the result of a switchover or failover. An empty Kind means that the node was the primary
-// already.
+// PrimaryChanged prints the result of a switchover or failover. An empty Kind means the node was already the primary.
 func PrimaryChanged(w io.Writer, c wire.PrimaryChanged, change webui.Change) error {
 	if c.Kind == "" {
 		_, err := fmt.Fprintf(w, "%s is already the primary\n", c.To)

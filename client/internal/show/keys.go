@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// Value returns the JSON form of a key's value: a string, or {"base64": "…"} if the value is not UTF-8.
+// Value returns the JSON form of a value: a string, or {"base64": "…"} if it is not valid UTF-8.
 func Value(value string) any {
 	if utf8.ValidString(value) {
 		return value
@@ -20,18 +20,16 @@ func Value(value string) any {
 	return map[string]string{"base64": base64.StdEncoding.EncodeToString([]byte(value))}
 }
 
-// List prints the entries of a map while they arrive. It prints each key on a line, or all keys with their values as
-// one JSON object.
+// List prints map entries as they arrive, either one key per line or as a single JSON object of keys and values.
 type List struct {
 	w io.Writer
-	// text buffers the output. It is flushed only between entries, because a [Terminal] would escape the parts of a
-	// split character.
+	// text buffers the output. It is flushed only between entries, because a [Terminal] would escape a split character.
 	text  bytes.Buffer
 	json  *json.Encoder // writes to text; nil if only keys are printed
 	count int
 }
 
-// NewList returns a list that prints to w. The caller must finish it with [List.End] or [List.Abort].
+// NewList returns a List that prints to w. The caller must call [List.End] or [List.Abort].
 func NewList(w io.Writer, asJSON bool) *List {
 	l := &List{w: w}
 	if asJSON {
@@ -42,7 +40,7 @@ func NewList(w io.Writer, asJSON bool) *List {
 	return l
 }
 
-// Add adds an entry. The output is buffered, so an error may belong to an earlier entry.
+// Add appends an entry. Output is buffered, so an error may relate to an earlier entry.
 func (l *List) Add(key, value string) error {
 	l.count++
 	switch {
@@ -59,19 +57,19 @@ func (l *List) Add(key, value string) error {
 	return l.flush()
 }
 
-// writeMember buffers one member of the JSON object, after the separator.
+// writeMember buffers separator followed by one JSON object member.
 func (l *List) writeMember(separator, key, value string) {
 	encode := func(before string, v any) {
 		l.text.WriteString(before)
-		_ = l.json.Encode(v)              // Encoding strings into a buffer cannot fail.
-		l.text.Truncate(l.text.Len() - 1) // Remove the newline that the encoder adds.
+		_ = l.json.Encode(v)              // encoding strings into a buffer cannot fail
+		l.text.Truncate(l.text.Len() - 1) // drop the encoder's trailing newline
 	}
 	encode(separator+"\n  ", kv.KeyText(key))
 	encode(": ", Value(value))
 }
 
-// keyLine returns a key as one line, in a form that get and delete accept. A key with control codes is encoded as
-// if it were binary.
+// keyLine formats a key as a single line that get and delete accept. Keys with control characters are encoded as
+// binary.
 func keyLine(key string) string {
 	if text := kv.KeyText(key); oneLine(text) == text {
 		return text
@@ -79,7 +77,7 @@ func keyLine(key string) string {
 	return kv.BinaryKeyText(key)
 }
 
-// End completes the list and prints what is still buffered.
+// End terminates the list and flushes the output.
 func (l *List) End() error {
 	switch {
 	case l.json == nil:
@@ -91,8 +89,8 @@ func (l *List) End() error {
 	return l.flush()
 }
 
-// Abort prints the entries so far, and returns cause with their number added. It leaves the JSON object open, so that
-// no program takes the output for the whole list.
+// Abort flushes the entries so far and returns cause annotated with their count. It leaves the JSON object unterminated
+// so that the output cannot be mistaken for a complete list.
 func (l *List) Abort(cause error) error {
 	if l.count == 0 {
 		return cause
@@ -106,8 +104,7 @@ func (l *List) flush() error {
 	return err
 }
 
-// ChangeLine prints one line of watch. For a value that is not UTF-8 it prints only the length, and for a nil value
-// nothing.
+// ChangeLine prints one line of watch output. It prints only the length of a non-UTF-8 value, and omits a nil value.
 func ChangeLine(w io.Writer, revision, verb, key string, value []byte) error {
 	text := ""
 	switch {

@@ -19,7 +19,7 @@ func Rebuilt(w io.Writer, a wire.Rebuilt) error {
 	if err := Evidence(w, a.Heard); err != nil {
 		return err
 	}
-	// Only the last write is checked: a writer that fails here fails there too.
+	// Only the last write is checked, since a writer that fails here also fails there.
 	fmt.Fprintf(w, "the registry of cluster %s was rebuilt\n", a.Cluster)
 	for _, m := range a.Maps {
 		primary := a.Node
@@ -48,7 +48,7 @@ func Admitted(w io.Writer, m wire.Moved) error {
 	return err
 }
 
-// Evidence prints the last report of every node.
+// Evidence prints the latest report from each node.
 func Evidence(w io.Writer, heard []wire.NodeEvidence) error {
 	t := newTable(w, "NODE", "STATE", "MAP", "EPOCH", "VERSION", "POSITION", "SERVING",
 		"LAST SEEN", "CLUSTER", "ADDRESS")

@@ -1,8 +1,7 @@
-// Package show prints the client's results as tables, sentences or JSON. It only formats, and sends no requests.
+// Package show formats the client's results as tables, text or JSON. It sends no requests.
 //
-// Most functions are named for the action whose result they print: [Status] in status.go is the largest. Keys, values
-// and many other texts come from other users, so the package keeps their control codes away from the terminal: see
-// [Terminal].
+// Most functions are named after the subcommand whose result they print; [Status] is the largest. Keys, values and many
+// other strings are untrusted input, so control characters are escaped on terminals; see [Terminal].
 package show
 
 import (
@@ -30,9 +29,9 @@ func (t table) row(cells ...string) {
 		if c == "" {
 			c = "-"
 		}
-		cells[i] = oneLine(c) // A tab or a newline would break the columns.
+		cells[i] = oneLine(c) // tabs and newlines would break the columns
 	}
-	fmt.Fprintln(t.w, strings.Join(cells, "\t")) // The writer buffers the rows, so flush returns the error.
+	fmt.Fprintln(t.w, strings.Join(cells, "\t")) // buffered; flush reports any error
 }
 
 func (t table) flush() error { return t.w.Flush() }

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Status prints the cluster's status, with all tables. See also [ShortStatus].
+// Status prints the cluster status with all tables. See also [ShortStatus].
 func Status(w io.Writer, c wire.Cluster) error {
 	source := fmt.Sprintf("led by %s (term %d)", orNone(c.Leader), c.Term)
 	if c.ByNode != "" {
@@ -41,7 +41,7 @@ func summary(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// Summary prints a headline, and below it a list of problems.
+// Summary prints a headline followed by a list of problems.
 func Summary(w io.Writer, headline string, problems []string) error {
 	_, err := fmt.Fprintln(w, strings.Join(append([]string{headline}, problems...), "\n- "))
 	return err
@@ -49,7 +49,7 @@ func Summary(w io.Writer, headline string, problems []string) error {
 
 func allMaps(w io.Writer, c wire.Cluster) error {
 	if len(c.NodesForRebuild()) > 0 {
-		return nil // The real maps are in the table of refused nodes. This one would only repeat the headline.
+		return nil // the real maps appear under the rejected nodes; this table would only repeat the headline
 	}
 	t := newTable(w, "MAP", "EPOCH", "VERSION", "PRIMARY", "SERVING", "IN SYNC", "FAILOVER")
 	for _, m := range c.Maps {
@@ -63,7 +63,7 @@ func allMaps(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// notes prints a paragraph for each of the last backup, the virtual address and spread reads, if it applies.
+// notes prints a paragraph each on the last backup, the virtual IP and spread reads, where applicable.
 func notes(w io.Writer, c wire.Cluster) error {
 	lines := []string{c.BackupAge(time.Now()), c.AddressHolders()}
 	if c.Settings.Reads == protocol.ReadsSpread {
@@ -74,7 +74,7 @@ func notes(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// Failover returns a text that says to which node a failover is possible now, or why it is not.
+// Failover describes the current failover candidate, or why failover is impossible.
 func Failover(f wire.FailoverStatus) string {
 	switch {
 	case f.Possible:
@@ -85,7 +85,7 @@ func Failover(f wire.FailoverStatus) string {
 	return "not possible: " + cmp.Or(f.Reason, "no reason given")
 }
 
-// nodes prints a row for each replica, and one for each node that has no replica.
+// nodes prints one row per replica, and one for each node without replicas.
 func nodes(w io.Writer, c wire.Cluster) error {
 	t := newTable(w, "NODE", "MAP", "ROLE", "STATE", "POSITION", "LAG", "HEARTBEAT", "ADDRESS")
 	for _, n := range c.Nodes {
@@ -105,8 +105,7 @@ func nodes(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// upstreamNote names the standby from which a replica in a chain gets its records. It is empty if the replica gets
-// them from the primary.
+// upstreamNote names the standby that a chained replica replicates from. It returns "" if the upstream is the primary.
 func upstreamNote(c wire.Cluster, replica wire.NodeMapStatus) string {
 	for _, m := range c.Maps {
 		if m.Map == replica.Map && replica.Upstream != "" && replica.Upstream != m.Primary {
@@ -127,7 +126,7 @@ func monitors(w io.Writer, c wire.Cluster) error {
 	return t.flush()
 }
 
-// monitorsAndBucket prints the table of the monitors with a row for the bucket, and a column for its object.
+// monitorsAndBucket prints the monitor table with a row for the witness and a column for its in-sync set.
 func monitorsAndBucket(w io.Writer, processes []wire.MonitorStatus, bucket wire.MonitorStatus) error {
 	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "IN WITNESS", "ADDRESS")
 	for _, m := range processes {
@@ -141,7 +140,7 @@ func monitorsAndBucket(w io.Writer, processes []wire.MonitorStatus, bucket wire.
 	return t.flush()
 }
 
-// versions prints a row for each release and feature level that runs in the cluster, with its processes.
+// versions prints one row per running release and feature level, listing its processes.
 func versions(w io.Writer, c wire.Cluster) error {
 	var order []protocol.Program
 	names := map[protocol.Program][]string{}
@@ -186,7 +185,7 @@ func heartbeatAge(ms int64) string {
 	return (time.Duration(ms) * time.Millisecond).String()
 }
 
-// rejectedNodes prints the nodes that send heartbeats but are refused.
+// rejectedNodes prints the nodes whose heartbeats are rejected.
 func rejectedNodes(w io.Writer, c wire.Cluster) error {
 	if len(c.Rejected) == 0 {
 		return nil
@@ -197,8 +196,8 @@ func rejectedNodes(w io.Writer, c wire.Cluster) error {
 	return Evidence(w, c.Rejected)
 }
 
-// encryption prints which processes have which line of the secret file, unless only one line is in use. That shows
-// how far a change of the secret has got. It also prints the hosts that have recently connected without encryption.
+// encryption prints which processes use each line of the secret file, which shows the progress of a secret rotation,
+// unless only one line is in use. It also lists hosts that recently connected without encryption.
 func encryption(w io.Writer, c wire.Cluster) error {
 	var all, lines, plain []string
 	namesByLine := map[string][]string{}
@@ -235,14 +234,14 @@ func encryption(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// processEncryption is the state of encryption of one monitor or node.
+// processEncryption is the encryption state of one monitor or node.
 type processEncryption struct {
 	name string
 	wire.Encryption
 }
 
-// runningProcesses returns the monitors that are reachable and the nodes that have sent a heartbeat. A process
-// without a secret gets the line "none".
+// runningProcesses returns the reachable monitors and the nodes that have sent a heartbeat. A process without a secret
+// is assigned the line "none".
 func runningProcesses(c wire.Cluster) (all []processEncryption) {
 	add := func(name string, e *wire.Encryption) {
 		if e == nil {

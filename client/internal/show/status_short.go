@@ -14,20 +14,20 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// The short status should fit into this many lines and columns.
+// Target dimensions of the short status.
 const (
 	shortLines   = 10
 	shortColumns = 80
 )
 
-// The status of a cluster with a single fault should fit into this many lines and columns.
+// Target dimensions of the status of a cluster with a single fault.
 const (
 	faultLines   = 15
 	faultColumns = 100
 )
 
-// ShortStatus prints only the findings if the cluster has a problem, and a few lines for a healthy cluster with one map.
-// For any other cluster it prints [Status].
+// ShortStatus prints only the findings for an unhealthy cluster, and a few lines for a healthy cluster with one map.
+// Otherwise it falls back to [Status].
 func ShortStatus(w io.Writer, c wire.Cluster) error {
 	findings := diagnose.Check(c, time.Now())
 	verdict := findings.Verdict(c.Maps)
@@ -37,7 +37,7 @@ func ShortStatus(w io.Writer, c wire.Cluster) error {
 	if !fitsShortStatus(c) {
 		return Status(w, c)
 	}
-	// Scripts read the tables of the map and of several monitors, so each is kept while there is room for it.
+	// Scripts parse the map table and the multi-monitor table, so keep each as long as it fits.
 	lines := shortStatusLines(c, verdict, true, len(c.Monitors) > 1)
 	if !fits(lines) {
 		lines = shortStatusLines(c, verdict, true, false)
@@ -65,7 +65,7 @@ func faultStatus(w io.Writer, verdict string, findings diagnose.Findings) error 
 	return err
 }
 
-// findingLines returns the verdict, and a list in which consequences are indented under their cause.
+// findingLines returns the verdict followed by the findings, with consequences indented under their cause.
 func findingLines(verdict string, findings diagnose.Findings, columns int) []string {
 	lines := wrap(strings.Fields(verdict), columns)
 	for _, f := range findings.Merged() {
@@ -81,11 +81,11 @@ func findingLines(verdict string, findings diagnose.Findings, columns int) []str
 	return lines
 }
 
-// wordOrCommand matches the units between which a line may break. A command stays on one line, so it can be copied.
+// wordOrCommand matches the units of line wrapping. Commands are never split, so that they can be copied.
 var wordOrCommand = regexp.MustCompile(`understudy( [^\s,;]*[^\s,;.]){1,6}\S*|\S+`)
 
-// fitsShortStatus reports whether a healthy cluster has nothing that only the tables of [Status] would show, such as an
-// upgrade, a follower, a chain or a change of the secret.
+// fitsShortStatus reports whether a healthy cluster has nothing that only [Status] would show, such as an upgrade, an
+// asynchronous standby, chained replication or a secret rotation.
 func fitsShortStatus(c wire.Cluster) bool {
 	if len(c.Maps) != 1 || len(c.Monitors) == 0 || c.Leader == "" {
 		return false
@@ -112,7 +112,7 @@ func fitsShortStatus(c wire.Cluster) bool {
 	return c.Settings.Reads != protocol.ReadsSpread && linesOf(c, encryption) == nil
 }
 
-// shortStatusLines returns the lines of the short status, with the map and the monitors as tables or as text.
+// shortStatusLines renders the short status, showing the map and the monitors either as tables or as text.
 func shortStatusLines(c wire.Cluster, headline string, mapTable, monitorTable bool) []string {
 	lines := strings.Split(strings.Replace(headline, ". ", ".\n", 1), "\n")
 	if !fits(lines) {
@@ -140,14 +140,14 @@ func shortStatusLines(c wire.Cluster, headline string, mapTable, monitorTable bo
 	return lines
 }
 
-// longID matches the time and the commit in the version of a build that is no release.
+// longID matches the timestamp and commit hash in the version of a development build.
 var longID = regexp.MustCompile(`([0-9a-f]{8})[0-9a-f]{4,}`)
 
-// processList returns the items of a list that names the processes and their version.
+// processList returns list items for the processes and their version.
 func processList(c wire.Cluster, withMonitors bool) (items []string) {
 	for _, n := range c.Nodes {
 		role := string(n.State) + " "
-		if !withMonitors && n.State != protocol.StateSpare { // Two tables leave little room, and the map's has the roles.
+		if !withMonitors && n.State != protocol.StateSpare { // space is tight, and the map table shows the roles
 			role = ""
 		}
 		items = append(items, fmt.Sprintf("%s%s at %s, ", role, n.Name, n.Address))
@@ -167,17 +167,17 @@ func processList(c wire.Cluster, withMonitors bool) (items []string) {
 	return append(items, "version "+longID.ReplaceAllString(c.Monitors[0].Program.Release, "$1"))
 }
 
-// linesOf returns what a section of [Status] prints, without blank lines at the ends.
+// linesOf returns the output of a [Status] section, without leading or trailing blank lines.
 func linesOf(c wire.Cluster, section func(io.Writer, wire.Cluster) error) []string {
 	var text strings.Builder
-	_ = section(&text, c) // A write to memory does not fail.
+	_ = section(&text, c) // in-memory writes cannot fail
 	if text.Len() == 0 {
 		return nil
 	}
 	return strings.Split(strings.TrimSpace(text.String()), "\n")
 }
 
-// wrap puts as many whole items on each line as fit into columns, separated by spaces.
+// wrap joins items with spaces into lines of at most columns characters, without splitting an item.
 func wrap(items []string, columns int) (lines []string) {
 	for _, item := range items {
 		item = strings.TrimSuffix(oneLine(item), " ")

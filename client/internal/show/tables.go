@@ -11,8 +11,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Maps prints the maps as they are now. It computes the writes per second from the reading before, which is older by
-// elapsed.
+// Maps prints the maps in now. Write rates are computed against before, which was sampled elapsed earlier.
 func Maps(w io.Writer, before, now []wire.MapStatus, elapsed time.Duration) error {
 	writes := map[protocol.MapID]protocol.Seq{}
 	for _, m := range before {

@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Terminal wraps w so that control codes are shown as escapes, if w is a terminal. Otherwise a value that another
-// user has written could change the window's title, hide text, or type commands. Any other writer is returned as it
-// is, so files, pipes and other devices get the exact bytes.
+// Terminal wraps w to escape control characters if it is a terminal. Otherwise, a value written by another user could
+// set the window title, hide text or inject commands. Other writers are returned unchanged, so files, pipes and devices
+// receive the exact bytes.
 func Terminal(w io.Writer) io.Writer {
 	if f, ok := w.(*os.File); ok {
-		// Only a terminal has a window size. The file's mode would not tell it from a tape.
+		// Only terminals have a window size. The file mode cannot distinguish a terminal from a tape drive.
 		if _, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil {
 			return terminal{w}
 		}
@@ -24,13 +24,13 @@ func Terminal(w io.Writer) io.Writer {
 	return w
 }
 
-// IsTerminal reports whether w, which [Terminal] has returned, writes to a terminal.
+// IsTerminal reports whether w, a result of [Terminal], writes to a terminal.
 func IsTerminal(w io.Writer) bool {
 	_, ok := w.(terminal)
 	return ok
 }
 
-// terminal is a writer that escapes control codes. Each Write must consist of whole characters.
+// terminal is a writer that escapes control characters. A Write must not split a character.
 type terminal struct{ w io.Writer }
 
 func (t terminal) Write(b []byte) (int, error) {
@@ -40,8 +40,8 @@ func (t terminal) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// escapeControls replaces control codes by escapes, as JSON writes them. Tabs and newlines stay. It also escapes
-// bytes that are not UTF-8, because some terminals interpret single bytes from 0x80 on.
+// escapeControls replaces control characters other than tab and newline with JSON escapes. It also escapes invalid
+// UTF-8, because some terminals interpret single bytes of 0x80 and above.
 func escapeControls(text string) string {
 	if !strings.ContainsFunc(text, isControl) {
 		return text
@@ -62,13 +62,13 @@ func escapeControls(text string) string {
 	return b.String()
 }
 
-// isControl reports whether a terminal may interpret r instead of showing it. That includes utf8.RuneError, which
-// stands for a byte that is not UTF-8.
+// isControl reports whether a terminal may interpret r rather than display it. This includes utf8.RuneError, which
+// represents invalid UTF-8.
 func isControl(r rune) bool {
 	return (unicode.IsControl(r) && r != '\n' && r != '\t') || r == utf8.RuneError
 }
 
-// oneLine replaces tabs and line breaks by spaces, and escapes the other control codes.
+// oneLine replaces tabs and line breaks with spaces, and escapes other control characters.
 func oneLine(text string) string {
 	return escapeControls(strings.NewReplacer("\t", " ", "\n", " ", "\r", " ").Replace(text))
 }

@@ -7,26 +7,26 @@ import (
 	"sync"
 )
 
-// MaxConnections bounds the open connections to the port. A browser needs six.
+// MaxConnections limits the number of open connections. A browser needs six.
 const MaxConnections = 128
 
-// connections keeps at most [MaxConnections] open. A connection above the limit replaces the oldest one that has not
-// shown the token. If it were refused instead, any local program could lock the operator out with idle connections.
+// connections enforces [MaxConnections] by evicting the oldest unauthenticated connection. Rejecting new connections
+// instead would let any local process lock the operator out with idle ones.
 type connections struct {
-	serving sync.WaitGroup // It counts the connections that the server has not finished with.
+	serving sync.WaitGroup // counts connections that the server is still handling
 
 	mu        sync.Mutex // guards the fields below
-	trusted   []net.Conn // These have shown the token.
-	untrusted []net.Conn // These have not. The oldest is first.
+	trusted   []net.Conn // have presented the token
+	untrusted []net.Conn // have not; oldest first
 }
 
-// track is the server's ConnState.
+// track is the server's ConnState hook.
 func (c *connections) track(conn net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
 		c.serving.Add(1)
 		if surplus := c.add(conn); surplus != nil {
-			_ = surplus.Close() // The server notices that, and ends the connection's goroutine.
+			_ = surplus.Close() // the server notices and stops the connection's goroutine
 		}
 	case http.StateClosed, http.StateHijacked:
 		c.remove(conn)
@@ -35,8 +35,8 @@ func (c *connections) track(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// add counts a new connection. It returns the one that must be closed for it, or nil. If all others have shown the
-// token, that is the new one.
+// add registers a new connection and returns the connection to evict, or nil. If all others are authenticated, it
+// returns conn itself.
 func (c *connections) add(conn net.Conn) (surplus net.Conn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -47,7 +47,7 @@ func (c *connections) add(conn net.Conn) (surplus net.Conn) {
 	return surplus
 }
 
-// trust records that a connection has shown the token.
+// trust marks conn as authenticated.
 func (c *connections) trust(conn net.Conn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,5 +65,5 @@ func (c *connections) remove(conn net.Conn) {
 	c.untrusted = slices.DeleteFunc(c.untrusted, same)
 }
 
-// wait returns when the server has finished with all connections. The server must accept no more.
+// wait blocks until the server is done with all connections. The server must have stopped accepting.
 func (c *connections) wait() { c.serving.Wait() }

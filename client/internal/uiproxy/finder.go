@@ -18,67 +18,67 @@ import (
 )
 
 const (
-	// searchInterval is the time between two searches, unless a request fails.
+	// searchInterval is the interval between searches while no request fails.
 	searchInterval = time.Second
-	// preferenceDelay is how long a search waits for the current source before it asks the others. After the first
-	// view it waits as long again for a better one.
+	// preferenceDelay is the current source's head start before a search queries the others. It is also how long a
+	// search waits for a better response after the first one.
 	preferenceDelay = 400 * time.Millisecond
 )
 
-// rank says how good a source a process is.
+// rank orders processes by their suitability as a source.
 type rank int
 
 const (
-	rankNone     rank = iota // It has given no view.
-	rankIsolated             // Its view names no leader of the monitors, so it may be old, and orders would fail.
-	rankNode                 // It is a node that reaches the leader. An order of the page may kill it.
-	rankMonitor              // It is a monitor that reaches the leader, or is the leader.
+	rankNone     rank = iota // returned no status
+	rankIsolated             // reports no leader, so its status may be stale and admin requests would fail
+	rankNode                 // a node that can reach the leader; the web UI may kill it
+	rankMonitor              // the leader, or a monitor that can reach it
 )
 
-// source is the process to which the page's requests go. Its fields never change.
+// source is the process that receives the web UI's requests. It is immutable.
 type source struct {
 	address string
-	err     error              // If no process has answered, this says why, and address is empty.
-	chosen  context.Context    // It ends when another source replaces this one.
-	cancel  context.CancelFunc // It ends chosen.
+	err     error              // set, with an empty address, if no process responded
+	chosen  context.Context    // canceled when this source is replaced
+	cancel  context.CancelFunc // cancels chosen
 }
 
-// finder chooses the source of the page.
+// finder selects the backend for the web UI.
 //
-// Trying the addresses in turn for each request would not be enough. A process that hangs never ends a stream of
-// events. A monitor that is cut off from the others answers, but with an old view. And the command line often names
-// one monitor only, so the other addresses must be known before it fails, even if no browser shows the page yet.
+// Trying each address in turn per request would not suffice. A hung process never closes an event stream, and a
+// partitioned monitor responds with stale data. The command line also often lists only one monitor, so the other
+// addresses must be discovered before it fails, even if no browser is connected yet.
 //
-// So one goroutine reads the page's view from the current source each second. If that is not of the best rank, or is
-// late, it asks all other addresses too, and chooses the best. Among equals the current source stays. Requests do not
-// choose: after a failure they ask for a search at once, and wait for its result.
+// A single goroutine therefore polls the current source's status every second. If the response is late or not of the
+// highest rank, it also queries all other addresses and picks the best; ties favor the current source. Requests never
+// choose a source themselves: after a failure they trigger a search and wait for its result.
 //
-// An address that the cluster names may lead elsewhere from this machine, for example to a cluster for tests on
-// loopback. So such an address counts only if its view has the id of the cluster that has named it.
+// From this machine, a discovered address may lead somewhere else, such as a test cluster on loopback. It is accepted
+// only if it reports the ID of the cluster that advertised it.
 type finder struct {
 	client  *http.Client
-	given   []string // the addresses of the command line
+	given   []string // addresses from the command line
 	timeout time.Duration
 	notify  func(string)
 
 	source    atomic.Pointer[source]
-	searchNow wake.Notifier // It asks for a search now.
-	searched  wake.Signal   // It is sent after each search.
+	searchNow wake.Notifier // triggers an immediate search
+	searched  wake.Signal   // signaled after each search
 
-	// Only the goroutine that searches uses these fields.
-	learned []string // the addresses of the cluster's monitors and nodes
-	cluster string   // the id of the cluster that has named them
+	// Owned by the search goroutine.
+	learned []string // discovered monitor and node addresses
+	cluster string   // ID of the cluster that advertised them
 }
 
 func newFinder(client *http.Client, o Options) *finder {
 	return &finder{client: client, given: o.Monitors, timeout: o.Timeout, notify: o.Notify, searchNow: wake.NewNotifier()}
 }
 
-// current returns the result of the last search. [finder.update] must have been called once.
+// current returns the result of the last search. [finder.update] must have been called at least once.
 func (f *finder) current() *source { return f.source.Load() }
 
-// replacement returns the source to try after one that has failed. Unless that was replaced already, it waits for the
-// end of a search, or of ctx. The result may be the same process.
+// replacement returns the source to try after failed. Unless failed has already been replaced, it blocks until a search
+// completes or ctx is done. The result may be the same process.
 func (f *finder) replacement(ctx context.Context, failed *source) *source {
 	searched := f.searched.Next()
 	if f.current() == failed {
@@ -91,7 +91,7 @@ func (f *finder) replacement(ctx context.Context, failed *source) *source {
 	return f.current()
 }
 
-// run searches until ctx ends.
+// run searches until ctx is done.
 func (f *finder) run(ctx context.Context) {
 	for {
 		select {
@@ -104,7 +104,7 @@ func (f *finder) run(ctx context.Context) {
 	}
 }
 
-// update searches once, and makes the result the current source.
+// update runs one search and makes its result the current source.
 func (f *finder) update(ctx context.Context) {
 	defer f.searched.Send()
 	old := f.current()
@@ -134,7 +134,7 @@ func (f *finder) update(ctx context.Context) {
 	}
 }
 
-// learn remembers the addresses in a view. It leaves out followers, whose link may be paid by the byte.
+// learn records the addresses in view, except for asynchronous standbys, whose links may be metered.
 func (f *finder) learn(view webui.View) {
 	f.cluster, f.learned = view.Cluster, nil
 	for _, m := range view.Monitors {
@@ -147,7 +147,7 @@ func (f *finder) learn(view webui.View) {
 	}
 }
 
-// addresses returns each address once, and that of the current source first. current may be nil.
+// addresses returns the distinct addresses, starting with that of current, which may be nil.
 func (f *finder) addresses(current *source) []string {
 	var all []string
 	if current != nil && current.err == nil {
@@ -161,16 +161,16 @@ func (f *finder) addresses(current *source) []string {
 	return all
 }
 
-// response is what a process has answered to the request for its view.
+// response is the result of querying one process for its status.
 type response struct {
 	address string
 	view    webui.View
 	rank    rank
-	err     error // It is set if the rank is rankNone.
+	err     error // set if rank is rankNone
 }
 
-// search returns the best answer. If there is no view, it prefers a refusal to a failed connection, because that says
-// more.
+// search returns the best response. If all fail, it prefers a rejection to a connection error, as it is more
+// informative.
 func (f *finder) search(ctx context.Context, current *source) response {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -186,7 +186,7 @@ func (f *finder) search(ctx context.Context, current *source) response {
 	})
 	wg.Go(func() { responses <- f.query(ctx, addresses[0]) })
 	late := time.After(preferenceDelay)
-	var enough <-chan time.Time // It is nil until there is a view.
+	var enough <-chan time.Time // nil until the first successful response
 	var best response
 	for left := len(addresses); left > 0 && best.rank < rankMonitor; {
 		select {
@@ -209,7 +209,7 @@ func (f *finder) search(ctx context.Context, current *source) response {
 	return best
 }
 
-// isBetter reports whether a is to be preferred to other. first is the address that wins among equals.
+// isBetter reports whether a is preferable to other. Ties go to the address first.
 func (a response) isBetter(other response, first string) bool {
 	switch {
 	case a.rank != other.rank:
@@ -225,12 +225,12 @@ var (
 	errOtherCluster = errors.New("it belongs to another cluster")
 )
 
-// query reads the view of one process, and ranks it.
+// query fetches one process's status and ranks it.
 func (f *finder) query(ctx context.Context, address string) response {
 	a := response{address: address}
 	a.err = web.Call(ctx, f.client, http.MethodGet, address, webui.PathView, nil, &a.view)
 	if urlErr, ok := errors.AsType[*url.Error](a.err); ok {
-		a.err = urlErr.Err // The wrapper adds only the URL.
+		a.err = urlErr.Err // the wrapper adds only the URL
 	}
 	switch {
 	case a.err != nil:

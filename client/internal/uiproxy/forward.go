@@ -14,26 +14,27 @@ import (
 )
 
 const (
-	// maxAttempts is how often a request is tried. Two would not be enough: the search that ends after the first
-	// failure may have begun before it, and may name the same process again.
+	// maxAttempts is the number of attempts per request. Two would not suffice: the search that completes after the
+	// first failure may have started before it and may select the same process.
 	maxAttempts = 3
-	// requestTimeout bounds a request with all its attempts, except a stream of events. The page gives up sooner.
+	// requestTimeout bounds a request including retries, except for event streams. The web UI times out sooner.
 	requestTimeout = time.Minute
 )
 
-// Only these header fields pass the proxy. The cluster must not get a sender, a login or an upgrade that the browser
-// names. The browser must not get a cookie, a redirection, or a demand for a password that would not be used.
+// Allowlists of forwarded headers. The cluster must not receive a sender identity, credentials or a protocol upgrade
+// from the browser. The browser must not receive cookies, redirects, or a challenge for a password that would be
+// ignored.
 var (
 	requestFields  = []string{"Content-Type", "If-Match", "If-None-Match", "Prefer", web.HeaderLastEventID}
 	responseFields = []string{"Content-Type", "Content-Length", "Etag"}
 )
 
-// keepOnly deletes all fields from h that are not among names.
+// keepOnly deletes all headers from h that are not in names.
 func keepOnly(h http.Header, names []string) {
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return !slices.Contains(names, name) })
 }
 
-// responseFilter leaves only the [responseFields] in the answers of a transport.
+// responseFilter is a transport that strips response headers not in [responseFields].
 type responseFilter struct{ next http.RoundTripper }
 
 // RoundTrip implements [http.RoundTripper].
@@ -45,8 +46,8 @@ func (a responseFilter) RoundTrip(r *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-// serveEvents forwards the stream of events. It breaks off when the finder chooses another process. The page then
-// connects again, and asks for the events after the last one that it has.
+// serveEvents proxies the event stream, and aborts it when the finder switches sources. The web UI then reconnects and
+// resumes from its last event.
 func (p *proxy) serveEvents(w http.ResponseWriter, r *http.Request) {
 	p.forward(r.Context(), w, r, nil)
 }
@@ -57,9 +58,9 @@ func (p *proxy) serveRead(w http.ResponseWriter, r *http.Request) {
 	p.forward(ctx, w, r, nil)
 }
 
-// serveWrite forwards an order, or a write of keys. Because the context has a deadline, [web.Forward] first asks the
-// receiver for its clock. A process that has died or hangs does not answer that, so the write is not sent to it, and
-// can go to another one.
+// serveWrite proxies an admin request or a key write. Because the context has a deadline, [web.Forward] first queries
+// the receiver's clock. A dead or hung process fails that query, so the write is never sent to it and can be retried
+// elsewhere.
 func (p *proxy) serveWrite(w http.ResponseWriter, r *http.Request) {
 	body, err := web.ReadBody(w, r, kv.MaxTxn, nil)
 	if err != nil {
@@ -71,8 +72,8 @@ func (p *proxy) serveWrite(w http.ResponseWriter, r *http.Request) {
 	p.forward(ctx, w, r, body)
 }
 
-// forward sends a request to the current source, and after an error to the one that the finder chooses next. That is
-// safe for orders too. If one may have arrived, [web.Forward] answers with outcome_unknown and returns no error.
+// forward sends a request to the current source and, on error, to the finder's next choice. This is safe even for admin
+// requests: if one may have been delivered, [web.Forward] responds with outcome_unknown and returns nil.
 func (p *proxy) forward(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte) {
 	var err error
 	from := p.finder.current()
@@ -88,7 +89,7 @@ func (p *proxy) forward(ctx context.Context, w http.ResponseWriter, r *http.Requ
 			return
 		}
 	}
-	// Nothing was carried out. The code unauthenticated would make the browser ask for a password.
+	// Nothing was applied. Avoid the code unauthenticated, which would make the browser prompt for a password.
 	code := problem.NoLeader
 	if problem.CodeOf(err) == problem.Unauthenticated {
 		code = problem.Forbidden
@@ -96,15 +97,14 @@ func (p *proxy) forward(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	web.WriteError(w, problem.Errorf(code, "%v", err))
 }
 
-// forwardTo makes one attempt. After an error, nothing has been written to w.
+// forwardTo makes one attempt. If it returns an error, nothing has been written to w.
 func (p *proxy) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte, to *source) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	// A read must not go on waiting for a process that hangs. A write does wait, because only that process can say
-	// what has become of it.
+	// A read must not keep waiting for a hung process. A write must, because only that process knows its outcome.
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {
 		defer context.AfterFunc(to.chosen, cancel)()
 	}

@@ -1,9 +1,8 @@
-// Package uiproxy shows the page of a cluster to a browser on the operator's machine. The browser speaks plain HTTP
-// on loopback, and needs neither a certificate nor a password. The proxy forwards the page's requests with the login of
-// the command line.
+// Package uiproxy serves a cluster's web UI to a browser on the operator's machine. The browser uses plain HTTP on
+// loopback and needs no certificate or password; the proxy forwards its requests with the command line's credentials.
 //
-// Read proxy.go first: it decides which requests are accepted. forward.go sends them to the cluster, finder.go
-// chooses the monitor or node that gets them, and connections.go bounds the connections to the port.
+// Start with proxy.go, which authorizes requests. forward.go sends them to the cluster, finder.go selects the monitor
+// or node, and connections.go limits the number of connections.
 package uiproxy
 
 import (
@@ -30,52 +29,52 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// maxHeaderBytes bounds the header of a request. It leaves room for the cookies of other programs on this machine,
-// which a browser sends to every port.
+// maxHeaderBytes limits request headers. It allows for the cookies of other local applications, which browsers send to
+// every port.
 const maxHeaderBytes = 64 << 10
 
 // Options configures [Run]. All fields are required.
 type Options struct {
 	// Listener accepts the browser's connections. It must be on loopback. Run closes it.
 	Listener net.Listener
-	// Monitors has the host:port of at least one monitor or node. The proxy learns the others from the cluster.
+	// Monitors lists the host:port of at least one monitor or node. The others are discovered from the cluster.
 	Monitors []string
-	// Transport reaches the cluster, and logs in.
+	// Transport makes authenticated requests to the cluster.
 	Transport http.RoundTripper
-	// Timeout bounds each search for a monitor or node that answers.
+	// Timeout bounds each search for a responsive monitor or node.
 	Timeout time.Duration
-	// Ready is called once with the URL of the page, which has the token. If it returns an error, Run returns that.
+	// Ready is called once with the web UI's URL, which includes the token. Run returns any error from it.
 	Ready func(url string) error
-	// Notify is called with a sentence when the page begins to come from another process, or from none.
+	// Notify is called with a message when the backend changes or becomes unavailable.
 	Notify func(string)
 }
 
-// proxy answers the requests of the browser.
+// proxy handles the browser's requests.
 //
-// It offers the operator's rights on a port that every local program and every web page in a local browser can reach.
-// The cluster cannot tell these apart from the command line, so all checks are here:
+// It exposes the operator's permissions on a port that any local process, and any page in a local browser, can reach.
+// The cluster cannot distinguish these from the command line, so the proxy performs all checks:
 //
-//   - Every path begins with a random token, which lasts as long as the process. The page uses relative URLs, so each
-//     of its requests has the token. A cookie would not do: browsers send it to all ports of 127.0.0.1, also to the
-//     servers of other users. Every answer forbids the browser to put the URL into a Referer.
-//   - Host must be loopback, with any port, because ssh -L may change the port. The check of a monitor's own port then
-//     refuses changes that pages of other sites ask for. Both checks hold even if the token has become known.
-//   - Only the requests that the page makes are forwarded, with only the header fields that it needs. So the token
-//     cannot add a user, reach a path of the members, or name another sender.
+//   - Every path starts with a random per-process token. The web UI uses relative URLs, so all its requests include it.
+//     A cookie would leak, because browsers send it to every port of 127.0.0.1, including other users' servers. Every
+//     response forbids sending the URL as a Referer.
+//   - Host must be a loopback address, on any port because ssh -L may remap it. The monitors' cross-origin check then
+//     rejects changes requested by other sites. Both checks hold even if the token leaks.
+//   - Only the requests and headers that the web UI needs are forwarded, so the token cannot be used to add a user,
+//     reach member-only endpoints or spoof a sender.
 //
-// The files of the page come from this program. So they load while the cluster does not answer, and a monitor of an
-// older release cannot send a page whose URLs lack the token.
+// Static files are served from this binary. They therefore load while the cluster is unreachable, and an older monitor
+// cannot supply a UI whose URLs omit the token.
 type proxy struct {
 	token   string
 	guard   *access.Guard
-	handler http.Handler // It gets the requests that have passed the checks, with the token still in their path.
+	handler http.Handler // receives authorized requests, with the token still in the path
 	conns   *connections
 	finder  *finder
 	cluster *http.Client
 }
 
-// Run serves the page until ctx ends, and then returns nil. It fails only if [Options.Ready] or the listener does, and
-// goes on while the cluster does not answer.
+// Run serves the web UI until ctx is done, then returns nil. It fails only if [Options.Ready] or the listener fails,
+// and keeps running while the cluster is unreachable.
 func Run(ctx context.Context, o Options) error {
 	defer o.Listener.Close()
 	cluster := &http.Client{Transport: responseFilter{o.Transport}}
@@ -93,7 +92,7 @@ func Run(ctx context.Context, o Options) error {
 	defer p.conns.wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	p.finder.update(ctx) // A monitor that fails right after Ready must have named the other processes already.
+	p.finder.update(ctx) // discover the other processes first, in case the monitor fails right after Ready
 	if err := o.Ready("http://" + o.Listener.Addr().String() + "/" + p.token + "/"); err != nil {
 		return err
 	}
@@ -102,17 +101,17 @@ func Run(ctx context.Context, o Options) error {
 		BaseContext:    func(net.Listener) context.Context { return ctx },
 		ConnContext:    web.WithConn,
 		ConnState:      p.conns.track,
-		ReadTimeout:    web.BodyTimeout, // It also bounds the header, and the wait for the next request.
+		ReadTimeout:    web.BodyTimeout, // also bounds header reads and idle connections
 		WriteTimeout:   web.ResponseTimeout,
 		MaxHeaderBytes: maxHeaderBytes,
-		ErrorLog:       stdlog.New(io.Discard, "", 0), // Other programs must not write to the operator's terminal.
+		ErrorLog:       stdlog.New(io.Discard, "", 0), // other processes must not write to the operator's terminal
 
-		DisableGeneralOptionsHandler: true, // "OPTIONS *" would keep its connection without the token.
+		DisableGeneralOptionsHandler: true, // "OPTIONS *" would keep a connection open without the token
 	}
 	running.Go(func() { p.finder.run(ctx) })
 	running.Go(func() {
 		<-ctx.Done()
-		_ = server.Close() // Only the listener can fail to close, and it is not used again.
+		_ = server.Close() // only the listener can fail to close, and it is not reused
 	})
 	err := server.Serve(o.Listener)
 	if ctx.Err() != nil {
@@ -121,11 +120,11 @@ func Run(ctx context.Context, o Options) error {
 	return fmt.Errorf("accept web UI connections: %w", err)
 }
 
-// newMux returns the handler for all requests that the page makes. If the page begins to use another path of the
-// cluster, that path needs a line here.
+// newMux routes all requests that the web UI makes. Any new cluster endpoint that the UI uses must be added here.
 func (p *proxy) newMux() http.Handler {
-	// The page gives an order a deadline on this clock, and web.Forward moves it to the clock of the receiver. The
-	// receiver's own clock would not do, because the order may go to another process than the question for the time.
+	// The web UI sets admin request deadlines on this clock, and web.Forward translates them to the receiver's.
+	// Exposing the receiver's clock would not work, because the request and the clock query may go to different
+	// processes.
 	clock := web.NewClock(zerolog.Nop())
 	guarded := clock.Guard(http.HandlerFunc(p.serveWrite))
 
@@ -162,22 +161,21 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cache-Control", "no-store")
-	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'") // The page's files set their own.
+	h.Set("Content-Security-Policy", "default-src 'none'; frame-ancestors 'none'") // static files set their own
 	if err := p.check(r); err != nil {
 		h.Set("Connection", "close")
 		web.WriteError(w, err)
 		return
 	}
 	p.conns.trust(web.ConnOf(r.Context()))
-	if r.URL.Path == "/"+p.token { // Without the slash, the page's relative URLs would lose the token.
+	if r.URL.Path == "/"+p.token { // without the slash, relative URLs would lose the token
 		http.Redirect(w, r, r.URL.Path+"/", http.StatusFound)
 		return
 	}
 	p.handler.ServeHTTP(w, r)
 }
 
-// check refuses a request that lacks the token, is for another host than loopback, or is a change that a page of
-// another site asks for.
+// check rejects requests with a missing token or a non-loopback Host, and cross-site mutations.
 func (p *proxy) check(r *http.Request) error {
 	token, _, _ := strings.Cut(strings.TrimPrefix(r.URL.EscapedPath(), "/"), "/")
 	if subtle.ConstantTimeCompare([]byte(token), []byte(p.token)) != 1 {
