@@ -58,10 +58,10 @@ func TestLoggerCutsIDs(t *testing.T) {
 
 func TestLoggerRefusesUnknownSettings(t *testing.T) {
 	_, err := NewLogger(&bytes.Buffer{}, "xml", "info")
-	require.EqualError(t, err, `log format "xml" is not known: console or json`)
+	require.EqualError(t, err, `unknown log format "xml": must be console or json`)
 	for _, level := range []string{"loud", "", "panic", "disabled"} {
 		_, err = NewLogger(&bytes.Buffer{}, "json", level)
-		require.ErrorContains(t, err, "is not known: trace, debug, info, warn or error")
+		require.ErrorContains(t, err, "must be trace, debug, info, warn or error")
 	}
 }
 
@@ -112,7 +112,7 @@ func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
 	require.Eventually(t, func() bool {
 		r.pause.Lock()
 		defer r.pause.Unlock()
-		return strings.Contains(r.text.String(), "WRN lines of the log are missing, because it was not read lines=")
+		return strings.Contains(r.text.String(), "WRN dropped log lines: output was blocked lines=")
 	}, 10*time.Second, time.Millisecond)
 	log.Info().Msg("it goes on")
 	o.Close()

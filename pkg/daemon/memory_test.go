@@ -54,5 +54,5 @@ func TestTooLittleMemoryIsRefused(t *testing.T) {
 	o := Options{Name: "a", Data: "/data", Listen: "127.0.0.1:1", Memory: minMemory}
 	require.NoError(t, o.Validate("node"))
 	o.Memory--
-	require.ErrorContains(t, o.Validate("node"), "at least 128MiB")
+	require.ErrorContains(t, o.Validate("node"), "the minimum is 128MiB")
 }

@@ -79,9 +79,9 @@ func TestCheckAdvertise(t *testing.T) {
 	require.NoError(t, checkAdvertise("", "127.0.0.1:8080"))
 	require.NoError(t, checkAdvertise("10.0.0.1:8080", "0.0.0.0:8080"))
 	for _, listen := range []string{"0.0.0.0:8080", ":8080", "[::]:8080"} {
-		require.ErrorContains(t, checkAdvertise("", listen), "add --advertise HOST:8080 with the one")
+		require.ErrorContains(t, checkAdvertise("", listen), "add --advertise HOST:8080 with an address")
 	}
-	require.ErrorContains(t, checkAdvertise("0.0.0.0:8080", "0.0.0.0:8080"), "--advertise: 0.0.0.0:8080 stands for all addresses")
+	require.ErrorContains(t, checkAdvertise("0.0.0.0:8080", "0.0.0.0:8080"), "--advertise: 0.0.0.0:8080 is a wildcard address")
 }
 
 func TestReaches(t *testing.T) {

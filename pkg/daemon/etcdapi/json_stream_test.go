@@ -45,11 +45,11 @@ func TestSeveralMessagesInABody(t *testing.T) {
 		{`{"ID":7}{"ID":"8"}` + "\n" + `{"ID":"7"}` + "\n", 200, []string{ok, gone, ok}},
 		{"{\n\"ID\": 7\n}\n", 200, []string{ok}},
 		{padded(maxStreamMessage-1) + padded(maxStreamMessage), 200, []string{ok, ok}},
-		{padded(maxStreamMessage) + padded(maxStreamMessage+1) + `{"ID":"7"}`, 200, []string{ok, `amessageofthebodyistoolong:atmost16384bytesarepossible"}}`}},
-		{padded(maxStreamMessage + 1), 400, []string{`amessageofthebodyistoolong:atmost16384bytesarepossible"}`}},
+		{padded(maxStreamMessage) + padded(maxStreamMessage+1) + `{"ID":"7"}`, 200, []string{ok, `streammessagetoolong:thelimitis16384bytes"}}`}},
+		{padded(maxStreamMessage + 1), 400, []string{`streammessagetoolong:thelimitis16384bytes"}`}},
 		{strings.Repeat(" ", 3*maxStreamMessage) + `{"ID":"7"}`, 400, []string{`"}`}},
-		{`x`, 400, []string{`thebodyisnottheJSONofthiscall:invalidcharacter'x'lookingforbeginningofvalue"}`}},
-		{`{"ID":"7"`, 400, []string{`thebodyisnottheJSONofthiscall:unexpectedEOF"}`}},
+		{`x`, 400, []string{`invalidJSONinrequestbody:invalidcharacter'x'lookingforbeginningofvalue"}`}},
+		{`{"ID":"7"`, 400, []string{`invalidJSONinrequestbody:unexpectedEOF"}`}},
 		{`{"ID":"7"}{"ID":"seven"}{"ID":"7"}`, 200, []string{ok, `"}}`}},
 		{strings.Repeat(`{"ID":"7"}`, 1000), 200, slicesOf(ok, 1000)},
 	} {
@@ -228,7 +228,7 @@ func TestTheEndOfAWebSocket(t *testing.T) {
 	}{
 		"longest":  {padded(maxStreamMessage), `"TTL":"60"}}`, -1},
 		"too long": {padded(maxStreamMessage + 1), "", websocket.StatusMessageTooBig},
-		"no JSON":  {"x", `thebodyisnottheJSONofthiscall`, websocket.StatusNormalClosure},
+		"no JSON":  {"x", `invalidJSONinrequestbody`, websocket.StatusNormalClosure},
 	} {
 		t.Run(name, func(t *testing.T) {
 			conn := s.dial("lease/keepalive")

@@ -90,10 +90,10 @@ func TestGatewayRefuses(t *testing.T) {
 		has                string
 	}{
 		{"POST", "lease/revoke", `{"ID": 5}`, http.StatusNotFound, `{"code":5,"error":"etcdserver:requestedleasenotfound","message":"etcdserver:requestedleasenotfound"}`},
-		{"POST", "kv/range", `{`, http.StatusBadRequest, `thebodyisnottheJSONofthiscall`},
-		{"POST", "kv/range", `{"key": 5}`, http.StatusBadRequest, `thebodyisnottheJSONofthiscall`},
+		{"POST", "kv/range", `{`, http.StatusBadRequest, `invalidJSONinrequestbody`},
+		{"POST", "kv/range", `{"key": 5}`, http.StatusBadRequest, `invalidJSONinrequestbody`},
 		{"POST", "kv/range", `{"key": "YQ==", "revision": 9}`, http.StatusBadRequest, `futurerevision`},
-		{"POST", "watch", `{}x`, http.StatusBadRequest, `thebodyisnottheJSONofthiscall`},
+		{"POST", "watch", `{}x`, http.StatusBadRequest, `invalidJSONinrequestbody`},
 		{"POST", "auth/authenticate", `{"name": "ann", "password": "x"}`, http.StatusBadRequest, `authenticationisnotenabled`},
 		{"POST", "kv/none", `{}`, http.StatusNotFound, `thereisnocall/v3/kv/none`},
 		{"GET", "kv/range", ``, http.StatusNotImplemented, `/v3/kv/rangeiscalledwithPOST`},

@@ -35,8 +35,8 @@ func TestATransactionChangesAllOrNothing(t *testing.T) {
 func TestDeletionByPrefix(t *testing.T) {
 	s := newFixture(t, "a", "1", "a/1", "1", "a/2", "1", "a0", "1", "\xff\xff", "1")
 	for query, words := range map[string]string{
-		"":                         "names no keys",
-		"?yes=default":             "names no keys",
+		"":                         "no keys specified",
+		"?yes=default":             "no keys specified",
 		"?prefix=a/":               "repeat the prefix",
 		"?prefix=a/&yes=a":         "repeat the prefix",
 		"?prefix=a/&yes=default":   "repeat the prefix",
@@ -127,7 +127,7 @@ func TestTheLimitsOfWritesOfSeveralKeys(t *testing.T) {
 		{kv.MaxKey, func(n int) [3]string {
 			prefix := strings.Repeat("x", n)
 			return [3]string{"DELETE", "/v1/kv?prefix=" + prefix + "&yes=" + prefix}
-		}, "at most 1024"},
+		}, "limit 1024"},
 	} {
 		s := newFixture(t)
 		s.err = errors.New("it has reached the map")

@@ -195,7 +195,7 @@ func TestWatchesThatAreRefused(t *testing.T) {
 	for target, words := range map[string]string{
 		"?since=":          "since: invalid revision \"\"",
 		"?since=3.1":       `since: invalid revision "3.1": expected a number such as 1042`,
-		"?since=1&since=2": "the query gives since more than once",
+		"?since=1&since=2": "duplicate query parameter since",
 		"?from=app2":       `the query has a parameter "from": known here is prefix, since`,
 	} {
 		rejected(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, words)

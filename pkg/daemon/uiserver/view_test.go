@@ -262,7 +262,7 @@ func TestWhatAFailureWouldDo(t *testing.T) {
 		}
 		return all
 	}
-	standby := "It serves no map as the primary. Writes to its copies would wait for a moment, until the primaries go on without it."
+	standby := "It is not the primary of any map. Writes to its maps would pause briefly, until it is removed from their in-sync sets."
 	spare := "No request would wait: it has no in-sync replica."
 	require.Equal(t, []string{"app2 would take over map default, and no acknowledged write would be lost.", standby, spare}, said(1, func(*wire.Cluster) {}))
 	require.Equal(t, []string{

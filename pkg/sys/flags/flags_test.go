@@ -119,7 +119,7 @@ func TestParseExplainsMistakes(t *testing.T) {
 		"two near names":        {[]string{"-tame", "x"}, "unknown flag --tame: did you mean --name? (--help lists all)"},
 		"several near names":    {[]string{"-re-triez", "1"}, "unknown flag --re-triez: did you mean --re_tries or --retries? (--help lists all)"},
 		"nothing near":          {[]string{"-zzz"}, "unknown flag --zzz: --help lists all flags"},
-		"no value":              {[]string{"-retries"}, "--retries needs a value: a whole number"},
+		"no value":              {[]string{"-retries"}, "--retries needs a value: an integer"},
 		"no text":               {[]string{"-name"}, "--name needs a value: a value"},
 		"no placeholder":        {[]string{"-get"}, "--get needs a value: KEY"},
 		"a bad duration":        {[]string{"-timeout", "5"}, "invalid value for --timeout: expected a duration such as 300ms or 10s"},
