@@ -9,9 +9,8 @@ import (
 	"github.com/rs/zerolog"
 )
 
-// Group runs a daemon's long-lived goroutines with one context, and waits for them. The first
-// error stops all of them. Its methods may be called concurrently, but Go must not be called
-// after Wait has returned.
+// Group runs a daemon's long-lived goroutines under a shared context and waits for them. The first error cancels them
+// all. It is safe for concurrent use, but Go must not be called after Wait has returned.
 type Group struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -19,22 +18,21 @@ type Group struct {
 	wg     sync.WaitGroup
 
 	failOnce sync.Once
-	err      error // the first error; written once under failOnce, and read after wg.Wait
+	err      error // first error; written once under failOnce, read after wg.Wait
 }
 
-// NewGroup returns an empty group. Its context ends with ctx, with Stop, or with the first
-// error.
+// NewGroup returns an empty Group. Its context is canceled with ctx, by Stop, or on the first error.
 func NewGroup(ctx context.Context, log zerolog.Logger) *Group {
 	g := &Group{log: log}
 	g.ctx, g.cancel = context.WithCancel(ctx)
 	return g
 }
 
-// Context returns the context that the group's goroutines share.
+// Context returns the context shared by the group's goroutines.
 func (g *Group) Context() context.Context { return g.ctx }
 
-// Go runs fn in a goroutine. If fn returns an error, the group stops, and Wait returns the error with name in front. A
-// context error is ignored once the group has stopped. If fn returns nil, the other goroutines go on.
+// Go runs fn in a goroutine. If fn returns an error, the group stops and Wait returns the error prefixed with name.
+// Context errors are ignored once the group has stopped. A nil return does not affect the other goroutines.
 func (g *Group) Go(name string, fn func(ctx context.Context) error) {
 	g.log.Debug().Str("goroutine", name).Msg("goroutine started")
 	g.wg.Go(func() {
@@ -50,10 +48,10 @@ func (g *Group) Go(name string, fn func(ctx context.Context) error) {
 	})
 }
 
-// Stop cancels the context of all goroutines. It does not wait.
+// Stop cancels the group's context without waiting.
 func (g *Group) Stop() { g.cancel() }
 
-// Wait waits until all goroutines have ended, and returns the first error.
+// Wait blocks until all goroutines have exited and returns the first error.
 func (g *Group) Wait() error {
 	g.wg.Wait()
 	g.cancel()

@@ -8,21 +8,20 @@ import (
 	"sync"
 )
 
-// These sizes, in bytes, pace the garbage collector. By default Go collects when the heap has grown to twice the live
-// heap. That default stays for live heaps between minHeap/2 and largeHeap.
+// Garbage collector pacing thresholds, in bytes. By default, Go collects when the heap reaches twice the live heap.
+// That default applies to live heaps between minHeap/2 and largeHeap.
 const (
-	// minHeap is the heap size below which no collection starts. Without it, a process with little data and much
-	// traffic would collect 25 times a second. A larger value is no faster, because the processor's caches hold less
-	// of a larger heap.
+	// minHeap is the heap size below which no collection starts. Without it, a busy process with little data would
+	// collect 25 times per second. A larger value is no faster, because less of the heap fits in the CPU caches.
 	minHeap = 16 << 20
-	// largeHeap is the live heap above which less garbage is allowed, down to half of the live heap. A large map
-	// should not need three times its size. It has few pointers, so the additional collections cost little.
+	// largeHeap is the live heap size above which the garbage allowance shrinks, down to half the live heap, so that a
+	// large map does not need three times its size. Such a map has few pointers, so the extra collections are cheap.
 	largeHeap = 64 << 20
-	// runtimeMinHeap is the runtime's own minimum with GOGC=100. The runtime scales it with GOGC.
+	// runtimeMinHeap is the runtime's minimum heap at GOGC=100. It scales with GOGC.
 	runtimeMinHeap = 4 << 20
 )
 
-// paceHeap adapts GOGC to the live heap until stop is called. It does nothing if the environment sets GOGC.
+// paceHeap adapts GOGC to the live heap until stop is called. It is a no-op if GOGC is set in the environment.
 func paceHeap() (stop func()) {
 	if os.Getenv("GOGC") != "" {
 		return func() {}
@@ -40,16 +39,16 @@ func paceHeap() (stop func()) {
 
 // heapPacer adjusts GOGC after each collection.
 type heapPacer struct {
-	mu      sync.Mutex // guards the fields below, and the calls of debug.SetGCPercent
+	mu      sync.Mutex // guards the fields below and calls to debug.SetGCPercent
 	percent int
 	stopped bool
 }
 
-// gcSentinel is an object that is garbage from the start, so its cleanup runs after the next collection. The pointer
-// keeps it out of the allocator for tiny objects, which frees several objects only together.
+// gcSentinel is unreachable from the start, so its cleanup runs after the next collection. The pointer keeps it out of
+// the tiny allocator, which frees objects only in batches.
 type gcSentinel struct{ _ *byte }
 
-// adjust sets GOGC for the present live heap, and arranges to be called again after the next collection.
+// adjust sets GOGC for the current live heap and schedules itself to run after the next collection.
 func (p *heapPacer) adjust() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -67,12 +66,12 @@ func liveHeap() uint64 {
 	s := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(s)
 	if s[0].Value.Kind() != metrics.KindUint64 {
-		return minHeap // The runtime has no such metric. This value selects the default GOGC.
+		return minHeap // The metric is unsupported; this value selects the default GOGC.
 	}
 	return s[0].Value.Uint64()
 }
 
-// heapPercent returns the GOGC value for the size of the live heap.
+// heapPercent returns the GOGC value for a live heap size.
 func heapPercent(live uint64) int {
 	switch {
 	case live >= largeHeap:
@@ -80,6 +79,6 @@ func heapPercent(live uint64) int {
 	case live >= minHeap/2:
 		return 100
 	}
-	// Aim at a heap of minHeap. The first term keeps the runtime's own minimum from growing beyond that.
+	// Target a heap of minHeap. The first term keeps the runtime's own minimum from exceeding it.
 	return min(100*minHeap/runtimeMinHeap, int(100*(minHeap-live)/max(live, 1)))
 }

@@ -13,12 +13,12 @@ import (
 	"understudy.example/pkg/sys/spool"
 )
 
-// logTimeFormat is the format of a log line's time: UTC, with milliseconds.
+// logTimeFormat is the log timestamp format: UTC with milliseconds.
 const logTimeFormat = "2006-01-02T15:04:05.000Z"
 
-// NewLogger returns a logger that writes to w. The format is console (for people) or json (one object per line). The
+// NewLogger returns a logger that writes to w. format is console (human-readable) or json (one object per line), and
 // level is trace, debug, info, warn or error. w must be safe for concurrent use, like an [os.File]. If w is a
-// [spool.Writer], the logger also reports how many lines it has dropped.
+// [spool.Writer], the logger also reports dropped lines.
 func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	lvl, err := parseLevel(level)
 	if err != nil {
@@ -49,7 +49,7 @@ func parseLevel(level string) (zerolog.Level, error) {
 	return zerolog.Disabled, fmt.Errorf("unknown log level %q: must be trace, debug, info, warn or error", level)
 }
 
-// addTimestamp adds the time to a line. zerolog's own timestamp would take its format from a global variable.
+// addTimestamp timestamps a line. zerolog's own timestamp takes its format from a global variable.
 func addTimestamp(e *zerolog.Event, _ zerolog.Level, _ string) {
 	e.Str(zerolog.TimestampFieldName, time.Now().UTC().Format(logTimeFormat))
 }
@@ -60,23 +60,23 @@ func Console(w io.Writer) io.Writer {
 		Out:             w,
 		NoColor:         true,
 		FormatTimestamp: func(v any) string { return fmt.Sprint(v) },
-		// The fields for people come first. "audit" precedes all text of callers, so that a filter can rely on it.
+		// Human-readable fields come first. "audit" precedes all caller-supplied text so that filters can rely on it.
 		FieldsOrder: []string{"audit", "user", "summary", zerolog.ErrorFieldName, "detail"},
 	}
 }
 
-// longID matches the id of a cluster, a data directory or a monitor, unless it is part of a path.
+// longID matches a cluster, data directory or monitor ID, unless it is part of a path.
 var longID = regexp.MustCompile(`([^/\w][0-9a-f]{8})[0-9a-f]{24}\b`)
 
-// maxLogText bounds each text in a log line, in bytes, because many quote what a caller has sent.
+// maxLogText limits each string in a log line, in bytes, because many quote caller input.
 const maxLogText = 1024
 
-// jsonString matches a string in a JSON text.
+// jsonString matches a JSON string literal.
 var jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 
-// truncate cuts a JSON string to maxLogText bytes of its encoded form, where a byte may take six.
+// truncate shortens a JSON string to maxLogText encoded bytes. One input byte may encode to six.
 func truncate(quoted []byte) []byte {
-	for n := maxLogText - 1; len(quoted) > maxLogText; n-- { // The cut must not split an escape sequence or a character.
+	for n := maxLogText - 1; len(quoted) > maxLogText; n-- { // Don't split an escape sequence or a character.
 		if cut := append(quoted[:n:n], `…"`...); json.Valid(cut) && utf8.RuneStart(quoted[n]) {
 			return cut
 		}
@@ -84,9 +84,9 @@ func truncate(quoted []byte) []byte {
 	return quoted
 }
 
-// shortener truncates the texts in log lines, and cuts ids to eight digits. Full ids look like keys, so people and
-// secret scanners would report the log as a leak. The writer does this for all callers, because most ids are inside the
-// texts of errors, including those of the Raft library.
+// shortener truncates strings in log lines and abbreviates IDs to eight digits. Full IDs look like keys, so readers and
+// secret scanners would report the log as a leak. This is done in the writer because most IDs are embedded in error
+// messages, including the Raft library's.
 type shortener struct{ w io.Writer }
 
 // Write implements [io.Writer].
@@ -102,7 +102,7 @@ func (s shortener) Write(line []byte) (int, error) {
 	return len(line), err
 }
 
-// mayHaveID reports whether line has 32 hexadecimal digits in a row. It is much faster than matching longID, which
+// mayHaveID reports whether line contains 32 consecutive hex digits. It is much faster than matching longID, which
 // matters when a failover of many maps logs thousands of lines.
 func mayHaveID(line []byte) bool {
 	digits := 0
@@ -118,26 +118,26 @@ func mayHaveID(line []byte) bool {
 	return false
 }
 
-// FaultWarnDelay is how long a fault must last before [FaultLog] logs it as a warning.
+// FaultWarnDelay is how long a fault must persist before [FaultLog] logs it as a warning.
 const FaultWarnDelay = 10 * time.Second
 
-// FaultLog logs a fault that matters only if it lasts, such as another process that does not answer. Every start and
-// stop of a cluster has such faults for a moment, and they should not alarm an operator. The zero value means that
-// there is no fault. It is not safe for concurrent use.
+// FaultLog logs a fault that matters only if it persists, such as an unresponsive peer. Such faults occur briefly
+// whenever a cluster starts or stops and should not alarm operators. The zero value means no fault. It is not safe for
+// concurrent use.
 type FaultLog struct {
-	since      time.Time // when the fault began; zero if there is none
-	lastReason string    // the reason in the last line
-	warned     bool      // whether the last line had the raised level
+	since      time.Time // when the fault started; zero if there is none
+	lastReason string    // the reason last logged
+	warned     bool      // whether the last line used the escalated level
 }
 
-// Event notes that the fault is present, and returns the log event for the caller to complete. Its level is info at
-// first, and warning after [FaultWarnDelay]. If the same reason was last logged at the same level, the event is nil, which
-// zerolog discards.
+// Event records that the fault is present and returns a log event for the caller to complete. The level is info,
+// escalating to warn after [FaultWarnDelay]. If the same reason was last logged at the same level, it returns nil,
+// which zerolog discards.
 func (f *FaultLog) Event(log *zerolog.Logger, reason string) *zerolog.Event {
 	return f.EventAt(log, zerolog.WarnLevel, reason)
 }
 
-// EventAt is [FaultLog.Event] with another level in place of the warning.
+// EventAt is like [FaultLog.Event] but escalates to level.
 func (f *FaultLog) EventAt(log *zerolog.Logger, level zerolog.Level, reason string) *zerolog.Event {
 	if f.since.IsZero() {
 		f.since = time.Now()
@@ -153,7 +153,7 @@ func (f *FaultLog) EventAt(log *zerolog.Logger, level zerolog.Level, reason stri
 	return log.Info()
 }
 
-// End notes that the fault is gone, and reports whether there was one.
+// End clears the fault and reports whether there was one.
 func (f *FaultLog) End() bool {
 	was := !f.since.IsZero()
 	*f = FaultLog{}

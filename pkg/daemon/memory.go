@@ -14,25 +14,25 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// These are amounts of memory, in bytes.
+// Memory sizes, in bytes.
 const (
-	// minMemory is the least that --memory takes. With less, the largest request alone could end the process.
+	// minMemory is the minimum for --memory. With less, a single maximum-size request could crash the process.
 	minMemory = 128 << 20
-	// assumedMemory applies if the memory is not known, as in a test that runs several daemons in one process.
+	// assumedMemory is used if the memory is unknown, as in tests that run several daemons in one process.
 	assumedMemory int64 = 16 << 30
-	// maxSystemMemory bounds the part of a machine that is left for the kernel and other programs, which is a quarter.
+	// maxSystemMemory caps the quarter of a machine's memory that is left to the kernel and other programs.
 	maxSystemMemory = 256 << 20
-	// maxMemory32 is about what the Go runtime can use in an address space of 32 bits.
+	// maxMemory32 is roughly what the Go runtime can use in a 32-bit address space.
 	maxMemory32 int64 = 2 << 30
 )
 
-// memoryFlag is the source of a memory that the operator has set.
+// memoryFlag is the memorySource for an operator-supplied limit.
 const memoryFlag = "--memory"
 
-// UsableMemory returns how many bytes the process may use. [quota.BudgetsOf] divides them.
+// UsableMemory returns the process's memory limit in bytes, which [quota.BudgetsOf] divides.
 func (o Options) UsableMemory() int64 { return cmp.Or(o.Memory, assumedMemory) }
 
-// detectMemory sets o.Memory from the machine, unless the flag has set it.
+// detectMemory sets o.Memory from the machine and cgroup, unless the flag has set it.
 func (o *Options) detectMemory() {
 	o.memorySource = memoryFlag
 	if o.Memory != 0 {
@@ -47,19 +47,19 @@ func (o *Options) detectMemory() {
 	}
 }
 
-// machineMemory returns the memory of the machine in bytes, or 0. It prefers /proc/meminfo, because a container of LXC
-// shows its limit there, and not in the system call.
+// machineMemory returns the machine's memory in bytes, or 0. It prefers /proc/meminfo, because an LXC container's limit
+// appears there but not in the system call.
 func machineMemory() int64 {
 	if proc, err := procfs.NewDefaultFS(); err == nil {
 		if info, err := proc.Meminfo(); err == nil && info.MemTotalBytes != nil {
 			return int64(*info.MemTotalBytes)
 		}
 	}
-	total, _ := memlimit.FromSystem() // It is 0 after an error.
+	total, _ := memlimit.FromSystem() // 0 on error
 	return int64(total)
 }
 
-// chooseMemory returns what a process may use, and which limit says so. machine and cgroup are 0 if they are not known.
+// chooseMemory returns the process's memory limit and its source. machine and cgroup are 0 if unknown.
 func chooseMemory(machine, cgroup int64, bits int) (memory int64, source string) {
 	memory, source = assumedMemory, "assumption"
 	if machine > 0 {
@@ -74,8 +74,8 @@ func chooseMemory(machine, cgroup int64, bits int) (memory int64, source string)
 	return memory, source
 }
 
-// LimitHeap sets the limit of the garbage collector, unless the environment sets GOMEMLIMIT, and logs what was chosen.
-// It does nothing unless the options are from [Options.Parse], because only then the daemon has the process to itself.
+// LimitHeap sets the runtime's soft memory limit, unless GOMEMLIMIT is set, and logs the chosen limits. It is a no-op
+// unless the options came from [Options.Parse], because only then does the daemon own the process.
 func (o Options) LimitHeap() {
 	if o.memorySource == "" {
 		return

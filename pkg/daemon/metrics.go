@@ -11,8 +11,7 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// registerBuildInfo registers the metric understudy_build_info. It is always 1, and has the
-// version as labels.
+// registerBuildInfo registers understudy_build_info, a constant 1 labeled with the version.
 func registerBuildInfo(reg prometheus.Registerer, role string) error {
 	number, revision := version.Info()
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
@@ -29,8 +28,8 @@ func registerBuildInfo(reg prometheus.Registerer, role string) error {
 	return nil
 }
 
-// registerEncryption registers the end of the operator's certificate. Unless keys is nil, it also registers the
-// counters of connections that were refused before their encryption was set up.
+// registerEncryption registers the expiry of the operator's certificate and, if keys is not nil, the counters of
+// connections rejected before the TLS handshake completed.
 func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 	expiry := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "understudy_certificate_expiry_timestamp_seconds",
@@ -55,7 +54,7 @@ func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 	return nil
 }
 
-// registerOutput registers the counter of dropped log lines. It does nothing if o is nil.
+// registerOutput registers the counter of dropped log lines. It is a no-op if o is nil.
 func registerOutput(reg prometheus.Registerer, o *spool.Writer) error {
 	if o == nil {
 		return nil

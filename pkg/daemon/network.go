@@ -19,28 +19,28 @@ import (
 )
 
 const (
-	// probeTimeout bounds [Network.Reaches]. Its callers probe once a second, so it is a little shorter than that.
+	// probeTimeout is the timeout for [Network.Reaches], just under its callers' one-second probe interval.
 	probeTimeout = 990 * time.Millisecond
-	// maxProbeResponse bounds how many bytes of the answer a probe reads.
+	// maxProbeResponse limits how many response bytes a probe reads.
 	maxProbeResponse = 4096
 )
 
-// Network is a daemon's access to the network: TCP in production, an in-memory network in
-// tests. The functions may be called concurrently.
+// Network abstracts a daemon's networking: TCP in production, in-memory in tests. Its functions are safe for concurrent
+// use.
 type Network struct {
 	Listen func(ctx context.Context, address string) (net.Listener, error)
 	Dial   func(ctx context.Context, network, address string) (net.Conn, error)
-	// DialNew is like Dial, but never returns a spare connection that was opened earlier. [Encryption.Open] sets it.
+	// DialNew is like Dial but never returns a pre-opened connection. It is set by [Encryption.Open].
 	DialNew func(ctx context.Context, network, address string) (net.Conn, error)
-	// Learn resolves an address in the background, so that a later Dial does not wait for the resolver.
+	// Learn resolves an address in the background, so that a later Dial does not block on DNS.
 	Learn func(address string)
-	// Known reports whether host is the IP address of a host that was passed to Learn. Such hosts are members of the
-	// cluster, and their TLS handshakes do not queue behind those of clients. It may be nil.
+	// Known, if not nil, reports whether host is the IP address of a host passed to Learn. Such hosts are cluster
+	// members, whose TLS handshakes do not queue behind those of clients.
 	Known func(host string) bool
 }
 
-// TCP returns the machine's real network. Its Dial has no timeout but that of the context. It depends on the resolver
-// only for names that were never resolved.
+// TCP returns the real network. Its Dial is limited only by the context, and depends on DNS only for names that have
+// never been resolved.
 func TCP() Network {
 	d := dialer.TCP()
 	return Network{Listen: listenTCP, Dial: d.Dial, Learn: d.Learn, Known: d.Known}
@@ -60,20 +60,20 @@ func listenTCP(ctx context.Context, address string) (net.Listener, error) {
 	return ln, nil
 }
 
-// Reaches reports whether the process at address answers a request for /livez on a new connection, with any status. An
-// existing or spare connection would prove too little: it can keep working while a firewall or a full connection table
-// refuses new ones.
+// Reaches reports whether the process at address responds to /livez, with any status, on a new connection. An existing
+// or pre-opened connection proves too little, because it can keep working while a firewall or a full connection table
+// blocks new ones.
 func (n Network) Reaches(ctx context.Context, address string) bool {
 	return n.ReachesNode(ctx, address, protocol.Settings{})
 }
 
-// ReachesNode is [Network.Reaches] for a monitor, which may be far from the nodes. It waits longer if the heartbeat
-// expiry is long.
+// ReachesNode is [Network.Reaches] for a monitor, which may be far from the nodes. Its timeout grows with the heartbeat
+// expiry.
 func (n Network) ReachesNode(ctx context.Context, address string, settings protocol.Settings) bool {
 	return n.probe(ctx, address, "/livez", settings.RequestTimeout(probeTimeout))
 }
 
-// probe requests path on a new connection, and reports whether any answer arrived within the timeout.
+// probe requests path on a new connection and reports whether any response arrived within timeout.
 func (n Network) probe(ctx context.Context, address, path string, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -89,12 +89,12 @@ func (n Network) probe(ctx context.Context, address, path string, timeout time.D
 	if _, err := io.WriteString(conn, request); err != nil {
 		return false
 	}
-	// Read the whole answer. Closing with unread data would reset the connection at the other end.
+	// Drain the response, because closing with unread data would reset the connection.
 	response, _ := io.ReadAll(io.LimitReader(conn, maxProbeResponse))
 	return len(response) > 0
 }
 
-// withoutEncryption returns n for a process that has no secret. Its listeners log attempts to connect with TLS.
+// withoutEncryption adapts n for a process without a secret. Its listeners log TLS connection attempts.
 func (n Network) withoutEncryption(log zerolog.Logger) Network {
 	listen := n.Listen
 	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
@@ -107,7 +107,7 @@ func (n Network) withoutEncryption(log zerolog.Logger) Network {
 	return n
 }
 
-// withEncryption returns a network that encrypts the connections of n with keys.
+// withEncryption wraps n's connections in TLS using keys.
 func (n Network) withEncryption(keys *secure.Keys) Network {
 	listen := n.Listen
 	n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
@@ -121,8 +121,7 @@ func (n Network) withEncryption(keys *secure.Keys) Network {
 	return n
 }
 
-// CheckAddress returns an error if other processes could not connect to address. The error begins with name, which is
-// the name of the flag.
+// CheckAddress returns an error, prefixed with the flag name, if other processes could not dial address.
 func CheckAddress(name, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	switch {
@@ -140,8 +139,8 @@ func CheckAddress(name, address string) error {
 	return nil
 }
 
-// checkAdvertise returns an error if other processes could not connect to this one. They use the address of
-// --advertise, or that of --listen if advertise is empty.
+// checkAdvertise returns an error if other processes could not dial this one at advertise or, if that is empty, at
+// listen.
 func checkAdvertise(advertise, listen string) error {
 	if advertise != "" {
 		return CheckAddress("--advertise", advertise)
@@ -153,14 +152,14 @@ func checkAdvertise(advertise, listen string) error {
 	return nil
 }
 
-// isWildcard reports whether host stands for all addresses of the machine.
+// isWildcard reports whether host is empty or an unspecified address.
 func isWildcard(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "" || (ip != nil && ip.IsUnspecified())
 }
 
-// CheckListen returns an error if address is not of the form host:port. Unless allowRemote is true, it also refuses
-// every address but a loopback one.
+// CheckListen returns an error if address is not of the form host:port or, unless allowRemote is set, is not a loopback
+// address.
 func CheckListen(address string, allowRemote bool) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -175,8 +174,7 @@ func CheckListen(address string, allowRemote bool) error {
 	return fmt.Errorf("--listen %s would accept requests from any machine without encryption: add --secret-file, or use a loopback address such as 127.0.0.1:%s, or allow it with --insecure", address, port)
 }
 
-// isLoopback reports whether host is a loopback address or localhost. It does not ask the resolver, which may be slow
-// or wrong.
+// isLoopback reports whether host is a loopback address or localhost. It avoids DNS, which may be slow or wrong.
 func isLoopback(host string) bool {
 	if host == "localhost" {
 		return true

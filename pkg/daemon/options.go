@@ -26,38 +26,38 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// EnvPrefix is the prefix of the environment variables for a daemon's flags.
+// EnvPrefix is the prefix of the environment variables that set daemon flags.
 const EnvPrefix = "UNDERSTUDY"
 
-// Options are the settings that monitors and nodes have in common. A daemon starts from [DefaultOptions], and calls
-// Parse, Validate and Secure in this order.
+// Options holds the settings common to monitors and nodes. A daemon starts from [DefaultOptions] and calls Parse,
+// Validate and Secure, in that order.
 type Options struct {
 	Name      string   // unique in the cluster; see [protocol.CheckName]
-	Listen    string   // host:port of the process's only port
-	Advertise string   // host:port that other processes connect to; empty means Listen
-	Hosts     []string // further host names of this process; see package access
+	Listen    string   // the process's only listen address, as host:port
+	Advertise string   // host:port that other processes dial; defaults to Listen
+	Hosts     []string // additional host names; see package access
 	Data      string   // the data directory
 	AllowKill bool     // whether operators may freeze this process, or kill it if it is a node
-	// Memory is how many bytes the process may use. If it is 0, Parse finds that from the machine and the cgroup. A
-	// daemon that runs without Parse, as in a test, then behaves as on a large machine.
+	// Memory is the process's memory limit in bytes. If it is 0, Parse detects it from the machine and cgroup. Without
+	// Parse, as in tests, the daemon then assumes a large machine.
 	Memory int64
 	Encryption
 
-	// The remaining fields are the process's environment. Tests replace them.
+	// The remaining fields are dependencies that tests replace.
 
 	Program protocol.Program
 	Network Network
-	// Freeze stops this process for the given time. The stop begins shortly after the call has returned.
+	// Freeze suspends this process for the given duration, starting shortly after the call returns.
 	Freeze     func(time.Duration) error
 	Supervisor Supervisor
 	Log        zerolog.Logger
 	Output     *spool.Writer // the writer behind Log, for its metric; may be nil
 
 	keys         *secure.Keys // nil without a secret; set by Secure
-	memorySource string       // where Memory is from; set by Parse
+	memorySource string       // where Memory came from; set by Parse
 }
 
-// DefaultOptions returns options with the machine's network and no log.
+// DefaultOptions returns options that use the real network and discard logs.
 func DefaultOptions() Options {
 	release, _ := version.Info()
 	return Options{
@@ -67,8 +67,8 @@ func DefaultOptions() Options {
 	}
 }
 
-// Parse defines the common flags in fs, which may have the program's own flags already. It then parses the command
-// line and the environment, and sets up o.Log to write to stderr. kind is "monitor" or "node".
+// Parse registers the common flags in fs, which may already contain the binary's own flags. It then parses the command
+// line and environment, and sets up o.Log to write to stderr. kind is "monitor" or "node".
 func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *spool.Writer) error {
 	required := ""
 	if o.Name == "" {
@@ -114,15 +114,13 @@ func (o *Options) Parse(fs *flag.FlagSet, kind string, args []string, stderr *sp
 	return nil
 }
 
-// ParseFlags parses a daemon's command line and environment into fs. The variable
-// UNDERSTUDY_HEARTBEAT_EXPIRY sets --heartbeat-expiry, and the command line takes precedence.
-// --help prints the usage and returns [flag.ErrHelp].
+// ParseFlags parses a daemon's command line and environment into fs. For example, UNDERSTUDY_HEARTBEAT_EXPIRY sets
+// --heartbeat-expiry; the command line takes precedence. --help prints the usage and returns [flag.ErrHelp].
 func ParseFlags(fs *flag.FlagSet, args []string) error {
 	return parser.Parse(fs, args)
 }
 
-// hostFlag defines the flag --host, which adds host names of this process to hosts. The
-// machine's own name is always included.
+// hostFlag registers --host, which appends to hosts. The machine's hostname is always included.
 func hostFlag(fs *flag.FlagSet, hosts *[]string) {
 	if name, err := os.Hostname(); err == nil {
 		*hosts = append(*hosts, name)
@@ -139,7 +137,7 @@ func hostFlag(fs *flag.FlagSet, hosts *[]string) {
 	})
 }
 
-// Validate checks the options, and the relations between them. kind is monitor or node.
+// Validate checks the options and their consistency. kind is "monitor" or "node".
 func (o Options) Validate(kind string) error {
 	if err := protocol.CheckName(kind, o.Name); err != nil {
 		return err
@@ -159,24 +157,24 @@ func (o Options) Validate(kind string) error {
 	return o.Encryption.Check(o.Listen)
 }
 
-// Address returns the host:port that other processes use.
+// Address returns the advertised host:port.
 func (o Options) Address() string { return cmp.Or(o.Advertise, o.Listen) }
 
-// HostNames returns the host names of this process, with or without a port.
+// HostNames returns this process's host names, with optional ports.
 func (o Options) HostNames() []string { return slices.Concat(o.Hosts, []string{o.Listen, o.Address()}) }
 
-// Secure reads the secret, if there is one, and replaces o.Network by a network that encrypts. self is the identity in
-// this process's certificate. Call Secure once, before the network is used.
+// Secure loads the secret, if any, and wraps o.Network with TLS. self is the identity in this process's certificate.
+// Call Secure once, before using the network.
 func (o *Options) Secure(self access.Peer) (err error) {
 	o.Network, o.keys, err = o.Encryption.Open(o.Network, self, o.HostNames(), o.Log)
 	return err
 }
 
-// EncryptionStatus returns which lines of the secret this process uses. It returns nil without a secret.
+// EncryptionStatus reports which lines of the secret file this process uses. It returns nil without a secret.
 func (o Options) EncryptionStatus() *wire.Encryption { return o.keys.Status() }
 
-// ReloadSecret applies changes of the secret and certificate files, and maintains the spare connections, until ctx
-// ends. Without a secret it returns at once.
+// ReloadSecret reloads the secret and certificate files when they change, and maintains the pre-opened connections,
+// until ctx is done. Without a secret it returns immediately.
 func (o Options) ReloadSecret(ctx context.Context) error {
 	if o.keys == nil {
 		return nil
@@ -184,7 +182,7 @@ func (o Options) ReloadSecret(ctx context.Context) error {
 	return o.keys.Run(ctx)
 }
 
-// Metrics returns a Prometheus registry with the metrics that every daemon has. kind is "monitor" or "appnode".
+// Metrics returns a Prometheus registry with the metrics common to all daemons. kind is "monitor" or "appnode".
 func (o Options) Metrics(kind string) (*prometheus.Registry, error) {
 	reg := prometheus.NewRegistry()
 	err := errors.Join(
@@ -197,11 +195,11 @@ func (o Options) Metrics(kind string) (*prometheus.Registry, error) {
 	return reg, err
 }
 
-// freezeDelay is the time between the order to freeze and the stop. It lets the process send its answer first.
+// freezeDelay is the delay between a freeze request and the suspension, which lets the response be sent first.
 const freezeDelay = 20 * time.Millisecond
 
-// freeze stops this process for d, beginning after freezeDelay. A stopped process cannot wake itself, so a shell sends
-// both SIGSTOP and SIGCONT.
+// freeze suspends this process for d, after freezeDelay. A stopped process cannot resume itself, so a shell sends both
+// SIGSTOP and SIGCONT.
 func freeze(d time.Duration) error {
 	const script = "sleep $2; kill -STOP $1; sleep $3; kill -CONT $1"
 	seconds := func(d time.Duration) string { return strconv.FormatFloat(d.Seconds(), 'f', 3, 64) }
@@ -210,6 +208,6 @@ func freeze(d time.Duration) error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("freeze this process: %w", err)
 	}
-	go func() { _ = cmd.Wait() }() // This reaps the shell when the freeze is over.
+	go func() { _ = cmd.Wait() }() // Reap the shell after the freeze.
 	return nil
 }

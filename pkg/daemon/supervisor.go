@@ -12,17 +12,17 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// Supervisor is the service manager that started this process, and restarts it when it hangs. That is systemd, with
-// the protocol of sd_notify. The zero value means that there is none.
+// Supervisor is the service manager that started this process and restarts it if it hangs: systemd, via the sd_notify
+// protocol. The zero value means no supervisor.
 type Supervisor struct {
-	// Notify sends a message, such as READY=1.
+	// Notify sends a message such as READY=1.
 	Notify func(message string) error
-	// Watchdog is how long the supervisor waits for a message before it kills the process. 0 turns that off.
+	// Watchdog is how long the supervisor waits for a message before killing the process. Zero disables it.
 	Watchdog time.Duration
 }
 
-// supervisorFromEnv returns the supervisor that the environment names. The protocol is one datagram for each message,
-// which does not justify a library.
+// supervisorFromEnv returns the supervisor specified by the environment. The protocol is one datagram per message,
+// which does not justify a dependency.
 func supervisorFromEnv(env func(string) string) Supervisor {
 	socket := env("NOTIFY_SOCKET")
 	if socket == "" {
@@ -44,16 +44,16 @@ func supervisorFromEnv(env func(string) string) Supervisor {
 	return s
 }
 
-// Run tells the supervisor that the process is ready, and then feeds the watchdog until ctx ends. address is where the
-// process listens.
+// Run notifies the supervisor that the process is ready, then feeds the watchdog until ctx is done. address is the
+// process's listen address.
 //
-// A timer alone would feed the watchdog of a deadlocked process too. So Run requests its own /readyz on a new
-// connection, and feeds the watchdog only after an answer. That handler takes the lock of the protocol's state, which
-// is never held during disk access. The status of the answer does not matter: a restart would not bring a missing
-// monitor back.
+// A plain timer would feed the watchdog even in a deadlocked process. Run therefore requests its own /readyz on a new
+// connection and feeds the watchdog only after a response. That handler acquires the protocol state's lock, which is
+// never held during disk I/O. The response status is irrelevant, because a restart would not bring back an unavailable
+// monitor.
 //
-// Until the first answer, the watchdog is fed anyway. A firewall may keep the process from its own port, and a restart
-// would not help.
+// Until the first response, the watchdog is fed regardless: a firewall may block the process from its own port, and a
+// restart would not help.
 func (s Supervisor) Run(ctx context.Context, n Network, address string, log zerolog.Logger) error {
 	if s.Notify == nil {
 		return nil

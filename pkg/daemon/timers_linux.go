@@ -8,16 +8,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SetTimerSlack lets the kernel end each sleep of this process up to slack late. Linux's default is 50 µs.
+// SetTimerSlack allows the kernel to delay this process's timer wakeups by up to slack. Linux's default is 50µs.
 //
-// While a request is under way, the Go runtime's supervising thread (sysmon) sleeps for 20 µs again and again.
-// With one request at a time, that takes a sixth of the CPU time. A larger slack makes these wake-ups rarer,
-// and delays no network event. It has a price: if a goroutine waits for the disk, the same thread hands the
-// processor to other goroutines, and it does so later. So a process that syncs often needs a small slack.
-// With a single processor all goroutines would wait for that hand-over, so the default stays.
+// While a request is in flight, the Go runtime's sysmon thread repeatedly sleeps for 20µs, which accounts for a sixth
+// of the CPU time with one request at a time. A larger slack reduces these wakeups without delaying network events. The
+// tradeoff is that sysmon is also slower to hand off the processor of a goroutine blocked on disk, so a process that
+// fsyncs often needs a small slack. With a single processor, every goroutine would wait for that handoff, so the
+// default is kept.
 //
-// Go cannot reach all threads of a program that was built with cgo. Such a program keeps the default, and so
-// does one that the kernel refuses. That costs only CPU time, so the error is ignored.
+// The call fails in cgo builds, where Go cannot reach every thread, or if the kernel rejects it. The default then
+// remains, which only costs CPU time, so the error is ignored.
 func SetTimerSlack(slack time.Duration) {
 	if runtime.GOMAXPROCS(0) == 1 {
 		return

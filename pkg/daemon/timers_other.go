@@ -4,5 +4,5 @@ package daemon
 
 import "time"
 
-// SetTimerSlack does nothing: only Linux has a timer slack.
+// SetTimerSlack is a no-op, because timer slack is specific to Linux.
 func SetTimerSlack(time.Duration) {}

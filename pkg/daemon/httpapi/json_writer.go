@@ -12,31 +12,30 @@ import (
 )
 
 const (
-	// chunkSize is about how many bytes of an answer are sent at a time. So the text of an answer takes little memory,
-	// however long it is. That memory is not charged, because a connection has only one response at a time.
+	// chunkSize is the approximate number of bytes written at a time, which bounds the memory for a response of any
+	// length. That memory is not charged, because a connection has only one response at a time.
 	chunkSize = 32 << 10
-	// smallBuffer is the capacity with which a writer starts, and to which an idle watch returns.
+	// smallBuffer is a writer's initial capacity, to which an idle watch shrinks back.
 	smallBuffer = 1 << 10
 )
 
-// jsonWriter writes a JSON answer of any length in chunks. Package json would need the whole answer in memory.
+// jsonWriter streams a JSON response in chunks. Package json would buffer the whole response.
 //
-// Nothing is sent until the first chunk is full. So a short answer gets a Content-Length, and can still be replaced
-// by an error. After sending has failed, all further text is discarded, so callers need to check err only now and
-// then.
+// Nothing is sent until the first chunk is full, so a short response gets a Content-Length and can still be replaced by
+// an error. Write errors are sticky and further output is discarded, so callers need only check err occasionally.
 type jsonWriter struct {
 	w         http.ResponseWriter
-	out       io.Writer          // the body of the answer; nil until the first chunk is written to it
-	buf       []byte             // text that was not sent yet
-	sendChunk func([]byte) error // if it is not nil, it sends the chunks instead of out
-	err       error              // the first error of sending
+	out       io.Writer          // the response body; nil until the first chunk is written
+	buf       []byte             // unsent output
+	sendChunk func([]byte) error // if not nil, receives the chunks instead of out
+	err       error              // first write error
 }
 
 func newJSONWriter(w http.ResponseWriter) *jsonWriter {
 	return &jsonWriter{w: w, buf: make([]byte, 0, smallBuffer)}
 }
 
-// raw writes text as it is, without escaping.
+// raw writes text without escaping.
 func (j *jsonWriter) raw(text string) {
 	j.buf = append(j.buf, text...)
 	j.flushIfFull()
@@ -49,17 +48,17 @@ func (j *jsonWriter) flushIfFull() {
 	}
 }
 
-// shrink frees a large buffer, unless it has text. A watch calls it before it waits for changes.
+// shrink releases a large buffer if it is empty. A watch calls it before waiting for changes.
 func (j *jsonWriter) shrink() {
 	if len(j.buf) == 0 && cap(j.buf) > smallBuffer {
 		j.buf = make([]byte, 0, smallBuffer)
 	}
 }
 
-// flush sends the buffer, and empties it.
+// flush sends and resets the buffer.
 func (j *jsonWriter) flush() {
 	switch {
-	case j.err != nil: // The text is discarded.
+	case j.err != nil: // Discard the output.
 	case j.sendChunk != nil:
 		j.err = j.sendChunk(j.buf)
 	default:
@@ -73,24 +72,24 @@ func (j *jsonWriter) flush() {
 	j.buf = j.buf[:0]
 }
 
-// unsent returns the buffer, and whether it still holds everything that was written.
+// unsent returns the buffer and whether it still holds the entire output.
 func (j *jsonWriter) unsent() (text []byte, isWhole bool) { return j.buf, j.out == nil && j.err == nil }
 
-// finish sends the rest of the answer.
+// finish sends the rest of the response.
 func (j *jsonWriter) finish(contentType []string) {
 	if j.out == nil {
 		h := j.w.Header()
 		h["Content-Type"], h["Cache-Control"] = contentType, noCache
 		h["Content-Length"] = []string{strconv.Itoa(len(j.buf))}
-		_, _ = j.w.Write(j.buf) // the client may be gone
+		_, _ = j.w.Write(j.buf) // the client may have disconnected
 		return
 	}
 	j.flush()
 }
 
-// abort gives up an answer whose source has failed. If nothing was sent yet, it returns err, which can still become
-// the answer. Otherwise it panics, so that net/http breaks the connection. The status 200 is sent already, and only a
-// broken connection shows the client that the answer is incomplete.
+// abort abandons a response whose source failed. If nothing has been sent, it returns err for the caller to send
+// instead. Otherwise it panics so that net/http aborts the connection, which is the only way to signal an incomplete
+// response after status 200.
 func (j *jsonWriter) abort(err error) error {
 	if j.out == nil {
 		return err
@@ -98,7 +97,7 @@ func (j *jsonWriter) abort(err error) error {
 	panic(http.ErrAbortHandler)
 }
 
-// escapeChunkSize is how many bytes of a string are escaped at a time. JSON may need six bytes for one.
+// escapeChunkSize is how many bytes of a string are escaped at a time. Each may expand to six.
 const escapeChunkSize = 256
 
 // text writes valid UTF-8 as a JSON string.
@@ -119,9 +118,9 @@ func (j *jsonWriter) text(text string) {
 	j.raw(`"`)
 }
 
-// base64 writes any bytes in base64, without quotes.
+// base64 writes value in base64, without quotes.
 func (j *jsonWriter) base64(value string) {
-	const part = 3 << 8 // a multiple of three has no padding
+	const part = 3 << 8 // a multiple of three needs no padding
 	for len(value) > part && j.err == nil {
 		j.buf = base64.StdEncoding.AppendEncode(j.buf, []byte(value[:part]))
 		j.flushIfFull()
@@ -131,7 +130,7 @@ func (j *jsonWriter) base64(value string) {
 	j.flushIfFull()
 }
 
-// item writes an entry as an object with its key, its value and its ETag. A value that is not UTF-8 is in base64.
+// item writes an entry as an object with its key, value and ETag. Non-UTF-8 values are base64-encoded.
 func (j *jsonWriter) item(e *kv.Entry) {
 	j.raw(`{"key":`)
 	j.text(kv.KeyText(e.Key))
@@ -148,7 +147,7 @@ func (j *jsonWriter) item(e *kv.Entry) {
 	j.raw(`\""}`)
 }
 
-// appendEscaped appends valid UTF-8 as the inside of a JSON string.
+// appendEscaped appends s, which must be valid UTF-8, escaped for a JSON string and without quotes.
 func appendEscaped(dst []byte, s string) []byte {
 	const hex = "0123456789abcdef"
 	begin := 0

@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// parseKey returns the key that the path names. That is everything after [keyPrefix], unescaped once, with slashes
-// and dots as they are. The query may have only the given parameter. value is its value, or "".
+// parseKey returns the key in the path: everything after [keyPrefix], unescaped once, with slashes and dots preserved.
+// The query may contain only parameter, whose value is returned, or "" if it is absent.
 func (e *exchange) parseKey(parameter string) (key, value string, err error) {
 	q, err := parseQuery(e.r, parameter)
 	if err != nil || e.r.URL.ForceQuery {
@@ -25,7 +25,7 @@ func (e *exchange) parseKey(parameter string) (key, value string, err error) {
 	return key, q[parameter], kv.CheckKey(key)
 }
 
-// getKey answers GET for one key. The body is the value as it is.
+// getKey handles GET for a key. The response body is the raw value.
 func (e *exchange) getKey() error {
 	key, at, err := e.parseKey("revision")
 	if err != nil {
@@ -63,12 +63,12 @@ func (e *exchange) getKey() error {
 		e.w.WriteHeader(e.status)
 		return nil
 	}
-	_, _ = io.WriteString(web.ResponseBodyWriter(e.w, len(entry.Value)), entry.Value) // the client may be gone
+	_, _ = io.WriteString(web.ResponseBodyWriter(e.w, len(entry.Value)), entry.Value) // the client may have disconnected
 	return nil
 }
 
-// setEntryHeaders sets the headers of an answer whose body is the value of an entry. The ETag and the length share one
-// string and one slice, because every read of a key runs this code.
+// setEntryHeaders sets the headers for a response whose body is entry's value. This is a hot path, so the ETag and
+// length share one string and one slice.
 func (e *exchange) setEntryHeaders(entry *kv.Entry) {
 	buf := strconv.AppendUint(append(make([]byte, 0, 48), '"'), uint64(entry.Mod), 10)
 	buf = append(buf, '"')
@@ -85,7 +85,7 @@ func keyNotFound(key string) error {
 	return problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(key))
 }
 
-// putKey answers PUT for one key. The body is the new value.
+// putKey handles PUT for a key. The request body is the new value.
 func (e *exchange) putKey() error {
 	t, err := e.keyTxn()
 	if err != nil {
@@ -99,7 +99,7 @@ func (e *exchange) putKey() error {
 		return err
 	}
 	t.Then[0].Kind, t.Then[0].Value = kv.OpPut, string(value)
-	e.charge.ShrinkTo(quota.Bytes, 2*int64(len(value))) // The copy is still needed, and is encoded if it is forwarded.
+	e.charge.ShrinkTo(quota.Bytes, 2*int64(len(value))) // Keep quota for the copy, and its encoding if forwarded.
 	if _, err := e.write(t); err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (e *exchange) putKey() error {
 	return nil
 }
 
-// deleteKey answers DELETE for one key. It is an error if the key does not exist.
+// deleteKey handles DELETE for a key. It fails if the key does not exist.
 func (e *exchange) deleteKey() error {
 	t, err := e.keyTxn()
 	if err != nil {
@@ -126,8 +126,8 @@ func (e *exchange) deleteKey() error {
 	return nil
 }
 
-// keyTxn returns a transaction with the conditions of the request, and one operation on its key. The caller sets the
-// kind of the operation.
+// keyTxn returns a transaction with the request's conditions and one operation on its key. The caller sets the
+// operation's kind.
 func (e *exchange) keyTxn() (*kv.Txn, error) {
 	key, ttl, err := e.parseKey("ttl")
 	if err != nil {
@@ -141,7 +141,7 @@ func (e *exchange) keyTxn() (*kv.Txn, error) {
 	if err != nil {
 		return nil, err
 	}
-	// One allocation holds both the transaction and its operation.
+	// Allocate the transaction and its operation together.
 	one := &struct {
 		txn kv.Txn
 		op  [1]kv.Op
@@ -162,14 +162,14 @@ const (
 	headerIfMatch     = "If-Match"
 	headerIfNoneMatch = "If-None-Match"
 
-	// maxTags is how many ETags a condition may list.
+	// maxTags is the maximum number of ETags in a conditional header.
 	maxTags = 100
 )
 
-// parseConditions returns the conditions of If-Match and If-None-Match (RFC 9110, section 13.1). Each is nil if its
-// header is missing. The ETag of an entry is the revision of its last write, in quotes.
+// parseConditions returns the conditions for If-Match and If-None-Match (RFC 9110, section 13.1), or nil for an absent
+// header. An entry's ETag is its quoted modification revision.
 func parseConditions(h http.Header, key string) (match, noneMatch *kv.Cond, err error) {
-	// A weak tag never satisfies If-Match, which compares strongly.
+	// If-Match uses strong comparison, so a weak tag never matches.
 	match, err = parseTags(h, headerIfMatch, key, false)
 	if err != nil {
 		return nil, nil, err
@@ -178,7 +178,7 @@ func parseConditions(h http.Header, key string) (match, noneMatch *kv.Cond, err 
 	return match, noneMatch, err
 }
 
-// givenConditions returns the conditions that are not nil.
+// givenConditions returns the non-nil conditions.
 func givenConditions(conds ...*kv.Cond) (out []kv.Cond) {
 	for _, c := range conds {
 		if c != nil {
@@ -188,8 +188,8 @@ func givenConditions(conds ...*kv.Cond) (out []kv.Cond) {
 	return out
 }
 
-// parseTags returns the condition of a header that is "*" or a list of entity tags, or nil if the header is missing.
-// It leaves out tags that no entry can have, and weak tags unless weak is true. If no tag remains, no entry matches.
+// parseTags returns the condition for a header containing "*" or a list of entity tags, or nil if the header is absent.
+// It skips tags that no entry can have, and weak tags unless weak is set. If no tag remains, no entry matches.
 func parseTags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
 	values, ok := h[name]
 	if !ok {
@@ -234,7 +234,7 @@ func badTags(name string, values []string) error {
 		"invalid %s %s: must be * or a list of double-quoted ETags, for example \"1042\"", name, kv.Quote(text))
 }
 
-// cutTag reads the entity tag that s begins with.
+// cutTag parses the entity tag at the start of s.
 func cutTag(s string) (tag string, weak bool, rest string, ok bool) {
 	s, weak = strings.CutPrefix(s, "W/")
 	s, ok = strings.CutPrefix(s, `"`)
@@ -245,7 +245,7 @@ func cutTag(s string) (tag string, weak bool, rest string, ok bool) {
 	return tag, weak, rest, ok
 }
 
-// etag returns a revision as an entity tag, which is the number in double quotes.
+// etag formats a revision as a quoted entity tag.
 func etag(r kv.Revision) string {
 	var text [24]byte
 	return string(append(strconv.AppendUint(append(text[:0], '"'), uint64(r), 10), '"'))

@@ -8,14 +8,14 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// These are the limits of a page of keys.
+// Page size limits.
 const (
-	defaultPageItems = 100 // if the query has no limit
+	defaultPageItems = 100 // if the query sets no limit
 	maxPageItems     = 1000
-	maxPageBytes     = 4 << 20 // of keys and values; the first item is sent even if it is larger
+	maxPageBytes     = 4 << 20 // keys and values; the first item is always sent
 )
 
-// list answers GET for [PathKeys] with one page of keys and values.
+// list handles GET for [PathKeys], returning one page of keys and values.
 func (e *exchange) list() error {
 	q, err := parseQuery(e.r, "prefix", "after", "limit", "revision")
 	if err != nil {
@@ -38,7 +38,7 @@ func (e *exchange) list() error {
 		}
 		page.Key = max(page.Key, after+"\x00")
 		if page.End != kv.NoEnd {
-			page.Key = min(page.Key, page.End) // A range must not begin after its end.
+			page.Key = min(page.Key, page.End) // The range must not be inverted.
 		}
 	}
 	if text, ok := q["limit"]; ok {
@@ -58,8 +58,8 @@ func (e *exchange) list() error {
 	})
 }
 
-// sendPage writes the entries of res, up to [maxPageBytes]. If more keys follow, "next" names the last key that was
-// sent. The client passes it as the parameter "after" to get the next page.
+// sendPage writes the entries of res, up to [maxPageBytes]. If more keys follow, "next" holds the last key sent, which
+// the client passes as "after" to fetch the next page.
 func (e *exchange) sendPage(res *kv.RangeResult) error {
 	out := newJSONWriter(e.w)
 	out.raw(`{"items":[`)
@@ -69,7 +69,7 @@ func (e *exchange) sendPage(res *kv.RangeResult) error {
 		if err != nil {
 			return out.abort(err)
 		}
-		if len(entries) == 0 || out.err != nil { // the client may be gone
+		if len(entries) == 0 || out.err != nil { // the client may have disconnected
 			break
 		}
 		for _, entry := range entries {
@@ -84,7 +84,7 @@ func (e *exchange) sendPage(res *kv.RangeResult) error {
 			out.item(entry)
 			last, count = entry.Key, count+1
 		}
-		last = strings.Clone(last) // A key shares its memory with the value.
+		last = strings.Clone(last) // A key shares memory with its value.
 	}
 	out.raw("]")
 	if cut || res.More {

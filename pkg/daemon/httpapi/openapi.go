@@ -6,17 +6,17 @@ import (
 	"net/http"
 )
 
-// PathOpenAPI is the path of the OpenAPI file.
+// PathOpenAPI is the path of the OpenAPI document.
 const PathOpenAPI = "/v1/openapi.yaml"
 
 //go:embed openapi.yaml
 var openAPI string
 
-// ServeOpenAPI answers with the OpenAPI file, which describes all paths for clients. Package bubble of deploy/test
-// compares it with real answers.
+// ServeOpenAPI serves the OpenAPI document, which describes all client-facing paths. The tests in
+// deploy/test/integration validate real responses against it.
 func ServeOpenAPI(w http.ResponseWriter, _ *http.Request) {
 	h := w.Header()
 	h.Set("Content-Type", "application/yaml")
-	h["Cache-Control"] = noCache      // Another release may answer next time.
-	_, _ = io.WriteString(w, openAPI) // the client may be gone
+	h["Cache-Control"] = noCache      // The next request may reach a different release.
+	_, _ = io.WriteString(w, openAPI) // the client may have disconnected
 }

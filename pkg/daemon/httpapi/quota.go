@@ -8,20 +8,19 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// pageQuota charges the page that a request is sending, and releases what the request held for the page before. It
-// implements [kv.Room].
+// pageQuota implements [kv.Room]. It charges the page being sent and releases the charge for the previous one.
 type pageQuota struct {
 	charge *web.RequestCharge
 }
 
-// read reads a range. Each page is charged when it is read.
+// read reads a range, charging each page as it is read.
 func (e *exchange) read(ctx context.Context, read kv.Read, q *kv.RangeRequest) (*kv.RangeResult, error) {
 	e.pages = pageQuota{charge: e.charge}
 	return kv.ReadWithQuota(ctx, &e.pages, read, q)
 }
 
-// Charge implements [kv.Room]. Entries from this process are not copied, but a slow client keeps them in memory after they
-// were overwritten. A page from another process has a charge of its own.
+// Charge implements [kv.Room]. Local entries are not copied, but a slow client pins them in memory after they are
+// overwritten. A page from another process carries its own charge.
 func (p *pageQuota) Charge(page *kv.RangeResult) (lacking int64) {
 	var needed int64
 	if page.Free == nil {
@@ -36,7 +35,7 @@ func (p *pageQuota) Charge(page *kv.RangeResult) (lacking int64) {
 	return 0
 }
 
-// Await implements [kv.Room]. It first gives up what the request holds, which other requests may be waiting for.
+// Await implements [kv.Room]. It first releases the request's memory, which other requests may be waiting for.
 func (p *pageQuota) Await(ctx context.Context, bytes int64) error {
 	p.charge.ShrinkTo(quota.Bytes, 0)
 	return p.charge.Hold(ctx, bytes)

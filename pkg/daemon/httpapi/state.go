@@ -16,15 +16,15 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// encodedState is a whole map as JSON, at one revision. A revision never names two states, so the text can answer
-// every later read that finds the same revision. Only a text that fits into one chunk is kept.
+// encodedState caches a whole map as JSON at one revision. A revision identifies exactly one state, so the text can
+// serve any later read at that revision. Only responses that fit in one chunk are cached.
 type encodedState struct {
 	id       protocol.MapID
 	revision kv.Revision
 	text     []byte
 }
 
-// getState answers GET for [PathState] with the whole map.
+// getState handles GET for [PathState], returning the whole map.
 func (e *exchange) getState() error {
 	q, err := parseQuery(e.r, "from", "revision")
 	if err != nil {
@@ -56,8 +56,8 @@ func (e *exchange) getState() error {
 	})
 }
 
-// sendState answers with the entries of res as one JSON object, and closes res. at is the revision that was asked
-// for, or 0 for the current one.
+// sendState writes the entries of res as one JSON object and closes res. at is the requested revision, or 0 for the
+// current one.
 func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
 	defer res.Close()
 	e.setReplicaHeaders(&res.Header)
@@ -75,7 +75,7 @@ func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
 		if err != nil {
 			return out.abort(err)
 		}
-		if len(entries) == 0 || out.err != nil { // the client may be gone
+		if len(entries) == 0 || out.err != nil { // the client may have disconnected
 			break
 		}
 		for _, entry := range entries {
@@ -102,8 +102,8 @@ func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
 	return nil
 }
 
-// patchState answers PATCH for [PathState]. It sets and deletes several keys in one transaction, and answers with
-// the whole map.
+// patchState handles PATCH for [PathState]. It puts and deletes several keys in one transaction and responds with the
+// whole map.
 func (e *exchange) patchState() error {
 	if _, err := parseQuery(e.r); err != nil {
 		return err
@@ -154,7 +154,7 @@ func (e *exchange) patchState() error {
 		err = e.sendState(state, 0)
 	}
 	if err != nil && len(t.Then) > 0 {
-		e.sendNoContent() // The write was applied. An error would suggest that it was not.
+		e.sendNoContent() // The write was applied, and an error would imply otherwise.
 		return nil
 	}
 	return err
@@ -162,7 +162,7 @@ func (e *exchange) patchState() error {
 
 const preferMinimal = "return=minimal"
 
-// prefersMinimal reports whether the client wants an answer without a body (RFC 7240).
+// prefersMinimal reports whether the client prefers a response without a body (RFC 7240).
 func prefersMinimal(h http.Header) bool {
 	for _, line := range h["Prefer"] {
 		for part := range strings.SplitSeq(line, ",") {

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// postTxn answers POST for [PathTxn]. It makes all changes of the body if all its conditions hold.
+// postTxn handles POST for [PathTxn]. It applies all changes in the body if all its conditions hold.
 func (e *exchange) postTxn() error {
 	if _, err := parseQuery(e.r); err != nil {
 		return err
@@ -36,7 +36,7 @@ func (e *exchange) postTxn() error {
 	return nil
 }
 
-// deletePrefix answers DELETE for [PathKeys]. It deletes all keys with a prefix in one transaction.
+// deletePrefix handles DELETE for [PathKeys]. It deletes all keys with a prefix in one transaction.
 func (e *exchange) deletePrefix() error {
 	q, err := parseQuery(e.r, "prefix", "yes")
 	if err != nil {
@@ -57,7 +57,7 @@ func (e *exchange) deletePrefix() error {
 	if err != nil {
 		return err
 	}
-	if res.Truncated { // The write was repeated, and the map had no room to keep the number.
+	if res.Truncated { // The write was a retry, and the deduplication cache did not retain the count.
 		e.sendJSON([]byte("{}"))
 		return nil
 	}
@@ -65,8 +65,8 @@ func (e *exchange) deletePrefix() error {
 	return nil
 }
 
-// checkConfirmed requires that the parameter "yes" repeats the prefix of a deletion. An empty prefix is confirmed by the
-// name of the map. Otherwise "?prefix=$P&yes=$P" would delete all keys if the variable were not set.
+// checkConfirmed requires the "yes" parameter to repeat the prefix being deleted. An empty prefix must be confirmed
+// with the map name, or "?prefix=$P&yes=$P" would delete every key when the variable is unset.
 func checkConfirmed(q map[string]string, mapName string) error {
 	switch prefix, given := q["prefix"]; {
 	case !given:
@@ -82,7 +82,7 @@ func checkConfirmed(q map[string]string, mapName string) error {
 	return nil
 }
 
-// parseMultiKeyWrite is [parseWriteID] for a path that names no key. It refuses the headers of a condition, which
+// parseMultiKeyWrite is [parseWriteID] for paths that do not identify a key. It rejects conditional headers, which
 // would have no effect.
 func parseMultiKeyWrite(r *http.Request) (kv.ID, error) {
 	if len(r.Header[headerIfMatch]) > 0 || len(r.Header[headerIfNoneMatch]) > 0 {

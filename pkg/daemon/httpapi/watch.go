@@ -18,24 +18,24 @@ import (
 )
 
 const (
-	// idInterval is how often, at most, a watch without events sends the revision that it has reached. A
-	// client that connects again resumes from there, and not from an old revision that may be compacted.
+	// idInterval is the minimum interval at which an idle watch reports its revision, so that a reconnecting client
+	// resumes from there rather than from an old, possibly compacted revision.
 	idInterval = time.Second
-	// commentInterval is how long a stream stays silent before it sends a comment, as a sign of life.
+	// commentInterval is how long a stream may be idle before it sends a keepalive comment.
 	commentInterval = 10 * time.Second
-	// chunkTimeout bounds the sending of one chunk to a client that does not read.
+	// chunkTimeout limits how long sending a chunk may block on a client that is not reading.
 	chunkTimeout = 10 * time.Second
-	// errorTimeout bounds the sending of the error with which a stream ends.
+	// errorTimeout is the write timeout for a stream's final error event.
 	errorTimeout = 100 * time.Millisecond
-	// smallEvent is the size in bytes up to which an event is not charged, so that it does not touch the ledger.
+	// smallEvent is the size in bytes up to which an event is not charged, which keeps small events off the ledger.
 	smallEvent = 512
 )
 
-// errReaderGone ends a stream that cannot carry an error event any more.
+// errReaderGone terminates a stream that can no longer carry an error event.
 var errReaderGone = errors.New("client disconnected or stopped reading")
 
-// watch answers GET for [wire.PathWatch] with server-sent events. A new watch begins with a snapshot of its keys. A
-// watch that resumes gets only the changes after its revision.
+// watch handles GET for [wire.PathWatch] with server-sent events. A new watch starts with a snapshot of its keys; a
+// resumed watch receives only the changes after its revision.
 func (e *exchange) watch() error {
 	request, resume, err := e.parseWatch()
 	if err != nil {
@@ -46,7 +46,7 @@ func (e *exchange) watch() error {
 	ctx, cancel := context.WithCancel(e.r.Context())
 	defer cancel()
 	defer context.AfterFunc(e.draining, cancel)()
-	var state *kv.RangeResult // the snapshot; nil if the watch resumes
+	var state *kv.RangeResult // the snapshot; nil when resuming
 	if !resume {
 		all := &kv.RangeRequest{Map: e.mapID, Key: request.Key, End: request.End}
 		if all.Consistency, all.MinRevision, err = parseFreshness(e.r.Header); err != nil {
@@ -70,7 +70,7 @@ func (e *exchange) watch() error {
 	}
 	if state != nil {
 		err = s.sendSnapshot(ctx, state)
-		state.Close() // Release the snapshot now, because the watch may last long.
+		state.Close() // Release the snapshot now, because the watch may be long-lived.
 		e.charge.ShrinkTo(quota.Bytes, 0)
 		s.shrink()
 	}
@@ -81,14 +81,14 @@ func (e *exchange) watch() error {
 		s.sendError(err)
 	}
 	if s.midEvent && s.err == nil {
-		panic(http.ErrAbortHandler) // Only a broken connection shows the client that the event is incomplete.
+		panic(http.ErrAbortHandler) // Only an aborted connection tells the client that the event is incomplete.
 	}
-	return nil // If no error event was sent, the client connects again.
+	return nil // Without an error event, the client reconnects.
 }
 
-// parseWatch returns the watch that the request asks for. resume is true if the request names a revision to begin
-// after. The header Last-Event-ID overrides the parameter "since": a browser that connects again sends the header by
-// itself, together with the URL of its first request.
+// parseWatch parses a watch request. resume reports whether it specifies a revision to start after. The Last-Event-ID
+// header overrides the "since" parameter, because a reconnecting browser adds the header automatically while reusing
+// the original URL.
 func (e *exchange) parseWatch() (w *kv.WatchRequest, resume bool, err error) {
 	q, err := parseQuery(e.r, "prefix", "since")
 	if err != nil {
@@ -111,11 +111,11 @@ func (e *exchange) parseWatch() (w *kv.WatchRequest, resume bool, err error) {
 	return w, resume, nil
 }
 
-// changes reads the events of a watch, and charges each until the next one is asked for.
+// changes reads a watch's events, charging each until the next is requested.
 type changes struct {
 	service kv.Service
-	request kv.WatchRequest // asks for what follows the events that were returned
-	source  kv.Watcher      // nil while the watch waits for room
+	request kv.WatchRequest // advanced past the events already returned
+	source  kv.Watcher      // nil while waiting for quota
 	memory  quota.Charge    // for the last event, beyond smallEvent
 }
 
@@ -135,8 +135,8 @@ func (c *changes) close() {
 	c.memory.Release()
 }
 
-// next is [kv.Watcher.Next]. An event that does not fit is dropped, and read again when there is room. out is the writer
-// of the watch. After an error, only close may be called.
+// next is [kv.Watcher.Next]. An event that exceeds the quota is dropped and reread once quota is available. out is the
+// watch's writer. After an error, the caller may only call close.
 func (c *changes) next(ctx context.Context, timeout time.Duration, out *jsonWriter) (kv.Event, error) {
 	c.memory.Release()
 	for {
@@ -153,7 +153,7 @@ func (c *changes) next(ctx context.Context, timeout time.Duration, out *jsonWrit
 			continue
 		}
 		c.close()
-		out.flush() // Earlier events must not wait for this one.
+		out.flush() // Don't delay earlier events behind this one.
 		// Wait for twice the size, because an event from another process is charged to the same account on arrival.
 		if err := c.memory.Await(ctx, quota.Bytes, 2*needed); err != nil {
 			return kv.Event{}, err
@@ -165,36 +165,36 @@ func (c *changes) next(ctx context.Context, timeout time.Duration, out *jsonWrit
 	}
 }
 
-// eventStream sends the server-sent events of one watch. docs/http.md, "Watching", describes them.
+// eventStream sends one watch's server-sent events, as described in docs/http.md, "Watching".
 //
-// It has no queue. It reads the next change only when the last one is written, so the backlog of a slow client stays
-// in the history of the map. The id of an event is a revision, from which the client resumes if it connects again.
-// So the client must never take a part of a revision for the whole. Each revision is one event, however many chunks
-// it takes. If the watch fails within an event, the event is never terminated.
+// It has no queue: it reads the next change only after writing the previous one, so a slow client's backlog stays in
+// the map's history. An event's ID is the revision from which the client resumes, so the client must never mistake part
+// of a revision for all of it. Each revision is therefore a single event, however many chunks it spans, and an event
+// interrupted by a failure is never terminated.
 type eventStream struct {
 	*jsonWriter
 	controller *http.ResponseController
-	lastID     kv.Revision // the newest id that was written
+	lastID     kv.Revision // the latest ID written
 	lastSent   time.Time   // when the last chunk was sent
-	midEvent   bool        // the last chunk ended within an event
+	midEvent   bool        // the last chunk ended mid-event
 }
 
-// beginEvents sends the headers of a watch that begins after the revision at, and returns its stream.
+// beginEvents sends the headers for a watch that starts after revision at, and returns its stream.
 func (e *exchange) beginEvents(at kv.Revision) *eventStream {
 	h := e.w.Header()
 	h[wire.HeaderRevision] = []string{at.String()}
 	h.Set("Content-Type", web.EventsType)
 	h["Cache-Control"] = noCache
-	h.Set("X-Accel-Buffering", "no") // A proxy must not hold events back.
-	h.Set("Connection", "close")     // The deadline of the last write would stay on the connection.
+	h.Set("X-Accel-Buffering", "no") // Disable proxy buffering.
+	h.Set("Connection", "close")     // The last write deadline would otherwise outlive the response.
 	s := &eventStream{jsonWriter: newJSONWriter(e.w), controller: http.NewResponseController(e.w), lastID: at}
 	s.sendChunk = func(b []byte) error { return s.send(b, chunkTimeout) }
-	s.raw("retry: 100\n\n") // A browser waits so many milliseconds before it connects again.
+	s.raw("retry: 100\n\n") // The browser's reconnection delay, in milliseconds.
 	s.flush()
 	return s
 }
 
-// send writes a chunk to the client and flushes it, within the timeout.
+// send writes and flushes a chunk within timeout.
 func (s *eventStream) send(b []byte, timeout time.Duration) error {
 	if len(b) == 0 {
 		return nil
@@ -213,7 +213,7 @@ func (s *eventStream) send(b []byte, timeout time.Duration) error {
 	return nil
 }
 
-// beginEvent writes an event up to the beginning of its data. An id of 0 is left out.
+// beginEvent writes an event's fields up to the start of its data. An id of 0 is omitted.
 func (s *eventStream) beginEvent(id kv.Revision, name string) {
 	if id > 0 {
 		s.raw("id: " + id.String() + "\n")
@@ -222,8 +222,8 @@ func (s *eventStream) beginEvent(id kv.Revision, name string) {
 	s.raw("event: " + name + "\ndata: ")
 }
 
-// sendSnapshot sends the state, with one event for each page. Only the last event has an id. So a client that loses
-// its connection before that has nothing to resume from, and gets a new snapshot.
+// sendSnapshot sends the state as one event per page. Only the last event has an ID, so a client that disconnects
+// earlier has nothing to resume from and gets a new snapshot.
 func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) error {
 	for first := true; ; first = false {
 		entries, err := state.Next(ctx)
@@ -258,19 +258,19 @@ func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) e
 	}
 }
 
-// sendChanges sends the changes that events returns, until that or the sending fails. It always returns an error.
+// sendChanges streams the changes from events until reading or sending fails. It always returns an error.
 func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
-	partial := false // true while an event is begun, and waits for more changes
+	partial := false // an event has been started and awaits more changes
 	for s.err == nil {
 		e, err := events.next(ctx, s.pollTimeout(events.request.After, partial), s.jsonWriter)
 		switch {
 		case err != nil && partial:
-			return errReaderGone // An error event cannot be sent within another event.
+			return errReaderGone // An error event cannot be sent inside another event.
 		case err != nil:
 			return err
 		case len(e.Entries) > 0:
 			partial = s.writeChanges(e, partial)
-		case !partial: // Nothing else may be written within an event.
+		case !partial: // Nothing else may be written inside an event.
 			s.writeKeepAlive(e.Revision)
 			s.flush()
 			s.shrink()
@@ -279,21 +279,21 @@ func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
 	return s.err
 }
 
-// pollTimeout returns how long to wait for the next change. reached is the revision up to which the changes have been
-// read, and partial reports whether an event is incomplete. An idle stream wakes only for its keepalive, or when its
-// source reports progress earlier.
+// pollTimeout returns how long to wait for the next change. reached is the revision up to which changes have been read,
+// and partial reports whether an event is incomplete. An idle stream wakes only for its keepalive, or when its source
+// reports progress earlier.
 func (s *eventStream) pollTimeout(reached kv.Revision, partial bool) time.Duration {
 	switch {
 	case len(s.buf) > 0 && !partial:
-		return 0 // Send the buffer now, unless more changes are ready.
+		return 0 // Flush now, unless more changes are ready.
 	case partial || reached > s.lastID:
 		return idInterval
 	}
 	return max(commentInterval-time.Since(s.lastSent), idInterval)
 }
 
-// writeChanges writes the changes of one transaction, or a part of them. continued says that an earlier part has
-// begun the event. It returns true if more parts follow.
+// writeChanges writes all or part of a transaction's changes and reports whether more parts follow. continued indicates
+// that an earlier part started the event.
 func (s *eventStream) writeChanges(e kv.Event, continued bool) (partial bool) {
 	if !continued {
 		s.beginEvent(e.Revision, wire.EventBatch)
@@ -328,8 +328,7 @@ func (s *eventStream) writeChange(e *kv.Entry) {
 	}
 }
 
-// writeKeepAlive writes to a stream that has been silent for a while. It writes the revision at as an id if that is
-// new, and otherwise a comment.
+// writeKeepAlive writes to a stream that has been idle: revision at as an ID if it is new, and otherwise a comment.
 func (s *eventStream) writeKeepAlive(at kv.Revision) {
 	if len(s.buf) > 0 {
 		return
@@ -343,10 +342,10 @@ func (s *eventStream) writeKeepAlive(at kv.Revision) {
 	}
 }
 
-// sendError tries to send the error with which the stream ends.
+// sendError makes a best-effort attempt to send the stream's final error.
 func (s *eventStream) sendError(err error) {
 	s.flush() // The buffer may hold the end of the previous event.
 	if text, jsonErr := json.Marshal(web.ErrorBodyOf(err)); jsonErr == nil && s.err == nil {
-		_ = s.send(web.AppendEvent(nil, "", wire.EventError, text), errorTimeout) // the client may be gone
+		_ = s.send(web.AppendEvent(nil, "", wire.EventError, text), errorTimeout) // the client may have disconnected
 	}
 }

@@ -18,58 +18,59 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// The states of a connection that is not idle. Every positive state means idle.
+// Non-idle connection states. Any positive state means idle.
 const (
-	stateBusy   = 0  // a request is pending, or the connection was hijacked
-	stateClosed = -1 // final
+	stateBusy   = 0  // a request is in flight, or the connection was hijacked
+	stateClosed = -1 // terminal
 )
 
-// The phases of a request. They say who reads and writes the connection.
+// Request phases, which determine who reads and writes the connection.
 const (
-	phaseHeader   = iota // net/http waits for a request, or reads its header
-	phaseParsed          // it has read the header, and may refuse the request itself
-	phaseHandler         // the handlers have the request, or have answered it
-	phaseHijacked        // another protocol has the connection; final
+	phaseHeader   = iota // net/http is waiting for a request or reading its header
+	phaseParsed          // net/http has parsed the header and may reject the request itself
+	phaseHandler         // the handlers are running or have responded
+	phaseHijacked        // another protocol owns the connection; terminal
 )
 
-// connection is a connection that a [listener] has accepted.
+// connection is a connection accepted by a [listener].
 type connection struct {
-	net.Conn           // the socket, and after Ready the connection with its encryption
-	socket    net.Conn // other goroutines close this one to make room
+	net.Conn           // the socket, replaced by any TLS wrapper in Ready
+	socket    net.Conn // closed by other goroutines to evict the connection
 	listener  *listener
-	known     bool         // it comes from the host of a member
-	anonymous quota.Caller // its owner while its caller has not logged in
-	peer      quota.Caller // the caller that the handshake has shown
+	known     bool         // the peer is on a cluster member's host
+	anonymous quota.Caller // the owner while unauthenticated
+	peer      quota.Caller // the caller identified by the handshake
 
-	// account is that of its owner. It changes under listener.mu, and only for the goroutine that serves the connection.
-	// So that goroutine may read it without the lock.
+	// account is the owner's account. It is modified under listener.mu, and only by the goroutine serving the
+	// connection, which may therefore read it without the lock.
 	account quota.Account
-	charge  quota.Charge // holds the connection in account, until it is closed
-	arrival uint64       // the value of listener.arrivals when it came to its owner
-	// request is the charge of the pending request. HTTP/1.1 has one at a time, so a request allocates none.
+	charge  quota.Charge // the connection's charge in account, held until Close
+	arrival uint64       // listener.arrivals when the connection was assigned to its owner
+	// request is the in-flight request's charge. HTTP/1.1 has one request at a time, so it is reused to avoid an
+	// allocation.
 	request web.RequestCharge
 
-	// state is stateBusy, stateClosed, or the time since when the connection is idle, in Unix nanoseconds.
+	// state is stateBusy, stateClosed, or the time the connection became idle, in Unix nanoseconds.
 	state atomic.Int64
-	// used is true once a request was admitted that is neither a stranger's nor a health check.
+	// used is set once an authenticated request other than a health check has been admitted.
 	used atomic.Bool
 
 	phase           atomic.Int32
-	headerLines     int                       // the lines that were read in this phaseHeader
-	hasDeadline     atomic.Bool               // a handler has set a deadline for its writes
-	renewedAt       atomic.Pointer[time.Time] // when renewDeadline has set the present deadline, or nil
-	responsePending atomic.Bool               // nothing of the answer to the pending request was written yet
+	headerLines     int                       // lines read in the current phaseHeader
+	hasDeadline     atomic.Bool               // a handler has set a write deadline
+	renewedAt       atomic.Pointer[time.Time] // when renewDeadline set the current deadline, or nil
+	responsePending atomic.Bool               // no part of the current response has been written
 	prober          atomic.Pointer[prober]
 
-	readMu       sync.Mutex // guards the two fields below, and the calls of Conn.SetReadDeadline
-	readDeadline time.Time  // the last one that was set
-	isPostponed  bool       // Conn does not have readDeadline yet
+	readMu       sync.Mutex // guards the two fields below and calls to Conn.SetReadDeadline
+	readDeadline time.Time  // the latest deadline set
+	isPostponed  bool       // readDeadline has not been applied to Conn yet
 
-	// life ends when this side has closed the connection. ctx is the context of its requests, and ends with it.
+	// life is canceled when this side closes the connection. ctx, the context for its requests, is canceled with it.
 	life context.Context
 	end  context.CancelFunc
 	ctx  context.Context
-	// drain ends when the virtual address is being released. It is nil for a connection to any other address.
+	// drain is canceled when the VIP is being released. It is nil for connections to other addresses.
 	drain context.Context
 }
 
@@ -84,10 +85,11 @@ func (c *connection) owner() quota.Caller { return c.account.Caller() }
 // Context implements [secure.Pending].
 func (c *connection) Context() context.Context { return c.life }
 
-// Ready implements [secure.Pending]. If the account of the peer is full, the connection stays a stranger's.
+// Ready implements [secure.Pending]. If the peer's account is full, the connection stays anonymous.
 //
-// Without encryption, only the first request shows whether it is a member's or a health check. So it also stays a
-// stranger's if the account is nearly full. It might be the only idle one there, and be closed for the next client.
+// Without TLS, only the first request reveals whether the connection is from a member or a health check, so it also
+// stays anonymous if the account is nearly full. It might otherwise be the account's only idle connection and be
+// evicted for the next client.
 func (c *connection) Ready(conn net.Conn) net.Conn {
 	c.Conn = conn
 	c.peer = access.CallerOf(c.withPeer(context.Background()))
@@ -97,26 +99,26 @@ func (c *connection) Ready(conn net.Conn) net.Conn {
 	return c
 }
 
-// withPeer adds what is known of the other end to ctx.
+// withPeer adds the peer's identity and address to ctx.
 func (c *connection) withPeer(ctx context.Context) context.Context {
 	return access.WithAddress(access.WithPeer(ctx, secure.PeerOf(c.Conn)), c.RemoteAddr().String())
 }
 
-// withConnection returns the context for the requests of a new connection. It is the server's ConnContext.
+// withConnection is the server's ConnContext hook. It returns the base context for a new connection's requests.
 func withConnection(ctx context.Context, conn net.Conn) context.Context {
 	c := conn.(*connection)
-	ctx = web.WithConn(ctx, secure.Socket(c.Conn)) // Only the bare socket shows whether the client has closed it.
+	ctx = web.WithConn(ctx, secure.Socket(c.Conn)) // Only the raw socket reveals whether the client has closed it.
 	ctx = c.withPeer(web.WithCharge(withVirtual(ctx, c), &c.request))
 	ctx, leave := c.listener.users.WithConnection(ctx, c.abort)
 	context.AfterFunc(c.life, leave)
-	// The cancellation comes last, so that the many calls of Done need not pass through the values.
+	// Add cancellation last, so that frequent Done calls need not walk the value chain.
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, connectionKey{}, c))
 	context.AfterFunc(c.life, cancel)
 	c.ctx = ctx
 	return ctx
 }
 
-// trackState notes where a connection is in its request. It is the server's ConnState.
+// trackState is the server's ConnState hook. It records a connection's state and request phase.
 func trackState(conn net.Conn, state http.ConnState) {
 	c := conn.(*connection)
 	switch state {
@@ -129,12 +131,12 @@ func trackState(conn net.Conn, state http.ConnState) {
 		c.phase.Store(phaseHeader)
 		c.headerLines = 0
 	case http.StateHijacked:
-		c.phase.Store(phaseHijacked) // The connection stays busy until its Close is called.
+		c.phase.Store(phaseHijacked) // The connection stays busy until Close.
 	case http.StateNew, http.StateClosed:
 	}
 }
 
-// setState changes the state. A closed connection stays closed.
+// setState sets the state, unless the connection is closed.
 func (c *connection) setState(to int64) {
 	for {
 		if was := c.state.Load(); was == stateClosed || c.state.CompareAndSwap(was, to) {
@@ -143,17 +145,17 @@ func (c *connection) setState(to int64) {
 	}
 }
 
-// markIdle marks the connection as idle since now.
+// markIdle marks the connection as idle as of now.
 func (c *connection) markIdle() { c.setState(time.Now().UnixNano()) }
 
 var errTooManyFields = errors.New("too many header fields")
 
-// Read implements [net.Conn]. It bounds the lines of a header that does not end, and notices that a client has closed
-// its sending side before it has its answer.
+// Read implements [net.Conn]. It limits the number of header lines, and detects a client that half-closes before
+// receiving its response.
 func (c *connection) Read(p []byte) (int, error) {
 	phase := c.phase.Load()
-	// If net/http still reads for the header, all that it has read before was header too. The factor leaves it to
-	// admitRequest to explain the limit to a client that has a few fields too many.
+	// If net/http is still reading the header, everything it read before was header too. The factor of two lets
+	// admitRequest explain the limit to clients that only slightly exceed it.
 	if phase == phaseHeader && c.headerLines > 2*maxHeaderFields {
 		return 0, errTooManyFields
 	}
@@ -168,8 +170,8 @@ func (c *connection) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// SetReadDeadline implements [net.Conn]. Package net/http sets four deadlines for each header, which mostly arrives in one
-// read. No read is under way when it does so, so these wait for the next one.
+// SetReadDeadline implements [net.Conn]. Package net/http sets four deadlines per header, which usually arrives in a
+// single read. No read is in progress at those times, so the deadlines are applied lazily by the next Read.
 func (c *connection) SetReadDeadline(t time.Time) error {
 	c.readMu.Lock()
 	defer c.readMu.Unlock()
@@ -194,7 +196,7 @@ func (c *connection) applyReadDeadline() {
 	}
 }
 
-// Write implements [net.Conn]. It gives each write of an answer a deadline, unless the handler has set one.
+// Write implements [net.Conn]. It applies a deadline to each response write, unless the handler has set one.
 func (c *connection) Write(p []byte) (int, error) {
 	phase := c.phase.Load()
 	if phase != phaseHijacked {
@@ -206,7 +208,7 @@ func (c *connection) Write(p []byte) (int, error) {
 	c.responsePending.Store(false)
 	sent := min(c.stopProber(), len(p))
 	if line := bytes.IndexByte(p, '\n') + 1; phase == phaseParsed && line > 0 {
-		// This is a refusal by net/http itself, such as that of a malformed request.
+		// net/http itself is rejecting the request, for example as malformed.
 		_, err := c.Conn.Write(slices.Concat(p[:line], []byte(web.SecurityHeaders), p[line:])[sent:])
 		return len(p), err
 	}
@@ -214,8 +216,8 @@ func (c *connection) Write(p []byte) (int, error) {
 	return sent + n, err
 }
 
-// deadlineSlack is for how long a connection's own write deadline is used again. A new one for each answer would cost a
-// hundredth of a small request.
+// deadlineSlack is how long a connection's default write deadline is reused. Renewing it for every response would add
+// 1% to the cost of a small request.
 const deadlineSlack = 100 * time.Millisecond
 
 // renewDeadline gives the next write about [web.ResponseTimeout], unless a handler has set a deadline.
@@ -228,8 +230,8 @@ func (c *connection) renewDeadline() {
 	_ = c.Conn.SetWriteDeadline(now.Add(web.ResponseTimeout)) // A broken connection fails the write too.
 }
 
-// SetWriteDeadline implements [net.Conn]. Package net/http clears the deadline after each answer, and that leaves the
-// connection's own in place.
+// SetWriteDeadline implements [net.Conn]. Package net/http clears the deadline after each response, which leaves the
+// connection's default deadline in place.
 func (c *connection) SetWriteDeadline(t time.Time) error {
 	hadDeadline := c.hasDeadline.Swap(!t.IsZero())
 	if t.IsZero() && !hadDeadline && c.phase.Load() != phaseHijacked {
@@ -239,8 +241,8 @@ func (c *connection) SetWriteDeadline(t time.Time) error {
 	return c.Conn.SetWriteDeadline(t)
 }
 
-// abort closes the socket without blocking. Closing the TLS connection could wait for the peer, so that is left to the
-// goroutine that serves it.
+// abort closes the socket without blocking. Closing the TLS connection could block on the peer, so that is left to the
+// serving goroutine.
 func (c *connection) abort() {
 	c.setState(stateClosed)
 	_ = c.socket.Close()
@@ -250,7 +252,7 @@ func (c *connection) abort() {
 // Close implements [net.Conn].
 func (c *connection) Close() error {
 	c.setState(stateClosed)
-	defer c.end() // Cancel only after the close, so that a cancelled request cannot send an answer.
+	defer c.end() // Cancel after closing, so that a canceled request cannot send a response.
 	c.listener.mu.Lock()
 	c.listener.remove(c)
 	c.listener.mu.Unlock()
@@ -258,29 +260,30 @@ func (c *connection) Close() error {
 }
 
 const (
-	// responsePrefix is how every answer begins, whatever its status and its version.
+	// responsePrefix starts every response, regardless of status and version.
 	responsePrefix = "HTTP/1."
-	// firstProbeDelay is the wait before the first byte of a [prober]. Most requests are answered sooner.
+	// firstProbeDelay is the delay before a [prober] sends its first byte. Most requests complete sooner.
 	firstProbeDelay = 50 * time.Millisecond
 )
 
-// prober finds out whether a client that has closed its sending side still waits for its answer.
+// prober detects whether a client that has half-closed its connection is still waiting for the response.
 //
-// A client that has left looks the same as one that has closed only its sending side, as nc -N does. The work for the
-// first must end, and the second must get its answer. Only a write tells them apart: the machine of a client that has
-// left answers with a reset, and the next write fails. So a goroutine sends the first bytes of the answer in advance,
-// one at a time, with a delay that doubles. If a write fails, it closes the connection, which cancels the request.
+// A disconnected client looks the same as one that has closed only its write side, as nc -N does. The former's request
+// must be canceled, and the latter must get its response. Only a write distinguishes them: a disconnected client's host
+// replies with a reset, and the next write fails. A goroutine therefore sends the first bytes of the response early,
+// one at a time, with exponential backoff. If a write fails, it closes the connection, which cancels the request.
 //
-// The invariant is that the client receives each byte of the answer once, and in order. The first Write of an answer
-// clears connection.unanswered, stops the prober, and leaves out what that has sent. The goroutine checks unanswered
-// after it was stored in connection.prober. So either Write finds the prober, or the prober sends nothing.
+// The invariant is that the client receives each response byte exactly once, in order. The response's first Write
+// clears connection.responsePending, stops the prober, and skips the bytes already sent. The goroutine checks
+// responsePending after it has been stored in connection.prober, so either Write finds the prober or the prober sends
+// nothing.
 type prober struct {
 	stop chan struct{} // closed by stopProber
-	done chan struct{} // closed when the goroutine has ended
-	sent int           // the bytes of responsePrefix that it has sent; valid after done
+	done chan struct{} // closed when the goroutine exits
+	sent int           // bytes of responsePrefix sent; valid after done
 }
 
-// startProber starts a prober for the pending request, unless there is one or the answer has begun.
+// startProber starts a prober for the current request, unless one is running or the response has started.
 func (c *connection) startProber() {
 	if !c.responsePending.Load() {
 		return
@@ -291,7 +294,7 @@ func (c *connection) startProber() {
 	}
 }
 
-// probe is the goroutine of p. It ends after 6.4 s at the latest, unless its write waits for the client.
+// probe is p's goroutine. It exits within 6.4s, unless its write blocks on the client.
 func (c *connection) probe(p *prober) {
 	defer close(p.done)
 	for p.sent < len(responsePrefix) && c.responsePending.Load() {
@@ -311,7 +314,7 @@ func (c *connection) probe(p *prober) {
 	}
 }
 
-// stopProber ends the prober, if there is one. It returns how many bytes of the answer that has sent.
+// stopProber stops the prober, if any, and returns how many response bytes it sent.
 func (c *connection) stopProber() int {
 	p := c.prober.Swap(nil)
 	if p == nil {

@@ -10,38 +10,35 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// HTTP2 serves the connections that begin as HTTP/2. Package net/http serves all others, as HTTP/1.1. The methods are
-// called concurrently.
+// HTTP2 serves connections that start with the HTTP/2 preface. Package net/http serves all others as HTTP/1.1.
+// Implementations must be safe for concurrent use.
 type HTTP2 interface {
-	// ServeConn takes over conn, and must close it in the end. ctx has the values of a request's context, and may end
-	// before the connection does. ServeConn must call used with the context of each call that has logged in, and refuse
-	// the call after an error. The first success charges the connection to that caller. Until then, the connection may be
-	// closed for a new one.
+	// ServeConn takes ownership of conn and must eventually close it. ctx carries the values of a request context and
+	// may be canceled before the connection closes. ServeConn must call used with the context of each authenticated
+	// call, and reject the call if used fails. The first success charges the connection to that caller; until then it
+	// may be evicted.
 	ServeConn(ctx context.Context, conn net.Conn, used func(ctx context.Context) error)
-	// Shutdown waits for pending requests until ctx ends, and then closes all connections.
+	// Shutdown waits for in-flight requests until ctx is done, then closes all connections.
 	Shutdown(ctx context.Context)
 }
 
-// preface is the part of the HTTP/2 client preface (RFC 9113, section 3.4) that net/http reads as a request.
+// preface is the part of the HTTP/2 client preface (RFC 9113, section 3.4) that net/http parses as a request.
 const preface = "PRI * HTTP/2.0\r\n\r\n"
 
-// splitProtocols passes connections that begin as HTTP/2 to h2, and all other requests to h1. h2 may be nil.
+// splitProtocols passes HTTP/2 connections to h2, which may be nil, and all other requests to h1.
 //
-// Clients of etcd speak gRPC, which needs HTTP/2, on the same port as all other callers. The cluster's own protocols
-// are upgrades of HTTP/1.1. The usual way to tell them apart is ALPN, but that exists only with TLS, and a cluster may
-// run without. The HTTP/2 server of net/http is no help either, because gRPC has its own, which needs the bare
-// connection. And a listener that peeks at the first bytes would need its own goroutines, timeouts and limits for
-// clients that send nothing.
+// etcd clients use gRPC, and hence HTTP/2, on the same port as everyone else, while the cluster's own protocols are
+// HTTP/1.1 upgrades. ALPN would normally distinguish them, but it requires TLS, which a cluster may not use. The HTTP/2
+// server in net/http does not help, because gRPC has its own and needs the raw connection. A listener that sniffs the
+// first bytes would need its own goroutines, timeouts and limits for clients that send nothing.
 //
-// So every connection goes to net/http first. The preface of HTTP/2 looks like a request "PRI * HTTP/2.0" without
-// headers, and net/http passes that on to this handler. The handler hijacks the connection. The invariant is that h2
-// reads exactly the bytes that the client has sent: first the lines that net/http has parsed, then the bytes that it
-// has buffered, then the rest.
+// Every connection therefore goes to net/http first, which parses the HTTP/2 preface as a headerless "PRI * HTTP/2.0"
+// request and passes it to this handler. The handler hijacks the connection. The invariant is that h2 reads exactly the
+// bytes the client sent: the lines net/http parsed, then the bytes it buffered, then the rest.
 //
-// The access check of HTTP/1.1 comes after this handler, so h2 must check its callers and charge their calls itself.
-// The [listener] still charges the connection. It is idle until h2 has admitted a call. From then on it is busy until
-// it is closed, because this package does not see its calls. The handler runs on the connection's goroutine, and holds
-// no lock while it calls h2.
+// HTTP/1.1 access control runs after this handler, so h2 must authenticate and charge its calls itself. The [listener]
+// still charges the connection, which counts as idle until h2 admits a call and as busy from then on, because this
+// package cannot see its calls. The handler runs on the connection's goroutine and holds no lock while calling h2.
 func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
 	if h2 == nil {
 		return h1
@@ -53,7 +50,7 @@ func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
 		}
 		conn, buf, err := http.NewResponseController(w).Hijack()
 		if err != nil {
-			return // The connection has ended.
+			return // The connection is closed.
 		}
 		buffered, _ := buf.Reader.Peek(buf.Reader.Buffered()) // Peeking at buffered bytes cannot fail.
 		c := connectionOf(r)
@@ -63,7 +60,7 @@ func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
 	})
 }
 
-// useForHTTP2 is the argument "used" of [HTTP2.ServeConn]. It may be called concurrently.
+// useForHTTP2 is the used callback of [HTTP2.ServeConn]. It is safe for concurrent use.
 func (c *connection) useForHTTP2(ctx context.Context) error {
 	if c.used.Load() {
 		return nil
@@ -77,7 +74,7 @@ func (c *connection) useForHTTP2(ctx context.Context) error {
 	return nil
 }
 
-// replayConn is a connection that returns the bytes that were already read from it once more.
+// replayConn is a connection that replays bytes already read from it.
 type replayConn struct {
 	net.Conn
 	in io.Reader

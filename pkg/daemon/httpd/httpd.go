@@ -1,10 +1,10 @@
-// Package httpd is the HTTP server of a monitor or node. It accepts, limits and drains connections, and leaves the
-// answers to a handler.
+// Package httpd is the HTTP server of monitors and nodes. It accepts, limits and drains connections, and delegates
+// requests to a handler.
 //
-// Read [Serve] first: it shows the way of a request. listener.go charges each connection to the account of its caller,
-// and makes room for new ones. requests.go does the same for requests, and connection.go bounds what passes through one
-// connection. http2.go passes connections that begin as HTTP/2 to an [HTTP2]. [VirtualConns] drains the connections to
-// an address that moves to another machine.
+// Start with [Serve], which lists the middleware chain. listener.go charges each connection to its caller's account and
+// evicts connections to admit new ones. requests.go charges requests, and connection.go enforces per-connection limits.
+// http2.go hands HTTP/2 connections to an [HTTP2]. [VirtualConns] drains the connections to a virtual IP (VIP) before
+// it moves to another machine.
 package httpd
 
 import (
@@ -28,43 +28,44 @@ import (
 const (
 	readHeaderTimeout = 5 * time.Second
 	idleTimeout       = 2 * time.Minute
-	// maxHeaderBytes bounds the header fields of a request. Package net/http allows 4 KiB more.
+	// maxHeaderBytes limits the size of a request's header. Package net/http allows an extra 4 KiB.
 	maxHeaderBytes = 16 << 10
-	// maxHeaderFields bounds their number. Thousands of short fields would take 20 times their size in memory.
+	// maxHeaderFields limits the number of header fields. Thousands of short fields would take 20 times their size in
+	// memory.
 	maxHeaderFields = 100
 )
 
-// Options are the settings of [Serve].
+// Options configures [Serve].
 type Options struct {
 	Handler http.Handler
 	HTTP2   HTTP2 // may be nil
-	// Names are the process's host names, with or without a port, besides its IP addresses.
-	// Package access refuses requests for other names.
+	// Names lists the process's host names, with optional ports. Package access rejects requests for any other host,
+	// except IP addresses.
 	Names  []string
-	Users  *access.Users // the users who may log in on encrypted connections; may be nil
-	Ledger *quota.Ledger // has the accounts of the callers; nil is no bound
-	// Overloaded is called for each request of a client that is refused because its account is full. It may be nil.
+	Users  *access.Users // users who may authenticate over TLS; may be nil
+	Ledger *quota.Ledger // per-caller quotas; nil means unlimited
+	// Overloaded, if not nil, is called for each client request rejected for exceeding its quota.
 	Overloaded func(*http.Request)
 	Log        zerolog.Logger
-	// Grace bounds how long pending requests may take after the context has ended.
+	// Grace is how long in-flight requests may run after the context is done.
 	Grace time.Duration
 }
 
-// Serve answers HTTP requests on ln until ctx ends, and then gives pending requests opts.Grace to finish. It closes
-// ln, and returns nil if it stopped because of ctx. Handlers must close hijacked connections themselves.
+// Serve serves HTTP on ln until ctx is done, then gives in-flight requests opts.Grace to finish. It closes ln, and
+// returns nil if it stopped because of ctx. Handlers must close hijacked connections themselves.
 //
-// A request passes these steps:
+// A request passes through this chain:
 //
-//	beginRequest      sets the header fields of all answers, and releases the request's charge in the end
-//	surviveHalfClose  keeps it running if the client closes only its sending side
-//	applyDrain        ends it or its connection if the virtual address is being released
-//	crashOnPanic      turns a panic of the later steps into a crash
-//	splitProtocols    passes an HTTP/2 connection to opts.HTTP2
-//	access.Guard      finds the caller, and checks its rights
-//	admitRequest      charges the connection and the request to that caller
-//	opts.Handler      answers
+//	beginRequest      sets common response headers and finally releases the request's charge
+//	surviveHalfClose  keeps the request running if the client half-closes
+//	applyDrain        cancels the request or closes its connection if the VIP is being released
+//	crashOnPanic      turns a panic in a later step into a crash
+//	splitProtocols    hands an HTTP/2 connection to opts.HTTP2
+//	access.Guard      authenticates and authorizes the caller
+//	admitRequest      charges the connection and the request to the caller
+//	opts.Handler      responds
 func Serve(ctx context.Context, ln net.Listener, opts Options) error {
-	// The context of requests must not end with ctx, because they may go on during the grace period.
+	// Request contexts must outlive ctx, because requests continue during the grace period.
 	requests, abandon := context.WithCancel(context.WithoutCancel(ctx))
 	defer abandon()
 	conns := newListener(ln, opts)
@@ -72,7 +73,7 @@ func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 	srv.BaseContext = func(net.Listener) context.Context { return requests }
 	srv.ErrorLog = stdlog.New(logs.Writer{Log: opts.Log, Message: "http connection failed"}, "", 0)
 	ended := make(chan error, 1)
-	go func() { ended <- srv.Serve(conns) }() // It ends when shutdown is called below.
+	go func() { ended <- srv.Serve(conns) }() // Returns once shutdown is called below.
 	select {
 	case err := <-ended:
 		shutdown(srv, opts.HTTP2, 0)
@@ -86,7 +87,7 @@ func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 	return nil
 }
 
-// newServer returns the server for the connections of a [listener].
+// newServer returns the server for a [listener]'s connections.
 func newServer(opts Options) *http.Server {
 	guard := access.NewGuard(opts.Names...)
 	guard.Admit = admitRequest
@@ -103,11 +104,11 @@ func newServer(opts Options) *http.Server {
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
 
-		DisableGeneralOptionsHandler: true, // It would bypass all steps.
+		DisableGeneralOptionsHandler: true, // It would bypass the middleware.
 	}
 }
 
-// shutdown stops both servers at the same time, and closes the connections that are left after grace. h2 may be nil.
+// shutdown stops both servers concurrently and closes any connections that remain after grace. h2 may be nil.
 func shutdown(srv *http.Server, h2 HTTP2, grace time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
@@ -120,12 +121,12 @@ func shutdown(srv *http.Server, h2 HTTP2, grace time.Duration) {
 		defer func() { <-ended }()
 	}
 	if srv.Shutdown(ctx) != nil {
-		_ = srv.Close() // The grace period is over.
+		_ = srv.Close() // The grace period has expired.
 	}
 }
 
-// crashOnPanic makes a panic in h end the process. Package net/http would recover it, and the process would go on with
-// state that is only half changed. [http.ErrAbortHandler] keeps its usual meaning.
+// crashOnPanic makes a panic in h crash the process. Package net/http would recover it and leave the process running
+// with partially updated state. [http.ErrAbortHandler] keeps its usual meaning.
 func crashOnPanic(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
@@ -137,7 +138,7 @@ func crashOnPanic(h http.Handler) http.Handler {
 				panic(v)
 			}
 			stack := debug.Stack()
-			// Package net/http cannot recover a panic in another goroutine. This one waits for the crash.
+			// Package net/http cannot recover a panic on another goroutine. Block here until the crash.
 			go panic(fmt.Sprintf("%v\n\n%s", v, stack))
 			select {}
 		}()

@@ -18,45 +18,46 @@ import (
 
 const (
 	// drainIdleTimeout is how long a drain leaves an idle connection open. An active client sends its next request
-	// within this time, and gets "Connection: close" with the answer.
+	// within this time and gets "Connection: close" in the response.
 	drainIdleTimeout = 400 * time.Millisecond
-	// firstRequestTimeout is how long a drain waits for the first request of a new connection.
+	// firstRequestTimeout is how long a drain waits for a new connection's first request.
 	firstRequestTimeout = time.Second
-	// pauseThreshold is the gap between two steps of a drain from which the process counts as having been paused.
-	// Requests may be waiting unread then, so drainIdleTimeout starts again.
+	// pauseThreshold is the gap between drain steps at which the process is assumed to have been paused. Requests may
+	// then be waiting unread, so drainIdleTimeout restarts.
 	pauseThreshold = 100 * time.Millisecond
 )
 
-// VirtualConns tracks a server's connections to a virtual address, which moves to another machine with the primary.
-// Its methods may be called concurrently.
+// VirtualConns tracks a server's connections to a virtual IP (VIP), which moves between machines with the primary. It
+// is safe for concurrent use.
 //
-// A connection that is still open when the address goes away hangs: not even its close reaches the client. So the node
-// drains these connections before it releases the address, and goes on serving at its other addresses.
-// [http.Server.Shutdown] cannot do that, because it stops the whole server for good. Closing all idle connections at
-// once is wrong too. A request that crosses the close fails, and its client cannot know whether it was carried out.
+// A connection that is still open when the VIP is removed hangs, because not even its close reaches the client. The
+// node therefore drains these connections before releasing the VIP, while it keeps serving on its other addresses.
+// [http.Server.Shutdown] cannot do this, because it stops the whole server permanently. Closing all idle connections
+// immediately is also wrong: a request that races with the close fails, and the client cannot tell whether it was
+// executed.
 //
-// So a drain lets the clients close. It begins by cancelling drainCtx, of which each connection has a copy:
+// A drain instead lets the clients close. It starts by canceling drainCtx, which every connection shares:
 //
-//   - Each request from then on is answered with "Connection: close".
-//   - Endless requests, such as watches, are cancelled. Their clients reconnect.
-//   - A connection is closed from this side only if it has been idle for drainIdleTimeout during the drain. A
-//     connection that was never used also gets firstRequestTimeout.
+//   - Subsequent responses carry "Connection: close".
+//   - Long-lived requests such as watches are canceled, and their clients reconnect.
+//   - The server closes a connection only after it has been idle for drainIdleTimeout during the drain. A connection
+//     that was never used also gets firstRequestTimeout.
 //
-// The invariant is that Drain never closes a connection that the [listener] counts as busy. It claims an idle one by
-// compare-and-swap on its state, so a request that has just begun keeps its connection. Only Close interrupts
+// The invariant is that Drain never closes a connection that the [listener] considers busy. It claims idle connections
+// by compare-and-swap on their state, so a request that has just started keeps its connection. Only Close interrupts
 // requests.
 //
-// VirtualConns has no goroutine. Package vip of the node calls Drain repeatedly, and decides how long to wait. mu is
-// never held while a connection is closed, because virtualConn.Close takes it.
+// VirtualConns has no goroutine. The node's package vip polls Drain and decides how long to wait. mu is never held
+// while closing a connection, because virtualConn.Close acquires it.
 type VirtualConns struct {
 	address netip.Addr
 
 	mu   sync.Mutex // guards the fields below
 	open map[*virtualConn]struct{}
-	// drainCtx is given to each new connection. It ends when a drain begins, and Resume replaces it.
+	// drainCtx is given to each new connection. It is canceled when a drain starts, and replaced by Resume.
 	drainCtx   context.Context
 	beginDrain context.CancelFunc // cancels drainCtx
-	drainStart time.Time          // when the drain began, or when its last pause ended
+	drainStart time.Time          // when the drain started or last resumed from a pause
 	lastStep   time.Time          // when step was last called
 }
 
@@ -67,9 +68,8 @@ func NewVirtualConns(address netip.Addr) *VirtualConns {
 	return v
 }
 
-// Track takes a connection that was just accepted, and returns the connection to use in its place. It tracks only
-// connections to the virtual address. Call it before the TLS handshake, so that a drain also finds connections that
-// are still being set up.
+// Track returns the connection to use in place of conn, which was just accepted. Only connections to the VIP are
+// tracked. Call it before the TLS handshake, so that a drain also covers connections that are still being established.
 func (v *VirtualConns) Track(conn net.Conn) net.Conn {
 	local, err := netip.ParseAddrPort(conn.LocalAddr().String())
 	if err != nil || local.Addr().Unmap() != v.address {
@@ -82,7 +82,7 @@ func (v *VirtualConns) Track(conn net.Conn) net.Conn {
 	return c
 }
 
-// Resume ends a drain. Connections that are accepted from now on are served as usual.
+// Resume cancels a drain. Connections accepted afterwards are served normally.
 func (v *VirtualConns) Resume() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -91,8 +91,8 @@ func (v *VirtualConns) Resume() {
 	}
 }
 
-// Drain begins or continues a drain, and reports whether all connections are gone. It does not block. Call it until it
-// returns true, at intervals well below 100 ms: after a longer gap, the wait for idle connections starts again.
+// Drain starts or continues a drain and reports whether all connections are closed. It does not block. Poll it until it
+// returns true, at intervals well below 100ms; a longer gap restarts the wait for idle connections.
 func (v *VirtualConns) Drain() bool {
 	open, drainStart := v.step()
 	for _, c := range open {
@@ -101,7 +101,7 @@ func (v *VirtualConns) Drain() bool {
 	return len(open) == 0
 }
 
-// Close closes all connections, even those with pending requests.
+// Close closes all connections, even those with requests in flight.
 func (v *VirtualConns) Close() {
 	open, _ := v.step()
 	for _, c := range open {
@@ -109,8 +109,8 @@ func (v *VirtualConns) Close() {
 	}
 }
 
-// step begins a drain, or notes that the present one goes on. It returns the open connections, and since when the
-// drain has run without a pause.
+// step starts a drain or records that the current one continues. It returns the open connections and the time since
+// which the drain has run without a pause.
 func (v *VirtualConns) step() ([]*virtualConn, time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -123,7 +123,7 @@ func (v *VirtualConns) step() ([]*virtualConn, time.Time) {
 	return slices.Collect(maps.Keys(v.open)), v.drainStart
 }
 
-// virtualConn is a connection to the virtual address, below any encryption.
+// virtualConn is a connection to the VIP, underneath any TLS layer.
 type virtualConn struct {
 	net.Conn
 	set        *VirtualConns
@@ -143,7 +143,7 @@ func (c *virtualConn) closeIdle(drainStart time.Time) {
 		return
 	}
 	if served == nil {
-		_ = c.Close() // It is still in its handshake, or it is a spare connection of a member.
+		_ = c.Close() // It is still handshaking, or is a member's pre-opened connection.
 		return
 	}
 	state := served.state.Load()
@@ -161,7 +161,7 @@ func (c *virtualConn) Close() error {
 	return c.Conn.Close()
 }
 
-// CloseWrite closes the sending side, as a TCP connection does.
+// CloseWrite half-closes the connection, like [net.TCPConn.CloseWrite].
 func (c *virtualConn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
@@ -172,8 +172,8 @@ func (c *virtualConn) CloseWrite() error {
 // NetConn returns the wrapped connection.
 func (c *virtualConn) NetConn() net.Conn { return c.Conn }
 
-// withVirtual looks for a virtualConn among the connections that c wraps. If there is one, it links it to c, and adds
-// its drainCtx to ctx.
+// withVirtual searches the connections wrapped by c for a virtualConn. If it finds one, it links it to c and adds its
+// drainCtx to ctx.
 func withVirtual(ctx context.Context, c *connection) context.Context {
 	for conn := c.Conn; ; {
 		switch inner := conn.(type) {
@@ -189,7 +189,7 @@ func withVirtual(ctx context.Context, c *connection) context.Context {
 	}
 }
 
-// applyDrain applies a drain to the requests on connections to the virtual address.
+// applyDrain applies a drain to requests on VIP connections.
 func applyDrain(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		drainCtx := connectionOf(r).drain
@@ -202,8 +202,8 @@ func applyDrain(next http.Handler) http.Handler {
 			stopWatching := context.AfterFunc(drainCtx, cancel)
 			defer stopWatching()
 			r = r.WithContext(ctx)
-			// The header is sent long before a drain. The client repeats a cancelled request at once, and must
-			// not use this connection for that.
+			// The header is sent long before any drain. The client retries a canceled request immediately and must not
+			// reuse this connection for it.
 			w.Header().Set("Connection", "close")
 		}
 		next.ServeHTTP(w, r)

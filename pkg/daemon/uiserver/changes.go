@@ -15,53 +15,54 @@ import (
 )
 
 const (
-	// maxChanges is how many changes of a primary a monitor keeps.
+	// maxChanges is how many primary changes a monitor retains.
 	maxChanges = 50
-	// sameChangeWindow is the longest time between two promotions that count as one change. A node that fails was the
-	// primary of many maps.
+	// sameChangeWindow is the maximum gap between promotions that are grouped into one change. A failed node is usually
+	// the primary of many maps.
 	sameChangeWindow = 2 * time.Second
-	// reportTimeout is how long a promotion may stay without its report. The report never comes if the new primary
-	// fails before it serves.
+	// reportTimeout is how long to wait for a promotion's report, which never arrives if the new primary fails before
+	// serving.
 	reportTimeout = 15 * time.Second
-	// minWait is the lowest wait that is ever shown. The Go library does not report shorter requests.
+	// minWait is the shortest wait displayed. The Go library does not report shorter requests.
 	minWait = 10 * time.Millisecond
-	// possibleLoss is the [webui.Change.Loss] if its size is not known.
+	// possibleLoss is the [webui.Change.Loss] text when the amount is unknown.
 	possibleLoss = "Acknowledged writes may have been lost."
 )
 
-// Requests is what a monitor has counted of the requests of clients.
+// Requests provides a monitor's client request counters.
 type Requests interface {
-	// During returns the requests that ended between two times. known is false if they were not counted then.
+	// During returns the counts for requests that completed between from and to. known is false if there is no data for
+	// that interval.
 	During(from, to time.Time) (count tally.Count, known bool)
-	// ReportDelay is how long it takes at most until a request that has ended is counted.
+	// ReportDelay returns the maximum delay before a completed request is counted.
 	ReportDelay() time.Duration
 }
 
-// Changes finds the changes of a primary in the history, and measures how long clients waited in each.
+// Changes extracts primary changes from the history and measures how long clients waited during each.
 //
-// The history has two events for each map: the promotion, and up to a second later a report with the timeline. The
-// timeline does not say how long clients waited. It begins at the last heartbeat, when the primary still served.
-// And requests wait in other processes, or inside the Go library, which report their longest request later.
+// The history has two events per map: the promotion and, up to a second later, a report with the timeline. The timeline
+// does not show how long clients waited. It starts at the last heartbeat, when the primary was still serving, and
+// requests also wait in other processes or in the Go library, which report their longest request later.
 //
-// So the wait is the longest request that ended around the change, once all those reports are due. That is an upper
-// bound: the request may have been slow for another reason. It is measured once and then kept, so that the page, the
-// client and the launcher show the same number.
+// The wait is therefore taken as the longest request that completed around the change, once all those reports are due.
+// This is an upper bound, since the request may have been slow for another reason. It is measured once and cached, so
+// that the web UI, the CLI and the launcher show the same number.
 //
-// The zero value is ready for use. Its methods may be called concurrently.
+// The zero value is ready to use. Changes is safe for concurrent use.
 type Changes struct {
 	mu      sync.Mutex // guards the fields below
 	cluster string
-	lastID  uint64           // the newest event that was read
-	all     []*trackedChange // the newest first
+	lastID  uint64           // the latest event processed
+	all     []*trackedChange // newest first
 }
 
-// trackedChange is a [webui.Change] with what is needed to complete it.
+// trackedChange is a [webui.Change] and the state needed to complete it.
 type trackedChange struct {
 	webui.Change
 	promotions    map[protocol.MapID]promotion
-	promotedAt    time.Time // the time of the last promotion
-	unreported    int       // promotions that have no report yet
-	start, served time.Time // the earliest start and the latest end of the timelines
+	promotedAt    time.Time // time of the last promotion
+	unreported    int       // promotions still awaiting a report
+	start, served time.Time // earliest start and latest end of the timelines
 }
 
 type promotion struct {
@@ -69,11 +70,11 @@ type promotion struct {
 	at    time.Time
 }
 
-// Update reads the new events of a history, and returns all changes, the newest first.
+// Update processes the new events in h and returns all changes, newest first.
 func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if h.Cluster != c.cluster { // Another registry counts its events anew.
+	if h.Cluster != c.cluster { // A different registry restarts its event IDs.
 		c.cluster, c.lastID, c.all = h.Cluster, 0, nil
 	}
 	for _, e := range h.Events {
@@ -98,8 +99,8 @@ func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 	return all
 }
 
-// addPromotion adds a promotion to the change that it belongs to, or begins a change. Each override is a change of its
-// own, because each has its own loss. mu must be held.
+// addPromotion adds a promotion to its change, or starts a new change. Each forced failover is a separate change
+// because each has its own loss. mu must be held.
 func (c *Changes) addPromotion(e registry.HistoryEvent) {
 	from := eventlog.FormerPrimary(e)
 	i := slices.IndexFunc(c.all, func(t *trackedChange) bool {
@@ -123,14 +124,14 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 	t.unreported++
 }
 
-// begin adds a change as the newest, with e as its first event. mu must be held.
+// begin prepends a change whose first event is e. mu must be held.
 func (c *Changes) begin(change webui.Change, e registry.HistoryEvent) {
 	change.ID, change.At, change.Map = e.ID, e.At, cmp.Or(e.MapName, protocol.DefaultMapName)
 	begun := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
 	c.all = slices.Insert(c.all[:min(len(c.all), maxChanges-1)], 0, begun)
 }
 
-// addReport adds a timeline to the change that has its promotion. mu must be held.
+// addReport adds a timeline to the change that contains its promotion. mu must be held.
 func (c *Changes) addReport(e registry.HistoryEvent) {
 	i := slices.IndexFunc(c.all, func(t *trackedChange) bool { return t.promotions[e.Map].epoch == e.Epoch })
 	if i < 0 {
@@ -150,7 +151,7 @@ func (c *Changes) addReport(e registry.HistoryEvent) {
 	t.unreported--
 }
 
-// measure sets the wait, once the timelines and the reports of all processes are due.
+// measure sets the wait once the timelines and all processes' reports are due.
 func (t *trackedChange) measure(requests Requests) {
 	if !t.Measuring || (t.unreported > 0 && time.Since(t.promotedAt) < reportTimeout) {
 		return
@@ -173,7 +174,7 @@ func (t *trackedChange) measure(requests Requests) {
 	}
 }
 
-// describeLoss returns the [webui.Change.Loss] for an event, or "" if the event lost nothing.
+// describeLoss returns the [webui.Change.Loss] text for e, or "" if no writes were lost.
 func describeLoss(e registry.HistoryEvent) string {
 	switch lost, possible := eventlog.Loss(e); {
 	case !possible:

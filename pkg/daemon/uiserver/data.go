@@ -17,72 +17,72 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// These are the limits of [webui.PathData].
+// Limits for [webui.PathData].
 const (
 	maxRows     = 20
-	maxRowBytes = 4 << 20 // the list ends early once its values have so many bytes
+	maxRowBytes = 4 << 20 // the list is cut short once its values reach this size
 )
 
-// These limit what the page shows of a key.
+// Limits on what the web UI shows for a key.
 const (
-	maxPreview = 120      // bytes of a value in a list
-	maxShown   = 64 << 10 // bytes of the value of the open key
-	maxHex     = 1 << 10  // the same for a value that is not text
-	maxEarlier = 10       // earlier values of the open key
+	maxPreview = 120      // bytes per value in a list
+	maxShown   = 64 << 10 // bytes of the open key's value
+	maxHex     = 1 << 10  // the same for a binary value
+	maxEarlier = 10       // previous values of the open key
 
-	// detailTimeout bounds the search for earlier values, and the request for the time left of a lease. After it,
-	// the value is shown without these details, for example while there is no primary.
+	// detailTimeout limits the lookups of previous values and of a lease's remaining TTL. On timeout, for example while
+	// there is no primary, the value is shown without them.
 	detailTimeout = time.Second
 )
 
-// Data is what the page shows of one replica's copy of a map: a list of keys, and maybe one open key.
+// Data is the web UI's view of one replica of a map: a list of keys and optionally one open key.
 type Data struct {
-	Node     string      `json:"node"` // the node whose copy was read
+	Node     string      `json:"node"` // the node whose replica was read
 	Revision kv.Revision `json:"revision"`
 	Rows     []Row       `json:"rows"`
-	More     int         `json:"more"` // how many keys with the prefix follow the rows
+	More     int         `json:"more"` // number of matching keys after Rows
 	Open     *Key        `json:"open,omitempty"`
 	MayWrite bool        `json:"may_write"`
 }
 
-// Row is a key of the list.
+// Row is one key in the list.
 type Row struct {
 	Key string `json:"key"`
 	Value
 }
 
-// Value is the beginning of a value.
+// Value is a possibly truncated value.
 type Value struct {
-	Revision kv.Revision `json:"revision"` // of the write; 0 if the key does not exist
-	Size     int         `json:"size"`     // of the whole value, in bytes
+	Revision kv.Revision `json:"revision"` // modification revision; 0 if the key does not exist
+	Size     int         `json:"size"`     // full size in bytes
 	Text     string      `json:"text"`
-	Binary   bool        `json:"binary,omitempty"` // the value is not UTF-8, so Text has its bytes in hex
-	Cut      bool        `json:"cut,omitempty"`    // Text is only the beginning of the value
+	Binary   bool        `json:"binary,omitempty"` // the value is not UTF-8, so Text is hex
+	Cut      bool        `json:"cut,omitempty"`    // Text is truncated
 }
 
-// Key is the key that the user has opened, with its details.
+// Key holds the details of the key that the user has opened.
 type Key struct {
 	Value
-	// Same means that the browser has this revision already. Then Text and Earlier are left out.
+	// Same indicates that the browser already has this revision, so Text and Earlier are omitted.
 	Same    bool    `json:"same,omitempty"`
-	Writes  uint64  `json:"writes"`            // how often the key was written since its creation
-	Earlier []Value `json:"earlier,omitempty"` // the newest first
-	// Forgotten means that the map no longer keeps the value before the last of Earlier.
+	Writes  uint64  `json:"writes"`            // number of writes since the key was created
+	Earlier []Value `json:"earlier,omitempty"` // newest first
+	// Forgotten indicates that the values preceding Earlier have been compacted.
 	Forgotten bool `json:"forgotten,omitempty"`
 
 	Ends   bool  `json:"ends,omitempty"` // the key has a lease
-	TTL    int64 `json:"ttl"`            // of the lease, in seconds; 0 if the primary did not answer
-	LeftMS int64 `json:"left_ms"`        // the lease lasts at least so much longer
+	TTL    int64 `json:"ttl"`            // lease TTL in seconds; 0 if the primary did not respond
+	LeftMS int64 `json:"left_ms"`        // lower bound on the lease's remaining time
 }
 
-// DataReader is the handler for [webui.PathData]. It may be called concurrently.
+// DataReader is the handler for [webui.PathData]. It is safe for concurrent use.
 type DataReader struct {
 	maps     kv.Service
 	mapNamed func(string) (protocol.MapID, error)
 	users    *access.Users
 }
 
-// NewDataReader returns a handler that reads from maps. mapNamed returns the id of a map.
+// NewDataReader returns a handler that reads from maps. mapNamed resolves a map name to its ID.
 func NewDataReader(maps kv.Service, mapNamed func(string) (protocol.MapID, error), users *access.Users) *DataReader {
 	return &DataReader{maps: maps, mapNamed: mapNamed, users: users}
 }
@@ -107,11 +107,11 @@ func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// read checks the rights of the user, and reads what the query asks for.
+// read authorizes the user and executes the query.
 func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	id, mapErr := d.mapNamed(q.Get("map"))
 	if mapErr != nil {
-		id = protocol.NoMapID // A user with rights for one map must not learn which others exist.
+		id = protocol.NoMapID // A user restricted to one map must not discover which others exist.
 	}
 	if err := d.users.MayRead(ctx, id); err != nil {
 		d.users.AuditDenial(ctx, "read", "map "+q.Get("map"), err)
@@ -141,14 +141,14 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	return data, err
 }
 
-// staleReader reads one map with stale reads. So a node answers from its own copy, even without a primary. A process
-// that has no copy asks another one. The reads do not count as requests of clients.
+// staleReader reads one map at the stale consistency level, so a node serves from its local replica even without a
+// primary. A process without a replica forwards the read. These reads are not counted as client requests.
 type staleReader struct {
 	kv.Service
 	id protocol.MapID
 }
 
-// list returns the first rows of the keys that have a prefix and come after the key after.
+// list returns the first page of keys that have prefix and sort after the key after.
 func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, error) {
 	query := &kv.RangeRequest{
 		Map: r.id, Key: prefix, End: kv.PrefixEnd(prefix), Limit: maxRows,
@@ -180,8 +180,8 @@ func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, err
 	return data, nil
 }
 
-// open returns a key with its details, or the zero Key if it does not exist. known is the revision of the key that
-// the browser has already.
+// open returns a key's details, or the zero Key if it does not exist. known is the revision that the browser already
+// has.
 func (r staleReader) open(ctx context.Context, key, known string) (*Key, error) {
 	e, err := r.entry(ctx, key, 0)
 	if err != nil || e == nil {
@@ -200,7 +200,7 @@ func (r staleReader) open(ctx context.Context, key, known string) (*Key, error) 
 	return k, nil
 }
 
-// entry returns the entry of a key at a revision, where 0 is the current one. It returns nil if there is none.
+// entry returns key's entry at revision at, or at the current revision if at is 0. It returns nil if there is none.
 func (r staleReader) entry(ctx context.Context, key string, at kv.Revision) (*kv.Entry, error) {
 	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: at, Consistency: kv.Stale, Node: kv.Uncounted})
 	if err != nil {
@@ -213,7 +213,7 @@ func (r staleReader) entry(ctx context.Context, key string, at kv.Revision) (*kv
 	return res.Entries[0], nil
 }
 
-// addLeaseTime adds the TTL and the time left of a lease to k, if the primary answers in time.
+// addLeaseTime adds a lease's TTL and remaining time to k, if the primary responds in time.
 func (r staleReader) addLeaseTime(ctx context.Context, k *Key, id kv.LeaseID) {
 	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
 	defer cancel()
@@ -222,8 +222,8 @@ func (r staleReader) addLeaseTime(ctx context.Context, k *Key, id kv.LeaseID) {
 	}
 }
 
-// addEarlier adds the values that the key had before e, back to its creation. It finds each one by reading the
-// revision just before the following value was written.
+// addEarlier adds the key's values before e, back to its creation. It finds each by reading the revision just before
+// its successor was written.
 func (r staleReader) addEarlier(ctx context.Context, k *Key, e *kv.Entry) {
 	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
 	defer cancel()
@@ -238,8 +238,8 @@ func (r staleReader) addEarlier(ctx context.Context, k *Key, e *kv.Entry) {
 	}
 }
 
-// valueOf returns the beginning of an entry's value, as a text of up to limit bytes. The text is a copy, so it does
-// not keep a large value in memory.
+// valueOf returns e's value as text, truncated to limit bytes. The text is copied so that it does not pin a large value
+// in memory.
 func valueOf(e *kv.Entry, limit int) Value {
 	v := Value{Revision: e.Mod, Size: len(e.Value), Binary: !utf8.ValidString(e.Value)}
 	if v.Binary {

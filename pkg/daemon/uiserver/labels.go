@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// This file contains the labels of each node in the drawing.
+// This file computes the node labels in the cluster diagram.
 
 // faultLabels describes the impairments of a running node.
 var faultLabels = map[diagnose.Code]string{
@@ -36,7 +36,7 @@ var stateLabels = map[protocol.State]string{
 	protocol.StateFenced:     "not serving",
 }
 
-// describe sets the role and the activity of n from its status and its findings. Primaries and Copies must be set.
+// describe sets n's role and activity from its status and findings. n.Primaries and n.Replicas must already be set.
 func describe(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatus) {
 	switch {
 	case findings.Has(diagnose.NodeDataMissing):
@@ -61,7 +61,7 @@ func describe(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings,
 	}
 }
 
-// servingLabel says how many maps a primary serves.
+// servingLabel describes how many maps a primary is serving.
 func servingLabel(node string, maps []wire.MapStatus) string {
 	served := 0
 	for _, m := range maps {
@@ -80,12 +80,12 @@ func servingLabel(node string, maps []wire.MapStatus) string {
 	return fmt.Sprintf("serves %d maps", served)
 }
 
-// sourcesOf returns the nodes from which a node gets writes. In a chain these are not the primaries.
+// sourcesOf returns the nodes that n replicates from. With chained replication, these are not the primaries.
 func sourcesOf(n wire.NodeStatus, maps map[string]webui.Map) (names []string) {
 	for _, replica := range n.Maps {
 		m := maps[replica.Name]
 		source := replica.Upstream
-		if source == "" && slices.Contains(m.InSync, n.Name) { // A node's own status names no upstream.
+		if source == "" && slices.Contains(m.InSync, n.Name) { // A node's own status reports no upstream.
 			source = m.Primary
 		}
 		flows := m.Serving && m.Primary != n.Name && n.State != protocol.StateUnreachable && replica.Fault == ""
@@ -96,7 +96,7 @@ func sourcesOf(n wire.NodeStatus, maps map[string]webui.Map) (names []string) {
 	return names
 }
 
-// ifFailed says what would happen to the maps of a node if its process failed now.
+// ifFailed describes what would happen to a node's maps if its process failed now.
 func ifFailed(node string, maps []wire.MapStatus) string {
 	var taken, waiting []string
 	next, why, hasReplica := "", "", false
@@ -130,7 +130,7 @@ func ifFailed(node string, maps []wire.MapStatus) string {
 	return "No request would wait: it has no in-sync replica."
 }
 
-// nameOrCount returns the name of a single map, or the number of several.
+// nameOrCount returns the name of a single map, or the count if there are several.
 func nameOrCount(maps []string) string {
 	if len(maps) == 1 {
 		return "map " + maps[0]

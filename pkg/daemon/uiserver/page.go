@@ -1,11 +1,11 @@
-// Package uiserver is the web page that shows a cluster in a browser. Monitors and nodes serve the same page.
+// Package uiserver is the backend of the web UI, which monitors and nodes serve alike.
 //
-// Package webui contains the static files, whose scripts fetch two kinds of JSON. A [webui.View] is the
-// state of the cluster: view.go builds it from the findings of package diagnose, machines.go labels the drawing, and
-// changes.go measures failovers. [Data] has some keys of a map, and data.go reads them. Read view.go first.
+// Package webui contains the static files, whose scripts fetch two kinds of JSON. A [webui.View] is the cluster state:
+// view.go builds it from the findings of package diagnose, labels.go labels the diagram, and changes.go measures
+// failovers. [Data] holds some of a map's keys, read by data.go. Start with view.go.
 //
-// The browser fetches a View each second, and at once after an event of wire.PathEvents. The scripts insert strings
-// only as text, never as HTML, and the content security policy forbids everything else.
+// The browser polls for a View every second, and immediately after an event on wire.PathEvents. The scripts insert
+// strings only as text, never as HTML, which the content security policy enforces.
 package uiserver
 
 import (
@@ -17,11 +17,11 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// Path is the path of the page.
+// Path is the path of the web UI.
 const Path = "/"
 
-// Index returns the handler for GET /. A browser gets the page. Any other client gets the answer of the handler
-// text, if its user may read all maps.
+// Index returns the handler for GET /. Browsers get the web UI. Other clients are passed to text if their user may read
+// all maps.
 func Index(users *access.Users, text http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Vary", "Accept")

@@ -14,19 +14,19 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// Permissions are what the user of the page may do.
+// Permissions describes what a web UI user may do.
 type Permissions struct {
 	All   bool                         // read all maps, and see nodes and monitors
-	Admin bool                         // give orders
+	Admin bool                         // send admin requests
 	Map   func(id protocol.MapID) bool // read a map
 }
 
-// AllPermissions returns the rights of an operator.
+// AllPermissions returns an operator's permissions.
 func AllPermissions() Permissions {
 	return Permissions{All: true, Admin: true, Map: func(protocol.MapID) bool { return true }}
 }
 
-// PermissionsOf returns the rights of the user of a request.
+// PermissionsOf returns the permissions of the user in ctx.
 func PermissionsOf(ctx context.Context, users *access.Users) Permissions {
 	return Permissions{
 		All: users.MayReadAll(ctx) == nil, Admin: users.CanAdminister(ctx) == nil,
@@ -34,7 +34,8 @@ func PermissionsOf(ctx context.Context, users *access.Users) Permissions {
 	}
 }
 
-// NewStatus returns the view of a cluster, with only what the rights allow. by names the process that c comes from.
+// NewStatus returns the view of cluster c, restricted to what may allows. by is the name of the process that reported
+// c.
 func NewStatus(by string, c wire.Cluster, may Permissions) webui.View {
 	v := webui.View{
 		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, CanAdminister: may.Admin,
@@ -90,7 +91,7 @@ var publicCodes = []diagnose.Code{
 	diagnose.ClusterUnknown, diagnose.RestoreIncomplete, diagnose.CertsAllExpired, diagnose.MonitorsUnreachable,
 }
 
-// healthOf returns the color for the worst of findings.
+// healthOf returns the display health for the most severe finding.
 func healthOf(findings diagnose.Findings) webui.Health {
 	switch worst := findings.Worst(); {
 	case worst == diagnose.Critical:
@@ -128,7 +129,7 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 		AllowKill:   n.AllowKill,
 		IfFailed:    ifFailed(n.Name, maps),
 	}
-	// For the cluster these are only warnings, but the node itself is out of service.
+	// These are only warnings for the cluster, but the node itself is out of service.
 	if findings.Has(diagnose.NodeDown, diagnose.NodeDataMissing, diagnose.NodePortBlocked, diagnose.JournalCorrupt,
 		diagnose.DiskFailed) {
 		out.Health = webui.Failure
