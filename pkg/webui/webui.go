@@ -1,5 +1,5 @@
-// Package webui contains the static files of the web UI and the JSON types that its scripts read. The daemons fill
-// these types in package page. The client only reads them, and serves the files for "understudy ui".
+// Package webui contains the web UI's static files and the JSON types that its scripts read. The daemons populate these
+// types in package uiserver. The CLI only reads them, and serves the files for "understudy cluster ui".
 package webui
 
 import (
@@ -13,29 +13,28 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// These are the paths of the web UI.
+// The web UI's paths.
 const (
-	Files    = "/page/*"    // its scripts and styles
+	Files    = "/page/*"    // scripts and styles
 	PathView = "/page/view" // GET → [View]
 )
 
-// PathData answers GET with page.Data. The parameters "map", "prefix" and "after" select the list of keys. "key" names
-// the key that is open, and "known" the revision of it that the browser has already. Keys are in the form of
-// kv.KeyText.
+// PathData serves uiserver.Data. The "map", "prefix" and "after" parameters select the key list. "key" is the open key,
+// and "known" is the revision of it that the browser already has. Keys are encoded with kv.KeyText.
 //
-// The browser polls this path. The client API would not do for that, because it sends whole values. A watch would
-// send every write, and would occupy one of the six connections that a browser opens to a host.
+// The browser polls this path. The client API is unsuitable because it sends whole values, and a watch would send every
+// write and occupy one of the browser's six connections per host.
 const PathData = "/page/data"
 
-// contentSecurityPolicy lets the page load from this process only, and send to it only. It also forbids scripts to
-// insert strings as HTML, because keys and values come from clients.
+// contentSecurityPolicy restricts the web UI to its own origin. It also forbids inserting strings as HTML, because keys
+// and values are untrusted input.
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
 //go:embed static
 var static embed.FS
 
-// ServeFile answers a request for one of the [Files].
+// ServeFile serves one of the [Files].
 func ServeFile(w http.ResponseWriter, r *http.Request) {
 	serveStatic(w, r, strings.TrimPrefix(r.URL.Path, strings.TrimSuffix(Files, "*")))
 }
@@ -49,7 +48,7 @@ func serveStatic(w http.ResponseWriter, r *http.Request, name string) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("Referrer-Policy", "no-referrer")
-	h.Set("Cache-Control", "no-cache") // another release may answer next time
+	h.Set("Cache-Control", "no-cache") // the next request may reach a different release
 	http.ServeContent(w, r, name, time.Time{}, bytes.NewReader(data))
 }
 

@@ -8,8 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// datasync calls fdatasync. It repeats the call only if a signal interrupted it. After any other error a
-// repetition could wrongly succeed.
+// datasync calls fdatasync, retrying only on EINTR. After any other error, a retry could falsely report success.
 func datasync(f *os.File) error {
 	conn, err := f.SyscallConn()
 	if err != nil {

@@ -1,11 +1,11 @@
-// Package disk is the interface between a process and its files.
+// Package disk abstracts the file system.
 //
-// [FS] and [File] are the file system, and [OS] is the real one. Calls carry an operation name, op, which the real
-// file system ignores. With those of package memdisk, a test can make exactly one operation fail or wait, or cut
-// the power at it.
+// [FS] and [File] are the interfaces, and [OS] is the real implementation. Calls carry an operation name, op, which the
+// real file system ignores. Package memdisk uses it to let tests fail, stall or simulate power loss at one specific
+// operation.
 //
-// Read disk.go first. It also has [WriteFile] and [MakeDir], whose results survive a power cut. [Reserve] keeps
-// space for necessary writes on a full disk, and [Probe] notices a disk that hangs or has failed.
+// Start with disk.go, which also provides the crash-safe [WriteFile] and [MakeDir]. [Reserve] sets aside space for
+// essential writes on a full disk, and [Probe] detects a stalled or failed disk.
 package disk
 
 import (
@@ -18,22 +18,22 @@ import (
 	"syscall"
 )
 
-// TempSuffix is the suffix of unfinished files. They are ignored and may be removed.
+// TempSuffix marks incomplete files, which are ignored and may be removed.
 const TempSuffix = ".tmp"
 
-// ErrLocked means that FS.Lock found the file locked already.
+// ErrLocked is returned by FS.Lock if the file is already locked.
 var ErrLocked = errors.New("in use by another process")
 
-// ErrGone means that an open file, or a directory above it, was deleted, renamed or replaced. Writes to the file
-// still succeed, but the next start will not find them.
+// ErrGone indicates that an open file or one of its parent directories was deleted, renamed or replaced. Writes to the
+// file still succeed, but will not be found after a restart.
 var ErrGone = errors.New("deleted, renamed or replaced while in use")
 
-// FS is a file system. Names are paths as in package os. Errors are those of package
-// os, so errors.Is with fs.ErrNotExist works. All methods may be called concurrently.
+// FS is a file system. Paths and errors are those of package os, so errors.Is(err, fs.ErrNotExist) works.
+// Implementations are safe for concurrent use.
 type FS interface {
-	// OpenFile takes the flags of [os.OpenFile]; O_APPEND is not supported.
+	// OpenFile accepts the flags of [os.OpenFile], except O_APPEND.
 	OpenFile(op, name string, flag int, perm fs.FileMode) (File, error)
-	// Rename replaces an existing file of the new name.
+	// Rename renames a file, replacing the target if it exists.
 	Rename(op, old, name string) error
 	// Remove removes a file or an empty directory.
 	Remove(op, name string) error
@@ -41,11 +41,10 @@ type FS interface {
 	// ReadDir returns the entries sorted by name.
 	ReadDir(op, name string) ([]fs.DirEntry, error)
 	Stat(op, name string) (fs.FileInfo, error)
-	// SyncDir makes the names in a directory durable. Without it, a power cut can undo
-	// creations, renames and removals.
+	// SyncDir fsyncs a directory. Without it, a power loss can undo creations, renames and removals.
 	SyncDir(op, name string) error
-	// Lock creates a file if needed and takes an exclusive lock on it, without waiting.
-	// If the lock is held, by this process or another, the error wraps ErrLocked.
+	// Lock creates the file if needed and locks it exclusively, without blocking. If any process, including this one,
+	// holds the lock, the error wraps ErrLocked.
 	Lock(op, name string) (io.Closer, error)
 }
 
@@ -56,11 +55,10 @@ type File interface {
 	io.ReaderAt
 	io.WriterAt
 	io.Closer
-	// Datasync makes the contents durable, with the metadata that is needed to read
-	// them. If it fails, it must not be repeated: the kernel may have dropped the data
-	// and would then report success.
+	// Datasync makes the contents durable, along with the metadata needed to read them. It must not be retried after a
+	// failure, because the kernel may have dropped the dirty pages and would then report success.
 	Datasync(op string) error
-	// Sync is Datasync for the contents and all metadata.
+	// Sync is like Datasync but includes all metadata.
 	Sync(op string) error
 	Truncate(size int64) error
 	Size() (int64, error)
@@ -68,12 +66,12 @@ type File interface {
 	Stat() (fs.FileInfo, error)
 }
 
-// IsFull reports whether err means that the file system or a quota is full.
+// IsFull reports whether err indicates a full file system or an exceeded disk quota.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// IsOutOfDescriptors reports whether err means that the process or the system cannot open another file.
+// IsOutOfDescriptors reports whether err indicates that the process or system is out of file descriptors.
 func IsOutOfDescriptors(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
@@ -96,8 +94,8 @@ func ReadFile(fsys FS, op, name string) (data []byte, err error) {
 	return data, nil
 }
 
-// WriteFile replaces the contents of a file durably and atomically: after a crash the
-// file has either the old contents or the new.
+// WriteFile replaces a file's contents atomically and durably: after a crash, it has either the old or the new
+// contents.
 func WriteFile(fsys FS, op, name string, data []byte) error {
 	return Replace(fsys, op, name, func(w io.Writer) error {
 		_, err := w.Write(data)
@@ -105,9 +103,9 @@ func WriteFile(fsys FS, op, name string, data []byte) error {
 	})
 }
 
-// Replace is WriteFile for contents that fill writes in parts. If fill fails, the old file stays. If only the last
-// step fails, the sync of the directory, the new file is in place but may not be durable. Calls for one name must
-// not be concurrent, because they share a temporary file.
+// Replace is like WriteFile, with the contents streamed by fill. If fill fails, the old file is untouched. If only the
+// final directory fsync fails, the new file is in place but may not be durable. Calls for the same name must not be
+// concurrent, because they share a temporary file.
 func Replace(fsys FS, op, name string, fill func(io.Writer) error) error {
 	temp := name + TempSuffix
 	if err := writeTemp(fsys, op, temp, fill); err != nil {
@@ -122,7 +120,7 @@ func Replace(fsys FS, op, name string, fill func(io.Writer) error) error {
 	return nil
 }
 
-// writeTemp creates the file temp with the contents that fill writes, and syncs it.
+// writeTemp creates temp, writes it with fill, and fsyncs it.
 func writeTemp(fsys FS, op, temp string, fill func(io.Writer) error) (err error) {
 	f, err := fsys.OpenFile(op, temp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -149,8 +147,7 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// MakeDir creates a directory and its missing parents durably. It succeeds if the
-// directory exists.
+// MakeDir durably creates a directory and any missing parents. It succeeds if the directory exists.
 func MakeDir(fsys FS, op, name string) error {
 	name = filepath.Clean(name)
 	info, err := fsys.Stat(op, name)
@@ -158,9 +155,8 @@ func MakeDir(fsys FS, op, name string) error {
 	case err == nil && !info.IsDir():
 		return fmt.Errorf("%s exists but is not a directory", name)
 	case err == nil:
-		// The process that created an existing directory may have crashed before its
-		// name was durable. If the parent cannot be opened, a node cannot have created
-		// the directory.
+		// The directory's creator may have crashed before syncing the parent. If the parent cannot be opened, a node
+		// cannot have created the directory.
 		if err := fsys.SyncDir(op, filepath.Dir(name)); err != nil && !errors.Is(err, fs.ErrPermission) {
 			return fmt.Errorf("sync directory of %s: %w", name, err)
 		}
@@ -180,8 +176,8 @@ func MakeDir(fsys FS, op, name string) error {
 	return nil
 }
 
-// CheckPath returns an error that wraps ErrGone if the path name no longer leads to the file that info describes.
-// It returns nil for other faults of the disk, because writes report those.
+// CheckPath returns an error wrapping ErrGone if name no longer refers to the file described by info. It ignores other
+// I/O errors, which writes will report.
 func CheckPath(fsys FS, op, name string, info fs.FileInfo) error {
 	current, err := fsys.Stat(op, name)
 	replaced := err == nil && !sameFile(info, current)
@@ -192,7 +188,7 @@ func CheckPath(fsys FS, op, name string, info fs.FileInfo) error {
 	return nil
 }
 
-// sameFile is like [os.SameFile], but also works for file systems in memory, which identify a file by Sys.
+// sameFile is like [os.SameFile], but also supports in-memory file systems, which identify files by Sys.
 func sameFile(a, b fs.FileInfo) bool {
 	return os.SameFile(a, b) || (a.Sys() != nil && a.Sys() == b.Sys())
 }

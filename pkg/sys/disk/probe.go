@@ -14,57 +14,56 @@ import (
 )
 
 const (
-	// CheckInterval is the time between two rounds of a [Probe].
+	// CheckInterval is the interval between [Probe] rounds.
 	CheckInterval = time.Second
-	// MaxIdle is the time without a write after which a [Probe] makes one. It is a little more than the minute between
-	// two stamps of the registry. Otherwise an idle process would write twice in each minute.
+	// MaxIdle is how long the process may go without a write before a [Probe] performs one. It slightly exceeds the
+	// one-minute interval between registry generations, or an idle process would write twice a minute.
 	MaxIdle = time.Minute + CheckInterval
-	// resultTTL is how long the result of a write answers [Probe.Test]. So a switchover of hundreds of maps costs
+	// resultTTL is how long [Probe.Test] reuses the result of a write, so that a switchover of hundreds of maps needs
 	// few writes.
 	resultTTL = 100 * time.Millisecond
 )
 
-// Probe notices a disk that hangs or has failed, before a process has real data to write. Its methods may be called
-// concurrently.
+// Probe detects a stalled or failed disk before the process has real data to write. It is safe for concurrent use.
 //
-// Only a synced write shows that a disk works. But ext4 turns the smallest one into 20 KiB, and one each second wears
-// an SD card out. So most rounds only check: they open a file for writing, and write no bytes to it. That does not
-// reach the device, and fails or waits if the file system is read-only, shut down or frozen.
+// Only an fsynced write proves that a disk works, but ext4 amplifies the smallest one to 20 KiB, and one per second
+// would wear out an SD card. Most rounds therefore only open a file and write zero bytes. That never reaches the
+// device, but fails or blocks if the file system is read-only, shut down or frozen.
 //
-// A round also writes in these cases:
-//   - The process has written nothing for [MaxIdle]. That happens only if the stamps of the registry stay away.
+// A round also performs a real write if:
+//   - The process has not written for [MaxIdle], which happens only when no new registry generations arrive.
 //   - The disk is about to be needed, or another write has failed.
-//   - The last round has failed. Only a write ends a failure, and so a repair shows in the next round.
+//   - The previous round failed. Only a write clears a failure, so a repair is detected in the next round.
 //
 // See "A failed disk" in pkg/protocol/DESIGN.md.
 type Probe struct {
 	opts      ProbeOptions
-	demanded  wake.Notifier // starts a round at once, which writes
-	wanted    atomic.Bool   // the next regular round must write
-	roundDone wake.Signal   // is sent after each round
+	demanded  wake.Notifier // triggers an immediate write round
+	wanted    atomic.Bool   // the next periodic round must write
+	roundDone wake.Signal   // sent after each round
 
-	mu         sync.Mutex // guards the fields below, and is never held during I/O
-	wroteAt    time.Time  // when a write of the process last succeeded
-	testedAt   time.Time  // when the last round began that has written or failed
-	roundStart time.Time  // when the running round began; zero if none is running
-	result     error      // of the last round
-	failure    error      // the result of Failure
+	mu         sync.Mutex // guards the fields below; never held during I/O
+	wroteAt    time.Time  // time of the process's last successful write
+	testedAt   time.Time  // start of the last round that wrote or failed
+	roundStart time.Time  // start of the current round; zero if none is running
+	result     error      // result of the last round
+	failure    error      // returned by Failure
 }
 
-// ProbeOptions say how a [Probe] uses the disk. It calls the functions from one goroutine.
+// ProbeOptions configures a [Probe]. The callbacks are called from a single goroutine.
 type ProbeOptions struct {
 	FS   FS
-	File string // an existing file, which the checks open and do not change
-	// Ready begins each round, and ends it if it returns an error. It may use the disk.
+	File string // an existing file, opened but not modified by checks
+	// Ready is called at the start of each round, and aborts the round if it returns an error. It may perform I/O.
 	Ready func() error
-	// Write makes a small write, and syncs it.
+	// Write performs a small write and fsyncs it.
 	Write func() error
 }
 
-// NewProbe returns a probe, which [Probe.Run] starts.
+// NewProbe returns a Probe. Call [Probe.Run] to start it.
 func NewProbe(o ProbeOptions) *Probe { return &Probe{opts: o, demanded: wake.NewNotifier()} }
 
-// Run makes rounds, and passes the result of each to after. It ends with ctx, or returns the first error of after.
+// Run performs rounds and passes each result to after, until ctx is done or after returns an error, which Run returns.
 func (p *Probe) Run(ctx context.Context, after func(result error) error) error {
 	for {
 		wanted := true
@@ -111,14 +110,14 @@ func (p *Probe) runRound(wanted bool) error {
 	return err
 }
 
-// check asks the file system whether it would take a write.
+// check tests whether the file system would accept a write.
 func (p *Probe) check() error {
 	f, err := p.opts.FS.OpenFile("disk check", p.opts.File, os.O_WRONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s: %w", p.opts.File, ErrGone)
 	}
 	if IsOutOfDescriptors(err) {
-		return nil // The write may need no descriptor, and must still be made.
+		return nil // The write may not need a descriptor and must still be attempted.
 	}
 	if err != nil {
 		return err
@@ -127,14 +126,14 @@ func (p *Probe) check() error {
 	return errors.Join(err, f.Close())
 }
 
-// WriteSoon makes the next regular round write, within [CheckInterval].
+// WriteSoon makes the next periodic round, within [CheckInterval], perform a write.
 func (p *Probe) WriteSoon() { p.wanted.Store(true) }
 
-// WriteNow starts a round that writes, and does not wait for it.
+// WriteNow triggers a write round without waiting for it.
 func (p *Probe) WriteNow() { p.demanded.Notify() }
 
-// Test waits until a round that writes has ended, so that Failure is up to date. If ctx ends first, it returns the
-// error of ctx.
+// Test blocks until a write round has completed, so that Failure is up to date. It returns ctx.Err() if ctx is done
+// first.
 func (p *Probe) Test(ctx context.Context) error {
 	since := time.Now().Add(-resultTTL)
 	for first := true; ; first = false {
@@ -156,20 +155,20 @@ func (p *Probe) Test(ctx context.Context) error {
 	}
 }
 
-// NoteWrite takes the result of a synced write that the process has made to the disk. A good one saves the probe's own
-// write, and after a bad one the probe writes at once.
+// NoteWrite records the result of one of the process's own fsynced writes. A success lets the probe skip its own write,
+// and a failure triggers one immediately.
 func (p *Probe) NoteWrite(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case err == nil:
 		p.wroteAt = time.Now()
-	case p.result == nil: // Otherwise each round writes already, and a caller that repeats its write must not add more.
+	case p.result == nil: // Otherwise every round already writes, and a retrying caller must not add more.
 		p.WriteNow()
 	}
 }
 
-// Waiting returns how long the running round has been waiting for the disk, or 0 if none is running.
+// Waiting returns how long the current round has been blocked on the disk, or 0 if none is running.
 func (p *Probe) Waiting() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -179,15 +178,16 @@ func (p *Probe) Waiting() time.Duration {
 	return time.Since(p.roundStart)
 }
 
-// Result returns the error of the last round.
+// Result returns the last round's error.
 func (p *Probe) Result() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.result
 }
 
-// Failure returns why the disk counts as failed, or nil. A round that fails sets it, and a write that succeeds clears
-// it. A lack of space or of file descriptors, and [ErrGone], say nothing about the disk's health, and do neither.
+// Failure returns the reason the disk is considered failed, or nil. A failed round sets it and a successful write
+// clears it. Running out of space or file descriptors, and [ErrGone], say nothing about the disk's health and leave it
+// unchanged.
 func (p *Probe) Failure() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -12,41 +12,39 @@ import (
 
 const (
 	reserveOp = "disk reserve"
-	// reservePieces is the number of pieces that are written and synced separately.
-	// Copy-on-write file systems free space only in the units in which it was written.
+	// reservePieces is the number of separately written and synced pieces. Copy-on-write file systems free space only
+	// in the extents in which it was written.
 	reservePieces = 4
 )
 
-// Reserve is a file that only occupies disk space, so that the space can be freed when the disk is full.
+// Reserve is a ballast file whose space can be freed when the disk is full.
 //
-// A process on a full disk must still make a few small writes. A node, for example, has to count its boot and to
-// store a new epoch, or it could neither start nor take part in a failover. Checking the free space beforehand does
-// not secure these writes, because other processes share the disk. Replacing a file needs space too, since the old
-// one exists until the rename.
+// A process on a full disk must still make a few small writes. For example, a node must persist its incarnation and any
+// new epoch, or it can neither start nor take part in a failover. Checking free space in advance is not enough, because
+// other processes share the disk. Even replacing a file needs space, since the old one exists until the rename.
 //
-// So a necessary write runs through Do. If it fails because the disk is full, Do frees one piece of the reserve and
-// repeats it, piece by piece. Afterwards Do takes back as much space as there is, before ordinary data can use it.
-// Callers also call Fill before they let ordinary data grow. This works as long as necessary writes only replace
-// data. A write that stays for good goes through DoPermanent, which leaves half of the reserve.
+// Essential writes therefore run through Do. If one fails on a full disk, Do frees the reserve piece by piece and
+// retries. It then reclaims as much space as it can, before ordinary data can use it. Callers also call Fill before
+// letting ordinary data grow. This works as long as essential writes only replace data; a write that adds data
+// permanently uses DoPermanent, which preserves half of the reserve.
 //
-// The file holds random bytes, because a file system may store zeros or compressible data in less space than their
-// length.
+// The file contains random bytes, because file systems may store zeros or compressible data in less space.
 //
-// All methods may be called concurrently. The first attempt of a write takes no lock, so the reserve costs nothing
-// while the disk has space. On a full disk, lock is held from the first shrinking until the refill, so that a
-// concurrent Fill cannot take the freed space. A write function must therefore not call the Reserve itself.
+// Reserve is safe for concurrent use. A write's first attempt takes no lock, so the reserve costs nothing while the
+// disk has space. On a full disk, lock is held from the first shrink until the refill, so that a concurrent Fill cannot
+// take the freed space. A write function must therefore not call back into the Reserve.
 //
-// A nil *Reserve is valid, and has no space to give.
+// A nil *Reserve is valid and empty.
 type Reserve struct {
 	fs       FS
 	name     string
-	fullSize int64         // size of the complete file in bytes
-	lock     chan struct{} // held while the file changes, also during slow disk operations
-	size     atomic.Int64  // present size of the file in bytes; -1 if there is no file
+	fullSize int64         // target file size in bytes
+	lock     chan struct{} // held while the file is modified, including during slow I/O
+	size     atomic.Int64  // current file size in bytes; -1 if the file does not exist
 }
 
-// OpenReserve returns the reserve in the file name, with a full size of size bytes. It writes nothing, and the file
-// need not exist: Fill creates and completes it.
+// OpenReserve returns a reserve of size bytes backed by the named file. It writes nothing, and the file need not exist:
+// Fill creates and extends it.
 func OpenReserve(fsys FS, name string, size int64) (*Reserve, error) {
 	r := &Reserve{fs: fsys, name: name, fullSize: size, lock: make(chan struct{}, 1)}
 	r.size.Store(-1)
@@ -65,13 +63,13 @@ func (r *Reserve) Size() int64 {
 	return max(0, r.size.Load())
 }
 
-// Do calls write, and returns its last error. While the disk is full, it frees a piece of the reserve and calls
-// write again, until nothing is left to free. So write must be repeatable. It should replace files and not add to
-// them, or the reserve can never be filled again.
+// Do calls write and returns its last error. While the disk is full, it frees a piece of the reserve and retries until
+// none is left, so write must be idempotent. It should replace files rather than grow them, or the reserve can never be
+// refilled.
 func (r *Reserve) Do(write func() error) error { return r.spend(0, write) }
 
-// DoPermanent is [Reserve.Do] for a write that adds up to n bytes for good. It uses the reserve only if half of it
-// remains for necessary writes.
+// DoPermanent is [Reserve.Do] for a write that permanently adds up to n bytes. It uses the reserve only if half remains
+// for essential writes.
 func (r *Reserve) DoPermanent(n int64, write func() error) error {
 	if r == nil || r.size.Load()-n < r.fullSize/2 {
 		return write()
@@ -79,7 +77,7 @@ func (r *Reserve) DoPermanent(n int64, write func() error) error {
 	return r.spend(r.fullSize/2, write)
 }
 
-// spend calls write. While the disk is full, it shrinks the reserve and repeats the call, down to minSize bytes.
+// spend calls write. While the disk is full, it shrinks the reserve, down to minSize bytes, and retries.
 func (r *Reserve) spend(minSize int64, write func() error) error {
 	err := write()
 	if r == nil || !IsFull(err) {
@@ -97,13 +95,13 @@ func (r *Reserve) spend(minSize int64, write func() error) error {
 		}
 		err = write()
 	}
-	_ = r.fill() // this fills only as far as there is space; a later Fill adds the rest
+	_ = r.fill() // best effort; a later Fill adds the rest
 	return err
 }
 
-// shrink frees one piece, but keeps minSize bytes, and reports whether it freed anything. If minSize is 0, its last
-// step removes the empty file: some file systems have space for data, but none for another file. The caller holds
-// lock.
+// shrink frees one piece, keeping at least minSize bytes, and reports whether it freed anything. If minSize is 0, the
+// final step removes the empty file, because some file systems have space for data but not for another file. The caller
+// must hold lock.
 func (r *Reserve) shrink(minSize int64) (freed bool, err error) {
 	size := r.size.Load()
 	switch {
@@ -118,7 +116,7 @@ func (r *Reserve) shrink(minSize int64) (freed bool, err error) {
 		return false, nil
 	}
 	switch {
-	case errors.Is(err, fs.ErrNotExist): // the file was removed from outside
+	case errors.Is(err, fs.ErrNotExist): // the file was removed externally
 		r.size.Store(-1)
 		return false, nil
 	case err != nil:
@@ -139,8 +137,8 @@ func (r *Reserve) resize(size int64) error {
 	return errors.Join(f.Truncate(size), f.Close())
 }
 
-// Fill brings the reserve to its full size. It is cheap if nothing is missing. If the error satisfies IsFull, the
-// disk has no space for the reserve, and the caller should not add other data either.
+// Fill restores the reserve to its full size. It is cheap if the reserve is already full. If the error satisfies
+// IsFull, the disk has no space for the reserve and the caller should not add other data either.
 func (r *Reserve) Fill() error {
 	if r == nil || r.size.Load() == r.fullSize {
 		return nil
@@ -153,7 +151,7 @@ func (r *Reserve) Fill() error {
 	return nil
 }
 
-// fill creates the file if needed, and appends and syncs pieces until it has its full size. The caller holds lock.
+// fill creates the file if needed, then appends and syncs pieces until it reaches full size. The caller must hold lock.
 func (r *Reserve) fill() (err error) {
 	f, err := r.fs.OpenFile(reserveOp, r.name, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -167,7 +165,7 @@ func (r *Reserve) fill() (err error) {
 		r.size.Store(0)
 	}
 	piece := make([]byte, r.pieceSize())
-	_, _ = rand.Read(piece) // its error is always nil
+	_, _ = rand.Read(piece) // never fails
 	for size := r.size.Load(); size < r.fullSize; size = r.size.Load() {
 		n, err := f.WriteAt(piece[size%r.pieceSize():], size)
 		r.size.Store(size + int64(n))

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// SizeVar defines a flag for a number of bytes, such as 1048576 or 256MiB. Without the flag, *to keeps its value, and
-// the help shows no default.
+// SizeVar defines a byte size flag that accepts values such as 1048576 or 256MiB. If the flag is not set, *to is
+// unchanged. The help shows no default.
 func SizeVar(fs *flag.FlagSet, to *int64, name, usage string) {
 	fs.Func(name, usage, func(text string) error {
 		digits, shift := text, 0

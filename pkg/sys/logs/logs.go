@@ -1,5 +1,5 @@
-// Package logs limits the rate of the log lines that callers can trigger. A process installs the limit with [Limit],
-// and marks each such line with [Sampled].
+// Package logs rate-limits log lines that callers can trigger. A process installs the limiter with [Limit] and marks
+// such lines with [Sampled].
 package logs
 
 import (
@@ -20,21 +20,21 @@ const (
 
 type labelsKey struct{}
 
-// Sampled returns an argument for [zerolog.Event.Func] that marks a line as sampled. Lines with the same message and
-// labels are one kind, and share a limit. The labels are pairs of a field name and a value, which the count of dropped
-// lines reports. Callers must not be able to invent values, or they could evade the limit.
+// Sampled returns an argument for [zerolog.Event.Func] that marks a line as rate-limited. Lines with the same message
+// and labels are one kind and share a limit. labels are key/value pairs, reported with the count of dropped lines.
+// Their values must not be controlled by remote callers, who could otherwise evade the limit.
 func Sampled(labels ...any) func(*zerolog.Event) {
 	return func(e *zerolog.Event) { e.Ctx(context.WithValue(context.Background(), labelsKey{}, labels)) }
 }
 
-// Limit returns a logger that drops the [Sampled] lines beyond [Burst], and logs their number within a [Period]. The
-// process calls flush before it exits, to log the numbers that are pending.
+// Limit returns a logger that drops [Sampled] lines beyond [Burst] and logs their count within a [Period]. Call flush
+// before exiting to log any pending counts.
 func Limit(log zerolog.Logger) (_ zerolog.Logger, flush func()) {
 	l := &limiter{log: log, kinds: map[string]*kind{}}
 	return log.Hook(l), l.flush
 }
 
-// limiter is a hook and not a [zerolog.Sampler], because a sampler sees only the level of a line.
+// limiter is a hook rather than a [zerolog.Sampler], because a sampler sees only a line's level.
 type limiter struct {
 	log zerolog.Logger
 
@@ -87,7 +87,7 @@ func (l *limiter) flush() {
 	clear(l.kinds)
 }
 
-// Writer is the output for a library that logs plain text. Each write becomes a sampled warning.
+// Writer adapts a library's plain-text log output. Each write becomes a sampled warning.
 type Writer struct {
 	Log     zerolog.Logger
 	Message string

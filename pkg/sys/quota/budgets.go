@@ -1,43 +1,43 @@
 package quota
 
-// LargeMemory is the memory from which only the shares for maps and for the heap still grow, in bytes.
+// LargeMemory is the memory size in bytes beyond which only the Maps and Heap budgets keep growing.
 const LargeMemory int64 = 4 << 30
 
-// Budgets is the division of a process's memory, in bytes. These are limits: nothing is set aside in advance.
+// Budgets divides a process's memory, in bytes. The budgets are limits; nothing is preallocated.
 //
-//	share     rule                              256 MiB  512 MiB    1 GiB    4 GiB   16 GiB
-//	Heap      15/16, less 32 MiB                    208      448      928    3,808   15,328
-//	Requests  1/4, from 64 to 192 MiB                64      128      192      192      192
-//	History   1/16, up to 256 MiB                    16       32       64      256      256
-//	Answers   1/32                                    8       16       32        -        -
-//	Buffers   1/64                                    4        8       16        -        -
-//	Maps      a third of the rest of the heap        28       66      165      885    4,725
+//	budget    rule                          256 MiB  512 MiB  1 GiB  4 GiB  16 GiB
+//	Heap      15/16, less 32 MiB                208      448    928  3,808  15,328
+//	Requests  1/4, from 64 to 192 MiB            64      128    192    192     192
+//	History   1/16, up to 256 MiB                16       32     64    256     256
+//	Dedup     1/32                                8       16     32      -       -
+//	Buffers   1/64                                4        8     16      -       -
+//	Maps      1/3 of the remaining heap          28       66    165    885   4,725
 //
-// The table is in MiB. For the rest of the heap, the history is subtracted twice, and the buffers five times. The maps
-// get a third of that rest, because they can take three times their size. A node has two states of a map while it
-// receives a snapshot, while it sends or writes one under load, and during a restore. The third part is for the trees
-// and for garbage.
+// Values are in MiB. The remaining heap is computed by subtracting History twice and Buffers five times. Maps gets a
+// third of it because a map can occupy three times its size: a node holds two states of a map while it receives a
+// snapshot, while it sends or writes one under load, and during a restore, and the last third covers tree overhead and
+// garbage.
 //
-// A monitor has only requests. Raft's log and snapshots are on its disk, and the limits of the registry bound them.
+// A monitor uses only Requests. Its Raft log and snapshots are on disk and bounded by the registry's limits.
 type Budgets struct {
-	// Heap is the limit for the garbage collector. The rest is for the program's code and for the kernel.
+	// Heap is the garbage collector's memory limit. The remainder is for the binary's code and the kernel.
 	Heap int64
-	// Requests is for all clients together. [LimitsFor] also derives the numbers of connections and calls.
+	// Requests is shared by all clients. [LimitsFor] also derives the connection and call limits.
 	Requests int64
-	// History is for the earlier revisions of all maps.
+	// History is for the past revisions of all maps.
 	History int64
-	// Dedup is for the stored answers of all maps. With 0, only the limit for each map applies. Their budget is at
-	// least 16 MiB, but most answers take less than half of what they count.
+	// Dedup is for the deduplication caches of all maps. If it is 0, only the per-map limit applies. The caches' own
+	// budget is at least 16 MiB, but most responses use less than half of their accounted size.
 	Dedup int64
-	// Buffers is for each of five kinds of buffers, for all maps together: recent records, uncommitted records, records
-	// on their way to a standby, the names of deleted keys, and states for long reads. A standby may be sent twice as
-	// much, because it has no recent records. With 0, only the limits for each map apply.
+	// Buffers applies to each of five buffer kinds, summed over all maps: recent records, uncommitted records, records
+	// in flight to a standby, deleted key names, and states held by long reads. A standby may be sent twice as much,
+	// because it keeps no recent records. If it is 0, only the per-map limits apply.
 	Buffers int64
 	// Maps is for the keys, values and leases of all maps.
 	Maps int64
 }
 
-// BudgetsOf divides the memory that a process may use, which is given in bytes.
+// BudgetsOf divides a process's memory limit, given in bytes.
 func BudgetsOf(memory int64) Budgets {
 	const bufferKinds = 5
 	scaled := min(memory, LargeMemory)

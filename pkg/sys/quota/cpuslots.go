@@ -9,47 +9,47 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// timeSlice is how long the requests of one caller may use turns before those of the next caller do.
+// timeSlice is how much slot time one caller's requests may use before the next caller is served.
 const timeSlice = time.Millisecond
 
-// CPUSlots lets only a few costly requests use the processors at a time. Its methods may be called concurrently.
+// CPUSlots limits how many expensive requests run concurrently. It is safe for concurrent use.
 //
-// Go's scheduler gives each runnable goroutine 10 ms. With hundreds of costly requests, a heartbeat would wait for
-// seconds, and a healthy primary would be replaced. So a request needs a [CPUSlot] for all but a little work, and is
-// blocked while it waits for one.
+// Go's scheduler gives each runnable goroutine 10ms. With hundreds of expensive requests, a heartbeat would wait for
+// seconds and a healthy primary would be replaced. A request must therefore hold a [CPUSlot] for anything beyond
+// trivial work, and blocks until it gets one.
 //
-// Each caller with waiting requests has a line, and the lines form a ring. A free turn goes to the first request of the
-// first line. When the requests of a caller have used turns for a time slice, its line goes to the end of the ring. So
-// callers get equal time, however many requests they have, and however costly those are.
+// Each caller with waiting requests has a queue, and the queues are served round-robin. A free slot goes to the head of
+// the first queue. Once a caller's requests have used a time slice, its queue moves to the back of the ring. Callers
+// thus get equal time, regardless of the number and cost of their requests.
 //
-// A request that yields its turn stays first in its own line. So the requests of one caller end one after the other.
-// If they took turns too, thousands would be half done at once, and each would hold its memory.
+// A request that yields stays at the head of its own queue, so a caller's requests complete in order. If they were
+// interleaved too, thousands would be partially done at the same time, each holding its memory.
 type CPUSlots struct {
-	mu     sync.Mutex // guards the fields below, and the lines
-	free   int        // is 0 while any request waits
+	mu     sync.Mutex // guards the fields below and the queues
+	free   int        // 0 while any request is waiting
 	queues map[Caller]*slotQueue
-	ring   []*slotQueue // the same lines, in the order in which they get turns
+	ring   []*slotQueue // the same queues, in scheduling order
 }
 
-// slotQueue has the waiting requests of one caller. It is never empty.
+// slotQueue holds one caller's waiting requests. It is never empty.
 type slotQueue struct {
 	caller  Caller
-	waiting []chan struct{} // a channel is closed to give its request a turn
-	used    time.Duration   // since the line last went to the end of the ring
+	waiting []chan struct{} // each is closed to grant its request a slot
+	used    time.Duration   // since the queue last moved to the back of the ring
 }
 
-// NewCPUSlots returns a Turns that lets n requests work at a time. n must be at least 1.
+// NewCPUSlots returns a CPUSlots that lets n requests run concurrently. n must be at least 1.
 func NewCPUSlots(n int) *CPUSlots { return &CPUSlots{free: n, queues: map[Caller]*slotQueue{}} }
 
-// CPUSlot is the right of one request to use a processor. Its methods must not be called concurrently.
+// CPUSlot is one request's permit to use a CPU. It is not safe for concurrent use.
 type CPUSlot struct {
 	slots  *CPUSlots
 	caller Caller
-	since  time.Time // when the request got the turn; zero while it has none
+	since  time.Time // when the slot was granted; zero while not held
 }
 
-// Acquire waits for a turn, which the request must release. If ctx ends or the timeout passes first, it returns a
-// [problem.Error] with the code Overloaded.
+// Acquire blocks until it gets a slot, which the caller must release. If ctx is done or timeout expires first, it
+// returns a [problem.Error] with code Overloaded.
 func (t *CPUSlots) Acquire(ctx context.Context, caller Caller, timeout time.Duration) (*CPUSlot, error) {
 	slot, granted := &CPUSlot{slots: t, caller: caller}, make(chan struct{})
 	t.mu.Lock()
@@ -63,8 +63,8 @@ func (t *CPUSlots) Acquire(ctx context.Context, caller Caller, timeout time.Dura
 	return slot, nil
 }
 
-// Yield lets other callers work if the time slice is over, and waits for the next turn. The errors are those of
-// [CPUSlots.Acquire]. After one, the request must stop its work.
+// Yield lets other callers run if the time slice has expired, and then reacquires the slot. It returns the same errors
+// as [CPUSlots.Acquire], after which the request must stop.
 func (t *CPUSlot) Yield(ctx context.Context, timeout time.Duration) error {
 	if ctx.Err() != nil {
 		return canceledError()
@@ -81,7 +81,7 @@ func (t *CPUSlot) Yield(ctx context.Context, timeout time.Duration) error {
 	return t.await(ctx, granted, timeout)
 }
 
-// Release passes the turn on. It does nothing if t is nil, or was released or lost before.
+// Release frees the slot. It is a no-op if t is nil or the slot was already released or lost.
 func (t *CPUSlot) Release() {
 	if t == nil || t.since.IsZero() {
 		return
@@ -91,7 +91,7 @@ func (t *CPUSlot) Release() {
 	t.releaseLocked()
 }
 
-// releaseLocked counts the time of the turn for its caller, and passes the turn on. mu is held.
+// releaseLocked charges the slot time to the caller and hands the slot to the next request. mu must be held.
 func (t *CPUSlot) releaseLocked() {
 	all := t.slots
 	if l := all.queues[t.caller]; l != nil {
@@ -107,10 +107,10 @@ func (t *CPUSlot) releaseLocked() {
 	all.grant()
 }
 
-// await waits until granted is closed. If it returns an error, the request has neither a turn nor a place in its line.
+// await blocks until granted is closed. On error, the request holds no slot and is no longer queued.
 func (t *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time.Duration) error {
 	select {
-	case <-granted: // The usual case needs no timer.
+	case <-granted: // Fast path: avoid the timer.
 	default:
 		timer := time.NewTimer(timeout)
 		defer timer.Stop()
@@ -136,7 +136,7 @@ func canceledError() error {
 	return problem.RetryLater(problem.Overloaded, "request canceled before it completed")
 }
 
-// withdraw takes a request out of its line. If it has just got a turn, that is passed on.
+// withdraw dequeues a request. If it was granted a slot concurrently, the slot is handed on.
 func (t *CPUSlots) withdraw(caller Caller, granted chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -150,7 +150,8 @@ func (t *CPUSlots) withdraw(caller Caller, granted chan struct{}) {
 	}
 }
 
-// queueOf returns the line of a caller, or a new one at the end of the ring. A request must join it at once. mu is held.
+// queueOf returns caller's queue, creating it at the back of the ring if needed. mu must be held, and a request must be
+// enqueued immediately.
 func (t *CPUSlots) queueOf(caller Caller) *slotQueue {
 	l := t.queues[caller]
 	if l == nil {
@@ -161,7 +162,7 @@ func (t *CPUSlots) queueOf(caller Caller) *slotQueue {
 	return l
 }
 
-// grant gives the free turns to waiting requests. mu is held.
+// grant assigns free slots to waiting requests. mu must be held.
 func (t *CPUSlots) grant() {
 	for t.free > 0 && len(t.ring) > 0 {
 		t.free--
@@ -170,7 +171,7 @@ func (t *CPUSlots) grant() {
 	}
 }
 
-// remove takes request i out of a line, and drops the line if it was the last one. mu is held.
+// remove deletes request i from l, and drops l if it becomes empty. mu must be held.
 func (t *CPUSlots) remove(l *slotQueue, i int) {
 	l.waiting = slices.Delete(l.waiting, i, i+1)
 	if len(l.waiting) == 0 {

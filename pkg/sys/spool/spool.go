@@ -1,5 +1,5 @@
-// Package spool keeps a process from waiting for the reader of its messages. [Writer] buffers them, and drops them
-// if the buffer is full.
+// Package spool keeps a process from blocking on its log output. [Writer] buffers lines and drops them when the buffer
+// is full.
 package spool
 
 import (
@@ -12,35 +12,35 @@ import (
 )
 
 const (
-	// MaxPending bounds the bytes that a [Writer] buffers. It is enough for thousands of lines.
+	// MaxPending is the size of a [Writer]'s buffer in bytes, enough for thousands of lines.
 	MaxPending = 1 << 20
-	// closeTimeout bounds how long [Writer.Close] waits for the last lines to be written.
+	// closeTimeout limits how long [Writer.Close] waits to flush.
 	closeTimeout = time.Second
 )
 
-// Writer writes the lines of a log, and never blocks. Its methods may be called concurrently.
+// Writer is a non-blocking log writer. It is safe for concurrent use.
 //
-// Writing to stderr directly is dangerous: if the reader of the pipe stalls, each goroutine stops at its next log
-// line. Heartbeats log nothing, so the process would look healthy while it does no work.
+// Writing directly to stderr is dangerous: if the pipe's reader stalls, every goroutine blocks at its next log line.
+// Heartbeats do not log, so the process would look healthy while doing no work.
 //
-// So Write only appends to a bounded buffer, and one goroutine writes that buffer out, without holding the mutex. When
-// the buffer is full, new lines are dropped and counted.
+// Write therefore only appends to a bounded buffer, which a background goroutine flushes without holding the mutex.
+// When the buffer is full, new lines are dropped and counted.
 type Writer struct {
 	out  io.Writer     // used only by run
 	wake wake.Notifier // wakes run
 	done chan struct{} // closed when run has returned
 
 	mu            sync.Mutex // guards the fields below
-	pending       []byte     // lines that run has not taken yet
+	pending       []byte     // lines not yet taken by run
 	closed        bool
-	dropped       int             // the number of lines that were dropped
+	dropped       int             // number of dropped lines
 	reportDropped func(lines int) // set by OnDropped; may be nil
 }
 
 // New returns a Writer that writes to out. The caller must close it.
 func New(out io.Writer) *Writer {
 	w := &Writer{out: out, wake: wake.NewNotifier(), done: make(chan struct{})}
-	go w.run() // It ends after Close, or with the process if out blocks for ever.
+	go w.run() // Exits after Close, or with the process if out blocks forever.
 	return w
 }
 
@@ -57,7 +57,7 @@ func (w *Writer) Write(lines []byte) (int, error) {
 	return len(lines), nil
 }
 
-// OnDropped sets a function that receives the number of newly dropped lines. It is called after the next successful
+// OnDropped sets a callback that receives the number of newly dropped lines. It is called after the next successful
 // write, so it may log.
 func (w *Writer) OnDropped(report func(lines int)) {
 	w.mu.Lock()
@@ -65,14 +65,14 @@ func (w *Writer) OnDropped(report func(lines int)) {
 	w.reportDropped = report
 }
 
-// Dropped returns how many lines were not written.
+// Dropped returns the total number of dropped lines.
 func (w *Writer) Dropped() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.dropped
 }
 
-// Close waits until all lines are written, but for a second at most. Later lines are dropped.
+// Close flushes the buffer, waiting at most a second. Lines written afterwards are dropped.
 func (w *Writer) Close() {
 	w.mu.Lock()
 	w.closed = true
@@ -84,7 +84,7 @@ func (w *Writer) Close() {
 	}
 }
 
-// run writes the buffered lines to out until the Writer is closed. It swaps two buffers, so that Write can fill one
+// run flushes buffered lines to out until the Writer is closed. It double-buffers, so that Write can fill one buffer
 // while the other is being written.
 func (w *Writer) run() {
 	defer close(w.done)
@@ -97,7 +97,7 @@ func (w *Writer) run() {
 		w.mu.Unlock()
 		_, err := w.out.Write(lines)
 		w.mu.Lock()
-		if err != nil { // The log's reader has exited, or its disk is full.
+		if err != nil { // The log's reader has exited or its disk is full.
 			w.dropped += bytes.Count(lines, []byte("\n"))
 		}
 		dropped, report := w.dropped, w.reportDropped

@@ -1,5 +1,4 @@
-// Package version reports from which source a program was built, for --version and for the metric
-// understudy_build_info.
+// Package version reports the binary's version and source revision, for --version and understudy_build_info.
 package version
 
 import (
@@ -8,12 +7,12 @@ import (
 	"runtime/debug"
 )
 
-// release is the version of a packaged program, with "+dev" unless it is a release. deploy/package sets it with the
-// linker. It is empty in other builds, whose version is "(devel)".
+// release is the version of a packaged binary, suffixed with "+dev" unless it is a release. deploy/package sets it
+// through the linker. It is empty in other builds, whose version is "(devel)".
 var release string
 
-// Info returns the version and the source revision of this program, or "unknown". The revision
-// ends with "+dirty" if the source had changes that were not committed.
+// Info returns the binary's version and source revision, or "unknown". The revision ends in "+dirty" if there were
+// uncommitted changes.
 func Info() (version, revision string) {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -22,7 +21,7 @@ func Info() (version, revision string) {
 	return fromBuildInfo(info, release)
 }
 
-// fromBuildInfo is Info for the given build information. A release that is not empty replaces the module's version.
+// fromBuildInfo is Info for the given build information. A non-empty release overrides the module version.
 func fromBuildInfo(info *debug.BuildInfo, release string) (version, revision string) {
 	version, revision = "unknown", "unknown"
 	if info.Main.Version != "" {

@@ -1,6 +1,6 @@
-// Package wake has the ways in which goroutines wait for each other and for a time. A [Notifier] wakes one worker, and
-// a [Signal] wakes all waiters. [Sleep] waits with a context. [Until] and [Within] align timers, so that an idle
-// process wakes up less often.
+// Package wake provides goroutine notification and timer helpers. A [Notifier] wakes one worker, and a [Signal] wakes
+// all waiters. [Sleep] is a cancelable sleep. [Until] and [Within] align timers so that an idle process wakes less
+// often.
 package wake
 
 import (
@@ -9,30 +9,30 @@ import (
 	"time"
 )
 
-// Notifier wakes the one goroutine that receives from it. A ring is kept until the goroutine receives it, and several
-// rings merge into one. So after each ring the goroutine must check for all pending work.
+// Notifier wakes the single goroutine that receives from it. Notifications are coalesced but never lost, so the
+// receiver must check for all pending work each time it wakes.
 type Notifier chan struct{}
 
-// NewNotifier returns a Bell that has not been rung. The zero value of Bell is not usable.
+// NewNotifier returns a Notifier with no pending notification. The zero Notifier is not usable.
 func NewNotifier() Notifier { return make(Notifier, 1) }
 
-// Notify wakes the goroutine, now or when it next waits. It never blocks, and may be called concurrently.
+// Notify wakes the receiver, now or when it next waits. It never blocks and is safe for concurrent use.
 func (n Notifier) Notify() {
 	select {
 	case n <- struct{}{}:
-	default: // an earlier ring is still pending
+	default: // a notification is already pending
 	}
 }
 
-// Signal wakes all goroutines that wait for it, like a [sync.Cond] that can be used in a select. Its zero value is
-// ready for use, and its methods may be called concurrently.
+// Signal broadcasts to all waiting goroutines, like a [sync.Cond] that can be used in a select. The zero value is ready
+// to use. It is safe for concurrent use.
 type Signal struct {
 	mu   sync.Mutex // guards next
 	next chan struct{}
 }
 
-// Next returns a channel that the next call of Send closes. Call it before you read the state whose changes the
-// signal announces. Otherwise a change between the two is missed.
+// Next returns a channel that is closed by the next Send. Call it before reading the state that the signal covers, or a
+// change in between will be missed.
 func (s *Signal) Next() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -42,7 +42,7 @@ func (s *Signal) Next() <-chan struct{} {
 	return s.next
 }
 
-// Send wakes all goroutines that wait. Unlike the ring of a Bell, it is not kept for later ones.
+// Send wakes all current waiters. Unlike [Notifier.Notify], it has no effect on later ones.
 func (s *Signal) Send() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -52,7 +52,7 @@ func (s *Signal) Send() {
 	}
 }
 
-// Sleep waits for d and returns nil. If ctx ends first, it returns the error of ctx.
+// Sleep waits for d and returns nil, or returns ctx.Err() if ctx is done first.
 func Sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
@@ -67,12 +67,12 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// Until returns the time until the wall clock reaches the next multiple of every. The result is positive, and at
-// most every.
+// Until returns the time until the wall clock reaches the next multiple of every. The result is positive and at most
+// every.
 //
-// Waking up is the main cost of an idle process. Timers that are set with Until fire at the same moments, in all
-// processes, so one wake-up serves several tasks. Correctness does not depend on the clock. If it jumps or differs
-// between machines, only the moments change, and no wait becomes longer than every.
+// Wakeups are the main cost of an idle process. Timers set with Until fire together, across all processes, so one
+// wakeup serves several tasks. Correctness does not depend on the clock: if it jumps or is skewed between machines,
+// only the phase changes, and no wait exceeds every.
 func Until(every time.Duration) time.Duration { return until(time.Now(), every) }
 
 func until(now time.Time, every time.Duration) time.Duration {

@@ -4,14 +4,14 @@ import { direct, get } from "./feed.js";
 import { Key } from "./key.js";
 import { oneLine, preview } from "./values.js";
 
-const pollInterval = 500; // ms, between two reads
+const pollInterval = 500; // ms
 const timeout = 15_000; // ms: a read may wait for a primary
 const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 const section = document.getElementById("data");
 const part = (name) => document.getElementById(`data-${name}`);
 
-// Data is the section with the keys of a map. It has at most one request in flight, and no stream.
+// Data is the key browser for a map. It has at most one request in flight, and no stream.
 export class Data {
   #query; // map, prefix and key
   #pages = []; // the last key of each page before this one
@@ -36,10 +36,10 @@ export class Data {
     document.addEventListener("visibilitychange", () => this.#read());
   }
 
-  // show takes the view of the cluster, which has the maps that the user may read.
+  // show updates the browser from the cluster view, which lists the maps that the user may read.
   show(view) {
     const first = section.hidden, names = view.maps.map((m) => m.name);
-    if (names.length === 0) return; // the monitors may know none for a moment
+    if (names.length === 0) return; // the monitors may briefly report none
     this.#view = view;
     section.hidden = false;
     list(part("map"), names, (name) => name, (name) => ({ node: el("option", {}, name) }));
@@ -50,7 +50,7 @@ export class Data {
   }
 
   #ask(change, pages = this.#pages) {
-    if ("map" in change) { // nothing of the other map may be clicked
+    if ("map" in change) { // the previous map's rows must not stay clickable
       this.#data = undefined;
       list(part("keys"), []);
       part("writes").hidden = part("back").parentNode.hidden = true;
@@ -58,7 +58,7 @@ export class Data {
     Object.assign(this.#query, change);
     this.#pages = pages;
     part("map").value = this.#query.map;
-    part("next").disabled = true; // until its keys are there
+    part("next").disabled = true; // until the keys have loaded
     this.#key.open(this.#query.map, this.#query.key);
     this.#read();
   }
@@ -113,7 +113,7 @@ export class Data {
     });
   }
 
-  // row returns a line of the list. It lights up when the key is written.
+  // row returns a list row, which flashes when the key is written.
   #row(key, before) {
     const [value, revision] = [el("span", { class: "value" }), el("span", { class: "revision" })];
     const open = () => {

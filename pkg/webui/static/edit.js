@@ -20,14 +20,14 @@ part("file").addEventListener("change", () => { part("value").disabled = part("f
 
 const write = (method, path, headers, body) => get(path, timeout, { method, headers, body });
 
-// unchanged is the condition that a key is as the user saw it. One that is not there has revision 0.
+// unchanged is the condition that a key is unchanged since it was shown. A missing key has revision 0.
 const unchanged = (revision) => (revision === "0" ? { "If-None-Match": "*" } : { "If-Match": `"${revision}"` });
 
 const start = (key) => preview({ ...key, text: key.text.slice(0, 200), cut: key.cut || key.text.length > 200 });
 
-// edit lets the user write a key. shown is what it is now; without it the key is new.
+// edit lets the user write a key. shown is its current state, or undefined for a new key.
 export function edit(map, name, shown, done) {
-  // A text field would change other values: it has no carriage returns.
+  // A text field would alter other values, because it drops carriage returns.
   const editable = !shown || !(shown.binary || shown.cut || shown.text.includes("\r"));
   let seen = { name, revision: shown?.revision ?? "0" };
   text(part("title"), `${shown ? "Change a key of" : "New key in"} map ${map}`);
@@ -81,7 +81,7 @@ export function remove(map, name, shown, done) {
   });
 }
 
-// drop takes files of key=value lines that are chosen, or dropped anywhere on the page. writable returns
+// drop accepts files of key=value lines that are chosen, or dropped anywhere on the page. writable returns
 // the map that is shown, if the user may write to it.
 export function drop(section, writable, done) {
   async function take(files) {

@@ -1,4 +1,4 @@
-// The feed polls the cluster status pollInterval second, and immediately after an event.
+// The feed polls the cluster status every second, and immediately after an event.
 
 const pollInterval = 1000, pollTimeout = 2500; // ms
 const debounce = 40; // ms: events arrive in bursts

@@ -19,7 +19,7 @@ export class Key {
     part("close").addEventListener("click", close);
   }
 
-  // revision is that of the value that is shown, so that the server can omit it.
+  // revision is the revision of the displayed value, so that the server can omit it.
   get revision() { return this.#exists ? this.#shown.revision : ""; }
 
   open(map, name) {
@@ -61,7 +61,7 @@ export class Key {
     part("body").hidden = false;
   }
 
-  // link downloads a value. The current one may be older than all revisions that the map keeps.
+  // link downloads a value. The current one may be older than all retained revisions.
   #link(value, label) {
     try {
       const href = here(keyPath(this.#map, this.#name)) + (value === this.#shown ? "" : `?revision=${value.revision}`);

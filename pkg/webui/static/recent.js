@@ -50,7 +50,7 @@ function describe({ maps, hour, changes = [] }) {
   };
 }
 
-// subjectOf names the maps of a change, unless it concerns the cluster's only map. A dropped map must be named,
+// subjectOf names the maps of a change, unless it concerns the cluster's only map. A deleted map must be named,
 // because the drawing no longer shows its primary.
 function subjectOf(change, maps) {
   const exists = maps.some((m) => m.name === change.map);

@@ -1,6 +1,6 @@
-// How keys and values are written: for people, and in URLs.
+// Formatting of keys and values for display and for URLs.
 
-// oneLine shows the characters that are invisible, or that would turn the text around.
+// oneLine escapes invisible and bidirectional control characters.
 export const oneLine = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\u200b\u2028\u2029\ufeff]/gu, (c) =>
   ({ "\n": "\\n", "\r": "\\r", "\t": "\\t" })[c] ?? `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
@@ -21,7 +21,7 @@ export function duration(seconds) {
 
 export const mapPath = (map) => `/v1/maps/${encodeURIComponent(map)}`;
 
-// keyPath returns the path of a key. One that is not text is "base64:" and its bytes in base64url.
+// keyPath returns the path of a key. A binary key is encoded as "base64:" followed by base64url.
 export function keyPath(map, key) {
   let escaped = encodeURIComponent(key.toWellFormed());
   if (key.startsWith("base64:")) {
