@@ -21,36 +21,36 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// An assignment ([wire.Assignment]) is the registry's state as the nodes get it: the configuration of each map, the
-// nodes, the monitors, the users and the settings.
+// An assignment ([wire.Assignment]) is the registry state distributed to nodes: the map configurations, nodes,
+// monitors, users and settings.
 //
-// Assignments arrive in the answers to heartbeats, as pushes of the leading monitor, and from primaries
-// ([node.pushToMembers]). So several goroutines apply them at the same time, and they come late, twice or out of
-// order. The cached assignment never goes back: the registry's event number orders them, and the comparison and
-// the store happen under node.registryMu. The configurations are passed to the replicas after that mutex is
-// released, so a replica can get them out of order. That is safe, because it ignores older versions itself.
+// Assignments arrive in heartbeat responses and are pushed by the monitor leader and by primaries
+// ([node.pushToMembers]), so they are applied concurrently and may be delayed, duplicated or reordered. The cached
+// assignment never regresses: assignments are ordered by the registry's event number, and compared and stored under
+// node.registryMu. Configurations are delivered to the replicas after that mutex is released, so they may arrive out of
+// order. This is safe because replicas ignore older versions.
 //
-// Even the newest assignment here may be older than the registry. Nothing is deleted because an assignment lacks
-// it. See "What is stored where" in pkg/protocol/DESIGN.md.
+// Even the latest assignment may lag behind the registry, so nothing is deleted merely because an assignment omits it.
+// See "What is stored where" in pkg/protocol/DESIGN.md.
 
 const (
-	// pushInterval is how often a primary sends the registry's state to members that do not follow it.
+	// pushInterval is how often a primary pushes the assignment to members that are not following it.
 	pushInterval = 500 * time.Millisecond
-	// pushTimeout bounds the request to one such member.
+	// pushTimeout bounds each push.
 	pushTimeout = 200 * time.Millisecond
 )
 
-// applyAssignment checks an assignment, caches it, and passes it on to the copies. A node that belongs to no
-// cluster yet joins that of the assignment. An assignment that is older than the cached one is ignored.
+// applyAssignment validates and caches a, and delivers it to the replicas. A node that is not yet in a cluster joins
+// the assignment's cluster. An assignment older than the cached one is ignored.
 //
-// fromLeader is true if the leading monitor sent it in answer to a heartbeat of this process. Any other assignment
-// may have been under way for a long time.
+// fromLeader indicates that a is the monitor leader's response to a heartbeat from this process. Any other assignment
+// may have been delayed for a long time.
 func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	if err := wire.CheckFormat(a.V); err != nil {
 		return err
 	}
 	if a.Cluster == "" {
-		return nil // the registry has not been created
+		return nil // the registry has not been bootstrapped
 	}
 	if err := checkPlausible(a, time.Now()); err != nil {
 		return err
@@ -64,7 +64,7 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 		if err := n.dir.SetCluster(a.Cluster); err != nil {
 			return err
 		}
-		n.users.Set(protocol.Users{}) // a list of another cluster may have a higher version
+		n.users.Set(protocol.Users{}) // another cluster's user list may have a higher version
 		n.generation.Store(new(protocol.Generation))
 		n.log.Info().Str("cluster", a.Cluster).Msg("joined the cluster")
 	default:
@@ -74,14 +74,14 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	if !n.cacheAssignment(a) {
 		return nil
 	}
-	// Until the registry has registered this boot, its configurations may rely on the data of an earlier boot.
+	// Until the registry has registered this incarnation, its configurations may assume the data of an earlier one.
 	me, _ := n.registry.node(n.dir.UUID())
 	n.replicas.Assign(a, fromLeader && me.Incarnation == n.dir.Incarnation())
 	return nil
 }
 
-// checkPlausible refuses an assignment with impossibly high numbers. These numbers only grow, so such an
-// assignment would count as the newest forever.
+// checkPlausible rejects an assignment with implausibly high counters. The counters are monotonic, so such an
+// assignment would supersede all others permanently.
 func checkPlausible(a *wire.Assignment, now time.Time) error {
 	for _, config := range a.Maps {
 		if err := config.CheckPossible(now); err != nil {
@@ -97,8 +97,8 @@ func checkPlausible(a *wire.Assignment, now time.Time) error {
 	return nil
 }
 
-// cacheAssignment stores an assignment, and applies the parts that concern the whole node: monitors, users, stamp
-// and settings. It returns false and changes nothing if the cached assignment is newer.
+// cacheAssignment stores a and applies its node-wide parts: monitors, users, registry generation and settings. If the
+// cached assignment is newer, it changes nothing and returns false.
 func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	n.registryMu.Lock()
 	defer n.registryMu.Unlock()
@@ -112,22 +112,23 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	n.monitors.setListed(a.Monitors, time.Duration(a.Settings.HeartbeatInterval))
 	if a.Users.Version > n.users.List().Version {
 		n.users.Set(a.Users)
-		n.monitors.changed.Notify() // sendHeartbeats saves the users to disk
-		n.heartbeatNow()            // the order that changed a user waits for this heartbeat
+		n.monitors.changed.Notify() // sendHeartbeats persists the users
+		n.heartbeatNow()            // the admin request that changed a user waits for this heartbeat
 	}
 	if old := *n.generation.Load(); registry.Generations(a.Generations).GenerationToStore(old) != old {
 		n.generation.Store(new(registry.Generations(a.Generations).GenerationToStore(old)))
-		n.diskProbe.WriteNow() // its write saves the stamp
+		n.diskProbe.WriteNow() // the probe's write persists the generation
 	}
 	if uint32(a.FeatureLevel) > n.usedLevel.Load() {
 		n.usedLevel.Store(uint32(a.FeatureLevel))
-		n.monitors.changed.Notify() // sendHeartbeats saves the level to disk
+		n.monitors.changed.Notify() // sendHeartbeats persists the level
 	}
 	n.endpoint.Maps.SetRequestTimeout(time.Duration(a.Settings.Hold))
 	n.endpoint.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
-	// Each new boot of a node and each change of the settings is an event, so the same event has nothing new.
+	// Every new incarnation and settings change is an event, so there is nothing to do if the event number is
+	// unchanged.
 	if previous == nil || previous.Event != a.Event {
-		n.diskProbe.WriteSoon() // This node may have a new role. A write at once would delay that of the new epoch.
+		n.diskProbe.WriteSoon() // The role may have changed. Writing immediately would delay persisting the new epoch.
 		for _, r := range n.replicas.Replicas() {
 			applyClusterState(r, a)
 		}
@@ -135,15 +136,15 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	return true
 }
 
-// pushToMembers sends the cached assignment to the members that do not follow a primary on this node, until ctx
-// ends. Such a member may be an earlier primary that cannot reach any monitor. Without this message it would not
-// learn that it has been replaced.
+// pushToMembers sends the cached assignment to members that are not following a primary on this node, until ctx is
+// done. Such a member may be a former primary that cannot reach any monitor, and would otherwise not learn that it has
+// been deposed.
 func (n *node) pushToMembers(ctx context.Context) error {
 	for {
 		serving := n.servingChanged
 		if a := n.registry.Load(); a != nil && a.HasManyMaps() {
-			// Hundreds of maps may begin to serve one after the other, and each message contains all maps. So only
-			// the interval starts a round.
+			// Hundreds of maps may start serving in quick succession, and each message contains all maps, so push only
+			// on the interval.
 			serving = nil
 		}
 		select {
@@ -153,11 +154,11 @@ func (n *node) pushToMembers(ctx context.Context) error {
 		case <-serving:
 		}
 		n.pushToMembersOnce(ctx)
-		_ = wake.Sleep(ctx, pushInterval/2) // limits the rate if the status changes often
+		_ = wake.Sleep(ctx, pushInterval/2) // rate-limit pushes when the status changes often
 	}
 }
 
-// pushToMembersOnce sends the assignment to each member that does not follow, one after the other.
+// pushToMembersOnce sends the assignment to each disconnected member in turn.
 func (n *node) pushToMembersOnce(ctx context.Context) {
 	assignment := n.registry.Load()
 	if assignment == nil {
@@ -181,15 +182,14 @@ func (n *node) pushToMembersOnce(ctx context.Context) {
 	}
 }
 
-// registryCache holds the newest assignment that this node has received, and answers questions about it. Load
-// returns nil until the first one arrives. A stored assignment is never modified, so the methods may be called
-// concurrently.
+// registryCache holds the latest assignment received by this node and provides lookups on it. Load returns nil until
+// the first one arrives. Stored assignments are immutable, so it is safe for concurrent use.
 type registryCache struct {
 	atomic.Pointer[wire.Assignment]
-	self wire.NodeInfo // this node, which the registry may not know yet
+	self wire.NodeInfo // this node, which may not be registered yet
 }
 
-// config returns the configuration of a map, or the zero value if the map is not known.
+// config returns a map's configuration, or the zero value if the map is unknown.
 func (c *registryCache) config(id protocol.MapID) protocol.MapConfig {
 	if a := c.Load(); a != nil {
 		return configOf(a, id)
@@ -197,11 +197,10 @@ func (c *registryCache) config(id protocol.MapID) protocol.MapConfig {
 	return protocol.MapConfig{}
 }
 
-// configOf returns the configuration of a map in an assignment, or the zero value.
+// configOf returns a map's configuration in a, or the zero value.
 //
-// Every request looks its map up, and after each change of the registry every waiting client does. So it tries a
-// binary search first: monitors send the maps in the order of their ids. If that misses, it compares all maps, so
-// that any other order works too.
+// This is a hot path: it runs for every request, and for every waiting client after each registry change. Monitors send
+// maps sorted by ID, so it tries a binary search first, and falls back to a linear scan to tolerate any other order.
 func configOf(a *wire.Assignment, id protocol.MapID) protocol.MapConfig {
 	i := sort.Search(len(a.Maps), func(i int) bool { return a.Maps[i].Map >= id })
 	if i == len(a.Maps) || a.Maps[i].Map != id {
@@ -221,8 +220,8 @@ func (c *registryCache) nodes() []wire.NodeInfo {
 	return nil
 }
 
-// nodesWithSelf returns all nodes, including this one at its present address. The registry may not know this node
-// yet, or may list it at an earlier address.
+// nodesWithSelf returns all nodes, including this one at its current address, even if the registry omits it or lists an
+// old address.
 func (c *registryCache) nodesWithSelf() []wire.NodeInfo {
 	nodes := c.nodes()
 	isSelf := func(i wire.NodeInfo) bool { return i.UUID == c.self.UUID }
@@ -246,7 +245,7 @@ func (c *registryCache) addressOf(u protocol.UUID) (string, bool) {
 	return i.Address, ok
 }
 
-// nameOf returns the name of a node, or its uuid if the node is not known.
+// nameOf returns a node's name, or its UUID if the node is unknown.
 func (c *registryCache) nameOf(u protocol.UUID) string {
 	if u == c.self.UUID {
 		return c.self.Name
@@ -255,13 +254,13 @@ func (c *registryCache) nameOf(u protocol.UUID) string {
 	return cmp.Or(i.Name, string(u))
 }
 
-// mapName returns the name of a map, or its id as text if the map is not known.
+// mapName returns a map's name, or its decimal ID if the map is unknown.
 func (c *registryCache) mapName(id protocol.MapID) string {
 	return cmp.Or(c.config(id).Name, strconv.FormatUint(uint64(id), 10))
 }
 
-// mapNamed returns the id of a map. It returns an error for a map that does not exist, or that a restore still
-// hides from clients.
+// mapNamed returns the ID of the named map. It returns an error if the map does not exist or is still hidden from
+// clients by a restore.
 func (c *registryCache) mapNamed(name string) (protocol.MapID, error) {
 	a := c.Load()
 	if a == nil {
@@ -275,7 +274,7 @@ func (c *registryCache) mapNamed(name string) (protocol.MapID, error) {
 	return 0, protocol.NoMap(name)
 }
 
-// checkMap returns nil if this node knows a map, or else the error for a request to that map. The default map
+// checkMap returns nil if the map is known to this node, and otherwise the error to return to clients. The default map
 // always exists.
 func (c *registryCache) checkMap(id protocol.MapID) error {
 	if a := c.Load(); a != nil && slices.Contains(a.Dropped, id) {
@@ -287,7 +286,7 @@ func (c *registryCache) checkMap(id protocol.MapID) error {
 	return nil
 }
 
-// mayAwaitRestore reports whether the restore of a cluster is not finished, and id is not the map with its notes.
+// mayAwaitRestore reports whether a cluster restore is in progress and id is not its progress map.
 func (c *registryCache) mayAwaitRestore(id protocol.MapID) bool {
 	a := c.Load()
 	return a != nil && slices.ContainsFunc(a.Maps, func(config protocol.MapConfig) bool {
@@ -295,21 +294,20 @@ func (c *registryCache) mayAwaitRestore(id protocol.MapID) bool {
 	})
 }
 
-// unknownMapError returns the error for a map that this node does not know yet. The map may exist, so the client
-// must try again and must not take it for missing.
+// unknownMapError returns the error for a map that is not yet known to this node. It is retryable, because the map may
+// exist and the client must not treat it as missing.
 func (c *registryCache) unknownMapError() error {
 	return problem.RetryLater(problem.NoPrimary, "map is not yet known to %s: retry shortly", c.self.Name)
 }
 
-// registryFiles stores the parts of the registry's state that a node needs at its next start, before any monitor
-// answers:
+// registryFiles persists the registry state that a node needs after a restart, before any monitor responds:
 //
-//   - The monitors' addresses, because those of the flag --monitors may be out of date.
-//   - The users, for logins, and to refill a registry that was rebuilt.
-//   - The feature level, which a rebuilt registry gets again.
+//   - The monitor addresses, because those in --monitors may be stale.
+//   - The users, for authentication and to repopulate a rebuilt registry.
+//   - The feature level, which a rebuilt registry also recovers.
 //
-// The probe of the disk stores the stamp. The fields say what is on disk, so that only changes are written. It is not
-// safe for concurrent use.
+// The registry generation is persisted by the disk probe. The fields mirror the files, so that only changes are
+// written. registryFiles is not safe for concurrent use.
 type registryFiles struct {
 	dir          *datadir.Dir
 	log          zerolog.Logger
@@ -318,8 +316,8 @@ type registryFiles struct {
 	level        protocol.FeatureLevel
 }
 
-// loadRegistryFiles reads what the last run has stored, and returns the users too. A file that cannot be read is
-// only logged, because the monitors send its contents again.
+// loadRegistryFiles loads the state persisted by the previous run, and also returns the users. Read errors are only
+// logged, because the monitors resend the contents.
 func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, protocol.Users) {
 	f := &registryFiles{dir: dir, log: log}
 	var err error
@@ -339,7 +337,7 @@ func loadRegistryFiles(dir *datadir.Dir, log zerolog.Logger) (*registryFiles, pr
 	return f, users
 }
 
-// save writes the values that differ from those on disk. After a failed write, the next call tries again.
+// save writes the values that differ from those on disk. A failed write is retried by the next call.
 func (f *registryFiles) save(monitors []string, users protocol.Users, level protocol.FeatureLevel) {
 	if !slices.Equal(monitors, f.monitors) {
 		f.log.Info().Strs("monitors", monitors).Msg("monitor addresses changed")
@@ -355,7 +353,7 @@ func (f *registryFiles) save(monitors []string, users protocol.Users, level prot
 	}
 }
 
-// checkStored reports whether a write has succeeded, and logs its error otherwise.
+// checkStored reports whether a write succeeded, and logs err if not.
 func (f *registryFiles) checkStored(what string, err error) bool {
 	if err != nil {
 		f.log.Warn().Err(err).Str("what", what).Msg("failed to persist registry state")

@@ -16,10 +16,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// serveInventory says what belongs into a backup of the cluster, or of the map that the path names.
+// serveInventory lists the contents of a backup of the cluster, or of the map named in the path.
 //
-// It prefers the inventory of the monitors. It does not simply forward the request, because a monitor may answer and
-// have none: it has lost its majority, or is new. A backup matters most before such a fault is repaired.
+// It prefers the monitors' inventory, but does not simply proxy the request, because a responsive monitor may have no
+// inventory if it is new or has lost quorum. A backup matters most just before such a fault is repaired.
 func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	out, err := a.monitorsInventory(r)
 	code := problem.CodeOf(err)
@@ -40,7 +40,7 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	a.endpoint.RespondOrFail(w, r, out, err)
 }
 
-// monitorsInventory repeats a request at one monitor that answers heartbeats. That one passes it on to the leader.
+// monitorsInventory sends the request to one responsive monitor, which forwards it to the leader.
 func (n *node) monitorsInventory(r *http.Request) (out wire.Inventory, err error) {
 	monitors := n.monitors.byPreference()
 	if n.responsiveMonitors.Load() == 0 || len(monitors) == 0 {
@@ -52,7 +52,7 @@ func (n *node) monitorsInventory(r *http.Request) (out wire.Inventory, err error
 	return out, err
 }
 
-// localInventory makes an inventory from the last assignment. Without one, it lists the copies of this node.
+// localInventory builds an inventory from the latest assignment or, if there is none, from the local replicas.
 func (n *node) localInventory() (wire.Inventory, error) {
 	reg := registry.Registry{
 		Settings: protocol.DefaultSettings(),
@@ -81,7 +81,7 @@ func (n *node) localInventory() (wire.Inventory, error) {
 	out.ByNode, out.Restarted = n.opts.Name, assignment == nil
 	out.Addresses[n.opts.Name] = n.registry.self.Address
 	for i, m := range out.Maps {
-		// A spare may have the last copy of a map.
+		// A spare may hold a map's last replica.
 		if n.replicas.Get(m.Map) != nil && !slices.Contains(m.Replicas, n.opts.Name) {
 			out.Maps[i].Replicas = append(out.Maps[i].Replicas, n.opts.Name)
 		}

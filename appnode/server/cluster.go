@@ -8,12 +8,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file has what a node can say about the cluster without a monitor.
+// This file reports the cluster status when no monitor is available.
 
-// statusWithoutMonitor puts a status of the cluster together from the last assignment and the nodes' heartbeats.
+// statusWithoutMonitor assembles the cluster status from the latest assignment and the nodes' heartbeats.
 //
-// It asks the nodes now. The polls of [peerWatcher] can be a second old, and in a cluster with many maps they have
-// only the default map. The requests are this node's own, because a user of the page may not read heartbeats.
+// It fetches fresh heartbeats, because [peerWatcher]'s polls can be a second old and cover only the default map in a
+// cluster with many maps. It uses the node's own credentials, because a web UI user is not authorized to read
+// heartbeats.
 func (n *node) statusWithoutMonitor() wire.Cluster {
 	status := wire.Cluster{ByNode: n.opts.Name, Maps: []wire.MapStatus{}}
 	addresses, _ := n.monitors.all()
@@ -40,7 +41,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 	ends := map[protocol.MapID]protocol.Seq{}
 	for _, config := range assignment.Maps {
 		m := n.mapStatus(config, heartbeats[config.Primary.UUID])
-		// Only a monitor can remove a standby that is gone. Until then the primary commits no write.
+		// Only a monitor can remove an unresponsive standby, and until then the primary cannot commit writes.
 		m.Serving = m.Serving && !slices.ContainsFunc(config.InSync, isUnresponsive)
 		m.Failover.Reason = "failover requires a monitor, and none is reachable from " + n.opts.Name
 		status.Maps = append(status.Maps, m)
@@ -60,7 +61,7 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 	return status
 }
 
-// nodeStatus returns what a new heartbeat says about its node. ends has the last record of each map's primary.
+// nodeStatus converts a fresh heartbeat to a node status. ends holds the last seq on each map's primary.
 func nodeStatus(hb wire.Heartbeat, ends map[protocol.MapID]protocol.Seq) wire.NodeStatus {
 	v := wire.NodeStatus{
 		Program:    hb.Program,
@@ -82,7 +83,7 @@ func nodeStatus(hb wire.Heartbeat, ends map[protocol.MapID]protocol.Seq) wire.No
 	return v
 }
 
-// mapStatus returns the status of a map. primary is the heartbeat of its primary, or zero if there is none.
+// mapStatus returns a map's status. primary is its primary's heartbeat, or the zero value if unavailable.
 func (n *node) mapStatus(config protocol.MapConfig, primary wire.Heartbeat) wire.MapStatus {
 	report := primary.Map(config.Map)
 	m := wire.MapStatus{
@@ -102,9 +103,9 @@ func (n *node) mapStatus(config protocol.MapConfig, primary wire.Heartbeat) wire
 	return m
 }
 
-// primaryHeartbeat returns the heartbeat of a map's primary from the last poll, or zero if that has failed. It asks the
-// primary instead if one of the two nodes is a passive follower, because those do not poll each other. With many maps a
-// poll has only the default map, so it then also asks for any other map.
+// primaryHeartbeat returns the most recently polled heartbeat of a map's primary, or the zero value if the poll failed.
+// It queries the primary directly if either node is a passive asynchronous standby, since such pairs do not poll each
+// other. It also does so for non-default maps in a cluster with many maps, where polls cover only the default map.
 func (n *node) primaryHeartbeat(config protocol.MapConfig) wire.Heartbeat {
 	u := config.Primary.UUID
 	if u == n.dir.UUID() {

@@ -22,45 +22,45 @@ import (
 )
 
 const (
-	// quiesceTimeout bounds the wait of a seal for pending writes to be committed.
+	// quiesceTimeout bounds how long a quiesce request waits for pending writes to commit.
 	quiesceTimeout = 2 * time.Second
-	// statusTimeout bounds the wait for one monitor's status, or its view for the browser page. A monitor answers these
-	// at once.
+	// statusTimeout bounds a status or web UI request to one monitor, which should respond immediately.
 	statusTimeout = time.Second
-	// totalStatusTimeout bounds that wait for all monitors together. So a node answers from what it knows itself before
-	// the client's default timeout of 5 s ends, however many monitors are silent.
+	// totalStatusTimeout bounds the same request across all monitors, so that the node falls back to its local state
+	// within the client's default 5 s timeout, however many monitors are unresponsive.
 	totalStatusTimeout = 2 * statusTimeout
-	// noMonitorStatusTimeout replaces it while no monitor answers heartbeats. It is not zero, because a monitor that
-	// refuses them still has a status. With peerTimeout it stays below the second that a client gives to each of
-	// several addresses.
+	// noMonitorStatusTimeout replaces totalStatusTimeout while no monitor responds to heartbeats. It is non-zero
+	// because a monitor that rejects heartbeats can still serve its status. Added to peerTimeout, it stays below the
+	// one second that a client allows for each of several addresses.
 	noMonitorStatusTimeout = 400 * time.Millisecond
-	// keepAliveInterval is the longest time without data on a stream of [nodeAPI.serveLocalEvents]. Clients try
-	// another process after a second of silence.
+	// keepAliveInterval is the maximum idle time on a [nodeAPI.serveLocalEvents] stream. Clients switch to another
+	// process after one idle second.
 	keepAliveInterval = 300 * time.Millisecond
-	// sentCost is the memory with which such a stream remembers the primary of one map, in bytes.
+	// sentCost is the memory in bytes that such a stream uses to track one map's primary.
 	sentCost = 200
 )
 
-// headerThroughNode has the uuid of each node that has forwarded a request. If --monitors names a node by mistake, the
-// request can come back. Without this header it would go in circles, and take another connection in each round.
+// headerThroughNode lists the UUID of each node that has forwarded a request, for loop detection. If --monitors
+// mistakenly lists a node, a request could otherwise circulate forever, using another connection on each pass.
 const headerThroughNode = "Understudy-Through-Node"
 
-// nodeAPI has the handlers of a node's HTTP paths, except those for status and health in handlers_status.go. Package
-// endpoint has the paths that all processes share, and package access checks the caller before any handler runs.
+// nodeAPI implements a node's HTTP handlers, except for the status and health handlers in handlers_status.go. Package
+// endpoint provides the routes common to all processes, and package access authorizes the caller before any handler
+// runs.
 type nodeAPI struct{ *node }
 
-// addRoutes adds the paths to the node's port. A new path also needs an entry in pkg/transport/access.
+// addRoutes registers the routes on the node's endpoint. A new route also needs an entry in pkg/transport/access.
 func (a nodeAPI) addRoutes() {
 	r := a.endpoint.Router
 
-	// Monitors and other nodes call these paths.
+	// These routes are called by monitors and other nodes.
 	r.Post(wire.PathAssign, a.serveAssign)
 	r.Post(wire.PathNotify, a.serveNotify)
 	r.Post(wire.PathTestDisk, a.serveTestDisk)
 	r.Get(wire.PathStream, a.withReplica((*replica.Replica).ServeStream))
 	r.Get(wire.PathSnapshot, a.withReplica((*replica.Replica).ServeSnapshot))
 
-	// These are paths of the monitors. A node has them too, so that clients and the page can use any address.
+	// These are monitor routes. Nodes serve them too, so that clients and the web UI can use any address.
 	r.Get(wire.PathEvents, a.serveEvents)
 	r.Get(wire.PathMaps+"/{map}", a.serveMap)
 	r.Get(wire.PathCluster, a.forwardToMonitor)
@@ -68,7 +68,7 @@ func (a nodeAPI) addRoutes() {
 	r.Get(wire.PathBackup, a.serveInventory)
 	r.Get(wire.PathBackupOfMap+"/{name}", a.serveInventory)
 
-	// Orders have a deadline. The monitor sends the first one, and the others are forwarded to a monitor.
+	// Admin requests carry a deadline. The first is sent by the monitor, and the others are forwarded to a monitor.
 	r.AddAdminRoutes(func(r chi.Router) {
 		r.Post(wire.PathQuiesce, a.serveQuiesce)
 		r.Post("/v1/switchover", a.forwardToMonitor)
@@ -79,7 +79,7 @@ func (a nodeAPI) addRoutes() {
 	})
 }
 
-// serveAssign applies an assignment that a monitor or a primary pushes, and answers with this node's heartbeat.
+// serveAssign applies an assignment pushed by a monitor or a primary, and responds with this node's heartbeat.
 func (a nodeAPI) serveAssign(w http.ResponseWriter, r *http.Request) {
 	var assignment wire.Assignment
 	err := readMessage(w, r, &assignment)
@@ -89,14 +89,14 @@ func (a nodeAPI) serveAssign(w http.ResponseWriter, r *http.Request) {
 	a.endpoint.RespondOrFail(w, r, a.Status(), err)
 }
 
-// serveNotify makes the node send its heartbeats at once. With many maps the leading monitor asks for that instead of
-// pushing an assignment, because the answer to a heartbeat has only the changes.
+// serveNotify triggers immediate heartbeats. With many maps, the monitor leader uses it instead of pushing an
+// assignment, because heartbeat responses contain only deltas.
 func (a nodeAPI) serveNotify(w http.ResponseWriter, _ *http.Request) {
 	a.monitors.heartbeatNow()
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// withReplica returns a handler that passes a request to the replica of the map whose id is in the query.
+// withReplica returns a handler that dispatches to the replica whose map ID is given in the query.
 func (a nodeAPI) withReplica(handle func(*replica.Replica, http.ResponseWriter, *http.Request)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		param := r.URL.Query().Get("map")
@@ -114,8 +114,8 @@ func (a nodeAPI) withReplica(handle func(*replica.Replica, http.ResponseWriter, 
 	}
 }
 
-// serveQuiesce makes a primary hold back new requests for a switchover. It answers with the position up to which all
-// is committed.
+// serveQuiesce makes a primary buffer new requests for a switchover, and responds with the position up to which
+// everything is committed.
 func (a nodeAPI) serveQuiesce(w http.ResponseWriter, r *http.Request) {
 	var o wire.QuiesceRequest
 	err := readMessage(w, r, &o)
@@ -135,7 +135,7 @@ func (a nodeAPI) serveQuiesce(w http.ResponseWriter, r *http.Request) {
 	a.endpoint.RespondOrFail(w, r, response, err)
 }
 
-// checkQuiesce refuses an order in an unknown format, or from another cluster.
+// checkQuiesce rejects a request with an unknown format or from another cluster.
 func (a nodeAPI) checkQuiesce(o wire.QuiesceRequest) error {
 	if err := wire.CheckFormat(o.V); err != nil {
 		return err
@@ -147,7 +147,7 @@ func (a nodeAPI) checkQuiesce(o wire.QuiesceRequest) error {
 	return nil
 }
 
-// readMessage decodes the JSON body of a request from another process of the cluster.
+// readMessage decodes the JSON body of an intra-cluster request.
 func readMessage(w http.ResponseWriter, r *http.Request, message any) error {
 	body, err := web.ReadJSON(w, r, wire.MaxMessage)
 	if problem.CodeOf(err) == problem.Overloaded {
@@ -162,8 +162,8 @@ func readMessage(w http.ResponseWriter, r *http.Request, message any) error {
 	return nil
 }
 
-// forwardToMonitor forwards a request to one monitor after the other, until one answers. An order that a monitor may
-// have received is not sent to another one: [web.Forward] answers that its outcome is unknown.
+// forwardToMonitor forwards a request to each monitor in turn until one responds. An admin request that a monitor may
+// have received is not retried; [web.Forward] responds that its outcome is unknown.
 func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	self := string(a.dir.UUID())
 	if slices.Contains(r.Header.Values(headerThroughNode), self) {
@@ -192,12 +192,12 @@ func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	a.respondWithoutMonitor(w, r, err)
 }
 
-// isStatusRequest reports whether a request is for the cluster's status, as JSON or for the browser page.
+// isStatusRequest reports whether r requests the cluster status, either as JSON or for the web UI.
 func isStatusRequest(r *http.Request) bool {
 	return r.URL.Path == wire.PathCluster || r.URL.Path == webui.PathView
 }
 
-// forwardTo forwards a request to one monitor. After an error, nothing has been written to w.
+// forwardTo forwards a request to one monitor. If it returns an error, nothing has been written to w.
 func (a nodeAPI) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Request, address string) error {
 	client := a.client
 	if isStatusRequest(r) {
@@ -209,8 +209,8 @@ func (a nodeAPI) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.R
 	return web.Forward(client, w, r.WithContext(ctx), address, a.settings().RequestTimeout(web.ClockTimeout))
 }
 
-// respondWithoutMonitor answers a request that could not be forwarded to any monitor. Requests for the status get what
-// this node can find out itself. All others get an error.
+// respondWithoutMonitor handles a request that could not be forwarded to any monitor. Status requests get whatever this
+// node can determine itself, and all others get an error.
 func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case problem.CodeOf(err) != "":
@@ -219,22 +219,21 @@ func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, e
 		a.endpoint.Respond(w, r, http.StatusOK, a.statusWithoutMonitor())
 	case r.URL.Path == webui.PathView && a.registry.Load() != nil:
 		may := uiserver.PermissionsOf(r.Context(), a.users)
-		may.Admin = false // orders need a monitor
+		may.Admin = false // admin requests require a monitor
 		a.endpoint.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), may))
 	default:
 		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor: %v", a.opts.Name, err))
 	}
 }
 
-// serveMap answers GET /v1/maps/NAME with what this node knows of the map. It needs a monitor only for a name that it
-// does not know.
+// serveMap serves GET /v1/maps/NAME from this node's state. It contacts a monitor only if the name is unknown.
 func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 	if a.registry.Load() == nil {
 		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s has not reached a monitor since it started", a.opts.Name))
 		return
 	}
 	id, err := a.endpoint.Clients.FindMap(r.Context(), chi.URLParam(r, "map"))
-	// A user with rights for one map must not learn which others exist.
+	// A user authorized for one map must not learn which others exist.
 	if err := cmp.Or(a.users.MayRead(r.Context(), id), err); err != nil {
 		a.endpoint.Fail(w, r, err)
 		return
@@ -247,8 +246,8 @@ func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 	a.endpoint.Respond(w, r, http.StatusOK, a.mapStatus(config, a.primaryHeartbeat(config)))
 }
 
-// serveEvents answers GET /v1/events. It forwards a monitor's stream, unless no monitor answers and this node has an
-// assignment to make events from.
+// serveEvents serves GET /v1/events. It proxies a monitor's stream, unless no monitor is responsive and this node can
+// generate events from its own assignment.
 func (a nodeAPI) serveEvents(w http.ResponseWriter, r *http.Request) {
 	if a.registry.Load() == nil || a.responsiveMonitors.Load() > 0 {
 		a.forwardToMonitor(w, r)
@@ -257,8 +256,8 @@ func (a nodeAPI) serveEvents(w http.ResponseWriter, r *http.Request) {
 	a.serveLocalEvents(w, r)
 }
 
-// serveLocalEvents streams the primaries as this node knows them. So while all monitors are down, a client can still
-// find a primary through the address of any node. The stream ends when a monitor answers again.
+// serveLocalEvents streams the primaries known to this node, so that clients can find a primary through any node while
+// all monitors are down. The stream ends when a monitor responds again.
 func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", web.EventsType)
 	w.Header().Set("Cache-Control", "no-store")
@@ -266,13 +265,13 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	out := web.ResponseBodyWriter(w, -1)
 	sent := map[protocol.MapID]wire.PrimaryEvent{}
 	for first := true; first || a.responsiveMonitors.Load() == 0; first = false {
-		changed := a.routeChanged.Next() // before the state is read, so that no change is missed
+		changed := a.routeChanged.Next() // subscribe before reading the state, so that no change is missed
 		events := a.appendPrimaries(r.Context(), web.AppendComment(nil, "no monitor is reachable from "+a.opts.Name), sent)
 		if web.ChargeOf(r.Context()).Hold(r.Context(), int64(cap(events)+sentCost*len(sent))) != nil {
-			return // The client connects again.
+			return // The client will reconnect.
 		}
 		if _, err := out.Write(events); err != nil || http.NewResponseController(w).Flush() != nil {
-			return // the client is gone
+			return // the client disconnected
 		}
 		select {
 		case <-r.Context().Done():
@@ -285,8 +284,8 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// appendPrimaries appends an event for each map whose primary differs from the one in sent, and updates sent. It
-// leaves out the maps that the user of ctx may not read.
+// appendPrimaries appends an event for each map whose primary differs from the one in sent, and updates sent. It omits
+// maps that the user in ctx is not authorized to read.
 func (a nodeAPI) appendPrimaries(ctx context.Context, dst []byte, sent map[protocol.MapID]wire.PrimaryEvent) []byte {
 	all := slices.Clone(a.registry.Load().Maps)
 	protocol.SortMaps(all, func(m protocol.MapConfig) string { return m.Name })

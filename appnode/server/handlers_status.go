@@ -23,28 +23,26 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// statusSource is what the status paths need from a node. Tests replace it with a fake. Its methods may be called
-// concurrently.
+// statusSource is the node interface used by the status handlers, which tests replace with a fake. Implementations must
+// be safe for concurrent use.
 type statusSource interface {
-	// Status returns the node's present heartbeat. It never waits for the disk or the network.
+	// Status returns the node's current heartbeat. It never blocks on disk or network I/O.
 	Status() wire.Heartbeat
-	// Peers returns what the node sees of the other nodes.
+	// Peers returns the state of the other nodes, as observed by this one.
 	Peers() []wire.Peer
-	// PrimaryAddress returns the host:port of the default map's primary. It returns "" if that is this node, or is
-	// not known.
+	// PrimaryAddress returns the host:port of the default map's primary, or "" if that is this node or is unknown.
 	PrimaryAddress() string
-	// Rejection returns why the monitors refuse this node, or the zero value.
+	// Rejection returns why the monitors reject this node, or the zero value.
 	Rejection() problem.Error
-	// Copy returns this node's copy of a map for reading. Without a copy, each read fails.
+	// Copy returns a service for reading the local replica of a map. If there is no replica, every read fails.
 	Copy(id protocol.MapID) kv.Service
-	// Alive returns an error if a replica of the node hangs.
+	// Alive returns an error if any of the node's replicas is stuck.
 	Alive() error
-	// Kill ends the process at once, as a crash would.
+	// Kill terminates the process immediately, simulating a crash.
 	Kill()
 }
 
-// statusAPI has the handlers of the paths on which a node reports about itself: to operators, monitors, load
-// balancers and supervisors.
+// statusAPI implements the status and health handlers used by operators, monitors, load balancers and supervisors.
 type statusAPI struct {
 	*endpoint.Router
 	users  *access.Users
@@ -52,7 +50,7 @@ type statusAPI struct {
 	checks healthChecks
 }
 
-// addStatusRoutes adds the paths of [statusAPI] to a router. users decides which callers may read the status at "/".
+// addStatusRoutes registers the [statusAPI] routes on r. users authorizes access to the status at "/".
 func addStatusRoutes(r *endpoint.Router, users *access.Users, n statusSource) {
 	a := &statusAPI{Router: r, users: users, node: n}
 	r.NotFoundHint = fmt.Sprintf(", because %s is a node: use a monitor for admin requests, history and explanations. "+
@@ -72,14 +70,14 @@ func addStatusRoutes(r *endpoint.Router, users *access.Users, n statusSource) {
 	r.AddAdminRoutes(func(m chi.Router) { m.Post("/v1/kill", a.serveKill) })
 }
 
-// statusResponse is the answer of GET /status.
+// statusResponse is the response to GET /status.
 type statusResponse struct {
 	wire.Heartbeat
 	PrimaryAddress string      `json:"primary_address"`
 	Peers          []wire.Peer `json:"peers"`
 }
 
-// serveStatus answers GET /status. The JSON is indented, because people read it.
+// serveStatus serves GET /status, indented for human readers.
 func (a *statusAPI) serveStatus(w http.ResponseWriter, r *http.Request) {
 	hb := a.node.Status()
 	protocol.SortMaps(hb.Maps, func(m protocol.MapReport) string { return m.Name })
@@ -91,7 +89,7 @@ func (a *statusAPI) serveStatus(w http.ResponseWriter, r *http.Request) {
 	web.WriteJSON(w, http.StatusOK, append(text, '\n'))
 }
 
-// serveHeartbeat answers the probe of a monitor, or the poll of another node.
+// serveHeartbeat responds to a monitor's probe or a peer's poll.
 func (a *statusAPI) serveHeartbeat(w http.ResponseWriter, r *http.Request) {
 	hb := a.node.Status()
 	switch only := r.URL.Query().Get("only"); only {
@@ -106,7 +104,7 @@ func (a *statusAPI) serveHeartbeat(w http.ResponseWriter, r *http.Request) {
 	a.Respond(w, r, http.StatusOK, hb)
 }
 
-// serveKill ends the process as a crash would. It flushes its answer first, because nothing is sent afterwards.
+// serveKill terminates the process to simulate a crash, after flushing the response.
 func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
 	if err := a.MayKill(); err != nil {
 		a.Fail(w, r, err)
@@ -120,25 +118,25 @@ func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
 	a.node.Kill()
 }
 
-// roleCheckResponse is the answer of [statusAPI.roleCheck].
+// roleCheckResponse is the response body of [statusAPI.roleCheck].
 type roleCheckResponse struct {
 	Name     string            `json:"name"`
 	Map      string            `json:"map"`
-	State    protocol.State    `json:"state,omitempty"` // of the copy; empty if there is none
+	State    protocol.State    `json:"state,omitempty"` // replica state; empty if there is no replica
 	Role     protocol.Role     `json:"role"`
 	Serving  bool              `json:"serving"`
 	Position protocol.Position `json:"position"`
-	Reason   string            `json:"reason,omitempty"` // why reads fail, or why the monitors refuse this node
+	Reason   string            `json:"reason,omitempty"` // why reads fail, or why the monitors reject this node
 }
 
-// roleCheck returns the handler of a check such as /primary. These checks follow Patroni's convention: a load
-// balancer sends requests to the node if the status is 200.
+// roleCheck returns the handler for a check such as /primary. Following Patroni's convention, a load balancer routes
+// requests to the node if the status is 200.
 //
-// The status is 200 if hasRole accepts the copy of the map in the query, and that copy answers a linearizable read.
-// Otherwise it is 503. The role alone is not enough, because a node that is cut off keeps it.
+// The status is 200 if the replica of the map in the query satisfies hasRole and serves a linearizable read, and 503
+// otherwise. The role alone is insufficient, because a partitioned node retains it.
 //
-// The status shows that a map exists. So only the default map can be checked without a login, and for a user without
-// the right, another map looks like one that does not exist.
+// Because the status reveals that a map exists, only the default map can be checked without authentication, and other
+// maps appear nonexistent to unauthorized users.
 func (a *statusAPI) roleCheck(hasRole func(protocol.MapReport) bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		name := cmp.Or(r.URL.Query().Get("map"), protocol.DefaultMapName)
@@ -175,7 +173,7 @@ func (a *statusAPI) roleCheck(hasRole func(protocol.MapReport) bool) http.Handle
 	}
 }
 
-// rejection returns a sentence that says why the monitors refuse this node, or "".
+// rejection describes why the monitors reject this node, or returns "".
 func (a *statusAPI) rejection() string {
 	if reason := a.node.Rejection().Detail; reason != "" {
 		return "the monitors reject this node: " + reason
@@ -183,7 +181,7 @@ func (a *statusAPI) rejection() string {
 	return ""
 }
 
-// reportOf returns the report of the named map in a heartbeat. Without a copy, the report has no role.
+// reportOf returns the named map's report in hb. If there is no replica, the report has no role.
 func reportOf(hb wire.Heartbeat, name string) protocol.MapReport {
 	for _, m := range hb.Maps {
 		if m.Name == name {
@@ -195,22 +193,22 @@ func reportOf(hb wire.Heartbeat, name string) protocol.MapReport {
 
 func isPrimary(m protocol.MapReport) bool { return m.Role == protocol.RolePrimary && m.Serving }
 
-// isStandby reports whether a copy is a standby in sync. A standby that is catching up has another state.
+// isStandby reports whether a replica is an in-sync standby, as opposed to one that is catching up.
 func isStandby(m protocol.MapReport) bool {
 	return m.Role == protocol.RoleStandby && m.State == protocol.StateStandby
 }
 
 func isServing(m protocol.MapReport) bool { return isPrimary(m) || isStandby(m) }
 
-// healthChecks holds an [endpoint.Health] for each copy that a load balancer has asked about. All requests for one
-// copy share it, so that at most one read is under way for them.
+// healthChecks holds an [endpoint.Health] for each replica that a load balancer has checked. All requests for a replica
+// share it, so at most one read is in flight per replica.
 type healthChecks struct {
 	mu   sync.Mutex // guards byID
 	byID map[protocol.MapID]*endpoint.Health
 }
 
-// of returns the check of a copy, and creates it if necessary. Then it also drops the checks of the maps that are
-// not in all, which bounds their number.
+// of returns the check for a map, creating it if necessary. Creating one also evicts the checks of maps not listed in
+// all, which bounds their number.
 func (h *healthChecks) of(n statusSource, id protocol.MapID, all []protocol.MapReport) *endpoint.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -226,17 +224,17 @@ func (h *healthChecks) of(n statusSource, id protocol.MapID, all []protocol.MapR
 	return h.byID[id]
 }
 
-// readiness is the answer of GET /readyz.
+// readiness is the response to GET /readyz.
 type readiness struct {
 	Name   string         `json:"name"`
 	State  protocol.State `json:"state"`
-	Reason string         `json:"reason,omitempty"` // why the node is not ready, or why the monitors refuse it
+	Reason string         `json:"reason,omitempty"` // why the node is not ready, or why the monitors reject it
 	// Rejection is the error code with which the monitors reject the node, if they do.
 	Rejection problem.Code `json:"rejection,omitempty"`
 }
 
-// serveReadyz answers 200 if no map waits for this node, so that a rolling restart can go on with the next node. A
-// node that the monitors refuse is still ready while a map uses it.
+// serveReadyz responds with 200 if no map is waiting for this node, so that a rolling restart can proceed to the next
+// node. A node rejected by the monitors remains ready while a map uses it.
 func (a *statusAPI) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	hb := a.node.Status()
 	rejection, unready := a.rejection(), checkReady(hb)
@@ -264,7 +262,7 @@ func checkReady(hb wire.Heartbeat) error {
 	return nil
 }
 
-// serveLivez answers 200 unless a replica hangs. A supervisor restarts the process otherwise.
+// serveLivez responds with 200 unless a replica is stuck, in which case a supervisor restarts the process.
 func (a *statusAPI) serveLivez(w http.ResponseWriter, r *http.Request) {
 	status, response := http.StatusOK, map[string]string{"name": a.Process.Name}
 	if err := a.node.Alive(); err != nil {

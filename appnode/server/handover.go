@@ -9,39 +9,39 @@ import (
 	"understudy.example/pkg/daemon"
 )
 
-// A node that is asked to stop first hands over its roles. If it simply exited, no acknowledged write would be lost,
-// but clients would wait: for a failover where it is the primary, and for its removal from the in-sync set where it
+// On graceful shutdown, a node first hands off its roles. Exiting immediately would lose no acknowledged writes, but
+// clients would have to wait for a failover where it is the primary, and for its removal from the in-sync set where it
 // is a standby.
 //
-// The node cannot move a role itself, because only the registry changes configurations. It sets node.stopping,
-// which its heartbeats report. The monitor then switches its primaries over to standbys, and has the node removed
-// from the in-sync sets. The node waits until the configurations of its replicas show that. All that needs the
-// heartbeats, the replicas and the port. So the node's goroutines do not run on the context that was given to
-// [Run]. Only the goroutine [node.stopAfterHandOver] watches that context, and it takes these steps:
+// The node cannot transfer a role itself, because only the registry changes configurations. It sets node.stopping,
+// which is reported in its heartbeats. The monitor then switches its primaries over to standbys and has it removed from
+// the in-sync sets, and the node waits until its replicas' configurations reflect this. Because the heartbeats,
+// replicas and endpoint must keep running throughout, the node's goroutines do not use the context passed to [Run].
+// Only [node.stopAfterHandOver] watches that context, and it then:
 //
-//  1. It reports the stop, and waits briefly until the monitors have received that.
-//  2. It waits until the node may exit ([node.mayExit]), for at most [Options.HandOff].
-//  3. It releases the virtual address, whose open requests still need the rest of the node.
-//  4. It stops all other goroutines.
+//  1. Announces the shutdown, and waits briefly for the monitors to acknowledge it.
+//  2. Waits up to [Options.HandOff] until the node may exit ([node.mayExit]).
+//  3. Releases the VIP, whose in-flight requests still depend on the rest of the node.
+//  4. Stops all other goroutines.
 //
-// The hand-over only saves waiting, and the protocol is safe without it. So each wait is bounded, and the node
-// gives up at once if no monitor answers. The goroutine holds no lock while it waits. It polls, because its
-// conditions depend on the heartbeat loops, the peers and every replica, and a node stops only once.
+// The handoff only reduces client latency and is not needed for safety, so every wait is bounded, and the node gives up
+// immediately if no monitor responds. The goroutine holds no lock while waiting. It polls, because its conditions span
+// the heartbeat loops, the peers and every replica, and a node stops only once.
 //
 // See "Switchover" and "Removing standby B" in pkg/protocol/DESIGN.md.
 
 const (
 	// handOverPollInterval is how often a stopping node checks whether it may exit.
 	handOverPollInterval = 2 * time.Millisecond
-	// announceTimeout bounds the wait until the monitors know that this node stops. That can take two round trips,
-	// because an earlier heartbeat may be under way.
+	// announceTimeout bounds the wait for the monitors to acknowledge the shutdown. That can take two round trips,
+	// because an earlier heartbeat may be in flight.
 	announceTimeout = 100 * time.Millisecond
-	// asyncStandbyAnnounceTimeout is the same for a follower, which may be far away.
+	// asyncStandbyAnnounceTimeout replaces announceTimeout on an asynchronous standby, which may be remote.
 	asyncStandbyAnnounceTimeout = time.Second
 )
 
-// stopAfterHandOver returns the goroutine that hands over this node's roles when ctx ends, and then stops the
-// group. If the group ends first because of an error, there is no hand-over.
+// stopAfterHandOver returns a function that waits until ctx is done, hands off this node's roles, and then stops g. If
+// g fails first, there is no handoff.
 func (n *node) stopAfterHandOver(ctx context.Context, g *daemon.Group) func(context.Context) error {
 	return func(groupCtx context.Context) error {
 		select {
@@ -55,8 +55,8 @@ func (n *node) stopAfterHandOver(ctx context.Context, g *daemon.Group) func(cont
 	}
 }
 
-// handOverRoles reports to the monitors that this node is stopping, and waits until it may exit. It gives up after
-// [Options.HandOff], or when no monitor answers.
+// handOverRoles notifies the monitors that this node is stopping and waits until it may exit. It gives up after
+// [Options.HandOff], or if no monitor responds.
 func (n *node) handOverRoles(ctx context.Context) {
 	start := time.Now()
 	if n.opts.HandOff == 0 {
@@ -69,7 +69,7 @@ func (n *node) handOverRoles(ctx context.Context) {
 	if n.opts.Async {
 		timeout = asyncStandbyAnnounceTimeout
 	}
-	// Even a node without roles waits here. A monitor that does not know of the stop would warn of a crash.
+	// Wait even if the node has no roles, or a monitor would report the shutdown as a crash.
 	for n.notifiedMonitors.Load() < n.responsiveMonitors.Load() && time.Since(start) < timeout && ctx.Err() == nil {
 		time.Sleep(handOverPollInterval)
 	}
@@ -100,11 +100,11 @@ func (n *node) handOverRoles(ctx context.Context) {
 	n.log.Info().Dur("took_ms", time.Since(start)).Msg("handoff complete")
 }
 
-// mayExit reports whether this node, which began to stop at a certain time, can exit without making clients wait.
+// mayExit reports whether this node, whose shutdown began at start, can exit without stalling clients.
 //
-// It must have left every in-sync set that has other replicas. It also stays while it is the only replica in sync
-// of a map, and another member was up recently: that member is probably restarting, and can take over soon. So two
-// nodes that are restarted at the same moment stop one after the other.
+// The node must have left every in-sync set that has other replicas. It also waits while it is a map's only in-sync
+// replica and another member was up recently, because that member is probably restarting and can take over soon. As a
+// result, two nodes restarted simultaneously stop one after the other.
 func (n *node) mayExit(start time.Time) bool {
 	awaitsMember := func(r *replica.Replica) bool {
 		config := r.MapConfig()
@@ -114,8 +114,8 @@ func (n *node) mayExit(start time.Time) bool {
 	return n.replicas.MayExit() && !slices.ContainsFunc(n.replicas.Replicas(), awaitsMember)
 }
 
-// hasInSyncPeer reports whether a map has both this node and another one in sync. If not, as for the last node of a
-// cluster that is shut down, a failed hand-over is no reason for a warning.
+// hasInSyncPeer reports whether any map has both this node and another node in sync. If not, as for the last node of a
+// cluster being shut down, a failed handoff does not warrant a warning.
 func (n *node) hasInSyncPeer() bool {
 	return slices.ContainsFunc(n.replicas.Replicas(), func(r *replica.Replica) bool {
 		inSync := r.MapConfig().InSync

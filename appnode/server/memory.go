@@ -13,15 +13,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// FromMemory is the value of an option that follows the node's memory. See [quota.Budgets].
+// FromMemory is a sentinel option value that derives the limit from the node's memory. See [quota.Budgets].
 const FromMemory int64 = math.MinInt64
 
-// memoryLimits returns the node's limits: those that the options set, and the shares of its memory for the others.
+// memoryLimits returns the node's limits, using its memory budgets for those not set explicitly.
 func (o Options) memoryLimits() wire.MemoryLimits {
 	budgets := quota.BudgetsOf(o.UsableMemory())
 	limits := wire.MemoryLimits{
 		Total:   o.UsableMemory(),
-		Maps:    max(budgets.Maps, o.MaxBytes), // A default must not refuse what a flag allows.
+		Maps:    max(budgets.Maps, o.MaxBytes), // A default must not reject what a flag allows.
 		History: budgets.History,
 		Buffers: budgets.Buffers,
 	}
@@ -34,7 +34,7 @@ func (o Options) memoryLimits() wire.MemoryLimits {
 	return limits
 }
 
-// loadMemoryLimits logs this node's limits, and gives the replicas those of the other nodes that the last run has stored.
+// loadMemoryLimits logs this node's limits, and passes the peer limits persisted by the previous run to the replicas.
 func (n *node) loadMemoryLimits() map[protocol.UUID]wire.MemoryLimits {
 	own, allMaps := n.siblings.Memory(), "no limit"
 	if own.Maps > 0 {
@@ -51,8 +51,8 @@ func (n *node) loadMemoryLimits() map[protocol.UUID]wire.MemoryLimits {
 	return stored
 }
 
-// trackMemoryLimits passes the limits in the other nodes' heartbeats to the replicas, and stores them, until ctx ends.
-// So a node that becomes a primary, or starts again, also respects a small member that is down.
+// trackMemoryLimits passes the limits from peer heartbeats to the replicas and persists them, until ctx is done. This
+// lets a newly promoted or restarted node respect the limits of a smaller member that is down.
 func (n *node) trackMemoryLimits(ctx context.Context, stored map[protocol.UUID]wire.MemoryLimits) error {
 	var failures daemon.FaultLog
 	for {
@@ -72,7 +72,7 @@ func (n *node) trackMemoryLimits(ctx context.Context, stored map[protocol.UUID]w
 		}
 		limits := n.siblings.RetainLimits(func(u protocol.UUID) bool {
 			_, registered := incarnations[u]
-			return registered || len(incarnations) == 0 // Before the first assignment, no node is known to be gone.
+			return registered || len(incarnations) == 0 // Before the first assignment, no node is known to be removed.
 		})
 		if maps.Equal(limits, stored) {
 			continue

@@ -9,11 +9,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// journalBytesMetric is the only counter among the metrics of the status. All others are gauges.
+// journalBytesMetric is the only counter among the status metrics; the rest are gauges.
 const journalBytesMetric = "journal_written_bytes_total"
 
-// statusMetrics lists the gauges of a node's status, without the prefix "understudy_". Those of a replica have the
-// label map. Those about another node have a label with its name.
+// statusMetrics lists the node's status gauges, without the "understudy_" prefix. Per-replica metrics have a map label,
+// and metrics about another node are labeled with its name.
 var statusMetrics = []struct {
 	name, help string
 	labels     []string
@@ -73,11 +73,11 @@ var statusMetrics = []struct {
 	},
 }
 
-// statusCollector reads the metrics from the node's status at each scrape. Ordinary gauges would keep their series
-// after a node was removed or a map was dropped.
+// statusCollector derives metrics from the node's status on each scrape. Ordinary gauges would leave stale series
+// behind when a node is removed or a map is deleted.
 type statusCollector struct {
 	n    *node
-	desc map[string]*prometheus.Desc // by the name without its prefix
+	desc map[string]*prometheus.Desc // keyed by unprefixed name
 }
 
 func newStatusCollector(n *node) *statusCollector {
@@ -114,7 +114,7 @@ func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// scrape sends the metrics of one call of Collect.
+// scrape emits the metrics for one call to Collect.
 type scrape struct {
 	*statusCollector
 	out chan<- prometheus.Metric
@@ -124,7 +124,7 @@ func (s scrape) gauge(name string, v float64, labels ...string) {
 	s.out <- prometheus.MustNewConstMetric(s.desc[name], prometheus.GaugeValue, v, labels...)
 }
 
-// addNode sends the metrics of the whole node.
+// addNode emits the node-wide metrics.
 func (s scrape) addNode(hb wire.Heartbeat) {
 	for _, state := range protocol.States() {
 		s.gauge("node_state", boolValue(hb.State == state), string(state))
@@ -146,7 +146,7 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 	}
 }
 
-// addReplica sends the metrics of the replica of the named map.
+// addReplica emits the metrics of the named map's replica.
 func (s scrape) addReplica(name string, role protocol.Role, m replica.Stats) {
 	switch role {
 	case protocol.RolePrimary:

@@ -11,38 +11,37 @@ import (
 )
 
 const (
-	// maxResponseAge is how long after its last answer a monitor is preferred to silent ones.
+	// maxResponseAge is how long after its last response a monitor is preferred over unresponsive ones.
 	maxResponseAge = 300 * time.Millisecond
-	// electionTimeout is longer than an election of the monitors takes.
+	// electionTimeout is an upper bound on the duration of a monitor election.
 	electionTimeout = time.Second
 )
 
-// monitorList holds the monitors' addresses, and how each monitor has answered. Its methods may be called
-// concurrently.
+// monitorList tracks the monitors' addresses and their latest responses. It is safe for concurrent use.
 //
-// There are two sources of addresses. Those that the registry lists always get heartbeats. Other addresses of the
-// flag --monitors get heartbeats only while no leader answers at a listed one. That is so at the first start, and
-// when the monitors have moved while this node was away.
+// Addresses come from two sources. Those listed in the registry always receive heartbeats. Additional seed addresses
+// from --monitors receive them only while no leader responds at a listed address, as on first start or when the
+// monitors have moved while this node was down.
 type monitorList struct {
 	fromFlag []string
-	// changed wakes [node.sendHeartbeats], because the registry has other monitors, users or level.
+	// changed wakes [node.sendHeartbeats] when the registry's monitors, users or feature level change.
 	changed wake.Notifier
 
 	mu        sync.Mutex                 // guards the fields below
-	interval  time.Duration              // between two heartbeats
-	listed    []string                   // the registry's addresses; replaced, never modified
-	responses map[string]monitorResponse // the last answer from each address
-	notifiers map[string]wake.Notifier   // wake the heartbeat loop of each address
+	interval  time.Duration              // heartbeat interval
+	listed    []string                   // addresses from the registry; copy-on-write
+	responses map[string]monitorResponse // last response from each address
+	notifiers map[string]wake.Notifier   // wake each address's heartbeat loop
 }
 
-// monitorResponse says when a monitor answered a heartbeat, and whether it was the leader.
+// monitorResponse records when a monitor responded to a heartbeat, and whether it was the leader.
 type monitorResponse struct {
 	at    time.Time
 	leads bool
 }
 
-// newMonitorList returns a list with the addresses of the flag --monitors, and those that the registry listed at the
-// last run.
+// newMonitorList returns a list of the addresses from --monitors and those that the registry listed in the previous
+// run.
 func newMonitorList(fromFlag, listed []string) *monitorList {
 	return &monitorList{
 		fromFlag:  fromFlag,
@@ -53,8 +52,8 @@ func newMonitorList(fromFlag, listed []string) *monitorList {
 	}
 }
 
-// setListed stores the registry's addresses and its heartbeat interval. It ignores an empty list, which only an old
-// state of the registry can have.
+// setListed stores the registry's addresses and heartbeat interval. It ignores an empty address list, which occurs only
+// in old registry states.
 func (m *monitorList) setListed(addresses []string, interval time.Duration) {
 	next := slices.Compact(slices.Sorted(slices.Values(addresses)))
 	next = next[:min(len(next), wire.MaxMonitors)]
@@ -68,8 +67,8 @@ func (m *monitorList) setListed(addresses []string, interval time.Duration) {
 	m.changed.Notify()
 }
 
-// all returns the registry's addresses followed by the other ones of --monitors, and also the registry's alone. The
-// caller may modify only the first slice.
+// all returns the registry's addresses followed by the remaining --monitors addresses, and separately the registry's
+// alone. The caller must not modify listed.
 func (m *monitorList) all() (all, listed []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -82,7 +81,7 @@ func (m *monitorList) all() (all, listed []string) {
 	return all, m.listed
 }
 
-// isUsed reports whether an address should get heartbeats now.
+// isUsed reports whether address should currently receive heartbeats.
 func (m *monitorList) isUsed(address string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -93,21 +92,21 @@ func (m *monitorList) isUsed(address string) bool {
 	return slices.Contains(m.listed, address) || !slices.ContainsFunc(m.listed, leadsNow)
 }
 
-// countUsed returns the number of addresses that get heartbeats now.
+// countUsed returns the number of addresses that currently receive heartbeats.
 func (m *monitorList) countUsed() int {
 	all, _ := m.all()
 	return len(slices.DeleteFunc(all, func(a string) bool { return !m.isUsed(a) }))
 }
 
-// recordResponse notes that a monitor has just answered a heartbeat, and whether it leads.
+// recordResponse records that a monitor has just responded to a heartbeat, and whether it is the leader.
 func (m *monitorList) recordResponse(address string, leads bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.responses[address] = monitorResponse{time.Now(), leads}
 }
 
-// byPreference returns all addresses in the order in which a request should try them: the leader, then the other
-// monitors that answer, then the silent ones.
+// byPreference returns all addresses in the order that a request should try them: the leader, other responsive
+// monitors, and then unresponsive ones.
 func (m *monitorList) byPreference() []string {
 	all, _ := m.all()
 	m.mu.Lock()
@@ -125,7 +124,7 @@ func (m *monitorList) byPreference() []string {
 	return all
 }
 
-// register returns the channel on which [monitorList.heartbeatNow] wakes the heartbeat loop of an address.
+// register returns the channel on which [monitorList.heartbeatNow] wakes the heartbeat loop for address.
 func (m *monitorList) register(address string) <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -134,7 +133,7 @@ func (m *monitorList) register(address string) <-chan struct{} {
 	return notifier
 }
 
-// unregister drops the state of an address whose heartbeat loop has ended.
+// unregister discards the state of an address whose heartbeat loop has exited.
 func (m *monitorList) unregister(address string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -142,8 +141,8 @@ func (m *monitorList) unregister(address string) {
 	delete(m.responses, address)
 }
 
-// heartbeatNow wakes all heartbeat loops. They may send the cached heartbeat, so call [node.heartbeatNow] instead
-// after a change of the node's state.
+// heartbeatNow wakes all heartbeat loops. They may send the cached heartbeat, so use [node.heartbeatNow] instead if the
+// node's state has changed.
 func (m *monitorList) heartbeatNow() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

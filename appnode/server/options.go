@@ -15,53 +15,51 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// Options are the settings of a node. Begin with [DefaultOptions]. docs/settings.md describes their flags.
+// Options configures a node. Start from [DefaultOptions]. docs/settings.md describes the corresponding flags.
 type Options struct {
 	daemon.Options
-	// Monitors has the host:port of at least one monitor. The node learns the others from the registry.
+	// Monitors lists the host:port of at least one monitor. The node discovers the others from the registry.
 	Monitors []string
-	// Profile is the profile of the default map as JSON, or nil. It is used only if that map is created here.
+	// Profile is the default map's profile as JSON, or nil. It is used only if that map is created on this node.
 	Profile []byte
-	// Priority orders the candidates for a promotion, from 0 (never promoted) to 100. A follower ignores it.
+	// Priority ranks promotion candidates, from 0 (never promoted) to 100. Asynchronous standbys ignore it.
 	Priority int
-	// Async makes this node keep a copy of all maps that no write waits for.
+	// Async makes this node an asynchronous standby, which replicates all maps without delaying writes.
 	Async bool
-	// Fsync syncs every write to the disk before it counts as durable. Without it, a power failure may lose
-	// acknowledged writes.
+	// Fsync syncs every write before it is considered durable. Without it, a power loss may lose acknowledged writes.
 	Fsync bool
 	// MaxBytes limits the memory of each map. 0 means no limit.
 	MaxBytes int64
-	// AllMapsBytes limits the memory of all maps together. 0 means no limit. It may be [FromMemory].
+	// AllMapsBytes limits the total memory of all maps. 0 means no limit. It may be [FromMemory].
 	AllMapsBytes int64
-	// HistoryBytes limits the memory for the earlier states of all maps together. It may be [FromMemory].
+	// HistoryBytes limits the total memory of all maps' revision history. It may be [FromMemory].
 	HistoryBytes int64
-	// SnapshotBytes is how much a map's journal grows between two snapshots. It is at least 64 KiB.
+	// SnapshotBytes is how much a map's journal grows between snapshots. The minimum is 64 KiB.
 	SnapshotBytes int64
-	// SegmentBytes is the size of one file of a journal. 0 means 16 MiB.
+	// SegmentBytes is the journal segment size. 0 means 16 MiB.
 	SegmentBytes int64
-	// ScrubInterval is the time between two verifications of the data directory. 0 disables them.
+	// ScrubInterval is the interval between scrubs of the data directory. 0 disables scrubbing.
 	ScrubInterval time.Duration
-	// HandOff bounds how long a stopping node hands over its roles. It is at most a minute. With 0 the node stops
-	// without a hand-over.
+	// HandOff bounds the time that a stopping node spends handing off its roles. The maximum is one minute, and 0
+	// disables the handoff.
 	HandOff time.Duration
-	// VIP is an address that the primary of the default map has, as "IP" or "IP@INTERFACE". It may be
-	// empty.
+	// VIP is an optional virtual IP for the default map's primary, as "IP" or "IP@INTERFACE".
 	VIP string
 
-	// Tests replace the fields below.
+	// Tests override the fields below.
 	Files    Files
 	Protocol replication.Limits
-	Kill     func()  // ends the process at once, as a crash would
-	Machine  Machine // nil means the kernel of this machine
+	Kill     func()  // terminates the process immediately, simulating a crash
+	Machine  Machine // nil means the local kernel
 }
 
 // Files is the file system of the data directory.
 type Files = disk.FS
 
-// Machine sets and removes the virtual address on the node's machine.
+// Machine adds and removes the virtual IP on the node's machine.
 type Machine = vip.Machine
 
-// DefaultOptions returns the options for which the documented guarantees hold.
+// DefaultOptions returns the options under which the documented guarantees hold.
 func DefaultOptions() Options {
 	o := Options{
 		Options:       daemon.DefaultOptions(),
@@ -81,7 +79,7 @@ func DefaultOptions() Options {
 	return o
 }
 
-// Validate checks every option, and the relations between them. Its errors are meant for the operator.
+// Validate checks each option and the relationships between them. Its errors are intended for operators.
 func (o Options) Validate() error {
 	switch {
 	case o.Name == "":
@@ -119,8 +117,8 @@ func (o Options) Validate() error {
 	return o.checkVIP()
 }
 
-// checkVIP returns an error for a virtual address that cannot be right on any machine. Package vip checks
-// later whether it fits this one.
+// checkVIP rejects a virtual IP that would be invalid on any machine. Package vip checks it against the local machine
+// later.
 func (o Options) checkVIP() error {
 	if o.VIP == "" {
 		return nil

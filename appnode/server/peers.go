@@ -20,40 +20,39 @@ import (
 )
 
 const (
-	// peerInterval is the time between two polls of the other nodes.
+	// peerInterval is the interval between polls of the other nodes.
 	peerInterval = time.Second
-	// peerTimeout bounds the request for a node's heartbeat. A node that takes longer counts as down.
+	// peerTimeout bounds a request for a peer's heartbeat. A slower peer is considered down.
 	peerTimeout = 500 * time.Millisecond
 	// peerReconnectTimeout replaces peerTimeout after a failed poll. It must be shorter than peerInterval, or an
 	// unresponsive node would make every other round be skipped.
 	peerReconnectTimeout = peerInterval - 10*time.Millisecond
-	// fetchAllInterval is the shortest pause between two rounds of [peerWatcher.recentHeartbeats].
+	// fetchAllInterval is the minimum interval between rounds of [peerWatcher.recentHeartbeats].
 	fetchAllInterval = 100 * time.Millisecond
-	// streamLivenessTimeout is how long a primary counts as up after the last message of its replication stream. A
+	// streamLivenessTimeout is how long a primary is considered up after the last message on its replication stream. A
 	// primary sends a message at least every 100 ms.
 	streamLivenessTimeout = 300 * time.Millisecond
-	// maxDialTargets is how many other nodes this one checks on new connections.
+	// maxDialTargets is the number of peers that this node probes over new connections.
 	maxDialTargets = 3
 )
 
-// peerWatcher keeps track of which other nodes this node can reach.
+// peerWatcher tracks which peers are reachable from this node.
 //
-// A monitor alone cannot tell a dead node from a broken link between itself and that node. So each node reports
-// what it sees of the others in its heartbeats. The node also uses the results itself: for its status, for the
-// hand-over, and for the virtual address. It never changes a role because of them. There are three sources:
+// A monitor alone cannot distinguish a dead node from a broken link to it, so each node reports its peers' reachability
+// in its heartbeats. The node also uses the results for its status, the shutdown handoff and the VIP, but never changes
+// a role because of them. There are three sources:
 //
-//   - Once a second it fetches the heartbeat of every other node, on connections that stay open.
-//   - A message on a replication stream shows that the primary is up. That is more recent than a poll.
-//   - Once a second it asks a few nodes on new connections. Open connections can go on working while a firewall or
-//     a full table refuses new ones, so polls do not show that clients are locked out. Each node has the same few
-//     targets in each round, because failures count only in a row, and new connections are expensive.
+//   - Once a second, it polls every peer's heartbeat over persistent connections.
+//   - A message on a replication stream shows that the primary is up, and is more recent than a poll.
+//   - Once a second, it probes a few peers over new connections. Established connections can keep working while a
+//     firewall or a full table blocks new ones, so polls do not reveal that clients are locked out. The targets are few
+//     and fixed, because new connections are expensive and only consecutive failures count.
 //
-// Between a passive follower and another node, only the stream is used: see peers_async.go.
+// Between a passive asynchronous standby and other nodes, only the stream is used; see peers_async.go.
 //
-// The goroutine [peerWatcher.Run] makes all requests of a round at the same time, so that a dead node does not
-// delay the others, and waits for them before the next round. The mutex guards the results, and is never held
-// during a request or a call of a replica. So the heartbeats, which read the results, never wait for a peer. All
-// other methods may be called concurrently.
+// [peerWatcher.Run] issues each round's requests concurrently, so that a dead node does not delay the others, and waits
+// for them before the next round. The mutex guards the results and is never held during a request or a call into a
+// replica, so heartbeats, which read the results, never block on a peer. All other methods are safe for concurrent use.
 //
 // See "A primary that is up, and of no use" in pkg/protocol/DESIGN.md.
 type peerWatcher struct {
@@ -61,16 +60,17 @@ type peerWatcher struct {
 	monitors *monitorList
 	network  daemon.Network
 	client   *http.Client
-	// responsiveMonitors is the field of that name in [node].
+	// responsiveMonitors points to the field of the same name in [node].
 	responsiveMonitors *atomic.Int32
-	// lastFetch holds one value, which [peerWatcher.recentHeartbeats] takes out and puts back. So it is also a lock.
+	// lastFetch holds a single value, which [peerWatcher.recentHeartbeats] removes and puts back, so it doubles as a
+	// lock.
 	lastFetch chan fetchedHeartbeats
 
 	mu     sync.Mutex // guards the fields below
 	states map[protocol.UUID]peerState
-	// dialFailures counts, for each node, the requests on new connections that have failed in a row.
+	// dialFailures counts each peer's consecutive failed probes over new connections.
 	dialFailures map[protocol.UUID]int
-	// unpolled has, for each node that the last round left out, a function that fetches its heartbeat at most once.
+	// unpolled maps each peer skipped in the last round to a memoized function that fetches its heartbeat.
 	unpolled map[protocol.UUID]func() (*wire.Heartbeat, error)
 }
 
@@ -98,7 +98,7 @@ func newPeerWatcher(
 	}
 }
 
-// Run polls the other nodes in each interval, until ctx ends.
+// Run polls the peers every peerInterval until ctx is done.
 func (p *peerWatcher) Run(ctx context.Context) error {
 	var resolvedAt time.Time
 	for {
@@ -115,8 +115,8 @@ func (p *peerWatcher) Run(ctx context.Context) error {
 	}
 }
 
-// resolveNames resolves the host names of all monitors and nodes ahead of their use, so that no request waits for
-// a resolver. The port also recognizes these hosts then, so a flood of other connections does not lock them out.
+// resolveNames resolves the host names of all monitors and nodes in advance, so that requests do not block on DNS. This
+// also lets the listener recognize those hosts, so that a connection flood cannot lock them out.
 func (p *peerWatcher) resolveNames() {
 	addresses, _ := p.monitors.all()
 	for _, info := range p.registry.nodes() {
@@ -127,7 +127,7 @@ func (p *peerWatcher) resolveNames() {
 	}
 }
 
-// pollAll runs one round of requests, and waits for their results.
+// pollAll runs one round of requests and waits for the results.
 func (p *peerWatcher) pollAll(ctx context.Context) {
 	nodes := p.registry.nodes()
 	var requests sync.WaitGroup
@@ -159,8 +159,8 @@ func (p *peerWatcher) pollAll(ctx context.Context) {
 	p.retainStates(polled)
 }
 
-// poll fetches the heartbeat of one node, and stores the result. An answer from another data directory at that
-// address counts as a failure.
+// poll fetches one peer's heartbeat and records the result. A response from a different data directory at that address
+// counts as a failure.
 func (p *peerWatcher) poll(ctx context.Context, info wire.NodeInfo) {
 	hb, err := p.fetchHeartbeat(ctx, info.Address, p.pollTimeout(info.UUID))
 	if err == nil && hb.UUID != info.UUID {
@@ -182,7 +182,7 @@ func (p *peerWatcher) pollTimeout(u protocol.UUID) time.Duration {
 	return peerTimeout
 }
 
-// fetchHeartbeat requests the present heartbeat of the node at an address. In a cluster with many maps it has only
+// fetchHeartbeat requests the current heartbeat of the node at address. In a cluster with many maps, it includes only
 // the default map.
 func (p *peerWatcher) fetchHeartbeat(
 	ctx context.Context, address string, timeout time.Duration,
@@ -194,9 +194,9 @@ func (p *peerWatcher) fetchHeartbeat(
 	return p.fetch(ctx, address, path, timeout)
 }
 
-// recentHeartbeats returns a result of [peerWatcher.fetchAll], and waits for one round at most. Callers share a round
-// that is under way or has just ended. Otherwise each request for the page, by any user, would make every node encode
-// its reports of all maps.
+// recentHeartbeats returns a recent result of [peerWatcher.fetchAll], waiting for at most one round. Callers share a
+// round that is in progress or has just finished. Otherwise any user's web UI request would make every node encode the
+// reports of all its maps.
 func (p *peerWatcher) recentHeartbeats(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
 	last := <-p.lastFetch
 	if time.Since(last.finishedAt) >= fetchAllInterval {
@@ -207,8 +207,8 @@ func (p *peerWatcher) recentHeartbeats(ctx context.Context, nodes []wire.NodeInf
 	return maps.Clone(last.byNode)
 }
 
-// fetchAll requests the present heartbeats of the given nodes, with all maps. It leaves out this node, and those that
-// do not answer in time.
+// fetchAll requests the current heartbeats of nodes, including all maps. It omits this node and any that do not respond
+// in time.
 func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
 	responses := make([]*wire.Heartbeat, len(nodes))
 	var requests sync.WaitGroup
@@ -233,7 +233,7 @@ func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[p
 	return all
 }
 
-// fetch requests a heartbeat at a path of the node at an address.
+// fetch requests a heartbeat from path on the node at address.
 func (p *peerWatcher) fetch(ctx context.Context, address, path string, timeout time.Duration) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -244,7 +244,7 @@ func (p *peerWatcher) fetch(ctx context.Context, address, path string, timeout t
 	return hb, wire.CheckFormat(hb.V)
 }
 
-// recordPoll stores the result of a poll. After a failure the node's last heartbeat is kept.
+// recordPoll records the result of a poll. On failure, the peer's last heartbeat is retained.
 func (p *peerWatcher) recordPoll(info wire.NodeInfo, hb *wire.Heartbeat, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -253,7 +253,7 @@ func (p *peerWatcher) recordPoll(info wire.NodeInfo, hb *wire.Heartbeat, err err
 	if err == nil {
 		s.lastSeen, s.heartbeat, s.failure = time.Now(), hb, ""
 		s.fullHeartbeat = sync.OnceValues(func() (*wire.Heartbeat, error) {
-			return p.fetch(context.Background(), info.Address, wire.PathProbe, peerTimeout) // Several requests share it.
+			return p.fetch(context.Background(), info.Address, wire.PathProbe, peerTimeout) // Shared by several requests.
 		})
 	} else {
 		s.failure = err.Error()
@@ -261,7 +261,7 @@ func (p *peerWatcher) recordPoll(info wire.NodeInfo, hb *wire.Heartbeat, err err
 	p.states[info.UUID] = s
 }
 
-// retainStates drops the state of the nodes that are no longer polled.
+// retainStates discards the state of peers that are no longer polled.
 func (p *peerWatcher) retainStates(polled map[protocol.UUID]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -272,20 +272,20 @@ func (p *peerWatcher) retainStates(polled map[protocol.UUID]bool) {
 	}
 }
 
-// dialTargets returns the nodes that the node me checks on new connections. These are the next ones in a ring that
-// is ordered by uuid. So they are the same in each round, and each node is checked by equally many others.
+// dialTargets returns the peers that me probes over new connections: its successors on a ring ordered by UUID. The
+// targets are thus stable across rounds, and every node is probed by the same number of peers.
 func dialTargets(all []wire.NodeInfo, me protocol.UUID) []wire.NodeInfo {
 	all = slices.SortedFunc(slices.Values(all), func(a, b wire.NodeInfo) int { return cmp.Compare(a.UUID, b.UUID) })
 	i := slices.IndexFunc(all, func(n wire.NodeInfo) bool { return n.UUID == me })
 	if i < 0 {
-		return nil // this node is not registered yet, or is a passive follower
+		return nil // this node is not registered yet, or is a passive asynchronous standby
 	}
 	others := slices.Concat(all[i+1:], all[:i])
 	return others[:min(maxDialTargets, len(others))]
 }
 
-// retainDialFailures drops the failures of the nodes that are no longer targets. No later answer would reset them,
-// so such a node would be reported as closed forever.
+// retainDialFailures discards the failure counts of peers that are no longer targets. No later probe would reset them,
+// so those peers would be reported as unreachable forever.
 func (p *peerWatcher) retainDialFailures(targets []wire.NodeInfo) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -294,7 +294,7 @@ func (p *peerWatcher) retainDialFailures(targets []wire.NodeInfo) {
 	})
 }
 
-// recordDial stores the result of a request on a new connection.
+// recordDial records the result of a probe over a new connection.
 func (p *peerWatcher) recordDial(u protocol.UUID, responded bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -305,7 +305,7 @@ func (p *peerWatcher) recordDial(u protocol.UUID, responded bool) {
 	}
 }
 
-// unreachableNames returns the sorted names of the nodes that do not answer on new connections.
+// unreachableNames returns the sorted names of the peers that do not respond over new connections.
 func (p *peerWatcher) unreachableNames() (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -318,15 +318,14 @@ func (p *peerWatcher) unreachableNames() (names []string) {
 	return names
 }
 
-// anySeenSince reports whether one of these nodes has answered a poll after a certain time. This node itself never
-// counts.
+// anySeenSince reports whether any node in among, other than this one, has responded to a poll after then.
 func (p *peerWatcher) anySeenSince(then time.Time, among []protocol.UUID) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(among, func(u protocol.UUID) bool { return p.states[u].lastSeen.After(then) })
 }
 
-// incarnationAt asks the node at an address which boot of which data directory it is.
+// incarnationAt queries the node at address for its UUID and incarnation.
 func (p *peerWatcher) incarnationAt(ctx context.Context, address string) (protocol.ReplicaIncarnation, error) {
 	hb, err := p.fetchHeartbeat(ctx, address, peerTimeout)
 	if err != nil {
@@ -335,7 +334,7 @@ func (p *peerWatcher) incarnationAt(ctx context.Context, address string) (protoc
 	return protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}, nil
 }
 
-// addTo adds what this node knows and sees of the others to its heartbeat.
+// addTo adds the known peers and their reachability to hb.
 func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
 	if nodes := p.registry.nodes(); nodes != nil {
 		hb.Knows = make(map[string]protocol.UUID, len(nodes))
@@ -357,8 +356,8 @@ func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
 	}
 }
 
-// snapshot returns the states of the other nodes, sorted by name. It includes what the streams of these replicas
-// show about their primaries and followers.
+// snapshot returns the peers' states, sorted by name. It incorporates stream activity from the primaries and
+// asynchronous standbys of replicas.
 func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 	p.mu.Lock()
 	out := slices.Collect(maps.Values(p.states))
@@ -373,8 +372,8 @@ func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 	return out
 }
 
-// withStream updates the state of a primary with the time of the last message on its stream. It adds the primary
-// to states if it has not been polled yet, and infoOf knows it.
+// withStream updates a primary's state with the time of the last message on its stream. If the primary has not been
+// polled yet, it is added to states, provided that infoOf finds it.
 func withStream(
 	states []peerState, primary protocol.UUID, seen time.Time, infoOf func(protocol.UUID) (wire.NodeInfo, bool),
 ) []peerState {
@@ -397,14 +396,14 @@ func withStream(
 	return states
 }
 
-// peerState is what this node has seen of another one. It is passed by value, and its heartbeat is never modified.
+// peerState is the observed state of a peer. It is passed by value, and its heartbeat is immutable.
 type peerState struct {
 	info      wire.NodeInfo
-	lastSeen  time.Time       // zero if the node has never answered
-	heartbeat *wire.Heartbeat // its last answer to a poll, or nil
-	failure   string          // why the last poll failed; empty if the node counts as up
-	// fullHeartbeat fetches a heartbeat with all maps, which a poll lacks if there are many. It sends at most one
-	// request for each poll, and is nil if heartbeat is.
+	lastSeen  time.Time       // zero if the peer has never responded
+	heartbeat *wire.Heartbeat // last poll response, or nil
+	failure   string          // why the last poll failed; empty if the peer is considered up
+	// fullHeartbeat fetches a heartbeat that includes all maps, which polls omit if there are many. It sends at most
+	// one request per poll, and is nil if heartbeat is nil.
 	fullHeartbeat func() (*wire.Heartbeat, error)
 }
 
@@ -416,8 +415,8 @@ func (p peerState) reachability() string {
 	return wire.SeesDown
 }
 
-// toWire returns the state as GET /status shows it. The lag in each map is counted from its position in newest. Of the
-// maps that the peer has reported, the first one with the largest lag is shown.
+// toWire converts the state for GET /status. It measures each map's lag relative to latest, and reports the peer's
+// first map with the largest lag.
 func (p peerState) toWire(latest map[protocol.MapID]protocol.Position) wire.Peer {
 	out := wire.Peer{
 		Name:    p.info.Name,
@@ -455,8 +454,8 @@ func (n *node) Peers() []wire.Peer {
 	return out
 }
 
-// latestPositions returns the highest position of each map, among this node's own reports and those of its peers.
-// Positions of different maps cannot be compared, because each map has its own journal.
+// latestPositions returns each map's highest position across this node's and its peers' reports. Positions in different
+// maps are not comparable, because each map has its own journal.
 func latestPositions(own []protocol.MapReport, peers []peerState) map[protocol.MapID]protocol.Position {
 	reports := slices.Clone(own)
 	for _, s := range peers {

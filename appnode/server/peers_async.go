@@ -10,33 +10,34 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A passive follower and the other nodes do not poll each other, and do not check each other on new connections. Rare
-// polls would not do: they would notice a failure late, and their cost would still grow with the number of nodes.
+// A passive asynchronous standby and the other nodes neither poll nor probe each other. Infrequent polling would be a
+// poor compromise: it would detect failures late, and its cost would still grow with the number of nodes.
 //
-// So a follower and a primary see each other by their stream, which exists anyway. A follower and any other node have
-// no view of each other. A request that needs the other node's heartbeat fetches it then.
+// Instead, the standby and a primary infer each other's liveness from their existing replication stream. The standby
+// and other nodes do not observe each other at all, and a request that needs the other's heartbeat fetches it on
+// demand.
 //
-// The polls go on while no monitor answers. The node then makes the status itself, and has no time to open connections
-// over a long link for that.
+// Polling resumes while no monitor is responsive, because the node then builds the cluster status itself and has no
+// time to open connections over a high-latency link.
 
 const (
-	// unpolledTimeout replaces peerTimeout for a node that is not polled. It may be far away, and a new encrypted
-	// connection and a request take four round trips.
+	// unpolledTimeout replaces peerTimeout for a peer that is not polled. The peer may be remote, and a request over a
+	// new TLS connection takes four round trips.
 	unpolledTimeout = 1500 * time.Millisecond
-	// passiveResolveInterval is how often a passive follower calls [peerWatcher.resolveNames]. Each call repeats the
-	// lookups that have failed.
+	// passiveResolveInterval is how often a passive asynchronous standby calls [peerWatcher.resolveNames], which
+	// retries failed lookups.
 	passiveResolveInterval = time.Minute
 )
 
-// isPassive reports whether the node u is a passive follower, by the newest assignment.
+// isPassive reports whether the latest assignment lists node u as a passive asynchronous standby.
 func (p *peerWatcher) isPassive(u protocol.UUID) bool { return p.registry.Load().IsPassive(u) }
 
-// skipsPolls reports whether this node does not poll the node u now.
+// skipsPolls reports whether polling of node u is currently suspended.
 func (p *peerWatcher) skipsPolls(u protocol.UUID) bool {
 	return (p.isPassive(u) || p.isPassive(p.registry.self.UUID)) && p.responsiveMonitors.Load() > 0
 }
 
-// fetchTimeout returns how long a request for the status waits for the heartbeat of the node u.
+// fetchTimeout returns how long a status request waits for node u's heartbeat.
 func (p *peerWatcher) fetchTimeout(u protocol.UUID) time.Duration {
 	if p.skipsPolls(u) {
 		return unpolledTimeout
@@ -44,7 +45,7 @@ func (p *peerWatcher) fetchTimeout(u protocol.UUID) time.Duration {
 	return peerTimeout
 }
 
-// setUnpolled stores the nodes that a round leaves out. The requests of [peerWatcher.fetchUnpolled] end with ctx.
+// setUnpolled records the nodes skipped in a round. ctx bounds the requests made by [peerWatcher.fetchUnpolled].
 func (p *peerWatcher) setUnpolled(ctx context.Context, nodes []wire.NodeInfo) {
 	unpolled := map[protocol.UUID]func() (*wire.Heartbeat, error){}
 	for _, info := range nodes {
@@ -57,8 +58,8 @@ func (p *peerWatcher) setUnpolled(ctx context.Context, nodes []wire.NodeInfo) {
 	p.unpolled = unpolled
 }
 
-// fetchUnpolled returns the heartbeat of the node u, or nil if that node is polled or does not answer. The callers of one
-// round share a request. The result must not be modified.
+// fetchUnpolled returns node u's heartbeat, or nil if u is polled or unresponsive. Callers within one round share a
+// request. The caller must not modify the result.
 func (p *peerWatcher) fetchUnpolled(u protocol.UUID) *wire.Heartbeat {
 	p.mu.Lock()
 	fetch := p.unpolled[u]
@@ -72,14 +73,15 @@ func (p *peerWatcher) fetchUnpolled(u protocol.UUID) *wire.Heartbeat {
 	return nil
 }
 
-// withAsyncStandbys adds to states what the streams of these replicas show about followers. A follower counts as up for
-// [protocol.AsyncStandbyTimeout] after it was heard, and so does a primary that this node hears only on its stream.
+// withAsyncStandbys adds the asynchronous standbys' stream activity on replicas to states. An asynchronous standby is
+// considered up for [protocol.AsyncStandbyTimeout] after its last message, as is a primary observed only through its
+// stream.
 func (p *peerWatcher) withAsyncStandbys(states []peerState, replicas []*replica.Replica) []peerState {
 	a := p.registry.Load()
 	if a == nil {
 		return states
 	}
-	config := configOf(a, protocol.DefaultMap) // All maps list the same followers.
+	config := configOf(a, protocol.DefaultMap) // All maps list the same asynchronous standbys.
 	if len(config.AsyncStandbys) == 0 {
 		return states
 	}

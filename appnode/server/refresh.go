@@ -9,14 +9,15 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// refreshTimeout bounds [node.refreshAssignment]. It is below the second that a client gives to each address.
+// refreshTimeout bounds [node.refreshAssignment]. It is below the one second that a client allows per address.
 const refreshTimeout = 500 * time.Millisecond
 
-// refreshAssignment returns nil once the cached assignment is at least as new as the registry was at the call.
+// refreshAssignment returns nil once the cached assignment is at least as recent as the registry was at the time of the
+// call.
 //
-// A node must do that before it says that a map does not exist. The map may have been created a moment ago, or while
-// the node was cut off. So it sends a heartbeat, and waits for the leading monitor's answer. Concurrent calls share
-// that heartbeat.
+// A node must refresh before reporting that a map does not exist, because the map may have been created moments ago or
+// during a partition. It sends a heartbeat and waits for the monitor leader's response. Concurrent calls share one
+// heartbeat.
 func (n *node) refreshAssignment(ctx context.Context) error {
 	if n.responsiveMonitors.Load() > 0 {
 		ctx, cancel := context.WithTimeout(ctx, n.settings().ProbeTimeout(refreshTimeout))
@@ -31,16 +32,16 @@ func (n *node) refreshAssignment(ctx context.Context) error {
 		"map is not known to %s, which cannot reach the monitor leader to check whether it exists", n.opts.Name)
 }
 
-// refreshes numbers the calls of [node.refreshAssignment]. A heartbeat serves those that began before it was sent.
-// The methods may be called concurrently.
+// refreshes assigns sequence numbers to [node.refreshAssignment] calls. A heartbeat satisfies the calls that started
+// before it was sent. It is safe for concurrent use.
 type refreshes struct {
-	progress wake.Signal // sent when served rises
+	progress wake.Signal // signaled when served increases
 
 	mu                sync.Mutex // guards the fields below
 	requested, served uint64
 }
 
-// request returns the number of a new call.
+// request returns the sequence number for a new call.
 func (r *refreshes) request() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -48,14 +49,14 @@ func (r *refreshes) request() uint64 {
 	return r.requested
 }
 
-// latest returns the numbers of the newest call, and of the newest one that was served.
+// latest returns the highest requested and served sequence numbers.
 func (r *refreshes) latest() (requested, served uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.requested, r.served
 }
 
-// serve ends the wait of the calls up to a number.
+// serve unblocks all calls up to and including number.
 func (r *refreshes) serve(number uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -65,10 +66,10 @@ func (r *refreshes) serve(number uint64) {
 	}
 }
 
-// await reports whether a call was served before ctx has ended.
+// await reports whether call number is served before ctx is done.
 func (r *refreshes) await(ctx context.Context, number uint64) bool {
 	for {
-		progress := r.progress.Next() // before the state is read, so that no change is missed
+		progress := r.progress.Next() // subscribe before reading the state, so that no change is missed
 		if _, served := r.latest(); served >= number {
 			return true
 		}

@@ -17,37 +17,36 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file releases spare copies. A copy is spare if its map still exists, but the configuration no longer wants
-// it on this node. [replicaManager.release] is the only place that deletes a copy of a map that still exists.
+// This file releases stray replicas. A replica is stray if its map still exists but the configuration no longer places
+// it on this node. [replicaManager.release] is the only code that deletes a replica of an existing map.
 //
-// The invariant is that a copy is deleted only if the wanted number of other replicas was up and in sync after
-// the copy became spare. The configuration alone cannot show that. If the machines of all replicas in sync are
-// lost together, no primary is left to change the in-sync set, and the spare copy is the last one. So the node
-// asks the primary:
+// The invariant is that a replica is deleted only if, after it became stray, enough other replicas to meet the
+// replication factor were up and in sync. The configuration alone cannot prove this: if all in-sync replicas are lost
+// together, no primary remains to update the in-sync set, and the stray replica is the last one. The node therefore
+// checks with the primary:
 //
-//  1. The goroutine [node.confirmStrays] makes a linearizable read at the primary, and then fetches its report. If
-//     both confirm the other replicas, it stores a confirmation in the localReplica and wakes [replicaManager.Run].
-//  2. Run, which alone stops and deletes copies, checks the confirmation against the newest assignment.
-//  3. Run stops the replica and checks again, because a running replica can get in sync at any moment.
-//  4. Run deletes the data. It sets the data aside instead if the copy may have writes that the primary lacks.
+//  1. [node.confirmStrays] performs a linearizable read on the primary and then fetches its report. If both confirm the
+//     other replicas, it stores a confirmation in the localReplica and wakes [replicaManager.Run].
+//  2. Run, the only goroutine that stops and deletes replicas, checks the confirmation against the latest assignment.
+//  3. Run stops the replica and checks again, because a running replica can rejoin the in-sync set at any moment.
+//  4. Run deletes the data, or quarantines it if the replica may have writes that the primary lacks.
 //
-// No lock is held across these steps. Instead a confirmation counts for one version of the configuration only, so
-// it is void if the node has been a member meanwhile.
+// No lock is held across these steps. Instead, a confirmation is valid for a single configuration version, so it is
+// invalidated if the node has been a member in the meantime.
 //
-// The questions have a goroutine of their own, because a question to a dead primary takes long and Run must open
-// replicas meanwhile. The rules themselves are those of [replication.StrayReplica].
-// See "Deleting a copy" in pkg/protocol/DESIGN.md.
+// Confirmation runs on its own goroutine, because a request to a dead primary is slow and must not block Run from
+// opening replicas. The rules are implemented by [replication.Spare]. See "Deleting a copy" in pkg/protocol/DESIGN.md.
 
 const (
-	// confirmInterval is the least time between two rounds of questions to the primaries.
+	// confirmInterval is the minimum interval between rounds of confirmation requests.
 	confirmInterval = 250 * time.Millisecond
-	// confirmTimeout bounds the reads at a primary, and then the request for its report. It is long, because this
-	// node may be a former follower and far away.
+	// confirmTimeout bounds the reads on a primary and, separately, the request for its report. It is long because this
+	// node may be a remote, former asynchronous standby.
 	confirmTimeout = protocol.AsyncStandbyTimeout
 )
 
-// confirmStrays asks the primaries about the spare copies, until ctx ends. While there is such a copy, each answer
-// of the leading monitor starts another round.
+// confirmStrays asks the primaries to confirm stray replicas until ctx is done. While any stray exists, each response
+// from the monitor leader triggers another round.
 func (n *node) confirmStrays(ctx context.Context) error {
 	m := n.replicas
 	for {
@@ -56,7 +55,7 @@ func (n *node) confirmStrays(ctx context.Context) error {
 			return nil
 		case <-m.straysFound:
 		}
-		a := m.assignment() // not nil: Assign stores one when it rings
+		a := m.assignment() // non-nil: Assign stores it when it notifies
 		byPrimary := map[protocol.UUID][]*localReplica{}
 		for _, config := range a.Maps {
 			if c := m.Get(config.Map); c != nil && c.Replica != nil && m.isStray(config, a) {
@@ -72,8 +71,8 @@ func (n *node) confirmStrays(ctx context.Context) error {
 	}
 }
 
-// confirmAt asks one node about the spare copies of the maps whose primary it is in the assignment. It fetches the
-// node's report once, after all reads, because the report has all maps of that node.
+// confirmAt asks primary to confirm the stray replicas of the maps that it leads in a. It fetches the primary's report
+// once, after all reads, because the report covers all of that node's maps.
 func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, strays []*localReplica, a *wire.Assignment) {
 	address, _ := n.registry.addressOf(primary) // without an address the reads fail
 	errs := n.readAt(ctx, address, strays)
@@ -95,9 +94,8 @@ func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, strays []*l
 	}
 }
 
-// readAt makes a linearizable read of each map at an address, and returns the errors in the order of the copies. An
-// empty transaction is such a read. The reads run at the same time, so that a map whose confirm round hangs does
-// not hold up the others.
+// readAt performs a linearizable read (an empty transaction) of each map at address, and returns the errors in the
+// order of strays. The reads run concurrently, so that one map's stalled read-index round does not block the others.
 func (n *node) readAt(ctx context.Context, address string, strays []*localReplica) []error {
 	ctx, cancel := context.WithTimeout(access.WithPeer(ctx, access.Peer{}), confirmTimeout)
 	defer cancel()
@@ -112,7 +110,7 @@ func (n *node) readAt(ctx context.Context, address string, strays []*localReplic
 	return errs
 }
 
-// reportAt fetches the present report of the node at an address.
+// reportAt fetches the current report of the node at address.
 func (n *node) reportAt(ctx context.Context, address string) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
@@ -123,16 +121,16 @@ func (n *node) reportAt(ctx context.Context, address string) (*wire.Heartbeat, e
 	return hb, wire.CheckFormat(hb.V)
 }
 
-// isStray reports whether the configuration wants no copy on this node, and has enough others in sync.
+// isStray reports whether config places no replica on this node and has enough other replicas in sync.
 //
-// The copies of a follower are never spare. After an adoption a follower is in no configuration for a moment, and
-// it might need hours to load its copies again.
+// An asynchronous standby's replicas are never stray. After a registry rebuild it is briefly absent from all
+// configurations, and reloading its replicas could take hours.
 func (m *replicaManager) isStray(config protocol.MapConfig, a *wire.Assignment) bool {
 	o := m.opts.Replica
 	return !o.Async && !needsReplica(config, o.Me.UUID) && len(config.InSync) >= a.Settings.ReplicationFactor
 }
 
-// strayOf returns what the rules need to know about a copy.
+// strayOf returns the input to the release rules for c.
 func (m *replicaManager) strayOf(c *localReplica, a *wire.Assignment) replication.StrayReplica {
 	return replication.StrayReplica{
 		UUID:              m.opts.Replica.Me.UUID,
@@ -142,9 +140,8 @@ func (m *replicaManager) strayOf(c *localReplica, a *wire.Assignment) replicatio
 	}
 }
 
-// acceptConfirmation asks Run to release a copy, or returns why the copy must be kept. The order of the evidence
-// matters: the caller had the assignment before it began the read, and fetched the primary's report after the
-// read was answered.
+// acceptConfirmation asks Run to release c, or returns the reason it must be kept. The order of the evidence matters:
+// the caller must have obtained a before starting the read, and fetched the primary's report after the read completed.
 func (m *replicaManager) acceptConfirmation(c *localReplica, a *wire.Assignment, primary *wire.Heartbeat) error {
 	s := m.strayOf(c, a)
 	confirmation := replication.Confirmation{
@@ -161,8 +158,8 @@ func (m *replicaManager) acceptConfirmation(c *localReplica, a *wire.Assignment,
 	return nil
 }
 
-// release deletes a copy if it has a confirmation that is still valid. If the copy may have acknowledged writes that
-// the other replicas lack, it is set aside for the operator instead. Only Run calls it.
+// release deletes c if it has a confirmation that is still valid. If c may hold acknowledged writes that the other
+// replicas lack, it is quarantined for the operator instead. It is called only by Run.
 func (m *replicaManager) release(c *localReplica) error {
 	confirmation := c.confirmation.Swap(nil)
 	if confirmation == nil {
@@ -174,10 +171,10 @@ func (m *replicaManager) release(c *localReplica) error {
 	if err := m.stopAndClose(c); err != nil {
 		return err
 	}
-	// Until the replica ended, it could take a newer configuration and get in sync again.
+	// Until it stopped, the replica could have accepted a newer configuration and rejoined the in-sync set.
 	s, ok := m.recheck(c, *confirmation)
 	if !ok {
-		return nil // reconcile opens the copy again
+		return nil // reconcile reopens the replica
 	}
 	if reason := s.Loss(*confirmation); reason != "" {
 		m.opts.Log.Warn().Str("map", c.Name).Str("reason", reason).
@@ -188,7 +185,7 @@ func (m *replicaManager) release(c *localReplica) error {
 	return m.opts.Dir.Release(c.ID, s.Config.Epoch)
 }
 
-// recheck reports whether a confirmation is still valid for the newest assignment.
+// recheck reports whether a confirmation is still valid under the latest assignment.
 func (m *replicaManager) recheck(c *localReplica, confirmation replication.Confirmation) (replication.StrayReplica, bool) {
 	a := m.assignment()
 	s := m.strayOf(c, a)

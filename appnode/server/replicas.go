@@ -22,16 +22,16 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// maxConcurrentOpens bounds the journals that are opened at the same time.
+// maxConcurrentOpens limits how many journals are opened concurrently.
 const maxConcurrentOpens = 16
 
-// replicaManagerOptions are the settings of a [replicaManager].
+// replicaManagerOptions configures a [replicaManager].
 type replicaManagerOptions struct {
 	Dir          *datadir.Dir
 	Files        disk.FS
-	NoSync       bool  // the journals do not sync their writes
-	SegmentBytes int64 // the size of one file of a journal; 0 means the default
-	// Replica has the options that all replicas have in common.
+	NoSync       bool  // disables fsync in the journals
+	SegmentBytes int64 // journal segment size; 0 means the default
+	// Replica holds the options shared by all replicas.
 	Replica replica.Options
 	// Profile is used if the default map is created on this node.
 	Profile []byte
@@ -40,28 +40,29 @@ type replicaManagerOptions struct {
 	Log     zerolog.Logger
 }
 
-// localReplica is this node's copy of one map: its journal, and the replica that runs on it. A copy whose journal cannot
-// be used has neither. The exported fields do not change once the copy is in a [replicaManager].
+// localReplica is this node's replica of one map: its journal and the [replica.Replica] running on it. Both are nil if
+// the journal is unusable. The exported fields are immutable once it has been added to a [replicaManager].
 type localReplica struct {
 	ID   protocol.MapID
 	Name string
-	// Replica is nil if the journal cannot be used. Corrupt then says why.
+	// Replica is nil if the journal is unusable, in which case Corrupt gives the reason.
 	Replica *replica.Replica
 	Corrupt string
 
 	journal *journal.Journal
-	stop    context.CancelFunc // stops the replica; only [replicaManager.Run] uses it
-	done    chan struct{}      // is closed when the replica has ended
+	stop    context.CancelFunc // stops the replica; used only by [replicaManager.Run]
+	done    chan struct{}      // closed when the replica has stopped
 
-	// A corrupt copy has no replica that could follow its configurations. latestVersion is the highest version
-	// that has arrived for it. excluded becomes true when the in-sync set no longer contains it.
+	// A corrupt replica has no Replica to track its configuration. latestVersion is the highest configuration version
+	// received for it, and excluded is set once it has left the in-sync set.
 	latestVersion atomic.Uint64
 	excluded      atomic.Bool
 
-	// confirmation is the primary's evidence that other nodes have the map. [node.confirmStrays] stores it, and
-	// [replicaManager.release] takes it.
+	// confirmation is the primary's evidence that the map is replicated on other nodes. It is stored by
+	// [node.confirmStrays] and consumed by [replicaManager.release].
 	confirmation atomic.Pointer[replication.Confirmation]
-	// loggedKept is true once the log has said why a spare copy is kept. Only [node.confirmAt] uses it.
+	// loggedKept is set once the reason for keeping a stray replica has been logged. It is used only by
+	// [node.confirmAt].
 	loggedKept bool
 }
 
@@ -72,45 +73,46 @@ func (c *localReplica) close() error {
 	return c.journal.Close()
 }
 
-// replicaManager owns the set of copies on this node, and runs one replica for each. Its methods may be called
-// concurrently, except where they say otherwise.
+// replicaManager owns and runs the set of replicas on this node. It is safe for concurrent use unless a method states
+// otherwise.
 //
-// A copy is opened at the start if the data directory has it, and later when a configuration wants one here. The
-// obvious rule for the other direction would be to delete whatever the registry does not assign to this node. That
-// rule loses data: the registry may be an old backup, and the nodes that it lists may all be gone. So a copy
-// leaves the set only on positive evidence, in one of three ways:
+// A replica is opened at startup if it exists in the data directory, or later when a configuration places it here. The
+// converse rule, deleting whatever the registry does not assign to this node, would lose data: the registry may be an
+// old backup, and all the nodes it lists may be gone. A replica is therefore removed only on positive evidence, in one
+// of three cases:
 //
-//   - The registry lists the map as dropped. The data is deleted.
-//   - The map's primary has confirmed that enough other nodes have it. release.go describes that.
-//   - The journal is corrupt, and the leading monitor's in-sync set no longer contains this node. The data is set
-//     aside, and the copy starts empty. If it did so earlier, one power cut could empty all copies in sync.
+//   - The registry lists the map as deleted. Its data is deleted.
+//   - The map's primary has confirmed that enough other nodes replicate it. See release.go.
+//   - The journal is corrupt, and the monitor leader's in-sync set no longer includes this node. The data is
+//     quarantined and the replica restarts empty. Doing so any earlier would let a single power loss empty all in-sync
+//     replicas.
 //
-// Only the goroutine [replicaManager.Run] changes the set after [openReplicas], so opening, stopping and deleting never
-// overlap for one map. It publishes each change as a new Go map in byID, which requests read without a lock. A
-// reader may therefore hold a copy whose replica has just been stopped.
+// After [openReplicas], only the [replicaManager.Run] goroutine modifies the set, so opening, stopping and deleting
+// never overlap for one map. The set is published copy-on-write in byID, which requests read without a lock, so a
+// reader may hold a replica that has just been stopped.
 //
-// [replicaManager.Assign] runs on the goroutine that received an assignment. It passes the configurations straight to
-// the running replicas, so that a failover of one map does not wait while Run opens the journal of another. For
-// all other work it stores the assignment and wakes Run, which compares the set with the newest assignment. The
-// mutex guards only that pointer, and is never held while the disk is used.
+// [replicaManager.Assign] runs on the goroutine that received the assignment. It delivers configurations directly to
+// running replicas, so that one map's failover is not blocked while Run opens another's journal. For everything else,
+// it stores the assignment and wakes Run, which reconciles the set with the latest assignment. The mutex guards only
+// that pointer and is never held during I/O.
 //
 // See "Which copy counts" and "Creating and dropping" in pkg/protocol/DESIGN.md.
 type replicaManager struct {
 	opts replicaManagerOptions
-	byID atomic.Pointer[map[protocol.MapID]*localReplica] // replaced, never modified
+	byID atomic.Pointer[map[protocol.MapID]*localReplica] // copy-on-write
 
-	// reconcileNeeded wakes Run, because there may be copies to open, stop or delete.
+	// reconcileNeeded wakes Run when there may be replicas to open, stop or delete.
 	reconcileNeeded wake.Notifier
-	// straysFound wakes [node.confirmStrays], because there are copies that the registry does not need.
+	// straysFound wakes [node.confirmStrays] when there are replicas that the registry no longer needs.
 	straysFound wake.Notifier
-	// fatal carries the first error of a replica to Run, which stops the node. Its capacity is 1.
+	// fatal delivers the first replica error to Run, which stops the node. Its capacity is 1.
 	fatal chan error
 
-	mu     sync.Mutex       // guards newest
-	latest *wire.Assignment // nil until the first one arrives
+	mu     sync.Mutex       // guards latest
+	latest *wire.Assignment // nil until the first assignment arrives
 }
 
-// openReplicas reads the journals of all maps in the data directory. [replicaManager.Run] starts their replicas.
+// openReplicas opens the journals of all maps in the data directory. [replicaManager.Run] starts the replicas.
 func openReplicas(o replicaManagerOptions) (*replicaManager, error) {
 	m := &replicaManager{opts: o, reconcileNeeded: wake.NewNotifier(), straysFound: wake.NewNotifier(), fatal: make(chan error, 1)}
 	m.byID.Store(&map[protocol.MapID]*localReplica{})
@@ -129,8 +131,8 @@ func openReplicas(o replicaManagerOptions) (*replicaManager, error) {
 	return m, nil
 }
 
-// openEach calls open for several items at the same time, and returns the copies in the order of the items. The
-// copy of an item that failed is nil. The caller must close the others even if there is an error.
+// openEach calls open concurrently for each item and returns the results in order, with nil for items that failed. The
+// caller must close the non-nil results even on error.
 func openEach[T any](items []T, open func(T) (*localReplica, error)) ([]*localReplica, error) {
 	var running sync.WaitGroup
 	slots := make(chan struct{}, maxConcurrentOpens)
@@ -146,9 +148,8 @@ func openEach[T any](items []T, open func(T) (*localReplica, error)) ([]*localRe
 	return opened, errors.Join(errs...)
 }
 
-// open opens the journal of a map, and creates its replica without starting it. existing is true if the data
-// directory lists the map, so that its journal must be there. A corrupt journal is no error: the copy then has no
-// replica.
+// open opens a map's journal and creates its replica without starting it. existing indicates that the data directory
+// lists the map, so the journal must exist. A corrupt journal is not an error, but yields a result with a nil Replica.
 func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*localReplica, error) {
 	o, log := m.opts, m.opts.Log.With().Str("map", name).Logger()
 	c := &localReplica{ID: id, Name: name, done: make(chan struct{})}
@@ -166,7 +167,7 @@ func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*l
 		Log:          log,
 	})
 	// An unreadable journal is not marked as failed, so the next start retries it unless it was quarantined. A new
-	// journal has no data that could be corrupt: there the same errors mean that the disk has failed.
+	// journal has no data to corrupt, so in that case the same errors indicate a failed disk.
 	if existing && disk.IsCorrupt(err) {
 		return m.markCorrupt(c, err.Error()), nil
 	}
@@ -208,7 +209,7 @@ func (m *replicaManager) markCorrupt(c *localReplica, reason string) *localRepli
 	return c
 }
 
-// Close closes the journals of all copies. Run must have returned, or never have been called.
+// Close closes all journals. It must not be called while Run is running.
 func (m *replicaManager) Close() error {
 	var err error
 	for _, c := range m.All() {
@@ -217,15 +218,15 @@ func (m *replicaManager) Close() error {
 	return err
 }
 
-// Get returns the copy of a map, or nil if this node has none.
+// Get returns the local replica of a map, or nil if there is none.
 func (m *replicaManager) Get(id protocol.MapID) *localReplica { return (*m.byID.Load())[id] }
 
-// All returns all copies, in the order of their maps' ids.
+// All returns all local replicas, sorted by map ID.
 func (m *replicaManager) All() []*localReplica {
 	return slices.SortedFunc(maps.Values(*m.byID.Load()), func(a, b *localReplica) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// Replicas returns the replicas that run here, in no particular order. A corrupt copy has none.
+// Replicas returns the running replicas in unspecified order, omitting corrupt ones.
 func (m *replicaManager) Replicas() (all []*replica.Replica) {
 	for _, c := range *m.byID.Load() {
 		if c.Replica != nil {
@@ -235,11 +236,11 @@ func (m *replicaManager) Replicas() (all []*replica.Replica) {
 	return all
 }
 
-// Alive returns an error if the control loop of a replica hangs.
+// Alive returns an error if any replica's control loop is stuck.
 func (m *replicaManager) Alive() error {
 	for _, c := range m.All() {
 		if c.Replica == nil {
-			continue // a corrupt copy has no goroutine
+			continue // a corrupt replica has no goroutine
 		}
 		if err := c.Replica.Alive(); err != nil {
 			return fmt.Errorf("map %s: %w", c.Name, err)
@@ -248,13 +249,13 @@ func (m *replicaManager) Alive() error {
 	return nil
 }
 
-// MayExit reports whether no replica has anything left to hand over.
+// MayExit reports whether all replicas have finished handing off their roles.
 func (m *replicaManager) MayExit() bool {
 	return !slices.ContainsFunc(m.Replicas(), func(r *replica.Replica) bool { return !r.MayExit() })
 }
 
-// CheckDataExists returns an error that wraps [disk.ErrGone] if the next start would not find the data directory,
-// or one of the journals.
+// CheckDataExists returns an error wrapping [disk.ErrGone] if the data directory or any journal would be missing after
+// a restart.
 func (m *replicaManager) CheckDataExists() error {
 	err := m.opts.Dir.CheckPath()
 	for _, r := range m.Replicas() {
@@ -265,11 +266,11 @@ func (m *replicaManager) CheckDataExists() error {
 	return err
 }
 
-// Assign passes each configuration of an assignment to the replica of its map. If copies must be opened or deleted,
-// it wakes the goroutines that do so, and does not wait for them.
+// Assign delivers each configuration in a to its map's replica. If replicas must be opened or deleted, it wakes the
+// responsible goroutines without waiting for them.
 //
-// authoritative is true if the leading monitor sent the assignment, and has registered this boot. Only such an
-// assignment can exclude a corrupt copy, or start the questions about spare ones.
+// authoritative indicates that a came from the monitor leader, which has registered this incarnation. Only such an
+// assignment can exclude a corrupt replica or trigger the confirmation of stray replicas.
 func (m *replicaManager) Assign(a *wire.Assignment, authoritative bool) {
 	me, all := m.opts.Replica.Me.UUID, *m.byID.Load()
 	missing, stray := false, false
@@ -283,7 +284,7 @@ func (m *replicaManager) Assign(a *wire.Assignment, authoritative bool) {
 			stray = stray || m.isStray(config, a)
 		case authoritative && m.checkExcluded(c, config):
 			c.excluded.Store(true)
-			missing = true // an empty copy may have to replace it
+			missing = true // it may need to be replaced by an empty replica
 		}
 	}
 	m.mu.Lock()
@@ -300,23 +301,23 @@ func (m *replicaManager) Assign(a *wire.Assignment, authoritative bool) {
 	m.latest = a
 }
 
-// assignment returns the newest assignment, or nil if none has arrived.
+// assignment returns the latest assignment, or nil if none has arrived.
 func (m *replicaManager) assignment() *wire.Assignment {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.latest
 }
 
-// needsReplica reports whether a configuration requires a copy of its map on a node.
+// needsReplica reports whether config requires a replica on node u.
 func needsReplica(config protocol.MapConfig, u protocol.UUID) bool {
 	return config.WantsReplica(u) || config.Primary.UUID == u
 }
 
-// checkExcluded reports whether the in-sync set of a configuration lacks a corrupt copy. The copy's data may then
-// be set aside: no primary can add it to the set on an older version, nor while it does not connect.
+// checkExcluded reports whether config's in-sync set excludes the corrupt replica c. If so, its data can be
+// quarantined, because no primary can add it back on an older version or while it is disconnected.
 //
-// It notes the configuration's version. It returns false for a configuration that is older than one it has noted,
-// or than the accepted epoch, because the copy may have been in sync since.
+// It records config's version, and returns false if config is older than a recorded version or the accepted epoch,
+// because the replica may have been in sync since.
 func (m *replicaManager) checkExcluded(c *localReplica, config protocol.MapConfig) bool {
 	for {
 		seen := c.latestVersion.Load()
@@ -329,8 +330,8 @@ func (m *replicaManager) checkExcluded(c *localReplica, config protocol.MapConfi
 	}
 }
 
-// Run runs the replicas, and keeps the set of copies in line with the assignments. It returns when ctx ends, or
-// with an error that this node cannot continue after. All replicas have ended by then. It is called once.
+// Run runs the replicas and reconciles them with incoming assignments until ctx is done or a fatal error occurs. All
+// replicas have stopped by the time it returns. It must be called only once.
 func (m *replicaManager) Run(ctx context.Context) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
@@ -350,7 +351,7 @@ func (m *replicaManager) Run(ctx context.Context) error {
 	for _, c := range m.All() {
 		<-c.done
 	}
-	// A replica may have failed while it was being stopped.
+	// A replica may have failed during shutdown.
 	select {
 	case late := <-m.fatal:
 		err = cmp.Or(err, late)
@@ -359,8 +360,8 @@ func (m *replicaManager) Run(ctx context.Context) error {
 	return err
 }
 
-// start runs the replica of a copy in a goroutine. An error of the replica stops the node, unless the replica has
-// lost its history. Then only this copy is marked as failed, and [replicaManager.handleCorruption] takes over.
+// start runs c's replica in a new goroutine. A replica error stops the node, unless the replica has lost its history,
+// in which case only that replica is marked as failed and left to [replicaManager.handleCorruption].
 func (m *replicaManager) start(ctx context.Context, c *localReplica) {
 	ctx, c.stop = context.WithCancel(ctx)
 	if c.Replica == nil {
@@ -378,14 +379,14 @@ func (m *replicaManager) start(ctx context.Context, c *localReplica) {
 		if err != nil {
 			select {
 			case m.fatal <- fmt.Errorf("map %s: %w", c.Name, err):
-			default: // the node is ending already
+			default: // the node is already stopping
 			}
 		}
 	}()
 }
 
-// reconcile brings the set of copies in line with the newest assignment. It releases confirmed spare copies, deletes
-// dropped maps, sets corrupt data aside, and opens the copies that are missing. Only Run calls it.
+// reconcile updates the replica set to match the latest assignment. It releases confirmed stray replicas, removes
+// deleted maps, quarantines corrupt data, and opens missing replicas. It is called only by Run.
 func (m *replicaManager) reconcile(ctx context.Context) error {
 	a := m.assignment()
 	if a == nil {
@@ -393,13 +394,13 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 	}
 	defer m.opts.Changed()
 
-	// The ids are stored before any data is deleted, so that a crash in between cannot bring a map back.
+	// Persist the IDs before deleting any data, so that a crash in between cannot resurrect a map.
 	if err := m.opts.Dir.SetDropped(a.Dropped); err != nil {
 		return err
 	}
 	for _, config := range a.Maps {
 		if c := m.Get(config.Map); c != nil && c.Replica != nil {
-			// Assign has missed this replica if it was being opened when the assignment arrived.
+			// Assign missed this replica if it was still being opened when the assignment arrived.
 			applyClusterState(c.Replica, a)
 			c.Replica.Assign(config)
 			if err := m.release(c); err != nil {
@@ -421,7 +422,7 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 		if err := m.handleCorruption(ctx, config); err != nil {
 			return err
 		}
-		// A copy that release has closed but kept is opened too. Otherwise no status would show it.
+		// Also reopen a replica that release closed but kept, or it would not appear in any status.
 		_, onDisk := m.opts.Dir.Maps()[config.Map]
 		wanted := onDisk || needsReplica(config, m.opts.Replica.Me.UUID)
 		if m.Get(config.Map) == nil && wanted && !slices.Contains(m.opts.Dir.Dropped(), config.Map) {
@@ -444,7 +445,7 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 		m.start(ctx, c)
 	}
 
-	// If another assignment has arrived meanwhile, the new replicas may not have got it.
+	// The new replicas may have missed an assignment that arrived in the meantime.
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.latest != a {
@@ -453,9 +454,9 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 	return err
 }
 
-// handleCorruption takes a failed copy through its two steps. A replica that has just failed is replaced by a
-// corrupt copy, which waits like one that was found corrupt at the start. A corrupt copy that the in-sync set no
-// longer contains is removed, and its data is set aside.
+// handleCorruption advances a failed replica through two steps. A replica that has just failed is replaced with a
+// corrupt placeholder, as if it had been found corrupt at startup. Once the placeholder has left the in-sync set, it is
+// removed and its data is quarantined.
 func (m *replicaManager) handleCorruption(ctx context.Context, config protocol.MapConfig) error {
 	c := m.Get(config.Map)
 	reason, failed := m.opts.Dir.Failed(config.Map)
@@ -476,8 +477,8 @@ func (m *replicaManager) handleCorruption(ctx context.Context, config protocol.M
 	return nil
 }
 
-// stopAndClose stops the replica of a copy and waits for it, removes the copy from the set, and closes its journal.
-// The data stays on disk.
+// stopAndClose stops c, waits for it to exit, removes it from the set, and closes its journal. The data remains on
+// disk.
 func (m *replicaManager) stopAndClose(c *localReplica) error {
 	c.stop()
 	<-c.done
@@ -485,8 +486,8 @@ func (m *replicaManager) stopAndClose(c *localReplica) error {
 	return c.close()
 }
 
-// put adds a copy to the set, or replaces the one of its map. Like remove, it must not be called concurrently:
-// only openReplicas and Run change the set.
+// put adds c to the set, replacing any entry for the same map. Like remove, it must not be called concurrently; only
+// openReplicas and Run modify the set.
 func (m *replicaManager) put(c *localReplica) {
 	next := maps.Clone(*m.byID.Load())
 	next[c.ID] = c
@@ -499,8 +500,8 @@ func (m *replicaManager) remove(id protocol.MapID) {
 	m.byID.Store(&next)
 }
 
-// applyClusterState gives a replica the parts of an assignment that are the same for all maps: the settings, the
-// level, and the registered boot and address of each node.
+// applyClusterState passes r the cluster-wide parts of a: the settings, the feature level, and each node's registered
+// incarnation and address.
 func applyClusterState(r *replica.Replica, a *wire.Assignment) {
 	registered := make(map[protocol.UUID]protocol.IncarnationAddress, len(a.Nodes))
 	for _, info := range a.Nodes {

@@ -1,23 +1,23 @@
-// Package server runs a node: the process that keeps copies of maps in one data directory. It connects the
-// replicas, which are in package replica, with the monitors, the other nodes and the clients.
+// Package server implements a node, the process that stores map replicas in one data directory. It connects the
+// replicas (package replica) to the monitors, other nodes and clients.
 //
-// [Run] is the entry point, and [Options] are its settings. Read server.go first: it has the type node and
-// lists its goroutines. Each other file has one part of the node:
+// [Run] is the entry point, configured by [Options]. Start with server.go, which defines the node type and lists its
+// goroutines. The other files cover one concern each:
 //
-//   - assignment.go receives the registry's state, caches it, and passes it on.
-//   - copies.go opens, runs and closes the replicas. release.go deletes copies that are no longer needed.
-//   - heartbeat.go reports to the monitors, whose addresses are in monitors.go. heartbeat_async.go says which
-//     heartbeats a follower leaves out.
-//   - proposals.go sends the primaries' requests to change an in-sync set.
-//   - peers.go watches the other nodes. peers_async.go says what differs for a passive follower.
-//   - memory.go has the limits for the maps, of this node and of the others.
-//   - disk.go probes the disk, stores the stamp, and scrubs the small files.
-//   - requests.go connects the requests of clients with the replicas.
-//   - paths.go and handlers_status.go have the HTTP paths that a node adds to those of package endpoint.
-//   - cluster.go and backup.go answer for the status and for a backup, also while no monitor does.
-//   - refresh.go gets a new assignment before the node answers that a map does not exist.
-//   - handover.go hands the node's roles over before it stops.
-//   - virtual.go connects the node with package vip.
+//   - assignment.go receives, caches and propagates the registry state.
+//   - replicas.go opens, runs and closes replicas, and release.go deletes stray ones.
+//   - heartbeat.go reports to the monitors, whose addresses are tracked in monitors.go. heartbeat_async.go suppresses
+//     heartbeats on asynchronous standbys.
+//   - proposals.go sends the primaries' in-sync set changes.
+//   - peers.go tracks peer reachability, and peers_async.go adapts it for passive asynchronous standbys.
+//   - memory.go manages the map memory limits of this node and its peers.
+//   - disk.go probes the disk, persists the registry generation, and scrubs the metadata files.
+//   - requests.go routes client requests to the replicas.
+//   - handlers.go and handlers_status.go add node-specific HTTP routes to those of package endpoint.
+//   - cluster.go and backup.go serve status and backup requests, even when no monitor is available.
+//   - refresh.go refreshes the assignment before the node reports that a map does not exist.
+//   - handover.go hands off the node's roles on shutdown.
+//   - vip.go connects the node to package vip.
 package server
 
 import (
@@ -51,37 +51,37 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// dataGoneInterval is how often a node whose data is gone checks whether it may exit.
+// dataGoneInterval is how often a node that has lost its data directory checks whether it may exit.
 const dataGoneInterval = 100 * time.Millisecond
 
 // node is a running node with one data directory.
 //
-// A node does not choose its roles. It reports its state to the monitors, receives the registry's state in
-// return, and passes the configuration of each map to the replica of that map. [Run] starts these goroutines
-// besides those of the port, and the first error of one of them stops all:
+// A node does not choose its roles. It reports its state to the monitors, receives the registry state in return, and
+// delivers each map's configuration to that map's replica. In addition to the endpoint's goroutines, [Run] starts the
+// following, all of which stop on the first error:
 //
-//	replicas         replicaManager.Run         opens, runs and deletes the copies of maps
-//	spares           node.confirmStrays      asks primaries whether a copy here may be deleted
-//	heartbeats       node.sendHeartbeats     reports to each monitor, and applies the answers
-//	proposer         node.sendProposals      sends requests to change an in-sync set
+//	replicas         replicaManager.Run      opens, runs and deletes replicas
+//	spares           node.confirmStrays      asks primaries whether stray replicas can be deleted
+//	heartbeats       node.sendHeartbeats     reports to each monitor and applies the responses
+//	proposer         node.sendProposals      sends in-sync set changes
 //	peers            peerWatcher.Run         polls the other nodes
-//	memory           node.trackMemoryLimits  learns and stores the limits of the other nodes
-//	members          node.pushToMembers      sends the registry's state to members that do not follow
+//	memory           node.trackMemoryLimits  tracks and persists the peers' memory limits
+//	members          node.pushToMembers      pushes the registry state to disconnected members
 //	disk probe       node.probeDisk          detects a stalled or failed disk, or a deleted data directory
-//	scrubber         node.scrubFiles         verifies and rewrites the small files of the data directory
-//	virtual address  vip.Holder.Run          takes and releases the virtual address, if there is one
-//	end              node.stopAfterHandOver  hands the roles over, and then stops the others
+//	scrubber         node.scrubFiles         verifies and repairs the metadata files
+//	virtual address  vip.Holder.Run          acquires and releases the VIP, if configured
+//	end              node.stopAfterHandOver  hands off roles, then stops the others
 //
-// One loop for all this would be simpler, but each task can wait for a disk or for a dead machine. A heartbeat
-// that waited behind such a task would make the monitors replace a healthy node. For the same reason there is no
-// lock for the whole node. The pointers to its parts are set before the goroutines start, and each part has its
-// own mutex or belongs to one goroutine. The registry's state and the set of copies are immutable values behind
-// atomic pointers, so a request reads them without a lock.
+// A single event loop would be simpler, but any of these tasks can block on a disk or a dead machine, and a heartbeat
+// queued behind it would make the monitors replace a healthy node. For the same reason there is no node-wide lock.
+// Component pointers are set before the goroutines start, and each component has its own mutex or owning goroutine. The
+// registry state and the replica set are immutable values behind atomic pointers, so requests read them without
+// locking.
 //
-// Changes spread by wake-ups that carry no data (package wake). A goroutine that wakes reads the present state,
-// so it does not matter if several wake-ups become one.
+// Changes propagate through notifications without payload (package wake). A woken goroutine reads the current state, so
+// notifications can safely be coalesced.
 //
-// ARCHITECTURE.md shows the node among the other processes, and docs/internals.md lists all goroutines.
+// ARCHITECTURE.md shows how the node relates to other processes, and docs/internals.md lists all goroutines.
 type node struct {
 	opts      Options
 	log       zerolog.Logger
@@ -90,56 +90,56 @@ type node struct {
 	diskProbe *disk.Probe
 	endpoint  *endpoint.Endpoint // serves clients, monitors and other nodes
 	client    *http.Client       // for requests to monitors and other nodes
-	// statusClient asks a monitor for the status, always on a new connection. A promoted standby may need a new
-	// connection to a monitor before it can serve. Over an old connection, a monitor that accepts no new ones would still
-	// answer, and predict a takeover that could never end.
+	// statusClient requests the status from a monitor, always over a new connection, because a promoted standby may
+	// need one before it can serve. Over an existing connection, a monitor that accepts no new ones would still
+	// respond, and predict a failover that could never complete.
 	statusClient *http.Client
 
 	replicas  *replicaManager
-	siblings  *replica.Siblings // what all replicas here share
+	siblings  *replica.Siblings // state shared by all local replicas
 	monitors  *monitorList
 	peers     *peerWatcher
 	proposals proposalQueue
-	vip       *vip.Holder // nil without a virtual address
+	vip       *vip.Holder // nil if no VIP is configured
 
-	// registryMu serializes [node.cacheAssignment], which replaces the next five fields. Readers do not take it.
+	// registryMu serializes [node.cacheAssignment], which updates the next five fields. Readers do not acquire it.
 	registryMu sync.Mutex
 	registry   registryCache
 	users      *access.Users
-	generation atomic.Pointer[protocol.Generation] // the newest stamp of the registry that this node has seen
-	usedLevel  atomic.Uint32                       // the highest feature level that this node has seen in an assignment
+	generation atomic.Pointer[protocol.Generation] // latest registry generation seen
+	usedLevel  atomic.Uint32                       // highest feature level seen in an assignment
 	promotion  atomic.Pointer[protocol.MapConfig]  // see [node.recordPromotion]
-	// registryFiles belongs to the goroutine [node.sendHeartbeats].
+	// registryFiles is owned by the [node.sendHeartbeats] goroutine.
 	registryFiles *registryFiles
 
 	heartbeatCache heartbeatCache
 	refreshes      refreshes
-	// responsiveMonitors counts the monitors that answered the last heartbeat.
+	// responsiveMonitors counts the monitors that responded to the last heartbeat.
 	responsiveMonitors atomic.Int32
-	// notifiedMonitors counts the monitors that have answered a heartbeat which said that this node is stopping.
+	// notifiedMonitors counts the monitors that have acknowledged this node's shutdown.
 	notifiedMonitors atomic.Int32
-	// rejection is the monitors' last refusal of a heartbeat. It is nil again once the leader accepts one.
+	// rejection is the monitors' most recent heartbeat rejection. It is cleared when the leader accepts a heartbeat.
 	rejection atomic.Pointer[problem.Error]
 
-	// stopping is true while this node hands over its roles before it exits.
+	// stopping is set while this node hands off its roles before exiting.
 	stopping atomic.Bool
-	// dataGone is true once the data directory was found deleted, renamed or replaced.
+	// dataGone is set once the data directory is found to be deleted, renamed or replaced.
 	dataGone atomic.Bool
-	// corruptFile is why a small file of the data directory is being repaired, or nil.
+	// corruptFile is the cause of the metadata file repair in progress, or nil.
 	corruptFile atomic.Pointer[error]
 
-	// routeChanged signals that [node.route] may return something new for a map.
+	// routeChanged is signaled when the result of [node.route] may have changed for some map.
 	routeChanged wake.Signal
-	// servingChanged wakes [node.pushToMembers], because this node may have become a serving primary.
+	// servingChanged wakes [node.pushToMembers] when this node may have become a serving primary.
 	servingChanged wake.Notifier
 
-	latencies latencyHistogram // of the requests that the replicas here have answered
+	latencies latencyHistogram // of requests served by local replicas
 	waits     *tally.Counter   // failed and slow requests
 }
 
-// Run runs a node until ctx ends, or returns why the node cannot start or continue. After the end of ctx the
-// node first hands over its roles, for up to [Options.HandOff]. Run returns when its goroutines have ended and
-// the data directory is unlocked.
+// Run runs a node until ctx is done or the node cannot start or continue. When ctx is done, the node first spends up to
+// [Options.HandOff] handing off its roles. Run returns once all its goroutines have exited and the data directory is
+// unlocked.
 func Run(ctx context.Context, o Options) (err error) {
 	if err := o.Validate(); err != nil {
 		return err
@@ -176,7 +176,7 @@ func Run(ctx context.Context, o Options) (err error) {
 		return err
 	}
 
-	// The goroutines must outlive ctx, because the hand-over needs them.
+	// The goroutines must outlive ctx, because the handoff depends on them.
 	g := daemon.NewGroup(context.WithoutCancel(ctx), log)
 	g.Go("end", n.stopAfterHandOver(ctx, g))
 	n.endpoint.Start(g, ln)
@@ -198,8 +198,8 @@ func Run(ctx context.Context, o Options) (err error) {
 	return err
 }
 
-// newNode returns a node with what its last run stored of the registry's state. It has no copies and no port
-// until [node.open].
+// newNode returns a node initialized with the registry state persisted by the previous run. [node.open] creates its
+// replicas and endpoint.
 func newNode(o Options, dir *datadir.Dir) *node {
 	n := &node{
 		opts:    o,
@@ -235,7 +235,7 @@ func newNode(o Options, dir *datadir.Dir) *node {
 	return n
 }
 
-// open opens the journals, and creates the replicas and the port. It does not start them.
+// open opens the journals and creates the replicas and the endpoint, without starting them.
 func (n *node) open() error {
 	metrics, err := n.opts.Metrics("appnode")
 	replicaMetrics, replicaErr := replica.NewMetrics(metrics)
@@ -278,8 +278,8 @@ func (n *node) open() error {
 	return nil
 }
 
-// createEndpoint creates the port with all its paths. Package endpoint provides the client API, which is the same at
-// every process and in every role.
+// createEndpoint creates the endpoint and registers its routes. Package endpoint provides the client API, which is
+// identical in every process and role.
 func (n *node) createEndpoint(metrics *prometheus.Registry) {
 	n.endpoint = endpoint.New(endpoint.Options{
 		Options:         n.opts.Options,
@@ -299,16 +299,16 @@ func (n *node) createEndpoint(metrics *prometheus.Registry) {
 	nodeAPI{n}.addRoutes()
 }
 
-// statusChanged is called when the status of a replica or the set of copies has changed. It wakes the goroutines
-// that depend on them, so that a failover does not wait for the next interval of any of them.
+// statusChanged is called when a replica's status or the replica set changes. It wakes all dependent goroutines, so
+// that a failover does not have to wait for their next interval.
 func (n *node) statusChanged() {
 	n.heartbeatNow()
 	n.routeChanged.Send()
 	n.servingChanged.Notify()
 }
 
-// replicaOf returns this node's replica of a map. The error has the code [problem.NotPrimary] if there is no copy
-// here, or if its journal is corrupt.
+// replicaOf returns the local replica of a map. If there is none or its journal is corrupt, the error has code
+// [problem.NotPrimary].
 func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
 	switch c := n.replicas.Get(id); {
 	case c == nil:
@@ -321,12 +321,12 @@ func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
 	}
 }
 
-// stopAfterDataLoss handles a data directory that was deleted, renamed or replaced while the node runs. The next
-// start would not find what is written now, so all replicas stop taking writes.
+// stopAfterDataLoss handles a data directory that was deleted, renamed or replaced at runtime. New writes would be lost
+// on restart, so all replicas stop accepting them.
 //
-// The node does not exit at once, because its memory may have the last copy of a map. That copy can still be read,
-// and other nodes can load it. When no in-sync set contains this node any more, the function returns err, which
-// stops the node. Its next start copies the maps from the others.
+// The node does not exit immediately, because it may hold a map's last replica in memory, which can still serve reads
+// and be transferred to other nodes. Once the node has left every in-sync set, stopAfterDataLoss returns err, which
+// stops the node. After a restart, it resyncs the maps from its peers.
 func (n *node) stopAfterDataLoss(ctx context.Context, err error) error {
 	n.log.Error().Err(err).Msg("data directory is gone: rejecting writes, and stopping once other nodes have the data")
 	n.dataGone.Store(true)

@@ -11,9 +11,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// openVIP returns the holder of the virtual address, or nil if the options have none. It wraps Network.Listen,
-// so that the listener also accepts connections to that address. It must be called before the encryption wraps
-// the listener, because the holder must know of connections that have not finished their handshake.
+// openVIP returns the VIP holder, or nil if no VIP is configured. It wraps Network.Listen so that the listener also
+// accepts connections to the VIP. It must be called before the listener is wrapped in TLS, because the holder must also
+// track connections that are still handshaking.
 func (o *Options) openVIP() (*vip.Holder, error) {
 	if o.VIP == "" {
 		return nil, nil
@@ -30,8 +30,8 @@ func (o *Options) openVIP() (*vip.Holder, error) {
 	return holder, nil
 }
 
-// recordPromotion keeps the first configuration that this node receives in each epoch of the default map. That one
-// says which nodes were in sync and up at the promotion, and later ones do not. The caller holds registryMu.
+// recordPromotion retains the first configuration received in each epoch of the default map, because only that one
+// shows which nodes were in sync and up at the time of promotion. The caller must hold registryMu.
 func (n *node) recordPromotion() {
 	config := n.registry.config(protocol.DefaultMap)
 	if last := n.promotion.Load(); last == nil || last.Epoch != config.Epoch {
@@ -39,13 +39,13 @@ func (n *node) recordPromotion() {
 	}
 }
 
-// vipNode implements [vip.Node]. It gives the holder of the virtual address the facts about the default map and the
-// other nodes. Package vip makes the decisions.
+// vipNode implements [vip.Node] by supplying the state of the default map and the peers. All decisions are made in
+// package vip.
 type vipNode struct{ *node }
 
 // Epoch implements [vip.Node].
 func (v vipNode) Epoch() (protocol.Epoch, <-chan struct{}) {
-	changed := v.routeChanged.Next() // before the state is read, so that no change is missed
+	changed := v.routeChanged.Next() // subscribe before reading the state, so that no change is missed
 	if c := v.replicas.Get(protocol.DefaultMap); c != nil && c.Replica != nil {
 		return c.Replica.PrimaryEpoch(), changed
 	}
@@ -61,15 +61,15 @@ func (v vipNode) Confirm(ctx context.Context) error {
 	return r.Confirm(ctx)
 }
 
-// QueryPeers implements [vip.Node]. It asks the primary, and the nodes that were in sync and up at the last promotion.
-// It leaves out nodes that were down then, so that a failover does not wait for the node that has failed.
+// QueryPeers implements [vip.Node]. It queries the primary and the nodes that were in sync and up at the last
+// promotion. Nodes that were down are skipped, so that a failover does not wait for the failed node.
 func (v vipNode) QueryPeers(ctx context.Context) vip.Claim {
 	config := v.registry.config(protocol.DefaultMap)
 	if r, err := v.replicaOf(protocol.DefaultMap); err == nil && r.MapConfig().Version > config.Version {
 		config = r.MapConfig()
 	}
 	nodes := v.registry.nodes()
-	responses := make([]vip.Claim, len(nodes)+1) // one more, because slices.Max panics for an empty slice
+	responses := make([]vip.Claim, len(nodes)+1) // one extra, because slices.Max panics on an empty slice
 	var wg sync.WaitGroup
 	for i, info := range nodes {
 		promotion, u := v.promotion.Load(), info.UUID
@@ -82,8 +82,8 @@ func (v vipNode) QueryPeers(ctx context.Context) vip.Claim {
 	return slices.Max(responses)
 }
 
-// queryPeer returns the claim of one node. A node that does not answer and has left the in-sync set has stopped or
-// failed, so it has no claim.
+// queryPeer returns one peer's claim. An unresponsive peer that has left the in-sync set has stopped or failed, so it
+// has no claim.
 func (v vipNode) queryPeer(ctx context.Context, address string, inSync bool) vip.Claim {
 	switch hb, err := v.peers.fetchHeartbeat(ctx, address, peerTimeout); {
 	case err != nil && inSync:
@@ -96,13 +96,13 @@ func (v vipNode) queryPeer(ctx context.Context, address string, inSync bool) vip
 	return vip.ClaimMoving
 }
 
-// claimsAddress reports whether the node of a heartbeat awaits, holds or releases the same virtual address as this
-// node.
+// claimsAddress reports whether hb's sender is awaiting, holding or releasing the same VIP as this node.
 func (v vipNode) claimsAddress(hb *wire.Heartbeat) bool {
 	return hb.VIP.Address == v.vip.Status().Address && hb.VIP.State != protocol.AddressAbsent
 }
 
-// PeerHasAddress implements [vip.Node]. It uses the last polls. A passive follower makes none, and asks the primary.
+// PeerHasAddress implements [vip.Node] using the latest polls. A passive asynchronous standby does not poll, so it
+// queries the primary.
 func (v vipNode) PeerHasAddress() bool {
 	if hb := v.peers.fetchUnpolled(v.registry.config(protocol.DefaultMap).Primary.UUID); hb != nil {
 		return v.claimsAddress(hb)
@@ -112,7 +112,7 @@ func (v vipNode) PeerHasAddress() bool {
 	})
 }
 
-// HolderUnreachable implements [vip.Node]. It takes the primary's state from the last poll.
+// HolderUnreachable implements [vip.Node]. It uses the primary's state from the last poll.
 func (v vipNode) HolderUnreachable(ctx context.Context) bool {
 	config, self := v.registry.config(protocol.DefaultMap), v.dir.UUID()
 	if config.Primary.UUID == self || !config.IsInSync(self) {
@@ -122,13 +122,13 @@ func (v vipNode) HolderUnreachable(ctx context.Context) bool {
 	if primary.Address != address || primary.State != protocol.AddressHeld || !primary.Usable {
 		return false
 	}
-	_, port, _ := net.SplitHostPort(v.opts.Listen) // The options were checked. All nodes have the same port.
+	_, port, _ := net.SplitHostPort(v.opts.Listen) // Already validated. All nodes use the same port.
 	return !v.opts.Network.Reaches(ctx, net.JoinHostPort(address, port))
 }
 
 // CheckedAddress implements [vip.Node].
 func (v vipNode) CheckedAddress() string {
-	address, _ := v.dir.VIP() // if the file is damaged, the address is checked again
+	address, _ := v.dir.VIP() // if the file is corrupt, the conflict check is repeated
 	return address
 }
 

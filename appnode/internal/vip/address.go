@@ -7,17 +7,17 @@ import (
 	"strings"
 )
 
-// maxInterfaceName is the length of the longest name of an interface on Linux, in bytes.
+// maxInterfaceName is the maximum length in bytes of a Linux interface name.
 const maxInterfaceName = 15
 
-// Address is the value of the flag --vip.
+// Address is the parsed value of the --vip flag.
 type Address struct {
 	IP        netip.Addr
-	Interface string // if empty, the interface that is in the network of IP is used
+	Interface string // if empty, use the interface whose subnet contains IP
 }
 
-// Parse reads "IP" or "IP@INTERFACE". It accepts only addresses that a single machine can have in a network. Its
-// errors name the flag, and are meant for the operator.
+// Parse parses "IP" or "IP@INTERFACE", accepting only global unicast addresses. Its errors mention the flag and are
+// intended for operators.
 func Parse(text string) (Address, error) {
 	host, name, named := strings.Cut(text, "@")
 	ip, err := netip.ParseAddr(host)
@@ -35,18 +35,18 @@ func Parse(text string) (Address, error) {
 	return Address{ip.Unmap(), name}, nil
 }
 
-// netInterface is a network interface of the machine.
+// netInterface describes a local network interface.
 type netInterface struct {
 	name       string
-	isEthernet bool           // it has ARP and neighbor discovery
-	addresses  []netip.Prefix // without the virtual address, if a node has set that
+	isEthernet bool           // supports ARP and neighbor discovery
+	addresses  []netip.Prefix // excludes the VIP if a node added it
 }
 
-// chooseInterface returns the index of the interface that the address belongs on. That is the named one, or else the
-// only one in the address's network. The error tells the operator what to change.
+// chooseInterface returns the index of the interface for the VIP: the one specified, or else the only one whose subnet
+// contains it. Errors include a remedy for the operator.
 func (a Address) chooseInterface(interfaces []netInterface) (int, error) {
 	var candidates []string
-	var names, networks []string // of the whole machine, for the errors
+	var names, networks []string // machine-wide, for error messages
 	for _, iface := range interfaces {
 		for _, p := range iface.addresses {
 			switch {
@@ -66,7 +66,7 @@ func (a Address) chooseInterface(interfaces []netInterface) (int, error) {
 		}
 		names = append(names, iface.name)
 	}
-	candidates = slices.Compact(candidates) // an interface can have several addresses in one network
+	candidates = slices.Compact(candidates) // an interface can have several addresses in one subnet
 	switch {
 	case len(candidates) == 0 && a.Interface != "":
 		return 0, fmt.Errorf("interface %s not found: specify one of %s", a.Interface, strings.Join(names, ", "))
@@ -84,10 +84,10 @@ func (a Address) chooseInterface(interfaces []netInterface) (int, error) {
 	return i, nil
 }
 
-// isReserved reports whether ip is the first address of its network, or the broadcast address of IPv4.
+// isReserved reports whether ip is the network address or the IPv4 broadcast address of network.
 func isReserved(network netip.Prefix, ip netip.Addr) bool {
 	if ip.BitLen()-network.Bits() <= 1 {
-		return false // a network of one or two addresses reserves none
+		return false // a subnet of one or two addresses reserves none
 	}
 	isBroadcast := ip.Is4() && !network.Contains(ip.Next())
 	return ip == network.Masked().Addr() || isBroadcast

@@ -7,104 +7,103 @@ import (
 )
 
 const (
-	// lifetime is how long the kernel keeps the address after it was set.
+	// lifetime is how long the kernel retains the VIP after it is set.
 	lifetime = 2 * time.Second
-	// renewInterval is the time between two confirm rounds, each of which renews the address.
+	// renewInterval is the interval between read-index rounds, each of which renews the VIP.
 	renewInterval = 500 * time.Millisecond
-	// maxResponseAge is how long an answer counts, from when its question was sent. A process that was frozen must
-	// not act on what it learned before.
+	// maxResponseAge is how long a response remains valid, measured from when its request was sent. It prevents a
+	// process from acting on stale information after a pause.
 	maxResponseAge = time.Second
 
-	// announceWindow is how long after taking the address each renewal is announced. The kernel of a frozen or
-	// killed holder still answers for the address, and would win clients back after a single announcement.
+	// announceWindow is the period after acquiring the VIP during which every renewal is announced. The kernel of a
+	// frozen or killed holder still responds for the address, and would win clients back after a single announcement.
 	announceWindow = 5 * time.Second
-	// announceInterval is the time between later announcements. They are for clients that were cut off meanwhile.
+	// announceInterval is the interval between later announcements, which reach clients that were partitioned earlier.
 	announceInterval = 10 * time.Second
 
-	// drainTimeout is how long open requests have to finish before the address is removed.
+	// drainTimeout is how long in-flight requests have to finish before the VIP is removed.
 	drainTimeout = 2 * time.Second
-	// minDrainDelay is the shortest drain. A connection whose first packet was just answered needs that long to
-	// become visible.
+	// minDrainDelay is the minimum drain duration. It gives a connection in mid-handshake time to become visible.
 	minDrainDelay = 20 * time.Millisecond
-	// awaitTimeout bounds the wait for the old holder. It is longer than that holder's drain.
+	// awaitTimeout bounds the wait for the previous holder. It exceeds that holder's drain timeout.
 	awaitTimeout = drainTimeout + time.Second
 )
 
-// Claim is what another node says about the address. Of the claims of several nodes, the highest counts.
+// Claim is a peer's reported interest in the VIP. When several peers report, the highest claim applies.
 type Claim uint8
 
-// The claims, from the lowest to the highest.
+// The claims, in ascending order.
 const (
-	ClaimNone    Claim = iota // the node neither has the address nor waits for it
-	ClaimMoving               // the node waits for the address, or is releasing it
-	ClaimUnknown              // the node could have the address, and does not answer
-	ClaimHeld                 // the node has the address
+	ClaimNone    Claim = iota // the peer neither holds nor awaits the VIP
+	ClaimMoving               // the peer is awaiting or releasing the VIP
+	ClaimUnknown              // the peer may hold the VIP but is unresponsive
+	ClaimHeld                 // the peer holds the VIP
 )
 
-// facts are the input of a decision.
+// facts is the input to [state.step].
 type facts struct {
-	// epoch is the epoch in which this node is the primary. It is 0 if the node is no primary, or is leaving.
+	// epoch is the epoch in which this node is the primary, or 0 if it is not the primary or is leaving.
 	epoch protocol.Epoch
-	// The newest answered confirm round was asked for in confirmedEpoch, at the time confirmedAt.
+	// confirmedEpoch and confirmedAt are the epoch and start time of the latest successful read-index round.
 	confirmedEpoch protocol.Epoch
 	confirmedAt    time.Time
-	// claim is the highest claim of the other nodes. They were asked for it at the time queriedAt.
+	// claim is the highest claim among the peers, which were queried at queriedAt.
 	claim     Claim
 	queriedAt time.Time
-	// drained is true if the address is being released, and no connection to it is left.
+	// drained is set if the VIP is being released and has no remaining connections.
 	drained bool
 }
 
-// isConfirmed reports whether a recent confirm round shows that this node is the primary in its present epoch.
+// isConfirmed reports whether a recent read-index round confirmed this node as the primary of its current epoch.
 func (f facts) isConfirmed(now time.Time) bool {
 	return f.epoch != 0 && f.confirmedEpoch == f.epoch && now.Sub(f.confirmedAt) < maxResponseAge
 }
 
-// effects are the output of a decision. They are carried out in the order of the fields.
+// effects is the output of [state.step]. The effects are applied in field order.
 type effects struct {
 	admit    bool // accept new connections
 	reject   bool // ignore new connections
-	set      bool // add the address, or renew its lifetime
-	announce bool // make the other machines send to this one
-	remove   bool // close the open connections, and remove the address
+	set      bool // add the VIP or renew its lifetime
+	announce bool // update the neighbors' caches to point to this machine
+	remove   bool // close open connections and remove the VIP
 }
 
-// state decides when this node has the virtual address. The zero state does not have it.
+// state is the state machine that decides when this node holds the VIP. The zero value does not hold it.
 //
-// The address should be on the primary's machine and on no other. The obvious way is to add it at a promotion and to
-// remove it at a demotion. That fails twice. A primary that is frozen, killed or cut off never removes the address.
-// And in a planned move, the new primary would take it while the old one still has requests to answer on it. So:
+// The VIP should be assigned only to the primary's machine. Adding it on promotion and removing it on demotion fails in
+// two ways: a frozen, killed or partitioned primary never removes it, and in a switchover the new primary would take it
+// while the old one is still serving requests on it. Instead:
 //
-//   - The address is a lease. The kernel removes it after its lifetime. A holder renews it only after a recent
-//     confirm round, which a primary that has been replaced cannot complete.
-//   - A new primary waits until the other nodes say that they do not have the address. The wait is bounded,
-//     because an old holder may not answer, and its address expires anyway.
+//   - The VIP is a lease, which the kernel expires after its lifetime. The holder renews it only after a recent
+//     read-index round, which a deposed primary cannot complete.
+//   - A new primary waits until its peers report that they do not hold the VIP. The wait is bounded, because the
+//     previous holder may be unresponsive and its lease expires anyway.
 //
-// The phases follow each other in a ring:
+// The phases form a cycle:
 //
-//	absent    -> awaited    this node is the primary, and a confirm round was answered
-//	awaited   -> held       no other node claims the address, or awaitTimeout has passed
-//	held      -> releasing  the epoch has ended; new connections are ignored from here on
-//	releasing -> absent     the connections have ended, drainTimeout has passed, or another node holds the address
+//	absent    -> awaited    this node is the primary and a read-index round succeeded
+//	awaited   -> held       no peer claims the VIP, or awaitTimeout has elapsed
+//	held      -> releasing  the epoch has ended; new connections are now ignored
+//	releasing -> absent     connections have drained, drainTimeout has elapsed, or a peer holds the VIP
 //
-// If the epoch ends while the address is awaited, the state returns to absent.
+// If the epoch ends in the awaited phase, the state returns to absent.
 //
-// After a failure, two machines can have the address until the old one's lifetime ends. Announcements draw the
-// clients to the new one. The overlap does not endanger data, because the replicas check every request themselves.
+// After a failure, two machines can hold the VIP until the old lease expires, and announcements steer clients to the
+// new one. The overlap does not endanger data, because replicas validate every request themselves.
 //
-// The state has no clock, network or lock. [Holder] calls step from one goroutine, and carries out the effects. See
-// "A read at the primary" in pkg/protocol/DESIGN.md for the confirm round.
+// The state machine uses no clock, network or lock. [Holder] calls step from a single goroutine and applies the
+// effects. See "A read at the primary" in pkg/protocol/DESIGN.md for read-index rounds.
 type state struct {
 	phase protocol.AddressState
-	epoch protocol.Epoch // the epoch in which the address is awaited or held
-	// since is when the phase began. While the address is held, it is when the address was last set anew, not renewed.
+	epoch protocol.Epoch // epoch in which the VIP is awaited or held
+	// since is when the phase started. In the held phase, it is when the VIP was last added, as opposed to renewed.
 	since       time.Time
-	setAt       time.Time // when the lifetime last began; zero if the address was never set, or that failed
-	usedRound   time.Time // facts.confirmedAt of the round that allowed the last renewal
+	setAt       time.Time // start of the current lifetime; zero if never set or setting failed
+	usedRound   time.Time // facts.confirmedAt of the round behind the last renewal
 	announcedAt time.Time
 }
 
-// step moves the state on, and returns what is to be done now.
+// step advances the state machine and returns the effects to apply.
 func (s *state) step(f facts, now time.Time) effects {
 	switch s.phase {
 	case protocol.AddressAbsent:
@@ -121,8 +120,8 @@ func (s *state) step(f facts, now time.Time) effects {
 	return effects{}
 }
 
-// await takes the address once no other node claims it. Only a question that was sent after the confirm round counts.
-// By then the other nodes have left their epochs, so they cannot take the address after their answer.
+// await acquires the VIP once no peer claims it. Only a query sent after the read-index round is valid: by then the
+// peers have left their old epochs, so they cannot acquire the VIP after responding.
 func (s *state) await(f facts, now time.Time) effects {
 	free := f.claim == ClaimNone && !f.queriedAt.Before(s.since)
 	switch {
@@ -137,8 +136,8 @@ func (s *state) await(f facts, now time.Time) effects {
 	return effects{}
 }
 
-// hold renews the address once for each confirm round. If the address expires, the phase and the connections stay.
-// The connections go on when rounds are answered again.
+// hold renews the VIP once per read-index round. If the VIP expires, the phase and the connections are preserved, so
+// the connections resume once rounds succeed again.
 func (s *state) hold(f facts, now time.Time) effects {
 	if f.epoch != s.epoch {
 		s.phase, s.since = protocol.AddressReleasing, now
@@ -148,7 +147,7 @@ func (s *state) hold(f facts, now time.Time) effects {
 		return effects{}
 	}
 	if !s.isLive(now) {
-		s.since = now // the address is new here or has expired, so the announcements begin again
+		s.since = now // the VIP is new or has expired, so restart the announcement window
 	}
 	s.setAt, s.usedRound = now, f.confirmedAt
 	announce := now.Sub(s.since) <= announceWindow || now.Sub(s.announcedAt) >= announceInterval
@@ -158,11 +157,11 @@ func (s *state) hold(f facts, now time.Time) effects {
 	return effects{set: true, announce: announce}
 }
 
-// release keeps the address while open requests finish, and then removes it. This node can no longer get a confirm
-// round. So it renews the address only while a recent answer shows that no other node has taken it.
+// release retains the VIP while in-flight requests finish, and then removes it. Because this node can no longer
+// complete a read-index round, it renews the VIP only while a recent response shows that no peer has acquired it.
 func (s *state) release(f facts, now time.Time) effects {
 	elapsed := now.Sub(s.since)
-	responded := !f.queriedAt.Before(s.since) // an answer from before the release says nothing about the next holder
+	responded := !f.queriedAt.Before(s.since) // a response from before the release reveals nothing about the next holder
 	drainEnded := (f.drained && elapsed >= minDrainDelay) || elapsed >= drainTimeout
 	takenOver := responded && f.claim == ClaimHeld
 	stillFree := responded && f.claim < ClaimUnknown && now.Sub(f.queriedAt) < maxResponseAge
@@ -177,16 +176,16 @@ func (s *state) release(f facts, now time.Time) effects {
 	return effects{}
 }
 
-// isLive reports whether the address was set and has not expired.
+// isLive reports whether the VIP has been set and has not expired.
 func (s *state) isLive(now time.Time) bool { return now.Sub(s.setAt) < lifetime }
 
-// isMoving reports whether the next decision depends on the claims of the other nodes.
+// isMoving reports whether the next step depends on the peers' claims.
 func (s *state) isMoving() bool {
 	return s.phase == protocol.AddressAwaited || s.phase == protocol.AddressReleasing
 }
 
-// reportedPhase returns the phase that other nodes and operators see. A held address that has expired is reported as
-// awaited, because the machine does not have it.
+// reportedPhase returns the phase exposed to peers and operators. A held VIP that has expired is reported as awaited,
+// because it is no longer assigned to the machine.
 func (s *state) reportedPhase(now time.Time) protocol.AddressState {
 	if s.phase == protocol.AddressHeld && !s.isLive(now) {
 		return protocol.AddressAwaited

@@ -1,13 +1,13 @@
-// Package vip keeps a virtual IP address on the machine of the default map's primary, so that clients need only
-// one address.
+// Package vip keeps a virtual IP (VIP) on the machine running the default map's primary, so that clients need only one
+// address.
 //
-// The kernel gets the address with a short lifetime, which only an answered confirm round renews. So a node that
-// hangs, is killed or is cut off loses the address by itself. The promises about data do not depend on this
-// package: any node answers a request correctly, or not at all.
+// The VIP is assigned with a short kernel lifetime and renewed only after a successful read-index round, so a node that
+// hangs, is killed or is partitioned loses it automatically. Data guarantees do not depend on this package: any node
+// serves a request correctly or not at all.
 //
-// Read decide.go first. It decides when the address is taken and released, without a clock or a network. A [Holder]
-// collects the facts for that from its [Node], and carries the decisions out on a [Machine]. kernel_linux.go has
-// the real Machine. docs/virtual-address.md describes what clients see.
+// Start with decide.go, a pure state machine that decides when to acquire and release the VIP. A [Holder] gathers its
+// inputs from a [Node] and applies its effects to a [Machine], which is implemented in kernel_linux.go.
+// docs/virtual-address.md describes the behavior seen by clients.
 package vip
 
 import (
@@ -29,94 +29,96 @@ import (
 )
 
 const (
-	// pollInterval is how often the holder decides again, and asks the other nodes, while the address moves.
+	// pollInterval is how often the holder reevaluates and queries its peers while the VIP is moving.
 	pollInterval = 10 * time.Millisecond
-	// prepareInterval is the time between two attempts on a machine that cannot use the address.
+	// prepareInterval is the retry interval on a machine that cannot use the VIP.
 	prepareInterval = time.Second
-	// checkInterval is the time between two checks of the interface and its carrier.
+	// checkInterval is the interval between checks of the interface and its carrier.
 	checkInterval = time.Second
-	// recheckInterval replaces it at a holder whose check has failed. The monitor measures how long that lasts.
+	// recheckInterval replaces checkInterval after a failed check on the holder, because the monitor measures how long
+	// the fault lasts.
 	recheckInterval = 100 * time.Millisecond
-	// reachabilityInterval is the time between two requests of a standby to the address.
+	// reachabilityInterval is the interval between a standby's probes of the VIP.
 	reachabilityInterval = time.Second
-	// conflictDelay is how long another machine must answer for the address before that is reported as a conflict.
-	// Until then it may be a node that is not known here yet, or one whose address is about to expire.
+	// conflictDelay is how long another machine must respond for the VIP before a conflict is reported. Until then, it
+	// may be a node that is not yet known here, or one whose lease is about to expire.
 	conflictDelay = 4 * time.Second
 )
 
-// Node is what a [Holder] needs from its node. The methods may be called concurrently.
+// Node is the interface through which a [Holder] queries its node. Implementations must be safe for concurrent use.
 type Node interface {
-	// Epoch returns the epoch in which the node is the primary of the default map, or 0. The channel is closed when
-	// that may have changed, or when the primary may have begun to serve.
+	// Epoch returns the epoch in which the node is the default map's primary, or 0. The channel is closed when the
+	// result may have changed or the primary may have started serving.
 	Epoch() (protocol.Epoch, <-chan struct{})
-	// Confirm waits for a new confirm round of the default map, and returns nil if it is answered.
+	// Confirm waits for a new read-index round on the default map, and returns nil if it succeeds.
 	Confirm(ctx context.Context) error
-	// QueryPeers asks the other nodes that could have the address or wait for it, and returns their highest claim.
+	// QueryPeers queries the peers that might hold or await the VIP, and returns their highest claim.
 	QueryPeers(ctx context.Context) Claim
-	// PeerHasAddress reports whether another node of the cluster was just seen with a claim to the address.
+	// PeerHasAddress reports whether a peer was recently seen claiming the VIP.
 	PeerHasAddress() bool
-	// HolderUnreachable sends a request to the address on a new connection, if this node is a standby in sync and the
-	// primary holds the address without trouble. It returns true if it has sent one, and got no answer.
+	// HolderUnreachable probes the VIP over a new connection, provided that this node is an in-sync standby and the
+	// primary holds the VIP without a fault. It reports whether a probe was sent and got no response.
 	HolderUnreachable(ctx context.Context) bool
-	// CheckedAddress returns the address that SetCheckedAddress has stored, at this start or an earlier one.
+	// CheckedAddress returns the address stored by SetCheckedAddress, in this run or a previous one.
 	CheckedAddress() string
-	// SetCheckedAddress stores on disk that no machine outside the cluster was found with this address.
+	// SetCheckedAddress persists that no machine outside the cluster was found using address.
 	SetCheckedAddress(address string)
 }
 
-// Machine does the work of the operating system for one virtual address. Its methods are called one at a time, and
-// Listen is called first.
+// Machine performs the operating system calls for one VIP. Its methods are never called concurrently, and Listen is
+// called first.
 type Machine interface {
-	// Listen opens the socket for connections to the address, even if the machine does not have the address now.
-	// The host of hostPort is the address, or stands for all addresses.
+	// Listen opens a socket for connections to the VIP, even if the VIP is not currently assigned. The host in hostPort
+	// is the VIP or a wildcard.
 	Listen(ctx context.Context, hostPort string) (net.Listener, error)
-	// Prepare checks that the address can be used here, and removes it if an earlier process has left it. Its error
-	// tells the operator what to do.
+	// Prepare checks that the VIP can be used on this machine, and removes it if a previous process left it behind. Its
+	// error includes a remedy for the operator.
 	Prepare() error
-	// Check returns why other machines could not reach the address here now: its interface is missing, is down, or
-	// has no carrier. It changes nothing on the machine.
+	// Check returns an error if the VIP would be unreachable on this machine because its interface is missing, down or
+	// without carrier. It does not modify the machine.
 	Check() error
-	// Probe returns the hardware address of another machine that has the address, or "".
+	// Probe returns the MAC address of another machine that is using the VIP, or "".
 	Probe(ctx context.Context) (string, error)
-	// Admit sets whether new connections to the address are accepted. If not, they are ignored and not refused, so
-	// that the client's kernel tries again and reaches the next holder.
+	// Admit sets whether new connections to the VIP are accepted. If not, they are dropped rather than refused, so that
+	// the client's kernel retransmits and reaches the next holder.
 	Admit(on bool) error
-	// Set adds the address with a lifetime, or begins its lifetime anew.
+	// Set adds the VIP with the given lifetime, or renews it.
 	Set(lifetime time.Duration) error
-	// Announce makes the other machines of the network send to this one. It is called only after a successful Set.
+	// Announce updates the neighbors' caches to point to this machine. It is called only after a successful Set.
 	Announce() error
-	// Busy reports whether a connection to the address is being opened, is open, or has data to send.
+	// Busy reports whether any connection to the VIP is opening, established, or has unsent data.
 	Busy() bool
-	// Remove removes the address, if the machine has it.
+	// Remove removes the VIP if it is assigned.
 	Remove() error
 }
 
-// Holder takes and releases the virtual address of a node. Status and Leave may be called from any goroutine.
+// Holder acquires and releases a node's VIP. Status and Leave may be called from any goroutine.
 //
-// It has four goroutines. The one that calls [Holder.Run] owns the [state], makes the decisions, and alone changes
-// the machine and the status. It must release the address promptly, so it leaves the waits for other nodes to the
-// others: confirmLoop runs confirm rounds, and queryLoop asks for the other nodes' claims. They store their
-// results in facts, under the mutex, and wake the first goroutine. reachabilityLoop serves only the status.
+// It uses four goroutines. The one calling [Holder.Run] owns the [state], makes the decisions, and is the only one to
+// modify the machine and the status. Because it must release the VIP promptly, it never waits for peers: confirmLoop
+// runs read-index rounds, and queryLoop collects the peers' claims. Both store their results in facts under the mutex
+// and wake the first goroutine. reachabilityLoop only feeds the status.
 //
-// Each result carries the time at which its question was sent, not the time of the answer. Otherwise an answer that
-// waited in a frozen process would look fresh. decide.go has the rules that depend on these times.
+// Each result is timestamped when its request was sent, not when the response arrived, or a response delayed in a
+// frozen process would look fresh. The rules that depend on these timestamps are in decide.go.
 type Holder struct {
 	address Address
 	machine Machine
-	conns   *httpd.VirtualConns // the open connections to the address
+	conns   *httpd.VirtualConns // open connections to the VIP
 	log     zerolog.Logger
-	status  atomic.Pointer[protocol.VIP] // only Run replaces it
+	status  atomic.Pointer[protocol.VIP] // written only by Run
 
-	unreachable atomic.Bool // the result of reachabilityLoop
+	unreachable atomic.Bool // result of reachabilityLoop
 
-	// These belong to the goroutine of Run. The errors are kept apart, because a renewal succeeds without a carrier.
-	checkErr  error // of the last check
-	changeErr error // of the last change of the machine
+	// These fields are owned by the Run goroutine. The errors are separate because a renewal succeeds even without
+	// carrier.
+	checkErr  error // result of the last check
+	changeErr error // result of the last change to the machine
 	nextCheck time.Time
 
-	leaving context.Context // ends when Leave is called
+	leaving context.Context // canceled by Leave
 	leave   context.CancelFunc
-	left    chan struct{} // is closed when Run has given up the address for good
+	left    chan struct{} // closed once Run has permanently released the VIP
 
 	factsChanged wake.Notifier // wakes decideLoop
 	queryNeeded  wake.Notifier // wakes queryLoop
@@ -125,7 +127,7 @@ type Holder struct {
 	facts facts
 }
 
-// New returns a holder. The caller opens a listener through [Holder.Listen], and then calls [Holder.Run].
+// New returns a Holder. The caller must open a listener through [Holder.Listen] and then call [Holder.Run].
 func New(a Address, m Machine, log zerolog.Logger) *Holder {
 	h := &Holder{
 		address:      a,
@@ -141,8 +143,7 @@ func New(a Address, m Machine, log zerolog.Logger) *Holder {
 	return h
 }
 
-// Status returns the state of the address for the node's heartbeat. It never blocks. A nil holder returns the zero
-// value.
+// Status returns the VIP's state for the node's heartbeat. It never blocks, and returns the zero value if h is nil.
 func (h *Holder) Status() protocol.VIP {
 	if h == nil {
 		return protocol.VIP{}
@@ -152,8 +153,8 @@ func (h *Holder) Status() protocol.VIP {
 	return status
 }
 
-// Leave releases the address for good, and waits until it is gone. Open requests get time to finish, as in a planned
-// move. Run must have been started, or be about to start. A nil holder does nothing.
+// Leave permanently releases the VIP and waits until it is removed. In-flight requests are drained as in a switchover.
+// Run must be running or about to start. Leave is a no-op if h is nil.
 func (h *Holder) Leave() {
 	if h != nil {
 		h.leave()
@@ -161,12 +162,12 @@ func (h *Holder) Leave() {
 	}
 }
 
-// Run takes and releases the address until ctx ends or Leave is called. The listener must be open. Run always
-// returns nil: the node is still of use at its own address, so trouble only goes to the status and the log.
+// Run manages the VIP until ctx is done or Leave is called. The listener must be open. Run always returns nil: the node
+// remains useful at its own address, so faults are reported only in the status and the log.
 func (h *Holder) Run(ctx context.Context, n Node) error {
 	var loops sync.WaitGroup
 	defer loops.Wait()
-	defer close(h.left) // runs before the wait, because a confirm round may last until the replica ends
+	defer close(h.left) // runs before the wait, because a read-index round may block until the replica stops
 	defer h.conns.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -179,7 +180,7 @@ func (h *Holder) Run(ctx context.Context, n Node) error {
 	return nil
 }
 
-// prepare waits until the address can be used on this machine. It returns false if the node stops first.
+// prepare waits until the VIP is usable on this machine. It returns false if the node stops first.
 func (h *Holder) prepare(ctx context.Context, n Node) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -205,11 +206,11 @@ func (h *Holder) prepare(ctx context.Context, n Node) bool {
 	}
 }
 
-// checkMachine prepares the machine, and returns the hardware address of a machine outside the cluster that has the
-// virtual address, or "".
+// checkMachine prepares the machine, and returns the MAC address of a machine outside the cluster that is using the
+// VIP, or "".
 //
-// It looks for such a machine only at the first start with this address. At later starts the machine of a failed
-// primary may still answer, and that must not delay a takeover.
+// The conflict check runs only on the first start with this VIP. On later starts, a failed primary's machine may still
+// respond, which must not delay failover.
 func (h *Holder) checkMachine(ctx context.Context, n Node) (string, error) {
 	if err := h.machine.Prepare(); err != nil {
 		return "", err
@@ -218,7 +219,7 @@ func (h *Holder) checkMachine(ctx context.Context, n Node) (string, error) {
 		return "", err
 	}
 	if err := h.machine.Check(); err != nil {
-		return "", err // Without a carrier, the probe would find no machine.
+		return "", err // Without carrier, the probe would miss a conflict.
 	}
 	if n.CheckedAddress() == h.address.IP.String() {
 		return "", nil
@@ -231,13 +232,14 @@ func (h *Holder) checkMachine(ctx context.Context, n Node) (string, error) {
 	return "", nil
 }
 
-// decideLoop decides whenever the facts may have changed, and applies the effects. After Leave it acts as if the node
-// were no primary, and returns when the address is released. When ctx ends it removes the address without a drain.
+// decideLoop steps the state machine whenever the facts may have changed, and applies the effects. After Leave, it acts
+// as if the node were not the primary and returns once the VIP is released. When ctx is done, it removes the VIP
+// without draining.
 func (h *Holder) decideLoop(ctx context.Context, n Node) {
 	var s state
-	leaving := h.leaving.Done() // nil once the loop has seen that Leave was called
+	leaving := h.leaving.Done() // nil once the loop has observed Leave
 	for leaving != nil || s.phase != protocol.AddressAbsent {
-		// Each call of Drain also closes the connections that have become idle.
+		// Each call to Drain also closes connections that have become idle.
 		drained := s.phase == protocol.AddressReleasing && h.conns.Drain() && !h.machine.Busy()
 		epoch, changed := n.Epoch()
 		if leaving == nil {
@@ -253,12 +255,12 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 		wait := time.Until(h.nextCheck)
 		switch {
 		case s.phase != previous:
-			continue // the same facts may allow a step in the new phase
+			continue // the same facts may allow another transition
 		case s.isMoving():
 			h.queryNeeded.Notify()
 			wait = pollInterval
 		case s.isLive(time.Now()):
-			wait = min(wait, lifetime-time.Since(s.setAt)) // so that the status shows when the address expires
+			wait = min(wait, lifetime-time.Since(s.setAt)) // wake up to report the expiry
 		}
 		select {
 		case <-ctx.Done():
@@ -273,11 +275,11 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 	}
 }
 
-// check publishes whether the machine could hold the address now, and sets the time of the next check. A standby
-// checks too, so that the monitor knows which node could take the address over.
+// check publishes whether the machine could currently hold the VIP, and schedules the next check. Standbys check too,
+// so that the monitor knows which nodes could take over the VIP.
 func (h *Holder) check(phase protocol.AddressState) {
 	if h.changeErr != nil && phase == protocol.AddressAbsent {
-		h.changeErr = h.machine.Prepare() // No renewal follows that could clear the error.
+		h.changeErr = h.machine.Prepare() // No renewal will follow to clear the error.
 	}
 	h.checkErr = h.machine.Check()
 	h.publishFault(cmp.Or(h.checkErr, h.changeErr))
@@ -287,8 +289,8 @@ func (h *Holder) check(phase protocol.AddressState) {
 	}
 }
 
-// apply carries out the effects of a decision, and then publishes the state. In that order, another node sees the
-// address as released only when it is gone from this machine.
+// apply applies the effects and then publishes the state, so that peers see the VIP as released only after it has been
+// removed from this machine.
 func (h *Holder) apply(s *state, e effects) {
 	var err error
 	if e.admit {
@@ -299,7 +301,7 @@ func (h *Holder) apply(s *state, e effects) {
 	}
 	if e.set {
 		if setErr := h.machine.Set(lifetime); setErr != nil {
-			// The address counts as expired, and the next confirm round tries again.
+			// Treat the VIP as expired, so that the next read-index round retries.
 			s.setAt = time.Time{}
 			e.announce = false
 			err = setErr
@@ -307,7 +309,7 @@ func (h *Holder) apply(s *state, e effects) {
 	}
 	if e.announce {
 		if announceErr := h.machine.Announce(); announceErr != nil {
-			// The next renewal announces again. Otherwise its success would clear the error.
+			// Make the next renewal announce again, or its success would clear the error.
 			s.announcedAt = time.Time{}
 			err = errors.Join(err, announceErr)
 		}
@@ -316,14 +318,14 @@ func (h *Holder) apply(s *state, e effects) {
 		h.conns.Close()
 		err = h.machine.Remove()
 	}
-	if err != nil || e.set { // A release does not show that the address could be set again.
+	if err != nil || e.set { // A successful release does not prove that the VIP could be set again.
 		h.changeErr = err
 		h.publishFault(cmp.Or(h.checkErr, h.changeErr))
 	}
 	h.publishState(s.reportedPhase(time.Now()))
 }
 
-// publishState stores the state in the status, and logs the changes that matter to an operator.
+// publishState updates the state in the status, and logs the transitions that matter to operators.
 func (h *Holder) publishState(next protocol.AddressState) {
 	status := h.Status()
 	switch was := status.State; {
@@ -340,8 +342,8 @@ func (h *Holder) publishState(next protocol.AddressState) {
 	h.status.Store(&status)
 }
 
-// publishFault stores in the status why the address cannot be used. nil means that it can. An error that
-// repeats is logged once.
+// publishFault records in the status why the VIP is unusable, or clears the fault if err is nil. A repeated error is
+// logged only once.
 func (h *Holder) publishFault(err error) {
 	status, text := h.Status(), ""
 	if err != nil {
@@ -357,7 +359,7 @@ func (h *Holder) publishFault(err error) {
 	h.status.Store(&status)
 }
 
-// updateFacts changes the facts under the mutex, and returns a copy of them.
+// updateFacts calls change under the mutex and returns a copy of the updated facts.
 func (h *Holder) updateFacts(change func(*facts)) facts {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -365,10 +367,10 @@ func (h *Holder) updateFacts(change func(*facts)) facts {
 	return h.facts
 }
 
-// confirmLoop begins a confirm round in each interval while the node is the primary, even if no client needs one. In
-// a new epoch, and after a failed round, it does not wait for the interval if the node's state changes.
+// confirmLoop starts a read-index round every renewInterval while the node is the primary, even if no client needs one.
+// In a new epoch or after a failed round, a change in the node's state triggers a round immediately.
 func (h *Holder) confirmLoop(ctx context.Context, n Node) {
-	var confirmedEpoch protocol.Epoch // of the last round; 0 if that failed
+	var confirmedEpoch protocol.Epoch // epoch of the last round; 0 if it failed
 	var start time.Time
 	for ctx.Err() == nil {
 		epoch, changed := n.Epoch()
@@ -392,7 +394,7 @@ func (h *Holder) confirmLoop(ctx context.Context, n Node) {
 	}
 }
 
-// queryLoop asks the other nodes for their claims when decideLoop needs them, at most once in each pollInterval.
+// queryLoop queries the peers' claims on demand from decideLoop, at most once per pollInterval.
 func (h *Holder) queryLoop(ctx context.Context, n Node) {
 	for {
 		select {
@@ -404,12 +406,12 @@ func (h *Holder) queryLoop(ctx context.Context, n Node) {
 		claim := n.QueryPeers(ctx)
 		h.updateFacts(func(f *facts) { f.claim, f.queriedAt = claim, sentAt })
 		h.factsChanged.Notify()
-		_ = wake.Sleep(ctx, pollInterval) // the select above handles the end of ctx
+		_ = wake.Sleep(ctx, pollInterval) // the select above handles cancellation
 	}
 }
 
-// reachabilityLoop finds out whether the address answers this node while another node holds it. A firewall in front of the
-// address shows in no check of the holder's machine. A node that cannot use the address itself does not ask.
+// reachabilityLoop probes whether the VIP is reachable from this node while a peer holds it, because the holder's local
+// checks cannot detect a firewall in front of it. A node that cannot use the VIP itself does not probe.
 func (h *Holder) reachabilityLoop(ctx context.Context, n Node) {
 	misses := 0
 	for wake.Sleep(ctx, wake.Until(reachabilityInterval)) == nil {

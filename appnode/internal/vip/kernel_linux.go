@@ -17,28 +17,28 @@ import (
 )
 
 const (
-	// probeCount is how many packets ask whether another machine has the address.
+	// probeCount is the number of packets sent to detect an address conflict.
 	probeCount = 3
-	// probeTimeout is the wait for an answer to each of them.
+	// probeTimeout is how long to wait for a reply to each probe.
 	probeTimeout = 200 * time.Millisecond
 )
 
-// kernel is the [Machine] of Linux. It uses netlink for the address, a filter on the listener's socket to ignore new
-// connections, and a packet socket for announcements and probes.
+// kernel implements [Machine] on Linux. It uses netlink to manage the address, a socket filter on the listener to drop
+// new connections, and a packet socket for announcements and probes.
 //
-// It never changes an address that an operator or another program has set. The address of a node is recognized by
-// its form ([kernel.isSetByNode]), so that works across restarts without any stored state.
+// It never modifies an address added by an operator or another program. An address added by a node is recognized by its
+// attributes ([kernel.isSetByNode]), which works across restarts without persistent state.
 type kernel struct {
 	Address
-	link   netlink.Link    // the interface of the address; nil if it must be looked up
-	socket syscall.RawConn // the socket of the listener
+	link   netlink.Link    // the VIP's interface; nil if it must be looked up
+	socket syscall.RawConn // the listener's socket
 }
 
-// Kernel returns the [Machine] that manages an address on this machine. It changes nothing yet.
+// Kernel returns a [Machine] that manages a on the local machine. It has no side effects.
 func Kernel(a Address) (Machine, error) { return &kernel{Address: a}, nil }
 
-// Prepare implements [Machine]. It tries operations that need CAP_NET_ADMIN and CAP_NET_RAW, so that a standby
-// reports missing rights before it has to take over.
+// Prepare implements [Machine]. It exercises operations that require CAP_NET_ADMIN and CAP_NET_RAW, so that a standby
+// reports missing capabilities before it has to take over.
 func (k *kernel) Prepare() error {
 	if err := k.findLink(); err != nil {
 		return err
@@ -53,14 +53,14 @@ func (k *kernel) Prepare() error {
 	return file.Close()
 }
 
-// Check implements [Machine]. It does not repeat the checks of Prepare, because a process keeps its rights.
+// Check implements [Machine]. It does not repeat Prepare's checks, because a process retains its capabilities.
 func (k *kernel) Check() error {
 	link, err := k.lookupLink()
-	if errors.Is(err, netlink.ErrDumpInterrupted) { // Some address of the machine has changed meanwhile.
+	if errors.Is(err, netlink.ErrDumpInterrupted) { // An address changed during the dump.
 		link, err = k.lookupLink()
 	}
 	if err != nil {
-		return err // k.link stays, so that Remove still finds the address.
+		return err // Keep k.link, so that Remove can still find the address.
 	}
 	k.link = link
 	switch name, flags := link.Attrs().Name, link.Attrs().RawFlags; {
@@ -74,19 +74,19 @@ func (k *kernel) Check() error {
 	return nil
 }
 
-// isIPv6Disabled reports whether the kernel is known to refuse IPv6 addresses on an interface.
+// isIPv6Disabled reports whether IPv6 is known to be disabled on the named interface.
 func isIPv6Disabled(name string) bool {
 	value, err := os.ReadFile("/proc/sys/net/ipv6/conf/" + name + "/disable_ipv6")
 	return err == nil && string(value) != "0\n"
 }
 
-// findLink stores the interface of the address. After an error, k.link is nil.
+// findLink caches the VIP's interface in k.link, which is nil after an error.
 func (k *kernel) findLink() (err error) {
 	k.link, err = k.lookupLink()
 	return err
 }
 
-// lookupLink returns the interface of the address.
+// lookupLink returns the VIP's interface.
 func (k *kernel) lookupLink() (netlink.Link, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
@@ -121,21 +121,20 @@ func prefixOf(a netlink.Addr) netip.Prefix {
 	return netip.PrefixFrom(ip.Unmap(), bits)
 }
 
-// isSetByNode reports whether a is the virtual address in the form in which a node sets it: without a network, and
-// with a short lifetime.
+// isSetByNode reports whether a is the VIP as a node assigns it: with a full-length prefix and a short lifetime.
 func (k *kernel) isSetByNode(a netlink.Addr) bool {
 	return prefixOf(a) == netip.PrefixFrom(k.IP, k.IP.BitLen()) && a.ValidLft >= 0 && a.ValidLft <= int(lifetime.Seconds())
 }
 
-// isForeign reports whether something other than a node has set the address on the interface. Set would then shorten
-// its lifetime, and Remove would remove it.
+// isForeign reports whether something other than a node has assigned the VIP to the interface. Set would shorten the
+// lifetime of such an address, and Remove would delete it.
 func (k *kernel) isForeign() bool {
-	// The error is ignored, because an interrupted listing must not prevent a renewal.
+	// Ignore the error, because an interrupted dump must not prevent a renewal.
 	addresses, _ := netlink.AddrList(k.link, netlink.FAMILY_ALL)
 	return slices.ContainsFunc(addresses, func(a netlink.Addr) bool { return prefixOf(a).Addr() == k.IP && !k.isSetByNode(a) })
 }
 
-// netlinkAddr returns the address without a network, so that adding it changes no route.
+// netlinkAddr returns the VIP with a full-length prefix, so that adding it does not affect routing.
 func (k *kernel) netlinkAddr() *netlink.Addr {
 	return &netlink.Addr{IPNet: &net.IPNet{IP: k.IP.AsSlice(), Mask: net.CIDRMask(k.IP.BitLen(), k.IP.BitLen())}}
 }
@@ -152,14 +151,14 @@ func (k *kernel) Set(lifetime time.Duration) error {
 	if k.IP.Is4() {
 		a.PreferedLft = a.ValidLft
 	} else {
-		// Duplicate detection is off: it would take a second, and fail while a frozen holder has the address. The
-		// preferred lifetime stays 0. Otherwise this machine's own connections would come from the address, and
+		// Disable duplicate address detection, which would take a second and fail while a frozen holder has the
+		// address. Leave the preferred lifetime at 0, or outgoing connections would use the VIP as their source and
 		// break when it moves.
 		a.Flags = unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE
 	}
 	err := netlink.AddrReplace(k.link, a)
 	if err != nil {
-		k.link = nil // the interface may have been created anew
+		k.link = nil // the interface may have been recreated
 	}
 	return wrapError("set the address", err)
 }
@@ -167,7 +166,7 @@ func (k *kernel) Set(lifetime time.Duration) error {
 // Remove implements [Machine].
 func (k *kernel) Remove() error {
 	if k.link == nil || k.isForeign() {
-		return nil // if the node has set the address too, that entry expires by itself
+		return nil // if the node also added the address, that entry expires automatically
 	}
 	err := netlink.AddrDel(k.link, k.netlinkAddr())
 	if errors.Is(err, unix.EADDRNOTAVAIL) || errors.Is(err, unix.ENODEV) {
@@ -176,8 +175,8 @@ func (k *kernel) Remove() error {
 	return wrapError("change addresses", err)
 }
 
-// Busy implements [Machine]. It asks the kernel, because that also knows connections that are not accepted yet, and
-// closed ones with unsent data. If the kernel cannot list its sockets, Busy returns false.
+// Busy implements [Machine]. It queries the kernel, which also tracks connections that have not been accepted yet and
+// closed connections with unsent data. It returns false if the sockets cannot be listed.
 func (k *kernel) Busy() bool {
 	var local unix.Sockaddr
 	// If the listener is closed, local stays nil and no socket matches.
@@ -196,13 +195,13 @@ func (k *kernel) Busy() bool {
 	})
 }
 
-// Listen implements [Machine]. It needs no special rights.
+// Listen implements [Machine]. It requires no privileges.
 func (k *kernel) Listen(ctx context.Context, hostPort string) (net.Listener, error) {
 	config := net.ListenConfig{Control: func(_, _ string, socket syscall.RawConn) error {
-		// IP_FREEBIND allows binding to an address that the machine does not have. It also applies to IPv6.
+		// IP_FREEBIND allows binding to an unassigned address. It also applies to IPv6.
 		return control(socket, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1) })
 	}}
-	config.SetMultipathTCP(false) // a multipath socket does not accept the filter of Admit
+	config.SetMultipathTCP(false) // MPTCP sockets do not support Admit's filter
 	ln, err := config.Listen(ctx, "tcp", hostPort)
 	if err != nil {
 		return nil, fmt.Errorf("listen for --vip: %w", err)
@@ -214,7 +213,7 @@ func (k *kernel) Listen(ctx context.Context, hostPort string) (net.Listener, err
 	return ln, nil
 }
 
-// control calls do with the file descriptor of a socket.
+// control calls do with the socket's file descriptor.
 func control(socket syscall.RawConn, do func(fd int) error) (err error) {
 	controlErr := socket.Control(func(fd uintptr) { err = do(int(fd)) })
 	return errors.Join(controlErr, err)
@@ -233,16 +232,16 @@ func (k *kernel) Admit(on bool) error {
 	}))
 }
 
-// dropSYN returns a socket filter in classic BPF that drops the first packet of each connection to ip.
+// dropSYN returns a classic BPF socket filter that drops initial SYN packets addressed to ip.
 //
-// The filter compares fields of the packet one after the other: the TCP flags, the IP version, and each word of the
-// destination address. It keeps the packet at the first field that differs, and drops it if all match. So open
-// connections go on, and so do new ones to the machine's other addresses.
+// The filter compares the TCP flags, the IP version and each word of the destination address in turn. It accepts the
+// packet at the first mismatch and drops it if all fields match, so established connections and new connections to
+// other addresses are unaffected.
 func dropSYN(ip netip.Addr) []unix.SockFilter {
 	const (
-		// header is SKF_NET_OFF. Offsets from there on are in the IP header, and smaller ones in the TCP header.
+		// header is SKF_NET_OFF. Offsets from this value up refer to the IP header, and lower ones to the TCP header.
 		header   = 1<<32 - 0x100000
-		flags    = 13 // the offset of the flags in the TCP header
+		flags    = 13 // offset of the flags in the TCP header
 		syn, ack = 0x02, 0x10
 	)
 	type field struct {
@@ -264,7 +263,7 @@ func dropSYN(ip netip.Addr) []unix.SockFilter {
 			unix.SockFilter{Code: unix.BPF_LD | f.size | unix.BPF_ABS, K: f.offset},
 			unix.SockFilter{Code: unix.BPF_ALU | unix.BPF_AND | unix.BPF_K, K: f.mask},
 			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: f.want, Jt: 1},
-			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: 1<<32 - 1}, // the field differs: keep the packet
+			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: 1<<32 - 1}, // mismatch: accept the packet
 		)
 	}
 	return append(filter, unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}) // all fields match: drop the packet
@@ -272,7 +271,7 @@ func dropSYN(ip netip.Addr) []unix.SockFilter {
 
 // Announce implements [Machine].
 func (k *kernel) Announce() error {
-	// The interface is read again, because the hardware address of a bridge or a bond can change.
+	// Reload the interface, because the MAC address of a bridge or bond can change.
 	link, err := netlink.LinkByIndex(k.link.Attrs().Index)
 	if err != nil {
 		return wrapError("look up "+k.link.Attrs().Name, err)
@@ -315,7 +314,7 @@ func (k *kernel) Probe(ctx context.Context) (string, error) {
 	return "", ctx.Err()
 }
 
-// openPacketSocket opens a socket on the interface for the packets of ARP, or for those of IPv6.
+// openPacketSocket opens a packet socket on the interface for ARP or IPv6, depending on the VIP.
 func (k *kernel) openPacketSocket() (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
@@ -328,7 +327,7 @@ func (k *kernel) openPacketSocket() (*os.File, error) {
 	return file, nil
 }
 
-// linkAddress returns the socket address of a hardware address on the interface. mac is nil for binding.
+// linkAddress returns the link-layer socket address for mac on the interface. Pass nil to bind.
 func (k *kernel) linkAddress(mac net.HardwareAddr) *unix.SockaddrLinklayer {
 	kind := uint16(unix.ETH_P_ARP)
 	if k.IP.Is6() {
@@ -343,7 +342,7 @@ func (k *kernel) linkAddress(mac net.HardwareAddr) *unix.SockaddrLinklayer {
 	return a
 }
 
-// send sends a packet on a socket of openPacketSocket.
+// send sends p on a socket returned by openPacketSocket.
 func (k *kernel) send(file *os.File, p packet) error {
 	socket, err := file.SyscallConn()
 	if err == nil {
@@ -352,8 +351,8 @@ func (k *kernel) send(file *os.File, p packet) error {
 	return wrapError("send on "+k.link.Attrs().Name, err)
 }
 
-// wrapError adds to an error what was being done. If rights are missing, it says how to grant them instead. That
-// includes EAFNOSUPPORT, because a systemd unit without the drop-in does not allow these kinds of sockets either.
+// wrapError annotates err with op, or replaces a permission error with instructions for granting the capabilities. That
+// includes EAFNOSUPPORT, because without the drop-in, the systemd unit also blocks these socket families.
 func wrapError(op string, err error) error {
 	switch {
 	case err == nil:

@@ -9,14 +9,14 @@ import (
 	"understudy.example/pkg/daemon/httpd"
 )
 
-// Listen is the type of the function with which a daemon opens its listener.
+// Listen is the type of function that a daemon uses to open its listener.
 type Listen = func(ctx context.Context, hostPort string) (net.Listener, error)
 
-// Listen wraps the function that opens the node's listener. The new listener also accepts connections to the virtual
-// address at the same port, and registers them so that they can be drained.
+// Listen wraps listen so that the node's listener also accepts connections to the VIP on the same port, and tracks them
+// for draining.
 //
-// If the node listens on all addresses, one socket serves both purposes, and the machine opens it. Otherwise the
-// virtual address gets a second socket.
+// If the node listens on a wildcard address, the [Machine] opens a single socket for both purposes. Otherwise the VIP
+// gets a second socket.
 func (h *Holder) Listen(listen Listen) Listen {
 	return func(ctx context.Context, hostPort string) (net.Listener, error) {
 		if host, _, _ := net.SplitHostPort(hostPort); host == "" || net.ParseIP(host).IsUnspecified() {
@@ -30,7 +30,7 @@ func (h *Holder) Listen(listen Listen) Listen {
 		if err != nil {
 			return nil, err
 		}
-		_, port, _ := net.SplitHostPort(first.Addr().String()) // the address of a listener always has a port
+		_, port, _ := net.SplitHostPort(first.Addr().String()) // a listener's address always has a port
 		second, err := h.machine.Listen(ctx, net.JoinHostPort(h.address.IP.String(), port))
 		if err != nil {
 			return nil, errors.Join(err, first.Close())
@@ -39,12 +39,12 @@ func (h *Holder) Listen(listen Listen) Listen {
 	}
 }
 
-// multiListener joins several listeners into one, which has the address of the first. A goroutine for each listener
-// accepts its connections, and passes them to Accept.
+// multiListener merges several listeners into one, which reports the address of the first. One goroutine per listener
+// accepts connections and hands them to Accept.
 type multiListener struct {
 	listeners []net.Listener
 	accepted  chan acceptResult
-	ctx       context.Context // ends with Close
+	ctx       context.Context // canceled by Close
 	cancel    context.CancelFunc
 	accepting sync.WaitGroup
 }
@@ -63,8 +63,8 @@ func newMultiListener(conns *httpd.VirtualConns, listeners ...net.Listener) *mul
 	return l
 }
 
-// accept passes on the connections of one listener until Close. It passes on errors too. The channel has no buffer,
-// so the caller of Accept decides whether and when to go on after an error.
+// accept forwards ln's connections and errors until Close. The channel is unbuffered, so the caller of Accept controls
+// whether and when to retry after an error.
 func (l *multiListener) accept(ln net.Listener, conns *httpd.VirtualConns) {
 	for l.ctx.Err() == nil {
 		conn, err := ln.Accept()
@@ -91,7 +91,7 @@ func (l *multiListener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close implements [net.Listener]. It waits for the goroutines.
+// Close implements [net.Listener]. It waits for the goroutines to exit.
 func (l *multiListener) Close() (err error) {
 	l.cancel()
 	for _, ln := range l.listeners {
