@@ -49,7 +49,7 @@ func TestUsageErrors(t *testing.T) {
 		"-trials and -writers must be at least 1":                        {"failover", "-trials", "0"},
 		"no duration may be negative":                                    {"failover", "-down", "-1s"},
 		"-nodes must be at least 2":                                      {"failover", "-nodes", "1"},
-		"-nodes needs a value: a whole number":                           {"failover", "-nodes"},
+		"-nodes needs a value: an integer":                               {"failover", "-nodes"},
 		"-copies 4 is out of range: 2 to -nodes (3)":                     {"maps", "-copies", "4"},
 		"-maps 1001 is out of range: 1 to 1000":                          {"maps", "-maps", "1001"},
 	} {

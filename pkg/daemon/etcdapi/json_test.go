@@ -95,7 +95,7 @@ func TestGatewayRefuses(t *testing.T) {
 		{"POST", "kv/range", `{"key": "YQ==", "revision": 9}`, http.StatusBadRequest, `futurerevision`},
 		{"POST", "watch", `{}x`, http.StatusBadRequest, `invalidJSONinrequestbody`},
 		{"POST", "auth/authenticate", `{"name": "ann", "password": "x"}`, http.StatusBadRequest, `authenticationisnotenabled`},
-		{"POST", "kv/none", `{}`, http.StatusNotFound, `thereisnocall/v3/kv/none`},
+		{"POST", "kv/none", `{}`, http.StatusNotFound, `unknownmethod/v3/kv/none`},
 		{"GET", "kv/range", ``, http.StatusNotImplemented, `/v3/kv/rangeiscalledwithPOST`},
 		{"POST", "kv/put", strings.Repeat(" ", maxBody+1), http.StatusBadRequest, `requestistoolarge`},
 	} {

@@ -194,7 +194,7 @@ func TestPatchesThatAreRefused(t *testing.T) {
 		"empty":      {"", "", "", "empty request body: expected a JSON object"},
 		"number":     {`{"age": 41}`, "", "", `value of key "age" is a number: expected a string, or null to delete the key`},
 		"array":      {`[{"a": "b"}]`, "", "", "found an array, expected an object"},
-		"twice":      {`{"a": "1", "a": "2"}`, "", "", `key "a" is given twice`},
+		"twice":      {`{"a": "1", "a": "2"}`, "", "", `duplicate key "a"`},
 		"trailing":   {`{"a": "1"} x`, "", "", "after the top-level object"},
 		"not UTF-8":  {"{\"a\": \"\xff\"}", "", "", "invalid UTF-8"},
 		"condition":  {`{"a": "1"}`, `If-Match: "2"`, "", "conditional headers apply to a single key"},

@@ -42,7 +42,7 @@ func TestDeletionByPrefix(t *testing.T) {
 		"?prefix=a/&yes=default":   "repeat the prefix",
 		"?prefix=&yes=":            "yes=default",
 		"?prefix=a&yes=a&limit=1":  `parameter "limit"`,
-		"?prefix=a&prefix=b&yes=a": "more than once",
+		"?prefix=a&prefix=b&yes=a": "duplicate query parameter",
 	} {
 		rejected(t, s.do("DELETE", "/v1/kv"+query, ""), http.StatusBadRequest, problem.BadRequest, words)
 	}

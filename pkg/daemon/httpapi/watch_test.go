@@ -196,7 +196,7 @@ func TestWatchesThatAreRefused(t *testing.T) {
 		"?since=":          "since: invalid revision \"\"",
 		"?since=3.1":       `since: invalid revision "3.1": expected a number such as 1042`,
 		"?since=1&since=2": "duplicate query parameter since",
-		"?from=app2":       `the query has a parameter "from": known here is prefix, since`,
+		"?from=app2":       `unknown query parameter "from": this path accepts prefix, since`,
 	} {
 		rejected(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, words)
 	}
