@@ -55,7 +55,7 @@ func TestCheckFollowsTheInterface(t *testing.T) {
 	}
 	k := &kernel{Address: Address{netip.MustParseAddr("fd00::100"), "eth0"}}
 	for range 2 { // The second interface has the same name, and another index.
-		require.ErrorContains(t, k.Check(), "no interface eth0")
+		require.ErrorContains(t, k.Check(), "interface eth0 not found")
 		link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "switch"}
 		require.NoError(t, netlink.LinkAdd(link))
 		require.ErrorContains(t, k.Check(), "eth0 is down")
