@@ -45,6 +45,6 @@ func TestOnlyTheBucketIsTested(t *testing.T) {
 func TestAMonitorDoesNotStartWithABadKeyFile(t *testing.T) {
 	o := DefaultOptions()
 	o.Data, o.Bucket.KeyFile = filepath.Join(t.TempDir(), "data"), t.TempDir()
-	require.ErrorContains(t, Run(t.Context(), o), "--bucket-key-file: the key file")
+	require.ErrorContains(t, Run(t.Context(), o), "--bucket-key-file: key file")
 	require.NoDirExists(t, o.Data)
 }

@@ -286,7 +286,7 @@ func TestBadSubscriptions(t *testing.T) {
 		requireProblem(t, w, 400, problem.BadRequest, tt.words)
 	}
 	w := ask(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", "", web.HeaderLastEventID, "3.4")
-	requireProblem(t, w, 400, problem.BadRequest, `Last-Event-ID is "3.4"`)
+	requireProblem(t, w, 400, problem.BadRequest, `invalid Last-Event-ID "3.4"`)
 }
 
 func TestTheHeadOfAStream(t *testing.T) {

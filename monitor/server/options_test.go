@@ -53,8 +53,8 @@ func TestPeersAreReadAndChecked(t *testing.T) {
 		"--advertise: \"h1\" is":  func(o *Options) { o.Advertise, o.Peers = "h1", nil },
 		"--moved-from: \"h1\" is": func(o *Options) { o.MovedFrom = "h1" },
 		"use the same address":    func(o *Options) { o.Advertise = "other:1" },
-		"--peers has m1 at h1:8080, but --listen is 127.0.0.1:8090": func(o *Options) { o.Listen = "127.0.0.1:8090" },
-		"--peers has m1 at 127.0.0.2:8080, but --listen is 127.0.0.1:8080": func(o *Options) {
+		"--peers lists m1 at h1:8080, but --listen is 127.0.0.1:8090": func(o *Options) { o.Listen = "127.0.0.1:8090" },
+		"--peers lists m1 at 127.0.0.2:8080, but --listen is 127.0.0.1:8080": func(o *Options) {
 			o.Peers = []Peer{{Name: "m1", Address: "127.0.0.2:8080"}}
 		},
 		"is not of the form host:port":        func(o *Options) { o.Peers = []Peer{{Name: "m1", Address: "h1"}} },

@@ -65,14 +65,14 @@ func TestBadMessages(t *testing.T) {
 			code   problem.Code
 			words  string
 		}{
-			"empty":                  {"", 400, problem.BadRequest, "not valid"},
-			"cut off":                {`{"v":1,"na`, 400, problem.BadRequest, "not valid"},
-			"not an object":          {`[]`, 400, problem.BadRequest, "not valid"},
-			"something after it":     {`{"v":1}{}`, 400, problem.BadRequest, "not valid"},
+			"empty":                  {"", 400, problem.BadRequest, "invalid message"},
+			"cut off":                {`{"v":1,"na`, 400, problem.BadRequest, "invalid message"},
+			"not an object":          {`[]`, 400, problem.BadRequest, "invalid message"},
+			"something after it":     {`{"v":1}{}`, 400, problem.BadRequest, "invalid message"},
 			"no version":             {`{}`, 400, problem.UnsupportedVersion, "format 0"},
 			"another version":        {`{"v":2}`, 400, problem.UnsupportedVersion, "format 2"},
 			"another shape, version": {`{"v":2,"name":7,"change":7}`, 400, problem.UnsupportedVersion, "format 2"},
-			"wrong type":             {`{"v":1,"name":7,"change":7}`, 400, problem.BadRequest, "not valid"},
+			"wrong type":             {`{"v":1,"name":7,"change":7}`, 400, problem.BadRequest, "invalid message"},
 			"too large":              {strings.Repeat(" ", wire.MaxAdminRequest+1), 413, problem.TooLarge, "1048576"},
 		} {
 			t.Run(path+" "+name, func(t *testing.T) {

@@ -106,7 +106,7 @@ func TestAMonitorThatWentBackDoesNotVote(t *testing.T) {
 				}
 				c.waitReady(c.monitorNames()...)
 				require.Equal(t, 1, c.logs.count("restarting as a new monitor"))
-				require.Equal(t, 1, c.logs.count("make m2 a voter"))
+				require.Equal(t, 1, c.logs.count("add voter m2"))
 				time.Sleep(5 * time.Second)
 				require.NotEqual(t, "before", string(c.http.get(monitorAddress, "key").body))
 				c.start(primary)

@@ -35,7 +35,7 @@ func TestAudit_DoesNotSamplePossibleChanges(t *testing.T) {
 		require.Regexp(t, `"audit":"admin",.*paused.*outcome unknown`, out.String())
 
 		out.Reset()
-		f.rejects(problem.BadRequest, "not valid", "PATCH", "/v1/config", `{"unknown":true}`)
+		f.rejects(problem.BadRequest, "invalid", "PATCH", "/v1/config", `{"unknown":true}`)
 		require.Contains(t, out.String(), `"audit":"admin_failed"`)
 	})
 }

@@ -64,7 +64,7 @@ func TestNodes(t *testing.T) {
 	for _, order := range [][2]string{
 		{"PUT", "/v1/nodes/app%204/maintenance"}, {"POST", "/v1/nodes/app%204/moved"}, {"DELETE", "/v1/nodes/app%204"}, {"POST", "/v1/nodes/app%204/kill"},
 	} {
-		c.rejects(problem.NotFound, `node "app 4" not found`, order[0], order[1], "")
+		c.rejects(problem.NotFound, `"app 4"`, order[0], order[1], "")
 	}
 }
 
@@ -72,7 +72,7 @@ func TestNodes(t *testing.T) {
 func TestOrdersThatStopAllWrites(t *testing.T) {
 	c := newFixture(t)
 	answerOf[protocol.Settings](c, "PATCH", "/v1/config", `{"min_copies":2}`)
-	c.rejects(problem.BadRequest, "without app2 all writes to map default would be refused", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
+	c.rejects(problem.BadRequest, "without app2, all writes to map default would be rejected", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
 	answerOf[wire.Maintenance](c, "PUT", "/v1/nodes/app2/maintenance?force=true", `{"on":true}`)
 	c.rejects(problem.BadRequest, "min_copies", "PATCH", "/v1/config", `{"want_copies":3,"min_copies":3}`)
 	answerOf[protocol.Settings](c, "PATCH", "/v1/config?force=true", `{"want_copies":3,"min_copies":3}`)
@@ -149,17 +149,17 @@ func TestMonitorsComeAndGo(t *testing.T) {
 func TestOrdersThatMakeNoSense(t *testing.T) {
 	for _, o := range []struct{ method, path, body, why string }{
 		{"POST", "/v1/switchover", `{"two":"app2"}`, "two"},
-		{"POST", "/v1/switchover", `{"to":"app2"} x`, "not valid"},
+		{"POST", "/v1/switchover", `{"to":"app2"} x`, "invalid"},
 		{"POST", "/v1/switchover", `{"force":true}`, "cannot be forced"},
 		{"POST", "/v1/switchover", `{"discard":["app2"]}`, "cannot be forced"},
-		{"POST", wire.PathForceLostMap, `{"maps":[0,1],"reason":"r"}`, "name one"},
-		{"POST", wire.PathForceLostMap, `{"reason":"r"}`, "name one"},
+		{"POST", wire.PathForceLostMap, `{"maps":[0,1],"reason":"r"}`, "specify exactly one"},
+		{"POST", wire.PathForceLostMap, `{"reason":"r"}`, "specify exactly one"},
 		{"POST", "/v1/failover", `{"discard":["app2"]}`, "discard requires force"},
 		{"POST", "/v1/failover", `{"force":true,"to":"app2"}`, "a reason"},
 		{"POST", "/v1/failover", `{"force":true,"reason":"r"}`, "requires a target node"},
 		{"POST", "/v1/failover", `{"primary_is_stopped":true}`, "requires force"},
 		{"POST", "/v1/maps", `{"nane":"orders"}`, "nane"},
-		{"PUT", "/v1/nodes/app2/maintenance", `on`, "not valid"},
+		{"PUT", "/v1/nodes/app2/maintenance", `on`, "invalid"},
 		{"POST", "/v1/adopt", `{"node":"app1"}`, "a reason"},
 		{"POST", "/v1/adopt", `{"node":"app1","reason":"r","primary_is_stopped":true}`, "primary_is_stopped"},
 		{"POST", "/v1/nodes/app2/freeze", `{"for":"long"}`, "300ms"},

@@ -170,7 +170,7 @@ func TestADeletedObjectIsNoFlawOfIfMatch(t *testing.T) {
 
 func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
 	for words, response := range map[string]func(w http.ResponseWriter){
-		"fewer requests":                 func(w http.ResponseWriter) { w.WriteHeader(429) },
+		"throttling":                     func(w http.ResponseWriter) { w.WriteHeader(429) },
 		"not support conditional writes": func(w http.ResponseWriter) { reject(w, 501, "NotImplemented", "") },
 		"with a matching ETag":           func(w http.ResponseWriter) { reject(w, 412, "PreconditionFailed", "") },
 	} {

@@ -63,7 +63,7 @@ func someRegistry(t *testing.T, n int) string {
 func TestDamagedIdentity(t *testing.T) {
 	dir := someRegistry(t, 1)
 	for name, c := range map[string]struct{ text, want string }{
-		"cut off":        {`{"format":1,"na`, "damaged"},
+		"cut off":        {`{"format":1,"na`, "is corrupt"},
 		"without uuid":   {`{"format":1,"name":"m1"}`, "missing name or UUID"},
 		"another format": {`{"format":2,"name":"m1","uuid":"u"}`, "format 2"},
 	} {
