@@ -1,14 +1,13 @@
-// Package admin carries out the orders of operators, such as a switchover or a new map. Read orders.go first: its
-// table has a row for each order, with the path and the function that carries it out. The functions are grouped by
-// their subject, in the other files.
+// Package admin executes admin requests, such as a switchover or map creation. Start with the table in admin.go, which
+// lists each request's path and handler. The handlers are grouped by subject in the other files.
 //
-// Most orders change the registry in three steps, for which order.go has the helpers. The monitor's rules check the
-// order and build a command, the monitors commit the command ([request.propose]), and the answer waits briefly until
-// the nodes have acted on it ([request.await]).
+// Most requests change the registry in three steps, using the helpers in request.go. The failover rules validate the
+// request and build a command, the monitors commit the command ([request.propose]), and the handler waits briefly for
+// the nodes to act on it ([request.await]).
 //
-// An order is carried out at most once, and not after its sender has given up. [Membership.AtLeader] and
-// [endpoint.Router.AddAdminRoutes] ensure that, and nothing in this package repeats an order. There is one exception: if a
-// disk begins to hang during an order, its command may be applied late. See [definition.checkCommits].
+// A request is executed at most once, and never after its deadline. [Membership.AtLeader] and
+// [endpoint.Router.AddAdminRoutes] enforce this, and this package never retries a request. The one exception is a disk
+// that stalls during a request, which can cause its command to be applied late. See [definition.checkCommits].
 package admin
 
 import (
@@ -31,48 +30,49 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Store is this monitor's copy of the registry. Its methods may be called concurrently.
+// Store is the local replica of the registry. Implementations must be safe for concurrent use.
 type Store interface {
 	State() registry.Registry
 	Apply(ctx context.Context, c registry.Command) (registry.Registry, error)
-	// CheckCommits returns an error unless the monitors can commit a change now.
+	// CheckCommits returns an error unless the monitors can currently commit.
 	CheckCommits(ctx context.Context) error
 }
 
-// Coordinator runs the monitor's rules. Its methods may be called concurrently.
+// Coordinator drives the failover rules. Implementations must be safe for concurrent use.
 type Coordinator interface {
-	// RunEvent runs fn as one event of the rules. fn must not block.
+	// RunEvent runs fn as a single event. fn must not block.
 	RunEvent(fn func(m *failover.Monitor, now time.Time)) error
-	// ChangePrimary starts a change of a primary and waits for its result. begin gives the order to the rules, and
-	// returns the order's number.
+	// ChangePrimary starts a primary change and waits for the result. begin submits the request to the rules and
+	// returns its number.
 	ChangePrimary(
 		ctx context.Context, begin func(m *failover.Monitor, now time.Time) (uint64, error),
 	) (failover.Failover, error)
-	// Latest returns the primary of every map, the history, and a channel that is closed at the next change. The
-	// channel is nil after the monitor has stopped. Latest may be called within an event.
+	// Latest returns the primary of every map, the history, and a channel that is closed on the next change. The
+	// channel is nil once the monitor has stopped. Latest may be called from within an event.
 	Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{})
 	// Cluster returns the current status.
 	Cluster() wire.Cluster
-	// Evidence returns the last report of every node, including refused ones.
+	// Evidence returns the latest report from every node, including rejected nodes.
 	Evidence() (wire.Evidence, error)
-	// Call sends an order to a node or a monitor, which does not carry it out after the timeout.
+	// Call sends an admin request to a node or monitor, which discards it once the timeout has expired.
 	Call(ctx context.Context, timeout time.Duration, address, path string, message, response any) error
 }
 
-// Membership manages the monitors. Its methods may be called concurrently.
+// Membership manages the set of monitors. Implementations must be safe for concurrent use.
 type Membership interface {
-	// AtLeader runs next if this monitor leads, and otherwise forwards the request to the leader, at most once.
+	// AtLeader runs next if this monitor is the leader. Otherwise it forwards the request, with at-most-once semantics.
 	AtLeader(next http.Handler) http.Handler
-	// Add adds a running monitor, and Remove removes one. Only the leader can do that.
+	// Add adds a running monitor, and Remove removes a monitor. Both succeed only on the leader.
 	Add(ctx context.Context, o wire.MonitorRequest) error
 	Remove(ctx context.Context, name string) error
-	// RaiseLevel raises the feature level, or names the processes that do not know it. Only the leader can do that.
+	// RaiseLevel raises the feature level, or returns an error listing the processes that do not support it. It
+	// succeeds only on the leader.
 	RaiseLevel(ctx context.Context, to protocol.FeatureLevel) error
 	// AddressOf returns the host:port of a monitor.
 	AddressOf(name string) (string, bool)
 }
 
-// Options are the parts of the monitor that orders act on.
+// Options holds the components on which admin requests operate.
 type Options struct {
 	Store       Store
 	Coordinator Coordinator
@@ -80,17 +80,18 @@ type Options struct {
 	Users       *access.Users // checks permissions and writes the audit log; may be nil
 }
 
-// definition is a row of the table: the path of an order, and how it is carried out.
+// definition describes one admin request: its route and how it is executed.
 type definition struct {
 	method, path string
 	location     location
 	run          action
-	summary      string // the order's line in the index of paths
+	summary      string // description for the route index
 }
 
-// checkCommits refuses an order that changes the registry, unless the monitors can commit a change now. Raft cannot
-// take a command back. One that waits for a disk would be applied when the disk is back, long after its sender got an
-// error. The removal of a monitor is not checked: it does not need that monitor's disk, and may be the repair.
+// checkCommits rejects a request that would modify the registry if the monitors cannot currently commit. Raft cannot
+// withdraw a proposal, so a command stuck behind a stalled disk would be applied when the disk recovers, long after the
+// sender received an error. Monitor removal is exempt, because it does not depend on that monitor's disk and may be the
+// remedy.
 func (d definition) checkCommits(ctx context.Context, store Store) error {
 	removesMonitor := d.method == http.MethodDelete && strings.HasPrefix(d.path, wire.PathMonitors)
 	if d.location == anywhere || d.method == http.MethodGet || removesMonitor || store.CheckCommits(ctx) == nil {
@@ -100,10 +101,11 @@ func (d definition) checkCommits(ctx context.Context, store Store) error {
 		"request not executed because the monitors cannot commit changes: run understudy status for details")
 }
 
-// action carries out an order. Its result is sent as JSON, unless there is an error.
+// action executes an admin request. On success its result is sent as JSON.
 type action func(ctx context.Context, o *request) (any, error)
 
-// withMessage returns an action that first decodes the request's body as a T. An empty body gives the zero T.
+// withMessage returns an action that decodes the request body into a T and calls fn. An empty body yields the zero
+// value.
 func withMessage[T any](fn func(ctx context.Context, o *request, message T) (any, error)) action {
 	return func(ctx context.Context, o *request) (any, error) {
 		message, err := endpoint.ReadAdminRequest[T](o.w, o.r)
@@ -111,21 +113,21 @@ func withMessage[T any](fn func(ctx context.Context, o *request, message T) (any
 			return nil, err
 		}
 		if text, err := json.Marshal(message); err == nil {
-			_ = json.Unmarshal(text, &o.params) // A field of another type is left out.
+			_ = json.Unmarshal(text, &o.params) // Fields of a different type are omitted.
 		}
 		return fn(ctx, o, message)
 	}
 }
 
-// location says which monitor carries out an order.
+// location specifies which monitor executes a request.
 type location bool
 
 const (
-	atLeader location = true  // Other monitors forward the order to the leader.
-	anywhere location = false // The monitor that receives the order carries it out.
+	atLeader location = true  // followers forward the request to the leader
+	anywhere location = false // the receiving monitor executes the request
 )
 
-// table lists all orders. A new one also needs its permission in pkg/transport/access/permissions.go.
+// table lists all admin requests. A new entry also needs a permission in pkg/transport/access/permissions.go.
 var table = []definition{
 	{"POST", "/v1/switchover", atLeader, withMessage(switchover), "change the primary gracefully: {to}"},
 	{
@@ -184,7 +186,7 @@ var table = []definition{
 	},
 }
 
-// Index returns a line of text for each order, for the list of paths that GET / shows.
+// Index returns one line per admin request, for the route index served at GET /.
 func Index() string {
 	var b strings.Builder
 	for _, r := range table {
@@ -193,7 +195,7 @@ func Index() string {
 	return b.String()
 }
 
-// Route adds the paths of all orders to r.
+// Route registers all admin routes on r.
 func Route(r *endpoint.Router, o Options) {
 	r.AddAdminRoutes(func(here chi.Router) {
 		leader := here.With(o.Membership.AtLeader)
@@ -207,7 +209,7 @@ func Route(r *endpoint.Router, o Options) {
 	})
 }
 
-// handler returns the HTTP handler of an order. It writes each request and its outcome to the audit log.
+// handler returns the HTTP handler for def. It records each request and its outcome in the audit log.
 func handler(router *endpoint.Router, opts Options, def definition) http.HandlerFunc {
 	var serial sync.Mutex
 	return func(w http.ResponseWriter, r *http.Request) {

@@ -17,8 +17,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// inventory lists what belongs into a backup of the cluster, or of the map that the path names. It changes nothing.
-// It is an order all the same, so that the log shows which operator has read the hashes of the passwords.
+// inventory lists what belongs in a backup of the cluster, or of the map named in the path. Although read-only, it is
+// an admin request so that the audit log records who has read the password hashes.
 func inventory(_ context.Context, o *request) (any, error) {
 	var rejection error
 	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { rejection = m.CheckCurrent(now) })
@@ -36,7 +36,7 @@ func inventory(_ context.Context, o *request) (any, error) {
 			return nil, err
 		}
 	} else if out.Restoring {
-		// The backup would look complete, and a rotation of backups could delete the file that is being restored.
+		// The backup would appear complete, and backup rotation could then delete the file being restored.
 		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
 	}
 	if o.r.URL.Path != wire.PathBackup {
@@ -48,7 +48,7 @@ func inventory(_ context.Context, o *request) (any, error) {
 	return out, nil
 }
 
-// recordBackup stores the time of a complete backup, for the status.
+// recordBackup records the time of a completed backup for status reporting.
 func recordBackup(ctx context.Context, o *request, msg wire.BackupMade) (any, error) {
 	record := registry.RecordBackup{Cluster: msg.Cluster}
 	if err := record.Check(o.Store.State()); err != nil {
@@ -58,7 +58,7 @@ func recordBackup(ctx context.Context, o *request, msg wire.BackupMade) (any, er
 	return struct{}{}, err
 }
 
-// restoreState returns what a restore needs to know besides the maps of reg.
+// restoreState returns the state that a restore needs in addition to the maps in reg.
 func (o *request) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 	state := wire.RestoreState{Orphans: reg.Orphans(), Overridden: map[string]protocol.Epoch{}}
 	var rejection error
@@ -82,17 +82,19 @@ func (o *request) restoreState(reg registry.Registry) (wire.RestoreState, error)
 	return state, cmp.Or(err, rejection)
 }
 
-// isTemporary reports whether a map belongs to a restore that is not finished, so that the next one may drop it.
+// isTemporary reports whether a map belongs to an unfinished restore, and may therefore be deleted by the next restore.
 func isTemporary(cfg protocol.MapConfig) bool { return cfg.Hidden || cfg.Name == wire.ProgressMap }
 
-// forceLostMap gives a lost map a primary for its restore, or only checks that for several maps.
+// forceLostMap assigns a primary to a lost map so that it can be restored. With msg.Check it only validates the
+// request, and accepts multiple maps.
 func forceLostMap(ctx context.Context, o *request, msg wire.ForceLostMap) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps || (len(msg.Maps) != 1 && !msg.Check) {
 		return nil, problem.Errorf(problem.BadRequest,
 			"request lists %d maps: specify exactly one, or at most %d with check", len(msg.Maps), protocol.MaxMaps)
 	}
 	change := failover.AdminRequest{Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
-	// A check admits the newcomers too, because the restore needs a node for its progress map before the first override.
+	// A check also admits replacement nodes, because the restore needs a node for its progress map before the first
+	// forced failover.
 	err := o.admitReplacements(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
 		return m.AdmitForRestore(msg.Maps, change, msg.PrimaryIsStopped, now)
 	})
@@ -109,11 +111,11 @@ func forceLostMap(ctx context.Context, o *request, msg wire.ForceLostMap) (any, 
 	return struct{}{}, err
 }
 
-// memberAttempts is how often the change of a map's members is proposed, if other changes come in between.
+// memberAttempts limits how often a map's member change is proposed when it conflicts with concurrent changes.
 const memberAttempts = 3
 
-// replaceLostMembers gives a map its new members after an override, and waits briefly until they are in sync. It
-// ignores errors, because the rules do the same after Settings.ReplaceAfter.
+// replaceLostMembers assigns new members to a map after a forced failover, and waits briefly for them to catch up. It
+// is best effort, because the rules do the same after Settings.ReplaceAfter.
 func (o *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 	for range memberAttempts {
 		var change *registry.SetMembers
@@ -130,15 +132,15 @@ func (o *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 	})
 }
 
-// beginRestore prepares a map for the data of a backup. It creates a hidden map, or begins a new epoch in an
-// existing one (pkg/protocol/DESIGN.md, "Restoring").
+// beginRestore prepares a map to receive a backup, by creating a hidden map or starting a new epoch in an existing map
+// (pkg/protocol/DESIGN.md, "Restoring").
 func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, error) {
 	if highest := kv.EpochAbove(kv.MaxRestored); msg.Epoch > highest {
 		return nil, problem.Errorf(problem.BadRequest,
 			"cannot restore into epoch %d: the maximum is %d", msg.Epoch, highest)
 	}
 	if msg.Create {
-		// A hidden map of this name is left over from a restore that was interrupted. It is dropped first.
+		// First delete any hidden map of this name that an interrupted restore left behind.
 		if leftover, _ := o.Store.State().MapNamed(msg.Name); isTemporary(leftover) {
 			abort := wire.EndRestore{Maps: []protocol.MapID{leftover.Map}, Abort: true}
 			if _, err := endRestore(ctx, o, abort); err != nil {
@@ -165,20 +167,20 @@ func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, 
 	return wire.MapChanged{Name: msg.Name, Map: cfg.Map, Serving: true}, nil
 }
 
-// endRestore makes restored maps visible and sets the saved users and settings, or drops the hidden maps if the
-// restore is aborted. It waits until the nodes know the maps and the users, because they refuse requests for them
-// until then.
+// endRestore makes the restored maps visible and applies the saved users and settings, or deletes the hidden maps if
+// the restore is aborted. It waits for the maps and users to reach the nodes, which reject requests for them until
+// then.
 func endRestore(ctx context.Context, o *request, msg wire.EndRestore) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps {
 		return nil, problem.Errorf(problem.BadRequest,
 			"request lists %d maps: the maximum is %d", len(msg.Maps), protocol.MaxMaps)
 	}
-	// The rights come first. If the order fails after them, they are for maps that are still hidden. The next restore
-	// then finds these users in [wire.RestoreState.Orphans] again.
+	// Transfer permissions first. If the request then fails, they refer to maps that are still hidden, so the next
+	// restore finds these users in [wire.RestoreState.Orphans] again.
 	if err := o.transferPermissions(ctx, msg.Permissions); err != nil {
 		return nil, err
 	}
-	// The command drops only hidden maps, and an adoption may have made the progress map visible.
+	// The command deletes only hidden maps, and a registry rebuild may have made the progress map visible.
 	progress, err := o.Store.State().MapNamed(wire.ProgressMap)
 	if err == nil && !progress.Hidden && msg.Abort && slices.Contains(msg.Maps, progress.Map) {
 		drop := &registry.DropMap{Map: progress.Map, Name: progress.Name, By: o.operator}
@@ -203,8 +205,8 @@ func endRestore(ctx context.Context, o *request, msg wire.EndRestore) (any, erro
 	return struct{}{}, nil
 }
 
-// transferPermissions moves the rights of users from dropped maps to restored ones. It leaves out a user that was removed, or
-// has got another map, since the restore began.
+// transferPermissions moves user permissions from deleted maps to their restored counterparts. It skips users that have
+// been removed or assigned to another map since the restore started.
 func (o *request) transferPermissions(ctx context.Context, permissions map[string]protocol.MapID) error {
 	for _, name := range slices.Sorted(maps.Keys(permissions)) {
 		reg := o.Store.State()
@@ -212,8 +214,8 @@ func (o *request) transferPermissions(ctx context.Context, permissions map[strin
 			continue
 		}
 		i, _ := reg.Users.Find(name)
-		// An existing user keeps its password. If another order removes the user just now, the command adds it again. It
-		// then gets a hash of zeros, with which it cannot log in.
+		// An existing user keeps its password. If a concurrent request removes the user, this command recreates it with
+		// an all-zero hash, which no password matches.
 		change := &registry.ChangeUser{
 			Do: registry.UserSet, Name: name, By: o.operator,
 			Can: reg.Users.List[i].Can, Map: new(permissions[name]), Password: make([]byte, sha256.Size),

@@ -19,8 +19,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// configure applies a JSON merge patch to the settings. With ?force=true it also accepts settings
-// that stop all writes.
+// configure applies a JSON merge patch to the settings. Settings that would block all writes require ?force=true.
 func configure(ctx context.Context, o *request) (any, error) {
 	patch, err := web.ReadJSON(o.w, o.r, wire.MaxAdminRequest)
 	if err != nil {
@@ -32,7 +31,7 @@ func configure(ctx context.Context, o *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	// With DecidedOn, the registry refuses the command if another order has changed the settings meanwhile.
+	// DecidedOn makes this a compare-and-swap, which fails if another request has changed the settings in the meantime.
 	set := &registry.SetSettings{Settings: next, DecidedOn: &old, Force: o.queryFlag("force")}
 	reg, err := o.apply(ctx, registry.Command{SetSettings: set})
 	out := wire.Configured{Settings: next}
@@ -43,8 +42,8 @@ func configure(ctx context.Context, o *request) (any, error) {
 	return out, err
 }
 
-// applyPatch returns s with the fields that the JSON object patch names. It refuses unknown fields, so that a
-// misspelt setting is not ignored.
+// applyPatch returns s updated with the fields of the JSON object patch. It rejects unknown fields, so that a
+// misspelled setting is not silently ignored.
 func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 	dec := json.NewDecoder(bytes.NewReader(patch))
 	dec.DisallowUnknownFields()
@@ -64,7 +63,7 @@ func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 	return s, err
 }
 
-// rebuild rebuilds a lost or outdated registry from the nodes' reports, and waits until all maps serve
+// rebuild rebuilds a lost or stale registry from the nodes' reports, and waits until all maps are serving
 // (pkg/protocol/DESIGN.md, "Adoption").
 func rebuild(ctx context.Context, o *request, msg wire.RebuildRequest) (any, error) {
 	var cmd *registry.Rebuild
@@ -103,14 +102,13 @@ func rebuild(ctx context.Context, o *request, msg wire.RebuildRequest) (any, err
 	return out, nil
 }
 
-// addMonitor adds a monitor that is running.
+// addMonitor adds a running monitor.
 func addMonitor(ctx context.Context, o *request, msg wire.MonitorRequest) (any, error) {
 	err := o.Membership.Add(ctx, msg)
 	return wire.Monitors{Monitors: o.Coordinator.Cluster().Monitors}, err
 }
 
-// removeMonitor removes a monitor. The answer leaves it out, even if this monitor has not seen the
-// change yet.
+// removeMonitor removes a monitor. The response omits it even if this monitor has not yet observed the change.
 func removeMonitor(ctx context.Context, o *request) (any, error) {
 	err := o.Membership.Remove(ctx, o.name)
 	left := slices.DeleteFunc(o.Coordinator.Cluster().Monitors, func(m wire.MonitorStatus) bool { return m.Name == o.name })

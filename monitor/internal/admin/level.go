@@ -10,8 +10,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// finishUpgrade raises the feature level to the highest one that any process knows. It changes nothing if the cluster
-// has that level, so it can be repeated.
+// finishUpgrade raises the feature level to the highest level that any process supports. It is idempotent.
 func finishUpgrade(ctx context.Context, o *request) (any, error) {
 	status := o.Coordinator.Cluster()
 	to := status.HighestLevel()
@@ -26,7 +25,7 @@ func finishUpgrade(ctx context.Context, o *request) (any, error) {
 	if err := o.Membership.RaiseLevel(ctx, to); err != nil {
 		return nil, err
 	}
-	// The next command of a script may need the level at a node.
+	// Wait for the nodes, because the next command in a script may depend on the new level.
 	o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
 		return !slices.ContainsFunc(m.Nodes(), func(n failover.NodeState) bool { return !n.Down && n.Report.Level < to })
 	})

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// switchover changes the primary with the cooperation of the old one.
+// switchover changes the primary with the old primary's cooperation.
 func switchover(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (any, error) {
 	if msg.Force || msg.PrimaryIsStopped || len(msg.Discard) > 0 {
 		return nil, problem.Errorf(problem.BadRequest,
@@ -22,8 +22,7 @@ func switchover(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) 
 	return o.changePrimary(ctx, msg, (*failover.Monitor).Switchover)
 }
 
-// failOver changes the primary without the old one's cooperation. With force, the new primary may
-// lack acknowledged writes.
+// failOver changes the primary without the old primary's cooperation. A forced failover may lose acknowledged writes.
 func failOver(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (any, error) {
 	switch {
 	case msg.Force && (msg.To == "" || msg.Reason == ""):
@@ -56,13 +55,13 @@ func failOver(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (a
 	return changed, err
 }
 
-// changeOf returns the order as the rules take it, or an error if its map is unknown.
+// changeOf converts msg to the form used by the rules. It returns an error if the map is unknown.
 func (o *request) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
 	cfg, err := o.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
 	return failover.AdminRequest{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}, err
 }
 
-// changePrimary gives the order to the rules by calling begin, and waits until they have carried it out.
+// changePrimary submits the request to the rules by calling begin, and waits for it to complete.
 func (o *request) changePrimary(
 	ctx context.Context, msg wire.PrimaryChangeRequest, begin func(*failover.Monitor, failover.AdminRequest, time.Time) (uint64, error),
 ) (wire.PrimaryChanged, error) {
@@ -95,9 +94,9 @@ func createMap(ctx context.Context, o *request, msg wire.MapRequest) (any, error
 	return o.createAndAwaitMap(ctx, msg.Name, 0)
 }
 
-// createAndAwaitMap creates a map with a random id, on the nodes with the fewest copies. It waits until the map
-// serves and all its members are in sync: before that, it could not survive the loss of its primary. restore is 0
-// for an ordinary map. Otherwise the map is hidden for a restore: see [registry.CreateMap].
+// createAndAwaitMap creates a map with a random ID on the nodes with the fewest replicas. It waits until the map is
+// serving and all members are in sync, because until then the map could not survive the loss of its primary. restore is
+// 0 for an ordinary map; any other value creates a hidden map for a restore (see [registry.CreateMap]).
 func (o *request) createAndAwaitMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
 	var id protocol.MapID
 	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
@@ -123,8 +122,8 @@ func (o *request) createAndAwaitMap(ctx context.Context, name string, restore pr
 	return out, nil
 }
 
-// dropMap deletes a map with all its data. It waits until the map's primary has confirmed the drop, because the
-// primary may acknowledge writes until then. If no confirmation comes, the answer names that node.
+// dropMap deletes a map and all its data. It waits for the map's primary to confirm the deletion, because the primary
+// may acknowledge writes until then. If there is no confirmation, the response identifies that node.
 func dropMap(ctx context.Context, o *request) (any, error) {
 	if o.r.URL.Query().Get("yes") != o.name {
 		return nil, problem.Errorf(problem.BadRequest,

@@ -13,12 +13,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// callTimeout bounds an order that is passed on to a node or another monitor.
+// callTimeout bounds an admin request that is forwarded to a node or another monitor.
 const callTimeout = time.Second
 
-// setMaintenance begins or ends the maintenance of a node. When it begins, the answer waits until the node's copies are
-// no longer needed, or says why they still are. Only with ?force=true does it accept a maintenance that stops the
-// writes to a map.
+// setMaintenance turns a node's maintenance mode on or off. When turning it on, it waits until the node's replicas are
+// no longer needed, or reports why they still are. Maintenance that would block writes to a map requires ?force=true.
 func setMaintenance(ctx context.Context, o *request, msg wire.Maintenance) (any, error) {
 	if err := checkMinReplicas(o.Store.State(), o.name); err != nil && msg.On && !o.queryFlag("force") {
 		return nil, err
@@ -41,8 +40,8 @@ func setMaintenance(ctx context.Context, o *request, msg wire.Maintenance) (any,
 	return set, nil
 }
 
-// checkMinReplicas refuses a maintenance that would leave a map with fewer replicas in sync than min_copies, and so
-// stop its writes. The last replica of a map stays in sync during a maintenance, so that case stops no writes.
+// checkMinReplicas rejects maintenance that would block writes by leaving a map with fewer than min_copies in-sync
+// replicas. A map's last replica stays in sync during maintenance, so that case does not block writes.
 func checkMinReplicas(reg registry.Registry, node string) error {
 	n, minReplicas := reg.Nodes[node], reg.Settings.MinReplicas
 	for _, cfg := range reg.Maps {
@@ -61,8 +60,8 @@ func checkMinReplicas(reg registry.Registry, node string) error {
 	return nil
 }
 
-// recordMove records that a node's data directory was moved to the node's current address. The monitor cannot tell
-// a moved directory from a copied one, so an operator must say it (pkg/protocol/DESIGN.md, section 7).
+// recordMove records that a node's data directory was moved to the node's current address. The monitor cannot
+// distinguish a moved directory from a clone, so an operator must confirm the move (pkg/protocol/DESIGN.md, section 7).
 func recordMove(ctx context.Context, o *request) (any, error) {
 	if o.queryFlag("primary_is_stopped") {
 		return admitReplacement(ctx, o)
@@ -88,8 +87,8 @@ func recordMove(ctx context.Context, o *request) (any, error) {
 	return out, err
 }
 
-// admitReplacement registers the process that waits for a node's name with another data directory. The operator has
-// stated that the old process is stopped.
+// admitReplacement registers the replacement node that is waiting to take over a node's name with a different data
+// directory. The operator has confirmed that the old process is stopped.
 func admitReplacement(ctx context.Context, o *request) (any, error) {
 	out := wire.Moved{Node: o.name}
 	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
@@ -102,8 +101,8 @@ func admitReplacement(ctx context.Context, o *request) (any, error) {
 	return out, err
 }
 
-// admitReplacements registers the processes that wait for the names of a map's lost nodes, before an override of that map.
-// admit runs as an event of the rules, and returns their registrations or the refusal of the override.
+// admitReplacements registers the replacements for a map's lost nodes before a forced failover. admit runs as an event,
+// and returns their registrations or the reason the forced failover is rejected.
 func (o *request) admitReplacements(
 	ctx context.Context, admit func(m *failover.Monitor, now time.Time) ([]*registry.Register, error),
 ) error {
@@ -121,13 +120,13 @@ func (o *request) admitReplacements(
 	return nil
 }
 
-// removeNode removes a node from the cluster. The rules replace it in its maps by a spare, if there is
-// one, and delete its entry after it has stopped. Removing a map's last in-sync standby needs ?force=true.
+// removeNode removes a node from the cluster. The rules replace it with a spare in each of its maps, if possible, and
+// delete its entry once it has stopped. Removing a map's last in-sync standby requires ?force=true.
 func removeNode(ctx context.Context, o *request) (any, error) {
-	// Two concurrent removals could each pass the check by counting on the other's node.
+	// Otherwise two concurrent removals could each pass the check by relying on the other's node.
 	o.serial.Lock()
 	defer o.serial.Unlock()
-	var withoutSpare []string // the node's maps in which no spare can replace it
+	var withoutSpare []string // maps in which no spare can replace the node
 	member := false
 	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		reg := o.Store.State()
@@ -160,17 +159,17 @@ func removeNode(ctx context.Context, o *request) (any, error) {
 	return wire.Removed{Node: o.name, Why: next}, nil
 }
 
-// kill ends a node's process at once, as a crash would.
+// kill terminates a node's process immediately, to simulate a crash.
 func kill(ctx context.Context, o *request) (any, error) {
 	n, ok := o.Store.State().Nodes[o.name]
 	if !ok {
 		return nil, unknownNode(o.name)
 	}
-	// The process dies while it answers, so only the status is read.
+	// The process exits while responding, so only the status code is read.
 	return wire.Killed{Node: o.name}, o.Coordinator.Call(ctx, callTimeout, n.Address, "/v1/kill", nil, nil)
 }
 
-// freeze stops the process of a node or a monitor for a while, as if it hung.
+// freeze temporarily suspends a node or monitor process, to simulate a hang.
 func freeze(ctx context.Context, o *request, msg wire.Freeze) (any, error) {
 	n, ok := o.Store.State().Nodes[o.name]
 	address := n.Address

@@ -15,25 +15,25 @@ import (
 )
 
 const (
-	// nodesTimeout bounds the wait for the nodes to act on a change of the registry. A follower that the push does not
-	// reach learns of it with its next heartbeat.
+	// nodesTimeout bounds the wait for the nodes to act on a registry change. An asynchronous standby that misses the
+	// push learns of the change with its next heartbeat.
 	nodesTimeout = time.Second + protocol.AsyncHeartbeatInterval
-	// pollInterval is the time between two checks of the nodes' reports during that wait.
+	// pollInterval is how often the nodes' reports are checked during that wait.
 	pollInterval = 20 * time.Millisecond
 )
 
-// request is one request of an operator, while it is carried out.
+// request is an admin request in progress.
 type request struct {
 	Options
 	w        http.ResponseWriter
 	r        *http.Request
-	name     string // the node, map, monitor or user that the path names
+	name     string // node, map, monitor or user named in the path
 	operator string // the sender, for the log and the history
 	params   auditParams
-	serial   *sync.Mutex // shared by all requests to this path; for actions that must not overlap
+	serial   *sync.Mutex // shared by all requests to this path, for actions that must be serialized
 }
 
-// auditParams lists the fields of a request body that the audit log shows. Others may contain credentials.
+// auditParams is the allowlist of request body fields for the audit log. Other fields may contain credentials.
 type auditParams struct {
 	Name   string `json:"name,omitempty"`
 	Node   string `json:"node,omitempty"`
@@ -43,11 +43,11 @@ type auditParams struct {
 	Reason string `json:"reason,omitempty"`
 	On     *bool  `json:"on,omitempty"`
 	Force  bool   `json:"force,omitempty"`
-	Patch  string `json:"patch,omitempty"` // the body of a change of settings
+	Patch  string `json:"patch,omitempty"` // body of a settings change
 }
 
-// audit logs the request with its outcome. A request that may have changed something is never sampled. That includes
-// retryable errors, which are also returned if a commit or a later wait was interrupted.
+// audit logs the request and its outcome. A request that may have taken effect is never sampled. That includes
+// retryable errors, which are also returned when a commit or a subsequent wait is interrupted.
 func (o *request) audit(err error) {
 	kind, result := access.AuditAdmin, "admin request succeeded"
 	switch code, reads := problem.CodeOf(err), o.r.Method == http.MethodGet || o.r.Method == http.MethodHead; {
@@ -65,12 +65,11 @@ func (o *request) audit(err error) {
 		Interface("params", o.params).Msg(result)
 }
 
-// queryFlag reports whether the query has name=true.
+// queryFlag reports whether the query contains name=true.
 func (o *request) queryFlag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
 
-// propose runs decide as an event of the rules, applies the command that it returns, and returns the new registry.
-// If decide returns an error, nothing is applied. The command is committed after the event, so other commands may
-// come in between.
+// propose runs decide as an event, commits the command it returns, and returns the resulting registry. If decide fails,
+// nothing is applied. The commit happens after the event, so other commands may intervene.
 func (o *request) propose(
 	ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, error),
 ) (registry.Registry, error) {
@@ -86,7 +85,8 @@ func (o *request) propose(
 	return o.apply(ctx, cmd)
 }
 
-// apply commits a command without asking the rules, and returns the new registry. Every error has a code.
+// apply commits a command without consulting the rules, and returns the resulting registry. Every error carries a
+// problem code.
 func (o *request) apply(ctx context.Context, cmd registry.Command) (registry.Registry, error) {
 	reg, err := o.Store.Apply(ctx, cmd)
 	if err == nil || problem.CodeOf(err) != "" {
@@ -95,11 +95,12 @@ func (o *request) apply(ctx context.Context, cmd registry.Command) (registry.Reg
 	return reg, problem.Errorf(problem.Overloaded, "failed to apply registry change: %v", err)
 }
 
-// await waits until done returns true, and reports whether it did. It gives up after nodesTimeout, when ctx ends, or
-// when the monitor stops. The order has taken effect by then, so most callers only note that in their answer.
+// await waits until done returns true, and reports whether it did. It gives up after nodesTimeout, when ctx is done, or
+// when the monitor stops. The request has already taken effect by then, so most callers merely note this in their
+// response.
 //
-// done runs as an event of the rules, so it must not block. It runs after each change of a primary or of the
-// history. Other news in the nodes' reports wakes no subscriber, so it also runs every pollInterval.
+// done runs as an event and must not block. It is evaluated after every change to a primary or the history, and also
+// every pollInterval, because other changes in the nodes' reports do not wake subscribers.
 func (o *request) await(ctx context.Context, done func(m *failover.Monitor, now time.Time) bool) (ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, nodesTimeout)
 	defer cancel()
@@ -118,7 +119,7 @@ func (o *request) await(ctx context.Context, done func(m *failover.Monitor, now 
 	}
 }
 
-// serves reports whether a map has a primary that serves in the given epoch, or in a later one.
+// serves reports whether a map has a serving primary in the given epoch or later.
 func (o *request) serves(id protocol.MapID, epoch protocol.Epoch) bool {
 	primaries, _, _ := o.Coordinator.Latest()
 	for _, p := range primaries {

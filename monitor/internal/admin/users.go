@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// setUser adds a user, or changes the rights of an existing one.
+// setUser adds a user or changes an existing user's permissions.
 func setUser(ctx context.Context, o *request, msg wire.NewUser) (any, error) {
 	if err := protocol.CheckUser(msg.Name, msg.Can, msg.Map != ""); err != nil {
 		return nil, err
@@ -36,16 +36,16 @@ func setUser(ctx context.Context, o *request, msg wire.NewUser) (any, error) {
 	return o.changeUser(ctx, change)
 }
 
-// userAction returns the function that applies one kind of change to the user that the path names.
+// userAction returns a handler that applies the given change to the user named in the path.
 func userAction(do registry.UserChange) func(context.Context, *request, wire.Login) (any, error) {
 	return func(ctx context.Context, o *request, login wire.Login) (any, error) {
 		return o.changeUser(ctx, registry.ChangeUser{Do: do, Name: o.name, Password: login.Key})
 	}
 }
 
-// changeUser applies a change of the users, and waits until the nodes know it. Until then they could refuse a new
-// user, or answer a removed one. If the change needs a password and brings no certificate's key, one is generated.
-// Only the answer has that password: the registry stores its hash.
+// changeUser applies a user change and waits for it to reach the nodes, which could otherwise reject a new user or
+// serve a removed user. If the change requires a password and includes no certificate key, a password is generated. It
+// appears only in the response; the registry stores its hash.
 func (o *request) changeUser(ctx context.Context, change registry.ChangeUser) (any, error) {
 	change.By = o.operator
 	var password string
@@ -60,7 +60,7 @@ func (o *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 		return nil, err
 	}
 	out := wire.UserChanged{Name: change.Name}
-	// An existing user who only got other rights keeps the old password. The generated one is not shown then.
+	// A permissions change keeps the existing password, in which case the generated password is not returned.
 	isNew := func(hash []byte) bool { return string(hash) == string(change.Password) }
 	for _, u := range reg.Users.List {
 		if u.Name == change.Name && slices.ContainsFunc(u.Passwords, isNew) {
@@ -74,8 +74,8 @@ func (o *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 	return out, nil
 }
 
-// nodesWithOldUsers returns the nodes that do not have this version of the users yet. known is true if all of them
-// are down, so that there is nothing to wait for.
+// nodesWithOldUsers returns the nodes that have not yet received this version of the user list. known reports whether
+// all of them are down, meaning that there is nothing to wait for.
 func nodesWithOldUsers(nodes []failover.NodeState, version protocol.Version) (behind []string, known bool) {
 	known = true
 	for _, n := range nodes {

@@ -1,5 +1,6 @@
-// Package bucket reads and conditionally writes small objects in a store with the API of S3. Read bucket.go first.
-// answer.go explains what went wrong, and test.go finds out whether a store keeps the conditions.
+// Package bucket reads and conditionally writes small objects in an S3-compatible object store. Start with bucket.go.
+// response.go turns failures into actionable errors, and conformance.go tests whether a store implements conditional
+// writes correctly.
 package bucket
 
 import (
@@ -24,27 +25,28 @@ import (
 )
 
 const (
-	// maxResponse bounds the head of an answer, and what is read of its body, in bytes.
+	// maxResponse limits the size of a response's headers, and how much of its body is read, in bytes.
 	maxResponse = 64 << 10
-	// connectTimeout bounds a dial, and a handshake. Both go on after their request has ended, for the next one.
+	// connectTimeout bounds a dial and a TLS handshake. Both outlive a canceled request, so that the next request can
+	// use the connection.
 	connectTimeout = 10 * time.Second
 )
 
-// Options configure a [Client].
+// Options configures a [Client].
 type Options struct {
-	KeyFile   string // is read for each request, so that the key can be changed
-	AllowHTTP bool   // without it, a URL must begin with https
+	KeyFile   string // reread on every request, so that the key can be rotated
+	AllowHTTP bool   // permits URLs that do not use https
 	Dial      func(ctx context.Context, network, address string) (net.Conn, error)
 	Proxy     func(*http.Request) (*url.URL, error) // as in [http.Transport]; may be nil
-	RootCAs   *x509.CertPool                        // nil means the system's
+	RootCAs   *x509.CertPool                        // nil means the system roots
 }
 
-// Client makes requests to stores. Its methods may be called concurrently, and take the URL of an object. Each error
-// is one short line that says what to do, and has nothing of the key.
+// Client is an object store client whose methods take an object URL. It is safe for concurrent use. Each error is a
+// short, actionable line that never contains credentials.
 //
-// A store gets a write at most once. The client uses a transport without an [http.Client], so it follows no redirect.
-// The transport speaks only HTTP/1.1, where it repeats a PUT only if it has not sent a byte of it. A header
-// Idempotency-Key would change that.
+// Writes are sent at most once. The client uses a bare transport rather than an [http.Client], so it never follows
+// redirects. The transport is limited to HTTP/1.1, where it retries a PUT only if no bytes have been sent. Adding an
+// Idempotency-Key header would break this guarantee.
 type Client struct {
 	opts      Options
 	transport *http.Transport
@@ -53,7 +55,7 @@ type Client struct {
 	unquoted atomic.Bool
 }
 
-// New returns a client. It has no connection yet.
+// New returns a client. It connects on first use.
 func New(o Options) *Client {
 	return &Client{opts: o, transport: &http.Transport{
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -69,10 +71,10 @@ func New(o Options) *Client {
 	}}
 }
 
-// Close closes the connection that is kept open, and ends the dials for which no request waits.
+// Close closes the idle connection and cancels dials that no request is waiting for.
 func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
-// Read returns an object and its ETag, which is "" if there is no such object. It cuts an object off at 64 KiB.
+// Read returns an object and its ETag. The ETag is "" if the object does not exist. Objects are truncated to 64 KiB.
 func (c *Client) Read(ctx context.Context, url string) (data []byte, etag string, err error) {
 	a, err := c.do(ctx, request{method: http.MethodGet, url: url})
 	switch {
@@ -86,8 +88,8 @@ func (c *Client) Read(ctx context.Context, url string) (data []byte, etag string
 	return a.body, a.etag(), nil
 }
 
-// Write replaces the object if it has this ETag, or creates it if that is "" and there is none. It never repeats a
-// request. After an error, the write may still take effect.
+// Write replaces the object if its ETag matches etag or, if etag is "", creates the object if it does not exist. It
+// never retries. A write that returns an error may still take effect.
 func (c *Client) Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error) {
 	a, err := c.do(ctx, request{method: http.MethodPut, url: url, etag: etag, data: data})
 	switch {
@@ -101,16 +103,16 @@ func (c *Client) Write(ctx context.Context, url, etag string, data []byte) (isWr
 	return true, nil
 }
 
-// request is a request for an object.
+// request describes one request for an object.
 type request struct {
 	method, url string
-	etag        string // the condition of a PUT, as in [Client.Write]
+	etag        string // precondition for a PUT, as in [Client.Write]
 	data        []byte
-	// beforeBody, if not nil, is called after the head is sent. The body is sent when it returns, unless that is an error.
+	// beforeBody, if not nil, is called after the headers are sent. The body is sent only once it returns nil.
 	beforeBody func() error
 }
 
-// do signs and sends one request. It returns an error only if there is no complete answer.
+// do signs and sends one request. It returns an error only if no complete response is received.
 func (c *Client) do(ctx context.Context, r request) (response, error) {
 	key, err := readKey(c.opts.KeyFile)
 	if err != nil {
@@ -138,14 +140,14 @@ func (c *Client) do(ctx context.Context, r request) (response, error) {
 	return newResponse(req, key, res, body), nil
 }
 
-// signed returns the request with its signature, which also covers the condition and the body.
+// signed builds the HTTP request and signs it. The signature also covers the precondition and the body.
 func (r request) signed(ctx context.Context, k key) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, r.method, r.url, bytes.NewReader(r.data))
 	if err != nil {
 		return nil, err
 	}
 	if r.beforeBody != nil {
-		// The transport sends the head before it reads a body of a type that it does not know.
+		// The transport flushes the headers before reading a body whose type it does not recognize.
 		req.Body, req.GetBody = io.NopCloser(&delayedBody{r.beforeBody, req.Body}), nil
 	}
 	switch {
@@ -161,15 +163,15 @@ func (r request) signed(ctx context.Context, k key) (*http.Request, error) {
 	if err := v4.NewSigner().SignHTTP(ctx, credentials, req, hash, "s3", k.region, time.Now()); err != nil {
 		return nil, err
 	}
-	// These are not signed, because proxies change them.
-	req.Header.Set("Accept-Encoding", "identity") // A compressed answer may have a weak ETag.
+	// These headers are not signed, because proxies modify them.
+	req.Header.Set("Accept-Encoding", "identity") // A compressed response may have a weak ETag.
 	if r.method == http.MethodGet {
 		req.Header.Set("Cache-Control", "no-cache")
 	}
 	return req, nil
 }
 
-// delayedBody is the body of a request. Its first read calls hold.
+// delayedBody is a request body that calls wait before its first read.
 type delayedBody struct {
 	wait func() error
 	body io.Reader

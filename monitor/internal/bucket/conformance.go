@@ -14,13 +14,14 @@ import (
 )
 
 const (
-	// headStart is the least time between the head of the slow write and the fast write.
+	// headStart is the minimum delay between the slow write's headers and the fast write.
 	headStart = 200 * time.Millisecond
-	// lockDelay is the least time for which the body of the slow write then waits for the answer to the fast one.
+	// lockDelay is the minimum time that the slow write's body then waits for the fast write's response.
 	lockDelay = 400 * time.Millisecond
-	// writeInterval is the time between two writes to a store that has asked for fewer. Some allow one a second.
+	// writeInterval is the delay between writes once the store has throttled a request. Some stores allow one write per
+	// second.
 	writeInterval = 1100 * time.Millisecond
-	// removeTimeout bounds the removal of the object.
+	// removeTimeout bounds the deletion of the test object.
 	removeTimeout = writeInterval + time.Second
 )
 
@@ -29,12 +30,14 @@ var (
 	errStale    = errors.New("the store returned stale data after a write: remove any cache in front of it")
 )
 
-// Test uses the object at url to find out whether the store applies conditions atomically. flaw says how it breaks
-// them. After an error, that is not known. Test removes the object if the key may, and if ctx leaves time for it.
+// Test uses the object at url to check that the store evaluates write preconditions atomically. A non-empty flaw
+// describes a violation, and an error means that the test was inconclusive. Test deletes the object afterwards if
+// permissions and ctx allow.
 //
-// It has connections of its own. So the one that Read and Write keep open stays free, and a take needs no handshake.
+// Test uses separate connections, so that the idle connection of Read and Write remains available and acquiring the
+// witness needs no handshake.
 //
-// A successful test also selects the form of If-Match for later writes, so a client serves one store at a time.
+// A successful test also selects the If-Match format for later writes, so a Client can serve only one store at a time.
 func (c *Client) Test(ctx context.Context, url string) (flaw string, err error) {
 	t := conformanceTest{client: New(c.opts), url: url}
 	defer t.client.Close()
@@ -50,25 +53,26 @@ func (c *Client) Test(ctx context.Context, url string) (flaw string, err error) 
 	return "", err
 }
 
-// conformanceTest is one test of a store.
+// conformanceTest is a single run of [Client.Test].
 //
-// A flaw stops a monitor from taking the vote, so it needs proof: the store has confirmed a write that it had to
-// refuse. Each write has new content, so an ETag never returns. A pass needs proof too: each write that had to lose
-// was refused. All else is an error, such as a lost answer, or another test that uses the same object.
+// A flaw prevents the monitor from acquiring the witness, so it requires proof: the store acknowledged a write that it
+// should have rejected. Every write has unique content, so ETags never repeat. Passing also requires proof: every write
+// that should have failed was rejected. Anything else, such as a lost response or another test using the same object,
+// is an error.
 type conformanceTest struct {
 	client *Client
 	url    string
 
-	etag        string        // of the newest write that has succeeded
-	flaw        string        // the last that was found; each step describes a store better than those before it
-	isThrottled bool          // the store has asked for fewer requests
-	wroteAt     time.Time     // when the last write, or a part of it, was sent
-	took        time.Duration // how long the last write outside the race has taken
+	etag        string        // ETag of the last successful write
+	flaw        string        // last flaw found; each step is more specific than its predecessors
+	isThrottled bool          // the store has throttled a request
+	wroteAt     time.Time     // when the last write, or part of it, was sent
+	took        time.Duration // latency of the last write outside the race
 }
 
-// run makes the requests. There are few, because a slow store must pass within the time of an order.
+// run performs the test. It uses few requests, because a slow store must pass within an admin request's timeout.
 func (t *conformanceTest) run(ctx context.Context) error {
-	before, err := t.read(ctx) // It also shows whether the key may learn that an object is missing.
+	before, err := t.read(ctx) // Also verifies that the key is permitted to detect a missing object.
 	if err != nil {
 		return err
 	}
@@ -88,7 +92,7 @@ func (t *conformanceTest) run(ctx context.Context) error {
 	if err := t.withEitherQuoting(func() error { return t.raceUntilDecided(ctx) }); err != nil {
 		return err
 	}
-	// A monitor takes its conditions from reads, and this test from the answers to writes. The two must agree.
+	// A monitor takes its ETags from reads, whereas this test takes them from write responses. The two must agree.
 	if now, err := t.read(ctx); t.flaw == "" && now != t.etag {
 		return cmp.Or(err, errStale)
 	}
@@ -106,8 +110,9 @@ func (t *conformanceTest) withEitherQuoting(step func() error) error {
 	return step()
 }
 
-// expectRejection writes on a condition that does not hold, and notes a flaw if the store confirms that twice. Once is no
-// proof: a late request of the test before may just have deleted the object, and some stores then accept any condition.
+// expectRejection writes with a false precondition, and records a flaw if the store accepts it twice. Once is not
+// proof: a delayed request from the previous test may just have deleted the object, in which case some stores accept
+// any precondition.
 func (t *conformanceTest) expectRejection(ctx context.Context, etag, flaw string) error {
 	for range 2 {
 		if isWritten, err := t.write(ctx, etag); !isWritten {
@@ -118,7 +123,7 @@ func (t *conformanceTest) expectRejection(ctx context.Context, etag, flaw string
 	return nil
 }
 
-// read returns the ETag of the object, or "" if there is none. It repeats a request that was throttled.
+// read returns the object's ETag, or "" if it does not exist. It retries when throttled.
 func (t *conformanceTest) read(ctx context.Context) (etag string, err error) {
 	for {
 		a, err := t.client.do(ctx, request{method: http.MethodGet, url: t.url})
@@ -133,12 +138,12 @@ func (t *conformanceTest) read(ctx context.Context) (etag string, err error) {
 	}
 }
 
-// newWrite returns a write of new content on a condition.
+// newWrite returns a conditional write with unique content.
 func (t *conformanceTest) newWrite(etag string) request {
 	return request{method: http.MethodPut, url: t.url, etag: etag, data: []byte(rand.Text())}
 }
 
-// pace waits until the next write is due. If ctx ends first, that write reports it.
+// pace waits until the next write is due. If ctx is done first, that write reports the error.
 func (t *conformanceTest) pace(ctx context.Context) {
 	if t.isThrottled {
 		_ = wake.Sleep(ctx, time.Until(t.wroteAt.Add(writeInterval)))
@@ -146,7 +151,7 @@ func (t *conformanceTest) pace(ctx context.Context) {
 	t.wroteAt = time.Now()
 }
 
-// write makes writes on a condition, until the store has evaluated that.
+// write performs a conditional write, retrying until the store evaluates the precondition.
 func (t *conformanceTest) write(ctx context.Context, etag string) (isWritten bool, err error) {
 	var busy error
 	for {
@@ -172,11 +177,11 @@ func (t *conformanceTest) write(ctx context.Context, etag string) (isWritten boo
 	}
 }
 
-// dropConnection is called between a write that has not succeeded and the next write. MinIO closes the connection
-// after a refusal, and does not say so in its answer. A read would be repeated on a new one, but a write would fail.
+// dropConnection must be called between an unsuccessful write and the next write. MinIO closes the connection after a
+// rejection without announcing it in the response. A read would be retried on a new connection, but a write would fail.
 func (t *conformanceTest) dropConnection() { t.client.Close() }
 
-// raceUntilDecided repeats the race until its result says something about the store's conditions.
+// raceUntilDecided repeats the race until the result is conclusive.
 func (t *conformanceTest) raceUntilDecided(ctx context.Context) error {
 	var busy error
 	for {
@@ -198,7 +203,7 @@ func (t *conformanceTest) raceUntilDecided(ctx context.Context) error {
 		case winner.isSuccess() && loser.isRejection():
 			return nil
 		case t.isThrottled && slow.isSuccess() && fast.status == http.StatusTooManyRequests:
-			return nil // The writes were far enough apart, so the store allows only one at a time.
+			return nil // The writes were far enough apart, so the store must allow only one at a time.
 		case loser.isThrottled(), loser.status == http.StatusConflict:
 			t.isThrottled, busy = true, loser.err()
 		case winner.isThrottled(), winner.status == http.StatusConflict:
@@ -214,15 +219,15 @@ func (t *conformanceTest) raceUntilDecided(ctx context.Context) error {
 	}
 }
 
-// race sends two writes on the present ETag. The fast one is sent between the head and the body of the slow one. A
-// store that checks the condition when a head arrives, and not again when it stores the body, confirms both.
+// race sends two writes conditional on the current ETag, with the fast write between the slow write's headers and body.
+// A store that checks the precondition when the headers arrive, but not again when it commits the body, accepts both.
 //
-// Each wait begins when the bytes before it are sent. So a slow handshake cannot change the order. The body waits for
-// the answer to the fast write, but not for long: a good store may lock the object when the head arrives, and answers
-// the fast write only after the slow one. The waits grow with the time that the store needs for a write.
+// Each delay starts once the preceding bytes have been sent, so a slow handshake cannot reorder the writes. The body
+// waits only briefly for the fast write's response, because a correct store may lock the object when the headers arrive
+// and respond to the fast write only after the slow write. The delays scale with the store's write latency.
 func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err error) {
 	var writes sync.WaitGroup
-	ctx, cancel := context.WithCancel(ctx) // A store may answer the slow write without its body, which then still waits.
+	ctx, cancel := context.WithCancel(ctx) // The store may respond to the slow write while its body is still blocked.
 	defer cancel()
 	headSent, fastSent, fastEnded, release := wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier()
 
@@ -244,7 +249,7 @@ func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err er
 	})
 	<-headSent
 	t.wroteAt = time.Now()
-	_ = wake.Sleep(ctx, max(headStart, t.took/2)) // The fast write reports the end of ctx.
+	_ = wake.Sleep(ctx, max(headStart, t.took/2)) // The fast write reports cancellation.
 
 	t.pace(ctx)
 	writes.Go(func() {
@@ -266,7 +271,7 @@ func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err er
 	return slow, fast, cmp.Or(slowErr, fastErr)
 }
 
-// remove deletes the object, if the test has written it. The key need not have that right.
+// remove deletes the object if the test wrote it. It is best effort, because delete permission is optional.
 func (t *conformanceTest) remove(ctx context.Context) {
 	if t.etag == "" {
 		return

@@ -15,63 +15,64 @@ import (
 )
 
 const (
-	// maxWord bounds a code or a region in an error, and maxText any other foreign text, in bytes.
+	// maxWord limits an error code or region quoted in an error, and maxText any other untrusted text, in bytes.
 	maxWord, maxText = 40, 140
-	// maxSkew is how far the clock of a signature may be from that of Amazon's S3.
+	// maxSkew is the clock skew that Amazon S3 tolerates in a signature.
 	maxSkew = 15 * time.Minute
 )
 
-// response is a store's answer to a request.
+// response is an object store's response to a request.
 type response struct {
 	method, host string // of the request
-	key          key    // that has signed it
+	key          key    // credentials that signed the request
 
 	status int
 	header http.Header
 	body   []byte
-	fault  struct{ Code, Message, Region string } // the error of S3 in the body, if there is one
+	fault  struct{ Code, Message, Region string } // S3 error from the body, if any
 }
 
-// newResponse decodes a response, whose body was read.
+// newResponse decodes a response whose body has already been read.
 func newResponse(req *http.Request, k key, res *http.Response, body []byte) response {
 	a := response{method: req.Method, host: req.URL.Host, key: k, status: res.StatusCode, header: res.Header, body: body}
 	if a.status != http.StatusOK {
-		_ = xml.Unmarshal(body, &a.fault) // Any other body has no code.
+		_ = xml.Unmarshal(body, &a.fault) // Any other body leaves the code empty.
 	}
 	return a
 }
 
 func (a response) etag() string { return a.header.Get("ETag") }
 
-// isSuccess reports whether the object was read or written. Any web server can answer 200, so that alone is no proof.
-// A weak ETag matches no condition.
+// isSuccess reports whether the object was read or written. Any web server can return 200, so an ETag is also required.
+// It must be strong, because a weak ETag never matches a precondition.
 func (a response) isSuccess() bool {
 	return a.status == http.StatusOK && strings.Trim(a.etag(), `"`) != "" && !strings.HasPrefix(a.etag(), "W/")
 }
 
-// isMissing reports whether the bucket is there, and the object is not.
+// isMissing reports whether the bucket exists but the object does not.
 func (a response) isMissing() bool {
 	return a.status == http.StatusNotFound && a.fault.Code == "NoSuchKey"
 }
 
-// isRejection reports whether a write has lost against another change of the object, and so has no effect. With 409, the
-// other one was under way at the same time.
+// isRejection reports whether a write lost to another modification of the object, and therefore had no effect. Status
+// 409 means that the other modification was concurrent.
 func (a response) isRejection() bool {
 	return a.status == http.StatusPreconditionFailed || a.status == http.StatusConflict || a.isMissing()
 }
 
-// isThrottled reports whether the store asks for fewer requests. That says nothing about the condition of a write.
+// isThrottled reports whether the store is rate limiting requests, in which case nothing is known about the
+// precondition.
 func (a response) isThrottled() bool {
 	return a.status == http.StatusTooManyRequests ||
 		(a.status == http.StatusServiceUnavailable && strings.HasPrefix(a.fault.Code, "SlowDown"))
 }
 
-// err describes an answer that was not expected.
+// err returns the error for an unexpected response.
 func (a response) err() error {
 	return fmt.Errorf("%s (%s)", a.explain(), strings.TrimSpace(fmt.Sprint(a.status, " ", a.key.sanitize(a.fault.Code, maxWord))))
 }
 
-// explain returns the cause of an answer that was not expected, and what to do about it.
+// explain returns the cause of an unexpected response and its remedy.
 func (a response) explain() string {
 	const urlForm = "write the URL as https://HOST/BUCKET/PREFIX, with the host and port of the S3 API"
 	region := a.key.sanitize(cmp.Or(a.fault.Region, a.header.Get("X-Amz-Bucket-Region")), maxWord)
@@ -117,7 +118,7 @@ func (a response) explain() string {
 	return "the store rejected the request" + a.quote()
 }
 
-// quote returns the store's own words as the end of a sentence, or "".
+// quote returns the store's error message formatted as a suffix, or "".
 func (a response) quote() string {
 	if a.fault.Message == "" {
 		return ""
@@ -125,7 +126,7 @@ func (a response) quote() string {
 	return `; server message: "` + a.key.sanitize(a.fault.Message, maxText) + `"`
 }
 
-// skew returns how far the store's clock is from this machine's, or 0 if the answer has no date.
+// skew returns the clock skew between the store and this machine, or 0 if the response has no Date header.
 func (a response) skew() time.Duration {
 	date, err := http.ParseTime(a.header.Get("Date"))
 	if err != nil {
@@ -134,7 +135,7 @@ func (a response) skew() time.Duration {
 	return time.Since(date).Abs().Round(time.Minute)
 }
 
-// explainClockSkew is the advice for a signature that is too old or too new.
+// explainClockSkew explains a signature whose timestamp is out of range.
 func (a response) explainClockSkew() string {
 	by := ""
 	if skew := a.skew(); skew > 0 {
@@ -143,8 +144,8 @@ func (a response) explainClockSkew() string {
 	return "this machine's clock differs from the store's" + by + ": set the clock, for example with NTP"
 }
 
-// explainNoResponse describes the error of a request that has no complete answer. The result does not wrap err, whose
-// text may come from the other side.
+// explainNoResponse returns the error for a request that got no complete response. It does not wrap err, whose text may
+// be controlled by the remote side.
 func explainNoResponse(host string, k key, err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "proxyconnect" {
 		host = "the proxy for " + host
@@ -170,7 +171,7 @@ func explainNoResponse(host string, k key, err error) error {
 		return fmt.Errorf("%s does not speak TLS: check the port in the URL", host)
 	}
 	for op := new(net.OpError); errors.As(err, &op); {
-		err = op.Err // Without the port of this connection, the same fault has the same text each time.
+		err = op.Err // Strip the ephemeral port, so that the same fault always has the same text.
 	}
 	return fmt.Errorf("connection to %s failed: %s", host, k.sanitize(err.Error(), maxText))
 }

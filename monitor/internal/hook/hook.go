@@ -1,6 +1,6 @@
-// Package hook reports events to programs outside the cluster. It runs a command, or calls a signed webhook, for
-// every change of a primary, and when no spare can replace a missing member. [Hook] reads the events from the
-// cluster's history in a goroutine of its own, so a failover never waits for it.
+// Package hook notifies external systems of cluster events. It runs a command or calls a signed webhook on every
+// primary change, and when no spare can replace a missing member. [Hook] reads the cluster history in its own
+// goroutine, so it never delays a failover.
 package hook
 
 import (
@@ -28,24 +28,24 @@ import (
 )
 
 const (
-	// attemptTimeout bounds one run of the command, or one call of the webhook.
+	// attemptTimeout bounds one command execution or webhook call.
 	attemptTimeout = 5 * time.Second
-	// maxAttempts bounds the attempts for one event. The delay between them starts at firstRetryDelay, and doubles.
+	// maxAttempts limits the delivery attempts per event. The backoff starts at firstRetryDelay and doubles.
 	maxAttempts     = 4
 	firstRetryDelay = time.Second
-	// maxEventAge is the age above which an event is not reported. A monitor that starts reads the whole history, and
-	// would otherwise report all of it again.
+	// maxEventAge is the age beyond which an event is not delivered. A monitor reads the whole history on startup, and
+	// would otherwise redeliver all of it.
 	maxEventAge = time.Minute
 )
 
-// HeaderSignature is the header that signs a webhook's request. Its value is "sha256=" and the HMAC-SHA256 of the
-// body under the webhook's secret, in hexadecimal digits.
+// HeaderSignature is the webhook signature header. Its value is "sha256=" followed by the hex-encoded HMAC-SHA256 of
+// the body, keyed with the webhook secret.
 const HeaderSignature = "Understudy-Signature"
 
-// Event is the JSON message of a hook: the standard input of a command, the body of a webhook.
+// Event is the JSON payload that a command receives on stdin and a webhook receives as its body.
 type Event struct {
 	V       int            `json:"v"`
-	ID      uint64         `json:"id"` // the id in the history; a repeated event has the same id
+	ID      uint64         `json:"id"` // history event ID; unchanged on redelivery
 	Event   string         `json:"event"`
 	Cluster string         `json:"cluster"`
 	Map     string         `json:"map"` // the map's name
@@ -53,45 +53,45 @@ type Event struct {
 	Node    string         `json:"node"`
 	Detail  string         `json:"detail"`
 	At      time.Time      `json:"at"`
-	// DurationMS is how long a change of the primary took; other events have none.
+	// DurationMS is the duration of a primary change. It is omitted for other events.
 	DurationMS int64 `json:"duration_ms,omitempty"`
 }
 
-// Options are the dependencies of a [Hook].
+// Options configures a [Hook].
 type Options struct {
 	Command string // a command for /bin/sh, or empty
 	URL     string // the webhook's URL, or empty
-	Secret  []byte // the key that signs the webhook's body; without one it is not signed
-	// Proxy returns the proxy for a request to the webhook, as in [http.Transport]. It may be nil.
+	Secret  []byte // signing key for the webhook body; if empty, the body is unsigned
+	// Proxy returns the proxy for a webhook request, as in [http.Transport]. It may be nil.
 	Proxy func(*http.Request) (*url.URL, error)
-	// Latest returns the cluster's id, the history, and a channel that is closed at the next
-	// change. The channel is nil after the monitor has stopped.
+	// Latest returns the cluster ID, the history, and a channel that is closed on the next change. The channel is nil
+	// once the monitor has stopped.
 	Latest func() (cluster string, history []registry.HistoryEvent, changed <-chan struct{})
-	// IsLeader reports whether this monitor leads. Only the leader reports events.
+	// IsLeader reports whether this monitor is the leader. Only the leader delivers events.
 	IsLeader func() bool
 	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	Metrics  *Metrics
 	Log      zerolog.Logger
 }
 
-// Hook reports the events of the history to a command, a webhook, or both.
+// Hook delivers history events to a command, a webhook, or both.
 type Hook struct {
 	opts   Options
 	client *http.Client
 }
 
-// New returns a hook. [Hook.Run] starts it.
+// New returns a hook. Call [Hook.Run] to start it.
 func New(o Options) *Hook {
 	transport := &http.Transport{Proxy: o.Proxy, DialContext: o.Dial, DisableKeepAlives: true}
 	return &Hook{opts: o, client: &http.Client{Transport: transport}}
 }
 
-// Run reports events in order, one at a time, until ctx ends or the monitor stops. It must be called once, and
-// always returns nil.
+// Run delivers events sequentially and in order until ctx is done or the monitor stops. It must be called exactly once,
+// and always returns nil.
 //
-// Every monitor reads the events, and the one that leads at that moment reports them. The monitors do not record
-// what was reported. So a restarted leader may report the last minute again, under the same ids, and an event is
-// lost if the leader fails while it reports it.
+// Every monitor reads the events, but only the current leader delivers them. Deliveries are not recorded, so a
+// restarted leader may redeliver the last minute's events with the same IDs, and an event is lost if the leader fails
+// while delivering it.
 func (h *Hook) Run(ctx context.Context) error {
 	if h.opts.Command == "" && h.opts.URL == "" {
 		return nil
@@ -161,7 +161,7 @@ func (h *Hook) deliver(ctx context.Context, e Event) {
 	}
 }
 
-// retry calls do until it succeeds or the attempts are used up. kind names the hook in the log and the metrics.
+// retry calls do until it succeeds or the attempts are exhausted. kind identifies the hook in logs and metrics.
 func (h *Hook) retry(ctx context.Context, e Event, kind string, do func(context.Context) error) {
 	log := h.opts.Log.With().Str("hook", kind).Str("event", e.Event).Uint64("id", e.ID).Logger()
 	delay := firstRetryDelay
@@ -192,7 +192,7 @@ func (h *Hook) retry(ctx context.Context, e Event, kind string, do func(context.
 	}
 }
 
-// runCommand runs the command. The event is on its standard input and in its environment.
+// runCommand runs the command, passing the event on stdin and in the environment.
 func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", h.opts.Command)
 	cmd.Env = append(os.Environ(),
@@ -202,7 +202,7 @@ func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 		"UNDERSTUDY_DETAIL="+e.Detail,
 	)
 	cmd.Stdin = bytes.NewReader(body)
-	cmd.WaitDelay = time.Second // A child of the command may keep the output's pipe open.
+	cmd.WaitDelay = time.Second // A child process may keep the output pipe open.
 	var out outputHead
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Run(); err != nil {
@@ -214,7 +214,7 @@ func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 	return nil
 }
 
-// outputHead keeps the first bytes of a command's output for the error message, and discards the rest.
+// outputHead retains the start of a command's output for the error message, and discards the rest.
 type outputHead struct{ text []byte }
 
 // Write implements io.Writer.
@@ -224,7 +224,7 @@ func (o *outputHead) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// callWebhook posts an event to the webhook. Any status but 2xx is an error.
+// callWebhook posts an event to the webhook. Any non-2xx status is an error.
 func (h *Hook) callWebhook(ctx context.Context, body []byte) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, h.opts.URL, bytes.NewReader(body))
 	if err != nil {
@@ -236,13 +236,13 @@ func (h *Hook) callWebhook(ctx context.Context, body []byte) error {
 	}
 	res, err := h.client.Do(req)
 	if urlErr, ok := errors.AsType[*url.Error](err); ok {
-		err = urlErr.Err // The URL may contain a token, so it must not reach the log.
+		err = urlErr.Err // The URL may contain a token, so keep it out of the log.
 	}
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	_, _ = io.Copy(io.Discard, io.LimitReader(res.Body, 64<<10)) // Only the status counts.
+	_, _ = io.Copy(io.Discard, io.LimitReader(res.Body, 64<<10)) // Only the status matters.
 	if res.StatusCode < 200 || res.StatusCode > 299 {
 		return errors.New("webhook returned " + res.Status)
 	}

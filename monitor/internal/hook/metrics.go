@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// These are the values of the metrics' labels.
+// Metric label values.
 const (
 	hookCommand = "command"
 	hookWebhook = "webhook"
@@ -15,7 +15,7 @@ const (
 	resultFailed = "failed"
 )
 
-// Metrics count the events of a monitor's hooks.
+// Metrics holds the hook delivery counters.
 type Metrics struct {
 	events  *prometheus.CounterVec
 	retries *prometheus.CounterVec
@@ -32,7 +32,7 @@ func NewMetrics(reg prometheus.Registerer, command, webhook bool) (*Metrics, err
 		}, []string{"hook"}),
 	}
 	for hook, configured := range map[string]bool{hookCommand: command, hookWebhook: webhook} {
-		if configured { // The counters exist from the start, so that the first event shows as a rise from 0.
+		if configured { // Initialize the counters, so that the first event is visible as an increase from 0.
 			m.events.WithLabelValues(hook, resultOK)
 			m.events.WithLabelValues(hook, resultFailed)
 			m.retries.WithLabelValues(hook)

@@ -1,9 +1,10 @@
-// Package witness decides how a bucket votes beside two monitors. The bucket is a third voter in Raft, but no process
-// runs for it: each monitor answers its own messages to the bucket, and one small [Object] keeps the two from
-// contradicting each other. The package knows no clock, disk or network.
+// Package witness implements the protocol that lets an S3-compatible bucket act as the third Raft voter in a cluster of
+// two monitors. The witness has no process of its own. Each monitor responds locally to the Raft messages it addresses
+// to the witness, and conditional writes to a single [Object] keep the two monitors' responses consistent. The package
+// performs no I/O and never reads the clock.
 //
-// Read rules.go first: [Rules] keep the committed entries safe. In voter.go, [Voter] decides when they are used.
-// See ../DESIGN.md, "A bucket as the third vote".
+// Start with [Rules] in rules.go, which enforces safety. [Voter] in voter.go decides when to apply the rules. See
+// ../DESIGN.md, "A bucket as the third vote".
 package witness
 
 import (
@@ -11,103 +12,111 @@ import (
 	"time"
 )
 
-// Object is the content of the object in the bucket: the in-sync set of the monitors.
+// Object is the witness state stored in the bucket. It records which monitors are in sync.
 type Object struct {
-	InSync []string `json:"in_sync"` // Raft ids of monitors that have every committed entry
-	Entry  uint64   `json:"entry"`   // they have at least this entry; an older copy of a log falls short of it
-	// Nonce is new in each write. Otherwise equal contents would have equal ETags, and a delayed write could succeed.
+	InSync []string `json:"in_sync"` // Raft IDs of the monitors that have every committed entry
+	Entry  uint64   `json:"entry"`   // lower bound on their last log index; used to detect a stale log
+	// Nonce is unique to each write. Without it, rewriting the same contents would yield the same ETag, and a delayed
+	// conditional write could still succeed (the ABA problem).
 	Nonce string `json:"nonce"`
 }
 
-// Role is a monitor's role in Raft.
+// Role is a monitor's Raft role.
 type Role uint8
 
-// These are Raft's roles.
+// The Raft roles.
 const (
 	Follower Role = iota
 	Candidate
 	Leader
 )
 
-// Raft is the state of this monitor's Raft at one moment.
+// Raft is a point-in-time copy of the local monitor's Raft state.
 type Raft struct {
 	Term         uint64
 	Role         Role
-	LastEntry    uint64        // the newest entry of the log
-	Committed    uint64        // the newest entry that is known to be committed
-	Monitors     []string      // the ids of the monitors that vote, including this one
-	SinceContact time.Duration // the time since another monitor has answered a message of Raft
+	LastEntry    uint64        // index of the last log entry
+	Committed    uint64        // commit index
+	Monitors     []string      // IDs of the voting monitors, including this one
+	SinceContact time.Duration // time since a peer last responded to a Raft RPC
 }
 
-// Progress is a term, and an entry of the log.
+// Progress pairs a term with a log index.
 type Progress struct{ Term, Entry uint64 }
 
-// Action is what the caller must do next.
+// Action tells the caller what to do next.
 type Action uint8
 
-// These are the actions. The caller reports the result of each of the last four by the method that is named.
+// Done and Reject end an operation. After any other action, the caller reports the result to the method shown.
 const (
-	Done      Action = iota // nothing is left to do
-	Reject                  // nothing is left to do, and the rules did not allow the take or share
-	WriteLog                // write to this monitor's log; LogWritten
-	Read                    // read the object; Read
-	QueryPeer               // ask the other monitor for its term and its newest committed entry; Met
-	Write                   // write the object on a condition; Written
+	Done      Action = iota // nothing remains to be done
+	Reject                  // the rules rejected the operation
+	WriteLog                // write to the local Raft log, then call LogWritten
+	Read                    // read the object, then call Read
+	QueryPeer               // query the peer's term and commit index, then call PeersQueried
+	Write                   // write the object conditionally, then call Written
 )
 
-// Step is an action with its arguments.
+// Step is an action and its arguments.
 type Step struct {
 	Action Action
-	// Object and ETag belong to Write. The store must refuse it unless the object has this ETag. With an empty ETag,
-	// it must refuse it unless there is no object.
+	// Object and ETag are set only for Write. The write must fail unless the stored object's ETag matches or, if ETag
+	// is empty, no object exists.
 	Object Object
 	ETag   string
 }
 
-// Rules is what one monitor keeps in memory about the bucket's vote. A restart loses it, and so does a new bucket.
+// Rules enforces the safety rules of the witness protocol for one monitor. Its state is held only in memory, and is
+// reset when the monitor restarts or the bucket is replaced.
 //
-// The problem. With the bucket's vote, one monitor is a majority. It can then commit entries that the other lacks.
-// The other must not get that vote before it has them. A voter of Raft ensures that with a log of its own. The bucket
-// has none, because then each change would need the bucket.
+// A monitor and the witness together form a quorum, so the monitor can commit entries that its peer lacks. The peer
+// must not receive the witness's vote until it has caught up. An ordinary Raft voter guarantees this by comparing the
+// candidate's log with its own, but the witness keeps no log, because every commit would then need a request to the
+// bucket. Instead, the protocol maintains one invariant: every monitor listed in the [Object] has every committed
+// entry.
 //
-// The invariant. Each monitor in the object has every committed entry. Two procedures change the object:
-//   - A take writes it with only this monitor, which then holds the vote for one term. Only while it holds does the
-//     bucket's vote count for an entry that is not committed yet.
-//   - A share writes it with all monitors. Before that, the other has shown that it has every entry for which the
-//     bucket's vote has counted, and this monitor has stopped holding. If the other was removed, this monitor shares
-//     only while it holds, and goes on holding.
+// Two operations modify the object:
+//   - An acquire ([Rules.Acquire]) rewrites it to list only this monitor, which then holds the witness for one term.
+//     The witness acknowledges uncommitted entries only for the monitor that holds it.
+//   - A release ([Rules.Release]) rewrites it to list all monitors. Before the write, the peer must show that it has
+//     every entry the witness has acknowledged, and this monitor must stop holding the witness. If the peer has been
+//     removed, the remaining monitor may rewrite the object only while it holds the witness, and continues to hold it.
 //
-// Why it is hard. A write can succeed long after its sender has given up, or has restarted. So a monitor never knows
-// the object from its own requests. It relies only on the condition of each write: of all writes on one ETag, one
-// succeeds. That is why a take always writes, even if the object names only this monitor already: a write of both may
-// still be on its way. And it is why a share reads before it asks: a take of the other monitor then either shows in
-// its answer, as a higher term, or changes the ETag.
+// A write can take effect long after its sender has timed out or restarted, so a monitor cannot infer the object's
+// state from the requests it has sent. It relies only on compare-and-swap: of all writes conditional on the same ETag,
+// at most one succeeds. This has two consequences:
+//   - An acquire always writes, even if the object already lists only this monitor, because the write of an earlier
+//     release may still be in flight.
+//   - A release reads the object before it queries the peer. A concurrent acquire by the peer then either appears in
+//     the peer's response as a higher term, or changes the ETag so that the release fails.
 //
-// The caller runs one take or share at a time, step by step. After an error it drops the rest, and never sends a
-// request again. [Rules.Acknowledge] may come between any two steps. One mutex must guard all calls: Met compares and
-// stops holding in one call, so that no acknowledgement comes in between.
+// The caller runs one operation at a time, step by step. After an error it must abandon the operation and must not
+// retry the request. [Rules.Acknowledge] may be called between any two steps. Rules is not safe for concurrent use: a
+// single mutex must guard all calls, so that no acknowledgement can occur between the moment [Rules.PeersQueried]
+// checks the peer's progress and the moment it gives up the witness.
 type Rules struct {
-	self         string   // this monitor's Raft id
-	held         uint64   // the term for which this monitor holds the vote, or 0
-	acknowledged Progress // the newest entry that was acknowledged for the bucket, and the term in which
+	self         string   // this monitor's Raft ID
+	held         uint64   // term in which this monitor holds the witness, or 0
+	acknowledged Progress // latest term in which the witness acknowledged entries, and the highest such index
 	current      operation
 }
 
-// operation is the take or share that runs.
+// operation is the state of the acquire or release in progress.
 type operation struct {
-	acquireTerm uint64 // the term of a take; 0 for a share
-	nonce       string // of its one write
-	etag        string // that its read has returned
+	acquireTerm uint64 // term being acquired, or 0 for a release
+	nonce       string // nonce for the operation's single write
+	etag        string // ETag returned by the operation's read
 }
 
-// NewRules returns the rules of the monitor with this Raft id.
+// NewRules returns the initial Rules for the monitor whose Raft ID is self.
 func NewRules(self string) Rules { return Rules{self: self} }
 
-// Holds reports whether this monitor has the bucket's vote in a term.
+// Holds reports whether this monitor holds the witness in the given term.
 func (r *Rules) Holds(term uint64) bool { return r.held != 0 && r.held == term }
 
-// Acknowledge reports whether the bucket's vote counts for the entries up to one, at the leader of a term. committed
-// is the newest committed entry.
+// Acknowledge reports whether the witness acknowledges the log up to index entry for the leader of term, and if so
+// records the acknowledgement. If entry is greater than the commit index committed, this monitor must hold the witness
+// in that term.
 func (r *Rules) Acknowledge(term, entry, committed uint64) bool {
 	if !r.Holds(term) && entry > committed {
 		return false
@@ -118,36 +127,41 @@ func (r *Rules) Acknowledge(term, entry, committed uint64) bool {
 	return true
 }
 
-// Acquire begins a take for a term. nonce must be new. The first step is a write to the log: a monitor whose disk hangs
-// or is full must not lock out the healthy one.
+// Acquire starts acquiring the witness for term. The nonce must be unique. The first step is a write to the local log,
+// so that a monitor with a stalled or full disk cannot lock out its healthy peer.
 func (r *Rules) Acquire(term uint64, nonce string) Step {
 	r.current = operation{acquireTerm: term, nonce: nonce}
 	return Step{Action: WriteLog}
 }
 
-// LogWritten continues a take after the write to the log.
+// LogWritten continues an acquire after the log write has succeeded.
 func (r *Rules) LogWritten() Step { return Step{Action: Read} }
 
-// Release begins a share. nonce must be new.
+// Release starts a release. The nonce must be unique. The leader also runs a release when it does not hold the witness,
+// to create a missing object or to update [Object.Entry].
 func (r *Rules) Release(nonce string) Step {
 	r.current = operation{nonce: nonce}
 	return Step{Action: Read}
 }
 
-// CanAcquire reports whether an object allows this monitor to take.
+// CanAcquire reports whether this monitor is eligible to acquire the witness: o must list it, and its log must reach
+// o.Entry.
 func (r *Rules) CanAcquire(o Object, raft Raft) bool {
 	return slices.Contains(o.InSync, r.self) && raft.LastEntry >= o.Entry
 }
 
-// Read continues after the read of the object. An empty ETag means that there is none. raft must be from after the read.
+// Read continues the current operation with the result of reading the object. An empty etag means that the object does
+// not exist. The caller must sample raft after the read has completed.
 func (r *Rules) Read(o Object, etag string, raft Raft) Step {
 	r.current.etag = etag
 	switch {
 	case r.current.acquireTerm == 0 && etag == "":
-		// The monitors are left to the next share. Since this read, an object may have been created, taken and deleted.
+		// Create an empty object and let the next release add the monitors. A create-if-absent write cannot detect that
+		// an object was created, acquired and deleted since the read.
 		return r.write(Object{InSync: []string{}})
 	case r.current.acquireTerm == 0 && raft.LastEntry < o.Entry:
-		// This cluster may be a copy of one that still uses the object. A write would undo the original's take.
+		// This cluster may be a clone of a cluster that still uses the object. A write would undo the original's
+		// acquire.
 		return Step{Action: Reject}
 	case r.current.acquireTerm == 0:
 		return Step{Action: QueryPeer}
@@ -159,15 +173,16 @@ func (r *Rules) Read(o Object, etag string, raft Raft) Step {
 	return r.write(Object{InSync: []string{r.self}, Entry: o.Entry})
 }
 
-// CanRelease reports whether the other monitors have every committed entry, by their answers. answers has their terms
-// and their newest committed entries, by id. If there is no other monitor, it reports whether this one holds.
+// CanRelease reports whether every peer is known to have all committed entries. responses contains each peer's term and
+// commit index, keyed by Raft ID. If there are no peers, CanRelease reports whether this monitor holds the witness. In
+// either case it returns false until the witness has acknowledged an entry in the current term.
 func (r *Rules) CanRelease(responses map[string]Progress, raft Raft) bool {
 	if r.acknowledged.Term != raft.Term {
-		return false // Only an entry of this term shows that a monitor has those of all earlier terms.
+		return false // Only an entry from the current term proves that a peer has all entries from earlier terms.
 	}
 	if len(raft.Monitors) == 1 {
-		// No answer shows that this monitor still leads. The removal of the other may be uncommitted, and the other
-		// may have taken.
+		// No peer can confirm that this monitor is still the leader. The peer's removal may not have committed, and the
+		// peer may have acquired the witness.
 		return r.Holds(raft.Term)
 	}
 	for _, id := range raft.Monitors {
@@ -178,32 +193,34 @@ func (r *Rules) CanRelease(responses map[string]Progress, raft Raft) bool {
 	return true
 }
 
-// PeersQueried continues a share with the answers of the other monitors, which were asked after the read.
+// PeersQueried continues a release with the peers' responses. The peers must have been queried after the object was
+// read.
 func (r *Rules) PeersQueried(responses map[string]Progress, raft Raft) Step {
 	if !r.CanRelease(responses, raft) {
 		return Step{Action: Reject}
 	}
-	if len(raft.Monitors) > 1 { // The only monitor goes on holding. If its write failed, it could never take again.
+	if len(raft.Monitors) > 1 { // A sole monitor keeps the witness: if its write failed, it could never reacquire it.
 		r.held = 0
 	}
 	return r.write(Object{InSync: raft.Monitors, Entry: r.acknowledged.Entry})
 }
 
-// write returns the one write of the current procedure.
+// write returns the step for the current operation's single conditional write.
 func (r *Rules) write(o Object) Step {
 	o.Nonce = r.current.nonce
 	return Step{Action: Write, Object: o, ETag: r.current.etag}
 }
 
-// Written ends a take or share whose write the store has confirmed.
+// Written completes the current operation. It must be called only after the store has confirmed the write.
 func (r *Rules) Written() {
 	if r.current.acquireTerm != 0 {
 		r.held = r.current.acquireTerm
 	}
 }
 
-// Observe is called with each object that was read. It ends the hold if the object names another monitor, which only an
-// older version that was put back can do. The next take then repairs the object, if it comes before the other's.
+// Observe must be called with every object that is read. If o lists another monitor, this monitor stops holding the
+// witness. A holder can see such an object only if an older version was restored in the bucket. The next acquire
+// repairs the object, provided that the peer does not acquire the witness first.
 func (r *Rules) Observe(o Object) {
 	if slices.ContainsFunc(o.InSync, func(id string) bool { return id != r.self }) {
 		r.held = 0

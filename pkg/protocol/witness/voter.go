@@ -9,46 +9,48 @@ import (
 )
 
 const (
-	// Timeout bounds a take, a share and a read. Raft's election timeout must not be shorter while a bucket votes.
+	// Timeout bounds an acquire, a release or a read. With a witness, Raft's election timeout must be at least as long.
 	Timeout = 2 * time.Second
-	// PreVoteTimeout bounds the reads for a pre-vote. Raft repeats one only after up to twice its election timeout, and
-	// a bucket that is back must not wait for that.
+	// PreVoteTimeout bounds the reads for a pre-vote. Raft retries a pre-vote only after up to twice its election
+	// timeout, which is too long to wait once the bucket has recovered.
 	PreVoteTimeout = 2 * Timeout
-	// PeerTimeout is how long the other monitor may be silent, or an entry may wait for it, before the leader takes.
+	// PeerTimeout is how long the peer may be unresponsive, or an entry may wait for it, before the leader acquires the
+	// witness.
 	PeerTimeout = 300 * time.Millisecond
-	// ReadInterval is the time between two reads while all is well. They keep the connection open and the status true.
-	// It is also the least time between two shares that only raise the object's entry.
+	// ReadInterval is the time between reads in the steady state. The reads keep the connection warm and the status
+	// accurate. It is also the minimum time between releases that only advance [Object.Entry].
 	ReadInterval = 10 * time.Second
 
-	// retryDelay is the pause after a failure while Raft waits, and between two questions to a monitor that catches up.
+	// retryDelay is the backoff after a failure that blocks Raft, and the polling interval for a peer that is catching
+	// up.
 	retryDelay = 250 * time.Millisecond
-	// rejectionDelay is the pause after a take that the object did not allow.
+	// rejectionDelay is the backoff after an acquire that the object did not permit.
 	rejectionDelay = time.Second
-	// recoveryDelay is the pause after a failed request for which Raft does not wait.
+	// recoveryDelay is the backoff after a failure that does not block Raft.
 	recoveryDelay = 2 * time.Second
-	// acquireGracePeriod is how long a leader stays without the other monitor and the bucket's vote. It is enough for the
-	// procedure that runs, and for a take.
+	// acquireGracePeriod is how long a leader stays in office with neither its peer nor the witness. It covers the
+	// operation in progress plus one acquire.
 	acquireGracePeriod = 2 * Timeout
 )
 
-// Status is what a monitor knows of the bucket. The monitors exchange it, for the status.
+// Status is what one monitor knows about the witness. Monitors exchange it for status reporting.
 type Status struct {
-	Read    bool     `json:"read,omitzero"`     // a read has ended since the monitor's start, even if it failed
+	Read    bool     `json:"read,omitzero"`     // a read has finished since startup, successfully or not
 	Failure string   `json:"failure,omitempty"` // why the last read failed
-	InSync  []string `json:"in_sync,omitempty"` // of the newest object that the monitor has read or written
-	Test    string   `json:"test,omitempty"`    // why the store did not pass the last test
-	Holds   bool     `json:"holds,omitzero"`    // the monitor has the bucket's vote
-	// LogIsOld is true if the monitor's log falls short of the object's entry. It then cannot write the object.
+	InSync  []string `json:"in_sync,omitempty"` // from the last object read or written
+	Test    string   `json:"test,omitempty"`    // why the last conformance test did not pass
+	Holds   bool     `json:"holds,omitzero"`    // the monitor holds the witness
+	// LogIsOld is set if the monitor's log ends before [Object.Entry], which prevents it from writing the object.
 	LogIsOld bool `json:"log_is_old,omitzero"`
 }
 
-// MaxFaultLength bounds Sight.Failure and Sight.Test, in bytes.
+// MaxFaultLength limits Status.Failure and Status.Test, in bytes.
 const MaxFaultLength = 400
 
-// Reaches reports whether the last read has succeeded.
+// Reaches reports whether the last read succeeded.
 func (s Status) Reaches() bool { return s.Read && s.Failure == "" }
 
-// CheckAlone returns an error if the monitor that reported s could not continue without the other.
+// CheckAlone returns an error if the monitor that reported s could not continue without its peer.
 func (s Status) CheckAlone(name, id string) error {
 	switch {
 	case s.Holds:
@@ -69,17 +71,17 @@ func (s Status) CheckAlone(name, id string) error {
 	return nil
 }
 
-// task is what a [Voter] does.
+// task is the activity that a [Voter] is performing.
 type task uint8
 
 const (
 	reading task = iota
 	acquiring
-	querying // whether a share could succeed: a monitor that cannot catch up then causes no requests to the bucket
+	querying // checks that a release could succeed, so a peer that cannot catch up causes no bucket requests
 	releasing
 )
 
-// verdict is the result of the last test of the store that came to an end.
+// verdict is the result of the last conclusive conformance test.
 type verdict uint8
 
 const (
@@ -88,47 +90,48 @@ const (
 	failed
 )
 
-// Voter answers Raft's messages to the bucket, and decides when this monitor reads, takes and shares. Safety does not
-// depend on these times: only [Rules] grant a vote, or acknowledge an entry that is not committed yet.
+// Voter responds to Raft messages on behalf of the witness, and schedules this monitor's reads, acquires and releases.
+// Safety does not depend on its timing: only [Rules] can grant a vote or acknowledge an uncommitted entry.
 //
-// The caller asks Next for a step, carries it out, and reports the result, which gives it the step after that. It
-// calls Next again at NextRead, and after each of Raft's messages. One mutex must guard all calls.
+// The caller obtains a step from Next, executes it and reports the result, which yields the following step. It must
+// call Next again at NextRead and after every Raft message. Voter is not safe for concurrent use: a single mutex must
+// guard all calls.
 type Voter struct {
 	rules   Rules
 	status  Status
-	object  Object // the newest that was read or written
+	object  Object // last object read or written
 	verdict verdict
 	task    task
-	step    Step // the one that runs
+	step    Step // step in progress
 
-	// These four say what Raft waits for.
-	preVoteUntil time.Time // a pre-vote waits for a read
-	election     deadline  // a candidate waits for the vote of a term
-	waiting      Progress  // an entry waits for an acknowledgement
+	// These four fields describe what Raft is waiting for.
+	preVoteUntil time.Time // a pre-vote is waiting for a read
+	election     deadline  // a candidate is waiting for the vote in this term
+	waiting      Progress  // an entry is waiting to be acknowledged
 	waitingSince time.Time
 
-	// These two let a share succeed while entries keep coming: see Acknowledge.
-	goal       Progress // what was acknowledged when the leader began to ask the other monitor
-	peerAtGoal bool     // the other monitor has reached goal
+	// These two fields let a release complete under continuous load; see Acknowledge.
+	goal       Progress // what had been acknowledged when the leader started polling the peer
+	peerAtGoal bool     // the peer has reached goal
 
-	supportedAt  time.Time // the last heartbeat at which the leader had the other monitor or the bucket's vote
-	writeInDoubt bool      // a write has failed, and may still change the object
+	supportedAt  time.Time // last heartbeat at which the leader had its peer or the witness
+	writeInDoubt bool      // a write failed but may still take effect
 	readStarted  time.Time
 	writtenAt    time.Time
-	// Nothing of its kind begins before these times.
+	// Earliest start times for each kind of operation.
 	acquireAt, releaseAt, readAt time.Time
 }
 
-// deadline is a term, and a time until which it counts.
+// deadline is a term and the time at which the request for it expires.
 type deadline struct {
 	term  uint64
 	until time.Time
 }
 
-// NewVoter returns the voter of the monitor with this Raft id.
+// NewVoter returns a Voter for the monitor whose Raft ID is self.
 func NewVoter(self string) *Voter { return &Voter{rules: NewRules(self)} }
 
-// Status returns what this monitor knows of the bucket. Its slice must not be modified.
+// Status returns what this monitor knows about the witness. The InSync slice must not be modified.
 func (v *Voter) Status(raft Raft) Status {
 	s := v.status
 	s.InSync, s.Holds = v.object.InSync, raft.Role == Leader && v.rules.Holds(raft.Term)
@@ -136,10 +139,11 @@ func (v *Voter) Status(raft Raft) Status {
 	return s
 }
 
-// RequestPreVote begins a pre-vote, which needs a new read.
+// RequestPreVote starts a pre-vote, which requires a fresh read.
 func (v *Voter) RequestPreVote(now time.Time) { v.preVoteUntil = now.Add(PreVoteTimeout) }
 
-// PreVote returns the answer to the last RequestPreVote, once it is decided: whether a take could succeed.
+// PreVote returns the result of the last RequestPreVote once it is decided. The pre-vote is granted if an acquire could
+// succeed.
 func (v *Voter) PreVote(now time.Time, raft Raft) (granted, decided bool) {
 	if !v.preVoteUntil.IsZero() {
 		return false, !now.Before(v.preVoteUntil)
@@ -147,12 +151,12 @@ func (v *Voter) PreVote(now time.Time, raft Raft) (granted, decided bool) {
 	return raft.Role == Candidate && v.verdict != failed && v.rules.CanAcquire(v.object, raft), true
 }
 
-// RequestVote asks for the vote in a term, which needs a take.
+// RequestVote requests the witness's vote in term, which requires an acquire.
 func (v *Voter) RequestVote(now time.Time, term uint64) {
 	v.election = deadline{term, now.Add(Timeout)}
 }
 
-// Vote returns the answer to RequestVote, once it is decided.
+// Vote returns the result of RequestVote once it is decided.
 func (v *Voter) Vote(now time.Time, term uint64) (granted, decided bool) {
 	if v.rules.Holds(term) {
 		return true, true
@@ -160,18 +164,18 @@ func (v *Voter) Vote(now time.Time, term uint64) (granted, decided bool) {
 	return false, v.election.term != term || !now.Before(v.election.until)
 }
 
-// Acknowledge reports whether the bucket's vote counts for the entries up to one. If not, the caller asks again.
+// Acknowledge reports whether the witness acknowledges the log up to index entry. If not, the caller must retry.
 //
-// A share needs the other monitor to know that the newest acknowledged entry is committed. But it learns of a commit
-// only with the next entry, so while entries keep coming it is always behind. Once it is near, new entries are
-// therefore left to the two monitors, and the entry that the share needs stays the same. That ends with the share, or
-// if an entry waits too long.
+// A release requires the peer to know that the last acknowledged entry is committed. A follower learns of a commit only
+// with the next entry, so under continuous load it would never catch up. Once the peer reaches goal, the witness
+// therefore stops acknowledging new entries and leaves them to the two monitors, which freezes the index that the
+// release depends on. This lasts until the release completes or an entry has waited too long.
 func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
 	if v.goal.Term != term || v.isOverdue(now, raft) {
 		v.dropGoal()
 	}
 	if v.peerAtGoal && entry <= raft.Committed {
-		return true // This answer commits nothing. The rules would note the entry, and the share would wait for it.
+		return true // This commits nothing. Bypass the rules, which would record the entry and make the release wait for it.
 	}
 	if !v.peerAtGoal && v.rules.Acknowledge(term, entry, raft.Committed) {
 		return true
@@ -182,13 +186,13 @@ func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
 	return false
 }
 
-// isOverdue reports whether an entry has waited too long for the other monitor.
+// isOverdue reports whether an entry has waited too long for the peer.
 func (v *Voter) isOverdue(now time.Time, raft Raft) bool {
 	return v.waiting.Term == raft.Term && v.waiting.Entry > raft.Committed && now.Sub(v.waitingSince) >= PeerTimeout
 }
 
-// compareWithGoal notes whether the other monitor is near: its answer would allow a share, if nothing had been
-// acknowledged since the goal. The first answer sets the goal.
+// compareWithGoal updates peerAtGoal, which is true if the peer's response would permit a release had nothing been
+// acknowledged since goal. The first response sets goal.
 func (v *Voter) compareWithGoal(responses map[string]Progress, raft Raft) {
 	if v.goal.Term != raft.Term {
 		v.goal = v.rules.acknowledged
@@ -197,11 +201,11 @@ func (v *Voter) compareWithGoal(responses map[string]Progress, raft Raft) {
 	v.peerAtGoal = earlier.CanRelease(responses, raft)
 }
 
-// dropGoal ends the wait of new entries for the other monitor.
+// dropGoal stops making new entries wait for the peer.
 func (v *Voter) dropGoal() { v.goal, v.peerAtGoal = Progress{}, false }
 
-// Heartbeat reports whether the bucket answers a heartbeat of this leader. It does while the leader has the other
-// monitor or the bucket's vote, or may still get that vote. Otherwise Raft makes the leader step down.
+// Heartbeat reports whether the witness responds to this leader's heartbeat. It does so while the leader is in contact
+// with its peer, holds the witness, or may still acquire it. Otherwise Raft makes the leader step down.
 func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
 	if v.rules.Holds(raft.Term) || raft.SinceContact < PeerTimeout {
 		v.supportedAt = now
@@ -209,18 +213,18 @@ func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
 	return now.Before(v.supportedAt.Add(acquireGracePeriod))
 }
 
-// Compare takes the sight of the other monitor. If it has seen another object, this monitor reads again soon.
+// Compare compares the peer's status with this monitor's, and schedules an early read if they saw different objects.
 func (v *Voter) Compare(other Status) {
 	if other.Reaches() && v.status.Reaches() && !slices.Equal(other.InSync, v.object.InSync) {
 		v.readBy(v.readStarted.Add(retryDelay))
 	}
 }
 
-// Tested takes the result of a test of the store. flaw says how the store breaks conditions, and err why the test
-// came to no end. A leader shares only with a store that has passed. A take does not wait for the first test.
+// Tested records the result of a conformance test. flaw describes a violation of conditional write semantics, and err
+// an inconclusive test. A release requires a passed test, but an acquire does not wait for the first test.
 func (v *Voter) Tested(flaw string, err error) {
 	switch {
-	case err != nil && v.verdict == failed: // The flaw remains the better reason.
+	case err != nil && v.verdict == failed: // Keep the flaw, which is more informative.
 	case err != nil:
 		v.status.Test = protocol.Line(err.Error(), MaxFaultLength)
 	case flaw != "":
@@ -230,13 +234,13 @@ func (v *Voter) Tested(flaw string, err error) {
 	}
 }
 
-// NextRead returns the time at which Next begins a read, unless something happens before.
+// NextRead returns the time at which Next will start a read, unless something else happens first.
 func (v *Voter) NextRead() time.Time { return v.readAt }
 
-// WrittenAt returns the time of this monitor's last successful write of the object, or the zero time.
+// WrittenAt returns when this monitor last wrote the object successfully, or the zero time.
 func (v *Voter) WrittenAt() time.Time { return v.writtenAt }
 
-// Next returns the first step of what is due, or Done. nonce must be new.
+// Next returns the first step of the operation that is due, or Done. nonce must return unique values.
 func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
 	if !v.needsRelease(now, raft) {
 		v.dropGoal()
@@ -258,7 +262,7 @@ func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
 	return Step{}
 }
 
-// needsAcquire reports whether Raft cannot go on without the bucket's vote.
+// needsAcquire reports whether Raft needs the witness in order to make progress.
 func (v *Voter) needsAcquire(now time.Time, raft Raft) bool {
 	switch {
 	case v.rules.Holds(raft.Term):
@@ -269,14 +273,14 @@ func (v *Voter) needsAcquire(now time.Time, raft Raft) bool {
 	return raft.Role == Leader && (raft.SinceContact >= PeerTimeout || v.isOverdue(now, raft))
 }
 
-// needsRelease reports whether the leader should try to write the object with all monitors.
+// needsRelease reports whether the leader should try to list all monitors in the object.
 func (v *Voter) needsRelease(now time.Time, raft Raft) bool {
 	switch {
 	case raft.Role != Leader || v.verdict != passed || !v.status.Reaches():
 		return false
-	case raft.LastEntry < v.object.Entry: // The rules would reject each attempt, after another read.
+	case raft.LastEntry < v.object.Entry: // The rules would reject every attempt, at the cost of a read.
 		return false
-	case len(raft.Monitors) == 1: // The other monitor was removed. Only a deleted object needs a share.
+	case len(raft.Monitors) == 1: // The peer was removed, so a release is needed only if the object was deleted.
 		return !slices.Contains(v.object.InSync, v.rules.self)
 	case raft.SinceContact >= PeerTimeout:
 		return false
@@ -285,7 +289,7 @@ func (v *Voter) needsRelease(now time.Time, raft Raft) bool {
 	return isBehind || v.writeInDoubt || !slices.Equal(v.object.InSync, raft.Monitors)
 }
 
-// begin notes that a step begins, and returns it.
+// begin records the start of step and returns it.
 func (v *Voter) begin(now time.Time, step Step) Step {
 	v.step = step
 	switch {
@@ -299,10 +303,10 @@ func (v *Voter) begin(now time.Time, step Step) Step {
 	return step
 }
 
-// LogWritten takes the success of WriteLog.
+// LogWritten reports that a WriteLog step succeeded.
 func (v *Voter) LogWritten(now time.Time) Step { return v.begin(now, v.rules.LogWritten()) }
 
-// Read takes the result of Read. An empty ETag means that there is no object.
+// Read reports the result of a Read step. An empty etag means that the object does not exist.
 func (v *Voter) Read(now time.Time, o Object, etag string, raft Raft) Step {
 	v.rules.Observe(o)
 	v.object, v.preVoteUntil = o, time.Time{}
@@ -316,12 +320,12 @@ func (v *Voter) Read(now time.Time, o Object, etag string, raft Raft) Step {
 	}
 	step := v.rules.Read(o, etag, raft)
 	if v.task == acquiring && step.Action == Write && !v.needsAcquire(now, raft) {
-		return Step{} // The other monitor has answered meanwhile. A take would lock it out until the next share.
+		return Step{} // The peer has responded in the meantime. An acquire would lock it out until the next release.
 	}
 	return v.begin(now, step)
 }
 
-// PeersQueried takes the result of Meet: the answers of the other monitors, by id. nonce must be new.
+// PeersQueried reports the result of a QueryPeer step, keyed by Raft ID. nonce must return unique values.
 func (v *Voter) PeersQueried(now time.Time, responses map[string]Progress, raft Raft, nonce func() string) Step {
 	v.compareWithGoal(responses, raft)
 	switch {
@@ -334,7 +338,7 @@ func (v *Voter) PeersQueried(now time.Time, responses map[string]Progress, raft 
 	return v.begin(now, v.rules.Release(nonce()))
 }
 
-// Written takes the answer to Write. isWritten is false if the store has refused it because of its condition.
+// Written reports the result of a Write step. isWritten is false if the precondition failed.
 func (v *Voter) Written(now time.Time, isWritten bool) Step {
 	if !isWritten {
 		v.pause(now, retryDelay)
@@ -346,7 +350,7 @@ func (v *Voter) Written(now time.Time, isWritten bool) Step {
 	return Step{}
 }
 
-// Failed takes the error of a step. It ends the take, share or read.
+// Failed reports that a step failed, which aborts the acquire, release or read.
 func (v *Voter) Failed(now time.Time, err error) Step {
 	if v.step.Action == Read {
 		v.recordFailure(now, err.Error())
@@ -359,13 +363,13 @@ func (v *Voter) Failed(now time.Time, err error) Step {
 	return Step{}
 }
 
-// recordFailure notes that a read has failed, or was too slow for a take.
+// recordFailure records that a read failed, or was too slow to allow an acquire.
 func (v *Voter) recordFailure(now time.Time, why string) {
 	v.status.Read, v.status.Failure = true, protocol.Line(why, MaxFaultLength)
 	v.readBy(now.Add(recoveryDelay))
 }
 
-// pause delays the next attempt of the current task: a take by retryDelay, and a share by releaseDelay.
+// pause delays the next attempt at the current task, by retryDelay for an acquire and by releaseDelay for a release.
 func (v *Voter) pause(now time.Time, releaseDelay time.Duration) {
 	if v.task == acquiring {
 		v.acquireAt = now.Add(retryDelay)
@@ -375,7 +379,7 @@ func (v *Voter) pause(now time.Time, releaseDelay time.Duration) {
 	}
 }
 
-// readBy makes the next read begin at t, or earlier.
+// readBy schedules the next read for no later than t.
 func (v *Voter) readBy(t time.Time) {
 	if t.Before(v.readAt) {
 		v.readAt = t
