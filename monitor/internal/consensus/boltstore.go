@@ -16,11 +16,11 @@ const logsBucket = "logs"
 // confBucket contains Raft's stable store.
 const confBucket = "conf"
 
-// errKeyNotFound reports a missing key of the stable store. Raft recognizes it by this exact text.
+// errKeyNotFound is returned for a missing stable store key. Raft matches on this exact text.
 var errKeyNotFound = errors.New("not found")
 
-// boltStore reads and writes a bbolt file in the format of hashicorp/raft-boltdb, which earlier releases use.
-// [logStore] completes it to Raft's interfaces. It is safe for concurrent use.
+// boltStore reads and writes a bbolt file in the hashicorp/raft-boltdb format used by earlier releases. [logStore]
+// builds on it to implement Raft's interfaces. It is safe for concurrent use.
 type boltStore struct{ db *bbolt.DB }
 
 // openBoltStore opens or creates the file at path.
@@ -96,7 +96,7 @@ func (s boltStore) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(value), nil
 }
 
-// get returns a copy of the value of key, or the error notFound.
+// get returns a copy of the value for key, or notFound if there is none.
 func (s boltStore) get(bucket string, key []byte, notFound error) (value []byte, err error) {
 	err = s.db.View(func(tx *bbolt.Tx) error {
 		value = bytes.Clone(tx.Bucket([]byte(bucket)).Get(key))
@@ -108,7 +108,7 @@ func (s boltStore) get(bucket string, key []byte, notFound error) (value []byte,
 	return value, err
 }
 
-// set writes a key of the stable store.
+// set writes a key to the stable store.
 func (s boltStore) set(key, value []byte) error {
 	return s.update(func(tx *bbolt.Tx) error { return tx.Bucket([]byte(confBucket)).Put(key, value) })
 }

@@ -18,27 +18,27 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// errWitnessNotHeld is the error of a message to the bucket, if its vote does not count for this monitor.
+// errWitnessNotHeld is returned for an RPC to the witness that it does not acknowledge for this monitor.
 var errWitnessNotHeld = errors.New("this monitor does not hold the witness")
 
-// bucket is the voter in Raft's configuration whose address is a URL, with what this monitor knows of it. A bucket
-// that is added again has a new id, and so a new value of this type.
+// bucket is the witness, the Raft voter whose address is a URL, together with this monitor's state for it. A bucket
+// that is added again gets a new ID, and therefore a new value of this type.
 type bucket struct {
 	Member
 	store   *Store
-	changed wake.Signal // is sent after each result of a step
-	// hasPassed is true if the store has passed the last test. It is false before the first one.
+	changed wake.Signal // signaled after each step result
+	// hasPassed is set if the last conformance test passed. It is false before the first test.
 	hasPassed atomic.Bool
 
-	mu    sync.Mutex // guards voter; never held during a request or a write to the log
+	mu    sync.Mutex // guards voter; never held across a request or a log write
 	voter *witness.Voter
 }
 
-// objectURL returns the URL of the object with this name, in the bucket at an address.
+// objectURL returns the URL of the named object in the bucket at address.
 func objectURL(address, name string) string { return strings.TrimSuffix(address, "/") + "/" + name }
 
-// bucket returns the bucket in Raft's newest configuration, or nil. It also keeps Raft's election timeout in step
-// with that: a slow bucket would never answer within the usual one.
+// bucket returns the witness in the latest Raft configuration, or nil. It also adjusts Raft's election timeout to
+// match, because a slow object store would never respond within the default.
 func (s *Store) bucket() *bucket {
 	s.bucketMu.Lock()
 	defer s.bucketMu.Unlock()
@@ -61,18 +61,18 @@ func (s *Store) bucket() *bucket {
 	return s.lastBucket
 }
 
-// withVoter calls the voter under its mutex, with the time and the state of Raft.
+// withVoter calls fn with b.mu held, passing the voter, the current time and the Raft state.
 func (b *bucket) withVoter(fn func(v *witness.Voter, now time.Time, r witness.Raft)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	fn(b.voter, time.Now(), b.store.raftState())
 }
 
-// raftState describes Raft to the voter. None of these calls waits for Raft's goroutines.
+// raftState samples the Raft state for the voter. None of these calls blocks on Raft's goroutines.
 func (s *Store) raftState() witness.Raft {
 	r := witness.Raft{Term: s.raft.CurrentTerm(), SinceContact: s.transport.sinceContact()}
 	switch state := s.raft.State(); {
-	case !s.link.isOpen() || s.raft.CurrentTerm() != r.Term: // As a follower, this monitor neither takes nor shares.
+	case !s.link.isOpen() || s.raft.CurrentTerm() != r.Term: // Report a follower, which neither acquires nor releases.
 	case state == raft.Leader:
 		r.Role = witness.Leader
 	case state == raft.Candidate:
@@ -87,17 +87,17 @@ func (s *Store) raftState() witness.Raft {
 	return r
 }
 
-// status returns what this monitor knows of the bucket.
+// status returns what this monitor knows about the witness.
 func (b *bucket) status() (s witness.Status) {
 	b.withVoter(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.Status(r) })
 	return s
 }
 
-// lists reports whether the object has a monitor, as far as this one knows.
+// lists reports whether the last known witness object lists the given monitor.
 func (b *bucket) lists(id string) bool { return slices.Contains(b.status().InSync, id) }
 
-// await asks the voter until it has decided, and returns its answer. It returns false if ctx ends first. Raft
-// announces neither commits nor its role, so it also asks at each heartbeat.
+// await polls the voter until it reaches a decision, and returns that decision, or false if ctx is done first. Raft
+// signals neither commits nor role changes, so await also polls at the heartbeat interval.
 func (b *bucket) await(ctx context.Context, ask func(*witness.Voter, time.Time, witness.Raft) (yes, decided bool)) bool {
 	for {
 		changed := b.changed.Next()
@@ -116,22 +116,22 @@ func (b *bucket) await(ctx context.Context, ask func(*witness.Voter, time.Time, 
 	}
 }
 
-// witnessTransport is the transport that Raft uses. It passes messages for monitors on, and answers those for the
-// bucket by itself, as [witness.Voter] decides.
+// witnessTransport is the transport used by Raft. It passes RPCs for monitors through, and responds locally to RPCs for
+// the witness as directed by [witness.Voter].
 //
-// It makes no request to the bucket. Raft's goroutines only tell the voter what they wait for, and one goroutine of
-// the membership carries out all steps: see [Membership.runWitness]. So one take or share runs at a time, and none
-// begins once the monitor stops. A monitor that took the vote just before its end would lock out the one that stays.
+// It never contacts the bucket itself. Raft's goroutines only tell the voter what they are waiting for, and
+// [Membership.runWitness] executes all steps in a single goroutine. As a result, at most one acquire or release runs at
+// a time, and none starts during shutdown, when acquiring the witness would lock out the surviving monitor.
 //
-// The bucket answers only while the link is open. So a monitor whose log is not checked yet, or that has fallen
-// silent, has no vote of the bucket either. Each answer has the term of its request: the bucket has none of its own.
+// The witness responds only while the link is open, so a monitor that is isolated or has not yet verified its log
+// cannot use it either. The witness has no term of its own, so each response echoes the request's term.
 type witnessTransport struct {
 	*pacedTransport
 	store       *Store
-	lastContact atomic.Pointer[time.Time] // when another monitor has last answered
+	lastContact atomic.Pointer[time.Time] // when a peer last responded
 }
 
-// sinceContact returns the time since another monitor has answered a vote request, a heartbeat or entries.
+// sinceContact returns the time since a peer last responded to RequestVote or AppendEntries, including heartbeats.
 func (t *witnessTransport) sinceContact() time.Duration {
 	if responses := t.lastContact.Load(); responses != nil {
 		return time.Since(*responses)
@@ -139,7 +139,7 @@ func (t *witnessTransport) sinceContact() time.Duration {
 	return witness.PeerTimeout
 }
 
-// recordContact passes the result of a message to a monitor through, and notes a success.
+// recordContact updates lastContact if an RPC to a peer succeeded, and returns err unchanged.
 func (t *witnessTransport) recordContact(err error) error {
 	if err == nil {
 		t.lastContact.Store(new(time.Now()))
@@ -147,9 +147,9 @@ func (t *witnessTransport) recordContact(err error) error {
 	return err
 }
 
-// bucketByID returns the bucket with this id, or nil if it was removed or the link is not open.
+// bucketByID returns the witness with the given ID, or nil if it has been removed or the link is not open.
 func (t *witnessTransport) bucketByID(id raft.ServerID) *bucket {
-	if !t.store.link.isOpen() { // It opens only after Raft has started, so the store is complete below.
+	if !t.store.link.isOpen() { // The link opens only after Raft has started, so the store is fully initialized below.
 		return nil
 	}
 	if b := t.store.bucket(); b != nil && b.ID == string(id) {
@@ -158,7 +158,8 @@ func (t *witnessTransport) bucketByID(id raft.ServerID) *bucket {
 	return nil
 }
 
-// RequestPreVote implements [raft.WithPreVote]. The bucket says yes if a read shows that a take could succeed.
+// RequestPreVote implements [raft.WithPreVote]. The witness grants a pre-vote if a read shows that an acquire could
+// succeed.
 func (t *witnessTransport) RequestPreVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
@@ -167,7 +168,7 @@ func (t *witnessTransport) RequestPreVote(
 	}
 	resp.Term = args.Term
 	if b := t.bucketByID(id); b != nil {
-		ctx, cancel := context.WithTimeout(t.ctx, witness.PreVoteTimeout) // A later pre-vote prolongs the voter's own limit.
+		ctx, cancel := context.WithTimeout(t.ctx, witness.PreVoteTimeout) // A later pre-vote extends the voter's own deadline.
 		defer cancel()
 		b.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestPreVote(now) })
 		resp.Granted = b.await(ctx, (*witness.Voter).PreVote)
@@ -175,11 +176,11 @@ func (t *witnessTransport) RequestPreVote(
 	return nil
 }
 
-// RequestVote implements [raft.Transport]. The bucket says yes after a take.
+// RequestVote implements [raft.Transport]. The witness grants its vote after a successful acquire.
 //
-// It says no to a candidate that has an entry of the term in which it stands, because that term has a leader. After a
-// transfer of the leadership, Raft lets a candidate accept such entries and go on standing. The leader may then share,
-// and the candidate's take would give the term a second leader.
+// It denies a candidate whose log contains an entry from the election's term, because that term already has a leader.
+// After a leadership transfer, Raft lets a candidate accept such entries while it continues to campaign. If the leader
+// then released the witness and the candidate acquired it, the term would have two leaders.
 func (t *witnessTransport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
@@ -199,7 +200,7 @@ func (t *witnessTransport) RequestVote(
 	return nil
 }
 
-// lastLogTerm returns the term of the newest entry, which may be in a snapshot.
+// lastLogTerm returns the term of the last entry, which may have been compacted into a snapshot.
 func (s *Store) lastLogTerm() uint64 {
 	stats := s.raft.Stats()
 	inLog, _ := strconv.ParseUint(stats["last_log_term"], 10, 64)
@@ -207,8 +208,8 @@ func (s *Store) lastLogTerm() uint64 {
 	return max(inLog, inSnapshot)
 }
 
-// AppendEntries implements [raft.Transport]. Entries for the bucket wait for as long as this monitor leads in their
-// term. After errors, Raft would pause for up to ten seconds, also when the bucket is back.
+// AppendEntries implements [raft.Transport]. Entries for the witness block for as long as this monitor leads in their
+// term. Returning errors instead would make Raft back off for up to ten seconds, even after the bucket has recovered.
 func (t *witnessTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
@@ -239,7 +240,8 @@ func (t *witnessTransport) AppendEntries(
 	return nil
 }
 
-// InstallSnapshot implements [raft.Transport]. The bucket acknowledges a snapshot, which has only committed entries.
+// InstallSnapshot implements [raft.Transport]. The witness always acknowledges a snapshot, since it contains only
+// committed entries.
 func (t *witnessTransport) InstallSnapshot(
 	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
 	data io.Reader,
@@ -251,7 +253,7 @@ func (t *witnessTransport) InstallSnapshot(
 	return nil
 }
 
-// AppendEntriesPipeline implements [raft.Transport]. The bucket has no pipeline.
+// AppendEntriesPipeline implements [raft.Transport]. The witness does not support pipelining.
 func (t *witnessTransport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
 	if !wire.IsBucket(string(target)) {
 		return t.pacedTransport.AppendEntriesPipeline(id, target)
@@ -259,7 +261,7 @@ func (t *witnessTransport) AppendEntriesPipeline(id raft.ServerID, target raft.S
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// TimeoutNow implements [raft.Transport]. The leadership cannot be transferred to the bucket.
+// TimeoutNow implements [raft.Transport]. Leadership cannot be transferred to the witness.
 func (t *witnessTransport) TimeoutNow(
 	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
 ) error {

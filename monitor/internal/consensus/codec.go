@@ -14,15 +14,15 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// format is the version of commands, snapshots and the identity on disk.
+// format is the on-disk format version of commands, snapshots and the identity.
 const format = 1
 
-// entryHeader is the size of what precedes a command's JSON in a log entry: one byte of format, and the CRC-32C of
-// the JSON. bbolt has no checksums for its data, and a flipped bit may leave valid JSON with another meaning.
+// entryHeader is the size of the header that precedes a command's JSON in a log entry: a format byte and the CRC-32C of
+// the JSON. bbolt does not checksum its data, and a bit flip can yield valid JSON with a different meaning.
 const entryHeader = 1 + 4
 
-// maxCommandBytes bounds a command as JSON. Raft sends a command in one message, and the timeout of a message does
-// not grow with its size.
+// maxCommandBytes limits the JSON size of a command. Raft sends a command in a single RPC, whose timeout does not scale
+// with its size.
 const maxCommandBytes = 4 << 20
 
 func encodeCommand(c registry.Command) ([]byte, error) {
@@ -39,8 +39,8 @@ func encodeCommand(c registry.Command) ([]byte, error) {
 	return append(out, body...), nil
 }
 
-// decodeCommand decodes a log entry. It also fails if the command raises the feature level above what program
-// knows.
+// decodeCommand decodes a log entry. It also fails if the command raises the feature level beyond what program
+// supports.
 func decodeCommand(data []byte, program protocol.Program) (c registry.Command, err error) {
 	if len(data) < entryHeader {
 		return c, fmt.Errorf("command too short: %d bytes, minimum %d", len(data), entryHeader)
@@ -63,7 +63,7 @@ func decodeCommand(data []byte, program protocol.Program) (c registry.Command, e
 
 func checksum(b []byte) uint32 { return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) }
 
-// snapshotFile is a snapshot on disk; Raft's snapshot store adds the checksum.
+// snapshotFile is the on-disk snapshot format. Raft's snapshot store adds the checksum.
 type snapshotFile struct {
 	Format   int                `json:"format"`
 	Registry *registry.Registry `json:"registry"`
@@ -73,7 +73,7 @@ func encodeSnapshot(w io.Writer, state registry.Registry) error {
 	return json.NewEncoder(w).Encode(snapshotFile{Format: format, Registry: &state})
 }
 
-// decodeSnapshot decodes a snapshot. If a newer version wrote it, the error has the code
+// decodeSnapshot decodes a snapshot. If it was written by a newer version, the error has code
 // [problem.UnsupportedVersion].
 func decodeSnapshot(r io.Reader, program protocol.Program) (registry.Registry, error) {
 	data, err := io.ReadAll(r)
@@ -97,8 +97,8 @@ func decodeSnapshot(r io.Reader, program protocol.Program) (registry.Registry, e
 	return *f.Registry, nil
 }
 
-// decodeStrict decodes JSON, and refuses fields that this program does not know. A monitor that ignored one would
-// reach another state than the others, and leave the field out of its next snapshot. what names the data in errors.
+// decodeStrict decodes JSON and rejects unknown fields. A monitor that ignored a field would diverge from its peers and
+// omit the field from its next snapshot. what describes the data in errors.
 func decodeStrict(what string, data []byte, v any) error {
 	if !json.Valid(data) {
 		return fmt.Errorf("%s is not valid JSON", what)
@@ -112,7 +112,7 @@ func decodeStrict(what string, data []byte, v any) error {
 	return nil
 }
 
-// checkFormat refuses JSON that names another format, whatever its other fields are.
+// checkFormat rejects JSON that declares a different format, regardless of its other fields.
 func checkFormat(what string, data []byte) error {
 	head := struct {
 		Format int `json:"format"`

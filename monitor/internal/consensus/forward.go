@@ -15,38 +15,37 @@ import (
 )
 
 const (
-	// leaderTimeout bounds the wait for an election, during which the leader is looked up every leaderPollInterval.
+	// leaderTimeout bounds the wait for an election, during which the leader is polled every leaderPollInterval.
 	leaderTimeout      = time.Second
 	leaderPollInterval = 10 * time.Millisecond
-	// maxSenderBytes bounds the text that names the sender of a forwarded request, in bytes.
+	// maxSenderBytes limits the description of a forwarded request's sender, in bytes.
 	maxSenderBytes = 200
 )
 
-// AtLeader returns a handler that runs next if this monitor leads, and otherwise forwards the request to the
+// AtLeader returns a handler that runs next if this monitor is the leader, and otherwise forwards the request to the
 // leader.
 //
-// An operator may send an order to any monitor, but it must take effect at most once: a repeated switchover would
-// move the primary again. Orders have no ids by which a leader could recognize a repetition. So the obvious way, to
-// retry after any error until some leader answers, is wrong. These rules apply instead:
-//   - A request makes at most one hop. A forwarded one has the header [wire.HeaderForwarded]. If its receiver does
-//     not lead, it refuses the request. So two monitors that each take the other for the leader cannot pass it in
-//     circles.
-//   - A request is sent again only if no leader can have acted on it: it only reads, or the attempt failed before
-//     it was sent. [web.Forward] returns an error in just these cases. If the connection breaks later, the client
-//     gets outcome_unknown, and the operator decides.
-//   - An order expires. [web.Forward] gives it a deadline on the leader's own clock. So a leader that was frozen
-//     does not carry out an order long after its sender has given up.
+// An admin request can be sent to any monitor, but must take effect at most once: a duplicate switchover would move the
+// primary again. Admin requests carry no IDs that a leader could use for deduplication, so it is unsafe to retry on
+// every error until some leader responds. Instead:
+//   - A request makes at most one hop. Forwarding sets [wire.HeaderForwarded], and a monitor that is not the leader
+//     rejects requests with that header. Two monitors that each believe the other to be the leader therefore cannot
+//     create a forwarding loop.
+//   - A request is retried only if no leader can have acted on it, because it is read-only or the attempt failed before
+//     it was sent. [web.Forward] returns an error in exactly these cases. If the connection breaks later, the client
+//     receives outcome_unknown and the operator decides.
+//   - A request expires. [web.Forward] sets a deadline on the leader's own clock, so a leader that was suspended does
+//     not execute a request long after its sender has given up.
 //
-// The wait for a leader and all attempts to reach one share leaderTimeout. An attempt that has begun is not cut
-// short by it. Everything runs in the request's goroutine, and no lock is held.
+// leaderTimeout covers the wait for a leader and all attempts to reach it, but does not interrupt an attempt in
+// progress. Everything runs in the request's goroutine, with no locks held.
 //
-// next can still find that the leadership was lost a moment ago. [Store.Apply] then fails, and nothing repeats the
-// request.
+// Leadership can still be lost just before next runs. [Store.Apply] then fails, and the request is not retried.
 func (m *Membership) AtLeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		forwardedFor := r.Header.Get(wire.HeaderForwarded)
 		if !m.Store.IsLeader() {
-			// The body is kept in memory, because a second attempt, or next, must be able to read it again.
+			// Buffer the body, because a retry or next may need to read it again.
 			body, err := web.ReadBody(w, r, wire.MaxAdminRequest, nil)
 			if err != nil {
 				web.WriteError(w, err)
@@ -58,14 +57,15 @@ func (m *Membership) AtLeader(next http.Handler) http.Handler {
 			}
 		}
 		if forwardedFor != "" {
-			r.RemoteAddr = protocol.Line(forwardedFor, maxSenderBytes) // Logs and the history name the original sender.
+			r.RemoteAddr = protocol.Line(forwardedFor, maxSenderBytes) // Attribute the request to its original sender.
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// forward sends a request to the leader, and writes the answer or an error to w. through is the request's header
-// [wire.HeaderForwarded]. If this monitor becomes the leader meanwhile, forward writes nothing and returns false.
+// forward sends r to the leader and writes the response or an error to w. forwardedFor is the value of r's
+// [wire.HeaderForwarded] header. If this monitor becomes the leader in the meantime, forward writes nothing and returns
+// false.
 func (m *Membership) forward(w http.ResponseWriter, r *http.Request, forwardedFor string) (done bool) {
 	out := r.Clone(r.Context())
 	out.Header.Set(wire.HeaderForwarded, r.RemoteAddr+" through "+m.Name)
@@ -91,12 +91,13 @@ func (m *Membership) forward(w http.ResponseWriter, r *http.Request, forwardedFo
 		if web.Forward(m.client, w, out, address, web.ClockTimeout) == nil {
 			return true
 		}
-		// No leader has acted on the request, so it can be sent again. When ctx ends, awaitLeader ends the loop.
+		// No leader has acted on the request, so it is safe to retry. awaitLeader terminates the loop once ctx is done.
 		_ = wake.Sleep(ctx, leaderPollInterval)
 	}
 }
 
-// awaitLeader waits until another monitor is known to lead, or this one is ready to. ok is false if ctx has ended.
+// awaitLeader waits until a peer is known to be the leader or this monitor is ready to lead. ok is false if ctx is
+// done.
 func (m *Membership) awaitLeader(ctx context.Context) (address string, ok bool) {
 	for {
 		address = m.Store.leaderAddress()

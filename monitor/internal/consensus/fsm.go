@@ -13,12 +13,12 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// fsm is the state machine that Raft drives. Raft calls ApplyBatch, Snapshot and Restore from one goroutine, in the
-// order of the log. Other goroutines read the atomic fields.
+// fsm is the replicated state machine. Raft calls ApplyBatch, Snapshot and Restore from a single goroutine, in log
+// order. Other goroutines read only the atomic fields.
 type fsm struct {
 	program  protocol.Program
-	state    atomic.Pointer[registry.Registry] // replaced, never modified
-	applied  atomic.Uint64                     // the log index of the newest command that ApplyBatch has applied
+	state    atomic.Pointer[registry.Registry] // copy-on-write
+	applied  atomic.Uint64                     // log index of the last command applied by ApplyBatch
 	onChange func(registry.Registry)
 	failure  atomic.Pointer[error] // set once, before failed is closed
 	failed   chan struct{}
@@ -26,9 +26,9 @@ type fsm struct {
 
 // outcome is the result of a command, which Raft returns to [Store.Apply].
 type outcome struct {
-	state     registry.Registry // the state after the command's batch: see [registry.FirstBatch]
-	rejection error             // why the registry refused the command
-	err       error             // why the state machine has failed; it did not apply the command
+	state     registry.Registry // state after the command's batch; see [registry.FirstBatch]
+	rejection error             // why the registry rejected the command
+	err       error             // why the state machine failed; the command was not applied
 }
 
 func newFSM(program protocol.Program, onChange func(registry.Registry)) *fsm {
@@ -40,15 +40,15 @@ func newFSM(program protocol.Program, onChange func(registry.Registry)) *fsm {
 // Apply implements [raft.FSM].
 func (f *fsm) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch implements [raft.BatchingFSM]. The commands of a failover share one new state, because each state is a
-// copy of all maps.
+// ApplyBatch implements [raft.BatchingFSM]. The commands of a failover share one new state, because creating a state
+// copies all maps.
 //
-// A command that cannot be read stops the state machine for good. If it were skipped, this monitor's state would
-// silently differ from the others'.
+// A command that cannot be decoded halts the state machine permanently. Skipping it would make this monitor silently
+// diverge from its peers.
 func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	commands, indexes := f.decode(logs)
 	next, changed := *f.state.Load(), false
-	// Raft needs a result for every entry. Those that are not applied below keep this one.
+	// Raft requires a result for every entry. This is the default for entries not applied below.
 	outcomes := slices.Repeat([]any{outcome{state: next, err: f.err()}}, len(logs))
 	for done := 0; done < len(commands); {
 		var rejections []error
@@ -69,10 +69,10 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	return outcomes
 }
 
-// decode returns the commands before the first one that cannot be read, and their indexes in the slice logs.
+// decode returns the commands that precede the first undecodable command, and their positions in logs.
 func (f *fsm) decode(logs []*raft.Log) (commands []registry.Command, indexes []int) {
 	for i, l := range logs {
-		if l.Type != raft.LogCommand || f.err() != nil { // A batch also has changes of Raft's configuration.
+		if l.Type != raft.LogCommand || f.err() != nil { // A batch may also contain configuration changes.
 			continue
 		}
 		c, err := decodeCommand(l.Data, f.program)
@@ -85,8 +85,8 @@ func (f *fsm) decode(logs []*raft.Log) (commands []registry.Command, indexes []i
 	return commands, indexes
 }
 
-// Snapshot implements [raft.FSM]. It fails after the state machine has failed: a snapshot would let Raft delete the
-// log entry that could not be read.
+// Snapshot implements [raft.FSM]. It fails once the state machine has failed, because a snapshot would let Raft compact
+// the entry that could not be decoded.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.err(); err != nil {
 		return nil, err
@@ -94,8 +94,8 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	return snapshot{*f.state.Load()}, nil
 }
 
-// Restore implements [raft.FSM]. A snapshot of a newer version stops the state machine. After a mere error, Raft
-// would take the snapshot for damaged and go back to the one before.
+// Restore implements [raft.FSM]. A snapshot from a newer version halts the state machine. If Restore only returned an
+// error, Raft would treat the snapshot as corrupt and fall back to the previous snapshot.
 func (f *fsm) Restore(source io.ReadCloser) error {
 	if err := f.err(); err != nil {
 		return err
@@ -112,7 +112,7 @@ func (f *fsm) Restore(source io.ReadCloser) error {
 	return nil
 }
 
-// fail stops the state machine for good. It must be called at most once.
+// fail halts the state machine permanently. It must be called at most once.
 func (f *fsm) fail(err error) {
 	f.failure.Store(&err)
 	close(f.failed)
@@ -125,13 +125,13 @@ func (f *fsm) err() error {
 	return nil
 }
 
-// snapshot is an immutable state that is written to the disk.
+// snapshot is an immutable state to be persisted.
 type snapshot struct{ state registry.Registry }
 
 // Persist implements [raft.FSMSnapshot].
 func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	if err := encodeSnapshot(sink, s.state); err != nil {
-		_ = sink.Cancel() // The error of the write is the one to report.
+		_ = sink.Cancel() // Report the write error instead.
 		return fmt.Errorf("write registry snapshot: %w", err)
 	}
 	if err := sink.Close(); err != nil {
@@ -140,5 +140,5 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 	return nil
 }
 
-// Release implements [raft.FSMSnapshot]. There is nothing to release.
+// Release implements [raft.FSMSnapshot]. It is a no-op.
 func (snapshot) Release() {}

@@ -9,11 +9,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// keyIdentity is the key of the monitor's identity in Raft's stable store.
+// keyIdentity is the stable store key for the monitor's identity.
 const keyIdentity = "Monitor"
 
-// identity identifies a voter. It is stored in the same file as the log and the votes, so it is lost with them. A
-// monitor that lost its log gets a new identity, and cannot vote again in a term that it has forgotten.
+// identity identifies a voter. It is stored in the same file as the log and the votes, and shares their fate. A monitor
+// that loses its log gets a new identity, so it cannot vote again in a term that it has forgotten.
 type identity struct {
 	Format int    `json:"format"`
 	Name   string `json:"name"`
@@ -22,7 +22,7 @@ type identity struct {
 
 func (i identity) raftID() raft.ServerID { return raft.ServerID(i.Name + "-" + i.UUID) }
 
-// monitorName returns the monitor's name from its Raft id.
+// monitorName extracts the monitor's name from its Raft ID.
 func monitorName(id raft.ServerID) string {
 	if i := strings.LastIndexByte(string(id), '-'); i >= 0 {
 		return string(id[:i])
@@ -30,7 +30,7 @@ func monitorName(id raft.ServerID) string {
 	return ""
 }
 
-// openIdentity reads the identity from the log, or creates one if the log is new.
+// openIdentity loads the identity from the log, creating it if the log is new.
 func openIdentity(o Options, store *logStore) (identity, error) {
 	var id identity
 	data, err := store.Get([]byte(keyIdentity))
@@ -55,7 +55,7 @@ func openIdentity(o Options, store *logStore) (identity, error) {
 	return id, nil
 }
 
-// createIdentity gives an empty log a new identity.
+// createIdentity assigns a new identity to an empty log.
 func createIdentity(o Options, store *logStore) (identity, error) {
 	last, err := store.LastIndex()
 	if err != nil {

@@ -25,62 +25,62 @@ import (
 const (
 	// upgradeProtocol is the value of the Upgrade header.
 	upgradeProtocol = "understudy-raft-1"
-	// rpcTimeout bounds a connection attempt, and a message with its answer.
+	// rpcTimeout bounds a dial, and an RPC round trip.
 	rpcTimeout = 500 * time.Millisecond
 	// maxIdleConns is the number of idle connections kept for each voter.
 	maxIdleConns = 3
-	// maxStalledConns is the number of connections at which a monitor with a stalled disk accepts no more. Each message
-	// that waits for the disk keeps its connection and 256 KiB, while its sender gives up and connects again.
+	// maxStalledConns is the connection limit for a monitor whose disk is stalled. Each RPC blocked on the disk pins
+	// its connection and 256 KiB, while the sender times out and reconnects.
 	maxStalledConns = 64
-	// queryTo is the query parameter that has the Raft id of the intended voter.
+	// queryTo is the query parameter that carries the target voter's Raft ID.
 	queryTo = "to"
 )
 
-// errLinkDisabled is the error of Dial while the link is disabled.
+// errLinkDisabled is returned by Dial while the link is disabled.
 var errLinkDisabled = errors.New("this monitor cannot vote until it has verified its log with its peers")
 
-// errLinkIsolated is the error of Dial while the link is silent.
+// errLinkIsolated is returned by Dial while the link is isolated.
 var errLinkIsolated = errors.New("this monitor has suspended Raft traffic because its disk is stalled")
 
-// link carries Raft's messages between monitors over their HTTP port, so that Raft needs no port, encryption or
-// login of its own. Each connection starts as an HTTP upgrade. link implements [http.Handler] for the upgrade, and
+// link carries Raft traffic over the monitors' HTTP port, so that Raft needs no separate port, encryption or
+// authentication. Each connection starts as an HTTP upgrade. link implements [http.Handler] for the upgrade and
 // [raft.StreamLayer] for Raft's network transport.
 //
-// The invariant is that a message reaches only the voter for which it is meant, and only while that voter may vote.
-// A plain TCP transport cannot ensure that, because it delivers to any process at the address:
-//   - A monitor that lost its disk has a new id at the old address. If it answered for the old id, it could vote
-//     twice in a term that it has forgotten. So a voter's Raft address has the form ID@host:port, the upgrade names
-//     the id, and ServeHTTP refuses any id but its own.
-//   - A monitor on an old copy of its directory has the right id, but has forgotten votes too. Raft cannot be
-//     paused, so the link is the switch: while it is disabled, it has no connections in either direction. It starts
-//     disabled, and [Membership] enables it after it has checked the log.
+// Its invariant is that a message reaches only the voter it is addressed to, and only while that voter is allowed to
+// vote. A plain TCP transport cannot guarantee this, because it delivers to whichever process is listening:
+//   - A monitor that lost its disk has a new ID at its old address. If it responded on behalf of the old ID, it could
+//     vote twice in a term that it has forgotten. Raft addresses therefore have the form ID@host:port, the upgrade
+//     request carries the ID, and ServeHTTP rejects any ID but its own.
+//   - A monitor running on a stale copy of its directory has the right ID but has also forgotten votes. Raft cannot be
+//     paused, so the link acts as a gate: while disabled, it has no connections in either direction. It starts
+//     disabled, and [Membership] enables it after verifying the log.
 //
-// A silent link has no connections either. That is a second switch, for a leader whose disk hangs: see
+// An isolated link has no connections either. This second gate is for a leader whose disk is stalled; see
 // [Membership.watchStalls].
 //
-// Raft can record a new address only through a leader, and cannot elect one if all monitors have moved. So Dial
-// prefers the addresses that Membership has found (setMoved) to those in Raft's configuration.
+// Recording a new address requires a leader, which cannot be elected if all monitors have moved. Dial therefore prefers
+// the addresses discovered by Membership (setMoved) to those in the Raft configuration.
 //
-// Raft's goroutines call Dial and Accept. The HTTP server's goroutines call ServeHTTP, which passes each connection
-// to Accept through incoming. mu is not held during a dial or an upgrade. That is why track checks again, under mu,
-// that the link is enabled: no connection can slip past setEnabled or Close.
+// Raft's goroutines call Dial and Accept. HTTP server goroutines call ServeHTTP, which hands each connection to Accept
+// through incoming. mu is not held across a dial or an upgrade, so track rechecks the link's state under mu to ensure
+// that no connection escapes setEnabled or Close.
 type link struct {
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	self     raft.ServerID
-	address  string // host:port under which the others reach this monitor
+	address  string // host:port at which peers reach this monitor
 	incoming chan net.Conn
-	ctx      context.Context // ends with Close
+	ctx      context.Context // canceled by Close
 	cancel   context.CancelFunc
 	stalled  func() bool // reports whether this monitor's disk is stalled
-	isolated atomic.Bool // changes only under mu; readers need no lock
+	isolated atomic.Bool // written only under mu; read without it
 
 	mu      sync.Mutex // guards the fields below
 	enabled bool
-	moved   map[raft.ServerID]string // the current host:port of voters that have moved
+	moved   map[raft.ServerID]string // current host:port of voters that have moved
 	conns   map[*conn]struct{}       // all open connections
 }
 
-// newLink returns the link of a voter, disabled.
+// newLink returns a link that is initially disabled.
 func newLink(o Options, self raft.ServerID, stalled func() bool) *link {
 	l := &link{
 		dial: o.Dial, self: self, address: o.Address, stalled: stalled,
@@ -90,15 +90,15 @@ func newLink(o Options, self raft.ServerID, stalled func() bool) *link {
 	return l
 }
 
-// newTransport returns Raft's transport over this link. Closing the transport closes the link.
+// newTransport returns a Raft transport that uses l. Closing the transport closes l.
 func (l *link) newTransport(log hclog.Logger) *pacedTransport {
 	return &pacedTransport{ctx: l.ctx, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Logger: log, Stream: l, MaxPool: maxIdleConns, Timeout: rpcTimeout,
 	})}
 }
 
-// setEnabled enables or disables the link. Disabling closes all connections, so this monitor no longer votes, asks
-// for votes, or acknowledges entries.
+// setEnabled enables or disables the link. Disabling it closes all connections, which stops this monitor from voting,
+// campaigning or acknowledging entries.
 func (l *link) setEnabled(enabled bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -108,7 +108,8 @@ func (l *link) setEnabled(enabled bool) {
 	}
 }
 
-// setIsolated begins or ends a silence, and reports whether that is a change. Its beginning closes all connections.
+// setIsolated sets whether the link is isolated, and reports whether that changed. Isolating the link closes all
+// connections.
 func (l *link) setIsolated(isolated bool) (changed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -119,15 +120,14 @@ func (l *link) setIsolated(isolated bool) (changed bool) {
 	return changed
 }
 
-// isOpen reports whether this monitor exchanges messages with the other voters.
+// isOpen reports whether this monitor may exchange messages with the other voters.
 func (l *link) isOpen() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.enabled && !l.isolated.Load() && l.ctx.Err() == nil
 }
 
-// setMoved sets the current host:port, by id, of voters that have moved. The map must not be
-// modified afterwards.
+// setMoved sets the current host:port of voters that have moved, by ID. The caller must not modify the map afterwards.
 func (l *link) setMoved(moved map[raft.ServerID]string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -159,7 +159,7 @@ func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 	return l.track(&conn{Conn: c, buffered: reader})
 }
 
-// ServeHTTP upgrades a request of another monitor, and passes the connection to Raft.
+// ServeHTTP upgrades a peer's request and hands the connection to Raft.
 func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Lock()
 	enabled, open := l.enabled, len(l.conns)
@@ -181,7 +181,7 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	c, reader, err := frame.Accept(w, r, upgradeProtocol)
 	if err != nil {
-		return // frame.Accept has answered the request.
+		return // frame.Accept has already responded.
 	}
 	tracked, err := l.track(&conn{Conn: c, buffered: reader})
 	if err != nil {
@@ -190,7 +190,7 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	select {
 	case l.incoming <- tracked:
 	case <-l.ctx.Done():
-		_ = tracked.Close() // Raft accepts no more connections.
+		_ = tracked.Close() // Raft is no longer accepting connections.
 	}
 }
 
@@ -204,8 +204,8 @@ func (l *link) Accept() (net.Conn, error) {
 	}
 }
 
-// track registers an open connection, so that closeAll finds it. If the link was disabled, silenced or closed
-// meanwhile, it closes the connection instead.
+// track registers c so that closeAll can find it. If the link has been disabled, isolated or closed in the meantime, it
+// closes c instead.
 func (l *link) track(c *conn) (*conn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -232,7 +232,7 @@ func (l *link) Close() error {
 	return nil
 }
 
-// closeAll closes every connection. The caller holds l.mu.
+// closeAll closes every connection. l.mu must be held.
 func (l *link) closeAll() {
 	for c := range l.conns {
 		_ = c.Conn.Close()
@@ -262,12 +262,11 @@ func hostPort(a raft.ServerAddress) string {
 	return string(a[strings.LastIndexByte(string(a), '@')+1:])
 }
 
-// conn is an upgraded connection. Read first returns the bytes that arrived together with the
-// upgrade.
+// conn is an upgraded connection. Read first drains any bytes that were buffered during the upgrade.
 type conn struct {
 	net.Conn
 	link     *link
-	buffered *bufio.Reader // nil once it is drained; only Read uses it
+	buffered *bufio.Reader // nil once drained; used only by Read
 }
 
 // Read implements [net.Conn].
@@ -276,7 +275,7 @@ func (c *conn) Read(b []byte) (int, error) {
 		if n := c.buffered.Buffered(); n > 0 {
 			return c.buffered.Read(b[:min(n, len(b))])
 		}
-		c.buffered = nil // This frees the buffer.
+		c.buffered = nil // Release the buffer.
 	}
 	return c.Conn.Read(b)
 }

@@ -11,21 +11,20 @@ import (
 	"understudy.example/pkg/sys/logs"
 )
 
-// raftLogger returns a logger for Raft that writes to log. It lowers Raft's info messages to debug, because this
-// package logs the important transitions itself.
+// raftLogger adapts log for use by Raft. Raft's info messages are demoted to debug, because this package logs the
+// important transitions itself.
 func raftLogger(log zerolog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
 	l.RegisterSink(&logSink{log})
 	return l
 }
 
-// logSink writes Raft's messages to zerolog. It implements [hclog.SinkAdapter].
+// logSink is an [hclog.SinkAdapter] that writes to zerolog.
 type logSink struct{ log zerolog.Logger }
 
-// Raft warns of every election, and many times a second of a monitor that is down. Both are normal at each start
-// and stop, so these messages get a lower level. The monitor has its own warnings for a missing leader and for a
-// monitor that stays away. unreachableMessages are still logged as info, because they name the network's
-// error.
+// Raft warns about every election, and many times per second about a peer that is down. Both are normal during startup
+// and shutdown, so these messages are demoted. The monitor has its own warnings for a missing leader and for a peer
+// that stays down. unreachableMessages are still logged at info level, because they include the network error.
 var (
 	unreachableMessages = regexp.MustCompile(`^failed to (heartbeat to|make requestVote RPC)`)
 	routineMessages     = regexp.MustCompile(`^(heartbeat timeout reached|Election timeout reached|no known peers|not part of stable configuration|` +
@@ -59,7 +58,7 @@ func formatArg(v any) any {
 	return v
 }
 
-// event begins the log line for a message of Raft, at the level that the message deserves.
+// event starts a log line for a Raft message at the appropriate level.
 func (s *logSink) event(level hclog.Level, msg string) *zerolog.Event {
 	if level >= hclog.Warn {
 		switch {

@@ -25,15 +25,15 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// LogFile is the name of Raft's log in the data directory.
+// LogFile is the name of the Raft log file in the data directory.
 const LogFile = "registry.db"
 
 const (
-	snapshotDir   = "snapshots" // Raft's snapshot store chooses this name.
-	quarantineDir = "aside"     // Quarantine moves logs here. They are never deleted.
+	snapshotDir   = "snapshots" // name chosen by Raft's snapshot store
+	quarantineDir = "aside"     // destination of Quarantine; never cleaned up
 )
 
-// These are keys that Raft uses in its stable store, and does not export.
+// Stable store keys that Raft uses but does not export.
 const (
 	keyTerm     = "CurrentTerm"
 	keyVoteTerm = "LastVoteTerm"
@@ -42,32 +42,32 @@ const (
 // newDatabaseTx is the transaction ID of a bbolt file to which nothing has been committed.
 const newDatabaseTx = 1
 
-// lockTimeout bounds the wait for a data directory that another process has locked.
+// lockTimeout bounds the wait for a data directory that is locked by another process.
 const lockTimeout = time.Second
 
-// logStore is Raft's log and stable store, in one bbolt file. Every write may use the disk reserve. Otherwise no
-// standby could be promoted while the monitors' disks are full.
+// logStore implements Raft's log store and stable store in a single bbolt file. Every write may draw on the disk
+// reserve, so that standbys can still be promoted while the monitors' disks are full.
 type logStore struct {
 	boltStore
 	reserve       *disk.Reserve
 	beforeWrite   func() error  // may be nil
 	afterWrite    func(error)   // may be nil
-	writesChanged wake.Notifier // rings when a write begins or ends
-	failed        atomic.Bool   // the last write has failed
+	writesChanged wake.Notifier // notified when a write starts or finishes
+	failed        atomic.Bool   // the last write failed
 	unstoredTerm  atomic.Uint64 // see [raftStableStore]; 0 if there is none
 
-	termMu sync.Mutex // is held while unstoredTerm is written to the file
+	termMu sync.Mutex // held while unstoredTerm is being persisted
 
 	mu     sync.Mutex  // guards writes
-	writes []time.Time // when each unfinished write began, the oldest first
+	writes []time.Time // start times of in-flight writes, oldest first
 
-	// Only Raft's main goroutine uses the fields below.
-	pause     func() time.Duration // returns the least time between two writes of entries; may be nil
-	lastWrite time.Time            // when the last such write ended
+	// The remaining fields are owned by Raft's main goroutine.
+	pause     func() time.Duration // returns the minimum time between entry writes; may be nil
+	lastWrite time.Time            // when the last entry write finished
 }
 
-// openCompleteLog opens the log in the data directory. If a part of the log is missing, it sets the rest aside and
-// creates a new log. The monitor then has a new identity, and receives the registry from the others.
+// openCompleteLog opens the log in the data directory. If part of the log is missing, it quarantines the remainder and
+// creates a new log. The monitor then has a new identity and replicates the registry from its peers.
 func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 	store, err := openLog(ctx, o)
 	if err != nil {
@@ -95,7 +95,7 @@ func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 	return openLog(ctx, o)
 }
 
-// openLog opens Raft's log and locks the directory for this process.
+// openLog opens the Raft log and locks the directory for this process.
 func openLog(ctx context.Context, o Options) (*logStore, error) {
 	dir := o.Dir
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -125,16 +125,16 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	return store, nil
 }
 
-// lockWait returns how long bbolt may wait for the file's lock.
+// lockWait returns how long bbolt may wait for the file lock.
 func lockWait(ctx context.Context) time.Duration {
 	wait := lockTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, time.Until(deadline))
 	}
-	return max(wait, time.Nanosecond) // With 0, bbolt would wait forever.
+	return max(wait, time.Nanosecond) // bbolt treats 0 as no timeout.
 }
 
-// checkFile reads the whole database without writing, to detect damage before anything uses it.
+// checkFile scans the whole database read-only, to detect corruption before it is used.
 func checkFile(path string, options bbolt.Options) (err error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, os.ErrNotExist) || (err == nil && info.Size() == 0) {
@@ -153,7 +153,7 @@ func checkFile(path string, options bbolt.Options) (err error) {
 		if tx.Size() > info.Size() {
 			return fmt.Errorf("file is truncated: %d of %d bytes", info.Size(), tx.Size())
 		}
-		// The store's first transaction creates both buckets. It would recreate a lost one, and hide the loss.
+		// The store's first transaction creates both buckets, and would mask the loss of either by recreating it.
 		for _, name := range []string{logsBucket, confBucket} {
 			if tx.ID() > newDatabaseTx && tx.Bucket([]byte(name)) == nil {
 				return fmt.Errorf("bbolt bucket %q is missing", name)
@@ -165,7 +165,7 @@ func checkFile(path string, options bbolt.Options) (err error) {
 	})
 }
 
-// describeGap describes the gap if the log and the snapshots do not fit together. Otherwise it returns "".
+// describeGap describes the gap between the snapshots and the log, or returns "" if they are contiguous.
 func describeGap(store *logStore, snapshots raft.SnapshotStore) (string, error) {
 	first, err := store.FirstIndex()
 	if err != nil {
@@ -177,7 +177,7 @@ func describeGap(store *logStore, snapshots raft.SnapshotStore) (string, error) 
 	}
 	id, err := store.Get([]byte(keyIdentity))
 	if err := checkFormat(LogFile, id); err != nil {
-		return "", err // Another version may keep its snapshots elsewhere, so nothing may be set aside.
+		return "", err // Another version may store its snapshots elsewhere, so nothing may be quarantined.
 	}
 	isNew := errors.Is(err, errKeyNotFound)
 	switch {
@@ -191,9 +191,9 @@ func describeGap(store *logStore, snapshots raft.SnapshotStore) (string, error) 
 	return "", nil
 }
 
-// Quarantine moves the log and its snapshots into the folder "aside" of the data directory, so that the monitor
-// starts as a new one. The store must be closed. The log is moved first. If a crash follows, [Open] finds snapshots
-// without a log, and completes the move.
+// Quarantine moves the log and its snapshots into the "aside" subdirectory of dir, so that the monitor starts with a
+// new identity. The store must be closed. The log is moved first, so after a crash [Open] finds snapshots without a log
+// and completes the move.
 func Quarantine(dir string) error {
 	to := filepath.Join(dir, quarantineDir, time.Now().UTC().Format("20060102T150405.000000000Z"))
 	if err := os.MkdirAll(to, 0o700); err != nil {
@@ -226,8 +226,8 @@ func openSnapshots(o Options) (raft.SnapshotStore, error) {
 	return snapshots, nil
 }
 
-// makePrivate creates a directory that other users cannot read, or restricts an existing one. Raft would let them
-// read the snapshots, which contain the hashes of the passwords.
+// makePrivate creates dir, or restricts its permissions, so that other users cannot read it. Raft would make the
+// snapshots world-readable, and they contain password hashes.
 func makePrivate(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -239,7 +239,7 @@ func makePrivate(dir string) error {
 	return os.Chmod(dir, 0o700)
 }
 
-// syncDir makes changes of a directory's entries durable.
+// syncDir fsyncs a directory, making changes to its entries durable.
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -248,8 +248,8 @@ func syncDir(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// corruptError means that the stored registry is unusable. Its text includes the remedy. The monitor does not apply
-// that itself, because the only monitor would then discard the only registry.
+// corruptError indicates that the stored registry is unusable. Its message includes the remedy, which is not applied
+// automatically because a sole monitor would discard the only copy of the registry.
 type corruptError struct{ cause error }
 
 func (e corruptError) Error() string {
@@ -260,8 +260,8 @@ func (e corruptError) Error() string {
 
 func (e corruptError) Unwrap() error { return e.cause }
 
-// classifyLoad wraps an error from reading the stored registry in a corruptError, unless it has another known cause:
-// a lock, a newer version, permissions or a lack of resources.
+// classifyLoad wraps an error from loading the registry in a corruptError, unless it has another known cause: a lock, a
+// newer version, permissions or resource exhaustion.
 func classifyLoad(err error) error {
 	_, isSystem := errors.AsType[syscall.Errno](err)
 	if err == nil || (isSystem && !disk.IsCorrupt(err)) || errors.Is(err, bolterrors.ErrTimeout) ||
@@ -271,8 +271,8 @@ func classifyLoad(err error) error {
 	return corruptError{err}
 }
 
-// catchCorruption runs f, and turns a panic or a memory fault into an error. bbolt maps its file into memory, and
-// reacts to damage in either way.
+// catchCorruption runs f and converts a panic or memory fault into an error. bbolt memory-maps its file, so corruption
+// can surface as either.
 func catchCorruption(f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -283,8 +283,9 @@ func catchCorruption(f func() error) (err error) {
 	return f()
 }
 
-// checkLog reads every entry of the log, to find damage at the start instead of during a failover. Entries up to the
-// newest snapshot may be missing: Raft keeps the old entries when it installs the leader's snapshot, leaving a gap.
+// checkLog reads every log entry, so that corruption is detected on startup rather than during a failover. Entries up
+// to the latest snapshot may be missing, because Raft keeps its old entries when it installs a snapshot from the
+// leader, leaving a gap.
 func checkLog(logs raft.LogStore, snapshots raft.SnapshotStore, program protocol.Program) error {
 	first, errFirst := logs.FirstIndex()
 	last, errLast := logs.LastIndex()
@@ -306,7 +307,7 @@ func checkLog(logs raft.LogStore, snapshots raft.SnapshotStore, program protocol
 	return nil
 }
 
-// bootstrapAlone turns an empty directory into a Raft cluster of one voter. It leaves an existing cluster as it is.
+// bootstrapAlone bootstraps a single-voter Raft cluster in an empty directory. It is a no-op for an existing cluster.
 func bootstrapAlone(conf *raft.Config, store *logStore, snapshots raft.SnapshotStore, transport raft.Transport) error {
 	voter := raft.Server{ID: conf.LocalID, Address: transport.LocalAddr()}
 	voters := raft.Configuration{Servers: []raft.Server{voter}}
@@ -317,17 +318,17 @@ func bootstrapAlone(conf *raft.Config, store *logStore, snapshots raft.SnapshotS
 	return nil
 }
 
-// termlessStore hides the stored term from Raft's bootstrap. A bootstrap writes the term and then the log, and
-// refuses to run if either exists. So a crash between the two writes would block every later bootstrap. No election
-// can have taken place in that term, because there were no voters.
+// termlessStore hides the stored term from Raft's bootstrap. Bootstrap writes the term and then the log, and fails if
+// either already exists, so a crash between the two writes would block all later attempts. Ignoring the term is safe
+// because it had no voters, and hence no election.
 type termlessStore struct{ raft.StableStore }
 
 // GetUint64 implements [raft.StableStore].
 func (termlessStore) GetUint64([]byte) (uint64, error) { return 0, errKeyNotFound }
 
-// undoPartialBootstrap resets the term if a crash interrupted [Store.bootstrap] between the term and the log.
-// Otherwise the term would count as Raft state, and the registry could never be founded. The reset is safe: in the
-// first term, a monitor without a log and without a vote has promised nothing.
+// undoPartialBootstrap resets the term if [Store.bootstrap] crashed between writing the term and the log. Otherwise the
+// term would count as Raft state, and the registry could never be bootstrapped. The reset is safe because a monitor in
+// the first term with no log and no vote has made no promises.
 func undoPartialBootstrap(store *logStore) error {
 	last, err := store.LastIndex()
 	if err != nil || last > 0 {
@@ -343,7 +344,7 @@ func undoPartialBootstrap(store *logStore) error {
 	return store.SetUint64([]byte(keyTerm), 0)
 }
 
-// readUint64 returns a number from Raft's stable store, or 0 if the key is missing.
+// readUint64 reads an integer from the stable store, returning 0 if the key is missing.
 func readUint64(store *logStore, key string) (uint64, error) {
 	n, err := store.GetUint64([]byte(key))
 	if errors.Is(err, errKeyNotFound) {
@@ -352,12 +353,13 @@ func readUint64(store *logStore, key string) (uint64, error) {
 	return n, err
 }
 
-// raftStableStore is the stable store as Raft gets it. Raft panics if it cannot store a new term, so a monitor with a
-// read-only disk would end at the next election. This store hides that error, and keeps the term in unstoredTerm.
+// raftStableStore is the stable store passed to Raft. Raft panics if it cannot persist a new term, so a monitor with a
+// read-only disk would crash at the next election. This wrapper suppresses that error and keeps the term in
+// unstoredTerm.
 //
-// A term must be on disk before a vote or an entry of that term. So every later write first stores the term, and fails
-// if it cannot. Until then the monitor neither votes nor acknowledges a new entry. If it restarts in the older term, it
-// has promised nothing in the newer one, as if the messages of that term had been lost.
+// A term must be durable before any vote or entry of that term, so every later write first persists the term, and fails
+// if it cannot. Until then the monitor neither votes nor acknowledges new entries. If it restarts in the older term, it
+// has made no promises in the newer term, which is equivalent to that term's messages having been lost.
 type raftStableStore struct{ *logStore }
 
 // SetUint64 implements [raft.StableStore].
@@ -365,12 +367,12 @@ func (s raftStableStore) SetUint64(key []byte, value uint64) error {
 	err := s.logStore.SetUint64(key, value)
 	if err != nil && string(key) == keyTerm {
 		s.unstoredTerm.Store(value)
-		return nil // The next write that Raft needs fails, and is logged.
+		return nil // Raft's next write will fail and be logged.
 	}
 	return err
 }
 
-// storeTerm writes unstoredTerm to the file, if there is one.
+// storeTerm persists unstoredTerm, if it is set.
 func (s *logStore) storeTerm() error {
 	s.termMu.Lock()
 	defer s.termMu.Unlock()
@@ -385,8 +387,8 @@ func (s *logStore) storeTerm() error {
 	return nil
 }
 
-// write runs one write to the file, and counts it as unfinished meanwhile. It first stores unstoredTerm, and does not
-// call do if that fails: see [raftStableStore].
+// write runs do and tracks it as an in-flight write. It first persists unstoredTerm, and does not call do if that
+// fails; see [raftStableStore].
 func (s *logStore) write(do func() error) (err error) {
 	s.mu.Lock()
 	start := time.Now()
@@ -409,7 +411,7 @@ func (s *logStore) write(do func() error) (err error) {
 			return err
 		}
 	}
-	// Some corruption, such as that of the free list, makes bbolt panic only when it writes.
+	// Some corruption, for example in the free list, makes bbolt panic only on write.
 	return catchCorruption(func() error {
 		if err := s.reserve.Do(s.storeTerm); err != nil {
 			return err
@@ -418,7 +420,7 @@ func (s *logStore) write(do func() error) (err error) {
 	})
 }
 
-// waited returns how long the oldest unfinished write has waited, or 0 if there is none.
+// waited returns the age of the oldest in-flight write, or 0 if there is none.
 func (s *logStore) waited() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -428,7 +430,7 @@ func (s *logStore) waited() time.Duration {
 	return max(time.Since(s.writes[0]), time.Nanosecond)
 }
 
-// stalledMS returns the result of waited in milliseconds, or 0 if the disk does not count as stalled.
+// stalledMS returns waited in milliseconds if the disk is considered stalled, and 0 otherwise.
 func (s *logStore) stalledMS() int64 {
 	if waited := s.waited(); waited >= failover.LogStallTimeout {
 		return waited.Milliseconds()
@@ -436,14 +438,14 @@ func (s *logStore) stalledMS() int64 {
 	return 0
 }
 
-// isStalled reports whether the disk counts as stalled.
+// isStalled reports whether the disk is considered stalled.
 func (s *logStore) isStalled() bool { return s.stalledMS() > 0 }
 
 // StoreLog implements [raft.LogStore].
 func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
-// StoreLogs implements [raft.LogStore]. It first waits until the pause after the last write is over. Commands that
-// arrive meanwhile share the next write.
+// StoreLogs implements [raft.LogStore]. It first waits out the pause since the last write, so that commands arriving in
+// the meantime are batched into the next write.
 func (s *logStore) StoreLogs(entries []*raft.Log) error {
 	if s.pause != nil {
 		time.Sleep(time.Until(s.lastWrite.Add(s.pause())))

@@ -9,13 +9,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file has what the monitors know of each other's disks.
+// This file tracks the disk faults that peers report.
 
-// maxDiskFault bounds another monitor's [wire.DiskFault], in bytes. That has a name and advice besides the error.
+// maxDiskFault limits a peer's [wire.DiskFault], in bytes. It allows for a name and a remedy in addition to the error.
 const maxDiskFault = 2 * protocol.MaxFaultLength
 
-// Announce sends this monitor's description to all others now, and not only in the next round. It returns
-// when each has answered or timed out, and ignores errors.
+// Announce sends this monitor's status to all peers without waiting for the next round. It returns once every peer has
+// responded or timed out, and ignores errors.
 func (m *Membership) Announce(ctx context.Context) {
 	var sending sync.WaitGroup
 	for _, o := range m.others() {
@@ -24,9 +24,9 @@ func (m *Membership) Announce(ctx context.Context) {
 	sending.Wait()
 }
 
-// recordDiskFault keeps another monitor's report about its disk, until the next one arrives. The answers of the last round
-// are not enough: a monitor with a failed disk cannot start again, and the status must still name the cause.
-// Only the entries of present members are kept, which bounds their number.
+// recordDiskFault retains a peer's disk report until the next report arrives. The last round's responses are
+// insufficient, because a monitor with a failed disk cannot restart and the status must still show the cause. Only
+// current members are retained, which bounds the map.
 func (m *Membership) recordDiskFault(who wire.MonitorSelf) {
 	others := m.others()
 	m.mu.Lock()
@@ -41,7 +41,7 @@ func (m *Membership) recordDiskFault(who wire.MonitorSelf) {
 	m.diskFaults = faults
 }
 
-// diskFaultOf returns why the named monitor cannot write to its disk, as far as this one knows, or "".
+// diskFaultOf returns the named monitor's last reported disk fault, or "".
 func (m *Membership) diskFaultOf(name string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -16,68 +16,67 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// These are Raft's timeouts. They are part of the promised failover time if the leading monitor and a primary fail
-// together: the other monitors notice the leader's failure only after heartbeatTimeout.
+// Raft timeouts. They contribute to the guaranteed failover time when the leader and a primary fail together, because
+// followers detect the leader's failure only after heartbeatTimeout.
 const (
 	heartbeatTimeout = 300 * time.Millisecond
 	electionTimeout  = 300 * time.Millisecond
-	// leaseTimeout is below the election timeout, so that an isolated leader steps down before
-	// another is elected. It is well above the heartbeat interval, so that a busy machine keeps
-	// its leadership.
+	// leaseTimeout is shorter than the election timeout, so that a partitioned leader steps down before another is
+	// elected. It is well above the heartbeat interval, so that a busy machine retains leadership.
 	leaseTimeout = 250 * time.Millisecond
-	// commitTimeout is the interval of the empty messages to each follower. Changes reach
-	// followers earlier: see [Store.announceCommits].
+	// commitTimeout is the interval between empty AppendEntries RPCs to each follower. Changes reach followers sooner;
+	// see [Store.announceCommits].
 	commitTimeout = 250 * time.Millisecond
 )
 
-// Raft takes a snapshot and truncates its log after snapshotThreshold new entries. It keeps twice as many entries
-// before the snapshot. So the log reaches back to the previous snapshot, in case the newest one is damaged.
+// Raft takes a snapshot and compacts its log every snapshotThreshold entries. It retains twice that many trailing
+// entries, so that the log reaches back to the previous snapshot in case the latest is corrupt.
 const (
 	snapshotThreshold = 1024
 	trailingLogs      = 2 * snapshotThreshold
 	retainSnapshots   = 2
 )
 
-// Peer is one item of the flag --peers: a monitor's name and its host:port, or a bucket's name and its URL.
+// Peer is one element of --peers: a monitor's name and host:port, or a bucket's name and URL.
 type Peer struct{ Name, Address string }
 
-// Options configure a [Store] and its [Membership].
+// Options configures a [Store] and its [Membership].
 type Options struct {
-	Name string // the monitor's name; a data directory belongs to one name
-	Dir  string // the data directory; it is created if missing
+	Name string // monitor name; a data directory is bound to one name
+	Dir  string // data directory; created if missing
 	// Reserve is disk space that is released for the log when the disk is full. It may be nil.
 	Reserve *disk.Reserve
-	// Peers are the monitors that found the registry together, including this one. If there are no others, an empty
-	// directory becomes a registry of one voter at once.
+	// Peers lists the monitors that bootstrap the registry, including this one. If there are no others, an empty
+	// directory immediately becomes a single-voter registry.
 	Peers   []Peer
-	Address string // host:port under which the others reach this monitor
-	// MovedFrom confirms that the data directory was moved here from this address, and runs nowhere else.
+	Address string // host:port at which peers reach this monitor
+	// MovedFrom confirms that the data directory was moved from this address and is not in use elsewhere.
 	MovedFrom string
 	Dial      func(ctx context.Context, network, address string) (net.Conn, error)
-	Bucket    BucketClient // is used only if a bucket votes, or is to be added
+	Bucket    BucketClient // used only if a witness is configured or being added
 	// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds, by node name.
 	HeartbeatAges func() map[string]int64
 	// Unreached returns [wire.MonitorSelf.Unreached]. It may be nil.
 	Unreached func() map[string]protocol.Incarnation
-	// Encryption returns the state of this monitor's encryption, for the status.
+	// Encryption returns this monitor's encryption status.
 	Encryption func() *wire.Encryption
-	// DiskErr returns why this monitor's disk cannot be written, or nil. It may be nil, and must not block.
+	// DiskErr returns an error if this monitor's disk is not writable. It may be nil, and must not block.
 	DiskErr func() error
 
 	Program  protocol.Program  // this monitor's version and feature level
-	Settings protocol.Settings // used only for a new cluster: an existing registry keeps its own
+	Settings protocol.Settings // initial settings; ignored by an existing registry
 	Log      zerolog.Logger
-	Rand     io.Reader // the source of the cluster id and the log's uuid; nil means crypto/rand
+	Rand     io.Reader // entropy for the cluster ID and the log's UUID; nil means crypto/rand
 
-	// BeforeWrite is called as a part of each write to the log, so that tests can slow the disk down. If it returns an
-	// error, the write fails. It may be nil.
+	// BeforeWrite, if not nil, is called as part of each log write so that tests can simulate a slow disk. If it
+	// returns an error, the write fails.
 	BeforeWrite func() error
-	// AfterWrite gets the result of each write to the log. It may be nil, and must not block.
+	// AfterWrite, if not nil, is called with the result of each log write. It must not block.
 	AfterWrite func(error)
 
-	// OnChange receives each new state, also while the log is replayed at the start. OnLeader is called whenever the
-	// result of [Store.IsLeader] changes. Both may be nil, and may be called before Open returns. They must not block,
-	// and must not call Apply or Close. Neither is called concurrently with itself.
+	// OnChange is called with each new state, including during log replay on startup. OnLeader is called whenever the
+	// result of [Store.IsLeader] changes. Both may be nil, and may be called before Open returns. They must not block
+	// or call Apply or Close. Neither is called concurrently with itself.
 	OnChange func(registry.Registry)
 	OnLeader func(leads bool)
 }

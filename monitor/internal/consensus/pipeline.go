@@ -6,14 +6,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// pipelineTimeout bounds a send on a pipeline. It writes its message, and then waits for the answer to the previous one.
+// pipelineTimeout bounds a pipelined send, which writes its message and then waits for the previous response.
 const pipelineTimeout = 2 * rpcTimeout
 
-// boundedPipeline is Raft's pipeline to a follower, with a bound on each send.
+// boundedPipeline adds a per-send timeout to Raft's replication pipeline.
 //
-// Raft stops reading a pipeline's answers after the first that is no success, but may still send on it. Such a send waits
-// until an earlier answer has been read, which never happens. The leader would then send that follower only heartbeats,
-// so it would neither get entries nor start an election. Raft's shutdown would never end either.
+// Raft stops consuming a pipeline's responses after the first unsuccessful response, but may still send on it. That
+// send blocks until an earlier response is consumed, which never happens. The follower would then receive only
+// heartbeats, so it would neither get entries nor start an election. Raft's shutdown would also hang.
 type boundedPipeline struct{ raft.AppendPipeline }
 
 // AppendEntriesPipeline implements [raft.Transport].
@@ -25,11 +25,11 @@ func (p *pacedTransport) AppendEntriesPipeline(id raft.ServerID, target raft.Ser
 	return boundedPipeline{pipeline}, nil
 }
 
-// AppendEntries implements [raft.AppendPipeline]. After pipelineTimeout it closes the pipeline, and fails. Raft then sends
-// single messages, until one succeeds.
+// AppendEntries implements [raft.AppendPipeline]. After pipelineTimeout it closes the pipeline and fails. Raft then
+// falls back to individual RPCs until one succeeds.
 func (b boundedPipeline) AppendEntries(
 	args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) (raft.AppendFuture, error) {
-	defer time.AfterFunc(pipelineTimeout, func() { _ = b.Close() }).Stop() // Close never fails, and may be repeated.
+	defer time.AfterFunc(pipelineTimeout, func() { _ = b.Close() }).Stop() // Close is idempotent and never fails.
 	return b.AppendPipeline.AppendEntries(args, resp)
 }

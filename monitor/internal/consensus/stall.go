@@ -11,38 +11,39 @@ import (
 )
 
 const (
-	// stallRoundInterval is the time between two rounds of a leader whose disk is stalled, until it falls silent.
+	// stallRoundInterval is the time between rounds on a leader whose disk is stalled, until it isolates itself.
 	stallRoundInterval = 500 * time.Millisecond
-	// minIsolation is the least time of a silence. It is long enough for the others to elect a leader, also if the
-	// write ends just after the silence has begun.
+	// minIsolation is the minimum duration of isolation. It gives the peers time to elect a leader even if the write
+	// completes just after isolation starts.
 	minIsolation = time.Second
-	// keyTest is the key in Raft's stable store that a test write sets. Nothing reads it.
+	// keyTest is the stable store key set by test writes. It is never read.
 	keyTest = "Test"
 )
 
-// watchStalls makes this monitor fall silent while it leads and its disk hangs, until ctx ends. A silent monitor has no
-// Raft connections, but still answers HTTP. A disk is stalled while a write has waited for [failover.LogStallTimeout].
+// watchStalls isolates this monitor while it is the leader and its disk is stalled, until ctx is done. An isolated
+// monitor has no Raft connections but still serves HTTP. A disk is stalled while a write has been in flight for at
+// least [failover.LogStallTimeout].
 //
-// Raft writes the log in its main goroutine, and sends heartbeats from others. So a leader whose disk hangs commits
-// nothing, and still prevents every election. It cannot transfer the leadership or step down, because both need the
-// main goroutine. Holding back the heartbeats is not enough either: the pipeline to each follower carries empty
-// messages, which count as contact. So the link closes all connections, and the others elect as after a crash. To Raft
-// this is a network fault, so it is always safe.
+// Raft writes the log from its main goroutine but sends heartbeats from others, so a leader with a stalled disk commits
+// nothing yet suppresses every election. It can neither transfer leadership nor step down, because both need the main
+// goroutine. Withholding heartbeats is not enough either, because the empty messages on each follower's pipeline also
+// count as contact. The link therefore closes all connections, and the peers hold an election as if the leader had
+// crashed. To Raft this is just a network partition, so it is always safe.
 //
-// It is not always useful. A leader on a slow disk still commits, but voters on slow disks never finish an election.
-// Earlier writes do not show the others' speed: all may use one storage that has just stalled, and they receive an
-// entry only after the leader has written it. So each monitor makes a test write when a stalled leader meets it, and
-// [failover.Voters.ShouldIsolate] decides on these answers.
+// It is not always helpful, however. A leader with a slow disk still commits, whereas voters with slow disks never
+// complete an election. Past writes do not reveal the peers' speed: all monitors may share storage that has only just
+// stalled, and followers receive an entry only after the leader has written it. Each monitor therefore performs a test
+// write when a stalled leader queries it, and [failover.Voters.ShouldIsolate] decides based on the results.
 //
-// The silence lasts until no write is stalled any more and Raft has stepped down, whatever the others answer meanwhile.
-// Otherwise a heartbeat could interrupt their election. See pkg/protocol/DESIGN.md, "A monitor whose disk hangs".
+// Isolation lasts until no write is stalled and Raft has stepped down, regardless of later responses from the peers.
+// Otherwise a heartbeat could disrupt their election. See pkg/protocol/DESIGN.md, "A monitor whose disk hangs".
 func (m *Membership) watchStalls(ctx context.Context) {
 	logs := m.Store.logs
 	for {
 		var again <-chan time.Time
 		switch waited := logs.waited(); {
 		case waited < failover.LogStallTimeout && m.Store.isIsolatedLeader():
-			again = time.After(heartbeatInterval) // The disk writes again, but Raft has not stepped down yet.
+			again = time.After(heartbeatInterval) // The disk has recovered, but Raft has not stepped down yet.
 		case waited < failover.LogStallTimeout:
 			m.Store.setIsolated(false)
 			if waited > 0 {
@@ -51,13 +52,13 @@ func (m *Membership) watchStalls(ctx context.Context) {
 		case m.Store.LeaderName() == m.Name:
 			m.runRound(ctx)
 			if waited >= failover.LogStallTimeout+stallRoundInterval {
-				// An earlier round has led to no silence, so the others' disks may just have come back. If all use one
-				// storage, this monitor's write ends in a moment too, and no silence is needed.
+				// An earlier round did not lead to isolation, so the peers' disks may have only just recovered. If the
+				// storage is shared, this monitor's write is about to complete too, and isolation is unnecessary.
 				_ = wake.Sleep(ctx, failover.FastLogWrite)
 			}
 			if m.describeVoters().ShouldIsolate(m.Name) {
 				m.Store.setIsolated(true)
-				_ = wake.Sleep(ctx, minIsolation) // The select below notices the end of ctx.
+				_ = wake.Sleep(ctx, minIsolation) // The select below handles cancellation.
 			}
 			again = time.After(stallRoundInterval)
 		}
@@ -70,15 +71,15 @@ func (m *Membership) watchStalls(ctx context.Context) {
 	}
 }
 
-// writeLog makes the membership's writes to the log, one at a time, until ctx ends. Rounds and handlers leave them to
-// this goroutine, because they must go on while the disk hangs.
+// writeLog performs the membership's log writes sequentially until ctx is done. Rounds and handlers delegate writes to
+// this goroutine because they must keep running while the disk is stalled.
 func (m *Membership) writeLog(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-m.roundEnded:
-			// A monitor with a failed disk makes five rounds a second. Its probe logs the cause.
+			// A monitor with a failed disk runs five rounds per second, and its probe already logs the cause.
 			if err := m.Store.saveProgress(); err != nil && m.DiskErr() == nil {
 				m.Log.Warn().Err(err).Msg("failed to persist peer progress")
 			}
@@ -88,7 +89,7 @@ func (m *Membership) writeLog(ctx context.Context) {
 	}
 }
 
-// isDiskFast makes a test write, and reports whether it succeeds within [failover.FastLogWrite].
+// isDiskFast reports whether a test write succeeds within [failover.FastLogWrite].
 func (m *Membership) isDiskFast() bool {
 	timeout := time.NewTimer(failover.FastLogWrite)
 	defer timeout.Stop()
@@ -106,10 +107,10 @@ func (m *Membership) isDiskFast() bool {
 	}
 }
 
-// isStalledLeader reports whether a description is that of a leader whose disk is stalled.
+// isStalledLeader reports whether who is a leader with a stalled disk.
 func isStalledLeader(who wire.MonitorSelf) bool { return who.StalledMS > 0 && who.Leader == who.Name }
 
-// reached returns the names of the other monitors that have answered in the last round.
+// reached returns the names of the peers that responded in the last round.
 func (m *Membership) reached() (names []string) {
 	responses := m.lastResponses()
 	for _, o := range m.others() {
@@ -120,8 +121,8 @@ func (m *Membership) reached() (names []string) {
 	return names
 }
 
-// describeVoters is describeMonitors, and also describes a bucket. That counts as a voter with a fast disk, which
-// reaches the monitors that could get its vote.
+// describeVoters is like describeMonitors but includes the witness, modeled as a voter with a fast disk that is
+// connected to the monitors eligible to acquire it.
 func (m *Membership) describeVoters() failover.Voters {
 	voters, b := m.describeMonitors(), m.Store.bucket()
 	if b == nil {
@@ -138,7 +139,8 @@ func (m *Membership) describeVoters() failover.Voters {
 	return append(voters, third)
 }
 
-// describeMonitors describes the monitors that vote by their answers in the last round, and this one as it is now.
+// describeMonitors describes the voting monitors, using the last round's responses for peers and the current state for
+// this monitor.
 func (m *Membership) describeMonitors() failover.Voters {
 	responses := m.lastResponses()
 	var out failover.Voters
@@ -158,8 +160,8 @@ func (m *Membership) describeMonitors() failover.Voters {
 	return out
 }
 
-// CheckCanStore returns an error if a disk keeps the registry from changing, or if the witness cannot replace a
-// monitor that is down. leader is the name of the leading monitor.
+// CheckCanStore returns an error if a disk prevents the registry from committing, or if the witness cannot stand in for
+// a monitor that is down. leader is the leader's name.
 func (m *Membership) CheckCanStore(leader string) error {
 	if err := m.describeVoters().CheckCanStore(leader); err != nil {
 		return err

@@ -16,16 +16,16 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// transferTimeout bounds a transfer of the leadership.
+// transferTimeout bounds a leadership transfer.
 const transferTimeout = time.Second
 
-// keyProgress is the key in Raft's stable store under which [Store.saveProgress] writes.
+// keyProgress is the stable store key written by [Store.saveProgress].
 const keyProgress = "Known"
 
-// Member is a monitor or a bucket in Raft's configuration.
+// Member is a monitor or witness in the Raft configuration.
 type Member struct {
 	Name    string
-	ID      string // its Raft id: the name, and the uuid of its log
+	ID      string // Raft ID: the name plus the log's UUID
 	Address string // host:port, or the URL of a bucket
 	Voter   bool   // false while the monitor is being added
 }
@@ -37,11 +37,11 @@ func memberOf(s raft.Server) Member {
 	}
 }
 
-// id returns this monitor's Raft id.
+// id returns this monitor's Raft ID.
 func (s *Store) id() string { return string(s.identity.raftID()) }
 
-// members returns the monitors in Raft's newest configuration, sorted by id, without a bucket. The list is empty until
-// this monitor has founded or joined a registry.
+// members returns the monitors in the latest Raft configuration, excluding the witness, sorted by ID. It is empty until
+// this monitor has bootstrapped or joined a registry.
 func (s *Store) members() []Member {
 	f := s.raft.GetConfiguration() // This future does not block.
 	if f.Error() != nil {
@@ -57,12 +57,12 @@ func (s *Store) members() []Member {
 	return out
 }
 
-// hasRaftState reports whether this monitor belongs to a registry, or ever did: it has a log or a term. It is false
-// again after the loss of the disk. Messages call this "born".
+// hasRaftState reports whether this monitor has a log or a term, meaning that it belongs or once belonged to a
+// registry. Disk loss resets it to false. The corresponding wire field is Born.
 func (s *Store) hasRaftState() bool { return s.raft.CurrentTerm() > 0 || s.raft.LastIndex() > 0 }
 
-// bootstrap founds a registry of several monitors: it writes the voters, including this one, to the empty log. Only
-// one monitor may call it, and only if none of the voters has Raft state. Later calls fail.
+// bootstrap creates a multi-monitor registry by writing voters, which must include this monitor, to the empty log. Only
+// one monitor may call it, and only if no voter has Raft state. Subsequent calls fail.
 func (s *Store) bootstrap(voters []Member) error {
 	var conf raft.Configuration
 	for _, m := range voters {
@@ -78,9 +78,9 @@ func (s *Store) bootstrap(voters []Member) error {
 	return nil
 }
 
-// addVoter makes m a voter, and removes all other members of its name: a monitor that lost its disk returns with a
-// new id. Each step is committed before the next, so a new leader can continue after any of them. Only the leader
-// can call it.
+// addVoter makes m a voter and removes any other members with the same name, since a monitor that lost its disk returns
+// with a new ID. Each step commits before the next starts, so a new leader can resume after any of them. It succeeds
+// only on the leader.
 func (s *Store) addVoter(ctx context.Context, m Member) error {
 	members := s.members()
 	i := slices.IndexFunc(members, func(other Member) bool { return other.ID == m.ID })
@@ -92,9 +92,9 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 	}
 	id, address := raft.ServerID(m.ID), raftAddress(m.ID, m.Address)
 	if i < 0 {
-		// Two voters of one name would raise the majority, although the old one is probably dead. So the new one gets
-		// its vote last. Until then it is a non-voter, which keeps the name among the members: if this leader fails
-		// half-way, the next one still lets the monitor join.
+		// Two voters with the same name would increase the quorum size although the old voter is probably dead, so the
+		// new member is promoted last. Adding it as a non-voter first keeps the name in the configuration, so that if
+		// this leader fails partway, its successor still lets the monitor join.
 		err := s.changeMembers(ctx, "add non-voter "+m.Name, func(timeout time.Duration) raft.Future {
 			return s.raft.AddNonvoter(id, address, 0, timeout)
 		})
@@ -119,8 +119,8 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 	return s.addHistory(ctx, "monitor-added", fmt.Sprintf("monitor %s is a voter at %s", m.Name, m.Address))
 }
 
-// addBucket makes a bucket a voter. Only the leader can call it. The event that follows is also the first entry that
-// is acknowledged for the bucket, which a share needs.
+// addBucket adds a witness as a voter. It succeeds only on the leader. The history event that follows is also the first
+// entry that the witness acknowledges, which a release requires.
 func (s *Store) addBucket(ctx context.Context, b Member) error {
 	err := s.changeMembers(ctx, "add voter "+b.Name, func(timeout time.Duration) raft.Future {
 		return s.raft.AddVoter(raft.ServerID(b.ID), raftAddress(b.ID, b.Address), 0, timeout)
@@ -131,7 +131,8 @@ func (s *Store) addBucket(ctx context.Context, b Member) error {
 	return s.addHistory(ctx, "monitor-added", fmt.Sprintf("bucket %s is a voter at %s", b.Name, b.Address))
 }
 
-// removeVoter removes every member of a name, also a bucket. Only the leader can call it, and not for itself.
+// removeVoter removes every member with the given name, including a witness. It succeeds only on the leader, which must
+// not remove itself.
 func (s *Store) removeVoter(ctx context.Context, name string) error {
 	for _, server := range s.raft.GetConfiguration().Configuration().Servers {
 		if monitorName(server.ID) != name {
@@ -147,8 +148,8 @@ func (s *Store) removeVoter(ctx context.Context, name string) error {
 	return s.addHistory(ctx, "monitor-removed", "monitor "+name+" was removed")
 }
 
-// MovedError reports that Raft's configuration records this monitor at another address, and that [Options.MovedFrom]
-// does not confirm the move.
+// MovedError indicates that the Raft configuration lists this monitor at a different address, and that
+// [Options.MovedFrom] does not confirm the move.
 type MovedError struct{ Recorded, Current string }
 
 // Error implements error.
@@ -158,9 +159,9 @@ func (e MovedError) Error() string {
 		"If the others still reach it at the recorded address, use that in --advertise and --peers", e.Recorded, e.Current)
 }
 
-// checkAddress returns a [MovedError] for an unconfirmed change of address. A clone has the identity of its original,
-// so it would take over the original's vote and nodes. The confirmation is the old address rather than a boolean, so
-// that it expires once the move is recorded, and a later clone that inherits the flag is still rejected.
+// checkAddress returns a [MovedError] for an unconfirmed address change. A clone has the same identity as its original,
+// and would take over the original's vote and nodes. The confirmation is the old address rather than a boolean so that
+// it expires once the move is recorded, and a later clone that inherits the flag is still rejected.
 func (s *Store) checkAddress() error {
 	for _, m := range s.members() {
 		if m.ID == s.id() && m.Address != s.opts.Address && m.Address != s.opts.MovedFrom {
@@ -170,8 +171,8 @@ func (s *Store) checkAddress() error {
 	return nil
 }
 
-// updateAddress records this monitor's address in Raft's configuration, if it has changed. Only the leader can call
-// it. A follower that has moved asks to join again instead.
+// updateAddress records this monitor's address in the Raft configuration if it has changed. It succeeds only on the
+// leader; a follower that has moved requests to rejoin instead.
 func (s *Store) updateAddress(ctx context.Context) error {
 	self, address := s.identity.raftID(), s.transport.LocalAddr()
 	for _, server := range s.raft.GetConfiguration().Configuration().Servers {
@@ -190,8 +191,8 @@ func (s *Store) updateAddress(ctx context.Context) error {
 	return nil
 }
 
-// changeMembers waits until Raft has committed one change of its configuration. what describes the change in the
-// log line and in the error.
+// changeMembers submits one configuration change and waits for it to commit. what describes the change in the log and
+// in errors.
 func (s *Store) changeMembers(ctx context.Context, what string, submit func(time.Duration) raft.Future) error {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
@@ -202,8 +203,7 @@ func (s *Store) changeMembers(ctx context.Context, what string, submit func(time
 	return nil
 }
 
-// commitEmptyEntry commits an entry that changes nothing, and returns an index that is committed and not below that
-// entry's. Only the leader can call it.
+// commitEmptyEntry commits a no-op entry and returns a committed index at or after it. It succeeds only on the leader.
 func (s *Store) commitEmptyEntry(ctx context.Context) (index uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
@@ -211,8 +211,7 @@ func (s *Store) commitEmptyEntry(ctx context.Context) (index uint64, err error) 
 	return s.raft.CommitIndex(), err
 }
 
-// CheckCommits returns an error unless the monitors commit an empty entry within [ApplyTimeout]. Only the leader can
-// call it.
+// CheckCommits returns an error unless a no-op entry commits within [ApplyTimeout]. It succeeds only on the leader.
 func (s *Store) CheckCommits(ctx context.Context) error {
 	_, err := s.commitEmptyEntry(ctx)
 	return err
@@ -224,8 +223,8 @@ func (s *Store) addHistory(ctx context.Context, kind, detail string) error {
 	return err
 }
 
-// TransferLeadership transfers the leadership to the named voter, or to the most advanced one if to is "". It waits for the
-// transfer for up to a second. It does nothing if this monitor does not lead.
+// TransferLeadership transfers leadership to the named voter, or to the most up-to-date voter if to is "". It waits up
+// to one second for the transfer, and is a no-op if this monitor is not the leader.
 func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 	if s.raft.State() != raft.Leader {
 		return nil
@@ -239,7 +238,7 @@ func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 	ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 	defer cancel()
 	err := s.await(ctx, func(time.Duration) raft.Future {
-		if to == "" && len(voters) > 1 { // With one, Raft might choose a bucket instead.
+		if to == "" && len(voters) > 1 { // With a single peer, Raft might choose the witness instead.
 			return s.raft.LeadershipTransfer()
 		}
 		next := voters[0]
@@ -251,8 +250,8 @@ func (s *Store) TransferLeadership(ctx context.Context, to string) error {
 	return nil
 }
 
-// Resign ends the leadership of a monitor that stops. If the transfer fails, it closes all of Raft's connections for
-// good. [Store.Close] waits for a disk that hangs, and Raft's heartbeats would prevent every election meanwhile.
+// Resign gives up leadership during shutdown. If the transfer fails, it permanently closes all Raft connections.
+// Otherwise, while [Store.Close] was blocked on a stalled disk, Raft's heartbeats would suppress every election.
 func (s *Store) Resign(ctx context.Context) {
 	if err := s.TransferLeadership(ctx, ""); err != nil {
 		s.opts.Log.Debug().Err(err).Msg("failed to transfer leadership")
@@ -260,29 +259,28 @@ func (s *Store) Resign(ctx context.Context) {
 	}
 }
 
-// progress returns how far this monitor's log has come: its term, and the newest entry that it knows to be
-// committed. The other monitors store it, to detect a rewound log later: see [Membership].
+// progress returns this monitor's term and commit index. Peers persist it in order to detect a rewound log later; see
+// [Membership].
 func (s *Store) progress() wire.LogProgress {
 	p := wire.LogProgress{Term: s.raft.CurrentTerm(), Entry: s.raft.CommitIndex()}
 	if s.logs.unstoredTerm.Load() != 0 {
-		p.Term = 0 // A restart would not find this term, and the log would count as rewound.
+		p.Term = 0 // The term would not survive a restart, and the log would then appear rewound.
 	}
 	return p
 }
 
-// hasReached reports whether this monitor's log is at least as far as h, an earlier result of progress. Only an
-// older copy of the log can fall short: a term never decreases, and Raft never removes a committed entry from the
-// end. It compares the last index, because Raft forgets the commit index at a restart.
+// hasReached reports whether this monitor's log has reached h, an earlier result of progress. Only a stale copy of the
+// log can be behind, because terms never decrease and Raft never truncates committed entries. It compares the last
+// index because the commit index is not persisted across restarts.
 func (s *Store) hasReached(h wire.LogProgress) bool {
 	return s.raft.CurrentTerm() >= h.Term && s.raft.LastIndex() >= h.Entry
 }
 
-// seenProgress returns the furthest progress that each other member has reported, by Raft id. The map must not be
-// modified.
+// seenProgress returns the highest progress reported by each peer, by Raft ID. The map must not be modified.
 func (s *Store) seenProgress() map[string]wire.LogProgress { return *s.seen.Load() }
 
-// recordProgress adds to seenProgress what other members have reported. It keeps the maximum for each member, and
-// drops former members. It does not wait for the disk. Only one call may run at a time.
+// recordProgress merges the peers' reports into seenProgress, keeping the maximum for each member and discarding former
+// members. It does not block on the disk. Calls must be serialized.
 func (s *Store) recordProgress(responses map[string]wire.LogProgress) {
 	before, members := s.seenProgress(), s.members()
 	next := map[string]wire.LogProgress{}
@@ -296,7 +294,7 @@ func (s *Store) recordProgress(responses map[string]wire.LogProgress) {
 	s.seen.Store(&next)
 }
 
-// saveProgress writes seenProgress to the disk, if it has changed. Only one call may run at a time.
+// saveProgress persists seenProgress if it has changed. Calls must be serialized.
 func (s *Store) saveProgress() error {
 	seen := s.seenProgress()
 	if maps.Equal(seen, *s.saved.Load()) {
@@ -317,8 +315,8 @@ func (s *Store) saveProgress() error {
 	return nil
 }
 
-// TestWrite makes a small write to the log's file, which changes nothing that is ever read. It blocks for as long as
-// the disk hangs. After [Store.Close] it returns [ErrClosed].
+// TestWrite performs a small write to the log file, under a key that is never read. It blocks for as long as the disk
+// is stalled, and returns [ErrClosed] after [Store.Close].
 func (s *Store) TestWrite() error {
 	if !s.addPending() {
 		return ErrClosed
@@ -327,10 +325,10 @@ func (s *Store) TestWrite() error {
 	return s.logs.SetUint64([]byte(keyTest), 1)
 }
 
-// Waited returns how long the oldest unfinished write to the log has waited, or 0 if there is none.
+// Waited returns the age of the oldest in-flight log write, or 0 if there is none.
 func (s *Store) Waited() time.Duration { return s.logs.waited() }
 
-// loadProgress reads what saveProgress has stored in earlier runs.
+// loadProgress loads the progress persisted by saveProgress in earlier runs.
 func (s *Store) loadProgress() error {
 	known := map[string]wire.LogProgress{}
 	data, err := s.logs.Get([]byte(keyProgress))

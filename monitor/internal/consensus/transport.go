@@ -10,33 +10,32 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// heartbeatInterval is the time between the leader's Raft heartbeats. They are sent at the same moments as the
-// nodes' heartbeats, so that an idle monitor wakes up once for both. Raft itself would send one to each follower
-// every 30 to 60 ms, which would be the largest cost of an idle monitor.
+// heartbeatInterval is the time between the leader's Raft heartbeats. They are aligned with the nodes' heartbeats, so
+// that an idle monitor wakes once for both. By default Raft would send a heartbeat to each follower every 30 to 60 ms,
+// which would dominate the cost of an idle monitor.
 //
 // A follower starts an election after 300 ms without a heartbeat, and a leader steps down after 250 ms without a
-// majority. So a monitor may stall for up to 150 ms without causing either.
+// quorum, so a monitor can stall for up to 150 ms without triggering either.
 const heartbeatInterval = 100 * time.Millisecond
 
-// maxBatchBytes bounds the entries of one message, unless it has only one. A message must arrive within rpcTimeout,
-// even over a link of 5 Mbit/s. Otherwise Raft would send the same long message again and again to a voter that was
-// away, and the voter would never catch up.
+// maxBatchBytes limits the total entry size of an RPC that carries more than one entry. An RPC must complete within
+// rpcTimeout even on a 5 Mbit/s link. Otherwise Raft would retry the same oversized RPC indefinitely, and a lagging
+// voter would never catch up.
 const maxBatchBytes = 256 << 10
 
-// pacedTransport is Raft's network transport with four changes. It sends the heartbeats to all followers at the
-// same moments, it bounds the size of a message, and its Close waits for heartbeats that are being handled.
-// The fourth is [boundedPipeline].
+// pacedTransport wraps Raft's network transport with four changes: it aligns the heartbeats to all followers, limits
+// RPC size, waits in Close for heartbeat handlers to finish, and uses [boundedPipeline].
 type pacedTransport struct {
 	*raft.NetworkTransport
-	ctx context.Context // ends with the link
+	ctx context.Context // canceled when the link is closed
 
-	mu       sync.Mutex // guards closed, and calls of handling.Add
+	mu       sync.Mutex // guards closed and calls to handling.Add
 	closed   bool
-	handling sync.WaitGroup // counts the received heartbeats that Raft is handling
+	handling sync.WaitGroup // heartbeat handlers in progress
 }
 
-// AppendEntries implements [raft.Transport]. It delays a heartbeat until the next tick, and cuts args.Entries to
-// maxBatchBytes. It must change the caller's args: Raft reads from them which entries the follower has now.
+// AppendEntries implements [raft.Transport]. It delays heartbeats until the next tick and truncates args.Entries to
+// maxBatchBytes. It must modify args in place, because Raft uses them to determine which entries the follower now has.
 func (p *pacedTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
@@ -47,12 +46,12 @@ func (p *pacedTransport) AppendEntries(
 	return p.NetworkTransport.AppendEntries(id, target, args, resp)
 }
 
-// isHeartbeat recognizes a heartbeat as Raft's own transport does: it has a term and nothing else.
+// isHeartbeat reports whether a is a heartbeat, using the same test as Raft's transport: only the term is set.
 func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 	return a.Term != 0 && a.PrevLogEntry == 0 && a.PrevLogTerm == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0
 }
 
-// awaitTick waits for the next multiple of heartbeatInterval on the wall clock, or until the link is closed.
+// awaitTick blocks until the next wall-clock multiple of heartbeatInterval, or until the link is closed.
 func (p *pacedTransport) awaitTick() {
 	timer := time.NewTimer(wake.Until(heartbeatInterval))
 	defer timer.Stop()
@@ -62,7 +61,7 @@ func (p *pacedTransport) awaitTick() {
 	}
 }
 
-// limitBatch returns the first entries that fit into maxBatchBytes, and at least one.
+// limitBatch returns the longest prefix of entries that fits in maxBatchBytes, but at least one entry.
 func limitBatch(entries []*raft.Log) []*raft.Log {
 	size := 0
 	for i, e := range entries {
@@ -74,8 +73,8 @@ func limitBatch(entries []*raft.Log) []*raft.Log {
 	return entries
 }
 
-// SetHeartbeatHandler implements [raft.Transport]. Raft handles a heartbeat in the goroutine of its connection, and
-// does not wait for that goroutine when it shuts down. So the handler is counted here, for Close.
+// SetHeartbeatHandler implements [raft.Transport]. Raft handles a heartbeat on its connection's goroutine and does not
+// wait for that goroutine on shutdown, so handlers are tracked here for Close.
 func (p *pacedTransport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	p.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		p.mu.Lock()
@@ -90,8 +89,8 @@ func (p *pacedTransport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	})
 }
 
-// Close implements [raft.WithClose]. It returns only after the last heartbeat has been handled. A heartbeat of a
-// new term makes Raft write to the log, and Raft panics if the log is closed by then.
+// Close implements [raft.WithClose]. It waits for all heartbeat handlers to return, because a heartbeat with a new term
+// makes Raft write to the log, and Raft panics if the log has been closed.
 func (p *pacedTransport) Close() error {
 	err := p.NetworkTransport.Close()
 	p.mu.Lock()
