@@ -36,10 +36,10 @@ func (c *cluster) loseRegistry() {
 func (c *cluster) rebuild(node string, force bool) response {
 	order, err := json.Marshal(wire.RebuildRequest{Node: node, Reason: "the disk is lost", Force: force})
 	require.NoError(c.t, err)
-	return c.order(http.MethodPost, wire.PathRebuild, string(order))
+	return c.admin(http.MethodPost, wire.PathRebuild, string(order))
 }
 
-func (c *cluster) rebuilt(node string, force bool) wire.Rebuilt {
+func (c *cluster) mustRebuild(node string, force bool) wire.Rebuilt {
 	c.t.Helper()
 	a := c.rebuild(node, force)
 	require.Empty(c.t, a.code(), "%s", a.body)
@@ -59,13 +59,13 @@ func (c *cluster) rejectsRebuild(node string, code problem.Code, why string) {
 // The monitor loses its disk under load, and both nodes live on: they are refused with
 // a way out, applications that reach them go on, and all that was acknowledged is there
 // when the registry is rebuilt.
-func TestALostRegistryIsAdopted(t *testing.T) {
+func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		lib := c.library()
 		defer lib.Close()
-		k := c.count(lib, 3)
+		k := c.startCounters(lib, 3)
 		l := c.startLoad("load", 3)
 		time.Sleep(time.Second)
 		primary, standby := c.roles()
@@ -78,45 +78,45 @@ func TestALostRegistryIsAdopted(t *testing.T) {
 		require.Len(t, now.Rejected, 2)
 		require.ElementsMatch(t, c.names(), now.NodesForRebuild())
 		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log says what to do")
-		c.exports(monitorAddress, `understudy_has_primary{map="default"} 0`)
-		c.exports(address(primary), `understudy_monitors_answering 0`) // UnderstudyHearsNoMonitor
+		c.requireMetric(monitorAddress, `understudy_has_primary{map="default"} 0`)
+		c.requireMetric(address(primary), `understudy_monitors_answering 0`) // UnderstudyHearsNoMonitor
 		c.rejectsRebuild(standby, problem.WouldLoseData, primary+" is the primary and serves")
 		require.Equal(t, problem.NotFound, c.rebuild("app9", true).code())
 
-		out := c.rebuilt(primary, false)
+		out := c.mustRebuild(primary, false)
 		require.Equal(t, cluster, out.Cluster)
 		require.Empty(t, out.Loss)
 		c.waitInSync(c.names()...)
 		time.Sleep(time.Second)
 		l.stop()
 		k.stop()
-		require.Less(t, k.longer, time.Second, "who reaches the nodes did without the monitor")
-		c.finish()
+		require.Less(t, k.longest, time.Second, "who reaches the nodes did without the monitor")
+		c.verify()
 		g := c.mapStatus()
 		require.EqualValues(t, 1002, g.Epoch, "no epoch is used twice")
 		require.Equal(t, primary, g.Primary)
 		require.Empty(t, c.http.cluster().Rejected)
-		require.True(t, slices.ContainsFunc(c.past(), func(e registry.HistoryEvent) bool { return e.Kind == registry.KindRebuilt }))
+		require.True(t, slices.ContainsFunc(c.history(), func(e registry.HistoryEvent) bool { return e.Kind == registry.KindRebuilt }))
 
 		c.crash(primary) // and the cluster is what it was
 		c.eventually("the standby serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 		c.mustPut("after", "1")
 		c.start(primary)
-		c.finish()
+		c.verify()
 		require.Equal(t, problem.StaleVersion, c.rebuild(standby, true).code(), "it is in use")
 	})
 }
 
 // A node that lags is all that is left of the cluster. It is adopted by force, and
 // what it lacks is lost as it was said, also for whoever brings it back.
-func TestALostRegistryIsAdoptedByForce(t *testing.T) {
+func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name  string
 		there bool // the one that is ahead is heard, too
 	}{{"alone", false}, {"beside the one that is ahead", true}} {
 		t.Run(test.name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				first, second := c.roles()
 				put := func(key, value string) string {
 					a := c.http.put(monitorAddress, key, value)
@@ -146,7 +146,7 @@ func TestALostRegistryIsAdoptedByForce(t *testing.T) {
 					why = first + " is the primary and serves"
 				}
 				c.rejectsRebuild(second, problem.WouldLoseData, why)
-				out := c.rebuilt(second, true)
+				out := c.mustRebuild(second, true)
 				require.Contains(t, out.Loss, why)
 				require.Greater(t, out.Maps[0].Epoch, protocol.Epoch(1000), "no epoch is used twice, though somebody was not heard")
 				require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
@@ -172,10 +172,10 @@ func TestALostRegistryIsAdoptedByForce(t *testing.T) {
 
 // The primary is alone, alive and cut off from the new monitor: nothing is guessed.
 // Overruled, it learns of it as soon as it is reached, though it knew a higher version.
-func TestAnAdoptionWithoutALivingPrimary(t *testing.T) {
+func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		first, second := c.roles()
 		c.net.Cut(first, second)
 		c.net.Cut(second, first)
@@ -186,9 +186,9 @@ func TestAnAdoptionWithoutALivingPrimary(t *testing.T) {
 		c.loseRegistry()
 		c.rejectsRebuild(second, problem.WouldLoseData, first+", which "+second+" knows, has not been heard")
 		require.Empty(t, c.http.put(address(first), "lost", "2").code(), "it cannot know")
-		c.rebuilt(second, true)
+		c.mustRebuild(second, true)
 		c.net.HealAll()
-		c.plainLinks()
+		c.lanLinks()
 		c.waitInSync(first, second)
 		require.Equal(t, second, c.mapStatus().Primary)
 		require.Equal(t, problem.NotFound, c.http.get(address(first), "lost").code())
@@ -196,10 +196,10 @@ func TestAnAdoptionWithoutALivingPrimary(t *testing.T) {
 }
 
 // The monitor comes back with an old copy of its disk.
-func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
+func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.stopMonitorOf(monitorName)
 		data, copied := filepath.Join(c.dir, monitorName), filepath.Join(c.dir, "copy")
 		require.NoError(t, os.CopyFS(copied, os.DirFS(data)))
@@ -226,21 +226,21 @@ func TestAnOldCopyOfTheRegistryIsAdopted(t *testing.T) {
 			}
 		}
 		c.rejectsRebuild(first, problem.WouldLoseData, serving+" is the primary and serves")
-		out := c.rebuilt(serving, false)
+		out := c.mustRebuild(serving, false)
 		require.EqualValues(t, 1003, out.Maps[0].Epoch)
 		c.waitInSync(c.names()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
-		c.finish()
+		c.verify()
 	})
 }
 
 // The only monitor comes back with a copy of its disk that is over a minute old. Since
 // then, the standby was lost, and the primary went on alone. Only the standby returns.
-func TestAnOldCopyOfTheRegistryPromotesNoOldStandby(t *testing.T) {
+func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.waitInSync(c.names()...)
 		primary, standby := c.roles()
 		c.stopMonitorOf(monitorName)
@@ -264,18 +264,18 @@ func TestAnOldCopyOfTheRegistryPromotesNoOldStandby(t *testing.T) {
 		c.start(primary)
 		time.Sleep(2 * time.Second)
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "an operator decides")
-		c.rebuilt("", true)
+		c.mustRebuild("", true)
 		c.waitInSync(c.names()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
-		c.finish()
+		c.verify()
 	})
 }
 
 // All of several monitors lose their disks. The order is given to one that follows.
-func TestAllMonitorsAreLostAndTheRegistryAdopted(t *testing.T) {
+func TestRebuild_AfterAllMonitorsLoseDisks(t *testing.T) {
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
 		primary, _ := c.roles()
@@ -291,16 +291,16 @@ func TestAllMonitorsAreLostAndTheRegistryAdopted(t *testing.T) {
 		c.start(primary)
 		c.waitInSync(c.names()...)
 		l.stop()
-		c.finish()
+		c.verify()
 	})
 }
 
 // A node came with an empty disk when the registry was lost: no empty map is born
 // beside the old one. It is of the new cluster by then, and comes along.
-func TestNoEmptyMapIsBornBesideALostRegistry(t *testing.T) {
+func TestLostRegistry_DefersBootstrap(t *testing.T) {
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.mustPut("kept", "1")
 		primary, _ := c.roles()
 		empty := "app3"
@@ -318,37 +318,37 @@ func TestNoEmptyMapIsBornBesideALostRegistry(t *testing.T) {
 		require.Empty(t, c.mapStatus().Members)
 		require.NotZero(t, c.logs.count("birth-held"))
 		c.rejectsRebuild(primary, problem.WouldLoseData, empty+", which app1 knows, has not been heard")
-		c.rebuilt(primary, true)
+		c.mustRebuild(primary, true)
 		c.net.HealAll()
 		c.waitInSync(c.names()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
-		c.finish()
+		c.verify()
 	})
 }
 
 // A node that was away while the registry was rebuilt finds its way back by itself.
-func TestWhoWasAwayDuringAnAdoptionFollows(t *testing.T) {
+func TestRebuild_AbsentNodeRejoins(t *testing.T) {
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, _ := c.roles()
 		c.mustPut("kept", "1")
 		c.crash("app3")
 		c.waitInSync("app1", "app2")
 		c.loseRegistry()
 		c.rejectsRebuild(primary, problem.WouldLoseData, "app3")
-		c.rebuilt(primary, true)
+		c.mustRebuild(primary, true)
 		c.waitInSync("app1", "app2")
 		c.mustPut("kept", "2")
 		c.start("app3")
 		c.waitInSync(c.names()...)
 		require.Zero(t, c.logs.count("a forced failover discarded this replica's history"), "it had nothing but what counts")
-		c.finish()
+		c.verify()
 	})
 }
 
-// exports checks that a process exports a sample.
-func (c *cluster) exports(at, sample string) {
+// requireMetric checks that a process exports a sample.
+func (c *cluster) requireMetric(at, sample string) {
 	a := c.http.send(http.MethodGet, at+"/metrics", "")
 	require.Contains(c.t, string(a.body), "\n"+sample+"\n")
 }

@@ -15,16 +15,16 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// poll is how often a condition is looked at, patience how long, in fake time.
+// pollInterval is how often a condition is looked at, patience how long, in fake time.
 const (
-	poll     = 5 * time.Millisecond
-	patience = 90 * time.Second
+	pollInterval = 5 * time.Millisecond
+	waitTimeout  = 90 * time.Second
 )
 
 func (c *cluster) eventually(what string, ok func() bool) {
 	c.t.Helper()
 	for began := time.Now(); !ok(); c.awaitNextPoll() {
-		if time.Since(began) > patience {
+		if time.Since(began) > waitTimeout {
 			require.FailNow(c.t, "waited in vain", "%s; the cluster: %+v", what, c.http.cluster())
 		}
 	}
@@ -34,16 +34,16 @@ func (c *cluster) eventually(what string, ok func() bool) {
 // for the status costs as much as a write, and little changes without a line in the log.
 func (c *cluster) awaitNextPoll() {
 	for range 10 {
-		time.Sleep(poll)
-		if c.logs.silence() < 10*poll {
+		time.Sleep(pollInterval)
+		if c.logs.idleTime() < 10*pollInterval {
 			return
 		}
 	}
 }
 
-// settled waits for a condition of the monitor's view. The monitor knows of a change before the nodes,
+// waitSettled waits for a condition of the monitor's view. The monitor knows of a change before the nodes,
 // so it then lets happen all that takes no time.
-func (c *cluster) settled(what string, ok func() bool) {
+func (c *cluster) waitSettled(what string, ok func() bool) {
 	c.t.Helper()
 	c.eventually(what, ok)
 	synctest.Wait()
@@ -62,7 +62,7 @@ func (c *cluster) waitInSync(names ...string) wire.MapStatus {
 	c.t.Helper()
 	slices.Sort(names)
 	var g wire.MapStatus
-	c.settled("in sync and served: "+strings.Join(names, ", "), func() bool {
+	c.waitSettled("in sync and served: "+strings.Join(names, ", "), func() bool {
 		g = c.mapStatus()
 		return g.Serving && slices.Equal(g.InSync, names)
 	})
@@ -80,13 +80,13 @@ func (c *cluster) roles() (primary, standby string) {
 	return g.Primary, standby
 }
 
-// waitCopies waits until the primary serves, as many copies as are wanted are in
+// waitReplicas waits until the primary serves, as many copies as are wanted are in
 // sync, and there are no other members.
-func (c *cluster) waitCopies() wire.MapStatus {
+func (c *cluster) waitReplicas() wire.MapStatus {
 	c.t.Helper()
 	var g wire.MapStatus
-	n := c.copies()
-	c.settled(fmt.Sprintf("%d copies", n), func() bool {
+	n := c.replicationFactor()
+	c.waitSettled(fmt.Sprintf("%d copies", n), func() bool {
 		g = c.mapStatus()
 		return g.Serving && len(g.InSync) == n && len(g.Members) == n
 	})
@@ -104,12 +104,12 @@ func (c *cluster) checkServed() {
 	c.ledger.check(values)
 }
 
-// finish checks the state that is served. Then it waits for the wanted copies, and
+// verify checks the state that is served. Then it waits for the wanted copies, and
 // checks them: they are equal, and the ledger holds against each.
-func (c *cluster) finish() {
+func (c *cluster) verify() {
 	c.t.Helper()
 	c.checkServed()
-	holders := c.waitCopies().InSync
+	holders := c.waitReplicas().InSync
 	var states []state
 	c.eventually("copies that are equal", func() bool {
 		states = nil

@@ -20,7 +20,7 @@ import (
 )
 
 // saveAt makes and reports a backup as a client that knows only one node. It returns what a check finds in the file.
-func (a *archivist) saveAt(node string) (backup.Contents, error) {
+func (a *backupClient) saveAt(node string) (backup.Contents, error) {
 	t, c := a.c.t, a.c
 	t.Helper()
 	lib, err := understudy.Open(understudy.Options{
@@ -42,14 +42,14 @@ func (a *archivist) saveAt(node string) (backup.Contents, error) {
 	return found, err
 }
 
-func TestABackupAtANode(t *testing.T) {
+func TestBackup_ThroughNode(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, memnet.Link{})
 		c.createMap("orders")
 		c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
-		a := c.archivist()
+		a := c.backupClient()
 		a.fill("orders", "a")
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k"})
 		c.waitFollowing(far)
@@ -85,11 +85,11 @@ func TestABackupAtANode(t *testing.T) {
 	})
 }
 
-func TestABackupTakesTheNewestCopyOfAMapWithoutPrimary(t *testing.T) {
+func TestBackup_UsesLatestReplicaWithoutPrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, memnet.Link{})
-		a := c.archivist()
+		a := c.backupClient()
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.waitInSync(primary)
@@ -115,10 +115,10 @@ func TestABackupTakesTheNewestCopyOfAMapWithoutPrimary(t *testing.T) {
 	})
 }
 
-func TestAReaderSavesOnlyItsMap(t *testing.T) {
+func TestBackup_ReaderIsLimitedToItsMap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
 		check := func(at string) {

@@ -27,13 +27,13 @@ func (f firstPageOnly) Range(ctx context.Context, r *kv.RangeRequest) (*kv.Range
 	return f.Service.Range(ctx, r)
 }
 
-func TestABackupGoesOnAfterAMapBreaksOff(t *testing.T) {
+func TestBackup_ContinuesAfterMapFails(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	var file bytes.Buffer
 	o := clusterOptions{nodes: 1, secret: true}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		c.createMap("large")
 		c.createMap("small")
 		c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "large"})
@@ -51,8 +51,8 @@ func TestABackupGoesOnAfterAMapBreaksOff(t *testing.T) {
 		require.NoError(t, a.Record(t.Context(), saved))
 		require.Zero(t, c.http.cluster().LastBackup)
 	})
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		a.rejects(file.Bytes(), backup.Target{Map: "large"}, "the backup is missing map large: the primary is gone")
 		a.rejects(file.Bytes(), replaceDefault, "the backup is missing map default")
 		restored, err := a.Restore(t.Context(), &file, backup.Target{})
@@ -61,6 +61,6 @@ func TestABackupGoesOnAfterAMapBreaksOff(t *testing.T) {
 		require.Equal(t, 1, restored.Users)
 		require.Equal(t, []string{"default", "small"}, slices.Sorted(maps.Keys(c.allMaps())))
 		require.Empty(t, a.state("default"))
-		a.has("small", map[string]string{"k": "v"})
+		a.requireState("small", map[string]string{"k": "v"})
 	})
 }

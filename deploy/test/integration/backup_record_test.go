@@ -18,19 +18,19 @@ func (c *cluster) monitorMetrics() string {
 }
 
 // saveAndRecord makes a backup, and reports it as the command line does.
-func (a *archivist) saveAndRecord(name string) {
+func (a *backupClient) saveAndRecord(name string) {
 	a.c.t.Helper()
 	_, saved := a.save(name)
 	require.NoError(a.c.t, a.Record(a.c.t.Context(), saved))
 }
 
-func TestTheClusterKnowsItsLastBackup(t *testing.T) {
+func TestBackup_RecordsLastBackupTime(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.eventually("the cluster records backups", func() bool { return c.http.cluster().KnowsBackups() })
-		a := c.archivist()
+		a := c.backupClient()
 		a.saveAndRecord("default")
-		require.Equal(t, problem.WrongCluster, c.order(http.MethodPut, wire.PathBackup, "").code())
+		require.Equal(t, problem.WrongCluster, c.admin(http.MethodPut, wire.PathBackup, "").code())
 		require.Zero(t, c.http.cluster().LastBackup)
 		require.Contains(t, c.monitorMetrics(), backupMetric+"0\n")
 
@@ -44,12 +44,12 @@ func TestTheClusterKnowsItsLastBackup(t *testing.T) {
 	})
 }
 
-func TestBackupsSucceedWithoutTheLevelOfTheirRecord(t *testing.T) {
+func TestBackup_SucceedsBelowRecordingFeatureLevel(t *testing.T) {
 	t.Parallel()
-	inBubble(t, levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1}.options(), func(t *testing.T, c *cluster) {
-		c.archivist().saveAndRecord("")
+	withCluster(t, levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1}.options(), func(t *testing.T, c *cluster) {
+		c.backupClient().saveAndRecord("")
 		order := `{"cluster":"` + c.http.cluster().Cluster + `"}`
-		require.Equal(t, problem.UnsupportedVersion, c.order(http.MethodPut, wire.PathBackup, order).code())
+		require.Equal(t, problem.UnsupportedVersion, c.admin(http.MethodPut, wire.PathBackup, order).code())
 		require.Zero(t, c.http.cluster().LastBackup)
 		require.NotContains(t, c.monitorMetrics(), backupMetric)
 	})

@@ -28,15 +28,15 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// archivist makes and restores backups, as the command line does.
-type archivist struct {
+// backupClient makes and restores backups, as the command line does.
+type backupClient struct {
 	backup.Cluster
 	c   *cluster
 	lib *understudy.Client
 }
 
-func (c *cluster) archivist() *archivist {
-	a := &archivist{c: c, lib: c.library()}
+func (c *cluster) backupClient() *backupClient {
+	a := &backupClient{c: c, lib: c.library()}
 	c.t.Cleanup(a.lib.Close)
 	a.Cluster = backup.Cluster{
 		Primary: a.lib.Service, Standby: rpc.ClientOptions{Dial: c.clientDial(libraryHost)}, Progress: func(string, string, int, int) {},
@@ -54,7 +54,7 @@ func (c *cluster) archivist() *archivist {
 }
 
 // halfway calls fn once, in the middle of the work on a map.
-func (a *archivist) halfway(doing, name string, fn func()) {
+func (a *backupClient) halfway(doing, name string, fn func()) {
 	called := false
 	a.c.t.Cleanup(func() { require.True(a.c.t, called) })
 	a.Progress = func(d, n string, done, of int) {
@@ -65,41 +65,41 @@ func (a *archivist) halfway(doing, name string, fn func()) {
 	}
 }
 
-func (a *archivist) of(name string) *understudy.Client {
+func (a *backupClient) mapClient(name string) *understudy.Client {
 	a.c.t.Helper()
 	m, err := a.lib.Map(a.c.t.Context(), name)
 	require.NoError(a.c.t, err)
 	return m
 }
 
-func (a *archivist) do(name string, ops ...kv.Op) *kv.TxnResult {
+func (a *backupClient) do(name string, ops ...kv.Op) *kv.TxnResult {
 	a.c.t.Helper()
-	res, err := a.of(name).Txn(a.c.t.Context(), kv.Txn{Then: ops})
+	res, err := a.mapClient(name).Txn(a.c.t.Context(), kv.Txn{Then: ops})
 	require.NoError(a.c.t, err)
 	return res
 }
 
 // fill writes keys for several pages and steps, and returns the whole map.
-func (a *archivist) fill(name, letter string) map[string]string {
+func (a *backupClient) fill(name, letter string) map[string]string {
 	for i := range 20 {
 		a.do(name, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k\xff", i), Value: strings.Repeat(letter, 30_000)})
 	}
 	return a.state(name)
 }
 
-func (a *archivist) state(name string) map[string]string {
+func (a *backupClient) state(name string) map[string]string {
 	a.c.t.Helper()
-	state, err := a.of(name).State(a.c.t.Context())
+	state, err := a.mapClient(name).State(a.c.t.Context())
 	require.NoError(a.c.t, err)
 	return state
 }
 
-func (a *archivist) has(name string, want map[string]string) {
+func (a *backupClient) requireState(name string, want map[string]string) {
 	a.c.t.Helper()
 	require.True(a.c.t, maps.Equal(want, a.state(name)), "the keys of map %s", name)
 }
 
-func (a *archivist) save(name string) ([]byte, backup.Result) {
+func (a *backupClient) save(name string) ([]byte, backup.Result) {
 	a.c.t.Helper()
 	var file bytes.Buffer
 	res, err := a.Save(a.c.t.Context(), &file, name)
@@ -107,14 +107,14 @@ func (a *archivist) save(name string) ([]byte, backup.Result) {
 	return file.Bytes(), res
 }
 
-func (a *archivist) restore(file []byte, to backup.Target) backup.Map {
+func (a *backupClient) restore(file []byte, to backup.Target) backup.Map {
 	a.c.t.Helper()
 	res, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
 	require.NoError(a.c.t, err)
 	return res.Maps[0]
 }
 
-func (a *archivist) rejects(file []byte, to backup.Target, why string) {
+func (a *backupClient) rejects(file []byte, to backup.Target, why string) {
 	a.c.t.Helper()
 	_, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
 	require.ErrorContains(a.c.t, err, why)
@@ -122,7 +122,7 @@ func (a *archivist) rejects(file []byte, to backup.Target, why string) {
 
 var replaceDefault = backup.Target{Map: "default", Replace: true}
 
-func TestOnlyTheBackupIsLeft(t *testing.T) {
+func TestRestore_IntoNewCluster(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	var file []byte
@@ -130,16 +130,16 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 	var ann login
 	want := map[string]map[string]string{}
 	o := clusterOptions{nodes: 2, secret: true}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.plainLinks()
-		a := c.archivist()
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.lanLinks()
+		a := c.backupClient()
 		c.createMap("gone")
 		c.addUser(wire.UserRequest{Name: "bob", Can: "write", Map: "gone"})
 		c.dropMap("gone") // so the next maps have high revisions
 		c.createMap("locks")
 		c.createMap("orders")
 		ann = c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
-		c.mustOrder(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
+		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("\xfe", kv.MaxValue)})
 		want["default"], want["orders"] = a.fill("default", "a"), a.fill("orders", "b")
 		a.do("locks", kv.Op{Kind: kv.OpGrant, Lease: 7, TTL: 5 * time.Second})
@@ -148,9 +148,9 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 		file, saved = a.save("")
 		a.rejects(file, backup.Target{}, "the cluster is not empty")
 	})
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.plainLinks()
-		a := c.archivist()
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.lanLinks()
+		a := c.backupClient()
 		a.halfway("restoring", "orders", func() {
 			time.Sleep(8 * time.Second) // longer than the lease
 			require.Empty(t, a.state("default"))
@@ -174,10 +174,10 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 		require.Equal(t, protocol.Duration(7*time.Second), c.http.cluster().Settings.Hold)
 
 		c.loseRegistry()
-		c.rebuilt("", false)
-		c.waitMaps("all copies", whole)
+		c.mustRebuild("", false)
+		c.waitMaps("all copies", fullyReplicated)
 		for name, keys := range want {
-			a.has(name, keys)
+			a.requireState(name, keys)
 		}
 		lib, err := understudy.Open(understudy.Options{Monitors: []string{monitorAddress}, Dial: c.net.Host("ann").Dial, User: "ann", Password: ann.password, CAFile: c.caFile()})
 		require.NoError(t, err)
@@ -198,22 +198,22 @@ func TestOnlyTheBackupIsLeft(t *testing.T) {
 	})
 }
 
-func TestABackupHasOneRevision(t *testing.T) {
+func TestBackup_IsConsistentAtOneRevision(t *testing.T) {
 	t.Parallel()
-	compact := func(a *archivist) { a.do("default", kv.Op{Kind: kv.OpCompact, At: a.lib.Revision()}) }
-	for name, fault := range map[string]func(a *archivist, primary, standby string){
-		"compaction":    func(a *archivist, _, _ string) { compact(a) },
-		"primary dies":  func(a *archivist, primary, _ string) { a.c.crash(primary); a.fill("default", "c") },
-		"standby hangs": func(a *archivist, _, standby string) { a.c.freeze(standby) },
-		"both": func(a *archivist, _, standby string) {
+	compact := func(a *backupClient) { a.do("default", kv.Op{Kind: kv.OpCompact, At: a.lib.Revision()}) }
+	for name, fault := range map[string]func(a *backupClient, primary, standby string){
+		"compaction":    func(a *backupClient, _, _ string) { compact(a) },
+		"primary dies":  func(a *backupClient, primary, _ string) { a.c.crash(primary); a.fill("default", "c") },
+		"standby hangs": func(a *backupClient, _, standby string) { a.c.freeze(standby) },
+		"both": func(a *backupClient, _, standby string) {
 			a.c.crash(standby)
 			compact(a)
 			time.Sleep(16 * time.Second) // the primary keeps the state that fill has read
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				a := c.archivist()
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				a := c.backupClient()
 				primary, standby := c.roles()
 				want := a.fill("default", "a")
 				a.halfway("saving", "default", func() { a.fill("default", "b"); fault(a, primary, standby) })
@@ -225,14 +225,14 @@ func TestABackupHasOneRevision(t *testing.T) {
 				file, res := a.save("default")
 				require.Equal(t, standby, res.Maps[0].Node)
 				a.restore(file, backup.Target{Map: "copy"})
-				a.has("copy", want)
+				a.requireState("copy", want)
 			})
 		})
 	}
 }
 
 // No request fails, and each acknowledged write is in the former keys or in the restored map.
-func TestARestoreReplacesAMapInUse(t *testing.T) {
+func TestRestore_ReplacesMapInUse(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(c *cluster, primary, standby string){
 		"calm":         func(*cluster, string, string) {},
@@ -247,8 +247,8 @@ func TestARestoreReplacesAMapInUse(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				a := c.archivist()
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				a := c.backupClient()
 				primary, standby := c.roles()
 				want := a.fill("default", "a")
 				file, _ := a.save("")
@@ -281,9 +281,9 @@ func TestARestoreReplacesAMapInUse(t *testing.T) {
 						former[key] = ""
 					}
 				}
-				a.has("default", want)
+				a.requireState("default", want)
 				require.Equal(t, "default-old-1", done.Kept)
-				a.has(done.Kept, former)
+				a.requireState(done.Kept, former)
 				for i := 0; err == nil && i < 5; i++ {
 					_, err = watch.Next(t.Context(), time.Second)
 				}
@@ -293,12 +293,12 @@ func TestARestoreReplacesAMapInUse(t *testing.T) {
 	}
 }
 
-func TestAnOverrideGoesOnAboveARestoreThatItMissed(t *testing.T) {
+func TestForcedFailover_ExceedsMissedRestoreRevision(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		primary, standby := c.roles()
-		c.mustOrder(http.MethodPost, wire.PathRestore, `{"name":"high","epoch":500,"create":true}`)
+		c.mustAdmin(http.MethodPost, wire.PathRestore, `{"name":"high","epoch":500,"create":true}`)
 		c.dropMap("high")
 		c.createMap("high")
 		file, saved := a.save("high")
@@ -310,7 +310,7 @@ func TestAnOverrideGoesOnAboveARestoreThatItMissed(t *testing.T) {
 		c.powerOff(primary)
 		c.start(standby)
 		time.Sleep(2 * time.Second)
-		c.mustOrder(http.MethodPost, "/v1/failover", `{"to":"`+standby+`","force":true,"reason":"burnt","primary_is_stopped":true}`)
+		c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"`+standby+`","force":true,"reason":"burnt","primary_is_stopped":true}`)
 		require.Greater(t, a.do("default", kv.Op{Kind: kv.OpPut, Key: "a"}).Revision, done.Revision+kv.RevisionBump/4)
 	})
 }
@@ -329,11 +329,11 @@ func withRevision(revision kv.Revision) []byte {
 	return file
 }
 
-func TestBackupsGoOnAfterARestoreOfTheHighestRevision(t *testing.T) {
+func TestBackup_WorksAfterRestoreAtRevisionLimit(t *testing.T) {
 	t.Parallel()
 	const highest = kv.MaxRestored / 2
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		for _, revision := range []kv.Revision{highest + 1, kv.MaxRestored, math.MaxUint64} {
 			a.rejects(withRevision(revision), backup.Target{Map: "high"}, "exceeds the restore limit")
 			_, err := backup.Check(bytes.NewReader(withRevision(revision)))
@@ -347,11 +347,11 @@ func TestBackupsGoOnAfterARestoreOfTheHighestRevision(t *testing.T) {
 		a.restore(withRevision(highest), replaceDefault)
 		file, _ := a.save("")
 		a.restore(file, backup.Target{Map: "default", From: "orders", Replace: true})
-		a.has("default", map[string]string{"k": "v"})
+		a.requireState("default", map[string]string{"k": "v"})
 
 		// Older clients, and orders by hand, can raise a map as far as the monitors allow.
 		order := fmt.Sprintf(`{"name":"high","epoch":%d,"create":true}`, kv.EpochAbove(kv.MaxRestored))
-		c.mustOrder(http.MethodPost, wire.PathRestore, order)
+		c.mustAdmin(http.MethodPost, wire.PathRestore, order)
 		c.dropMap("high")
 		c.createMap("high")
 		_, saved = a.save("high")
@@ -359,10 +359,10 @@ func TestBackupsGoOnAfterARestoreOfTheHighestRevision(t *testing.T) {
 	})
 }
 
-func TestAFailedRestoreChangesNothing(t *testing.T) {
+func TestRestore_FailureChangesNothing(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		a.fill("default", "a")
 		file, _ := a.save("")
 		one, _ := a.save("default")
@@ -381,19 +381,19 @@ func TestAFailedRestoreChangesNothing(t *testing.T) {
 			a.halfway("restoring", to.Map, c.fillDisks)
 			a.rejects(file, to, "full")
 			c.emptyDisks()
-			c.waitMaps("all copies", whole)
+			c.waitMaps("all copies", fullyReplicated)
 			time.Sleep(3 * time.Second) // the nodes find the room
 		}
-		a.has("default", want)
+		a.requireState("default", want)
 		require.Equal(t, revision, a.lib.Revision())
 		require.Equal(t, []string{"default"}, slices.Collect(maps.Keys(c.allMaps())))
 	})
 }
 
-func TestARestoreGoesOnIfAnAnswerOfTheMonitorIsLost(t *testing.T) {
+func TestRestore_SurvivesLostMonitorResponse(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(_ *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(_ *testing.T, c *cluster) {
+		a := c.backupClient()
 		want := a.fill("default", "a")
 		file, _ := a.save("")
 		order, begun := a.Request, 0
@@ -407,20 +407,20 @@ func TestARestoreGoesOnIfAnAnswerOfTheMonitorIsLost(t *testing.T) {
 			}
 			return err
 		}
-		a.has(a.restore(file, replaceDefault).Kept, want)
-		a.has("default", want)
+		a.requireState(a.restore(file, replaceDefault).Kept, want)
+		a.requireState("default", want)
 	})
 }
 
-// dying is a client that is killed after some orders and writes.
-type dying struct {
+// killedService is a client that is killed after some orders and writes.
+type killedService struct {
 	kv.Service
 	left *int
 }
 
 var errKilled = errors.New("killed")
 
-func (d dying) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+func (d killedService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	*d.left--
 	if *d.left < 0 {
 		return nil, errKilled
@@ -428,11 +428,11 @@ func (d dying) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return d.Service.Txn(ctx, t)
 }
 
-func (a *archivist) killedAfter(left int) backup.Cluster {
+func (a *backupClient) killedAfter(left int) backup.Cluster {
 	c := a.Cluster
 	c.Primary = func(id protocol.MapID) (kv.Service, func()) {
 		s, end := a.Primary(id)
-		return dying{s, &left}, end
+		return killedService{s, &left}, end
 	}
 	c.Request = func(ctx context.Context, method, path string, message, response any) error {
 		left--
@@ -444,10 +444,10 @@ func (a *archivist) killedAfter(left int) backup.Cluster {
 	return c
 }
 
-func TestARestoreThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
+func TestRestore_CanBeRetriedAfterKill(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
 		file, _ := a.save("")
 		for steps := 0; ; steps++ {

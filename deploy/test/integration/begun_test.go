@@ -22,28 +22,28 @@ const (
 
 // Who reads the state slowly gets it to its end, as it was when it was asked for,
 // although the node that sends it is not the primary any more, or not in sync.
-func TestAnAnswerThatHasBegunIsNotCut(t *testing.T) {
+func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for name, test := range map[string]struct {
 		options clusterOptions
 		hit     func(c *cluster, primary, standby string)
 	}{
-		"switchover":     {two(), func(c *cluster, _, _ string) { c.switchover() }},
-		"there and back": {two(), func(c *cluster, _, _ string) { c.switchover(); c.switchover() }},
-		"failover of a living node": {two(), func(c *cluster, p, _ string) {
-			c.mustOrder(http.MethodPost, "/v1/failover", "")
+		"switchover":     {twoNodes(), func(c *cluster, _, _ string) { c.switchover() }},
+		"there and back": {twoNodes(), func(c *cluster, _, _ string) { c.switchover(); c.switchover() }},
+		"failover of a living node": {twoNodes(), func(c *cluster, p, _ string) {
+			c.mustAdmin(http.MethodPost, "/v1/failover", "")
 			c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Primary != p && g.Serving })
 		}},
-		"standbys leave the set": {spread(three()), func(c *cluster, _, s string) {
+		"standbys leave the set": {spread(threeNodes()), func(c *cluster, _, s string) {
 			c.maintain(s, true)
 			c.eventually("out", func() bool { return len(c.mapStatus().InSync) == 2 })
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, test.options, func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, test.options, func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				for k := range bigKeys {
 					c.mustPut(fmt.Sprint(k), strings.Repeat("x", bigValue))
 				}
@@ -68,7 +68,7 @@ func TestAnAnswerThatHasBegunIsNotCut(t *testing.T) {
 					require.Len(t, state["0"], bigValue, "a snapshot")
 				}
 				c.heal()
-				c.finish()
+				c.verify()
 			})
 		})
 	}

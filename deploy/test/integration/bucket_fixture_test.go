@@ -39,8 +39,8 @@ const (
 	bucketDelay = 100 * time.Millisecond
 )
 
-// twoMachines is a cluster on [bothMachines], whose monitors have a bucket in -peers. inBubble starts the scenario
-// after [cluster.waitBucketWell].
+// twoMachines is a cluster on [bothMachines], whose monitors have a bucket in -peers. withCluster starts the scenario
+// after [cluster.waitWitnessHealthy].
 func twoMachines() clusterOptions { return clusterOptions{nodes: 2, monitors: 2, bucket: true} }
 
 // sharedMachine has a node and a monitor. Both advertise its name as their host. On the network each is still a host
@@ -90,11 +90,11 @@ func (c *cluster) addBucketStore() {
 	require.NoError(c.t, err)
 	server := &http.Server{Handler: c.bucket, ReadHeaderTimeout: time.Minute, ErrorLog: log.New(io.Discard, "", 0)}
 	config := &tls.Config{Certificates: []tls.Certificate{certificate}, MinVersion: tls.VersionTLS13}
-	serving := run(func(context.Context) error { return server.Serve(tls.NewListener(listener, config)) })
+	serving := startProcess(func(context.Context) error { return server.Serve(tls.NewListener(listener, config)) })
 	c.t.Cleanup(func() {
 		c.bucket.Close()
 		_ = server.Close() // The network is closed already.
-		_ = serving.end()
+		_ = serving.stop()
 	})
 }
 
@@ -146,7 +146,7 @@ func (c *cluster) powerOffMachine(m sharedMachine) {
 	}
 	c.monitors[m.monitor].cancel()
 	c.powerCut(m.node, rand.New(rand.NewPCG(c.seed, uint64(time.Now().UnixNano()))))
-	_ = c.monitors[m.monitor].end() // How a crash ends does not matter.
+	_ = c.monitors[m.monitor].stop() // How a crash ends does not matter.
 }
 
 // startMachine starts those processes of a machine that do not run.
@@ -231,19 +231,19 @@ func (c *cluster) namesInObject() (names []string) {
 	return names
 }
 
-// waitBucketWell waits until either machine could be lost: both nodes are in sync, the object names two monitors, and
+// waitWitnessHealthy waits until either machine could be lost: both nodes are in sync, the object names two monitors, and
 // each monitor says that both could go on alone.
-func (c *cluster) waitBucketWell() {
+func (c *cluster) waitWitnessHealthy() {
 	c.t.Helper()
 	hasFault := func(m wire.MonitorStatus) bool { return !m.Reachable || m.WitnessFault != "" }
 	isUnwellAt := func(at string) bool {
 		all := c.http.clusterAt(at).Monitors
 		return len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault)
 	}
-	c.settled("both monitors could go on with the bucket", func() bool {
+	c.waitSettled("both monitors could go on with the bucket", func() bool {
 		return len(c.namesInObject()) >= 2 && !slices.ContainsFunc(c.http.monitors, isUnwellAt)
 	})
-	c.waitCopies()
+	c.waitReplicas()
 }
 
 // placePrimary puts the primary on the machine of the leading monitor, or on the other. It returns the primary's machine.
@@ -256,7 +256,7 @@ func (c *cluster) placePrimary(withLeader bool) sharedMachine {
 	if c.mapStatus().Primary != m.node {
 		c.switchover()
 	}
-	require.Equal(c.t, m.node, c.waitCopies().Primary)
+	require.Equal(c.t, m.node, c.waitReplicas().Primary)
 	return m
 }
 
@@ -286,7 +286,7 @@ func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 			var waited time.Duration
 			for i := 0; ctx.Err() == nil; i++ {
 				began, name := time.Now(), fmt.Sprintf("%s-%d-%d", strings.ReplaceAll(at, ":", "-"), first, i)
-				err := c.takeTurn(at, name, i)
+				err := c.sendLoadRequest(at, name, i)
 				waited += time.Since(began)
 				l.note(waited, err)
 				time.Sleep(interval)
@@ -301,14 +301,14 @@ func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 	return l
 }
 
-// takeTurn makes one request. In turn it writes a new key, writes a shared key, and reads one. name must be new.
-func (c *cluster) takeTurn(at, name string, turn int) error {
+// sendLoadRequest makes one request. In turn it writes a new key, writes a shared key, and reads one. name must be new.
+func (c *cluster) sendLoadRequest(at, name string, turn int) error {
 	var a response
 	if turn%3 == 0 {
 		a = c.http.put(at, name, "v")
 		c.ledger.note(name, "v", a)
 	} else {
-		a = c.shareWithin(requestTimeout, at, at, name, 2*(turn/3)+turn%3-1)
+		a = c.accessSharedKeyWithin(requestTimeout, at, at, name, 2*(turn/3)+turn%3-1)
 	}
 	if a.code() == "" || (turn%3 == 2 && a.status == http.StatusNotFound) {
 		return nil
@@ -343,10 +343,10 @@ func (l *machineLoad) requireNoFailure(t *testing.T) time.Duration {
 	return l.pause
 }
 
-func TestTwoMachinesGoOnWithABucket(t *testing.T) {
+func TestWitness_ToleratesMachineLoss(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, twoMachines(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoMachines(), func(t *testing.T, c *cluster) {
 		c.pace = 50 * time.Millisecond
 		lost := c.placePrimary(true)
 		stays := lost.other()
@@ -358,9 +358,9 @@ func TestTwoMachinesGoOnWithABucket(t *testing.T) {
 		c.waitInSync(stays.node)
 		require.Equal(t, []string{stays.monitor}, c.namesInObject())
 		c.startMachine(lost)
-		c.waitBucketWell()
+		c.waitWitnessHealthy()
 		c.rebootMachine(lost, time.Second)
-		c.waitBucketWell()
+		c.waitWitnessHealthy()
 		require.Less(t, l.requireNoFailure(t), 2*time.Second)
 
 		c.cutBucket(lost)
@@ -368,7 +368,7 @@ func TestTwoMachinesGoOnWithABucket(t *testing.T) {
 		c.waitInSync(stays.node)
 		c.healMachines()
 		c.healBucket()
-		c.waitBucketWell()
-		c.finish()
+		c.waitWitnessHealthy()
+		c.verify()
 	})
 }

@@ -33,8 +33,8 @@ func (c *cluster) awaitBucketFault(name, text string) {
 	})
 }
 
-func (c *cluster) orderBucket() response {
-	return c.orderAtLeader(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, bucketName, bucketURL))
+func (c *cluster) addBucket() response {
+	return c.adminAtLeader(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, bucketName, bucketURL))
 }
 
 // addVoter starts a monitor with an empty directory, and adds it.
@@ -43,7 +43,7 @@ func (c *cluster) addVoter(name string) {
 	c.wipeMonitor(name)
 	c.startMonitorOf(name)
 	c.eventually(name+" answers", func() bool { return len(c.http.clusterAt(monitorAt(name)).Monitors) > 0 })
-	a := c.orderAtLeader(http.MethodPost, wire.PathMonitors, c.monitorOrder(name))
+	a := c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
 	require.Empty(c.t, a.code(), "%s", a.body)
 	c.waitReady(name)
 }
@@ -52,16 +52,16 @@ func (c *cluster) addVoter(name string) {
 func (c *cluster) removeVoter(name string) {
 	c.t.Helper()
 	c.eventually("a monitor leads", func() bool { return c.leader() != "" })
-	a := c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "")
+	a := c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "")
 	require.Empty(c.t, a.code(), "%s", a.body)
 }
 
-func TestAQuietClusterAsksLittleOfItsBucket(t *testing.T) {
+func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withLogs(t, twoMachines(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
-		c.waitBucketWell()
+		c.waitWitnessHealthy()
 		time.Sleep(90 * time.Second) // The next minute contains one stamp and one probe.
 		reads, writes := c.bucket.Requests()
 		lines, steps := logs.count(""), c.nodes["app1"].mem.Steps()
@@ -82,16 +82,16 @@ func TestAQuietClusterAsksLittleOfItsBucket(t *testing.T) {
 
 		for _, m := range bothMachines() {
 			c.rebootMachine(m, time.Second)
-			c.waitBucketWell()
+			c.waitWitnessHealthy()
 		}
 		time.Sleep(daemon.FaultWarnDelay)
-		c.inTurn([]string{"app1", "m1", "app2", "m2"}, c.stopMonitorOf, c.stopNode)
+		c.staggered([]string{"app1", "m1", "app2", "m2"}, c.stopMonitorOf, c.stopNode)
 		require.Empty(c.t, logs.matching(warning))
 	})
 }
 
 // Each reboot begins as soon as both processes of the other machine are ready.
-func TestMachinesRebootInTurn(t *testing.T) {
+func TestWitness_RollingReboot(t *testing.T) {
 	t.Parallel()
 	for name, unreachable := range map[string][]sharedMachine{"with the bucket": nil, "without it": bothMachines()} {
 		t.Run(name, func(t *testing.T) {
@@ -111,16 +111,16 @@ func TestMachinesRebootInTurn(t *testing.T) {
 					defer func() { require.Less(t, l.requireNoFailure(t), 250*time.Millisecond) }()
 					m = m.other()
 				}
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
-func TestTheVirtualAddressMovesBesideABucket(t *testing.T) {
+func TestWitness_VIPFollowsPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	withAddress(t, twoMachines(), func(t *testing.T, v virtual) {
+	withVIP(t, twoMachines(), func(t *testing.T, v vipCluster) {
 		for _, withLeader := range []bool{true, false} {
 			lost := v.placePrimary(withLeader)
 			require.Equal(t, lost.node, v.holder())
@@ -129,8 +129,8 @@ func TestTheVirtualAddressMovesBesideABucket(t *testing.T) {
 			v.timeUntil("the address moves", func() bool { return slices.Contains(v.lan.holders(), lost.other().node) })
 			require.Less(t, time.Since(began), bucketPause+500*time.Millisecond)
 			require.Empty(t, v.client("").put(virtualAt, sharedPrefix+"virtual", "v").code())
-			v.startAndFinish()
-			time.Sleep(firstCheck)
+			v.startAllAndVerify()
+			time.Sleep(conflictProbeDelay)
 		}
 		first := v.placePrimary(false).other()
 		require.Equal(t, first.other().node, v.holder())
@@ -139,12 +139,12 @@ func TestTheVirtualAddressMovesBesideABucket(t *testing.T) {
 		v.timeUntil("only the machine that goes on has the address", func() bool {
 			return slices.Equal(v.lan.holders(), []string{first.node})
 		})
-		v.keeps(first.node, time.Second)
+		v.requireHolder(first.node, time.Second)
 	})
 }
 
-// With runsVariable set there are 1,000 maps. Computing takes no time in a bubble: see TestManyMapsAreTakenOver.
-func TestManyMapsSurviveAPowerCutBesideABucket(t *testing.T) {
+// With runsVariable set there are 1,000 maps. Computing takes no time in a bubble: see TestManyMaps_FailOverTogether.
+func TestWitness_ManyMapsSurvivePowerLoss(t *testing.T) {
 	t.Parallel()
 	count := 40
 	if os.Getenv(runsVariable) != "" {
@@ -176,7 +176,7 @@ func TestManyMapsSurviveAPowerCutBesideABucket(t *testing.T) {
 }
 
 // The bucket is in -peers, so no order could refuse it.
-func TestAStoreThatFailsTheTestGetsNoVote(t *testing.T) {
+func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for flaw, faults := range map[string]fakebucket.Faults{
@@ -195,7 +195,7 @@ func TestAStoreThatFailsTheTestGetsNoVote(t *testing.T) {
 			c.mustPut("before", "v")
 			require.Empty(t, c.namesInObject())
 			c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
-			c.waitBucketWell()
+			c.waitWitnessHealthy()
 
 			// The store turns bad, and the test at the next start finds that. The object still names both.
 			c.bucket.SetFaults(faults)
@@ -206,7 +206,7 @@ func TestAStoreThatFailsTheTestGetsNoVote(t *testing.T) {
 			c.timeUntil("the object names both", func() bool { return len(c.namesInObject()) == 2 })
 			l := c.startLoadAt(m)
 			c.powerOffMachine(m.other())
-			c.requireWaits(l, longEnough)
+			c.requireWaits(l, acquireTimeout)
 			c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
 			c.timeUntilServed(l)
 			l.stop()
@@ -217,7 +217,7 @@ func TestAStoreThatFailsTheTestGetsNoVote(t *testing.T) {
 }
 
 // The nodes keep the monitors of their start in their flags.
-func TestAClusterMovesFromAThirdMachineToABucketAndBack(t *testing.T) {
+func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const third = "m3"
@@ -231,13 +231,13 @@ func TestAClusterMovesFromAThirdMachineToABucketAndBack(t *testing.T) {
 				if added != nil {
 					c.opts.monitor = func(o *monitor.Options) { o.Peers = nil }
 					c.opts.node = func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAt(third)} }
-					c.inTurn(append([]string{third}, c.names()...), c.startMonitorOf, c.start)
-					c.waitCopies()
+					c.staggered(append([]string{third}, c.names()...), c.startMonitorOf, c.start)
+					c.waitReplicas()
 					c.opts.monitor, c.opts.node = nil, nil
 				} else {
 					c.startAll()
 				}
-				c.plainLinks()
+				c.lanLinks()
 				l := c.startLoadThrough(address("app1"), address("app2"))
 				for _, name := range added {
 					c.addVoter(name)
@@ -247,16 +247,16 @@ func TestAClusterMovesFromAThirdMachineToABucketAndBack(t *testing.T) {
 				c.http.monitors = c.http.monitors[:2]
 				c.eventually("a monitor leads", func() bool { return c.leader() != "" })
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, ChecksBeforeBody: true})
-				require.ErrorContains(t, c.orderBucket().failure(), "two writes")
+				require.ErrorContains(t, c.addBucket().failure(), "two writes")
 				require.Len(t, c.http.cluster().Monitors, 2)
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
-				a := c.orderBucket()
+				a := c.addBucket()
 				require.Empty(t, a.code(), "%s", a.body)
 				require.Equal(t, []string{"m1", "m2"}, c.namesInObject())
-				c.waitBucketWell()
+				c.waitWitnessHealthy()
 				require.Less(t, l.requireNoFailure(t), 50*time.Millisecond)
 				c.requireSurvives(c.placePrimary(true))
-				c.startAndFinish()
+				c.startAllAndVerify()
 
 				l = c.startLoadThrough(address("app1"), address("app2"))
 				c.removeVoter(bucketName)
@@ -281,12 +281,12 @@ func TestAClusterMovesFromAThirdMachineToABucketAndBack(t *testing.T) {
 	}
 }
 
-func TestADeadMonitorBesideABucketIsReplaced(t *testing.T) {
+func TestWitness_ReplacesDeadMonitor(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		dead := c.placePrimary(true)
 		stays := dead.other()
-		require.Equal(t, problem.BadRequest, c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+stays.monitor, "").code())
+		require.Equal(t, problem.BadRequest, c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+stays.monitor, "").code())
 		c.requireSurvives(dead)
 		c.removeVoter(dead.monitor)
 		c.rebootMachine(stays, time.Second)
@@ -294,7 +294,7 @@ func TestADeadMonitorBesideABucketIsReplaced(t *testing.T) {
 		l := c.startLoadAt(stays)
 		c.addVoter(dead.monitor)
 		c.start(dead.node)
-		c.waitBucketWell()
+		c.waitWitnessHealthy()
 		l.requireNoFailure(t)
 		c.requireSurvives(stays)
 		c.checkServed()
@@ -302,7 +302,7 @@ func TestADeadMonitorBesideABucketIsReplaced(t *testing.T) {
 }
 
 // The store accepts only one key. So the monitors first get one that it has revoked, and then the right one.
-func TestTheKeyOfABucketIsChangedWithoutARestart(t *testing.T) {
+func TestWitness_RotatesAccessKeyWithoutRestart(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		const secret = "revokedsecret"
@@ -319,7 +319,7 @@ func TestTheKeyOfABucketIsChangedWithoutARestart(t *testing.T) {
 			c.setBucketKey(name, fakebucket.Key)
 		}
 		began := time.Now()
-		c.waitBucketWell()
+		c.waitWitnessHealthy()
 		require.Less(t, time.Since(began), 2*witness.Timeout)
 		c.requireSurvives(lost)
 		require.Zero(t, c.logs.count(secret))

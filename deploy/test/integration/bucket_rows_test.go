@@ -25,16 +25,16 @@ import (
 const (
 	// bucketPause is the promised limit of a pause after a power cut, if each request to the bucket takes bucketDelay.
 	bucketPause = 2 * time.Second
-	// longEnough is the time after which a monitor that could take has done so.
-	longEnough = 3 * witness.Timeout
+	// acquireTimeout is the time after which a monitor that could take has done so.
+	acquireTimeout = 3 * witness.Timeout
 )
 
 // onTwoMachines runs a scenario of the full size on a local network, with loads that cost little.
 func onTwoMachines(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *cluster)) {
 	t.Helper()
 	testsize.FullOnly(t)
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.pace = 100 * time.Millisecond
 		scenario(t, c)
 	})
@@ -62,8 +62,8 @@ func (c *cluster) placeVictim(v victim) sharedMachine {
 func (c *cluster) timeUntil(what string, ok func() bool) time.Duration {
 	c.t.Helper()
 	began := time.Now()
-	for ; !ok(); time.Sleep(poll) {
-		require.Less(c.t, time.Since(began), patience, what)
+	for ; !ok(); time.Sleep(pollInterval) {
+		require.Less(c.t, time.Since(began), waitTimeout, what)
 	}
 	return time.Since(began)
 }
@@ -78,7 +78,7 @@ func (c *cluster) timeUntilServed(l *machineLoad) time.Duration {
 // requireWaits requires that no request of a load succeeds for a while, besides those whose answers are under way.
 func (c *cluster) requireWaits(l *machineLoad, d time.Duration) {
 	c.t.Helper()
-	since := time.Now().Add(poll)
+	since := time.Now().Add(pollInterval)
 	time.Sleep(d)
 	require.False(c.t, l.servedSince(since), "a request has succeeded")
 }
@@ -127,7 +127,7 @@ func measurePauses(
 		var pauses []time.Duration
 		for trial := range trials {
 			o := twoMachines()
-			o.monitor, o.secret = oftenStamped, (i+trial)%5 == 0
+			o.monitor, o.secret = frequentGenerations, (i+trial)%5 == 0
 			t.Run(fmt.Sprint(v, "/", trial), func(t *testing.T) {
 				onTwoMachines(t, o, func(t *testing.T, c *cluster) {
 					c.seed = uint64(i*trials + trial)
@@ -171,14 +171,14 @@ func (c *cluster) requireSurvives(lost sharedMachine) {
 	require.Less(c.t, c.loseMachine(lost, c.startLoadAt(lost.other())), bucketPause)
 }
 
-// startAndFinish starts all that does not run, waits until all is well, and checks the copies.
-func (c *cluster) startAndFinish() {
+// startAllAndVerify starts all that does not run, waits until all is well, and checks the copies.
+func (c *cluster) startAllAndVerify() {
 	c.t.Helper()
 	for _, m := range bothMachines() {
 		c.startMachine(m)
 	}
-	c.waitBucketWell()
-	c.finish()
+	c.waitWitnessHealthy()
+	c.verify()
 }
 
 // changeRegistryAt has a monitor create a map, and returns the code of its answer.
@@ -187,17 +187,17 @@ func (c *cluster) changeRegistryAt(m sharedMachine) problem.Code {
 	return c.http.send(http.MethodPost, monitorAt(m.monitor)+wire.PathMaps, order).code()
 }
 
-func TestAPowerCutBesideABucketPausesUnderTwoSeconds(t *testing.T) {
+func TestWitness_PowerLossPausesUnderTwoSeconds(t *testing.T) {
 	t.Parallel()
 	measurePauses(t, bucketDelay, bucketPause, (*cluster).loseMachine)
 }
 
-func TestAPowerCutBesideASlowBucketFailsNoRequest(t *testing.T) {
+func TestWitness_SlowBucketFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	measurePauses(t, 800*time.Millisecond, 5*time.Second, (*cluster).loseMachine)
 }
 
-func TestAMachineWhoseDiskHangsIsLeftOut(t *testing.T) {
+func TestWitness_ExcludesMachineWithHungDisk(t *testing.T) {
 	t.Parallel()
 	measurePauses(t, bucketDelay, 6*time.Second, func(c *cluster, hit sharedMachine, other *machineLoad) time.Duration {
 		c.stallDisk(hit.node)
@@ -213,7 +213,7 @@ func TestAMachineWhoseDiskHangsIsLeftOut(t *testing.T) {
 
 // The pause is measured from the bucket's return. That comes at the worst moment: the store has just dropped a read.
 // That read must time out, and then a read and a take follow.
-func TestAMachineIsLostWhileTheBucketIsAway(t *testing.T) {
+func TestWitness_MachineLossDuringBucketOutage(t *testing.T) {
 	t.Parallel()
 	measurePauses(t, bucketDelay, 4*time.Second, func(c *cluster, hit sharedMachine, other *machineLoad) time.Duration {
 		c.bucket.SetFaults(fakebucket.Faults{Away: true})
@@ -228,7 +228,7 @@ func TestAMachineIsLostWhileTheBucketIsAway(t *testing.T) {
 	})
 }
 
-func TestOneMachineGoesOnAfterTheLinkIsCut(t *testing.T) {
+func TestWitness_OneMachineServesAfterPartition(t *testing.T) {
 	t.Parallel()
 	for _, withLeader := range []bool{true, false} {
 		onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
@@ -238,19 +238,19 @@ func TestOneMachineGoesOnAfterTheLinkIsCut(t *testing.T) {
 			c.cutMachines()
 			c.timeUntil("a monitor takes", func() bool { return len(c.namesInObject()) == 1 })
 			first := machineOf(c.namesInObject()[0])
-			c.requireWaits(loads[first.other()], longEnough)
+			c.requireWaits(loads[first.other()], acquireTimeout)
 			require.Equal(t, []string{first.monitor}, c.namesInObject())
 			c.healMachines()
-			c.waitBucketWell()
+			c.waitWitnessHealthy()
 			require.Less(t, loads[first].requireNoFailure(t), bucketPause)
 			c.timeUntilServed(loads[first.other()])
 			loads[first.other()].stop()
-			c.finish()
+			c.verify()
 		})
 	}
 }
 
-func TestTwoMachinesThatAreWellNeedNoBucket(t *testing.T) {
+func TestWitness_NotNeededWhileBothMachinesRun(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		m := c.placePrimary(true)
@@ -263,7 +263,7 @@ func TestTwoMachinesThatAreWellNeedNoBucket(t *testing.T) {
 		c.crash(m.node)
 		c.waitInSync(m.other().node)
 		c.start(m.node)
-		c.waitCopies()
+		c.waitReplicas()
 		require.Less(t, l.requireNoFailure(t), 250*time.Millisecond)
 
 		c.powerOffMachine(m)
@@ -273,17 +273,17 @@ func TestTwoMachinesThatAreWellNeedNoBucket(t *testing.T) {
 		c.startMachine(m.other())
 		c.mustPut("after", "v")
 		c.waitReady(c.monitorNames()...)
-		c.finish()
+		c.verify()
 	})
 }
 
-func TestAMonitorThatHoldsNeedsNoBucketUntilItRestarts(t *testing.T) {
+func TestWitness_HolderNeedsNoBucketUntilRestart(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		stays := c.placePrimary(true).other()
 		c.requireSurvives(stays.other())
 		c.cutBucket(stays)
-		time.Sleep(witness.ReadInterval + longEnough)
+		time.Sleep(witness.ReadInterval + acquireTimeout)
 		require.Empty(t, c.changeRegistryAt(stays))
 		c.crash(stays.node)
 		c.start(stays.node)
@@ -291,12 +291,12 @@ func TestAMonitorThatHoldsNeedsNoBucketUntilItRestarts(t *testing.T) {
 
 		c.crashMonitorOf(stays.monitor)
 		c.startMonitorOf(stays.monitor)
-		time.Sleep(longEnough)
+		time.Sleep(acquireTimeout)
 		require.Equal(t, problem.NoLeader, c.changeRegistryAt(stays))
 		c.healBucket()
 		c.waitReady(stays.monitor)
 		require.Empty(t, c.changeRegistryAt(stays))
-		c.startAndFinish()
+		c.startAllAndVerify()
 	})
 }
 
@@ -307,7 +307,7 @@ func (c *cluster) requireWaitsAlone(outdated sharedMachine) {
 	c.powerOffMachine(outdated.other())
 	c.startMachine(outdated)
 	l := c.startLoadAt(outdated)
-	c.requireWaits(l, longEnough)
+	c.requireWaits(l, acquireTimeout)
 	require.Equal(c.t, []string{outdated.other().monitor}, c.namesInObject())
 	require.False(c.t, c.ready(outdated.monitor))
 	c.startMachine(outdated.other())
@@ -315,17 +315,17 @@ func (c *cluster) requireWaitsAlone(outdated sharedMachine) {
 	l.stop()
 }
 
-func TestTheOutdatedMachineWaitsForTheOther(t *testing.T) {
+func TestWitness_StaleMachineWaitsForPeer(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(_ *testing.T, c *cluster) {
 		outdated := c.placePrimary(true)
 		c.requireSurvives(outdated)
 		c.requireWaitsAlone(outdated)
-		c.startAndFinish()
+		c.startAllAndVerify()
 	})
 }
 
-func TestAMachineWithAnEmptyDiskJoinsBesideABucket(t *testing.T) {
+func TestWitness_MachineWithEmptyDiskRejoins(t *testing.T) {
 	t.Parallel()
 	for _, down := range []time.Duration{0, 2 * time.Second} { // The other monitor has taken, or not yet.
 		o := twoMachines()
@@ -340,7 +340,7 @@ func TestAMachineWithAnEmptyDiskJoinsBesideABucket(t *testing.T) {
 			time.Sleep(down)
 			c.startMachine(emptied)
 			c.waitReady(emptied.monitor)
-			c.waitBucketWell()
+			c.waitWitnessHealthy()
 			require.Less(t, l.requireNoFailure(t), bucketPause)
 			c.requireSurvives(emptied.other())
 			c.checkServed()
@@ -348,24 +348,24 @@ func TestAMachineWithAnEmptyDiskJoinsBesideABucket(t *testing.T) {
 	}
 }
 
-func TestADeletedObjectAllowsNoTakeUntilBothHaveMet(t *testing.T) {
+func TestWitness_DeletedObjectBlocksAcquisition(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		lost := c.placePrimary(true)
 		l := c.startLoadAt(lost.other())
 		c.powerOffMachine(lost)
 		c.bucket.SetObjects(nil)
-		c.requireWaits(l, longEnough)
+		c.requireWaits(l, acquireTimeout)
 		require.Empty(t, c.namesInObject())
 		c.startMachine(lost)
-		c.waitBucketWell()
+		c.waitWitnessHealthy()
 		l.stop()
 
 		c.requireSurvives(lost)
 		c.bucket.SetObjects(nil)
 		time.Sleep(witness.ReadInterval + time.Second)
 		require.Empty(t, c.changeRegistryAt(lost.other()), "a monitor that holds goes on")
-		c.startAndFinish()
+		c.startAllAndVerify()
 
 		c.bucket.SetObjects(nil)
 		took := c.timeUntil("the object is back", func() bool { return len(c.namesInObject()) == 2 })
@@ -374,7 +374,7 @@ func TestADeletedObjectAllowsNoTakeUntilBothHaveMet(t *testing.T) {
 }
 
 // This is the limit of the design: the store must keep each write that it has confirmed.
-func TestAnOlderObjectLetsBothMachinesServe(t *testing.T) {
+func TestWitness_RolledBackObjectCausesSplitBrain(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		older := c.bucket.Objects()
@@ -392,7 +392,7 @@ func TestAnOlderObjectLetsBothMachinesServe(t *testing.T) {
 	})
 }
 
-func TestAMonitorThatHoldsRepairsAnOlderObject(t *testing.T) {
+func TestWitness_HolderRepairsRolledBackObject(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		older, off := c.bucket.Objects(), c.placePrimary(true)
@@ -403,12 +403,12 @@ func TestAMonitorThatHoldsRepairsAnOlderObject(t *testing.T) {
 		took := c.timeUntil("the object is repaired", func() bool { return len(c.namesInObject()) == 1 })
 		require.Less(t, took, witness.ReadInterval+3*bucketDelay, "the next read, and a take")
 		c.requireWaitsAlone(off)
-		c.startAndFinish()
+		c.startAllAndVerify()
 	})
 }
 
 // Only a write shows that the disk is full. The monitor must find that out before it takes.
-func TestAMonitorWithAFullDiskDoesNotLockOutTheOther(t *testing.T) {
+func TestWitness_FullDiskDoesNotLockOutPeer(t *testing.T) {
 	t.Parallel()
 	for _, v := range allVictims() {
 		t.Run(v.String(), func(t *testing.T) {
@@ -417,20 +417,20 @@ func TestAMonitorWithAFullDiskDoesNotLockOutTheOther(t *testing.T) {
 				healthy := full.other()
 				time.Sleep(lastWriteDelay)
 				l := c.startLoadAt(healthy)
-				c.logDisks[full.monitor].noRoom.Store(true)
+				c.logDisks[full.monitor].full.Store(true)
 				if v.isPrimary {
 					c.crash(full.node)
 				} else {
 					c.cutMachines()
 				}
-				time.Sleep(longEnough)
+				time.Sleep(acquireTimeout)
 				require.Equal(t, []string{healthy.monitor}, c.namesInObject())
 				require.Less(t, l.requireNoFailure(t), 4*time.Second)
 				c.healMachines()
 				time.Sleep(time.Second)
 				require.Empty(t, c.changeRegistryAt(healthy))
-				c.logDisks[full.monitor].noRoom.Store(false)
-				c.startAndFinish()
+				c.logDisks[full.monitor].full.Store(false)
+				c.startAllAndVerify()
 			})
 		})
 	}

@@ -49,11 +49,11 @@ func TestLimits_ContainOneCaller(t *testing.T) {
 	o.node = func(_ string, o *appnode.Options) { o.Memory = attackedMemory }
 	for cells := range groups {
 		t.Run(fmt.Sprint(cells[0].Way, "/", cells[0].Caller), func(t *testing.T) {
-			inBubble(t, o, func(t *testing.T, c *cluster) {
+			withCluster(t, o, func(t *testing.T, c *cluster) {
 				s := c.attackSetup()
 				var failures []error
 				for _, cell := range cells {
-					if err := c.withstand(cell, s, heap); err != nil {
+					if err := c.runAttack(cell, s, heap); err != nil {
 						failures = append(failures, fmt.Errorf("%s: %w", cell, err))
 					}
 				}
@@ -92,8 +92,8 @@ func (c *cluster) attackSetup() attack.Setup {
 	}
 }
 
-// withstand runs one attack, and checks the memory and the roles.
-func (c *cluster) withstand(cell attack.Cell, s attack.Setup, heap *heapWatch) error {
+// runAttack runs one attack, and checks the memory and the roles.
+func (c *cluster) runAttack(cell attack.Cell, s attack.Setup, heap *heapWatch) error {
 	s.Begin = heap.reset
 	var bound, atPeak int64
 	s.AtPeak = func(r attack.Report) error {

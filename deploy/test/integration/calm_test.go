@@ -18,17 +18,17 @@ import (
 )
 
 const (
-	// settles bounds the time from the end of all harm until the primary serves.
-	settles = 6 * time.Second
-	// slowest bounds what is left of any request when the primary serves again and
+	// recoveryTimeout bounds the time from the end of all harm until the primary serves.
+	recoveryTimeout = 6 * time.Second
+	// drainTimeout bounds what is left of any request when the primary serves again and
 	// nothing is out of order, and quick what a new one takes after that.
-	slowest = time.Second
-	quick   = 500 * time.Millisecond
+	drainTimeout     = time.Second
+	fastRequestLimit = 500 * time.Millisecond
 )
 
-// askers ask every monitor and every node, each one question after the other, and
+// pollers ask every monitor and every node, each one question after the other, and
 // wait for as long as it takes: whoever loses a question is found out.
-type askers struct {
+type pollers struct {
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 
@@ -36,9 +36,9 @@ type askers struct {
 	serving map[protocol.Epoch]string // who said that it is the primary of an epoch
 }
 
-func (c *chaos) startAskers() *askers {
+func (c *chaos) startPollers() *pollers {
 	ctx, cancel := context.WithCancel(context.Background())
-	a := &askers{cancel: cancel, serving: map[protocol.Epoch]string{}}
+	a := &pollers{cancel: cancel, serving: map[protocol.Epoch]string{}}
 	repeat := func(ask func()) {
 		a.work.Go(func() {
 			for ctx.Err() == nil {
@@ -51,10 +51,10 @@ func (c *chaos) startAskers() *askers {
 		repeat(func() { c.http.get(address(name), sharedPrefix+"0") })
 		repeat(func() { c.noteServing(name) })
 	}
-	monitors, copies := c.monitorNames(), c.copies() // the askers must not read what the faults change
+	monitors, copies := c.monitorNames(), c.replicationFactor() // the askers must not read what the faults change
 	for _, name := range monitors {
 		repeat(func() { c.http.get(monitorAt(name), sharedPrefix+"0") })
-		repeat(func() { c.checkPage(name, copies) })
+		repeat(func() { c.checkWebUI(name, copies) })
 	}
 	bulk, n := strings.Repeat("x", segmentBytes/8), 0
 	repeat(func() { // journals are trimmed and disks fill up
@@ -65,7 +65,7 @@ func (c *chaos) startAskers() *askers {
 	return a
 }
 
-func (a *askers) stop() {
+func (a *pollers) stop() {
 	a.cancel()
 	a.work.Wait()
 }
@@ -77,26 +77,26 @@ func (c *chaos) noteServing(name string) {
 		return
 	}
 	epoch := hb.Maps[0].Epoch
-	c.askers.mu.Lock()
-	other, known := c.askers.serving[epoch]
-	c.askers.serving[epoch] = name
-	c.askers.mu.Unlock()
+	c.pollers.mu.Lock()
+	other, known := c.pollers.serving[epoch]
+	c.pollers.serving[epoch] = name
+	c.pollers.mu.Unlock()
 	if known && other != name {
-		c.find("%s serves in epoch %d, and so did %s", name, epoch, other)
+		c.fail("%s serves in epoch %d, and so did %s", name, epoch, other)
 	}
 }
 
-// find notes what must not be.
-func (c *chaos) find(format string, args ...any) {
+// fail notes what must not be.
+func (c *chaos) fail(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	c.logs.note("finding: " + text)
 	c.t.Error(text)
 }
 
-// calm checks what must hold when there is no harm any more, though not everybody may
+// checkRecovery checks what must hold when there is no harm any more, though not everybody may
 // be in sync yet: the primary serves before long, what was asked before is answered,
 // and what is asked now is answered at once.
-func (c *chaos) calm() {
+func (c *chaos) checkRecovery() {
 	c.t.Helper()
 	began := time.Now()
 	var g []string
@@ -106,61 +106,61 @@ func (c *chaos) calm() {
 		return mapID.Serving
 	})
 	settled := time.Now()
-	if took := settled.Sub(began); took > settles {
-		c.find("the primary serves %s after the last harm", took)
+	if took := settled.Sub(began); took > recoveryTimeout {
+		c.fail("the primary serves %s after the last harm", took)
 	}
-	time.Sleep(slowest)
-	late := c.http.waiting(settled)
+	time.Sleep(drainTimeout)
+	late := c.http.pendingBefore(settled)
 	in := c.mapStatus().InSync
 	in = slices.DeleteFunc(in, func(name string) bool { return !slices.Contains(g, name) })
 	for _, p := range late {
 		host, _, _ := strings.Cut(p.url, ":")
 		if slices.Contains(in, host) || slices.Contains(c.monitorNames(), host) {
-			c.find("%s %s waits for %s, %s of it since all is well", p.method, p.url, time.Since(p.began), time.Since(settled))
+			c.fail("%s %s waits for %s, %s of it since all is well", p.method, p.url, time.Since(p.began), time.Since(settled))
 		}
 	}
-	c.askAll(in)
+	c.checkAllRespond(in)
 }
 
-// askAll has every monitor and all who are in sync answer at once.
-func (c *chaos) askAll(inSync []string) {
+// checkAllRespond has every monitor and all who are in sync answer at once.
+func (c *chaos) checkAllRespond(inSync []string) {
 	c.t.Helper()
-	c.calms++
-	key := fmt.Sprint(witnessed, "calm-", c.calms)
+	c.recoveries++
+	key := fmt.Sprint(observedPrefix, "calm-", c.recoveries)
 	for _, name := range c.monitorNames() {
 		began := time.Now()
-		if code := c.put(monitorAt(name), key+name, "v"); code != "" || time.Since(began) > quick {
-			c.find("a write through %s is answered %q after %s", name, code, time.Since(began))
+		if code := c.put(monitorAt(name), key+name, "v"); code != "" || time.Since(began) > fastRequestLimit {
+			c.fail("a write through %s is answered %q after %s", name, code, time.Since(began))
 		}
-		c.asks(monitorAt(name), key+name, inSync)
+		c.checkRead(monitorAt(name), key+name, inSync)
 	}
 	for _, name := range inSync {
-		c.asks(address(name), key+c.monitorNames()[0], inSync)
+		c.checkRead(address(name), key+c.monitorNames()[0], inSync)
 	}
-	time.Sleep(quick)
-	for _, w := range c.witnesses {
+	time.Sleep(fastRequestLimit)
+	for _, w := range c.observers {
 		if !w.saw(key+c.monitorNames()[0]) && w.stays {
-			c.find("a watch at %s has not shown %s", w.now(), key+c.monitorNames()[0])
+			c.fail("a watch at %s has not shown %s", w.position(), key+c.monitorNames()[0])
 		}
 	}
 }
 
-// asks reads a key where it must be read at once. A standby whose stream moves at this
+// checkRead reads a key where it must be read at once. A standby whose stream moves at this
 // moment names the primary instead, and who has left the in-sync set since need not
 // answer.
-func (c *chaos) asks(at, key string, inSync []string) {
+func (c *chaos) checkRead(at, key string, inSync []string) {
 	began := time.Now()
 	a := c.http.get(at, key)
-	for a.code() == problem.NotPrimary && time.Since(began) < quick {
-		time.Sleep(poll)
+	for a.code() == problem.NotPrimary && time.Since(began) < fastRequestLimit {
+		time.Sleep(pollInterval)
 		a = c.http.get(at, key)
 	}
 	took := time.Since(began)
 	if host, _, _ := strings.Cut(at, ":"); slices.Contains(inSync, host) && !slices.Contains(c.mapStatus().InSync, host) {
 		return
 	}
-	if a.code() != "" || string(a.body) != "v" || took > quick {
-		c.find("a read at %s is answered %q after %s", at, a.code(), took)
+	if a.code() != "" || string(a.body) != "v" || took > fastRequestLimit {
+		c.fail("a read at %s is answered %q after %s", at, a.code(), took)
 	}
 }
 
@@ -169,13 +169,13 @@ func (c *chaos) asks(at, key string, inSync []string) {
 func (c *chaos) checkStatuses() {
 	c.t.Helper()
 	differs := ""
-	for began := time.Now(); time.Since(began) < settles; time.Sleep(poll) {
+	for began := time.Now(); time.Since(began) < recoveryTimeout; time.Sleep(pollInterval) {
 		differs = c.difference(c.http.cluster())
 		if differs == "" {
 			return
 		}
 	}
-	c.find("all is well, and %s", differs)
+	c.fail("all is well, and %s", differs)
 }
 
 // difference says who shows another state of the map than the leading monitor.
@@ -210,7 +210,7 @@ func (c *chaos) difference(led wire.Cluster) string {
 func (c *chaos) checkHistory() {
 	c.t.Helper()
 	told := map[protocol.Epoch]bool{}
-	for _, e := range c.past() {
+	for _, e := range c.history() {
 		if e.Kind != registry.KindFailover && e.Kind != registry.KindSwitchover {
 			continue
 		}
@@ -218,18 +218,18 @@ func (c *chaos) checkHistory() {
 		told[e.Epoch] = true
 	}
 	g := c.mapStatus()
-	require.Equal(c.t, g.Primary, c.askers.serving[g.Epoch])
+	require.Equal(c.t, g.Primary, c.pollers.serving[g.Epoch])
 }
 
 func (c *chaos) checkChange(e registry.HistoryEvent, again bool) {
 	c.t.Helper()
 	if again {
-		c.find("the change to epoch %d is told twice: %s", e.Epoch, e.Detail)
+		c.fail("the change to epoch %d is told twice: %s", e.Epoch, e.Detail)
 	}
-	if who, known := c.askers.serving[e.Epoch]; known && who != e.Node {
-		c.find("%s served in epoch %d, and the history says: %s", who, e.Epoch, e.Detail)
+	if who, known := c.pollers.serving[e.Epoch]; known && who != e.Node {
+		c.fail("%s served in epoch %d, and the history says: %s", who, e.Epoch, e.Detail)
 	}
-	if who, known := c.askers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+who+" ") {
-		c.find("%s served in epoch %d, and the history of the next says: %s", who, e.Epoch-1, e.Detail)
+	if who, known := c.pollers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+who+" ") {
+		c.fail("%s served in epoch %d, and the history of the next says: %s", who, e.Epoch-1, e.Detail)
 	}
 }

@@ -39,13 +39,13 @@ func (c *cluster) waitChained() {
 	})
 }
 
-// TestChaosInAChain does the harm of TestChaos to a chain, whose links are cut,
+// TestChaos_ChainTopology does the harm of TestChaos to a chain, whose links are cut,
 // frozen and killed as well.
-func TestChaosInAChain(t *testing.T) {
+func TestChaos_ChainTopology(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
-		inBubble(t, chained(clusterOptions{nodes: 3 + 2*int(seed%2)}), func(t *testing.T, c *cluster) {
+		withCluster(t, chained(clusterOptions{nodes: 3 + 2*int(seed%2)}), func(t *testing.T, c *cluster) {
 			c.waitChained()
 			newChaos(c, seed).run()
 			c.waitChained()

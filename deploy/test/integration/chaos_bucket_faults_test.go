@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// bucketOrder is the body of the order that adds the bucket.
-const bucketOrder = `{"name":"` + bucketName + `","address":"` + bucketURL + `"}`
+// addBucketBody is the body of the order that adds the bucket.
+const addBucketBody = `{"name":"` + bucketName + `","address":"` + bucketURL + `"}`
 
 // machineFault begins a fault, mostly of one machine, and returns what ends it. Faults overlap, so each must be
 // possible in any state, and the end of one may end others early.
@@ -32,8 +32,8 @@ func suddenFaults() []machineFault {
 	return []machineFault{
 		(*bucketChaos).cutPower, (*bucketChaos).cutPower, (*bucketChaos).killMonitor, (*bucketChaos).killNode,
 		(*bucketChaos).freezeSome, (*bucketChaos).cutLink, (*bucketChaos).cutLink, (*bucketChaos).cutOneWay,
-		(*bucketChaos).cutMonitors, (*bucketChaos).loseSegments, (*bucketChaos).cutFromStore, (*bucketChaos).harmStore,
-		(*bucketChaos).harmStore, (*bucketChaos).deleteObject, (*bucketChaos).harmLog, (*bucketChaos).orderBucket,
+		(*bucketChaos).cutMonitors, (*bucketChaos).loseSegments, (*bucketChaos).cutFromStore, (*bucketChaos).injectStoreFault,
+		(*bucketChaos).injectStoreFault, (*bucketChaos).deleteObject, (*bucketChaos).injectLogFault, (*bucketChaos).removeAndAddBucket,
 	}
 }
 
@@ -43,18 +43,18 @@ func (b *bucketChaos) causeFaults() {
 	if b.keepsObject {
 		b.begin((*bucketChaos).wipeLog, b.anyMachine())
 	}
-	for end := time.Now().Add(bucketStretch); time.Now().Before(end); b.pass(b.upTo(4 * time.Second)) {
+	for end := time.Now().Add(bucketRoundDuration); time.Now().Before(end); b.advance(b.upTo(4 * time.Second)) {
 		switch m := b.anyMachine(); b.rng.IntN(12) {
 		case 0:
-			b.rebootInTurn(m)
+			b.rollingReboot(m)
 		case 1:
 			b.swapMachines(m)
 		case 2:
 			b.begin((*bucketChaos).stopMonitor, m)
 		case 3, 4:
-			b.interruptTake(m)
+			b.interruptAcquire(m)
 		case 5, 6:
-			b.interruptShare(m)
+			b.interruptRelease(m)
 		default:
 			b.begin(pick(b, suddenFaults()...), m)
 		}
@@ -94,8 +94,8 @@ func (b *bucketChaos) endLater(end func()) {
 	slices.SortStableFunc(b.repairs, func(x, y repair) int { return x.at.Compare(y.at) })
 }
 
-// pass lets time pass, and ends the faults that are due.
-func (b *bucketChaos) pass(d time.Duration) {
+// advance lets time pass, and ends the faults that are due.
+func (b *bucketChaos) advance(d time.Duration) {
 	until := time.Now().Add(d)
 	for len(b.repairs) > 0 && b.repairs[0].at.Before(until) {
 		time.Sleep(time.Until(b.repairs[0].at))
@@ -105,14 +105,14 @@ func (b *bucketChaos) pass(d time.Duration) {
 	time.Sleep(time.Until(until))
 }
 
-// rebootInTurn reboots both machines. The operator waits a few seconds for the first, or not at all.
-func (b *bucketChaos) rebootInTurn(first sharedMachine) {
+// rollingReboot reboots both machines. The operator waits a few seconds for the first, or not at all.
+func (b *bucketChaos) rollingReboot(first sharedMachine) {
 	for _, m := range []sharedMachine{first, first.other()} {
 		start := b.cause((*bucketChaos).shutDown, m)
-		b.pass(b.upTo(2 * time.Second))
+		b.advance(b.upTo(2 * time.Second))
 		start()
 		for end := time.Now().Add(b.upTo(5 * time.Second)); time.Now().Before(end) && !b.ready(m.monitor); {
-			b.pass(200 * time.Millisecond)
+			b.advance(200 * time.Millisecond)
 		}
 	}
 }
@@ -120,15 +120,15 @@ func (b *bucketChaos) rebootInTurn(first sharedMachine) {
 // swapMachines lets one machine go on alone, and then only the other runs, which may lack changes.
 func (b *bucketChaos) swapMachines(m sharedMachine) {
 	start := b.cause((*bucketChaos).cutPower, m)
-	b.pass(b.upTo(4 * time.Second))
+	b.advance(b.upTo(4 * time.Second))
 	b.begin((*bucketChaos).cutPower, m.other())
 	start()
 }
 
-// interruptTake separates the monitors, and disturbs the take that follows. They may meet again in its middle.
-func (b *bucketChaos) interruptTake(m sharedMachine) {
+// interruptAcquire separates the monitors, and disturbs the take that follows. They may meet again in its middle.
+func (b *bucketChaos) interruptAcquire(m sharedMachine) {
 	end := b.cause(b.anySeparation(), m)
-	b.interrupt(pick(b, readOfObject, writeOfTake, writeOfTake))
+	b.interrupt(pick(b, objectRead, acquireWrite, acquireWrite))
 	if b.rng.IntN(2) == 0 {
 		end()
 	} else {
@@ -136,12 +136,12 @@ func (b *bucketChaos) interruptTake(m sharedMachine) {
 	}
 }
 
-// interruptShare separates the monitors for long enough for a take, and disturbs the share after they have met again.
-func (b *bucketChaos) interruptShare(m sharedMachine) {
+// interruptRelease separates the monitors for long enough for a take, and disturbs the share after they have met again.
+func (b *bucketChaos) interruptRelease(m sharedMachine) {
 	end := b.cause(b.anySeparation(), m)
-	b.pass(time.Second + b.upTo(2*time.Second))
+	b.advance(time.Second + b.upTo(2*time.Second))
 	end()
-	b.interrupt(pick(b, readOfObject, writeOfShare, writeOfShare))
+	b.interrupt(pick(b, objectRead, releaseWrite, releaseWrite))
 }
 
 func (b *bucketChaos) anySeparation() machineFault {
@@ -217,7 +217,7 @@ func (b *bucketChaos) killNode(m sharedMachine) func() {
 // lead again. So it must be in it now, no late write may be under way, and the object must not be deleted.
 func (b *bucketChaos) wipeLog(m sharedMachine) func() {
 	time.Sleep(longestFault)
-	b.awaitWell()
+	b.awaitHealthy()
 	start := b.cutPower(m)
 	b.logs.note(m.monitor + " loses its disk")
 	b.wipeMonitor(m.monitor)
@@ -236,8 +236,8 @@ func (b *bucketChaos) freezeSome(m sharedMachine) func() {
 	}
 }
 
-// harmLog makes a monitor's disk hang, be slow, or refuse writes.
-func (b *bucketChaos) harmLog(m sharedMachine) func() {
+// injectLogFault makes a monitor's disk hang, be slow, or refuse writes.
+func (b *bucketChaos) injectLogFault(m sharedMachine) func() {
 	disk := b.logDisks[m.monitor]
 	if b.rng.IntN(3) == 0 {
 		b.logs.note("the log of " + m.monitor + " turns read-only")
@@ -248,7 +248,7 @@ func (b *bucketChaos) harmLog(m sharedMachine) func() {
 	return func() {
 		b.logs.note("the log of " + m.monitor + " works again")
 		disk.readOnly.Store(false)
-		disk.each.Store(0)
+		disk.latency.Store(0)
 	}
 }
 
@@ -281,7 +281,7 @@ func (b *bucketChaos) loseSegments(sharedMachine) func() {
 	})
 	return func() {
 		b.logs.note("the link between the machines loses nothing")
-		b.plainLinks()
+		b.lanLinks()
 	}
 }
 
@@ -296,7 +296,7 @@ func (b *bucketChaos) cutFromStore(m sharedMachine) func() {
 	return b.healBucket
 }
 
-func (b *bucketChaos) harmStore(sharedMachine) func() {
+func (b *bucketChaos) injectStoreFault(sharedMachine) func() {
 	b.setStore(pick(b, b.lateWrites(),
 		fakebucket.Faults{Delay: b.upTo(3 * time.Second)}, fakebucket.Faults{Away: true}, fakebucket.Faults{LosesResponses: true}))
 	return func() { b.setStore(fakebucket.Faults{}) }
@@ -322,8 +322,8 @@ func (b *bucketChaos) deleteObject(sharedMachine) func() {
 	return func() {}
 }
 
-// orderBucket orders the removal of the bucket, and later its addition. Either may be refused, or be interrupted.
-func (b *bucketChaos) orderBucket(m sharedMachine) func() {
-	b.orderAt(m.monitor, http.MethodDelete, wire.PathMonitors+"/"+bucketName, "")
-	return func() { b.orderAt(m.monitor, http.MethodPost, wire.PathMonitors, bucketOrder) }
+// removeAndAddBucket orders the removal of the bucket, and later its addition. Either may be refused, or be interrupted.
+func (b *bucketChaos) removeAndAddBucket(m sharedMachine) func() {
+	b.adminAt(m.monitor, http.MethodDelete, wire.PathMonitors+"/"+bucketName, "")
+	return func() { b.adminAt(m.monitor, http.MethodPost, wire.PathMonitors, addBucketBody) }
 }

@@ -27,25 +27,25 @@ import (
 )
 
 const (
-	// A run has bucketStretches times of faults. After each, the cluster must become well.
-	bucketStretches = 2
-	bucketStretch   = 30 * time.Second
+	// A run has bucketRounds times of faults. After each, the cluster must become well.
+	bucketRounds        = 2
+	bucketRoundDuration = 30 * time.Second
 	// longestFault bounds a fault, and the time by which a write to the bucket is late.
 	longestFault = 8 * time.Second
-	// bucketSettles bounds the time from the end of all faults until either machine could be lost again.
-	bucketSettles = 30 * time.Second
+	// bucketRecoveryTimeout bounds the time from the end of all faults until either machine could be lost again.
+	bucketRecoveryTimeout = 30 * time.Second
 )
 
-// TestChaosWithABucket causes random faults on two machines and their bucket, several at a time. Meanwhile clients use
+// TestChaos_Witness causes random faults on two machines and their bucket, several at a time. Meanwhile clients use
 // both machines, and operators change the registry at both. The clients' history must be linearizable, an epoch must
 // have one primary, and no monitor may lose or contradict an event that one of them has shown. After the faults the
 // cluster must become well by itself. A run takes over a minute of virtual time.
-func TestChaosWithABucket(t *testing.T) {
+func TestChaos_Witness(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
 		x := &bucketChaos{
-			chaos:   &chaos{rng: rand.New(rand.NewPCG(seed, 3)), askers: &askers{serving: map[protocol.Epoch]string{}}},
+			chaos:   &chaos{rng: rand.New(rand.NewPCG(seed, 3)), pollers: &pollers{serving: map[protocol.Epoch]string{}}},
 			delay:   []time.Duration{bucketDelay, 10 * time.Millisecond, 400 * time.Millisecond}[seed%3],
 			isDown:  map[string]bool{},
 			applied: map[string]requestKind{},
@@ -54,7 +54,7 @@ func TestChaosWithABucket(t *testing.T) {
 		}
 		o := twoMachines()
 		o.monitor = func(o *monitor.Options) { o.Bucket.Proxy = x.observer(machineOf(o.Name)) }
-		inBubble(t, o, func(_ *testing.T, c *cluster) {
+		withCluster(t, o, func(_ *testing.T, c *cluster) {
 			x.cluster = c
 			// With rare changes, a monitor that was away often lacks nothing, and only heartbeats cause a take.
 			x.run([]time.Duration{700 * time.Millisecond, 7 * time.Second}[seed%4/3])
@@ -87,9 +87,9 @@ type bucketChaos struct {
 type requestKind string
 
 const (
-	readOfObject requestKind = "read"
-	writeOfTake  requestKind = "take"
-	writeOfShare requestKind = "share"
+	objectRead   requestKind = "read"
+	acquireWrite requestKind = "take"
+	releaseWrite requestKind = "share"
 )
 
 // bucketRequest is a request for the object that is about to be sent.
@@ -122,7 +122,7 @@ func (b *bucketChaos) observer(m sharedMachine) func(*http.Request) (*url.URL, e
 
 func kindOf(r *http.Request) (requestKind, error) {
 	if r.Method == http.MethodGet {
-		return readOfObject, nil
+		return objectRead, nil
 	}
 	body, err := r.GetBody()
 	if err != nil {
@@ -135,9 +135,9 @@ func kindOf(r *http.Request) (requestKind, error) {
 
 func writeOf(o witness.Object) requestKind {
 	if len(o.InSync) == 1 {
-		return writeOfTake
+		return acquireWrite
 	}
-	return writeOfShare
+	return releaseWrite
 }
 
 // noteObject returns the object in the store, and notes the write that has made it. The caller holds b.mu.
@@ -154,7 +154,7 @@ func (b *bucketChaos) run(changeInterval time.Duration) {
 	b.mu.Lock()
 	b.requests = make(chan bucketRequest) // A wait on a channel from outside the bubble would stop its clock.
 	b.mu.Unlock()
-	b.plainLinks()
+	b.lanLinks()
 	b.setStore(fakebucket.Faults{})
 	b.pace = 200 * time.Millisecond
 	var stops []func()
@@ -171,15 +171,15 @@ func (b *bucketChaos) run(changeInterval time.Duration) {
 		b.background.Wait()
 	}
 	defer stop()
-	for range bucketStretches {
+	for range bucketRounds {
 		b.causeFaults()
-		b.awaitWell()
+		b.awaitHealthy()
 		b.checkRegistry()
 	}
 	stop()
 	b.checkStatuses()
 	b.checkHistory()
-	b.finish()
+	b.verify()
 	require.Zero(b.t, b.logs.count("quarantining the Raft log"), "no monitor has returned with an older log")
 	b.report(time.Since(began))
 }
@@ -210,7 +210,7 @@ func (b *bucketChaos) compareHistory(name string) []registry.HistoryEvent {
 	defer b.mu.Unlock()
 	for _, e := range h.Events {
 		if before, known := b.events[e.ID]; known && !reflect.DeepEqual(before, e) && !b.t.Failed() {
-			b.find("the histories diverge: %s shows %+v, and before it was %+v", name, e, before)
+			b.fail("the histories diverge: %s shows %+v, and before it was %+v", name, e, before)
 		}
 		b.events[e.ID] = e
 	}
@@ -238,15 +238,15 @@ func (b *bucketChaos) checkRegistry() {
 	}
 }
 
-// awaitWell requires that the cluster becomes well in time. Its only help is to add a bucket that an order has removed.
-func (b *bucketChaos) awaitWell() {
+// awaitHealthy requires that the cluster becomes well in time. Its only help is to add a bucket that an order has removed.
+func (b *bucketChaos) awaitHealthy() {
 	b.logs.note("all faults are over")
 	began := time.Now()
 	b.background.Wait()
-	for why := b.whyUnwell(); why != ""; why = b.whyUnwell() {
-		require.Less(b.t, time.Since(began), bucketSettles, why)
+	for why := b.unhealthyReason(); why != ""; why = b.unhealthyReason() {
+		require.Less(b.t, time.Since(began), bucketRecoveryTimeout, why)
 		if view := b.http.cluster(); view.Leader != "" && len(view.MonitorProcesses()) == len(view.Monitors) {
-			b.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, bucketOrder)
+			b.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, addBucketBody)
 		}
 		time.Sleep(250 * time.Millisecond)
 	}
@@ -254,8 +254,8 @@ func (b *bucketChaos) awaitWell() {
 	b.logs.note("the cluster is well")
 }
 
-// whyUnwell returns why the loss of a machine might stop the cluster now, or "".
-func (b *bucketChaos) whyUnwell() string {
+// unhealthyReason returns why the loss of a machine might stop the cluster now, or "".
+func (b *bucketChaos) unhealthyReason() string {
 	b.mu.Lock()
 	o := b.noteObject()
 	b.mu.Unlock()
@@ -290,7 +290,7 @@ func (b *bucketChaos) report(took time.Duration) {
 	require.NotZero(b.t, kinds["config"], "the registry has never changed")
 	b.t.Logf("%.0f s, %d faults, %d takes (%d sent), %d shares (%d sent), %d failovers, %d switchovers, %d events, "+
 		"%d operations, %d new keys acknowledged, well after at most %.1f s",
-		took.Seconds(), b.faults, applied[writeOfTake], b.sent[writeOfTake], applied[writeOfShare], b.sent[writeOfShare],
+		took.Seconds(), b.faults, applied[acquireWrite], b.sent[acquireWrite], applied[releaseWrite], b.sent[releaseWrite],
 		kinds[registry.KindFailover], kinds[registry.KindSwitchover], len(b.events),
 		b.ledger.total()+b.ledger.shared.Len(), b.ledger.acknowledged(), b.slowest.Seconds())
 }

@@ -16,29 +16,29 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// TestChaosWhileAllRun causes faults with which every process goes on running, one after the other,
+// TestChaos_GrayFailures causes faults with which every process goes on running, one after the other,
 // under load. The primary may change only if it could not serve its clients and another node
 // could, and then only once. Every second run has a virtual address.
-func TestChaosWhileAllRun(t *testing.T) {
+func TestChaos_GrayFailures(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
 		x := &healthChaos{rng: rand.New(rand.NewPCG(seed, 2)), syncs: map[string]*atomic.Int64{"app1": {}, "app2": {}, "app3": {}}}
-		o := []clusterOptions{two(), three(), {nodes: 2, monitors: 3}}[seed%3]
-		o.node = func(name string, o *appnode.Options) { o.Files = lateFS{o.Files, x.syncs[name]} }
-		inBubble(t, o, func(_ *testing.T, c *cluster) {
+		o := []clusterOptions{twoNodes(), threeNodes(), {nodes: 2, monitors: 3}}[seed%3]
+		o.node = func(name string, o *appnode.Options) { o.Files = slowFS{o.Files, x.syncs[name]} }
+		withCluster(t, o, func(_ *testing.T, c *cluster) {
 			x.cluster, c.pace = c, 100*time.Millisecond
-			c.plainLinks()
+			c.lanLinks()
 			if seed%2 == 1 {
-				addAddress(c, new(lan)).holder()
-				time.Sleep(firstCheck)
+				addVIP(c, new(lan)).holder()
+				time.Sleep(conflictProbeDelay)
 			}
 			l := c.startLoad("load", 2)
 			for range 4 {
 				x.impair()
 			}
 			l.stop()
-			c.finish()
+			c.verify()
 		})
 	})
 }
@@ -66,14 +66,14 @@ func (h *healthChaos) upTo(d time.Duration) time.Duration {
 
 func (h *healthChaos) impair() {
 	time.Sleep(h.upTo(time.Second))
-	h.waitWell()
+	h.waitHealthy()
 	epoch := h.mapStatus().Epoch
 	primary, standby := h.roles()
 	nodes := [][]string{{primary}, {primary}, {standby}, h.names()}[h.rng.IntN(4)]
 	severe := impairments[h.rng.IntN(len(impairments))](h, nodes, h.upTo(8*time.Second))
 	h.logs.note("the fault is over")
 	time.Sleep(3 * time.Second) // reports of it are still under way
-	h.waitWell()
+	h.waitHealthy()
 	if severe && len(nodes) == 1 && nodes[0] == primary {
 		epoch++
 	}
@@ -142,7 +142,7 @@ func (h *healthChaos) loseLargePackets(nodes []string, lasts time.Duration) bool
 	defer large.Wait()
 	h.during("large packets to and from "+monitorName+" are lost", nodes, lasts, func(name string, on bool) {
 		if !on {
-			h.plainLinks()
+			h.lanLinks()
 			return
 		}
 		h.link(name, monitorName, memnet.Link{MTU: 1300})
@@ -154,8 +154,8 @@ func (h *healthChaos) loseLargePackets(nodes []string, lasts time.Duration) bool
 
 func (h *healthChaos) deleteDirectory(nodes []string, _ time.Duration) bool {
 	if len(nodes) == 1 {
-		h.takeAway(nodes[0])
-		h.awaitEnd(nodes[0])
+		h.renameDataDir(nodes[0])
+		h.awaitExitAndRestart(nodes[0])
 	}
 	return true
 }
@@ -192,7 +192,7 @@ func (h *healthChaos) pullCable(nodes []string, lasts time.Duration) bool {
 		return false
 	}
 	h.during("no carrier", nodes, lasts, func(name string, on bool) {
-		virtual{h.cluster, h.lan}.setFault(name, map[bool]addressFault{true: noCarrier}[on])
+		vipCluster{h.cluster, h.lan}.setFault(name, map[bool]addressFault{true: noCarrier}[on])
 	})
 	return lasts >= 2750*time.Millisecond // three seconds, less the time until the repair is reported
 }

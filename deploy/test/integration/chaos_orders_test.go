@@ -10,22 +10,22 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// roomOperation is what a disk without room cannot do.
-const roomOperation = "journal prepare"
+// allocateOperation is what a disk without room cannot do.
+const allocateOperation = "journal prepare"
 
-// operate gives an order, or asks, whatever becomes of it.
-func (c *chaos) operate() {
-	method, path, body := c.anyOrder()
-	c.orderAt(c.anyMonitor(), method, path, body)
+// sendRandomAdminRequest gives an order, or asks, whatever becomes of it.
+func (c *chaos) sendRandomAdminRequest() {
+	method, path, body := c.anyAdminRequest()
+	c.adminAt(c.anyMonitor(), method, path, body)
 }
 
-// orderAt gives an order in the background.
-func (c *chaos) orderAt(name, method, path, body string) {
+// adminAt gives an order in the background.
+func (c *chaos) adminAt(name, method, path, body string) {
 	c.logs.note("an operator orders " + path + " " + body)
 	c.background.Go(func() { c.http.send(method, monitorAt(name)+path, body) })
 }
 
-func (c *chaos) anyOrder() (method, path, body string) {
+func (c *chaos) anyAdminRequest() (method, path, body string) {
 	on := c.rng.IntN(3) == 0 // more often off: what is out does not matter any more
 	switch c.rng.IntN(9) {
 	case 0:
@@ -35,27 +35,27 @@ func (c *chaos) anyOrder() (method, path, body string) {
 	case 2:
 		return http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q}`, c.anyNode())
 	case 3:
-		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"topology":%q}`, c.one("star", "chain"))
+		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"topology":%q}`, c.oneOf("star", "chain"))
 	case 4:
-		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"reads":%q}`, c.one("primary", "spread"))
+		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"reads":%q}`, c.oneOf("primary", "spread"))
 	case 5:
 		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"min_copies":%d}`, 1+c.rng.IntN(2))
 	case 6:
 		return http.MethodDelete, "/v1/nodes/" + c.anyNode() + "?force=true", ""
 	case 7:
-		return http.MethodGet, c.one("/v1/explain", "/v1/history", "/v1/cluster", "/v1/state?from=standby"), ""
+		return http.MethodGet, c.oneOf("/v1/explain", "/v1/history", "/v1/cluster", "/v1/state?from=standby"), ""
 	}
 	return http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"to":%q}`, c.anyNode())
 }
 
-func (c *chaos) one(of ...string) string { return of[c.rng.IntN(len(of))] }
+func (c *chaos) oneOf(of ...string) string { return of[c.rng.IntN(len(of))] }
 
-// harmDisk leaves a disk no room, or has it not answer for a while.
-func (c *chaos) harmDisk(name string) {
+// injectDiskFault leaves a disk no room, or has it not answer for a while.
+func (c *chaos) injectDiskFault(name string) {
 	d := c.nodes[name].disk
 	if c.rng.IntN(2) == 0 {
 		c.logs.note(name + " has no room")
-		d.FailAlways(roomOperation, syscall.ENOSPC)
+		d.FailAlways(allocateOperation, syscall.ENOSPC)
 		return
 	}
 	length := time.Duration(c.rng.Int64N(int64(3 * time.Second)))
@@ -89,7 +89,7 @@ func (c *chaos) changeMonitors() {
 	switch {
 	case len(c.monitors) == 1:
 	case c.monitorsLeave && c.ready(name):
-		c.orderAt(c.anyMonitor(), http.MethodDelete, wire.PathMonitors+"/"+name, "")
+		c.adminAt(c.anyMonitor(), http.MethodDelete, wire.PathMonitors+"/"+name, "")
 	case c.monitorsLeave:
 		c.addMonitor(name)
 	case !slices.ContainsFunc(c.monitorNames(), func(n string) bool { return !c.ready(n) }):
@@ -101,12 +101,12 @@ func (c *chaos) changeMonitors() {
 }
 
 func (c *chaos) addMonitor(name string) {
-	c.orderAt(c.anyMonitor(), http.MethodPost, wire.PathMonitors, c.monitorOrder(name))
+	c.adminAt(c.anyMonitor(), http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
 }
 
-// takeMonitorsIn waits until all monitors are voters, those again that were removed.
+// readdMonitors waits until all monitors are voters, those again that were removed.
 // One of these may say for a moment that it is ready.
-func (c *chaos) takeMonitorsIn() {
+func (c *chaos) readdMonitors() {
 	c.t.Helper()
 	for _, name := range c.monitorNames() {
 		c.eventually(name+" is a voter", func() bool {
@@ -115,7 +115,7 @@ func (c *chaos) takeMonitorsIn() {
 				return true
 			}
 			if view.Leader != "" {
-				c.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, c.monitorOrder(name))
+				c.http.send(http.MethodPost, monitorAt(view.Leader)+wire.PathMonitors, c.addMonitorBody(name))
 			}
 			return false
 		})
@@ -123,7 +123,7 @@ func (c *chaos) takeMonitorsIn() {
 	c.waitReady(c.monitorNames()...)
 }
 
-func (c *cluster) monitorOrder(name string) string {
+func (c *cluster) addMonitorBody(name string) string {
 	return fmt.Sprintf(`{"name":%q,"address":%q}`, name, c.http.advertised(monitorAt(name)))
 }
 
@@ -138,7 +138,7 @@ func (c *chaos) changeUnderReads() {
 			}
 		})
 	}
-	c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+c.one("/v1/switchover", "/v1/failover"), "{}")
+	c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+c.oneOf("/v1/switchover", "/v1/failover"), "{}")
 }
 
 // waitReplacementsKnown waits until no node knows another by a data directory that was wiped. An adoption would miss
@@ -161,9 +161,9 @@ func (c *chaos) waitReplacementsKnown() {
 	})
 }
 
-// rebuildWhoServes rebuilds a lost registry from the nodes. All are there, so that
+// rebuildFromPrimary rebuilds a lost registry from the nodes. All are there, so that
 // nothing has to be forced.
-func (c *chaos) rebuildWhoServes() {
+func (c *chaos) rebuildFromPrimary() {
 	c.t.Helper()
 	c.eventually("the registry is rebuilt", func() bool {
 		for _, name := range c.names() {
@@ -175,14 +175,14 @@ func (c *chaos) rebuildWhoServes() {
 	})
 }
 
-// endOrders ends whatever operators have begun.
-func (c *chaos) endOrders() {
+// resetAdminState ends whatever operators have begun.
+func (c *chaos) resetAdminState() {
 	c.t.Helper()
 	c.eventually("orders are taken", func() bool {
-		ok := c.order(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":false,"min_copies":1,"topology":%q}`, c.topology)).code() == ""
+		ok := c.admin(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":false,"min_copies":1,"topology":%q}`, c.topology)).code() == ""
 		for _, n := range c.http.cluster().Nodes {
 			if n.Maintenance && !n.Removed {
-				ok = c.order(http.MethodPut, "/v1/nodes/"+n.Name+"/maintenance", `{"on":false}`).code() == "" && ok
+				ok = c.admin(http.MethodPut, "/v1/nodes/"+n.Name+"/maintenance", `{"on":false}`).code() == "" && ok
 			}
 		}
 		return ok
@@ -204,9 +204,9 @@ func (c *chaos) rejoin() {
 			})
 		}
 		c.crash(name)
-		for host, s := range c.anonymous { // the cluster may know the node by its copy
+		for host, s := range c.extraNodes { // the cluster may know the node by its copy
 			if s.of == name && s.running() {
-				c.crashAnonymous(host)
+				c.crashExtraNode(host)
 			}
 		}
 		c.eventually(name+" is forgotten, or has joined anew", func() bool { entry, known := c.entry(name); return !known || !entry.Removed })

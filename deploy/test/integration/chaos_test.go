@@ -38,7 +38,7 @@ const (
 func TestChaos(t *testing.T) {
 	t.Parallel()
 	forSeeds(t, 4, func(t *testing.T, seed uint64, o clusterOptions) {
-		inBubble(t, o, func(t *testing.T, c *cluster) {
+		withCluster(t, o, func(t *testing.T, c *cluster) {
 			x := newChaos(c, seed)
 			if seed%3 == 2 {
 				x.addAsyncStandby(far, farLink)
@@ -53,14 +53,14 @@ func TestChaos(t *testing.T) {
 // without spares, one monitor or three.
 func shapes() []clusterOptions {
 	return []clusterOptions{
-		two(),
-		three(),
-		five(),
+		twoNodes(),
+		threeNodes(),
+		fiveNodes(),
 		{nodes: 9},
-		{nodes: 3, copies: 2, monitors: 3},
+		{nodes: 3, replicas: 2, monitors: 3},
 		{nodes: 5, monitors: 3},
-		{nodes: 9, copies: 5, monitors: 3},
-		{nodes: 5, copies: 2},
+		{nodes: 9, replicas: 5, monitors: 3},
+		{nodes: 5, replicas: 2},
 	}
 }
 
@@ -79,7 +79,7 @@ func forSeeds(t *testing.T, first int, try func(t *testing.T, seed uint64, o clu
 		t.Run(fmt.Sprintf("seed-%d", seed), func(t *testing.T) {
 			t.Parallel()
 			o := all[seed%uint64(len(all))]
-			o.copying = seed%3 == 0
+			o.copyOnWrite = seed%3 == 0
 			o.settings = func(s *protocol.Settings) { s.ReplaceAfter = chaosReplaceAfter }
 			o.monitor = shortNameDelay
 			try(t, seed, o)
@@ -92,8 +92,8 @@ const chaosReplaceAfter = protocol.Duration(1500 * time.Millisecond)
 
 // A run does harm for a while, undoes it, and begins again.
 const (
-	stretches = 2
-	stretch   = 4 * time.Second
+	chaosRounds        = 2
+	chaosRoundDuration = 4 * time.Second
 )
 
 // chaos is one run of random harm.
@@ -105,18 +105,18 @@ type chaos struct {
 	victim string
 	// monitorsLeave tells that monitors are removed in this run. Else they lose their
 	// disks: both together may leave no majority.
-	monitorsLeave bool
-	topology      string         // that the run began with
-	priorities    map[string]int // of nodes that were given one
-	background    sync.WaitGroup // orders, and what ends by itself
-	late          [][2]string    // links whose last bytes may be under way for seconds
-	askers        *askers
-	witnesses     []*clusterObserver
-	calms         int
-	fresh         int                 // hosts that were taken beside the first
-	full          bool                // all disks
-	backup        *memdisk.Disk       // of the victim's disk
-	void          []protocol.Duration // holds that were ordered too late
+	monitorsLeave     bool
+	topology          string         // that the run began with
+	priorities        map[string]int // of nodes that were given one
+	background        sync.WaitGroup // orders, and what ends by itself
+	late              [][2]string    // links whose last bytes may be under way for seconds
+	pollers           *pollers
+	observers         []*clusterObserver
+	recoveries        int
+	fresh             int                 // hosts that were taken beside the first
+	full              bool                // all disks
+	backup            *memdisk.Disk       // of the victim's disk
+	abandonedTimeouts []protocol.Duration // holds that were ordered too late
 }
 
 func newChaos(c *cluster, seed uint64) *chaos {
@@ -131,49 +131,49 @@ func newChaos(c *cluster, seed uint64) *chaos {
 }
 
 func (c *chaos) run() {
-	c.plainLinks()
+	c.lanLinks()
 	c.pace = 30 * time.Millisecond
 	var loads []*load
 	for i := range 3 {
 		c.via = monitorAt(c.monitorNames()[i%len(c.monitors)])
-		loads = append(loads, c.startLoad(fmt.Sprint(witnessed, i), 1))
+		loads = append(loads, c.startLoad(fmt.Sprint(observedPrefix, i), 1))
 	}
-	c.askers = c.startAskers()
-	c.witnesses = c.startWitnesses()
-	for range stretches {
+	c.pollers = c.startPollers()
+	c.observers = c.startObservers()
+	for range chaosRounds {
 		if c.victim != "" {
 			c.backup = c.nodes[c.victim].mem.Copy()
 		}
-		for end := time.Now().Add(stretch); time.Now().Before(end); {
-			c.harm()
+		for end := time.Now().Add(chaosRoundDuration); time.Now().Before(end); {
+			c.injectFault()
 			time.Sleep(time.Duration(c.rng.Int64N(int64(800 * time.Millisecond))))
 		}
 		c.repair()
 		if c.rng.IntN(2) == 0 {
 			c.changeUnderReads()
 		}
-		c.calm()
+		c.checkRecovery()
 		if loss := c.rng.IntN(8); loss < 2 {
 			c.waitReplacementsKnown()
 			[]func(){c.loseRegistry, c.returnToOldRegistry}[loss]()
-			c.rebuildWhoServes()
-			c.calm()
+			c.rebuildFromPrimary()
+			c.checkRecovery()
 		}
 	}
 	for _, l := range loads {
 		l.stop()
 	}
-	c.askers.stop()
+	c.pollers.stop()
 	c.background.Wait() // reads at a follower take long
-	c.waitWell()
+	c.waitHealthy()
 	if c.nodes[far] != nil {
 		c.waitFollowing(far) // The page names a follower that is far behind.
 	}
-	c.checkPages()
-	c.checkWitnesses()
+	c.checkWebUIsHealthy()
+	c.checkObservers()
 	c.checkStatuses()
 	c.checkHistory()
-	c.finish()
+	c.verify()
 	if c.nodes[far] != nil {
 		c.checkAsyncStandby()
 	}
@@ -187,14 +187,14 @@ func (c *chaos) checkAsyncStandby() {
 		have, errFar := c.http.replica(far)
 		return err == nil && errFar == nil && reflect.DeepEqual(want, have)
 	})
-	for _, e := range c.past() {
+	for _, e := range c.history() {
 		require.NotContains(c.t, e.Detail, "added "+far)
 	}
 }
 
 func (c *chaos) anyNode() string { return c.names()[c.rng.IntN(len(c.names()))] }
 
-func (c *chaos) harm() {
+func (c *chaos) injectFault() {
 	name := c.anyNode()
 	running := c.nodes[name].running()
 	switch c.rng.IntN(23) {
@@ -213,13 +213,13 @@ func (c *chaos) harm() {
 			c.freeze(name)
 		}
 	case 6, 7:
-		c.harmLink()
+		c.injectLinkFault()
 	case 8:
 		c.logs.note("all links are mended")
 		c.net.HealAll()
-		c.plainLinks()
+		c.lanLinks()
 	case 9:
-		c.harmMonitor()
+		c.injectMonitorFault()
 	case 10:
 		c.loseDisk()
 	case 11:
@@ -228,15 +228,15 @@ func (c *chaos) harm() {
 			c.revive(name)
 		}
 	case 12, 13, 14:
-		c.operate()
+		c.sendRandomAdminRequest()
 	case 15:
-		c.harmDisk(name)
+		c.injectDiskFault(name)
 	case 16:
 		c.restart(name)
 	case 17:
 		c.changeMonitors()
 	case 18, 19, 20:
-		c.harmWorld()
+		c.injectEnvironmentFault()
 	case 21, 22: // let it be
 	}
 }
@@ -247,13 +247,13 @@ func (c *cluster) powerCut(name string, rng *rand.Rand) {
 	c.net.PowerOff(c.http.host(name))
 	n := c.nodes[name]
 	n.mem = n.mem.PowerLoss(rng)
-	_ = n.end() // how a crash ends does not matter
+	_ = n.stop() // how a crash ends does not matter
 	n.disk = memdisk.NewFaulty(n.mem)
 }
 
 func (c *chaos) powerCut(name string) { c.cluster.powerCut(name, c.rng) }
 
-func (c *chaos) harmLink() {
+func (c *chaos) injectLinkFault() {
 	hosts := c.hosts()[:len(c.hosts())-1] // not the clients'
 	a, b := hosts[c.rng.IntN(len(hosts))], hosts[c.rng.IntN(len(hosts))]
 	switch c.rng.IntN(5) {
@@ -282,7 +282,7 @@ func (c *chaos) anyMonitor() string {
 	return names[c.rng.IntN(len(names))]
 }
 
-func (c *chaos) harmMonitor() {
+func (c *chaos) injectMonitorFault() {
 	name := c.anyMonitor()
 	switch {
 	case !c.monitors[name].running():
@@ -301,17 +301,17 @@ func (c *chaos) harmMonitor() {
 
 // loseDisk gives the victim an empty disk.
 func (c *chaos) loseDisk() {
-	if name := c.endVictim(); name != "" {
+	if name := c.crashVictim(); name != "" {
 		c.logs.note(name + " loses its disk")
 		c.wipe(name)
 		c.victim = ""
 	}
 }
 
-// endVictim ends the victim's process and returns its name, if another replica is in
+// crashVictim ends the victim's process and returns its name, if another replica is in
 // sync while it is dead: then nobody can have acknowledged anything that is only there.
 // Else it returns "".
-func (c *chaos) endVictim() string {
+func (c *chaos) crashVictim() string {
 	name := c.victim
 	if name == "" || c.leader() == "" {
 		return ""
@@ -330,7 +330,7 @@ func (c *chaos) endVictim() string {
 func (c *chaos) repair() {
 	c.logs.note("the harm is over")
 	c.net.HealAll()
-	c.plainLinks()
+	c.lanLinks()
 	for _, pair := range c.late {
 		c.net.Reset(pair[0], pair[1])
 	}
@@ -347,14 +347,14 @@ func (c *chaos) repair() {
 		}
 	}
 	for _, name := range c.names() {
-		for _, operation := range append(operations, roomOperation) {
+		for _, operation := range append(diskOperations, allocateOperation) {
 			c.nodes[name].disk.Heal(operation) // what has not failed yet does not
 		}
 		c.revive(name)
 	}
-	c.takeMonitorsIn()
-	c.replaceEnded()
-	c.endCopies()
+	c.readdMonitors()
+	c.restartExited()
+	c.removeClones()
 	c.rejoin()
-	c.checkLate()
+	c.checkNoLateAdminRequest()
 }

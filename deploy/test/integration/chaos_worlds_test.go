@@ -18,18 +18,18 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// worldsVariable, set to names of worlds separated by commas, has the random harm draw
+// faultsVariable, set to names of worlds separated by commas, has the random harm draw
 // these alone.
-const worldsVariable = "UNDERSTUDY_CHAOS_WORLDS"
+const faultsVariable = "UNDERSTUDY_CHAOS_WORLDS"
 
-// world is a fault of real machines that is more than a crash or a cut.
-type world struct {
+// environmentFault is a fault of real machines that is more than a crash or a cut.
+type environmentFault struct {
 	name string
 	hit  func(*chaos)
 }
 
-var worlds = []world{
-	{"copied", (*chaos).copyDirectory},
+var environmentFaults = []environmentFault{
+	{"copied", (*chaos).cloneDirectory},
 	{"moved", (*chaos).moveNode},
 	{"restored", (*chaos).restoreBackup},
 	{"incomplete", (*chaos).loseFile},
@@ -45,14 +45,14 @@ var worlds = []world{
 	{"hung", (*chaos).hangLeaderDisk},
 	{"log", (*chaos).failMonitorLog},
 	{"added", (*chaos).addWhileOneIsDown},
-	{"names", (*chaos).harmNames},
-	{"late", (*chaos).orderLate},
+	{"names", (*chaos).injectDNSFault},
+	{"late", (*chaos).sendLateAdminRequest},
 }
 
-func (c *chaos) harmWorld() {
-	drawn := worlds
-	if named := os.Getenv(worldsVariable); named != "" {
-		drawn = slices.DeleteFunc(slices.Clone(worlds), func(w world) bool { return !slices.Contains(strings.Split(named, ","), w.name) })
+func (c *chaos) injectEnvironmentFault() {
+	drawn := environmentFaults
+	if named := os.Getenv(faultsVariable); named != "" {
+		drawn = slices.DeleteFunc(slices.Clone(environmentFaults), func(w environmentFault) bool { return !slices.Contains(strings.Split(named, ","), w.name) })
 	}
 	drawn[c.rng.IntN(len(drawn))].hit(c)
 }
@@ -63,19 +63,19 @@ func (c *chaos) freshHost() string {
 	return fmt.Sprint("host", c.fresh)
 }
 
-// copyDirectory starts a second process on a copy of a node's directory, and maybe ends
+// cloneDirectory starts a second process on a copy of a node's directory, and maybe ends
 // the primary a little later. If there is a copy, its process ends or starts anew.
-func (c *chaos) copyDirectory() {
-	for host, s := range c.anonymous {
+func (c *chaos) cloneDirectory() {
+	for host, s := range c.extraNodes {
 		if s.running() {
-			c.crashAnonymous(host)
+			c.crashExtraNode(host)
 		} else {
-			c.startAnonymous(host)
+			c.startExtraNode(host)
 		}
 		return
 	}
 	of := c.anyNode()
-	c.runCopy(of, c.one(of, "stranger"), c.freshHost())
+	c.startClone(of, c.oneOf(of, "stranger"), c.freshHost())
 	if c.rng.IntN(2) == 0 {
 		time.Sleep(time.Duration(c.rng.Int64N(int64(time.Second))))
 		if primary := c.mapStatus().Primary; slices.Contains(c.names(), primary) && c.nodes[primary].running() {
@@ -87,8 +87,8 @@ func (c *chaos) copyDirectory() {
 // moveNode has a node return on another host. Its old directory stays where it was, and
 // the old host may boot again.
 func (c *chaos) moveNode() {
-	if len(c.anonymous) > 0 {
-		c.copyDirectory()
+	if len(c.extraNodes) > 0 {
+		c.cloneDirectory()
 		return
 	}
 	name := c.anyNode()
@@ -99,11 +99,11 @@ func (c *chaos) moveNode() {
 	c.start(name)
 }
 
-// spoil changes the victim's directory while the victim is down, alone or with all other
+// alterVictimDirectory changes the victim's directory while the victim is down, alone or with all other
 // nodes. The monitors have heard that more was committed than what is left holds.
-func (c *chaos) spoil(what string, change func(mem *memdisk.Disk) *memdisk.Disk) {
+func (c *chaos) alterVictimDirectory(what string, change func(mem *memdisk.Disk) *memdisk.Disk) {
 	c.net.HealAll()
-	c.plainLinks()
+	c.lanLinks()
 	heard := c.committed()
 	time.Sleep(200 * time.Millisecond) // it is in a heartbeat
 	if c.victim != "" && c.leader() != "" && c.rng.IntN(2) == 0 {
@@ -113,12 +113,12 @@ func (c *chaos) spoil(what string, change func(mem *memdisk.Disk) *memdisk.Disk)
 			}
 		}
 	}
-	name := c.endVictim()
+	name := c.crashVictim()
 	if name == "" {
 		return
 	}
 	left := change(c.nodes[name].mem.Copy())
-	if c.endOf(left).Compare(heard) >= 0 {
+	if c.journalEnd(left).Compare(heard) >= 0 {
 		return
 	}
 	c.logs.note(name + " " + what)
@@ -140,22 +140,22 @@ func (c *chaos) committed() (highest protocol.Position) {
 	return highest
 }
 
-// endOf returns where the journal in a directory ends, as a process on a copy of it says
+// journalEnd returns where the journal in a directory ends, as a process on a copy of it says
 // that reaches no other; zero if none starts on it.
-func (c *chaos) endOf(mem *memdisk.Disk) (end protocol.Position) {
+func (c *chaos) journalEnd(mem *memdisk.Disk) (end protocol.Position) {
 	host := c.freshHost()
 	for _, other := range c.hosts() {
 		if other != clientHost {
 			c.net.CutBoth(host, other)
 		}
 	}
-	c.anonymous[host] = &anonymous{newNode(mem.Copy()), "", host}
-	c.startAnonymous(host)
+	c.extraNodes[host] = &extraNode{newNode(mem.Copy()), "", host}
+	c.startExtraNode(host)
 	time.Sleep(100 * time.Millisecond)
 	if hb, err := c.http.heartbeat(host); err == nil && len(hb.Maps) == 1 {
 		end = hb.Maps[0].Position
 	}
-	c.endAnonymous(host)
+	c.removeExtraNode(host)
 	return end
 }
 
@@ -164,10 +164,10 @@ func (c *chaos) endOf(mem *memdisk.Disk) (end protocol.Position) {
 func (c *chaos) restoreBackup() {
 	name := c.victim
 	if name == "" || c.rng.IntN(2) == 0 {
-		c.spoil("returns from a backup", func(*memdisk.Disk) *memdisk.Disk { return c.backup.Copy() })
+		c.alterVictimDirectory("returns from a backup", func(*memdisk.Disk) *memdisk.Disk { return c.backup.Copy() })
 		return
 	}
-	if len(c.anonymous) == 0 {
+	if len(c.extraNodes) == 0 {
 		if c.nodes[name].running() {
 			c.crash(name)
 		}
@@ -178,8 +178,8 @@ func (c *chaos) restoreBackup() {
 }
 
 func (c *chaos) loseFile() {
-	c.spoil("returns without a file", func(mem *memdisk.Disk) *memdisk.Disk {
-		if all := files(c.t, mem, "/data"); len(all) > 0 {
+	c.alterVictimDirectory("returns without a file", func(mem *memdisk.Disk) *memdisk.Disk {
+		if all := listFiles(c.t, mem, "/data"); len(all) > 0 {
 			lost := all[len(all)-1-c.rng.IntN(min(len(all), 8))]
 			c.logs.note("lost: " + lost)
 			require.NoError(c.t, mem.Remove("lose", lost))
@@ -190,7 +190,7 @@ func (c *chaos) loseFile() {
 
 // corruptFile injects a random storage fault into a journal file or the accepted epochs.
 func (c *chaos) corruptFile(mem *memdisk.Disk) {
-	all := append(files(c.t, mem, "/data/maps"), "/data/accepted.json")
+	all := append(listFiles(c.t, mem, "/data/maps"), "/data/accepted.json")
 	file, fault := all[c.rng.IntN(len(all))], storageFaults[c.rng.IntN(len(storageFaults))]
 	content, _ := disk.ReadFile(mem, "corrupt", file)
 	older, _ := disk.ReadFile(c.backup, "corrupt", file)
@@ -210,7 +210,7 @@ func (c *chaos) corruptRunning() {
 	}
 	c.restart(name) // It may still run with the default scrub interval.
 	c.repair()
-	c.waitWell()
+	c.waitHealthy()
 	c.logs.note(name + " has a corrupt disk")
 	c.corruptFile(c.nodes[name].mem)
 	time.Sleep(3 * scrubInterval)
@@ -219,29 +219,29 @@ func (c *chaos) corruptRunning() {
 
 // corruptStopped has the victim return with a corrupt file, alone or with all other nodes.
 func (c *chaos) corruptStopped() {
-	c.spoil("returns with a corrupt file", func(mem *memdisk.Disk) *memdisk.Disk {
+	c.alterVictimDirectory("returns with a corrupt file", func(mem *memdisk.Disk) *memdisk.Disk {
 		c.corruptFile(mem)
 		return mem
 	})
 }
 
-// operations are those of a node's disk that may fail once.
-var operations = []string{"datadir", "journal sync", "journal segment write", "journal prepare", "journal trim", "journal snapshot", "journal install", "journal open", "disk probe"}
+// diskOperations are those of a node's disk that may fail once.
+var diskOperations = []string{"datadir", "journal sync", "journal segment write", "journal prepare", "journal trim", "journal snapshot", "journal install", "journal open", "disk probe"}
 
 // failOnce has an operation of the victim's disk fail, at its next start or soon after. It does
 // not fail once the victim has the only copy.
 func (c *chaos) failOnce() {
-	name := c.endVictim()
+	name := c.crashVictim()
 	if name == "" {
 		return
 	}
 	c.logs.note(name + " has a disk that fails once")
 	c.victim = ""
-	disk, operation := c.nodes[name].disk, operations[c.rng.IntN(len(operations))]
+	disk, operation := c.nodes[name].disk, diskOperations[c.rng.IntN(len(diskOperations))]
 	disk.Fail(operation, 1+c.rng.IntN(5), syscall.EIO)
 	c.start(name)
 	c.background.Go(func() {
-		for began := time.Now(); time.Since(began) < stretch; { // it is healed after all harm
+		for began := time.Now(); time.Since(began) < chaosRoundDuration; { // it is healed after all harm
 			if hb, err := c.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].State == protocol.StatePrimaryAlone {
 				disk.Heal(operation)
 				return
@@ -280,10 +280,10 @@ func (c *chaos) forgetRegistry() {
 	}
 	time.Sleep(3 * time.Second) // they tell each other what they hold
 	c.crashMonitorOf(name)
-	_, err := os.Stat(c.disk(name) + ".copy")
+	_, err := os.Stat(c.monitorDir(name) + ".copy")
 	switch {
 	case c.rng.IntN(2) == 0:
-		c.lose(name, "registry.db")
+		c.removeMonitorFiles(name, "registry.db")
 	case err != nil:
 		c.copyMonitor(name)
 	default:
@@ -316,39 +316,39 @@ func (c *chaos) moveMonitors() {
 	}
 }
 
-func (c *chaos) harmNames() {
+func (c *chaos) injectDNSFault() {
 	c.logs.note("the resolver changes")
 	c.net.SetResolver([]memnet.Resolver{memnet.ResolverResponds, memnet.ResolverFails, memnet.ResolverSilent}[c.rng.IntN(3)])
 }
 
-// orderLate has a monitor hang when an operator gives it an order, until the operator has
+// sendLateAdminRequest has a monitor hang when an operator gives it an order, until the operator has
 // given up.
-func (c *chaos) orderLate() {
+func (c *chaos) sendLateAdminRequest() {
 	name := c.anyMonitor()
 	if !c.monitors[name].running() {
 		return
 	}
-	hold := time.Minute + time.Duration(len(c.void))*time.Second // which no other order sets
-	c.void = append(c.void, protocol.Duration(hold))
-	a := c.http.orderAndHang(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, hold))
+	hold := time.Minute + time.Duration(len(c.abandonedTimeouts))*time.Second // which no other order sets
+	c.abandonedTimeouts = append(c.abandonedTimeouts, protocol.Duration(hold))
+	a := c.http.adminWithHang(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, hold))
 	require.Equal(c.t, noResponse, a.code())
 	c.unfreeze(name)
 }
 
-// checkLate requires that no order is in force whose sender gave up first.
-func (c *chaos) checkLate() {
+// checkNoLateAdminRequest requires that no order is in force whose sender gave up first.
+func (c *chaos) checkNoLateAdminRequest() {
 	c.t.Helper()
-	if hold := c.http.cluster().Settings.Hold; slices.Contains(c.void, hold) {
-		c.find("an order is in force that its sender gave up: a hold of %s", time.Duration(hold))
+	if hold := c.http.cluster().Settings.Hold; slices.Contains(c.abandonedTimeouts, hold) {
+		c.fail("an order is in force that its sender gave up: a hold of %s", time.Duration(hold))
 	}
 }
 
-// endCopies leaves each node one directory. A copy may be the one that counts by now: so
+// removeClones leaves each node one directory. A copy may be the one that counts by now: so
 // the map has to do without either before both are ended.
-func (c *chaos) endCopies() {
+func (c *chaos) removeClones() {
 	c.t.Helper()
-	c.endOrders()
-	for host, s := range c.anonymous {
+	c.resetAdminState()
+	for host, s := range c.extraNodes {
 		for try := 0; !c.mapStatus().Serving; try++ {
 			require.Less(c.t, try, 9, "no directory of %s ends this: %+v", s.of, c.http.cluster())
 			c.runOneOf(s, host, try%3)
@@ -356,39 +356,39 @@ func (c *chaos) endCopies() {
 		}
 		c.rejoin() // others may be needed
 		c.eventually("the map does without both directories of "+s.of, func() bool {
-			c.order(http.MethodPut, "/v1/nodes/"+s.of+"/maintenance", `{"on":true}`)
+			c.admin(http.MethodPut, "/v1/nodes/"+s.of+"/maintenance", `{"on":true}`)
 			if c.isNode(s) {
-				c.order(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "")
+				c.admin(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "")
 			}
 			time.Sleep(time.Second)
 			g := c.mapStatus()
 			return g.Serving && !slices.Contains(g.InSync, s.of) && !slices.Contains(g.InSync, s.name)
 		})
-		c.endAnonymous(host)
+		c.removeExtraNode(host)
 		c.eventually(s.name+" is forgotten", func() bool {
 			if !c.isNode(s) {
 				return true
 			}
-			c.order(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "") // it may have joined a moment ago
+			c.admin(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "") // it may have joined a moment ago
 			return false
 		})
 		c.crash(s.of)
 		c.wipe(s.of)
 		c.start(s.of)
 	}
-	c.endOrders()
+	c.resetAdminState()
 }
 
 // isNode tells whether a copy is registered as a node of its own: where the original has
 // another directory by now, and the copy another name.
-func (c *chaos) isNode(s *anonymous) bool {
+func (c *chaos) isNode(s *extraNode) bool {
 	_, known := c.entry(s.name)
 	return known && s.name != s.of
 }
 
 // runOneOf has a node run on both of its directories, or on one of them alone: while
 // both run, the one that is registered may keep the one that counts out.
-func (c *chaos) runOneOf(s *anonymous, host string, which int) {
+func (c *chaos) runOneOf(s *extraNode, host string, which int) {
 	const original, copied = 1, 2
 	switch {
 	case which != copied && !c.nodes[s.of].running():
@@ -398,8 +398,8 @@ func (c *chaos) runOneOf(s *anonymous, host string, which int) {
 	}
 	switch {
 	case which != original && !s.running():
-		c.startAnonymous(host)
+		c.startExtraNode(host)
 	case which == original && s.running():
-		c.crashAnonymous(host)
+		c.crashExtraNode(host)
 	}
 }

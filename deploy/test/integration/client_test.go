@@ -112,7 +112,7 @@ func (c *client) send(method, url, body string, header ...string) response {
 func (c *client) sendWithin(limit time.Duration, method, url, body string, header ...string) response {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	defer c.sends(method, url)()
+	defer c.trackRequest(method, url)()
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.at(url), strings.NewReader(body))
 	if err != nil {
 		return response{err: err}
@@ -129,10 +129,10 @@ func (c *client) sendWithin(limit time.Duration, method, url, body string, heade
 	return response{status: res.StatusCode, header: res.Header, body: text, err: err}
 }
 
-// orderAndHang gives a monitor an order as package client does, with a deadline. Between
+// adminWithHang gives a monitor an order as package client does, with a deadline. Between
 // the monitor's clock and the order itself, hang is called. The sender gives up after a
 // second.
-func (c *client) orderAndHang(hang func(), method, url, body string) response {
+func (c *client) adminWithHang(hang func(), method, url, body string) response {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.at(url), strings.NewReader(body))
@@ -150,8 +150,8 @@ func (c *client) orderAndHang(hang func(), method, url, body string) response {
 	return response{status: res.StatusCode, header: res.Header, err: res.Body.Close()}
 }
 
-// sends notes that a request is under way, until the returned function is called.
-func (c *client) sends(method, url string) (responded func()) {
+// trackRequest notes that a request is under way, until the returned function is called.
+func (c *client) trackRequest(method, url string) (responded func()) {
 	p := &pending{method: method, url: url, began: time.Now()}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,8 +163,8 @@ func (c *client) sends(method, url string) (responded func()) {
 	}
 }
 
-// waiting returns the requests that were sent before a moment and are not answered.
-func (c *client) waiting(before time.Time) (all []pending) {
+// pendingBefore returns the requests that were sent before a moment and are not answered.
+func (c *client) pendingBefore(before time.Time) (all []pending) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for p := range c.pending {

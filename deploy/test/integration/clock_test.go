@@ -11,8 +11,8 @@ import (
 
 var sentField = regexp.MustCompile(`"sent":"([^"]*)Z"`)
 
-// shiftSent makes what a node says of its wall clock wrong by so much.
-func shiftSent(who string, by time.Duration) func(string, daemon.Network) daemon.Network {
+// skewWallClock makes what a node says of its wall clock wrong by so much.
+func skewWallClock(who string, by time.Duration) func(string, daemon.Network) daemon.Network {
 	return func(name string, n daemon.Network) daemon.Network {
 		if name != who {
 			return n

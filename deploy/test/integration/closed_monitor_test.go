@@ -10,10 +10,10 @@ import (
 )
 
 // A page or Prometheus asks on a connection that is open. The status must be true there, too.
-func TestAMonitorThatAcceptsNoNewConnectionsEndsATakeover(t *testing.T) {
+func TestMonitor_FailsOverWithoutAcceptingConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		time.Sleep(time.Second)
 		c.net.Filter(monitorName, true)
@@ -29,10 +29,10 @@ func TestAMonitorThatAcceptsNoNewConnectionsEndsATakeover(t *testing.T) {
 
 // A leader behind a closed port keeps its own connections to the other monitors, and its probes are answered. But it
 // gets no heartbeat and no proposal, so another monitor must lead.
-func TestALeaderBehindAClosedPortHandsOver(t *testing.T) {
+func TestLeader_StepsDownIfPortIsBlocked(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		leader, other := c.leader(), monitorAt(c.followers()[0])
 		c.closePort(leader)
 		time.Sleep(3 * time.Second)

@@ -36,13 +36,13 @@ func (c *chaos) closePrimaryPort() {
 
 // The primary of a closed port loses its standby before the monitor finds it closed. The standby must stay in sync,
 // whenever between two reach checks the firewall is loaded.
-func TestPrimaryBehindAClosedPortIsReplaced(t *testing.T) {
+func TestBlockedPort_PrimaryIsReplaced(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, after := range []time.Duration{10 * time.Millisecond, 500 * time.Millisecond, 990 * time.Millisecond} {
 		try(after.String(), func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				primary, standby := c.roles()
 				c.mustPut("before", "v")
 				time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second + after)))
@@ -52,18 +52,18 @@ func TestPrimaryBehindAClosedPortIsReplaced(t *testing.T) {
 				require.Less(t, time.Since(closedAt), 4500*time.Millisecond)
 				c.mustPut("after", "v")
 				open()
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
 // The next leader holds the removal anew, for as long as its own reach checks take.
-func TestClosedPortAndAChangeOfTheLeader(t *testing.T) {
+func TestBlockedPort_FailoverSurvivesLeaderChange(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		leader := c.leader()
 		open := c.closePort(primary)
@@ -72,16 +72,16 @@ func TestClosedPortAndAChangeOfTheLeader(t *testing.T) {
 		c.eventually("the standby serves", func() bool { m := c.mapStatus(); return m.Primary == standby && m.Serving })
 		c.startMonitorOf(leader)
 		open()
-		c.finish()
+		c.verify()
 	})
 }
 
 // The primary loses a standby that the monitor hears. If it answers the monitor, the removal does not wait for a
 // repeated request. If the monitor alone cannot connect, the removal waits for five seconds.
-func TestRemovalOfAStandbyThatIsHeard(t *testing.T) {
+func TestBlockedPort_DefersStandbyRemoval(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		removal := func() time.Duration {
 			c.net.CutBoth(primary, standby)
@@ -101,6 +101,6 @@ func TestRemovalOfAStandbyThatIsHeard(t *testing.T) {
 			c.net.Filter(name, false)
 		}
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 	})
 }

@@ -33,7 +33,7 @@ func (g gate) Accept() (net.Conn, error) {
 
 // gated returns a cluster of two nodes, and for each what closes it.
 func gated() (clusterOptions, map[string]*atomic.Bool) {
-	closed, o := map[string]*atomic.Bool{"app1": {}, "app2": {}}, two()
+	closed, o := map[string]*atomic.Bool{"app1": {}, "app2": {}}, twoNodes()
 	o.network = func(name string, n daemon.Network) daemon.Network {
 		if listen := n.Listen; closed[name] != nil {
 			n.Listen = func(ctx context.Context, address string) (net.Listener, error) {
@@ -48,10 +48,10 @@ func gated() (clusterOptions, map[string]*atomic.Bool) {
 
 // A primary that keeps its connections and takes no new ones sends heartbeats, but clients
 // cannot reach it.
-func TestClosedPrimaryIsReplaced(t *testing.T) {
+func TestUnreachablePrimary_IsReplaced(t *testing.T) {
 	t.Parallel()
 	o, closed := gated()
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		closed[primary].Store(true)
 		time.Sleep(4 * time.Second)
@@ -66,15 +66,15 @@ func TestClosedPrimaryIsReplaced(t *testing.T) {
 		require.False(t, c.mapStatus().Serving)
 		closed[standby].Store(false)
 		c.eventually("it serves", func() bool { return c.mapStatus().Serving })
-		c.finish()
+		c.verify()
 	})
 }
 
 // An address that no process reaches is named, and the nodes do not take turns.
-func TestClosedNodesDoNotTakeTurns(t *testing.T) {
+func TestUnreachableNodes_DoNotFlap(t *testing.T) {
 	t.Parallel()
 	o, closed := gated()
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for _, node := range closed {
 			node.Store(true)
 		}
@@ -82,43 +82,43 @@ func TestClosedNodesDoNotTakeTurns(t *testing.T) {
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		for _, n := range c.http.cluster().Nodes {
 			require.Contains(t, n.Closed, n.Address)
-			c.exports(monitorAddress, `understudy_node_closed{node="`+n.Name+`"} 1`)
+			c.requireMetric(monitorAddress, `understudy_node_closed{node="`+n.Name+`"} 1`)
 		}
 		for _, node := range closed {
 			node.Store(false)
 		}
 		c.eventually("it serves", func() bool { return c.mapStatus().Serving })
-		c.finish()
+		c.verify()
 	})
 }
 
-// lateFS is a disk on which each sync takes a time.
-type lateFS struct {
+// slowFS is a disk on which each sync takes a time.
+type slowFS struct {
 	disk.FS
 	wait *atomic.Int64
 }
 
-func (s lateFS) OpenFile(op, name string, flag int, perm os.FileMode) (disk.File, error) {
+func (s slowFS) OpenFile(op, name string, flag int, perm os.FileMode) (disk.File, error) {
 	f, err := s.FS.OpenFile(op, name, flag, perm)
-	return lateFile{f, s.wait}, err
+	return slowFile{f, s.wait}, err
 }
 
-type lateFile struct {
+type slowFile struct {
 	disk.File
 	wait *atomic.Int64
 }
 
-func (f lateFile) Datasync(op string) error {
+func (f slowFile) Datasync(op string) error {
 	time.Sleep(time.Duration(f.wait.Load()))
 	return f.File.Datasync(op)
 }
 
 // With all disks slow, a change of the primary would only add a pause.
-func TestSlowDisksDoNotTakeTurns(t *testing.T) {
+func TestSlowDisks_DoNotFlap(t *testing.T) {
 	t.Parallel()
-	wait, o := new(atomic.Int64), two()
-	o.node = func(_ string, o *appnode.Options) { o.Files = lateFS{o.Files, wait} }
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	wait, o := new(atomic.Int64), twoNodes()
+	o.node = func(_ string, o *appnode.Options) { o.Files = slowFS{o.Files, wait} }
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for _, each := range []time.Duration{1500 * time.Millisecond, 3 * time.Second} {
 			wait.Store(int64(each))
 			for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
@@ -127,6 +127,6 @@ func TestSlowDisksDoNotTakeTurns(t *testing.T) {
 		}
 		wait.Store(0)
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
-		c.finish()
+		c.verify()
 	})
 }

@@ -43,10 +43,10 @@ type cluster struct {
 	via      string        // the address of the monitor that loads go through
 	pace     time.Duration // between two requests of a writer of a load
 	nodes    map[string]*node
-	// anonymous are processes on copies of nodes' directories, by their hosts.
-	anonymous map[string]*anonymous
-	http      *client
-	ledger    *ledger
+	// extraNodes are processes on copies of nodes' directories, by their hosts.
+	extraNodes map[string]*extraNode
+	http       *client
+	ledger     *ledger
 
 	logDisks map[string]*logDisk // of the monitors' present processes
 	stalls   monitorStalls
@@ -55,16 +55,16 @@ type cluster struct {
 }
 
 type clusterOptions struct {
-	nodes    int
-	copies   int  // wanted; 0: one on every node
-	monitors int  // 0: one
-	copying  bool // disks copy on write, as btrfs does
-	settings func(*protocol.Settings)
-	monitor  func(o *monitor.Options)
-	node     func(name string, o *appnode.Options)
-	network  func(name string, n daemon.Network) daemon.Network
-	secret   bool // connections are encrypted
-	bucket   bool // see twoMachines
+	nodes       int
+	replicas    int  // wanted; 0: one on every node
+	monitors    int  // 0: one
+	copyOnWrite bool // disks copy on write, as btrfs does
+	settings    func(*protocol.Settings)
+	monitor     func(o *monitor.Options)
+	node        func(name string, o *appnode.Options)
+	network     func(name string, n daemon.Network) daemon.Network
+	secret      bool // connections are encrypted
+	bucket      bool // see twoMachines
 }
 
 // process is one life of a daemon.
@@ -81,8 +81,8 @@ type node struct {
 	disk *memdisk.Faulty
 }
 
-// inBubble runs a scenario on a cluster that was started and is in sync.
-func inBubble(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *cluster)) {
+// withCluster runs a scenario on a cluster that was started and is in sync.
+func withCluster(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *cluster)) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -93,22 +93,22 @@ func inBubble(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *clu
 		for _, name := range c.names() {
 			c.start(name)
 		}
-		c.waitCopies()
-		c.eventually("all nodes are known", func() bool { return len(c.mapStatus().Spares) == o.nodes-c.copies() })
+		c.waitReplicas()
+		c.eventually("all nodes are known", func() bool { return len(c.mapStatus().Spares) == o.nodes-c.replicationFactor() })
 		if o.bucket {
-			c.waitBucketWell()
+			c.waitWitnessHealthy()
 		}
 		scenario(t, c)
 	})
 }
 
-func two() clusterOptions   { return clusterOptions{nodes: 2} }
-func three() clusterOptions { return clusterOptions{nodes: 3} }
+func twoNodes() clusterOptions   { return clusterOptions{nodes: 2} }
+func threeNodes() clusterOptions { return clusterOptions{nodes: 3} }
 
 func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	c := &cluster{
 		t: t, seed: 1, dir: dir, secret: secure.NewLine(), opts: o, logs: &logBuffer{},
-		nodes: map[string]*node{}, anonymous: map[string]*anonymous{}, ledger: newLedger(t), monitors: map[string]*process{}, via: monitorAddress, pace: 10 * time.Millisecond,
+		nodes: map[string]*node{}, extraNodes: map[string]*extraNode{}, ledger: newLedger(t), monitors: map[string]*process{}, via: monitorAddress, pace: 10 * time.Millisecond,
 	}
 	c.net = memnet.New(c.seed)
 	c.logDisks = map[string]*logDisk{}
@@ -137,8 +137,8 @@ func (c *cluster) stop() {
 	for _, name := range c.monitorNames() {
 		c.stopMonitorOf(name)
 	}
-	for host := range c.anonymous {
-		c.endAnonymous(host)
+	for host := range c.extraNodes {
+		c.removeExtraNode(host)
 	}
 	for _, name := range c.names() {
 		c.stopNode(name)
@@ -156,8 +156,8 @@ func (c *cluster) names() []string {
 	return names
 }
 
-// copies returns how many copies are wanted.
-func (c *cluster) copies() int { return cmp.Or(c.opts.copies, len(c.nodes)) }
+// replicationFactor returns how many copies are wanted.
+func (c *cluster) replicationFactor() int { return cmp.Or(c.opts.replicas, len(c.nodes)) }
 
 func (c *cluster) network(name, host string) daemon.Network {
 	h := c.net.Host(host)
@@ -169,7 +169,7 @@ func (c *cluster) network(name, host string) daemon.Network {
 	return n
 }
 
-func run(fn func(ctx context.Context) error) *process {
+func startProcess(fn func(ctx context.Context) error) *process {
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{cancel: cancel, ended: make(chan struct{})}
 	go func() {
@@ -191,8 +191,8 @@ func (p *process) running() bool {
 	}
 }
 
-// end asks the process to end, and waits for it.
-func (p *process) end() error {
+// stop asks the process to end, and waits for it.
+func (p *process) stop() error {
 	p.cancel()
 	<-p.ended
 	return p.err
@@ -220,13 +220,13 @@ func (c *cluster) startOn(n *node, name, host string) {
 		c.opts.node(name, &o)
 	}
 	c.logs.note(name + " starts on " + host)
-	n.process = run(func(ctx context.Context) error { return appnode.Run(ctx, o) })
+	n.process = startProcess(func(ctx context.Context) error { return appnode.Run(ctx, o) })
 }
 
 // stopNode has a node end by itself, as SIGTERM does.
 func (c *cluster) stopNode(name string) {
 	if n := c.nodes[name]; n.running() {
-		require.NoError(c.t, n.end(), name)
+		require.NoError(c.t, n.stop(), name)
 	}
 	c.net.Crash(c.http.host(name))
 }
@@ -249,7 +249,7 @@ func (c *cluster) powerOff(name string) {
 // kill ends the process. Its disk keeps what was written.
 func (n *node) kill() {
 	n.mem = n.mem.Kill()
-	_ = n.end() // how a crash ends does not matter
+	_ = n.stop() // how a crash ends does not matter
 	n.disk = memdisk.NewFaulty(n.mem)
 }
 
@@ -260,7 +260,7 @@ func (c *cluster) wipe(name string) {
 
 func (c *cluster) newDisk() *memdisk.Disk {
 	m := memdisk.New()
-	if c.opts.copying {
+	if c.opts.copyOnWrite {
 		m.CopyOnWrite()
 	}
 	return m

@@ -11,16 +11,16 @@ import (
 
 // A monitor that does not reach the nodes answers its clients through another process, and
 // directly again once it can.
-func TestMonitorCutFromAllNodesAnswers(t *testing.T) {
+func TestForwarding_MonitorPartitionedFromNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		cut := c.followers()[0]
 		c.via = monitorAt(cut)
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
-		c.aloneWithEachOther(cut)
+		c.cutFromNodes(cut)
 		time.Sleep(5 * time.Second)
 		during := c.ledger.acknowledged()
 		time.Sleep(time.Second)
@@ -31,20 +31,20 @@ func TestMonitorCutFromAllNodesAnswers(t *testing.T) {
 		l.stop()
 		require.Positive(t, c.logs.count("direct route to primary restored"))
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
-		c.waitWell()
-		c.finish()
+		c.waitHealthy()
+		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "nothing failed over")
 	})
 }
 
 // A standby that reaches the monitor and not the primary answers its clients through the monitor.
-func TestStandbyCutFromThePrimaryAnswers(t *testing.T) {
+func TestForwarding_StandbyPartitionedFromPrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		c.via = address(standby)
-		pause := c.pause("w", func() {
+		pause := c.measurePause("w", func() {
 			time.Sleep(time.Second)
 			c.net.CutBoth(primary, standby)
 			time.Sleep(6 * time.Second)
@@ -52,6 +52,6 @@ func TestStandbyCutFromThePrimaryAnswers(t *testing.T) {
 		require.Less(t, pause, 5*time.Second)
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 	})
 }

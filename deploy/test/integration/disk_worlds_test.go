@@ -10,7 +10,7 @@ import (
 
 // All disks are full. Then the primary is killed, or all nodes are started again: reads
 // go on, and with room writes do.
-func TestFullDisksEverywhere(t *testing.T) {
+func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for name, hit := range map[string]func(c *cluster){
@@ -37,11 +37,11 @@ func TestFullDisksEverywhere(t *testing.T) {
 		},
 	} {
 		scenario := func(t *testing.T, c *cluster) {
-			c.plainLinks()
+			c.lanLinks()
 			c.mustPut("before", "v")
 			c.fillDisks()
 			for i := range 10 {
-				c.put(c.via, fmt.Sprint("big-", i), big())
+				c.put(c.via, fmt.Sprint("big-", i), halfSegmentValue())
 			}
 			hit(c)
 			c.eventually("reads go on", func() bool { return string(c.http.get(c.via, "before").body) == "v" })
@@ -49,12 +49,12 @@ func TestFullDisksEverywhere(t *testing.T) {
 				require.True(t, c.nodes[name].running(), "%s: %v", name, c.nodes[name].err)
 			}
 			c.emptyDisks()
-			c.finish()
+			c.verify()
 			c.mustPut("after", "v")
 		}
-		try(name, func(t *testing.T) { inBubble(t, two(), scenario) })
+		try(name, func(t *testing.T) { withCluster(t, twoNodes(), scenario) })
 		try(name+", and disks copy on write", func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, copying: true}, scenario)
+			withCluster(t, clusterOptions{nodes: 2, copyOnWrite: true}, scenario)
 		})
 	}
 }

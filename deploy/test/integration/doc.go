@@ -8,7 +8,7 @@
 // Start with these files:
 //   - network_cut_test.go has network cuts, long and short. A test calls c.net.CutBoth, time.Sleep and
 //     c.net.HealAll.
-//   - cluster_test.go has inBubble, which starts the cluster of a test.
+//   - cluster_test.go has withCluster, which starts the cluster of a test.
 //   - failover_test.go has the simplest failovers.
 //   - chaos_test.go injects random faults.
 //

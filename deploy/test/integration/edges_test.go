@@ -15,7 +15,7 @@ import (
 )
 
 // A spare has no copy, and the copy of a removed node is old. Neither answers from it.
-func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
+func TestStaleRead_OnlyMembersServeLocally(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		shows := func(name, key string) {
@@ -47,32 +47,32 @@ func TestOnlyMembersAnswerFromTheirCopy(t *testing.T) {
 
 // Without the node fewer copies than min_copies would be in sync, and every write would be
 // refused.
-func TestMaintenanceThatWouldStopAllWritesIsRefused(t *testing.T) {
+func TestMaintenance_RejectedIfWritesWouldStop(t *testing.T) {
 	t.Parallel()
-	o := two()
+	o := twoNodes()
 	o.settings = func(s *protocol.Settings) { s.MinReplicas = 2 }
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for _, name := range c.names() {
 			path := "/v1/nodes/" + name + "/maintenance"
-			a := c.order(http.MethodPut, path, `{"on":true}`)
+			a := c.admin(http.MethodPut, path, `{"on":true}`)
 			require.Equal(t, problem.BadRequest, a.code(), "%s", a.body)
 			require.ErrorContains(t, a.failure(), "without "+name+", all writes to map default would be rejected")
 		}
 		c.mustPut("before", "1")
 		primary, standby := c.roles()
-		c.mustOrder(http.MethodPut, "/v1/nodes/"+standby+"/maintenance?force=true", `{"on":true}`)
+		c.mustAdmin(http.MethodPut, "/v1/nodes/"+standby+"/maintenance?force=true", `{"on":true}`)
 		c.waitInSync(primary)
 		require.Equal(t, problem.TooFewReplicas, c.http.put(monitorAddress, "meanwhile", "1").code())
 		c.maintain(standby, false)
-		c.waitCopies()
+		c.waitReplicas()
 		c.mustPut("after", "1")
 	})
 }
 
 // Every monitor gives the explanation of the leader.
-func TestAFollowerExplains(t *testing.T) {
+func TestExplain_FollowerReturnsLeaderResult(t *testing.T) {
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		for _, name := range c.monitorNames() {
 			a := c.http.send(http.MethodGet, monitorAt(name)+"/v1/explain", "")
 			require.Empty(t, a.code(), "%s", a.body)
@@ -85,7 +85,7 @@ func TestAFollowerExplains(t *testing.T) {
 }
 
 // A node that the monitors refuse is not ready, and says why.
-func TestARefusedNodeSaysWhyItIsNotReady(t *testing.T) {
+func TestReadiness_ReportsRejectionReason(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		spare := c.mapStatus().Spares[0]
@@ -103,11 +103,11 @@ func TestARefusedNodeSaysWhyItIsNotReady(t *testing.T) {
 }
 
 // More copies are wanted than there are nodes: that is possible, and said.
-func TestWantedCopiesWithoutNodes(t *testing.T) {
+func TestConfig_WarnsIfTooFewNodes(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		warning := func(patch string) string {
-			a := c.order(http.MethodPatch, "/v1/config", patch)
+			a := c.admin(http.MethodPatch, "/v1/config", patch)
 			require.Empty(t, a.code(), "%s", a.body)
 			var set struct{ Warning string }
 			require.NoError(t, json.Unmarshal(a.body, &set))

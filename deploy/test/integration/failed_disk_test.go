@@ -29,7 +29,7 @@ func (c *cluster) repairDisks() {
 	for _, n := range c.nodes {
 		n.mem.SetReadOnly(false)
 	}
-	for _, s := range c.anonymous {
+	for _, s := range c.extraNodes {
 		s.mem.SetReadOnly(false)
 	}
 	for _, name := range c.monitorNames() {
@@ -50,14 +50,14 @@ func (c *cluster) awaitProblem(text string) {
 // awaitNoProblem waits until the cluster is well, and the status lists no problem.
 func (c *cluster) awaitNoProblem() {
 	c.t.Helper()
-	c.waitWell()
+	c.waitHealthy()
 	c.eventually("the status lists no problem", func() bool { return len(c.problems()) == 0 })
 }
 
 // No client writes, so only the probe can find the fault.
-func TestAStandbyWithAReadOnlyDiskIsNoCandidate(t *testing.T) {
+func TestReadOnlyDisk_StandbyIsNotCandidate(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		_, standby := c.roles()
 		c.makeReadOnly(standby)
 		c.awaitProblem(standby + " has a failed disk: repair or replace it (")
@@ -69,9 +69,9 @@ func TestAStandbyWithAReadOnlyDiskIsNoCandidate(t *testing.T) {
 	})
 }
 
-func TestAPrimaryWithAReadOnlyDiskIsReplaced(t *testing.T) {
+func TestReadOnlyDisk_PrimaryIsReplaced(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
 		c.makeReadOnly(primary)
@@ -80,16 +80,16 @@ func TestAPrimaryWithAReadOnlyDiskIsReplaced(t *testing.T) {
 		c.awaitProblem(primary + " is down") // It cannot store the new epoch.
 		c.awaitProblem(primary + " has a failed disk")
 		c.repairDisks()
-		c.replaceEnded()
-		c.finish()
+		c.restartExited()
+		c.verify()
 		c.awaitNoProblem()
 	})
 }
 
-func TestTheStatusNamesTheFailedDisksOfMonitors(t *testing.T) {
+func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.waitReady(c.monitorNames()...)
 		first := c.leader()
 		c.makeReadOnly(first)
@@ -116,12 +116,12 @@ func TestTheStatusNamesTheFailedDisksOfMonitors(t *testing.T) {
 
 // The leader's disk turns read-only just before the primary dies, so the other monitors elect a leader in a term that
 // the first cannot store. It goes on, and takes part again after a repair, with or without a restart.
-func TestAMonitorWithAReadOnlyDiskGoesOnWithoutAVote(t *testing.T) {
+func TestReadOnlyDisk_MonitorRunsWithoutVoting(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for name, restarts := range map[string]bool{"repaired": false, "restarted": true} {
 		try(name, func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.waitReady(c.monitorNames()...)
 				first := c.leader()
 				primary, standby := c.roles()

@@ -9,9 +9,9 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func TestClusterStartsFailsOverAndEnds(t *testing.T) {
+func TestFailover_PromotesStandbyAfterCrash(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		require.Equal(t, "app1", primary, "the lowest name is the first primary")
 		c.mustPut("before", "1")
@@ -26,17 +26,17 @@ func TestClusterStartsFailsOverAndEnds(t *testing.T) {
 		require.Equal(t, standby, g.Primary, "the old primary returns as standby")
 		require.EqualValues(t, 2, g.Epoch)
 		c.mustPut("after", "3")
-		c.finish()
+		c.verify()
 	})
 }
 
 // A primary that is frozen past its leadership wakes up among clients that are still
 // connected to it: it acknowledges nothing itself, and answers nothing that is old.
-func TestFrozenPrimaryWakes(t *testing.T) {
+func TestFailover_FencesFrozenPrimary(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{2, 3} {
-		inBubble(t, clusterOptions{nodes: nodes}, func(t *testing.T, c *cluster) {
-			c.plainLinks()
+		withCluster(t, clusterOptions{nodes: nodes}, func(t *testing.T, c *cluster) {
+			c.lanLinks()
 			primary, _ := c.roles()
 			l := c.startLoad("load", 4) // it reads at the frozen one, too
 			time.Sleep(500 * time.Millisecond)
@@ -49,19 +49,19 @@ func TestFrozenPrimaryWakes(t *testing.T) {
 			require.Empty(t, <-waiting, "the next primary has applied it")
 			c.waitInSync(c.names()...)
 			l.stop()
-			c.finish()
+			c.verify()
 			require.EqualValues(t, 2, c.mapStatus().Epoch)
 		})
 	}
 }
 
 // The promises about time, at default settings, on a network of 0.2 ms.
-func TestPausesArePromised(t *testing.T) {
+func TestFailover_BoundsWritePause(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
-		name    string
-		hit     func(c *cluster, primary, standby string)
-		promise time.Duration
+		name          string
+		hit           func(c *cluster, primary, standby string)
+		failoverClaim time.Duration
 	}{
 		{"crashed primary", func(c *cluster, primary, _ string) { c.crash(primary) }, 250 * time.Millisecond},
 		{"silent primary", func(c *cluster, primary, _ string) { c.powerOff(primary) }, time.Second},
@@ -71,19 +71,19 @@ func TestPausesArePromised(t *testing.T) {
 		{"frozen standby", func(c *cluster, _, standby string) { c.freeze(standby) }, 700 * time.Millisecond},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				primary, standby := c.roles()
-				pause := c.pause("p", func() {
+				pause := c.measurePause("p", func() {
 					time.Sleep(300 * time.Millisecond)
 					test.hit(c, primary, standby)
 					time.Sleep(1500 * time.Millisecond)
 				})
 				t.Logf("pause %s", pause)
-				require.Less(t, pause, test.promise)
+				require.Less(t, pause, test.failoverClaim)
 				c.revive(primary)
 				c.revive(standby)
-				c.finish()
+				c.verify()
 			})
 		})
 	}

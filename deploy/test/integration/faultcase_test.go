@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// five is the cluster of most fault cases: three copies and two spares.
-func five() clusterOptions { return clusterOptions{nodes: 5, copies: 3} }
+// fiveNodes is the cluster of most fault cases: three copies and two spares.
+func fiveNodes() clusterOptions { return clusterOptions{nodes: 5, replicas: 3} }
 
 // topologies are the ways in which the standbys may get their records.
 var topologies = []struct {
@@ -28,15 +28,15 @@ var topologies = []struct {
 // faultCase is a fault that is injected into a larger cluster under load, and the limits of what it may cost.
 type faultCase struct {
 	name   string
-	inject func(f *fixture)
+	inject func(f *faultCluster)
 	pause  time.Duration  // bounds the time in which no write is acknowledged
 	epoch  protocol.Epoch // at the end; 0: it does not matter
 	// rejects is true if inject expects requests to be refused. In all other cases no request may fail.
 	rejects bool
 }
 
-// fixture is the cluster of a fault case, with the roles that its nodes had at the beginning.
-type fixture struct {
+// faultCluster is the cluster of a fault case, with the roles that its nodes had at the beginning.
+type faultCluster struct {
 	*cluster
 	primary          string
 	standbys, spares []string
@@ -58,19 +58,19 @@ func runFaultCases(t *testing.T, o clusterOptions, cases ...faultCase) {
 			}
 			try(topology.name+"/"+fault.name, func(t *testing.T) {
 				t.Parallel()
-				inBubble(t, o, fault.run)
+				withCluster(t, o, fault.run)
 			})
 		}
 	}
 }
 
 func (fc faultCase) run(t *testing.T, c *cluster) {
-	c.plainLinks()
+	c.lanLinks()
 	g := c.mapStatus()
-	f := &fixture{cluster: c, primary: g.Primary, standbys: c.standbys(), spares: g.Spares}
+	f := &faultCluster{cluster: c, primary: g.Primary, standbys: c.standbys(), spares: g.Spares}
 	l := c.startLoad("load", 2)
 	time.Sleep(300 * time.Millisecond)
-	pause := c.pauseWithInterval(paced(5*time.Millisecond), "p", func() {
+	pause := c.measurePauseWithInterval(paced(5*time.Millisecond), "p", func() {
 		fc.inject(f)
 		time.Sleep(time.Second)
 	})
@@ -78,7 +78,7 @@ func (fc faultCase) run(t *testing.T, c *cluster) {
 	for _, n := range c.nodes {
 		n.disk.Heal("journal prepare")
 	}
-	c.waitWell()
+	c.waitHealthy()
 	l.stop()
 	t.Logf("pause %s", pause)
 	require.Less(t, pause, fc.pause)
@@ -88,31 +88,31 @@ func (fc faultCase) run(t *testing.T, c *cluster) {
 	if fc.epoch > 0 {
 		require.Equal(t, fc.epoch, c.mapStatus().Epoch)
 	}
-	c.finish()
+	c.verify()
 }
 
-// waitWell waits until the status shows nothing that is not as it should be.
-func (c *cluster) waitWell() {
+// waitHealthy waits until the status shows nothing that is not as it should be.
+func (c *cluster) waitHealthy() {
 	c.t.Helper()
-	ailment := ""
+	diagnosis := ""
 	for began := time.Now(); ; c.awaitNextPoll() {
-		ailment = health.Diagnose(c.http.cluster(), c.copies())
-		if ailment == "" {
+		diagnosis = health.Diagnose(c.http.cluster(), c.replicationFactor())
+		if diagnosis == "" {
 			synctest.Wait() // as in settled
 			return
 		}
-		require.Less(c.t, time.Since(began), patience, ailment)
+		require.Less(c.t, time.Since(began), waitTimeout, diagnosis)
 	}
 }
 
-// inSync waits until exactly so many copies are in sync, with the members as they are.
-func (f *fixture) inSync(n int) {
+// waitInSyncCount waits until exactly so many copies are in sync, with the members as they are.
+func (f *faultCluster) waitInSyncCount(n int) {
 	f.t.Helper()
 	f.eventually("a change of the in-sync set", func() bool { g := f.mapStatus(); return g.Serving && len(g.InSync) == n })
 }
 
-// stepsIn waits until all these are members in the place of others.
-func (f *fixture) stepsIn(names ...string) {
+// waitMembers waits until all these are members in the place of others.
+func (f *faultCluster) waitMembers(names ...string) {
 	f.t.Helper()
 	f.eventually("spares step in", func() bool {
 		members := f.mapStatus().Members
@@ -120,14 +120,14 @@ func (f *fixture) stepsIn(names ...string) {
 	})
 }
 
-// served waits until another primary than that of the beginning serves.
-func (f *fixture) served() {
+// waitNewPrimary waits until another primary than that of the beginning serves.
+func (f *faultCluster) waitNewPrimary() {
 	f.t.Helper()
 	f.eventually("another primary", func() bool { g := f.mapStatus(); return g.Serving && g.Primary != f.primary })
 }
 
-// rejected requires that nobody serves, and that who is waited for is named.
-func (f *fixture) rejected(names ...string) {
+// requireNoFailover requires that nobody serves, and that who is waited for is named.
+func (f *faultCluster) requireNoFailover(names ...string) {
 	f.t.Helper()
 	g := f.mapStatus()
 	require.False(f.t, g.Serving)
@@ -138,7 +138,7 @@ func (f *fixture) rejected(names ...string) {
 }
 
 // cutFromMonitors cuts a node from all monitors.
-func (f *fixture) cutFromMonitors(name string) {
+func (f *faultCluster) cutFromMonitors(name string) {
 	for _, m := range f.monitorNames() {
 		f.net.CutBoth(name, m)
 	}

@@ -12,26 +12,28 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// full leaves a node no room for another segment of its journal.
-func (f *fixture) full(name string) { f.nodes[name].disk.FailAlways("journal prepare", syscall.ENOSPC) }
+// failAllocation leaves a node no room for another segment of its journal.
+func (f *faultCluster) failAllocation(name string) {
+	f.nodes[name].disk.FailAlways("journal prepare", syscall.ENOSPC)
+}
 
 // writeBig writes more than the segments that a node has left.
-func (f *fixture) writeBig(prefix string) (code problem.Code) {
+func (f *faultCluster) writeBig(prefix string) (code problem.Code) {
 	for i := 0; i < 10 && code == ""; i++ {
-		code = f.put(f.via, fmt.Sprint(prefix, i), big())
+		code = f.put(f.via, fmt.Sprint(prefix, i), halfSegmentValue())
 	}
 	return code
 }
 
 // Disks are full, one after the other (case 21).
-func TestFiveFullDisks(t *testing.T) {
+func TestFiveNodes_FullDisks(t *testing.T) {
 	t.Parallel()
-	runFaultCases(t, five(), faultCase{
+	runFaultCases(t, fiveNodes(), faultCase{
 		name: "standby", pause: crashedStandby, epoch: 1,
-		inject: func(f *fixture) {
-			f.full(f.standbys[0])
+		inject: func(f *faultCluster) {
+			f.failAllocation(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
-			f.inSync(2)
+			f.waitInSyncCount(2)
 			g := f.mapStatus()
 			require.NotContains(f.t, g.InSync, f.standbys[0], "it is not promotable")
 			require.Equal(f.t, f.standbys[1], f.allMaps()[g.Name].Failover.Candidate)
@@ -39,11 +41,11 @@ func TestFiveFullDisks(t *testing.T) {
 		},
 	}, faultCase{
 		name: "primary", pause: requestTimeout, rejects: true,
-		inject: func(f *fixture) {
-			f.full(f.standbys[0])
+		inject: func(f *faultCluster) {
+			f.failAllocation(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
-			f.inSync(2)
-			f.full(f.primary)
+			f.waitInSyncCount(2)
+			f.failAllocation(f.primary)
 			require.Equal(f.t, problem.DiskFull, f.writeBig("more-"))
 			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
 			f.eventually("the one with room takes over", func() bool { return f.mapStatus().Primary == f.standbys[1] })
@@ -51,9 +53,9 @@ func TestFiveFullDisks(t *testing.T) {
 		},
 	}, faultCase{
 		name: "everybody", pause: requestTimeout, epoch: 2, rejects: true,
-		inject: func(f *fixture) {
+		inject: func(f *faultCluster) {
 			for _, name := range f.names() {
-				f.full(name)
+				f.failAllocation(name)
 			}
 			require.NotEmpty(f.t, f.writeBig("big-"))
 			time.Sleep(5 * time.Second)
@@ -64,10 +66,10 @@ func TestFiveFullDisks(t *testing.T) {
 }
 
 // Disks do not answer (case 23).
-func TestFiveStalledDisks(t *testing.T) {
+func TestFiveNodes_StalledDisks(t *testing.T) {
 	t.Parallel()
-	stall := func(names func(*fixture) []string, then func(*fixture)) func(*fixture) {
-		return func(f *fixture) {
+	stall := func(names func(*faultCluster) []string, then func(*faultCluster)) func(*faultCluster) {
+		return func(f *faultCluster) {
 			var releases []func()
 			for _, name := range names(f) {
 				releases = append(releases, f.nodes[name].disk.Stall("journal sync"))
@@ -78,17 +80,17 @@ func TestFiveStalledDisks(t *testing.T) {
 			}
 		}
 	}
-	runFaultCases(t, five(), faultCase{
+	runFaultCases(t, fiveNodes(), faultCase{
 		name: "standby", pause: silentStandby, epoch: 1,
-		inject: stall(func(f *fixture) []string { return f.standbys[:1] }, func(f *fixture) { f.inSync(2) }),
+		inject: stall(func(f *faultCluster) []string { return f.standbys[:1] }, func(f *faultCluster) { f.waitInSyncCount(2) }),
 	}, faultCase{
 		name: "primary and a standby", pause: 3 * time.Second, epoch: 2,
-		inject: stall(func(f *fixture) []string { return []string{f.primary, f.standbys[0]} }, func(f *fixture) {
-			f.served()
+		inject: stall(func(f *faultCluster) []string { return []string{f.primary, f.standbys[0]} }, func(f *faultCluster) {
+			f.waitNewPrimary()
 			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary, "the one whose disk answers")
 		}),
 	}, faultCase{
 		name: "all copies", pause: 8 * time.Second, epoch: 1,
-		inject: stall(func(f *fixture) []string { return append(f.standbys, f.primary) }, func(f *fixture) { time.Sleep(5 * time.Second) }),
+		inject: stall(func(f *faultCluster) []string { return append(f.standbys, f.primary) }, func(f *faultCluster) { time.Sleep(5 * time.Second) }),
 	})
 }

@@ -15,42 +15,42 @@ import (
 )
 
 // Nodes are in maintenance, or are removed, while the primary dies (case 33).
-func TestFiveMaintenanceAndRemoval(t *testing.T) {
+func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	runFaultCases(t, five(), faultCase{
+	runFaultCases(t, fiveNodes(), faultCase{
 		name: "a standby in maintenance", pause: crashedPrimary, epoch: 2,
-		inject: func(f *fixture) {
+		inject: func(f *faultCluster) {
 			f.maintain(f.standbys[0], true)
-			f.inSync(2)
+			f.waitInSyncCount(2)
 			f.crash(f.primary)
-			f.served()
+			f.waitNewPrimary()
 			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary)
-			f.stepsIn(f.spares[0])
-			f.inSync(2)
+			f.waitMembers(f.spares[0])
+			f.waitInSyncCount(2)
 			require.Contains(f.t, f.mapStatus().Members, f.standbys[0], "it is expected back")
 		},
 	}, faultCase{
 		name: "all standbys in maintenance", pause: 5 * time.Second, epoch: 2,
-		inject: func(f *fixture) {
+		inject: func(f *faultCluster) {
 			for _, name := range f.standbys {
 				f.maintain(name, true)
 			}
-			f.inSync(1)
+			f.waitInSyncCount(1)
 			f.crash(f.primary)
 			time.Sleep(3 * time.Second)
-			f.rejected(f.primary)
+			f.requireNoFailover(f.primary)
 			f.start(f.primary)
-			f.inSync(1)
+			f.waitInSyncCount(1)
 		},
 	}, faultCase{
 		name: "a spare in maintenance", pause: crashedStandby, epoch: 1,
-		inject: func(f *fixture) {
+		inject: func(f *faultCluster) {
 			f.maintain(f.spares[0], true)
 			f.crash(f.standbys[0])
-			f.stepsIn(f.spares[1])
+			f.waitMembers(f.spares[1])
 			require.NotContains(f.t, f.mapStatus().Members, f.spares[0])
-			f.inSync(3)
+			f.waitInSyncCount(3)
 		},
 	})
 	var removals []faultCase
@@ -58,22 +58,22 @@ func TestFiveMaintenanceAndRemoval(t *testing.T) {
 		for _, after := range []time.Duration{0, 61 * time.Millisecond} {
 			removals = append(removals, faultCase{
 				name: fmt.Sprintf("%s is removed %s after the death", leaver, after), pause: crashedPrimary, epoch: 2,
-				inject: func(f *fixture) { f.removeAfterDeath(f.who(leaver), after) },
+				inject: func(f *faultCluster) { f.removeAfterDeath(f.hostOf(leaver), after) },
 			})
 		}
 	}
-	runFaultCases(t, five(), removals...)
+	runFaultCases(t, fiveNodes(), removals...)
 }
 
 // removeAfterDeath has the primary die and an operator remove a node for good, which
 // may be refused. One that was removed joins anew, with an empty disk.
-func (f *fixture) removeAfterDeath(leaver string, after time.Duration) {
+func (f *faultCluster) removeAfterDeath(leaver string, after time.Duration) {
 	f.t.Helper()
 	f.crash(f.primary)
 	time.Sleep(after)
 	removed := f.remove(leaver).status == http.StatusOK
-	f.served()
-	f.inSync(3)
+	f.waitNewPrimary()
+	f.waitInSyncCount(3)
 	if removed {
 		f.eventually("it is out", func() bool { return !slices.Contains(f.mapStatus().Members, leaver) })
 		if f.nodes[leaver].running() {
@@ -85,47 +85,47 @@ func (f *fixture) removeAfterDeath(leaver string, after time.Duration) {
 }
 
 // Standbys are slow, starved, or come and go (case 34).
-func TestFiveSlowStandbys(t *testing.T) {
+func TestFiveNodes_SlowStandbys(t *testing.T) {
 	t.Parallel()
-	runFaultCases(t, five(), faultCase{
+	runFaultCases(t, fiveNodes(), faultCase{
 		name: "one is slow", pause: silentStandby, epoch: 1,
-		inject: func(f *fixture) {
-			f.from(f.standbys[0], memnet.Link{Delay: 600 * time.Millisecond})
-			f.inSync(2)
+		inject: func(f *faultCluster) {
+			f.setLinksFrom(f.standbys[0], memnet.Link{Delay: 600 * time.Millisecond})
+			f.waitInSyncCount(2)
 			began := time.Now()
 			f.mustPut("quick", "v")
 			require.Less(f.t, time.Since(began), 10*time.Millisecond)
 		},
 	}, faultCase{
 		name: "both are slow", pause: silentStandby, epoch: 1,
-		inject: func(f *fixture) {
+		inject: func(f *faultCluster) {
 			for _, name := range f.standbys {
-				f.from(name, memnet.Link{Delay: 600 * time.Millisecond})
+				f.setLinksFrom(name, memnet.Link{Delay: 600 * time.Millisecond})
 			}
-			f.inSync(1)
-			f.from(f.standbys[0], memnet.Link{})
-			f.inSync(2)
+			f.waitInSyncCount(1)
+			f.setLinksFrom(f.standbys[0], memnet.Link{})
+			f.waitInSyncCount(2)
 		},
 	}, faultCase{
 		name: "one is starved", pause: silentStandby, epoch: 1,
-		inject: func(f *fixture) {
+		inject: func(f *faultCluster) {
 			for _, name := range f.names() {
 				if name != f.standbys[0] {
 					f.net.SetLink(name, f.standbys[0], memnet.Link{Rate: 1 << 10})
 				}
 			}
-			f.inSync(2)
+			f.waitInSyncCount(2)
 		},
 	}, faultCase{
 		name: "one is flapping", pause: silentStandby, epoch: 1,
-		inject: func(f *fixture) {
+		inject: func(f *faultCluster) {
 			for _, want := range []time.Duration{1, 2, 4, 8} {
-				f.inSync(3)
+				f.waitInSyncCount(3)
 				f.freeze(f.standbys[0])
-				f.inSync(2)
+				f.waitInSyncCount(2)
 				f.unfreeze(f.standbys[0])
 				began := time.Now()
-				f.inSync(3)
+				f.waitInSyncCount(3)
 				require.InDelta(f.t, (want * time.Second).Seconds(), time.Since(began).Seconds(), 0.7)
 				require.Equal(f.t, protocol.StateStandby, f.stateOf(f.standbys[1]))
 			}
@@ -133,8 +133,8 @@ func TestFiveSlowStandbys(t *testing.T) {
 	})
 }
 
-// from makes everything that a node says to the others take its time.
-func (f *fixture) from(name string, l memnet.Link) {
+// setLinksFrom makes everything that a node says to the others take its time.
+func (f *faultCluster) setLinksFrom(name string, l memnet.Link) {
 	for _, other := range f.names() {
 		if other != name {
 			f.net.SetLink(name, other, l)
@@ -143,7 +143,7 @@ func (f *fixture) from(name string, l memnet.Link) {
 }
 
 // stateOf returns what a node says of itself.
-func (f *fixture) stateOf(name string) protocol.State {
+func (f *faultCluster) stateOf(name string) protocol.State {
 	f.t.Helper()
 	hb, err := f.http.heartbeat(name)
 	require.NoError(f.t, err)

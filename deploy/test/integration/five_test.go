@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// What the promises allow for each kind of death, see [TestPausesArePromised].
+// What the promises allow for each kind of death, see [TestFailover_BoundsWritePause].
 const (
 	crashedPrimary = 250 * time.Millisecond
 	silentPrimary  = time.Second
@@ -30,10 +30,10 @@ const (
 	fillRate = 256 << 10
 )
 
-// starve has the spares filled with more than a link to them carries at once.
-func (f *fixture) starve() {
+// throttleSpares has the spares filled with more than a link to them carries at once.
+func (f *faultCluster) throttleSpares() {
 	for i := range fillers {
-		f.mustPut(fmt.Sprintf("filler-%d", i), big())
+		f.mustPut(fmt.Sprintf("filler-%d", i), halfSegmentValue())
 	}
 	for _, from := range f.names() {
 		for _, to := range f.spares {
@@ -42,10 +42,10 @@ func (f *fixture) starve() {
 	}
 }
 
-// nothingHalf requires that what a spare shows is what there was at some moment: of
+// requireNoPartialSnapshot requires that what a spare shows is what there was at some moment: of
 // the fillers, which were written one after the other, the first ones. A part of a
 // snapshot would have them by name.
-func (f *fixture) nothingHalf() {
+func (f *faultCluster) requireNoPartialSnapshot() {
 	f.t.Helper()
 	for _, name := range f.spares {
 		copied, err := f.http.replica(name)
@@ -62,60 +62,60 @@ func (f *fixture) nothingHalf() {
 	}
 }
 
-// watched waits, and looks all the time at what the spares show.
-func (f *fixture) watched(d time.Duration) {
+// watchSpares waits, and looks all the time at what the spares show.
+func (f *faultCluster) watchSpares(d time.Duration) {
 	f.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		f.nothingHalf()
+		f.requireNoPartialSnapshot()
 	}
 }
 
 // The primary dies while spares are filled (case 11).
-func TestFivePrimaryDiesWhileSparesAreFilled(t *testing.T) {
+func TestFiveNodes_PrimaryDiesDuringSnapshotTransfer(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	runFaultCases(t, five(), faultCase{
+	runFaultCases(t, fiveNodes(), faultCase{
 		name: "a standby is left", pause: crashedPrimary, epoch: 2,
-		inject: func(f *fixture) {
-			f.starve()
+		inject: func(f *faultCluster) {
+			f.throttleSpares()
 			f.crash(f.standbys[0])
-			f.stepsIn(f.spares[0])
-			f.watched(time.Second)
+			f.waitMembers(f.spares[0])
+			f.watchSpares(time.Second)
 			require.NotContains(f.t, f.mapStatus().InSync, f.spares[0])
 			f.crash(f.primary)
-			f.served()
+			f.waitNewPrimary()
 			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary)
-			f.watched(time.Second)
+			f.watchSpares(time.Second)
 			f.eventually("it is filled", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
 		},
 	}, faultCase{
 		name: "nobody is left", pause: 8 * time.Second, epoch: 2,
-		inject: func(f *fixture) {
-			f.starve()
+		inject: func(f *faultCluster) {
+			f.throttleSpares()
 			for _, name := range f.standbys {
 				f.crash(name)
 			}
-			f.stepsIn(f.spares...)
-			f.watched(500 * time.Millisecond)
+			f.waitMembers(f.spares...)
+			f.watchSpares(500 * time.Millisecond)
 			require.Equal(f.t, []string{f.primary}, f.mapStatus().InSync)
 			f.crash(f.primary)
-			f.watched(5 * time.Second)
-			f.rejected(f.primary)
+			f.watchSpares(5 * time.Second)
+			f.requireNoFailover(f.primary)
 			f.start(f.primary)
-			f.inSync(3)
-			f.nothingHalf()
+			f.waitInSyncCount(3)
+			f.requireNoPartialSnapshot()
 		},
 	})
 }
 
 // Standbys cannot be heard by the monitor, and follow the primary all the same
 // (case 16).
-func TestFiveStandbysUnheard(t *testing.T) {
+func TestFiveNodes_StandbysPartitionedFromMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	runFaultCases(t, five(), faultCase{
+	runFaultCases(t, fiveNodes(), faultCase{
 		name: "one, then both", pause: 50 * time.Millisecond, epoch: 1,
-		inject: func(f *fixture) {
+		inject: func(f *faultCluster) {
 			for i, name := range f.standbys {
 				f.cutFromMonitors(name)
 				time.Sleep(2 * time.Second)
@@ -136,7 +136,7 @@ func TestFiveStandbysUnheard(t *testing.T) {
 
 // Every direction between two kinds of nodes is cut alone, or a node's links are
 // bad (case 18).
-func TestFiveBadLinks(t *testing.T) {
+func TestFiveNodes_BadLinks(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	var cases []faultCase
@@ -153,17 +153,17 @@ func TestFiveBadLinks(t *testing.T) {
 		{"spare", monitorName},
 		{monitorName, "spare"},
 	} {
-		cases = append(cases, faultCase{name: pair[0] + " to " + pair[1], pause: silentPrimary, inject: func(f *fixture) {
-			f.net.Cut(f.who(pair[0]), f.who(pair[1]))
+		cases = append(cases, faultCase{name: pair[0] + " to " + pair[1], pause: silentPrimary, inject: func(f *faultCluster) {
+			f.net.Cut(f.hostOf(pair[0]), f.hostOf(pair[1]))
 			time.Sleep(1500 * time.Millisecond)
 			require.True(f.t, f.mapStatus().Serving)
 		}})
 	}
 	for _, role := range []string{"primary", "standby", "spare"} {
 		for name, l := range map[string]memnet.Link{"late": {Delay: 200 * time.Millisecond}, "lossy": {Delay: time.Millisecond, Loss: 0.3}} {
-			cases = append(cases, faultCase{name: role + " is " + name, pause: requestTimeout, inject: func(f *fixture) {
+			cases = append(cases, faultCase{name: role + " is " + name, pause: requestTimeout, inject: func(f *faultCluster) {
 				for _, other := range f.names() {
-					if victim := f.who(role); other != victim {
+					if victim := f.hostOf(role); other != victim {
 						f.link(victim, other, l)
 					}
 				}
@@ -172,11 +172,11 @@ func TestFiveBadLinks(t *testing.T) {
 			}})
 		}
 	}
-	runFaultCases(t, five(), cases...)
+	runFaultCases(t, fiveNodes(), cases...)
 }
 
-// who names who had a role in the beginning, or is that host.
-func (f *fixture) who(role string) string {
+// hostOf names who had a role in the beginning, or is that host.
+func (f *faultCluster) hostOf(role string) string {
 	switch role {
 	case "primary":
 		return f.primary
@@ -192,14 +192,14 @@ func (f *fixture) who(role string) string {
 
 // A machine goes without a word and for good: its connections stay open at the
 // others, and are noticed by deadlines (case 20).
-func TestFiveHalfOpenConnections(t *testing.T) {
+func TestFiveNodes_HalfOpenConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	var cases []faultCase
 	for _, dead := range []string{"primary", "standby", "spare"} {
 		promise := map[string]time.Duration{"primary": silentPrimary, "standby": silentStandby, "spare": 50 * time.Millisecond}[dead]
-		cases = append(cases, faultCase{name: dead, pause: promise, inject: func(f *fixture) {
-			victim := f.who(dead)
+		cases = append(cases, faultCase{name: dead, pause: promise, inject: func(f *faultCluster) {
+			victim := f.hostOf(dead)
 			f.powerOff(victim)
 			time.Sleep(5 * time.Second)
 			hb, err := f.http.heartbeat(f.mapStatus().Primary)
@@ -214,20 +214,20 @@ func TestFiveHalfOpenConnections(t *testing.T) {
 			})
 		}})
 	}
-	cases = append(cases, faultCase{name: "the source of a snapshot", pause: silentPrimary, epoch: 2, inject: func(f *fixture) {
-		f.starve()
+	cases = append(cases, faultCase{name: "the source of a snapshot", pause: silentPrimary, epoch: 2, inject: func(f *faultCluster) {
+		f.throttleSpares()
 		f.crash(f.standbys[0])
-		f.stepsIn(f.spares[0])
+		f.waitMembers(f.spares[0])
 		time.Sleep(time.Second)
 		f.powerOff(f.primary)
-		f.served()
+		f.waitNewPrimary()
 		f.eventually("it is filled from another", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
 	}})
-	runFaultCases(t, five(), cases...)
+	runFaultCases(t, fiveNodes(), cases...)
 }
 
 // uuid returns whom the monitor knows under a name.
-func (f *fixture) uuid(name string) protocol.UUID {
+func (f *faultCluster) uuid(name string) protocol.UUID {
 	for _, n := range f.http.cluster().Nodes {
 		if n.Name == name {
 			return n.UUID

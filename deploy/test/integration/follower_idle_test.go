@@ -14,10 +14,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// gigabytesAMonth lets time pass, and returns the rate of a host's traffic meanwhile. It adds the headers of Ethernet,
+// gigabytesPerMonth lets time pass, and returns the rate of a host's traffic meanwhile. It adds the headers of Ethernet,
 // IP and TCP, an acknowledgement for each segment, and the packets that open and close a connection. The network in
 // memory has no TCP keepalives.
-func (c *cluster) gigabytesAMonth(host string, d time.Duration) float64 {
+func (c *cluster) gigabytesPerMonth(host string, d time.Duration) float64 {
 	const header, month = 66, 30 * 24 * time.Hour
 	before := c.net.Traffic(host)
 	time.Sleep(d)
@@ -44,7 +44,7 @@ func (c *cluster) sees(by, of string) string {
 	return hb.Sees[of]
 }
 
-func TestAnIdleFollowerCostsLittle(t *testing.T) {
+func TestAsyncStandby_IdleTrafficIsLow(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	o := withAsyncStandbys(true)
@@ -56,23 +56,23 @@ func TestAnIdleFollowerCostsLittle(t *testing.T) {
 			o.Monitors = append(o.Monitors, address("app1")) // An address that the registry does not list stays unused.
 		}
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		c.timedPut("/v1/kv/k", "1")
 		c.waitFollowing(far)
 		time.Sleep(5 * time.Second)
 		opened := c.net.Traffic(far).Connections
-		cost := c.gigabytesAMonth(far, time.Minute) // It has one stamp of the registry.
+		cost := c.gigabytesPerMonth(far, time.Minute) // It has one stamp of the registry.
 		t.Logf("%.2f GB a month", cost)
 		require.Less(t, cost, 2.5)
 		require.Equal(t, opened, c.net.Traffic(far).Connections)
 	})
 }
 
-func TestAnIdleFollowerCountsAsRunning(t *testing.T) {
+func TestAsyncStandby_IdleCountsAsUp(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
 		time.Sleep(2 * time.Second)
@@ -88,7 +88,7 @@ func TestAnIdleFollowerCountsAsRunning(t *testing.T) {
 		}
 		staysUp(3 * time.Second)
 		require.Contains(t, string(c.http.send(http.MethodGet, address(far)+"/v1/maps/default", "").body), `"serving":true`)
-		c.cutOff(far)
+		c.cutFromCluster(far)
 		staysUp(protocol.AsyncStandbyTimeout - protocol.AsyncHeartbeatInterval - time.Second)
 		time.Sleep(6 * time.Second)
 		require.Equal(t, protocol.StateUnreachable, c.nodeStatus(far).State)
@@ -96,11 +96,11 @@ func TestAnIdleFollowerCountsAsRunning(t *testing.T) {
 	})
 }
 
-func TestAnIdleFollowerHasNewsAtOnce(t *testing.T) {
+func TestAsyncStandby_IdleReportsChangesImmediately(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const soon = 500 * time.Millisecond
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
 		time.Sleep(2 * time.Second)
@@ -124,12 +124,12 @@ func TestAnIdleFollowerHasNewsAtOnce(t *testing.T) {
 	})
 }
 
-func TestAnIdleFollowerFindsTheNextPrimary(t *testing.T) {
+func TestAsyncStandby_IdleFindsNewPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for name, pushed := range map[string]bool{"by a push": true, "by a heartbeat": false} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+			withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 				c.addAsyncStandby(far, farLink)
 				c.waitFollowing(far)
 				primary, standby := c.roles()
@@ -148,11 +148,11 @@ func TestAnIdleFollowerFindsTheNextPrimary(t *testing.T) {
 	}
 }
 
-func TestAFollowerReportsAtTheFullRateUnlessItIsPassive(t *testing.T) {
+func TestAsyncStandby_FullHeartbeatRateUnlessPassive(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	t.Run("in sync", func(t *testing.T) {
-		inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 			c.addAsyncStandby(far, memnet.Link{})
 			c.waitFollowing(far)
 			c.powerOff("app1")
@@ -162,7 +162,7 @@ func TestAFollowerReportsAtTheFullRateUnlessItIsPassive(t *testing.T) {
 		})
 	})
 	t.Run("refused", func(t *testing.T) {
-		inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 			c.addAsyncStandby(far, memnet.Link{})
 			c.waitFollowing(far)
 			c.loseRegistry()
@@ -177,8 +177,8 @@ func TestAFollowerReportsAtTheFullRateUnlessItIsPassive(t *testing.T) {
 	t.Run("below level 1", func(t *testing.T) {
 		l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, far: 1}
 		o := l.options()
-		o.copies, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == far }
-		inBubble(t, o, func(t *testing.T, c *cluster) {
+		o.replicas, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == far }
+		withCluster(t, o, func(t *testing.T, c *cluster) {
 			c.addAsyncStandby(far, memnet.Link{})
 			time.Sleep(time.Second)
 			require.GreaterOrEqual(t, c.heartbeatsIn(far, time.Second), 9)

@@ -18,14 +18,14 @@ import (
 func (c *cluster) forceFailover(to string) {
 	c.t.Helper()
 	time.Sleep(2 * time.Second)
-	c.mustOrder(http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, to))
+	c.mustAdmin(http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, to))
 }
 
 // An encrypted connection takes more than a second here, and an acknowledgement 300 ms.
-func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
+func TestAsyncStandby_FailsBackUnderLoadWithHighLatency(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, memnet.Link{Delay: 150 * time.Millisecond, Rate: farLink.Rate})
 		c.waitFollowing(far)
 		require.Empty(t, c.put(address(far), "passed-on", "v"))
@@ -40,14 +40,14 @@ func TestAFollowerHandsBackUnderLoadOverALongLink(t *testing.T) {
 		c.start("app2")
 		c.waitInSync("app1", "app2")
 		load.stop()
-		c.finish()
+		c.verify()
 	})
 }
 
 // The link is the slowest that docs/follower.md allows.
-func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
+func TestAsyncStandby_FailsBackOverSlowLink(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		large := strings.Repeat("x", 600_000) // more than a connection holds
 		c.addAsyncStandby(far, memnet.Link{Delay: farLink.Delay, Rate: 300_000 / 8})
 		c.waitFollowing(far)
@@ -61,11 +61,11 @@ func TestAFollowerHandsBackOverASlowLink(t *testing.T) {
 	})
 }
 
-func TestAFollowerHandsOverTheOnlyWantedCopy(t *testing.T) {
+func TestAsyncStandby_HandsOverOnlyReplica(t *testing.T) {
 	t.Parallel()
 	asyncStandby := ""
-	o := clusterOptions{nodes: 2, copies: 1, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	o := clusterOptions{nodes: 2, replicas: 1, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		time.Sleep(levelTime)
 		c.mustPut("k", "1")
 		primary, spare := c.roles()
@@ -74,13 +74,13 @@ func TestAFollowerHandsOverTheOnlyWantedCopy(t *testing.T) {
 		c.start(asyncStandby)
 		c.waitInSync(spare)
 		c.waitFollowing(asyncStandby)
-		c.finish()
+		c.verify()
 	})
 }
 
-func TestAFollowerGivesUpWhatAForcedFailoverLost(t *testing.T) {
+func TestAsyncStandby_DiscardsWritesLostByForcedFailover(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		primary, standby := c.roles()
 		c.crash(standby)
@@ -91,8 +91,8 @@ func TestAFollowerGivesUpWhatAForcedFailoverLost(t *testing.T) {
 		c.start(standby)
 		time.Sleep(2 * time.Second)
 		order := `{"to":"` + standby + `","force":true,"primary_is_stopped":true,"reason":"fire"`
-		require.Contains(t, string(c.order(http.MethodPost, "/v1/failover", order+"}").body), "the follower far is running and is ahead")
-		c.mustOrder(http.MethodPost, "/v1/failover", order+`,"discard":["far"]}`)
+		require.Contains(t, string(c.admin(http.MethodPost, "/v1/failover", order+"}").body), "the follower far is running and is ahead")
+		c.mustAdmin(http.MethodPost, "/v1/failover", order+`,"discard":["far"]}`)
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the follower far has more")
 		c.timedPut("/v1/kv/after", "1")
 		c.waitFollowing(far)

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-func TestAFollowerRarelyDialsAPrimaryThatStaysAway(t *testing.T) {
+func TestAsyncStandby_BacksOffFromDeadPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	var dials atomic.Int64
@@ -30,7 +30,7 @@ func TestAFollowerRarelyDialsAPrimaryThatStaysAway(t *testing.T) {
 			return dial(ctx, network, address)
 		}
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, memnet.Link{})
 		c.waitFollowing(far)
 		c.crash("app1")

@@ -27,14 +27,14 @@ var farLink = memnet.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
 
 // withAsyncStandbys is two nodes. Nodes whose names begin with "far" are followers, once they are added.
 func withAsyncStandbys(secret bool) clusterOptions {
-	return clusterOptions{nodes: 2, copies: 2, secret: secret, node: func(name string, o *appnode.Options) {
+	return clusterOptions{nodes: 2, replicas: 2, secret: secret, node: func(name string, o *appnode.Options) {
 		o.Async = strings.HasPrefix(name, far)
 	}}
 }
 
 // addAsyncStandby starts a follower behind a link.
 func (c *cluster) addAsyncStandby(name string, l memnet.Link) {
-	c.opts.copies = c.copies() // it is none of them
+	c.opts.replicas = c.replicationFactor() // it is none of them
 	for _, host := range append(c.names(), c.monitorNames()...) {
 		c.link(name, host, l)
 	}
@@ -61,7 +61,7 @@ func (c *cluster) waitFollowing(name string) {
 	})
 }
 
-func (c *cluster) cutOff(name string) {
+func (c *cluster) cutFromCluster(name string) {
 	for _, host := range append(c.names(), c.monitorNames()...) {
 		c.net.CutBoth(name, host)
 	}
@@ -89,10 +89,10 @@ func (c *cluster) problems() []string {
 	return uiserver.NewStatus(monitorName, c.http.cluster(), uiserver.AllPermissions()).Problems
 }
 
-func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
+func TestAsyncStandby_ReplicatesWithoutDelayingWrites(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.createMap("before")
 		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
@@ -117,12 +117,12 @@ func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
 		}
 		require.Less(t, c.timedPut(paths[0], paths[0]), farLink.Delay)
 		c.waitFollowing(far)
-		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/switchover", `{"to":"far"}`).code())
+		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/switchover", `{"to":"far"}`).code())
 
 		c.crash("app2")
 		time.Sleep(time.Minute)
 		require.False(t, c.mapStatus().Serving, "it is not promoted")
-		c.cutOff(far)
+		c.cutFromCluster(far)
 		c.crash(far)
 		c.start(far)
 		time.Sleep(time.Second)
@@ -132,17 +132,17 @@ func TestAFollowerCopiesAllMapsAndNoWriteWaits(t *testing.T) {
 	})
 }
 
-func TestAFollowerSaysHowFarItIsBehind(t *testing.T) {
+func TestAsyncStandby_ReportsLag(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		c.waitFollowing(far)
-		c.cutOff(far)
+		c.cutFromCluster(far)
 		time.Sleep(time.Minute)
 		require.Zero(t, c.nodeStatus(far).Maps[0].ReplicaLagMS, "nothing was written")
 		for i := range 40 {
 			if i == 20 {
-				c.mustOrder(http.MethodPost, "/v1/switchover", `{}`)
+				c.mustAdmin(http.MethodPost, "/v1/switchover", `{}`)
 			}
 			require.Less(t, c.timedPut("/v1/kv/k", strings.Repeat("x", 10_000)), farLink.Delay)
 			time.Sleep(time.Second)
@@ -159,21 +159,21 @@ func TestAFollowerSaysHowFarItIsBehind(t *testing.T) {
 	})
 }
 
-func TestAFollowerTakesOverByForceAndHandsBack(t *testing.T) {
+func TestAsyncStandby_ForcedFailoverAndFailback(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		c.timedPut("/v1/kv/kept", "1")
 		c.waitFollowing(far)
-		c.cutOff(far)
+		c.cutFromCluster(far)
 		c.timedPut("/v1/kv/lost", strings.Repeat("x", 2048))
 		time.Sleep(time.Second)
 		c.powerOff("app1")
 		c.powerOff("app2")
 		c.reconnect(far)
 		time.Sleep(time.Minute)
-		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/failover", `{"to":"far"}`).code())
-		a := c.order(http.MethodPost, "/v1/failover", `{"to":"far","force":true,"reason":"fire"}`)
+		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", `{"to":"far"}`).code())
+		a := c.admin(http.MethodPost, "/v1/failover", `{"to":"far","force":true,"reason":"fire"}`)
 		require.Regexp(t, `at least 1 records are lost \(about 2\.\d KiB, written since 2000-`, string(a.body))
 		require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 		c.timedPut("/v1/kv/after", "1")
@@ -195,9 +195,9 @@ func TestAFollowerTakesOverByForceAndHandsBack(t *testing.T) {
 	})
 }
 
-func TestAFollowerIsAllThatIsLeft(t *testing.T) {
+func TestAsyncStandby_RebuildsClusterAsSoleSurvivor(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		c.timedPut("/v1/kv/kept", "1")
 		c.waitFollowing(far)
@@ -207,8 +207,8 @@ func TestAFollowerIsAllThatIsLeft(t *testing.T) {
 		c.wipeMonitor(monitorName)
 		c.startMonitor()
 		time.Sleep(15 * time.Second)
-		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/adopt", `{"node":"far","reason":"fire"}`).code())
-		c.mustOrder(http.MethodPost, "/v1/adopt", `{"node":"far","force":true,"reason":"fire"}`)
+		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/adopt", `{"node":"far","reason":"fire"}`).code())
+		c.mustAdmin(http.MethodPost, "/v1/adopt", `{"node":"far","force":true,"reason":"fire"}`)
 		c.timedPut("/v1/kv/after", "1")
 		for _, name := range []string{"app1", "app2"} {
 			c.wipe(name)
@@ -220,10 +220,10 @@ func TestAFollowerIsAllThatIsLeft(t *testing.T) {
 	})
 }
 
-func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
+func TestAsyncStandby_ResumesSnapshotTransfer(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		for i := range 24 { // the journal is trimmed
 			c.timedPut(fmt.Sprintf("/v1/kv/k%d", i%6), strings.Repeat("x", 512<<10))
 			time.Sleep(time.Second)
@@ -233,7 +233,7 @@ func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
 		require.Len(t, c.staleAt(far, "/v1/kv/k0").body, 512<<10, "an empty copy answers nothing")
 		for breaks := 0; c.logs.count("snapshot installed") == 0; breaks++ {
 			require.Less(t, breaks, 20)
-			c.cutOff(far)
+			c.cutFromCluster(far)
 			time.Sleep(protocol.AsyncStandbyTimeout + 5*time.Second)
 			c.reconnect(far)
 			time.Sleep(15 * time.Second)
@@ -244,18 +244,18 @@ func TestAFollowerLoadsAMapOverALinkThatBreaks(t *testing.T) {
 	})
 }
 
-func TestANodeBecomesAFollowerAndAMemberAgain(t *testing.T) {
+func TestAsyncStandby_ConvertsFromAndToRegularNode(t *testing.T) {
 	t.Parallel()
 	asyncStandby := ""
-	o := clusterOptions{nodes: 3, copies: 2, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	o := clusterOptions{nodes: 3, replicas: 2, node: func(name string, o *appnode.Options) { o.Async = name == asyncStandby }}
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		time.Sleep(levelTime)
 		c.timedPut("/v1/kv/k", "1")
 		asyncStandby = c.mapStatus().Primary
 		c.crash(asyncStandby)
 		c.start(asyncStandby)
 		c.waitFollowing(asyncStandby)
-		g := c.waitCopies()
+		g := c.waitReplicas()
 		require.NotContains(t, g.Members, asyncStandby)
 
 		was := asyncStandby
@@ -267,9 +267,9 @@ func TestANodeBecomesAFollowerAndAMemberAgain(t *testing.T) {
 	})
 }
 
-func TestFollowersAreLimited(t *testing.T) {
+func TestAsyncStandby_CountIsLimited(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		for i := range protocol.MaxAsyncStandbys {
 			c.addAsyncStandby(fmt.Sprint(far, i), memnet.Link{})
 			c.waitFollowing(fmt.Sprint(far, i))
@@ -279,7 +279,7 @@ func TestFollowersAreLimited(t *testing.T) {
 		require.Equal(t, []string{"far cannot be an asynchronous standby: the limit of 4 is reached. Remove one with understudy node remove"}, c.problems())
 		require.Empty(t, c.mapStatus().Spares)
 
-		c.mustOrder(http.MethodDelete, "/v1/nodes/far0", "")
+		c.mustAdmin(http.MethodDelete, "/v1/nodes/far0", "")
 		c.waitFollowing(far)
 		c.timedPut("/v1/kv/k", "1")
 		require.Equal(t, "1", string(c.staleAt("far0", "/v1/kv/k").body), "the old copy answers nothing")
@@ -288,12 +288,12 @@ func TestFollowersAreLimited(t *testing.T) {
 	})
 }
 
-func TestAFollowerWaitsForItsFeatureLevel(t *testing.T) {
+func TestAsyncStandby_WaitsForFeatureLevel(t *testing.T) {
 	t.Parallel()
 	l := levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1, "app2": 0, far: 1}
 	o := l.options()
-	o.copies, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == far }
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	o.replicas, o.node = 2, func(name string, o *appnode.Options) { o.Program, o.Async = l.program(name), name == far }
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		time.Sleep(levelTime)
 		require.Contains(t, c.nodeStatus(far).NotFollowing, "far cannot be an asynchronous standby yet: that needs feature level 1")

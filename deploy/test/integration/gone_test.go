@@ -12,14 +12,14 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// takeAway renames the data directory of a running node, which deletes it for the node.
-func (c *cluster) takeAway(name string) {
+// renameDataDir renames the data directory of a running node, which deletes it for the node.
+func (c *cluster) renameDataDir(name string) {
 	c.logs.note("the directory of " + name + " is renamed")
 	require.NoError(c.t, c.nodes[name].mem.Rename("", "/data", fmt.Sprint("/elsewhere-", time.Now().UnixNano())))
 }
 
-// awaitEnd waits until a node has ended because its data is gone, and starts it again.
-func (c *cluster) awaitEnd(name string) {
+// awaitExitAndRestart waits until a node has ended because its data is gone, and starts it again.
+func (c *cluster) awaitExitAndRestart(name string) {
 	c.t.Helper()
 	n := c.nodes[name]
 	c.eventually(name+" ends", func() bool { return !n.running() })
@@ -29,7 +29,7 @@ func (c *cluster) awaitEnd(name string) {
 }
 
 // A node whose directory is gone hands over, and its next start copies everything. No request fails.
-func TestTheDirectoryOfARunningNodeIsRenamed(t *testing.T) {
+func TestRenamedDirectory_NodeHandsOver(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for name, choose := range map[string]func(primary, standby string) string{
@@ -37,13 +37,13 @@ func TestTheDirectoryOfARunningNodeIsRenamed(t *testing.T) {
 		"standby": func(_, standby string) string { return standby },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				lost := choose(c.roles())
 				l := c.startLoad("load", 2)
-				c.takeAway(lost)
-				c.awaitEnd(lost)
+				c.renameDataDir(lost)
+				c.awaitExitAndRestart(lost)
 				l.stop()
-				c.finish()
+				c.verify()
 				require.Empty(t, c.ledger.rejected)
 			})
 		})
@@ -52,13 +52,13 @@ func TestTheDirectoryOfARunningNodeIsRenamed(t *testing.T) {
 
 // All directories are gone. One node ends, and may have handed over before. What the other one has in
 // memory can still be read, and copied by the first one once that is started again.
-func TestAllDirectoriesOfRunningNodesAreRenamed(t *testing.T) {
+func TestRenamedDirectory_AllNodesKeepData(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		first, last := c.roles()
-		c.takeAway(first)
-		c.takeAway(last)
+		c.renameDataDir(first)
+		c.renameDataDir(last)
 		c.eventually("one ends", func() bool { return !c.nodes[first].running() || !c.nodes[last].running() })
 		if c.nodes[first].running() {
 			first, last = last, first
@@ -68,9 +68,9 @@ func TestAllDirectoriesOfRunningNodesAreRenamed(t *testing.T) {
 		for _, n := range c.http.cluster().Nodes {
 			require.True(t, n.Disk.Gone, n.Name)
 		}
-		c.awaitEnd(first)
-		c.awaitEnd(last)
-		c.finish()
+		c.awaitExitAndRestart(first)
+		c.awaitExitAndRestart(last)
+		c.verify()
 		require.Equal(t, "v", string(c.http.get(c.via, "before").body))
 	})
 }

@@ -21,13 +21,13 @@ const (
 	sharedWait = 2 * time.Second
 )
 
-// share writes a shared key through a monitor, or reads one from whomever.
-func (c *cluster) share(via, at, value string, turn int) {
-	c.shareWithin(sharedWait, via, at, value, turn)
+// accessSharedKey writes a shared key through a monitor, or reads one from whomever.
+func (c *cluster) accessSharedKey(via, at, value string, turn int) {
+	c.accessSharedKeyWithin(sharedWait, via, at, value, turn)
 }
 
-// shareWithin is share with another limit. It returns the answer.
-func (c *cluster) shareWithin(limit time.Duration, via, at, value string, turn int) response {
+// accessSharedKeyWithin is share with another limit. It returns the answer.
+func (c *cluster) accessSharedKeyWithin(limit time.Duration, via, at, value string, turn int) response {
 	key := fmt.Sprint(sharedPrefix, turn%sharedKeys)
 	if turn%2 == 0 {
 		call := c.ledger.shared.Begin(history.Operation{Kind: history.Write, Key: key, Value: value})
@@ -62,14 +62,14 @@ func (l *ledger) checkShared(state map[string]string) {
 
 // The history that a load records shows a stale read, and a state that lacks a
 // write.
-func TestHistoriesShowWhatIsWrong(t *testing.T) {
+func TestHistory_DetectsStaleReadAndLostWrite(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		l := c.startLoad("load", 3)
 		time.Sleep(time.Second)
 		l.stop()
-		require.Greater(t, c.ledger.shared.Len(), thinned(100))
-		c.finish()
+		require.Greater(t, c.ledger.shared.Len(), scaledCount(100))
+		c.verify()
 		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "0"}).Shown("load-0-0")
 		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "1"}).Shown("")
 		broken := c.ledger.shared.Check(0).Broken

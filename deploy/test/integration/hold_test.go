@@ -12,15 +12,15 @@ import (
 
 // The registry's settings hold, whatever the command line said at birth, also for
 // a monitor that starts again.
-func TestTheHoldThatWasSetHolds(t *testing.T) {
+func TestRequestTimeout_FollowsClusterSetting(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.mustOrder(http.MethodPatch, "/v1/config", `{"hold":"2s"}`)
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"hold":"2s"}`)
 		c.stopMonitorOf(monitorName)
 		c.startMonitor()
 		c.waitInSync(c.names()...)
 
-		c.mustOrder(http.MethodPatch, "/v1/config", `{"paused":true}`)
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"paused":true}`)
 		c.powerOff("app1")
 		began := time.Now()
 		late := []problem.Code{problem.NoPrimary, problem.Overloaded} // the second before the silence is noticed
@@ -31,10 +31,10 @@ func TestTheHoldThatWasSetHolds(t *testing.T) {
 		began = time.Now()
 		require.Contains(t, late, c.http.get(monitorAddress, "k").code())
 		require.Less(t, time.Since(began), 2500*time.Millisecond)
-		c.mustOrder(http.MethodPatch, "/v1/config", `{"paused":false}`)
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"paused":false}`)
 		for _, name := range c.names() {
 			c.start(name)
 		}
-		c.finish()
+		c.verify()
 	})
 }

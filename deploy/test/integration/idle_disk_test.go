@@ -20,12 +20,12 @@ import (
 const lastWriteDelay = 2500 * time.Millisecond
 
 // A node overwrites one file and syncs it. A monitor stores the stamp, and one of several also how far the others are.
-func TestAnIdleClusterWritesOnlyItsStamps(t *testing.T) {
+func TestIdleCluster_WritesOnlyGenerations(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for monitors, logWrites := range map[int]int64{1: 1, 3: 2} {
 		t.Run(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
+			withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
 				c.waitReady(c.monitorNames()...)
 				c.mustPut("before", "v")
 				time.Sleep(2 * lastWriteDelay)
@@ -50,9 +50,9 @@ func TestAnIdleClusterWritesOnlyItsStamps(t *testing.T) {
 }
 
 // The disk of the next primary has failed since its last write, and only a write can show that.
-func TestAStandbyTestsItsDiskBeforeAFailover(t *testing.T) {
+func TestDiskProbe_RunsBeforeFailover(t *testing.T) {
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		time.Sleep(lastWriteDelay)
 		before := c.allMaps()[protocol.DefaultMapName]
 		broken := before.Failover.Candidate
@@ -65,18 +65,18 @@ func TestAStandbyTestsItsDiskBeforeAFailover(t *testing.T) {
 	})
 }
 
-func TestASwitchoverToABadDiskIsRefused(t *testing.T) {
+func TestSwitchover_RejectsStandbyWithBadDisk(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for want, fault := range map[string]func(*cluster, string){
 		syscall.EIO.Error():  (*cluster).breakDisk,
 		"has a stalled disk": (*cluster).stallDisk,
 	} {
-		inBubble(t, two(), func(t *testing.T, c *cluster) {
+		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 			time.Sleep(lastWriteDelay)
 			_, standby := c.roles()
 			fault(c, standby)
-			require.Contains(t, string(c.order(http.MethodPost, "/v1/switchover", "").body), want)
+			require.Contains(t, string(c.admin(http.MethodPost, "/v1/switchover", "").body), want)
 			require.EqualValues(t, 1, c.mapStatus().Epoch)
 			require.Zero(t, c.logs.count("primary quiesced"))
 		})
@@ -84,10 +84,10 @@ func TestASwitchoverToABadDiskIsRefused(t *testing.T) {
 }
 
 // The disk begins to hang after the test, so the promoted node cannot store its epoch.
-func TestANewPrimaryWhoseDiskHangsIsReplaced(t *testing.T) {
+func TestFailover_ReplacesNewPrimaryWithHungDisk(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		time.Sleep(lastWriteDelay)
 		time.Sleep(wake.Until(disk.CheckInterval) + disk.CheckInterval/2) // The next round comes after the promotion.
 		before := c.allMaps()[protocol.DefaultMapName]
@@ -104,15 +104,15 @@ func TestANewPrimaryWhoseDiskHangsIsReplaced(t *testing.T) {
 }
 
 // An operator's failover makes no test, so the node with the bad disk is promoted. Clients only wait.
-func TestAnOrderedFailoverToABadDiskFailsNoRequest(t *testing.T) {
+func TestManualFailover_ToBadDiskFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		time.Sleep(lastWriteDelay)
 		primary, standby := c.roles()
 		c.stallDisk(standby)
-		done := c.orderMeanwhile("/v1/failover", "{}")
+		done := c.adminAsync("/v1/failover", "{}")
 		c.eventually("the standby is promoted", func() bool { return c.mapStatus().Primary == standby })
 		c.mustPut("meanwhile", "v")
 		require.Contains(t, string((<-done).body), "cannot serve")
@@ -122,10 +122,10 @@ func TestAnOrderedFailoverToABadDiskFailsNoRequest(t *testing.T) {
 }
 
 // The leader's disk has failed since its last write. The failover shows that, and another monitor carries it out.
-func TestALeaderWhoseDiskHasFailedIsReplacedAtOnce(t *testing.T) {
+func TestLeader_ReplacedImmediatelyIfDiskFailed(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		c.waitReady(c.monitorNames()...)
 		time.Sleep(lastWriteDelay)
 		leader, other := c.leader(), c.followers()[0]

@@ -47,11 +47,11 @@ func (c *cluster) stream(url string, within time.Duration) []byte {
 	return text
 }
 
-func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
+func TestJSON_NumbersAreExactAsFloats(t *testing.T) {
 	t.Parallel()
-	o := two()
+	o := twoNodes()
 	o.monitor = func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		hooked := make(chan []byte, 10)
 		ln, err := c.net.Host("hook").Listen(t.Context(), "hook:80")
 		require.NoError(t, err)
@@ -62,14 +62,14 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 		go func() { _ = hook.Serve(ln) }()
 		defer hook.Close()
 
-		requireExact(t, "a new map", c.order(http.MethodPost, wire.PathMaps, `{"name":"gone"}`).body)
-		requireExact(t, "a dropped map", c.order(http.MethodDelete, wire.PathMaps+"/gone?yes=gone", "").body)
+		requireExact(t, "a new map", c.admin(http.MethodPost, wire.PathMaps, `{"name":"gone"}`).body)
+		requireExact(t, "a dropped map", c.admin(http.MethodDelete, wire.PathMaps+"/gone?yes=gone", "").body)
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
-		a := c.archivist()
+		c.waitMaps("all copies", fullyReplicated)
+		a := c.backupClient()
 		a.do("orders", kv.Op{Kind: kv.OpGrant, Lease: kv.MaxLeaseID, TTL: time.Hour})
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Lease: kv.MaxLeaseID})
-		switched := c.order(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
+		switched := c.admin(http.MethodPost, "/v1/switchover", `{"map":"orders"}`)
 		require.Empty(t, switched.code(), "%s", switched.body)
 		requireExact(t, "a switchover", switched.body)
 		requireExact(t, "a hook's event", <-hooked)
@@ -89,13 +89,13 @@ func TestJSONHasNoNumberThatReadersRound(t *testing.T) {
 	})
 }
 
-func TestMapsAreListedInOneOrder(t *testing.T) {
+func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		for _, name := range []string{"users", "carts", "orders", "a", "mail"} {
 			c.createMap(name)
 		}
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		time.Sleep(time.Second) // until the heartbeats of all nodes have the last map
 		want := []string{"default", "a", "carts", "mail", "orders", "users"}
 		type listing struct{ Maps []struct{ Name string } }

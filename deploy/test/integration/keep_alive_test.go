@@ -15,11 +15,11 @@ import (
 )
 
 // The first renewal of a lease waits for the disks. Those of one stream must not wait one after the other.
-func TestOneStreamKeepsManyNewLeasesAlive(t *testing.T) {
+func TestKeepAlive_PipelinesFirstRenewals(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const leases, workers = 1000, 100
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.waitForLeaseClock()
 		for _, n := range c.nodes {
 			n.disk.Slow("journal sync", 10*time.Millisecond)

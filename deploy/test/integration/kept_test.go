@@ -24,7 +24,7 @@ func (c *cluster) filesIn(name, dir string) int {
 // asyncStandbyWithOrders adds a follower that has a key in the map orders.
 func (c *cluster) asyncStandbyWithOrders(l memnet.Link) {
 	c.createMap("orders")
-	c.waitMaps("all copies", whole)
+	c.waitMaps("all copies", fullyReplicated)
 	c.addAsyncStandby(far, l)
 	c.timedPut("/v1/maps/orders/kv/order", "paid")
 	c.waitFollowing(far)
@@ -39,33 +39,33 @@ func (c *cluster) restartAsSpare() {
 	time.Sleep(3 * time.Second)
 }
 
-func keeps(maps string) string {
+func strayReplicaProblem(maps string) string {
 	return far + " is a spare, but keeps its replica of " + maps + ": it is deleted once the primary confirms an in-sync set of 2"
 }
 
 // The registry still has both lost nodes in sync.
-func TestAFormerFollowerKeepsTheLastCopy(t *testing.T) {
+func TestStrayReplica_KeptIfLastCopy(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.asyncStandbyWithOrders(memnet.Link{})
 		c.powerOff("app1")
 		c.powerOff("app2")
 		c.restartAsSpare()
 		require.Equal(t, 2, c.filesIn(far, "/data/maps"))
-		require.Contains(t, c.problems(), keeps("maps default, orders"))
+		require.Contains(t, c.problems(), strayReplicaProblem("maps default, orders"))
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/explain", "").body), "with a stray replica")
 
-		c.mustOrder(http.MethodPost, "/v1/failover",
+		c.mustAdmin(http.MethodPost, "/v1/failover",
 			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, far))
 		require.Equal(t, "paid", c.read("orders", "order"))
-		c.eventually("only the other copy is named", func() bool { return slices.Contains(c.problems(), keeps("map default")) })
+		c.eventually("only the other copy is named", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
 	})
 }
 
 // An operator looks at a kept copy before forcing a failover to it. Other reads never get so old data.
-func TestAKeptCopyIsShownByTheNameOfItsNode(t *testing.T) {
+func TestStrayReplica_ReadableOnlyByNodeName(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, memnet.Link{})
 		page := strings.Repeat("v", 64<<10)
 		c.mustPut("first", page)
@@ -89,9 +89,9 @@ func TestAKeptCopyIsShownByTheNameOfItsNode(t *testing.T) {
 
 // The primary answers, and reports that it serves. But its standby is dead, and it reaches no monitor to
 // have it removed.
-func TestASpareKeepsItsCopyWhileThePrimaryConfirmsNoRead(t *testing.T) {
+func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, memnet.Link{})
 		c.waitFollowing(far)
 		primary, standby := c.roles()
@@ -102,31 +102,31 @@ func TestASpareKeepsItsCopyWhileThePrimaryConfirmsNoRead(t *testing.T) {
 		c.net.HealBoth(far, primary)
 		time.Sleep(15 * time.Second) // longer than a read waits
 		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
-		require.Contains(t, c.problems(), keeps("map default"))
+		require.Contains(t, c.problems(), strayReplicaProblem("map default"))
 	})
 }
 
 // The confirmation crosses an encrypted, long link. A drop needs none, and the new map of the same name
 // has nothing to do with the copy that was kept.
-func TestASpareDeletesItsCopyOnceItReachesThePrimary(t *testing.T) {
+func TestStrayReplica_DeletedAfterConfirmation(t *testing.T) {
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.asyncStandbyWithOrders(memnet.Link{Delay: 150 * time.Millisecond})
 		c.link(far, monitorName, memnet.Link{}) // an ordinary node needs a monitor near it
 		c.net.CutBoth(far, "app1")
 		c.net.CutBoth(far, "app2")
 		c.restartAsSpare()
-		require.Contains(t, c.problems(), keeps("maps default, orders"))
+		require.Contains(t, c.problems(), strayReplicaProblem("maps default, orders"))
 
 		c.dropMap("orders")
-		c.eventually("the dropped map is deleted", func() bool { return slices.Contains(c.problems(), keeps("map default")) })
+		c.eventually("the dropped map is deleted", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
 		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
 		c.createMap("orders")
 		c.reconnect(far)
 		c.eventually("default is deleted", func() bool { return c.logs.count("deleting stray replica") > 0 })
 		c.link(far, "app1", memnet.Link{}) // it may be a member of the new map
 		c.link(far, "app2", memnet.Link{})
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		c.eventually("all is well", func() bool { return len(c.problems()) == 0 })
 		require.Equal(t, "not_found", c.read("orders", "order"))
 		require.Zero(t, c.filesIn(far, "/data/aside"))
@@ -134,9 +134,9 @@ func TestASpareDeletesItsCopyOnceItReachesThePrimary(t *testing.T) {
 }
 
 // A forced failover has given the map to an empty node. Its confirmation says nothing of the old writes.
-func TestASpareSetsAsideWhatAnEmptyPrimaryLacks(t *testing.T) {
+func TestStrayReplica_QuarantinedIfPrimaryIsEmpty(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, copies: 1}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, replicas: 1}, func(t *testing.T, c *cluster) {
 		c.mustPut("k", "1")
 		old, empty := c.roles()
 		c.powerOff(old)

@@ -19,9 +19,9 @@ func (c *cluster) waitForLeaseClock() {
 }
 
 // The primary changes more often than the time of a key, and the key ends nevertheless.
-func TestAKeyEndsInSpiteOfSwitchovers(t *testing.T) {
+func TestTTL_ExpiresDespiteSwitchovers(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
 		c.waitForLeaseClock()
 		lib := c.library()
 		defer lib.Close()
@@ -30,7 +30,7 @@ func TestAKeyEndsInSpiteOfSwitchovers(t *testing.T) {
 		// It counts from the first switchover, and has the margin of 2 s.
 		for _, want := range []error{nil, nil, nil, understudy.ErrNotFound} {
 			c.switchover()
-			c.waitCopies()
+			c.waitReplicas()
 			time.Sleep(1800 * time.Millisecond)
 			_, err = lib.Get(t.Context(), "login")
 			require.ErrorIs(t, err, want)
@@ -39,9 +39,9 @@ func TestAKeyEndsInSpiteOfSwitchovers(t *testing.T) {
 }
 
 // The answer to a write is late, because the write has waited for a failover. Its key goes on like any other.
-func TestAKeyEndsThatWasWrittenDuringAFailover(t *testing.T) {
+func TestTTL_ExpiresIfWrittenDuringFailover(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.waitForLeaseClock()
 		lib := c.library()
 		defer lib.Close()
@@ -58,10 +58,10 @@ func TestAKeyEndsThatWasWrittenDuringAFailover(t *testing.T) {
 		require.NoError(t, <-written)
 		require.Greater(t, time.Since(began), time.Second)
 		c.start(old)
-		c.waitCopies()
+		c.waitReplicas()
 		for _, want := range []error{nil, understudy.ErrNotFound} {
 			c.switchover()
-			c.waitCopies()
+			c.waitReplicas()
 			time.Sleep(12 * time.Second)
 			_, err := lib.Get(t.Context(), "login")
 			require.ErrorIs(t, err, want)
@@ -70,10 +70,10 @@ func TestAKeyEndsThatWasWrittenDuringAFailover(t *testing.T) {
 }
 
 // A follower has the records of the lease clock, but has missed a renewal. The lease runs its full time there.
-func TestALeaseRunsItsFullTimeAtAForcedFollower(t *testing.T) {
+func TestLease_GetsFullTTLAfterForcedFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.waitForLeaseClock()
 		c.addAsyncStandby(far, farLink)
 		ask := func(call, body string) string {
@@ -84,11 +84,11 @@ func TestALeaseRunsItsFullTimeAtAForcedFollower(t *testing.T) {
 		ask("grant", `{"ID":7,"TTL":30}`)
 		for range 2 {
 			c.switchover()
-			c.waitCopies()
+			c.waitReplicas()
 			time.Sleep(10 * time.Second)
 		}
 		c.waitFollowing(far)
-		c.cutOff(far)
+		c.cutFromCluster(far)
 		require.Contains(t, ask("keepalive", `{"ID":7}`), `"TTL":"30"`)
 		c.powerOff("app1")
 		c.powerOff("app2")

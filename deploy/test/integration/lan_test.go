@@ -23,15 +23,15 @@ const (
 type lan struct {
 	net *memnet.Net
 
-	mu        sync.Mutex // guards the fields below, and those of each kernel
-	kernels   map[string]*kernel
-	cache     string // the host that the client's kernel sends to
-	latest    string // the host that took the address last
-	taken     time.Time
-	together  time.Duration // the longest time for which two hosts were to have it
-	probes    int
-	anonymous bool     // another machine has the address
-	wrong     []string // what must never happen
+	mu         sync.Mutex // guards the fields below, and those of each kernel
+	kernels    map[string]*kernel
+	cache      string // the host that the client's kernel sends to
+	latest     string // the host that took the address last
+	taken      time.Time
+	overlap    time.Duration // the longest time for which two hosts were to have it
+	probes     int
+	conflict   bool     // another machine has the address
+	violations []string // what must never happen
 }
 
 // kernel is the virtual address at one host. It outlives the processes there.
@@ -45,10 +45,10 @@ type kernel struct {
 type addressFault string
 
 const (
-	noCarrier  addressFault = "eth1 has no carrier"
-	noRight    addressFault = "no permission to set the address"
-	noAnnounce addressFault = "cannot send on eth1"
-	filtered   addressFault = "a firewall drops all packets to the address"
+	noCarrier    addressFault = "eth1 has no carrier"
+	noPermission addressFault = "no permission to set the address"
+	noAnnounce   addressFault = "cannot send on eth1"
+	filtered     addressFault = "a firewall drops all packets to the address"
 )
 
 // isCut reports whether a host exchanges no packets that have the address. The caller holds l.mu.
@@ -176,7 +176,7 @@ func (m *machine) failsWith(fault addressFault) (err error) {
 	return err
 }
 
-func (m *machine) Prepare() error { return errors.Join(m.failsWith(noRight), m.Remove()) }
+func (m *machine) Prepare() error { return errors.Join(m.failsWith(noPermission), m.Remove()) }
 func (m *machine) Check() error   { return m.failsWith(noCarrier) }
 func (m *machine) Busy() bool     { return false }
 
@@ -185,7 +185,7 @@ func (m *machine) Probe(context.Context) (user string, err error) {
 	others := len(m.lan.holders()) > 0
 	err = m.do(func(*kernel, string) {
 		m.lan.probes++
-		if others || m.lan.anonymous {
+		if others || m.lan.conflict {
 			user = "02:00:00:00:00:09"
 		}
 	})
@@ -202,14 +202,14 @@ func (m *machine) Admit(on bool) error {
 }
 
 func (m *machine) Set(lifetime time.Duration) error {
-	if err := m.failsWith(noRight); err != nil {
+	if err := m.failsWith(noPermission); err != nil {
 		return err
 	}
 	return m.do(func(k *kernel, name string) {
 		k.expires = time.Now().Add(lifetime)
 		for host, other := range m.lan.kernels {
 			if host != name {
-				m.lan.together = max(m.lan.together, time.Until(other.expires))
+				m.lan.overlap = max(m.lan.overlap, time.Until(other.expires))
 			}
 		}
 	})
@@ -222,7 +222,7 @@ func (m *machine) Announce() error {
 	return m.do(func(_ *kernel, name string) {
 		m.lan.cache = name
 		if name != m.lan.latest {
-			m.lan.wrong = append(m.lan.wrong, fmt.Sprintf("%s: %s announced the address after %s took it", time.Now(), name, m.lan.latest))
+			m.lan.violations = append(m.lan.violations, fmt.Sprintf("%s: %s announced the address after %s took it", time.Now(), name, m.lan.latest))
 		}
 	})
 }

@@ -10,10 +10,10 @@ import (
 
 // A monitor hangs when it gets orders. Their senders give up, and it wakes: none of the
 // orders is carried out.
-func TestOrdersToAMonitorThatHangs(t *testing.T) {
+func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		_, standby := c.roles()
 		before := c.http.cluster()
 		for _, name := range c.monitorNames() {
@@ -23,7 +23,7 @@ func TestOrdersToAMonitorThatHangs(t *testing.T) {
 				{http.MethodPost, "/v1/switchover", `{}`},
 				{http.MethodDelete, "/v1/nodes/" + standby + "?force=true", ""},
 			} {
-				a := c.http.orderAndHang(func() { c.freeze(name) }, order[0], monitorAt(name)+order[1], order[2])
+				a := c.http.adminWithHang(func() { c.freeze(name) }, order[0], monitorAt(name)+order[1], order[2])
 				require.Equal(t, noResponse, a.code(), order[1])
 				c.unfreeze(name)
 			}
@@ -32,6 +32,6 @@ func TestOrdersToAMonitorThatHangs(t *testing.T) {
 		after := c.http.cluster()
 		require.Equal(t, before.Settings, after.Settings)
 		require.Equal(t, before.Maps, after.Maps)
-		c.finish()
+		c.verify()
 	})
 }

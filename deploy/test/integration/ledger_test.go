@@ -74,7 +74,7 @@ func (l *ledger) check(state map[string]string) {
 		require.NotContains(l.t, state, key, "a write that was answered %s was applied", code)
 	}
 	for key, value := range state {
-		if checkedElsewhere(key) || l.done[key] == value || l.unknown[key] == value {
+		if isUntracked(key) || l.done[key] == value || l.unknown[key] == value {
 			continue
 		}
 		require.Fail(l.t, "the state holds what nobody wrote", "%s=%s", key, value)
@@ -82,8 +82,8 @@ func (l *ledger) check(state map[string]string) {
 	l.checkShared(state)
 }
 
-// checkedElsewhere tells whether a key belongs to others than the ledger.
-func checkedElsewhere(key string) bool {
+// isUntracked tells whether a key belongs to others than the ledger.
+func isUntracked(key string) bool {
 	return slices.ContainsFunc([]string{sharedPrefix, strictPrefix, counterPrefix}, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
 
@@ -136,7 +136,7 @@ func (c *cluster) startLoad(name string, writers int) *load {
 				if c.put(via, key, "v") == "" {
 					c.readBack(at[(i+w)%len(at)], key)
 				}
-				c.share(via, at[(i+2*w)%len(at)], fmt.Sprintf("%s-%d-%d", name, w, i), i)
+				c.accessSharedKey(via, at[(i+2*w)%len(at)], fmt.Sprintf("%s-%d-%d", name, w, i), i)
 				time.Sleep(paced(c.pace))
 			}
 		})
@@ -159,14 +159,14 @@ func (l *load) stop() {
 	l.wait.Wait()
 }
 
-// pause returns the longest time from the beginning of fn to its end in which no
+// measurePause returns the longest time from the beginning of fn to its end in which no
 // write was acknowledged, with one tried each 5 ms, whatever becomes of those before it.
-func (c *cluster) pause(name string, fn func()) time.Duration {
-	return c.pauseWithInterval(5*time.Millisecond, name, fn)
+func (c *cluster) measurePause(name string, fn func()) time.Duration {
+	return c.measurePauseWithInterval(5*time.Millisecond, name, fn)
 }
 
-// pauseWithInterval is pause with another time between two writes. A longer one can only add to the result.
-func (c *cluster) pauseWithInterval(interval time.Duration, name string, fn func()) time.Duration {
+// measurePauseWithInterval is pause with another time between two writes. A longer one can only add to the result.
+func (c *cluster) measurePauseWithInterval(interval time.Duration, name string, fn func()) time.Duration {
 	var mu sync.Mutex
 	last, longest := time.Now(), time.Duration(0)
 	ctx, cancel := context.WithCancel(context.Background())

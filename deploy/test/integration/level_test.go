@@ -73,14 +73,14 @@ func (c *cluster) rejectsToFinish(why string) {
 	require.ErrorContains(c.t, a.failure(), why)
 }
 
-func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
+func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, last := range []string{"m1", "m3", "app2"} {
 		try(last, func(t *testing.T) {
 			l := levels{"m1": 1, "m2": 2, "m3": 1, "app1": 1, "app2": 1}
 			l[last] = 0
-			inBubble(t, l.options(), func(t *testing.T, c *cluster) {
+			withCluster(t, l.options(), func(t *testing.T, c *cluster) {
 				time.Sleep(levelTime)
 				for name, p := range c.http.cluster().Programs {
 					require.Equal(t, l.program(name), p)
@@ -111,17 +111,17 @@ func TestFeaturesStayOffUntilAllKnowThem(t *testing.T) {
 				require.JSONEq(t, `{"level":1,"raised":false}`, string(c.finishUpgrade().body))
 				require.EqualValues(t, 1, c.http.cluster().FeatureLevel)
 				require.Empty(t, c.findings(diagnose.VersionSkew, diagnose.UpgradePending))
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
-func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
+func TestFeatureLevel_RejectsOlderVersions(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	l := levels{"m1": 2, "m2": 2, "m3": 2, "app1": 2, "app2": 2}
-	inBubble(t, l.options(), func(t *testing.T, c *cluster) {
+	withCluster(t, l.options(), func(t *testing.T, c *cluster) {
 		time.Sleep(levelTime)
 		const says = " runs version 0.2.0, which supports level 1: install the newer version there"
 		primary, standby := c.roles()
@@ -134,13 +134,13 @@ func TestOlderProgramsAreRefusedOnceFeaturesAreOn(t *testing.T) {
 		l.install(c, primary, 2)
 
 		l.install(c, "m3", 1)
-		require.ErrorContains(t, c.monitors["m3"].end(), "this monitor"+says)
+		require.ErrorContains(t, c.monitors["m3"].stop(), "this monitor"+says)
 		c.wipeMonitor("m3")
 		l.install(c, "m3", 1)
 		require.Contains(t, c.http.clusterAt(monitorAt("m3")).Unknown, "m3"+says)
 		l.install(c, "m3", 2)
 		c.waitReady("m3")
-		c.finish()
+		c.verify()
 	})
 }
 
@@ -156,7 +156,7 @@ func TestCluster_RejectsNodeOfFirstRelease(t *testing.T) {
 			o.Program.Release = "0.1.0"
 		}
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		isOld = true
 		l.install(c, "app2", 0)
 		status := c.http.cluster()
@@ -166,7 +166,7 @@ func TestCluster_RejectsNodeOfFirstRelease(t *testing.T) {
 	})
 }
 
-func TestTheLevelRisesByItselfAcrossLeaders(t *testing.T) {
+func TestFeatureLevel_RisesAcrossLeaderChanges(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const delay = 30 * time.Second
@@ -175,7 +175,7 @@ func TestTheLevelRisesByItselfAcrossLeaders(t *testing.T) {
 	o.monitor = func(o *monitor.Options) {
 		o.Program, o.Protocol.LevelDelay, o.Protocol.GenerationInterval = l.program(o.Name), delay, time.Second
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		began := time.Now()
 		l.install(c, "app2", 1)
 		for c.http.cluster().FeatureLevel == 0 { // No leader stays for as long as the delay.
@@ -187,7 +187,7 @@ func TestTheLevelRisesByItselfAcrossLeaders(t *testing.T) {
 }
 
 // The nodes restart while the registry is lost, so only their disks have the level.
-func TestARebuiltClusterKeepsItsLevel(t *testing.T) {
+func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, level := range []protocol.FeatureLevel{1, 0} {
@@ -195,7 +195,7 @@ func TestARebuiltClusterKeepsItsLevel(t *testing.T) {
 			l := levels{"m1": 1, "app1": 1, "app2": level}
 			o := l.options()
 			o.monitors = 1
-			inBubble(t, o, func(t *testing.T, c *cluster) {
+			withCluster(t, o, func(t *testing.T, c *cluster) {
 				require.Equal(t, level, c.http.cluster().FeatureLevel, "a new cluster does not wait")
 				l.install(c, "app2", 1)
 				c.crashMonitor()
@@ -207,7 +207,7 @@ func TestARebuiltClusterKeepsItsLevel(t *testing.T) {
 				c.startMonitor()
 				time.Sleep(levelTime)
 				c.rejectsToFinish("no map has had a primary yet")
-				c.rebuilt("", true)
+				c.mustRebuild("", true)
 				time.Sleep(time.Second)
 				require.Equal(t, level, c.http.cluster().FeatureLevel)
 			})

@@ -39,27 +39,27 @@ type counters struct {
 	work   sync.WaitGroup
 	ctx    context.Context
 
-	mu     sync.Mutex // guards the fields below
-	last   map[string]int
-	seen   map[string]int
-	errs   []error
-	longer time.Duration // the longest that one call took
+	mu      sync.Mutex // guards the fields below
+	last    map[string]int
+	seen    map[string]int
+	errs    []error
+	longest time.Duration // the longest that one call took
 }
 
-// count starts n counters and a watch of them.
-func (c *cluster) count(lib *understudy.Client, n int) *counters {
+// startCounters starts n counters and a watch of them.
+func (c *cluster) startCounters(lib *understudy.Client, n int) *counters {
 	k := &counters{c: c, lib: lib, last: map[string]int{}, seen: map[string]int{}}
 	k.ctx, k.cancel = context.WithCancel(context.Background())
 	k.work.Go(k.watch)
 	for i := range n {
-		k.work.Go(func() { k.up(fmt.Sprint(counterPrefix, i)) })
+		k.work.Go(func() { k.increment(fmt.Sprint(counterPrefix, i)) })
 	}
 	return k
 }
 
-// up counts by compare and set: a write that was applied twice, or not at all,
+// increment counts by compare and set: a write that was applied twice, or not at all,
 // breaks the chain of revisions.
-func (c *counters) up(key string) {
+func (c *counters) increment(key string) {
 	at := understudy.Revision(0)
 	for n := 1; c.ctx.Err() == nil; n++ {
 		condition := understudy.IfRevision(at)
@@ -75,7 +75,7 @@ func (c *counters) up(key string) {
 			return
 		}
 		at, c.last[key] = written, n
-		c.longer = max(c.longer, time.Since(began))
+		c.longest = max(c.longest, time.Since(began))
 		c.mu.Unlock()
 		time.Sleep(paced(10 * time.Millisecond))
 	}
@@ -121,7 +121,7 @@ func (c *counters) stop() {
 	time.Sleep(time.Second) // the watch sees the last ones
 	c.cancel()
 	c.work.Wait()
-	c.c.t.Logf("the longest call took %s", c.longer)
+	c.c.t.Logf("the longest call took %s", c.longest)
 	require.Empty(c.c.t, c.errs)
 	state, err := c.lib.State(context.Background())
 	require.NoError(c.c.t, err)
@@ -134,13 +134,13 @@ func (c *counters) stop() {
 
 // An application that uses the library sees no error of any failover, has every
 // write applied once, and its watch misses and repeats nothing.
-func TestLibraryThroughFailovers(t *testing.T) {
+func TestLibrary_SurvivesFailovers(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		lib := c.library()
 		defer lib.Close()
-		k := c.count(lib, 8)
+		k := c.startCounters(lib, 8)
 		for _, hit := range []func(name string){c.crash, c.powerOff, c.crash} {
 			time.Sleep(time.Second)
 			primary, standby := c.roles()
@@ -151,19 +151,19 @@ func TestLibraryThroughFailovers(t *testing.T) {
 			c.waitInSync(c.names()...)
 		}
 		k.stop()
-		require.Less(t, k.longer, 4*time.Second)
+		require.Less(t, k.longest, 4*time.Second)
 		require.EqualValues(t, 4, c.waitInSync(c.names()...).Epoch)
 	})
 }
 
 // The monitor's absence alone stops nothing for an application that reaches the
 // nodes.
-func TestLibraryWithoutTheMonitor(t *testing.T) {
+func TestLibrary_WorksWithoutMonitor(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib := c.library()
 		defer lib.Close()
-		k := c.count(lib, 2)
+		k := c.startCounters(lib, 2)
 		time.Sleep(time.Second)
 		c.crashMonitor()
 		time.Sleep(10 * time.Second)
@@ -173,18 +173,18 @@ func TestLibraryWithoutTheMonitor(t *testing.T) {
 		c.crash(primary)
 		c.waitInSync(standby)
 		k.stop()
-		require.Less(t, k.longer, time.Second)
+		require.Less(t, k.longest, time.Second)
 	})
 }
 
 // An application whose machine does not reach the nodes gets through by the
 // monitor, and directly again once it can.
-func TestLibraryThroughTheMonitor(t *testing.T) {
+func TestLibrary_FallsBackToMonitor(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib := c.library()
 		defer lib.Close()
-		k := c.count(lib, 2)
+		k := c.startCounters(lib, 2)
 		time.Sleep(time.Second)
 		for _, name := range c.names() {
 			c.net.CutBoth(libraryHost, name)
@@ -197,17 +197,17 @@ func TestLibraryThroughTheMonitor(t *testing.T) {
 		c.net.HealAll()
 		time.Sleep(5 * time.Second)
 		k.stop()
-		require.Less(t, k.longer, 7*time.Second)
+		require.Less(t, k.longest, 7*time.Second)
 		require.Positive(t, c.logs.count("routing requests through another process"))
 		require.Positive(t, c.logs.count("direct route to primary restored"))
 	})
 }
 
 // Without a monitor, a client that starts now finds the primary through any node.
-func TestLibraryStartsWithTheAddressOfANode(t *testing.T) {
+func TestLibrary_DiscoversPrimaryThroughNode(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.mustPut("k", "1")
 		for _, without := range []bool{false, true} {
 			if without {
@@ -229,6 +229,6 @@ func TestLibraryStartsWithTheAddressOfANode(t *testing.T) {
 			}
 		}
 		c.startMonitor()
-		c.finish()
+		c.verify()
 	})
 }

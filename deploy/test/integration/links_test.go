@@ -10,7 +10,7 @@ import (
 
 // hosts returns all hosts of the network, where the processes are now.
 func (c *cluster) hosts() []string {
-	all := slices.Collect(maps.Keys(c.anonymous))
+	all := slices.Collect(maps.Keys(c.extraNodes))
 	for _, name := range slices.Concat(c.names(), c.monitorNames()) {
 		all = append(all, c.http.host(name))
 	}
@@ -29,8 +29,8 @@ func (c *cluster) links(l memnet.Link) {
 	}
 }
 
-// plainLinks makes the network as quick as a local one, except for a follower.
-func (c *cluster) plainLinks() {
+// lanLinks makes the network as quick as a local one, except for a follower.
+func (c *cluster) lanLinks() {
 	c.links(memnet.Link{Delay: 150 * time.Microsecond, Jitter: 100 * time.Microsecond})
 	if c.nodes[far] != nil {
 		for _, host := range c.hosts() {

@@ -27,7 +27,7 @@ func (c *cluster) lockAt(host string) (*understudy.Client, *understudy.Lock) {
 }
 
 // The holder on host "a" renews every 0.5 s. Each fault begins 0.25 s after a renewal.
-func TestTheContextOfALockEndsBeforeTheNextHolderBegins(t *testing.T) {
+func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
 	responses := func(c *cluster, l memnet.Link) {
@@ -43,7 +43,7 @@ func TestTheContextOfALockEndsBeforeTheNextHolderBegins(t *testing.T) {
 		"a late answer, then a cut": {func(c *cluster, _, _ string) {
 			responses(c, memnet.Link{Delay: 400 * ms})
 			time.Sleep(700 * ms)
-			c.cutOff("a")
+			c.cutFromCluster("a")
 		}, 500 * ms, true},
 		"cut off with the old primary": {func(c *cluster, primary, standby string) {
 			for _, other := range []string{standby, monitorName} {
@@ -55,11 +55,11 @@ func TestTheContextOfALockEndsBeforeTheNextHolderBegins(t *testing.T) {
 		"all answers are late": {fault: func(c *cluster, _, _ string) { responses(c, memnet.Link{Delay: 20 * time.Second}) }},
 		"frozen":               {fault: func(c *cluster, _, _ string) { c.net.Freeze("a") }},
 		"cut, and the primary loses power": {fault: func(c *cluster, primary, _ string) {
-			c.cutOff("a")
+			c.cutFromCluster("a")
 			c.powerOff(primary)
 		}},
 		"cut, and a switchover": {fault: func(c *cluster, _, _ string) {
-			c.cutOff("a")
+			c.cutFromCluster("a")
 			c.switchover()
 		}},
 		"cut from the standby, and the primary freezes": {fault: func(c *cluster, primary, standby string) {
@@ -72,7 +72,7 @@ func TestTheContextOfALockEndsBeforeTheNextHolderBegins(t *testing.T) {
 			if !tc.short {
 				testsize.FullOnly(t)
 			}
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				a, first := c.lockAt("a")
 				defer a.Close()
@@ -104,11 +104,11 @@ func TestTheContextOfALockEndsBeforeTheNextHolderBegins(t *testing.T) {
 }
 
 // The backup has the holder's key, so the restored map has it too. It must not count as that holder's lock.
-func TestARestoreTakesALockAway(t *testing.T) {
+func TestLock_LostAfterRestore(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		archivist := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		archivist := c.backupClient()
 		a, first := c.lockAt("a")
 		defer a.Close()
 		file, _ := archivist.save("default")

@@ -23,28 +23,28 @@ import (
 // locker is understudy lock on a host of its own.
 type locker struct {
 	*process
-	code int // set before the process has ended
-	said chan string
+	code    int // set before the process has ended
+	notices chan string
 }
 
-func (c *cluster) locker(host string, p *programs, o lockrun.Options) *locker {
+func (c *cluster) locker(host string, p *fakeCommands, o lockrun.Options) *locker {
 	return c.lockerIn(protocol.DefaultMapName, host, p, o)
 }
 
-func (c *cluster) lockerIn(mapName, host string, p *programs, o lockrun.Options) *locker {
+func (c *cluster) lockerIn(mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
 	return c.lockerAs(understudy.Options{SecretFile: c.encryption(host).SecretFile}, mapName, host, p, o)
 }
 
-func (c *cluster) lockerAs(as understudy.Options, mapName, host string, p *programs, o lockrun.Options) *locker {
+func (c *cluster) lockerAs(as understudy.Options, mapName, host string, p *fakeCommands, o lockrun.Options) *locker {
 	as.Monitors, as.Dial, as.RequestTimeout = c.monitorAddresses(), c.net.Host(host).Dial, 5*time.Second
 	lib, err := understudy.Open(as)
 	require.NoError(c.t, err)
-	l := &locker{said: make(chan string, 2)}
-	o.Name, o.Holder, o.Start, o.Notify = "job", host, p.start, func(notice string) { l.said <- notice }
+	l := &locker{notices: make(chan string, 2)}
+	o.Name, o.Holder, o.Start, o.Notify = "job", host, p.start, func(notice string) { l.notices <- notice }
 	if o.TTL == 0 {
 		o.TTL = lockrun.DefaultTTL
 	}
-	l.process = run(func(ctx context.Context) (err error) {
+	l.process = startProcess(func(ctx context.Context) (err error) {
 		defer lib.Close()
 		o.Client, err = lib.Map(ctx, mapName)
 		if err != nil {
@@ -61,33 +61,33 @@ func (l *locker) wait() error {
 	return l.err
 }
 
-func (c *cluster) waitRuns(p *programs, n int) []runRecord {
+func (c *cluster) waitRuns(p *fakeCommands, n int) []runRecord {
 	c.eventually(fmt.Sprint("run ", n, " begins"), func() bool { return len(p.records()) >= n })
 	return p.records()
 }
 
 // The users have a right for one map only. A failover disturbs neither the holder nor the queue.
-func TestProgramsGetALockInOrder(t *testing.T) {
+func TestLockCommand_RunsInQueueOrder(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("jobs")
 		jobs := c.allMaps()["jobs"]
 		login := func(name string, can protocol.Permission) understudy.Options {
 			user := c.addUser(wire.UserRequest{Name: name, Can: can, Map: "jobs"})
 			return understudy.Options{User: name, Password: user.password, CAFile: c.caFile()}
 		}
-		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, taking(6*time.Second, 7), login("ann", "write")
+		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, commandsTaking(6*time.Second, 7), login("ann", "write")
 		require.Equal(t, problem.Forbidden, problem.CodeOf(c.lockerAs(login("bob", "read"), "jobs", "bob", p, o).wait()))
 		first := c.lockerAs(ann, "jobs", "a", p, o)
 		c.waitRuns(p, 1)
 		second := c.lockerAs(ann, "jobs", "b", p, o)
-		require.Contains(t, <-second.said, `"a" is ahead`)
+		require.Contains(t, <-second.notices, `"a" is ahead`)
 		leaving := c.lockerAs(ann, "jobs", "c", p, o)
-		require.Contains(t, <-leaving.said, `"b" is ahead`)
+		require.Contains(t, <-leaving.notices, `"b" is ahead`)
 		third := c.lockerAs(ann, "jobs", "d", p, o)
-		require.Contains(t, <-third.said, `"c" is ahead`)
-		require.ErrorContains(t, leaving.end(), "interrupted")
-		require.NoError(t, c.locker("e", taking(0, 0), lockrun.Options{NoWait: true}).wait(), "another map has other locks")
+		require.Contains(t, <-third.notices, `"c" is ahead`)
+		require.ErrorContains(t, leaving.stop(), "interrupted")
+		require.NoError(t, c.locker("e", commandsTaking(0, 0), lockrun.Options{NoWait: true}).wait(), "another map has other locks")
 		first.cancel() // its program goes on
 		c.powerOff(jobs.Primary)
 		for i, l := range []*locker{first, second, third} {
@@ -103,10 +103,10 @@ func TestProgramsGetALockInOrder(t *testing.T) {
 	})
 }
 
-func TestAHolderThatIsCutOffEndsBeforeTheNextBegins(t *testing.T) {
+func TestLockCommand_PartitionedHolderExitsFirst(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*cluster){
-		"cut": func(c *cluster) { c.cutOff("a") },
+		"cut": func(c *cluster) { c.cutFromCluster("a") },
 		// Renewals arrive and are answered, but so late that counting from the answers would keep the program.
 		"late answers": func(c *cluster) {
 			for _, from := range c.hosts() {
@@ -115,8 +115,8 @@ func TestAHolderThatIsCutOffEndsBeforeTheNextBegins(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				p := taking(20*time.Second, 0)
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				p := commandsTaking(20*time.Second, 0)
 				first := c.locker("a", p, lockrun.Options{})
 				began := c.waitRuns(p, 1)[0].began
 				second := c.locker("b", p, lockrun.Options{})
@@ -133,16 +133,16 @@ func TestAHolderThatIsCutOffEndsBeforeTheNextBegins(t *testing.T) {
 	}
 }
 
-func TestALockThatIsTakenAway(t *testing.T) {
+func TestLockCommand_StopsIfLockIsLost(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		lib, p := c.library(), taking(time.Hour, 0)
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		lib, p := c.library(), commandsTaking(time.Hour, 0)
 		defer lib.Close()
 		holder := c.locker("a", p, lockrun.Options{TTL: lockrun.MaxTTL})
 		key := c.waitRuns(p, 1)[0].env["LOCK_KEY"]
 		waiter := c.locker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
-		<-waiter.said
-		c.cutOff("b")
+		<-waiter.notices
+		c.cutFromCluster("b")
 		require.ErrorContains(t, waiter.wait(), "the command was not started")
 		require.NoError(t, lib.Delete(t.Context(), key))
 		deleted := time.Now()
@@ -157,16 +157,16 @@ func TestALockThatIsTakenAway(t *testing.T) {
 }
 
 // A new map of that name has new locks at once.
-func TestALockEndsWithItsMap(t *testing.T) {
+func TestLockCommand_StopsIfMapIsDeleted(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		for _, informed := range []bool{true, false} { // by a monitor, or else by a node
 			c.createMap("jobs")
-			o, p := lockrun.Options{}, taking(time.Hour, 0)
+			o, p := lockrun.Options{}, commandsTaking(time.Hour, 0)
 			holder := c.lockerIn("jobs", "a", p, o)
 			c.waitRuns(p, 1)
 			waiter := c.lockerIn("jobs", "b", p, o)
-			<-waiter.said
+			<-waiter.notices
 			if !informed {
 				c.net.CutBoth("a", monitorName)
 			}
@@ -175,22 +175,22 @@ func TestALockEndsWithItsMap(t *testing.T) {
 			for _, l := range []*locker{holder, waiter} {
 				require.ErrorContains(t, l.wait(), "dropped")
 				require.Less(t, time.Since(dropped), 1600*time.Millisecond)
-				require.Empty(t, l.said)
+				require.Empty(t, l.notices)
 			}
 		}
 	})
 }
 
 // Its renewals succeed, so its lease would keep it at the head of the queue for ever.
-func TestAContenderThatIsTooSlowToStartMakesRoom(t *testing.T) {
+func TestLockCommand_SlowContenderLeavesQueue(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		p := taking(2*time.Second, 0)
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		p := commandsTaking(2*time.Second, 0)
 		c.locker("a", p, lockrun.Options{})
 		c.waitRuns(p, 1)
 		slow := c.locker("b", p, lockrun.Options{TTL: lockrun.MinTTL})
 		defer slow.cancel()
-		<-slow.said
+		<-slow.notices
 		for _, host := range c.hosts() {
 			c.link("b", host, memnet.Link{Delay: 350 * time.Millisecond})
 		}
@@ -204,17 +204,17 @@ func TestAContenderThatIsTooSlowToStartMakesRoom(t *testing.T) {
 }
 
 // Two machines start the same job, the second one later.
-func TestAHeldLockOutlastsItsProgramAndItsMachine(t *testing.T) {
+func TestLockCommand_HoldOutlastsCommandAndMachine(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		cron := lockrun.Options{NoWait: true, Hold: 12 * time.Second, TTL: lockrun.MinTTL}
 		for _, lost := range []bool{false, true} {
-			p := taking(time.Second, 0)
+			p := commandsTaking(time.Second, 0)
 			first := c.locker("a", p, cron)
 			began := c.waitRuns(p, 1)[0].began
 			require.Equal(t, problem.PreconditionFailed, problem.CodeOf(c.locker("b", p, cron).wait()))
 			if lost {
-				c.cutOff("a")
+				c.cutFromCluster("a")
 			}
 			require.NoError(t, first.wait())
 			require.Less(t, time.Since(began), 4*time.Second, "it does not wait for the end of the hold")
@@ -227,10 +227,10 @@ func TestAHeldLockOutlastsItsProgramAndItsMachine(t *testing.T) {
 }
 
 // Only a lock that another contender has is a reason to skip the command.
-func TestALockedProgramIsSkippedOrWaitsForATime(t *testing.T) {
+func TestLockCommand_SkipAndWait(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		p := taking(3*time.Second, 7)
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		p := commandsTaking(3*time.Second, 7)
 		holder := c.locker("a", p, lockrun.Options{Skip: true})
 		c.waitRuns(p, 1)
 		for _, o := range []lockrun.Options{{Skip: true}, {Skip: true, Wait: time.Second}} {
@@ -238,7 +238,7 @@ func TestALockedProgramIsSkippedOrWaitsForATime(t *testing.T) {
 			skipped := c.locker("b", p, o)
 			require.NoError(t, skipped.wait())
 			require.Zero(t, skipped.code)
-			require.Empty(t, skipped.said)
+			require.Empty(t, skipped.notices)
 			require.WithinDuration(t, began.Add(o.Wait), time.Now(), 100*time.Millisecond)
 		}
 		err := c.locker("b", p, lockrun.Options{Wait: time.Second}).wait()
@@ -247,7 +247,7 @@ func TestALockedProgramIsSkippedOrWaitsForATime(t *testing.T) {
 		require.Len(t, p.records(), 1)
 
 		next := c.locker("b", p, lockrun.Options{Skip: true, Wait: time.Minute})
-		c.cutOff("c")
+		c.cutFromCluster("c")
 		err = c.locker("c", p, lockrun.Options{Skip: true}).wait()
 		require.Equal(t, problem.ExitUnavailable, problem.CodeOf(err).Meaning().Exit)
 		for _, l := range []*locker{holder, next} {
@@ -258,13 +258,13 @@ func TestALockedProgramIsSkippedOrWaitsForATime(t *testing.T) {
 }
 
 // Contenders come and go while nodes fail, and while they are cut off themselves.
-func TestLockedProgramsNeverOverlap(t *testing.T) {
+func TestLockCommand_RunsNeverOverlap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
-		inBubble(t, o, func(t *testing.T, c *cluster) {
+		withCluster(t, o, func(t *testing.T, c *cluster) {
 			rng, times := rand.New(rand.NewPCG(seed, 6)), rand.New(rand.NewPCG(seed, 7))
-			p := &programs{behave: func(map[string]string) (time.Duration, int) {
+			p := &fakeCommands{behave: func(map[string]string) (time.Duration, int) {
 				return time.Duration(times.Int64N(int64(9 * time.Second))), 0
 			}}
 			var all []*locker
@@ -273,11 +273,11 @@ func TestLockedProgramsNeverOverlap(t *testing.T) {
 					all = append(all, c.locker(fmt.Sprint("h", 2*round+i), p, lockrun.Options{TTL: lockrun.MinTTL}))
 				}
 				time.Sleep(time.Duration(rng.Int64N(int64(2 * time.Second))))
-				c.cutOff(fmt.Sprint("h", rng.IntN(len(all))))
-				c.fault(rng)
+				c.cutFromCluster(fmt.Sprint("h", rng.IntN(len(all))))
+				c.injectRandomFault(rng)
 				time.Sleep(time.Duration(rng.Int64N(int64(9 * time.Second))))
 				c.heal()
-				c.waitCopies()
+				c.waitReplicas()
 			}
 			for _, l := range all {
 				<-l.ended

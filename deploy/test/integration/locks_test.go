@@ -42,9 +42,9 @@ func (l *lock) holdUntil(client int, until time.Time) {
 	l.holder, l.until = client, until
 }
 
-// wantAsEtcd takes the lock with a lease, sometimes shortly before its end, and lets it end, again and
+// contendWithLease takes the lock with a lease, sometimes shortly before its end, and lets it end, again and
 // again. As etcd's Go client, it notices up to a second late that the time is over.
-func (l *lock) wantAsEtcd(ctx context.Context, client int, rng *rand.Rand) {
+func (l *lock) contendWithLease(ctx context.Context, client int, rng *rand.Rand) {
 	for ctx.Err() == nil {
 		ttl := time.Duration(1+rng.IntN(4)) * time.Second
 		granted, err := l.lib.Txn(ctx, kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, TTL: ttl}}})
@@ -69,8 +69,8 @@ func (l *lock) wantAsEtcd(ctx context.Context, client int, rng *rand.Rand) {
 	}
 }
 
-// want takes the lock, renews it, and gives it back or lets it end, again and again.
-func (l *lock) want(ctx context.Context, client int, rng *rand.Rand) {
+// contend takes the lock, renews it, and gives it back or lets it end, again and again.
+func (l *lock) contend(ctx context.Context, client int, rng *rand.Rand) {
 	value := fmt.Appendf(nil, "client %d", client)
 	for ctx.Err() == nil {
 		ttl := time.Duration(1+rng.IntN(4)) * time.Second
@@ -98,28 +98,28 @@ func (l *lock) want(ctx context.Context, client int, rng *rand.Rand) {
 
 // Several clients take a lock in turn, while nodes fail. It never has two holders, and it does not
 // stay with one that has gone.
-func TestALockHasOneHolder(t *testing.T) {
+func TestLock_MutualExclusionUnderFaults(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
-		inBubble(t, o, func(t *testing.T, c *cluster) {
+		withCluster(t, o, func(t *testing.T, c *cluster) {
 			rng := rand.New(rand.NewPCG(seed, 5))
 			l := &lock{lib: c.library()}
 			defer l.lib.Close()
 			ctx, cancel := context.WithCancel(t.Context())
 			var clients sync.WaitGroup
 			for i := range 4 {
-				clients.Go(func() { l.want(ctx, i, rand.New(rand.NewPCG(seed, 10+uint64(i)))) })
+				clients.Go(func() { l.contend(ctx, i, rand.New(rand.NewPCG(seed, 10+uint64(i)))) })
 			}
 			for i := 4; i < 7; i++ {
-				clients.Go(func() { l.wantAsEtcd(ctx, i, rand.New(rand.NewPCG(seed, 10+uint64(i)))) })
+				clients.Go(func() { l.contendWithLease(ctx, i, rand.New(rand.NewPCG(seed, 10+uint64(i)))) })
 			}
 			for range 8 {
 				time.Sleep(time.Duration(rng.Int64N(int64(5 * time.Second))))
-				c.fault(rng)
+				c.injectRandomFault(rng)
 				time.Sleep(time.Duration(rng.Int64N(int64(5 * time.Second))))
 				c.heal()
-				c.waitCopies()
+				c.waitReplicas()
 				time.Sleep(10 * time.Second) // a lock whose holder has gone ends
 			}
 			cancel()

@@ -21,9 +21,9 @@ import (
 
 var (
 	warning = regexp.MustCompile(`Z (WRN|ERR) `)
-	// likeASecret matches long ids and fingerprints, and a field that is called so.
-	likeASecret = regexp.MustCompile(`\b[0-9a-f]{16,}\b|(secret|password|token|key)=`)
-	dated       = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z [A-Z]{3} `)
+	// secretPattern matches long ids and fingerprints, and a field that is called so.
+	secretPattern    = regexp.MustCompile(`\b[0-9a-f]{16,}\b|(secret|password|token|key)=`)
+	timestampPattern = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z [A-Z]{3} `)
 )
 
 // withLogs runs a scenario on a cluster that is not started yet. Its processes log to logs as real ones do.
@@ -37,13 +37,13 @@ func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *lo
 		o.node = func(name string, o *appnode.Options) { o.Log, o.Async = log, name == far }
 		t.Cleanup(func() { logs.printIfFailed(t) })
 		scenario(newCluster(t, dir, o), logs)
-		require.Empty(t, logs.matching(likeASecret))
-		require.Len(t, logs.matching(dated), logs.count(""))
+		require.Empty(t, logs.matching(secretPattern))
+		require.Len(t, logs.matching(timestampPattern), logs.count(""))
 	})
 }
 
-// inTurn starts or stops processes, one each second.
-func (c *cluster) inTurn(names []string, ofMonitor, ofNode func(name string)) {
+// staggered starts or stops processes, one each second.
+func (c *cluster) staggered(names []string, ofMonitor, ofNode func(name string)) {
 	for _, name := range names {
 		if c.nodes[name] != nil {
 			ofNode(name)
@@ -55,15 +55,15 @@ func (c *cluster) inTurn(names []string, ofMonitor, ofNode func(name string)) {
 }
 
 func (c *cluster) startAll() {
-	c.inTurn(append(c.monitorNames(), c.names()...), c.startMonitorOf, c.start)
-	c.waitCopies()
+	c.staggered(append(c.monitorNames(), c.names()...), c.startMonitorOf, c.start)
+	c.waitReplicas()
 }
 
-func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
+func TestLog_NoWarningOnCleanStartAndStop(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
-	for _, o := range []clusterOptions{{nodes: 1}, {nodes: 2}, {nodes: 3, copies: 2, secret: true}, {nodes: 2, monitors: 3, secret: true}} {
+	for _, o := range []clusterOptions{{nodes: 1}, {nodes: 2}, {nodes: 3, replicas: 2, secret: true}, {nodes: 2, monitors: 3, secret: true}} {
 		for _, first := range []string{"monitors", "nodes"} {
 			try(fmt.Sprintf("%d nodes, %d monitors, %s first", o.nodes, max(1, o.monitors), first), func(t *testing.T) {
 				withLogs(t, o, func(c *cluster, logs *logBuffer) {
@@ -72,10 +72,10 @@ func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
 						slices.Reverse(order)
 					}
 					for _, runs := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // with empty disks, and with data
-						c.inTurn(order, c.startMonitorOf, c.start)
-						c.waitCopies()
+						c.staggered(order, c.startMonitorOf, c.start)
+						c.waitReplicas()
 						time.Sleep(runs)
-						c.inTurn(order, c.stopMonitorOf, c.stopNode)
+						c.staggered(order, c.stopMonitorOf, c.stopNode)
 					}
 					require.Empty(c.t, logs.matching(warning))
 				})
@@ -84,9 +84,9 @@ func TestANormalStartAndStopHaveNoWarning(t *testing.T) {
 	}
 }
 
-func TestTheStopOfAFarFollowerIsNoWarning(t *testing.T) {
+func TestLog_NoWarningWhenAsyncStandbyStops(t *testing.T) {
 	t.Parallel()
-	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
+	withLogs(t, twoNodes(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		c.addAsyncStandby(far, memnet.Link{Delay: 150 * time.Millisecond})
 		c.waitFollowing(far)
@@ -96,7 +96,7 @@ func TestTheStopOfAFarFollowerIsNoWarning(t *testing.T) {
 	})
 }
 
-func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
+func TestLog_WarnsIfProcessStaysDown(t *testing.T) {
 	t.Parallel()
 	withLogs(t, clusterOptions{nodes: 2, monitors: 3}, func(c *cluster, logs *logBuffer) {
 		c.startAll()
@@ -113,20 +113,20 @@ func TestAProcessThatStaysAwayIsAWarning(t *testing.T) {
 		require.Len(c.t, logs.matching(warning), 2, "each once")
 
 		well := logs.count("cluster is healthy")
-		c.inTurn([]string{primary, gone}, c.startMonitorOf, c.start)
+		c.staggered([]string{primary, gone}, c.startMonitorOf, c.start)
 		c.eventually("the log has the end", func() bool { return logs.count("cluster is healthy") > well })
 	})
 }
 
-func TestOneLineTellsAFailover(t *testing.T) {
+func TestLog_SummarizesFailoverInOneLine(t *testing.T) {
 	t.Parallel()
-	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
+	withLogs(t, twoNodes(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		primary, standby := c.roles()
 		c.powerOff(primary)
 		var took int64
 		c.eventually("the history has the failover", func() bool {
-			for _, e := range c.past() {
+			for _, e := range c.history() {
 				took = max(took, registry.DurationMS(e.TimelineMS))
 			}
 			return took > 0
@@ -143,21 +143,21 @@ func TestOneLineTellsAFailover(t *testing.T) {
 }
 
 // The monitor hears both nodes, and the cluster is well again before 10 s are over.
-func TestAStandbyThatIsLostForAMomentIsAWarning(t *testing.T) {
+func TestLog_WarnsOnBriefStandbyLoss(t *testing.T) {
 	t.Parallel()
-	withLogs(t, two(), func(c *cluster, logs *logBuffer) {
+	withLogs(t, twoNodes(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		primary, standby := c.roles()
 		c.net.CutBoth(primary, standby)
 		c.timedPut("/v1/kv/k", "v")
 		c.net.HealBoth(primary, standby)
-		c.waitCopies()
+		c.waitReplicas()
 		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its answer is overdue" standby=`+standby, logs.matching(warning))
 	})
 }
 
 // A monitor that has never heard the primary takes its absence for a part of the cluster's start.
-func TestAnOutageThatLastsIsAnError(t *testing.T) {
+func TestLog_ReportsLastingOutageAsError(t *testing.T) {
 	t.Parallel()
 	withLogs(t, clusterOptions{nodes: 1}, func(c *cluster, logs *logBuffer) {
 		c.startAll()

@@ -28,8 +28,8 @@ func (l *logBuffer) Write(b []byte) (int, error) {
 	return l.text.Write(b)
 }
 
-// silence returns how old the newest line is.
-func (l *logBuffer) silence() time.Duration {
+// idleTime returns how old the newest line is.
+func (l *logBuffer) idleTime() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return time.Since(l.last)

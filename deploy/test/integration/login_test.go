@@ -22,11 +22,11 @@ import (
 
 // A user's program counts and watches while its password and the cluster's secret are replaced. So does a
 // program with the secret. The failover at the end makes both connect anew, without their files.
-func TestLibraryFollowsItsFiles(t *testing.T) {
+func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		write := func(file, text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
 		password, ca := filepath.Join(c.dir, "password"), c.caFile()
 		write(password, c.addUser(wire.UserRequest{Name: "shop", Can: protocol.MayWrite}).password)
@@ -40,15 +40,15 @@ func TestLibraryFollowsItsFiles(t *testing.T) {
 		c.createMap("orders")
 		orders, err := root.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		counting := []*counters{c.count(user, 2), c.count(orders, 1)}
+		counting := []*counters{c.startCounters(user, 2), c.startCounters(orders, 1)}
 
 		const path = wire.PathUsers + "/shop" + wire.PathPassword
 		for range 3 {
 			time.Sleep(100 * time.Millisecond)
 			var changed wire.UserChanged
-			require.NoError(t, json.Unmarshal(c.order(http.MethodPost, path, "").body, &changed))
+			require.NoError(t, json.Unmarshal(c.admin(http.MethodPost, path, "").body, &changed))
 			write(password, changed.Password+"\n")
-			require.Empty(t, c.order(http.MethodDelete, path, "").code(), "at once")
+			require.Empty(t, c.admin(http.MethodDelete, path, "").code(), "at once")
 		}
 
 		next := secure.NewLine()
@@ -72,7 +72,7 @@ func TestLibraryFollowsItsFiles(t *testing.T) {
 			c.crash(primary)
 			time.Sleep(500 * time.Millisecond)
 			c.start(primary)
-			c.waitMaps("both copies are in sync", whole)
+			c.waitMaps("both copies are in sync", fullyReplicated)
 		}
 		for _, k := range counting {
 			k.stop()
@@ -81,10 +81,10 @@ func TestLibraryFollowsItsFiles(t *testing.T) {
 }
 
 // A watch outlasts outages, so it must not take the loss of its right for one.
-func TestAWatchOfTheLibraryEndsWithItsRight(t *testing.T) {
+func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.createMap("orders")
 		c.createMap("other")
 		for user, loss := range map[string]struct {
@@ -92,10 +92,10 @@ func TestAWatchOfTheLibraryEndsWithItsRight(t *testing.T) {
 			codes []problem.Code
 		}{
 			// A request that has logged in just before the removal is forbidden.
-			"removed": {func(path string) { c.order(http.MethodDelete, path, "") }, []problem.Code{problem.Unauthenticated, problem.Forbidden}},
+			"removed": {func(path string) { c.admin(http.MethodDelete, path, "") }, []problem.Code{problem.Unauthenticated, problem.Forbidden}},
 			"old": {func(path string) {
-				c.order(http.MethodPost, path+wire.PathPassword, "")
-				c.order(http.MethodDelete, path+wire.PathPassword, "")
+				c.admin(http.MethodPost, path+wire.PathPassword, "")
+				c.admin(http.MethodDelete, path+wire.PathPassword, "")
 			}, []problem.Code{problem.Unauthenticated}},
 			"moved": {func(string) { c.addUser(wire.UserRequest{Name: "moved", Can: protocol.MayRead, Map: "other"}) }, []problem.Code{problem.Forbidden}},
 		} {

@@ -18,15 +18,15 @@ import (
 
 // A program has only its login file. It starts at the moment at which a machine fails, and again when the cluster has
 // noticed that.
-func TestAProgramStartsWithoutAnyOneMachine(t *testing.T) {
+func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, fault := range []string{"crashes", "loses its power", "hangs"} {
 		for _, role := range []string{"monitor", "primary", "standby"} {
 			t.Run("the "+role+" "+fault, func(t *testing.T) {
 				t.Parallel()
-				inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-					c.plainLinks()
+				withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+					c.lanLinks()
 					c.createMap("orders")
 					file := c.loginFile("shop")
 					primary, standby := c.roles()
@@ -38,7 +38,7 @@ func TestAProgramStartsWithoutAnyOneMachine(t *testing.T) {
 						c.crashMonitor()
 					case role == "monitor":
 						c.net.PowerOff(host)
-						_ = c.monitors[host].end() // how a crash ends does not matter
+						_ = c.monitors[host].stop() // how a crash ends does not matter
 					case fault == "crashes":
 						c.crash(host)
 					default:

@@ -9,8 +9,8 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// anonymous is a machine with a copy of a node's directory.
-type anonymous struct {
+// extraNode is a machine with a copy of a node's directory.
+type extraNode struct {
 	*node
 	of   string // the node
 	name string // of the process on the copy
@@ -19,37 +19,37 @@ type anonymous struct {
 // newNode returns a machine with a file system and no process.
 func newNode(mem *memdisk.Disk) *node { return &node{mem: mem, disk: memdisk.NewFaulty(mem)} }
 
-// runCopy copies a node's directory as it is at this moment, and starts a second
+// startClone copies a node's directory as it is at this moment, and starts a second
 // process on the copy, on a host of its own and maybe under another name.
-func (c *cluster) runCopy(of, name, host string) {
+func (c *cluster) startClone(of, name, host string) {
 	c.logs.note("the directory of " + of + " is copied to " + host)
-	c.anonymous[host] = &anonymous{newNode(c.nodes[of].mem.Copy()), of, name}
-	c.startAnonymous(host)
+	c.extraNodes[host] = &extraNode{newNode(c.nodes[of].mem.Copy()), of, name}
+	c.startExtraNode(host)
 }
 
-func (c *cluster) startAnonymous(host string) {
-	s := c.anonymous[host]
+func (c *cluster) startExtraNode(host string) {
+	s := c.extraNodes[host]
 	c.startOn(s.node, s.name, host)
 }
 
-func (c *cluster) crashAnonymous(host string) {
+func (c *cluster) crashExtraNode(host string) {
 	c.logs.note("the process on " + host + " crashes")
 	c.net.Crash(host)
-	c.anonymous[host].kill()
+	c.extraNodes[host].kill()
 }
 
-// endAnonymous ends a process on a copied directory, and forgets the copy.
-func (c *cluster) endAnonymous(host string) {
-	if c.anonymous[host].running() {
-		c.crashAnonymous(host)
+// removeExtraNode ends a process on a copied directory, and forgets the copy.
+func (c *cluster) removeExtraNode(host string) {
+	if c.extraNodes[host].running() {
+		c.crashExtraNode(host)
 	}
-	delete(c.anonymous, host)
+	delete(c.extraNodes, host)
 }
 
 // moveAway has a node run on another host from its next start on, with a copy of its
 // directory. The old one stays where it is. The node must not run.
 func (c *cluster) moveAway(name, host string) {
-	c.anonymous[c.http.host(name)] = &anonymous{c.nodes[name], name, name}
+	c.extraNodes[c.http.host(name)] = &extraNode{c.nodes[name], name, name}
 	c.nodes[name] = newNode(c.nodes[name].mem.Copy())
 	c.moveTo(name, host)
 }
@@ -67,9 +67,9 @@ func (c *cluster) restore(name string, copied *memdisk.Disk) {
 	c.nodes[name] = newNode(copied.Copy())
 }
 
-// replaceEnded starts nodes again that have ended by themselves, on empty directories
+// restartExited starts nodes again that have ended by themselves, on empty directories
 // where their errors say so. Other nodes must hold everything.
-func (c *cluster) replaceEnded() {
+func (c *cluster) restartExited() {
 	for _, name := range c.names() {
 		n := c.nodes[name]
 		if n.running() {
@@ -84,14 +84,14 @@ func (c *cluster) replaceEnded() {
 	}
 }
 
-// files returns the files below a directory, in order.
-func files(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
+// listFiles returns the files below a directory, in order.
+func listFiles(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
 	entries, err := m.ReadDir("list", dir)
 	require.NoError(t, err)
 	for _, e := range entries {
 		name := dir + "/" + e.Name()
 		if e.IsDir() {
-			all = append(all, files(t, m, name)...)
+			all = append(all, listFiles(t, m, name)...)
 		} else {
 			all = append(all, name)
 		}

@@ -24,13 +24,13 @@ import (
 // UNDERSTUDY_MAPS=1000 makes it a measurement: with -v it prints the CPU time that the takeover of each map
 // took in all processes together. That time decides how long the takeover of 1,000 maps takes in fact,
 // because computing takes no time in a bubble.
-func TestManyMapsAreTakenOver(t *testing.T) {
+func TestManyMaps_FailOverTogether(t *testing.T) {
 	t.Parallel()
 	count, err := strconv.Atoi(os.Getenv("UNDERSTUDY_MAPS"))
 	if err != nil {
 		count = 40
 	}
-	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
 		c.createMaps(count)
 		time.Sleep(2 * time.Second)
 		lost := 0
@@ -56,12 +56,12 @@ func cpuTime() time.Duration {
 }
 
 // The standbys of many maps do not each dial a dead primary twenty times a second.
-func TestManyStandbysDialADeadPrimaryLessOften(t *testing.T) {
+func TestManyMaps_StandbysBackOffFromDeadPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const count = 100
 	var dials atomic.Int64
-	o := two()
+	o := twoNodes()
 	o.network = func(_ string, n daemon.Network) daemon.Network {
 		dial := n.Dial
 		n.Dial = func(ctx context.Context, network, to string) (net.Conn, error) {
@@ -72,7 +72,7 @@ func TestManyStandbysDialADeadPrimaryLessOften(t *testing.T) {
 		}
 		return n
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMaps(count)
 		var standbys int64
 		for _, g := range c.allMaps() {
@@ -99,5 +99,5 @@ func (c *cluster) createMaps(count int) {
 		})
 	}
 	creating.Wait()
-	c.waitMaps("all copies", whole)
+	c.waitMaps("all copies", fullyReplicated)
 }

@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// corruption marks a map's journal on the disk of a stopped node as damaged.
-func (c *cluster) corruption(name string, id protocol.MapID) {
+// markJournalCorrupt marks a map's journal on the disk of a stopped node as damaged.
+func (c *cluster) markJournalCorrupt(name string, id protocol.MapID) {
 	c.t.Helper()
 	disk := c.nodes[name].mem
 	f, err := disk.OpenFile("damage", fmt.Sprintf("/data/maps/%d.failed", id), os.O_CREATE|os.O_WRONLY, 0o600)
@@ -28,49 +28,49 @@ func (c *cluster) corruption(name string, id protocol.MapID) {
 
 // Both machines restart, and each has a damaged journal of another map. Each map goes on from
 // its healthy copy.
-func TestTwoDamagedJournalsOfDifferentMaps(t *testing.T) {
+func TestMaps_RecoverFromCorruptJournalsOnBothNodes(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		all, stop := c.writers("default", "orders")
 		time.Sleep(time.Second)
 		stop()
 		id := c.allMaps()["orders"].Map
 		c.crash("app1")
 		c.crash("app2")
-		c.corruption("app1", protocol.DefaultMap)
-		c.corruption("app2", id)
+		c.markJournalCorrupt("app1", protocol.DefaultMap)
+		c.markJournalCorrupt("app2", id)
 		c.start("app1")
 		c.start("app2")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		c.checkWriters(all)
 	})
 }
 
 // Copies that others have taken over are deleted.
-func TestANodeKeepsOnlyItsOwnCopies(t *testing.T) {
+func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	o := twoCopiesOnThree()
 	o.settings = func(s *protocol.Settings) { s.ReplaceAfter = chaosReplaceAfter }
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		names := []string{"default"}
 		for i := range 5 {
 			names = append(names, fmt.Sprint("m", i))
 			c.createMap(names[i+1])
 		}
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		all, stop := c.writers(names...)
 		time.Sleep(time.Second)
 		stop()
 		for _, name := range c.names() {
 			c.crash(name)
-			c.waitMaps("spares have taken over", func(g wire.MapStatus) bool { return whole(g) && !slices.Contains(g.InSync, name) })
+			c.waitMaps("spares have taken over", func(g wire.MapStatus) bool { return fullyReplicated(g) && !slices.Contains(g.InSync, name) })
 			c.start(name)
 			time.Sleep(15 * time.Second) // the balance begins
 		}
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		time.Sleep(time.Second)
 		held := 0
 		for _, name := range c.names() {
@@ -88,18 +88,18 @@ func TestANodeKeepsOnlyItsOwnCopies(t *testing.T) {
 
 // The monitor's disk is restored from before a map was dropped. It is dropped again, and what
 // was created since is missing until an adoption.
-func TestAnOldRegistryDoesNotBringADroppedMapBack(t *testing.T) {
+func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		c.crashMonitor()
 		c.copyMonitor(monitorName)
 		c.startMonitor()
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		c.dropMap("orders")
 		c.createMap("users")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		all, stop := c.writers("users")
 		time.Sleep(time.Second)
 		stop()
@@ -107,22 +107,22 @@ func TestAnOldRegistryDoesNotBringADroppedMapBack(t *testing.T) {
 		c.restoreMonitor(monitorName)
 		c.startMonitor()
 		c.eventually("it is dropped again", func() bool { _, there := c.allMaps()["orders"]; return len(c.allMaps()) > 0 && !there })
-		a := c.order(http.MethodPost, "/v1/maps", `{"name":"users"}`)
+		a := c.admin(http.MethodPost, "/v1/maps", `{"name":"users"}`)
 		require.Contains(t, string(a.body), "which the registry does not know")
-		a = c.order(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
+		a = c.admin(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
 		require.Empty(t, a.code(), "%s", a.body)
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		c.checkWriters(all)
 	})
 }
 
 // A map's primary is alone in sync and cut off. Dropping the map waits until it is stopped, as
 // it would go on acknowledging writes.
-func TestAMapIsNotDroppedBehindItsPrimary(t *testing.T) {
+func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		g := c.allMaps()["orders"]
 		other := g.InSync[0]
 		if other == g.Primary {
@@ -130,23 +130,23 @@ func TestAMapIsNotDroppedBehindItsPrimary(t *testing.T) {
 		}
 		c.crash(other)
 		c.eventually("it is alone", func() bool { return len(c.allMaps()["orders"].InSync) == 1 })
-		c.aside(g.Primary)
+		c.isolate(g.Primary)
 		time.Sleep(time.Second)
-		a := c.order(http.MethodDelete, "/v1/maps/orders?yes=orders", "")
+		a := c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders", "")
 		require.Equal(t, "would_lose_data", string(a.code()), "%s", a.body)
 		require.Empty(t, c.http.send(http.MethodPut, address(g.Primary)+"/v1/maps/orders/kv/k", "v").code())
 		c.crash(g.Primary)
-		a = c.order(http.MethodDelete, "/v1/maps/orders?yes=orders&primary_is_stopped=true", "")
+		a = c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders&primary_is_stopped=true", "")
 		require.Empty(t, a.code(), "%s", a.body)
 	})
 }
 
 // Once a drop is confirmed, no write is acknowledged any more.
-func TestNoWriteIsAcknowledgedAfterADrop(t *testing.T) {
+func TestDeleteMap_StopsAcknowledgingWrites(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		time.Sleep(130 * time.Millisecond)
 		c.dropMap("orders")
 		for _, name := range c.names() {

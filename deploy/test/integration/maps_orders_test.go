@@ -13,11 +13,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestBadOrdersForMapsChangeNothing(t *testing.T) {
+func TestMaps_InvalidAdminRequestsChangeNothing(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/k", "v").code())
 		before := c.allMaps()
 		for _, o := range []struct {
@@ -37,7 +37,7 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 			{http.MethodPost, "/v1/switchover", `{"map":"nope"}`, problem.NoSuchMap, "there is no map"},
 			{http.MethodDelete, "/v1/nodes/" + before["orders"].Primary + "?force=true", "", problem.StaleVersion, "is the primary of map"},
 		} {
-			a := c.order(o.method, o.path, o.body)
+			a := c.admin(o.method, o.path, o.body)
 			require.Equal(t, o.code, a.code(), "%s %s: %s", o.method, o.path, a.body)
 			require.Contains(t, string(a.body), o.words)
 		}
@@ -49,20 +49,20 @@ func TestBadOrdersForMapsChangeNothing(t *testing.T) {
 		require.Equal(t, "v", c.read("orders", "k"))
 		c.crash("app2")
 		c.waitMaps("app1 holds the only copies", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 1 })
-		a := c.order(http.MethodDelete, "/v1/nodes/app1", "")
+		a := c.admin(http.MethodDelete, "/v1/nodes/app1", "")
 		require.Equal(t, problem.WouldLoseData, a.code())
 		require.Contains(t, string(a.body), "app1 is the only healthy in-sync replica of map default: start another node first")
 	})
 }
 
 // The limit is for each map. A full one refuses writes, and the others do not notice.
-func TestAFullMapDoesNotHarmTheOthers(t *testing.T) {
+func TestMaps_FullMapDoesNotAffectOthers(t *testing.T) {
 	t.Parallel()
-	o := two()
+	o := twoNodes()
 	o.node = func(_ string, n *server.Options) { n.MaxBytes = 100_000 }
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		put := func(name, key string) response {
 			return c.http.send(http.MethodPut, c.via+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", 10_000))
 		}
@@ -77,7 +77,7 @@ func TestAFullMapDoesNotHarmTheOthers(t *testing.T) {
 		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/0", "").code(), "deletes go on")
 		require.Empty(t, put("orders", "more").code())
 		for name, g := range c.allMaps() {
-			require.True(t, whole(g), name)
+			require.True(t, fullyReplicated(g), name)
 		}
 	})
 }

@@ -22,16 +22,16 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func twoCopiesOnThree() clusterOptions { return clusterOptions{nodes: 3, copies: 2} }
+func twoCopiesOnThree() clusterOptions { return clusterOptions{nodes: 3, replicas: 2} }
 
 func (c *cluster) createMap(name string) {
 	c.t.Helper()
-	c.mustOrder(http.MethodPost, wire.PathMaps, fmt.Sprintf(`{"name":%q}`, name))
+	c.mustAdmin(http.MethodPost, wire.PathMaps, fmt.Sprintf(`{"name":%q}`, name))
 }
 
 func (c *cluster) dropMap(name string) {
 	c.t.Helper()
-	c.mustOrder(http.MethodDelete, wire.PathMaps+"/"+name+"?yes="+name, "")
+	c.mustAdmin(http.MethodDelete, wire.PathMaps+"/"+name+"?yes="+name, "")
 }
 
 // allMaps returns the maps by name, as the monitors see them.
@@ -45,7 +45,7 @@ func (c *cluster) allMaps() map[string]wire.MapStatus {
 
 func (c *cluster) waitMaps(what string, ok func(wire.MapStatus) bool) {
 	c.t.Helper()
-	c.settled(what, func() bool {
+	c.waitSettled(what, func() bool {
 		all := c.allMaps()
 		for _, g := range all {
 			if !ok(g) {
@@ -56,8 +56,10 @@ func (c *cluster) waitMaps(what string, ok func(wire.MapStatus) bool) {
 	})
 }
 
-// whole reports whether a map has a primary that serves, and all copies.
-func whole(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 2 && len(g.Members) == 2 }
+// fullyReplicated reports whether a map has a primary that serves, and all copies.
+func fullyReplicated(g wire.MapStatus) bool {
+	return g.Serving && len(g.InSync) == 2 && len(g.Members) == 2
+}
 
 // writer writes the numbers from 1 on to one key of a map, each once it may.
 type writer struct {
@@ -114,14 +116,14 @@ func (c *cluster) checkWriters(all map[string]*writer) {
 
 // Three maps on three nodes have three primaries. One node dies: its maps go to the others,
 // and the other maps do not notice. It returns, and so does the balance. No request fails.
-func TestMapsAreSpreadOverTheNodes(t *testing.T) {
+func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
 		for _, name := range []string{"orders", "users"} {
 			c.createMap(name)
 		}
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		primaries := map[string]string{}
 		for name, g := range c.allMaps() {
 			primaries[g.Primary] = name
@@ -144,7 +146,7 @@ func TestMapsAreSpreadOverTheNodes(t *testing.T) {
 		require.Less(t, time.Duration(all[apart].longest.Load()), 20*time.Millisecond)
 		c.waitMaps("all serve", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
 		c.start(dead)
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		time.Sleep(time.Minute)
 		stop()
 		primaries = map[string]string{}
@@ -158,11 +160,11 @@ func TestMapsAreSpreadOverTheNodes(t *testing.T) {
 
 // A map is dropped, and created again under its name, while a node that holds a copy is away.
 // Nothing of the old one is ever seen again.
-func TestADroppedMapStaysAway(t *testing.T) {
+func TestDeleteMap_OldDataNeverReappears(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		old := c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/secret", "old")
 		require.Empty(t, old.code())
 		c.crash("app2")
@@ -170,7 +172,7 @@ func TestADroppedMapStaysAway(t *testing.T) {
 		require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodGet, c.via+"/v1/maps/orders/kv/secret", "").code())
 		c.createMap("orders")
 		c.start("app2")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		for _, via := range []string{c.via, address("app1"), address("app2")} {
 			a := c.http.send(http.MethodGet, via+"/v1/maps/orders/state", "")
 			require.Equal(t, "{}", strings.TrimSpace(string(a.body)), via)
@@ -188,11 +190,11 @@ func TestADroppedMapStaysAway(t *testing.T) {
 // The nodes are restarted one after the other, as Kubernetes does: the next as soon as the last
 // one is ready. One has no copy at all. No request fails, and no map is without a primary for
 // long.
-func TestARollingRestartFollowsReadiness(t *testing.T) {
+func TestRollingRestart_FollowsReadiness(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 5, copies: 2}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 5, replicas: 2}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		all, stop := c.writers("default", "orders")
 		defer stop()
 		for _, node := range c.names() {
@@ -202,7 +204,7 @@ func TestARollingRestartFollowsReadiness(t *testing.T) {
 				return c.http.send(http.MethodGet, address(node)+"/readyz", "").status == http.StatusOK
 			})
 			for name, g := range c.allMaps() {
-				require.True(t, whole(g), "%s after the restart of %s: %+v", name, node, g)
+				require.True(t, fullyReplicated(g), "%s after the restart of %s: %+v", name, node, g)
 			}
 		}
 		stop()
@@ -214,15 +216,15 @@ func TestARollingRestartFollowsReadiness(t *testing.T) {
 }
 
 // The answer to a removal says whether each map of the node keeps its copies.
-func TestTheRemovalOfANodeWithSeveralMaps(t *testing.T) {
+func TestRemoveNode_ReportsReplacementPerMap(t *testing.T) {
 	t.Parallel()
-	inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		for _, why := range []string{"a spare replaces it in each of its maps", "no spare can replace it in map default, map orders;"} {
 			stays := c.allMaps()["default"].Primary
 			if c.allMaps()["orders"].Primary != stays {
-				c.mustOrder(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":"orders","to":%q}`, stays))
+				c.mustAdmin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":"orders","to":%q}`, stays))
 			}
 			leaver := c.standbys()[0]
 			a := c.remove(leaver + "?force=true")
@@ -234,11 +236,11 @@ func TestTheRemovalOfANodeWithSeveralMaps(t *testing.T) {
 
 // A node has just started, and reaches no monitor. Until another node tells it of the maps, it
 // does not say that there are none.
-func TestANewlyStartedNodeDeniesNoMap(t *testing.T) {
+func TestMapLookup_NewNodeDoesNotDenyMap(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/k", "v").code())
 		c.crash("app2")
 		c.net.CutBoth("app2", monitorName)
@@ -258,22 +260,22 @@ func TestANewlyStartedNodeDeniesNoMap(t *testing.T) {
 
 // The monitors lose their registry. No node has the newest of every map, and the adoption
 // takes each from the one that has.
-func TestEachMapIsAdoptedFromItsBestNode(t *testing.T) {
+func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		all, stop := c.writers("default", "orders")
 		time.Sleep(time.Second)
 		stop()
 		c.loseRegistry()
-		a := c.order(http.MethodPost, wire.PathRebuild, `{"reason":"the disk is lost"}`)
+		a := c.admin(http.MethodPost, wire.PathRebuild, `{"reason":"the disk is lost"}`)
 		require.Empty(t, a.code(), "%s", a.body)
 		var rebuilt wire.Rebuilt
 		require.NoError(t, json.Unmarshal(a.body, &rebuilt))
 		require.Len(t, rebuilt.Maps, 2)
 		require.Empty(t, rebuilt.Loss)
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		c.checkWriters(all)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary, "both went on where they were")
 	})
@@ -281,11 +283,11 @@ func TestEachMapIsAdoptedFromItsBestNode(t *testing.T) {
 
 // Maps are created, dropped and created again, while nodes die, freeze and are switched over.
 // No write is lost, and none fails.
-func TestMapsInTrouble(t *testing.T) {
+func TestMaps_SurviveRandomFaults(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, _ clusterOptions) {
-		inBubble(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) { faultyMaps(t, c, seed) })
+		withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) { faultyMaps(t, c, seed) })
 	})
 }
 
@@ -295,7 +297,7 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 	for _, name := range names[1:] {
 		c.createMap(name)
 	}
-	c.waitMaps("all copies", whole)
+	c.waitMaps("all copies", fullyReplicated)
 	all, stop := c.writers(names...)
 	defer stop()
 	for round := range 12 {
@@ -316,7 +318,7 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 			c.unfreeze(node)
 		case 2:
 			name := names[rng.IntN(len(names))]
-			c.order(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":%q}`, name)) // it may be refused
+			c.admin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":%q}`, name)) // it may be refused
 		case 3:
 			c.stopNode(node)
 			c.start(node)
@@ -331,22 +333,22 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 			c.net.HealAll()
 		case 6:
 			for _, on := range []bool{true, false} {
-				c.order(http.MethodPut, "/v1/nodes/"+node+"/maintenance", fmt.Sprintf(`{"on":%t}`, on))
+				c.admin(http.MethodPut, "/v1/nodes/"+node+"/maintenance", fmt.Sprintf(`{"on":%t}`, on))
 				time.Sleep(time.Duration(rng.IntN(1000)) * time.Millisecond)
 			}
 		}
 		c.dropMap(temporary)
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 	}
 	stop()
 	c.checkWriters(all)
-	for id, seen := range c.epochs() {
+	for id, seen := range c.primariesPerMap() {
 		require.LessOrEqual(t, seen, 1, "map %d has one primary", id)
 	}
 }
 
-// epochs returns how many nodes say that they serve each map.
-func (c *cluster) epochs() map[protocol.MapID]int {
+// primariesPerMap returns how many nodes say that they serve each map.
+func (c *cluster) primariesPerMap() map[protocol.MapID]int {
 	out := map[protocol.MapID]int{}
 	for _, name := range c.names() {
 		hb, err := c.http.heartbeat(name)
@@ -361,9 +363,9 @@ func (c *cluster) epochs() map[protocol.MapID]int {
 }
 
 // All nodes hold all maps. One dies, and the others share its primaries.
-func TestThePrimariesOfADeadNodeAreSpread(t *testing.T) {
+func TestMaps_FailoverSpreadsPrimaries(t *testing.T) {
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		for i := range 11 {
 			c.createMap(fmt.Sprint("m", i))
 		}

@@ -20,24 +20,24 @@ func (c *cluster) putBytes(at, name, key string, n int) response {
 	return c.http.send(http.MethodPut, at+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", n))
 }
 
-func (c *cluster) requireNoRoom(a response, node string) {
+func (c *cluster) requireOutOfMemory(a response, node string) {
 	c.t.Helper()
 	require.Equal(c.t, problem.OutOfMemory, a.code(), "%s", a.body)
 	require.ErrorContains(c.t, a.failure(), "memory limit exceeded on "+node)
 }
 
-func TestAllMapsFollowTheSmallestMember(t *testing.T) {
+func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	o := two()
+	o := twoNodes()
 	o.node = func(name string, n *appnode.Options) {
 		if name == "app2" {
 			n.AllMapsBytes = 100_000
 		}
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary)
 		require.Empty(t, c.putBytes(c.via, "default", "a", 45_000).code())
 		require.Empty(t, c.putBytes(c.via, "orders", "a", 45_000).code())
@@ -45,7 +45,7 @@ func TestAllMapsFollowTheSmallestMember(t *testing.T) {
 		isFull := func(at string) {
 			t.Helper()
 			for _, name := range []string{"default", "orders"} {
-				c.requireNoRoom(c.putBytes(at, name, "b", 20_000), "app2")
+				c.requireOutOfMemory(c.putBytes(at, name, "b", 20_000), "app2")
 				require.Empty(t, c.putBytes(at, name, "a", 45_000).code(), "it does not grow")
 			}
 		}
@@ -55,7 +55,7 @@ func TestAllMapsFollowTheSmallestMember(t *testing.T) {
 		c.crashMonitor()
 		isFull(address("app1"))
 		c.startMonitor()
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 
 		c.crash("app2")
 		isFull(c.via)
@@ -65,20 +65,20 @@ func TestAllMapsFollowTheSmallestMember(t *testing.T) {
 
 		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/a", "").code())
 		require.Empty(t, c.putBytes(c.via, "default", "b", 45_000).code(), "another map gets the room at once")
-		c.mustOrder(http.MethodDelete, "/v1/nodes/app2", "")
+		c.mustAdmin(http.MethodDelete, "/v1/nodes/app2", "")
 		c.eventually("app2 does not count", func() bool { return c.putBytes(c.via, "orders", "a", 45_000).code() == "" })
 	})
 }
 
 // With three nodes and two copies, a primary does not have all the maps of its standby.
-func TestMapsOfOtherPrimariesCount(t *testing.T) {
+func TestMemoryLimit_CountsMapsOfOtherPrimaries(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	o := clusterOptions{nodes: 3, copies: 2, node: func(_ string, n *appnode.Options) { n.AllMapsBytes = 100_000 }}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	o := clusterOptions{nodes: 3, replicas: 2, node: func(_ string, n *appnode.Options) { n.AllMapsBytes = 100_000 }}
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("second")
 		c.createMap("third")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		require.Empty(t, c.putBytes(c.via, "default", "a", 60_000).code())
 		time.Sleep(5 * time.Second)
 		for _, name := range []string{"second", "third"} {
@@ -89,7 +89,7 @@ func TestMapsOfOtherPrimariesCount(t *testing.T) {
 	})
 }
 
-func TestTheDefaultLimitOnlyWarnsAfterAnUpgrade(t *testing.T) {
+func TestMemoryLimit_DefaultOnlyWarnsAfterUpgrade(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, upgraded := range []bool{false, true} {
@@ -99,7 +99,7 @@ func TestTheDefaultLimitOnlyWarnsAfterAnUpgrade(t *testing.T) {
 		}
 		o := l.options()
 		o.monitors, o.node = 1, func(name string, n *appnode.Options) { n.Program, n.Memory = l.program(name), 128<<20 }
-		inBubble(t, o, func(t *testing.T, c *cluster) {
+		withCluster(t, o, func(t *testing.T, c *cluster) {
 			if upgraded {
 				for _, name := range c.processes() {
 					l.install(c, name, 1)
@@ -121,16 +121,16 @@ func TestTheDefaultLimitOnlyWarnsAfterAnUpgrade(t *testing.T) {
 	}
 }
 
-func TestThePrimaryCompactsForASmallFollower(t *testing.T) {
+func TestHistoryLimit_FollowsSmallAsyncStandby(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	o := two()
+	o := twoNodes()
 	o.node = func(name string, n *appnode.Options) {
 		if name == far {
 			n.Async, n.HistoryBytes, n.AllMapsBytes = true, 1<<20, 1000
 		}
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		for range 10 {
 			require.Empty(t, c.putBytes(c.via, "default", "k", 400_000).code())
 		}

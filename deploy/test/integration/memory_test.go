@@ -21,12 +21,12 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// TestMemoryAnswersAsACluster runs one script against whole daemons and against package understudytest.
-func TestMemoryAnswersAsACluster(t *testing.T) {
+// TestFakeCluster_MatchesRealCluster runs one script against whole daemons and against package understudytest.
+func TestFakeCluster_MatchesRealCluster(t *testing.T) {
 	t.Parallel()
 	var daemons, memory []string
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		lib := c.library()
 		defer lib.Close()
 		daemons = (&script{t: t, faults: realFaults{c}, lib: lib, http: c.http, address: monitorAddress}).run()
@@ -119,7 +119,7 @@ func (s *script) run() []string {
 	s.limits()
 	s.overHTTP()
 	s.otherMaps()
-	s.keysThatEnd()
+	s.expiringKeys()
 	s.withFaults()
 	time.Sleep(time.Second)
 	cancel()
@@ -198,12 +198,12 @@ func (s *script) limits() {
 	s.txn(kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: "k", End: "m"}}})
 }
 
-// ofTheCluster matches what differs between any two clusters.
-var ofTheCluster = regexp.MustCompile(`"(cluster_id|member_id|raft_term)":"\d+"`)
+// clusterSpecificFields matches what differs between any two clusters.
+var clusterSpecificFields = regexp.MustCompile(`"(cluster_id|member_id|raft_term)":"\d+"`)
 
 func (s *script) send(method, path, body string, header ...string) {
 	a := s.http.send(method, s.address+path, body, header...)
-	s.note(fmt.Sprint(method, " ", path, ": ", a.status, " ", a.header.Get("ETag"), " ", ofTheCluster.ReplaceAllString(string(a.body), "")), a.err)
+	s.note(fmt.Sprint(method, " ", path, ": ", a.status, " ", a.header.Get("ETag"), " ", clusterSpecificFields.ReplaceAllString(string(a.body), "")), a.err)
 }
 
 func (s *script) overHTTP() {
@@ -244,8 +244,8 @@ func (s *script) otherMaps() {
 	s.send(http.MethodGet, "/v1/maps/orders/state", "")
 }
 
-// awaitEnd notes how many whole seconds a key stays from now on.
-func (s *script) awaitEnd(key string) {
+// awaitExpiry notes how many whole seconds a key stays from now on.
+func (s *script) awaitExpiry(key string) {
 	began := time.Now()
 	s.note(s.lib.Get(s.t.Context(), key))
 	for event, err := range s.lib.Watch(s.t.Context(), key, understudy.Since(s.lib.Revision())) {
@@ -254,15 +254,15 @@ func (s *script) awaitEnd(key string) {
 	}
 }
 
-func (s *script) keysThatEnd() {
+func (s *script) expiringKeys() {
 	s.put("session", understudy.TTL(2*time.Second))
-	s.awaitEnd("session")
+	s.awaitExpiry("session")
 	s.put("lock", understudy.TTL(2*time.Second), understudy.IfAbsent())
-	s.awaitEnd("lock")
+	s.awaitExpiry("lock")
 	s.put("session", understudy.TTL(2*time.Second))
 	time.Sleep(1500 * time.Millisecond)
 	s.faults.Failover()
-	s.awaitEnd("session")
+	s.awaitExpiry("session")
 	s.faults.Resume()
 }
 

@@ -25,8 +25,8 @@ const (
 	nodesJob    = "understudy-nodes"
 )
 
-// aWhile is long enough for a trouble to show in several scrapes.
-const aWhile = 2 * scrapeEvery
+// alertDelay is long enough for a trouble to show in several scrapes.
+const alertDelay = 2 * scrapeEvery
 
 // scraper records what the processes of a bubble export, as Prometheus would with
 // the example configuration.
@@ -38,8 +38,8 @@ type scraper struct {
 	checks []ruleCheck
 }
 
-// gone is the value of a series that a scrape did not return.
-const gone = "stale"
+// staleSample is the value of a series that a scrape did not return.
+const staleSample = "stale"
 
 func newScraper(c *cluster) *scraper {
 	return &scraper{c: c, series: map[string][]string{}, texts: map[string][]byte{}}
@@ -49,25 +49,25 @@ func newScraper(c *cluster) *scraper {
 func (s *scraper) scrape() {
 	s.count++
 	for _, name := range s.c.monitorNames() {
-		s.take(monitorsJob, name, monitorAt(name))
+		s.scrapeTarget(monitorsJob, name, monitorAt(name))
 	}
 	for _, name := range s.c.names() {
-		s.take(nodesJob, name, address(name))
+		s.scrapeTarget(nodesJob, name, address(name))
 	}
 	for series, values := range s.series {
 		if len(values) < s.count {
-			s.series[series] = append(values, gone)
+			s.series[series] = append(values, staleSample)
 		}
 	}
 }
 
-func (s *scraper) take(job, instance, at string) {
+func (s *scraper) scrapeTarget(job, instance, at string) {
 	add := func(sample string) {
 		i := strings.LastIndexByte(sample, ' ')
 		name, labels, _ := strings.Cut(strings.TrimSuffix(sample[:i], "}"), "{")
 		series := fmt.Sprintf(`%s{cluster="main",job=%q,instance=%q,%s}`, name, job, instance, labels)
 		if s.series[series] == nil {
-			s.series[series] = slices.Repeat([]string{gone}, s.count-1)
+			s.series[series] = slices.Repeat([]string{staleSample}, s.count-1)
 		}
 		s.series[series] = append(s.series[series], sample[i+1:])
 	}
@@ -108,9 +108,9 @@ func (s *scraper) expectFindings(alert string, codes ...diagnose.Code) {
 	}
 }
 
-// work writes and reads through every monitor in turn until the func that it
+// startWorkload writes and reads through every monitor in turn until the func that it
 // returns is called.
-func (c *cluster) work() (end func()) {
+func (c *cluster) startWorkload() (end func()) {
 	stop, done := make(chan struct{}), sync.WaitGroup{}
 	for i, name := range c.monitorNames() {
 		done.Go(func() {
@@ -137,21 +137,21 @@ func recordCluster(t *testing.T) (p *scraper) {
 		monitor:  func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }, // where nobody listens
 		node:     func(_ string, o *appnode.Options) { o.MaxBytes = 64 << 20 },
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		p = newScraper(c)
-		defer c.work()()
+		defer c.startWorkload()()
 		p.watch(time.Minute)
-		p.custom()
+		p.watchAndRetry()
 		p.watch(time.Minute)
 		p.check("count_over_time(ALERTS[1h])") // without faults no alert is even pending
-		p.fault()
+		p.injectFaults()
 	})
 	return p
 }
 
-// custom is what callers do that work does not: a watch, and a write that comes again.
-func (s *scraper) custom() {
+// watchAndRetry is what callers do that work does not: a watch, and a write that comes again.
+func (s *scraper) watchAndRetry() {
 	c := s.c
 	var watching sync.WaitGroup
 	watching.Go(func() { c.http.sendWithin(2*scrapeEvery, http.MethodGet, monitorAddress+wire.PathWatch, "") })
@@ -163,12 +163,12 @@ func (s *scraper) custom() {
 	watching.Wait()
 }
 
-// fault causes one fault after the other, each with the alerts that it must raise.
-func (s *scraper) fault() {
+// injectFaults causes one fault after the other, each with the alerts that it must raise.
+func (s *scraper) injectFaults() {
 	c := s.c
 	primary, standby := c.roles()
 	c.crash(standby)
-	s.watch(aWhile)
+	s.watch(alertDelay)
 	s.expect("UnderstudyTargetDown")
 	s.expectFindings("UnderstudyWarning", diagnose.NodeDown, diagnose.MapDegraded)
 	for _, other := range c.names() {
@@ -177,10 +177,10 @@ func (s *scraper) fault() {
 			c.wipe(other)
 		}
 	}
-	s.watch(aWhile)
+	s.watch(alertDelay)
 	s.expectFindings("UnderstudyAtRisk", diagnose.FailoverUnavailable)
 	c.crash(primary)
-	s.watch(2 * aWhile)
+	s.watch(2 * alertDelay)
 	s.expectFindings("UnderstudyCritical", diagnose.MapUnavailable)
 	s.expect("UnderstudyRequestsFailing", "UnderstudyProxyHolding")
 	for _, name := range c.names() {
@@ -188,14 +188,14 @@ func (s *scraper) fault() {
 	}
 	c.waitInSync(c.names()...)
 	c.crashMonitorOf(c.leader())
-	s.watch(aWhile)
+	s.watch(alertDelay)
 	s.expectFindings("UnderstudyWarning", diagnose.MonitorDown)
 	for _, name := range c.monitorNames() {
 		if c.monitors[name].running() {
 			c.crashMonitorOf(name)
 		}
 	}
-	s.watch(aWhile)
+	s.watch(alertDelay)
 	s.expect("UnderstudyNoLeader", "UnderstudyHearsNoMonitor")
 	for _, name := range c.monitorNames() {
 		c.startMonitorOf(name)
@@ -224,9 +224,9 @@ func (s *scraper) remove(name string) {
 	c.eventually(name+" is forgotten", func() bool {
 		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeStatus) bool { return n.Name == name })
 	})
-	s.watch(aWhile)
+	s.watch(alertDelay)
 	for series, values := range s.series {
-		if values[s.count-1] != gone {
+		if values[s.count-1] != staleSample {
 			require.NotContains(c.t, strings.Replace(series, `instance="`+name+`"`, "", 1), `"`+name+`"`)
 		}
 	}

@@ -21,18 +21,18 @@ func (c *cluster) libraryAt(addresses ...string) *understudy.Client {
 }
 
 // A node is cut off while one map is replaced and another is created. Later the monitor is lost.
-func TestMapsThroughANodeThatIsBehind(t *testing.T) {
+func TestMapLookup_ThroughStaleNode(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		ctx := t.Context()
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		ahead := c.allMaps()["default"].Primary
 		behind := c.standbys()[0]
 		if c.allMaps()["orders"].Primary != ahead {
-			c.mustOrder(http.MethodPost, "/v1/switchover", `{"map":"orders","to":"`+ahead+`"}`)
-			c.waitMaps("all copies", whole)
+			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders","to":"`+ahead+`"}`)
+			c.waitMaps("all copies", fullyReplicated)
 		}
 		requireCode := func(want problem.Code, node string) {
 			t.Helper()
@@ -42,7 +42,7 @@ func TestMapsThroughANodeThatIsBehind(t *testing.T) {
 		}
 		requireCode(problem.NoSuchMap, behind)
 
-		c.aside(behind)
+		c.isolate(behind)
 		time.Sleep(3 * time.Second)
 		lib := c.libraryAt(address(behind), monitorAddress)
 		defer lib.Close()
@@ -81,12 +81,12 @@ func TestMapsThroughANodeThatIsBehind(t *testing.T) {
 }
 
 // The nodes still serve all maps, so the empty monitor must not say that one does not exist.
-func TestMapsBesideAMonitorThatHasLostItsRegistry(t *testing.T) {
+func TestMapLookup_AfterRegistryLoss(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		primary := c.allMaps()["orders"].Primary
 		c.loseRegistry()
 		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").code())
@@ -99,10 +99,10 @@ func TestMapsBesideAMonitorThatHasLostItsRegistry(t *testing.T) {
 	})
 }
 
-func TestAMonitorThatIsBehindDoesNotDenyANewMap(t *testing.T) {
+func TestMapLookup_StaleMonitorDoesNotDenyMap(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 1, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 1, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		leader, behind := c.leader(), c.followers()[0]
 		paths := []string{"/v1/maps/users", "/v1/maps/users/kv/k"}
 		requireCode := func(want problem.Code, path string) {

@@ -23,24 +23,24 @@ import (
 const (
 	// hung is the time of a write that does not end within a test.
 	hung = 24 * time.Hour
-	// stallNoticed bounds the time until every monitor of an idle cluster knows of a disk that hangs, with oftenStamped.
+	// stallNoticed bounds the time until every monitor of an idle cluster knows of a disk that hangs, with frequentGenerations.
 	stallNoticed = 13*time.Second + 500*time.Millisecond
 )
 
-// oftenStamped makes an idle monitor write every 10 s, which saves a test most of a minute.
-func oftenStamped(o *monitor.Options) { o.Protocol.GenerationInterval = 10 * time.Second }
+// frequentGenerations makes an idle monitor write every 10 s, which saves a test most of a minute.
+func frequentGenerations(o *monitor.Options) { o.Protocol.GenerationInterval = 10 * time.Second }
 
 // logDisk slows down the writes of one monitor's process to its log, or refuses them.
 type logDisk struct {
-	each     atomic.Int64
-	readOnly atomic.Bool
-	outlasts atomic.Bool // a write goes on when the process is asked to stop, as on a real disk
+	latency       atomic.Int64
+	readOnly      atomic.Bool
+	ignoresCancel atomic.Bool // a write goes on when the process is asked to stop, as on a real disk
 
 	broken     atomic.Bool // writes fail, and checks without a write do not
 	checkFails atomic.Bool // the probe's check fails, also in the next process
 	writes     atomic.Int64
 
-	noRoom atomic.Bool // writes fail as on a full disk whose reserve is used up
+	full atomic.Bool // writes fail as on a full disk whose reserve is used up
 }
 
 // checkedFiles is the real file system, as the probe of a monitor sees it.
@@ -61,10 +61,10 @@ func (f checkedFiles) OpenFile(op, name string, flag int, perm fs.FileMode) (dis
 // write waits as long as a write takes now, or until the process ends.
 func (d *logDisk) write(ctx context.Context) error {
 	d.writes.Add(1)
-	if d.outlasts.Load() {
+	if d.ignoresCancel.Load() {
 		ctx = context.WithoutCancel(ctx)
 	}
-	for began := time.Now(); time.Since(began) < time.Duration(d.each.Load()); {
+	for began := time.Now(); time.Since(began) < time.Duration(d.latency.Load()); {
 		if wake.Sleep(ctx, 10*time.Millisecond) != nil {
 			break
 		}
@@ -75,7 +75,7 @@ func (d *logDisk) write(ctx context.Context) error {
 	if d.broken.Load() {
 		return syscall.EIO
 	}
-	if d.noRoom.Load() {
+	if d.full.Load() {
 		return syscall.ENOSPC
 	}
 	return nil
@@ -85,7 +85,7 @@ func (d *logDisk) write(ctx context.Context) error {
 func (c *cluster) slowLogs(each time.Duration, names ...string) {
 	c.logs.note(fmt.Sprintf("a write to the logs of %v takes %s", names, each))
 	for _, name := range names {
-		c.logDisks[name].each.Store(int64(each))
+		c.logDisks[name].latency.Store(int64(each))
 	}
 }
 
@@ -106,33 +106,33 @@ func (c *chaos) hangLeaderDisk() {
 		disk := c.logDisks[name]
 		c.background.Go(func() {
 			time.Sleep(length)
-			disk.each.Store(0)
+			disk.latency.Store(0)
 		})
 	}
 }
 
 // problemsAt returns the problems on a monitor's page, as one text.
 func (c *cluster) problemsAt(name string) string {
-	view, ok := c.http.page(monitorAt(name))
+	view, ok := c.http.webView(monitorAt(name))
 	require.True(c.t, ok)
 	return strings.Join(view.Problems, "\n")
 }
 
 // The primary dies just after the leader's disk has begun to hang. No request fails, also not at that monitor.
-func TestALeaderWhoseDiskHangsIsReplaced(t *testing.T) {
+func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, monitors := range []int{3, 5} {
 		try(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				leader, others := c.leader(), c.followers()
 				primary, standby := c.roles()
 				if monitors == 5 {
 					c.slowLogs(hung, others[3])
 				}
 				c.via = monitorAt(leader)
-				pause := c.pauseWithInterval(100*time.Millisecond, "p", func() {
+				pause := c.measurePauseWithInterval(100*time.Millisecond, "p", func() {
 					c.slowLogs(hung, leader)
 					c.crash(primary)
 					time.Sleep(6 * time.Second)
@@ -152,14 +152,14 @@ func TestALeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 				c.waitReady(c.monitorNames()...)
 				c.eventually("no problem is left", func() bool { return c.problemsAt(next.Leader) == "" })
 				require.Equal(t, next.Term, c.http.cluster().Term, "the disk's return causes no election")
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
 // If no election can help, the leader stays, and no monitor predicts a failover. That happens when the disks are back.
-func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
+func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const leads, noMajority = "is the leader, and its disk has not completed a write", "only 1 of 3 monitors can persist changes"
@@ -181,7 +181,7 @@ func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 		"all disks but the first one": {monitors: 3, hang: []int{1, 2}, want: noMajority},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: tc.monitors, monitor: oftenStamped}, func(t *testing.T, c *cluster) {
+			withCluster(t, clusterOptions{nodes: 2, monitors: tc.monitors, monitor: frequentGenerations}, func(t *testing.T, c *cluster) {
 				before := c.http.cluster()
 				all := append([]string{before.Leader}, c.followers()...)
 				primary, standby := c.roles()
@@ -218,10 +218,10 @@ func TestAHungDiskThatBlocksFailoversIsShown(t *testing.T) {
 }
 
 // The leader must stay at first. It is replaced as soon as the third monitor is back.
-func TestAStalledLeaderKeepsAsking(t *testing.T) {
+func TestMonitorDisk_StalledLeaderReplacedOnceQuorumReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		leader, third := c.leader(), c.followers()[1]
 		primary, standby := c.roles()
 		c.crashMonitorOf(third)
@@ -235,11 +235,11 @@ func TestAStalledLeaderKeepsAsking(t *testing.T) {
 }
 
 // Monitors on slow disks could elect no leader. The one that they have stays, and fails over.
-func TestSlowDisksEverywhereCauseNoElection(t *testing.T) {
+func TestMonitorDisk_AllSlowCausesNoElection(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, others := range []time.Duration{200 * time.Millisecond, 1200 * time.Millisecond} {
-		inBubble(t, clusterOptions{nodes: 2, monitors: 3, monitor: oftenStamped}, func(t *testing.T, c *cluster) {
+		withCluster(t, clusterOptions{nodes: 2, monitors: 3, monitor: frequentGenerations}, func(t *testing.T, c *cluster) {
 			before := c.http.cluster()
 			primary, standby := c.roles()
 			c.slowLogs(others, c.followers()...)
@@ -254,10 +254,10 @@ func TestSlowDisksEverywhereCauseNoElection(t *testing.T) {
 }
 
 // Each write ends just after the leader has fallen silent. It is replaced all the same, once.
-func TestALeaderOnASlowDiskIsReplacedOnce(t *testing.T) {
+func TestMonitorDisk_SlowLeaderIsReplacedOnce(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, monitor: oftenStamped}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, monitor: frequentGenerations}, func(t *testing.T, c *cluster) {
 		leader := c.leader()
 		primary, standby := c.roles()
 		c.slowLogs(1020*time.Millisecond, leader)
@@ -270,29 +270,29 @@ func TestALeaderOnASlowDiskIsReplacedOnce(t *testing.T) {
 }
 
 // The process cannot end before its write does. Meanwhile its heartbeats must not prevent an election.
-func TestALeaderThatStopsWhileItsDiskHangsIsReplaced(t *testing.T) {
+func TestMonitorDisk_StoppingHungLeaderIsReplaced(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		leader, other := c.leader(), c.followers()[0]
 		primary, standby := c.roles()
-		c.logDisks[leader].outlasts.Store(true)
+		c.logDisks[leader].ignoresCancel.Store(true)
 		c.slowLogs(hung, leader)
 		defer c.slowLogs(0, leader)
 		c.crash(primary)
 		time.Sleep(500 * time.Millisecond)
 		stopping := c.monitors[leader]
-		go func() { _ = stopping.end() }() // The test is about the other monitors.
+		go func() { _ = stopping.stop() }() // The test is about the other monitors.
 		time.Sleep(5 * time.Second)
 		require.Equal(t, standby, c.http.clusterAt(monitorAt(other)).Maps[0].Primary)
 	})
 }
 
-func TestAnOrderThatFailsAtAHungDiskIsNeverCarriedOut(t *testing.T) {
+func TestMonitorDisk_FailedAdminRequestIsNeverApplied(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, monitors := range []int{1, 3} {
-		inBubble(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
+		withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
 			hanging := c.followers()
 			if monitors == 1 {
 				hanging = c.monitorNames()

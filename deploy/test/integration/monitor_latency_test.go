@@ -62,8 +62,8 @@ func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
 	for _, expiry := range testsize.Choose([]time.Duration{5 * time.Second}, []time.Duration{300 * time.Millisecond, 5 * time.Second}) {
 		for name, fail := range map[string]func(*cluster, string){"crash": (*cluster).crash, "power loss": (*cluster).powerOff} {
 			t.Run(fmt.Sprint(name, " with expiry ", expiry), func(t *testing.T) {
-				inBubble(t, withExpiry(expiry), func(t *testing.T, c *cluster) {
-					c.plainLinks()
+				withCluster(t, withExpiry(expiry), func(t *testing.T, c *cluster) {
+					c.lanLinks()
 					before := c.mapStatus()
 					_, standby := c.roles()
 					c.throttle(c.monitorNames(), 250*time.Millisecond, 350*time.Millisecond)
@@ -89,7 +89,7 @@ func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 		t.Run(roundTrip.String(), func(t *testing.T) {
 			o := withExpiry(5 * time.Second)
 			o.secret = true
-			inBubble(t, o, func(t *testing.T, c *cluster) {
+			withCluster(t, o, func(t *testing.T, c *cluster) {
 				for _, name := range c.names() {
 					c.crash(name)
 					c.link(monitorName, name, memnet.Link{Delay: roundTrip / 2})
@@ -120,7 +120,7 @@ func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 				c.waitInSync(standby)
 				c.start(primary)
 				awaitHealthy()
-				c.finish()
+				c.verify()
 			})
 		})
 	}

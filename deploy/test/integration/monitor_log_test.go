@@ -12,31 +12,31 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// disk returns the data directory of a monitor.
-func (c *cluster) disk(name string) string { return filepath.Join(c.dir, name) }
+// monitorDir returns the data directory of a monitor.
+func (c *cluster) monitorDir(name string) string { return filepath.Join(c.dir, name) }
 
-// lose removes a part of a monitor's data directory. The monitor must not run.
-func (c *cluster) lose(name string, files ...string) {
+// removeMonitorFiles removes a part of a monitor's data directory. The monitor must not run.
+func (c *cluster) removeMonitorFiles(name string, files ...string) {
 	c.logs.note(name + " loses a part of its disk")
 	for _, file := range files {
-		require.NoError(c.t, os.RemoveAll(filepath.Join(c.disk(name), file)))
+		require.NoError(c.t, os.RemoveAll(filepath.Join(c.monitorDir(name), file)))
 	}
 }
 
 // copyMonitor copies the disk of a monitor. restoreMonitor puts the copy back.
 func (c *cluster) copyMonitor(name string) {
-	require.NoError(c.t, os.CopyFS(c.disk(name)+".copy", os.DirFS(c.disk(name))))
+	require.NoError(c.t, os.CopyFS(c.monitorDir(name)+".copy", os.DirFS(c.monitorDir(name))))
 }
 
 func (c *cluster) restoreMonitor(name string) {
 	c.logs.note(name + " gets an older copy of its disk")
-	require.NoError(c.t, os.RemoveAll(c.disk(name)))
-	require.NoError(c.t, os.Rename(c.disk(name)+".copy", c.disk(name)))
+	require.NoError(c.t, os.RemoveAll(c.monitorDir(name)))
+	require.NoError(c.t, os.Rename(c.monitorDir(name)+".copy", c.monitorDir(name)))
 }
 
-// goAlone has the primary go on alone, which only m1 and m2 know, and ends all three. Then
+// leaveStandbyBehind has the primary go on alone, which only m1 and m2 know, and ends all three. Then
 // the standby lacks a write that was acknowledged.
-func (c *cluster) goAlone() (primary, standby string) {
+func (c *cluster) leaveStandbyBehind() (primary, standby string) {
 	primary, standby = c.roles()
 	c.mustPut("key", "before")
 	c.crashMonitorOf("m3")
@@ -53,7 +53,7 @@ func (c *cluster) goAlone() (primary, standby string) {
 
 // A monitor that lost a part of its disk does not vote for one that never knew what they
 // had decided: a standby that lacks a write is not promoted.
-func TestAMonitorWithoutItsLogDoesNotVote(t *testing.T) {
+func TestRaftLog_LossPreventsVoting(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for name, lost := range map[string][]string{
@@ -62,9 +62,9 @@ func TestAMonitorWithoutItsLogDoesNotVote(t *testing.T) {
 		"everything":      {"."},
 	} {
 		try(name, func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-				primary, standby := c.goAlone()
-				c.lose("m2", lost...)
+			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				primary, standby := c.leaveStandbyBehind()
+				c.removeMonitorFiles("m2", lost...)
 				c.startMonitorOf("m2")
 				c.startMonitorOf("m3")
 				c.start(standby)
@@ -79,7 +79,7 @@ func TestAMonitorWithoutItsLogDoesNotVote(t *testing.T) {
 				c.waitReady(c.monitorNames()...)
 				c.waitInSync(c.names()...)
 				require.Equal(t, "acknowledged", string(c.http.get(monitorAddress, "key").body))
-				c.finish()
+				c.verify()
 			})
 		})
 	}
@@ -87,7 +87,7 @@ func TestAMonitorWithoutItsLogDoesNotVote(t *testing.T) {
 
 // A monitor gets an older copy of its disk. As soon as it meets one that has known it to
 // hold more, whichever of the two starts first, it becomes a new monitor.
-func TestAMonitorThatWentBackDoesNotVote(t *testing.T) {
+func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for name, order := range map[string][]string{
@@ -95,10 +95,10 @@ func TestAMonitorThatWentBackDoesNotVote(t *testing.T) {
 		"it starts first": {"m2", "m1", "m3"},
 	} {
 		try(name, func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.copyMonitor("m2")
 				time.Sleep(2 * time.Second)
-				primary, standby := c.goAlone()
+				primary, standby := c.leaveStandbyBehind()
 				c.restoreMonitor("m2")
 				c.start(standby)
 				for _, m := range order {
@@ -112,18 +112,18 @@ func TestAMonitorThatWentBackDoesNotVote(t *testing.T) {
 				c.start(primary)
 				c.waitInSync(c.names()...)
 				require.Equal(t, "acknowledged", string(c.http.get(monitorAddress, "key").body))
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
 // A monitor that was removed and returns with an empty disk stays out until it is added.
-func TestARemovedMonitorStaysOut(t *testing.T) {
+func TestMembership_RemovedMonitorStaysOut(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		removed := c.followers()[0]
-		a := c.order(http.MethodDelete, wire.PathMonitors+"/"+removed, "")
+		a := c.admin(http.MethodDelete, wire.PathMonitors+"/"+removed, "")
 		require.Empty(t, a.code(), string(a.body))
 		c.crashMonitorOf(removed)
 		c.wipeMonitor(removed)
@@ -131,17 +131,17 @@ func TestARemovedMonitorStaysOut(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		require.Len(t, c.http.clusterAt(monitorAt(c.leader())).Monitors, 2)
 		require.False(t, c.ready(removed))
-		a = c.order(http.MethodPost, wire.PathMonitors, `{"name":"`+removed+`","address":"`+monitorAt(removed)+`"}`)
+		a = c.admin(http.MethodPost, wire.PathMonitors, `{"name":"`+removed+`","address":"`+monitorAt(removed)+`"}`)
 		require.Empty(t, a.code(), string(a.body))
 		c.waitReady(removed)
-		c.finish()
+		c.verify()
 	})
 }
 
 // All monitors lose their logs, or all but one: the registry is rebuilt from the nodes.
-func TestMonitorsWithoutTheirLogsBeginAnew(t *testing.T) {
+func TestRaftLog_QuorumLossRequiresRebuild(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		c.mustPut("key", "kept")
 		for _, m := range c.monitorNames() {
@@ -149,7 +149,7 @@ func TestMonitorsWithoutTheirLogsBeginAnew(t *testing.T) {
 		}
 		for _, m := range c.monitorNames() {
 			if m != "m3" {
-				c.lose(m, "registry.db")
+				c.removeMonitorFiles(m, "registry.db")
 			}
 			c.startMonitorOf(m)
 		}
@@ -159,14 +159,14 @@ func TestMonitorsWithoutTheirLogsBeginAnew(t *testing.T) {
 		require.Contains(t, string(a.body), "understudy cluster recover")
 		for _, m := range c.monitorNames() {
 			c.crashMonitorOf(m)
-			c.lose(m, ".")
+			c.removeMonitorFiles(m, ".")
 			c.startMonitorOf(m)
 		}
 		c.eventually("a leader", func() bool { return c.leader() != "" })
 		time.Sleep(2 * time.Second)
-		c.rebuilt(primary, false)
+		c.mustRebuild(primary, false)
 		c.waitInSync(c.names()...)
 		require.Equal(t, "kept", string(c.http.get(monitorAddress, "key").body))
-		c.finish()
+		c.verify()
 	})
 }

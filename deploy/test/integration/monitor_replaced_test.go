@@ -24,8 +24,8 @@ func (c *chaos) addWhileOneIsDown() {
 		c.crashMonitorOf(down)
 	}
 	c.startMonitorOf(newMonitor)
-	if a := c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+wire.PathMonitors, c.monitorOrder(newMonitor)); a.code() == "" {
-		c.find("%s was added while %s was down", newMonitor, down)
+	if a := c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+wire.PathMonitors, c.addMonitorBody(newMonitor)); a.code() == "" {
+		c.fail("%s was added while %s was down", newMonitor, down)
 	}
 	c.crashMonitorOf(newMonitor)
 	c.wipeMonitor(newMonitor)
@@ -34,15 +34,15 @@ func (c *chaos) addWhileOneIsDown() {
 
 // One monitor is down, and an operator wants to replace another. Later the leader fails, and the first returns. If it
 // had missed the replacement, it would not vote for the new monitor, and the two would elect no leader.
-func TestAMonitorIsReplacedWhileAnotherIsDown(t *testing.T) {
+func TestMembership_ReplacementWaitsForDownMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 		leader, others := c.leader(), c.followers()
 		replaced, down := others[0], others[1]
 		primary, standby := c.roles()
-		add := func() response { return c.order(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor)) }
-		remove := func(name string) response { return c.order(http.MethodDelete, wire.PathMonitors+"/"+name, "") }
+		add := func() response { return c.admin(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor)) }
+		remove := func(name string) response { return c.admin(http.MethodDelete, wire.PathMonitors+"/"+name, "") }
 		c.stopMonitorOf(down)
 		c.startMonitorOf(newMonitor)
 		defer c.stopMonitorOf(newMonitor)
@@ -56,7 +56,7 @@ func TestAMonitorIsReplacedWhileAnotherIsDown(t *testing.T) {
 		c.startMonitorOf(down)
 		c.waitReady(down)
 		require.Empty(t, add().code())
-		c.settled("all have the addition", func() bool { return len(c.http.clusterAt(monitorAt(down)).Monitors) == 4 })
+		c.waitSettled("all have the addition", func() bool { return len(c.http.clusterAt(monitorAt(down)).Monitors) == 4 })
 		c.stopMonitorOf(down)
 		require.Empty(t, remove(replaced).code())
 		c.stopMonitorOf(replaced)

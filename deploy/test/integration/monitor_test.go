@@ -14,14 +14,14 @@ import (
 
 // The monitor dies at every moment of a failover, and another starts on its
 // data: it finishes what was begun, and there is one primary.
-func TestMonitorDiesInFailover(t *testing.T) {
+func TestMonitor_CrashDuringFailover(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, after := range []time.Duration{0, 40, 50, 60, 61, 80} {
 		after *= time.Millisecond
 		try(after.String(), func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				primary, standby := c.roles()
 				l := c.startLoad("load", 2)
 				time.Sleep(300 * time.Millisecond)
@@ -33,7 +33,7 @@ func TestMonitorDiesInFailover(t *testing.T) {
 				l.stop()
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.start(primary)
-				c.finish()
+				c.verify()
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 			})
 		})
@@ -42,13 +42,13 @@ func TestMonitorDiesInFailover(t *testing.T) {
 
 // The steps of a failover follow each other within a millisecond on a quick
 // network. On a slow one the monitor dies between any two of them.
-func TestMonitorDiesBetweenSteps(t *testing.T) {
+func TestMonitor_CrashBetweenFailoverSteps(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, after := range []time.Duration{70, 90, 100, 110, 120, 130, 150, 200} {
 		after *= time.Millisecond
 		try(after.String(), func(t *testing.T) {
-			inBubble(t, three(), func(t *testing.T, c *cluster) {
+			withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 				c.slowLinks()
 				primary, _ := c.roles()
 				c.mustPut("before", "v")
@@ -61,16 +61,16 @@ func TestMonitorDiesBetweenSteps(t *testing.T) {
 				c.mustPut("after", "v")
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.start(primary)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
 // A monitor that starts has heard nobody, which is not a reason to fail over.
-func TestMonitorStartsOnARunningCluster(t *testing.T) {
+func TestMonitor_RestartCausesNoFailover(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		before := c.mapStatus()
 		for _, away := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
 			c.crashMonitor()
@@ -80,15 +80,15 @@ func TestMonitorStartsOnARunningCluster(t *testing.T) {
 			c.waitInSync(c.names()...)
 			time.Sleep(time.Second)
 		}
-		c.finish()
+		c.verify()
 		require.Equal(t, before, c.mapStatus())
 	})
 }
 
 // A monitor whose sockets stood still hears everybody at once when it goes on.
-func TestMonitorFreezes(t *testing.T) {
+func TestMonitor_FreezeCausesNoFailover(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		before := c.mapStatus()
 		for _, frozen := range []time.Duration{200 * time.Millisecond, 700 * time.Millisecond, 5 * time.Second} {
 			c.freeze(monitorName)
@@ -98,17 +98,17 @@ func TestMonitorFreezes(t *testing.T) {
 			require.Equal(t, before, c.mapStatus(), "frozen for %s", frozen)
 		}
 		c.mustPut("k", "v")
-		c.finish()
+		c.verify()
 	})
 }
 
 // A standby is lost while there is no monitor: reads and writes wait, and go on
 // when either returns.
-func TestStandbyLostWithoutMonitor(t *testing.T) {
+func TestStandbyLoss_BlocksWritesWithoutMonitor(t *testing.T) {
 	t.Parallel()
 	for _, back := range []string{"standby", "monitor"} {
 		t.Run(back+" returns", func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				c.crashMonitor()
 				c.crash(standby)
@@ -127,7 +127,7 @@ func TestStandbyLostWithoutMonitor(t *testing.T) {
 					c.startMonitor()
 				}
 				c.revive(standby)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
@@ -135,16 +135,16 @@ func TestStandbyLostWithoutMonitor(t *testing.T) {
 
 // The clocks of the nodes are shown and trusted in nothing: one that is an hour
 // off changes nothing.
-func TestWallClockAnHourOff(t *testing.T) {
+func TestClockSkew_IsReportedAndHarmless(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(secretVariable) != "" {
 		t.Skip("it changes what is sent")
 	}
 	for _, hours := range []int{-1, 1} {
 		t.Run(fmt.Sprintf("%+dh", hours), func(t *testing.T) {
-			o := two()
-			o.network = shiftSent("app2", time.Duration(hours)*time.Hour)
-			inBubble(t, o, func(t *testing.T, c *cluster) {
+			o := twoNodes()
+			o.network = skewWallClock("app2", time.Duration(hours)*time.Hour)
+			withCluster(t, o, func(t *testing.T, c *cluster) {
 				time.Sleep(time.Second)
 				for _, n := range c.http.cluster().Nodes {
 					want := int64(0)
@@ -159,7 +159,7 @@ func TestWallClockAnHourOff(t *testing.T) {
 				c.crash(primary)
 				c.waitInSync(standby)
 				c.start(primary)
-				c.finish()
+				c.verify()
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 			})
 		})
@@ -168,9 +168,9 @@ func TestWallClockAnHourOff(t *testing.T) {
 
 // A node with an empty disk returns while the monitor is starting, and is told
 // the records before it can be registered.
-func TestEmptyNodeMeetsAStartingMonitor(t *testing.T) {
+func TestMonitor_AdmitsEmptyNodeDuringStartup(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitor: shortNameDelay}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitor: shortNameDelay}, func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(primary)
 		c.waitInSync(standby)
@@ -178,7 +178,7 @@ func TestEmptyNodeMeetsAStartingMonitor(t *testing.T) {
 		c.crashMonitor()
 		c.start(primary)
 		c.startMonitor()
-		c.finish()
+		c.verify()
 		g := c.mapStatus()
 		require.Equal(t, standby, g.Primary)
 		require.Equal(t, protocol.Epoch(2), g.Epoch)

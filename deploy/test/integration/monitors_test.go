@@ -41,7 +41,7 @@ func (c *cluster) startMonitorOf(name string) {
 	o := monitor.DefaultOptions()
 	o.Name, o.Listen, o.Encryption = name, c.http.at(monitorAt(name)), c.encryption(name)
 	o.Data = filepath.Join(c.dir, name)
-	o.Settings.ReplicationFactor = c.copies()
+	o.Settings.ReplicationFactor = c.replicationFactor()
 	if c.opts.settings != nil {
 		c.opts.settings(&o.Settings)
 	}
@@ -70,7 +70,7 @@ func (c *cluster) startMonitorOf(name string) {
 		disk.checkFails.Store(before.checkFails.Load())
 	}
 	c.logDisks[name], o.ProbedFiles = disk, disk.probedFiles()
-	c.monitors[name] = run(func(ctx context.Context) error {
+	c.monitors[name] = startProcess(func(ctx context.Context) error {
 		o.BeforeLogWrite = func() error { return disk.write(ctx) }
 		err := monitor.Run(ctx, o)
 		if moved, ok := errors.AsType[monitor.MovedError](err); ok && c.http.hasMoved(name) {
@@ -84,7 +84,7 @@ func (c *cluster) startMonitorOf(name string) {
 // stopMonitorOf has a monitor end by itself, as SIGTERM does.
 func (c *cluster) stopMonitorOf(name string) {
 	if c.monitors[name].running() {
-		require.NoError(c.t, c.monitors[name].end(), name)
+		require.NoError(c.t, c.monitors[name].stop(), name)
 	}
 	c.net.Crash(c.http.host(name)) // the name is free for the next process
 }
@@ -93,7 +93,7 @@ func (c *cluster) stopMonitorOf(name string) {
 func (c *cluster) crashMonitorOf(name string) {
 	c.logs.note(name + " crashes")
 	c.net.Crash(c.http.host(name))
-	_ = c.monitors[name].end() // how a crash ends does not matter
+	_ = c.monitors[name].stop() // how a crash ends does not matter
 }
 
 // wipeMonitor gives a monitor an empty disk. It must not run.
@@ -123,8 +123,8 @@ func (c *cluster) followers() []string {
 	return slices.DeleteFunc(c.monitorNames(), func(n string) bool { return n == leader })
 }
 
-// past returns the cluster's history, as the leader tells it.
-func (c *cluster) past() []registry.HistoryEvent {
+// history returns the cluster's history, as the leader tells it.
+func (c *cluster) history() []registry.HistoryEvent {
 	var h registry.History
 	a := c.http.send(http.MethodGet, monitorAt(c.leader())+"/v1/history", "")
 	require.NoError(c.t, json.Unmarshal(a.body, &h))

@@ -21,7 +21,7 @@ import (
 func (c *cluster) requireFailover() {
 	c.t.Helper()
 	primary, standby := c.roles()
-	pause := c.pause("failover", func() {
+	pause := c.measurePause("failover", func() {
 		time.Sleep(300 * time.Millisecond)
 		c.crash(primary)
 		time.Sleep(1500 * time.Millisecond)
@@ -29,15 +29,15 @@ func (c *cluster) requireFailover() {
 	require.Less(c.t, pause, 250*time.Millisecond)
 	require.Equal(c.t, standby, c.mapStatus().Primary)
 	c.start(primary)
-	c.finish()
+	c.verify()
 }
 
 // All machines get new addresses at once, and the processes on them the new lists. The
 // monitors find each other, and fail over as before. What was m1's address is m3's now.
-func TestAllMonitorsMove(t *testing.T) {
+func TestMonitorMove_AllMonitors(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		cluster := c.http.cluster().Cluster
 		for _, name := range c.names() {
 			c.stopNode(name)
@@ -74,10 +74,10 @@ func TestAllMonitorsMove(t *testing.T) {
 
 // The only monitor moves while the nodes run. They were told of the old address alone, and
 // one of them is down meanwhile.
-func TestTheOnlyMonitorMoves(t *testing.T) {
+func TestMonitorMove_OnlyMonitor(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.waitInSync(primary)
@@ -94,12 +94,12 @@ func TestTheOnlyMonitorMoves(t *testing.T) {
 
 // The nodes are told of one monitor of three. They learn of the others from it, and know
 // them after a restart without it.
-func TestNodesLearnOfAllMonitors(t *testing.T) {
+func TestNodes_DiscoverAllMonitors(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	told := func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, node: told}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, node: told}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.crashMonitorOf(monitorName)
 		c.via = monitorAt("m2")
 		c.eventually("another leader", func() bool { return c.leader() != "" })
@@ -118,10 +118,10 @@ func TestNodesLearnOfAllMonitors(t *testing.T) {
 
 // The nodes cannot connect to the leading monitor any more, which reaches them: another one
 // leads.
-func TestAMonitorThatNoNodeReachesDoesNotLead(t *testing.T) {
+func TestLeader_StepsDownIfNodesCannotConnect(t *testing.T) {
 	t.Parallel()
 	var unreachable atomic.Value
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, network: func(name string, n daemon.Network) daemon.Network {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, network: func(name string, n daemon.Network) daemon.Network {
 		dial := n.Dial
 		n.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 			if strings.HasPrefix(name, "app") && address == unreachable.Load() {
@@ -131,7 +131,7 @@ func TestAMonitorThatNoNodeReachesDoesNotLead(t *testing.T) {
 		}
 		return n
 	}}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+		c.lanLinks()
 		leader := c.leader()
 		c.via = monitorAt(c.followers()[0])
 		unreachable.Store(monitorAt(leader))
@@ -146,14 +146,14 @@ func TestAMonitorThatNoNodeReachesDoesNotLead(t *testing.T) {
 }
 
 // One of three monitors moves while all others run. Then it leads, and the primary dies.
-func TestOneMonitorMoves(t *testing.T) {
+func TestMonitorMove_OneOfThree(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		moved := c.followers()[0]
 		c.stopMonitorOf(moved)
 		c.moveTo(moved, elsewhere)
-		c.plainLinks()
+		c.lanLinks()
 		c.startMonitorOf(moved)
 		c.waitReady(moved)
 		c.via = monitorAt(moved)

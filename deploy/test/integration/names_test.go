@@ -11,19 +11,19 @@ import (
 
 // Names stop resolving, and then the primary dies: the takeover is as fast as ever, and
 // the old primary comes back.
-func TestATakeoverNeedsNoResolver(t *testing.T) {
+func TestFailover_NeedsNoDNS(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for name, resolver := range map[string]memnet.Resolver{"it fails": memnet.ResolverFails, "it is silent": memnet.ResolverSilent} {
 		try(name, func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				primary, standby := c.roles()
 				c.via = monitorAt(c.followers()[0]) // which has had no reason to reach the standby
 				time.Sleep(3 * time.Second)
 				c.net.SetResolver(resolver)
 				time.Sleep(10 * time.Second)
-				pause := c.pause("p", func() {
+				pause := c.measurePause("p", func() {
 					time.Sleep(300 * time.Millisecond)
 					c.crash(primary)
 					time.Sleep(1500 * time.Millisecond)
@@ -33,7 +33,7 @@ func TestATakeoverNeedsNoResolver(t *testing.T) {
 				require.Equal(t, standby, c.mapStatus().Primary)
 				c.net.SetResolver(memnet.ResolverResponds)
 				c.start(primary)
-				c.finish()
+				c.verify()
 			})
 		})
 	}

@@ -17,9 +17,9 @@ import (
 
 // The primary cannot be reached by the monitor, but by its standby: the standby
 // takes over, and the old primary is fenced.
-func TestPrimaryCutFromMonitor(t *testing.T) {
+func TestPartition_PrimaryFromMonitor(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		l := c.startLoad("load", 2)
 		time.Sleep(time.Second)
@@ -29,18 +29,18 @@ func TestPrimaryCutFromMonitor(t *testing.T) {
 		require.Empty(t, c.put(address(primary), "by-the-old-primary", "v"), "it passes requests on")
 		l.stop()
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch, "healing changes nothing")
 	})
 }
 
 // Primary and standby cannot reach each other, and the monitor sees both: the
 // standby leaves the set, and cannot be promoted.
-func TestPrimaryCutFromStandby(t *testing.T) {
+func TestPartition_PrimaryFromStandby(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		pause := c.pause("p", func() {
+		pause := c.measurePause("p", func() {
 			c.net.CutBoth(primary, standby)
 			c.waitInSync(primary)
 			time.Sleep(5 * time.Second) // longer than either side's deadlines
@@ -56,16 +56,16 @@ func TestPrimaryCutFromStandby(t *testing.T) {
 		require.NoError(t, err)
 		require.False(t, hb.Maps[0].Peers[0].Connected, "a connection that is open and dead is noticed by a deadline")
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
 // The primary is alone on one side: it acknowledges nothing.
-func TestPrimaryAlone(t *testing.T) {
+func TestPartition_IsolatedPrimary(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{2, 3} {
-		inBubble(t, clusterOptions{nodes: nodes}, func(t *testing.T, c *cluster) {
+		withCluster(t, clusterOptions{nodes: nodes}, func(t *testing.T, c *cluster) {
 			primary, _ := c.roles()
 			c.mustPut("before", "v")
 			require.Empty(t, c.put(address(primary), "before-here", "v"))
@@ -82,7 +82,7 @@ func TestPrimaryAlone(t *testing.T) {
 			stale := c.http.send(http.MethodGet, address(primary)+"/v1/kv/before", "", wire.HeaderConsistency, wire.Stale)
 			require.Equal(t, "v", string(stale.body))
 			c.net.HealAll()
-			c.finish()
+			c.verify()
 			require.EqualValues(t, 2, c.mapStatus().Epoch)
 		})
 	}
@@ -90,9 +90,9 @@ func TestPrimaryAlone(t *testing.T) {
 
 // With three nodes, {A, S | C, monitor}: the side without the monitor acknowledges
 // nothing, however long it lasts.
-func TestMinoritySide(t *testing.T) {
+func TestPartition_SideWithoutMonitor(t *testing.T) {
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		require.Empty(t, c.put(address("app1"), "before", "v"))
 		for _, a := range []string{"app1", "app2"} {
 			c.net.CutBoth(a, "app3")
@@ -105,16 +105,16 @@ func TestMinoritySide(t *testing.T) {
 		require.NotEmpty(t, c.put(address("app1"), "minority-later", "v"))
 		c.mustPut("majority-later", "v")
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 		require.Equal(t, http.StatusNotFound, c.http.get(monitorAddress, "minority").status)
 	})
 }
 
 // The standby cannot be reached by the monitor: there are two copies, and no
 // failover; the cluster says so.
-func TestStandbyCutFromMonitor(t *testing.T) {
+func TestPartition_StandbyFromMonitor(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.CutBoth(standby, monitorName)
 		c.eventually("it is said that nobody can take over", func() bool { return !c.mapStatus().Failover.Possible })
@@ -123,7 +123,7 @@ func TestStandbyCutFromMonitor(t *testing.T) {
 		require.Len(t, g.InSync, 2)
 		c.mustPut("k", "v")
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 		require.Equal(t, primary, c.mapStatus().Primary)
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
@@ -131,9 +131,9 @@ func TestStandbyCutFromMonitor(t *testing.T) {
 
 // The monitor is cut from both: clients that reach the primary are served, and
 // when it is healed nothing changes.
-func TestMonitorCutFromBoth(t *testing.T) {
+func TestPartition_MonitorFromAllNodes(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		before := c.mapStatus()
 		for _, name := range c.names() {
 			c.net.CutBoth(name, monitorName)
@@ -147,13 +147,13 @@ func TestMonitorCutFromBoth(t *testing.T) {
 			time.Sleep(60 * time.Millisecond)
 		}
 		time.Sleep(2 * time.Second)
-		c.finish()
+		c.verify()
 		require.Equal(t, before, c.mapStatus())
 	})
 }
 
 // Every direction of every link, cut alone.
-func TestOneWayCuts(t *testing.T) {
+func TestPartition_OneWay(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, cut := range [][2]string{
@@ -165,22 +165,22 @@ func TestOneWayCuts(t *testing.T) {
 		{monitorName, "app2"},
 	} {
 		try(cut[0]+" to "+cut[1], func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				pause := c.pause("p", func() {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				pause := c.measurePause("p", func() {
 					c.net.Cut(cut[0], cut[1])
 					time.Sleep(2500 * time.Millisecond)
 					require.True(t, c.mapStatus().Serving)
 				})
 				require.Less(t, pause, time.Second)
 				c.net.HealAll()
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
 // Links that delay and lose: slow at worst.
-func TestBadLinks(t *testing.T) {
+func TestNetwork_DelayAndLoss(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	delayed := memnet.Link{Delay: 200 * time.Millisecond}
@@ -201,13 +201,13 @@ func TestBadLinks(t *testing.T) {
 		{"loss from primary to monitor", "app1", monitorName, lossy, true},
 	} {
 		try(test.name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.link(test.a, test.b, test.link)
 				l := c.startLoad("load", 2)
 				time.Sleep(5 * time.Second)
 				l.stop()
 				c.net.HealAll()
-				c.finish()
+				c.verify()
 				require.Greater(t, c.ledger.acknowledged(), 5)
 				if !test.failovers {
 					require.EqualValues(t, 1, c.mapStatus().Epoch, "no needless failover")

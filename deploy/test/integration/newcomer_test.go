@@ -17,8 +17,8 @@ func shortNameDelay(o *monitor.Options) { o.Protocol.ForcedFailoverDelay = 2 * t
 
 // startReplacement starts an empty node under a name that is in use, on a host of its own.
 func (c *cluster) startReplacement(name string) {
-	c.anonymous[elsewhere] = &anonymous{newNode(c.newDisk()), name, name}
-	c.startAnonymous(elsewhere)
+	c.extraNodes[elsewhere] = &extraNode{newNode(c.newDisk()), name, name}
+	c.startExtraNode(elsewhere)
 }
 
 func (c *cluster) takeNameDuringFreeze(name string) {
@@ -39,9 +39,9 @@ func (c *cluster) requireReplacementWaits(why string) {
 	require.Contains(c.t, rejected[0].Why, why)
 }
 
-func TestANewcomerDoesNotDisplaceTheOnlyNodeInSync(t *testing.T) {
+func TestReplacementNode_DoesNotDisplaceLastReplica(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 1}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 1}, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		c.freeze("app1")
 		c.startReplacement("app1")
@@ -56,32 +56,32 @@ func TestANewcomerDoesNotDisplaceTheOnlyNodeInSync(t *testing.T) {
 		time.Sleep(time.Second)
 		c.start("app1")
 		c.mustPut("after the restart", "v")
-		c.finish()
+		c.verify()
 	})
 }
 
-func TestAnOperatorAdmitsANewcomerAtLevel0(t *testing.T) {
+func TestReplacementNode_AdmittedByOperatorAtLevel0(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const admit = "/v1/nodes/app1/moved?primary_is_stopped=true"
 	for _, first := range []string{admit, ""} {
 		o := levels{}.options()
 		o.nodes, o.monitors = 1, 1
-		inBubble(t, o, func(t *testing.T, c *cluster) {
+		withCluster(t, o, func(t *testing.T, c *cluster) {
 			c.startReplacement("app1")
 			time.Sleep(time.Second)
-			require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, admit, "").code())
+			require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, admit, "").code())
 			c.powerOff("app1")
 			time.Sleep(time.Second)
-			rejection := c.order(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost"}`)
+			rejection := c.admin(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost"}`)
 			require.Contains(t, string(rejection.body), "add --confirm-stopped")
 			c.requireReplacementWaits("understudy node admit app1 --confirm-stopped")
 			if first != "" {
-				c.mustOrder(http.MethodPost, first, "")
+				c.mustAdmin(http.MethodPost, first, "")
 				require.Equal(t, address(elsewhere), c.http.cluster().Nodes[0].Address)
 				require.False(t, c.mapStatus().Serving)
 			}
-			c.mustOrder(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost","primary_is_stopped":true}`)
+			c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app1","force":true,"reason":"lost","primary_is_stopped":true}`)
 			c.mustPut("k", "v")
 			require.Empty(t, c.http.cluster().Rejected)
 			require.Zero(t, c.http.cluster().FeatureLevel)
@@ -89,10 +89,10 @@ func TestAnOperatorAdmitsANewcomerAtLevel0(t *testing.T) {
 	}
 }
 
-func TestANewcomerReplacesALostPrimaryAfterASilence(t *testing.T) {
+func TestReplacementNode_AdmittedAfterDelay(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, monitor: shortNameDelay}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, monitor: shortNameDelay}, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		lost, _ := c.roles()
 		c.powerOff(lost)
@@ -101,6 +101,6 @@ func TestANewcomerReplacesALostPrimaryAfterASilence(t *testing.T) {
 		c.start(lost)
 		time.Sleep(1500 * time.Millisecond)
 		c.requireReplacementWaits("has been unresponsive for 2 s")
-		c.finish()
+		c.verify()
 	})
 }

@@ -10,42 +10,42 @@ import (
 
 // Nine copies, all in sync: one standby stands still and another has no room. Writes
 // go on within the promise, and so they do when a third dies.
-func TestNineNodesWithTwoIllStandbys(t *testing.T) {
+func TestNineNodes_TolerateUnhealthyStandbys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	ill := func(f *fixture) {
+	ill := func(f *faultCluster) {
 		f.freeze(f.standbys[0])
-		f.full(f.standbys[1])
+		f.failAllocation(f.standbys[1])
 		require.Empty(f.t, f.writeBig("big-"), "writes go on")
-		f.inSync(7)
+		f.waitInSyncCount(7)
 		for _, name := range f.standbys[:2] {
 			require.NotContains(f.t, f.mapStatus().InSync, name)
 		}
 	}
 	runFaultCases(t, clusterOptions{nodes: 9},
 		faultCase{name: "one frozen, one full", pause: silentStandby, epoch: 1, inject: ill},
-		faultCase{name: "one full", pause: crashedStandby, epoch: 1, inject: func(f *fixture) {
-			f.full(f.standbys[0])
+		faultCase{name: "one full", pause: crashedStandby, epoch: 1, inject: func(f *faultCluster) {
+			f.failAllocation(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
-			f.inSync(8)
+			f.waitInSyncCount(8)
 		}},
-		faultCase{name: "four die at once", pause: crashedStandby, epoch: 1, inject: func(f *fixture) {
+		faultCase{name: "four die at once", pause: crashedStandby, epoch: 1, inject: func(f *faultCluster) {
 			for _, name := range f.standbys[:4] {
 				f.crash(name)
 			}
-			f.inSync(5)
+			f.waitInSyncCount(5)
 		}},
-		faultCase{name: "the primary dies beside two ill ones", pause: silentStandby, epoch: 2, inject: func(f *fixture) {
+		faultCase{name: "the primary dies beside two ill ones", pause: silentStandby, epoch: 2, inject: func(f *faultCluster) {
 			ill(f)
 			f.crash(f.primary)
-			f.served()
+			f.waitNewPrimary()
 		}},
-		faultCase{name: "the primary dies while both are in sync", pause: silentPrimary, inject: func(f *fixture) {
+		faultCase{name: "the primary dies while both are in sync", pause: silentPrimary, inject: func(f *faultCluster) {
 			f.freeze(f.standbys[0])
-			f.full(f.standbys[1])
+			f.failAllocation(f.standbys[1])
 			f.crash(f.primary)
-			f.served()
-			f.inSync(7)
+			f.waitNewPrimary()
+			f.waitInSyncCount(7)
 		}},
 	)
 }

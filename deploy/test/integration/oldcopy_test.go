@@ -30,14 +30,14 @@ func (c *cluster) restartMonitors(meanwhile func(name string)) {
 // copyRegistry copies the disks of all monitors. Afterwards the nodes get a stamp that the copies lack.
 func (c *cluster) copyRegistry() {
 	c.restartMonitors(func(name string) {
-		require.NoError(c.t, os.RemoveAll(c.disk(name)+".copy"))
+		require.NoError(c.t, os.RemoveAll(c.monitorDir(name)+".copy"))
 		c.copyMonitor(name)
 	})
 	time.Sleep(2 * time.Second)
 }
 
-// awaitOldCopy waits until the status says that the registry must be rebuilt.
-func (c *cluster) awaitOldCopy() {
+// awaitStaleRegistry waits until the status says that the registry must be rebuilt.
+func (c *cluster) awaitStaleRegistry() {
 	c.t.Helper()
 	c.eventually("the status names the adoption", func() bool {
 		return strings.Contains(c.mapStatus().Failover.Reason, "understudy cluster recover")
@@ -48,20 +48,20 @@ func (c *cluster) awaitOldCopy() {
 func (c *chaos) returnToOldRegistry() {
 	c.copyRegistry()
 	c.restartMonitors(c.restoreMonitor)
-	c.awaitOldCopy()
+	c.awaitStaleRegistry()
 	c.restartMonitors(nil)
-	c.awaitOldCopy()
+	c.awaitStaleRegistry()
 }
 
 // The registry is an old copy, in which a standby that lacks a write is in sync. Its monitors then start more often
 // than it remembers stamps, while no node runs.
-func TestAnOldCopyOfTheRegistryStaysOld(t *testing.T) {
+func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, monitors := range []int{1, 3} {
 		t.Run(fmt.Sprint(monitors, " monitors"), func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, clusterOptions{nodes: 2, monitors: monitors}, func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				c.copyRegistry()
 				primary, standby := c.roles()
 				c.crash(standby)
@@ -69,12 +69,12 @@ func TestAnOldCopyOfTheRegistryStaysOld(t *testing.T) {
 				c.crash(primary)
 				c.restartMonitors(c.restoreMonitor)
 				c.start(standby)
-				c.awaitOldCopy()
+				c.awaitStaleRegistry()
 				time.Sleep(time.Second)
 				c.crash(standby)
 				for range registry.MaxGenerations + 2 {
 					c.restartMonitors(nil)
-					c.awaitOldCopy()
+					c.awaitStaleRegistry()
 				}
 				c.start(standby)
 				time.Sleep(3 * time.Second)
@@ -83,10 +83,10 @@ func TestAnOldCopyOfTheRegistryStaysOld(t *testing.T) {
 
 				c.start(primary)
 				time.Sleep(2 * time.Second)
-				c.rebuilt("", true)
+				c.mustRebuild("", true)
 				c.waitInSync(c.names()...)
 				c.eventually("a failover is possible", func() bool { return c.mapStatus().Failover.Possible })
-				c.finish()
+				c.verify()
 			})
 		})
 	}

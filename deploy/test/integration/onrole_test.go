@@ -18,7 +18,7 @@ import (
 )
 
 // onRole starts understudy node on-role on the machine "beside-NODE". Without a user it has the secret, if there is one.
-func (c *cluster) onRole(p *programs, o role.Options, user *login) *process {
+func (c *cluster) onRole(p *fakeCommands, o role.Options, user *login) *process {
 	host := "beside-" + o.Node
 	as := secure.Credentials{SecretFile: c.encryption("beside").SecretFile}
 	if user != nil {
@@ -29,16 +29,16 @@ func (c *cluster) onRole(p *programs, o role.Options, user *login) *process {
 	o.HTTP = &http.Client{Transport: access.UserTransport(&http.Transport{DialContext: l.Dial}, l.Authorization)}
 	o.Map, o.Timeout, o.Monitors = cmp.Or(o.Map, "default"), cmp.Or(o.Timeout, role.DefaultTimeout), c.monitorAddresses()
 	o.Start, o.Notify = p.start, c.logs.note
-	watching := run(func(ctx context.Context) error {
+	watching := startProcess(func(ctx context.Context) error {
 		defer o.HTTP.CloseIdleConnections()
 		return role.Run(ctx, o)
 	})
-	c.t.Cleanup(func() { _ = watching.end() }) // tests look at the errors that they expect
+	c.t.Cleanup(func() { _ = watching.stop() }) // tests look at the errors that they expect
 	return watching
 }
 
 // roles returns the role of each run.
-func (p *programs) roles() string {
+func (p *fakeCommands) roles() string {
 	var all []string
 	for _, r := range p.records() {
 		all = append(all, r.env["ROLE"])
@@ -46,12 +46,12 @@ func (p *programs) roles() string {
 	return strings.Join(all, " ")
 }
 
-func TestCommandsFollowTheRoles(t *testing.T) {
+func TestOnRole_FollowsRoleChanges(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		first, second := c.roles()
-		a, b := taking(0, 0), taking(0, 0)
+		a, b := commandsTaking(0, 0), commandsTaking(0, 0)
 		c.onRole(a, role.Options{Node: first}, nil)
 		c.onRole(b, role.Options{Node: second}, nil)
 		var wantA, wantB string
@@ -74,12 +74,12 @@ func TestCommandsFollowTheRoles(t *testing.T) {
 		c.crash(second)
 		after(500*time.Millisecond, "primary", "none")
 		c.start(second)
-		c.waitCopies()
+		c.waitReplicas()
 		after(500*time.Millisecond, "", "standby")
 
 		c.crashMonitor()
 		after(5*time.Second, "", "")
-		late, told := taking(0, 0), taking(0, 0)
+		late, told := commandsTaking(0, 0), commandsTaking(0, 0)
 		c.onRole(late, role.Options{Node: first}, nil)
 		c.onRole(told, role.Options{Node: first, Address: address(first)}, nil)
 		after(3*time.Second, "", "")
@@ -88,32 +88,32 @@ func TestCommandsFollowTheRoles(t *testing.T) {
 		after(5*time.Second, "", "")
 		require.Equal(t, "none primary", late.roles())
 
-		c.cutOff(first) // it still answers the client beside it
+		c.cutFromCluster(first) // it still answers the client beside it
 		after(2500*time.Millisecond, "none", "primary")
 		c.net.HealAll()
-		c.waitCopies()
+		c.waitReplicas()
 		after(1500*time.Millisecond, "standby", "")
 
 		c.freeze(first)
 		after(2500*time.Millisecond, "none", "")
 		c.unfreeze(first)
-		c.waitCopies()
+		c.waitReplicas()
 		after(1500*time.Millisecond, "standby", "")
 
 		c.freeze(second)
 		after(2500*time.Millisecond, "primary", "none")
 		c.unfreeze(second)
-		c.waitCopies()
+		c.waitReplicas()
 		after(1500*time.Millisecond, "", "standby")
 	})
 }
 
-func TestTheRoleInAnotherMapForUsers(t *testing.T) {
+func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all are whole", whole)
-		node, p := c.allMaps()["orders"].Primary, taking(0, 0)
+		c.waitMaps("all are whole", fullyReplicated)
+		node, p := c.allMaps()["orders"].Primary, commandsTaking(0, 0)
 		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Can: "read"})
 		for want, rejected := range map[string]*process{
@@ -127,7 +127,7 @@ func TestTheRoleInAnotherMapForUsers(t *testing.T) {
 		}
 		require.Empty(t, p.records())
 
-		inDefault, mistaken := taking(0, 0), taking(0, 0)
+		inDefault, mistaken := commandsTaking(0, 0), commandsTaking(0, 0)
 		c.onRole(p, role.Options{Node: node, Address: address(node), Map: "orders"}, &ann)
 		c.onRole(inDefault, role.Options{Node: node}, &bob)
 		c.onRole(mistaken, role.Options{Node: "app3", Address: address(node)}, nil)
@@ -141,17 +141,17 @@ func TestTheRoleInAnotherMapForUsers(t *testing.T) {
 	})
 }
 
-func TestACommandThatFailsOrHangs(t *testing.T) {
+func TestOnRole_RetriesFailedAndHungCommands(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		c.stopMonitorOf(monitorName) // time passes faster
-		failing, hanging := taking(0, 1), taking(time.Hour, 0)
+		failing, hanging := commandsTaking(0, 1), commandsTaking(time.Hour, 0)
 		o := role.Options{Node: primary, Address: address(primary), Timeout: 10 * time.Second}
 		stops := []*process{c.onRole(failing, o, nil), c.onRole(hanging, o, nil)}
 		time.Sleep(62 * time.Second)
 		for _, p := range stops {
-			require.NoError(t, p.end())
+			require.NoError(t, p.stop())
 		}
 		var pauses []float64
 		for i, r := range failing.records()[1:] {
@@ -165,15 +165,15 @@ func TestACommandThatFailsOrHangs(t *testing.T) {
 	})
 }
 
-func TestTheNewestRoleWins(t *testing.T) {
+func TestOnRole_LatestRoleWins(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
-		slow, failing := taking(3*time.Second, 0), taking(0, 1)
-		hanging := &programs{behave: func(env map[string]string) (time.Duration, int) {
+		slow, failing := commandsTaking(3*time.Second, 0), commandsTaking(0, 1)
+		hanging := &fakeCommands{behave: func(env map[string]string) (time.Duration, int) {
 			return map[string]time.Duration{"primary": time.Hour}[env["ROLE"]], 0
 		}}
-		for _, p := range []*programs{slow, failing, hanging} {
+		for _, p := range []*fakeCommands{slow, failing, hanging} {
 			c.onRole(p, role.Options{Node: primary}, nil)
 		}
 		time.Sleep(1200 * time.Millisecond)
@@ -192,15 +192,15 @@ func TestTheNewestRoleWins(t *testing.T) {
 
 // The primary moves away and back during one run. The other machine has run its command for the role primary
 // meanwhile, and may have taken an address.
-func TestTheSameRoleInANewEpochRunsAgain(t *testing.T) {
+func TestOnRole_RerunsInNewEpoch(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
-		slow := taking(4*time.Second, 0)
+		slow := commandsTaking(4*time.Second, 0)
 		c.onRole(slow, role.Options{Node: primary}, nil)
 		for range 2 {
 			time.Sleep(500 * time.Millisecond)
-			c.waitCopies()
+			c.waitReplicas()
 			c.switchover()
 		}
 		time.Sleep(10 * time.Second)

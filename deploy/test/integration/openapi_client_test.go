@@ -24,7 +24,7 @@ func openAPIFile() []byte {
 	return w.Body.Bytes()
 }
 
-func TestTheGeneratedClientIsOfThisOpenAPIFile(t *testing.T) {
+func TestGeneratedClient_MatchesOpenAPIFile(t *testing.T) {
 	sum, err := os.ReadFile("../internal/apiclient/openapi.sha256")
 	require.NoError(t, err)
 	require.Contains(t, string(sum), fmt.Sprintf("%x", sha256.Sum256(openAPIFile())),
@@ -32,12 +32,12 @@ func TestTheGeneratedClientIsOfThisOpenAPIFile(t *testing.T) {
 }
 
 // One client uses the monitor, and one the standby. They repeat nothing.
-func TestAGeneratedClientGoesThroughAFailover(t *testing.T) {
+func TestGeneratedClient_SurvivesFailover(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.createMap("orders")
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		primary, standby := c.allMaps()["orders"].Primary, "app1"
 		if primary == standby {
 			standby = "app2"

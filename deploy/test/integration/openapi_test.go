@@ -40,7 +40,7 @@ func loadOpenAPI(t *testing.T) *openapi3.T {
 	return doc
 }
 
-func TestOpenAPIHasEachErrorCodeWithItsStatus(t *testing.T) {
+func TestOpenAPI_ListsAllErrorCodes(t *testing.T) {
 	t.Parallel()
 	schema := loadOpenAPI(t).Components.Schemas["ErrorCode"].Value
 	var codes []any
@@ -58,7 +58,7 @@ func TestOpenAPIHasEachErrorCodeWithItsStatus(t *testing.T) {
 }
 
 // The test provokes each answer that the file lists for each operation. The library checks the requests and the answers.
-func TestOpenAPIDescribesRealAnswers(t *testing.T) {
+func TestOpenAPI_MatchesRealResponses(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	doc := loadOpenAPI(t)
@@ -70,8 +70,8 @@ func TestOpenAPIDescribesRealAnswers(t *testing.T) {
 	router, err := gorillamux.NewRouter(doc)
 	require.NoError(t, err)
 	o := clusterOptions{nodes: 2, secret: true, node: func(_ string, o *appnode.Options) { o.MaxBytes = 10_000 }}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		f := &openAPIFixture{cluster: c, doc: doc, router: router, seen: map[string]bool{}}
 		f.comparePaths()
 		for _, base := range defaultMapURLs {

@@ -13,7 +13,7 @@ import (
 )
 
 // Moments all over a switchover on slow links.
-func momentsOfASwitchover() (moments []time.Duration) {
+func switchoverDelays() (moments []time.Duration) {
 	for ms := time.Duration(2); ms < 80; ms += 13 {
 		moments = append(moments, ms*time.Millisecond)
 	}
@@ -21,17 +21,17 @@ func momentsOfASwitchover() (moments []time.Duration) {
 }
 
 // A node dies in the middle of a switchover: one primary, and no request fails.
-func TestNodeDiesInASwitchover(t *testing.T) {
+func TestSwitchover_SurvivesNodeCrash(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, victim := range []string{"app1", "app2"} {
-		for _, after := range momentsOfASwitchover() {
+		for _, after := range switchoverDelays() {
 			try(victim+" after "+after.String(), func(t *testing.T) {
-				inBubble(t, two(), func(t *testing.T, c *cluster) {
+				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 					c.slowLinks()
 					l := c.startStrict()
 					time.Sleep(300 * time.Millisecond)
-					done := c.orderMeanwhile("/v1/switchover", "")
+					done := c.adminAsync("/v1/switchover", "")
 					time.Sleep(after)
 					c.crash(victim)
 					c.eventually("somebody serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != victim })
@@ -39,35 +39,35 @@ func TestNodeDiesInASwitchover(t *testing.T) {
 					time.Sleep(300 * time.Millisecond)
 					c.start(victim)
 					c.waitInSync(c.names()...)
-					require.Less(t, l.zeros(), 3*time.Second, "a sealed primary opens again after 2 s")
+					require.Less(t, l.stopAndVerify(), 3*time.Second, "a sealed primary opens again after 2 s")
 				})
 			})
 		}
 	}
 }
 
-// orderMeanwhile gives an order, whose end is not waited for.
-func (c *cluster) orderMeanwhile(path, body string) <-chan response {
+// adminAsync gives an order, whose end is not waited for.
+func (c *cluster) adminAsync(path, body string) <-chan response {
 	done := make(chan response, 1)
-	go func() { done <- c.order(http.MethodPost, path, body) }()
+	go func() { done <- c.admin(http.MethodPost, path, body) }()
 	return done
 }
 
 // The monitor dies in the middle of a switchover: applications that reach the
 // nodes notice nothing, and there is one primary when it is back.
-func TestMonitorDiesInASwitchover(t *testing.T) {
+func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
-	for _, after := range momentsOfASwitchover() {
+	for _, after := range switchoverDelays() {
 		try(after.String(), func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				lib := c.library()
 				defer lib.Close()
-				k := c.count(lib, 3)
+				k := c.startCounters(lib, 3)
 				c.slowLinks()
 				l := c.startLoad("load", 2)
 				time.Sleep(time.Second)
-				done := c.orderMeanwhile("/v1/switchover", "")
+				done := c.adminAsync("/v1/switchover", "")
 				time.Sleep(after)
 				c.crashMonitor()
 				<-done
@@ -77,8 +77,8 @@ func TestMonitorDiesInASwitchover(t *testing.T) {
 				time.Sleep(4 * time.Second) // A seal may take 2 s from the counters, which must pass 100.
 				l.stop()
 				k.stop()
-				require.Less(t, k.longer, 3*time.Second, "a sealed primary opens again after 2 s")
-				c.finish()
+				require.Less(t, k.longest, 3*time.Second, "a sealed primary opens again after 2 s")
+				c.verify()
 				require.LessOrEqual(t, int(c.mapStatus().Epoch), 2)
 			})
 		})
@@ -87,21 +87,21 @@ func TestMonitorDiesInASwitchover(t *testing.T) {
 
 // Two operators give orders that do not go together: one wins, and the other is
 // told what is the case.
-func TestTwoOperators(t *testing.T) {
+func TestAdminRequest_ConflictHasOneWinner(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ name, path, one, other string }{
 		{"two successors", "/v1/switchover", `{"to":"app2"}`, `{"to":"app3"}`},
 		{"two failovers", "/v1/failover", `{"to":"app2"}`, `{"to":"app3"}`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inBubble(t, three(), func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				l := c.startStrict()
 				time.Sleep(300 * time.Millisecond)
 				var responses [2]response
 				var both sync.WaitGroup
-				both.Go(func() { responses[0] = c.order(http.MethodPost, test.path, test.one) })
-				both.Go(func() { responses[1] = c.order(http.MethodPost, test.path, test.other) })
+				both.Go(func() { responses[0] = c.admin(http.MethodPost, test.path, test.one) })
+				both.Go(func() { responses[1] = c.admin(http.MethodPost, test.path, test.other) })
 				both.Wait()
 				winner, loser := responses[0], responses[1]
 				if winner.code() != "" {
@@ -113,7 +113,7 @@ func TestTwoOperators(t *testing.T) {
 				require.ErrorContains(t, loser.failure(), "another change", "it says which")
 				c.waitInSync(c.names()...)
 				require.LessOrEqual(t, int(c.mapStatus().Epoch), 2, "one change at most")
-				require.Less(t, l.zeros(), 250*time.Millisecond)
+				require.Less(t, l.stopAndVerify(), 250*time.Millisecond)
 			})
 		})
 	}
@@ -122,20 +122,20 @@ func TestTwoOperators(t *testing.T) {
 // A standby is taken out for maintenance while the primary dies. Whichever comes
 // first, there is a way on: the standby, if it still counts, or the primary, when
 // it returns.
-func TestMaintenanceWhileThePrimaryDies(t *testing.T) {
+func TestMaintenance_RacesWithPrimaryCrash(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, after := range []time.Duration{0, time.Millisecond, 10 * time.Millisecond, 30 * time.Millisecond, 60 * time.Millisecond, time.Second} {
 		for _, first := range []string{"maintenance", "death"} {
 			try(first+" first by "+after.String(), func(t *testing.T) {
-				inBubble(t, two(), func(t *testing.T, c *cluster) {
+				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 					c.slowLinks()
 					primary, standby := c.roles()
 					l := c.startStrict()
 					time.Sleep(300 * time.Millisecond)
 					if first == "maintenance" {
-						go c.order(http.MethodPut, "/v1/nodes/"+standby+"/maintenance", `{"on":true}`)
+						go c.admin(http.MethodPut, "/v1/nodes/"+standby+"/maintenance", `{"on":true}`)
 						time.Sleep(after)
 						c.crash(primary)
 					} else {
@@ -149,7 +149,7 @@ func TestMaintenanceWhileThePrimaryDies(t *testing.T) {
 					time.Sleep(time.Second)
 					c.maintain(standby, false)
 					c.waitInSync(c.names()...)
-					require.Less(t, l.zeros(), 4*time.Second, "as long as the primary was away, at most")
+					require.Less(t, l.stopAndVerify(), 4*time.Second, "as long as the primary was away, at most")
 				})
 			})
 		}

@@ -13,9 +13,9 @@ import (
 
 // Who alone holds what was acknowledged is lost for good, and an operator decides
 // to go on without: what that means is said, kept, and true of whoever returns.
-func TestAnOverrideLosesWhatItSaysAndNothingElse(t *testing.T) {
+func TestForcedFailover_LosesOnlyReportedWrites(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		first, second := c.roles()
 		put := func(key, value string) string {
 			a := c.http.put(monitorAddress, key, value)
@@ -35,9 +35,9 @@ func TestAnOverrideLosesWhatItSaysAndNothingElse(t *testing.T) {
 		require.Contains(t, c.mapStatus().Failover.Reason, first)
 
 		const body = `{"to":"app2","force":true,"reason":"app1 burnt"}`
-		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/failover", `{}`).code(), "nobody holds everything")
-		require.Equal(t, problem.WouldLoseData, c.order(http.MethodPost, "/v1/failover", body).code(), "it was heard a moment ago")
-		c.mustOrder(http.MethodPost, "/v1/failover", `{"to":"app2","force":true,"reason":"app1 burnt","primary_is_stopped":true}`)
+		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", `{}`).code(), "nobody holds everything")
+		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", body).code(), "it was heard a moment ago")
+		c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app2","force":true,"reason":"app1 burnt","primary_is_stopped":true}`)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 		require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 		now := put("after", "1")

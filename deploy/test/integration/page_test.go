@@ -19,22 +19,22 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// page asks a process for what its page shows.
-func (c *client) page(at string) (v webui.View, ok bool) {
+// webView asks a process for what its page shows.
+func (c *client) webView(at string) (v webui.View, ok bool) {
 	a := c.sendWithin(time.Second, http.MethodGet, at+webui.PathView, "")
 	return v, a.err == nil && a.code() == "" && json.Unmarshal(a.body, &v) == nil
 }
 
 // This is the cluster's part of the second in which the page shows the next primary.
-func TestThePageIsToldOfTheNextPrimaryAtOnce(t *testing.T) {
+func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		began := time.Now()
 		c.crash(primary)
 		require.Regexp(t, `(?s)event: primary\n.*"name":"`+primary+`".*"name":"`+standby+`"`, string(c.stream(monitorAddress+wire.PathEvents, 280*time.Millisecond)))
-		v, ok := c.http.page(monitorAddress)
+		v, ok := c.http.webView(monitorAddress)
 		require.True(t, ok)
 		require.Equal(t, standby, v.Maps[0].Primary)
 		require.Less(t, time.Since(began), 300*time.Millisecond)
@@ -42,13 +42,13 @@ func TestThePageIsToldOfTheNextPrimaryAtOnce(t *testing.T) {
 }
 
 // A monitor that does not lead asks the leader in the name of the user.
-func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
+func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		shown := func(o wire.UserRequest) []any {
 			user := c.addUser(o)
-			time.Sleep(soon)
+			time.Sleep(userPropagationDelay)
 			var v webui.View
 			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+webui.PathView, "").body, &v))
 			require.Equal(t, c.leader(), v.By)
@@ -60,14 +60,14 @@ func TestThePageOfAFollowingMonitorKeepsTheRights(t *testing.T) {
 	})
 }
 
-// checkPage compares what the page of a leading monitor says with its status, whatever has happened. A
+// checkWebUI compares what the page of a leading monitor says with its status, whatever has happened. A
 // status may change and change back while the page is asked, so an error must last.
-func (c *chaos) checkPage(name string, copies int) {
+func (c *chaos) checkWebUI(name string, copies int) {
 	for tries := 1; ; tries++ {
 		before := c.http.clusterAt(monitorAt(name))
-		view, ok := c.http.page(monitorAt(name))
+		view, ok := c.http.webView(monitorAt(name))
 		after := c.http.clusterAt(monitorAt(name))
-		if !ok || before.Leader != name || len(before.Maps) != 1 || !reflect.DeepEqual(lasting(before), lasting(after)) {
+		if !ok || before.Leader != name || len(before.Maps) != 1 || !reflect.DeepEqual(withoutVolatileFields(before), withoutVolatileFields(after)) {
 			return
 		}
 		untrue := contradiction(view, before, copies)
@@ -75,14 +75,14 @@ func (c *chaos) checkPage(name string, copies int) {
 		case untrue == "":
 			return
 		case tries == 3:
-			c.find("the page of %s says %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
+			c.fail("the page of %s says %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
 			return
 		}
 	}
 }
 
-// lasting returns a status without what changes all the time.
-func lasting(c wire.Cluster) wire.Cluster {
+// withoutVolatileFields returns a status without what changes all the time.
+func withoutVolatileFields(c wire.Cluster) wire.Cluster {
 	c.Maps, c.Nodes = slices.Clone(c.Maps), slices.Clone(c.Nodes)
 	for i := range c.Maps {
 		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // the best one changes with the positions
@@ -144,20 +144,20 @@ func isFarBehind(n wire.NodeStatus) bool {
 	return n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.ReplicaLagMS >= 30_000 })
 }
 
-// checkPages requires that every process shows that all is well.
-func (c *chaos) checkPages() {
+// checkWebUIsHealthy requires that every process shows that all is well.
+func (c *chaos) checkWebUIsHealthy() {
 	c.t.Helper()
-	var doors []string
+	var endpoints []string
 	for _, name := range c.monitorNames() {
-		doors = append(doors, monitorAt(name))
+		endpoints = append(endpoints, monitorAt(name))
 	}
 	for _, name := range c.names() {
-		doors = append(doors, address(name))
+		endpoints = append(endpoints, address(name))
 	}
-	for _, at := range doors {
-		view, ok := c.http.page(at)
+	for _, at := range endpoints {
+		view, ok := c.http.webView(at)
 		if !ok || (c.http.cluster().Settings.ReplicationFactor > 1 && (view.Health != webui.Healthy || len(view.Problems) > 0)) {
-			c.find("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
+			c.fail("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
 		}
 	}
 }

@@ -33,13 +33,13 @@ const (
 	primaryProcess nextLoss = "the primary's process"
 )
 
-// promise is the most that any status says about a failover.
-type promise string
+// failoverClaim is the most that any status says about a failover.
+type failoverClaim string
 
 const (
-	noFailover      promise = "not possible"
-	limitedFailover promise = "limited"
-	fullFailover    promise = "possible"
+	noFailover      failoverClaim = "not possible"
+	limitedFailover failoverClaim = "limited"
+	fullFailover    failoverClaim = "possible"
 )
 
 // bucketSubject is the process that a headline is about, by its role before the fault.
@@ -51,12 +51,12 @@ const (
 	standbyMonitor
 )
 
-// bucketFault is a row of [TestPredictionsWithABucket].
+// bucketFault is a row of [TestPredictions_Witness].
 type bucketFault struct {
 	name        string
 	inject      func(c *cluster, primary, standby sharedMachine)
 	settle      time.Duration // 0: quickSettleDelay
-	promise     promise
+	promise     failoverClaim
 	code        diagnose.Code // of the headline; "": no problem
 	subject     bucketSubject // of the headline; 0: the fault affects both machines
 	named       string        // a text that the problems of a status must have; "": all is well everywhere
@@ -66,12 +66,12 @@ type bucketFault struct {
 	slower      time.Duration // is added to takeoverTimeout
 }
 
-// TestPredictionsWithABucket is [TestPredictions] for two machines and a bucket. After the status was taken, it cuts the
+// TestPredictions_Witness is [TestPredictions] for two machines and a bucket. After the status was taken, it cuts the
 // power of the primary's whole machine. It compares in both directions: what a status has promised happens, and what it
 // has warned of happens too. Some rows also lose the standby's machine, or only the primary's process.
 //
 // The leading monitor is at the primary's machine and at the other in turn. With runsVariable set, it tries all variants.
-func TestPredictionsWithABucket(t *testing.T) {
+func TestPredictions_Witness(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	tryAll := os.Getenv(runsVariable) != ""
@@ -81,7 +81,7 @@ func TestPredictionsWithABucket(t *testing.T) {
 		}
 		o := twoMachines()
 		if fault.generations {
-			o.monitor = oftenStamped
+			o.monitor = frequentGenerations
 		}
 		for column, loss := range append([]nextLoss{primaryMachine}, fault.also...) {
 			for variant, leader := range []string{"beside the leader", "beside the other monitor"} {
@@ -90,14 +90,14 @@ func TestPredictionsWithABucket(t *testing.T) {
 				}
 				t.Run(fmt.Sprint(fault.name, "/", leader, "/", loss), func(t *testing.T) {
 					t.Parallel()
-					inBubble(t, o, func(_ *testing.T, c *cluster) { c.tryBucketPrediction(fault, variant == 0, loss) })
+					withCluster(t, o, func(_ *testing.T, c *cluster) { c.tryBucketPrediction(fault, variant == 0, loss) })
 				})
 			}
 		}
 	}
 }
 
-// bucketFaults returns the table of [TestPredictionsWithABucket]. Each new kind of fault gets a row.
+// bucketFaults returns the table of [TestPredictions_Witness]. Each new kind of fault gets a row.
 func bucketFaults() []bucketFault {
 	type machine = sharedMachine
 	const (
@@ -148,7 +148,7 @@ func bucketFaults() []bucketFault {
 			c.wipe(p.node)
 			c.wipeMonitor(p.monitor)
 			c.startMachine(p)
-			c.waitBucketWell()
+			c.waitWitnessHealthy()
 		}},
 
 		// The monitor beside the standby.
@@ -253,7 +253,7 @@ func bucketFaults() []bucketFault {
 					c.crashMonitorOf(m.monitor)
 					c.startMachine(m)
 				}
-				c.waitBucketWell()
+				c.waitWitnessHealthy()
 			},
 		},
 		{
@@ -284,7 +284,7 @@ func (c *cluster) loseMonitor(m sharedMachine) {
 	c.waitReady(m.other().monitor)
 }
 
-// tryBucketPrediction runs one case of [TestPredictionsWithABucket].
+// tryBucketPrediction runs one case of [TestPredictions_Witness].
 func (c *cluster) tryBucketPrediction(fault bucketFault, withLeader bool, loss nextLoss) {
 	c.t.Cleanup(c.crashAll)
 	first := c.placePrimary(withLeader)
@@ -302,7 +302,7 @@ func (c *cluster) tryBucketPrediction(fault bucketFault, withLeader bool, loss n
 	require.True(c.t, slices.ContainsFunc(all, says), "no status says %q: %v", fault.named, all)
 	for _, p := range all {
 		require.Equal(c.t, fault.named == "", p.health.Code == health.Healthy, "%v", p)
-		require.Equal(c.t, fault.named == "", p.allWell, "%v", p)
+		require.Equal(c.t, fault.named == "", p.noProblems, "%v", p)
 		c.checkServedAsPredicted(p, true)
 	}
 	c.checkBucketMetrics(fault.alerts)
@@ -352,16 +352,16 @@ func (c *cluster) checkLoss(all []prediction, loss nextLoss, timeout time.Durati
 		lost = lost.other()
 	}
 	c.powerOffMachine(lost)
-	stays, deadline, goesOn := lost.other().node, time.Now().Add(timeout), false
-	for !goesOn && time.Now().Before(deadline) {
+	stays, deadline, serves := lost.other().node, time.Now().Add(timeout), false
+	for !serves && time.Now().Before(deadline) {
 		time.Sleep(100 * time.Millisecond)
-		goesOn = c.http.sendWithin(time.Until(deadline), http.MethodPut, address(stays)+"/v1/kv/after", "v").code() == ""
+		serves = c.http.sendWithin(time.Until(deadline), http.MethodPut, address(stays)+"/v1/kv/after", "v").code() == ""
 	}
 	for _, p := range all {
 		_, needed, _ := strings.Cut(p.health.Summary, "requests would wait if the machine of ")
-		require.Equal(c.t, !strings.Contains(needed, lost.node), goesOn, "%s is lost, and %v", lost.node, p)
+		require.Equal(c.t, !strings.Contains(needed, lost.node), serves, "%s is lost, and %v", lost.node, p)
 	}
-	if goesOn {
+	if serves {
 		require.Equal(c.t, "v", string(c.http.get(address(stays), "before").body))
 	}
 }

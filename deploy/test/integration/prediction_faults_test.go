@@ -30,13 +30,13 @@ type predictedFault struct {
 	inject func(c *cluster, name string) // gets the name of the process; the fault is never undone
 	settle time.Duration                 // 0: settleDelay
 	named  string                        // a text that the problems of a status must have; "": none
-	// unwell is true if the health check must not end with 0 at any process.
-	unwell bool
+	// unhealthy is true if the health check must not end with 0 at any process.
+	unhealthy bool
 	// secret gives the cluster a secret, and virtual a virtual address.
 	secret, virtual bool
-	// heardLate is true if the process is heard so late that the monitor prefers another standby, if there is one.
-	heardLate bool
-	headlines []headline // see [predictedFault.shows]
+	// lateHeartbeats is true if the process is heard so late that the monitor prefers another standby, if there is one.
+	lateHeartbeats bool
+	headlines      []headline // see [predictedFault.shows]
 }
 
 // monitorProbeDelay is the time in which a monitor checks its disk without a write, and the others learn the result.
@@ -83,8 +83,8 @@ func predictedFaults() []predictedFault {
 		quick("moved from a dead machine", atNodes, (*cluster).moveFromDeadMachine).
 			shows(atPrimary|atStandby, diagnose.NodeDown),
 		quick("moved, and the old host returns", atNodes, (*cluster).moveAndStartBoth),
-		quick("copied", atNodes, func(c *cluster, name string) { c.runCopy(name, name, elsewhere) }),
-		quick("copied under another name", atNodes, func(c *cluster, n string) { c.runCopy(n, "other", elsewhere) }),
+		quick("copied", atNodes, func(c *cluster, name string) { c.startClone(name, name, elsewhere) }),
+		quick("copied under another name", atNodes, func(c *cluster, n string) { c.startClone(n, "other", elsewhere) }),
 		quick("all monitors down", atLeader, everyMonitor((*cluster).crashMonitorOf)).
 			shows(atLeader, diagnose.MonitorsUnreachable),
 		quick("all monitors moved", atLeader, (*cluster).moveAllMonitors),
@@ -93,25 +93,25 @@ func predictedFaults() []predictedFault {
 		quick("empty disk", atNodes, whileDown((*cluster).wipe)),
 		quick("old copy", atNodes, (*cluster).returnFromBackup),
 		quick("file lost", atNodes, whileDown((*cluster).loseLastFile)),
-		quick("journal damaged", atNodes, whileDown(func(c *cluster, n string) { c.corruption(n, protocol.DefaultMap) })),
+		quick("journal damaged", atNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
 		quick("last record corrupt", atNodes, whileDown((*cluster).corruptLastRecord)),
 		named("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
 			shows(atStandby, diagnose.JournalRepairing),
-		quick("directory renamed", atNodes, (*cluster).takeAway).shows(atNodes, diagnose.NodeDown),
+		quick("directory renamed", atNodes, (*cluster).renameDataDir).shows(atNodes, diagnose.NodeDown),
 		quick("empty disk", atMonitors, whileDown((*cluster).wipeMonitor)).shows(atOnlyMonitor, diagnose.RegistryLost),
-		quick("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.lose(name, "registry.db") })).
+		quick("log lost", atMonitors, whileDown(func(c *cluster, name string) { c.removeMonitorFiles(name, "registry.db") })).
 			shows(atOnlyMonitor, diagnose.RegistryLost),
 		quick("old copy", atMonitors, (*cluster).returnMonitorFromBackup).
 			shows(atOnlyMonitor, diagnose.FailoverUnavailable),
 		quick("registry lost", atLeader, func(c *cluster, _ string) { c.loseRegistry() }).
 			shows(atLeader, diagnose.RegistryLost),
-		named("directory renamed", atMonitors, (*cluster).takeAwayFromMonitor, monitorProbeDelay, "was deleted").
+		named("directory renamed", atMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "was deleted").
 			shows(atMonitors, diagnose.DiskFailed),
 		quick("registry is an old copy", once, oldRegistry(0)).shows(once, diagnose.FailoverUnavailable),
 		quick("registry is an old copy, after many starts", atOnlyMonitor, oldRegistry(registry.MaxGenerations+2)).
 			shows(once, diagnose.FailoverUnavailable),
 		quick("beside an empty standby", atAsyncStandby, emptied((*cluster).standbys)),
-		quick("beside an empty primary", atAsyncStandby, emptied((*cluster).thePrimary)),
+		quick("beside an empty primary", atAsyncStandby, emptied((*cluster).primaryAsList)),
 		quick("beside empty nodes only", atAsyncStandby, emptied(func(c *cluster) []string { return c.mapStatus().InSync })).
 			showsAny(atAsyncStandby, diagnose.NodeDataMissing),
 
@@ -128,7 +128,7 @@ func predictedFaults() []predictedFault {
 			shows(atAll, diagnose.DiskFailed),
 		quick("probe lacks descriptors", atNodes, (*cluster).denyProbeDescriptors),
 		quick("one sync fails", atNodes, (*cluster).failOneSync).shows(atNodes, diagnose.NodeDown),
-		quick("no room for a segment", atNodes, failing(roomOperation, syscall.ENOSPC)).
+		quick("no room for a segment", atNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
 			mayShow(atNodes, diagnose.DiskFull),
 		quick("full", atNodes, (*cluster).fillDisk).mayShow(atNodes, diagnose.DiskFull),
 		named("full, and copies on write", atNodes, (*cluster).fillCopyingDisk, quietDiskDelay, "").
@@ -142,33 +142,33 @@ func predictedFaults() []predictedFault {
 		quick("disk slow", atNodes, (*cluster).slowDownDisk),
 
 		// The network.
-		row("cut off", atAll|atSpare, towards((*cluster).processes, (*memnet.Net).CutBoth)).
+		row("cut off", atAll|atSpare, networkFault((*cluster).processes, (*memnet.Net).CutBoth)).
 			shows(atPrimary|atStandby|atSpare, diagnose.NodeDown).
 			showsAny(atOnlyMonitor, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
-		row("cut from the nodes", atAll, towards((*cluster).names, (*memnet.Net).CutBoth)).
+		row("cut from the nodes", atAll, networkFault((*cluster).names, (*memnet.Net).CutBoth)).
 			showsAny(atOnlyMonitor, diagnose.NodeDown).showsAny(atPrimary|atStandby, diagnose.ReplicationFailing),
-		row("cut from the monitors", atAll&^atOnlyMonitor, towards((*cluster).monitorNames, (*memnet.Net).CutBoth)).
+		row("cut from the monitors", atAll&^atOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).CutBoth)).
 			shows(atPrimary|atStandby, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
-		row("cut from the primary", atAll&^atPrimary, towards((*cluster).thePrimary, (*memnet.Net).CutBoth)).
+		row("cut from the primary", atAll&^atPrimary, networkFault((*cluster).primaryAsList, (*memnet.Net).CutBoth)).
 			showsAny(atOnlyMonitor, diagnose.NodeDown).shows(atStandby, diagnose.ReplicationFailing),
-		row("cut from the standby", atMonitors, towards((*cluster).standbys, (*memnet.Net).CutBoth)).
+		row("cut from the standby", atMonitors, networkFault((*cluster).standbys, (*memnet.Net).CutBoth)).
 			showsAny(once, diagnose.NodeDown),
-		row("sends nothing to nodes", atAll, towards((*cluster).names, (*memnet.Net).Cut)).
+		row("sends nothing to nodes", atAll, networkFault((*cluster).names, (*memnet.Net).Cut)).
 			showsAny(atOnlyMonitor, diagnose.NodeDown).showsAny(atPrimary|atStandby, diagnose.ReplicationFailing),
-		row("sends nothing to monitors", atAll&^atOnlyMonitor, towards((*cluster).monitorNames, (*memnet.Net).Cut)).
+		row("sends nothing to monitors", atAll&^atOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).Cut)).
 			shows(atPrimary|atStandby, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
-		row("connections reset", atAll, towards((*cluster).processes, (*memnet.Net).Reset)),
-		row("connections forgotten", atAll, towards((*cluster).processes, (*memnet.Net).Forget)),
+		row("connections reset", atAll, networkFault((*cluster).processes, (*memnet.Net).Reset)),
+		row("connections forgotten", atAll, networkFault((*cluster).processes, (*memnet.Net).Forget)),
 		row("no new connections", atAll, func(c *cluster, name string) { c.net.Filter(name, true) }).
 			shows(atPrimary|atStandby, diagnose.NodePortBlocked).shows(atOnlyMonitor, diagnose.MonitorsUnreachable),
 		row("port drops everything", atAll|atSpare, func(c *cluster, name string) { c.closePort(name) }).
 			shows(atPrimary|atStandby|atSpare, diagnose.NodePortBlocked).
 			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
-		predictedFault{name: "slow link", at: atAll, inject: behind(memnet.Link{Delay: 100 * time.Millisecond}), heardLate: true}.
+		predictedFault{name: "slow link", at: atAll, inject: behindLink(memnet.Link{Delay: 100 * time.Millisecond}), lateHeartbeats: true}.
 			shows(atOnlyMonitor, diagnose.FailoverUnavailable),
-		row("large packets lost", atAll, behind(memnet.Link{MTU: 1300})).mayShow(atNodes, diagnose.NodeNotReady),
+		row("large packets lost", atAll, behindLink(memnet.Link{MTU: 1300})).mayShow(atNodes, diagnose.NodeNotReady),
 		predictedFault{ // Connections that exist go on, but a handshake does not fit.
-			name: "large packets lost, with encryption", at: atMonitors, inject: behind(memnet.Link{MTU: 1300}),
+			name: "large packets lost, with encryption", at: atMonitors, inject: behindLink(memnet.Link{MTU: 1300}),
 			named: "new connections time out", secret: true,
 		}.shows(once, diagnose.PartialPartition),
 		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
@@ -177,13 +177,13 @@ func predictedFaults() []predictedFault {
 			showsAny(once, diagnose.PartialPartition),
 		predictedFault{
 			name: "certificate expired", at: atAll, inject: whileDown((*cluster).giveShortCertificate),
-			named: "expired on", unwell: true, secret: true,
+			named: "expired on", unhealthy: true, secret: true,
 		}.shows(atAll, diagnose.CertExpired),
 
 		// The virtual address. A process gets its rights when it starts.
 		virtual("address without carrier", addressFaultOf(noCarrier)).
 			shows(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
-		virtual("address without rights", whileDown(addressFaultOf(noRight))).
+		virtual("address without rights", whileDown(addressFaultOf(noPermission))).
 			shows(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
 		virtual("address filtered", addressFaultOf(filtered)).showsAny(atPrimary|atStandby, diagnose.VIPUnusable),
 
@@ -219,8 +219,8 @@ func whileDown(change func(c *cluster, name string)) func(*cluster, string) {
 	}
 }
 
-// towards returns a fault of the network between a process and each of some others.
-func towards(others func(*cluster) []string, harm func(n *memnet.Net, from, to string)) func(*cluster, string) {
+// networkFault returns a fault of the network between a process and each of some others.
+func networkFault(others func(*cluster) []string, harm func(n *memnet.Net, from, to string)) func(*cluster, string) {
 	return func(c *cluster, name string) {
 		for _, other := range others(c) {
 			if other != name {
@@ -230,16 +230,16 @@ func towards(others func(*cluster) []string, harm func(n *memnet.Net, from, to s
 	}
 }
 
-// behind returns a fault that puts a link between a process and all others.
-func behind(l memnet.Link) func(*cluster, string) {
-	return towards((*cluster).processes, func(n *memnet.Net, a, b string) {
+// behindLink returns a fault that puts a link between a process and all others.
+func behindLink(l memnet.Link) func(*cluster, string) {
+	return networkFault((*cluster).processes, func(n *memnet.Net, a, b string) {
 		n.SetLink(a, b, l)
 		n.SetLink(b, a, l)
 	})
 }
 
-// failing returns a fault with which an operation of a node's disk always fails.
-func failing(operation string, err error) func(*cluster, string) {
+// failingOperation returns a fault with which an operation of a node's disk always fails.
+func failingOperation(operation string, err error) func(*cluster, string) {
 	return func(c *cluster, name string) { c.nodes[name].disk.FailAlways(operation, err) }
 }
 
@@ -260,8 +260,8 @@ func everyOf(names func(*cluster) []string, fault func(*cluster, string)) func(*
 	}
 }
 
-func (c *cluster) processes() []string  { return slices.Concat(c.names(), c.monitorNames()) }
-func (c *cluster) thePrimary() []string { return []string{c.mapStatus().Primary} }
+func (c *cluster) processes() []string     { return slices.Concat(c.names(), c.monitorNames()) }
+func (c *cluster) primaryAsList() []string { return []string{c.mapStatus().Primary} }
 
 func (c *cluster) crashProcess(name string) {
 	if c.nodes[name] == nil {
@@ -280,7 +280,7 @@ func (c *cluster) moveFromDeadMachine(name string) {
 func (c *cluster) moveAndStartBoth(name string) {
 	whileDown(func(c *cluster, name string) { c.moveAway(name, elsewhere) })(c, name)
 	time.Sleep(time.Second)
-	c.startAnonymous(name)
+	c.startExtraNode(name)
 }
 
 // moveAllMonitors gives all monitors new addresses, which the nodes do not know.
@@ -310,13 +310,13 @@ func (c *cluster) returnMonitorFromBackup(name string) {
 // loseLastFile removes the last file of a node's directory that is part of a journal, if there is one.
 func (c *cluster) loseLastFile(name string) {
 	mem := c.nodes[name].mem
-	if all := files(c.t, mem, "/data/maps"); len(all) > 0 {
+	if all := listFiles(c.t, mem, "/data/maps"); len(all) > 0 {
 		require.NoError(c.t, mem.Remove("lose", all[len(all)-1]))
 	}
 }
 
-func (c *cluster) takeAwayFromMonitor(name string) {
-	require.NoError(c.t, os.Rename(c.disk(name), c.disk(name)+".gone"))
+func (c *cluster) renameMonitorDataDir(name string) {
+	require.NoError(c.t, os.Rename(c.monitorDir(name), c.monitorDir(name)+".gone"))
 }
 
 // makeReadOnlyAndProbe waits for a probe. A write before it would end the node, and only its log would have the cause.
@@ -368,13 +368,13 @@ func (c *cluster) fillJournals(string) {
 }
 
 func (c *cluster) stallDisk(name string) {
-	for _, operation := range operations {
+	for _, operation := range diskOperations {
 		c.t.Cleanup(c.nodes[name].disk.Stall(operation))
 	}
 }
 
 func (c *cluster) slowDownDisk(name string) {
-	for _, operation := range operations {
+	for _, operation := range diskOperations {
 		c.nodes[name].disk.Slow(operation, 100*time.Millisecond)
 	}
 }
@@ -387,7 +387,7 @@ func (c *cluster) neverPromote(string) {
 // pauseTooLate orders a pause of failover from a monitor that hangs until the operator has given up.
 func (c *cluster) pauseTooLate(name string) {
 	url := monitorAt(name) + "/v1/config"
-	c.http.orderAndHang(func() { c.freeze(name) }, http.MethodPatch, url, `{"paused":true}`)
+	c.http.adminWithHang(func() { c.freeze(name) }, http.MethodPatch, url, `{"paused":true}`)
 	c.unfreeze(name)
 }
 
@@ -397,7 +397,7 @@ func oldRegistry(restarts int) func(*cluster, string) {
 		c.copyRegistry()
 		c.restartMonitors(c.restoreMonitor)
 		for range restarts {
-			c.awaitOldCopy()
+			c.awaitStaleRegistry()
 			c.restartMonitors(nil)
 		}
 	}
@@ -426,7 +426,7 @@ func (c *cluster) fillCopyingDisk(name string) {
 func (c *cluster) hangLog(name string) { c.slowLogs(hung, name) }
 
 func addressFaultOf(fault addressFault) func(*cluster, string) {
-	return func(c *cluster, name string) { virtual{c, c.lan}.setFault(name, fault) }
+	return func(c *cluster, name string) { vipCluster{c, c.lan}.setFault(name, fault) }
 }
 
 // giveShortCertificate gives a process a -tls-cert from its next start on, which expires in a second.
@@ -450,12 +450,12 @@ func (c *cluster) startNewMonitor() {
 	time.Sleep(2 * time.Second) // The others have a leader, and the new one has met them.
 }
 
-func (c *cluster) orderAtLeader(method, path, body string) response {
+func (c *cluster) adminAtLeader(method, path, body string) response {
 	return c.http.send(method, monitorAt(c.leader())+path, body)
 }
 
-// anotherAsyncStandby returns a monitor that does not lead, and is not the named one.
-func (c *cluster) anotherAsyncStandby(name string) string {
+// otherFollower returns a monitor that does not lead, and is not the named one.
+func (c *cluster) otherFollower(name string) string {
 	return slices.DeleteFunc(c.followers(), func(n string) bool { return n == name })[0]
 }
 
@@ -464,8 +464,8 @@ func (c *cluster) anotherAsyncStandby(name string) string {
 func (c *cluster) missReplacement(name string) {
 	c.stopMonitorOf(name)
 	c.startNewMonitor()
-	c.orderAtLeader(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor))
-	c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+c.anotherAsyncStandby(name), "")
+	c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor))
+	c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+c.otherFollower(name), "")
 	c.crashMonitorOf(c.leader())
 	c.startMonitorOf(name)
 }
@@ -474,8 +474,8 @@ func (c *cluster) missReplacement(name string) {
 func (c *cluster) replaceAndLoseAnother(name string) {
 	c.crashMonitorOf(name)
 	c.startNewMonitor()
-	require.Empty(c.t, c.orderAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "").code())
-	require.Empty(c.t, c.orderAtLeader(http.MethodPost, wire.PathMonitors, c.monitorOrder(newMonitor)).code())
+	require.Empty(c.t, c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "").code())
+	require.Empty(c.t, c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(newMonitor)).code())
 	c.waitReady(newMonitor)
-	c.crashMonitorOf(c.anotherAsyncStandby(name))
+	c.crashMonitorOf(c.otherFollower(name))
 }

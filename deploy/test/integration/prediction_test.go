@@ -56,7 +56,7 @@ func TestPredictions(t *testing.T) {
 	t.Parallel()
 	count := 0
 	for row, fault := range predictedFaults() {
-		for column, kind := range placesByKind() {
+		for column, kind := range targetsByKind() {
 			if kind[0].kind&fault.at == 0 {
 				continue
 			}
@@ -69,14 +69,14 @@ func TestPredictions(t *testing.T) {
 				p, busy := kind[variant/2], variant%2 == 1
 				p.cluster.secret = fault.secret
 				if fault.settle == quietDiskDelay && os.Getenv(runsVariable) == "" {
-					p.cluster.monitor = oftenStamped
+					p.cluster.monitor = frequentGenerations
 				}
 				t.Run(fault.name+"/"+p.name+map[bool]string{false: "/quiet", true: "/busy"}[busy], func(t *testing.T) {
 					if !sampled {
 						testsize.FullOnly(t)
 					}
 					t.Parallel()
-					inBubble(t, p.cluster, func(_ *testing.T, c *cluster) { c.tryPrediction(fault, p, busy) })
+					withCluster(t, p.cluster, func(_ *testing.T, c *cluster) { c.tryPrediction(fault, p, busy) })
 				})
 			}
 		}
@@ -103,16 +103,16 @@ const (
 	once = atOnlyMonitor | atLeader
 )
 
-// place is a process in a cluster, at which a fault is injected.
-type place struct {
+// faultTarget is a process in a cluster, at which a fault is injected.
+type faultTarget struct {
 	name    string
 	kind    processKinds
 	cluster clusterOptions
 	find    func(c *cluster) string // returns the name of the process, and starts it if it is a follower
 }
 
-// placesByKind returns the places for each kind of process.
-func placesByKind() [][]place {
+// targetsByKind returns the places for each kind of process.
+func targetsByKind() [][]faultTarget {
 	primary := func(c *cluster) string { return c.mapStatus().Primary }
 	standby := func(c *cluster) string { return c.allMaps()[protocol.DefaultMapName].Failover.Candidate }
 	spare := func(c *cluster) string { return c.mapStatus().Spares[0] }
@@ -122,11 +122,11 @@ func placesByKind() [][]place {
 		return far
 	}
 	shape := func(nodes, copies, monitors int) clusterOptions {
-		return clusterOptions{nodes: nodes, copies: copies, monitors: monitors, node: func(name string, o *appnode.Options) {
+		return clusterOptions{nodes: nodes, replicas: copies, monitors: monitors, node: func(name string, o *appnode.Options) {
 			o.Async = name == far
 		}}
 	}
-	return [][]place{
+	return [][]faultTarget{
 		{
 			{"primary", atPrimary, shape(2, 2, 1), primary},
 			{"primary with three monitors", atPrimary, shape(2, 2, 3), primary},
@@ -148,14 +148,14 @@ func placesByKind() [][]place {
 }
 
 // tryPrediction runs one case of [TestPredictions].
-func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
+func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) {
 	c.t.Cleanup(c.crashAll)
 	c.waitReady(c.monitorNames()...)
 	if fault.virtual {
-		addAddress(c, new(lan)).holder()
-		time.Sleep(firstCheck)
+		addVIP(c, new(lan)).holder()
+		time.Sleep(conflictProbeDelay)
 	}
-	c.waitWell()
+	c.waitHealthy()
 	target := p.find(c)
 	c.mustPut("before", "v")
 	time.Sleep(200 * time.Millisecond) // A follower has the write, too.
@@ -169,7 +169,7 @@ func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 	fault.inject(c, target)
 	if busy {
 		for i := range 3 { // They need a new segment.
-			c.http.sendWithin(time.Second, http.MethodPut, c.anyAddress()+fmt.Sprint("/v1/kv/big-", i), big())
+			c.http.sendWithin(time.Second, http.MethodPut, c.anyAddress()+fmt.Sprint("/v1/kv/big-", i), halfSegmentValue())
 		}
 	}
 	time.Sleep(settle)
@@ -182,7 +182,7 @@ func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 		require.True(c.t, slices.ContainsFunc(all, names), "no status says %q: %v", fault.named, all)
 	}
 	for _, p := range all {
-		require.False(c.t, fault.unwell && p.health.Code == health.Healthy, "%v", p)
+		require.False(c.t, fault.unhealthy && p.health.Code == health.Healthy, "%v", p)
 		c.checkServedAsPredicted(p, busy)
 	}
 	c.checkAddress(all)
@@ -190,22 +190,22 @@ func (c *cluster) tryPrediction(fault predictedFault, p place, busy bool) {
 		time.Sleep(time.Second) // These writes may change the in-sync set.
 	}
 	// The checks above took time, so the first predictions may be about the past.
-	c.checkTakeover(c.predictions(), fault.heardLate)
+	c.checkTakeover(c.predictions(), fault.lateHeartbeats)
 }
 
 // prediction is what a client learns from one process.
 type prediction struct {
-	address   string
-	primary   string
-	candidate string   // the node that would take over, or ""
-	standbys  []string // those in sync
-	status    wire.Cluster
-	findings  diagnose.Findings
-	printed   string // the output of understudy status
-	view      webui.View
-	health    health.Report
-	allWell   bool // the status lists no problem
-	readable  bool // the read of the health check has succeeded
+	address    string
+	primary    string
+	candidate  string   // the node that would take over, or ""
+	standbys   []string // those in sync
+	status     wire.Cluster
+	findings   diagnose.Findings
+	printed    string // the output of understudy status
+	view       webui.View
+	health     health.Report
+	noProblems bool // the status lists no problem
+	readable   bool // the read of the health check has succeeded
 }
 
 func (p prediction) String() string {
@@ -297,7 +297,7 @@ func (c *cluster) predictionAt(at string) prediction {
 	_ = health.WriteStatus(&printed, status) // A write to memory does not fail.
 	p := prediction{
 		address: at, health: health.Assess(status, self, readErr), readable: readErr == nil,
-		allWell: view.Health == webui.Healthy, status: status,
+		noProblems: view.Health == webui.Healthy, status: status,
 		findings: diagnose.Check(status, time.Now()), printed: printed.String(), view: view,
 	}
 	if len(view.Maps) > 0 {
@@ -312,7 +312,7 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 	if p.health.Code == health.Healthy {
 		require.NotEmpty(c.t, p.candidate, "%v", p)
 	}
-	if !p.allWell && !p.readable {
+	if !p.noProblems && !p.readable {
 		require.Equal(c.t, health.NotServed, p.health.Code, "%v", p)
 		return
 	}
@@ -324,13 +324,13 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 		}
 		a = c.http.sendWithin(servedTimeout, http.MethodPut, p.address+"/v1/kv/served", strings.Repeat("v", 100))
 	}
-	if p.allWell || p.health.Code != health.NotServed {
+	if p.noProblems || p.health.Code != health.NotServed {
 		require.Empty(c.t, a.code(), "a request fails (%s), and %v", a.body, p)
 	}
 }
 
 // checkTakeover kills the primary if a status says that a node would take over, and requires that this node does.
-// With heardLate, another standby that the status has named as in sync may take its place.
+// With lateHeartbeats, another standby that the status has named as in sync may take its place.
 func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
 	all = slices.DeleteFunc(all, func(p prediction) bool { return p.candidate == "" })
 	if len(all) == 0 {
@@ -358,7 +358,7 @@ func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
 		}
 	}
 	require.Equal(c.t, "v", string(c.http.get(at, "before").body), "%v", all)
-	if slices.ContainsFunc(all, func(p prediction) bool { return p.allWell }) {
+	if slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems }) {
 		require.Empty(c.t, c.http.put(at, "after", "v").code(), "the new primary takes no write, and %v", all)
 	}
 	c.checkAddress(all)
@@ -367,8 +367,8 @@ func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
 // checkAddress requires that a new client is served at the virtual address, if there is one, and a process has said
 // that all is well.
 func (c *cluster) checkAddress(all []prediction) {
-	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.allWell || p.health.Code == health.Healthy }) {
-		a := virtual{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, virtualAt+"/v1/kv/before", "")
+	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems || p.health.Code == health.Healthy }) {
+		a := vipCluster{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, virtualAt+"/v1/kv/before", "")
 		require.Empty(c.t, a.code(), "the virtual address is not served, and %v", all)
 	}
 }

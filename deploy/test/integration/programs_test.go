@@ -8,13 +8,13 @@ import (
 	"understudy.example/client/program"
 )
 
-// programs stands for the commands of understudy lock and node on-role, and records their runs.
-type programs struct {
+// fakeCommands stands for the commands of understudy lock and node on-role, and records their runs.
+type fakeCommands struct {
 	// behave returns how long a run takes, and its exit code. Runs ignore SIGTERM.
 	behave func(env map[string]string) (time.Duration, int)
 
 	mu   sync.Mutex // guards runs and their records
-	runs []*programRun
+	runs []*commandRun
 }
 
 // runRecord is what happened to a run. Times are zero until it has happened.
@@ -23,22 +23,22 @@ type runRecord struct {
 	began, terminated, ended time.Time
 }
 
-type programRun struct {
+type commandRun struct {
 	runRecord
-	of           *programs
+	of           *fakeCommands
 	finish, kill *time.Timer
 	done         chan int
 }
 
-// taking returns programs that all take the same time, and have the same exit code.
-func taking(d time.Duration, code int) *programs {
-	return &programs{behave: func(map[string]string) (time.Duration, int) { return d, code }}
+// commandsTaking returns programs that all take the same time, and have the same exit code.
+func commandsTaking(d time.Duration, code int) *fakeCommands {
+	return &fakeCommands{behave: func(map[string]string) (time.Duration, int) { return d, code }}
 }
 
-func (p *programs) start(deadline time.Time, env ...string) (program.Run, error) {
+func (p *fakeCommands) start(deadline time.Time, env ...string) (program.Run, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r := &programRun{runRecord: runRecord{env: map[string]string{}, began: time.Now()}, of: p, done: make(chan int, 1)}
+	r := &commandRun{runRecord: runRecord{env: map[string]string{}, began: time.Now()}, of: p, done: make(chan int, 1)}
 	for _, pair := range env {
 		name, value, _ := strings.Cut(pair, "=")
 		r.env[strings.TrimPrefix(name, "UNDERSTUDY_")] = value
@@ -50,7 +50,7 @@ func (p *programs) start(deadline time.Time, env ...string) (program.Run, error)
 	return r, nil
 }
 
-func (p *programs) records() (all []runRecord) {
+func (p *fakeCommands) records() (all []runRecord) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, r := range p.runs {
@@ -60,7 +60,7 @@ func (p *programs) records() (all []runRecord) {
 }
 
 // overlap returns true if a run began before the one before it had ended.
-func (p *programs) overlap() bool {
+func (p *fakeCommands) overlap() bool {
 	all := p.records()
 	for i := 1; i < len(all); i++ {
 		if before := all[i-1].ended; before.IsZero() || all[i].began.Before(before) {
@@ -70,7 +70,7 @@ func (p *programs) overlap() bool {
 	return false
 }
 
-func (r *programRun) end(code int) {
+func (r *commandRun) end(code int) {
 	r.of.mu.Lock()
 	defer r.of.mu.Unlock()
 	if r.ended.IsZero() {
@@ -81,11 +81,11 @@ func (r *programRun) end(code int) {
 	}
 }
 
-func (r *programRun) Terminate() {
+func (r *commandRun) Terminate() {
 	r.of.mu.Lock()
 	defer r.of.mu.Unlock()
 	r.terminated = time.Now()
 }
 
-func (r *programRun) KillAt(deadline time.Time) { r.kill.Reset(time.Until(deadline)) }
-func (r *programRun) Done() <-chan int          { return r.done }
+func (r *commandRun) KillAt(deadline time.Time) { r.kill.Reset(time.Until(deadline)) }
+func (r *commandRun) Done() <-chan int          { return r.done }

@@ -12,14 +12,14 @@ import (
 
 // All monitors are cut off from the nodes: clients that reach the primary are served,
 // and healing changes nothing, whoever is heard first.
-func TestMonitorsCutFromAllNodes(t *testing.T) {
+func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, first := range []string{"app1", "app2", "app3"} {
 		try(first+" is heard first", func(t *testing.T) {
-			inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.mapStatus()
-				c.aloneWithEachOther(c.monitorNames()...)
+				c.cutFromNodes(c.monitorNames()...)
 				for i := range 30 {
 					require.Empty(t, c.put(address(before.Primary), fmt.Sprintf("direct-%d", i), "v"))
 					time.Sleep(100 * time.Millisecond)
@@ -30,15 +30,15 @@ func TestMonitorsCutFromAllNodes(t *testing.T) {
 				time.Sleep(60 * time.Millisecond)
 				c.net.HealAll()
 				time.Sleep(2 * time.Second)
-				c.finish()
+				c.verify()
 				require.Equal(t, before, c.mapStatus())
 			})
 		})
 	}
 }
 
-// aloneWithEachOther cuts monitors off from every node.
-func (c *cluster) aloneWithEachOther(monitors ...string) {
+// cutFromNodes cuts monitors off from every node.
+func (c *cluster) cutFromNodes(monitors ...string) {
 	for _, m := range monitors {
 		for _, n := range c.names() {
 			c.net.CutBoth(m, n)
@@ -48,53 +48,53 @@ func (c *cluster) aloneWithEachOther(monitors ...string) {
 
 // The leader alone is cut off from every node, while the others hear them all: one of
 // these leads instead, and the primary stays.
-func TestLeaderCutFromAllNodes(t *testing.T) {
+func TestPartition_LeaderFromAllNodes(t *testing.T) {
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		leader := c.leader()
 		c.via = monitorAt(c.followers()[0])
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
-		c.aloneWithEachOther(leader)
+		c.cutFromNodes(leader)
 		c.eventually("another leads", func() bool { next := c.leader(); return next != "" && next != leader })
 		time.Sleep(3 * time.Second)
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "nothing failed over")
 		c.net.HealAll()
-		c.waitWell()
-		c.finish()
+		c.waitHealthy()
+		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
 // Monitors that start again on a running cluster, or wake up, all at once or one by
 // one, declare no node down before they have heard.
-func TestMonitorsStartOrWakeOnARunningCluster(t *testing.T) {
+func TestMonitors_RestartOrResumeCausesNoFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, away := range []time.Duration{0, 50 * time.Millisecond, time.Second, 10 * time.Second} {
 		for _, how := range []string{"crash", "freeze"} {
 			try(how+" for "+away.String(), func(t *testing.T) {
-				inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+				withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 					before := c.mapStatus()
 					for _, names := range [][]string{c.monitorNames(), c.followers(), {c.leader()}} {
-						c.away(how, away, names...)
-						c.waitWell()
+						c.interruptMonitors(how, away, names...)
+						c.waitHealthy()
 						require.Equal(t, before, c.mapStatus())
 					}
 					c.mustPut("after", "v")
-					c.finish()
+					c.verify()
 				})
 			})
 		}
 	}
 }
 
-// away has monitors crash and start again, or freeze, for a while.
-func (c *cluster) away(how string, d time.Duration, names ...string) {
+// interruptMonitors has monitors crash and start again, or freeze, for a while.
+func (c *cluster) interruptMonitors(how string, d time.Duration, names ...string) {
 	for _, name := range names {
 		if how == "crash" {
 			c.crashMonitorOf(name)

@@ -12,10 +12,10 @@ import (
 
 // The leader alone cannot hear the primary: another monitor leads instead, and
 // nothing fails over.
-func TestDeafLeader(t *testing.T) {
+func TestLeader_StepsDownIfOnlyItMissesPrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, _ := c.roles()
 		leader := c.leader()
 		c.via = monitorAt(c.followers()[0])
@@ -27,21 +27,21 @@ func TestDeafLeader(t *testing.T) {
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "nothing failed over")
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
-		require.True(t, slices.ContainsFunc(c.past(), func(e registry.HistoryEvent) bool { return e.Kind == "leader-deaf" && e.Node == primary }))
+		require.True(t, slices.ContainsFunc(c.history(), func(e registry.HistoryEvent) bool { return e.Kind == "leader-deaf" && e.Node == primary }))
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 	})
 }
 
 // A primary that no monitor hears is failed over, however the others are asked.
-func TestPrimaryThatNobodyHears(t *testing.T) {
+func TestLeader_FailsOverIfAllMonitorsMissPrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, _ := c.roles()
 		leader := c.leader()
 		c.via = monitorAt(c.followers()[0])
-		pause := c.pause("p", func() {
+		pause := c.measurePause("p", func() {
 			time.Sleep(300 * time.Millisecond)
 			c.powerOff(primary)
 			time.Sleep(2 * time.Second)
@@ -49,7 +49,7 @@ func TestPrimaryThatNobodyHears(t *testing.T) {
 		require.Less(t, pause, time.Second)
 		require.Equal(t, leader, c.leader())
 		c.start(primary)
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }

@@ -18,12 +18,12 @@ import (
 
 // A monitor that lost its disk is taken in as a new voter, the lowest name and the
 // leader too: the registry is never begun a second time.
-func TestMonitorLosesItsDisk(t *testing.T) {
+func TestMembership_WipedMonitorRejoins(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, name := range []string{"m1", "m2", "m3"} {
 		try(name, func(t *testing.T) {
-			inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.http.cluster()
 				others := slices.DeleteFunc(c.monitorNames(), func(m string) bool { return m == name })
 				slow := memnet.Link{Delay: 25 * time.Millisecond} // so that each step of taking it in lasts
@@ -45,14 +45,14 @@ func TestMonitorLosesItsDisk(t *testing.T) {
 				c.via = monitorAt(name)
 				c.mustPut("after", "v")
 				c.start(primary)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
 // A monitor has a vote at the address that the others have for it, even if they refuse its own.
-func TestAVoterUnderAnotherAddressIsReady(t *testing.T) {
+func TestMembership_VoterWithDifferentAddressIsReady(t *testing.T) {
 	t.Parallel()
 	o := threeMonitors()
 	o.monitor = func(o *monitor.Options) {
@@ -60,7 +60,7 @@ func TestAVoterUnderAnotherAddressIsReady(t *testing.T) {
 			o.Peers[2].Address = "inside:8080"
 		}
 	}
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.waitReady("m3")
 		c.crashMonitorOf("m2")
 		primary, _ := c.roles()
@@ -71,13 +71,13 @@ func TestAVoterUnderAnotherAddressIsReady(t *testing.T) {
 
 // While others keep a registry, a lowest name with an empty disk that reaches only
 // some of them, or none, begins nothing.
-func TestNoSecondBirth(t *testing.T) {
+func TestMembership_NoSecondBootstrap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, reach := range [][]string{nil, {"m2"}} {
 		try(fmt.Sprint(reach), func(t *testing.T) {
-			inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.http.cluster().Cluster
 				c.crashMonitorOf("m1")
 				c.wipeMonitor("m1")
@@ -96,7 +96,7 @@ func TestNoSecondBirth(t *testing.T) {
 				c.net.HealAll()
 				c.waitReady(c.monitorNames()...)
 				require.Equal(t, before, c.http.clusterAt(monitorAt("m1")).Cluster)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
@@ -104,12 +104,12 @@ func TestNoSecondBirth(t *testing.T) {
 
 // Monitors join and leave while requests are under way. With encryption, the messages that this
 // takes must be those of the monitors, and not of the user who gave the order.
-func TestMonitorsJoinAndLeave(t *testing.T) {
+func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	o := threeMonitors()
 	o.secret = true
-	inBubble(t, o, func(t *testing.T, c *cluster) {
+	withCluster(t, o, func(t *testing.T, c *cluster) {
 		order := func(method, at, path, body string) response {
 			return c.http.send(method, monitorAt(at)+path, body)
 		}
@@ -144,9 +144,9 @@ func TestMonitorsJoinAndLeave(t *testing.T) {
 }
 
 // A removal that would leave no majority is refused.
-func TestMonitorThatIsNeededStays(t *testing.T) {
+func TestMembership_RemovalMustPreserveQuorum(t *testing.T) {
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		asyncStandbys := c.followers()
 		c.crashMonitorOf(asyncStandbys[0])
 		a := c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+asyncStandbys[1], "")
@@ -154,16 +154,16 @@ func TestMonitorThatIsNeededStays(t *testing.T) {
 		a = c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+asyncStandbys[0], "")
 		require.Empty(t, a.code(), string(a.body))
 		c.startMonitorOf(asyncStandbys[0])
-		c.finish()
+		c.verify()
 	})
 }
 
 // Without a majority of the monitors nothing is decided, and everything else goes
 // on: also through the one that is left.
-func TestNoMajority(t *testing.T) {
+func TestQuorumLoss_KeepsServingWithoutFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		left := c.followers()[0]
 		for _, name := range c.monitorNames() {
@@ -194,21 +194,21 @@ func TestNoMajority(t *testing.T) {
 		c.eventually("the third takes over", func() bool { return c.mapStatus().Serving })
 		c.start(primary)
 		c.start(standby)
-		c.finish()
+		c.verify()
 	})
 }
 
 // A leader alone with the primary changes nothing; the others, with the standbys,
 // go on within the promise.
-func TestLeaderAloneWithThePrimary(t *testing.T) {
+func TestPartition_LeaderIsolatedWithPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, _ := c.roles()
 		leader, others := c.leader(), c.followers()
 		c.via = monitorAt(others[0])
-		pause := c.pause("p", func() {
+		pause := c.measurePause("p", func() {
 			time.Sleep(300 * time.Millisecond)
 			for _, minority := range []string{primary, leader} {
 				for _, host := range append(c.names(), others...) {
@@ -228,17 +228,17 @@ func TestLeaderAloneWithThePrimary(t *testing.T) {
 		require.Empty(t, cut.Leader)
 		require.EqualValues(t, 1, cut.Maps[0].Epoch, "the minority changes nothing")
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }
 
 // A leader that is frozen past its term wakes up as a follower.
-func TestFrozenLeaderWakes(t *testing.T) {
+func TestLeader_ResumesAsFollowerAfterFreeze(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, frozen := range []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, 5 * time.Second} {
-		inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 			leader := c.leader()
 			c.via = monitorAt(c.followers()[0])
 			l := c.startLoad("load", 2)
@@ -250,21 +250,21 @@ func TestFrozenLeaderWakes(t *testing.T) {
 			l.stop()
 			require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 			c.waitReady(c.monitorNames()...)
-			c.finish()
+			c.verify()
 			require.EqualValues(t, 1, c.mapStatus().Epoch)
 		})
 	}
 }
 
 // The leader dies between any two steps of a failover, and the next one finishes it.
-func TestLeaderDiesInFailover(t *testing.T) {
+func TestLeader_CrashDuringFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, after := range []time.Duration{0, 60, 70, 90, 100, 110, 120, 130, 150, 200} {
 		after *= time.Millisecond
 		try(after.String(), func(t *testing.T) {
-			inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				c.slowLinks()
 				primary, _ := c.roles()
 				leader := c.leader()
@@ -278,7 +278,7 @@ func TestLeaderDiesInFailover(t *testing.T) {
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.startMonitorOf(leader)
 				c.start(primary)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
@@ -286,11 +286,11 @@ func TestLeaderDiesInFailover(t *testing.T) {
 
 // All monitors and then all nodes are started again, one after the other, under
 // load: no request fails.
-func TestRollingRestart(t *testing.T) {
+func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		for _, name := range c.monitorNames() {
 			for _, other := range c.monitorNames() {
 				if other != name {
@@ -314,15 +314,15 @@ func TestRollingRestart(t *testing.T) {
 		}
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
-		c.finish()
+		c.verify()
 	})
 }
 
 // Two operators order different things at the same moment, through two monitors:
 // one wins, and the other is told.
-func TestTwoOperatorsAtTwoMonitors(t *testing.T) {
+func TestAdminRequest_ConflictAcrossMonitorsHasOneWinner(t *testing.T) {
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
 		var others []string
 		for _, name := range c.names() {
@@ -340,7 +340,7 @@ func TestTwoOperatorsAtTwoMonitors(t *testing.T) {
 		a, b := <-responses, <-responses
 		codes := []problem.Code{a.code(), b.code()}
 		require.ElementsMatch(t, []problem.Code{"", problem.StaleVersion}, codes, "%s %s", a.body, b.body)
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }

@@ -14,10 +14,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// onlyForward looks at every node again and again: within a boot neither its epoch nor
+// checkMonotonicEpochs looks at every node again and again: within a boot neither its epoch nor
 // the version of its record goes back, nor its epoch over a restart. The returned
 // function ends it, and tells how often it looked.
-func (c *cluster) onlyForward() (end func() int) {
+func (c *cluster) checkMonotonicEpochs() (end func() int) {
 	var work sync.WaitGroup
 	var stop atomic.Bool
 	var looks atomic.Int64
@@ -50,19 +50,19 @@ func (c *cluster) onlyForward() (end func() int) {
 
 // Answers to heartbeats of a monitor that leads come late, with the record of then,
 // when others have taken the leadership and changed the primary: nobody goes back.
-func TestAnOldAnswerOfAFormerLeader(t *testing.T) {
+func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, late := range []time.Duration{100, 300, 600, 900} {
 		try((late * time.Millisecond).String(), func(t *testing.T) {
-			inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				former := c.leader()
 				c.via = monitorAt(c.followers()[0])
 				primary, _ := c.roles()
 				l := c.startLoad("load", 2)
-				looked := c.onlyForward()
+				looked := c.checkMonotonicEpochs()
 				for _, name := range c.names() {
 					c.net.SetLink(former, name, memnet.Link{Delay: late * time.Millisecond})
 				}
@@ -82,11 +82,11 @@ func TestAnOldAnswerOfAFormerLeader(t *testing.T) {
 				c.start(primary)
 				time.Sleep(2 * time.Second)
 				c.net.HealAll()
-				c.plainLinks()
+				c.lanLinks()
 				c.waitInSync(c.names()...)
 				l.stop()
 				require.Greater(t, looked(), 100)
-				c.finish()
+				c.verify()
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 			})
 		})

@@ -14,7 +14,7 @@ func threeMonitors() clusterOptions { return clusterOptions{nodes: 3, monitors: 
 
 // Three equal monitors that start at the same moment have a leader within a second,
 // whatever the elections' dice say.
-func TestMonitorsBeginTogether(t *testing.T) {
+func TestElection_CompletesWithinSecondOfStart(t *testing.T) {
 	t.Parallel()
 	for range testsize.Choose(1, 10) {
 		dir := t.TempDir()
@@ -31,11 +31,11 @@ func TestMonitorsBeginTogether(t *testing.T) {
 }
 
 // The leader dies under load through another monitor: nobody notices.
-func TestLeaderDies(t *testing.T) {
+func TestLeader_CrashFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		leader := c.leader()
 		c.via = monitorAt(c.followers()[0])
 		l := c.startLoad("load", 3)
@@ -48,22 +48,22 @@ func TestLeaderDies(t *testing.T) {
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 		c.startMonitorOf(leader)
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
 // The leader and the primary die at the same instant: another monitor takes over
 // and fails over.
-func TestLeaderAndPrimaryDie(t *testing.T) {
+func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
 	t.Parallel()
 	for range testsize.Choose(1, 10) {
-		inBubble(t, threeMonitors(), func(t *testing.T, c *cluster) {
-			c.plainLinks()
+		withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
+			c.lanLinks()
 			leader := c.leader()
 			c.via = monitorAt(c.followers()[0])
 			primary, _ := c.roles()
-			pause := c.pause("p", func() {
+			pause := c.measurePause("p", func() {
 				time.Sleep(300 * time.Millisecond)
 				c.crashMonitorOf(leader)
 				c.crash(primary)
@@ -74,7 +74,7 @@ func TestLeaderAndPrimaryDie(t *testing.T) {
 			require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
 			c.startMonitorOf(leader)
 			c.start(primary)
-			c.finish()
+			c.verify()
 			require.EqualValues(t, 2, c.mapStatus().Epoch)
 		})
 	}

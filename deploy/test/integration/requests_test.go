@@ -16,29 +16,29 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// counted returns the requests on the page of a process, once all reports have arrived.
-func (c *cluster) counted(at string) tally.Count {
+// requestStats returns the requests on the page of a process, once all reports have arrived.
+func (c *cluster) requestStats(at string) tally.Count {
 	c.t.Helper()
 	time.Sleep(4 * time.Second)
-	v, ok := c.http.page(at)
+	v, ok := c.http.webView(at)
 	require.True(c.t, ok)
 	require.NotNil(c.t, v.Hour)
 	return v.Hour.Count
 }
 
 // The page has the figures that a client has measured, whichever way it took. They outlast the primary.
-func TestThePageCountsWhatAClientSees(t *testing.T) {
+func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, way := range []string{"library", "leader", "follower", "standby"} {
 		try(way, func(t *testing.T) {
-			inBubble(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
+			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				lib := c.library()
 				defer lib.Close()
 				at := map[string]string{"leader": monitorAt(c.leader()), "follower": monitorAt(c.followers()[0]), "standby": address(standby)}[way]
-				seen := c.counted(address(standby))
+				seen := c.requestStats(address(standby))
 				put := func() {
 					began := time.Now()
 					var err error
@@ -54,7 +54,7 @@ func TestThePageCountsWhatAClientSees(t *testing.T) {
 				}
 				same := func(failed int) {
 					t.Helper()
-					shown := c.counted(monitorAddress)
+					shown := c.requestStats(monitorAddress)
 					require.EqualValues(t, failed, seen.Failed)
 					require.Equal(t, [2]uint64{seen.Requests, seen.Failed}, [2]uint64{shown.Requests, shown.Failed})
 					require.InDelta(t, seen.LongestUS, shown.LongestUS, 10e3, "but for the way to the process")
@@ -71,7 +71,7 @@ func TestThePageCountsWhatAClientSees(t *testing.T) {
 
 				c.start(primary)
 				c.waitInSync(c.names()...)
-				c.mustOrder(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
+				c.mustAdmin(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
 				c.crash(primary)
 				time.Sleep(time.Second)
 				put()
@@ -79,7 +79,7 @@ func TestThePageCountsWhatAClientSees(t *testing.T) {
 
 				if way != "library" { // which knows only one monitor
 					c.crashMonitorOf(c.leader())
-					require.Equal(t, seen.Requests, c.counted(address(standby)).Requests, "the next leader has counted too")
+					require.Equal(t, seen.Requests, c.requestStats(address(standby)).Requests, "the next leader has counted too")
 				}
 			})
 		})
@@ -87,29 +87,29 @@ func TestThePageCountsWhatAClientSees(t *testing.T) {
 }
 
 // A cluster that is only watched has no requests. A long list is one, also at a standby, which asks the primary.
-func TestOnlyRequestsOfClientsCount(t *testing.T) {
+func TestRequestStats_CountOnlyClientRequests(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		for _, key := range []string{"a", "a", "b", "c"} {
 			require.Empty(t, c.http.put(monitorAddress, key, strings.Repeat("v", 1<<20)).code())
 		}
-		before := c.counted(monitorAddress).Requests
+		before := c.requestStats(monitorAddress).Requests
 		for _, at := range []string{monitorAddress, address("app1"), address("app2")} {
 			for _, path := range []string{"/health", webui.PathData + "?map=default&key=a"} {
 				require.Empty(t, c.http.send(http.MethodGet, at+path, "").code(), path)
 			}
 		}
-		require.Equal(t, before, c.counted(monitorAddress).Requests)
+		require.Equal(t, before, c.requestStats(monitorAddress).Requests)
 		_, standby := c.roles()
 		require.Empty(t, c.http.send(http.MethodGet, address(standby)+"/v1/state", "").code())
-		require.Equal(t, before+1, c.counted(monitorAddress).Requests)
+		require.Equal(t, before+1, c.requestStats(monitorAddress).Requests)
 	})
 }
 
 // The library keeps its figures while no monitor answers.
-func TestAFailureWithoutAMonitorCountsLater(t *testing.T) {
+func TestRequestStats_ReportedAfterMonitorReturns(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		lib := c.library()
 		defer lib.Close()
 		_, err := lib.Put(context.Background(), "k", nil)
@@ -122,14 +122,14 @@ func TestAFailureWithoutAMonitorCountsLater(t *testing.T) {
 		c.startMonitor()
 		c.start(primary)
 		c.waitInSync(c.names()...)
-		require.Equal(t, "1 request, 1 failed, longest 10,000 ms", c.counted(monitorAddress).Text())
+		require.Equal(t, "1 request, 1 failed, longest 10,000 ms", c.requestStats(monitorAddress).Text())
 	})
 }
 
 // A request that could not succeed in any cluster says nothing of this one.
-func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
+func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
 		ctx := t.Context()
 		c.createMap("orders")
 		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
@@ -143,8 +143,8 @@ func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
 		rejected := func(what string, err error) {
 			t.Helper()
 			require.Error(t, err, what)
-			require.Zero(t, c.counted(monitorAddress).Failed, what)
-			view, _ := c.http.page(monitorAddress)
+			require.Zero(t, c.requestStats(monitorAddress).Failed, what)
+			view, _ := c.http.webView(monitorAddress)
 			for _, line := range view.Hour.Reports {
 				require.Contains(t, line, " report 0 failed", what)
 			}
@@ -165,10 +165,10 @@ func TestAClientsOwnFaultsAreNoFailures(t *testing.T) {
 }
 
 // A program often ends because its request has failed. So does the command-line client.
-func TestTheFailureOfAProgramThatEndsCounts(t *testing.T) {
+func TestRequestStats_FlushedOnClose(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.mustOrder(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"min_copies":2}`)
 		_, standby := c.roles()
 		c.crash(standby)
 		time.Sleep(time.Second)
@@ -176,7 +176,7 @@ func TestTheFailureOfAProgramThatEndsCounts(t *testing.T) {
 		_, err := lib.Put(t.Context(), "k", nil)
 		lib.Close()
 		require.Error(t, err)
-		require.EqualValues(t, 1, c.counted(monitorAddress).Failed)
+		require.EqualValues(t, 1, c.requestStats(monitorAddress).Failed)
 		c.start(standby)
 	})
 }

@@ -17,13 +17,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// forced returns the target of understudy backup restore --force --confirm-stopped.
-func forced(discard ...string) backup.Target {
+// forcedTarget returns the target of understudy backup restore --force --confirm-stopped.
+func forcedTarget(discard ...string) backup.Target {
 	return backup.Target{Force: &backup.Force{Reason: "fire", PrimaryIsStopped: true, Discard: discard}}
 }
 
-// savedAndWritten returns a backup in which k is "saved" in the maps default and orders. Both have a newer value.
-func (a *archivist) savedAndWritten() []byte {
+// backUpThenOverwrite returns a backup in which k is "saved" in the maps default and orders. Both have a newer value.
+func (a *backupClient) backUpThenOverwrite() []byte {
 	a.c.createMap("orders")
 	a.putAll("saved", "default", "orders")
 	file, _ := a.save("")
@@ -42,27 +42,27 @@ func (c *cluster) replaceMachines(names ...string) {
 	time.Sleep(3 * time.Second)
 }
 
-func (a *archivist) restoreNotes(file []byte, to backup.Target) string {
+func (a *backupClient) restoreNotes(file []byte, to backup.Target) string {
 	a.c.t.Helper()
 	res, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
 	require.NoError(a.c.t, err)
 	return strings.Join(res.Notes, "\n")
 }
 
-func TestBothDataMachinesAreLost(t *testing.T) {
+func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
-		a := c.archivist()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
+		a := c.backupClient()
 		c.createMap("dropped")
 		c.addUser(wire.UserRequest{Name: "removed", Can: "read"})
-		file := a.savedAndWritten()
-		a.rejects(file, forced(), "this restore includes none")
+		file := a.backUpThenOverwrite()
+		a.rejects(file, forcedTarget(), "this restore includes none")
 		c.dropMap("dropped")
 		c.createMap("later")
-		c.mustOrder(http.MethodDelete, wire.PathUsers+"/removed", "")
-		c.mustOrder(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
+		c.mustAdmin(http.MethodDelete, wire.PathUsers+"/removed", "")
+		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
 		shop := c.addUser(wire.UserRequest{Name: "shop", Can: "write", Map: "orders"})
 		c.replaceMachines("app1", "app2")
 
@@ -71,33 +71,33 @@ func TestBothDataMachinesAreLost(t *testing.T) {
 		}
 		a.rejects(file, backup.Target{Force: &backup.Force{Reason: "fire"}}, "add --confirm-stopped (nothing was restored)")
 		require.False(t, a.isRestoring())
-		notes := a.restoreNotes(file, forced())
+		notes := a.restoreNotes(file, forcedTarget())
 		require.Contains(t, notes, "map later is not in the backup and is still lost")
 		require.Contains(t, notes, "map dropped was not in the cluster and has been recreated")
 		require.Equal(t, []string{"default", "dropped", "later", "orders"}, c.mapNames())
 		require.Equal(t, "saved", string(shop.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").body))
 		require.Equal(t, "saved", a.state("default")["k"])
 
-		c.mustOrder(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")
-		c.waitMaps("all copies", whole)
+		c.mustAdmin(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")
+		c.waitMaps("all copies", fullyReplicated)
 		require.EqualValues(t, 7*time.Second, c.http.cluster().Settings.Hold)
 		_, saved := a.save("")
 		require.Equal(t, 1, saved.Users)
 	})
 }
 
-func TestLostNodesReturnAfterARestoreOntoNewNamesAtLevel0(t *testing.T) {
+func TestForcedRestore_LostNodesReturnAtLevel0(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	o := levels{}.options()
-	o.monitors, o.copies = 1, 2
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		a := c.archivist()
-		file := a.savedAndWritten()
-		c.mustOrder(http.MethodPatch, wire.PathConfig, `{"min_copies":2}`)
+	o.monitors, o.replicas = 1, 2
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		a := c.backupClient()
+		file := a.backUpThenOverwrite()
+		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"min_copies":2}`)
 		c.replaceMachines("app3", "app4")
-		a.restore(file, forced())
-		c.waitMaps("all copies", whole)
+		a.restore(file, forcedTarget())
+		c.waitMaps("all copies", fullyReplicated)
 		require.Zero(t, c.http.cluster().FeatureLevel)
 
 		c.start("app1")
@@ -110,35 +110,35 @@ func TestLostNodesReturnAfterARestoreOntoNewNamesAtLevel0(t *testing.T) {
 	})
 }
 
-func TestARestoreOfLostMapsPassesNoFollower(t *testing.T) {
+func TestForcedRestore_RequiresDiscardingAsyncStandby(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		c.addAsyncStandby(far, farLink)
-		file := a.savedAndWritten()
+		file := a.backUpThenOverwrite()
 		c.waitFollowing(far)
 		c.replaceMachines("app1", "app2")
-		a.rejects(file, forced(), "the follower far is running and has a replica of map default")
+		a.rejects(file, forcedTarget(), "the follower far is running and has a replica of map default")
 		c.forceFailover(far)
-		a.rejects(file, forced(), "add --discard far")
-		require.Contains(t, a.restoreNotes(file, forced(far)), "map default is not lost and was left unchanged")
+		a.rejects(file, forcedTarget(), "add --discard far")
+		require.Contains(t, a.restoreNotes(file, forcedTarget(far)), "map default is not lost and was left unchanged")
 		require.Equal(t, "newer", c.read("default", "k"))
 		require.Equal(t, "saved", c.read("orders", "k"))
 	})
 }
 
 // After the kill, either the old nodes stay lost, or they return. A map that was not overridden yet then survives.
-func TestARestoreOfLostMapsThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
+func TestForcedRestore_CanBeRetriedAfterKill(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, returns := range []bool{false, true} {
 		for steps, done := 3, false; !done && !t.Failed(); steps++ {
-			inBubble(t, clusterOptions{nodes: 2, copies: 2}, func(t *testing.T, c *cluster) {
-				a := c.archivist()
-				file := a.savedAndWritten()
+			withCluster(t, clusterOptions{nodes: 2, replicas: 2}, func(t *testing.T, c *cluster) {
+				a := c.backupClient()
+				file := a.backUpThenOverwrite()
 				c.replaceMachines("app3")
-				_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), forced())
+				_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), forcedTarget())
 				done = err == nil || (returns && c.mapStatus().Serving)
 				want := map[string]string{"default": "saved", "orders": "saved"}
 				for name, m := range c.allMaps() {
@@ -158,7 +158,7 @@ func TestARestoreOfLostMapsThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
 				}
 				if err != nil {
 					require.True(t, a.isRestoring(), "after %d steps", steps)
-					a.restoreNotes(file, forced())
+					a.restoreNotes(file, forcedTarget())
 				}
 				require.False(t, a.isRestoring())
 				require.Equal(t, []string{"default", "orders"}, c.mapNames())
@@ -170,22 +170,22 @@ func TestARestoreOfLostMapsThatIsKilledAtAnyStepCanBeRepeated(t *testing.T) {
 	}
 }
 
-// breakingOff returns a backup whose map orders breaks off after its first line.
-func breakingOff(file []byte) []byte {
+// truncateOrdersMap returns a backup whose map orders breaks off after its first line.
+func truncateOrdersMap(file []byte) []byte {
 	lines := bytes.SplitAfter(file, []byte("\n"))
 	at := slices.IndexFunc(lines, func(l []byte) bool { return bytes.HasPrefix(l, []byte(`{"type":"map","map":"orders"`)) })
 	cut := append(bytes.Join(lines[:at+2], nil), `{"type":"missing","map":"orders","reason":"no answer"}`+"\n"...)
 	return fmt.Appendf(cut, `{"type":"sum","sha256":"%x"}`+"\n", sha256.Sum256(cut))
 }
 
-func TestALostMapThatBreaksOffInTheBackupDoesNotPassForRestored(t *testing.T) {
+func TestForcedRestore_TruncatedMapIsNotRestored(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for _, checked := range []bool{true, false} {
-		inBubble(t, two(), func(t *testing.T, c *cluster) {
-			a, to := c.archivist(), forced()
-			file := a.savedAndWritten()
-			broken := breakingOff(file)
+		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+			a, to := c.backupClient(), forcedTarget()
+			file := a.backUpThenOverwrite()
+			broken := truncateOrdersMap(file)
 			c.replaceMachines("app1", "app2")
 			if checked {
 				contents, err := backup.Check(bytes.NewReader(broken))
@@ -197,9 +197,9 @@ func TestALostMapThatBreaksOffInTheBackupDoesNotPassForRestored(t *testing.T) {
 				a.rejects(broken, to, "the backup is missing map orders, which is now empty")
 				a.rejects(broken, to, "the backup is missing map orders, which is now empty")
 				require.True(t, a.isRestoring())
-				a.servesNoClient("orders")
+				a.requireUnavailable("orders")
 			}
-			a.restore(file, backup.Target{Map: "orders", Force: forced().Force})
+			a.restore(file, backup.Target{Map: "orders", Force: forcedTarget().Force})
 			if !checked {
 				a.restoreNotes(broken, to)
 			}

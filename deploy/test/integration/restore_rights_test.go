@@ -14,11 +14,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestRightsFollowTheNameOfARestoredMap(t *testing.T) {
+func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
-		a := c.archivist()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
+		a := c.backupClient()
 		c.createMap("orders")
 		c.createMap("other")
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
@@ -26,7 +26,7 @@ func TestRightsFollowTheNameOfARestoredMap(t *testing.T) {
 		moved := c.addUser(wire.UserRequest{Name: "moved", Can: "write", Map: "orders"})
 		all, _ := a.save("")
 		one, _ := a.save("orders")
-		c.mustOrder(http.MethodPost, wire.PathUsers, `{"name":"moved","can":"write","map":"other"}`)
+		c.mustAdmin(http.MethodPost, wire.PathUsers, `{"name":"moved","can":"write","map":"other"}`)
 		c.dropMap("other")
 		get := func(l login) response { return l.ask(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "") }
 		restore := func(file []byte, replace bool) []string {

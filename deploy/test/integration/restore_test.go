@@ -16,10 +16,10 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-func TestTheRestoreOfAClusterCanBeRepeatedAfterItHasReplacedKeys(t *testing.T) {
+func TestClusterRestore_CanBeRetriedAfterReplacingKeys(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a, all := c.archivist(), backup.Target{Replace: true}
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a, all := c.backupClient(), backup.Target{Replace: true}
 		c.createMap("orders")
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
 		file, _ := a.save("")
@@ -41,23 +41,23 @@ func TestTheRestoreOfAClusterCanBeRepeatedAfterItHasReplacedKeys(t *testing.T) {
 	})
 }
 
-// interrupted is a client that calls before ahead of each write.
-type interrupted struct {
+// hookedService is a client that calls before ahead of each write.
+type hookedService struct {
 	kv.Service
 	before func()
 }
 
-func (i interrupted) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+func (i hookedService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	i.before()
 	return i.Service.Txn(ctx, t)
 }
 
 // A second restore runs between any two steps of the first one.
-func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
+func TestRestore_ConcurrentRestoresLoseNoKeys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		set := func(value string) []byte {
 			a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
 			file, _ := a.save("default")
@@ -81,7 +81,7 @@ func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
 			first := a.Cluster
 			first.Primary = func(id protocol.MapID) (kv.Service, func()) {
 				s, end := a.Primary(id)
-				return interrupted{s, before}, end
+				return hookedService{s, before}, end
 			}
 			first.Request = func(ctx context.Context, method, path string, message, response any) error {
 				before()
@@ -102,10 +102,10 @@ func TestTwoRestoresAtOnceLoseNoKeys(t *testing.T) {
 }
 
 // The watched key is in neither state, so only the swap can end the watch. The lease would end during the test.
-func TestARestoreEndsTheWatchesAndLeasesOfTheLibrary(t *testing.T) {
+func TestRestore_InvalidatesWatchesAndLeases(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", Value: "saved"})
 		file, _ := a.save("")
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k", TTL: 5 * time.Second})

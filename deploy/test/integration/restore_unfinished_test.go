@@ -17,8 +17,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// servesNoClient requires that a client which knows the id of a map gets no answer to any kind of request.
-func (a *archivist) servesNoClient(name string) {
+// requireUnavailable requires that a client which knows the id of a map gets no answer to any kind of request.
+func (a *backupClient) requireUnavailable(name string) {
 	t, id := a.c.t, a.c.allMaps()[name].Map
 	t.Helper()
 	s, end := a.Primary(id)
@@ -42,28 +42,28 @@ func (a *archivist) servesNoClient(name string) {
 	})
 }
 
-func TestALostMapServesNoClientUntilItIsRestored(t *testing.T) {
+func TestForcedRestore_MapUnavailableUntilRestored(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	level0 := levels{}.options()
-	level0.monitors, level0.copies = 1, 2
-	for _, o := range []clusterOptions{two(), level0} {
-		inBubble(t, o, func(t *testing.T, c *cluster) {
-			a := c.archivist()
-			file := a.savedAndWritten()
+	level0.monitors, level0.replicas = 1, 2
+	for _, o := range []clusterOptions{twoNodes(), level0} {
+		withCluster(t, o, func(t *testing.T, c *cluster) {
+			a := c.backupClient()
+			file := a.backUpThenOverwrite()
 			c.replaceMachines("app3", "app4")
 			waiting := make(chan string, 1)
 			a.Progress = func(verb, name string, _, _ int) {
 				if verb != "checking" {
 					return
 				}
-				a.servesNoClient(name)
+				a.requireUnavailable(name)
 				if name == protocol.DefaultMapName {
 					go func() { waiting <- c.read(name, "k") }()
 					time.Sleep(100 * time.Millisecond)
 				}
 			}
-			a.restore(file, forced())
+			a.restore(file, forcedTarget())
 			require.Equal(t, "saved", <-waiting)
 			require.Equal(t, []string{"default", "orders"}, c.mapNames())
 		})
@@ -71,7 +71,7 @@ func TestALostMapServesNoClientUntilItIsRestored(t *testing.T) {
 }
 
 // interruptAt restores until the first keys of a map are sent, and leaves everything as a killed client would.
-func (a *archivist) interruptAt(mapName string, file []byte, to backup.Target) {
+func (a *backupClient) interruptAt(mapName string, file []byte, to backup.Target) {
 	a.c.t.Helper()
 	killed, dead := a.Cluster, false
 	killed.Request = func(ctx context.Context, method, path string, message, response any) error {
@@ -83,7 +83,7 @@ func (a *archivist) interruptAt(mapName string, file []byte, to backup.Target) {
 	left := 1000
 	killed.Primary = func(id protocol.MapID) (kv.Service, func()) {
 		s, end := a.Primary(id)
-		return dying{s, &left}, end
+		return killedService{s, &left}, end
 	}
 	killed.Progress = func(_, name string, _, _ int) {
 		if name == mapName {
@@ -99,17 +99,17 @@ func (c *cluster) replaceMonitorAndRebuild() {
 	c.wipeMonitor(monitorName)
 	c.startMonitor()
 	time.Sleep(3 * time.Second)
-	c.rebuilt("", false)
-	c.waitMaps("all copies", whole)
+	c.mustRebuild("", false)
+	c.waitMaps("all copies", fullyReplicated)
 }
 
-func TestARestoreStaysUnfinishedAfterAnAdoption(t *testing.T) {
+func TestClusterRestore_StaysUnfinishedAfterRebuild(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for _, to := range []backup.Target{{}, forced()} {
-		inBubble(t, two(), func(t *testing.T, c *cluster) {
-			a := c.archivist()
-			file := a.savedAndWritten()
+	for _, to := range []backup.Target{{}, forcedTarget()} {
+		withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+			a := c.backupClient()
+			file := a.backUpThenOverwrite()
 			c.dropMap("orders")
 			if to.Force != nil {
 				c.replaceMachines("app1", "app2")
@@ -119,23 +119,23 @@ func TestARestoreStaysUnfinishedAfterAnAdoption(t *testing.T) {
 			a.interruptAt("orders", file, to)
 			c.replaceMonitorAndRebuild()
 			require.True(t, a.isRestoring())
-			a.servesNoClient("orders")
+			a.requireUnavailable("orders")
 			a.restore(file, to)
 			require.False(t, a.isRestoring())
 			require.Equal(t, []string{"default", "orders"}, c.mapNames())
 			require.Equal(t, "saved", c.read("default", "k"))
 			require.Equal(t, "saved", c.read("orders", "k"))
-			require.Equal(t, problem.BadRequest, c.order(http.MethodPost, wire.PathMaps, `{"name":"restore-progress"}`).code())
+			require.Equal(t, problem.BadRequest, c.admin(http.MethodPost, wire.PathMaps, `{"name":"restore-progress"}`).code())
 		})
 	}
 }
 
-func TestABackupWithoutAMonitorSaysThatARestoreIsUnfinished(t *testing.T) {
+func TestBackup_ReportsUnfinishedRestoreWithoutMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
-		file := a.savedAndWritten()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
+		file := a.backUpThenOverwrite()
 		c.dropMap("orders")
 		a.do("default", kv.Op{Kind: kv.OpDelete, Key: "k"})
 		a.interruptAt("orders", file, backup.Target{})

@@ -17,7 +17,7 @@ import (
 )
 
 // isRestoring reports whether the status says that a restore of the cluster is not finished. Then no backup succeeds.
-func (a *archivist) isRestoring() bool {
+func (a *backupClient) isRestoring() bool {
 	a.c.t.Helper()
 	v := uiserver.NewStatus(monitorName, a.c.http.cluster(), uiserver.AllPermissions())
 	if _, ok := a.c.allMaps()[wire.ProgressMap]; !ok {
@@ -33,29 +33,29 @@ func (a *archivist) isRestoring() bool {
 func (c *cluster) mapNames() []string { return slices.Sorted(maps.Keys(c.allMaps())) }
 
 // putAll sets the key k in each of the maps.
-func (a *archivist) putAll(value string, names ...string) {
+func (a *backupClient) putAll(value string, names ...string) {
 	for _, name := range names {
 		a.do(name, kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
 	}
 }
 
-func TestTheRestoreOfAClusterIsWholeOrTheStatusSaysSo(t *testing.T) {
+func TestClusterRestore_CompletesOrIsReported(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	o := clusterOptions{nodes: 2, secret: true}
 	var file []byte
-	inBubble(t, o, func(_ *testing.T, c *cluster) {
-		c.plainLinks()
-		a := c.archivist()
+	withCluster(t, o, func(_ *testing.T, c *cluster) {
+		c.lanLinks()
+		a := c.backupClient()
 		c.createMap("orders")
 		a.putAll("saved", "default", "orders")
 		c.addUser(wire.UserRequest{Name: "shop", Can: "write", Map: "orders"})
 		file, _ = a.save("")
 	})
 	for steps, done := 0, false; !done && !t.Failed(); steps++ {
-		inBubble(t, o, func(t *testing.T, c *cluster) {
-			c.plainLinks()
-			a := c.archivist()
+		withCluster(t, o, func(t *testing.T, c *cluster) {
+			c.lanLinks()
+			a := c.backupClient()
 			_, err := a.killedAfter(steps).Restore(t.Context(), bytes.NewReader(file), backup.Target{})
 			done = err == nil
 			want := "saved"
@@ -81,10 +81,10 @@ func TestTheRestoreOfAClusterIsWholeOrTheStatusSaysSo(t *testing.T) {
 
 // Only the order that ends the restore fails, so the client could still clean up. The backup has no other map that
 // could show what is missing.
-func TestAnUnfinishedRestoreStaysInTheStatus(t *testing.T) {
+func TestClusterRestore_FailedCommitStaysInStatus(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		a.putAll("saved", "default")
 		file, _ := a.save("")
 		a.rejects(file, backup.Target{}, "map is not empty")

@@ -32,12 +32,12 @@ import (
 func TestRevocation_ClosesConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		const user = wire.PathUsers + "/ann"
 		oldPassword := c.addUser(wire.UserRequest{Name: "ann", Can: protocol.MayRead}).password
 		var changed wire.UserChanged
-		require.NoError(t, json.Unmarshal(c.order(http.MethodPost, user+wire.PathPassword, "").body, &changed))
+		require.NoError(t, json.Unmarshal(c.admin(http.MethodPost, user+wire.PathPassword, "").body, &changed))
 		var readers sync.WaitGroup
 		defer readers.Wait()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -72,13 +72,13 @@ func TestRevocation_ClosesConnections(t *testing.T) {
 		withOld, withNew := connectAll(oldPassword), connectAll(changed.Password)
 		requireClosed(withOld, false)
 
-		c.mustOrder(http.MethodDelete, user+wire.PathPassword, "")
-		time.Sleep(2 * soon)
+		c.mustAdmin(http.MethodDelete, user+wire.PathPassword, "")
+		time.Sleep(2 * userPropagationDelay)
 		requireClosed(withOld, true)
 		requireClosed(withNew, false)
 
-		c.mustOrder(http.MethodDelete, user, "")
-		time.Sleep(2 * soon)
+		c.mustAdmin(http.MethodDelete, user, "")
+		time.Sleep(2 * userPropagationDelay)
 		requireClosed(withNew, true)
 	})
 }

@@ -24,26 +24,26 @@ import (
 // dashboard and the example configuration.
 const observability = "../../observability"
 
-// TestObservability checks the metrics of a running cluster, and the rules and the
+// TestObservability_MatchesRunningCluster checks the metrics of a running cluster, and the rules and the
 // dashboard against them.
-func TestObservability(t *testing.T) {
+func TestObservability_MatchesRunningCluster(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	p := recordCluster(t)
-	t.Run("metrics are named and explained", func(t *testing.T) { lint(t, p.texts) })
-	t.Run("metrics move", func(t *testing.T) { moves(t, p.series) })
-	t.Run("unit tests use real series", func(t *testing.T) { realSeries(t, p.series) })
+	t.Run("metrics are named and explained", func(t *testing.T) { lintMetrics(t, p.texts) })
+	t.Run("metrics move", func(t *testing.T) { checkMetricsChange(t, p.series) })
+	t.Run("unit tests use real series", func(t *testing.T) { checkRuleTestSeries(t, p.series) })
 	t.Run("rules and dashboard", func(t *testing.T) {
 		p.checkDashboard(t)
 		promtool(t, "test", "rules", p.unitTest(t))
 	})
 }
 
-// TestRules runs the unit tests of the rules, and checks that each alert has one.
-func TestRules(t *testing.T) {
+// TestAlertRules_PassUnitTests runs the unit tests of the rules, and checks that each alert has one.
+func TestAlertRules_PassUnitTests(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	rules, tests := read(t, "rules.yml"), readRuleTests(t)
+	rules, tests := readObservabilityFile(t, "rules.yml"), readRuleTests(t)
 	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
 		alert, rule, _ := strings.Cut(rule, "\n")
 		fires := regexp.MustCompile(`ALERTS\{alertname="` + alert + `".*`).FindString(tests)
@@ -53,7 +53,7 @@ func TestRules(t *testing.T) {
 		}
 	}
 	for _, job := range []string{monitorsJob, nodesJob} {
-		require.Contains(t, read(t, "prometheus.yml"), "job_name: "+job+"\n")
+		require.Contains(t, readObservabilityFile(t, "prometheus.yml"), "job_name: "+job+"\n")
 	}
 	promtool(t, "check", "config", filepath.Join(observability, "prometheus.yml"))
 	promtool(t, "test", "rules", filepath.Join(observability, "rules_test.yml"))
@@ -68,7 +68,7 @@ func TestRunbook_MatchesCodesAndAlerts(t *testing.T) {
 	for _, d := range slices.Concat(diagnose.Codes, diagnose.ClientCodes) {
 		want = append(want, fmt.Sprintf("%s findings: %s", d.Severity, d.Code))
 	}
-	rules := read(t, "rules.yml")
+	rules := readObservabilityFile(t, "rules.yml")
 	for _, rule := range strings.Split(rules, "- alert: ")[1:] {
 		alert, rule, _ := strings.Cut(rule, "\n")
 		anchor := "{{ $labels.code | toLower }}"
@@ -78,7 +78,7 @@ func TestRunbook_MatchesCodesAndAlerts(t *testing.T) {
 		}
 		require.Contains(t, rule, "runbook: docs/troubleshooting.md#"+anchor+"\n", alert)
 	}
-	for _, section := range strings.Split(read(t, "../../docs/troubleshooting.md"), "\n## ")[1:] {
+	for _, section := range strings.Split(readObservabilityFile(t, "../../docs/troubleshooting.md"), "\n## ")[1:] {
 		title, _, _ := strings.Cut(section, "\n")
 		for _, m := range regexp.MustCompile(`(?m)^### (.+)\n[^#\n]`).FindAllStringSubmatch(section, -1) {
 			got = append(got, strings.ToLower(title)+": "+m[1])
@@ -88,10 +88,10 @@ func TestRunbook_MatchesCodesAndAlerts(t *testing.T) {
 }
 
 func readRuleTests(t *testing.T) string {
-	return read(t, "rules_test.yml") + read(t, "rules_days_test.yml")
+	return readObservabilityFile(t, "rules_test.yml") + readObservabilityFile(t, "rules_days_test.yml")
 }
 
-func read(t *testing.T, name string) string {
+func readObservabilityFile(t *testing.T, name string) string {
 	text, err := os.ReadFile(filepath.Join(observability, name))
 	require.NoError(t, err)
 	return string(text)
@@ -161,7 +161,7 @@ func (s *scraper) checkDashboard(t *testing.T) {
 			Targets []query `json:"targets"`
 		} `json:"panels"`
 	}
-	require.NoError(t, json.Unmarshal([]byte(read(t, "dashboard.json")), &dashboard))
+	require.NoError(t, json.Unmarshal([]byte(readObservabilityFile(t, "dashboard.json")), &dashboard))
 	queries := dashboard.Annotations.List[1:] // the first is Grafana's own
 	for _, panel := range dashboard.Panels {
 		queries = append(queries, panel.Targets...)
@@ -176,9 +176,9 @@ func (s *scraper) checkDashboard(t *testing.T) {
 	}
 }
 
-// realSeries checks that the processes export the series of the rules' unit tests. So a
+// checkRuleTestSeries checks that the processes export the series of the rules' unit tests. So a
 // metric or a label that is renamed in the code is noticed in the rules.
-func realSeries(t *testing.T, recorded map[string][]string) {
+func checkRuleTestSeries(t *testing.T, recorded map[string][]string) {
 	split := func(series string) (name string, labels []string) {
 		name, rest, _ := strings.Cut(strings.TrimSuffix(series, "}"), "{")
 		return name, strings.Split(rest, ",")
@@ -197,8 +197,8 @@ func realSeries(t *testing.T, recorded map[string][]string) {
 	}
 }
 
-// lint checks names and help texts of what each process exports.
-func lint(t *testing.T, texts map[string][]byte) {
+// lintMetrics checks names and help texts of what each process exports.
+func lintMetrics(t *testing.T, texts map[string][]byte) {
 	require.Len(t, texts, 6)
 	for instance, text := range texts {
 		problems, err := promlint.New(bytes.NewReader(text)).Lint()
@@ -220,10 +220,10 @@ func lint(t *testing.T, texts map[string][]byte) {
 	}
 }
 
-// still are the metrics whose values need not change in the recorded cluster: they
+// constantMetrics are the metrics whose values need not change in the recorded cluster: they
 // describe the build or the configuration, or disks in memory take no time, or the
 // state is over between two scrapes, or the cluster has no such fault.
-var still = []string{
+var constantMetrics = []string{
 	"understudy_build_info", "understudy_state_limit_bytes", "understudy_wanted_copies", "understudy_min_copies", "understudy_monitors",
 	"understudy_remembered_requests_limit", "understudy_certificate_expiry_timestamp_seconds", "understudy_all_maps_limit_bytes",
 
@@ -241,8 +241,8 @@ var still = []string{
 	"understudy_corruptions_total", "understudy_disk_repairing", "understudy_scrub_completed_timestamp_seconds",
 }
 
-// moves checks that every other metric has had more than one value.
-func moves(t *testing.T, recorded map[string][]string) {
+// checkMetricsChange checks that every other metric has had more than one value.
+func checkMetricsChange(t *testing.T, recorded map[string][]string) {
 	values := map[string]map[string]bool{} // by metric
 	for series, all := range recorded {
 		name, _, _ := strings.Cut(series, "{")
@@ -250,11 +250,11 @@ func moves(t *testing.T, recorded map[string][]string) {
 			values[name] = map[string]bool{}
 		}
 		for _, v := range all {
-			values[name][v] = v != gone
+			values[name][v] = v != staleSample
 		}
 	}
 	for name, seen := range values {
-		delete(seen, gone)
-		require.True(t, len(seen) > 1 || slices.Contains(still, name), "%s has always been the same", name)
+		delete(seen, staleSample)
+		require.True(t, len(seen) > 1 || slices.Contains(constantMetrics, name), "%s has always been the same", name)
 	}
 }

@@ -8,10 +8,10 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-func TestAScanShowsOneRevisionThroughAFailover(t *testing.T) {
+func TestScan_KeepsRevisionAcrossFailover(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		a := c.archivist()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		a := c.backupClient()
 		want, got := a.fill("default", "a"), map[string]string{}
 		for e, err := range a.lib.Scan(t.Context(), "") {
 			require.NoError(t, err)

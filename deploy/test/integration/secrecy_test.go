@@ -16,15 +16,15 @@ import (
 )
 
 // A map that exists and one that does not must look the same to all who have no right for it.
-func TestNoProcessRevealsOtherMaps(t *testing.T) {
+func TestAuthorization_HidesOtherMaps(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.createMap("payroll")
 		guest := c.addUser(wire.UserRequest{Name: "guest", Can: "read", Map: "orders"})
 		anonymous := guest
 		anonymous.password = "wrong"
-		time.Sleep(soon)
+		time.Sleep(userPropagationDelay)
 		seen := func(u login, at, path, name string) string {
 			a := u.ask(http.MethodGet, at+strings.ReplaceAll(path, "NAME", name), "")
 			require.NoError(t, a.err)
@@ -51,17 +51,17 @@ func TestNoProcessRevealsOtherMaps(t *testing.T) {
 	})
 }
 
-func TestTheReportsOfAUserAreShownApart(t *testing.T) {
+func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		guest := c.addUser(wire.UserRequest{Name: "guest", Can: "read"})
-		time.Sleep(soon)
+		time.Sleep(userPropagationDelay)
 		for _, name := range c.monitorNames() {
 			a := guest.ask(http.MethodPost, monitorAt(name)+wire.PathWaited, `{"failed":1000,"longest_us":300000000}`)
 			require.Empty(t, a.code())
 		}
-		require.Zero(t, c.counted(monitorAddress).Failed)
+		require.Zero(t, c.requestStats(monitorAddress).Failed)
 		var v webui.View
 		require.NoError(t, json.Unmarshal(guest.ask(http.MethodGet, monitorAddress+webui.PathView, "").body, &v))
 		require.Less(t, v.Hour.LongestUS, uint32(300_000_000))

@@ -67,11 +67,11 @@ func (c *cluster) clientDial(host string) secure.Dial {
 }
 
 // A secret is replaced one process at a time, while all are used.
-func TestTheSecretIsReplaced(t *testing.T) {
+func TestSecret_RotationFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(_ *testing.T, c *cluster) {
-		c.noneFails(func(c *cluster, _, _ string) {
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(_ *testing.T, c *cluster) {
+		c.requireNoFailedRequest(func(c *cluster, _, _ string) {
 			next := secure.NewLine()
 			for _, lines := range [][]string{{c.secret, next}, {next}} {
 				for _, name := range c.hosts() {
@@ -85,10 +85,10 @@ func TestTheSecretIsReplaced(t *testing.T) {
 
 // All connections end at once with the old line. Where a handshake takes longer than a probe may, that
 // must not look like the failure of a node.
-func TestTheOldSecretEndsWithoutAFailover(t *testing.T) {
+func TestSecret_RemovingOldCausesNoFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.link("app1", "app2", memnet.Link{Delay: 8 * time.Millisecond})
 		for _, name := range c.names() {
 			c.link(name, monitorName, memnet.Link{Delay: 15 * time.Millisecond})
@@ -107,21 +107,21 @@ func TestTheOldSecretEndsWithoutAFailover(t *testing.T) {
 	})
 }
 
-// TestChaosWithASecret is a little of TestChaos with encryption.
-func TestChaosWithASecret(t *testing.T) {
+// TestChaos_Encrypted is a little of TestChaos with encryption.
+func TestChaos_Encrypted(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for seed, o := range []clusterOptions{{nodes: 3}, {nodes: 3, copies: 2, monitors: 3}} {
+	for seed, o := range []clusterOptions{{nodes: 3}, {nodes: 3, replicas: 2, monitors: 3}} {
 		o.secret = true
-		inBubble(t, o, func(_ *testing.T, c *cluster) { newChaos(c, uint64(seed)).run() })
+		withCluster(t, o, func(_ *testing.T, c *cluster) { newChaos(c, uint64(seed)).run() })
 	}
 }
 
-func TestFailoverWithASecret(t *testing.T) {
+func TestFailover_WithEncryption(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		l := c.startLoad("load", 4)
 		for range 3 {
 			time.Sleep(time.Second)
@@ -132,6 +132,6 @@ func TestFailoverWithASecret(t *testing.T) {
 			c.waitInSync(c.names()...)
 		}
 		l.stop()
-		c.finish()
+		c.verify()
 	})
 }

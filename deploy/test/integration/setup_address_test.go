@@ -15,17 +15,17 @@ import (
 
 // withDiskAt returns a machine at ip that has a copy of this machine's files, and runs nothing yet.
 func (s *setupMachine) withDiskAt(ip string) *setupMachine {
-	next := s.site.add(s.name, ip)
-	require.NoError(s.site.t, os.RemoveAll(next.root))
-	require.NoError(s.site.t, os.CopyFS(next.root, os.DirFS(s.root)))
-	require.NoError(s.site.t, os.Chmod(next.root+"/etc/understudy/secret", 0o600))
+	next := s.env.add(s.name, ip)
+	require.NoError(s.env.t, os.RemoveAll(next.root))
+	require.NoError(s.env.t, os.CopyFS(next.root, os.DirFS(s.root)))
+	require.NoError(s.env.t, os.Chmod(next.root+"/etc/understudy/secret", 0o600))
 	return next
 }
 
 func TestJoin_MovesStandby(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, _, two, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, two, token := s.threeMachines(setup.Options{})
 		clone := two.withDiskAt("10.0.0.62")
 		clone.rejects(clone.join, setup.Options{}, token, "this machine is a clone")
 
@@ -37,13 +37,13 @@ func TestJoin_MovesStandby(t *testing.T) {
 		require.Contains(t, out, "warning: 10.0.0.52 was assigned dynamically")
 		require.Contains(t, out, "waiting: the monitor admits two at 10.0.0.52:8080")
 		require.GreaterOrEqual(t, time.Since(lost), time.Minute, "join has not confirmed the move")
-		small.requireWell()
+		small.requireHealthy()
 
 		two.powerOff()
 		lost = time.Now()
 		two.withDiskAt("10.0.0.53").mustJoin(setup.Options{PrimaryIsStopped: true}, token)
 		require.Less(t, time.Since(lost), time.Minute)
-		small.requireWell()
+		small.requireHealthy()
 	})
 }
 
@@ -52,8 +52,8 @@ func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 	testsize.FullOnly(t)
 	for name, isReused := range map[string]bool{"unresponsive": false, "reused": true} {
 		t.Run(name, func(t *testing.T) {
-			onSite(t, func(t *testing.T, s *site) {
-				small, one, two, _ := s.three(setup.Options{})
+			withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+				small, one, two, _ := s.threeMachines(setup.Options{})
 				for _, m := range []*setupMachine{small, one, two} {
 					m.powerOff()
 					if isReused {
@@ -72,7 +72,7 @@ func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 				require.Contains(t, two.mustJoin(confirmed, token), "If other nodes have moved too")
 				require.Contains(t, one.mustJoin(confirmed, token), "one is in sync")
 				two.mustJoin(setup.Options{}, token)
-				small.requireWell()
+				small.requireHealthy()
 			})
 		})
 	}
@@ -80,22 +80,22 @@ func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 
 func TestJoin_MovesMachineWithWitness(t *testing.T) {
 	testsize.FullOnly(t)
-	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		token := one.pairWith(two, o)
 		two.powerOff()
 		time.Sleep(10 * time.Second)
 		two = two.withDiskAt("10.0.0.52")
 		two.rejects(two.join, setup.Options{}, token, "no longer has the address of its monitor")
 		two.emptyMonitor()
-		require.Contains(t, two.mustJoin(setup.Options{}, two.token()), bothGoOn)
+		require.Contains(t, two.mustJoin(setup.Options{}, two.token()), witnessActiveMessage)
 		two.requireServesAlone(one)
 	})
 }
 
 func TestJoin_FailsImmediatelyIfRemoved(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, _, _, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, _, token := s.threeMachines(setup.Options{})
 		spare := s.add("spare", "10.0.0.4")
 		spare.mustJoin(setup.Options{}, token)
 		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/spare", nil))
@@ -111,7 +111,7 @@ func TestJoin_FailsImmediatelyIfRemoved(t *testing.T) {
 }
 
 func TestJoin_NamesMTUIfHandshakeStalls(t *testing.T) {
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
 		token := s.tokenIn(small.mustInit(setup.Options{}, setup.Token{}))
 		ln, err := small.Listen(t.Context(), "10.0.0.3:9000")
@@ -125,7 +125,7 @@ func TestJoin_NamesMTUIfHandshakeStalls(t *testing.T) {
 }
 
 func TestInit_AdvertiseMovesMonitor(t *testing.T) {
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small := s.add("small", "10.0.0.3")
 		small.mustInit(setup.Options{}, setup.Token{})
 		out := small.mustInit(setup.Options{Advertise: "db.example"}, setup.Token{})
@@ -144,20 +144,20 @@ func TestInit_AdvertiseMovesMonitor(t *testing.T) {
 
 func TestJoin_ChecksNewAdvertise(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, _, two, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, two, token := s.threeMachines(setup.Options{})
 		two.rejects(two.join, setup.Options{Advertise: "10.0.0.99"}, token, "does not respond at 10.0.0.99:8080")
 		s.net.Alias("two.example:8080", "10.0.0.2:8080")
 		two.mustJoin(setup.Options{Advertise: "two.example"}, token)
 		two.mustJoin(setup.Options{Advertise: two.ip}, token)
-		small.requireWell()
+		small.requireHealthy()
 	})
 }
 
 func TestJoin_RejectsCloneOfPartitionedNode(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, two, token := s.threeMachines(setup.Options{})
 		s.net.CutBoth(two.ip, small.ip)
 		s.net.CutBoth(two.ip, one.ip)
 		time.Sleep(5 * time.Second)

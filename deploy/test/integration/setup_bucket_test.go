@@ -26,27 +26,27 @@ import (
 // These tests set up two machines and a bucket with init and join.
 
 const (
-	siteStoreHost = "example.com" // The certificate of httptest has this name.
-	siteBucketURL = "https://" + siteStoreHost + "/" + fakebucket.Bucket + "/shop"
-	siteKeyFile   = "etc/understudy/bucket-key"
-	monitorUnit   = "understudy-monitor.service"
-	bothGoOn      = "the witness is active and lists m1 and m2: the cluster tolerates the loss of either machine\n"
+	setupStoreHost       = "example.com" // The certificate of httptest has this name.
+	setupBucketURL       = "https://" + setupStoreHost + "/" + fakebucket.Bucket + "/shop"
+	setupKeyFile         = "etc/understudy/bucket-key"
+	monitorUnit          = "understudy-monitor.service"
+	witnessActiveMessage = "the witness is active and lists m1 and m2: the cluster tolerates the loss of either machine\n"
 )
 
-// siteStore is the store at siteBucketURL.
-type siteStore struct {
+// setupStore is the store at setupBucketURL.
+type setupStore struct {
 	*fakebucket.Store
 	roots *x509.CertPool
 }
 
-// onBucketSite runs a scenario on a site with a store and two empty machines. o has the options for init.
-func onBucketSite(t *testing.T, scenario func(t *testing.T, s *site, one, two *setupMachine, o setup.Options)) {
+// withBucketSetupEnv runs a scenario on a site with a store and two empty machines. o has the options for init.
+func withBucketSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options)) {
 	t.Helper()
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
-		s.store = &siteStore{Store: fakebucket.New(), roots: x509.NewCertPool()}
-		ln, err := s.net.Host(siteStoreHost).Listen(t.Context(), siteStoreHost+":443")
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		s.store = &setupStore{Store: fakebucket.New(), roots: x509.NewCertPool()}
+		ln, err := s.net.Host(setupStoreHost).Listen(t.Context(), setupStoreHost+":443")
 		require.NoError(t, err)
 		server := &httptest.Server{Listener: ln, Config: &http.Server{
 			Handler: s.store, ReadHeaderTimeout: time.Minute, ErrorLog: log.New(io.Discard, "", 0),
@@ -59,15 +59,15 @@ func onBucketSite(t *testing.T, scenario func(t *testing.T, s *site, one, two *s
 		})
 		one, two := s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
 		one.write("key", fakebucket.Key)
-		scenario(t, s, one, two, setup.Options{BucketURL: siteBucketURL, BucketKeyFile: filepath.Join(one.root, "key")})
+		scenario(t, s, one, two, setup.Options{BucketURL: setupBucketURL, BucketKeyFile: filepath.Join(one.root, "key")})
 	})
 }
 
 // testBucket is understudy-monitor -test-bucket.
 func (s *setupMachine) testBucket(ctx context.Context, url, keyFile string) (string, error) {
 	o := monitor.DefaultOptions()
-	o.Log, o.Network.Dial = s.site.logs.logger(), s.Dial
-	o.Bucket = monitor.Bucket{TestURL: url, KeyFile: keyFile, RootCAs: s.site.store.roots}
+	o.Log, o.Network.Dial = s.env.logs.logger(), s.Dial
+	o.Bucket = monitor.Bucket{TestURL: url, KeyFile: keyFile, RootCAs: s.env.store.roots}
 	if err := monitor.Run(ctx, o); err != nil {
 		return "understudy-monitor: " + err.Error(), errors.New("exit status 1")
 	}
@@ -76,42 +76,42 @@ func (s *setupMachine) testBucket(ctx context.Context, url, keyFile string) (str
 
 // pairWith makes a working cluster with one key of two machines, and returns the token that init has printed.
 func (s *setupMachine) pairWith(two *setupMachine, o setup.Options) setup.Token {
-	token := s.site.tokenIn(s.mustInit(o, setup.Token{}))
-	require.Contains(s.site.t, two.mustJoin(setup.Options{}, token), bothGoOn)
-	require.NoError(s.site.t, s.call(http.MethodPut, "/v1/kv/k", []byte("1"), nil))
+	token := s.env.tokenIn(s.mustInit(o, setup.Token{}))
+	require.Contains(s.env.t, two.mustJoin(setup.Options{}, token), witnessActiveMessage)
+	require.NoError(s.env.t, s.call(http.MethodPut, "/v1/kv/k", []byte("1"), nil))
 	return token
 }
 
 // requireServesAlone cuts the power of the other machine at once, and requires that this one goes on.
 func (s *setupMachine) requireServesAlone(other *setupMachine) {
-	s.site.t.Helper()
+	s.env.t.Helper()
 	other.powerOff()
 	var value int
-	require.NoError(s.site.t, s.call(http.MethodPut, "/v1/kv/other", []byte("2"), nil))
-	require.NoError(s.site.t, s.call(http.MethodGet, "/v1/kv/k", nil, &value))
-	require.Equal(s.site.t, 1, value)
+	require.NoError(s.env.t, s.call(http.MethodPut, "/v1/kv/other", []byte("2"), nil))
+	require.NoError(s.env.t, s.call(http.MethodGet, "/v1/kv/k", nil, &value))
+	require.Equal(s.env.t, 1, value)
 }
 
 func (s *setupMachine) controlMonitor(verb string) {
-	_, err := s.Run(s.site.t.Context(), "systemctl", verb, monitorUnit)
-	require.NoError(s.site.t, err)
+	_, err := s.Run(s.env.t.Context(), "systemctl", verb, monitorUnit)
+	require.NoError(s.env.t, err)
 }
 
 func (s *setupMachine) emptyMonitor() {
 	s.controlMonitor("stop")
-	require.NoError(s.site.t, os.RemoveAll(filepath.Join(s.root, "var/lib/understudy/monitor")))
+	require.NoError(s.env.t, os.RemoveAll(filepath.Join(s.root, "var/lib/understudy/monitor")))
 }
 
-func TestSetupWithABucket(t *testing.T) {
-	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+func TestSetupWitness_IsIdempotent(t *testing.T) {
+	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		o.VIP = virtualIP
 		token, none := one.pairWith(two, o), setup.Options{}
-		require.Equal(t, setup.Bucket{URL: siteBucketURL, Key: fakebucket.Key}, token.Bucket)
+		require.Equal(t, setup.Bucket{URL: setupBucketURL, Key: fakebucket.Key}, token.Bucket)
 		require.Equal(t, []string{"10.0.0.1:8081", "10.0.0.2:8081"}, two.token().Monitors)
 		require.Equal(t, one.token(), two.token())
 		require.Equal(t, token.Bucket, two.token().Bucket)
 		for _, m := range []*setupMachine{one, two} {
-			info, err := os.Stat(filepath.Join(m.root, siteKeyFile))
+			info, err := os.Stat(filepath.Join(m.root, setupKeyFile))
 			require.NoError(t, err)
 			require.Equal(t, os.FileMode(0o600), info.Mode())
 			require.Contains(t, m.snapshot(), "understudy-backup.timer")
@@ -119,17 +119,17 @@ func TestSetupWithABucket(t *testing.T) {
 		}
 
 		changed := fakebucket.Key + "another-region\n"
-		two.write(siteKeyFile, changed)
+		two.write(setupKeyFile, changed)
 		starts := two.starts
-		require.Contains(t, two.mustJoin(none, token), bothGoOn)
+		require.Contains(t, two.mustJoin(none, token), witnessActiveMessage)
 		require.Equal(t, starts, two.starts, "nothing is restarted")
-		require.Equal(t, changed, two.read(siteKeyFile), "an old token brings no old key back")
-		require.Contains(t, one.mustInit(o, setup.Token{}), bothGoOn)
+		require.Equal(t, changed, two.read(setupKeyFile), "an old token brings no old key back")
+		require.Contains(t, one.mustInit(o, setup.Token{}), witnessActiveMessage)
 		require.Contains(t, one.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,m1=10.0.0.1:8081\n")
 		o.BucketURL += "2"
 		one.rejects(one.init, o, setup.Token{}, "is already the witness")
 		require.NoError(t, one.callMonitor(http.MethodDelete, wire.PathMonitors+"/vote", nil))
-		require.Contains(t, two.mustInit(o, setup.Token{}), bothGoOn)
+		require.Contains(t, two.mustInit(o, setup.Token{}), witnessActiveMessage)
 		token = one.token()
 		require.Equal(t, o.BucketURL, token.Bucket.URL)
 
@@ -141,13 +141,13 @@ func TestSetupWithABucket(t *testing.T) {
 		time.AfterFunc(10*time.Second, func() { s.net.Unfreeze(two.ip) })
 		require.Contains(t, third.mustJoin(none, token), "until monitor m2 has been unresponsive for a minute")
 		require.NotContains(t, third.snapshot(), monitorUnit)
-		require.NotContains(t, third.snapshot(), siteKeyFile)
+		require.NotContains(t, third.snapshot(), setupKeyFile)
 		require.Len(t, one.token().Monitors, 2)
 	})
 }
 
-func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
-	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+func TestSetupWitness_RollsBackOnFailure(t *testing.T) {
+	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		wrong, none := o, setup.Options{}
 		wrong.BucketURL = strings.Replace(o.BucketURL, fakebucket.Bucket, "other", 1)
 		one.rejects(one.init, wrong, setup.Token{}, "cannot use bucket")
@@ -172,7 +172,7 @@ func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
 		two.rejects(two.join, none, token, monitorUnit+" failed to start")
 
 		// This shows only after the second monitor has become a voter.
-		one.write(siteKeyFile, bad.Bucket.Key)
+		one.write(setupKeyFile, bad.Bucket.Key)
 		two.rejects(two.join, none, token, "add the witness: monitor m1 cannot use the bucket")
 		require.Len(t, one.status().Monitors, 1)
 		require.NoError(t, one.callMonitor(http.MethodPatch, wire.PathConfig, map[string]int{"retries": 4}))
@@ -184,22 +184,22 @@ func TestSetupWithABucketRefusesAndLeavesNothing(t *testing.T) {
 			}
 			return nil
 		}
-		one.write(siteKeyFile, fakebucket.Key)
-		s.net.CutBoth(one.ip, siteStoreHost)
+		one.write(setupKeyFile, fakebucket.Key)
+		s.net.CutBoth(one.ip, setupStoreHost)
 		_, err = two.join(none, token)
 		require.ErrorContains(t, err, "Monitor m2 and the node remain set up")
 		require.True(t, two.running[monitorUnit].running() && two.enabled[monitorUnit])
 		s.net.HealAll()
 		time.Sleep(5 * time.Second)
-		require.Contains(t, two.mustJoin(none, token), bothGoOn)
+		require.Contains(t, two.mustJoin(none, token), witnessActiveMessage)
 	})
 }
 
 // An order that the command has not seen adds the monitor just before it is stopped.
-func TestSetupKeepsAMonitorThatIsAddedLate(t *testing.T) {
-	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+func TestSetupWitness_KeepsMonitorAddedConcurrently(t *testing.T) {
+	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		token := s.tokenIn(one.mustInit(o, setup.Token{}))
-		one.write(siteKeyFile, "WRONG\nkey\n")
+		one.write(setupKeyFile, "WRONG\nkey\n")
 		two.fails = func(command string) error {
 			if command == "stop "+monitorUnit {
 				order := wire.MonitorRequest{Name: "m2", Address: "10.0.0.2:8081"}
@@ -210,19 +210,19 @@ func TestSetupKeepsAMonitorThatIsAddedLate(t *testing.T) {
 		_, err := two.join(setup.Options{}, token)
 		require.ErrorContains(t, err, "Monitor m2 and the node remain set up")
 		time.Sleep(5 * time.Second)
-		one.write(siteKeyFile, fakebucket.Key)
-		require.Contains(t, two.mustJoin(setup.Options{}, token), bothGoOn)
+		one.write(setupKeyFile, fakebucket.Key)
+		require.Contains(t, two.mustJoin(setup.Options{}, token), witnessActiveMessage)
 	})
 }
 
-func TestSetupWithABucketGoesOnAfterAKill(t *testing.T) {
-	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
-		token := s.tokenIn(one.persist(func() string { return one.mustInit(o, setup.Token{}) }))
-		require.Contains(t, two.persist(func() string { return two.mustJoin(setup.Options{}, token) }), bothGoOn)
+func TestSetupWitness_ResumesAfterKill(t *testing.T) {
+	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
+		token := s.tokenIn(one.retryWithKills(func() string { return one.mustInit(o, setup.Token{}) }))
+		require.Contains(t, two.retryWithKills(func() string { return two.mustJoin(setup.Options{}, token) }), witnessActiveMessage)
 	})
 }
 
-func TestSetupReplacesEitherMachineBesideABucket(t *testing.T) {
+func TestSetupWitness_ReplacesEitherMachine(t *testing.T) {
 	for name, tt := range map[string]struct {
 		losesFirst bool
 		name, ip   string
@@ -231,7 +231,7 @@ func TestSetupReplacesEitherMachineBesideABucket(t *testing.T) {
 		"the second, new name, new address": {false, "next", "10.0.0.4"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onBucketSite(t, func(t *testing.T, s *site, left, lost *setupMachine, o setup.Options) {
+			withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, left, lost *setupMachine, o setup.Options) {
 				left.pairWith(lost, o)
 				if tt.losesFirst {
 					left, lost = lost, left
@@ -250,7 +250,7 @@ func TestSetupReplacesEitherMachineBesideABucket(t *testing.T) {
 					require.NoError(t, left.callMonitor(http.MethodDelete, "/v1/nodes/"+lost.name, nil))
 					out = next.mustJoin(replace, token)
 				}
-				require.Contains(t, out, bothGoOn)
+				require.Contains(t, out, witnessActiveMessage)
 				next.requireServesAlone(left)
 			})
 		})
@@ -258,8 +258,8 @@ func TestSetupReplacesEitherMachineBesideABucket(t *testing.T) {
 }
 
 // init has set the first machine up before the address of the second was known. Its settings stay, and its data is lost.
-func TestTheFirstMachineReturnsWithAnEmptyDisk(t *testing.T) {
-	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+func TestSetupWitness_FirstMachineReturnsEmpty(t *testing.T) {
+	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		one.pairWith(two, o)
 		two.requireServesAlone(one)
 		again := s.add(one.name, one.ip)
@@ -284,8 +284,8 @@ func TestTheFirstMachineReturnsWithAnEmptyDisk(t *testing.T) {
 	})
 }
 
-func TestSetupAfterTheLossOfRegistriesBesideABucket(t *testing.T) {
-	onBucketSite(t, func(t *testing.T, s *site, one, two *setupMachine, o setup.Options) {
+func TestSetupWitness_RecoversFromRegistryLoss(t *testing.T) {
+	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		none := setup.Options{}
 		token := one.pairWith(two, o)
 		_, err := two.init(none, token)
@@ -306,7 +306,7 @@ func TestSetupAfterTheLossOfRegistriesBesideABucket(t *testing.T) {
 		require.NoError(t, two.callMonitor(http.MethodPost, wire.PathRebuild, wire.RebuildRequest{Force: true, Reason: "lost"}))
 		s.store.SetFaults(fakebucket.Faults{})
 		time.Sleep(2 * time.Second)
-		require.Contains(t, next.mustJoin(none, two.token()), bothGoOn)
+		require.Contains(t, next.mustJoin(none, two.token()), witnessActiveMessage)
 		next.requireServesAlone(two)
 	})
 }

@@ -28,22 +28,22 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// site is a network of empty machines that have the package, for init and join.
-type site struct {
+// setupEnv is a network of empty machines that have the package, for init and join.
+type setupEnv struct {
 	t       *testing.T
 	dir     string
 	net     *memnet.Net
 	lan     *lan
 	logs    *logBuffer
 	servers []*setupMachine
-	store   *siteStore // nil without a bucket
+	store   *setupStore // nil without a bucket
 }
 
-func onSite(t *testing.T, scenario func(t *testing.T, s *site)) {
+func withSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv)) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{t: t, dir: dir, net: memnet.New(1), logs: &logBuffer{}}
+		s := &setupEnv{t: t, dir: dir, net: memnet.New(1), logs: &logBuffer{}}
 		s.lan = &lan{net: s.net, kernels: map[string]*kernel{}}
 		s.net.Host(virtualIP)
 		s.net.PowerOff(virtualIP) // Otherwise it would refuse connections, like a machine that has the address.
@@ -61,7 +61,7 @@ func onSite(t *testing.T, scenario func(t *testing.T, s *site)) {
 // setupMachine is a machine whose systemd runs real daemons from the files in its root directory. It implements
 // [setup.Machine].
 type setupMachine struct {
-	site           *site
+	env            *setupEnv
 	name, ip, root string
 	host           *memnet.Host
 	running        map[string]*process // by unit
@@ -72,9 +72,9 @@ type setupMachine struct {
 	fails func(command string) error
 }
 
-func (s *site) add(name, ip string) *setupMachine {
+func (s *setupEnv) add(name, ip string) *setupMachine {
 	m := &setupMachine{
-		site: s, name: name, ip: ip, root: filepath.Join(s.dir, strings.Repeat("m", len(s.servers)+1)),
+		env: s, name: name, ip: ip, root: filepath.Join(s.dir, strings.Repeat("m", len(s.servers)+1)),
 		host: s.net.Host(ip), running: map[string]*process{}, enabled: map[string]bool{},
 	}
 	for _, file := range []string{
@@ -89,8 +89,8 @@ func (s *site) add(name, ip string) *setupMachine {
 	return m
 }
 
-// three returns the machines of a working cluster with one key, and the token that init has printed.
-func (s *site) three(o setup.Options) (small, one, two *setupMachine, token setup.Token) {
+// threeMachines returns the machines of a working cluster with one key, and the token that init has printed.
+func (s *setupEnv) threeMachines(o setup.Options) (small, one, two *setupMachine, token setup.Token) {
 	small, one, two = s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
 	token = s.tokenIn(small.mustInit(o, setup.Token{}))
 	require.Contains(s.t, one.mustJoin(setup.Options{}, token), "one is in sync with map default. Failover requires a second")
@@ -100,7 +100,7 @@ func (s *site) three(o setup.Options) (small, one, two *setupMachine, token setu
 }
 
 // tokenIn returns the token in the last line of an output.
-func (s *site) tokenIn(out string) setup.Token {
+func (s *setupEnv) tokenIn(out string) setup.Token {
 	s.t.Helper()
 	token, err := setup.ParseToken(out[strings.LastIndex(strings.TrimSpace(out), "\n"):])
 	require.NoError(s.t, err, out)
@@ -151,11 +151,11 @@ func (s *setupMachine) Run(ctx context.Context, program string, args ...string) 
 		s.enabled[unit] = verb == "enable"
 	}
 	if (verb == "stop" || verb == "restart") && s.running[unit].running() {
-		_ = s.running[unit].end() // A daemon that is stopped while it starts returns an error.
+		_ = s.running[unit].stop() // A daemon that is stopped while it starts returns an error.
 	}
 	if (verb == "start" || verb == "restart") && !s.running[unit].running() {
 		s.starts++
-		s.running[unit] = run(s.daemon(unit))
+		s.running[unit] = startProcess(s.daemon(unit))
 	}
 	return "", nil
 }
@@ -173,7 +173,7 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 			o.SecretFile, o.Insecure = "", true
 		}
 		o.Advertise = env["ADVERTISE"]
-		o.Data, o.Log = filepath.Join(s.root, "var/lib/understudy", kind), s.site.logs.logger()
+		o.Data, o.Log = filepath.Join(s.root, "var/lib/understudy", kind), s.env.logs.logger()
 		o.Network = daemon.Network{Listen: s.Listen, Dial: withoutClosingAlerts(s.Dial), Learn: func(string) {}}
 	}
 	switch kind {
@@ -185,14 +185,14 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 			o.Peers, _ = monitor.ParsePeers(env["PEERS"])
 		}
 		if env["BUCKET_KEY_FILE"] != "" {
-			o.Bucket = monitor.Bucket{KeyFile: filepath.Join(s.root, env["BUCKET_KEY_FILE"]), RootCAs: s.site.store.roots}
+			o.Bucket = monitor.Bucket{KeyFile: filepath.Join(s.root, env["BUCKET_KEY_FILE"]), RootCAs: s.env.store.roots}
 		}
 		return func(ctx context.Context) error { return monitor.Run(ctx, o) }
 	case "node":
 		o := appnode.DefaultOptions()
 		common(&o.Options)
 		o.Monitors, o.Async, o.Fsync = strings.Split(env["MONITORS"], ","), env["FOLLOWER"] == "true", false
-		o.SegmentBytes, o.VIP, o.Machine = segmentBytes, env["VIRTUAL_ADDRESS"], &machine{lan: s.site.lan, host: s.host}
+		o.SegmentBytes, o.VIP, o.Machine = segmentBytes, env["VIRTUAL_ADDRESS"], &machine{lan: s.env.lan, host: s.host}
 		return func(ctx context.Context) error { return appnode.Run(ctx, o) }
 	}
 	return func(ctx context.Context) error {
@@ -203,18 +203,18 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 
 func (s *setupMachine) powerOff() {
 	if s.running != nil {
-		s.site.net.PowerOff(s.ip)
+		s.env.net.PowerOff(s.ip)
 	}
 	for _, p := range s.running {
-		_ = p.end() // How a crash ends does not matter.
+		_ = p.stop() // How a crash ends does not matter.
 	}
 	s.running = nil
 }
 
 func (s *setupMachine) write(name, text string) {
 	file := filepath.Join(s.root, name)
-	require.NoError(s.site.t, os.MkdirAll(filepath.Dir(file), 0o755))
-	require.NoError(s.site.t, os.WriteFile(file, []byte(text), 0o640))
+	require.NoError(s.env.t, os.MkdirAll(filepath.Dir(file), 0o755))
+	require.NoError(s.env.t, os.WriteFile(file, []byte(text), 0o640))
 }
 
 func (s *setupMachine) read(name string) string {
@@ -242,84 +242,84 @@ func (s *setupMachine) snapshot() map[string]string {
 }
 
 func (s *setupMachine) init(o setup.Options, token setup.Token) (string, error) {
-	ctx, cancel := context.WithTimeout(s.site.t.Context(), setup.DefaultTimeout)
+	ctx, cancel := context.WithTimeout(s.env.t.Context(), setup.DefaultTimeout)
 	defer cancel()
 	var out strings.Builder
 	err := setup.Init(ctx, s, o, token, &out)
-	s.site.t.Logf("%s# init: %v\n%s", s.name, err, &out)
+	s.env.t.Logf("%s# init: %v\n%s", s.name, err, &out)
 	return out.String(), err
 }
 
 func (s *setupMachine) join(o setup.Options, token setup.Token) (string, error) {
-	ctx, cancel := context.WithTimeout(s.site.t.Context(), setup.DefaultTimeout)
+	ctx, cancel := context.WithTimeout(s.env.t.Context(), setup.DefaultTimeout)
 	defer cancel()
 	var out strings.Builder
 	err := setup.Join(ctx, s, o, token, &out)
-	s.site.t.Logf("%s# join: %v\n%s", s.name, err, &out)
+	s.env.t.Logf("%s# join: %v\n%s", s.name, err, &out)
 	return out.String(), err
 }
 
 func (s *setupMachine) mustInit(o setup.Options, token setup.Token) string {
-	s.site.t.Helper()
+	s.env.t.Helper()
 	out, err := s.init(o, token)
-	require.NoError(s.site.t, err)
+	require.NoError(s.env.t, err)
 	return out
 }
 
 func (s *setupMachine) mustJoin(o setup.Options, token setup.Token) string {
-	s.site.t.Helper()
+	s.env.t.Helper()
 	out, err := s.join(o, token)
-	require.NoError(s.site.t, err)
+	require.NoError(s.env.t, err)
 	return out
 }
 
 // rejects requires that a command fails with a sentence, and leaves the machine as it was.
 func (s *setupMachine) rejects(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, sentence string) {
-	s.site.t.Helper()
+	s.env.t.Helper()
 	before := s.snapshot()
 	_, err := command(o, token)
-	require.ErrorContains(s.site.t, err, sentence)
-	require.Equal(s.site.t, before, s.snapshot())
+	require.ErrorContains(s.env.t, err, sentence)
+	require.Equal(s.env.t, before, s.snapshot())
 }
 
 func (s *setupMachine) token() setup.Token {
-	token, err := setup.CurrentToken(s.site.t.Context(), s)
-	require.NoError(s.site.t, err)
+	token, err := setup.CurrentToken(s.env.t.Context(), s)
+	require.NoError(s.env.t, err)
 	return token
 }
 
 // call sends a request to the machine's own monitor, or else to its node, with what its settings say.
 func (s *setupMachine) call(method, path string, message, out any) error {
 	found, err := setup.Find(s.root)
-	require.NoError(s.site.t, err)
+	require.NoError(s.env.t, err)
 	return s.callWith(found, method, path, message, out)
 }
 
 // callMonitor sends an order to the first monitor of the machine's settings.
 func (s *setupMachine) callMonitor(method, path string, message any) error {
 	found, err := setup.Find(s.root)
-	require.NoError(s.site.t, err)
+	require.NoError(s.env.t, err)
 	found.Node = ""
 	return s.callWith(found, method, path, message, nil)
 }
 
 func (s *setupMachine) callWith(found setup.Access, method, path string, message, out any) error {
 	keys, err := secure.Open(secure.Options{SecretFile: found.SecretFile, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: s.Dial})
-	require.NoError(s.site.t, err)
+	require.NoError(s.env.t, err)
 	c := &http.Client{Transport: &http.Transport{DialContext: keys.Dial, DisableKeepAlives: true}}
-	return web.Call(s.site.t.Context(), c, method, cmp.Or(found.Node, found.Monitors[0]), path, message, out)
+	return web.Call(s.env.t.Context(), c, method, cmp.Or(found.Node, found.Monitors[0]), path, message, out)
 }
 
 func (s *setupMachine) status() (status wire.Cluster) {
-	require.NoError(s.site.t, s.call(http.MethodGet, wire.PathCluster, nil, &status))
+	require.NoError(s.env.t, s.call(http.MethodGet, wire.PathCluster, nil, &status))
 	return status
 }
 
-// requireWell requires that both nodes are in sync, and that the key of [site.three] is there.
-func (s *setupMachine) requireWell() {
-	s.site.t.Helper()
-	require.Equal(s.site.t, []string{"one", "two"}, s.status().Maps[0].InSync)
+// requireHealthy requires that both nodes are in sync, and that the key of [site.three] is there.
+func (s *setupMachine) requireHealthy() {
+	s.env.t.Helper()
+	require.Equal(s.env.t, []string{"one", "two"}, s.status().Maps[0].InSync)
 	var value int
-	require.NoError(s.site.t, s.call(http.MethodGet, "/v1/kv/k", nil, &value))
-	require.Equal(s.site.t, 1, value)
+	require.NoError(s.env.t, s.call(http.MethodGet, "/v1/kv/k", nil, &value))
+	require.Equal(s.env.t, 1, value)
 }

@@ -22,17 +22,17 @@ import (
 
 // leave has the signature of init and join, for [setupMachine.rejects].
 func (s *setupMachine) leave(o setup.Options, _ setup.Token) (string, error) {
-	ctx, cancel := context.WithTimeout(s.site.t.Context(), setup.DefaultTimeout)
+	ctx, cancel := context.WithTimeout(s.env.t.Context(), setup.DefaultTimeout)
 	defer cancel()
 	var out strings.Builder
 	err := setup.Leave(ctx, s, o, &out)
-	s.site.t.Logf("%s# leave: %v\n%s", s.name, err, &out)
+	s.env.t.Logf("%s# leave: %v\n%s", s.name, err, &out)
 	return out.String(), err
 }
 
 // mustLeave requires that the machine leaves, that no unit remains, and that its secret is where the output says.
 func (s *setupMachine) mustLeave(o setup.Options) string {
-	t := s.site.t
+	t := s.env.t
 	t.Helper()
 	out, err := s.leave(o, setup.Token{})
 	require.NoError(t, err)
@@ -47,8 +47,8 @@ func (s *setupMachine) mustLeave(o setup.Options) string {
 
 func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, token := s.three(setup.Options{VIP: virtualIP})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
 		none, force := setup.Options{}, setup.Options{Force: true}
 		small.rejects(small.leave, force, token, "the cluster's only monitor")
 		one.rejects(one.leave, none, token, "add --force")
@@ -61,7 +61,7 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 		require.Equal(t, identity, one.read(strings.Fields(rest)[0]+"/identity.json"))
 		two.rejects(two.leave, force, token, "the only in-sync replica")
 		one.mustJoin(none, token)
-		one.requireWell()
+		one.requireHealthy()
 
 		// A node that was removed from elsewhere needs no --force.
 		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/one?force=true", nil))
@@ -79,8 +79,8 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 
 func TestLeave_NeedsNoForceIfStandbyRemains(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, _, two, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, two, token := s.threeMachines(setup.Options{})
 		require.NoError(t, small.callMonitor(http.MethodPatch, "/v1/config", map[string]int{"want_copies": 2}))
 		none, third := setup.Options{}, s.add("third", "10.0.0.4")
 		for _, o := range []setup.Options{{Async: true}, {Async: true}, none} {
@@ -95,15 +95,15 @@ func TestLeave_NeedsNoForceIfStandbyRemains(t *testing.T) {
 
 func TestLeave_CloneKeepsOriginal(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, two, token := s.threeMachines(setup.Options{})
 		force := setup.Options{Force: true}
 		one.withDiskAt("10.0.0.61").mustLeave(force)
 		edited := two.withDiskAt("10.0.0.62")
 		edited.write("etc/understudy/node.env", strings.ReplaceAll(two.read("etc/understudy/node.env"), two.ip, edited.ip))
 		edited.mustLeave(force)
 		small.withDiskAt("10.0.0.63").mustLeave(force)
-		small.requireWell()
+		small.requireHealthy()
 
 		// While the original is down, a clone looks like a machine that has moved.
 		two.powerOff()
@@ -117,7 +117,7 @@ func TestLeave_CloneKeepsOriginal(t *testing.T) {
 
 func TestLeave_CloneKeepsOriginalMonitor(t *testing.T) {
 	testsize.FullOnly(t)
-	onBucketSite(t, func(t *testing.T, _ *site, one, two *setupMachine, o setup.Options) {
+	withBucketSetupEnv(t, func(t *testing.T, _ *setupEnv, one, two *setupMachine, o setup.Options) {
 		one.pairWith(two, o)
 		two.withDiskAt("10.0.0.62").mustLeave(setup.Options{Force: true})
 		require.Len(t, one.status().MonitorProcesses(), 2)
@@ -127,7 +127,7 @@ func TestLeave_CloneKeepsOriginalMonitor(t *testing.T) {
 
 func TestLeave_WithoutSecret(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one, two := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
 		small.write("etc/understudy/monitor.env", "UNDERSTUDY_LISTEN=10.0.0.3:8080\n")
 		small.controlMonitor("start")
@@ -145,8 +145,8 @@ func TestLeave_WithoutSecret(t *testing.T) {
 
 func TestLeave_ResumesAfterInterruption(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, _, two, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, two, token := s.threeMachines(setup.Options{})
 		// The directory makes the renaming of node.env fail, after the data and the secret have moved.
 		var obstacle string
 		two.fails = func(string) error {
@@ -168,8 +168,8 @@ func TestLeave_ResumesAfterInterruption(t *testing.T) {
 
 func TestLeave_RemovesLeadingMonitor(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, _, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, _, token := s.threeMachines(setup.Options{})
 		var added []*setupMachine
 		for _, i := range []int{4, 5} {
 			name, ip := fmt.Sprint("m", i), fmt.Sprint("10.0.0.", i)
@@ -191,7 +191,7 @@ func TestLeave_RemovesLeadingMonitor(t *testing.T) {
 		require.Contains(t, small.mustLeave(setup.Options{}), "removed monitor m1")
 		require.Len(t, added[0].status().Monitors, 2)
 		time.Sleep(time.Second)
-		one.requireWell()
+		one.requireHealthy()
 
 		// This monitor was removed from elsewhere, and its settings list only m1.
 		require.NoError(t, added[0].callMonitor(http.MethodDelete, wire.PathMonitors+"/m5", nil))
@@ -201,12 +201,12 @@ func TestLeave_RemovesLeadingMonitor(t *testing.T) {
 }
 
 func TestLeave_WithBucket(t *testing.T) {
-	onBucketSite(t, func(t *testing.T, _ *site, one, two *setupMachine, o setup.Options) {
+	withBucketSetupEnv(t, func(t *testing.T, _ *setupEnv, one, two *setupMachine, o setup.Options) {
 		token, force := one.pairWith(two, o), setup.Options{Force: true}
 		one.rejects(one.leave, setup.Options{}, token, "add --force")
 		one.fails = func(command string) error {
 			if command == "stop "+monitorUnit {
-				_ = one.running[monitorUnit].end()
+				_ = one.running[monitorUnit].stop()
 				return errors.New("interrupted")
 			}
 			return nil
@@ -218,16 +218,16 @@ func TestLeave_WithBucket(t *testing.T) {
 		require.Len(t, two.status().MonitorProcesses(), 1)
 		two.rejects(two.leave, force, token, "the cluster's only monitor")
 
-		require.Contains(t, one.mustJoin(setup.Options{}, two.token()), bothGoOn)
+		require.Contains(t, one.mustJoin(setup.Options{}, two.token()), witnessActiveMessage)
 		two.mustLeave(force)
-		require.Contains(t, two.mustJoin(setup.Options{}, one.token()), bothGoOn)
+		require.Contains(t, two.mustJoin(setup.Options{}, one.token()), witnessActiveMessage)
 		two.requireServesAlone(one)
 	})
 }
 
 func TestRemoveNode_ConcurrentRemovalsKeepOneStandby(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 3, monitors: 3}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 3, monitors: 3}, func(t *testing.T, c *cluster) {
 		standbys, codes := c.standbys(), make([]problem.Code, 2)
 		var removing sync.WaitGroup
 		for i, name := range standbys {
@@ -244,8 +244,8 @@ func TestRemoveNode_ConcurrentRemovalsKeepOneStandby(t *testing.T) {
 // A systemd drop-in can give the node a data directory that leave does not know.
 func TestLeave_RejectsUnknownDataDirectory(t *testing.T) {
 	testsize.FullOnly(t)
-	onSite(t, func(t *testing.T, s *site) {
-		_, one, _, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		_, one, _, token := s.threeMachines(setup.Options{})
 		dir := filepath.Join(one.Root(), "var/lib/understudy/node")
 		require.NoError(t, os.Rename(dir, dir+"-elsewhere"))
 		one.rejects(one.leave, setup.Options{Force: true}, token, "its data is not in")

@@ -16,8 +16,8 @@ import (
 // These tests change the cluster while init or join runs.
 
 func (s *setupMachine) controlNode(verb string) {
-	_, err := s.Run(s.site.t.Context(), "systemctl", verb, "understudy-node.service")
-	require.NoError(s.site.t, err)
+	_, err := s.Run(s.env.t.Context(), "systemctl", verb, "understudy-node.service")
+	require.NoError(s.env.t, err)
 }
 
 // onEnable calls do when a command has passed its checks, and is about to start a unit.
@@ -31,11 +31,11 @@ func (s *setupMachine) onEnable(unit string, do func()) {
 }
 
 // The adoption is refused for nodes that have restarted. The old monitor ends that reason when it answers them.
-func TestSetupRebuildsNoRegistryIfTheMonitorReturns(t *testing.T) {
+func TestInit_AbortsRebuildIfMonitorReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, _ := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, two, _ := s.threeMachines(setup.Options{})
 		token, next := two.token(), s.add("next", "10.0.0.4")
 		s.net.Freeze(small.ip)
 		one.controlNode("stop")
@@ -50,11 +50,11 @@ func TestSetupRebuildsNoRegistryIfTheMonitorReturns(t *testing.T) {
 	})
 }
 
-func TestSetupReplacesANodeThatStaysInSync(t *testing.T) {
+func TestJoin_ReplacingInSyncNodeRequiresConfirmation(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, _, token := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, _, token := s.threeMachines(setup.Options{})
 		require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]bool{"paused": true}, nil))
 		one.powerOff()
 		time.Sleep(2 * time.Second)
@@ -65,10 +65,10 @@ func TestSetupReplacesANodeThatStaysInSync(t *testing.T) {
 	})
 }
 
-func TestSetupGivesWayToANodeThatReturns(t *testing.T) {
+func TestJoin_AbortsIfReplacedNodeReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
 		token := s.tokenIn(small.mustInit(setup.Options{}, setup.Token{}))
 		one.mustJoin(setup.Options{}, token)
@@ -87,8 +87,8 @@ func TestSetupGivesWayToANodeThatReturns(t *testing.T) {
 func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
-		small, _, _, _ := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, _, _, _ := s.threeMachines(setup.Options{})
 		clone := s.add("clone", "10.0.0.4")
 		require.NoError(t, os.RemoveAll(clone.root))
 		require.NoError(t, os.CopyFS(clone.root, os.DirFS(small.root)))
@@ -97,14 +97,14 @@ func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
 		small.powerOff()
 		clone.mustInit(setup.Options{Listen: clone.ip}, setup.Token{})
 		time.Sleep(5 * time.Second)
-		clone.requireWell()
+		clone.requireHealthy()
 	})
 }
 
 // init fails after the monitor has recorded its new address. The monitor must still start at the old one.
 func TestInit_UndoesRecordedMove(t *testing.T) {
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		m := s.add("small", "10.0.0.3")
 		m.mustInit(setup.Options{}, setup.Token{})
 		m.enabled["understudy-backup.timer"] = false

@@ -21,12 +21,12 @@ import (
 
 const permissionsLink = "etc/systemd/system/understudy-node.service.d/virtual-address.conf"
 
-func TestSetupMakesAClusterAndCanBeRepeated(t *testing.T) {
+func TestSetup_IsIdempotent(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, token := s.three(setup.Options{VIP: virtualIP})
-		small.requireWell()
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
+		small.requireHealthy()
 		require.Equal(t, "# the name\nUNDERSTUDY_NAME=two\nUNDERSTUDY_PRIORITY=50\nUNDERSTUDY_LISTEN=10.0.0.2:8080\n"+
 			"UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100\nUNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
 			two.read("etc/understudy/node.env"))
@@ -43,10 +43,10 @@ func TestSetupMakesAClusterAndCanBeRepeated(t *testing.T) {
 	})
 }
 
-func TestSetupRefusesAndLeavesNothing(t *testing.T) {
+func TestSetup_RollsBackOnFailure(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, m, none := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), setup.Options{}
 		small.rejects(small.init, setup.Options{VIP: m.ip}, setup.Token{}, "10.0.0.1 is already in use")
 		small.rejects(small.init, setup.Options{Listen: "10.0.0.9"}, setup.Token{}, "not an address of this machine: specify one of [10.0.0.3]")
@@ -110,9 +110,9 @@ func failOnce(command string) func(string) error {
 	}
 }
 
-// persist kills a command before each program that it runs, until it has come to its end. A command that is killed
+// retryWithKills kills a command before each program that it runs, until it has come to its end. A command that is killed
 // undoes nothing. A panic stands for that.
-func (s *setupMachine) persist(command func() string) string {
+func (s *setupMachine) retryWithKills(command func() string) string {
 	for steps, out := 0, ""; ; steps++ {
 		left := steps
 		s.fails = func(string) error {
@@ -132,22 +132,22 @@ func (s *setupMachine) persist(command func() string) string {
 	}
 }
 
-func TestSetupGoesOnAfterAKill(t *testing.T) {
+func TestSetup_ResumesAfterKill(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
-		token := s.tokenIn(small.persist(func() string { return small.mustInit(setup.Options{VIP: virtualIP}, setup.Token{}) }))
-		require.Contains(t, one.persist(func() string { return one.mustJoin(setup.Options{}, token) }), "one is in sync")
+		token := s.tokenIn(small.retryWithKills(func() string { return small.mustInit(setup.Options{VIP: virtualIP}, setup.Token{}) }))
+		require.Contains(t, one.retryWithKills(func() string { return one.mustJoin(setup.Options{}, token) }), "one is in sync")
 		require.Contains(t, one.snapshot(), permissionsLink)
 	})
 }
 
-func TestSetupReplacesANode(t *testing.T) {
+func TestJoin_ReplacesNode(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, token := s.three(setup.Options{VIP: virtualIP})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
 		token.VIP = "" // The cluster has it.
 		one.powerOff()
 		lost := time.Now()
@@ -158,7 +158,7 @@ func TestSetupReplacesANode(t *testing.T) {
 		require.GreaterOrEqual(t, time.Since(lost), time.Minute)
 		require.Contains(t, next.snapshot(), permissionsLink)
 		next.mustJoin(setup.Options{Replace: true}, token)
-		small.requireWell()
+		small.requireHealthy()
 
 		next.powerOff()
 		time.Sleep(2 * time.Second)
@@ -173,7 +173,7 @@ func TestSetupReplacesANode(t *testing.T) {
 	})
 }
 
-func TestSetupReplacesTheMonitor(t *testing.T) {
+func TestInit_ReplacesMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -186,8 +186,8 @@ func TestSetupReplacesTheMonitor(t *testing.T) {
 		"new address, old token": {"10.0.0.4", false, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onSite(t, func(t *testing.T, s *site) {
-				small, one, two, token := s.three(setup.Options{})
+			withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+				small, one, two, token := s.threeMachines(setup.Options{})
 				require.NoError(t, small.call(http.MethodPatch, wire.PathConfig, map[string]int{"min_copies": 2}, nil))
 				time.Sleep(time.Second)
 				small.powerOff()
@@ -205,17 +205,17 @@ func TestSetupReplacesTheMonitor(t *testing.T) {
 				one.mustJoin(setup.Options{}, next.token())
 				require.Contains(t, out, "min-copies=1")
 				require.Contains(t, one.read("etc/understudy/node.env"), "MONITORS="+tt.ip+":8080\n")
-				next.requireWell()
+				next.requireHealthy()
 			})
 		})
 	}
 }
 
-func TestSetupRebuildsNoRegistryWithoutANode(t *testing.T) {
+func TestInit_RebuildRequiresAllNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
-		small, one, two, _ := s.three(setup.Options{})
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
+		small, one, two, _ := s.threeMachines(setup.Options{})
 		token, next := two.token(), s.add("next", "10.0.0.4")
 		s.net.CutBoth(small.ip, next.ip)
 		next.rejects(next.init, setup.Options{}, token, "the cluster's monitor is not lost: it responded through 10.0.0.1:8080")
@@ -231,10 +231,10 @@ func TestSetupRebuildsNoRegistryWithoutANode(t *testing.T) {
 	})
 }
 
-func TestSetupWithThreeMonitors(t *testing.T) {
+func TestJoin_WithThreeMonitors(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		secret := secure.NewLine()
 		for i := 1; i <= 3; i++ {
 			m := s.add(fmt.Sprint("host", i), fmt.Sprint("10.0.0.", i))
@@ -255,9 +255,9 @@ func TestSetupWithThreeMonitors(t *testing.T) {
 	})
 }
 
-func TestSetupWithoutSystemd(t *testing.T) {
+func TestSetup_WithoutSystemd(t *testing.T) {
 	t.Parallel()
-	onSite(t, func(t *testing.T, s *site) {
+	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one := s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1")
 		for _, m := range s.servers {
 			require.NoError(t, os.RemoveAll(filepath.Join(m.root, "run/systemd")))
@@ -265,7 +265,7 @@ func TestSetupWithoutSystemd(t *testing.T) {
 		}
 		out := small.mustInit(setup.Options{}, setup.Token{})
 		require.Contains(t, out, "exec understudy-monitor --data /var/lib/understudy/monitor")
-		small.running["monitor"] = run(small.daemon("monitor"))
+		small.running["monitor"] = startProcess(small.daemon("monitor"))
 		require.Contains(t, one.mustJoin(setup.Options{}, s.tokenIn(out)), ". /etc/understudy/node.env; exec understudy-node")
 	})
 }

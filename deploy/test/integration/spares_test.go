@@ -30,8 +30,8 @@ const (
 // withSpares runs a scenario on more nodes than there are copies.
 func withSpares(t *testing.T, nodes, copies int, scenario func(t *testing.T, c *cluster)) {
 	t.Helper()
-	inBubble(t, clusterOptions{nodes: nodes, copies: copies}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: nodes, replicas: copies}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.mustPut("first", "v") // the proxy knows where its requests begin
 		scenario(t, c)
 	})
@@ -67,7 +67,7 @@ func (c *cluster) standbys() []string {
 
 // Every standby but one dies, one after the other, and there are two spares: nobody
 // has to do anything.
-func TestSparesStepIn(t *testing.T) {
+func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
@@ -77,7 +77,7 @@ func TestSparesStepIn(t *testing.T) {
 			c.crash(victim)
 			began := time.Now()
 			c.eventually("it is out", func() bool { return len(c.mapStatus().InSync) == 2 })
-			g := c.waitCopies()
+			g := c.waitReplicas()
 			require.NotContains(t, g.Members, victim)
 			took := time.Since(began)
 			require.GreaterOrEqual(t, took, replaceAfter-time.Second, "it is waited for")
@@ -85,7 +85,7 @@ func TestSparesStepIn(t *testing.T) {
 		}
 		require.Empty(t, c.mapStatus().Spares)
 		stop()
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch, "no failover was needed")
 		for _, name := range c.names() {
 			c.revive(name)
@@ -96,13 +96,13 @@ func TestSparesStepIn(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, protocol.StateSpare, hb.State)
 		}
-		c.finish()
-		require.Equal(t, 2, c.events(registry.KindReplaced))
+		c.verify()
+		require.Equal(t, 2, c.countEvents(registry.KindReplaced))
 	})
 }
 
-// events counts the lines of the history that are of a kind.
-func (c *cluster) events(kind string) int {
+// countEvents counts the lines of the history that are of a kind.
+func (c *cluster) countEvents(kind string) int {
 	n := 0
 	for _, e := range c.http.history() {
 		if e.Kind == kind {
@@ -113,7 +113,7 @@ func (c *cluster) events(kind string) int {
 }
 
 // The primary dies for good: a standby takes over, and a spare makes up for it.
-func TestSpareStepsInForTheOldPrimary(t *testing.T) {
+func TestSpare_ReplacesDeadPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 4, 2, func(t *testing.T, c *cluster) {
@@ -121,18 +121,18 @@ func TestSpareStepsInForTheOldPrimary(t *testing.T) {
 		old := c.mapStatus().Primary
 		c.powerOff(old)
 		c.eventually("somebody took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != old })
-		c.waitCopies()
+		c.waitReplicas()
 		stop()
 		c.revive(old)
 		c.eventually("it is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, old) })
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }
 
 // The monitor does not hear a standby that the primary has in sync: the spare is in
 // sync before that one leaves, and no write waits.
-func TestSpareStepsInBesideOneThatIsNotHeard(t *testing.T) {
+func TestSpare_ReplacesStandbyPartitionedFromMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
@@ -149,9 +149,9 @@ func TestSpareStepsInBesideOneThatIsNotHeard(t *testing.T) {
 		require.True(t, c.mapStatus().Failover.Possible)
 		stop()
 		c.net.HealAll()
-		c.plainLinks()
+		c.lanLinks()
 		c.eventually("it is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, standby) })
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
@@ -160,7 +160,7 @@ func (c *cluster) remove(name string) response {
 	return c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name, "")
 }
 
-func TestNodeIsRemoved(t *testing.T) {
+func TestRemoveNode_SpareReplacesIt(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		primary, leaver := c.mapStatus().Primary, c.standbys()[0]
@@ -185,13 +185,13 @@ func TestNodeIsRemoved(t *testing.T) {
 		c.wipe(leaver)
 		c.start(leaver)
 		c.eventually("it has joined anew", func() bool { return slices.Equal(c.mapStatus().Spares, []string{leaver}) })
-		c.finish()
+		c.verify()
 	})
 }
 
 // The only other copy cannot be removed while the primary is dead, and a removal in
 // the middle of a failover ends in no state without an exit.
-func TestRemovalInTheMiddleOfAFailover(t *testing.T) {
+func TestRemoveNode_DuringFailover(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "1")
@@ -201,14 +201,14 @@ func TestRemovalInTheMiddleOfAFailover(t *testing.T) {
 		require.NotEqual(t, http.StatusOK, c.remove(standby).status, "it holds what nobody else does")
 		c.eventually("it took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 		require.Equal(t, http.StatusOK, c.remove(old).status)
-		c.waitCopies()
+		c.waitReplicas()
 		c.eventually("it is forgotten", func() bool { return len(c.http.cluster().Nodes) == 2 })
-		c.finish()
+		c.verify()
 	})
 }
 
 // Each node sees every other one, and tells it; where views differ, it shows.
-func TestNodesSeeEachOther(t *testing.T) {
+func TestNodes_ReportPeerReachability(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
@@ -230,20 +230,20 @@ func TestNodesSeeEachOther(t *testing.T) {
 			require.NotEqual(t, p.Sees == wire.SeesUp, p.Why != "", "%+v", p)
 		}
 		c.net.HealAll()
-		c.plainLinks()
+		c.lanLinks()
 		c.eventually("all see all again", func() bool { return len(c.http.cluster().Differences()) == 0 })
 
 		// The history says what the next primary saw of the old one.
 		c.net.CutBoth(primary, monitorName)
 		c.eventually("somebody took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 		next := c.mapStatus().Primary
-		c.eventually("it is told", func() bool { return c.tells(next + " still heard " + primary) })
+		c.eventually("it is told", func() bool { return c.hasFailoverEvent(next + " still heard " + primary) })
 		c.net.HealAll()
-		c.plainLinks()
-		c.waitCopies()
+		c.lanLinks()
+		c.waitReplicas()
 		c.powerOff(next)
 		c.eventually("another took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != next })
-		c.eventually("it is told", func() bool { return c.tells("did not hear " + next + " any more either") })
+		c.eventually("it is told", func() bool { return c.hasFailoverEvent("did not hear " + next + " any more either") })
 	})
 }
 
@@ -263,8 +263,8 @@ func (c *client) peers(name string) []wire.Peer {
 	return self.Peers
 }
 
-// tells looks for a text in the history.
-func (c *cluster) tells(text string) bool {
+// hasFailoverEvent looks for a text in the history.
+func (c *cluster) hasFailoverEvent(text string) bool {
 	return slices.ContainsFunc(c.http.history(), func(e registry.HistoryEvent) bool {
 		return e.Kind == registry.KindFailover && strings.Contains(e.Detail, text)
 	})

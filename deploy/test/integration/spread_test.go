@@ -25,8 +25,8 @@ func spread(o clusterOptions) clusterOptions {
 	return o
 }
 
-// shares reads a key n times through the monitor, and counts who answers.
-func (c *cluster) shares(n int) map[string]int {
+// countReadsByNode reads a key n times through the monitor, and counts who answers.
+func (c *cluster) countReadsByNode(n int) map[string]int {
 	c.t.Helper()
 	counts := map[string]int{}
 	for range n {
@@ -38,11 +38,11 @@ func (c *cluster) shares(n int) map[string]int {
 	return counts
 }
 
-// even checks that the named nodes answer about the same number of reads, and others none.
-func (c *cluster) even(names ...string) {
+// requireEvenReads checks that the named nodes answer about the same number of reads, and others none.
+func (c *cluster) requireEvenReads(names ...string) {
 	c.t.Helper()
 	const each = 100
-	counts := c.shares(each * len(names))
+	counts := c.countReadsByNode(each * len(names))
 	require.Len(c.t, counts, len(names))
 	for _, name := range names {
 		require.InDelta(c.t, each, counts[name], each/2)
@@ -51,39 +51,39 @@ func (c *cluster) even(names ...string) {
 
 // Reads are spread evenly, from the setting on, until it is taken back, and never
 // to who is not in sync.
-func TestReadsAreSpread(t *testing.T) {
+func TestSpreadReads_BalanceAcrossInSyncSet(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		c.mustPut("k", "v")
-		require.Equal(t, map[string]int{primary: 30}, c.shares(30))
-		c.mustOrder(http.MethodPatch, "/v1/config", `{"reads":"spread"}`)
-		c.even(c.names()...)
+		require.Equal(t, map[string]int{primary: 30}, c.countReadsByNode(30))
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"reads":"spread"}`)
+		c.requireEvenReads(c.names()...)
 		c.maintain(standby, true)
 		c.eventually("out", func() bool { return len(c.mapStatus().InSync) == 2 })
-		require.NotContains(t, c.shares(30), standby)
+		require.NotContains(t, c.countReadsByNode(30), standby)
 		c.maintain(standby, false)
 		c.waitInSync(c.names()...)
-		c.even(c.names()...)
-		require.Equal(t, http.StatusBadRequest, c.order(http.MethodPatch, "/v1/config", `{"reads":"standby"}`).status)
-		c.mustOrder(http.MethodPatch, "/v1/config", `{"reads":"primary"}`)
-		require.Equal(t, map[string]int{primary: 30}, c.shares(30))
-		c.finish()
+		c.requireEvenReads(c.names()...)
+		require.Equal(t, http.StatusBadRequest, c.admin(http.MethodPatch, "/v1/config", `{"reads":"standby"}`).status)
+		c.mustAdmin(http.MethodPatch, "/v1/config", `{"reads":"primary"}`)
+		require.Equal(t, map[string]int{primary: 30}, c.countReadsByNode(30))
+		c.verify()
 	})
 }
 
 // Also where reads are spread no request fails, whatever befalls one node or one
 // link, and none is stale.
-func TestNoSpreadRequestFails(t *testing.T) {
+func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, test := range []struct {
-		name    string
-		hit     func(c *cluster, primary, standby string)
-		promise time.Duration // of the longest request
+		name          string
+		hit           func(c *cluster, primary, standby string)
+		failoverClaim time.Duration // of the longest request
 	}{
 		{"nothing", func(*cluster, string, string) {}, 10 * time.Millisecond},
 		{"primary crashes", func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
@@ -91,8 +91,8 @@ func TestNoSpreadRequestFails(t *testing.T) {
 		{"primary freezes and wakes", func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
 		{"primary and monitor are cut", func(c *cluster, p, _ string) { c.net.CutBoth(p, monitorName) }, time.Second},
 		{"primary and a standby are alone", func(c *cluster, p, s string) {
-			c.aside(p)
-			c.aside(s)
+			c.isolate(p)
+			c.isolate(s)
 			c.net.HealBoth(p, s)
 		}, 2 * time.Second},
 		{"standby crashes", func(c *cluster, _, s string) { c.crash(s) }, 150 * time.Millisecond},
@@ -111,26 +111,26 @@ func TestNoSpreadRequestFails(t *testing.T) {
 	} {
 		try(test.name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, spread(three()), func(_ *testing.T, c *cluster) { c.noneFails(test.hit, test.promise) })
+			withCluster(t, spread(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.hit, test.failoverClaim) })
 		})
 	}
 }
 
 // Trouble and harm at random moments, as without spread reads.
-func TestSpreadTroubleWithoutAFailure(t *testing.T) {
+func TestSpreadReads_RandomFaultsFailNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 2, func(t *testing.T, seed uint64, o clusterOptions) {
-		inBubble(t, spread(o), func(t *testing.T, c *cluster) {
-			c.faults(rand.New(rand.NewPCG(seed, 3)))
+		withCluster(t, spread(o), func(t *testing.T, c *cluster) {
+			c.runRandomFaults(rand.New(rand.NewPCG(seed, 3)))
 		})
 	})
 }
 
-func TestSpreadChaos(t *testing.T) {
+func TestSpreadReads_SurviveChaos(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 6, func(t *testing.T, seed uint64, o clusterOptions) {
-		inBubble(t, spread(o), func(t *testing.T, c *cluster) { newChaos(c, seed+1000).run() })
+		withCluster(t, spread(o), func(t *testing.T, c *cluster) { newChaos(c, seed+1000).run() })
 	})
 }

@@ -23,7 +23,7 @@ func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
 	t.Parallel()
 	for _, roundTrip := range []time.Duration{60 * time.Millisecond, 300 * time.Millisecond} {
 		t.Run(roundTrip.String(), func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				c.link(primary, standby, memnet.Link{Delay: roundTrip / 2})
 				time.Sleep(7 * time.Second)
@@ -51,50 +51,50 @@ func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
 				c.net.HealAll()
 				c.pauseFailover(false)
 				c.start(primary)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
 }
 
 // A standby whose responses take longer than the timeout is removed from the in-sync set.
-func TestSlowStandbyIsMovedOut(t *testing.T) {
+func TestSlowStandby_LeavesInSyncSet(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.SetLink(standby, primary, memnet.Link{Delay: 600 * time.Millisecond})
 		began := time.Now()
-		pause := c.pause("p", func() { c.waitInSync(primary) })
+		pause := c.measurePause("p", func() { c.waitInSync(primary) })
 		require.Less(t, time.Since(began), 5*time.Second)
 		require.Less(t, pause, 700*time.Millisecond)
 		began = time.Now()
 		c.mustPut("quick", "v")
 		require.Less(t, time.Since(began), 10*time.Millisecond)
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 	})
 }
 
 // A standby on a link of 1 KiB/s is moved out as well.
-func TestStarvedStandbyIsMovedOut(t *testing.T) {
+func TestThrottledStandby_LeavesInSyncSet(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.SetLink(primary, standby, memnet.Link{Rate: 1 << 10})
-		pause := c.pause("p", func() { c.waitInSync(primary) })
+		pause := c.measurePause("p", func() { c.waitInSync(primary) })
 		require.Less(t, pause, 700*time.Millisecond)
 		c.net.HealAll()
-		c.finish()
+		c.verify()
 	})
 }
 
 // A standby that comes and goes is kept out for longer each time.
-func TestFlappingStandbyIsKeptOut(t *testing.T) {
+func TestFlappingStandby_RejoinsWithBackoff(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		var outs []time.Duration
 		for range 5 {
@@ -110,40 +110,40 @@ func TestFlappingStandbyIsKeptOut(t *testing.T) {
 			require.InDelta(t, (want * time.Second).Seconds(), outs[i].Seconds(), 0.7, "time %d it was out for %s", i+1, outs[i])
 		}
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
-		c.finish()
+		c.verify()
 	})
 }
 
-// big is a value that fills half a segment.
-func big() string { return strings.Repeat("x", segmentBytes/2) }
+// halfSegmentValue is a value that fills half a segment.
+func halfSegmentValue() string { return strings.Repeat("x", segmentBytes/2) }
 
 // A standby without room says so and is removed at once; writes go on.
-func TestFullDiskAtStandby(t *testing.T) {
+func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.nodes[standby].disk.FailAlways("journal prepare", syscall.ENOSPC)
 		for i := range 10 { // more than the segments that it has
-			c.mustPut(fmt.Sprintf("big-%d", i), big())
+			c.mustPut(fmt.Sprintf("big-%d", i), halfSegmentValue())
 		}
 		c.waitInSync(primary)
 		c.mustPut("alone", "v")
 		require.False(t, c.mapStatus().Failover.Possible)
 		c.nodes[standby].disk.Heal("journal prepare")
-		c.finish()
+		c.verify()
 	})
 }
 
 // A primary without room refuses writes and serves reads, until a standby with room takes over.
-func TestFullDiskAtPrimary(t *testing.T) {
+func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
 		c.nodes[primary].disk.FailAlways("journal prepare", syscall.ENOSPC)
 		code := problem.Code("")
 		for i := 0; i < 10 && code == ""; i++ {
-			code = c.put(monitorAddress, fmt.Sprintf("big-%d", i), big())
+			code = c.put(monitorAddress, fmt.Sprintf("big-%d", i), halfSegmentValue())
 		}
 		require.Equal(t, problem.DiskFull, code)
 		require.Equal(t, "v", string(c.http.get(monitorAddress, "before").body))
@@ -151,21 +151,21 @@ func TestFullDiskAtPrimary(t *testing.T) {
 		c.eventually("it takes writes", func() bool { return c.put(monitorAddress, "room", "v") == "" })
 		c.ledger.forgetRejection("room")
 		c.nodes[primary].disk.Heal("journal prepare")
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }
 
 // A replica with a full disk takes over where there is no other: reads go on.
-func TestAFullDiskTakesOverWhereThereIsNoOther(t *testing.T) {
+func TestFullDisk_LastReplicaIsPromoted(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		full, other := c.roles()
 		c.mustPut("before", "v")
 		c.nodes[full].disk.FailAlways("journal prepare", syscall.ENOSPC)
 		code := problem.Code("")
 		for i := 0; i < 10 && code == ""; i++ {
-			code = c.put(monitorAddress, fmt.Sprintf("big-%d", i), big())
+			code = c.put(monitorAddress, fmt.Sprintf("big-%d", i), halfSegmentValue())
 		}
 		require.Equal(t, problem.DiskFull, code)
 		require.Equal(t, http.StatusOK, c.http.send(http.MethodPost, monitorAddress+"/v1/switchover", "{}").status)
@@ -175,16 +175,16 @@ func TestAFullDiskTakesOverWhereThereIsNoOther(t *testing.T) {
 		require.Equal(t, "v", string(c.http.get(monitorAddress, "before").body))
 		c.nodes[full].disk.Heal("journal prepare")
 		c.start(other)
-		c.finish()
+		c.verify()
 	})
 }
 
 // A failed sync ends the primary: it acknowledges nothing more, and its journal
 // counts for nothing until it has been copied anew.
-func TestFailedSyncAtPrimary(t *testing.T) {
+func TestFsyncError_StopsPrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		l := c.startLoad("load", 3)
 		time.Sleep(500 * time.Millisecond)
@@ -195,17 +195,17 @@ func TestFailedSyncAtPrimary(t *testing.T) {
 		require.ErrorContains(t, c.nodes[primary].err, syscall.EIO.Error())
 		c.net.Crash(primary)
 		c.start(primary)
-		c.finish()
+		c.verify()
 		require.Equal(t, 1, c.logs.count("quarantining its data"))
 	})
 }
 
-func TestFailedSyncAtStandby(t *testing.T) {
+func TestFsyncError_StopsStandby(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
-		pause := c.pause("p", func() {
+		pause := c.measurePause("p", func() {
 			c.nodes[standby].disk.Fail("journal sync", 1, syscall.EIO)
 			c.waitInSync(primary)
 		})
@@ -213,18 +213,18 @@ func TestFailedSyncAtStandby(t *testing.T) {
 		<-c.nodes[standby].ended
 		c.net.Crash(standby)
 		c.start(standby)
-		c.finish()
+		c.verify()
 	})
 }
 
 // A disk that does not answer for 2 s is as good as dead, if there is another.
-func TestStalledDiskAtPrimary(t *testing.T) {
+func TestStalledDisk_PrimaryIsReplaced(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		release := c.nodes[primary].disk.Stall("journal sync")
-		pause := c.pause("p", func() {
+		pause := c.measurePause("p", func() {
 			c.eventually("the standby takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 			time.Sleep(time.Second)
 		})
@@ -233,28 +233,28 @@ func TestStalledDiskAtPrimary(t *testing.T) {
 		require.NoError(t, err, "a heartbeat never waits for a disk")
 		require.Greater(t, hb.Disk.OldestUnsyncedMS, int64(2000))
 		release()
-		c.finish()
+		c.verify()
 	})
 }
 
-func TestStalledDiskAtStandby(t *testing.T) {
+func TestStalledDisk_StandbyLeavesInSyncSet(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		release := c.nodes[standby].disk.Stall("journal sync")
-		pause := c.pause("p", func() {
+		pause := c.measurePause("p", func() {
 			c.waitInSync(primary)
 			time.Sleep(time.Second)
 		})
 		require.Less(t, pause, 700*time.Millisecond)
 		release()
-		c.finish()
+		c.verify()
 	})
 }
 
 // A restart that is quicker than the expiry: the new boot does not go on in the
 // old epoch.
-func TestQuickRestarts(t *testing.T) {
+func TestRestart_FasterThanHeartbeatExpiry(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, wiped := range []bool{false, true} {
@@ -264,8 +264,8 @@ func TestQuickRestarts(t *testing.T) {
 				name = who + " with an empty disk"
 			}
 			try(name, func(t *testing.T) {
-				inBubble(t, two(), func(t *testing.T, c *cluster) {
-					c.plainLinks()
+				withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+					c.lanLinks()
 					primary, standby := c.roles()
 					node, other := primary, standby
 					if who == "standby" {
@@ -281,7 +281,7 @@ func TestQuickRestarts(t *testing.T) {
 					time.Sleep(time.Second)
 					l.stop()
 					require.Equal(t, other, c.mapStatus().Primary)
-					c.finish()
+					c.verify()
 					require.Equal(t, other, c.mapStatus().Primary)
 				})
 			})
@@ -290,11 +290,11 @@ func TestQuickRestarts(t *testing.T) {
 }
 
 // Both are lost and return in either order, with or without the monitor.
-func TestBothDie(t *testing.T) {
+func TestRestart_BothNodesInEitherOrder(t *testing.T) {
 	t.Parallel()
 	for _, first := range []int{0, 1} {
 		for _, monitor := range []bool{false, true} {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				names := c.names()
 				l := c.startLoad("load", 3)
 				time.Sleep(300 * time.Millisecond)
@@ -310,16 +310,16 @@ func TestBothDie(t *testing.T) {
 				c.eventually("the one that is back serves: it holds everything", func() bool { return c.mapStatus().Serving })
 				l.stop()
 				c.start(names[1-first])
-				c.finish()
+				c.verify()
 			})
 		}
 	}
 }
 
 // The last one in sync is lost: its standby returns first, and is refused.
-func TestStaleStandbyIsRefused(t *testing.T) {
+func TestFailover_RejectsStaleStandby(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.waitInSync(primary)
@@ -332,16 +332,16 @@ func TestStaleStandbyIsRefused(t *testing.T) {
 		require.Contains(t, g.Failover.Reason, primary)
 		require.Equal(t, http.StatusServiceUnavailable, c.http.get(monitorAddress, "alone").status)
 		c.start(primary)
-		c.finish()
+		c.verify()
 		require.Equal(t, "v", string(c.http.get(monitorAddress, "alone").body))
 	})
 }
 
 // The standby takes over, serves alone and dies; the old primary returns alone,
 // and is refused.
-func TestOldPrimaryIsRefused(t *testing.T) {
+func TestFailover_RejectsFormerPrimary(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(primary)
 		c.waitInSync(standby)
@@ -353,14 +353,14 @@ func TestOldPrimaryIsRefused(t *testing.T) {
 		require.False(t, g.Serving)
 		require.Contains(t, g.Failover.Reason, standby)
 		c.start(standby)
-		c.finish()
+		c.verify()
 	})
 }
 
 // A tail that the standby never had is set aside when the old primary returns.
-func TestTailIsSetAside(t *testing.T) {
+func TestFormerPrimary_QuarantinesDivergentRecords(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("both", "v")
 		c.net.Cut(primary, standby)
@@ -371,7 +371,7 @@ func TestTailIsSetAside(t *testing.T) {
 		c.waitInSync(standby)
 		c.net.HealAll()
 		c.start(primary)
-		c.finish()
+		c.verify()
 		require.Equal(t, 1, c.logs.count("quarantined divergent records"))
 		hb, err := c.http.heartbeat(primary)
 		require.NoError(t, err)

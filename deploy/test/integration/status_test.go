@@ -23,14 +23,14 @@ func (c *cluster) statusAt(node string) (status wire.Cluster) {
 	return status
 }
 
-func TestANodeHasTheStatusWithAndWithoutMonitors(t *testing.T) {
+func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		for i := range 9 { // From ten maps on, the nodes' polls have only the default map.
 			c.createMap(fmt.Sprint("map", i))
 		}
-		c.waitMaps("all copies", whole)
+		c.waitMaps("all copies", fullyReplicated)
 		primary, standby := c.roles()
 		summary := func() string {
 			return uiserver.NewStatus(primary, c.statusAt(primary), uiserver.AllPermissions()).Summary

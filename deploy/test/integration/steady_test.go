@@ -19,18 +19,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestTheLossOfAStandbyCausesNoFailover(t *testing.T) {
+func TestStandbyLoss_CausesNoFailover(t *testing.T) {
 	t.Parallel()
 	for name, hit := range map[string]func(*cluster, string){"crash": (*cluster).crash, "freeze": (*cluster).freeze} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				l := c.startLoad("load", 1)
 				hit(c, standby)
 				c.waitInSync(primary)
 				c.revive(standby)
 				l.stop()
-				c.finish()
+				c.verify()
 				require.EqualValues(t, 1, c.mapStatus().Epoch)
 			})
 		})
@@ -38,12 +38,12 @@ func TestTheLossOfAStandbyCausesNoFailover(t *testing.T) {
 }
 
 // A request is held only while waiting can help.
-func TestRefusalsComeAtOnce(t *testing.T) {
+func TestRequests_RejectedWithoutBuffering(t *testing.T) {
 	t.Parallel()
-	o := two()
+	o := twoNodes()
 	o.settings = func(s *protocol.Settings) { s.MinReplicas = 2 }
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		status := func(method, url string, header ...string) int {
 			return c.http.sendWithin(100*time.Millisecond, method, url, "", header...).status
@@ -65,9 +65,9 @@ func TestRefusalsComeAtOnce(t *testing.T) {
 }
 
 // The monitor cannot connect to the standby, so only the answer to a heartbeat can promote it.
-func TestALostOrderCostsNoSecondFailover(t *testing.T) {
+func TestAssignment_LostPushCausesNoSecondFailover(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.Filter(standby, true)
 		c.net.Reset(monitorName, standby)
@@ -76,7 +76,7 @@ func TestALostOrderCostsNoSecondFailover(t *testing.T) {
 		c.waitInSync(standby)
 		c.net.Filter(standby, false)
 		c.start(primary)
-		c.finish()
+		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
 }
@@ -110,9 +110,9 @@ func (c *cluster) dialAs(self access.Peer) secure.Dial {
 	return keys.Dial
 }
 
-func TestRepeatedAndLateAssignmentsChangeNothing(t *testing.T) {
+func TestAssignment_DuplicatesAndStaleAreIgnored(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		old, next := c.roles()
 		assignments := []string{c.assignment(old)}
 		c.crash(old)
@@ -147,7 +147,7 @@ func TestRepeatedAndLateAssignmentsChangeNothing(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		l.stop()
-		c.finish()
+		c.verify()
 		require.Equal(t, before, c.mapStatus())
 	})
 }

@@ -84,8 +84,8 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 		"identity.json", "accepted.json", "monitors.json", "level.json", "stamp.json", "stamp-2.json",
 	}
 	moments := []struct {
-		name string
-		run  func(*storageCase)
+		name         string
+		startProcess func(*storageCase)
 	}{
 		{"running", (*storageCase).whileRunning},
 		{"stopped", (*storageCase).whileStopped},
@@ -110,11 +110,11 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 					}
 					t.Run(path.Join(path.Base(kind), fault.name, moment.name, role), func(t *testing.T) {
 						t.Parallel()
-						inBubble(t, scrubbing(scrubInterval), func(_ *testing.T, c *cluster) {
+						withCluster(t, withScrubInterval(scrubInterval), func(_ *testing.T, c *cluster) {
 							s := &storageCase{cluster: c, kind: kind, fault: fault}
 							s.prepare(role)
-							moment.run(s)
-							c.finish()
+							moment.startProcess(s)
+							c.verify()
 						})
 					})
 				}
@@ -123,8 +123,8 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 	}
 }
 
-// scrubbing returns a cluster of two nodes with small journal files.
-func scrubbing(interval time.Duration) clusterOptions {
+// withScrubInterval returns a cluster of two nodes with small journal files.
+func withScrubInterval(interval time.Duration) clusterOptions {
 	return clusterOptions{nodes: 2, node: func(_ string, o *appnode.Options) {
 		o.ScrubInterval, o.SegmentBytes, o.SnapshotBytes = interval, 16<<10, 64<<10
 	}}
@@ -153,7 +153,7 @@ func (s *storageCase) prepare(role string) {
 	for _, name := range []string{standby, primary} {
 		whileDown(func(*cluster, string) {})(s.cluster, name)
 		time.Sleep(200 * time.Millisecond)
-		s.waitCopies()
+		s.waitReplicas()
 	}
 	require.Equal(s.t, standby, s.mapStatus().Primary)
 	write(1, 150<<10)
@@ -164,7 +164,7 @@ func (s *storageCase) prepare(role string) {
 
 func (s *storageCase) recordVersions() {
 	mem := s.nodes[s.victim].mem
-	for _, file := range files(s.t, mem, "/data") {
+	for _, file := range listFiles(s.t, mem, "/data") {
 		if path.Base(file) == "reserve" {
 			continue
 		}
@@ -179,7 +179,7 @@ func (s *storageCase) inject() {
 	mem := s.nodes[s.victim].mem
 	s.recordVersions()
 	if s.kind == wholeDirectory { // The files are overwritten in place, and newer ones remain.
-		for _, file := range files(s.t, s.backup, "/data") {
+		for _, file := range listFiles(s.t, s.backup, "/data") {
 			older, err := disk.ReadFile(s.backup, "corrupt", file)
 			require.NoError(s.t, err)
 			_ = olderCopy.inject(mem, file, 0, append([]byte{}, older...)) // The file may have been trimmed.
@@ -207,7 +207,7 @@ func (c *cluster) fileOf(name, kind string) string {
 	if fromEnd < 0 {
 		return "/data/" + kind
 	}
-	segments := slices.DeleteFunc(files(c.t, c.nodes[name].mem, journalDir), func(file string) bool {
+	segments := slices.DeleteFunc(listFiles(c.t, c.nodes[name].mem, journalDir), func(file string) bool {
 		return !strings.HasPrefix(path.Base(file), "segment-")
 	})
 	return segments[len(segments)-1-fromEnd]
@@ -301,15 +301,15 @@ func (c *cluster) metricsOf(name string) string {
 func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, scrubbing(scrubInterval), func(t *testing.T, c *cluster) {
+	withCluster(t, withScrubInterval(scrubInterval), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
 		require.NotContains(t, c.metricsOf(standby), "understudy_scrub_completed_timestamp_seconds{")
 		c.corruptAndBlockRepair(standby)
 		time.Sleep(2 * scrubInterval)
-		count := len(files(t, c.nodes[standby].mem, journalDir))
+		count := len(listFiles(t, c.nodes[standby].mem, journalDir))
 		time.Sleep(2 * scrubInterval)
-		require.Len(t, files(t, c.nodes[standby].mem, journalDir), count, "retries must not add segments")
+		require.Len(t, listFiles(t, c.nodes[standby].mem, journalDir), count, "retries must not add segments")
 		require.Contains(t, c.metricsOf(standby), "understudy_disk_repairing 1")
 		require.Len(t, c.repairsAndFailures(), 1)
 		report := health.Assess(c.http.cluster(), health.Process{}, nil)
@@ -330,7 +330,7 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 // Scrubbing is disabled, so only the read for the standby can find the corruption.
 func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
 	t.Parallel()
-	inBubble(t, scrubbing(0), func(t *testing.T, c *cluster) {
+	withCluster(t, withScrubInterval(0), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.mustPut("missed", "v")
@@ -338,7 +338,7 @@ func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
 		c.checkServed()
 		require.NoError(t, c.nodes[primary].mem.BreakSector(c.fileOf(primary, activeSegment), 0))
 		c.start(standby)
-		c.waitCopies()
+		c.waitReplicas()
 		c.eventually("the journal is repaired", func() bool { return c.logs.count("journal repaired") == 1 })
 		c.restartAlone(primary, standby)
 	})
@@ -348,7 +348,7 @@ func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
 func TestRepair_ReplacesRecordsThatCannotBeTruncated(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, scrubbing(0), func(t *testing.T, c *cluster) {
+	withCluster(t, withScrubInterval(0), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		require.Empty(t, c.put(address(primary), "before", "v")) // The first request at a process needs a round trip.
 		c.net.CutBoth(primary, standby)
@@ -360,7 +360,7 @@ func TestRepair_ReplacesRecordsThatCannotBeTruncated(t *testing.T) {
 		require.Greater(t, hb.Maps[0].Position.Seq, hb.Maps[0].Commit.Seq)
 		c.corruptLastRecord(primary)
 		c.net.HealAll()
-		c.waitCopies()
+		c.waitReplicas()
 		c.eventually("the journal is repaired", func() bool { return c.logs.count("journal repaired") == 1 })
 		require.NotZero(t, c.logs.count("snapshot installed"))
 		c.restartAlone(primary, standby)
@@ -370,7 +370,7 @@ func TestRepair_ReplacesRecordsThatCannotBeTruncated(t *testing.T) {
 // The only replica of one map is unreadable for one start. The other map is served, and no data is discarded.
 func TestStartup_ReadErrorAffectsOneMapAndOneStart(t *testing.T) {
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 1}, func(t *testing.T, c *cluster) {
+	withCluster(t, clusterOptions{nodes: 1}, func(t *testing.T, c *cluster) {
 		c.mustPut("before", "v")
 		c.createMap("orders")
 		serving := func(m wire.MapStatus) bool { return m.Serving }
@@ -391,7 +391,7 @@ func TestStartup_ReadErrorAffectsOneMapAndOneStart(t *testing.T) {
 
 func TestScrub_WritesNothingToHealthyDisk(t *testing.T) {
 	t.Parallel()
-	inBubble(t, scrubbing(time.Second), func(t *testing.T, c *cluster) {
+	withCluster(t, withScrubInterval(time.Second), func(t *testing.T, c *cluster) {
 		c.mustPut("big", strings.Repeat("v", 70<<10))
 		time.Sleep(lastWriteDelay)
 		n := c.nodes["app1"]

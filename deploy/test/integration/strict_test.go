@@ -86,13 +86,13 @@ func (l *strictLoad) call(method, key, body string, fits int, header ...string) 
 	l.calls++
 	l.longest = max(l.longest, took)
 	if a.err != nil || (a.code() != "" && a.status != fits) {
-		l.find("%s %s %s %q after %s: %v", method, key, body, header, took, a.failure())
+		l.fail("%s %s %s %q after %s: %v", method, key, body, header, took, a.failure())
 	}
 	return a
 }
 
-// find notes what must not be. The caller holds mu.
-func (l *strictLoad) find(format string, args ...any) {
+// fail notes what must not be. The caller holds mu.
+func (l *strictLoad) fail(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	l.c.logs.note("finding: " + text)
 	l.findings = append(l.findings, text)
@@ -153,7 +153,7 @@ func (l *strictLoad) keyed(key string, rng *rand.Rand) func(int) {
 		etag := a.header.Get("ETag")
 		if before, repeated := etags[n]; repeated && etag != before && a.code() == "" {
 			l.mu.Lock()
-			l.find("%s was answered %s, and %s when it was repeated", id, before, etag)
+			l.fail("%s was answered %s, and %s when it was repeated", id, before, etag)
 			l.mu.Unlock()
 		}
 		etags[n] = etag
@@ -181,22 +181,22 @@ func (l *strictLoad) reader(key string) func(int) {
 		}
 		if a.err == nil && n < max(least, latest) {
 			l.mu.Lock()
-			l.find("%s reads %d, and %d was known before", key, n, max(least, latest))
+			l.fail("%s reads %d, and %d was known before", key, n, max(least, latest))
 			l.mu.Unlock()
 		}
 		latest = max(latest, n)
 	}
 }
 
-// zeros ends the load and requires: no request failed, nothing that was
+// stopAndVerify ends the load and requires: no request failed, nothing that was
 // acknowledged is lost, nothing is applied twice. It returns how long the longest
 // request took.
-func (l *strictLoad) zeros() time.Duration {
+func (l *strictLoad) stopAndVerify() time.Duration {
 	l.c.t.Helper()
 	l.end()
 	require.Empty(l.c.t, l.findings, "of %d requests", l.calls)
-	require.Greater(l.c.t, l.calls, thinned(100))
-	l.c.finish()
+	require.Greater(l.c.t, l.calls, scaledCount(100))
+	l.c.verify()
 	s, err := l.c.http.replica(l.c.mapStatus().InSync[0])
 	require.NoError(l.c.t, err)
 	for key, value := range l.want {
@@ -206,32 +206,32 @@ func (l *strictLoad) zeros() time.Duration {
 	return l.longest
 }
 
-// order gives the monitor an operator's order.
-func (c *cluster) order(method, path, body string) response {
+// admin gives the monitor an operator's order.
+func (c *cluster) admin(method, path, body string) response {
 	c.logs.note(strings.TrimSpace("an operator orders " + path + " " + body))
 	return c.http.send(method, monitorAddress+path, body)
 }
 
-// mustOrder gives an order that must be carried out.
-func (c *cluster) mustOrder(method, path, body string) {
+// mustAdmin gives an order that must be carried out.
+func (c *cluster) mustAdmin(method, path, body string) {
 	c.t.Helper()
-	a := c.order(method, path, body)
+	a := c.admin(method, path, body)
 	require.Equal(c.t, problem.Code(""), a.code(), "%s %s: %s", path, body, a.body)
 }
 
 func (c *cluster) switchover() {
 	c.t.Helper()
-	c.mustOrder(http.MethodPost, "/v1/switchover", "")
+	c.mustAdmin(http.MethodPost, "/v1/switchover", "")
 }
 
 func (c *cluster) maintain(name string, on bool) {
 	c.t.Helper()
-	c.mustOrder(http.MethodPut, "/v1/nodes/"+name+"/maintenance", fmt.Sprintf(`{"on":%t}`, on))
+	c.mustAdmin(http.MethodPut, "/v1/nodes/"+name+"/maintenance", fmt.Sprintf(`{"on":%t}`, on))
 }
 
 func (c *cluster) pauseFailover(on bool) {
 	c.t.Helper()
-	c.mustOrder(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":%t}`, on))
+	c.mustAdmin(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":%t}`, on))
 }
 
 // terminate ends a node as SIGTERM does: it hands over first.

@@ -8,35 +8,35 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// TestTroubleWithoutAFailure does harm at random moments under load, one after the
+// TestRandomFaults_FailNoRequest does harm at random moments under load, one after the
 // other, with a whole cluster before each: nobody who asks the monitor notices
 // more than a pause.
-func TestTroubleWithoutAFailure(t *testing.T) {
+func TestRandomFaults_FailNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	forSeeds(t, 0, func(t *testing.T, seed uint64, o clusterOptions) {
-		inBubble(t, o, func(t *testing.T, c *cluster) {
-			c.faults(rand.New(rand.NewPCG(seed, 2)))
+		withCluster(t, o, func(t *testing.T, c *cluster) {
+			c.runRandomFaults(rand.New(rand.NewPCG(seed, 2)))
 		})
 	})
 }
 
-// faults does harm eight times, and checks what clients saw.
-func (c *cluster) faults(rng *rand.Rand) {
-	c.plainLinks()
+// runRandomFaults does harm eight times, and checks what clients saw.
+func (c *cluster) runRandomFaults(rng *rand.Rand) {
+	c.lanLinks()
 	l := c.startStrict()
 	for range 8 {
 		time.Sleep(time.Duration(rng.Int64N(int64(200 * time.Millisecond))))
-		c.fault(rng)
+		c.injectRandomFault(rng)
 		time.Sleep(time.Duration(rng.Int64N(int64(time.Second))))
 		c.heal()
-		c.waitCopies()
+		c.waitReplicas()
 	}
-	c.t.Logf("the longest of the requests took %s", l.zeros())
+	c.t.Logf("the longest of the requests took %s", l.stopAndVerify())
 }
 
-// fault is one fault, or one order, from which a whole cluster recovers by itself.
-func (c *cluster) fault(rng *rand.Rand) {
+// injectRandomFault is one fault, or one order, from which a whole cluster recovers by itself.
+func (c *cluster) injectRandomFault(rng *rand.Rand) {
 	names := c.names()
 	i := rng.IntN(len(names))
 	name, other := names[i], names[(i+1)%len(names)]
@@ -52,10 +52,10 @@ func (c *cluster) fault(rng *rand.Rand) {
 		func() { c.net.Cut(monitorName, name) },
 		func() { c.net.CutBoth(name, other) },
 		func() { c.net.Cut(name, other) },
-		func() { c.aside(name) },
+		func() { c.isolate(name) },
 		func() { c.net.Reset(name, monitorName) },
 		c.switchover,
-		func() { c.mustOrder("POST", "/v1/failover", "") },
+		func() { c.mustAdmin("POST", "/v1/failover", "") },
 		func() { c.terminate(name) },
 		func() { c.maintain(name, true) },
 	}

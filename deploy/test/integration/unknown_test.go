@@ -14,9 +14,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// asks sends one write under a key of the caller's again and again, each time
+// putUntilResponse sends one write under a key of the caller's again and again, each time
 // waiting for so long, until it is answered.
-func (c *cluster) asks(key, value, id string, wait time.Duration, condition ...string) response {
+func (c *cluster) putUntilResponse(key, value, id string, wait time.Duration, condition ...string) response {
 	c.t.Helper()
 	var a response
 	c.eventually("an answer about "+id, func() bool {
@@ -29,7 +29,7 @@ func (c *cluster) asks(key, value, id string, wait time.Duration, condition ...s
 
 // A caller that does not wait for the answer asks again through a failover, and is
 // told the answer of the one time that the write was applied.
-func TestWriteIsRetriedThroughAFailover(t *testing.T) {
+func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, test := range []struct {
@@ -42,7 +42,7 @@ func TestWriteIsRetriedThroughAFailover(t *testing.T) {
 		{"switchover", func(c *cluster, _ string) { c.switchover() }},
 	} {
 		try(test.name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.slowLinks()
 				primary, _ := c.roles()
 				for i := range 40 { // one a millisecond, around the moment of the hit
@@ -53,15 +53,15 @@ func TestWriteIsRetriedThroughAFailover(t *testing.T) {
 				test.hit(c, primary)
 				for i := range 40 {
 					key := "strict-once-" + strconv.Itoa(i)
-					a := c.asks(key, "v", key, 100*time.Millisecond, "If-None-Match", "*")
+					a := c.putUntilResponse(key, "v", key, 100*time.Millisecond, "If-None-Match", "*")
 					require.Equal(t, http.StatusNoContent, a.status, "applied twice, the condition would not hold: %s", a.body)
-					again := c.asks(key, "v", key, time.Second, "If-None-Match", "*")
+					again := c.putUntilResponse(key, "v", key, time.Second, "If-None-Match", "*")
 					require.Equal(t, a.header.Get("ETag"), again.header.Get("ETag"))
-					other := c.asks(key, "other", key, time.Second)
+					other := c.putUntilResponse(key, "other", key, time.Second)
 					require.Equal(t, problem.IDReused, other.code(), "the same id for another request")
 				}
 				c.revive(primary)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
@@ -70,12 +70,12 @@ func TestWriteIsRetriedThroughAFailover(t *testing.T) {
 // With nobody to serve for longer than the hold, every request is told the truth:
 // what was not sent was not applied, and of what was sent the caller gets a key
 // that tells later.
-func TestTheHoldIsHonest(t *testing.T) {
+func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 	t.Parallel()
-	o := two()
+	o := twoNodes()
 	o.settings = func(s *protocol.Settings) { s.Hold = protocol.Duration(time.Second) }
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
 		c.net.Cut(standby, primary) // what is written now is on both disks, and nobody says so
@@ -107,13 +107,13 @@ func TestTheHoldIsHonest(t *testing.T) {
 		c.start(standby)
 		c.waitInSync(c.names()...)
 		require.Equal(t, http.StatusNotFound, c.http.get(monitorAddress, "strict-not-sent").status, "as it was told")
-		told := c.asks("strict-sent", "v", id, time.Second)
+		told := c.putUntilResponse("strict-sent", "v", id, time.Second)
 		require.Equal(t, http.StatusNoContent, told.status)
 		for _, at := range []string{monitorAddress, address(c.mapStatus().Primary)} {
 			again := c.http.send(http.MethodPut, at+"/v1/kv/strict-sent", "v", wire.HeaderKey, id)
 			require.Equal(t, told.header.Get("ETag"), again.header.Get("ETag"), "%s tells the same", at)
 		}
 		require.Equal(t, told.header.Get("ETag"), c.http.get(monitorAddress, "strict-sent").header.Get("ETag"), "applied once")
-		c.finish()
+		c.verify()
 	})
 }

@@ -12,12 +12,12 @@ import (
 
 // Both machines are upgraded at the same moment. One node stays until the other is back in sync, so
 // no write waits for longer than at a switchover.
-func TestBothNodesAreRestartedAtOnce(t *testing.T) {
+func TestShutdown_SimultaneousRestartsAreSerialized(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		time.Sleep(time.Minute)
-		pause := c.pause("p", func() {
+		pause := c.measurePause("p", func() {
 			var restarts sync.WaitGroup
 			for _, name := range c.names() {
 				restarts.Go(func() {
@@ -27,17 +27,17 @@ func TestBothNodesAreRestartedAtOnce(t *testing.T) {
 				})
 			}
 			restarts.Wait()
-			c.waitCopies()
+			c.waitReplicas()
 		})
 		require.Less(t, pause, 100*time.Millisecond)
-		c.finish()
+		c.verify()
 	})
 }
 
 // Nothing waits for a node that has been gone for longer, nor for one that does not return.
-func TestTheLastNodeStops(t *testing.T) {
+func TestShutdown_LastNodeWaitIsBounded(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		time.Sleep(time.Second)
 		c.terminate(standby)

@@ -46,7 +46,7 @@ func (c *cluster) addUser(o wire.UserRequest) login {
 	c.t.Helper()
 	order, err := json.Marshal(o)
 	require.NoError(c.t, err)
-	a := c.order(http.MethodPost, wire.PathUsers, string(order))
+	a := c.admin(http.MethodPost, wire.PathUsers, string(order))
 	require.Empty(c.t, a.code(), "%s", a.body)
 	var added wire.UserChanged
 	require.NoError(c.t, json.Unmarshal(a.body, &added))
@@ -58,25 +58,25 @@ func (c *cluster) addUser(o wire.UserRequest) login {
 	return l
 }
 
-// soon is how long a change of the users may take to have an effect.
-const soon = time.Second
+// userPropagationDelay is how long a change of the users may take to have an effect.
+const userPropagationDelay = time.Second
 
 // A user with rights for one map uses it through every process, and during a failover. It sees
 // nothing else, and nothing any more soon after it was removed. Neither does a new registry that is
 // rebuilt from the nodes bring it back.
-func TestAUserOfOneMap(t *testing.T) {
+func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		c.createMap("orders")
 		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Can: "read"})
 		boss := c.addUser(wire.UserRequest{Name: "boss", Can: "admin"})
 		asyncStandby := monitorAt(c.followers()[0])
 		c.eventually("the followers know the users", func() bool { return boss.ask("GET", asyncStandby+"/v1/cluster", "").code() == "" })
-		doors := []string{monitorAt(c.leader()), asyncStandby, address("app1"), address("app2")}
-		for i, at := range doors {
+		endpoints := []string{monitorAt(c.leader()), asyncStandby, address("app1"), address("app2")}
+		for i, at := range endpoints {
 			value := strconv.Itoa(i)
 			require.Empty(t, ann.ask("PUT", at+"/v1/maps/orders/kv/name", value).code(), at)
 			require.Equal(t, value, string(bob.ask("GET", at+"/v1/maps/orders/kv/name", "").body), at)
@@ -95,7 +95,7 @@ func TestAUserOfOneMap(t *testing.T) {
 		}
 		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.ask("GET", asyncStandby+wire.PathMaps, "").body), "one map is shown")
 		require.Empty(t, boss.ask("POST", asyncStandby+"/v1/switchover", `{"map":"orders"}`).code())
-		require.Contains(t, fmt.Sprint(c.past()), ", by boss")
+		require.Contains(t, fmt.Sprint(c.history()), ", by boss")
 
 		// The library, during a failover.
 		lib, err := understudy.Open(understudy.Options{
@@ -119,13 +119,13 @@ func TestAUserOfOneMap(t *testing.T) {
 				c.start(name)
 			}
 		}
-		c.waitCopies()
+		c.waitReplicas()
 		_, err = lib.Get(t.Context(), "name")
 		require.Equal(t, problem.Forbidden, problem.CodeOf(err), "%v", err)
 
 		// Removed under way.
-		ended := make(chan time.Time, len(doors))
-		for _, at := range doors {
+		ended := make(chan time.Time, len(endpoints))
+		for _, at := range endpoints {
 			go func() {
 				ann.ask("GET", at+"/v1/maps/orders/watch", "")
 				ended <- time.Now()
@@ -133,22 +133,22 @@ func TestAUserOfOneMap(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		require.Empty(t, ended)
-		c.mustOrder("DELETE", wire.PathUsers+"/ann", "")
+		c.mustAdmin("DELETE", wire.PathUsers+"/ann", "")
 		removed := time.Now()
-		for range doors {
-			require.Less(t, (<-ended).Sub(removed), soon)
+		for range endpoints {
+			require.Less(t, (<-ended).Sub(removed), userPropagationDelay)
 		}
 		_, err = orders.Put(t.Context(), "n", nil)
 		require.Equal(t, problem.Unauthenticated, problem.CodeOf(err), "%v", err)
-		require.Less(t, time.Since(removed), soon)
-		for _, at := range doors {
+		require.Less(t, time.Since(removed), userPropagationDelay)
+		for _, at := range endpoints {
 			require.Equal(t, problem.Unauthenticated, ann.ask("GET", at+"/v1/maps/orders/kv/name", "").code(), at)
 		}
 
 		// The registry is lost. The nodes know the users, and give them back.
 		c.loseRegistry()
 		require.Empty(t, bob.ask("GET", address("app1")+"/v1/maps/orders/kv/name", "").code())
-		c.rebuilt("", false)
+		c.mustRebuild("", false)
 		c.eventually("the monitors know the users", func() bool { return bob.ask("GET", monitorAddress+"/v1/cluster", "").code() == "" })
 		require.Equal(t, problem.Unauthenticated, ann.ask("GET", monitorAddress+"/v1/maps/orders/kv/name", "").code())
 		require.Equal(t, 2, strings.Count(string(boss.ask("GET", monitorAddress+wire.PathUsers, "").body), `"passwords":1`))

@@ -16,25 +16,25 @@ import (
 )
 
 // setFault gives a host a fault. "" repairs it.
-func (v virtual) setFault(host string, fault addressFault) {
+func (v vipCluster) setFault(host string, fault addressFault) {
 	v.lan.with(func() { v.lan.kernels[host].fault = fault })
 }
 
 // responds reports whether a new client is served at the address.
-func (v virtual) responds() bool {
+func (v vipCluster) responds() bool {
 	return v.client("").sendWithin(500*time.Millisecond, http.MethodPut, virtualAt+"/v1/kv/k", "v").code() == ""
 }
 
 // statusText returns the headline and the problems of the status.
-func (v virtual) statusText() string {
+func (v vipCluster) statusText() string {
 	view := uiserver.NewStatus(monitorName, v.http.cluster(), uiserver.AllPermissions())
 	return strings.Join(append([]string{view.Summary}, view.Problems...), "\n")
 }
 
-func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
+func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 	t.Parallel()
-	for _, fault := range testsize.Choose([]addressFault{noCarrier}, []addressFault{noCarrier, noRight, noAnnounce}) {
-		withAddress(t, two(), func(t *testing.T, v virtual) {
+	for _, fault := range testsize.Choose([]addressFault{noCarrier}, []addressFault{noCarrier, noPermission, noAnnounce}) {
+		withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 			if fault == noAnnounce {
 				time.Sleep(6 * time.Second) // From here on, only few renewals are announced.
 			}
@@ -47,7 +47,7 @@ func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
 			time.Sleep(time.Second)
 			require.True(t, v.responds())
 			require.Equal(t, standby, v.holder())
-			v.exports(monitorAddress, `understudy_failovers_total{reason="primary-address",result="complete"} 1`)
+			v.requireMetric(monitorAddress, `understudy_failovers_total{reason="primary-address",result="complete"} 1`)
 			if fault != noAnnounce { // That one shows only at a holder.
 				require.Contains(t, v.statusText(), primary+" would take over without the virtual IP")
 			}
@@ -66,24 +66,24 @@ func TestAPrimaryThatCannotUseTheAddressHandsOver(t *testing.T) {
 	}
 }
 
-func TestAShortLossOfTheCarrierMovesNothing(t *testing.T) {
+func TestVIP_BriefCarrierLossCausesNoMove(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	withAddress(t, two(), func(_ *testing.T, v virtual) {
+	withVIP(t, twoNodes(), func(_ *testing.T, v vipCluster) {
 		primary, _ := v.roles()
 		for range 4 {
 			v.setFault(primary, noCarrier)
-			v.keeps(primary, 2750*time.Millisecond)
+			v.requireHolder(primary, 2750*time.Millisecond)
 			v.setFault(primary, "")
-			v.keeps(primary, 500*time.Millisecond)
+			v.requireHolder(primary, 500*time.Millisecond)
 		}
 	})
 }
 
-func TestTheStatusSaysWhatKeepsAStandbyFromTheAddress(t *testing.T) {
+func TestVIP_StatusReportsStandbyFault(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	withAddress(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, v virtual) {
+	withVIP(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, v vipCluster) {
 		primary, standby := v.roles()
 		inDoubt := standby + " gets no response at the virtual IP 10.0.0.100 on " + primary
 		for _, test := range []struct {
@@ -96,24 +96,24 @@ func TestTheStatusSaysWhatKeepsAStandbyFromTheAddress(t *testing.T) {
 			{standby, noCarrier, standby + " would take over without the virtual IP"},
 		} {
 			v.setFault(test.host, test.fault)
-			v.keeps(primary, 8*time.Second)
+			v.requireHolder(primary, 8*time.Second)
 			require.Contains(t, v.statusText(), test.says)
 			require.Len(t, v.findings(diagnose.VIPUnusable), 1)
 			require.Equal(t, v.problems(), diagnose.Check(v.statusAt(standby), time.Now()).Problems())
-			v.exports(monitorAddress, "understudy_virtual_address_at_risk 1")
+			v.requireMetric(monitorAddress, "understudy_virtual_address_at_risk 1")
 			v.setFault(test.host, "")
 			v.eventually("no problem is left", func() bool { return len(v.problems()) == 0 })
-			v.exports(monitorAddress, "understudy_virtual_address_at_risk 0")
+			v.requireMetric(monitorAddress, "understudy_virtual_address_at_risk 0")
 		}
 	})
 }
 
 // The hosts get random faults. Then the status must be true: about the address now, and after a crash of the primary.
-func TestTheStatusPredictsTheAddress(t *testing.T) {
+func TestVIP_StatusPredictsReachability(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	for seed := range uint64(3) {
-		withAddress(t, three(), func(t *testing.T, v virtual) {
+		withVIP(t, threeNodes(), func(t *testing.T, v vipCluster) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			for range 4 {
 				before, faults := v.mapStatus(), map[string]addressFault{}
@@ -137,7 +137,7 @@ func TestTheStatusPredictsTheAddress(t *testing.T) {
 				require.Equal(t, now.Failover.Candidate, v.mapStatus().Primary, "%v", faults)
 				require.True(t, v.responds() || risk != "", "the failover has lost the address: %v", faults)
 				v.heal()
-				v.waitCopies()
+				v.waitReplicas()
 			}
 		})
 	}

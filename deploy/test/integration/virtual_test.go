@@ -33,30 +33,30 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// virtual is a cluster whose nodes have a virtual address.
-type virtual struct {
+// vipCluster is a cluster whose nodes have a virtual address.
+type vipCluster struct {
 	*cluster
 	lan *lan
 }
 
-// firstCheck bounds a node's search for a stranger. If it finds the holder before it has heard of that
+// conflictProbeDelay bounds a node's search for a stranger. If it finds the holder before it has heard of that
 // node's address, it probes once more a second later.
-const firstCheck = 2500 * time.Millisecond
+const conflictProbeDelay = 2500 * time.Millisecond
 
-// withAddress runs a scenario once the primary has the address, and all nodes could take it.
-func withAddress(t *testing.T, o clusterOptions, scenario func(t *testing.T, v virtual)) {
+// withVIP runs a scenario once the primary has the address, and all nodes could take it.
+func withVIP(t *testing.T, o clusterOptions, scenario func(t *testing.T, v vipCluster)) {
 	t.Helper()
-	inBubble(t, o, func(t *testing.T, c *cluster) {
-		v := addAddress(c, new(lan))
+	withCluster(t, o, func(t *testing.T, c *cluster) {
+		v := addVIP(c, new(lan))
 		v.holder()
-		time.Sleep(firstCheck)
+		time.Sleep(conflictProbeDelay)
 		scenario(t, v)
-		v.lan.with(func() { require.Empty(t, v.lan.wrong) })
+		v.lan.with(func() { require.Empty(t, v.lan.violations) })
 	})
 }
 
-// addAddress restarts all nodes with a virtual address.
-func addAddress(c *cluster, l *lan) virtual {
+// addVIP restarts all nodes with a virtual address.
+func addVIP(c *cluster, l *lan) vipCluster {
 	c.lan, l.net, l.kernels = l, c.net, map[string]*kernel{}
 	configure := c.opts.node
 	c.opts.node = func(name string, o *appnode.Options) {
@@ -72,17 +72,17 @@ func addAddress(c *cluster, l *lan) virtual {
 			return dial(ctx, network, address)
 		}
 	}
-	c.plainLinks()
+	c.lanLinks()
 	for _, name := range c.names() {
 		c.terminate(name)
 		c.start(name)
-		c.waitCopies()
+		c.waitReplicas()
 	}
-	return virtual{c, l}
+	return vipCluster{c, l}
 }
 
 // holder waits until the primary alone has the address, and the status says so.
-func (v virtual) holder() (name string) {
+func (v vipCluster) holder() (name string) {
 	v.t.Helper()
 	v.eventually("the primary alone has the address", func() bool {
 		name = v.mapStatus().Primary
@@ -91,22 +91,22 @@ func (v virtual) holder() (name string) {
 	return name
 }
 
-// keeps requires that only this node has the address, all the time.
-func (v virtual) keeps(name string, d time.Duration) {
+// requireHolder requires that only this node has the address, all the time.
+func (v vipCluster) requireHolder(name string, d time.Duration) {
 	v.t.Helper()
-	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(poll) {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(pollInterval) {
 		require.Equal(v.t, []string{name}, v.lan.holders())
 	}
 }
 
 // client returns a client of the virtual address. at is that of [lan.dial].
-func (v virtual) client(at string) *client {
+func (v vipCluster) client(at string) *client {
 	c := newClient(v.dial(at))
 	v.t.Cleanup(c.close)
 	return c
 }
 
-func (v virtual) dial(at string) secure.Dial {
+func (v vipCluster) dial(at string) secure.Dial {
 	dial := secure.Dial(func(ctx context.Context, _, _ string) (net.Conn, error) { return v.lan.dial(ctx, at) })
 	if file := v.encryption(clientHost).SecretFile; file != "" {
 		n, _, err := daemon.Encryption{SecretFile: file}.Open(daemon.Network{Dial: dial}, access.Peer{Role: access.RoleClient, Name: "root"}, nil, v.logs.logger())
@@ -128,21 +128,21 @@ func repeat(pause time.Duration, fn func()) (stop func()) {
 	return func() { cancel(); work.Wait() }
 }
 
-func (v virtual) note(format string, args ...any) {
+func (v vipCluster) note(format string, args ...any) {
 	v.lan.with(func() {
-		v.lan.wrong = append(v.lan.wrong, fmt.Sprintf("%s: ", time.Now())+fmt.Sprintf(format, args...))
+		v.lan.violations = append(v.lan.violations, fmt.Sprintf("%s: ", time.Now())+fmt.Sprintf(format, args...))
 	})
 }
 
-func TestPlannedMovesOfTheAddressFailNoRequest(t *testing.T) {
+func TestVIP_PlannedMovesFailNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for name, o := range map[string]clusterOptions{"two nodes": two(), "three nodes with a secret": {nodes: 3, secret: true}} {
-		t.Run(name, func(t *testing.T) { withAddress(t, o, plannedMoves) })
+	for name, o := range map[string]clusterOptions{"two nodes": twoNodes(), "three nodes with a secret": {nodes: 3, secret: true}} {
+		t.Run(name, func(t *testing.T) { withVIP(t, o, plannedMoves) })
 	}
 }
 
-func plannedMoves(t *testing.T, v virtual) {
+func plannedMoves(t *testing.T, v vipCluster) {
 	v.createMap("orders")
 	v.createMap("users")
 	for i, pause := range []time.Duration{73 * time.Millisecond, 310 * time.Millisecond, 1700 * time.Millisecond} {
@@ -170,13 +170,13 @@ func plannedMoves(t *testing.T, v virtual) {
 		v.holder()
 		time.Sleep(2 * time.Second)
 	}
-	v.lan.with(func() { require.Zero(t, v.lan.together, "two machines had the address") })
+	v.lan.with(func() { require.Zero(t, v.lan.overlap, "two machines had the address") })
 }
 
-// moves returns how long the address takes to follow a switchover.
-func (v virtual) moves() time.Duration {
+// timeMove returns how long the address takes to follow a switchover.
+func (v vipCluster) timeMove() time.Duration {
 	v.t.Helper()
-	v.waitCopies()
+	v.waitReplicas()
 	v.holder()
 	began := time.Now()
 	v.switchover()
@@ -186,23 +186,23 @@ func (v virtual) moves() time.Duration {
 	return time.Since(began)
 }
 
-func TestWhatAMoveOfTheAddressWaitsFor(t *testing.T) {
+func TestVIP_MoveDrainsConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	withAddress(t, two(), func(t *testing.T, v virtual) {
+	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		const late = 250 * time.Millisecond // the status follows the heartbeats
-		require.Less(t, v.moves(), late, "no connection")
+		require.Less(t, v.timeMove(), late, "no connection")
 
 		c := v.client("")
 		require.Empty(t, c.put(virtualAt, "k", "v").code())
-		require.Less(t, v.moves(), 400*time.Millisecond+late, "an idle connection")
+		require.Less(t, v.timeMove(), 400*time.Millisecond+late, "an idle connection")
 
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+virtualAt+wire.PathWatch, nil)
 		require.NoError(t, err)
 		watch, err := c.http.Do(req)
 		require.NoError(t, err)
 		defer watch.Body.Close()
-		require.Less(t, v.moves(), late, "a watch")
+		require.Less(t, v.timeMove(), late, "a watch")
 		_, err = io.ReadAll(watch.Body)
 		require.NoError(t, err, "it ends in order")
 
@@ -218,17 +218,17 @@ func TestWhatAMoveOfTheAddressWaitsFor(t *testing.T) {
 				}
 			})
 			time.Sleep(10 * time.Millisecond)
-			require.InDelta(t, 2*time.Second, v.moves(), float64(late))
+			require.InDelta(t, 2*time.Second, v.timeMove(), float64(late))
 			slow.Wait()
 		}
-		v.lan.with(func() { require.Zero(t, v.lan.together, "two machines had the address") })
+		v.lan.with(func() { require.Zero(t, v.lan.overlap, "two machines had the address") })
 	})
 }
 
 // Streams do not keep the address from moving.
-func TestLibrariesFollowTheAddress(t *testing.T) {
+func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
 	t.Parallel()
-	withAddress(t, two(), func(t *testing.T, v virtual) {
+	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		lib, err := understudy.Open(understudy.Options{
 			Monitors: []string{virtualAt}, SecretFile: v.encryption(libraryHost).SecretFile,
 			Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -240,7 +240,7 @@ func TestLibrariesFollowTheAddress(t *testing.T) {
 		})
 		require.NoError(t, err)
 		defer lib.Close()
-		defer v.count(lib, 1).stop()
+		defer v.startCounters(lib, 1).stop()
 
 		dial := v.dial("")
 		etcd, err := clientv3.New(clientv3.Config{Endpoints: []string{virtualAt}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{
@@ -258,7 +258,7 @@ func TestLibrariesFollowTheAddress(t *testing.T) {
 			// The client's own watches wait on a global channel, which stops the bubble's clock.
 			watch, err := pb.NewWatchClient(etcd.ActiveConnection()).Watch(ctx)
 			require.NoError(t, err)
-			require.Less(t, v.moves(), 700*time.Millisecond)
+			require.Less(t, v.timeMove(), 700*time.Millisecond)
 			_, err = watch.Recv()
 			require.Equal(t, codes.Unavailable, status.Code(err), "clients then watch again")
 			time.Sleep(2 * time.Second)
@@ -270,10 +270,10 @@ func TestLibrariesFollowTheAddress(t *testing.T) {
 	})
 }
 
-func TestTheAddressLeavesAFailedPrimary(t *testing.T) {
+func TestVIP_LeavesFailedPrimary(t *testing.T) {
 	t.Parallel()
-	withAddress(t, two(), func(t *testing.T, v virtual) {
-		for _, fail := range []func(string){v.crash, v.powerOff, v.freeze, v.aside} {
+	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
+		for _, fail := range []func(string){v.crash, v.powerOff, v.freeze, v.isolate} {
 			old := v.holder()
 			fail(old)
 			time.Sleep(time.Second)
@@ -281,28 +281,28 @@ func TestTheAddressLeavesAFailedPrimary(t *testing.T) {
 			time.Sleep(time.Second)
 			require.NotContains(t, v.lan.holders(), old)
 			v.heal()
-			v.waitCopies()
+			v.waitReplicas()
 		}
 
 		old := v.holder()
-		v.lan.with(func() { v.lan.probes, v.lan.anonymous = 0, true })
+		v.lan.with(func() { v.lan.probes, v.lan.conflict = 0, true })
 		v.crash(old)
 		v.start(old)
-		time.Sleep(poll)
+		time.Sleep(pollInterval)
 		require.NotContains(t, v.lan.holders(), old, "a restart removes what was left")
-		v.waitCopies()
-		v.moves()
+		v.waitReplicas()
+		v.timeMove()
 		v.lan.with(func() { require.Zero(t, v.lan.probes, "only the first start looks for a stranger") })
 	})
 }
 
-func TestTheAddressStaysWhileThePrimaryCanAnswer(t *testing.T) {
+func TestVIP_StaysWhilePrimaryServes(t *testing.T) {
 	t.Parallel()
-	withAddress(t, two(), func(t *testing.T, v virtual) {
+	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		primary, standby := v.roles()
-		v.keeps(primary, 7*time.Second) // it is idle
+		v.requireHolder(primary, 7*time.Second) // it is idle
 		v.crashMonitor()
-		v.keeps(primary, 5*time.Second)
+		v.requireHolder(primary, 5*time.Second)
 
 		v.crash(standby)
 		time.Sleep(2 * time.Second)
@@ -310,25 +310,25 @@ func TestTheAddressStaysWhileThePrimaryCanAnswer(t *testing.T) {
 		v.startMonitor()
 		require.Equal(t, primary, v.holder())
 
-		v.aside(primary) // it is alone in its view: no other can take over
-		v.keeps(primary, 5*time.Second)
+		v.isolate(primary) // it is alone in its view: no other can take over
+		v.requireHolder(primary, 5*time.Second)
 		require.Empty(t, v.client("").put(virtualAt, "k", "v").code())
 		v.heal()
-		v.waitCopies()
+		v.waitReplicas()
 		v.powerOff(standby)
-		v.keeps(primary, 5*time.Second)
+		v.requireHolder(primary, 5*time.Second)
 	})
 }
 
-func TestAStrangerHasTheAddress(t *testing.T) {
+func TestVIP_DetectsAddressConflict(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		v := addAddress(c, &lan{anonymous: true})
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		v := addVIP(c, &lan{conflict: true})
 		c.eventually("both nodes say so", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
 		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual IP 10.0.0.100: address is in use by a machine outside this cluster (MAC address 02:00:00:00:00:09)")
 		require.Empty(t, v.lan.holders())
 		c.mustPut("k", "v")
-		v.lan.with(func() { v.lan.anonymous = false })
+		v.lan.with(func() { v.lan.conflict = false })
 		v.holder()
 		c.eventually("no problem is left", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 0 })
 	})
@@ -336,11 +336,11 @@ func TestAStrangerHasTheAddress(t *testing.T) {
 
 // Some clients always reach an old holder, as if they had missed all announcements. It may only finish
 // what it has accepted when it learns of its successor: just after the takeover, or when a cut ends.
-func TestTwoHoldersNeverAnswer(t *testing.T) {
+func TestVIP_FormerHolderStopsResponding(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for seed, o := range []clusterOptions{two(), three()} {
-		withAddress(t, o, func(t *testing.T, v virtual) {
+	for seed, o := range []clusterOptions{twoNodes(), threeNodes()} {
+		withVIP(t, o, func(t *testing.T, v vipCluster) {
 			v.mustPut("k", "v")
 			var healed atomic.Int32
 			for _, name := range v.names() {
@@ -355,16 +355,16 @@ func TestTwoHoldersNeverAnswer(t *testing.T) {
 			}
 			rng := rand.New(rand.NewPCG(uint64(seed), 0))
 			for range 10 {
-				v.fault(rng)
+				v.injectRandomFault(rng)
 				time.Sleep(time.Duration(rng.IntN(2500)) * time.Millisecond)
 				healed.Add(1) // odd while the links come back
 				v.heal()
 				time.Sleep(time.Second)
 				healed.Add(1)
-				v.waitCopies()
+				v.waitReplicas()
 			}
 			v.holder()
-			v.lan.with(func() { require.LessOrEqual(t, v.lan.together, 2*time.Second) })
+			v.lan.with(func() { require.LessOrEqual(t, v.lan.overlap, 2*time.Second) })
 		})
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// witnessed begins the keys that witnesses watch. Each is written once.
-const witnessed = "load-"
+// observedPrefix begins the keys that witnesses watch. Each is written once.
+const observedPrefix = "load-"
 
 // clusterObserver watches, through everything: it misses nothing, sees nothing twice, and is
 // never told that history is another.
@@ -35,9 +35,9 @@ type clusterObserver struct {
 	fresh map[string]bool // of a state that is not complete
 }
 
-// startWitnesses starts one at every monitor, which stays, and one that goes from
+// startObservers starts one at every monitor, which stays, and one that goes from
 // node to node.
-func (c *chaos) startWitnesses() []*clusterObserver {
+func (c *chaos) startObservers() []*clusterObserver {
 	var all []*clusterObserver
 	begin := func(stays bool, at ...string) {
 		w := &clusterObserver{x: c, at: at, stays: stays, seen: map[string]bool{}}
@@ -63,7 +63,7 @@ func (w *clusterObserver) stop() {
 	w.work.Wait()
 }
 
-func (w *clusterObserver) now() string {
+func (w *clusterObserver) position() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return fmt.Sprintf("%s, behind %s", w.where, w.last)
@@ -89,9 +89,9 @@ func (w *clusterObserver) follow(ctx context.Context) {
 }
 
 func (w *clusterObserver) stream(ctx context.Context, at string) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+w.x.http.at(at)+wire.PathWatch+"?prefix="+witnessed, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+w.x.http.at(at)+wire.PathWatch+"?prefix="+observedPrefix, nil)
 	if err != nil {
-		w.x.find("no request for a watch: %v", err)
+		w.x.fail("no request for a watch: %v", err)
 		return
 	}
 	w.mu.Lock()
@@ -115,7 +115,7 @@ func (w *clusterObserver) stream(ctx context.Context, at string) {
 		if err != nil {
 			return
 		}
-		w.take(at, e)
+		w.handleEvent(at, e)
 	}
 }
 
@@ -129,17 +129,17 @@ func (w *clusterObserver) rejected(at string, code problem.Code, body string) {
 		w.last = ""
 	}
 	if code == problem.BadRequest {
-		w.x.find("a watch at %s behind %q is answered: %s", at, w.last, body)
+		w.x.fail("a watch at %s behind %q is answered: %s", at, w.last, body)
 		w.last = ""
 	}
 }
 
-func (w *clusterObserver) take(at string, e web.Event) {
+func (w *clusterObserver) handleEvent(at string, e web.Event) {
 	switch e.Name {
 	case wire.EventSnapshot:
-		w.takePage(at, e)
+		w.handleSnapshotPage(at, e)
 	case wire.EventBatch:
-		w.takeBatch(at, e)
+		w.handleBatch(at, e)
 	case wire.EventError:
 		var told struct{ Code problem.Code }
 		_ = json.Unmarshal(e.Data, &told) // no code is one as well
@@ -153,13 +153,13 @@ func (w *clusterObserver) take(at string, e web.Event) {
 	}
 }
 
-// takePage takes a part of the state. What was seen before is in it.
-func (w *clusterObserver) takePage(at string, e web.Event) {
+// handleSnapshotPage takes a part of the state. What was seen before is in it.
+func (w *clusterObserver) handleSnapshotPage(at string, e web.Event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var page wire.WatchSnapshot
 	if err := json.Unmarshal(e.Data, &page); err != nil {
-		w.x.find("a watch at %s: %v", at, err)
+		w.x.fail("a watch at %s: %v", at, err)
 		return
 	}
 	if page.First {
@@ -173,33 +173,33 @@ func (w *clusterObserver) takePage(at string, e web.Event) {
 	}
 	for key := range w.seen {
 		if !w.fresh[key] {
-			w.x.find("a watch at %s begins anew without %s, which it has shown", at, key)
+			w.x.fail("a watch at %s begins anew without %s, which it has shown", at, key)
 		}
 	}
 	w.seen, w.fresh = w.fresh, nil
 }
 
-func (w *clusterObserver) takeBatch(at string, e web.Event) {
+func (w *clusterObserver) handleBatch(at string, e web.Event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var batch wire.WatchBatch
 	if err := json.Unmarshal(e.Data, &batch); err != nil {
-		w.x.find("a watch at %s: %v", at, err)
+		w.x.fail("a watch at %s: %v", at, err)
 		return
 	}
 	for _, change := range batch.Changes {
 		if w.seen[change.Key] {
-			w.x.find("a watch at %s shows %s twice, the second time at %s", at, change.Key, e.ID)
+			w.x.fail("a watch at %s shows %s twice, the second time at %s", at, change.Key, e.ID)
 		}
 		w.seen[change.Key] = true
 	}
 }
 
-// checkWitnesses requires that each has seen all that was acknowledged, once the one
+// checkObservers requires that each has seen all that was acknowledged, once the one
 // that goes about has been where all is known.
-func (c *chaos) checkWitnesses() {
+func (c *chaos) checkObservers() {
 	c.t.Helper()
-	for _, w := range c.witnesses {
+	for _, w := range c.observers {
 		var missed []string
 		for began := time.Now(); time.Since(began) < 30*time.Second; time.Sleep(100 * time.Millisecond) {
 			missed = c.ledger.missed(w.saw)
@@ -209,7 +209,7 @@ func (c *chaos) checkWitnesses() {
 		}
 		w.stop()
 		if len(missed) > 0 {
-			c.find("a watch at %s has not seen %d keys: %s", w.now(), len(missed), strings.Join(missed[:min(len(missed), 5)], ", "))
+			c.fail("a watch at %s has not seen %d keys: %s", w.position(), len(missed), strings.Join(missed[:min(len(missed), 5)], ", "))
 		}
 	}
 }
@@ -219,7 +219,7 @@ func (l *ledger) missed(saw func(key string) bool) (keys []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key := range l.done {
-		if strings.HasPrefix(key, witnessed) && !saw(key) {
+		if strings.HasPrefix(key, observedPrefix) && !saw(key) {
 			keys = append(keys, key)
 		}
 	}

@@ -18,13 +18,13 @@ const elsewhere = "elsewhere"
 
 // A second process runs on a copy of the standby's directory, on another host, while
 // the first lives on. Then the primary dies.
-func TestCopiedDirectory(t *testing.T) {
+func TestClone_DoesNotDisturbCluster(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, renamed := range []bool{false, true} {
 		try(map[bool]string{false: "same name", true: "another name"}[renamed], func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				primary, standby := c.roles()
 				name := standby
 				if renamed {
@@ -33,15 +33,15 @@ func TestCopiedDirectory(t *testing.T) {
 				l := c.startLoad("load", 3)
 				time.Sleep(300 * time.Millisecond)
 				before := c.mapStatus()
-				c.runCopy(standby, name, elsewhere)
+				c.startClone(standby, name, elsewhere)
 				time.Sleep(2 * time.Second)
 				require.Equal(t, before, c.mapStatus(), "the copy disturbs nothing")
 				c.crash(primary)
 				time.Sleep(2 * time.Second)
 				l.stop()
-				c.endAnonymous(elsewhere)
+				c.removeExtraNode(elsewhere)
 				c.revive(primary)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
@@ -49,11 +49,11 @@ func TestCopiedDirectory(t *testing.T) {
 
 // The standby is moved to another host with its directory. Later the old host boots
 // again, and its service manager starts the old process. Then the primary dies.
-func TestMovedDirectoryAndOldHostReturns(t *testing.T) {
+func TestNodeMove_OldHostReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, standby := c.roles()
 		l := c.startLoad("load", 3)
 		time.Sleep(300 * time.Millisecond)
@@ -63,23 +63,23 @@ func TestMovedDirectoryAndOldHostReturns(t *testing.T) {
 		c.waitInSync(c.names()...)
 		time.Sleep(time.Second)
 		before := c.mapStatus()
-		c.startAnonymous(standby)
+		c.startExtraNode(standby)
 		time.Sleep(2 * time.Second)
 		require.Equal(t, before, c.mapStatus(), "the old directory disturbs nothing")
 		c.crash(primary)
 		time.Sleep(2 * time.Second)
 		l.stop()
-		c.endAnonymous(standby)
+		c.removeExtraNode(standby)
 		c.revive(primary)
-		c.finish()
+		c.verify()
 	})
 }
 
 // A firewall drops everything to the primary's port, under load. Then the primary dies.
-func TestClosedPort(t *testing.T) {
+func TestBlockedPort_FailoverUnderLoad(t *testing.T) {
 	t.Parallel()
-	inBubble(t, three(), func(t *testing.T, c *cluster) {
-		c.plainLinks()
+	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
+		c.lanLinks()
 		primary, _ := c.roles()
 		c.pace = 100 * time.Millisecond
 		l := c.startLoad("load", 2)
@@ -90,20 +90,20 @@ func TestClosedPort(t *testing.T) {
 		l.stop()
 		open()
 		c.revive(primary)
-		c.finish()
+		c.verify()
 	})
 }
 
 // The last copy is moved to another host. Only an operator knows whether the old host has
 // it, too: the takeover waits for an order, or for the old host.
-func TestLastCopyMoves(t *testing.T) {
+func TestNodeMove_LastReplicaRequiresAdmission(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name string
 		end  func(c *cluster, last string)
 	}{
 		{"an operator says so", func(c *cluster, last string) {
-			c.mustOrder(http.MethodPost, "/v1/nodes/"+last+"/moved", "")
+			c.mustAdmin(http.MethodPost, "/v1/nodes/"+last+"/moved", "")
 		}},
 		{"it returns", func(c *cluster, last string) {
 			c.crash(last)
@@ -112,7 +112,7 @@ func TestLastCopyMoves(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				last, other := c.roles()
 				c.crash(other)
 				c.waitInSync(last)
@@ -126,7 +126,7 @@ func TestLastCopyMoves(t *testing.T) {
 				require.False(t, g.Serving)
 				require.Contains(t, g.Failover.Reason, "understudy node admit "+last)
 				test.end(c, last)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
@@ -134,9 +134,9 @@ func TestLastCopyMoves(t *testing.T) {
 
 // The machine with the last copy is dead, so that its address neither accepts nor refuses
 // connections. Its disk goes into another machine.
-func TestLastCopyLeavesADeadMachine(t *testing.T) {
+func TestNodeMove_LastReplicaFromDeadMachine(t *testing.T) {
 	t.Parallel()
-	inBubble(t, two(), func(t *testing.T, c *cluster) {
+	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		last, other := c.roles()
 		c.crash(other)
 		c.waitInSync(last)
@@ -148,19 +148,19 @@ func TestLastCopyLeavesADeadMachine(t *testing.T) {
 		c.eventually("the way out is named", func() bool { return strings.Contains(c.mapStatus().Failover.Reason, "understudy node admit "+last) })
 		time.Sleep(3 * time.Second)
 		require.False(t, c.mapStatus().Serving)
-		c.mustOrder(http.MethodPost, "/v1/nodes/"+last+"/moved", "")
-		c.finish()
+		c.mustAdmin(http.MethodPost, "/v1/nodes/"+last+"/moved", "")
+		c.verify()
 	})
 }
 
 // Both nodes stop, and the standby returns from a backup, at the same address or at
 // another one. The primary returns later.
-func TestStandbyReturnsFromABackup(t *testing.T) {
+func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"app2", elsewhere} {
 		t.Run("on "+host, func(t *testing.T) {
-			inBubble(t, two(), func(t *testing.T, c *cluster) {
-				c.plainLinks()
+			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
+				c.lanLinks()
 				primary, standby := c.roles()
 				l := c.startLoad("load", 3)
 				time.Sleep(300 * time.Millisecond)
@@ -178,7 +178,7 @@ func TestStandbyReturnsFromABackup(t *testing.T) {
 				c.start(standby)
 				time.Sleep(3 * time.Second)
 				c.start(primary)
-				c.finish()
+				c.verify()
 			})
 		})
 	}
@@ -186,17 +186,17 @@ func TestStandbyReturnsFromABackup(t *testing.T) {
 
 // Both nodes stop, and the standby returns without one of its files. The primary
 // returns later.
-func TestStandbyReturnsWithoutAFile(t *testing.T) {
+func TestStandby_ReturnsWithMissingFile(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	var names []string
 	scenario := func(lost int) func(t *testing.T, c *cluster) {
 		return func(t *testing.T, c *cluster) {
-			c.plainLinks()
+			c.lanLinks()
 			primary, standby := c.roles()
 			for range 20 { // journals are trimmed
-				c.mustPut("big", big())
+				c.mustPut("big", halfSegmentValue())
 				time.Sleep(50 * time.Millisecond)
 			}
 			c.mustPut("last", "v")
@@ -204,7 +204,7 @@ func TestStandbyReturnsWithoutAFile(t *testing.T) {
 			c.crash(primary)
 			c.crash(standby)
 			mem := c.nodes[standby].mem
-			names = files(t, mem, "/data")
+			names = listFiles(t, mem, "/data")
 			if lost < 0 {
 				return
 			}
@@ -215,11 +215,11 @@ func TestStandbyReturnsWithoutAFile(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			c.start(primary)
 			c.checkServed()
-			c.replaceEnded()
-			c.finish()
+			c.restartExited()
+			c.verify()
 		}
 	}
-	inBubble(t, two(), scenario(-1))
+	withCluster(t, twoNodes(), scenario(-1))
 	require.NotEmpty(t, names)
 	var segments []int
 	for i, name := range names {
@@ -232,6 +232,6 @@ func TestStandbyReturnsWithoutAFile(t *testing.T) {
 			continue // like the first
 		}
 		kind := regexp.MustCompile("data-[0-9a-f]{32}").ReplaceAllString(name, "data-UUID")
-		try(kind, func(t *testing.T) { inBubble(t, two(), scenario(i)) })
+		try(kind, func(t *testing.T) { withCluster(t, twoNodes(), scenario(i)) })
 	}
 }

@@ -9,14 +9,14 @@ import (
 
 // Whatever befalls one node or one link, no request through the monitor fails:
 // some take as long as the promise says.
-func TestNoRequestFails(t *testing.T) {
+func TestSingleFault_FailsNoRequest(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, test := range []struct {
-		name    string
-		nodes   int
-		hit     func(c *cluster, primary, standby string)
-		promise time.Duration // of the longest request
+		name          string
+		nodes         int
+		hit           func(c *cluster, primary, standby string)
+		failoverClaim time.Duration // of the longest request
 	}{
 		{"nothing", 2, func(*cluster, string, string) {}, 10 * time.Millisecond},
 		{"primary crashes", 2, func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
@@ -34,8 +34,8 @@ func TestNoRequestFails(t *testing.T) {
 		{"primary and standby are cut", 2, func(c *cluster, p, s string) { c.net.CutBoth(p, s) }, 700 * time.Millisecond},
 		{"primary is alone", 2, func(c *cluster, p, s string) { c.net.CutBoth(p, s); c.net.CutBoth(p, monitorName) }, 1500 * time.Millisecond},
 		{"primary and a standby are alone", 3, func(c *cluster, p, s string) {
-			c.aside(p)
-			c.aside(s)
+			c.isolate(p)
+			c.isolate(s)
 			c.net.HealBoth(p, s)
 		}, 2 * time.Second},
 		{"standby and monitor are cut", 2, func(c *cluster, _, s string) { c.net.CutBoth(s, monitorName) }, 50 * time.Millisecond},
@@ -54,20 +54,20 @@ func TestNoRequestFails(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			c.pauseFailover(false)
 		}, 3200 * time.Millisecond},
-		{"an operator's failover", 2, func(c *cluster, _, _ string) { c.mustOrder("POST", "/v1/failover", "") }, 250 * time.Millisecond},
+		{"an operator's failover", 2, func(c *cluster, _, _ string) { c.mustAdmin("POST", "/v1/failover", "") }, 250 * time.Millisecond},
 	} {
 		try(test.name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, clusterOptions{nodes: test.nodes}, func(_ *testing.T, c *cluster) { c.noneFails(test.hit, test.promise) })
+			withCluster(t, clusterOptions{nodes: test.nodes}, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.hit, test.failoverClaim) })
 		})
 	}
 }
 
-// noneFails does harm under strict load and undoes it: no request fails, and none
+// requireNoFailedRequest does harm under strict load and undoes it: no request fails, and none
 // takes as long as is promised.
-func (c *cluster) noneFails(hit func(c *cluster, primary, standby string), promise time.Duration) {
+func (c *cluster) requireNoFailedRequest(hit func(c *cluster, primary, standby string), promise time.Duration) {
 	c.t.Helper()
-	c.plainLinks()
+	c.lanLinks()
 	primary, standby := c.roles()
 	l := c.startStrict()
 	time.Sleep(300 * time.Millisecond)
@@ -76,7 +76,7 @@ func (c *cluster) noneFails(hit func(c *cluster, primary, standby string), promi
 	c.heal()
 	c.waitInSync(c.names()...)
 	time.Sleep(100 * time.Millisecond)
-	longest := l.zeros()
+	longest := l.stopAndVerify()
 	c.t.Logf("the longest of %d requests took %s", l.calls, longest)
 	require.Less(c.t, longest, promise)
 }
@@ -84,7 +84,7 @@ func (c *cluster) noneFails(hit func(c *cluster, primary, standby string), promi
 // heal undoes whatever was done to a cluster.
 func (c *cluster) heal() {
 	c.net.HealAll()
-	c.plainLinks()
+	c.lanLinks()
 	for _, n := range c.http.cluster().Nodes {
 		if n.Maintenance {
 			c.maintain(n.Name, false)
@@ -102,8 +102,8 @@ func (c *cluster) freezeFor(name string, d time.Duration) {
 	c.unfreeze(name)
 }
 
-// aside cuts a node off from all others.
-func (c *cluster) aside(name string) {
+// isolate cuts a node off from all others.
+func (c *cluster) isolate(name string) {
 	for _, other := range append(c.names(), monitorName) {
 		if other != name {
 			c.net.CutBoth(name, other)
