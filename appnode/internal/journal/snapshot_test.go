@@ -70,7 +70,7 @@ func TestSnapshotsThatDoNotFitTheJournalAreRefused(t *testing.T) {
 	m := meta(j.Last())
 	m.Map = 1
 	require.ErrorContains(t, j.WriteSnapshot(m, writeState(p)), "belongs to map 1")
-	require.ErrorContains(t, j.StreamSnapshot(io.Discard, 0, m, writeState(p)), "of map 1")
+	require.ErrorContains(t, j.StreamSnapshot(io.Discard, 0, m, writeState(p)), "belongs to map 1")
 	require.Error(t, j.StreamSnapshot(io.Discard, 0, meta(protocol.Position{}), writeState(p)))
 	require.Equal(t, p, snapshotOf(t, j))
 }
