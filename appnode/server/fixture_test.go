@@ -25,7 +25,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// newTestNode returns a node that holds no map, and has not started.
+// newTestNode returns an unstarted node without replicas.
 func newTestNode(t *testing.T) *node {
 	t.Helper()
 	fs := memdisk.New()
@@ -38,18 +38,18 @@ func newTestNode(t *testing.T) *node {
 	return n
 }
 
-// fakeNode is a fake [statusSource] named app1, with its interface.
+// fakeNode is a fake [statusSource] named app1, together with its HTTP handler.
 type fakeNode struct {
-	t      *testing.T
-	status wire.Heartbeat
-	peers  []wire.Peer
-	dead   error
-	kill   func()
-	orders []string // that were carried out
-	opts   daemon.Options
+	t             *testing.T
+	status        wire.Heartbeat
+	peers         []wire.Peer
+	aliveErr      error
+	kill          func()
+	adminRequests []string // executed so far
+	opts          daemon.Options
 
 	rejection problem.Error
-	copy      kv.Service // of each map
+	replica   kv.Service // returned for every map
 }
 
 // Status implements [statusSource].
@@ -65,37 +65,37 @@ func (n *fakeNode) PrimaryAddress() string { return "10.0.0.2:8081" }
 func (n *fakeNode) Rejection() problem.Error { return n.rejection }
 
 // Copy implements [statusSource].
-func (n *fakeNode) Copy(protocol.MapID) kv.Service { return n.copy }
+func (n *fakeNode) Copy(protocol.MapID) kv.Service { return n.replica }
 
 // Alive implements [statusSource].
-func (n *fakeNode) Alive() error { return n.dead }
+func (n *fakeNode) Alive() error { return n.aliveErr }
 
 // Kill implements [statusSource].
 func (n *fakeNode) Kill() { n.kill() }
 
 func newFakeNode(t *testing.T) *fakeNode {
 	n := &fakeNode{t: t, status: wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Name: "app1", State: protocol.StateStandby}}}
-	n.copy = fakemap.New("app1")
+	n.replica = fakemap.New("app1")
 	n.opts = daemon.Options{Name: "app1", AllowKill: true, Log: zerolog.Nop()}
 	n.opts.Freeze = func(d time.Duration) error {
-		n.orders = append(n.orders, "freeze "+d.String())
+		n.adminRequests = append(n.adminRequests, "freeze "+d.String())
 		return nil
 	}
-	n.kill = func() { n.orders = append(n.orders, "kill") }
+	n.kill = func() { n.adminRequests = append(n.adminRequests, "kill") }
 	return n
 }
 
-// handler returns the node's paths.
+// handler returns the node's router.
 func (n *fakeNode) handler() http.Handler {
 	r := endpoint.NewRouter(n.opts, endpoint.Handlers{
-		Clients: text("clients"), Calls: text("calls"), Health: text("health"), Metrics: text("metrics"), Data: text("data"),
+		Clients: echoHandler("clients"), Calls: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data"),
 	})
 	addStatusRoutes(r, nil, n)
 	return r
 }
 
-// text answers with a word and the request's target.
-func text(word string) http.Handler {
+// echoHandler responds with word and the request URI.
+func echoHandler(word string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte(word + " " + r.RequestURI)) })
 }
 
@@ -106,8 +106,8 @@ func (n *fakeNode) do(method, target, body string) *httptest.ResponseRecorder {
 	return w
 }
 
-// rejected expects an answer that is an error with these words.
-func rejected(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
+// requireRejected asserts that w is an error response with the given status and code, and that it contains detail.
+func requireRejected(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, detail string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
 	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
@@ -115,5 +115,5 @@ func rejected(t *testing.T, w *httptest.ResponseRecorder, status int, code probl
 	var b web.ErrorBody
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
 	require.Equal(t, code, b.Code)
-	require.Contains(t, b.Detail, words)
+	require.Contains(t, b.Detail, detail)
 }

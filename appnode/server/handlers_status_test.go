@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestWhatANodeSaysOfItself(t *testing.T) {
+func TestStatus_ReportsHeartbeatAndPeers(t *testing.T) {
 	n := newFakeNode(t)
 	n.peers = []wire.Peer{{Name: "app2", Sees: wire.SeesUp, AgeMS: 40}}
 	var heartbeat wire.Heartbeat
@@ -30,8 +30,8 @@ func TestWhatANodeSaysOfItself(t *testing.T) {
 	}
 }
 
-// The answer must be with the client before the process ends.
-func TestKillAnswersFirst(t *testing.T) {
+// The response must reach the client before the process exits.
+func TestKill_RespondsBeforeExit(t *testing.T) {
 	n := newFakeNode(t)
 	ended, release := make(chan struct{}), make(chan struct{})
 	n.kill = func() { close(ended); <-release }
@@ -45,33 +45,33 @@ func TestKillAnswersFirst(t *testing.T) {
 	defer response.Body.Close()
 	require.Equal(t, http.StatusAccepted, response.StatusCode)
 	<-ended
-	body, err := io.ReadAll(response.Body) // while Kill has not returned
+	body, err := io.ReadAll(response.Body) // Kill has not returned yet.
 	require.NoError(t, err)
 	require.JSONEq(t, `{"node": "app1"}`, string(body))
 }
 
-func TestOrdersThatAreNotCarriedOut(t *testing.T) {
+func TestKill_RejectsExpiredOrForbiddenRequests(t *testing.T) {
 	n := newFakeNode(t)
 	for _, path := range []string{"/v1/kill", "/v1/freeze"} {
 		r := httptest.NewRequestWithContext(t.Context(), "POST", path, http.NoBody)
 		r.Header.Set(wire.HeaderDeadline, "another-run.5")
 		w := httptest.NewRecorder()
 		n.handler().ServeHTTP(w, r)
-		require.Contains(t, w.Body.String(), problem.TooLate, "its sender has given up")
+		require.Contains(t, w.Body.String(), problem.TooLate, "the request's deadline has passed")
 	}
 	n.opts.AllowKill = false
-	rejected(t, n.do("POST", "/v1/kill", ""), http.StatusForbidden, problem.Forbidden, "app1 cannot be killed or frozen over HTTP: it was started without --allow-kill")
-	require.Empty(t, n.orders)
+	requireRejected(t, n.do("POST", "/v1/kill", ""), http.StatusForbidden, problem.Forbidden, "app1 cannot be killed or frozen over HTTP: it was started without --allow-kill")
+	require.Empty(t, n.adminRequests)
 }
 
-// Paths of the monitors are the most likely ones to be looked for at a node.
-func TestPathsThatANodeDoesNotHave(t *testing.T) {
+// Monitor paths are the ones most likely to be requested from a node by mistake.
+func TestRouter_ExplainsUnknownPaths(t *testing.T) {
 	n := newFakeNode(t)
-	rejected(t, n.do("GET", "/v1/maps/orders", ""), http.StatusNotFound, problem.NotFound, "A node serves data at /v1/state and /v1/kv/KEY, other maps at /v1/maps/NAME/state and /v1/maps/NAME/kv/KEY,")
-	rejected(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "no such path: /v1/failover, because app1 is a node: use a monitor")
+	requireRejected(t, n.do("GET", "/v1/maps/orders", ""), http.StatusNotFound, problem.NotFound, "A node serves data at /v1/state and /v1/kv/KEY, other maps at /v1/maps/NAME/state and /v1/maps/NAME/kv/KEY,")
+	requireRejected(t, n.do("POST", "/v1/failover", "{}"), http.StatusNotFound, problem.NotFound, "no such path: /v1/failover, because app1 is a node: use a monitor")
 }
 
-func TestAHeartbeatWithOnlyTheDefaultMap(t *testing.T) {
+func TestProbe_FiltersDefaultMap(t *testing.T) {
 	n := newFakeNode(t)
 	n.status.Maps = []protocol.MapReport{{Map: protocol.DefaultMap, Keys: 3}, {Map: 7}}
 	var heartbeat wire.Heartbeat
@@ -80,8 +80,8 @@ func TestAHeartbeatWithOnlyTheDefaultMap(t *testing.T) {
 	require.Equal(t, http.StatusBadRequest, n.do("GET", wire.PathProbe+"?only=orders", "").Code)
 }
 
-// A load balancer sends requests where the status is 200.
-func TestHealth(t *testing.T) {
+// Load balancers route requests to the nodes that respond with 200.
+func TestRoleChecks_ReflectReplicaState(t *testing.T) {
 	all := []string{"/primary", "/replica", "/standby", "/read-only"}
 	primary := []string{"/primary", "/read-only"}
 	standby := []string{"/replica", "/standby", "/read-only"}
@@ -96,7 +96,7 @@ func TestHealth(t *testing.T) {
 		"catching up":     {protocol.MapReport{Role: protocol.RoleStandby, State: protocol.StateCatchingUp}, nil},
 		"fenced":          {protocol.MapReport{Role: protocol.RoleStandby, State: protocol.StateFenced}, nil},
 		"corrupt":         {protocol.MapReport{Role: protocol.RoleNone, State: protocol.StateCorrupt}, nil},
-		"no copy":         {protocol.MapReport{Role: protocol.RoleNone}, nil},
+		"no replica":      {protocol.MapReport{Role: protocol.RoleNone}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for query, of := range map[string]string{"": "default", "?map=default": "default", "?map=orders": "orders"} {
@@ -124,18 +124,18 @@ func TestHealth(t *testing.T) {
 	}
 }
 
-// A node that is cut off still calls itself the primary, or in sync.
-func TestACopyThatAnswersNoReads(t *testing.T) {
+// A partitioned node still reports itself as primary or in sync.
+func TestRoleChecks_FailWhenReadsFail(t *testing.T) {
 	n := newFakeNode(t)
 	n.status.Maps = []protocol.MapReport{{Name: "default", Role: protocol.RoleStandby, State: protocol.StateStandby}}
-	n.copy = kv.Rejecting{Err: problem.Errorf(problem.NoPrimary, "the primary does not answer")}
+	n.replica = kv.Rejecting{Err: problem.Errorf(problem.NoPrimary, "the primary does not answer")}
 	w := n.do("GET", "/read-only", "")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, w.Body.String(), `"reason":"the primary does not answer"`)
 }
 
-// A rolling restart goes on with the next node where the status is 200.
-func TestReadyz(t *testing.T) {
+// A rolling restart proceeds to the next node once this one responds with 200.
+func TestReadyz_RequiresReplicasInSync(t *testing.T) {
 	primary := protocol.MapReport{Name: "default", Role: protocol.RolePrimary, State: protocol.StatePrimary, Serving: true}
 	standby := protocol.MapReport{Name: "orders", Role: protocol.RoleStandby, State: protocol.StateStandby}
 	late := protocol.MapReport{Name: "users", Role: protocol.RoleStandby, State: protocol.StateCatchingUp}
@@ -147,12 +147,12 @@ func TestReadyz(t *testing.T) {
 		status    int
 		reason    string
 	}{
-		"all copies in use":  {protocol.StatePrimary, []protocol.MapReport{primary, standby, unused}, "", http.StatusOK, ""},
-		"one is catching up": {protocol.StatePrimary, []protocol.MapReport{primary, standby, late}, "", http.StatusServiceUnavailable, "the replica of map users is not in sync: its state is catching-up"},
-		"no copy":            {protocol.StateSpare, nil, "", http.StatusOK, ""},
-		"no cluster yet":     {protocol.StateStarting, nil, "", http.StatusServiceUnavailable, "this node has not received the cluster state yet"},
-		"removed":            {protocol.StateSpare, []protocol.MapReport{unused}, "it was removed", http.StatusServiceUnavailable, "the monitors reject this node: it was removed"},
-		"refused, but used":  {protocol.StatePrimary, []protocol.MapReport{primary}, "the registry is new", http.StatusOK, "the monitors reject this node: the registry is new"},
+		"all replicas in sync": {protocol.StatePrimary, []protocol.MapReport{primary, standby, unused}, "", http.StatusOK, ""},
+		"one is catching up":   {protocol.StatePrimary, []protocol.MapReport{primary, standby, late}, "", http.StatusServiceUnavailable, "the replica of map users is not in sync: its state is catching-up"},
+		"no replica":           {protocol.StateSpare, nil, "", http.StatusOK, ""},
+		"no cluster yet":       {protocol.StateStarting, nil, "", http.StatusServiceUnavailable, "this node has not received the cluster state yet"},
+		"removed":              {protocol.StateSpare, []protocol.MapReport{unused}, "it was removed", http.StatusServiceUnavailable, "the monitors reject this node: it was removed"},
+		"rejected but in use":  {protocol.StatePrimary, []protocol.MapReport{primary}, "the registry is new", http.StatusOK, "the monitors reject this node: the registry is new"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newFakeNode(t)
@@ -169,11 +169,11 @@ func TestReadyz(t *testing.T) {
 	}
 }
 
-// A supervisor starts the process again where it does not answer 200.
-func TestLivez(t *testing.T) {
+// A supervisor restarts the process unless it responds with 200.
+func TestLivez_ReportsStalledLoop(t *testing.T) {
 	n := newFakeNode(t)
 	require.Equal(t, http.StatusOK, n.do("GET", "/livez", "").Code)
-	n.dead = errors.New("the write loop has not turned for 5s")
+	n.aliveErr = errors.New("the write loop has not turned for 5s")
 	w := n.do("GET", "/livez", "")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.JSONEq(t, `{"name": "app1", "reason": "the write loop has not turned for 5s"}`, w.Body.String())

@@ -25,8 +25,8 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// A node belongs to the first cluster whose assignment it takes, and to no other.
-func TestWhatANodeTakesFromOthers(t *testing.T) {
+// A node permanently joins the first cluster whose assignment it accepts.
+func TestHandlers_ValidateInternalRequests(t *testing.T) {
 	n := newTestNode(t)
 	send := func(method, target, body string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
@@ -41,7 +41,7 @@ func TestWhatANodeTakesFromOthers(t *testing.T) {
 	for _, c := range []struct {
 		method, target, body string
 		code                 problem.Code
-		words                string
+		detail               string
 	}{
 		{"POST", wire.PathAssign, `{"v":1,"cluster":"c-2","event":8}`, problem.WrongCluster, "app1 belongs to cluster c-1, but the assignment is for cluster c-2"},
 		{"POST", wire.PathAssign, `{"v":9,"cluster":"c-1"}`, problem.UnsupportedVersion, "format 9"},
@@ -52,12 +52,12 @@ func TestWhatANodeTakesFromOthers(t *testing.T) {
 		w := send(c.method, c.target, c.body)
 		e := web.ParseError(w.Code, w.Header(), w.Body.Bytes())
 		require.Equal(t, c.code, e.Code)
-		require.ErrorContains(t, e, c.words)
+		require.ErrorContains(t, e, c.detail)
 	}
 	require.EqualValues(t, 7, n.registry.Load().Event)
 }
 
-func TestARingAsksForAHeartbeat(t *testing.T) {
+func TestNotify_TriggersHeartbeat(t *testing.T) {
 	n := newTestNode(t)
 	notifier := n.monitors.register("m1:8080")
 	w := httptest.NewRecorder()
@@ -66,8 +66,8 @@ func TestARingAsksForAHeartbeat(t *testing.T) {
 	require.Len(t, notifier, 1)
 }
 
-// Lists which callers may use each path of a node. A new path needs an entry.
-func TestAccess(t *testing.T) {
+// The table lists the audience of each of a node's paths. Every new path needs an entry.
+func TestRoutes_EnforceAccess(t *testing.T) {
 	paths := map[accesstest.Audience][]string{
 		accesstest.Open:     {"OPTIONS /", "/primary", "/replica", "/standby", "/read-only", "/health", "/readyz", "/livez"},
 		accesstest.Users:    {"/v1/state", "/v1/kv", "/v1/kv/*", "/v1/txn", "/v1/openapi.yaml", "/v1/watch", "/v1/maps/{map}/*", "/v1/maps/{map}", "/v1/backup/maps/{name}", "/v1/events", "/", "/page/*", "/page/view", "/page/data"},
@@ -92,8 +92,8 @@ func routesOf(t *testing.T, router chi.Routes) (routes []string) {
 	return routes
 }
 
-// Without encryption, members have their own pool, and are known by these paths.
-func TestWhoIsAMember(t *testing.T) {
+// Without encryption, members are identified by these paths and have their own pool.
+func TestGuard_ClassifiesMembersByPath(t *testing.T) {
 	var kind quota.Kind
 	guard := access.NewGuard()
 	guard.Admit = func(_ http.ResponseWriter, _ *http.Request, caller quota.Caller) error {
@@ -114,8 +114,8 @@ func TestWhoIsAMember(t *testing.T) {
 	}
 }
 
-// fakeMonitor notes the requests that it gets besides those for its clock. It answers with its name, or
-// breaks the connection if it has none.
+// fakeMonitor reports every request except clock queries on got. It responds with name, or aborts the connection if
+// name is empty.
 func fakeMonitor(t *testing.T, name string, got chan<- string) (address string) {
 	clock := web.NewClock(zerolog.Nop())
 	m := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -123,7 +123,7 @@ func fakeMonitor(t *testing.T, name string, got chan<- string) (address string) 
 			clock.ServeHTTP(w, r)
 			return
 		}
-		if r.Host == access.MemberHost && r.Header["Origin"] == nil { // else a real one refuses it
+		if r.Host == access.MemberHost && r.Header["Origin"] == nil { // as a real monitor requires
 			got <- name + r.URL.Path
 		}
 		if name == "" {
@@ -135,9 +135,9 @@ func fakeMonitor(t *testing.T, name string, got chan<- string) (address string) 
 	return m.Listener.Addr().String()
 }
 
-// What the page reads may come from any monitor. An order that one may have received is not given to
-// another one.
-func TestRelay(t *testing.T) {
+// Any monitor may serve the web UI's reads. An admin request that a monitor may have received is not retried at
+// another.
+func TestForwardToMonitor_RetriesOnlyWhenSafe(t *testing.T) {
 	got := make(chan string, 9)
 	all := func() (paths []string) {
 		for len(got) > 0 {
@@ -158,20 +158,20 @@ func TestRelay(t *testing.T) {
 		web.NewClock(zerolog.Nop()).Guard(http.HandlerFunc(nodeAPI{n}.forwardToMonitor)).ServeHTTP(w, r)
 		return w
 	}
-	const none = "127.0.0.1:1"
-	breaks, works := fakeMonitor(t, "", got), fakeMonitor(t, "m2", got)
-	require.Equal(t, "m2", response("GET", webui.PathView, none, breaks, works).Body.String())
+	const unreachable = "127.0.0.1:1"
+	aborting, healthy := fakeMonitor(t, "", got), fakeMonitor(t, "m2", got)
+	require.Equal(t, "m2", response("GET", webui.PathView, unreachable, aborting, healthy).Body.String())
 	require.Equal(t, []string{webui.PathView, "m2" + webui.PathView}, all())
-	require.Equal(t, "m2", response("POST", "/v1/switchover", none, works).Body.String())
+	require.Equal(t, "m2", response("POST", "/v1/switchover", unreachable, healthy).Body.String())
 	require.Equal(t, []string{"m2/v1/switchover"}, all())
-	require.Contains(t, response("POST", "/v1/switchover", none, breaks, works).Body.String(), problem.OutcomeUnknown)
+	require.Contains(t, response("POST", "/v1/switchover", unreachable, aborting, healthy).Body.String(), problem.OutcomeUnknown)
 	require.Equal(t, []string{"/v1/switchover"}, all())
-	require.Equal(t, http.StatusServiceUnavailable, response("POST", "/v1/switchover", none).Code)
+	require.Equal(t, http.StatusServiceUnavailable, response("POST", "/v1/switchover", unreachable).Code)
 	require.Equal(t, http.StatusServiceUnavailable, response("GET", webui.PathView).Code)
 }
 
-// With many maps, a poll has only the default map. The other maps of a peer must not look as if they did not serve.
-func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
+// With many maps, a poll returns only the default map. A peer's other maps must not appear unavailable.
+func TestServeMap_FetchesAllMapsOfPeer(t *testing.T) {
 	peer := newFakeNode(t)
 	var polls atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -192,7 +192,7 @@ func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
 	n.peers.client = server.Client()
 	reports := slices.Clone(peer.status.Maps)
 	n.peers.poll(t.Context(), primary)
-	peer.status.Maps = reports // The filter has changed the fake's list.
+	peer.status.Maps = reports // The filter modified the fake's slice.
 
 	router := chi.NewRouter()
 	router.Get("/{map}", nodeAPI{n}.serveMap)
@@ -211,8 +211,8 @@ func TestANodeKnowsThatAPeerServesOneOfManyMaps(t *testing.T) {
 	require.EqualValues(t, 2, polls.Load(), "all maps are fetched once for each poll")
 }
 
-// By mistake, -monitors may name this node, or another one that names this one.
-func TestARequestIsNotForwardedInCircles(t *testing.T) {
+// A misconfigured --monitors flag may list this node, or another node that lists this one.
+func TestForwardToMonitor_DetectsLoop(t *testing.T) {
 	n := newTestNode(t)
 	var requests atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -11,9 +11,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// The cluster says how often it wants to hear of its nodes: a node with an interval of its
-// own could be slower than its monitors expect.
-func TestTheHeartbeatIntervalIsTheClusters(t *testing.T) {
+// The heartbeat interval is a cluster setting, because a node with its own interval could be slower than the monitors
+// expect.
+func TestHeartbeat_UsesClusterInterval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNode(t)
 		require.Equal(t, initialHeartbeatInterval, n.untilNextHeartbeat())

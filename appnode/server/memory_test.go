@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestFlagsWinOverTheMemory(t *testing.T) {
+func TestMemoryLimits_FlagsOverrideDerivedValues(t *testing.T) {
 	o := DefaultOptions()
 	require.EqualValues(t, 256<<20, o.memoryLimits().History)
 	o.Memory = 256 << 20

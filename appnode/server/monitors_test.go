@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestAWishGoesToTheOneThatDecides(t *testing.T) {
+func TestMonitorList_PrefersLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMonitorList([]string{"m1", "m2", "m3"}, nil)
 		require.Equal(t, []string{"m1", "m2", "m3"}, m.byPreference(), "nothing is known yet")
@@ -21,18 +21,18 @@ func TestAWishGoesToTheOneThatDecides(t *testing.T) {
 		require.Equal(t, []string{"m3", "m2", "m1"}, m.byPreference())
 		time.Sleep(maxResponseAge + 1)
 		m.recordResponse("m2", false)
-		require.Equal(t, []string{"m2", "m1", "m3"}, m.byPreference(), "the leader is silent")
+		require.Equal(t, []string{"m2", "m1", "m3"}, m.byPreference(), "the leader is unresponsive")
 	})
 }
 
-// countUsed lists the addresses that heartbeats go to.
+// inUse returns the addresses that receive heartbeats.
 func inUse(m *monitorList) []string {
 	all, _ := m.all()
 	return slices.DeleteFunc(all, func(a string) bool { return !m.isUsed(a) })
 }
 
-// The command line says where a node begins, and where it looks when it finds no leader.
-func TestTheRegistryListsTheMonitors(t *testing.T) {
+// A node uses the monitors from its command line initially, and again whenever it finds no leader.
+func TestMonitorList_FollowsRegistry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMonitorList([]string{"old", "m1"}, nil)
 		require.Equal(t, []string{"old", "m1"}, inUse(m))
@@ -40,7 +40,7 @@ func TestTheRegistryListsTheMonitors(t *testing.T) {
 		m.setListed([]string{"m3", "m1", "m2", "m1"}, 2*time.Second)
 		<-m.changed
 		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m))
-		m.setListed(nil, 2*time.Second) // an old record has none
+		m.setListed(nil, 2*time.Second) // An old configuration lists no monitors.
 		m.setListed([]string{"m1", "m2", "m3"}, 2*time.Second)
 		require.Empty(t, m.changed)
 
@@ -56,7 +56,7 @@ func TestTheRegistryListsTheMonitors(t *testing.T) {
 	})
 }
 
-func TestTheListOfMonitorsIsBounded(t *testing.T) {
+func TestMonitorList_IsBounded(t *testing.T) {
 	m := newMonitorList([]string{"first"}, []string{"kept"})
 	all, listed := m.all()
 	require.Equal(t, []string{"kept", "first"}, all)

@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/store"
 )
 
-// A node that was given an address that is none would try it for ever.
-func TestAddressesAreChecked(t *testing.T) {
+// A node would retry an invalid address forever.
+func TestValidate_ChecksAddresses(t *testing.T) {
 	o := DefaultOptions()
 	o.Name, o.Data = "app1", t.TempDir()
 	require.NoError(t, o.Validate())
@@ -24,8 +24,8 @@ func TestAddressesAreChecked(t *testing.T) {
 	require.ErrorContains(t, o.Validate(), `--advertise: "host1" is not of the form host:port`)
 }
 
-// What the journal could not take must not get as far as the birth of a map.
-func TestAProfileThatIsTooLargeIsRefused(t *testing.T) {
+// A profile too large for the journal must be rejected before a map is bootstrapped.
+func TestValidate_RejectsOversizedProfile(t *testing.T) {
 	o := DefaultOptions()
 	o.Name, o.Data = "app1", t.TempDir()
 	o.Profile = []byte("{}" + strings.Repeat(" ", store.MaxProfile-2))
@@ -34,12 +34,12 @@ func TestAProfileThatIsTooLargeIsRefused(t *testing.T) {
 	require.ErrorContains(t, o.Validate(), "profile too large: 8388609 bytes, limit 8388608")
 }
 
-// Each option takes its limits, and says what they are above them.
-func TestOptionsAtTheirLimits(t *testing.T) {
+// Each option accepts values at its limits, and the error for other values states the limits.
+func TestValidate_EnforcesLimits(t *testing.T) {
 	name, host := strings.Repeat("n", 63), strings.Repeat("h", 253)
 	for _, c := range []struct {
-		change func(*Options)
-		says   string // "": it is accepted
+		change  func(*Options)
+		wantErr string // empty if the options are valid
 	}{
 		{func(o *Options) { o.Name = name }, ""},
 		{func(o *Options) { o.Name = name + "n" }, "is not a valid node name: use 1 to 63 letters"},
@@ -70,10 +70,10 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		o := DefaultOptions()
 		o.Name, o.Data = "app1", t.TempDir()
 		c.change(&o)
-		if c.says == "" {
+		if c.wantErr == "" {
 			require.NoError(t, o.Validate())
 		} else {
-			require.ErrorContains(t, o.Validate(), c.says)
+			require.ErrorContains(t, o.Validate(), c.wantErr)
 		}
 	}
 }

@@ -17,44 +17,44 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func info(name string) wire.NodeInfo {
+func nodeInfo(name string) wire.NodeInfo {
 	return wire.NodeInfo{Name: name, UUID: protocol.UUID("u-" + name), Address: name + ":8081"}
 }
 
-func said(name string, seq protocol.Seq) *wire.Heartbeat {
+func heartbeatOf(name string, seq protocol.Seq) *wire.Heartbeat {
 	return &wire.Heartbeat{NodeReport: protocol.NodeReport{
 		Name: name, State: protocol.StateStandby,
 		Maps: []protocol.MapReport{{Role: protocol.RoleStandby, Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: seq}}},
 	}}
 }
 
-func TestPeersAreSeenUpAndDown(t *testing.T) {
+func TestPeerWatcher_TracksReachability(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &peerWatcher{states: map[protocol.UUID]peerState{}}
-		p.recordPoll(info("app2"), said("app2", 40), nil)
-		p.recordPoll(info("app3"), nil, errors.New("connection refused"))
+		p.recordPoll(nodeInfo("app2"), heartbeatOf("app2", 40), nil)
+		p.recordPoll(nodeInfo("app3"), nil, errors.New("connection refused"))
 		time.Sleep(1500 * time.Millisecond)
 		latest := func(seq protocol.Seq) map[protocol.MapID]protocol.Position {
-			return latestPositions(said("app1", seq).Maps, nil)
+			return latestPositions(heartbeatOf("app1", seq).Maps, nil)
 		}
 		two, three := p.states["u-app2"], p.states["u-app3"]
 		require.Equal(t, wire.Peer{
 			Name: "app2", UUID: "u-app2", Address: "app2:8081", Sees: wire.SeesUp, AgeMS: 1500, State: protocol.StateStandby,
 			Role: protocol.RoleStandby, Epoch: 3, At: protocol.Position{Epoch: 3, Seq: 40}, LagRecords: 2,
 		}, two.toWire(latest(42)))
-		require.Zero(t, two.toWire(latest(39)).LagRecords, "nobody is behind one that is behind it")
+		require.Zero(t, two.toWire(latest(39)).LagRecords, "a peer that is ahead has no lag")
 		require.Equal(t, wire.Peer{Name: "app3", UUID: "u-app3", Address: "app3:8081", Sees: wire.SeesDown, AgeMS: -1, Why: "connection refused"},
 			three.toWire(nil))
 
-		p.recordPoll(info("app2"), nil, errors.New("timeout"))
+		p.recordPoll(nodeInfo("app2"), nil, errors.New("timeout"))
 		require.Equal(t, wire.SeesDown, p.states["u-app2"].reachability())
-		require.Equal(t, two.lastSeen, p.states["u-app2"].lastSeen, "what it said last is kept")
+		require.Equal(t, two.lastSeen, p.states["u-app2"].lastSeen, "the last heartbeat must be retained")
 		p.retainStates(map[protocol.UUID]bool{"u-app2": true})
 		require.Len(t, p.states, 1)
 	})
 }
 
-func TestTheLagIsCountedWithinEachMap(t *testing.T) {
+func TestPeerState_ComputesLagPerMap(t *testing.T) {
 	at := func(inDefault, inOrders protocol.Seq) []protocol.MapReport {
 		return []protocol.MapReport{
 			{Map: protocol.DefaultMap, Name: "default", Position: protocol.Position{Epoch: 1, Seq: inDefault}},
@@ -74,44 +74,44 @@ func TestTheLagIsCountedWithinEachMap(t *testing.T) {
 	require.Equal(t, []any{"default", 0, "default", 3, "orders", 4}, shown)
 }
 
-// A new node takes the place of one that was asked. What was found out about that one does not stay.
-func TestOnlyNodesThatAreAskedCountAsClosed(t *testing.T) {
-	nodes := []wire.NodeInfo{info("a"), info("b"), info("d"), info("e"), info("f")}
+// A new node displaces one of the dial targets, whose dial failures must then be discarded.
+func TestPeerWatcher_ReportsOnlyDialTargetsUnreachable(t *testing.T) {
+	nodes := []wire.NodeInfo{nodeInfo("a"), nodeInfo("b"), nodeInfo("d"), nodeInfo("e"), nodeInfo("f")}
 	p := &peerWatcher{states: map[protocol.UUID]peerState{}, dialFailures: map[protocol.UUID]int{}}
-	p.recordPoll(info("e"), said("e", 1), nil)
+	p.recordPoll(nodeInfo("e"), heartbeatOf("e", 1), nil)
 	p.retainDialFailures(dialTargets(nodes, "u-a"))
 	for range protocol.UnreachableAfter {
 		p.recordDial("u-e", false)
 	}
 	p.retainDialFailures(dialTargets(nodes, "u-a"))
 	require.Equal(t, []string{"e"}, p.unreachableNames())
-	p.retainDialFailures(dialTargets(append(nodes, info("c")), "u-a"))
+	p.retainDialFailures(dialTargets(append(nodes, nodeInfo("c")), "u-a"))
 	require.Empty(t, p.unreachableNames())
 }
 
-// The stream from the primary is looked at more closely than once a second.
-func TestAStreamSaysMoreThanAQuestion(t *testing.T) {
+// The replication stream shows the primary's liveness at a finer granularity than the once-per-second poll.
+func TestWithStream_OverridesPollResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		known := func(u protocol.UUID) (wire.NodeInfo, bool) { return info("app1"), u == "u-app1" }
+		known := func(u protocol.UUID) (wire.NodeInfo, bool) { return nodeInfo("app1"), u == "u-app1" }
 		start := time.Now()
 		time.Sleep(time.Second)
-		param := []peerState{{info: info("app1"), lastSeen: start, failure: "timeout"}}
-		fresh := withStream(param, "u-app1", time.Now(), known)
+		peers := []peerState{{info: nodeInfo("app1"), lastSeen: start, failure: "timeout"}}
+		fresh := withStream(peers, "u-app1", time.Now(), known)
 		require.Equal(t, wire.SeesUp, fresh[0].reachability())
 		require.Equal(t, time.Now(), fresh[0].lastSeen)
-		old := withStream([]peerState{{info: info("app1"), lastSeen: start, failure: "timeout"}}, "u-app1", start.Add(time.Millisecond), known)
+		old := withStream([]peerState{{info: nodeInfo("app1"), lastSeen: start, failure: "timeout"}}, "u-app1", start.Add(time.Millisecond), known)
 		require.Equal(t, wire.SeesDown, old[0].reachability())
 		require.Equal(t, start.Add(time.Millisecond), old[0].lastSeen)
-		require.Len(t, withStream(nil, "u-app1", time.Now(), known), 1, "also before it was asked")
+		require.Len(t, withStream(nil, "u-app1", time.Now(), known), 1, "the primary must be listed before its first poll")
 		require.Empty(t, withStream(nil, "u-app9", time.Now(), known))
 	})
 }
 
-// Every user can ask for the page. The number of such requests must not decide the load on the other nodes.
-func TestRequestsForTheStatusShareTheHeartbeats(t *testing.T) {
+// Any user can load the web UI, so the load on other nodes must not grow with the number of such requests.
+func TestStatusWithoutMonitor_SharesPolls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNode(t)
-		n.registry.Store(&wire.Assignment{Nodes: []wire.NodeInfo{info("app2")}})
+		n.registry.Store(&wire.Assignment{Nodes: []wire.NodeInfo{nodeInfo("app2")}})
 		var requests atomic.Int32
 		n.peers.client = &http.Client{Transport: &http.Transport{
 			DialContext: func(context.Context, string, string) (net.Conn, error) {
@@ -133,11 +133,11 @@ func TestRequestsForTheStatusShareTheHeartbeats(t *testing.T) {
 	})
 }
 
-// A round waits for all of its polls, so one that outlasts the interval would halve the rate for healthy nodes too.
+// A round waits for all of its polls, so a poll that outlasted the interval would halve the rate for healthy nodes too.
 func TestPeerWatcher_KeepsIntervalWithUnresponsiveNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNode(t)
-		n.registry.Store(&wire.Assignment{Nodes: []wire.NodeInfo{info("app2")}})
+		n.registry.Store(&wire.Assignment{Nodes: []wire.NodeInfo{nodeInfo("app2")}})
 		n.peers.client = &http.Client{Transport: &http.Transport{
 			DialContext: func(context.Context, string, string) (net.Conn, error) {
 				<-t.Context().Done()

@@ -16,11 +16,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// The configuration changes after the primary has answered, and before the copy is deleted.
-func TestAConfirmationCountsForOneConfiguration(t *testing.T) {
+// The map configuration changes after the primary has confirmed, but before the replica is deleted.
+func TestRelease_ConfirmationAppliesToOneConfig(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		member []bool // in each of the later configurations
+		member []bool // membership in each later configuration
 		kept   bool
 	}{
 		"nothing changes":            {},
@@ -28,7 +28,7 @@ func TestAConfirmationCountsForOneConfiguration(t *testing.T) {
 		"a member, and then a spare": {member: []bool{true, false}, kept: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			m := newTestMaps(t)
+			m := newTestReplicaManager(t)
 			var a *wire.Assignment
 			assign := func(member bool) {
 				a = nextAssignment(a, member, m.opts.Dir.UUID())
@@ -40,7 +40,7 @@ func TestAConfirmationCountsForOneConfiguration(t *testing.T) {
 			assign(false)
 			h := m.Get(protocol.DefaultMap)
 			require.NoError(t, m.reconcile(t.Context()))
-			require.Same(t, h, m.Get(h.ID), "the registry alone deletes nothing")
+			require.Same(t, h, m.Get(h.ID), "the registry alone must not cause a deletion")
 
 			primary := &wire.Heartbeat{NodeReport: protocol.NodeReport{
 				UUID: "A", Maps: []protocol.MapReport{{Serving: true, Version: a.Maps[0].Version}},
@@ -56,7 +56,7 @@ func TestAConfirmationCountsForOneConfiguration(t *testing.T) {
 	}
 }
 
-// nextAssignment returns the state after a, with one wanted copy at the primary A.
+// nextAssignment returns the successor of a, with primary A and a replication factor of 1.
 func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Assignment {
 	next := &wire.Assignment{Event: 1, Settings: protocol.DefaultSettings()}
 	if a != nil {
@@ -74,8 +74,8 @@ func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Ass
 	return next
 }
 
-// newTestMaps returns the maps of a node that reaches no other process. The test calls reconcile in place of Run.
-func newTestMaps(t *testing.T) *replicaManager {
+// newTestReplicaManager returns the replica manager of an isolated node. Tests call reconcile instead of Run.
+func newTestReplicaManager(t *testing.T) *replicaManager {
 	t.Helper()
 	o := DefaultOptions()
 	o.Name, o.Listen, o.Data, o.Files, o.Log = "app1", "app1:8081", "/node", memdisk.New(), zerolog.Nop()

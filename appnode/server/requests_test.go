@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A node passes requests on by what the registry has told it last.
-func TestANodeFindsTheOthers(t *testing.T) {
+// A node forwards requests according to its latest assignment.
+func TestRoute_FollowsLatestAssignment(t *testing.T) {
 	n := newTestNode(t)
 	n.monitors = newMonitorList([]string{"m1:8080"}, nil)
 	n.registry.self.Address = "app1:8081"
@@ -35,17 +35,17 @@ func TestANodeFindsTheOthers(t *testing.T) {
 	route, changed := n.route(protocol.DefaultMap)
 	require.Equal(t, wire.PrimaryEvent{Name: "app2", Address: "app2:8081", Epoch: 2, Version: 3}, route.Primary)
 	require.Equal(t, []string{"m1:8080", "app1:8081", "app2:8081", "app3:8081"}, route.Processes())
-	require.Equal(t, reroute.Target{Name: "app3", Address: "app3:8081", Epoch: 2}, route.Standby, "this one is not in sync")
+	require.Equal(t, reroute.Target{Name: "app3", Address: "app3:8081", Epoch: 2}, route.Standby, "this node is not in sync")
 
 	config.Version, config.InSync = 4, []protocol.UUID{"u2", "u3", me}
 	learn()
 	<-changed
 	route, _ = n.route(protocol.DefaultMap)
-	require.Equal(t, "app1", route.Standby.Name, "nothing is nearer")
+	require.Equal(t, "app1", route.Standby.Name, "the local replica is preferred")
 
 	config.Version, config.Epoch, config.Primary = 5, 3, protocol.ReplicaIncarnation{UUID: me, Incarnation: n.dir.Incarnation()}
 	learn()
-	nodes = append(nodes, wire.NodeInfo{Name: "app1", UUID: me, Address: "app1:80"}) // before this node moved
+	nodes = append(nodes, wire.NodeInfo{Name: "app1", UUID: me, Address: "app1:80"}) // this node's former address
 	learn()
 	route, _ = n.route(protocol.DefaultMap)
 	require.Equal(t, wire.PrimaryEvent{Name: "app1", Address: "app1:8081", Epoch: 3, Version: 5}, route.Primary)
@@ -56,22 +56,22 @@ func TestANodeFindsTheOthers(t *testing.T) {
 	}
 }
 
-// A client must not take a map for missing that this node does not know yet.
-func TestWhatANodeSaysOfAMapThatItDoesNotHold(t *testing.T) {
+// A client must not conclude that a map does not exist just because this node has not learned of it yet.
+func TestMapLookup_DistinguishesUnknownFromMissing(t *testing.T) {
 	n := newTestNode(t)
-	requireCode := func(code problem.Code, id protocol.MapID, words string) {
+	requireCode := func(code problem.Code, id protocol.MapID, detail string) {
 		t.Helper()
 		_, byPrimary := n.endpoint.Maps.Of(id)
 		for _, err := range []error{byPrimary, localService{n, id}.Serves(t.Context())} {
 			require.Equal(t, code, problem.CodeOf(err))
-			require.ErrorContains(t, err, words)
+			require.ErrorContains(t, err, detail)
 		}
 	}
-	const unsure = "map is not yet known to app1: retry shortly"
+	const notYetKnown = "map is not yet known to app1: retry shortly"
 	_, err := n.registry.mapNamed("orders")
-	require.EqualError(t, err, unsure)
-	requireCode(problem.NoPrimary, 7, unsure)
-	require.Empty(t, n.endpoint.Maps.All(), "a client would stay for as long as the node runs")
+	require.EqualError(t, err, notYetKnown)
+	requireCode(problem.NoPrimary, 7, notYetKnown)
+	require.Empty(t, n.endpoint.Maps.All(), "a client would be retained for the lifetime of the node")
 
 	n.cacheAssignment(&wire.Assignment{Maps: []protocol.MapConfig{{Map: 7, Name: "orders"}}, Dropped: []protocol.MapID{8}})
 	id, err := n.registry.mapNamed("orders")
@@ -81,5 +81,5 @@ func TestWhatANodeSaysOfAMapThatItDoesNotHold(t *testing.T) {
 	_, err = n.registry.mapNamed("users")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(err))
 	requireCode(problem.NoSuchMap, 8, "the map was dropped")
-	requireCode(problem.NoPrimary, 9, unsure)
+	requireCode(problem.NoPrimary, 9, notYetKnown)
 }

@@ -33,7 +33,7 @@ func open(t *testing.T, fs disk.FS) *datadir.Dir {
 	return d
 }
 
-func TestAnIdentityStaysAndBootsCountUp(t *testing.T) {
+func TestOpen_KeepsUUIDAndIncrementsIncarnation(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	uuid, incarnation := d.UUID(), d.Incarnation()
@@ -52,7 +52,7 @@ func TestAnIdentityStaysAndBootsCountUp(t *testing.T) {
 	}
 }
 
-func TestADirectoryHasOneUser(t *testing.T) {
+func TestOpen_LocksDirectory(t *testing.T) {
 	for name, fs := range map[string]disk.FS{"os": disk.OS(), "mem": memdisk.New()} {
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "a", "b")
@@ -64,19 +64,19 @@ func TestADirectoryHasOneUser(t *testing.T) {
 			require.NoError(t, d.Close())
 			d, err = datadir.Open(fs, dir, rand.Reader)
 			require.NoError(t, err)
-			require.EqualValues(t, 2, d.Incarnation().Count, "an attempt that was refused is no boot")
+			require.EqualValues(t, 2, d.Incarnation().Count, "a failed Open must not increment the incarnation")
 			require.NoError(t, d.Close())
 		})
 	}
 }
 
-// A process must not take another directory for the one that it has opened, nor write into it.
-func TestADirectoryThatIsGone(t *testing.T) {
+// A process must neither mistake another directory for the one it opened nor write to it.
+func TestCheckPath_DetectsRemovedDirectory(t *testing.T) {
 	for name, change := range map[string]func(dir string) error{
-		"deleted":              os.RemoveAll,
-		"its lock deleted":     func(dir string) error { return os.Remove(filepath.Join(dir, "lock")) },
-		"its identity deleted": func(dir string) error { return os.Remove(filepath.Join(dir, "identity.json")) },
-		"replaced by a copy": func(dir string) error {
+		"deleted":          os.RemoveAll,
+		"lock deleted":     func(dir string) error { return os.Remove(filepath.Join(dir, "lock")) },
+		"identity deleted": func(dir string) error { return os.Remove(filepath.Join(dir, "identity.json")) },
+		"replaced by a clone": func(dir string) error {
 			return errors.Join(os.Rename(dir, dir+"2"), os.CopyFS(dir, os.DirFS(dir+"2")))
 		},
 	} {
@@ -85,23 +85,23 @@ func TestADirectoryThatIsGone(t *testing.T) {
 			d, err := datadir.Open(disk.OS(), dir, rand.Reader)
 			require.NoError(t, err)
 			require.NoError(t, d.SetCluster("one"))
-			require.NoError(t, d.CheckPath(), "its own writes do not count")
+			require.NoError(t, d.CheckPath(), "the directory's own writes must not trigger the check")
 			require.NoError(t, change(dir))
 			require.ErrorIs(t, d.CheckPath(), disk.ErrGone)
-			require.NoError(t, d.SetCluster("two"), "the process goes on")
+			require.NoError(t, d.SetCluster("two"), "the process must keep running")
 			require.Equal(t, "two", d.Cluster())
 			require.NoError(t, d.Close())
-			if name == "replaced by a copy" {
+			if name == "replaced by a clone" {
 				other, err := datadir.Open(disk.OS(), dir, rand.Reader)
 				require.NoError(t, err)
-				require.Equal(t, "one", other.Cluster(), "nothing was written there")
+				require.Equal(t, "one", other.Cluster(), "the clone must be unmodified")
 				require.NoError(t, other.Close())
 			}
 		})
 	}
 }
 
-func TestEveryFlippedBitOfTheIdentityIsAnError(t *testing.T) {
+func TestOpen_DetectsFlippedBitInIdentity(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	require.NoError(t, d.SetCluster("c1"))
@@ -115,8 +115,7 @@ func TestEveryFlippedBitOfTheIdentityIsAnError(t *testing.T) {
 		require.NoError(t, disk.WriteFile(fs, "write", "/node/identity.json", bad))
 		d, err := datadir.Open(fs, "/node", rand.Reader)
 		if err == nil {
-			// This bit has no meaning: it is in white space or in the case of a field's
-			// name.
+			// The flipped bit is insignificant: it is in white space or changes the case of a field name.
 			require.Equal(t, uuid, d.UUID(), "bit %d", i)
 			require.Equal(t, "c1", d.Cluster(), "bit %d", i)
 			require.EqualValues(t, 2, d.Incarnation().Count, "bit %d", i)
@@ -125,7 +124,7 @@ func TestEveryFlippedBitOfTheIdentityIsAnError(t *testing.T) {
 	}
 }
 
-func TestNoSilentNewIdentity(t *testing.T) {
+func TestOpen_NeverReplacesInvalidIdentity(t *testing.T) {
 	good := func(t *testing.T) *memdisk.Disk {
 		fs := memdisk.New()
 		require.NoError(t, open(t, fs).Close())
@@ -143,7 +142,7 @@ func TestNoSilentNewIdentity(t *testing.T) {
 		require.ErrorContains(t, err, name)
 		got, err := disk.ReadFile(fs, "read", "/node/identity.json")
 		require.NoError(t, err)
-		require.Equal(t, text, string(got), "the file stays as it is")
+		require.Equal(t, text, string(got), "the file must be unmodified")
 	}
 	fs := good(t)
 	require.NoError(t, fs.Remove("rm", "/node/identity.json"))
@@ -154,7 +153,7 @@ func TestNoSilentNewIdentity(t *testing.T) {
 	require.ErrorContains(t, err, "no randomness")
 }
 
-func TestAClusterIsForGood(t *testing.T) {
+func TestSetCluster_IsPermanentOnceDataExists(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	require.NoError(t, d.SetCluster("c1"))
@@ -167,7 +166,7 @@ func TestAClusterIsForGood(t *testing.T) {
 	require.Equal(t, "c2", d.Cluster())
 }
 
-func TestAcceptedEpochsNeverGoBack(t *testing.T) {
+func TestSetAcceptedEpoch_IsMonotonic(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	require.Zero(t, d.AcceptedEpoch(0))
@@ -185,10 +184,10 @@ func TestAcceptedEpochsNeverGoBack(t *testing.T) {
 	d = open(t, f)
 	f.Fail("datadir", 2, syscall.EIO)
 	require.ErrorIs(t, d.SetAcceptedEpoch(0, 99), syscall.EIO)
-	require.EqualValues(t, 12, d.AcceptedEpoch(0), "what is not on the disk is not accepted")
+	require.EqualValues(t, 12, d.AcceptedEpoch(0), "an epoch must be durable before it is accepted")
 }
 
-func TestDamagedAcceptedEpochsAreCorruption(t *testing.T) {
+func TestOpen_FailsMapsWithCorruptEpochs(t *testing.T) {
 	for name, corruption := range map[string]func(fs *memdisk.Disk){
 		"changed": func(fs *memdisk.Disk) {
 			b, err := disk.ReadFile(fs, "read", "/node/accepted.json")
@@ -206,7 +205,7 @@ func TestDamagedAcceptedEpochsAreCorruption(t *testing.T) {
 			require.NoError(t, d.Close())
 			d = open(t, fs)
 			_, ok := d.Failed(3)
-			require.False(t, ok, "it had accepted none yet")
+			require.False(t, ok, "no epoch was accepted yet")
 			require.NoError(t, d.SetAcceptedEpoch(3, 5))
 			require.NoError(t, d.Close())
 			corruption(fs)
@@ -214,15 +213,15 @@ func TestDamagedAcceptedEpochsAreCorruption(t *testing.T) {
 			reason, ok := d.Failed(3)
 			require.True(t, ok)
 			require.Contains(t, reason, "accepted.json")
-			require.NoError(t, d.SetAcceptedEpoch(3, 9), "a corrupt replica still takes records")
+			require.NoError(t, d.SetAcceptedEpoch(3, 9), "a corrupt replica still accepts map configurations")
 			d = open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, 1))))
 			_, ok = d.Failed(3)
-			require.True(t, ok, "until it is set aside")
+			require.True(t, ok, "the map stays failed until it is quarantined")
 		})
 	}
 }
 
-func TestAFailureIsRememberedUntilTheDataIsSetAside(t *testing.T) {
+func TestMarkFailed_PersistsUntilQuarantine(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	_, ok := d.Failed(0)
@@ -242,7 +241,7 @@ func TestAFailureIsRememberedUntilTheDataIsSetAside(t *testing.T) {
 	require.False(t, ok)
 }
 
-func TestAMarkThatCouldNotBeWrittenInFullStillCounts(t *testing.T) {
+func TestMarkFailed_SurvivesPartialWrite(t *testing.T) {
 	mem := memdisk.New()
 	f := memdisk.NewFaulty(mem)
 	d := open(t, f)
@@ -254,7 +253,7 @@ func TestAMarkThatCouldNotBeWrittenInFullStillCounts(t *testing.T) {
 	require.Contains(t, reason, "reason not recorded")
 }
 
-func precious(t *testing.T, fs disk.FS, d *datadir.Dir) {
+func populate(t *testing.T, fs disk.FS, d *datadir.Dir) {
 	t.Helper()
 	require.NoError(t, d.SetCluster("c1"))
 	for id, name := range map[protocol.MapID]string{0: "default", 7: "orders"} {
@@ -265,13 +264,13 @@ func precious(t *testing.T, fs disk.FS, d *datadir.Dir) {
 	}
 }
 
-func TestSetAsideEmptiesOneMapAndKeepsTheOldData(t *testing.T) {
+func TestQuarantine_MovesOnlyOneMap(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
-	precious(t, fs, d)
+	populate(t, fs, d)
 	for i := range 2 {
 		require.NoError(t, d.Quarantine(0, "record 7 is damaged", 0))
-		require.EqualValues(t, 5, d.AcceptedEpoch(0), "it must not go back to an earlier primary")
+		require.EqualValues(t, 5, d.AcceptedEpoch(0), "the accepted epoch must not regress")
 		require.Equal(t, map[protocol.MapID]string{7: "orders"}, d.Maps())
 		_, err := fs.Stat("stat", d.MapDir(0))
 		require.ErrorIs(t, err, os.ErrNotExist)
@@ -282,36 +281,35 @@ func TestSetAsideEmptiesOneMapAndKeepsTheOldData(t *testing.T) {
 		}
 		b, err := disk.ReadFile(fs, "read", filepath.Join(d.MapDir(7), "data"))
 		require.NoError(t, err)
-		require.Equal(t, "precious", string(b), "other maps are as they were")
-		precious(t, fs, d)
+		require.Equal(t, "precious", string(b), "other maps must be unaffected")
+		populate(t, fs, d)
 	}
 }
 
-// After a crash the data is still marked as failed, or set aside. It is never taken for
-// good, nor for lost.
-func TestSetAsideIsCompleteOrRepeated(t *testing.T) {
+// After a crash, the data is either still marked as failed or quarantined. It is never treated as healthy or as lost.
+func TestQuarantine_IsCrashSafe(t *testing.T) {
 	outcomes := map[bool]int{}
 	for n := 0; ; n++ {
 		fs := memdisk.New()
 		d := open(t, fs)
-		precious(t, fs, d)
+		populate(t, fs, d)
 		fs.StopAfter(n)
 		err := d.Quarantine(0, "why", 0)
 		for seed := range uint64(8) {
 			after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(seed, uint64(n))))
-			again := open(t, after)
-			_, failed := again.Failed(0)
-			_, there := again.Maps()[0]
+			reopened := open(t, after)
+			_, failed := reopened.Failed(0)
+			_, exists := reopened.Maps()[0]
 			outcomes[failed]++
-			if failed || there {
-				if !failed { // it had not begun
+			if failed || exists {
+				if !failed { // The quarantine had not started.
 					require.Error(t, err)
 				}
-				require.NoError(t, again.Quarantine(0, "why", 0))
+				require.NoError(t, reopened.Quarantine(0, "why", 0))
 			}
-			_, there = again.Maps()[0]
-			require.False(t, there)
-			require.EqualValues(t, 5, again.AcceptedEpoch(0))
+			_, exists = reopened.Maps()[0]
+			require.False(t, exists)
+			require.EqualValues(t, 5, reopened.AcceptedEpoch(0))
 			b, rerr := disk.ReadFile(after, "read", "/node/aside/map-0-1/data")
 			require.NoError(t, rerr, "after %d steps", n)
 			require.Equal(t, "precious", string(b))
@@ -323,27 +321,27 @@ func TestSetAsideIsCompleteOrRepeated(t *testing.T) {
 	require.Len(t, outcomes, 2)
 }
 
-// A dropped map's data is gone, whenever the process crashes.
-func TestDropIsFinishedByTheNextStart(t *testing.T) {
+// A deleted map's data is removed no matter when the process crashes.
+func TestDrop_CompletesAfterCrash(t *testing.T) {
 	for n := 0; ; n++ {
 		fs := memdisk.New()
 		d := open(t, fs)
-		precious(t, fs, d)
+		populate(t, fs, d)
 		fs.StopAfter(n)
 		err := cmp.Or(d.SetDropped([]protocol.MapID{7}), d.Drop(7))
 		after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, uint64(n))))
-		again := open(t, after)
-		if len(again.Dropped()) == 0 {
+		reopened := open(t, after)
+		if len(reopened.Dropped()) == 0 {
 			require.Error(t, err)
-			require.NoError(t, again.SetDropped([]protocol.MapID{7}))
-			require.NoError(t, again.Drop(7))
+			require.NoError(t, reopened.SetDropped([]protocol.MapID{7}))
+			require.NoError(t, reopened.Drop(7))
 		}
-		require.Equal(t, []protocol.MapID{7}, again.Dropped())
-		require.Equal(t, map[protocol.MapID]string{0: "default"}, again.Maps())
-		require.Zero(t, again.AcceptedEpoch(7))
-		_, serr := after.Stat("stat", again.MapDir(7))
+		require.Equal(t, []protocol.MapID{7}, reopened.Dropped())
+		require.Equal(t, map[protocol.MapID]string{0: "default"}, reopened.Maps())
+		require.Zero(t, reopened.AcceptedEpoch(7))
+		_, serr := after.Stat("stat", reopened.MapDir(7))
 		require.ErrorIs(t, serr, os.ErrNotExist)
-		b, rerr := disk.ReadFile(after, "read", filepath.Join(again.MapDir(0), "data"))
+		b, rerr := disk.ReadFile(after, "read", filepath.Join(reopened.MapDir(0), "data"))
 		require.NoError(t, rerr)
 		require.Equal(t, "precious", string(b))
 		if err == nil {
@@ -352,16 +350,16 @@ func TestDropIsFinishedByTheNextStart(t *testing.T) {
 	}
 }
 
-func TestOpenSurvivesAPowerCutAtEveryStep(t *testing.T) {
+func TestOpen_SurvivesPowerLossAtEveryStep(t *testing.T) {
 	for n := 0; ; n++ {
 		fs := memdisk.New()
 		fs.StopAfter(n)
 		d, err := datadir.Open(fs, "/node", rand.Reader)
 		for seed := range uint64(4) {
-			again := open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(seed, uint64(n)))))
+			reopened := open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(seed, uint64(n)))))
 			if err == nil {
-				require.Equal(t, d.UUID(), again.UUID())
-				require.Greater(t, again.Incarnation().Count, d.Incarnation().Count, "no count is used twice")
+				require.Equal(t, d.UUID(), reopened.UUID())
+				require.Greater(t, reopened.Incarnation().Count, d.Incarnation().Count, "an incarnation count must not be reused")
 			}
 		}
 		if err == nil {
@@ -370,13 +368,12 @@ func TestOpenSurvivesAPowerCutAtEveryStep(t *testing.T) {
 	}
 }
 
-// A data directory on a full disk can be opened, and can store everything that must
-// survive a restart.
-func TestAFullDiskKeepsWhatMustNotBeForgotten(t *testing.T) {
-	for name, copying := range map[string]bool{"in place": false, "copy on write": true} {
+// A data directory on a full disk can still be opened and can persist all state that must survive a restart.
+func TestDir_PersistsStateOnFullDisk(t *testing.T) {
+	for name, copyOnWrite := range map[string]bool{"in place": false, "copy on write": true} {
 		t.Run(name, func(t *testing.T) {
 			fs := memdisk.New()
-			if copying {
+			if copyOnWrite {
 				fs.CopyOnWrite()
 			}
 			d := open(t, fs)
@@ -403,7 +400,7 @@ func TestAFullDiskKeepsWhatMustNotBeForgotten(t *testing.T) {
 	}
 }
 
-func TestMonitorsAreKept(t *testing.T) {
+func TestMonitors_SurviveReopen(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	got, err := d.Monitors()
@@ -422,7 +419,7 @@ func TestMonitorsAreKept(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-func TestUsersAreKept(t *testing.T) {
+func TestUsers_SurviveReopen(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	none, err := d.Users()
@@ -442,12 +439,11 @@ func TestUsersAreKept(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-// The accepted epochs are lost. The replica may be used again as an empty one, but has to
-// refuse every primary that was replaced before.
-func TestAReplicaWithoutItsAcceptedEpochsTakesThatOfTheConfiguration(t *testing.T) {
+// The accepted epochs are lost. The replica may restart empty, but must still reject every deposed primary.
+func TestQuarantine_RestoresEpochFromConfig(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
-	precious(t, fs, d)
+	populate(t, fs, d)
 	require.NoError(t, d.SetAcceptedEpoch(0, 5))
 	require.NoError(t, d.Close())
 	require.NoError(t, disk.WriteFile(fs, "damage", "/node/accepted.json", []byte("junk")))
@@ -462,22 +458,21 @@ func TestAReplicaWithoutItsAcceptedEpochsTakesThatOfTheConfiguration(t *testing.
 	require.EqualValues(t, 6, d.AcceptedEpoch(0))
 }
 
-// A released map leaves nothing behind but its accepted epoch. After a crash its data is
-// marked as failed, or gone.
-func TestReleaseLeavesNoData(t *testing.T) {
+// A released map leaves only its accepted epoch. After a crash, its data is either marked as failed or removed.
+func TestRelease_LeavesNoData(t *testing.T) {
 	for n := 0; ; n++ {
 		fs := memdisk.New()
 		d := open(t, fs)
-		precious(t, fs, d)
+		populate(t, fs, d)
 		fs.StopAfter(n)
 		err := d.Release(7, 3)
 		after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, uint64(n))))
-		again := open(t, after)
-		_, known := again.Maps()[7]
-		_, failed := again.Failed(7)
-		_, serr := after.Stat("stat", again.MapDir(7))
+		reopened := open(t, after)
+		_, known := reopened.Maps()[7]
+		_, failed := reopened.Failed(7)
+		_, serr := after.Stat("stat", reopened.MapDir(7))
 		require.True(t, known || errors.Is(serr, os.ErrNotExist))
-		require.EqualValues(t, 5, again.AcceptedEpoch(7))
+		require.EqualValues(t, 5, reopened.AcceptedEpoch(7))
 		if err == nil {
 			require.False(t, known)
 			require.False(t, failed)
@@ -489,7 +484,7 @@ func TestReleaseLeavesNoData(t *testing.T) {
 	}
 }
 
-func TestADroppedMapIsNotCreatedAgain(t *testing.T) {
+func TestSetMap_RejectsDeletedMap(t *testing.T) {
 	d := open(t, memdisk.New())
 	require.NoError(t, d.SetDropped([]protocol.MapID{7, 8}))
 	require.NoError(t, d.SetDropped([]protocol.MapID{8, 9}))
@@ -498,9 +493,9 @@ func TestADroppedMapIsNotCreatedAgain(t *testing.T) {
 	require.NoError(t, d.SetMap(6, "orders"))
 }
 
-// A node names all its maps at each start. One that it releases later must not come back with
-// the name of the next new map: its missing data would count as lost.
-func TestAReleasedMapStaysForgotten(t *testing.T) {
+// A node calls SetMap for all its maps at startup. A map that it releases later must not reappear when the next map is
+// added, because its missing data would be treated as lost.
+func TestSetMap_DoesNotRestoreReleasedMap(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	require.NoError(t, d.SetMap(7, "shop"))
@@ -512,7 +507,7 @@ func TestAReleasedMapStaysForgotten(t *testing.T) {
 	require.Equal(t, map[protocol.MapID]string{8: "blog"}, d.Maps())
 }
 
-func TestAFieldOfALaterVersionIsNoDamage(t *testing.T) {
+func TestOpen_IgnoresUnknownField(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	require.NoError(t, d.SetMap(0, "default"))
@@ -523,7 +518,7 @@ func TestAFieldOfALaterVersionIsNoDamage(t *testing.T) {
 	require.EqualValues(t, 7, open(t, fs).AcceptedEpoch(0))
 }
 
-func TestANewerFormatIsRefusedBeforeAnythingIsWritten(t *testing.T) {
+func TestOpen_RejectsNewerFormatBeforeWriting(t *testing.T) {
 	for _, name := range []string{
 		"identity.json", "accepted.json", "monitors.json", "users.json", "stamp.json", "stamp-2.json", "level.json",
 		"virtual-address.json", "memory.json",
@@ -541,8 +536,8 @@ func TestANewerFormatIsRefusedBeforeAnythingIsWritten(t *testing.T) {
 	}
 }
 
-// One flipped bit turns format 1 into 0 or 3. The node can start without these files.
-func TestADamagedFormatIsNoLaterVersion(t *testing.T) {
+// A single flipped bit turns format 1 into 0 or 3. The node can start without these files.
+func TestOpen_DistinguishesCorruptFromNewerFormat(t *testing.T) {
 	const text = `{"format":%d,"checksum":"%s"}`
 	sum := fmt.Sprintf("%08x", crc32.Checksum(fmt.Appendf(nil, text, 1, ""), crc32.MakeTable(crc32.Castagnoli)))
 	for _, name := range []string{"accepted.json", "monitors.json", "users.json", "stamp.json"} {
@@ -555,21 +550,21 @@ func TestADamagedFormatIsNoLaterVersion(t *testing.T) {
 	}
 }
 
-// A file that the next start refuses would end the node for good.
-func TestTheLargestFilesAreReadAgain(t *testing.T) {
+// A file that Open rejects would permanently prevent the node from starting.
+func TestOpen_ReadsLargestFiles(t *testing.T) {
 	testsize.FullOnly(t)
 	reg := largest.Registry(t)
 	fs := memdisk.New()
 	d := open(t, fs)
 	require.NoError(t, d.SetCluster(reg.Cluster))
 	names := map[protocol.MapID]string{}
-	var together sync.WaitGroup // one write of a file serves all that wait for it
+	var wg sync.WaitGroup // Concurrent updates share a file write.
 	failed := make(chan error, len(reg.Maps))
 	for id, r := range reg.Maps {
 		names[id] = r.Name
-		together.Go(func() { failed <- errors.Join(d.SetMap(id, r.Name), d.SetAcceptedEpoch(id, r.Epoch)) })
+		wg.Go(func() { failed <- errors.Join(d.SetMap(id, r.Name), d.SetAcceptedEpoch(id, r.Epoch)) })
 	}
-	together.Wait()
+	wg.Wait()
 	for range reg.Maps {
 		require.NoError(t, <-failed)
 	}

@@ -38,7 +38,7 @@ func contents(t *testing.T, fs disk.FS, name string) []byte {
 	return b
 }
 
-func TestTheStampIsKept(t *testing.T) {
+func TestGenerationStore_SurvivesReopen(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	require.Zero(t, openGenerations(t, d).Generation())
@@ -51,7 +51,8 @@ func TestTheStampIsKept(t *testing.T) {
 	require.ErrorContains(t, err, "stamp.json")
 	require.Zero(t, s.Generation())
 
-	// The last stamp counts, also a lower one, and the length of its id may fill a sector or pass it.
+	// The last write wins even if its count is lower. The ID lengths make the content fill a sector exactly, and cross
+	// its boundary.
 	for n := 380; n < 420; n++ {
 		next := protocol.Generation{ID: strings.Repeat("x", n), Count: uint64(1000 - n)}
 		require.NoError(t, s.Set(next))
@@ -59,13 +60,13 @@ func TestTheStampIsKept(t *testing.T) {
 	}
 	require.NoError(t, fs.Remove("test", generationPath))
 	s = openGenerations(t, d)
-	require.Zero(t, s.Generation(), "an operator has removed it")
+	require.Zero(t, s.Generation(), "an operator removed the file")
 	require.NoError(t, s.Set(generation(1)))
 	require.Equal(t, generation(1), openGenerations(t, d).Generation())
 }
 
-// A write ends after each of its bytes, with the old bytes or with zeros behind it.
-func TestATornStampLosesNoneAndInventsNone(t *testing.T) {
+// Each write is torn after every byte, and followed by either the old bytes or zeros.
+func TestGenerationStore_ToleratesTornWrite(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
 	s := openGenerations(t, d)
@@ -86,7 +87,7 @@ func TestATornStampLosesNoneAndInventsNone(t *testing.T) {
 	}
 }
 
-func TestAPowerCutLeavesTheLastStampOrTheNext(t *testing.T) {
+func TestGenerationStore_SurvivesPowerLoss(t *testing.T) {
 	testsize.FullOnly(t)
 	for steps := range 24 {
 		fs := memdisk.New()
@@ -101,7 +102,7 @@ func TestAPowerCutLeavesTheLastStampOrTheNext(t *testing.T) {
 	}
 }
 
-func TestAFullDiskTakesANewStampAndIsReported(t *testing.T) {
+func TestGenerationStore_PersistsAndReportsFullDisk(t *testing.T) {
 	fs := memdisk.New()
 	fs.CopyOnWrite()
 	d := open(t, fs)

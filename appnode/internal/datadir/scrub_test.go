@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// withAllFiles returns a disk with a closed data directory "/data", which has every small file and two maps.
+// withAllFiles returns a disk with a closed data directory, "/data", that contains every metadata file and two maps.
 func withAllFiles(t *testing.T) *memdisk.Disk {
 	mem := memdisk.New()
 	d, err := Open(mem, "/data", rand.Reader)
@@ -74,7 +74,7 @@ func TestOpen_RetriesUnreadableEpochs(t *testing.T) {
 	}
 }
 
-func TestStampStore_ReplacesUnreadableFile(t *testing.T) {
+func TestGenerationStore_ReplacesUnreadableFile(t *testing.T) {
 	mem := withAllFiles(t)
 	fsys := memdisk.NewFaulty(mem)
 	d, err := Open(fsys, "/data", rand.Reader)
@@ -85,6 +85,6 @@ func TestStampStore_ReplacesUnreadableFile(t *testing.T) {
 		require.NoError(t, generations.Set(protocol.Generation{Count: 1}))
 	}
 	require.NoError(t, mem.BreakSector(filepath.Join("/data", generations.next), 0))
-	fsys.FailAlways(generationOp+" write", syscall.EIO) // The kernel must read a block to change a part of it.
+	fsys.FailAlways(generationOp+" write", syscall.EIO) // The kernel must read a block to overwrite part of it.
 	require.NoError(t, generations.Set(protocol.Generation{Count: 2}))
 }

@@ -16,22 +16,22 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// expected is the expected content of a journal.
-type expected struct {
-	epochs   []protocol.Epoch // of each record since seq 1
+// modelState is the expected content of a journal.
+type modelState struct {
+	epochs   []protocol.Epoch // epoch of each record, starting at seq 1
 	snapshot protocol.Seq
 	// keep is the lowest seq that must be readable.
 	keep protocol.Seq
 }
 
-func (e expected) at(seq protocol.Seq) protocol.Position {
+func (e modelState) at(seq protocol.Seq) protocol.Position {
 	if seq == 0 {
 		return protocol.Position{}
 	}
 	return protocol.Position{Epoch: e.epochs[seq-1], Seq: seq}
 }
 
-func (e expected) boundaries() (list []protocol.Boundary) {
+func (e modelState) boundaries() (list []protocol.Boundary) {
 	for i, epoch := range e.epochs {
 		if i == 0 || e.epochs[i-1] != epoch {
 			list = append(list, protocol.Boundary{Epoch: epoch, First: protocol.Seq(i + 1)})
@@ -40,28 +40,28 @@ func (e expected) boundaries() (list []protocol.Boundary) {
 	return list
 }
 
-// step is one call on a journal, and the state that it must produce.
+// step is a journal operation and its expected effect.
 type step struct {
 	name  string
-	do    func(j *Journal, before expected) error
-	after func(before expected) expected
-	// partly means that after a crash any number of its records may be there.
-	partly bool
+	do    func(j *Journal, before modelState) error
+	after func(before modelState) modelState
+	// partial is set if a crash may leave any prefix of the step's records.
+	partial bool
 }
 
-func writes(epochs ...protocol.Epoch) step {
+func writeStep(epochs ...protocol.Epoch) step {
 	return step{
 		fmt.Sprint("write ", epochs),
-		func(j *Journal, e expected) error {
+		func(j *Journal, e modelState) error {
 			batch := batchOf(protocol.Seq(len(e.epochs)+1), epochs...)
-			if epochs[0] < starts {
+			if epochs[0] < epochStartBase {
 				if err := j.EnsureSpace(len(batch) - BatchHeaderSize); err != nil {
 					return err
 				}
 			}
 			return j.Write(batch, nil)
 		},
-		func(e expected) expected {
+		func(e modelState) modelState {
 			e.epochs = append(slices.Clip(e.epochs), epochs...)
 			return e
 		},
@@ -69,11 +69,11 @@ func writes(epochs ...protocol.Epoch) step {
 	}
 }
 
-func cuts(after protocol.Seq) step {
+func truncateStep(after protocol.Seq) step {
 	return step{
-		fmt.Sprint("cut after ", after),
-		func(j *Journal, _ expected) error { _, err := j.Truncate(after); return err },
-		func(e expected) expected {
+		fmt.Sprint("truncate after ", after),
+		func(j *Journal, _ modelState) error { _, err := j.Truncate(after); return err },
+		func(e modelState) modelState {
 			e.epochs = slices.Clip(e.epochs[:after])
 			return e
 		},
@@ -81,13 +81,13 @@ func cuts(after protocol.Seq) step {
 	}
 }
 
-func snapshots(seq protocol.Seq) step {
+func snapshotStep(seq protocol.Seq) step {
 	return step{
 		fmt.Sprint("snapshot at ", seq),
-		func(j *Journal, e expected) error {
+		func(j *Journal, e modelState) error {
 			return j.WriteSnapshot(meta(e.at(seq)), writeState(e.at(seq)))
 		},
-		func(e expected) expected {
+		func(e modelState) modelState {
 			e.snapshot = seq
 			return e
 		},
@@ -95,11 +95,11 @@ func snapshots(seq protocol.Seq) step {
 	}
 }
 
-func trims(keep protocol.Seq) step {
+func trimStep(keep protocol.Seq) step {
 	return step{
 		fmt.Sprint("trim below ", keep),
-		func(j *Journal, _ expected) error { return j.Trim(keep) },
-		func(e expected) expected {
+		func(j *Journal, _ modelState) error { return j.Trim(keep) },
+		func(e modelState) modelState {
 			e.keep = max(e.keep, min(keep, e.snapshot+1))
 			return e
 		},
@@ -107,73 +107,71 @@ func trims(keep protocol.Seq) step {
 	}
 }
 
-func rotates() step {
+func rotateStep() step {
 	return step{
 		"rotate",
-		func(j *Journal, _ expected) error { _, err := j.Rotate(); return err },
-		func(e expected) expected { return e },
+		func(j *Journal, _ modelState) error { _, err := j.Rotate(); return err },
+		func(e modelState) modelState { return e },
 		false,
 	}
 }
 
-func installs(epochs ...protocol.Epoch) step {
-	to := expected{epochs: epochs, snapshot: protocol.Seq(len(epochs)), keep: protocol.Seq(len(epochs) + 1)}
+func installStep(epochs ...protocol.Epoch) step {
+	to := modelState{epochs: epochs, snapshot: protocol.Seq(len(epochs)), keep: protocol.Seq(len(epochs) + 1)}
 	return step{
 		fmt.Sprint("install at ", len(epochs)),
-		func(j *Journal, _ expected) error {
+		func(j *Journal, _ modelState) error {
 			var b bytes.Buffer
 			m := meta(to.at(to.snapshot))
 			m.Boundaries = to.boundaries()
 			if err := encodeSnapshot(&b, 0, m, writeState(m.Position)); err != nil {
 				return err
 			}
-			_, err := j.InstallSnapshot(&b, accept)
+			_, err := j.InstallSnapshot(&b, acceptSnapshot)
 			return err
 		},
-		func(expected) expected { return to },
+		func(modelState) modelState { return to },
 		false,
 	}
 }
 
-// scenario returns steps with everything that changes a journal, over several segments
-// and generations.
+// scenario returns steps that cover every mutating operation, across several segments and generations.
 func scenario() []step {
 	return []step{
-		writes(1), writes(1, 1, 1), writes(1, 1, 1, 1, 1, 1), writes(1, 1), snapshots(5), trims(6),
-		writes(2, 2, 2, 2, 2, 2, 2), cuts(16), writes(3), cuts(13), writes(4, 4, 4, 4, 4), snapshots(14), trims(100),
-		installs(1, 1, 2, 2, 5, 5, 5, 5, 5), writes(5, 6, 6), snapshots(11), writes(7, 7, 7, 7, 7, 7), cuts(11),
-		installs(1, 1, 1, 8), writes(8, 8), cuts(4), writes(9), rotates(), snapshots(5), trims(6),
+		writeStep(1), writeStep(1, 1, 1), writeStep(1, 1, 1, 1, 1, 1), writeStep(1, 1), snapshotStep(5), trimStep(6),
+		writeStep(2, 2, 2, 2, 2, 2, 2), truncateStep(16), writeStep(3), truncateStep(13), writeStep(4, 4, 4, 4, 4), snapshotStep(14), trimStep(100),
+		installStep(1, 1, 2, 2, 5, 5, 5, 5, 5), writeStep(5, 6, 6), snapshotStep(11), writeStep(7, 7, 7, 7, 7, 7), truncateStep(11),
+		installStep(1, 1, 1, 8), writeStep(8, 8), truncateStep(4), writeStep(9), rotateStep(), snapshotStep(5), trimStep(6),
 	}
 }
 
-// check requires that a journal has the state before or after a step, or something
-// between if the step may be done partly. It returns the state found.
-func check(t *testing.T, j *Journal, before, after expected, partly bool) expected {
+// checkState asserts that j is in the state before or after a step or, if partial is set, in between. It returns the
+// state it found.
+func checkState(t *testing.T, j *Journal, before, after modelState, partial bool) modelState {
 	t.Helper()
-	is := before
+	actual := before
 	snapshot := snapshotOf(t, j).Seq
 	switch last := j.Last().Seq; {
-	case partly:
-		require.GreaterOrEqual(t, last, protocol.Seq(len(before.epochs)), "what was acknowledged is lost")
+	case partial:
+		require.GreaterOrEqual(t, last, protocol.Seq(len(before.epochs)), "acknowledged records were lost")
 		require.LessOrEqual(t, last, protocol.Seq(len(after.epochs)))
-		is = after
-		is.epochs = after.epochs[:last]
+		actual = after
+		actual.epochs = after.epochs[:last]
 	case snapshot == after.snapshot && last == protocol.Seq(len(after.epochs)):
-		is = after
+		actual = after
 	}
-	require.Equal(t, is.snapshot, snapshot)
-	require.Len(t, is.epochs, int(j.Last().Seq))
-	require.Equal(t, is.at(j.Last().Seq), j.Last())
+	require.Equal(t, actual.snapshot, snapshot)
+	require.Len(t, actual.epochs, int(j.Last().Seq))
+	require.Equal(t, actual.at(j.Last().Seq), j.Last())
 	first := j.First()
-	require.LessOrEqual(t, first, max(1, is.keep, before.keep))
-	require.LessOrEqual(t, first, is.snapshot+1)
-	require.Equal(t, is.epochs[first-1:], append([]protocol.Epoch{}, epochs(t, j, 300)...))
-	require.Equal(t, append([]protocol.Boundary{}, is.boundaries()...), append([]protocol.Boundary{}, j.Boundaries()...))
-	return is
+	require.LessOrEqual(t, first, max(1, actual.keep, before.keep))
+	require.LessOrEqual(t, first, actual.snapshot+1)
+	require.Equal(t, actual.epochs[first-1:], append([]protocol.Epoch{}, readEpochs(t, j, 300)...))
+	require.Equal(t, append([]protocol.Boundary{}, actual.boundaries()...), append([]protocol.Boundary{}, j.Boundaries()...))
+	return actual
 }
 
-// restart opens a journal after a crash. Sometimes it crashes again, repeatedly, during
-// the repair.
+// restart opens a journal after a crash, possibly crashing again, repeatedly, during recovery.
 func restart(t *testing.T, fs *memdisk.Disk, rng *rand.Rand) (*Journal, *memdisk.Disk) {
 	t.Helper()
 	for range 2 {
@@ -189,7 +187,7 @@ func restart(t *testing.T, fs *memdisk.Disk, rng *rand.Rand) (*Journal, *memdisk
 	return j, fs
 }
 
-// crash kills the process, or cuts its power.
+// crash simulates either a process kill or a power loss.
 func crash(fs *memdisk.Disk, rng *rand.Rand) *memdisk.Disk {
 	if rng.IntN(3) == 0 {
 		return fs.Kill()
@@ -197,16 +195,15 @@ func crash(fs *memdisk.Disk, rng *rand.Rand) *memdisk.Disk {
 	return fs.PowerLoss(rng)
 }
 
-// A power cut or a crash between any two file operations, with further ones during the
-// repair, leaves every step done or not done. Nothing that was acknowledged is lost,
-// then or later.
-func TestCrashAtEveryFileOperation(t *testing.T) {
+// Every step is atomic across a crash or power loss between any two file operations, including further crashes during
+// recovery. No acknowledged record is lost, then or later.
+func TestJournal_SurvivesCrashAtEveryFileOperation(t *testing.T) {
 	steps := scenario()
 	for n := 1; ; n++ {
 		fs := memdisk.New()
 		j, _ := reopen(t, fs)
 		fs.StopAfter(n)
-		state, failed := expected{}, -1
+		state, failed := modelState{}, -1
 		for i, s := range steps {
 			if err := s.do(j, state); err != nil {
 				require.True(t, fs.Off(), "%s: %v", s.name, err)
@@ -222,40 +219,39 @@ func TestCrashAtEveryFileOperation(t *testing.T) {
 		}
 		for seed := range uint64(2) {
 			rng := testRand(seed<<32 | uint64(n))
-			afterCrash(t, steps, failed, state, fs.PowerLoss(rng), rng, fmt.Sprintf("%s, operation %d, seed %d", steps[failed].name, n, seed))
+			checkRecovery(t, steps, failed, state, fs.PowerLoss(rng), rng, fmt.Sprintf("%s, operation %d, seed %d", steps[failed].name, n, seed))
 		}
 	}
 }
 
-func afterCrash(t *testing.T, steps []step, failed int, state expected, fs *memdisk.Disk, rng *rand.Rand, what string) {
+func checkRecovery(t *testing.T, steps []step, failed int, state modelState, fs *memdisk.Disk, rng *rand.Rand, desc string) {
 	t.Helper()
 	defer func() {
 		if t.Failed() {
-			t.Log(what)
+			t.Log(desc)
 		}
 	}()
 	s := steps[failed]
 	j, fs := restart(t, fs, rng)
-	is := check(t, j, state, s.after(state), s.partly)
-	// New records can be written, and nothing of an interrupted step returns.
+	actual := checkState(t, j, state, s.after(state), s.partial)
+	// The journal accepts new records, and no remnant of the interrupted step reappears.
 	last := protocol.Epoch(1)
-	if n := len(is.epochs); n > 0 {
-		last = is.epochs[n-1]
+	if n := len(actual.epochs); n > 0 {
+		last = actual.epochs[n-1]
 	}
 	for range 3 {
-		more := writes(last+1, last+1)
-		require.NoError(t, more.do(j, is))
-		is = more.after(is)
+		more := writeStep(last+1, last+1)
+		require.NoError(t, more.do(j, actual))
+		actual = more.after(actual)
 	}
 	_ = j.Close()
 	j, _ = restart(t, crash(fs, rng), rng)
-	check(t, j, is, is, false)
+	checkState(t, j, actual, actual, false)
 	_ = j.Close()
 }
 
-// The name of a snapshot may have been only in the cache. After Open it must be
-// durable.
-func TestTheNameOfASnapshotThatWasFoundIsDurable(t *testing.T) {
+// A snapshot's directory entry may exist only in the page cache. Open must make it durable.
+func TestOpen_SyncsSnapshotName(t *testing.T) {
 	found := 0
 	for n := 1; n < 20; n++ {
 		fs := memdisk.New()
@@ -278,15 +274,15 @@ func TestTheNameOfASnapshotThatWasFoundIsDurable(t *testing.T) {
 	require.Positive(t, found)
 }
 
-// What Open found may have been only in the cache of a process that died. After Open
-// returns it counts, so a power cut must not remove it.
-func TestWhatWasFoundAtOpeningIsDurable(t *testing.T) {
+// A killed process may leave data only in the page cache. Callers rely on whatever Open recovers, so a later power loss
+// must not remove it.
+func TestOpen_MakesRecoveredStateDurable(t *testing.T) {
 	steps := scenario()
 	for n := 1; ; n++ {
 		fs := memdisk.New()
 		j, _ := reopen(t, fs)
 		fs.StopAfter(n)
-		state := expected{}
+		state := modelState{}
 		done := true
 		for _, s := range steps {
 			done = s.do(j, state) == nil
@@ -301,30 +297,30 @@ func TestWhatWasFoundAtOpeningIsDurable(t *testing.T) {
 		}
 		fs = fs.Kill()
 		j, _ = reopen(t, fs)
-		found, first, snapshot := epochs(t, j, 1000), j.First(), j.snapshot
+		found, first, snapshot := readEpochs(t, j, 1000), j.First(), j.snapshot
 		<-j.preparer.next.done
 		for seed := range uint64(3) {
 			j, _ = reopen(t, fs.PowerLoss(testRand(seed)))
 			require.Equal(t, first, j.First(), "operation %d", n)
-			require.Equal(t, found, epochs(t, j, 1000), "operation %d", n)
+			require.Equal(t, found, readEpochs(t, j, 1000), "operation %d", n)
 			require.Equal(t, snapshot, j.snapshot, "operation %d", n)
 			require.NoError(t, j.Close())
 		}
 	}
 }
 
-// One error at any file operation loses nothing that was acknowledged, whether the
-// operation was carried out or not. The journal remains usable, or it fails and can be
-// opened again. Only after a failed sync of records is its content uncertain.
-func TestOneErrorAtEveryFileOperation(t *testing.T) {
+// A single error at any file operation loses no acknowledged record, whether or not the operation took effect. The
+// journal either stays usable or fails and can be reopened. Its content is uncertain only after a failed fsync of
+// records.
+func TestJournal_SurvivesErrorAtEveryFileOperation(t *testing.T) {
 	steps := scenario()
 	for _, op := range []string{
 		"journal sync", "journal segment", "journal segment write", "journal prepare", "journal prepare write",
 		"journal cut", "journal cut write", "journal aside", "journal aside write", "journal trim",
 		"journal snapshot", "journal snapshot write", "journal install", "journal install write",
 	} {
-		met := true
-		for n := 1; met; n++ {
+		injected := true
+		for n := 1; injected; n++ {
 			for _, fail := range []func(*memdisk.Faulty, string, int, error){(*memdisk.Faulty).Fail, (*memdisk.Faulty).FailLate} {
 				synctest.Test(t, func(t *testing.T) {
 					mem := memdisk.New()
@@ -333,7 +329,7 @@ func TestOneErrorAtEveryFileOperation(t *testing.T) {
 					synctest.Wait()
 					before := fs.Calls(op)
 					fail(fs, op, n, syscall.EIO)
-					state := expected{}
+					state := modelState{}
 					for _, s := range steps {
 						for want := s.after(state); ; {
 							err := s.do(j, state)
@@ -350,16 +346,16 @@ func TestOneErrorAtEveryFileOperation(t *testing.T) {
 								_ = j.Close()
 								j, _ = reopen(t, mem)
 							}
-							state = check(t, j, state, want, s.partly)
-							if rest := want.epochs[min(len(state.epochs), len(want.epochs)):]; s.partly && len(rest) > 0 {
-								s = writes(rest...)
+							state = checkState(t, j, state, want, s.partial)
+							if rest := want.epochs[min(len(state.epochs), len(want.epochs)):]; s.partial && len(rest) > 0 {
+								s = writeStep(rest...)
 							} else if state.snapshot == want.snapshot && len(state.epochs) == len(want.epochs) {
 								break
 							}
 						}
 						synctest.Wait()
 					}
-					met = fs.Calls(op) >= before+n
+					injected = fs.Calls(op) >= before+n
 					_ = j.Close()
 				})
 			}

@@ -22,13 +22,12 @@ const (
 	testSegment = minSegmentBytes
 )
 
-// starts is the first epoch in which all records are epoch-starts.
-const starts protocol.Epoch = 1000
+// epochStartBase is the first epoch for which recordAt returns only epoch-start records.
+const epochStartBase protocol.Epoch = 1000
 
-// made returns the record that all tests write at a position. Its content depends only
-// on the position.
-func made(p protocol.Position) Record {
-	if p.Epoch >= starts {
+// recordAt returns the record that tests write at p. Its content depends only on p.
+func recordAt(p protocol.Position) Record {
+	if p.Epoch >= epochStartBase {
 		return Record{Epoch: p.Epoch, Seq: p.Seq, Commit: p.Seq - 1, Kind: EpochStart}
 	}
 	r := Record{
@@ -38,12 +37,12 @@ func made(p protocol.Position) Record {
 	return r
 }
 
-// batchOf encodes records of the given epochs, from seq on.
+// batchOf encodes one record for each of epochs, starting at seq.
 func batchOf(seq protocol.Seq, epochs ...protocol.Epoch) []byte {
 	b := make([]byte, BatchHeaderSize)
 	for i, e := range epochs {
-		r := made(protocol.Position{Epoch: e, Seq: seq + protocol.Seq(i)})
-		r.Commit = seq - 1 // the primary does not know the batch itself as committed yet
+		r := recordAt(protocol.Position{Epoch: e, Seq: seq + protocol.Seq(i)})
+		r.Commit = seq - 1 // The primary has not committed this batch yet.
 		b = AppendRecord(b, &r)
 	}
 	return b
@@ -53,7 +52,7 @@ func options(fs disk.FS) Options {
 	return Options{FS: fs, Dir: testDir, SegmentBytes: testSegment}
 }
 
-// reopen opens a journal that must be valid, and closes it at the end of the test.
+// reopen opens a journal that must not be corrupt, and closes it when the test ends.
 func reopen(t testing.TB, fs disk.FS) (*Journal, Opened) {
 	t.Helper()
 	j, opened, err := Open(options(fs))
@@ -75,9 +74,8 @@ func write(t testing.TB, j *Journal, epoch protocol.Epoch, sizes ...int) {
 	}
 }
 
-// epochs returns the epochs of all records from First on. It checks the content of
-// each.
-func epochs(t testing.TB, j *Journal, limit int) []protocol.Epoch {
+// readEpochs verifies every record from First onward and returns their epochs.
+func readEpochs(t testing.TB, j *Journal, limit int) []protocol.Epoch {
 	t.Helper()
 	var list []protocol.Epoch
 	var buf []byte
@@ -87,11 +85,11 @@ func epochs(t testing.TB, j *Journal, limit int) []protocol.Epoch {
 		b, last, err := j.Read(next, buf, limit)
 		require.NoError(t, err)
 		require.NoError(t, EachRecord(b, func(r Record, raw []byte) error {
-			same := made(r.Position())
+			same := recordAt(r.Position())
 			same.Commit = r.Commit
 			want = AppendRecord(want[:0], &same)
 			if r.Seq != next || !bytes.Equal(want, raw) {
-				return fmt.Errorf("at %d stands %s, and it is not what was written", next, r.Position())
+				return fmt.Errorf("seq %d: record %s differs from what was written", next, r.Position())
 			}
 			list = append(list, r.Epoch)
 			next++
@@ -103,7 +101,7 @@ func epochs(t testing.TB, j *Journal, limit int) []protocol.Epoch {
 	return list
 }
 
-// stateAt returns the content of the snapshot that all tests write at a position.
+// stateAt returns the snapshot content that tests write at p.
 func stateAt(p protocol.Position) []byte {
 	return bytes.Repeat(fmt.Appendf(nil, "state %s;", p), 20)
 }
@@ -119,7 +117,7 @@ func meta(p protocol.Position) Meta {
 	return Meta{Cluster: "c1", Position: p, MapTime: 17}
 }
 
-// snapshotOf returns the snapshot's position. It checks the content.
+// snapshotOf verifies the snapshot's content and returns its position.
 func snapshotOf(t testing.TB, j *Journal) protocol.Position {
 	t.Helper()
 	m, r, err := j.OpenSnapshot()
@@ -136,8 +134,8 @@ func snapshotOf(t testing.TB, j *Journal) protocol.Position {
 	return m.Position
 }
 
-// files returns the contents of the journal's own files, by name.
-func files(t testing.TB, fs disk.FS) map[string][]byte {
+// readFiles returns the contents of the files in the journal directory, by name.
+func readFiles(t testing.TB, fs disk.FS) map[string][]byte {
 	t.Helper()
 	list, err := fs.ReadDir("test", testDir)
 	require.NoError(t, err)
@@ -151,8 +149,8 @@ func files(t testing.TB, fs disk.FS) map[string][]byte {
 	return all
 }
 
-// holding returns a file system with the given journal files.
-func holding(t testing.TB, all map[string][]byte) *memdisk.Disk {
+// diskWithFiles returns a disk that contains the given journal files.
+func diskWithFiles(t testing.TB, all map[string][]byte) *memdisk.Disk {
 	t.Helper()
 	fs := memdisk.New()
 	require.NoError(t, disk.MakeDir(fs, "test", testDir))
@@ -162,7 +160,7 @@ func holding(t testing.TB, all map[string][]byte) *memdisk.Disk {
 	return fs
 }
 
-// resum writes the checksum of b.
-func resum(b, to []byte) { binary.LittleEndian.PutUint32(to, crc32.Checksum(b, castagnoli)) }
+// putChecksum stores the checksum of b in to.
+func putChecksum(b, to []byte) { binary.LittleEndian.PutUint32(to, crc32.Checksum(b, castagnoli)) }
 
 func testRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 7)) }

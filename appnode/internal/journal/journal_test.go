@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-func TestAnEmptyJournal(t *testing.T) {
+func TestOpen_CreatesEmptyJournal(t *testing.T) {
 	j, opened := reopen(t, memdisk.New())
 	require.Equal(t, Opened{}, opened)
 	require.Zero(t, j.Last())
@@ -36,7 +36,7 @@ func TestAnEmptyJournal(t *testing.T) {
 	require.NoError(t, j.Trim(9))
 }
 
-func TestWhatWasWrittenIsReadAfterReopening(t *testing.T) {
+func TestJournal_SurvivesReopen(t *testing.T) {
 	for name, fs := range map[string]disk.FS{"mem": memdisk.New(), "os": disk.OS()} {
 		t.Run(name, func(t *testing.T) {
 			o := options(fs)
@@ -55,17 +55,17 @@ func TestWhatWasWrittenIsReadAfterReopening(t *testing.T) {
 					}
 				}
 				for _, limit := range []int{-1, 0, 1, 200, math.MaxInt} {
-					require.Equal(t, want, epochs(t, j, limit))
+					require.Equal(t, want, readEpochs(t, j, limit))
 				}
 				require.NoError(t, j.Close())
-				require.NoError(t, j.Close(), "once more")
+				require.NoError(t, j.Close(), "Close must be idempotent")
 				require.ErrorIs(t, j.Write(batchOf(j.Last().Seq+1, epoch), nil), ErrClosed)
 				require.ErrorIs(t, j.EnsureSpace(1), ErrClosed)
 			}
 			j, opened, err := Open(o)
 			require.NoError(t, err)
 			require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 13}, {Epoch: 3, First: 25}, {Epoch: 4, First: 37}}, j.Boundaries())
-			require.EqualValues(t, 41, opened.Commit, "the last batch of seven was written knowing that")
+			require.EqualValues(t, 41, opened.Commit, "the commit seq comes from the last batch of seven records")
 			for seq := protocol.Seq(1); seq <= 48; seq++ {
 				e, ok := j.EpochAt(seq)
 				require.True(t, ok)
@@ -76,13 +76,13 @@ func TestWhatWasWrittenIsReadAfterReopening(t *testing.T) {
 	}
 }
 
-func TestBatchesThatDoNotContinueTheJournalAreRefusedAndChangeNothing(t *testing.T) {
+func TestWrite_RejectsInvalidBatch(t *testing.T) {
 	j, _ := reopen(t, memdisk.New())
 	write(t, j, 3, 2)
 	foreign := AppendRecord(make([]byte, BatchHeaderSize), &Record{Map: 1, Epoch: 3, Seq: 3, Kind: Txn})
 	corrupt := batchOf(3, 3)
 	corrupt[len(corrupt)-1] ^= 1
-	for says, b := range map[string][]byte{
+	for wantErr, b := range map[string][]byte{
 		"cannot follow 3.2":   batchOf(4, 3),
 		"record 3.2 cannot":   batchOf(2, 3),
 		"record 2.3 cannot":   batchOf(3, 2),
@@ -92,15 +92,15 @@ func TestBatchesThatDoNotContinueTheJournalAreRefusedAndChangeNothing(t *testing
 		"is truncated":        batchOf(3, 3)[:BatchHeaderSize+10],
 		"contains no records": make([]byte, BatchHeaderSize),
 	} {
-		require.ErrorContains(t, j.Write(b, nil), says)
+		require.ErrorContains(t, j.Write(b, nil), wantErr)
 	}
 	require.NoError(t, j.Err())
 	require.Equal(t, protocol.Position{Epoch: 3, Seq: 2}, j.Last())
 	write(t, j, 3, 1)
-	require.Len(t, epochs(t, j, 1), 3)
+	require.Len(t, readEpochs(t, j, 1), 3)
 }
 
-func TestAFailedWriteOrSyncEndsTheJournalForGood(t *testing.T) {
+func TestWrite_IOErrorFailsJournalPermanently(t *testing.T) {
 	for _, op := range []string{"journal sync", "journal segment write"} {
 		t.Run(op, func(t *testing.T) {
 			fs := memdisk.NewFaulty(memdisk.New())
@@ -120,29 +120,29 @@ func TestAFailedWriteOrSyncEndsTheJournalForGood(t *testing.T) {
 			require.ErrorIs(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())), syscall.EIO)
 			_, err = j.InstallSnapshot(nil, nil)
 			require.ErrorIs(t, err, syscall.EIO)
-			require.Equal(t, syncs, fs.Calls("journal sync"), "a failed sync is never repeated")
-			require.Len(t, epochs(t, j, 1000), 1, "reads go on, and show only what is durable")
-			require.Equal(t, op == "journal sync", errors.Is(j.Err(), ErrAtRisk), "what was never synced is a torn tail")
+			require.Equal(t, syncs, fs.Calls("journal sync"), "a failed fsync must not be retried")
+			require.Len(t, readEpochs(t, j, 1000), 1, "reads must continue and return only durable records")
+			require.Equal(t, op == "journal sync", errors.Is(j.Err(), ErrAtRisk), "records that were never synced are a torn tail")
 		})
 	}
 }
 
-func TestAMarkedFailureIsCorruptionAndTouchesNothing(t *testing.T) {
+func TestOpen_ReportsMarkedFailureAsCorruption(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1)
 	require.NoError(t, j.Close())
-	before := files(t, fs)
+	before := readFiles(t, fs)
 	o := options(fs)
 	o.Failed = "a sync failed"
 	j, opened, err := Open(o)
 	require.NoError(t, err)
 	require.Nil(t, j)
 	require.Equal(t, Opened{Corrupt: "a sync failed"}, opened)
-	require.Equal(t, before, files(t, fs))
+	require.Equal(t, before, readFiles(t, fs))
 }
 
-func TestAnErrorWhilePreparingASegmentEndsTheJournal(t *testing.T) {
+func TestWrite_PreallocationErrorFailsJournal(t *testing.T) {
 	fs := memdisk.NewFaulty(memdisk.New())
 	fs.FailAlways("journal prepare", syscall.EIO)
 	j, _ := reopen(t, fs)
@@ -156,9 +156,9 @@ func TestAnErrorWhilePreparingASegmentEndsTheJournal(t *testing.T) {
 	require.ErrorIs(t, j.EnsureSpace(1), syscall.EIO)
 }
 
-// The next segment is created long before it is needed. If that failed, the reason may
-// be gone by then, for example a lack of file descriptors. So it is tried again.
-func TestAnOldErrorOfPreparingASegmentIsForgotten(t *testing.T) {
+// The next segment is preallocated long before it is needed. The cause of a failure, such as file descriptor
+// exhaustion, may have passed by then, so the journal retries.
+func TestWrite_RetriesEarlierPreallocationError(t *testing.T) {
 	fs := memdisk.NewFaulty(memdisk.New())
 	fs.Fail("journal prepare", 1, syscall.EMFILE)
 	j, _ := reopen(t, fs)
@@ -168,16 +168,16 @@ func TestAnOldErrorOfPreparingASegmentIsForgotten(t *testing.T) {
 	require.Greater(t, len(j.segments), 2)
 }
 
-func TestABatchLargerThanASegmentGetsOneOfItsOwn(t *testing.T) {
+func TestWrite_AcceptsBatchLargerThanSegment(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1, 50, 1, 60, 2)
 	require.NoError(t, j.EnsureSpace(5*testSegment))
 	j, _ = reopen(t, fs.Kill())
-	require.Len(t, epochs(t, j, 100), 114)
+	require.Len(t, readEpochs(t, j, 100), 114)
 }
 
-func TestSyncsAreTimedAndStallsAreSeen(t *testing.T) {
+func TestWrite_ReportsSyncDurationAndStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := memdisk.NewFaulty(memdisk.New())
 		o := options(fs)
@@ -194,7 +194,7 @@ func TestSyncsAreTimedAndStallsAreSeen(t *testing.T) {
 		}()
 		time.Sleep(3 * time.Second)
 		require.Equal(t, 3*time.Second, j.Unsynced(time.Now()))
-		require.Zero(t, j.Last(), "nothing counts before it is durable")
+		require.Zero(t, j.Last(), "a record must not be visible before it is durable")
 		release()
 		synctest.Wait()
 		require.Zero(t, j.Unsynced(time.Now()))
@@ -204,7 +204,7 @@ func TestSyncsAreTimedAndStallsAreSeen(t *testing.T) {
 	})
 }
 
-func TestWithoutSyncNothingIsSynced(t *testing.T) {
+func TestWrite_HonorsNoSync(t *testing.T) {
 	fs := memdisk.NewFaulty(memdisk.New())
 	o := options(fs)
 	o.NoSync = true
@@ -215,7 +215,7 @@ func TestWithoutSyncNothingIsSynced(t *testing.T) {
 	require.NoError(t, j.Close())
 }
 
-func TestTrimKeepsWhatTheSnapshotDoesNotHold(t *testing.T) {
+func TestTrim_RetainsRecordsAfterSnapshot(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 10, 10)
@@ -248,13 +248,13 @@ func TestTrimKeepsWhatTheSnapshotDoesNotHold(t *testing.T) {
 	require.EqualValues(t, 1, e)
 }
 
-func TestCutSetsTheTailAside(t *testing.T) {
+func TestTruncate_QuarantinesTail(t *testing.T) {
 	for after := range protocol.Seq(30) {
 		fs := memdisk.New()
 		j, _ := reopen(t, fs)
 		write(t, j, 1, 4, 6, 1)
 		write(t, j, 2, 1, 9, 9)
-		all := epochs(t, j, 1000)
+		all := readEpochs(t, j, 1000)
 		quarantined, err := j.Truncate(after)
 		require.NoError(t, err)
 		require.Equal(t, 30-int(after), quarantined.Records)
@@ -268,23 +268,23 @@ func TestCutSetsTheTailAside(t *testing.T) {
 			return nil
 		}))
 		require.EqualValues(t, 31, next)
-		require.Equal(t, all[:after:after], append([]protocol.Epoch{}, epochs(t, j, 1000)...))
+		require.Equal(t, all[:after:after], append([]protocol.Epoch{}, readEpochs(t, j, 1000)...))
 
 		write(t, j, 3, 2, 7)
 		want := append(all[:after:after], 3, 3, 3, 3, 3, 3, 3, 3, 3)
-		require.Equal(t, want, epochs(t, j, 1000))
+		require.Equal(t, want, readEpochs(t, j, 1000))
 		again, err := j.Truncate(after)
 		require.NoError(t, err)
-		require.NotEqual(t, quarantined.File, again.File, "nothing that was set aside is replaced")
+		require.NotEqual(t, quarantined.File, again.File, "a quarantine file must not be overwritten")
 		write(t, j, 3, 9)
 		boundaries := j.Boundaries()
 		j, _ = reopen(t, fs.Kill())
-		require.Equal(t, want, epochs(t, j, 1000))
+		require.Equal(t, want, readEpochs(t, j, 1000))
 		require.Equal(t, boundaries, j.Boundaries())
 	}
 }
 
-func TestOptionsAreChecked(t *testing.T) {
+func TestOpen_ValidatesOptions(t *testing.T) {
 	for _, o := range []Options{
 		{Dir: "/x"},
 		{FS: memdisk.New()},
@@ -296,7 +296,7 @@ func TestOptionsAreChecked(t *testing.T) {
 	}
 }
 
-func TestTheJournalOfAnotherMapOrFormatIsNotCorruptButRefused(t *testing.T) {
+func TestOpen_RejectsOtherMapOrFormat(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1)
@@ -313,15 +313,15 @@ func TestTheJournalOfAnotherMapOrFormatIsNotCorruptButRefused(t *testing.T) {
 	_, _, err = Open(o)
 	require.ErrorContains(t, err, "belongs to map 4294967296, not to map 0")
 
-	all := files(t, fs)
+	all := readFiles(t, fs)
 	h := all[segmentName(1, 0)]
 	h[8] = 9
-	resum(h[:60], h[60:])
-	_, _, err = Open(options(holding(t, all)))
+	putChecksum(h[:60], h[60:])
+	_, _, err = Open(options(diskWithFiles(t, all)))
 	require.ErrorContains(t, err, "unsupported format 9 (this binary reads format 2)")
 }
 
-func TestOpenReportsWhatItCannotRead(t *testing.T) {
+func TestOpen_ReturnsPermissionErrors(t *testing.T) {
 	fs := memdisk.NewFaulty(memdisk.New())
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1)
@@ -335,19 +335,19 @@ func TestOpenReportsWhatItCannotRead(t *testing.T) {
 	}
 }
 
-// Without room for the copy of the records or for the file cut, Cut changes nothing,
-// and a later process does not cut either. With room, Cut succeeds.
-func TestAFullDiskCutsNothing(t *testing.T) {
+// Without space for the quarantined records or the intent file, Truncate has no effect, and neither does recovery in a
+// later process. Once space is freed, Truncate succeeds.
+func TestTruncate_HasNoEffectOnFullDisk(t *testing.T) {
 	full := func(t *testing.T, fs *memdisk.Disk, faulty disk.FS, crash bool, refill func()) {
 		j, _ := reopen(t, faulty)
 		write(t, j, 1, 4, 6, 1)
 		write(t, j, 2, 1, 9, 9)
-		all, boundaries := epochs(t, j, 1000), j.Boundaries()
+		all, boundaries := readEpochs(t, j, 1000), j.Boundaries()
 		refill()
 		_, err := j.Truncate(7)
 		require.True(t, disk.IsFull(err), "%v", err)
 		require.NoError(t, j.Err())
-		require.Equal(t, all, epochs(t, j, 1000))
+		require.Equal(t, all, readEpochs(t, j, 1000))
 		require.Equal(t, boundaries, j.Boundaries())
 		if left, err := fs.ReadDir("test", filepath.Join(testDir, quarantineDir)); err == nil {
 			require.Empty(t, left)
@@ -355,7 +355,7 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 		fs.SetCapacity(0)
 		if crash {
 			j, _ = reopen(t, fs.Kill())
-			require.Equal(t, all, epochs(t, j, 1000))
+			require.Equal(t, all, readEpochs(t, j, 1000))
 			return
 		}
 		quarantined, err := j.Truncate(7)
@@ -363,9 +363,9 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 		require.Equal(t, 23, quarantined.Records)
 		time.Sleep(fullRetryDelay)
 		write(t, j, 3, 2)
-		require.Len(t, epochs(t, j, 1000), 9)
+		require.Len(t, readEpochs(t, j, 1000), 9)
 		j, _ = reopen(t, fs.Kill())
-		require.Len(t, epochs(t, j, 1000), 9)
+		require.Len(t, readEpochs(t, j, 1000), 9)
 	}
 	for _, crash := range []bool{false, true} {
 		for nth := 1; nth <= 4; nth++ {
@@ -375,26 +375,26 @@ func TestAFullDiskCutsNothing(t *testing.T) {
 				full(t, fs, faulty, crash, func() { faulty.Fail("journal cut", nth, syscall.ENOSPC) })
 			})
 		}
-		for _, room := range []int64{0, 100, 500} {
+		for _, free := range []int64{0, 100, 500} {
 			synctest.Test(t, func(t *testing.T) {
 				fs := memdisk.New()
 				full(t, fs, fs, crash, func() {
-					synctest.Wait() // the next segment is prepared
-					fs.SetCapacity(fs.Used() + room)
+					synctest.Wait() // Wait until the next segment is preallocated.
+					fs.SetCapacity(fs.Used() + free)
 				})
 			})
 		}
 	}
 }
 
-// The file of the cut may survive if its removal fails. The next Open would then erase what is written now.
-func TestACutThatCannotBeTakenBackEndsTheJournal(t *testing.T) {
+// If the intent file cannot be removed, it may survive, and the next Open would erase any records written from now on.
+func TestTruncate_FailedRollbackFailsJournal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		faulty := memdisk.NewFaulty(memdisk.New())
 		j, _ := reopen(t, faulty)
 		write(t, j, 1, 4, 6, 1)
 		synctest.Wait()
-		require.NoError(t, j.preparer.dropNext()) // so that the intent is the first to meet the full disk
+		require.NoError(t, j.preparer.dropNext()) // Make the intent the first write to hit the full disk.
 		faulty.FailAlways("journal cut", syscall.ENOSPC)
 		_, err := j.Truncate(7)
 		require.ErrorContains(t, err, "roll back truncation intent")
@@ -403,7 +403,7 @@ func TestACutThatCannotBeTakenBackEndsTheJournal(t *testing.T) {
 	})
 }
 
-func TestBytesAfter(t *testing.T) {
+func TestBytesAfter_EstimatesTailSize(t *testing.T) {
 	j, _ := reopen(t, memdisk.New())
 	require.Zero(t, j.BytesAfter(0))
 	for len(j.segments) < 4 {
@@ -432,7 +432,7 @@ func TestBytesAfter(t *testing.T) {
 	}
 }
 
-func TestSegmentsGrowWithTheMap(t *testing.T) {
+func TestSegments_GrowWithJournal(t *testing.T) {
 	fs := memdisk.New()
 	o := options(fs)
 	o.SegmentBytes = 16 * firstSegmentBytes
@@ -449,8 +449,8 @@ func TestSegmentsGrowWithTheMap(t *testing.T) {
 	require.Equal(t, []int64{1, 4, 16, 16}, sizes)
 }
 
-// The journal replaces and removes its files all the time. Only a file that others remove counts.
-func TestAJournalWhoseFileIsGone(t *testing.T) {
+// The journal constantly replaces and removes its own files. CheckPath must report only external removals.
+func TestCheckPath_DetectsRemovedFile(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	stop, checked := make(chan struct{}), make(chan error)

@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// randomStep returns a random step that is allowed in state e.
-func randomStep(rng *rand.Rand, e expected) step {
+// randomStep returns a random step that is valid in state e.
+func randomStep(rng *rand.Rand, e modelState) step {
 	last := protocol.Seq(len(e.epochs))
 	epoch := protocol.Epoch(1)
 	if last > 0 {
@@ -25,27 +25,27 @@ func randomStep(rng *rand.Rand, e expected) step {
 	}
 	switch choice := rng.IntN(20); {
 	case choice < 3 && last > 0:
-		return cuts(between(max(e.snapshot, 0), last))
+		return truncateStep(between(max(e.snapshot, 0), last))
 	case choice < 5 && last > 0:
-		return snapshots(between(max(1, e.snapshot), last))
+		return snapshotStep(between(max(1, e.snapshot), last))
 	case choice < 8 && e.snapshot > 0:
-		return trims(between(1, last+2))
+		return trimStep(between(1, last+2))
 	case choice < 9 && last > 0:
-		return installs(slices.Concat(e.epochs, []protocol.Epoch{epoch, epoch + 1})[:between(1, last+2)]...)
+		return installStep(slices.Concat(e.epochs, []protocol.Epoch{epoch, epoch + 1})[:between(1, last+2)]...)
 	}
 	list := make([]protocol.Epoch, 1+rng.IntN(12))
 	for i := range list {
 		list[i] = epoch
 	}
-	return writes(list...)
+	return writeStep(list...)
 }
 
-func TestAgainstAModel(t *testing.T) {
+func TestJournal_MatchesModel(t *testing.T) {
 	for seed := range uint64(8) {
 		rng := testRand(seed)
 		fs := memdisk.New()
 		j, _ := reopen(t, fs)
-		state := expected{}
+		state := modelState{}
 		for range 60 {
 			s := randomStep(rng, state)
 			require.NoError(t, s.do(j, state), s.name)
@@ -55,7 +55,7 @@ func TestAgainstAModel(t *testing.T) {
 				fs = crash(fs, rng)
 				j, _ = reopen(t, fs)
 			}
-			check(t, j, state, state, false)
+			checkState(t, j, state, state, false)
 			require.LessOrEqual(t, j.First(), max(1, state.keep))
 			if len(state.epochs) == 0 {
 				continue
@@ -69,8 +69,8 @@ func TestAgainstAModel(t *testing.T) {
 	}
 }
 
-// Readers that run concurrently with all changes see only whole records in order.
-func TestReadersBesideWrites(t *testing.T) {
+// Readers that run concurrently with any mutation see only complete records, in order.
+func TestRead_ConcurrentWithWrites(t *testing.T) {
 	j, _ := reopen(t, memdisk.New())
 	stop := make(chan struct{})
 	var readers sync.WaitGroup
@@ -90,7 +90,7 @@ func TestReadersBesideWrites(t *testing.T) {
 			}
 		})
 	}
-	state := expected{}
+	state := modelState{}
 	rng := testRand(1)
 	for range 250 {
 		s := randomStep(rng, state)
@@ -99,7 +99,7 @@ func TestReadersBesideWrites(t *testing.T) {
 	}
 	close(stop)
 	readers.Wait()
-	check(t, j, state, state, false)
+	checkState(t, j, state, state, false)
 }
 
 func readAll(j *Journal, buf *[]byte) error {
@@ -114,13 +114,13 @@ func readAll(j *Journal, buf *[]byte) error {
 		_, _, _ = j.Boundaries(), j.Last(), j.Err()
 		err = EachRecord(b, func(r Record, _ []byte) error {
 			if r.Seq != next {
-				return errors.New("not the record that was asked for")
+				return errors.New("record out of sequence")
 			}
 			next++
 			return nil
 		})
 		if err != nil || last != next-1 {
-			return errors.Join(err, errors.New("not what Read said"))
+			return errors.Join(err, errors.New("records do not match the seq that Read returned"))
 		}
 		if len(b) == 0 {
 			return nil
@@ -129,7 +129,7 @@ func readAll(j *Journal, buf *[]byte) error {
 	}
 }
 
-func TestARecordThatRotsAfterItWasWrittenIsNotReturned(t *testing.T) {
+func TestRead_DetectsBitRot(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 3, 3)
@@ -145,5 +145,5 @@ func TestARecordThatRotsAfterItWasWrittenIsNotReturned(t *testing.T) {
 		_, err = s.file.WriteAt(b, at)
 		require.NoError(t, err)
 	}
-	require.Len(t, epochs(t, j, 1), 6)
+	require.Len(t, readEpochs(t, j, 1), 6)
 }

@@ -15,16 +15,16 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func sample() *journal.Record {
+func sampleRecord() *journal.Record {
 	return &journal.Record{
 		Map: 3, Epoch: 7, Seq: 1042, Commit: 1040, Kind: journal.Txn,
 		Payload: []byte("surname=Lovelace"),
 	}
 }
 
-func TestParseReturnsWhatAppendWrote(t *testing.T) {
+func TestParseRecord_RoundTrips(t *testing.T) {
 	for name, r := range map[string]*journal.Record{
-		"txn":         sample(),
+		"txn":         sampleRecord(),
 		"epoch-start": {Epoch: 1, Seq: 1, Kind: journal.EpochStart, Payload: []byte{}},
 		"profile":     {Epoch: 2, Seq: 9, Kind: journal.Profile, Payload: []byte("{}")},
 		"largest": {
@@ -48,16 +48,16 @@ func TestParseReturnsWhatAppendWrote(t *testing.T) {
 	}
 }
 
-func TestEveryShorterPrefixIsShort(t *testing.T) {
-	b := journal.AppendRecord(nil, sample())
+func TestParseRecord_ReportsShortInput(t *testing.T) {
+	b := journal.AppendRecord(nil, sampleRecord())
 	for n := range b {
 		_, _, err := journal.ParseRecord(b[:n])
 		require.ErrorIs(t, err, journal.ErrShort, "%d bytes", n)
 	}
 }
 
-func TestEveryFlippedBitIsNoticed(t *testing.T) {
-	b := journal.AppendRecord(nil, sample())
+func TestParseRecord_DetectsEveryFlippedBit(t *testing.T) {
+	b := journal.AppendRecord(nil, sampleRecord())
 	for i := range len(b) * 8 {
 		b[i/8] ^= 1 << (i % 8)
 		_, _, err := journal.ParseRecord(b)
@@ -66,31 +66,31 @@ func TestEveryFlippedBitIsNoticed(t *testing.T) {
 	}
 }
 
-// forge encodes a valid record, changes it, and corrects the checksum.
+// forge encodes a valid record, applies change and recomputes the checksum.
 func forge(change func(b []byte)) []byte {
-	b := journal.AppendRecord(nil, sample())
+	b := journal.AppendRecord(nil, sampleRecord())
 	change(b)
 	binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:], crc32.MakeTable(crc32.Castagnoli)))
 	return b
 }
 
-func TestParseRefusesWhatNoPrimaryWrites(t *testing.T) {
-	for says, b := range map[string][]byte{
+func TestParseRecord_RejectsInvalidFields(t *testing.T) {
+	for wantErr, b := range map[string][]byte{
 		"with format 1,":      forge(func(b []byte) { b[8] = 1 }),
 		"kind 0":              forge(func(b []byte) { b[9] = 0 }),
 		"kind 7":              forge(func(b []byte) { b[9] = 7 }),
-		"with format 3,":      forge(func(b []byte) { b[11] = 1 }), // a byte that is zero
+		"with format 3,":      forge(func(b []byte) { b[11] = 1 }), // must be zero
 		"start at 1":          forge(func(b []byte) { binary.LittleEndian.PutUint64(b[20:], 0) }),
 		"must be below":       forge(func(b []byte) { binary.LittleEndian.PutUint64(b[36:], 1042) }),
 		"payload length 9437": forge(func(b []byte) { binary.LittleEndian.PutUint32(b[4:], journal.MaxPayload+1) }),
 	} {
 		_, _, err := journal.ParseRecord(b)
-		require.ErrorIs(t, err, journal.ErrCorrupt, says)
-		require.ErrorContains(t, err, says)
+		require.ErrorIs(t, err, journal.ErrCorrupt, wantErr)
+		require.ErrorContains(t, err, wantErr)
 	}
 }
 
-func TestAppendPanicsRatherThanWriteWhatCannotBeRead(t *testing.T) {
+func TestAppendRecord_PanicsOnInvalidRecord(t *testing.T) {
 	for _, change := range []func(*journal.Record){
 		func(r *journal.Record) { r.Kind = 0 },
 		func(r *journal.Record) { r.Epoch = 0 },
@@ -98,13 +98,13 @@ func TestAppendPanicsRatherThanWriteWhatCannotBeRead(t *testing.T) {
 		func(r *journal.Record) { r.Commit = r.Seq },
 		func(r *journal.Record) { r.Payload = make([]byte, journal.MaxPayload+1) },
 	} {
-		r := sample()
+		r := sampleRecord()
 		change(r)
 		require.Panics(t, func() { journal.AppendRecord(nil, r) })
 	}
 }
 
-func TestEachVisitsRecordsInOrderAndStops(t *testing.T) {
+func TestEachRecord_VisitsInOrderAndStopsOnError(t *testing.T) {
 	var b []byte
 	for seq := protocol.Seq(1); seq <= 5; seq++ {
 		b = journal.AppendRecord(b, &journal.Record{Epoch: 1, Seq: seq, Kind: journal.Txn, Payload: make([]byte, seq)})
@@ -119,8 +119,8 @@ func TestEachVisitsRecordsInOrderAndStops(t *testing.T) {
 	require.Equal(t, []protocol.Seq{1, 2, 3, 4, 5}, seqs)
 	require.Equal(t, b, raw)
 
-	enough := errors.New("enough")
-	require.ErrorIs(t, journal.EachRecord(b, func(journal.Record, []byte) error { return enough }), enough)
+	errStop := errors.New("enough")
+	require.ErrorIs(t, journal.EachRecord(b, func(journal.Record, []byte) error { return errStop }), errStop)
 
 	calls := 0
 	count := func(journal.Record, []byte) error { calls++; return nil }
@@ -130,14 +130,14 @@ func TestEachVisitsRecordsInOrderAndStops(t *testing.T) {
 	require.ErrorIs(t, journal.EachRecord(b, count), journal.ErrCorrupt)
 }
 
-func TestKindsHaveNames(t *testing.T) {
+func TestKind_String(t *testing.T) {
 	require.Equal(t, "epoch-start profile txn kind(9)", strings.Join([]string{
 		journal.EpochStart.String(), journal.Profile.String(), journal.Txn.String(), journal.Kind(9).String(),
 	}, " "))
 }
 
-func TestAppendIntoRoomAllocatesNothing(t *testing.T) {
-	r, dst := sample(), make([]byte, 0, 4096)
+func TestRecord_EncodesAndParsesWithoutAllocating(t *testing.T) {
+	r, dst := sampleRecord(), make([]byte, 0, 4096)
 	require.Zero(t, testing.AllocsPerRun(100, func() { dst = journal.AppendRecord(dst[:0], r) }))
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		if _, _, err := journal.ParseRecord(dst); err != nil {
@@ -146,9 +146,9 @@ func TestAppendIntoRoomAllocatesNothing(t *testing.T) {
 	}))
 }
 
-func FuzzParse(f *testing.F) {
-	f.Add(journal.AppendRecord(nil, sample()))
-	f.Add(journal.AppendRecord(journal.AppendRecord(nil, sample()), sample()))
+func FuzzParseRecord(f *testing.F) {
+	f.Add(journal.AppendRecord(nil, sampleRecord()))
+	f.Add(journal.AppendRecord(journal.AppendRecord(nil, sampleRecord()), sampleRecord()))
 	f.Add([]byte{})
 	rng := rand.New(rand.NewPCG(1, 2))
 	noise := make([]byte, 64)
@@ -162,6 +162,6 @@ func FuzzParse(f *testing.F) {
 			require.True(t, errors.Is(err, journal.ErrShort) || errors.Is(err, journal.ErrCorrupt), "%v", err)
 			return
 		}
-		require.Equal(t, b[:n], journal.AppendRecord(nil, &r), "what was parsed encodes to the same bytes")
+		require.Equal(t, b[:n], journal.AppendRecord(nil, &r), "a parsed record must encode to the same bytes")
 	})
 }

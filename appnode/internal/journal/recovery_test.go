@@ -13,9 +13,9 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// small writes a journal with several batches in two segments. It returns the files,
-// the records' epochs, and where each record and each batch ends in the last segment.
-func small(t *testing.T) (all map[string][]byte, want []protocol.Epoch, ends, batches []int64) {
+// smallJournal writes several batches across two segments. It returns the files, the records' epochs, and the end
+// offsets of the records and batches in the last segment.
+func smallJournal(t *testing.T) (all map[string][]byte, want []protocol.Epoch, ends, batches []int64) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 3, 4, 1)
@@ -24,7 +24,7 @@ func small(t *testing.T) (all map[string][]byte, want []protocol.Epoch, ends, ba
 	s := j.segments[1]
 	<-j.preparer.next.done
 	require.NoError(t, j.Close())
-	all = files(t, fs)
+	all = readFiles(t, fs)
 	b := all[segmentName(1, 1)]
 	for at := int64(segmentHeaderSize); ; {
 		m, ok := parseBatchHeader(b[at:], s.seed, at)
@@ -51,13 +51,13 @@ func cloneFiles(all map[string][]byte) map[string][]byte {
 	return c
 }
 
-func TestCutAtEveryByteOpensAtTheLastWholeRecord(t *testing.T) {
-	all, want, ends, batches := small(t)
+func TestRecovery_StopsAtLastCompleteRecord(t *testing.T) {
+	all, want, ends, batches := smallJournal(t)
 	last, prepared := segmentName(1, 1), segmentName(1, 2)
 	before := len(want) - len(ends)
 	for k := range len(all[last]) {
 		if isZero(all[last][k:]) && k%32 != 0 {
-			continue // there is nothing left to cut
+			continue // Only zeros remain.
 		}
 		complete := before
 		for _, end := range ends {
@@ -72,17 +72,17 @@ func TestCutAtEveryByteOpensAtTheLastWholeRecord(t *testing.T) {
 			delete(shorter, prepared)
 		}
 		for how, corrupt := range map[string]map[string][]byte{"zeroed": zeroed, "shorter": shorter} {
-			fs := holding(t, corrupt)
+			fs := diskWithFiles(t, corrupt)
 			j, opened, err := Open(options(fs))
 			require.NoError(t, err)
-			// A checksum may end in zeros. Then the cut is not visible.
+			// A checksum may end in zeros, in which case the truncation is invisible.
 			if header := corrupt[last][:min(segmentHeaderSize, len(corrupt[last]))]; !bytes.Equal(header, all[last][:segmentHeaderSize]) {
 				require.NotEmpty(t, opened.Corrupt, "%s at %d", how, k)
-				require.Equal(t, corrupt, files(t, fs), "nothing is changed")
+				require.Equal(t, corrupt, readFiles(t, fs), "the files must be unmodified")
 				continue
 			}
 			require.Empty(t, opened.Corrupt, "%s at %d", how, k)
-			require.Equal(t, want[:complete], epochs(t, j, 1000), "%s at %d", how, k)
+			require.Equal(t, want[:complete], readEpochs(t, j, 1000), "%s at %d", how, k)
 			torn := !isZero(corrupt[last][tornStart(batches, k):])
 			require.Equal(t, torn, opened.Torn.Bytes > 0 && opened.Torn.File != "", "%s at %d", how, k)
 			if k%3 != 0 {
@@ -93,13 +93,13 @@ func TestCutAtEveryByteOpensAtTheLastWholeRecord(t *testing.T) {
 			require.NoError(t, j.Close())
 			j, opened = reopen(t, fs)
 			require.Zero(t, opened.Torn)
-			require.Equal(t, append(want[:complete:complete], 3, 3, 3), epochs(t, j, 1000), "%s at %d", how, k)
+			require.Equal(t, append(want[:complete:complete], 3, 3, 3), readEpochs(t, j, 1000), "%s at %d", how, k)
 			require.NoError(t, j.Close())
 		}
 	}
 }
 
-// tornStart returns the start of the batch that a cut at k damages.
+// tornStart returns the offset of the batch that is torn by truncating at k.
 func tornStart(batches []int64, k int) int64 {
 	start := int64(segmentHeaderSize)
 	for _, end := range batches {
@@ -110,16 +110,15 @@ func tornStart(batches []int64, k int) int64 {
 	return start
 }
 
-// Each flipped bit must leave the same data, cut off the last batch, or be reported as
-// corruption.
-func TestAFlippedBitAnywhereLosesNoSyncedBatchSilently(t *testing.T) {
-	all, want, _, _ := small(t)
-	synced := len(want) - 4 // the last batch may not have been synced
+// A flipped bit must be harmless, truncate the last batch, or be reported as corruption.
+func TestRecovery_NeverLosesSyncedBatchSilently(t *testing.T) {
+	all, want, _, _ := smallJournal(t)
+	synced := len(want) - 4 // The last batch may not have been synced.
 	outcomes := map[string]int{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		for i := range all[name] {
 			if isZero(all[name][i:]) && i%16 != 0 {
-				continue // never written to, so all bytes there are alike
+				continue // Unwritten bytes are all equivalent.
 			}
 			all[name][i] ^= 1 << (i % 8)
 			outcomes[openCorrupt(t, all, want, synced)]++
@@ -132,15 +131,15 @@ func TestAFlippedBitAnywhereLosesNoSyncedBatchSilently(t *testing.T) {
 }
 
 func openCorrupt(t *testing.T, all map[string][]byte, want []protocol.Epoch, synced int) string {
-	fs := holding(t, all)
+	fs := diskWithFiles(t, all)
 	j, opened, err := Open(options(fs))
 	require.NoError(t, err)
 	if opened.Corrupt != "" {
-		require.Equal(t, all, files(t, fs), "nothing is changed")
+		require.Equal(t, all, readFiles(t, fs), "the files must be unmodified")
 		return "corrupt"
 	}
 	defer func() { require.NoError(t, j.Close()) }()
-	got := epochs(t, j, 1000)
+	got := readEpochs(t, j, 1000)
 	require.GreaterOrEqual(t, len(got), synced)
 	require.Equal(t, want[:len(got)], got)
 	if len(got) == len(want) {
@@ -150,17 +149,17 @@ func openCorrupt(t *testing.T, all map[string][]byte, want []protocol.Epoch, syn
 	return "cut"
 }
 
-func TestALostMiddleOrBeginningIsCorruption(t *testing.T) {
-	all, _, _, _ := small(t)
+func TestRecovery_ReportsMissingRecordsAsCorruption(t *testing.T) {
+	all, _, _, _ := smallJournal(t)
 	first, last := segmentName(1, 0), segmentName(1, 1)
 	for name, corruption := range map[string]func(c map[string][]byte){
-		"no first segment":    func(c map[string][]byte) { delete(c, first) },
-		"first records gone":  func(c map[string][]byte) { clear(c[first][segmentHeaderSize:]) },
-		"first header gone":   func(c map[string][]byte) { clear(c[first][:segmentHeaderSize]) },
-		"segments exchanged":  func(c map[string][]byte) { c[first], c[last] = c[last], c[first] },
-		"other generation":    func(c map[string][]byte) { c[segmentName(2, 0)] = c[first]; delete(c, first); delete(c, last) },
-		"damaged note of cut": func(c map[string][]byte) { c["cut"] = make([]byte, intentSize) },
-		"no snapshot's end":   func(c map[string][]byte) { c["snapshot"] = encodeHead(1) },
+		"no first segment":          func(c map[string][]byte) { delete(c, first) },
+		"first records gone":        func(c map[string][]byte) { clear(c[first][segmentHeaderSize:]) },
+		"first header gone":         func(c map[string][]byte) { clear(c[first][:segmentHeaderSize]) },
+		"segments exchanged":        func(c map[string][]byte) { c[first], c[last] = c[last], c[first] },
+		"other generation":          func(c map[string][]byte) { c[segmentName(2, 0)] = c[first]; delete(c, first); delete(c, last) },
+		"corrupt truncation intent": func(c map[string][]byte) { c["cut"] = make([]byte, intentSize) },
+		"truncated snapshot":        func(c map[string][]byte) { c["snapshot"] = encodeHead(1) },
 	} {
 		if name == "other generation" {
 			all = cloneFiles(all)
@@ -168,19 +167,19 @@ func TestALostMiddleOrBeginningIsCorruption(t *testing.T) {
 		}
 		c := cloneFiles(all)
 		corruption(c)
-		_, opened, err := Open(options(holding(t, c)))
+		_, opened, err := Open(options(diskWithFiles(t, c)))
 		require.NoError(t, err, name)
 		require.NotEmpty(t, opened.Corrupt, name)
 	}
 }
 
-func TestUserDataCannotPassForAMark(t *testing.T) {
+func TestRecovery_IgnoresBatchHeadersInPayload(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1)
 	s := j.active()
-	// These are marks for the next seqs. They are valid except for the secret salt, or
-	// valid at another place of the segment.
+	// The payload contains batch headers for the next seqs. Each is valid except for the secret salt, or valid only at
+	// another offset in the segment.
 	var payload []byte
 	for seq := protocol.Seq(2); seq < 10; seq++ {
 		b := make([]byte, BatchHeaderSize)
@@ -195,37 +194,36 @@ func TestUserDataCannotPassForAMark(t *testing.T) {
 	at := s.end
 	require.NoError(t, j.Write(AppendRecord(make([]byte, BatchHeaderSize), &Record{Epoch: 1, Seq: 2, Kind: Txn, Payload: payload}), nil))
 	require.NoError(t, j.Close())
-	all := files(t, fs)
-	all[segmentName(1, 0)][at+BatchHeaderSize+4]++ // damages the record, but not its payload
-	j, opened := reopen(t, holding(t, all))
+	all := readFiles(t, fs)
+	all[segmentName(1, 0)][at+BatchHeaderSize+4]++ // Corrupt the record, but not its payload.
+	j, opened := reopen(t, diskWithFiles(t, all))
 	require.NotZero(t, opened.Torn)
 	require.EqualValues(t, 1, j.Last().Seq)
 }
 
-func TestATornBatchThatHadBeenCommittedIsCorruption(t *testing.T) {
+func TestRecovery_ReportsTornCommittedBatchAsCorruption(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1)
 	at := j.active().end + BatchHeaderSize
-	// A standby that catches up receives records whose commit seq is within their own
-	// batch.
+	// A standby that is catching up receives records whose commit seq lies within their own batch.
 	b := make([]byte, BatchHeaderSize)
 	for seq := protocol.Seq(2); seq <= 5; seq++ {
-		r := made(protocol.Position{Epoch: 1, Seq: seq})
+		r := recordAt(protocol.Position{Epoch: 1, Seq: seq})
 		b = AppendRecord(b, &r)
 	}
 	require.NoError(t, j.Write(b, nil))
 	require.NoError(t, j.Close())
-	all := files(t, fs)
+	all := readFiles(t, fs)
 	all[segmentName(1, 0)][at+RecordHeader] ^= 1
-	_, opened, err := Open(options(holding(t, all)))
+	_, opened, err := Open(options(diskWithFiles(t, all)))
 	require.NoError(t, err)
 	require.Contains(t, opened.Corrupt, "shows that 4 was committed")
 }
 
-// Everything in a snapshot was committed. So a journal that ends before its snapshot
-// has lost committed records, even if its end looks like an interrupted write.
-func TestAJournalThatEndsBeforeItsSnapshotIsCorruption(t *testing.T) {
+// A snapshot contains only committed records, so a journal that ends before its snapshot has lost committed records,
+// even if its tail looks like a torn write.
+func TestRecovery_ReportsEndBeforeSnapshotAsCorruption(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 5)
@@ -234,31 +232,31 @@ func TestAJournalThatEndsBeforeItsSnapshotIsCorruption(t *testing.T) {
 	require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))
 	<-j.preparer.next.done
 	require.NoError(t, j.Close())
-	all := files(t, fs)
+	all := readFiles(t, fs)
 	clear(all[segmentName(1, 0)][end:])
-	_, opened, err := Open(options(holding(t, all)))
+	_, opened, err := Open(options(diskWithFiles(t, all)))
 	require.NoError(t, err)
 	require.Contains(t, opened.Corrupt, "ends at record 5, but the snapshot shows that 10 was committed")
 }
 
-func TestATornBatchKeepsItsWholeRecords(t *testing.T) {
+func TestRecovery_KeepsCompleteRecordsOfTornBatch(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1, 5)
 	end := j.active().end
 	require.NoError(t, j.Close())
-	all := files(t, fs)
+	all := readFiles(t, fs)
 	all[segmentName(1, 0)][end-1] ^= 1
-	fs = holding(t, all)
+	fs = diskWithFiles(t, all)
 	j, opened := reopen(t, fs)
-	require.Len(t, epochs(t, j, 1000), 5)
+	require.Len(t, readEpochs(t, j, 1000), 5)
 	b, err := disk.ReadFile(fs, "test", opened.Torn.File)
 	require.NoError(t, err)
-	require.Equal(t, all[segmentName(1, 0)][end-int64(len(b)):end], b, "all of the batch is kept for people")
+	require.Equal(t, all[segmentName(1, 0)][end-int64(len(b)):end], b, "the whole batch must be quarantined")
 	require.EqualValues(t, len(b), opened.Torn.Bytes)
 }
 
-func FuzzWalk(f *testing.F) {
+func FuzzParseSegment(f *testing.F) {
 	fs := memdisk.New()
 	j, _, err := Open(options(fs))
 	if err != nil {
@@ -269,7 +267,7 @@ func FuzzWalk(f *testing.F) {
 	if err := j.Close(); err != nil {
 		f.Fatal(err)
 	}
-	b := files(f, fs)[segmentName(1, 0)]
+	b := readFiles(f, fs)[segmentName(1, 0)]
 	f.Add(b, uint16(0), byte(0))
 	f.Add(b, uint16(100), byte(1))
 	f.Add(b[:200], uint16(70), byte(0x80))
@@ -296,7 +294,7 @@ func FuzzWalk(f *testing.F) {
 	})
 }
 
-func FuzzCutIntent(f *testing.F) {
+func FuzzParseTruncateIntent(f *testing.F) {
 	f.Add(truncateIntent{generation: 1, index: 2, offset: 300, headerAt: 64}.encode())
 	f.Add(truncateIntent{}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -308,23 +306,24 @@ func FuzzCutIntent(f *testing.F) {
 	})
 }
 
-// In the last batch such a record could pass for an interrupted write, and before it for damage.
-func TestARecordOfALaterVersionIsLeftAlone(t *testing.T) {
+// A record in a newer format could be mistaken for a torn write in the last batch, and for corruption in an earlier
+// one.
+func TestRecovery_LeavesNewerRecordFormatUntouched(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 1, 1)
 	require.NoError(t, j.Close())
 	for _, seq := range []protocol.Seq{1, 2} {
 		for field, value := range map[int]byte{offVersion: recordVersion + 1, offKind: byte(lastKind + 1), offZero: 1} {
-			all, record := files(t, fs), batchOf(seq, 1)[BatchHeaderSize:]
+			all, record := readFiles(t, fs), batchOf(seq, 1)[BatchHeaderSize:]
 			segment := all[segmentName(1, 0)]
 			b := segment[bytes.Index(segment, record):][:len(record)]
 			b[field] = value
-			resum(b[offLength:], b)
-			later := holding(t, all)
+			putChecksum(b[offLength:], b)
+			later := diskWithFiles(t, all)
 			_, _, err := Open(options(later))
 			require.ErrorContains(t, err, "use the version that wrote it")
-			require.Equal(t, all, files(t, later))
+			require.Equal(t, all, readFiles(t, later))
 		}
 	}
 }

@@ -22,10 +22,10 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-func accept(Meta, io.Reader) error { return nil }
+func acceptSnapshot(Meta, io.Reader) error { return nil }
 
-// streamed returns a snapshot at 2.7 in the form for connections.
-func streamed(t testing.TB) []byte {
+// streamedSnapshot returns a snapshot at position 2.7 in its wire encoding.
+func streamedSnapshot(t testing.TB) []byte {
 	t.Helper()
 	j, _ := reopen(t, memdisk.New())
 	write(t, j, 1, 5)
@@ -35,7 +35,7 @@ func streamed(t testing.TB) []byte {
 	return b.Bytes()
 }
 
-func TestASnapshotTakesThePlaceOfTheOneBefore(t *testing.T) {
+func TestWriteSnapshot_ReplacesPrevious(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 5)
@@ -51,14 +51,14 @@ func TestASnapshotTakesThePlaceOfTheOneBefore(t *testing.T) {
 	require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))
 	b, err := io.ReadAll(iotest.OneByteReader(r))
 	require.NoError(t, err)
-	require.Equal(t, stateAt(m.Position), b, "an open one stays readable")
+	require.Equal(t, stateAt(m.Position), b, "an open snapshot must stay readable")
 	require.NoError(t, r.Close())
 	j, _ = reopen(t, fs.Kill())
 	require.Equal(t, protocol.Position{Epoch: 2, Seq: 11}, snapshotOf(t, j))
-	require.Len(t, epochs(t, j, 100), 11)
+	require.Len(t, readEpochs(t, j, 100), 11)
 }
 
-func TestSnapshotsThatDoNotFitTheJournalAreRefused(t *testing.T) {
+func TestWriteSnapshot_RejectsMismatchedMeta(t *testing.T) {
 	j, _ := reopen(t, memdisk.New())
 	write(t, j, 1, 5)
 	write(t, j, 2, 5)
@@ -75,7 +75,7 @@ func TestSnapshotsThatDoNotFitTheJournalAreRefused(t *testing.T) {
 	require.Equal(t, p, snapshotOf(t, j))
 }
 
-func TestAFailedSnapshotLeavesTheOldOne(t *testing.T) {
+func TestWriteSnapshot_KeepsPreviousOnFailure(t *testing.T) {
 	fs := memdisk.NewFaulty(memdisk.New())
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 5)
@@ -83,11 +83,11 @@ func TestAFailedSnapshotLeavesTheOldOne(t *testing.T) {
 	require.NoError(t, j.WriteSnapshot(meta(p), writeState(p)))
 	write(t, j, 1, 5)
 	<-j.preparer.next.done
-	oops := errors.New("oops")
+	errInjected := errors.New("oops")
 	require.ErrorIs(t, j.WriteSnapshot(meta(j.Last()), func(w io.Writer) error {
 		_, err := w.Write([]byte("half"))
-		return errors.Join(err, oops)
-	}), oops)
+		return errors.Join(err, errInjected)
+	}), errInjected)
 	for n := 1; n <= 4; n++ {
 		fs.Fail("journal snapshot", n, syscall.EIO)
 		err := j.WriteSnapshot(meta(j.Last()), writeState(j.Last()))
@@ -96,12 +96,12 @@ func TestAFailedSnapshotLeavesTheOldOne(t *testing.T) {
 			require.NoError(t, j.Err())
 			require.Equal(t, p, snapshotOf(t, j))
 		}
-		require.NotContains(t, slices.Collect(maps.Keys(files(t, fs))), "snapshot.tmp")
+		require.NotContains(t, slices.Collect(maps.Keys(readFiles(t, fs))), "snapshot.tmp")
 	}
-	require.ErrorIs(t, j.Err(), syscall.EIO, "whether the new name is durable is not known")
+	require.ErrorIs(t, j.Err(), syscall.EIO, "the rename may not be durable")
 }
 
-func TestACutWaitsForNoSnapshotAndGoesNotBelowIt(t *testing.T) {
+func TestTruncate_RespectsSnapshotInProgress(t *testing.T) {
 	j, _ := reopen(t, memdisk.New())
 	write(t, j, 1, 5)
 	p := protocol.Position{Epoch: 1, Seq: 3}
@@ -113,11 +113,11 @@ func TestACutWaitsForNoSnapshotAndGoesNotBelowIt(t *testing.T) {
 		write(t, j, 2, 1)
 		return writeState(p)(w)
 	}))
-	require.Equal(t, []protocol.Epoch{1, 1, 1, 2}, epochs(t, j, 100))
+	require.Equal(t, []protocol.Epoch{1, 1, 1, 2}, readEpochs(t, j, 100))
 }
 
-func TestAnInstalledSnapshotReplacesEverything(t *testing.T) {
-	b := streamed(t)
+func TestInstallSnapshot_ReplacesJournal(t *testing.T) {
+	b := streamedSnapshot(t)
 	for _, before := range []int{0, 3, 90} {
 		fs := memdisk.New()
 		j, _ := reopen(t, fs)
@@ -131,7 +131,7 @@ func TestAnInstalledSnapshotReplacesEverything(t *testing.T) {
 		require.Equal(t, m, seen)
 		rest, err := io.ReadAll(r)
 		require.NoError(t, err)
-		require.Equal(t, "what follows", string(rest), "not a byte more is read")
+		require.Equal(t, "what follows", string(rest), "no input after the snapshot may be consumed")
 		at := protocol.Position{Epoch: 2, Seq: 7}
 		for range 2 {
 			require.Equal(t, at, m.Position)
@@ -146,61 +146,61 @@ func TestAnInstalledSnapshotReplacesEverything(t *testing.T) {
 		write(t, j, 2, 1)
 		write(t, j, 5, 70)
 		require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))
-		require.Len(t, epochs(t, j, 100), 71)
+		require.Len(t, readEpochs(t, j, 100), 71)
 	}
 }
 
-func TestASnapshotThatIsNotWholeChangesNothing(t *testing.T) {
-	good := streamed(t)
+func TestInstallSnapshot_IncompleteHasNoEffect(t *testing.T) {
+	good := streamedSnapshot(t)
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 3)
 	<-j.preparer.next.done
 	unchanged := func() {
 		require.NoError(t, j.Err())
-		require.Equal(t, []protocol.Epoch{1, 1, 1}, epochs(t, j, 1000))
+		require.Equal(t, []protocol.Epoch{1, 1, 1}, readEpochs(t, j, 1000))
 		_, _, err := j.OpenSnapshot()
 		require.ErrorIs(t, err, ErrNoSnapshot)
-		require.NotContains(t, slices.Collect(maps.Keys(files(t, fs))), "snapshot.tmp")
+		require.NotContains(t, slices.Collect(maps.Keys(readFiles(t, fs))), "snapshot.tmp")
 	}
 	for n := range good {
-		_, err := j.InstallSnapshot(bytes.NewReader(good[:n]), accept)
+		_, err := j.InstallSnapshot(bytes.NewReader(good[:n]), acceptSnapshot)
 		require.ErrorContains(t, err, "is truncated", "%d bytes", n)
 		bad := bytes.Clone(good)
 		bad[n] ^= 1 << (n % 8)
-		_, err = j.InstallSnapshot(bytes.NewReader(bad), accept)
+		_, err = j.InstallSnapshot(bytes.NewReader(bad), acceptSnapshot)
 		require.Error(t, err, "byte %d", n)
 	}
 	unchanged()
-	oops := errors.New("oops")
-	_, err := j.InstallSnapshot(bytes.NewReader(good), func(Meta, io.Reader) error { return oops })
-	require.ErrorIs(t, err, oops)
-	_, err = j.InstallSnapshot(io.MultiReader(bytes.NewReader(good[:300]), iotest.ErrReader(oops)), accept)
-	require.ErrorIs(t, err, oops)
+	errInjected := errors.New("oops")
+	_, err := j.InstallSnapshot(bytes.NewReader(good), func(Meta, io.Reader) error { return errInjected })
+	require.ErrorIs(t, err, errInjected)
+	_, err = j.InstallSnapshot(io.MultiReader(bytes.NewReader(good[:300]), iotest.ErrReader(errInjected)), acceptSnapshot)
+	require.ErrorIs(t, err, errInjected)
 	fs.SetCapacity(fs.Used() + 500)
-	_, err = j.InstallSnapshot(bytes.NewReader(good), accept)
+	_, err = j.InstallSnapshot(bytes.NewReader(good), acceptSnapshot)
 	require.True(t, disk.IsFull(err), "%v", err)
 	fs.SetCapacity(0)
 	unchanged()
 	write(t, j, 1, 1)
-	_, err = j.InstallSnapshot(bytes.NewReader(good), accept)
+	_, err = j.InstallSnapshot(bytes.NewReader(good), acceptSnapshot)
 	require.NoError(t, err)
 }
 
-// After an error at any file operation of an installation, the journal has failed, or
-// it remains usable and the next process finds everything that was written.
-func TestAnErrorWhileInstallingLosesNothing(t *testing.T) {
-	good := streamed(t)
-	for n, met := 1, true; met; n++ {
+// After an error at any file operation of an installation, the journal either has failed, or stays usable and the next
+// process recovers everything written to it.
+func TestInstallSnapshot_LosesNothingOnError(t *testing.T) {
+	good := streamedSnapshot(t)
+	for n, injected := 1, true; injected; n++ {
 		for _, fail := range []func(*memdisk.Faulty, string, int, error){(*memdisk.Faulty).Fail, (*memdisk.Faulty).FailLate} {
 			mem := memdisk.New()
 			fs := memdisk.NewFaulty(mem)
 			j, _ := reopen(t, fs)
 			write(t, j, 1, 3)
 			fail(fs, "journal install", n, syscall.EIO)
-			_, err := j.InstallSnapshot(bytes.NewReader(good), accept)
-			met = fs.Calls("journal install") >= n
-			if ended := j.Err(); ended == nil {
+			_, err := j.InstallSnapshot(bytes.NewReader(good), acceptSnapshot)
+			injected = fs.Calls("journal install") >= n
+			if failure := j.Err(); failure == nil {
 				write(t, j, 99, 2)
 			} else {
 				require.ErrorIs(t, err, syscall.EIO)
@@ -214,40 +214,40 @@ func TestAnErrorWhileInstallingLosesNothing(t *testing.T) {
 	}
 }
 
-func TestADamagedSnapshotFileIsCorruption(t *testing.T) {
+func TestOpen_ReportsCorruptSnapshot(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 5)
 	require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))
 	<-j.preparer.next.done
 	require.NoError(t, j.Close())
-	all := files(t, fs)
+	all := readFiles(t, fs)
 	b := all["snapshot"]
 	for n := range b {
 		b[n] ^= 1 << (n % 8)
-		_, opened, err := Open(options(holding(t, all)))
+		_, opened, err := Open(options(diskWithFiles(t, all)))
 		require.NoError(t, err)
 		require.NotEmpty(t, opened.Corrupt, "byte %d", n)
 		b[n] ^= 1 << (n % 8)
 	}
 	b[8] = 9
-	resum(b[:20], b[20:])
-	_, _, err := Open(options(holding(t, all)))
+	putChecksum(b[:20], b[20:])
+	_, _, err := Open(options(diskWithFiles(t, all)))
 	require.ErrorContains(t, err, "snapshot has unsupported format 9")
 	b[8] = format
-	resum(b[:20], b[20:])
+	putChecksum(b[:20], b[20:])
 
 	delete(all, segmentName(1, 0))
-	_, opened, err := Open(options(holding(t, all)))
+	_, opened, err := Open(options(diskWithFiles(t, all)))
 	require.NoError(t, err)
-	require.Empty(t, opened.Corrupt, "the prepared segment is there: the snapshot holds all that can be known of")
+	require.Empty(t, opened.Corrupt, "the preallocated segment exists, so no record beyond the snapshot is known")
 	delete(all, segmentName(1, 1))
-	_, opened, err = Open(options(holding(t, all)))
+	_, opened, err = Open(options(diskWithFiles(t, all)))
 	require.NoError(t, err)
 	require.Contains(t, opened.Corrupt, "missing segments for snapshot generation 1")
 }
 
-func TestMetaOfNoPossibleSnapshotIsRefused(t *testing.T) {
+func TestEncodeSnapshot_RejectsInvalidBoundaries(t *testing.T) {
 	at := protocol.Position{Epoch: 2, Seq: 7}
 	for _, b := range [][]protocol.Boundary{
 		nil,
@@ -263,7 +263,7 @@ func TestMetaOfNoPossibleSnapshotIsRefused(t *testing.T) {
 	}
 }
 
-func TestALargeStateGoesThrough(t *testing.T) {
+func TestEncodeSnapshot_RoundTripsLargeState(t *testing.T) {
 	state := bytes.Repeat([]byte("0123456789abcdef"), 20_000)
 	at := protocol.Position{Epoch: 2, Seq: 7}
 	m := meta(at)
@@ -285,8 +285,8 @@ func TestALargeStateGoesThrough(t *testing.T) {
 	require.True(t, bytes.Equal(state, got))
 }
 
-func FuzzDecoder(f *testing.F) {
-	good := streamed(f)
+func FuzzSnapshotDecoder(f *testing.F) {
+	good := streamedSnapshot(f)
 	f.Add(good)
 	f.Add(good[:100])
 	f.Add(encodeHead(0))
@@ -302,14 +302,13 @@ func FuzzDecoder(f *testing.F) {
 	})
 }
 
-// slowDisk drops the data of snapshot files. It only measures how many bytes of them
-// waited for a sync at most. Each sync takes a while.
+// slowDisk discards writes to snapshot files and records the peak number of unsynced bytes. Each sync takes syncTime.
 type slowDisk struct {
 	disk.FS
-	takes       time.Duration
+	syncTime    time.Duration
 	unsynced    int
 	maxUnsynced int
-	pieces      int
+	syncs       int
 }
 
 func (d *slowDisk) OpenFile(op, name string, flag int, perm fs.FileMode) (disk.File, error) {
@@ -332,13 +331,13 @@ func (f *slowFile) Write(p []byte) (int, error) {
 }
 
 func (f *slowFile) Datasync(string) error {
-	time.Sleep(f.d.takes)
+	time.Sleep(f.d.syncTime)
 	f.d.unsynced = 0
-	f.d.pieces++
+	f.d.syncs++
 	return nil
 }
 
-// pour writes a state of n bytes without holding it in memory.
+// writeZeros returns a function that writes an n-byte state without holding it in memory.
 func pour(n int) func(io.Writer) error {
 	return func(w io.Writer) error {
 		b := make([]byte, 64<<10)
@@ -351,60 +350,60 @@ func pour(n int) func(io.Writer) error {
 	}
 }
 
-const someMiB = 24 << 20
+const largeStateBytes = 24 << 20
 
-// slack is how much buffers may hold beyond the limit.
+// slack is the number of bytes that buffers may add to the limit.
 const slack = 256 << 10
 
-func TestLittleOfASnapshotWaitsForTheDiskOrIsInMemory(t *testing.T) {
+func TestSnapshot_BoundsUnsyncedBytesAndMemory(t *testing.T) {
 	d := &slowDisk{FS: memdisk.New()}
 	j, _ := reopen(t, d)
 	write(t, j, 1, 5)
 	p := j.Last()
 	install := func() error {
 		in, out := io.Pipe()
-		go func() { out.CloseWithError(j.StreamSnapshot(out, 0, meta(p), pour(someMiB))) }()
-		_, err := j.InstallSnapshot(in, accept)
+		go func() { out.CloseWithError(j.StreamSnapshot(out, 0, meta(p), pour(largeStateBytes))) }()
+		_, err := j.InstallSnapshot(in, acceptSnapshot)
 		return err
 	}
-	for name, does := range map[string]func() error{
+	for name, run := range map[string]func() error{
 		"written":   func() error { return j.WriteSnapshot(meta(p), pour(8<<20)) },
 		"installed": install,
 	} {
-		d.unsynced, d.maxUnsynced, d.pieces = 0, 0, 0
+		d.unsynced, d.maxUnsynced, d.syncs = 0, 0, 0
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		require.NoError(t, does(), name)
+		require.NoError(t, run(), name)
 		runtime.ReadMemStats(&after)
 		require.LessOrEqual(t, d.maxUnsynced, bytesPerSync+slack, name)
-		require.GreaterOrEqual(t, d.pieces, 7, name)
-		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4<<20), "%s: it goes through in pieces", name)
+		require.GreaterOrEqual(t, d.syncs, 7, name)
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4<<20), "%s: the snapshot must be streamed", name)
 	}
 }
 
-func TestASnapshotLeavesTheDiskToOthersHalfTheTime(t *testing.T) {
+func TestWriteSnapshot_ThrottlesToHalfDiskTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const takes, pieces = 20 * time.Millisecond, 8
-		d := &slowDisk{FS: memdisk.New(), takes: takes}
+		const syncTime, pieces = 20 * time.Millisecond, 8
+		d := &slowDisk{FS: memdisk.New(), syncTime: syncTime}
 		j, _ := reopen(t, d)
 		write(t, j, 1, 5)
 		p := j.Last()
 		start := time.Now()
 		require.NoError(t, j.WriteSnapshot(meta(p), pour(pieces<<20)))
-		require.GreaterOrEqual(t, time.Since(start), 2*pieces*takes)
+		require.GreaterOrEqual(t, time.Since(start), 2*pieces*syncTime)
 
-		d.takes = 10 * time.Second
+		d.syncTime = 10 * time.Second
 		start = time.Now()
 		require.NoError(t, j.WriteSnapshot(meta(p), pour(pieces<<20)))
-		require.LessOrEqual(t, time.Since(start), pieces*(d.takes+maxSyncPause), "a pause is bounded")
+		require.LessOrEqual(t, time.Since(start), pieces*(d.syncTime+maxSyncPause), "pauses must be bounded")
 	})
 }
 
-func TestASnapshotIsWrittenFastWhileSomebodyWaitsForIt(t *testing.T) {
-	for name, waits := range map[string]func(j *Journal) error{
+func TestWriteSnapshot_StopsThrottlingWhenAwaited(t *testing.T) {
+	for name, wait := range map[string]func(j *Journal) error{
 		"closing": (*Journal).Close,
 		"installing": func(j *Journal) error {
-			if _, err := j.InstallSnapshot(strings.NewReader(""), accept); err == nil {
+			if _, err := j.InstallSnapshot(strings.NewReader(""), acceptSnapshot); err == nil {
 				return errors.New("nothing was installed")
 			}
 			return nil
@@ -420,7 +419,7 @@ func TestASnapshotIsWrittenFastWhileSomebodyWaitsForIt(t *testing.T) {
 				go func() { written <- j.WriteSnapshot(meta(p), pour(pieces<<20)) }()
 				time.Sleep(pieces / 4 * minSyncPause)
 				start := time.Now()
-				require.NoError(t, waits(j))
+				require.NoError(t, wait(j))
 				require.NoError(t, <-written)
 				require.LessOrEqual(t, time.Since(start), 2*minSyncPause)
 			})
@@ -428,21 +427,21 @@ func TestASnapshotIsWrittenFastWhileSomebodyWaitsForIt(t *testing.T) {
 	}
 }
 
-func TestAPieceOfASnapshotThatCannotBeSynced(t *testing.T) {
+func TestWriteSnapshot_SyncErrorDoesNotFailJournal(t *testing.T) {
 	fs := memdisk.NewFaulty(memdisk.New())
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 5)
 	p := j.Last()
-	oops := errors.New("oops")
-	fs.Fail("journal snapshot", 3, oops) // the calls are: open, write, sync
-	require.ErrorIs(t, j.WriteSnapshot(meta(p), pour(3<<20)), oops)
+	errInjected := errors.New("oops")
+	fs.Fail("journal snapshot", 3, errInjected) // The calls are open, write and sync.
+	require.ErrorIs(t, j.WriteSnapshot(meta(p), pour(3<<20)), errInjected)
 	require.Equal(t, protocol.Position{}, snapshotOf(t, j))
-	require.NoError(t, j.Err(), "the journal goes on")
+	require.NoError(t, j.Err(), "the journal must stay usable")
 	write(t, j, 1, 5)
 }
 
-// Removing files can take long on some disks. Writes must not wait for it.
-func TestWritesDoNotWaitForTheRemovalOfSegments(t *testing.T) {
+// Removing files is slow on some disks and must not block writes.
+func TestTrim_DoesNotBlockWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := memdisk.NewFaulty(memdisk.New())
 		j, _ := reopen(t, fs)
@@ -455,7 +454,7 @@ func TestWritesDoNotWaitForTheRemovalOfSegments(t *testing.T) {
 		trimmed := make(chan error, 1)
 		go func() { trimmed <- j.Trim(p.Seq) }()
 		synctest.Wait()
-		require.Equal(t, 1, fs.Calls("journal trim"), "it is under way")
+		require.Equal(t, 1, fs.Calls("journal trim"), "Trim must be in progress")
 		wrote := make(chan error, 1)
 		go func() { wrote <- j.Write(batchOf(p.Seq+1, 1), nil) }()
 		synctest.Wait()
@@ -463,11 +462,11 @@ func TestWritesDoNotWaitForTheRemovalOfSegments(t *testing.T) {
 		case err := <-wrote:
 			require.NoError(t, err)
 		default:
-			require.Fail(t, "the write waits")
+			require.Fail(t, "the write is blocked")
 		}
 		require.Greater(t, j.First(), protocol.Seq(1))
 		release()
 		require.NoError(t, <-trimmed)
-		require.Len(t, epochs(t, j, 100), int(j.Last().Seq-j.First())+1)
+		require.Len(t, readEpochs(t, j, 100), int(j.Last().Seq-j.First())+1)
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// withFiles runs a test on a journal that has a snapshot, and a sealed, an active and a prepared segment.
+// withFiles runs test on a journal with a snapshot and three segments: sealed, active and preallocated.
 func withFiles(t *testing.T, test func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty)) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memdisk.New()
@@ -29,12 +29,12 @@ func withFiles(t *testing.T, test func(t *testing.T, j *Journal, mem *memdisk.Di
 
 func TestVerify_DetectsEveryFlippedBit(t *testing.T) {
 	withFiles(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, _ *memdisk.Faulty) {
-		contents := files(t, mem)
+		contents := readFiles(t, mem)
 		for _, f := range j.expectedFiles() {
 			for at := 0; at < len(contents[f.name]); at += testsize.Choose(23, 3) {
 				flip := func(b []byte) []byte { b[at] ^= 1 << (at % 8); return b }
 				require.NoError(t, mem.Corrupt(filepath.Join(testDir, f.name), flip))
-				// Recovery discards stray bytes behind the last batch, and the next batch may be written there.
+				// Recovery discards stray bytes after the last batch, and the next batch may be written there.
 				harmless := f.name != snapshotName && !f.sealed && int64(at) >= f.end
 				require.Equal(t, !harmless, IsCorrupt(j.Verify(t.Context())), "%s, byte %d", f.name, at)
 				require.NoError(t, mem.Corrupt(filepath.Join(testDir, f.name), flip))
@@ -106,7 +106,7 @@ func TestRotate_LetsTrimDeleteEverySegment(t *testing.T) {
 	})
 }
 
-// A file system may be unable to delete a corrupt file. The disk would fill up if that kept all later segments.
+// A file system may be unable to delete a corrupt file. If that retained all later segments, the disk would fill up.
 func TestTrim_ContinuesAfterUndeletableFile(t *testing.T) {
 	withFiles(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty) {
 		for range 3 {
@@ -115,7 +115,7 @@ func TestTrim_ContinuesAfterUndeletableFile(t *testing.T) {
 			fs.Fail("journal trim", 1, syscall.EIO) // The oldest file is always the first one.
 			require.ErrorIs(t, j.Trim(j.Last().Seq), syscall.EIO)
 			synctest.Wait()
-			require.Len(t, files(t, mem), len(j.expectedFiles())+1)
+			require.Len(t, readFiles(t, mem), len(j.expectedFiles())+1)
 		}
 		last := j.Last()
 		j, _ = reopen(t, mem.PowerLoss(testRand(1)))

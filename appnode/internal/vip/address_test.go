@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTheInterfaceOfAnAddress(t *testing.T) {
+func TestAddress_ChoosesInterface(t *testing.T) {
 	in := func(networks ...string) (all []netip.Prefix) {
 		for _, n := range networks {
 			all = append(all, netip.MustParsePrefix(n))

@@ -9,32 +9,32 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// fixture is a primary of epoch 1 that waits for the address.
+// fixture drives the state machine of a primary, initially in epoch 1, with a fake clock.
 type fixture struct {
 	state
 	facts
 	now time.Time
 }
 
-func awaiting(t *testing.T) *fixture {
+func newAwaiting(t *testing.T) *fixture {
 	f := &fixture{facts: facts{epoch: 1}, now: time.Unix(1000, 0)}
-	require.Zero(t, f.after(0), "no round was answered")
+	require.Zero(t, f.stepAfter(0), "no round has been confirmed")
 	require.Equal(t, protocol.AddressAbsent, f.phase)
-	require.Zero(t, f.confirm().after(0))
+	require.Zero(t, f.confirm().stepAfter(0))
 	require.Equal(t, protocol.AddressAwaited, f.phase)
 	return f
 }
 
-func holding(t *testing.T) *fixture {
-	f := awaiting(t)
-	require.Equal(t, effects{admit: true, set: true, announce: true}, f.hear(ClaimNone).after(0))
+func newHolding(t *testing.T) *fixture {
+	f := newAwaiting(t)
+	require.Equal(t, effects{admit: true, set: true, announce: true}, f.receiveClaim(ClaimNone).stepAfter(0))
 	return f
 }
 
-func releasing(t *testing.T) *fixture {
-	f := holding(t)
+func newReleasing(t *testing.T) *fixture {
+	f := newHolding(t)
 	f.facts.epoch = 0
-	require.Equal(t, effects{reject: true}, f.after(1))
+	require.Equal(t, effects{reject: true}, f.stepAfter(1))
 	return f
 }
 
@@ -43,66 +43,66 @@ func (f *fixture) confirm() *fixture {
 	return f
 }
 
-func (f *fixture) hear(o Claim) *fixture {
+func (f *fixture) receiveClaim(o Claim) *fixture {
 	f.claim, f.queriedAt = o, f.now
 	return f
 }
 
-func (f *fixture) wait(d time.Duration) *fixture {
+func (f *fixture) advance(d time.Duration) *fixture {
 	f.now = f.now.Add(d)
 	return f
 }
 
-func (f *fixture) after(d time.Duration) effects { return f.step(f.facts, f.wait(d).now) }
+func (f *fixture) stepAfter(d time.Duration) effects { return f.step(f.facts, f.advance(d).now) }
 
-func TestTheWaitForTheOldHolder(t *testing.T) {
+func TestStep_WaitsForPreviousHolder(t *testing.T) {
 	for _, o := range []Claim{ClaimMoving, ClaimUnknown, ClaimHeld} {
-		f := awaiting(t)
-		require.Zero(t, f.wait(awaitTimeout-1).confirm().hear(o).after(0))
-		require.True(t, f.after(1).admit, "it is bounded")
+		f := newAwaiting(t)
+		require.Zero(t, f.advance(awaitTimeout-1).confirm().receiveClaim(o).stepAfter(0))
+		require.True(t, f.stepAfter(1).admit, "the wait must be bounded")
 	}
-	f := awaiting(t)
+	f := newAwaiting(t)
 	f.queriedAt = f.now.Add(-1)
-	require.Zero(t, f.after(0), "the answer is older than the wait")
-	require.Zero(t, f.hear(ClaimNone).after(maxResponseAge), "the round is old")
+	require.Zero(t, f.stepAfter(0), "the response predates the wait")
+	require.Zero(t, f.receiveClaim(ClaimNone).stepAfter(maxResponseAge), "the round is stale")
 	f.facts.epoch = 2
-	require.Zero(t, f.after(0))
+	require.Zero(t, f.stepAfter(0))
 	require.Zero(t, f.state)
 }
 
-func TestEachRoundRenewsOnce(t *testing.T) {
-	f := holding(t)
-	require.Zero(t, f.after(renewInterval))
-	require.True(t, f.confirm().after(maxResponseAge-1).set)
-	require.Zero(t, f.confirm().after(maxResponseAge), "the process was frozen after the round")
+func TestStep_RenewsOncePerRound(t *testing.T) {
+	f := newHolding(t)
+	require.Zero(t, f.stepAfter(renewInterval))
+	require.True(t, f.confirm().stepAfter(maxResponseAge-1).set)
+	require.Zero(t, f.confirm().stepAfter(maxResponseAge), "the process was frozen after the round")
 	require.Equal(t, protocol.AddressHeld, f.reportedPhase(f.setAt.Add(lifetime-1)))
 	require.Equal(t, protocol.AddressAwaited, f.reportedPhase(f.setAt.Add(lifetime)))
 }
 
-func TestAnnouncements(t *testing.T) {
-	f := holding(t)
+func TestStep_AnnouncesOnSchedule(t *testing.T) {
+	f := newHolding(t)
 	var announced []int
 	for i := 1; i <= 35; i++ {
-		if f.wait(renewInterval).confirm().after(0).announce {
+		if f.advance(renewInterval).confirm().stepAfter(0).announce {
 			announced = append(announced, i)
 		}
 	}
 	require.Equal(t, []int{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 30}, announced)
-	require.True(t, f.wait(lifetime).confirm().after(0).announce, "it had expired")
+	require.True(t, f.advance(lifetime).confirm().stepAfter(0).announce, "the address had expired")
 }
 
-func TestTheEndOfARelease(t *testing.T) {
-	f := releasing(t)
+func TestStep_CompletesRelease(t *testing.T) {
+	f := newReleasing(t)
 	f.drained = true
-	require.Zero(t, f.after(minDrainDelay-1))
-	require.Equal(t, effects{remove: true}, f.after(1))
+	require.Zero(t, f.stepAfter(minDrainDelay-1))
+	require.Equal(t, effects{remove: true}, f.stepAfter(1))
 	require.Zero(t, f.state)
 
-	f = releasing(t)
-	require.Equal(t, effects{set: true}, f.wait(renewInterval).hear(ClaimMoving).after(0))
-	require.Zero(t, f.hear(ClaimUnknown).after(drainTimeout-renewInterval-1), "the next primary may have it")
-	require.Equal(t, effects{remove: true}, f.after(1))
+	f = newReleasing(t)
+	require.Equal(t, effects{set: true}, f.advance(renewInterval).receiveClaim(ClaimMoving).stepAfter(0))
+	require.Zero(t, f.receiveClaim(ClaimUnknown).stepAfter(drainTimeout-renewInterval-1), "the next primary may hold the address")
+	require.Equal(t, effects{remove: true}, f.stepAfter(1))
 
-	require.Equal(t, effects{remove: true}, releasing(t).hear(ClaimHeld).after(0))
-	require.Zero(t, releasing(t).hear(ClaimMoving).after(maxResponseAge), "the answer is old")
+	require.Equal(t, effects{remove: true}, newReleasing(t).receiveClaim(ClaimHeld).stepAfter(0))
+	require.Zero(t, newReleasing(t).receiveClaim(ClaimMoving).stepAfter(maxResponseAge), "the response is stale")
 }

@@ -12,11 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An operator or another program sets the address after the node has started.
-func TestAnAddressThatTheNodeDidNotSetStays(t *testing.T) {
-	runtime.LockOSThread() // never undone: the thread ends with the test
+// An operator or another process assigns the address after the node has started.
+func TestKernel_LeavesForeignAddressAlone(t *testing.T) {
+	runtime.LockOSThread() // Never unlocked, so the thread exits with the test.
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Skipf("there can be no network namespace for this test: %v", err)
+		t.Skipf("cannot create a network namespace: %v", err)
 	}
 	link := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}}
 	require.NoError(t, netlink.LinkAdd(link))
@@ -48,13 +48,13 @@ func TestAnAddressThatTheNodeDidNotSetStays(t *testing.T) {
 	}
 }
 
-func TestCheckFollowsTheInterface(t *testing.T) {
-	runtime.LockOSThread() // never undone: the thread ends with the test
+func TestKernel_CheckTracksInterfaceState(t *testing.T) {
+	runtime.LockOSThread() // Never unlocked, so the thread exits with the test.
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Skipf("there can be no network namespace for this test: %v", err)
+		t.Skipf("cannot create a network namespace: %v", err)
 	}
 	k := &kernel{Address: Address{netip.MustParseAddr("fd00::100"), "eth0"}}
-	for range 2 { // The second interface has the same name, and another index.
+	for range 2 { // The second interface has the same name but a different index.
 		require.ErrorContains(t, k.Check(), "interface eth0 not found")
 		link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "switch"}
 		require.NoError(t, netlink.LinkAdd(link))
@@ -67,7 +67,7 @@ func TestCheckFollowsTheInterface(t *testing.T) {
 		require.NoError(t, netlink.LinkSetUp(port))
 		require.NoError(t, k.Check())
 		require.NoError(t, k.Set(lifetime))
-		require.NoError(t, k.Check(), "the address that the node has set is no conflict")
+		require.NoError(t, k.Check(), "the node's own address is not a conflict")
 
 		if os.WriteFile("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", []byte("1"), 0) == nil { // read-only in containers
 			require.ErrorContains(t, k.Check(), "IPv6 is disabled on eth0")

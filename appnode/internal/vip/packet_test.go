@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Any machine of the network can send what a probe reads.
-func TestOnlyAWholeClaimNamesAUser(t *testing.T) {
+// A probe reads untrusted packets, which any host on the network can send.
+func TestOwnerOf_RequiresCompleteAnnouncement(t *testing.T) {
 	mac := net.HardwareAddr{2, 0, 0, 0, 0, 9}
 	for _, ip := range []netip.Addr{netip.MustParseAddr("10.0.0.100"), netip.MustParseAddr("fd00::100")} {
 		claim := announcement(ip, mac).data

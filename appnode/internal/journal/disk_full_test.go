@@ -18,8 +18,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// onDisks runs a test on a disk that overwrites in place, and on a copy-on-write disk.
-func onDisks(t *testing.T, test func(t *testing.T, newDisk func() *memdisk.Disk)) {
+// forEachDiskKind runs test on a disk that overwrites in place and on a copy-on-write disk.
+func forEachDiskKind(t *testing.T, test func(t *testing.T, newDisk func() *memdisk.Disk)) {
 	t.Run("in place", func(t *testing.T) { test(t, memdisk.New) })
 	t.Run("copy on write", func(t *testing.T) {
 		test(t, func() *memdisk.Disk {
@@ -30,8 +30,8 @@ func onDisks(t *testing.T, test func(t *testing.T, newDisk func() *memdisk.Disk)
 	})
 }
 
-// reserved opens a journal with a reserve, on a disk that may be full.
-func reserved(t testing.TB, fs *memdisk.Disk) (*Journal, error) {
+// openWithReserve opens a journal with a space reserve. The disk may be full.
+func openWithReserve(t testing.TB, fs *memdisk.Disk) (*Journal, error) {
 	t.Helper()
 	reserve, err := disk.OpenReserve(fs, filepath.Join(filepath.Dir(testDir), "reserve"), 16<<10)
 	if err == nil {
@@ -50,8 +50,8 @@ func reserved(t testing.TB, fs *memdisk.Disk) (*Journal, error) {
 	return j, err
 }
 
-func TestAFullDiskRefusesWritesUntilThereIsRoom(t *testing.T) {
-	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
+func TestFullDisk_RejectsWritesUntilSpaceIsFreed(t *testing.T) {
+	forEachDiskKind(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		synctest.Test(t, func(t *testing.T) {
 			fs := newDisk()
 			fs.SetCapacity(2*testSegment + 100)
@@ -68,22 +68,22 @@ func TestAFullDiskRefusesWritesUntilThereIsRoom(t *testing.T) {
 			n--
 			require.Greater(t, n, 5)
 			require.True(t, disk.IsFull(err), "%v", err)
-			require.NoError(t, j.Err(), "a full disk is no failure")
-			require.Len(t, epochs(t, j, 1000), n)
+			require.NoError(t, j.Err(), "a full disk must not fail the journal")
+			require.Len(t, readEpochs(t, j, 1000), n)
 
 			fs.SetCapacity(0)
-			require.True(t, disk.IsFull(j.EnsureSpace(900)), "the disk is not tried again at once")
+			require.True(t, disk.IsFull(j.EnsureSpace(900)), "the retry must be delayed")
 			time.Sleep(fullRetryDelay)
 			require.NoError(t, j.EnsureSpace(900))
 			write(t, j, 1, 1, 1, 20)
-			require.Len(t, epochs(t, j, 1000), n+22)
+			require.Len(t, readEpochs(t, j, 1000), n+22)
 		})
 	})
 }
 
-// On a copy-on-write file system a write can fail although the segment has free space.
-// Each attempt fills the disk, so not every batch may try.
-func TestAFullDiskIsNotTriedWithEachBatch(t *testing.T) {
+// On a copy-on-write file system, a write can fail even though the segment has free space. Each attempt fills the disk,
+// so the journal must back off instead of retrying with every batch.
+func TestFullDisk_BacksOffBetweenWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := memdisk.New()
 		fs.CopyOnWrite()
@@ -103,9 +103,8 @@ func TestAFullDiskIsNotTriedWithEachBatch(t *testing.T) {
 	})
 }
 
-// Batches of clients leave room in the last segment, so that an epoch can begin even if
-// the disk is full.
-func TestAnEpochBeginsInTheLastSegment(t *testing.T) {
+// Client batches leave headroom in the last segment so that an epoch can start on a full disk.
+func TestFullDisk_LeavesSpaceForEpochStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := memdisk.New()
 		j, _ := reopen(t, fs)
@@ -114,40 +113,39 @@ func TestAnEpochBeginsInTheLastSegment(t *testing.T) {
 		for err := error(nil); err == nil; {
 			batch := batchOf(j.Last().Seq+1, 1)
 			if err = j.EnsureSpace(len(batch) - BatchHeaderSize); err == nil {
-				require.NoError(t, j.Write(batch, nil), "what was reserved can be written")
+				require.NoError(t, j.Write(batch, nil), "a write must fit in the space reserved for it")
 			}
 		}
-		write(t, j, starts, 1)
+		write(t, j, epochStartBase, 1)
 	})
 }
 
-// A new journal can be created on a full disk. So clients get the error that the disk
-// is full.
-func TestAnEmptyJournalOnAFullDisk(t *testing.T) {
-	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
+// A journal can be created on a full disk, so that clients receive a disk-full error.
+func TestFullDisk_AllowsCreatingJournal(t *testing.T) {
+	forEachDiskKind(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		synctest.Test(t, func(t *testing.T) {
 			fs := newDisk()
 			fs.SetCapacity(16<<10 + 100)
-			j, err := reserved(t, fs)
+			j, err := openWithReserve(t, fs)
 			require.NoError(t, err)
 			synctest.Wait()
 			require.True(t, disk.IsFull(j.EnsureSpace(1)))
-			write(t, j, starts, 1)
+			write(t, j, epochStartBase, 1)
 			fs.SetCapacity(0)
 			time.Sleep(fullRetryDelay)
 			require.NoError(t, j.EnsureSpace(100))
-			write(t, j, starts+1, 5)
+			write(t, j, epochStartBase+1, 5)
 			require.NoError(t, j.Close())
 		})
 	})
 }
 
-// An interrupted write may leave more data than a full disk has room for.
-func TestALargeTornTailOnAFullDisk(t *testing.T) {
-	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
+// A torn write may leave more data than a full disk can quarantine.
+func TestFullDisk_RecoversLargeTornTail(t *testing.T) {
+	forEachDiskKind(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		synctest.Test(t, func(t *testing.T) {
 			fs := newDisk()
-			j, err := reserved(t, fs)
+			j, err := openWithReserve(t, fs)
 			require.NoError(t, err)
 			write(t, j, 1, 3)
 			batch := batchOf(4, slices.Repeat([]protocol.Epoch{1}, 400)...)
@@ -161,13 +159,13 @@ func TestALargeTornTailOnAFullDisk(t *testing.T) {
 			_, err = f.WriteAt([]byte("torn"), segmentHeaderSize+BatchHeaderSize+RecordHeader)
 			require.NoError(t, err)
 			fs.SetCapacity(fs.Used())
-			j, err = reserved(t, fs)
+			j, err = openWithReserve(t, fs)
 			require.NoError(t, err)
 			require.EqualValues(t, 3, j.Last().Seq)
-			write(t, j, starts, 1)
+			write(t, j, epochStartBase, 1)
 			synctest.Wait()
 			require.NoError(t, j.Close())
-			j, err = reserved(t, fs)
+			j, err = openWithReserve(t, fs)
 			require.NoError(t, err)
 			require.EqualValues(t, 4, j.Last().Seq)
 			require.NoError(t, j.Close())
@@ -175,11 +173,11 @@ func TestALargeTornTailOnAFullDisk(t *testing.T) {
 	})
 }
 
-// When a full disk has a little room again, the reserve is filled first.
-func TestTheReserveComesBeforeClients(t *testing.T) {
+// When some space is freed, the reserve is refilled before client writes are accepted.
+func TestFullDisk_RefillsReserveFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := memdisk.New()
-		j, err := reserved(t, fs)
+		j, err := openWithReserve(t, fs)
 		require.NoError(t, err)
 		synctest.Wait()
 		fs.SetCapacity(fs.Used())
@@ -195,36 +193,35 @@ func TestTheReserveComesBeforeClients(t *testing.T) {
 	})
 }
 
-// If the callback of Write returns an error, the batch must not remain in the journal.
-func TestABatchThatIsNotTakenIsDropped(t *testing.T) {
-	oops := errors.New("oops")
+// If Write's callback returns an error, the batch must not remain in the journal.
+func TestWrite_DropsBatchOnCallbackError(t *testing.T) {
+	errInjected := errors.New("oops")
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 2)
-	require.ErrorIs(t, j.Write(batchOf(3, 1, 1, 1), func() error { return oops }), oops)
+	require.ErrorIs(t, j.Write(batchOf(3, 1, 1, 1), func() error { return errInjected }), errInjected)
 	require.NoError(t, j.Err())
 	j, _ = reopen(t, fs.PowerLoss(testRand(1)))
 	require.EqualValues(t, 2, j.Last().Seq)
-	require.Error(t, j.Write(batchOf(3, 2, 2, 2), func() error { return oops }))
+	require.Error(t, j.Write(batchOf(3, 2, 2, 2), func() error { return errInjected }))
 	write(t, j, 2, 1)
-	require.Len(t, epochs(t, j, 100), 3)
+	require.Len(t, readEpochs(t, j, 100), 3)
 }
 
-// The disk becomes full between any two file operations. Steps without room are refused
-// and change nothing. The journal can be opened, and an epoch can begin. When there is
-// room again, everything continues.
-func TestADiskThatGetsFullAtEveryFileOperation(t *testing.T) {
+// The disk fills up between any two file operations. Steps that lack space are rejected and have no effect. The journal
+// can still be opened and start an epoch, and the remaining steps succeed once space is freed.
+func TestFullDisk_AtEveryFileOperation(t *testing.T) {
 	testsize.FullOnly(t)
-	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
+	forEachDiskKind(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		steps, rejected := scenario(), 0
-		for n := 1; n < 300; n++ { // the scenario has fewer operations
+		for n := 1; n < 300; n++ { // more operations than the scenario performs
 			synctest.Test(t, func(t *testing.T) {
 				fs := newDisk()
-				j, err := reserved(t, fs)
+				j, err := openWithReserve(t, fs)
 				require.NoError(t, err)
 				synctest.Wait()
 				fs.FillAfter(n)
-				state, at := expected{}, 0
+				state, at := modelState{}, 0
 				for ; at < len(steps); at++ {
 					if err := steps[at].do(j, state); err != nil {
 						require.True(t, disk.IsFull(err), "%s: %v", steps[at].name, err)
@@ -233,14 +230,14 @@ func TestADiskThatGetsFullAtEveryFileOperation(t *testing.T) {
 					}
 					state = steps[at].after(state)
 				}
-				check(t, j, state, state, false)
+				checkState(t, j, state, state, false)
 				synctest.Wait()
-				what := fmt.Sprintf("operation %d, step %d", n, at)
-				starting, going := fs.PowerLoss(testRand(uint64(n))), fs.PowerLoss(testRand(uint64(n)))
+				desc := fmt.Sprintf("operation %d, step %d", n, at)
+				stillFull, freed := fs.PowerLoss(testRand(uint64(n))), fs.PowerLoss(testRand(uint64(n)))
 				_ = j.Close()
-				beginsEpochs(t, starting, state, what)
-				going.SetCapacity(0)
-				goesOn(t, going, state, steps[at:], what)
+				checkEpochsStart(t, stillFull, state, desc)
+				freed.SetCapacity(0)
+				checkRemainingSteps(t, freed, state, steps[at:], desc)
 				if at < len(steps) {
 					rejected++
 				}
@@ -250,52 +247,51 @@ func TestADiskThatGetsFullAtEveryFileOperation(t *testing.T) {
 	})
 }
 
-// beginsEpochs repeatedly opens a journal on a full disk and begins an epoch.
-func beginsEpochs(t *testing.T, fs *memdisk.Disk, state expected, what string) {
+// checkEpochsStart repeatedly opens a journal on a full disk and starts an epoch.
+func checkEpochsStart(t *testing.T, fs *memdisk.Disk, state modelState, desc string) {
 	t.Helper()
 	fs.SetCapacity(max(1, fs.Used()))
-	for epoch := starts; epoch < starts+5; epoch++ {
-		j, err := reserved(t, fs)
-		require.NoError(t, err, what)
-		check(t, j, state, state, false)
-		begin := writes(epoch)
-		require.NoError(t, begin.do(j, state), what)
+	for epoch := epochStartBase; epoch < epochStartBase+5; epoch++ {
+		j, err := openWithReserve(t, fs)
+		require.NoError(t, err, desc)
+		checkState(t, j, state, state, false)
+		begin := writeStep(epoch)
+		require.NoError(t, begin.do(j, state), desc)
 		state = begin.after(state)
-		check(t, j, state, state, false)
+		checkState(t, j, state, state, false)
 		synctest.Wait()
 		_ = j.Close()
 		fs = fs.PowerLoss(testRand(uint64(epoch)))
 	}
 }
 
-func goesOn(t *testing.T, fs *memdisk.Disk, state expected, steps []step, what string) {
+func checkRemainingSteps(t *testing.T, fs *memdisk.Disk, state modelState, steps []step, desc string) {
 	t.Helper()
-	j, err := reserved(t, fs)
-	require.NoError(t, err, what)
+	j, err := openWithReserve(t, fs)
+	require.NoError(t, err, desc)
 	for _, s := range steps {
-		require.NoError(t, s.do(j, state), "%s: %s", what, s.name)
+		require.NoError(t, s.do(j, state), "%s: %s", desc, s.name)
 		state = s.after(state)
 	}
-	check(t, j, state, state, false)
+	checkState(t, j, state, state, false)
 	synctest.Wait()
 	require.NoError(t, j.Close())
 }
 
-// A crash at any file operation on a full disk leaves every step done or not done, and
-// there is room for the repair.
-func TestACrashOnAFullDisk(t *testing.T) {
-	onDisks(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
+// Every step is atomic across a crash at any file operation on a full disk, and recovery has enough space.
+func TestFullDisk_SurvivesCrash(t *testing.T) {
+	forEachDiskKind(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		steps := scenario()
-		for n, over := 1, false; !over; n += 5 {
+		for n, finished := 1, false; !finished; n += 5 {
 			for more := range 4 {
 				synctest.Test(t, func(t *testing.T) {
 					fs, rng := newDisk(), testRand(uint64(n*10+more))
-					j, err := reserved(t, fs)
+					j, err := openWithReserve(t, fs)
 					require.NoError(t, err)
 					synctest.Wait()
 					fs.FillAfter(n)
 					fs.StopAfter(n + more)
-					state, at := expected{}, 0
+					state, at := modelState{}, 0
 					for at < len(steps) && !fs.Off() {
 						if err := steps[at].do(j, state); err == nil {
 							state = steps[at].after(state)
@@ -306,15 +302,15 @@ func TestACrashOnAFullDisk(t *testing.T) {
 						}
 					}
 					_ = j.Close()
-					over = at == len(steps)
-					if over {
+					finished = at == len(steps)
+					if finished {
 						return
 					}
 					for range 3 {
 						fs = crash(fs, rng)
 						fs.SetCapacity(max(1, fs.Used()))
 						fs.StopAfter(1 + rng.IntN(30))
-						if j, err := reserved(t, fs); err == nil {
+						if j, err := openWithReserve(t, fs); err == nil {
 							synctest.Wait()
 							_ = j.Close()
 						} else {
@@ -323,29 +319,28 @@ func TestACrashOnAFullDisk(t *testing.T) {
 					}
 					fs = crash(fs, rng)
 					fs.SetCapacity(max(1, fs.Used()))
-					j, err = reserved(t, fs)
+					j, err = openWithReserve(t, fs)
 					require.NoError(t, err, "operation %d+%d, %s", n, more, steps[at].name)
-					is := check(t, j, state, steps[at].after(state), steps[at].partly)
+					actual := checkState(t, j, state, steps[at].after(state), steps[at].partial)
 					synctest.Wait()
 					_ = j.Close()
-					beginsEpochs(t, fs.PowerLoss(rng), is, steps[at].name)
+					checkEpochsStart(t, fs.PowerLoss(rng), actual, steps[at].name)
 				})
 			}
 		}
 	})
 }
 
-// Records that were refused because the disk was full must never appear later, even if
-// they were partly written.
-func TestRefusedRecordsDoNotReturn(t *testing.T) {
+// Records rejected because the disk was full must never reappear, even if they were partially written.
+func TestFullDisk_RejectedRecordsNeverReappear(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := memdisk.New()
 		fs.CopyOnWrite()
 		j, _ := reopen(t, fs)
 		synctest.Wait()
 		write(t, j, 1, 1)
-		for room := range int64(12) {
-			fs.SetCapacity(fs.Used() + room*100)
+		for free := range int64(12) {
+			fs.SetCapacity(fs.Used() + free*100)
 			last := j.Last()
 			batch := batchOf(last.Seq+1, 1, 1, 1, 1, 1, 1, 1)
 			if err := j.Write(batch, nil); err != nil {
@@ -353,7 +348,7 @@ func TestRefusedRecordsDoNotReturn(t *testing.T) {
 				require.Equal(t, last, j.Last())
 			}
 			last = j.Last()
-			fs = fs.PowerLoss(testRand(uint64(room)))
+			fs = fs.PowerLoss(testRand(uint64(free)))
 			_ = j.Close()
 			fs.SetCapacity(0)
 			j, _ = reopen(t, fs)
